@@ -29,3 +29,7 @@ dev mountpoint="/tmp/fusefs":
 # benchmark a directory against a local one
 bench dir:
     cargo run --release -p fusefs-cli -- bench {{dir}}
+
+# fusefs beside MooseFS, JuiceFS and bare FUSE on this machine, as root
+bench-peers:
+    scripts/bench-peers

@@ -9,12 +9,17 @@ have() { command -v "$1" >/dev/null 2>&1; }
 
 as_root() { if [ "$(id -u)" = 0 ]; then "$@"; elif have sudo; then sudo "$@"; else die "need root for: $* (install sudo or run it by hand)"; fi; }
 
-# Wall time by step, and the room on the disk after it. The outermost script prints the table when it ends, also when a step
-# has failed.
+# at_exit COMMAND: runs when this script ends, also when a step has failed; the newest first.
+at_exit() {
+  exits="$1; ${exits:-}"
+  trap 'eval "$exits"' EXIT
+}
+
+# Wall time by step, and the room on the disk after it. The outermost script prints the table when it ends.
 print_times() {
   [ -z "${FUSEFS_TIMES:-}" ] || return 0
   FUSEFS_TIMES=$(mktemp); export FUSEFS_TIMES
-  trap 'say times; cat "$FUSEFS_TIMES"; printf "%-28s %5d s\n" total "$SECONDS"; rm -f "$FUSEFS_TIMES"' EXIT
+  at_exit 'say times; cat "$FUSEFS_TIMES"; printf "%-28s %5d s\n" total "$SECONDS"; rm -f "$FUSEFS_TIMES"'
 }
 timed() { # timed NAME COMMAND ...
   local name=$1 start=$SECONDS; shift
@@ -92,4 +97,27 @@ need_promtool() {
     mkdir -p "${PROMTOOL%/*}" && mv usr/bin/promtool "$PROMTOOL") || true
   rm -rf "$dir"
   [ -x "$PROMTOOL" ]
+}
+
+# Both for tests in a clean Debian. FUSEFS_DEBIAN=trixie chooses the release.
+make_debian() { # make_debian DIRECTORY: needs root and the network
+  local release=${FUSEFS_DEBIAN:-$(. /etc/os-release; [ "$ID" = debian ] && echo "$VERSION_CODENAME" || echo trixie)}
+  say "debootstrap $release"
+  debootstrap --variant=minbase --include=ca-certificates "$release" "$1" "${FUSEFS_DEBIAN_MIRROR:-http://deb.debian.org/debian}" >"$1.log" \
+    || { tail "$1.log" >&2; die "debootstrap failed"; }
+}
+mount_debian() { # mount_debian DIRECTORY: what a machine has mounted. Call it in a mount namespace of its own
+  local device name major minor
+  mount --bind "$1" "$1" # as on a machine, / is a mount point
+  mount -t proc proc "$1/proc"
+  mount -t sysfs sysfs "$1/sys"
+  mount -t tmpfs -o mode=755 tmpfs "$1/dev"
+  for device in null:1:3 zero:1:5 full:1:7 random:1:8 urandom:1:9 tty:5:0 fuse:10:229; do
+    IFS=: read -r name major minor <<<"$device"
+    mknod -m 666 "$1/dev/$name" c "$major" "$minor"
+  done
+  ln -sf /proc/self/mounts "$1/etc/mtab" # an init or a container's runtime makes it
+  ln -s /proc/self/fd "$1/dev/fd"; ln -s /proc/self/fd/0 "$1/dev/stdin"
+  ln -s /proc/self/fd/1 "$1/dev/stdout"; ln -s /proc/self/fd/2 "$1/dev/stderr"
+  mkdir "$1/dev/shm" "$1/dev/pts"; mount -t tmpfs -o mode=1777 tmpfs "$1/dev/shm"; mount -t devpts devpts "$1/dev/pts"
 }

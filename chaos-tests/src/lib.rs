@@ -2,9 +2,11 @@
 
 #[cfg(target_os = "linux")]
 pub mod csi;
+pub mod intruder;
 pub mod kube;
 #[cfg(target_os = "linux")]
 pub mod limited;
+pub mod minio;
 pub mod recorder;
 #[cfg(target_os = "linux")]
 pub mod remount;

@@ -61,7 +61,8 @@ impl Remounts {
     /// Runs `fusefs mount --background`; returns whether it succeeded, and its output.
     pub fn try_mount(&self, volume: &str, point: &Path, options: &[&str]) -> Result<(bool, String)> {
         let words = ["mount", volume, point.to_str().context("path")?, "--background", "--journal-mib", "32"];
-        let out = self.stack.fusefs_raw(&[&words[..], &["--no-protect"], options].concat())?;
+        let options = self.stack.options(options);
+        let out = self.stack.fusefs_raw(&[&words[..], &["--no-protect"], &options[..]].concat())?;
         let said = [out.stdout, out.stderr].map(|b| String::from_utf8_lossy(&b).into_owned()).concat();
         Ok((out.status.success(), said))
     }

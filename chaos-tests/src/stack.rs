@@ -1,5 +1,8 @@
 //! A real deployment on loopback: masters, metanodes and clients as processes of the `fusefs` binary, file data in a
 //! real S3 server. Everything that it starts dies with it, and everything that it mounts is unmounted.
+//!
+//! `FUSEFS_TEST_DELEGATIONS=1` gives each mount of a test run the option `--delegations`, and the journal that this
+//! needs: see [`Stack::delegations`].
 
 use crate::{
     versitygw,
@@ -27,6 +30,12 @@ pub const BUCKET: &str = "fusefs-test";
 
 /// Journal of a supervised mount: small, so that tests meet its limits.
 const TEST_JOURNAL_MIB: &str = "32";
+/// Option of a mount that answers changes of names by itself.
+const DELEGATIONS: &str = "--delegations";
+/// What a metanode logs when such an answer was wrong (`metanode/src/serve/answered.rs`).
+const OTHERWISE: &str = "this client has answered otherwise than we do";
+/// A mount has a client within this time.
+const CLIENT_WITHIN: Duration = Duration::from_secs(20);
 
 /// The whole deployment.
 pub struct Stack {
@@ -40,6 +49,8 @@ pub struct Stack {
     pub s3: versitygw::S3Server,
     /// `host:port` of the store, or of what stands before it, as the cluster knows it.
     pub store: String,
+    /// Mounts from now on have `--delegations`. At first: whether `FUSEFS_TEST_DELEGATIONS` is 1.
+    pub delegations: bool,
     program: PathBuf,
     _tmp: tempfile::TempDir,
 }
@@ -111,7 +122,8 @@ impl Stack {
         servers.start()?;
         let endpoint = front(&s3.endpoint)?;
         let store = endpoint.trim_start_matches("http://").to_owned();
-        let stack = Stack { clients: Vec::new(), servers, dir, s3, store, program, _tmp: tmp };
+        let delegations = std::env::var_os("FUSEFS_TEST_DELEGATIONS").is_some_and(|set| set == "1");
+        let stack = Stack { clients: Vec::new(), servers, dir, s3, store, delegations, program, _tmp: tmp };
         stack.fusefs(&["store", "add", "main", &format!("{endpoint}/{BUCKET}")])?;
         Ok(stack)
     }
@@ -157,8 +169,32 @@ impl Stack {
         Ok(String::from_utf8_lossy(&self.fusefs_raw(&["status"])?.stdout).into_owned())
     }
 
-    /// Mounts `volume` with a single process, whose death ends the mount; returns the index in `clients`.
+    /// What mounts had answered by themselves and the partitions otherwise, in the words of the metanodes' logs.
+    pub fn answered_otherwise(&self) -> Vec<String> {
+        let mut out = Vec::new();
+        for node in &self.servers.metanodes {
+            // A long log starts over.
+            for log in [node.log().with_extension("log.old"), node.log().to_owned()] {
+                let text = std::fs::read(log).unwrap_or_default();
+                let lines = String::from_utf8_lossy(&text);
+                out.extend(lines.lines().filter(|line| line.contains(OTHERWISE)).map(str::to_owned));
+            }
+        }
+        out
+    }
+
+    /// Options of a mount, with what this test run adds.
+    pub fn options<'a>(&self, own: &[&'a str]) -> Vec<&'a str> {
+        let adds = self.delegations && !own.contains(&DELEGATIONS);
+        own.iter().copied().chain(adds.then_some(DELEGATIONS)).collect()
+    }
+
+    /// Mounts `volume` with a single process, whose death ends the mount; returns the index in `clients`. A mount with
+    /// [`Stack::delegations`] has all three processes.
     pub fn mount(&mut self, volume: &str, options: &[&str]) -> Result<usize> {
+        if self.delegations {
+            return self.mount_supervised(volume, &[&["--no-protect"], options].concat(), &[]);
+        }
         self.mount_as(volume, &[&["--no-keeper"], options].concat(), &[], false)
     }
 
@@ -190,7 +226,7 @@ impl Stack {
         std::fs::create_dir_all(&mountpoint)?;
         let mut args =
             vec!["mount".into(), volume.into(), mountpoint.display().to_string(), "--exit-with-parent".into()];
-        args.extend(options.iter().map(|s| (*s).to_owned()));
+        args.extend(self.options(options).into_iter().map(str::to_owned));
         let log = self.dir.root().join("log").join(format!("client-{n}.log"));
         let mut child = Child::new(&format!("client-{n}"), &self.program, args, None, &log)?;
         for (k, v) in self.env().iter().map(|(k, v)| (*k, v.as_str())).chain(env.iter().copied()) {
@@ -259,19 +295,25 @@ impl MountedClient {
     pub fn processes(&self) -> Processes {
         dirs::find(&self.mountpoint).last().map(|d| processes(d)).unwrap_or_default()
     }
-    /// Kills all processes of the mount, then detaches the dead mount.
+    /// The client that serves the mount. A new one may need a moment to be there.
+    pub fn client(&self) -> Result<u32> {
+        eventually(CLIENT_WITHIN, || Ok(self.processes().client.is_some())).context("no client serves the mount")?;
+        self.processes().client.context("the client has just ended")
+    }
+    /// Kills all processes of the mount, then detaches the dead mount. Returns whether it was served.
     pub fn kill(&mut self) -> bool {
-        if self.supervised {
-            self.kill_family();
-        }
+        let served = self.supervised && self.kill_family();
         let killed = self.child.kill();
         detach(&self.mountpoint);
-        killed
+        killed || served
     }
-    /// Keeper and supervisor start each other again, so both are stopped before they are killed.
-    fn kill_family(&self) {
+    /// Keeper and supervisor start each other again, so both are stopped before they are killed. Returns whether there
+    /// was a client.
+    fn kill_family(&self) -> bool {
+        let mut served = false;
         for dir in dirs::find(&self.mountpoint) {
             let p = processes(&dir);
+            served |= p.client.is_some();
             for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
                 for pid in [p.supervisor, p.keeper, p.client].into_iter().flatten() {
                     let _ = kill(Pid::from_raw(pid as i32), signal); // gone already
@@ -279,6 +321,7 @@ impl MountedClient {
             }
             let _ = std::fs::remove_dir_all(&dir); // only sockets without an owner
         }
+        served
     }
     /// Stops the client, which must flush everything and unmount.
     pub fn stop(&mut self) -> Result<()> {
@@ -324,5 +367,13 @@ pub fn eventually(limit: Duration, mut check: impl FnMut() -> Result<bool>) -> R
             Err(e) if start.elapsed() > limit => return Err(e.context(format!("not true within {limit:?}"))),
             _ => std::thread::sleep(Duration::from_millis(50)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn metanodes_log_wrong_answers_in_these_words() {
+        assert!(include_str!("../../metanode/src/serve/answered.rs").contains(super::OTHERWISE));
     }
 }

@@ -9,7 +9,7 @@ use crate::{
 use anyhow::{Context, Result, bail, ensure};
 use nix::{
     sys::signal::{Signal, kill},
-    unistd::{Gid, Pid, Uid, chown},
+    unistd::{Gid, Pid, Uid, chown, setfsgid, setfsuid},
 };
 use std::{
     fs::{self, File, Permissions},
@@ -25,6 +25,16 @@ const FIRST_UID: u32 = 2_000_000;
 const USERS: u32 = 8;
 /// How long a program may take to get ready or to end.
 const SOON: Duration = Duration::from_secs(60);
+
+/// Does something in a thread that has the rights of this user on file systems, and of the group with this number.
+pub fn as_user<T: Send>(uid: u32, act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    let begin = || {
+        setfsgid(Gid::from_raw(uid));
+        setfsuid(Uid::from_raw(uid));
+        act()
+    };
+    std::thread::scope(|s| s.spawn(begin).join()).map_err(|_| anyhow::anyhow!("it panicked"))?
+}
 
 /// The namespace with its users. Their processes are killed when it is dropped.
 pub struct UserMachine {

@@ -2,22 +2,32 @@
 //!
 //! Not all files at once: `wires` starts this executable again in another network, which ends the tests beside it.
 
+mod acls;
 mod costs;
 mod csi_sanity;
+mod delegations;
+mod disk_cache;
 mod disks;
 mod flags;
 mod formats;
 mod heal;
+mod hostile;
 mod locks;
 mod looks;
 mod main_job;
 mod masters;
 mod mount;
+mod odd;
+mod page;
+mod quotas;
 mod recover;
 mod rotation;
 mod soak;
 mod strangers;
 mod supervise;
+mod terminal;
 mod tls;
+mod trash;
 mod users;
+mod volume_keys;
 mod wires;

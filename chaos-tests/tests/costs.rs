@@ -4,20 +4,26 @@
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use fusefs_chaos_tests::stack::scratch;
+use fusefs_data_path::{
+    DataSettings, DiskCacheSettings, Replay,
+    journal::{FILE_BYTES_MIN, FILES_MIN, Journal, JournalSettings, create_files},
+    object::MemoryStore,
+};
 use fusefs_fuse_client::{
-    ClientSettings, Vfs,
-    session::connect,
-    vfs::{Change, Lookup, Request},
+    ClientSettings, Vfs, VfsSettings,
+    session::{Attach, connect, open_session},
+    vfs::{AtimePolicy, Change, Lookup, Request, VfsParts, handle::OpenTable},
 };
 use fusefs_local_cluster::{ClusterDir, InprocCluster, Shape, SystemClock, SystemRng, Tuning};
 use fusefs_meta_client::{Components, GrpcTransport, MasterClient, MetaClient, MetaSettings};
 use fusefs_mount_host::point::MountSettings;
 use fusefs_types::{
-    Ino, StoreId,
+    Incarnation, Ino, MountId, SessionId, StoreId, Time, Token,
     auth::ClusterToken,
     cluster::{MasterCall, MasterReply, StoreKind, StoreRecord, VolumeSpec},
-    ops::RenameMode,
+    ops::{RenameMode, SetTime},
 };
+use fusefs_wire::calls::CallCounts;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::{
     collections::BTreeMap,
@@ -52,11 +58,41 @@ impl Rig {
         let tmp = scratch()?;
         let dir = ClusterDir::open(&tmp.path().join("cluster"), Shape { masters: 1, metanodes })?;
         let cluster = InprocCluster::start(&dir, &Tuning::default()).await?;
-        let credential = ClusterToken::new(&std::fs::read(dir.token_file())?).context("token")?.credential();
-        create_volume(&dir, credential.clone(), replicas).await?;
+        create_volume(&dir, replicas).await?;
         let (meta, vfs) = connect(&client(&dir, cache_inodes)?, components()).await?;
         let root = meta.grant().root;
         Ok(Rig { cluster, dir, meta, vfs, root, unique: AtomicU64::new(2), _tmp: tmp })
+    }
+
+    /// The same with another client, which has a journal, as that of a mount has.
+    async fn with_journal(self) -> Result<Rig> {
+        let (mount, incarnation) = (MountId(7), Incarnation(1));
+        let attach = Attach { mount, session: SessionId(0), token: Token { attach: 0, incarnation } };
+        let meta = open_session(&client(&self.dir, 1 << 16)?, components(), attach).await?;
+        let (session, root) = (meta.grant().session, meta.grant().root);
+        let files = create_files(self.dir.root(), FILES_MIN, FILE_BYTES_MIN)?;
+        Journal::format(&files, mount, 1)?;
+        let journal = Journal::open(files)?;
+        journal.begin_incarnation(1)?;
+        let parts = VfsParts {
+            settings: VfsSettings {
+                attr_validity: VALIDITY,
+                entry_validity: VALIDITY,
+                negative_validity: VALIDITY,
+                atime: AtimePolicy::Never,
+                ..VfsSettings::new(mount, root)
+            },
+            meta: meta.clone(),
+            store: MemoryStore::new(),
+            data: DataSettings::default(),
+            clock: components().clock,
+            session,
+            incarnation,
+            open: OpenTable::default(),
+            journal: Some(Replay::read(JournalSettings::new(journal), session)?),
+        };
+        self.meta.close(0).await.map_err(|r| anyhow::anyhow!("{}", r.message))?;
+        Ok(Rig { meta, vfs: Arc::new(Vfs::new(parts)), ..self })
     }
 
     async fn stop(self) -> Result<()> {
@@ -93,6 +129,26 @@ impl Rig {
         Ok(ino)
     }
 
+    /// What `tar x` does for a file when root runs it: owner, mode and times are set before the file is closed.
+    async fn extract(&self, parent: Ino, name: String, data: &[u8]) -> Result<()> {
+        let flags = libc::O_CREAT | libc::O_EXCL | libc::O_WRONLY;
+        let rq = self.request();
+        let (entry, opened) = self.vfs.create(&rq, parent, name.into(), 0o600, flags).await?;
+        self.vfs.replied(&rq);
+        let ino = entry.attr.ino;
+        self.vfs.write(&self.request(), ino, opened.fh, 0, Bytes::copy_from_slice(data), flags).await?;
+        let times = Change { mtime: Some(SetTime::At(Time(5))), ..Change::default() };
+        let owner = Change { uid: Some(1000), gid: Some(1000), ..Change::default() };
+        for change in [times, owner, Change { mode: Some(0o644), ..Change::default() }] {
+            let rq = self.request();
+            self.vfs.setattr(&rq, ino, change).await?;
+            self.vfs.replied(&rq);
+        }
+        self.vfs.flush(&self.request(), ino).await?;
+        self.vfs.release(&self.request(), ino, opened.fh).await;
+        Ok(())
+    }
+
     async fn lookup(&self, parent: Ino, name: Bytes) -> Result<Ino> {
         match self.vfs.lookup(&self.request(), parent, name.clone()).await? {
             Lookup::Found(entry) => Ok(entry.attr.ino),
@@ -107,7 +163,9 @@ impl Rig {
         let mut out =
             Counts { rpcs, puts: self.vfs.data().write_stats().puts.load(Ordering::Relaxed), ..Counts::default() };
         for (i, node) in self.cluster.nodes().enumerate() {
-            out.fsyncs.push(node.host().log_stats().fsyncs);
+            let log = node.host().log_stats();
+            out.fsyncs.push(log.fsyncs);
+            out.log_bytes += log.bytes;
             for group in node.host().groups() {
                 let (stats, status) = (group.stats(), group.status());
                 out.proposals += stats.proposals;
@@ -119,6 +177,24 @@ impl Rig {
             }
         }
         out
+    }
+
+    /// What the partitions keep now.
+    fn state(&self) -> Result<State> {
+        let mut out = State::default();
+        for group in self.cluster.nodes().flat_map(|node| node.host().groups()).filter(|g| g.status().is_leader) {
+            group.read(|m| -> Result<()> {
+                let (p, mut checkpoint) = (m.partition()?, Vec::<u8>::new());
+                p.write_to(&mut checkpoint)?;
+                out.memory += p.memory() as f64;
+                out.checkpoint += checkpoint.len() as f64;
+                out.orphans += p.usage().orphans;
+                out.in_trash += p.names_in_trash();
+                out.replies += p.replies();
+                Ok(())
+            })?;
+        }
+        Ok(out)
     }
 
     /// Files in the `dir` store, the marker included.
@@ -140,13 +216,16 @@ fn components() -> Components {
 
 /// Settings of a client without a kernel mount.
 fn client(dir: &ClusterDir, cache_inodes: usize) -> Result<ClientSettings> {
+    let mut mount = MountSettings::new("unused", "costs");
+    // Access times are sent once a minute, and would be in some of the counts.
+    mount.flags.noatime = true;
     Ok(ClientSettings {
         masters: dir.master_addrs(),
         credential: ClusterToken::new(&std::fs::read(dir.token_file())?).context("token")?.credential().into(),
         volume: VOLUME.into(),
         attach: 0,
         name: "costs".into(),
-        mount: MountSettings::new("unused", "costs"),
+        mount,
         validity: VALIDITY,
         cache_inodes,
         data: fusefs_data_path::DataSettings::default(),
@@ -154,9 +233,29 @@ fn client(dir: &ClusterDir, cache_inodes: usize) -> Result<ClientSettings> {
     })
 }
 
-async fn create_volume(dir: &ClusterDir, credential: Bytes, replicas: u32) -> Result<()> {
+/// A client of the masters that may make every call.
+fn masters(dir: &ClusterDir) -> Result<MasterClient> {
     let Components { transport, rng, .. } = components();
-    let masters = MasterClient::new(MetaSettings::new(dir.master_addrs(), credential), transport, rng);
+    let credential = ClusterToken::new(&std::fs::read(dir.token_file())?).context("token")?.credential();
+    Ok(MasterClient::new(MetaSettings::new(dir.master_addrs(), credential), transport, rng))
+}
+
+/// Repeats a call until it succeeds: a new cluster refuses some. Metanodes register within their first second.
+async fn insist(masters: &MasterClient, call: MasterCall) -> Result<MasterReply> {
+    let end = tokio::time::Instant::now() + READY;
+    let mut every = tokio::time::interval(Duration::from_millis(200));
+    loop {
+        every.tick().await;
+        match masters.call_within(call.clone(), READY).await {
+            Ok(reply) => return Ok(reply),
+            Err(r) if tokio::time::Instant::now() > end => bail!("{call:?}: {}", r.message),
+            Err(_) => {}
+        }
+    }
+}
+
+async fn create_volume(dir: &ClusterDir, replicas: u32) -> Result<()> {
+    let masters = masters(dir)?;
     std::fs::create_dir_all(dir.objects_dir())?;
     let store = StoreRecord {
         id: StoreId(0),
@@ -181,17 +280,9 @@ async fn create_volume(dir: &ClusterDir, credential: Bytes, replicas: u32) -> Re
         replicas,
         labels: Vec::new(),
     };
-    // Metanodes register within their first second.
-    let end = tokio::time::Instant::now() + READY;
-    let mut every = tokio::time::interval(Duration::from_millis(200));
-    loop {
-        every.tick().await;
-        match masters.call_within(MasterCall::CreateVolume(spec.clone()), READY).await {
-            Ok(MasterReply::Volume(_)) => return Ok(()),
-            Ok(other) => bail!("unexpected answer {other:?}"),
-            Err(r) if tokio::time::Instant::now() > end => bail!("creating the volume: {}", r.message),
-            Err(_) => {}
-        }
+    match insist(&masters, MasterCall::CreateVolume(spec)).await? {
+        MasterReply::Volume(_) => Ok(()),
+        other => bail!("unexpected answer {other:?}"),
     }
 }
 
@@ -208,6 +299,8 @@ struct Counts {
     entries: u64,
     /// fdatasync calls of the log, by metanode.
     fsyncs: Vec<u64>,
+    /// Bytes written to the logs of all metanodes.
+    log_bytes: u64,
     /// Objects stored.
     puts: u64,
     /// Leader and term of each partition.
@@ -224,6 +317,7 @@ impl Counts {
         out.proposals -= before.proposals;
         out.operations = out.operations.saturating_sub(before.operations); // less only after a change of leader
         out.entries -= before.entries;
+        out.log_bytes -= before.log_bytes;
         out.puts -= before.puts;
         for (n, b) in out.fsyncs.iter_mut().zip(&before.fsyncs) {
             *n -= b;
@@ -233,6 +327,29 @@ impl Counts {
     /// Without closes: the client reports them together, once a second, however many there were.
     fn total(&self) -> u64 {
         self.rpcs.iter().filter(|(name, _)| **name != "close").map(|(_, n)| n).sum()
+    }
+}
+
+/// What the leaders of all partitions keep.
+#[derive(Clone, Copy, Debug, Default)]
+struct State {
+    /// Bytes, as metanodes estimate them.
+    memory: f64,
+    /// Bytes of checkpoints.
+    checkpoint: f64,
+    /// Files without a name that wait to be freed.
+    orphans: u64,
+    /// Names that the trash keeps.
+    in_trash: u64,
+    /// Stored replies, which go when the client has been idle for some seconds.
+    replies: u64,
+}
+
+impl State {
+    /// Nothing waits to be freed or to be forgotten.
+    fn rests(&self) -> bool {
+        const REPLIES: u64 = 10;
+        self.orphans == 0 && self.replies <= REPLIES
     }
 }
 
@@ -393,8 +510,13 @@ async fn a_create_is_one_rpc_and_one_commit_and_parallel_creates_share_fsyncs() 
         results.push((op, counts));
     }
     let creates = TASKS * FILES_PER_TASK;
+    let before = CallCounts::now();
     let (parallel, leader) = in_parallel(&rig, TASKS, FILES_PER_TASK).await?;
+    let calls = CallCounts::now().since(before);
     row("Create, 8 in parallel", creates, &parallel);
+    println!("without HTTP, mount and metanodes together: {calls:?}");
+    assert!(calls.calls >= creates, "{creates} creates, and raft, took {} calls without HTTP", calls.calls);
+    assert!(calls.connections <= REPLICAS, "{} new connections: at most one to each metanode", calls.connections);
     let fsyncs = parallel.fsyncs[leader];
     println!("leader: metanode {leader}, {fsyncs} fsyncs for {creates} creates");
     // Unlinks come last, because the leader frees the files later.
@@ -424,6 +546,42 @@ async fn a_create_is_one_rpc_and_one_commit_and_parallel_creates_share_fsyncs() 
     assert!(fsyncs < creates, "{fsyncs} fsyncs for {creates} creates: none were shared");
     assert_eq!(rig.objects()?, objects, "objects in the store");
     Arc::into_inner(rig).context("a task still runs")?.stop().await
+}
+
+/// Extracts small files. Returns the costs, and the number of files: none if a partition has changed its leader.
+async fn extract(rig: &Rig, round: u64) -> Result<Option<(Counts, u64)>> {
+    const FILES: u64 = 20;
+    let dir = rig.mkdir(rig.root, &format!("tar-{round}")).await?;
+    rig.create(dir, "warm", b"").await?;
+    let before = rig.counts();
+    for i in 0..FILES {
+        rig.extract(dir, format!("f{i}"), &[7; 1024]).await?;
+    }
+    let after = rig.counts();
+    Ok((before.reign == after.reign).then(|| (after.since(&before), FILES)))
+}
+
+/// The attributes of a small file go with its bytes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_tar_is_two_rpcs_a_file() -> Result<()> {
+    const ROUNDS: u64 = 20;
+    let _alone = ONE_AT_A_TIME.lock().await;
+    let rig = Rig::start(3, 3, 1 << 16).await?;
+    if let Some((alone, files)) = extract(&rig, ROUNDS).await? {
+        row("tar x, no journal", files, &alone);
+    }
+    let rig = rig.with_journal().await?;
+    for round in 0..ROUNDS {
+        let Some((counts, files)) = extract(&rig, round).await? else { continue };
+        row("tar x", files, &counts);
+        // Each answer tells which features all replicas on the leader's node know. Followers know the last one a moment
+        // later. And on a busy machine a file may stay open for so long that its first attributes do not wait.
+        if counts.total() == 2 * files {
+            ensure!(counts.operations == 2 * files && counts.puts == 0, "{counts:?}");
+            return rig.stop().await;
+        }
+    }
+    bail!("in none of {ROUNDS} rounds a file was 2 RPCs")
 }
 
 /// Resident memory of this process in KiB, servers included.
@@ -561,6 +719,19 @@ async fn a_file_of_many_synced_records_is_read_by_another_client() -> Result<()>
     rig.stop().await
 }
 
+/// Makes a file of ones. Returns its number.
+async fn write_ones(rig: &Rig, name: &'static str, size: u64) -> Result<Ino> {
+    let flags = libc::O_CREAT | libc::O_RDWR;
+    let (entry, opened) = rig.vfs.create(&rig.request(), rig.root, name.into(), 0o644, flags).await?;
+    let ino = entry.attr.ino;
+    for at in (0..size).step_by(1 << 20) {
+        rig.vfs.write(&rig.request(), ino, opened.fh, at, vec![1; 1 << 20].into(), flags).await?;
+    }
+    rig.vfs.flush(&rig.request(), ino).await?;
+    rig.vfs.release(&rig.request(), ino, opened.fh).await;
+    Ok(ino)
+}
+
 /// Reads a file of ones from its start to its end. Returns the requests to the store and to metanodes that it took.
 async fn read_ones(rig: &Rig, meta: &MetaClient, vfs: &Vfs, ino: Ino, size: u64) -> Result<(u64, u64)> {
     let gets = || vfs.data().read_stats().gets.load(Ordering::Relaxed);
@@ -585,14 +756,7 @@ async fn a_file_that_was_written_here_is_read_without_the_store() -> Result<()> 
     const OBJECTS: u64 = MIB / 4;
     let _alone = ONE_AT_A_TIME.lock().await;
     let rig = Rig::start(1, 1, 1 << 10).await?;
-    let flags = libc::O_CREAT | libc::O_RDWR;
-    let (entry, opened) = rig.vfs.create(&rig.request(), rig.root, "big".into(), 0o644, flags).await?;
-    let ino = entry.attr.ino;
-    for at in 0..MIB {
-        rig.vfs.write(&rig.request(), ino, opened.fh, at << 20, vec![1; 1 << 20].into(), flags).await?;
-    }
-    rig.vfs.flush(&rig.request(), ino).await?;
-    rig.vfs.release(&rig.request(), ino, opened.fh).await;
+    let ino = write_ones(&rig, "big", MIB << 20).await?;
     let own = read_ones(&rig, &rig.meta, &rig.vfs, ino, MIB << 20).await?;
     let (meta, vfs) = connect(&client(&rig.dir, 1 << 10)?, components()).await?;
     let cold = read_ones(&rig, &meta, &vfs, ino, MIB << 20).await?;
@@ -604,6 +768,149 @@ async fn a_file_that_was_written_here_is_read_without_the_store() -> Result<()> 
     ensure!(own.0 == 0 && warm.0 == 0, "what was in memory was fetched");
     ensure!(cold.0 <= 3 * OBJECTS, "{} range reads of {OBJECTS} objects", cold.0);
     meta.close(0).await.map_err(|r| anyhow::anyhow!("{}", r.message))?;
+    rig.stop().await
+}
+
+/// What `cp` does inside a partition: the copy has the objects of the original.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_copied_file_is_not_stored_again() -> Result<()> {
+    const MIB: u64 = 64;
+    let _alone = ONE_AT_A_TIME.lock().await;
+    let rig = Rig::start(1, 1, 1 << 10).await?;
+    let ino = write_ones(&rig, "big", MIB << 20).await?;
+    let flags = libc::O_CREAT | libc::O_WRONLY;
+    let (entry, opened) = rig.vfs.create(&rig.request(), rig.root, "copy".into(), 0o644, flags).await?;
+    let copy = entry.attr.ino;
+    let (before, objects) = (rig.counts(), rig.objects()?);
+    let to = (copy, opened.fh, 0);
+    let copied = rig.vfs.copy_file_range(&rig.request(), (ino, 0), to, MIB << 20).await?;
+    rig.vfs.flush(&rig.request(), copy).await?;
+    rig.vfs.release(&rig.request(), copy, opened.fh).await;
+    let spent = rig.counts().since(&before);
+    println!("a copy of {MIB} MiB: {:?}, {} PUTs", spent.rpcs, spent.puts);
+    ensure!(u64::from(copied) == MIB << 20, "{copied} bytes copied");
+    ensure!(spent.puts == 0 && rig.objects()? == objects, "the copy was stored");
+    ensure!(spent.rpcs.get("copyrange") == Some(&1), "one command is enough for so few extents");
+    read_ones(&rig, &rig.meta, &rig.vfs, copy, MIB << 20).await?;
+    rig.stop().await
+}
+
+/// Waits until the partitions keep what they should.
+async fn until(rig: &Rig, is_so: impl Fn(&State) -> bool) -> Result<State> {
+    let end = tokio::time::Instant::now() + READY;
+    let mut every = tokio::time::interval(Duration::from_millis(100));
+    loop {
+        every.tick().await;
+        let state = rig.state()?;
+        if is_so(&state) {
+            return Ok(state);
+        }
+        ensure!(tokio::time::Instant::now() < end, "it stays so: {state:?}");
+    }
+}
+
+/// Removes files one after the other, then waits until nothing is left to do. Returns what the first part has cost, and
+/// what both have, and what is kept then.
+async fn remove(rig: &Rig, dir: Ino, names: impl Iterator<Item = String>) -> Result<(Counts, Counts, State)> {
+    let before = rig.counts();
+    for name in names {
+        let rq = rig.request();
+        rig.vfs.unlink(&rq, dir, name.into()).await?;
+        rig.vfs.replied(&rq);
+    }
+    let removed = rig.counts();
+    let state = until(rig, State::rests).await?;
+    Ok((removed.since(&before), rig.counts().since(&before), state))
+}
+
+/// The costs in `docs/design/0051-trash.md`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_trash_adds_no_commit_to_a_removal_and_few_bytes_to_what_it_keeps() -> Result<()> {
+    const NAMES: u64 = 300;
+    const AT_ONCE: usize = 64;
+    /// What the partitions log for themselves meanwhile.
+    const OTHER_ENTRIES: u64 = NAMES / 10;
+    /// Bytes for each name that other entries and stored replies may add.
+    const NOISE: u64 = 16;
+    /// Bytes that a kept name may take more than it did in its directory: less than a second copy of the name.
+    const RECORDS: f64 = 72.0;
+    let _alone = ONE_AT_A_TIME.lock().await;
+    let rig = Rig::start(1, 1, 1 << 12).await?;
+    let dir = rig.mkdir(rig.root, "dir").await?;
+    // So long that a second copy in the log would be seen.
+    let name = |which: &str, n: u64| format!("{which}-{n:060}");
+    // All are there before the trash: of younger files it keeps none in their first seconds.
+    let all = (0..2 * NAMES).map(|n| name(if n < NAMES { "free" } else { "keep" }, n % NAMES));
+    let make = |name: String| {
+        let rig = &rig;
+        async move { rig.create(dir, &name, b"").await }
+    };
+    stream::iter(all.map(make)).buffer_unordered(AT_ONCE).try_for_each(|_| async { Ok(()) }).await?;
+
+    let full = until(&rig, State::rests).await?;
+    let (off, off_freed, freed) = remove(&rig, dir, (0..NAMES).map(|n| name("free", n))).await?;
+    let masters = masters(&rig.dir)?;
+    insist(&masters, MasterCall::SetTrash(VOLUME.into(), 3600)).await?;
+    let (on, on_later, kept) = remove(&rig, dir, (0..NAMES).map(|n| name("keep", n))).await?;
+    let before = rig.counts();
+    insist(&masters, MasterCall::SetTrash(VOLUME.into(), 0)).await?;
+    until(&rig, |state| state.in_trash == 0 && state.orphans == 0).await?;
+    let emptied = rig.counts().since(&before);
+
+    println!("{:<32}{:>9}{:>9}{:>14}", "empty files", "commits", "entries", "bytes in log");
+    for (what, c) in [
+        ("removed without a trash", &off),
+        ("  and freed", &off_freed),
+        ("removed with a trash", &on),
+        ("  some seconds later", &on_later),
+        ("given up by the trash, and freed", &emptied),
+    ] {
+        println!("{what:<32}{:>9}{:>9}{:>14}", c.operations, c.entries, c.log_bytes);
+    }
+    println!("All this for {NAMES} files.");
+    let each = |more: f64, less: f64| (more - less) / NAMES as f64;
+    let file = (each(full.checkpoint, freed.checkpoint), each(full.memory, freed.memory));
+    let more = (each(kept.checkpoint, freed.checkpoint), each(kept.memory, freed.memory));
+    println!("Bytes for each file in a checkpoint, and in memory as metanodes estimate it:");
+    println!("  in its directory {:.0}, {:.0}", file.0, file.1);
+    println!("  in the trash     {:.0}, {:.0}", file.0 + more.0, file.1 + more.1);
+
+    for (trash, c) in [("without", &off), ("with", &on)] {
+        let asked = c.rpcs.get("unlink").copied();
+        ensure!(asked == Some(NAMES) && c.operations == NAMES, "{NAMES} removals {trash} a trash: {c:?}");
+    }
+    ensure!(kept.in_trash == NAMES, "{} names are kept", kept.in_trash);
+    ensure!(on_later.entries <= NAMES + OTHER_ENTRIES, "the trash has commits of its own: {on_later:?}");
+    ensure!(on.log_bytes <= off_freed.log_bytes + NOISE * NAMES, "more bytes in the log: {on:?}, {off_freed:?}");
+    ensure!(more.0 <= RECORDS + NOISE as f64, "{} bytes more for each kept name", more.0);
+    ensure!(emptied.entries < NAMES / 2, "names are given up one by one: {emptied:?}");
+    rig.stop().await
+}
+
+/// What a client has read is on its disk when the next one starts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_client_that_starts_again_reads_its_disk_cache_and_not_the_store() -> Result<()> {
+    const SIZE: u64 = 12 << 20;
+    let _alone = ONE_AT_A_TIME.lock().await;
+    let rig = Rig::start(1, 1, 1 << 10).await?;
+    let ino = rig.create(rig.root, "big", &vec![1; SIZE as usize]).await?;
+    // Neither a busy machine nor a full disk may change the counts.
+    let (patience, free_parts) = (READY, u64::MAX);
+    let disk = DiskCacheSettings::new(rig.dir.root().join("cache"), 1 << 30, 64 << 20);
+    let mut settings = client(&rig.dir, 1 << 10)?;
+    settings.data.disk = Some(DiskCacheSettings { patience, free_parts, ..disk });
+    let mut costs = Vec::new();
+    for _ in 0..2 {
+        let (meta, vfs) = connect(&settings, components()).await?;
+        let disk = vfs.data().disk_cache().context("there is no disk cache")?.clone();
+        ensure!(disk.settled().await && disk.trouble().is_none(), "{:?}", disk.trouble());
+        costs.push(read_ones(&rig, &meta, &vfs, ino, SIZE).await?);
+        ensure!(disk.settled().await);
+        vfs.data().shutdown(READY).await;
+        meta.close(0).await.map_err(|r| anyhow::anyhow!("{}", r.message))?;
+    }
+    println!("requests to the store and to metanodes: {costs:?}");
+    ensure!(costs[0].0 > 0 && costs[1].0 == 0, "{costs:?}");
     rig.stop().await
 }
 
@@ -626,8 +933,32 @@ async fn work_until(rig: &Rig, dir: Ino, end: &tokio::sync::Notify) -> Result<(D
     Ok((slowest, calls))
 }
 
-/// A log written line by line, then read, copied and truncated, while another client works in the same partition. The
-/// long form: `FUSEFS_RECORDS=1000000 cargo test -p fusefs-chaos-tests --test cluster records -- --nocapture`.
+/// A logger's lines wait for no partition, and are committed together.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn appended_lines_are_committed_together() -> Result<()> {
+    const LINES: u64 = 10_000;
+    let _alone = ONE_AT_A_TIME.lock().await;
+    let rig = Rig::start(1, 1, 1 << 10).await?;
+    let flags = libc::O_CREAT | libc::O_WRONLY | libc::O_APPEND;
+    let (entry, opened) = rig.vfs.create(&rig.request(), rig.root, "log".into(), 0o644, flags).await?;
+    let ino = entry.attr.ino;
+    let before = rig.counts();
+    for _ in 0..LINES {
+        rig.vfs.write(&rig.request(), ino, opened.fh, 0, Bytes::from_static(&[b'x'; 100]), flags).await?;
+    }
+    rig.vfs.flush(&rig.request(), ino).await?;
+    let spent = rig.counts().since(&before);
+    println!("{LINES} appended lines: {:?}, {} PUTs", spent.rpcs, spent.puts);
+    ensure!(spent.total() <= 20 && spent.puts <= 20, "appends wait for the partition");
+    let (attr, _) = rig.vfs.getattr(&rig.request(), ino).await?;
+    ensure!(attr.size == 100 * LINES, "{} bytes", attr.size);
+    rig.vfs.release(&rig.request(), ino, opened.fh).await;
+    rig.stop().await
+}
+
+/// A log whose lines are synced one by one, then read, copied and truncated, while another client works in the same
+/// partition. The long form:
+/// `FUSEFS_RECORDS=1000000 cargo test -p fusefs-chaos-tests --test cluster records -- --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_log_of_small_records_does_not_disturb_others() -> Result<()> {
     const WRITERS: usize = 32;
@@ -641,7 +972,7 @@ async fn a_log_of_small_records_does_not_disturb_others() -> Result<()> {
     // One directory, hence one partition.
     let dir = rig.mkdir(rig.root, "logs").await?;
     let (meta, vfs) = connect(&client(&rig.dir, 1 << 12)?, components()).await?;
-    let flags = libc::O_CREAT | libc::O_RDWR | libc::O_APPEND;
+    let flags = libc::O_CREAT | libc::O_RDWR | libc::O_APPEND | libc::O_DSYNC;
     let (entry, opened) = vfs.create(&rig.request(), dir, "log".into(), 0o644, flags).await?;
     let (ino, fh, size) = (entry.attr.ino, opened.fh, records * RECORD as u64);
     let end = Arc::new(tokio::sync::Notify::new());

@@ -22,6 +22,10 @@ mod growth;
 mod heavy;
 #[path = "kube/nodes.rs"]
 mod nodes;
+#[path = "kube/secrets.rs"]
+mod secrets;
+#[path = "kube/servers.rs"]
+mod servers;
 #[path = "kube/smoke.rs"]
 mod smoke;
 #[path = "kube/suite.rs"]

@@ -20,7 +20,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 
 /// Small file systems, unmounted when dropped.
 #[derive(Default)]
-struct Small(Vec<PathBuf>);
+pub struct Small(Vec<PathBuf>);
 
 impl Drop for Small {
     fn drop(&mut self) {
@@ -31,8 +31,18 @@ impl Drop for Small {
 }
 
 impl Small {
+    /// Whether they can be made here. In CI they must be.
+    pub fn can_be_made() -> Result<bool> {
+        let is_root = nix::unistd::Uid::effective().is_root();
+        ensure!(is_root || std::env::var_os("CI").is_none(), "mounting small file systems needs root");
+        if !is_root {
+            println!("SKIPPED: mounting small file systems needs root");
+        }
+        Ok(is_root)
+    }
+
     /// Moves the data of a stopped server to a file system of its own.
-    fn replace(&mut self, dir: &Path) -> Result<()> {
+    pub fn replace(&mut self, dir: &Path) -> Result<()> {
         let old = dir.with_extension("old");
         fs::rename(dir, &old)?;
         fs::create_dir(dir)?;
@@ -44,7 +54,8 @@ impl Small {
     }
 }
 
-fn fill(dir: &Path) -> Result<PathBuf> {
+/// Leaves no room. Returns the file that takes it.
+pub fn fill(dir: &Path) -> Result<PathBuf> {
     let filler = dir.join("filler");
     // In pieces, because a request for more than is free gets nothing.
     let file = fs::File::create(&filler)?;
@@ -68,9 +79,7 @@ fn replicas_run(stack: &Stack) -> Result<bool> {
 
 #[test]
 fn full_disks_refuse_growth_and_heal() -> Result<()> {
-    if !nix::unistd::Uid::effective().is_root() {
-        ensure!(std::env::var_os("CI").is_none(), "mounting small file systems needs root");
-        println!("SKIPPED: mounting small file systems needs root");
+    if !Small::can_be_made()? {
         return Ok(());
     }
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;

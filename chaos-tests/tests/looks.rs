@@ -51,16 +51,13 @@ fn row<'a>(rows: &'a Value, key: &str, wanted: &str) -> Result<&'a Value> {
     found.with_context(|| format!("no {key} {wanted} in {rows}"))
 }
 
-/// Files that come and go until this returns from `look`.
-fn under_load<T>(dir: &Path, look: impl FnOnce() -> Result<T>) -> Result<T> {
+/// Does `round` again and again, with its number, until `look` returns.
+pub fn while_busy<T>(round: impl Fn(u64) -> Result<()> + Sync, look: impl FnOnce() -> Result<T>) -> Result<T> {
     let (stop, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|s| {
         let load = s.spawn(|| -> Result<()> {
             while !stop.load(Ordering::Relaxed) {
-                let name = dir.join(format!("load-{}", rounds.fetch_add(1, Ordering::Relaxed) % 50));
-                fs::write(&name, [7; 20_000])?;
-                ensure!(fs::read(&name)?.len() == 20_000);
-                ensure!(fs::metadata(dir.join("absent")).is_err());
+                round(rounds.fetch_add(1, Ordering::Relaxed))?;
             }
             Ok(())
         });
@@ -69,6 +66,18 @@ fn under_load<T>(dir: &Path, look: impl FnOnce() -> Result<T>) -> Result<T> {
         load.join().map_err(|_| anyhow::anyhow!("the load panicked"))??;
         seen
     })
+}
+
+/// Files are written, read and looked for in `dir` until `look` returns.
+fn under_load<T>(dir: &Path, look: impl FnOnce() -> Result<T>) -> Result<T> {
+    let round = |n: u64| -> Result<()> {
+        let name = dir.join(format!("load-{}", n % 50));
+        fs::write(&name, [7; 20_000])?;
+        ensure!(fs::read(&name)?.len() == 20_000);
+        ensure!(fs::metadata(dir.join("absent")).is_err());
+        Ok(())
+    };
+    while_busy(round, look)
 }
 
 #[test]
@@ -127,7 +136,7 @@ fn each_call_is_told_with_process_path_and_result_also_by_the_next_client() -> R
     let args = ["trace", &point, "--json", "--pid", &own, "--op", "create,unlink,lookup", "--count", "40"];
     let mut trace = Command::new(stack.program()).args(args).envs(stack.env()).stdout(Stdio::piped()).spawn()?;
     let lines = BufReader::new(trace.stdout.take().context("no pipe")?).lines();
-    let (stop, client) = (AtomicBool::new(false), stack.clients[0].processes().client.context("no client")?);
+    let (stop, client) = (AtomicBool::new(false), stack.clients[0].client()?);
     let read = || -> Result<Vec<Value>> {
         let mut told = Vec::new();
         for line in lines {
@@ -173,22 +182,28 @@ fn each_call_is_told_with_process_path_and_result_also_by_the_next_client() -> R
 #[test]
 #[allow(clippy::disallowed_methods)] // prints how long calls take with a reader and without one
 fn a_slow_reader_holds_up_no_application_and_learns_what_it_has_lost() -> Result<()> {
-    let stack = stack()?;
-    fs::read_dir(stack.at(0))?.for_each(drop); // now the client knows what is absent, and asks no metanode each time
+    let mut stack = stack()?;
+    // At this one no command ever looks.
+    let unseen = stack.mount_supervised("home", &["--no-protect"], &[])?;
+    for mount in [0, unseen] {
+        fs::read_dir(stack.at(mount))?.for_each(drop); // now the client knows what is absent, and asks no metanode
+    }
     let mut names = 0..; // the kernel remembers for a second that a name is absent
-    let mut flood = || {
+    let mut flood = |mount: usize| {
         let begun = std::time::Instant::now();
         for n in names.by_ref().take(FLOOD as usize) {
-            drop(fs::metadata(stack.at(0).join(format!("absent-{n}"))));
+            drop(fs::metadata(stack.at(mount).join(format!("absent-{n}"))));
         }
         begun.elapsed()
     };
     let point = stack.at(0).canonicalize()?;
+    drop(Trace::begin(&point, TraceFilter::default())?);
+    println!("{FLOOD} calls in a mount that was never looked at, where a reader has gone, and while a reader sleeps:");
     for round in 0..3 {
-        let alone = flood();
+        let (never, gone) = (flood(unseen), flood(0));
         let mut trace = Trace::begin(&point, TraceFilter { calls: vec!["lookup".into()], ..TraceFilter::default() })?;
-        let watched = flood();
-        println!("round {round}: {FLOOD} calls took {alone:?}, and {watched:?} while a reader slept");
+        let watched = flood(0);
+        println!("  round {round}: {never:?}, {gone:?}, {watched:?}");
         let (mut told, mut lost) = (0, 0);
         while let Some(batch) = trace.next(1_000)? {
             told += batch.calls.len() as u64;

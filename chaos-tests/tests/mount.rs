@@ -12,7 +12,7 @@ use fusefs_local_cluster::Shape;
 use fusefs_types::limits;
 use std::{
     fs,
-    io::{Read, Write},
+    io::{BufRead, BufReader, Read, Write},
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
     process::Command,
@@ -253,7 +253,7 @@ fn an_overlay_has_its_upper_layer_on_a_volume() -> Result<()> {
 #[test]
 fn appends_of_two_clients_never_overwrite_each_other() -> Result<()> {
     let stack = stack("append", 2, &[])?;
-    const LINES: usize = 200;
+    const LINES: usize = 1_000;
     std::thread::scope(|s| -> Result<()> {
         let run = |i: usize| {
             let path = stack.at(i).join("log");
@@ -271,12 +271,45 @@ fn appends_of_two_clients_never_overwrite_each_other() -> Result<()> {
         }
         Ok(())
     })?;
-    let text = fs::read_to_string(stack.at(0).join("log"))?;
-    let mut lines: Vec<_> = text.lines().collect();
-    ensure!(lines.len() == 2 * LINES, "{} lines instead of {}", lines.len(), 2 * LINES);
-    lines.sort_unstable();
-    lines.dedup();
-    ensure!(lines.len() == 2 * LINES, "lines were torn or doubled");
+    for i in 0..2 {
+        let text = fs::read_to_string(stack.at(i).join("log"))?;
+        ensure!(text.lines().count() == 2 * LINES, "{} lines instead of {}", text.lines().count(), 2 * LINES);
+        for client in 0..2 {
+            let mine = text.lines().filter(|line| line.starts_with(&format!("client {client} ")));
+            let want = (0..LINES).map(|n| format!("client {client} line {n:06}"));
+            ensure!(mine.eq(want), "lines of client {client} were torn, doubled, or in another order");
+        }
+    }
+    Ok(())
+}
+
+/// Who reads at the end of a log that a writer had opened before sees each line whole and in its place.
+#[test]
+fn a_log_is_followed_while_it_grows() -> Result<()> {
+    const LINES: usize = 20_000;
+    let stack = stack("follow", 1, &[])?;
+    let line = |n: usize| format!("{n:06} {}\n", "x".repeat(n % 90));
+    let path = stack.at(0).join("log");
+    let mut log = fs::OpenOptions::new().create(true).append(true).open(&path)?;
+    let mut reader = BufReader::new(fs::File::open(&path)?);
+    let writer = std::thread::spawn(move || (0..LINES).try_for_each(|n| log.write_all(line(n).as_bytes())));
+    let (mut have, mut seen) = (Vec::new(), 0);
+    loop {
+        let over = writer.is_finished();
+        if reader.read_until(b'\n', &mut have)? == 0 {
+            if over {
+                break;
+            }
+            std::thread::yield_now();
+        }
+        if have.ends_with(b"\n") {
+            let (have, want) = (std::mem::take(&mut have), line(seen));
+            ensure!(have == want.as_bytes(), "{:?} instead of {want:?}", String::from_utf8_lossy(&have));
+            seen += 1;
+        }
+    }
+    writer.join().map_err(|_| anyhow::anyhow!("writer panicked"))??;
+    ensure!(seen == LINES && have.is_empty(), "{seen} lines and {} bytes instead of {LINES} lines", have.len());
     Ok(())
 }
 

@@ -96,12 +96,12 @@ fn work(dir: &Path, stop: &AtomicBool, rounds: &AtomicU64) -> Result<Duration> {
     Ok(Duration::from_nanos(slowest))
 }
 
-fn content(round: u64) -> Vec<u8> {
+pub(crate) fn content(round: u64) -> Vec<u8> {
     vec![round as u8; FILE_BYTES]
 }
 
 /// Replaces a secret as orchestrators do: whole or not at all.
-fn replace(file: &Path, text: &str) -> Result<()> {
+pub(crate) fn replace(file: &Path, text: &str) -> Result<()> {
     let fresh = file.with_extension("new");
     fs::write(&fresh, text)?;
     fs::set_permissions(&fresh, Permissions::from_mode(0o600))?;
@@ -137,7 +137,7 @@ fn the_cluster_token_changes_three_times_under_load() -> Result<()> {
         let said = String::from_utf8_lossy(&first.stderr);
         ensure!(said.contains("no valid cluster token"), "the first token is still good: {said}");
         // The successor opens the session with what the token file says now.
-        sigkill(stack.clients[0].processes().client.context("no client")?)?;
+        sigkill(stack.clients[0].client()?)?;
         load.goes_on()
     })
     .with_context(|| stack.clients[0].child.log_tail())
@@ -190,6 +190,16 @@ fn mount_tokens_are_renewed_by_plugins_that_hand_mounts_over() -> Result<()> {
     mount_tokens_are_renewed(Runtime::Mountd)
 }
 
+/// Removes what is in a directory.
+pub(crate) fn clear(dir: &Path) -> Result<()> {
+    for entry in fs::read_dir(dir)?.collect::<Result<Vec<_>, _>>()? {
+        let path = entry.path();
+        let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        removed.with_context(|| path.display().to_string())?;
+    }
+    Ok(())
+}
+
 #[test]
 fn the_keys_of_a_store_change_three_times_under_load() -> Result<()> {
     let tmp = scratch()?;
@@ -231,12 +241,7 @@ fn the_keys_of_a_store_change_three_times_under_load() -> Result<()> {
         Ok(())
     })
     .with_context(|| stack.clients[0].child.log_tail())?;
-    // Metanodes remove the objects with the present keys.
-    for entry in fs::read_dir(busy)?.collect::<Result<Vec<_>, _>>()? {
-        let path = entry.path();
-        let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-        removed.with_context(|| path.display().to_string())?;
-    }
+    clear(busy)?; // metanodes remove the objects with the present keys
     let left = || objects_in(&buckets.join(versitygw::BUCKET));
     eventually(SOON, || Ok(left()?.is_empty())).with_context(|| format!("left: {:?}", left()))
 }

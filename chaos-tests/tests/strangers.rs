@@ -26,7 +26,7 @@ const COST_MAX: u64 = 512 << 20;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Most resident bytes that a process has had until now.
-fn peak(pid: u32) -> Result<u64> {
+pub(crate) fn peak(pid: u32) -> Result<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no peak")?;
     Ok(line.split_whitespace().next().context("no number")?.parse::<u64>()? << 10)

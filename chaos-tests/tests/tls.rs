@@ -156,7 +156,7 @@ fn restart(stack: &mut Stack, load: &Load) -> Result<()> {
 }
 
 fn kill_client(client: &MountedClient) -> Result<()> {
-    let pid = client.processes().client.context("no client")?;
+    let pid = client.client()?;
     Ok(kill(Pid::from_raw(pid as i32), Signal::SIGKILL)?)
 }
 

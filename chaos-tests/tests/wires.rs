@@ -132,8 +132,8 @@ fn one_round(dir: &Path, round: u64, lines: usize) -> Result<()> {
 
 /// What was seen of a fault while it lasted.
 struct Seen {
-    /// Seconds until status named it; None = it need not.
-    named: Option<f64>,
+    /// Seconds until status named it.
+    named: f64,
     /// Packets, requests or processes that it hit.
     hits: u64,
 }
@@ -185,7 +185,7 @@ const ROWS: &[(&str, Row)] = &[
     ("the client alone does not reach the store", |f| f.cut(&[(Clients, Store)], &["client ", "object store"], SMALL)),
     ("a tenth of all packets is lost", |f| {
         let cut = f.wires.lossy("0.1")?;
-        let lasted = f.lasts(&[], ALL, Duration::ZERO);
+        let lasted = f.lasts(&["the network loses packets"], ALL, Duration::ZERO);
         Ok(Seen { named: lasted?, hits: cut.lost()? })
     }),
     ("the store refuses every second request", |f| f.store(GateMode::Half, "store failed", ALL, Duration::ZERO)),
@@ -225,12 +225,12 @@ impl Faults<'_> {
     }
 
     /// Waits until one line of status has all these words; returns the seconds that it took, which are not more than
-    /// `limit`. Standard error does not count: that a call failed names no fault.
+    /// `limit`. Standard error counts only if the words name it: that a call failed names no fault.
     fn says(&self, words: &[&str], limit: Duration) -> Result<f64> {
         let (begin, mut all) = (now_ns(), String::new());
         let said = eventually(limit, || {
             all = self.status()?;
-            let mut said = all.lines().filter(|line| !line.starts_with(ERROR));
+            let mut said = all.lines().filter(|line| words.contains(&ERROR) || !line.starts_with(ERROR));
             Ok(said.any(|line| words.iter().all(|word| line.contains(word))))
         });
         said.with_context(|| format!("no line of status has {words:?}. It says:\n{all}"))?;
@@ -241,9 +241,9 @@ impl Faults<'_> {
 
     /// Waits until status has named the fault, these threads have worked beside it, and it has lasted for `least`.
     /// Returns the seconds until status named it.
-    fn lasts(&self, words: &[&str], who: Range<usize>, least: Duration) -> Result<Option<f64>> {
+    fn lasts(&self, words: &[&str], who: Range<usize>, least: Duration) -> Result<f64> {
         let begin = now_ns();
-        let named = if words.is_empty() { None } else { Some(self.says(words, NAMED)?) };
+        let named = self.says(words, NAMED)?;
         loop {
             self.work.goes_on(who.clone())?;
             if seconds(begin) >= least.as_secs_f64() {
@@ -268,7 +268,7 @@ impl Faults<'_> {
     }
 
     /// Stops these processes with SIGSTOP while `during` runs: they accept connections and do not answer.
-    fn stopped(children: &[&Child], during: impl FnOnce() -> Result<Option<f64>>) -> Result<Seen> {
+    fn stopped(children: &[&Child], during: impl FnOnce() -> Result<f64>) -> Result<Seen> {
         let pids: Vec<u32> = children.iter().filter_map(|child| child.pid()).collect();
         let signal = |signal| pids.iter().try_for_each(|pid| kill(Pid::from_raw(*pid as i32), signal));
         signal(Signal::SIGSTOP)?;
@@ -308,8 +308,12 @@ impl Faults<'_> {
     fn masters_die(&mut self) -> Result<Seen> {
         let leader = self.leading_master()?;
         let dead = [leader, (leader + 1) % MASTERS];
+        let [first, second] = [self.addr(Master(dead[0]))?, self.addr(Master(dead[1]))?];
         let hits = dead.iter().filter(|m| self.stack.servers.masters[**m].kill()).count() as u64;
-        let lasted = self.lasts(&["no master answers; the mount goes on"], ALL, AWAY);
+        let lasted = self.lasts(&["no master answers; the mount goes on"], ALL, AWAY).and_then(|named| {
+            self.says(&[ERROR, "no quorum: only 1 of 3", &first, &second], NAMED)?;
+            Ok(named)
+        });
         dead.iter().try_for_each(|m| self.stack.servers.masters[*m].start())?;
         dead.iter().try_for_each(|m| self.stack.servers.masters[*m].wait_http("/readyz"))?;
         Ok(Seen { named: lasted?, hits })
@@ -323,8 +327,7 @@ impl Faults<'_> {
         let forgotten = self.says(&["no problems"], NAMED).context("it is over")?;
         self.work.goes_on(ALL).context("it is over")?;
         let [small, large] = [SMALL, LARGE].map(|who| self.work.longest_ms(who));
-        let named = named.map_or("-".into(), |s| format!("{s:.1} s"));
-        Ok(format!("{small:>8} ms {large:>8} ms {named:>8} {forgotten:>6.1} s {hits:>8}"))
+        Ok(format!("{small:>8} ms {large:>8} ms {named:>6.1} s {forgotten:>6.1} s {hits:>8}"))
     }
 
     /// Plays all faults, one after the other; returns those that failed.

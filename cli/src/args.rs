@@ -1,5 +1,6 @@
 //! Command line of `fusefs`: parsed here, resolved once in `resolve.rs`, executed in `cmd/`.
 
+mod bench;
 mod cluster;
 mod context;
 #[cfg(feature = "csi")]
@@ -17,11 +18,15 @@ mod masters;
 mod messages_tests;
 mod mount;
 mod nodes;
+mod quota;
 mod read;
 mod session;
+mod store;
 mod tls;
 mod token;
+mod trash;
 
+pub use bench::BenchArgs;
 pub use cluster::ClusterArgs;
 pub use context::ContextCommand;
 #[cfg(feature = "csi")]
@@ -33,18 +38,22 @@ pub use csi_pods::{CsiPodArgs, PullPolicyArg};
 pub use dev::DevArgs;
 pub use doctor::DoctorArgs;
 pub use fsck::FsckArgs;
-pub use look::{PathArgs, StatsArgs, TopArgs, TraceArgs};
+pub use look::{PathArgs, StatsArgs, TopArgs, TraceArgs, WarmArgs};
 pub use masters::MasterCommand;
+pub use mount::{
+    CloseArg, JournalCommand, KeeperArgs, MountArgs, MountOptions, PartArgs, RecoveryArg, SquashArg, UmountArgs,
+    UpgradeArgs,
+};
 #[cfg(feature = "csi")]
 pub use mount::{FusePodArgs, MountdArgs};
-pub use mount::{
-    JournalCommand, KeeperArgs, MountArgs, MountOptions, PartArgs, RecoveryArg, SquashArg, UmountArgs, UpgradeArgs,
-};
 pub use nodes::{NodeCommand, PartitionCommand};
+pub use quota::QuotaCommand;
 pub use read::read;
 pub use session::SessionCommand;
+pub use store::StoreCommand;
 pub use tls::TlsCommand;
 pub use token::TokenCommand;
+pub use trash::{TrashArgs, TrashCommand};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use fusefs_types::{FsError, Mode, hooks::HOOKS, units};
@@ -129,7 +138,7 @@ pub enum CliCommand {
     /// Run the CSI driver: volumes for orchestrators such as Kubernetes.
     #[cfg(feature = "csi")]
     Csi(Box<CsiArgs>),
-    /// Object stores: add, list, show, probe, remove, set-default.
+    /// Object stores: add, list, show, probe, keys, remove, set-default.
     #[command(subcommand)]
     Store(StoreCommand),
     /// Volumes: create, list, show, expand, set, chown, delete.
@@ -167,11 +176,20 @@ pub enum CliCommand {
     Info(PathArgs),
     /// Count files, directories and bytes below a directory. The metanodes count, and no access goes through the mount.
     Du(PathArgs),
+    /// Fetch files and directories into the mount's disk cache. What is there already is skipped.
+    Warm(WarmArgs),
+    /// Quotas of directories: limit what one may have with everything in it.
+    #[command(subcommand)]
+    Quota(QuotaCommand),
+    /// What was removed and is still kept: list it, restore it, or free it now.
+    #[command(subcommand)]
+    Trash(TrashCommand),
     /// Print what your mounts on this machine have counted, in the text format of Prometheus.
     Metrics,
     /// Check a volume's metadata and objects against each other, online, and repair what is safe.
     Fsck(FsckArgs),
-    /// Measure a directory on fusefs (or any file system) beside a local one.
+    /// Measure a directory on fusefs (or any file system) beside a local one and other file systems.
+    #[command(after_long_help = bench::HELP)]
     Bench(Box<BenchArgs>),
     /// Print a shell completion script. It knows volumes, stores, contexts and mounts, too.
     Completions {
@@ -293,90 +311,6 @@ pub enum StoreKindArg {
     Dir,
 }
 
-/// `fusefs store`.
-#[derive(Debug, Subcommand)]
-pub enum StoreCommand {
-    /// Add an object store; it is probed first and refused when unreachable or unsafe.
-    Add {
-        /// Name for people.
-        name: String,
-        /// S3: http(s)://HOST[:PORT]/BUCKET[/PREFIX], or s3://BUCKET[/PREFIX] for AWS. Dir: an absolute path.
-        url: String,
-        /// Region.
-        #[arg(long, default_value = "us-east-1")]
-        region: String,
-        /// Name of the credential that each master reads from its credentials directory; empty = the masters' standard
-        /// AWS chain.
-        #[arg(long, default_value = "")]
-        credential: String,
-        /// Use virtual-hosted addressing instead of path style.
-        #[arg(long)]
-        virtual_hosted: bool,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-    /// List object stores.
-    List {
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Show one store with its last probe.
-    Show {
-        /// Name.
-        name: String,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Probe a store again: write, read back, range read, delete, conditional create.
-    Probe {
-        /// Name.
-        name: String,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Forget a store that no volume uses. Nothing in the bucket is deleted.
-    Remove {
-        /// Name.
-        name: String,
-        /// Also while objects that ended mounts have left may still be in it: the masters will not delete them.
-        #[arg(long)]
-        force: bool,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Use this store for new volumes that name none.
-    SetDefault {
-        /// Name.
-        name: String,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-}
-
 /// `fusefs volume`.
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
@@ -405,6 +339,9 @@ pub enum VolumeCommand {
         /// Permission bits of the root directory, octal.
         #[arg(long, default_value = "0755", value_parser = parse_mode)]
         mode: Mode,
+        /// Keep what is removed for this time, so that `fusefs trash restore` gives it back; 0 = not at all.
+        #[arg(long, default_value = "0", value_parser = trash::keep, value_name = "TIME")]
+        trash: u64,
         /// Cluster.
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -454,13 +391,17 @@ pub enum VolumeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Change how many replicas each partition of a volume has. The masters make or remove them in the background.
+    /// Change how many replicas each partition of a volume has, or for how long it keeps what is removed.
     Set {
         /// Name.
         name: String,
-        /// Replicas of each partition. 3 survive the loss of one metanode, 5 that of two.
+        /// Replicas of each partition. 3 survive the loss of one metanode, 5 that of two. The masters make or remove
+        /// them in the background.
         #[arg(long, value_name = "N")]
-        replicas: u32,
+        replicas: Option<u32>,
+        /// Keep what is removed for this time, for example 24h. Also what was removed before. 0 = free all of it now.
+        #[arg(long, value_parser = trash::keep, value_name = "TIME")]
+        trash: Option<u64>,
         /// Cluster.
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -517,37 +458,6 @@ pub struct StatusArgs {
     /// Cluster.
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Output.
-    #[command(flatten)]
-    pub output: Output,
-}
-
-/// `fusefs bench`.
-#[derive(Debug, Clone, Args)]
-pub struct BenchArgs {
-    /// Directory on the file system to measure; a fresh subdirectory is used and removed.
-    pub dir: PathBuf,
-    /// Local directory measured in the same run for the ratios.
-    #[arg(long, default_value = "/tmp", value_name = "DIR")]
-    pub local: PathBuf,
-    /// Files per metadata row.
-    #[arg(long, default_value_t = 2000, value_name = "N")]
-    pub files: usize,
-    /// MiB of the big file.
-    #[arg(long, default_value_t = 256, value_name = "MIB")]
-    pub big_mib: u64,
-    /// Files in the tar row.
-    #[arg(long, default_value_t = 5000, value_name = "N")]
-    pub tar_files: usize,
-    /// Thread counts of the metadata rows.
-    #[arg(long, default_value = "1,8", value_delimiter = ',', value_name = "N,...")]
-    pub threads: Vec<usize>,
-    /// Only rows whose name contains this.
-    #[arg(long, default_value = "", value_name = "TEXT")]
-    pub only: String,
-    /// Also mount a built-in passthrough through the same FUSE adapter and measure it: what FUSE alone costs.
-    #[arg(long)]
-    pub floor: bool,
     /// Output.
     #[command(flatten)]
     pub output: Output,

@@ -140,14 +140,9 @@ impl ClusterClient {
         self.masters.call_within(call, limit).await
     }
 
-    /// As [`ClusterClient::ask`], but it ends when `over` does.
-    pub async fn ask_until(
-        &self,
-        call: MasterCall,
-        limit: Duration,
-        over: impl Future<Output = ()>,
-    ) -> Result<MasterReply, MasterRefusal> {
-        self.masters.call_until(call, limit, over).await
+    /// As [`ClusterClient::ask`], but it ends some 2 s after the masters have lost their quorum.
+    pub async fn ask_with_quorum(&self, call: MasterCall, limit: Duration) -> Result<MasterReply, MasterRefusal> {
+        self.masters.call_with_quorum(call, limit).await
     }
 
     /// As [`ClusterClient::call`] with a limit of its own.

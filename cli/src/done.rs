@@ -55,12 +55,16 @@ pub enum Done {
         /// Whether its last object is removed, too.
         removed: bool,
     },
-    /// `volume set`.
-    Replicas {
+    /// `volume set`: what was set.
+    VolumeSet {
         /// Name.
         volume: String,
         /// Replicas that each partition is to have.
-        replicas: u32,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        replicas: Option<u32>,
+        /// For how many seconds it keeps what is removed.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        trash_s: Option<u64>,
     },
     /// `node drain`, `node undrain`.
     Drained {
@@ -114,6 +118,13 @@ pub enum Done {
         client: String,
         /// False: decided, and partitions that are away carry it out when they return.
         ended: bool,
+    },
+    /// `quota remove`.
+    QuotaRemoved {
+        /// The directory.
+        path: PathBuf,
+        /// True.
+        removed: bool,
     },
     /// `token create`, `node token`.
     TokenCreated {

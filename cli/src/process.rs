@@ -1,11 +1,23 @@
 //! What processes of the program begin with.
 
 use anyhow::Result;
-use std::ffi::OsString;
+use std::{ffi::OsString, time::Duration};
+
+/// How long threads may still wait for a disk when all else of a process has ended.
+pub const THREADS_MAX: Duration = Duration::from_secs(2);
 
 /// What the asynchronous part of a process runs on.
 pub fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().enable_all().build()?)
+}
+
+/// Runs the client of a mount. Threads that still wait for the disk of its cache at the end are left behind: an unmount
+/// must not wait for them.
+pub fn run_client<T>(client: impl Future<Output = T>) -> Result<T> {
+    let runtime = runtime()?;
+    let ended = runtime.block_on(client);
+    runtime.shutdown_timeout(THREADS_MAX);
+    Ok(ended)
 }
 
 /// Makes the memory of this process private: it may hold tokens, keys and other people's data. Other processes of its
@@ -36,6 +48,18 @@ pub fn common_args(log: &str, json: bool) -> Vec<OsString> {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
+    #[test]
+    fn a_client_ends_although_a_thread_hangs_in_a_disk() {
+        let (end, disk) = std::sync::mpsc::channel::<()>();
+        let ended = super::run_client(async move {
+            let (begun, started) = tokio::sync::oneshot::channel();
+            tokio::task::spawn_blocking(move || begun.send(()).is_ok() && disk.recv().is_ok());
+            started.await.is_ok()
+        });
+        assert!(ended.unwrap());
+        drop(end);
+    }
+
     #[test]
     fn a_process_with_secrets_cannot_be_read() {
         super::keep_secrets();

@@ -10,6 +10,8 @@ const LINE_EVERY: Duration = Duration::from_secs(10);
 const CHANGE_EVERY: Duration = Duration::from_millis(200);
 /// A rate that was measured for less says nothing about the time left.
 const RATE_AFTER: Duration = Duration::from_secs(1);
+/// Columns of a terminal that does not tell them.
+const USUAL_COLUMNS: u16 = 80;
 /// Longest time left that is told.
 const LEFT_SECONDS_MAX: f64 = 30.0 * 24.0 * 3600.0;
 
@@ -33,15 +35,22 @@ impl Progress {
 
     /// So many are done now, of so many.
     pub fn at(&mut self, done: u64, total: u64) {
+        let (words, before) = (self.words, self.before);
+        self.tell(|elapsed| line(words, (before, done, total), elapsed));
+    }
+
+    /// Says how far it is in another line, made of the time since the beginning. Not more often than is good to read.
+    pub fn tell(&mut self, text: impl FnOnce(Duration) -> String) {
         let every = if self.terminal { CHANGE_EVERY } else { LINE_EVERY };
         if self.told.elapsed() < every {
             return;
         }
         self.told = Instant::now();
-        let line = line(self.words, (self.before, done, total), self.begun.elapsed());
+        let line = text(self.begun.elapsed());
         self.clear();
         if self.terminal {
-            crate::out::tell(format_args!("{line}"));
+            let columns = rustix::termios::tcgetwinsize(std::io::stderr()).map_or(0, |size| size.ws_col);
+            crate::out::tell(format_args!("{}", in_one_row(&line, columns)));
         } else {
             eprintln!("{line}");
         }
@@ -69,18 +78,28 @@ impl Drop for Progress {
     }
 }
 
+/// As much of a line as has room in one row of the terminal: the next line erases no more. 0 columns: it tells none.
+fn in_one_row(line: &str, columns: u16) -> String {
+    let columns = if columns == 0 { USUAL_COLUMNS } else { columns };
+    line.chars().take(usize::from(columns) - 1).collect()
+}
+
 /// `counts`: done before, done now, and all.
 fn line((verb, noun): (&str, &str), counts: (u64, u64, u64), elapsed: Duration) -> String {
     let (before, done, total) = counts;
     let percent = done.min(total) * 100 / total.max(1);
     let mut text = format!("{done} of {total} {noun} {verb} ({percent} %)");
-    let (here, seconds) = (done.saturating_sub(before), elapsed.as_secs_f64());
-    if here > 0 && elapsed >= RATE_AFTER {
-        let rate = here as f64 / seconds;
-        let left = Duration::from_secs_f64((total.saturating_sub(done) as f64 / rate).min(LEFT_SECONDS_MAX));
-        text += &format!(", {rate:.0}/s, {} left", lasting(left.as_millis() as u64));
+    if let Some((rate, left)) = rate(done.saturating_sub(before), total.saturating_sub(done), elapsed) {
+        text += &format!(", {rate:.0}/s, {left} left");
     }
     text
+}
+
+/// How much is done in a second, and how long the rest takes. None = that cannot be said yet.
+pub fn rate(done: u64, rest: u64, elapsed: Duration) -> Option<(f64, String)> {
+    let rate = Some(done as f64 / elapsed.as_secs_f64()).filter(|_| done > 0 && elapsed >= RATE_AFTER)?;
+    let left = Duration::from_secs_f64((rest as f64 / rate).min(LEFT_SECONDS_MAX));
+    Some((rate, lasting(left.as_millis() as u64)))
 }
 
 #[cfg(test)]
@@ -95,5 +114,12 @@ mod tests {
         assert_eq!(line(words, (0, 0, 0), Duration::from_secs(10)), "0 of 0 objects read (0 %)");
         assert_eq!(line(words, (0, 5, 9), Duration::from_millis(1)), "5 of 9 objects read (55 %)");
         assert!(line(words, (0, 1, u64::MAX / 200), Duration::from_secs(9)).ends_with(" 720 h left"));
+    }
+
+    #[test]
+    fn a_line_on_a_terminal_leaves_its_last_column_free() {
+        assert_eq!(in_one_row("1 of 9 names", 8), "1 of 9 ");
+        assert_eq!(in_one_row("1 of 9 names", 1), "");
+        assert_eq!(in_one_row(&"x".repeat(100), 0).len(), 79);
     }
 }

@@ -40,7 +40,7 @@ pub fn missing(key: &str) -> Error {
 }
 
 /// What is wrong with a file, and where.
-fn in_line(text: &str, e: &toml::de::Error) -> String {
+pub fn in_line(text: &str, e: &toml::de::Error) -> String {
     let before = text.as_bytes().iter().take(e.span().map_or(0, |span| span.start));
     format!("line {}: {}", 1 + before.filter(|byte| **byte == b'\n').count(), e.message())
 }

@@ -9,6 +9,7 @@ use fusefs_types::{
     },
     ops::PartitionUsage,
     problems::lasting,
+    trash::kept_seconds,
 };
 use serde_json::{Value, json as j};
 
@@ -88,6 +89,7 @@ pub fn volume(v: &VolumeRecord) -> Value {
         "inodes": v.inodes, "replicas": v.replicas, "redundancy": v.redundancy, "usage": usage(&v.usage),
         "owner": format!("{}:{}", root.uid, root.gid), "mode": format!("{:04o}", root.mode),
         "labels": v.labels.iter().cloned().collect::<std::collections::BTreeMap<_, _>>(),
+        "trash_s": kept_seconds(&v.labels).unwrap_or(0),
     })
 }
 
@@ -95,8 +97,23 @@ fn usage(u: &PartitionUsage) -> Value {
     j!({
         "inodes": u.inodes, "bytes": u.bytes, "inline_bytes": u.inline_bytes, "transactions": u.transactions,
         "operations": u.operations, "orphans": u.orphans, "objects": u.objects, "object_bytes": u.stored_bytes,
-        "object_bytes_live": u.live_bytes,
+        "object_bytes_live": u.live_bytes, "trash_inodes": u.trash_inodes, "trash_bytes": u.trash_bytes,
     })
+}
+
+/// What files take, without the trash.
+pub fn used(u: &PartitionUsage) -> String {
+    format!("{} in {} inodes", bytes(u.bytes.saturating_sub(u.trash_bytes)), u.live_inodes())
+}
+
+/// What only the trash keeps, and for how long.
+pub fn trash(v: &VolumeRecord) -> String {
+    let has = format!("{} in {} inodes", bytes(v.usage.trash_bytes), v.usage.trash_inodes);
+    match kept_seconds(&v.labels).unwrap_or(0) {
+        0 if v.usage.trash_inodes == 0 => "off".into(),
+        0 => format!("off; {has} are being freed"),
+        s => format!("{has}, kept for {}", lasting(s.saturating_mul(1000))),
+    }
 }
 
 /// Partition as JSON, its counters beside its record.

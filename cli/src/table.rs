@@ -31,7 +31,12 @@ impl Table {
 
     /// Adds a row.
     pub fn row<const N: usize>(&mut self, cells: [&dyn Display; N]) {
-        self.rows.push(cells.iter().map(|cell| plain(&cell.to_string())).collect());
+        self.cells(cells.iter().map(|cell| cell.to_string()));
+    }
+
+    /// Adds a row whose columns depend on what is known.
+    pub fn cells(&mut self, cells: impl Iterator<Item = String>) {
+        self.rows.push(cells.map(|cell| plain(&cell)).collect());
     }
 
     /// Prints it.

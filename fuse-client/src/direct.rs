@@ -79,7 +79,7 @@ impl DirectClient {
                 tracing::warn!(%error, "the FUSE session ended with an error");
             }
         }
-        let end = self.vfs.data().shutdown(self.flush_timeout).await;
+        let end = self.vfs.shutdown(self.flush_timeout).await;
         if let Err(refusal) = self.meta.close(end.leftovers).await
             && refusal.error != FsError::Stale
         {

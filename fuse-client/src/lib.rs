@@ -4,7 +4,8 @@
 //! `vfs` takes its own request type and talks to metadata through the trait [`Meta`] and file data through `DataPath`,
 //! so that tests, the simulation and other gateways drive it without a kernel. `fuse` only translates. `client` is the
 //! process `fusefs client` of a mount, whose other processes are in `fusefs_mount_host`; [`DirectClient`] is a mount
-//! that has no others.
+//! that has no others. With [`delegations`] between `vfs` and the metadata client, a mount answers changes of names by
+//! itself.
 
 /// Standard error may be a pipe that is closed by now, as after `fusefs mount ... 2>&1 | head`. The standard library's
 /// macro panics then, and the mount has to go on.
@@ -17,6 +18,7 @@ macro_rules! eprintln {
 
 #[cfg(target_os = "linux")]
 pub mod client;
+pub mod delegations;
 mod direct;
 pub mod fuse;
 pub mod meta;

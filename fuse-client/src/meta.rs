@@ -5,12 +5,30 @@ pub use fusefs_meta_client::Holders;
 use async_trait::async_trait;
 use fusefs_meta_client::MetaClient;
 use fusefs_types::{
-    FsResult,
-    cluster::VolumeSpace,
+    FsResult, Ino, PartitionId,
+    answered::{AnsweredBatch, BatchAnswer},
+    cluster::{VolumeMap, VolumeSpace},
     ids::OpId,
     ops::{Read, ReadReply, Write, WriteReply},
 };
 use std::sync::Arc;
+
+/// Drops what is cached of these inodes.
+pub type Forget = Arc<dyn Fn(&[Ino]) + Send + Sync>;
+
+/// Why a caller waits for what this mount has answered by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Settle {
+    /// fsync(2), or a write with O_SYNC.
+    Sync,
+    /// close(2).
+    Close,
+    /// close(2) that waits for nothing. It only hears of what is lost.
+    QuickClose,
+    /// The inode is about to be cut. It may be the original of anything that this mount has made, wherever that is. A
+    /// partition that does not answer is waited for as long as before a removal, and nothing is an error.
+    Cut,
+}
 
 /// Metadata of one volume, as one session sees it. Implementations retry what is retryable with the same op id and
 /// follow the partition map; an error is final. [`MetaClient`] is the one of real mounts.
@@ -23,12 +41,25 @@ pub trait Meta: Send + Sync + 'static {
     async fn write_internal(&self, write: Write) -> FsResult<WriteReply>;
     /// One question, linearizable.
     async fn read(&self, read: Read) -> FsResult<ReadReply>;
+    /// Waits until what applications were told about the inode (None = everything) is on a quorum's disks. Where each
+    /// answer is a partition's, it is there.
+    async fn settle(&self, _ino: Option<Ino>, _why: Settle) -> FsResult<()> {
+        Ok(())
+    }
+    /// Whether this mount would answer a commit of a few bytes to this file by itself now; no RPC.
+    async fn answers(&self, _ino: Ino) -> bool {
+        false
+    }
     /// Tells the leaders soon, in the background, what [`Holders::closed`] returns: one of them waits for it.
     fn tell_closes(&self);
     /// The volume's space as last heard; no RPC.
     fn space(&self) -> VolumeSpace;
     /// Asks the masters for the space ahead of time, in the background; false when that was done a moment ago.
     fn recount(&self) -> bool;
+    /// Feature level that the partition of an inode surely has, 0 = not known; no RPC.
+    fn level(&self, _ino: Ino) -> u32 {
+        0
+    }
     /// Whether the session's lease is valid now, by CLOCK_BOOTTIME (PROTOCOL 13).
     fn lease_valid(&self) -> bool;
     /// Waits until the lease is valid again. [`fusefs_types::FsError::Stale`] when the session has ended.
@@ -48,6 +79,40 @@ pub trait Meta: Send + Sync + 'static {
     fn resume_commits(&self, unfinished: &[u64]);
     /// Sets what answers the leaders' questions about open files; called once, before the first operation.
     fn set_holders(&self, holders: Arc<dyn Holders>);
+    /// Sets what drops caches: `forget` is called when something that applications were told is not true any more,
+    /// although no other client has changed it. Called once, before the first operation.
+    fn on_loss(&self, _forget: Forget) {}
+}
+
+/// What [delegations](crate::delegations) need of metadata besides.
+#[async_trait]
+pub trait Partitions: Meta {
+    /// The newest partition map; no RPC.
+    fn map(&self) -> VolumeMap;
+    /// Tells a partition what this client has answered in its place, again and again until there is an answer: places
+    /// are counted. `opened`: files that the batch makes, or that were opened since the last one without a question.
+    /// Errors are final, but for [`fusefs_types::FsError::Unavailable`]: then the same call may be repeated.
+    async fn send_answered(
+        &self,
+        partition: PartitionId,
+        batch: &AnsweredBatch,
+        opened: &[Ino],
+    ) -> FsResult<BatchAnswer>;
+}
+
+#[async_trait]
+impl Partitions for MetaClient {
+    fn map(&self) -> VolumeMap {
+        MetaClient::map(self)
+    }
+    async fn send_answered(
+        &self,
+        partition: PartitionId,
+        batch: &AnsweredBatch,
+        opened: &[Ino],
+    ) -> FsResult<BatchAnswer> {
+        MetaClient::send_answered(self, partition, batch, opened).await
+    }
 }
 
 #[async_trait]
@@ -69,6 +134,9 @@ impl Meta for MetaClient {
     }
     fn recount(&self) -> bool {
         MetaClient::recount(self)
+    }
+    fn level(&self, ino: Ino) -> u32 {
+        MetaClient::level(self, ino)
     }
     fn lease_valid(&self) -> bool {
         MetaClient::lease_valid(self)

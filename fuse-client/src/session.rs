@@ -1,12 +1,13 @@
 //! What a client process begins with: its session, and the file system over it.
 
 use crate::{
-    Vfs, VfsSettings,
+    Meta, Vfs, VfsSettings,
+    delegations::{DelegationParts, Delegations},
     store_keys::open_store,
-    vfs::{VfsParts, handle::OpenTable},
+    vfs::{AtimePolicy, VfsParts, handle::OpenTable},
 };
 use fusefs_data_path::{
-    ObjectStore, Replay, StoreError,
+    AnswerRecords, CacheOwner, ObjectStore, Replay, StoreError,
     journal::{JournalError, JournalSettings},
 };
 use fusefs_meta_client::{Components, MetaClient, MetaSettings};
@@ -205,14 +206,54 @@ fn granted(
         (settings.validity, settings.validity, settings.validity);
     (vfs_settings.inodes, vfs_settings.dentries) = (settings.cache_inodes, settings.cache_inodes);
     vfs_settings.read_only = settings.mount.read_only;
+    vfs_settings.atime = match (settings.mount.flags.noatime, settings.mount.strictatime) {
+        (true, _) => AtimePolicy::Never,
+        (false, true) => AtimePolicy::Strict,
+        (false, false) => AtimePolicy::Relative,
+    };
+    vfs_settings.nodiratime = settings.mount.nodiratime;
     vfs_settings.users = settings.mount.users;
     vfs_settings.sync = settings.mount.flags.sync;
+    vfs_settings.quick_close = settings.mount.quick_close;
     vfs_settings.soft = settings.mount.io_timeout;
     vfs_settings.resumed = attach.token.incarnation.0 > 1;
     let mut data = settings.data.clone();
     data.problems = Some(meta.problems().clone());
     data.conditional_put = grant.store.probe.iter().any(|c| c.name.starts_with("conditional") && c.ok);
+    if let Some(disk) = &mut data.disk {
+        disk.owner = CacheOwner { cluster: grant.cluster, volume: grant.volume.id, store: grant.store.id };
+    }
     Ok((vfs_settings, store, data))
+}
+
+/// Whether a mount may ask for directories that it changes alone. It needs a journal besides.
+fn may_be_delegate(mount: &MountSettings) -> bool {
+    mount.delegations && !mount.read_only && !mount.flags.sync && !mount.fuser
+}
+
+/// Metadata of a mount: the client's own, unless this mount answers for partitions, or an earlier client process did.
+fn metadata(
+    settings: &ClientSettings,
+    meta: &Arc<MetaClient>,
+    clock: &Arc<dyn Clock>,
+    (journal, handles): (Option<&mut Replay>, &OpenTable),
+) -> Arc<dyn Meta> {
+    let asks = may_be_delegate(&settings.mount);
+    let records = journal.map(AnswerRecords::of).filter(|records| asks || records.left() > 0);
+    let Some(records) = records else { return meta.clone() };
+    let grant = meta.grant();
+    Arc::new(Delegations::new(DelegationParts {
+        meta: meta.clone(),
+        records,
+        clock: clock.clone(),
+        session: grant.session,
+        token: grant.token,
+        volume: grant.volume.id,
+        hash_key: grant.volume.hash_key,
+        open: handles.open_files(0).unwrap_or_default(),
+        asks,
+        problems: Some(meta.problems().clone()),
+    }))
 }
 
 /// What the file system of a session is made of. Reads the journal.
@@ -223,11 +264,12 @@ fn vfs_parts(
     attach: Attach,
     kept: Kept,
 ) -> Result<VfsParts, ClientError> {
-    let (settings, store, data) = granted(settings, meta, &clock, attach)?;
+    let (vfs_settings, store, data) = granted(settings, meta, &clock, attach)?;
     let (session, incarnation) = (meta.grant().session, meta.grant().token.incarnation);
-    let journal = kept.journal.map(|journal| Replay::read(journal, session)).transpose()?;
-    let (meta, open) = (meta.clone(), kept.handles);
-    Ok(VfsParts { settings, meta, store, data, clock, session, incarnation, open, journal })
+    let mut journal = kept.journal.map(|journal| Replay::read(journal, session)).transpose()?;
+    let open = kept.handles;
+    let meta = metadata(settings, meta, &clock, (journal.as_mut(), &open));
+    Ok(VfsParts { settings: vfs_settings, meta, store, data, clock, session, incarnation, open, journal })
 }
 
 /// The file system of a session. Must be called inside a tokio runtime.
@@ -241,6 +283,15 @@ pub(crate) fn file_system(
     Ok(Arc::new(Vfs::new(vfs_parts(settings, meta, clock, attach, kept)?)))
 }
 
+/// What an earlier mount has left in its journal and the volume does not take any more. It stays there.
+#[cfg(target_os = "linux")]
+pub(crate) struct Unfit {
+    /// Files with bytes that others have changed since.
+    pub files: usize,
+    /// There are changes of names that the mount had answered by itself.
+    pub names: bool,
+}
+
 /// Opens only the data path, over a journal of an earlier boot; see [`Vfs::after_reboot`].
 #[cfg(target_os = "linux")]
 pub(crate) async fn after_reboot(
@@ -249,7 +300,22 @@ pub(crate) async fn after_reboot(
     clock: Arc<dyn Clock>,
     attach: Attach,
     journal: JournalSettings,
-) -> Result<(Arc<fusefs_data_path::DataPath>, Vec<fusefs_types::Ino>), ClientError> {
+) -> Result<(Arc<fusefs_data_path::DataPath>, Unfit), ClientError> {
     let kept = Kept { journal: Some(journal), ..Kept::default() };
-    Ok(Vfs::after_reboot(vfs_parts(settings, meta, clock, attach, kept)?).await)
+    let parts = vfs_parts(settings, meta, clock, attach, kept)?;
+    let settled = parts.meta.settle(None, crate::meta::Settle::Sync);
+    let names = !names_written(settings, settled).await?; // files first, then their bytes
+    let (data, changed) = Vfs::after_reboot(parts).await;
+    Ok((data, Unfit { files: changed.len(), names }))
+}
+
+/// Waits until the volume has the changes of names that an earlier mount has answered by itself. False: it does not
+/// take some of them any more.
+#[cfg(target_os = "linux")]
+pub(crate) async fn names_written(
+    settings: &ClientSettings,
+    settled: impl Future<Output = fusefs_types::FsResult<()>>,
+) -> Result<bool, ClientError> {
+    let settled = tokio::time::timeout(settings.flush_timeout, settled).await;
+    settled.map(|written| written.is_ok()).map_err(|_| ClientError::Unwritten(1))
 }

@@ -13,20 +13,20 @@ use tokio::sync::Semaphore;
 
 /// Proofs of nodes that are checked at a time. Strangers may send some, too.
 const PROOFS_AT_ONCE: usize = 32;
-/// After so many refused proofs from one address, no more are checked from there until the first one is forgotten. A
-/// node plugin whose proof is refused comes again every 15 s.
+/// After so many refused proofs or logins from one address, no more are checked from there until the first one is
+/// forgotten. A node plugin whose proof is refused comes again every 15 s.
 const REFUSED_MAX: u32 = 16;
 /// How long it is remembered.
 const REFUSED_WITHIN_NS: u64 = 60_000_000_000;
-/// Addresses with refused proofs that are remembered.
+/// Addresses that are remembered.
 const ADDRESSES_MAX: usize = 4096;
 
-/// Refused proofs by the address that they came from: since when (boot ns), and how many. Each was a question to the
-/// API server.
+/// What was refused, by the address that it came from: since when (boot ns), and how many. Each proof was a question to
+/// the API server.
 #[derive(Default)]
-pub(crate) struct RefusedProofs(Mutex<BTreeMap<IpAddr, (u64, u32)>>);
+pub(crate) struct Refused(Mutex<BTreeMap<IpAddr, (u64, u32)>>);
 
-impl RefusedProofs {
+impl Refused {
     /// Whether an address has sent so many that its next one has to wait.
     pub(crate) fn are_many(&self, from: IpAddr, now: u64) -> bool {
         let lately = |since: u64| now.saturating_sub(since) < REFUSED_WITHIN_NS;
@@ -56,7 +56,9 @@ pub trait NodeProofs: Send + Sync + 'static {
 pub(crate) struct Access {
     pub(crate) proofs: OnceLock<Arc<dyn NodeProofs>>,
     pub(crate) checks: Semaphore,
-    pub(crate) refused: RefusedProofs,
+    pub(crate) refused: Refused,
+    /// Logins to the masters' page.
+    pub(crate) logins: Refused,
     /// Only a master that is a process of its own has one.
     pub(crate) audit: OnceLock<Audit>,
 }
@@ -66,7 +68,8 @@ impl Default for Access {
         Access {
             proofs: OnceLock::new(),
             checks: Semaphore::new(PROOFS_AT_ONCE),
-            refused: RefusedProofs::default(),
+            refused: Refused::default(),
+            logins: Refused::default(),
             audit: OnceLock::new(),
         }
     }

@@ -18,7 +18,7 @@ use fusefs_types::{
     auth::{self, AccessClaim, ClusterTokens, MountClaim, Principal},
     cluster::{CallKind, Fault, MasterCall, MasterRefusal, MasterReply, MayCall, MemberChange, MembersAt, VolumeMap},
     ops::Envelope,
-    problems::{Problems, lasting},
+    problems::{NO_QUORUM, Problems, lasting},
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, ops::Deref, sync::Arc, time::Duration};
@@ -194,7 +194,11 @@ impl Core {
     /// Answers a call that is [`CallKind::Local`].
     pub(crate) async fn local(&self, call: &MasterCall) -> Result<MasterReply, MasterRefusal> {
         match call {
-            MasterCall::OwnFaults => Ok(MasterReply::Faults(self.own_faults(), LEVEL)),
+            MasterCall::OwnFaults => {
+                let (mut faults, key) = (self.own_faults(), NO_QUORUM.to_owned());
+                faults.extend(self.missing_quorum().map(|text| Fault { key, subject: String::new(), text, for_ms: 0 }));
+                Ok(MasterReply::Faults(faults, LEVEL))
+            }
             MasterCall::JoinMasters(members) => {
                 let joined = self.log.join(members.clone()).await;
                 joined.map(|own| MasterReply::Masters(vec![own])).map_err(|e| refuse(FsError::Conflict, e.to_string()))
@@ -306,23 +310,33 @@ impl Core {
         faults
     }
 
+    /// Which masters are missing when this one reaches no majority of them. None: it reaches one, or it has yet to join
+    /// and knows no others.
+    fn missing_quorum(&self) -> Option<String> {
+        let masters = self.masters();
+        let reachable = masters.iter().filter(|m| m.2).count();
+        if masters.is_empty() || reachable > masters.len() / 2 {
+            return None;
+        }
+        let silent: Vec<_> = masters.iter().filter(|m| !m.2).map(|m| m.0.as_str()).collect();
+        let refusal = self.problems.list().into_iter().find(|f| f.key == TOKEN_FAULT);
+        Some(format!(
+            "no quorum: only {reachable} of {} masters can be reached; start or reconnect {}{}",
+            masters.len(),
+            silent.join(", "),
+            refusal.map_or_else(String::new, |f| format!(". {}", f.text))
+        ))
+    }
+
     /// The deadline has passed: says what was missing.
     fn too_late(&self, call: &MasterCall) -> MasterRefusal {
-        let (status, masters) = (self.leadership(), self.masters());
-        let reachable = masters.iter().filter(|m| m.2).count();
+        let status = self.leadership();
         let message = if let Some(why) = status.stopped {
             format!("this master has stopped: {why}")
         } else if let Some(why) = status.waiting {
             format!("this master does not take part: {why}")
-        } else if reachable <= masters.len() / 2 {
-            let silent: Vec<_> = masters.iter().filter(|m| !m.2).map(|m| m.0.as_str()).collect();
-            let refusal = self.problems.list().into_iter().find(|f| f.key == TOKEN_FAULT);
-            format!(
-                "no quorum: only {reachable} of {} masters can be reached; start or reconnect {}{}",
-                masters.len(),
-                silent.join(", "),
-                refusal.map_or_else(String::new, |f| format!(". {}", f.text))
-            )
+        } else if let Some(missing) = self.missing_quorum() {
+            missing
         } else if status.ready {
             self.waiting_text(call)
         } else {
@@ -358,7 +372,8 @@ impl Core {
             if ask.repeated {
                 self.admit(envelope, call)?; // a master that followed may not have heard of a token's end yet
             }
-            return leading.execute(envelope, call, ask).await;
+            // Boxed: the calls are so deep that callers could not be compiled around them.
+            return Box::pin(leading.execute(envelope, call, ask)).await;
         }
         let own = self.settings.address();
         let leader = status.leader.filter(|l| l != own);

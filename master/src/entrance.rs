@@ -1,5 +1,5 @@
 //! The way into a master: what access tokens claim and whether they were revoked, how a node plugin gets one for its
-//! proof, and the note about each administrative call.
+//! proof and a browser a cookie for its token, and the note about each administrative call.
 
 use crate::{
     access::NodeProofs,
@@ -7,6 +7,7 @@ use crate::{
     core::{Core, MasterCaller, NS_PER_S, refuse},
 };
 use bytes::Bytes;
+use fusefs_raft_host::may_log_refusal;
 use fusefs_types::{
     FsError, VolumeId,
     auth::{self, AccessClaim, AccessRole, Principal, same_bytes},
@@ -15,10 +16,18 @@ use fusefs_types::{
     ops::Envelope,
 };
 use serde_json::json;
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
 
 /// Longest proof of a node, in bytes.
 const PROOF_BYTES_MAX: usize = 16 << 10;
+/// How long a login to the masters' page lasts, in seconds.
+pub(crate) const PAGE_LOGIN_S: u64 = 12 * 3600;
+/// How long the page waits for the leading master, in ms. It asks every 5 s.
+const PAGE_CALL_MS: u32 = 4000;
 /// Most characters of a call's parameters in the audit log.
 const WHAT_CHARS: usize = 400;
 
@@ -86,6 +95,42 @@ impl Core {
         let claim = AccessClaim { id: 0, role, volume, read_only: false, node, expires_s };
         let token = self.tokens.newest().map_or_else(Bytes::new, |cluster| cluster.access_token(&claim));
         Ok(MasterReply::Token(token))
+    }
+
+    /// The cookie for a browser that shows a token. It ends with the token at the latest; empty = the masters have no
+    /// token, and ask for none.
+    pub(crate) fn log_in(&self, from: Option<SocketAddr>, credential: Bytes) -> Result<Bytes, MasterRefusal> {
+        let from = from.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |addr| addr.ip());
+        let (now, now_s) = (self.clock.boot_ns(), self.now_ns() / NS_PER_S);
+        if self.access.logins.are_many(from, now) {
+            return Err(refuse(FsError::Overloaded, "too many logins from this address were refused"));
+        }
+        let envelope = Envelope { credential, ..Envelope::default() };
+        if let Err(refusal) = self.admit(&envelope, &MasterCall::Overview) {
+            self.access.logins.note(from, now);
+            if may_log_refusal() {
+                tracing::warn!(%from, with = auth::describe(&envelope.credential), "a login to the page was refused");
+            }
+            return Err(refusal);
+        }
+        let shown = self.access_claim(&envelope)?;
+        let end = now_s.saturating_add(PAGE_LOGIN_S);
+        let claim = AccessClaim {
+            // The login ends when the token is revoked.
+            id: shown.as_ref().map_or(0, |claim| claim.id),
+            role: AccessRole::Operator,
+            volume: VolumeId(0),
+            read_only: false,
+            node: String::new(),
+            expires_s: shown.map_or(end, |claim| claim.expires_s.min(end)),
+        };
+        Ok(self.tokens.newest().map_or_else(Bytes::new, |cluster| cluster.page_cookie(&claim)))
+    }
+
+    /// What a browser with this cookie asks for its page with: an access token, which each master knows how to judge.
+    pub(crate) fn visitor(&self, cookie: &[u8]) -> Envelope {
+        let credential = self.tokens.behind_cookie(cookie, self.now_ns() / NS_PER_S).unwrap_or_default();
+        Envelope { credential, deadline_ms: PAGE_CALL_MS, ..Envelope::default() }
     }
 
     /// Keeps an audit log below the data directory.

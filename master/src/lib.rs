@@ -8,6 +8,7 @@ mod clients;
 pub mod core;
 mod entrance;
 mod healing;
+mod history;
 pub mod http;
 pub mod log;
 mod machine;
@@ -26,6 +27,7 @@ mod server;
 pub mod settings;
 mod stores;
 mod strangers;
+mod volume_keys;
 
 pub use crate::core::Core;
 pub use access::NodeProofs;

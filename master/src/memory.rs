@@ -1,7 +1,7 @@
 //! Memory of the leading master: heartbeats, leases, usage, the leaders of partitions. Nothing of it is replicated; a
 //! new leader starts with an empty one and grants every session a full lease (PROTOCOL 12).
 
-use crate::{clients::Clients, healing::HealMemory};
+use crate::{clients::Clients, healing::HealMemory, history::History};
 use fusefs_cluster_state::record::SweepRound;
 use fusefs_types::{
     Incarnation, NodeId, PartitionId, ReplicaId, SessionId, VolumeId,
@@ -115,6 +115,10 @@ pub struct Memory {
     pub levels: LevelMemory,
     /// Repairs and moves.
     pub heal: HealMemory,
+    /// For how many seconds partitions have been told to keep what is removed.
+    pub trash: BTreeMap<PartitionId, u64>,
+    /// The last hour.
+    pub history: History,
 }
 
 /// How often each metanode was named, counted once for all of them: there may be many, and thousands of partitions.
@@ -293,6 +297,8 @@ impl Memory {
             sum.objects += u.objects;
             sum.stored_bytes += u.stored_bytes;
             sum.live_bytes += u.live_bytes;
+            sum.trash_inodes += u.trash_inodes;
+            sum.trash_bytes += u.trash_bytes;
         }
         sum
     }

@@ -91,6 +91,9 @@ const VOLUME: &[MetricRow<VolumeFigures>] = &[
     (Metric::gauge("fusefs_volume_used_bytes", OF, "Bytes that count against its capacity (leader only)"), |v| {
         v.space.used
     }),
+    (Metric::gauge("fusefs_volume_trash_bytes", OF, "Bytes of removed files that it still keeps (leader only)"), |v| {
+        v.usage.trash_bytes
+    }),
     (Metric::gauge("fusefs_volume_capacity_bytes", OF, "Bytes that it may have, 0 = unlimited (leader only)"), |v| {
         v.space.capacity
     }),
@@ -200,7 +203,7 @@ fn volumes(core: &Core) -> Vec<(Vec<String>, VolumeFigures)> {
     let memory = core.memory.lock();
     let figures = |v: &Volume| {
         let usage = memory.usage(&v.partitions);
-        let (used, used_inodes) = (usage.space(), usage.inodes);
+        let (used, used_inodes) = (usage.space(), usage.live_inodes());
         VolumeFigures { usage, space: VolumeSpace { capacity: v.capacity, inodes: v.inodes, used, used_inodes } }
     };
     core.view(|s| {

@@ -1,5 +1,5 @@
-//! Keys of the standard AWS chain. A cloud role gives keys that expire: they are asked for again in time, and those
-//! that are still good serve while the provider does not answer.
+//! Keys of one provider, such as the standard AWS chain. A cloud role gives keys that expire: they are asked for again
+//! in time, and those that are still good serve while the provider does not answer.
 
 use fusefs_data_path::StoreError;
 use fusefs_types::{Clock, cluster::StoreCredentials};
@@ -8,6 +8,8 @@ use tokio::sync::Mutex;
 
 /// Keys that expire are asked for again after this time, in ns: all mounts that start meanwhile share an answer.
 const SHARED_NS: u64 = 60_000_000_000;
+/// Keys that are good for a short time are shared only for this part of it. Mounts ask for new ones after half of it.
+const SHARED_PART: u64 = 4;
 
 /// Keys; None = there are none.
 type RoleResult = Result<Option<StoreCredentials>, StoreError>;
@@ -30,6 +32,8 @@ struct RoleAnswer {
     at: u64,
     /// What the callers were told.
     keys: RoleResult,
+    /// How long other callers are told the same, in ns.
+    shared_ns: u64,
 }
 
 /// The keys of the chain.
@@ -50,6 +54,13 @@ impl RoleKeys {
         let recent = |q: &InVain| self.clock.boot_ns().saturating_sub(q.at) < IN_VAIN_NS;
         let question = (*self.in_vain.lock()).filter(recent)?;
         Some(Duration::from_nanos(question.expires_ns.saturating_sub(self.clock.wall_ns())))
+    }
+
+    /// Whether keys are kept that are still good.
+    pub(crate) fn has_keys(&self) -> bool {
+        let Ok(last) = self.last.try_lock() else { return true }; // they are being asked for
+        let keys = last.as_ref().and_then(|answer| answer.keys.as_ref().ok()?.as_ref());
+        keys.is_some_and(|keys| keys.expires_ns > self.clock.wall_ns())
     }
 
     /// Asks again if the last question was in vain and the older keys are still good. Mounts may not ask for long, and
@@ -73,9 +84,9 @@ impl RoleKeys {
         let mut last = self.last.lock().await;
         let (now, wall) = (self.clock.boot_ns(), self.clock.wall_ns());
         let mut good = None;
-        if let Some(RoleAnswer { at, keys }) = &*last {
+        if let Some(RoleAnswer { at, keys, shared_ns }) = &*last {
             good = keys.clone().ok().flatten().filter(|keys| keys.expires_ns > wall);
-            if *at >= begin || (good.is_some() && now.saturating_sub(*at) < SHARED_NS) {
+            if *at >= begin || (good.is_some() && now.saturating_sub(*at) < *shared_ns) {
                 return keys.clone();
             }
         }
@@ -97,7 +108,9 @@ impl RoleKeys {
                 none
             }
         };
-        *last = Some(RoleAnswer { at: now, keys: keys.clone() });
+        let left_ns = |keys: &StoreCredentials| keys.expires_ns.saturating_sub(wall) / SHARED_PART;
+        let shared_ns = keys.as_ref().ok().and_then(Option::as_ref).map_or(0, left_ns).min(SHARED_NS);
+        *last = Some(RoleAnswer { at: now, keys: keys.clone(), shared_ns });
         keys
     }
 }
@@ -147,6 +160,21 @@ mod tests {
         assert_eq!(get(4301, Ok(Some(keys("fixed", 0)))).await, named("fixed"));
         assert_eq!(role.ending(), None);
         assert_eq!(get(4302, Ok(Some(keys("other", 0)))).await, named("other"), "keys of people are read each time");
+    }
+
+    #[tokio::test]
+    async fn keys_that_end_soon_are_replaced_before_half_of_their_time() {
+        let clock = Arc::<At>::default();
+        let role = Arc::new(RoleKeys::new(clock.clone()));
+        assert!(!role.has_keys());
+        for (second, told) in [(0, "0"), (4, "0"), (5, "5"), (9, "5"), (10, "10")] {
+            clock.0.store(second * SECOND, Relaxed);
+            let fresh = keys(&second.to_string(), (second + 20) * SECOND);
+            let got = role.get(std::future::ready(Ok(Some(fresh)))).await.unwrap().unwrap();
+            assert_eq!((got.access_key.as_str(), role.has_keys()), (told, true), "second {second}");
+        }
+        clock.0.store(30 * SECOND, Relaxed);
+        assert!(!role.has_keys());
     }
 
     #[tokio::test]

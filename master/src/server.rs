@@ -8,8 +8,8 @@ use crate::{
     settings::token_needed,
 };
 use fusefs_raft_host::{
-    Disk, Door, GrpcNet, GrpcServer, GrpcSettings, HostError, JoinOrder, RealDisk, Superblock, Timers, admit_peer,
-    follow_token_file, watch_wires,
+    CallServices, Disk, Door, GrpcNet, GrpcServer, GrpcSettings, HostError, JoinOrder, PeerService, RealDisk,
+    Superblock, Timers, admit_peer, follow_token_file, watch_wires,
 };
 use fusefs_types::{Clock, NodeId, Rng, auth::ClusterTokens};
 use fusefs_wire::Wires;
@@ -128,6 +128,8 @@ impl Server {
     /// Serves until `shutdown` resolves, then ends in order.
     pub async fn run(self, shutdown: impl Future<Output = ()> + Send + 'static) -> Result<(), StartError> {
         let host = self.log.host().clone();
+        let services = CallServices::default();
+        let _ = services.peers.set(PeerService::new(MASTERS, host.clone()));
         let peers = InterceptedService::new(GrpcServer::service(MASTERS, host), peer_auth(self.tokens.clone()));
         let router = tonic::service::Routes::new(MasterRpc(self.core.clone()).server())
             .add_service(peers)
@@ -140,7 +142,7 @@ impl Server {
         let incoming = incoming.map_err(|e| StartError::Serve(e.to_string()))?;
         drop(self.listener);
         let (stop, mut stopped) = watch::channel(false);
-        let serving = Door::new(self.tokens.clone()).serve(incoming, router.into(), async move {
+        let serving = Door::new(self.tokens.clone()).serve(incoming, router.into(), services, async move {
             let _ = stopped.wait_for(|s| *s).await;
         });
         if let Err(error) = self.core.keep_audit() {

@@ -1,7 +1,7 @@
 //! Object stores: secrets by name, probes, markers. A secret is read when it is needed, and never logged or replicated
 //! (PROTOCOL 50). Only those that expire are kept, for a while ([`RoleKeys`]).
 
-use crate::{probes::SharedProbes, role::RoleKeys};
+use crate::{probes::SharedProbes, role::RoleKeys, volume_keys::VolumeKeys};
 use async_trait::async_trait;
 use fusefs_data_path::{
     ObjectStore,
@@ -9,7 +9,7 @@ use fusefs_data_path::{
 };
 use fusefs_types::{
     Clock, ClusterId, FsError,
-    cluster::{MasterRefusal, ProbeCheck, StoreCredentials, StoreKind, StoreRecord},
+    cluster::{MasterRefusal, ProbeCheck, StoreCredentials, StoreKind, StoreRecord, StoreSts, VOLUME_KEYS_CHECK},
 };
 use serde::Deserialize;
 use std::{
@@ -27,6 +27,7 @@ const ROLE_LOOK: Duration = Duration::from_secs(15);
 pub struct Stores {
     credentials_dir: Option<PathBuf>,
     role: Arc<RoleKeys>,
+    volume_keys: Arc<VolumeKeys>,
     probes: Arc<SharedProbes>,
     clock: Arc<dyn Clock>,
 }
@@ -69,15 +70,28 @@ fn refuse(message: String) -> MasterRefusal {
     MasterRefusal { error: FsError::Unavailable, message, leader: None }
 }
 
+/// The check of a store whose STS gives no keys.
+fn no_volume_keys(detail: String) -> ProbeCheck {
+    ProbeCheck { name: VOLUME_KEYS_CHECK.into(), ok: false, required: true, detail }
+}
+
 impl Stores {
     /// Reads named credentials from this directory.
     pub fn new(credentials_dir: Option<PathBuf>, clock: Arc<dyn Clock>) -> Stores {
-        Stores { credentials_dir, role: Arc::new(RoleKeys::new(clock.clone())), probes: Arc::default(), clock }
+        let (role, volume_keys) = (RoleKeys::new(clock.clone()), VolumeKeys::new(clock.clone()));
+        Stores {
+            credentials_dir,
+            role: Arc::new(role),
+            volume_keys: Arc::new(volume_keys),
+            probes: Arc::default(),
+            clock,
+        }
     }
 
-    /// How long the keys of the standard chain are still good, if their provider gives no newer ones now.
+    /// How long the keys of the standard chain, or those of volumes, are still good, if their provider gives no newer
+    /// ones now.
     pub(crate) fn keys_ending(&self) -> Option<Duration> {
-        self.role.ending()
+        self.role.ending().into_iter().chain(self.volume_keys.ending()).min()
     }
 
     /// Repeats questions to the standard chain that were in vain, until the returned future is dropped.
@@ -109,6 +123,20 @@ impl Stores {
             };
         }
         self.named(&store.credential)
+    }
+
+    /// Keys for a mount, which has this part of a store. With an STS they open nothing else, and `reads`: they only
+    /// read. Where it gives none now, the mount waits: it never gets more than it should.
+    pub(crate) async fn mount_credentials(
+        &self,
+        part: &StoreRecord,
+        sts: Option<StoreSts>,
+        reads: bool,
+    ) -> Result<StoreCredentials, MasterRefusal> {
+        let own = self.credentials(part).await?;
+        let Some(sts) = sts else { return Ok(own) };
+        let made = self.volume_keys.get(part, own, sts, reads).await;
+        made.map_err(|e| refuse(format!("keys of a volume on store {}: {e}", part.name)))
     }
 
     fn named(&self, name: &str) -> Result<StoreCredentials, MasterRefusal> {
@@ -152,9 +180,33 @@ impl Stores {
     }
 
     /// Probes a store: is it reachable, does it do what we need, is its prefix ours? The last check claims the prefix
-    /// for this cluster when all required ones passed. Calls at the same time share a probe.
-    pub async fn probe(&self, store: &StoreRecord, cluster: ClusterId, nonce: u64) -> Vec<ProbeCheck> {
-        self.probes.get(store.id, self.probe_now(store, cluster, nonce)).await
+    /// for this cluster when all required ones passed, and with an STS its keys are tried. Calls at the same time share
+    /// a probe.
+    pub async fn probe(
+        &self,
+        store: &StoreRecord,
+        sts: Option<&StoreSts>,
+        cluster: ClusterId,
+        nonce: u64,
+    ) -> Vec<ProbeCheck> {
+        let probing = async {
+            let mut checks = self.probe_now(store, cluster, nonce).await;
+            if let Some(sts) = sts {
+                let usable = probe::verdict(&checks).is_ok();
+                let untried = || no_volume_keys("not tried, as the store cannot be used".into());
+                checks.push(if usable { self.check_sts(store, sts, nonce).await } else { untried() });
+            }
+            checks
+        };
+        self.probes.get(store.id, probing).await
+    }
+
+    /// Whether an STS gives keys for single volumes of a store.
+    pub(crate) async fn check_sts(&self, store: &StoreRecord, sts: &StoreSts, nonce: u64) -> ProbeCheck {
+        match self.credentials(store).await {
+            Ok(own) => object::check_part_keys(store, &own, sts, nonce).await,
+            Err(r) => no_volume_keys(r.message),
+        }
     }
 
     async fn probe_now(&self, store: &StoreRecord, cluster: ClusterId, nonce: u64) -> Vec<ProbeCheck> {

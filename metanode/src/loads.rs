@@ -3,6 +3,7 @@
 
 use fusefs_types::{
     FsError, SessionId, Source,
+    answered::{AnsweredBatch, AnsweredBody},
     cluster::SessionLoad,
     limits::SESSION_LOADS_MAX,
     ops::{Piece, Refusal, Write},
@@ -28,11 +29,30 @@ struct Halves {
 impl SessionLoads {
     /// A request of a session was answered. `written`: the file data in a change; None = it was a question. What has no
     /// session, or a wrong credential, does not count.
-    pub(crate) fn add<T>(
+    pub(crate) fn add<T>(&self, session: SessionId, written: Option<u64>, done: (&Result<T, Refusal>, Duration)) {
+        self.change(session, done, |load| match written {
+            Some(bytes) => (load.writes, load.bytes) = (load.writes + 1, load.bytes.saturating_add(bytes)),
+            None => load.reads += 1,
+        });
+    }
+
+    /// The same for a batch of changes that the session's client has answered by itself ([`work_in`]).
+    pub(crate) fn add_batch<T>(
         &self,
         session: SessionId,
-        written: Option<u64>,
+        (changes, bytes): (u64, u64),
+        done: (&Result<T, Refusal>, Duration),
+    ) {
+        self.change(session, done, |load| {
+            (load.writes, load.bytes) = (load.writes + changes, load.bytes.saturating_add(bytes));
+        });
+    }
+
+    fn change<T>(
+        &self,
+        session: SessionId,
         (result, busy): (&Result<T, Refusal>, Duration),
+        add: impl FnOnce(&mut SessionLoad),
     ) {
         if session.0 == 0 || matches!(result, Err(r) if r.error == FsError::Unauthenticated) {
             return;
@@ -47,10 +67,7 @@ impl SessionLoads {
             newer.insert(session, known.unwrap_or(SessionLoad { session, ..SessionLoad::default() }));
         }
         let Some(load) = newer.get_mut(&session) else { return };
-        match written {
-            Some(bytes) => (load.writes, load.bytes) = (load.writes + 1, load.bytes.saturating_add(bytes)),
-            None => load.reads += 1,
-        }
+        add(load);
         load.busy_ns = load.busy_ns.saturating_add(u64::try_from(busy.as_nanos()).unwrap_or(u64::MAX));
     }
 
@@ -77,6 +94,15 @@ pub(crate) fn data_in(write: &Write) -> u64 {
     }
 }
 
+/// Changes in a batch, and the file data in them.
+pub(crate) fn work_in(batch: &AnsweredBatch) -> (u64, u64) {
+    let data = batch.ops.iter().filter_map(|op| match &op.body {
+        AnsweredBody::Write(write) => Some(data_in(write)),
+        AnsweredBody::Return(_) => None,
+    });
+    data.fold((0, 0), |(changes, bytes), data| (changes + 1, data.saturating_add(bytes)))
+}
+
 /// Does some work, and tells how long it kept the threads busy that worked on it. Waits do not count.
 pub(crate) async fn timed<T>(work: impl Future<Output = T>) -> (T, Duration) {
     let mut work = std::pin::pin!(work);
@@ -95,8 +121,9 @@ pub(crate) async fn timed<T>(work: impl Future<Output = T>) -> (T, Duration) {
 mod tests {
     use super::*;
     use fusefs_types::{
-        Extent, Ino,
-        ops::{Commit, CommitFile},
+        Extent, Hlc, Ino, Token,
+        answered::AnsweredOp,
+        ops::{Append, Commit, CommitFile},
     };
 
     const MS: Duration = Duration::from_millis(1);
@@ -137,8 +164,22 @@ mod tests {
             inline,
             Piece::Hole { offset: 0, len: 1000 },
         ];
-        let file = CommitFile { ino: Ino(2), trunc_seq: 0, pieces, mtime: None, grow_to: 0, kill_priv: false };
+        let file =
+            CommitFile { ino: Ino(2), trunc_seq: 0, pieces, mtime: None, grow_to: 0, kill_priv: false, set: None };
         assert_eq!(data_in(&Write::Commit(Commit { files: vec![file.clone(), file] })), 220);
+    }
+
+    #[test]
+    fn each_change_of_a_batch_counts() {
+        let op = |body| AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, body };
+        let append = |len| op(AnsweredBody::Write(Write::Append(Append::new(Ino(2), Vec::new(), len))));
+        let ops = vec![append(100), op(AnsweredBody::Return(Ino(1))), append(20)];
+        let (session, token) = (SessionId(1), Token::default());
+        let work = work_in(&AnsweredBatch { session, token, delegation: 1, first: 1, ops, ends: false });
+        let loads = SessionLoads::default();
+        loads.add_batch(session, work, (&Ok::<(), Refusal>(()), MS));
+        let load = loads.list()[0];
+        assert_eq!((load.writes, load.bytes, load.reads), (2, 120, 0));
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,8 +2,9 @@
 //! memory or of disk. Replicas have equal state, so nodes of equal size would all be killed for want of memory, and
 //! again with each restart; and without room for the log and the next checkpoint nothing can be freed.
 //!
-//! What frees passes always: unlink, truncate, rename without a whiteout, closing, locks that go. Commits carry bytes
-//! that applications were told are taken: for want of memory they pass longer, and then wait instead of failing.
+//! What frees passes always: unlink, truncate, rename without a whiteout, closing, locks that go. Commits, and most
+//! appends, carry bytes that applications were told are taken: for want of memory they pass longer, and then wait
+//! instead of failing.
 
 use crate::problems::Problems;
 pub use fusefs_types::problems::MEMORY;
@@ -100,9 +101,16 @@ impl Room {
             return Ok(());
         }
         match write {
-            Write::Create(_) | Write::Tmpfile(_) | Write::Link(_) | Write::SetXattr(_) | Write::Append(_) => {
-                Err(FsError::NoSpace)
-            }
+            Write::Append(x) if x.answered && !disk_full && level > 1 => Err(FsError::Overloaded),
+            Write::Append(x) if x.answered && !disk_full => Ok(()),
+            Write::Create(_)
+            | Write::Tmpfile(_)
+            | Write::Link(_)
+            | Write::SetXattr(_)
+            | Write::Append(_)
+            | Write::CopyRange(_)
+            | Write::SetAtimes(_)
+            | Write::Delegate(_) => Err(FsError::NoSpace),
             Write::Rename(x) if matches!(x.mode, RenameMode::Whiteout { .. }) => Err(FsError::NoSpace),
             Write::Commit(c) if c.files.iter().flat_map(|f| &f.pieces).all(|p| matches!(p, Piece::Hole { .. })) => {
                 Ok(())
@@ -114,7 +122,8 @@ impl Room {
             | Write::Rename(_)
             | Write::SetAttr(_)
             | Write::RemoveXattr(_)
-            | Write::SetLock(_) => Ok(()),
+            | Write::SetLock(_)
+            | Write::Recall(_) => Ok(()),
         }
     }
 }
@@ -141,7 +150,7 @@ mod tests {
     #[test]
     fn growth_is_refused_until_enough_is_freed() {
         let (room, problems) = (Room::default(), Problems::new(Arc::new(Still)));
-        let append = Write::Append(Append { ino: Ino(2), pieces: vec![], len: 1 });
+        let append = Write::Append(Append::new(Ino(2), vec![], 1));
         let truncate = Write::SetAttr(SetAttr { ino: Ino(2), size: Some(0), ..SetAttr::default() });
         let step = |resident, state| {
             room.measure(resident, state, 1_000, &problems);
@@ -154,6 +163,8 @@ mod tests {
         assert_eq!(step(850, 600), Err(FsError::NoSpace), "a little below is not enough");
         assert_eq!(step(850, 570), Ok(()), "the process keeps what was freed, and uses it again");
         assert_eq!(step(860, 610), Err(FsError::NoSpace));
+        let answered = Write::Append(Append { answered: true, ..Append::new(Ino(2), vec![], 1) });
+        assert_eq!(room.admit(&answered), Ok(()), "its application was told that it is taken");
         assert_eq!(step(700, 610), Ok(()));
         assert_eq!((room.figures().memory, room.figures().memory_limit), (700, 1_000));
         room.measure(5_000, 5_000, 0, &problems);

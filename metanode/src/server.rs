@@ -9,7 +9,10 @@ use crate::{
     work::heartbeat::node_record,
 };
 use fusefs_meta_client::{GrpcTransport, MasterClient, Transport};
-use fusefs_raft_host::{Door, GrpcNet, GrpcServer, GrpcSettings, HostError, RealDisk, follow_token_file, watch_wires};
+use fusefs_raft_host::{
+    CallServices, Door, GrpcNet, GrpcServer, GrpcSettings, HostError, PeerService, RealDisk, follow_token_file,
+    watch_wires,
+};
 use fusefs_types::{
     Clock, ClusterId, FsError, Rng,
     cluster::{MasterCall, MasterReply, NodeRecord},
@@ -54,6 +57,8 @@ pub struct Server {
     listener: TcpListener,
     addr: String,
     slot: NodeSlot,
+    /// Raft without HTTP, once the host is open.
+    peers: Arc<OnceLock<PeerService>>,
     wires: Wires,
     masters: fusefs_meta_client::MetaSettings,
     transport: Arc<dyn Transport>,
@@ -83,8 +88,9 @@ impl Server {
         masters.master_timeout = Duration::from_secs(5);
         let slot = NodeSlot { node: Arc::default(), peers: Arc::default(), tokens };
         let wires = Wires::beside(settings.cluster_token_file.as_deref(), settings.insecure);
-        let transport: Arc<dyn Transport> = Arc::new(GrpcTransport::over(wires.clone()));
-        Ok(Server { settings, components, identity, listener, addr, slot, wires, masters, transport })
+        let transport: Arc<dyn Transport> = Arc::new(GrpcTransport::of_server(wires.clone()));
+        let peers = Arc::default();
+        Ok(Server { settings, components, identity, listener, addr, slot, peers, wires, masters, transport })
     }
 
     /// The bound address.
@@ -173,7 +179,8 @@ impl Server {
             .merge(rpc::http(self.slot.clone()));
         let incoming = fusefs_raft_host::connections(&self.listener, self.wires.clone());
         let incoming = incoming.map_err(|e| StartError::Serve(e.to_string()))?;
-        let serving = Door::new(self.slot.tokens.clone()).serve(incoming, router.into(), async move {
+        let services = CallServices { peers: self.peers.clone(), operations: Some(Arc::new(self.slot.clone())) };
+        let serving = Door::new(self.slot.tokens.clone()).serve(incoming, router.into(), services, async move {
             let _ = ended.wait_for(|s| *s).await;
         });
         Ok((tokio::spawn(serving), end))
@@ -182,6 +189,7 @@ impl Server {
     async fn start(&self) -> Result<Arc<Metanode>, StartError> {
         let cluster = self.join().await?;
         let node = self.open(cluster).await?;
+        let _ = self.peers.set(PeerService::new(cluster, node.host().clone()));
         let peers = GrpcServer::service(cluster, node.host().clone());
         let _ = self.slot.peers.set(InterceptedService::new(peers, PeerAuth(self.slot.tokens.clone())));
         // Meanwhile its groups elect their leaders.

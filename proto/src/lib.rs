@@ -43,4 +43,5 @@ pub mod raft {
     }
 }
 
+pub mod calls;
 pub mod convert;

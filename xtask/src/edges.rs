@@ -19,7 +19,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("libs/mount-host", &["types", "data-path"]),
     ("master", &["types", "proto", "wire", "cluster-state", "raft-host", "data-path", "meta-client"]),
     ("metanode", &["types", "proto", "wire", "meta-state", "raft-host", "data-path", "meta-client"]),
-    ("fuse-client", &["types", "meta-client", "data-path", "mount-host"]),
+    ("fuse-client", &["types", "proto", "meta-state", "meta-client", "data-path", "mount-host"]),
     ("csi-driver", &["types", "proto", "wire", "meta-client", "mount-host"]),
     ("libs/local-cluster", &["types", "proto", "master", "metanode", "meta-client", "raft-host", "data-path"]),
     (

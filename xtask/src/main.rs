@@ -1,6 +1,7 @@
 //! Project automation: `cargo xtask tidy` checks what a reviewer would tire of, and so does
-//! `cargo test -p fusefs-xtask`. `cargo xtask measure` shows the tree in figures.
+//! `cargo test -p fusefs-xtask`. `cargo xtask measure` shows the tree in figures. `cargo xtask dist` makes packages.
 
+mod dist;
 mod edges;
 mod measure;
 mod modules;
@@ -16,13 +17,16 @@ use std::path::{Path, PathBuf};
 const USAGE: &str = "usage:
   cargo xtask tidy      check sizes, crates, modules, purity, op coverage, protocol rules and style
   cargo xtask measure   print the tree's size, shape and words in figures
-  cargo xtask ratchet   lower the numbers of xtask/ratchet.toml to the sizes in the tree";
+  cargo xtask ratchet   lower the numbers of xtask/ratchet.toml to the sizes in the tree
+  cargo xtask dist [--target-dir DIR] [--binary FILE]
+                        make packages in target/dist, of a release or of a program `fusefs` that is built already";
 
 fn main() -> Result<()> {
     match std::env::args().nth(1).as_deref() {
         Some("tidy") => tidy(),
         Some("measure") => measure::print(&root()),
         Some("ratchet") => sizes::rewrite_ratchet(&root()),
+        Some("dist") => dist::make(&root(), std::env::args().skip(2)),
         _ => bail!(USAGE),
     }
 }

@@ -16,6 +16,7 @@ use syn::{UseTree, visit::Visit};
 /// A crate, a module of it, and which of the modules beside it this module may name.
 const RULES: &[(&str, &str, Names)] = &[
     ("fuse-client", "vfs", Names::AllBut(&["fuse"])),
+    ("fuse-client", "delegations", Names::Only(&["meta"])),
     ("libs/mount-host", "keeper", Names::Only(&["sys"])),
     ("libs/data-path", "layout", Names::AllBut(DATA_PATH_ABOVE)),
     ("libs/data-path", "object", Names::AllBut(DATA_PATH_ABOVE)),

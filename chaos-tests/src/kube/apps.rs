@@ -182,7 +182,7 @@ impl<'a> App<'a> {
         if lives == 0 {
             lines.extend(now.iter().skip(mark.lines).cloned());
         } else {
-            let before = self.logs(true)?;
+            let before = self.logs(true).unwrap_or_default();
             let skip = if life(&before) == Some(mark.life) { mark.lines } else { 0 };
             lines.extend(before.into_iter().skip(skip));
             lines.extend(now.iter().cloned());

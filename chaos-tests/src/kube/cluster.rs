@@ -37,6 +37,8 @@ pub struct KubeSettings {
     pub full: bool,
     /// Whether to leave the release for the next run.
     pub keep: bool,
+    /// Whether servers, driver and mounts speak TLS.
+    pub tls: bool,
     /// Only faults with one of these texts in their names.
     pub only: Option<Vec<String>>,
     /// How often each server is deleted.
@@ -50,6 +52,11 @@ pub(super) fn var(name: &str) -> Option<String> {
 /// How much a step does: a number of the environment.
 pub fn amount(name: &str, default: u64) -> u64 {
     var(name).and_then(|n| n.parse().ok()).unwrap_or(default)
+}
+
+/// For how long an upgrade can be taken back; None = as long as the masters' own default says.
+pub fn back_seconds() -> Option<u64> {
+    var("FUSEFS_KUBE_BACK_SECONDS").and_then(|n| n.parse().ok())
 }
 
 /// A program of `PATH`.
@@ -74,6 +81,7 @@ impl KubeSettings {
             runtime: var("FUSEFS_KUBE_RUNTIME").unwrap_or_else(|| "pod".into()),
             full: var("FUSEFS_KUBE_FULL").is_some(),
             keep: var("FUSEFS_KUBE_KEEP").is_some(),
+            tls: var("FUSEFS_KUBE_TLS").is_some(),
             only: var("FUSEFS_KUBE_ONLY").map(|all| all.split('|').map(str::to_owned).collect()),
             rounds: var("FUSEFS_KUBE_ROUNDS").and_then(|n| n.parse().ok()).unwrap_or(1),
         })

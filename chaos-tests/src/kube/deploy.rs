@@ -2,17 +2,20 @@
 
 use super::{
     agent::{Agent, ROOT},
-    cluster::{APPS, FUSE, KubeCluster, RELEASE, in_path, text, until},
+    cluster::{APPS, FUSE, KubeCluster, RELEASE, back_seconds, in_path, name, text, until},
 };
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::{
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
+use tempfile::TempDir;
 
 const S3_DIR: &str = "/var/lib/fusefs-test/s3";
+/// Users of the S3 server besides its owner.
+const S3_USERS_DIR: &str = "/var/lib/fusefs-test/s3-users";
 const DATA_DIR: &str = "/var/lib/fusefs-test";
 const KEYS: (&str, &str) = ("rootkey", "rootsecret");
 /// Buckets of the S3 server. Each is a store: `main` for all volumes, `spare` for those of the class of that name.
@@ -21,6 +24,12 @@ const BUCKETS: [(&str, &str); 2] = [("main", "fusefs"), ("spare", "spare")];
 pub const SPARE: &str = BUCKETS[1].0;
 /// The cluster's token.
 pub const TOKEN: &str = "a-token-for-tests-only";
+/// Number of the first release: one is below it.
+const GENERATION: u64 = 2;
+/// Secret with the certificates.
+const CERTIFICATES: &str = "fs-tls";
+/// What all objects of the release have.
+const PART: &str = "app.kubernetes.io/part-of=fusefs";
 /// Time for images to start and servers to elect.
 const PATIENCE: Duration = Duration::from_secs(240);
 
@@ -33,6 +42,8 @@ pub struct Release<'a> {
     image: String,
     /// Whether the chart is that of an upgrade.
     upgraded: bool,
+    /// Directory with authority and certificate; None = the release speaks plain text.
+    certificates: Option<TempDir>,
 }
 
 fn root() -> &'static Path {
@@ -67,7 +78,10 @@ impl<'a> Release<'a> {
         let old = cluster.get("statefulset", RELEASE, "fs-metanode")?;
         let metanodes = old.and_then(|set| set["spec"]["replicas"].as_u64()).unwrap_or(0).max(3);
         let values = values(cluster, &s3, metanodes)?;
-        let release = Release { cluster, values, image: cluster.settings.image.clone(), upgraded: false };
+        let certificates = cluster.settings.tls.then(new_authority).transpose()?;
+        let image = cluster.settings.image.clone();
+        let mut release = Release { cluster, values, image, upgraded: false, certificates };
+        release.show_certificates()?;
         cluster.apply(&release.render()?)?;
         release.ready(PATIENCE)?;
         Ok(release)
@@ -75,6 +89,11 @@ impl<'a> Release<'a> {
 
     /// Objects of the release.
     fn render(&self) -> Result<String> {
+        self.helm(&["template"])
+    }
+
+    /// Runs helm with the present chart and values; returns what it prints.
+    fn helm(&self, command: &[&str]) -> Result<String> {
         let mut values = self.values.clone();
         let (repository, tag) = split(&self.image);
         values["image"] = json!({"repository": repository, "tag": tag, "pullPolicy": "IfNotPresent"});
@@ -83,24 +102,107 @@ impl<'a> Release<'a> {
         let next = if self.upgraded { std::env::var_os("FUSEFS_KUBE_CHART_NEXT") } else { None };
         let chart = next.or_else(|| std::env::var_os("FUSEFS_KUBE_CHART")).map(PathBuf::from);
         let chart = chart.unwrap_or_else(|| root().join("deploy/helm/fusefs"));
-        let mut command = Command::new(helm().map_err(anyhow::Error::msg)?);
-        command.args(["template", "fs"]).arg(chart).args(["-n", RELEASE, "-f"]).arg(&file);
+        let mut program = Command::new(helm().map_err(anyhow::Error::msg)?);
+        program.args(command).arg("fs").arg(chart).args(["-n", RELEASE, "-f"]).arg(&file);
         if let Some(more) = std::env::var_os("FUSEFS_KUBE_VALUES") {
-            command.arg("-f").arg(more);
+            program.arg("-f").arg(more);
         }
-        let out = command.output().context("helm")?;
+        let out = program.output().context("helm")?;
         std::fs::remove_file(&file)?;
-        ensure!(out.status.success(), "helm template: {}", String::from_utf8_lossy(&out.stderr));
+        ensure!(out.status.success(), "helm {}: {}", command.join(" "), String::from_utf8_lossy(&out.stderr));
         Ok(String::from_utf8(out.stdout)?)
+    }
+
+    /// Applies chart and image of before or after an upgrade. Helm counts revisions, by which old and new controllers
+    /// are told apart. Who only renders the chart has to count: `generation` gets the number so far.
+    fn apply_version(&mut self, image: &str, upgraded: bool, generation: impl Fn(u64) -> u64) -> Result<()> {
+        self.count(generation);
+        (self.image, self.upgraded) = (image.to_owned(), upgraded);
+        self.cluster.apply(&self.render()?)
+    }
+
+    fn count(&mut self, generation: impl Fn(u64) -> u64) {
+        let now = self.values["fuse"]["generation"].as_u64().unwrap_or(GENERATION);
+        self.values["fuse"]["generation"] = json!(generation(now));
     }
 
     /// Applies the next chart with another image.
     pub fn upgrade(&mut self, image: &str) -> Result<()> {
-        // Helm counts revisions. Who only renders the chart has to tell old and new controllers apart.
-        let generation = self.values["fuse"]["generation"].as_u64().unwrap_or(1) + 1;
-        self.values["fuse"]["generation"] = json!(generation);
-        (self.image, self.upgraded) = (image.to_owned(), true);
-        self.cluster.apply(&self.render()?)
+        self.apply_version(image, true, |now| now + 1)
+    }
+
+    /// The same, but fuse pods stay as they are: an earlier client cannot go on with the journal of a later one.
+    pub fn upgrade_servers(&mut self, image: &str) -> Result<()> {
+        self.apply_version(image, true, |now| now - 1)
+    }
+
+    /// Takes [`Release::upgrade_servers`] back.
+    pub fn go_back(&mut self) -> Result<()> {
+        let image = self.cluster.settings.image.clone();
+        self.apply_version(&image, false, |now| now + 1)
+    }
+
+    /// Changes values as users do, with `helm upgrade`. Objects that were only rendered become Helm's own before.
+    pub fn upgrade_with_helm(&mut self, change: impl FnOnce(&mut Value)) -> Result<()> {
+        if self.cluster.list("secrets", Some(RELEASE), "owner=helm,name=fs")?.is_empty() {
+            self.helm(&["install", "--take-ownership"])?;
+        }
+        change(&mut self.values);
+        self.count(|now| now + 1);
+        self.helm(&["upgrade"]).map(drop)
+    }
+
+    /// Has kubelet give changed Secrets to the pods now. By itself it takes a minute or two.
+    pub fn hand_out(&self) -> Result<()> {
+        let now = SystemTime::UNIX_EPOCH.elapsed()?.as_millis();
+        let note = format!("fusefs-test/secrets={now}");
+        self.cluster.run(&["annotate", "pods", "-n", RELEASE, "-l", PART, &note, "--overwrite"]).map(drop)
+    }
+
+    /// Whether servers, driver and mounts speak TLS.
+    pub fn speaks_tls(&self) -> bool {
+        self.certificates.is_some()
+    }
+
+    /// Puts the present certificates into the values, as an object beside those of the chart.
+    fn show_certificates(&mut self) -> Result<()> {
+        let Some(dir) = &self.certificates else { return Ok(()) };
+        let mut files = json!({});
+        for file in [fusefs_wire::CA_FILE, fusefs_wire::CERTIFICATE_FILE, fusefs_wire::KEY_FILE] {
+            files[file] = json!(std::fs::read_to_string(dir.path().join(file))?);
+        }
+        self.values["tls"] = json!({"mode": "required", "existingSecret": CERTIFICATES});
+        self.values["extraObjects"] = json!([{
+            "apiVersion": "v1", "kind": "Secret",
+            "metadata": {
+                "name": CERTIFICATES, "namespace": RELEASE, "labels": {"app.kubernetes.io/part-of": "fusefs"},
+            },
+            "stringData": files,
+        }]);
+        Ok(())
+    }
+
+    /// Makes the next authority, which all have to trust before it signs anything. Returns the file that all need; None
+    /// = the release speaks plain text.
+    pub fn replace_authority(&mut self) -> Result<Option<String>> {
+        self.certify(fusefs_wire::replace_authority, fusefs_wire::CA_FILE)
+    }
+
+    /// Makes the next certificate of the servers, signed by the newest authority. Returns as above.
+    pub fn renew_certificate(&mut self) -> Result<Option<String>> {
+        self.certify(fusefs_wire::renew, fusefs_wire::CERTIFICATE_FILE)
+    }
+
+    fn certify(
+        &mut self,
+        make: impl FnOnce(&Path) -> Result<(), fusefs_wire::AuthorityError>,
+        file: &str,
+    ) -> Result<Option<String>> {
+        let Some(dir) = &self.certificates else { return Ok(None) };
+        make(dir.path())?;
+        let made = std::fs::read_to_string(dir.path().join(file))?;
+        self.show_certificates()?;
+        Ok(Some(made))
     }
 
     /// Applies the chart with so many metanodes.
@@ -109,11 +211,66 @@ impl<'a> Release<'a> {
         self.cluster.apply(&self.render()?)
     }
 
+    /// Ends the last metanode, which the masters have forgotten, and removes what belongs to it, as operators do.
+    pub fn end_last_metanode(&mut self, agent: &Agent<'_>) -> Result<()> {
+        let (c, places) = (self.cluster, self.places("metanode"));
+        let (last, i) = (places.last().context("a metanode")?, places.len() - 1);
+        let server = format!("fs-metanode-{i}");
+        self.scale_metanodes(i as u64)?;
+        until(&format!("end of {server}"), PATIENCE, || Ok(c.get("pod", RELEASE, &server)?.is_none()))?;
+        c.delete("persistentvolumeclaim", RELEASE, &format!("data-{server}"))?;
+        c.delete("persistentvolume", "", &server)?;
+        c.delete("service", RELEASE, &server)?;
+        until(&format!("end of the volume of {server}"), PATIENCE, || {
+            Ok(c.get("persistentvolume", "", &server)?.is_none())
+        })?;
+        agent.everywhere(&format!("rm -rf {ROOT}{}", text(&last["path"]))).map(drop)
+    }
+
+    /// `host:port` by which a server is known.
+    pub fn address(&self, role: &str, i: usize) -> String {
+        let port = if role == "master" { 7000 } else { 7001 };
+        format!("{}:{port}", text(&self.values[format!("{role}s")]["clusterIPs"][i]))
+    }
+
+    /// Node and path of the volume of each server of a role.
+    fn places(&self, role: &str) -> Vec<Value> {
+        self.values[format!("{role}s")]["storage"]["hostPaths"].as_array().cloned().unwrap_or_default()
+    }
+
+    /// Numbers of the servers of a role whose volumes are on a node.
+    pub fn servers_on(&self, node: &str, role: &str) -> Vec<usize> {
+        let places = self.places(role);
+        (0..places.len()).filter(|i| places[*i]["node"] == node).collect()
+    }
+
+    /// Deletes the volume of a server with its claim, and gives it an empty one on `node`.
+    pub fn new_volume(&mut self, role: &str, i: usize, node: &str) -> Result<()> {
+        let (c, server) = (self.cluster, format!("fs-{role}-{i}"));
+        let claim = format!("data-{server}");
+        let uid = |claim: &Value| text(&claim["metadata"]["uid"]);
+        let old = uid(&c.get("persistentvolumeclaim", RELEASE, &claim)?.context("claim of the server")?);
+        c.delete("persistentvolumeclaim", RELEASE, &claim)?;
+        c.delete("pod", RELEASE, &server)?;
+        until(&format!("end of the claim of {server}"), PATIENCE, || {
+            Ok(c.get("persistentvolumeclaim", RELEASE, &claim)?.is_none_or(|now| uid(&now) != old))
+        })?;
+        c.delete("persistentvolume", "", &server)?;
+        until(&format!("end of the volume of {server}"), PATIENCE, || {
+            Ok(c.get("persistentvolume", "", &server)?.is_none())
+        })?;
+        // The StatefulSet has made pod and claim anew, and they wait for a volume. Nothing is in this directory.
+        let path = format!("{DATA_DIR}/{role}-{i}-after-{old}");
+        self.values[format!("{role}s")]["storage"]["hostPaths"][i] = json!({"node": node, "path": path});
+        self.cluster.apply(&self.render()?)
+    }
+
     /// Changes the secret key that the masters have for the spare store; None = the right one.
     pub fn spare_key(&self, wrong: Option<&str>) -> Result<()> {
         let patch = json!({"stringData": {"secret_key": wrong.unwrap_or(KEYS.1)}}).to_string();
         let secret = format!("fs-store-{SPARE}");
-        self.cluster.run(&["patch", "secret", &secret, "-n", RELEASE, "--type=merge", "-p", &patch]).map(drop)
+        self.cluster.run(&["patch", "secret", &secret, "-n", RELEASE, "--type=merge", "-p", &patch])?;
+        self.hand_out()
     }
 
     /// Asks the masters with the program itself; returns what `--json` prints.
@@ -136,8 +293,8 @@ impl<'a> Release<'a> {
     pub fn workloads(&self) -> Result<Vec<String>> {
         let mut all = vec![];
         for kind in ["statefulset", "daemonset", "deployment"] {
-            let found = self.cluster.list(kind, Some(RELEASE), "app.kubernetes.io/part-of=fusefs")?;
-            all.extend(found.iter().map(|o| format!("{kind}/{}", super::cluster::name(o))));
+            let found = self.cluster.list(kind, Some(RELEASE), PART)?;
+            all.extend(found.iter().map(|o| format!("{kind}/{}", name(o))));
         }
         Ok(all)
     }
@@ -160,9 +317,9 @@ impl<'a> Release<'a> {
     }
 
     fn all_ready(&self, what: &str, patience: Duration) -> Result<()> {
-        let name = what.split('/').next_back().unwrap_or_default();
+        let set = what.split('/').next_back().unwrap_or_default();
         until(&format!("pods of {what}"), patience, || {
-            let set = self.cluster.get("daemonset", RELEASE, name)?.context("gone")?;
+            let set = self.cluster.get("daemonset", RELEASE, set)?.context("gone")?;
             Ok(set["status"]["numberReady"].as_u64() >= Some(self.cluster.nodes.len() as u64))
         })
         .map(drop)
@@ -182,15 +339,14 @@ pub fn sweep(c: &KubeCluster, agent: &Agent<'_>) -> Result<()> {
         c.run(&["delete", kind, "-n", APPS, "-l", "app!=agent", "--ignore-not-found", "--timeout=100s"])?;
     }
     until("end of volumes", PATIENCE, || Ok(driver_volumes(c)?.is_empty()))?;
-    let part = "app.kubernetes.io/part-of=fusefs";
     let namespaced = "statefulsets,daemonsets,deployments,jobs,services,configmaps,secrets,serviceaccounts,\
          poddisruptionbudgets,resourcequotas,roles,rolebindings,pods,persistentvolumeclaims";
     for namespace in [RELEASE, FUSE] {
-        c.run(&["delete", namespaced, "-n", namespace, "-l", part, "--ignore-not-found", "--timeout=100s"])?;
+        c.run(&["delete", namespaced, "-n", namespace, "-l", PART, "--ignore-not-found", "--timeout=100s"])?;
         c.run(&["delete", "namespace", namespace, "--ignore-not-found", "--timeout=100s"])?;
     }
     let global = "clusterroles,clusterrolebindings,csidrivers,storageclasses,priorityclasses,persistentvolumes";
-    c.run(&["delete", global, "-l", part, "--ignore-not-found", "--timeout=100s"])?;
+    c.run(&["delete", global, "-l", PART, "--ignore-not-found", "--timeout=100s"])?;
     c.run(&["delete", "service", "s3", "-n", APPS, "--ignore-not-found"])?;
     agent.everywhere(&format!("rm -rf {ROOT}{DATA_DIR} {ROOT}/var/lib/fusefs-csi"))?;
     Ok(())
@@ -202,13 +358,27 @@ pub fn driver_volumes(cluster: &KubeCluster) -> Result<Vec<String>> {
     let mut left: Vec<String> = volumes
         .iter()
         .filter(|v| v["spec"]["csi"]["driver"] == "csi.fusefs.io")
-        .map(|v| format!("pv {}", super::cluster::name(v)))
+        .map(|v| format!("pv {}", name(v)))
         .collect();
     let attachments = cluster.list("volumeattachments", None, "")?;
     left.extend(attachments.iter().filter(|a| a["spec"]["attacher"] == "csi.fusefs.io").map(|a| {
         format!("attachment of {} to {}", a["spec"]["source"]["persistentVolumeName"], a["spec"]["nodeName"])
     }));
     Ok(left)
+}
+
+/// An authority that signs the certificates of a release.
+fn new_authority() -> Result<TempDir> {
+    let dir = tempfile::tempdir()?;
+    fusefs_wire::init(dir.path())?;
+    Ok(dir)
+}
+
+/// Gives the S3 server an order about its users. The server is the first process of its container.
+pub fn s3_admin(cluster: &KubeCluster, order: &[&str]) -> Result<()> {
+    let own = ["/proc/1/exe", "admin", "--access", KEYS.0, "--secret", KEYS.1];
+    let command = [&own[..], &["--endpoint-url", "http://127.0.0.1:7070"], order].concat();
+    cluster.exec(APPS, "s3", "s3", &command).map(drop)
 }
 
 /// Starts the S3 server on the first node; returns its URL.
@@ -228,17 +398,22 @@ pub fn s3_server(cluster: &KubeCluster) -> Result<String> {
         "spec": {
             "nodeSelector": {"kubernetes.io/hostname": cluster.nodes[0]},
             "terminationGracePeriodSeconds": 1,
-            "volumes": [{"name": "data", "hostPath": {"path": S3_DIR, "type": "DirectoryOrCreate"}}],
+            "volumes": [
+                {"name": "data", "hostPath": {"path": S3_DIR, "type": "DirectoryOrCreate"}},
+                {"name": "users", "hostPath": {"path": S3_USERS_DIR, "type": "DirectoryOrCreate"}},
+            ],
             "initContainers": [tools("buckets", &format!("cd /data && mkdir -p {}", BUCKETS.map(|b| b.1).join(" ")))],
             "containers": [
                 {
                     "name": "s3", "image": cluster.settings.s3_image, "imagePullPolicy": "IfNotPresent",
-                    "args": ["--port", ":7070", "posix", "/data"],
+                    "args": ["--port", ":7070", "--iam-dir=/users", "posix", "/data"],
                     "env": [
                         {"name": "ROOT_ACCESS_KEY", "value": KEYS.0}, {"name": "ROOT_SECRET_KEY", "value": KEYS.1},
                         {"name": "VGW_KEEP_ALIVE", "value": "true"},
                     ],
-                    "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+                    "volumeMounts": [
+                        {"name": "data", "mountPath": "/data"}, {"name": "users", "mountPath": "/users"},
+                    ],
                 },
                 tools("tools", "trap exit TERM; while :; do sleep 3600 & wait; done"),
             ],
@@ -258,15 +433,20 @@ fn values(cluster: &KubeCluster, s3: &str, count: u64) -> Result<Value> {
             "secretKey": KEYS.1,
         })
     };
+    let mut masters = servers(cluster, "master", 51, 3)?;
+    if let Some(seconds) = back_seconds() {
+        let after = (seconds * 1000).to_string();
+        masters["env"] = json!([{"name": "FUSEFS_LEVEL_AFTER_MS", "value": after}]);
+    }
     Ok(json!({
         "fullnameOverride": "fs",
         "namespace": {"create": true},
         "runtime": cluster.settings.runtime,
         "log": {"json": false},
         "token": {"value": TOKEN},
-        "masters": servers(cluster, "master", 51, 3)?,
+        "masters": masters,
         "metanodes": metanodes(cluster, count)?,
-        "fuse": {},
+        "fuse": {"generation": GENERATION},
         "stores": BUCKETS.map(store),
         "storageClasses": [
             {"name": "fusefs", "parameters": {"store": "main"}}, {"name": SPARE, "parameters": {"store": SPARE}},
@@ -286,9 +466,15 @@ fn servers(cluster: &KubeCluster, role: &str, first: u64, count: u64) -> Result<
     let api = text(&api["spec"]["clusterIP"]);
     let Some((net, _)) = api.rsplit_once('.') else { bail!("the service network of {api} is not IPv4") };
     let addresses: Vec<String> = (first..first + count).map(|host| format!("{net}.{host}")).collect();
-    let nodes = cluster.nodes.iter().cycle();
-    let place = |(node, i): (&String, u64)| json!({"node": node, "path": format!("{DATA_DIR}/{role}-{i}")});
-    let places: Vec<Value> = nodes.zip(0..count).map(place).collect();
+    // Servers that exist stay where they are: a persistent volume cannot be changed.
+    let known = cluster.list("persistentvolumes", None, PART)?;
+    let place = |(i, node): (u64, &String)| {
+        let volume = known.iter().find(|v| name(v) == format!("fs-{role}-{i}"));
+        let Some(volume) = volume else { return json!({"node": node, "path": format!("{DATA_DIR}/{role}-{i}")}) };
+        let terms = &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"];
+        json!({"node": terms[0]["matchExpressions"][0]["values"][0], "path": volume["spec"]["hostPath"]["path"]})
+    };
+    let places: Vec<Value> = (0..count).zip(cluster.nodes.iter().cycle()).map(place).collect();
     Ok(json!({
         "replicas": count, "clusterIPs": addresses,
         "storage": {"type": "hostPath", "size": "5Gi", "hostPaths": places},

@@ -4,7 +4,7 @@
 //! | environment | |
 //! |---|---|
 //! | `KUBECONFIG` | the cluster; two or more Ready nodes |
-//! | `FUSEFS_KUBE_IMAGE` | image with `fusefs`, which the nodes have or can pull |
+//! | `FUSEFS_KUBE_IMAGE` | image with `fusefs`, `chown` and `touch`, which the nodes have or can pull |
 //! | `FUSEFS_KUBE_IMAGE_NEXT` | another such image, for rolling upgrades; default: the same with tag `TAG-next` |
 //! | `FUSEFS_KUBE_TOOLBOX` | image with bash, coreutils, sed, ps and nsenter |
 //! | `FUSEFS_KUBE_S3_IMAGE` | image whose entry point is versitygw |
@@ -14,6 +14,8 @@
 //! | `FUSEFS_KUBE_RUNTIME` | `pod` (default) or `mountd` |
 //! | `FUSEFS_KUBE_FULL=1`, `FUSEFS_KUBE_KEEP=1` | everything instead of the smoke; leave the release for the next run |
 //! | `FUSEFS_KUBE_ONLY` | only faults with this text in their names: `deletion of metanode`, `drain\|cordoned` |
+//! | `FUSEFS_KUBE_TLS=1` | all of fusefs speaks TLS; not with `FUSEFS_KUBE_KEEP`, as each run has its own authority |
+//! | `FUSEFS_KUBE_BACK_SECONDS` | take an upgrade back, too; masters allow that for so long (`level_after_ms`) |
 //!
 //! How much the larger steps do:
 //!

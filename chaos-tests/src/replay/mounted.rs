@@ -55,7 +55,7 @@ impl Mounted {
         if let Ok(filter) = std::env::var("FUSEFS_REPLAY_LOG") {
             args.extend(["--log".into(), filter]);
         }
-        args.extend(options.iter().map(|s| (*s).to_owned()));
+        args.extend(stack.options(options).into_iter().map(str::to_owned));
         let mut child =
             Child::new(name, stack.program(), args, None, &stack.dir.root().join(format!("log/{name}.log")))?;
         for (key, value) in stack.env() {
@@ -194,6 +194,8 @@ impl Mount for Mounted {
         let sum = |name: &str| sums.get(name).copied().unwrap_or(0);
         Ok(MountCounters {
             clients,
+            rpcs: sum("rpcs"),
+            answered: self.metrics.iter().filter_map(|a| metric(a, "fusefs_answered_total").ok()).sum(),
             requests: sum("requests"),
             resent: sum("resent"),
             reserved: sum("reserved") + sum("rewritten"),

@@ -30,6 +30,10 @@ pub trait Mount {
 pub struct MountCounters {
     /// Client processes that served.
     pub clients: u64,
+    /// Calls to metanodes, repeated ones included.
+    pub rpcs: u64,
+    /// Changes of which metanodes heard when a mount of the cluster had answered them by itself.
+    pub answered: u64,
     /// Requests read.
     pub requests: u64,
     /// Of these: sent again by the kernel.

@@ -1,6 +1,6 @@
 //! The S3 operations that fusefs uses, over a store of the data path.
 
-use super::{ACCESS_KEY, BUCKET, S3State, SECRET_KEY};
+use super::{BUCKET, S3State};
 use fusefs_data_path::{PutMode, StoreError};
 use futures::TryStreamExt;
 use s3s::{
@@ -16,16 +16,14 @@ use std::sync::Arc;
 /// Keys of one list answer.
 const PAGE: usize = 1000;
 
-/// One known key pair.
-pub(super) struct Auth;
+/// The key pair of the user, and those that AssumeRole gave.
+pub(super) struct Auth(pub Arc<S3State>);
 
 #[async_trait::async_trait]
 impl S3Auth for Auth {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        match access_key {
-            ACCESS_KEY => Ok(SecretKey::from(SECRET_KEY)),
-            _ => Err(s3_error!(InvalidAccessKeyId, "unknown access key")),
-        }
+        let secret = self.0.given.secret(access_key).map(SecretKey::from);
+        secret.ok_or_else(|| s3_error!(InvalidAccessKeyId, "unknown access key"))
     }
 }
 
@@ -33,6 +31,25 @@ pub(super) struct Api(pub Arc<S3State>);
 
 fn bucket(name: &str) -> S3Result<()> {
     if name == BUCKET { Ok(()) } else { Err(s3_error!(NoSuchBucket)) }
+}
+
+impl Api {
+    /// Refuses what the sender may not do with an object.
+    fn may<T>(&self, req: &S3Request<T>, action: &str, key: &str) -> S3Result<()> {
+        self.0.given.check(req, action, &format!("arn:aws:s3:::{BUCKET}/{key}"), None)
+    }
+    /// The same for a list of the keys with a prefix.
+    fn may_list<T>(&self, req: &S3Request<T>, prefix: Option<&str>) -> S3Result<()> {
+        self.0.given.check(req, "s3:ListBucket", &format!("arn:aws:s3:::{BUCKET}"), prefix)
+    }
+    /// An object as its reader sees it: only those who may list all keys hear that one is missing.
+    async fn read<T>(&self, req: &S3Request<T>, key: &str) -> S3Result<bytes::Bytes> {
+        self.may(req, "s3:GetObject", key)?;
+        match self.0.store.get(key, None).await {
+            Err(StoreError::NotFound) => Err(self.may_list(req, None).err().unwrap_or_else(|| s3_error!(NoSuchKey))),
+            read => read.map_err(refuse),
+        }
+    }
 }
 
 fn refuse(e: StoreError) -> s3s::S3Error {
@@ -51,8 +68,9 @@ fn etag(body: &[u8]) -> ETag {
 #[async_trait::async_trait]
 impl S3 for Api {
     async fn put_object(&self, req: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
+        bucket(&req.input.bucket)?;
+        self.may(&req, "s3:PutObject", &req.input.key)?;
         let input = req.input;
-        bucket(&input.bucket)?;
         let body = match input.body {
             Some(b) => {
                 b.try_collect::<Vec<bytes::Bytes>>().await.map_err(|e| s3_error!(IncompleteBody, "{e}"))?.concat()
@@ -82,11 +100,11 @@ impl S3 for Api {
     }
 
     async fn get_object(&self, req: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
-        let input = req.input;
-        bucket(&input.bucket)?;
+        bucket(&req.input.bucket)?;
         let c = &self.0.counters;
         c.add(&c.gets, 1);
-        let all = self.0.store.get(&input.key, None).await.map_err(refuse)?;
+        let all = self.read(&req, &req.input.key).await?;
+        let input = req.input;
         let (len, tag) = (all.len() as u64, etag(&all));
         let (body, content_range) = match input.range {
             None => (all, None),
@@ -108,13 +126,14 @@ impl S3 for Api {
 
     async fn head_object(&self, req: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
         bucket(&req.input.bucket)?;
-        let all = self.0.store.get(&req.input.key, None).await.map_err(refuse)?;
+        let all = self.read(&req, &req.input.key).await?;
         let (content_length, e_tag) = (Some(all.len() as i64), Some(etag(&all)));
         Ok(S3Response::new(HeadObjectOutput { content_length, e_tag, ..Default::default() }))
     }
 
     async fn delete_object(&self, req: S3Request<DeleteObjectInput>) -> S3Result<S3Response<DeleteObjectOutput>> {
         bucket(&req.input.bucket)?;
+        self.may(&req, "s3:DeleteObject", &req.input.key)?;
         if self.0.locked(&req.input.key) {
             return Err(s3_error!(AccessDenied, "object lock"));
         }
@@ -126,11 +145,12 @@ impl S3 for Api {
 
     async fn delete_objects(&self, req: S3Request<DeleteObjectsInput>) -> S3Result<S3Response<DeleteObjectsOutput>> {
         bucket(&req.input.bucket)?;
-        let keys: Vec<String> = req.input.delete.objects.into_iter().map(|o| o.key).collect();
+        let keys: Vec<String> = req.input.delete.objects.iter().map(|o| o.key.clone()).collect();
         if keys.len() > PAGE {
             return Err(s3_error!(MalformedXML));
         }
-        let (locked, keys): (Vec<String>, Vec<String>) = keys.into_iter().partition(|k| self.0.locked(k));
+        let stays = |k: &String| self.0.locked(k) || self.may(&req, "s3:DeleteObject", k).is_err();
+        let (locked, keys): (Vec<String>, Vec<String>) = keys.into_iter().partition(stays);
         let c = &self.0.counters;
         c.add(&c.deletes, keys.len() as u64);
         self.0.store.delete(&keys).await.map_err(refuse)?;
@@ -142,8 +162,9 @@ impl S3 for Api {
     }
 
     async fn list_objects_v2(&self, req: S3Request<ListObjectsV2Input>) -> S3Result<S3Response<ListObjectsV2Output>> {
+        bucket(&req.input.bucket)?;
+        self.may_list(&req, req.input.prefix.as_deref())?;
         let input = req.input;
-        bucket(&input.bucket)?;
         if input.delimiter.is_some() {
             return Err(s3_error!(NotImplemented, "delimiter"));
         }
@@ -174,6 +195,7 @@ impl S3 for Api {
 
     async fn head_bucket(&self, req: S3Request<HeadBucketInput>) -> S3Result<S3Response<HeadBucketOutput>> {
         bucket(&req.input.bucket)?;
+        self.may_list(&req, None)?;
         Ok(S3Response::new(HeadBucketOutput::default()))
     }
 }

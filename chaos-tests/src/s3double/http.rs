@@ -1,6 +1,6 @@
 //! Connections of the double, and the faults that live on the wire.
 
-use super::{S3State, api};
+use super::{S3State, api, sts};
 use bytes::Bytes;
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
@@ -13,7 +13,8 @@ use tokio::{net::TcpListener, task::JoinSet};
 /// Accepts until the task is aborted; its connections end with it.
 pub(super) async fn serve(listener: TcpListener, state: Arc<S3State>) {
     let mut builder = S3ServiceBuilder::new(api::Api(state.clone()));
-    builder.set_auth(api::Auth);
+    builder.set_auth(api::Auth(state.clone()));
+    builder.set_route(sts::Sts(state.clone()));
     let service = builder.build();
     let mut connections = JoinSet::new();
     loop {

@@ -1,8 +1,10 @@
 //! A small real S3 server for everyday tests and faults: HTTP on 127.0.0.1, SigV4 checked, one bucket, conditional puts
-//! under one lock. The same suites run against [`crate::versitygw`], to find what the double gets wrong.
+//! under one lock, keys with session policies. The same suites run against [`crate::versitygw`], to find what the
+//! double gets wrong.
 
 mod api;
 mod http;
+mod sts;
 #[cfg(test)]
 mod tests;
 
@@ -49,6 +51,10 @@ pub struct Faults {
     pub denied: bool,
     /// Connections are closed before anything happens.
     pub down: bool,
+    /// AssumeRole is refused.
+    pub no_sts: bool,
+    /// Keys that AssumeRole gives end after this time, whatever was asked for. Real ones last for 15 minutes and more.
+    pub keys_last: Option<Duration>,
 }
 
 /// What happened so far.
@@ -91,6 +97,7 @@ pub(crate) struct S3State {
     put_lock: tokio::sync::Mutex<()>,
     faults: Mutex<(Faults, u64)>,
     counters: S3Counters,
+    given: sts::Given,
 }
 
 /// A running double; it ends when dropped.
@@ -124,6 +131,7 @@ impl S3Double {
             put_lock: tokio::sync::Mutex::new(()),
             faults: Mutex::new((Faults::default(), 1)),
             counters: S3Counters::default(),
+            given: sts::Given::default(),
         });
         let listener = TcpListener::bind(addr).await?;
         let endpoint = format!("http://{}", listener.local_addr()?);
@@ -190,6 +198,12 @@ impl S3State {
     fn locked(&self, key: &str) -> bool {
         let locked = self.faults.lock().unwrap_or_else(|e| e.into_inner()).0.locked;
         locked.is_some_and(|part| key.contains(part))
+    }
+    fn no_sts(&self) -> bool {
+        self.faults.lock().unwrap_or_else(|e| e.into_inner()).0.no_sts
+    }
+    fn keys_last(&self) -> Option<Duration> {
+        self.faults.lock().unwrap_or_else(|e| e.into_inner()).0.keys_last
     }
     fn fate(&self) -> Fate {
         let mut f = self.faults.lock().unwrap_or_else(|e| e.into_inner());

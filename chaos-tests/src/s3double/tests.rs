@@ -5,9 +5,10 @@ use crate::versitygw;
 use bytes::Bytes;
 use fusefs_data_path::{
     PutMode,
-    object::{RetryPolicy, Retrying, Timeouts, open, open_root, probe_record},
+    object::{RetryPolicy, Retrying, Timeouts, check_part_keys, open, open_root, part_keys, probe_record},
     testing::store_suite,
 };
+use fusefs_types::{VolumeId, cluster::StoreSts};
 
 async fn suite(record: &StoreRecord, credentials: &StoreCredentials, nonce: u64) {
     store_suite(open(record, credentials).expect("open"), nonce, true).await;
@@ -159,4 +160,56 @@ async fn a_body_without_end_is_cut_off() {
         let got = root.get("k", range).await;
         assert!(matches!(&got, Err(StoreError::Broken(why)) if why.contains("more than")), "{got:?}");
     }
+}
+
+/// Whatever a mount has to do works with the keys of its volume, and they open nothing else.
+#[tokio::test]
+async fn keys_of_a_volume_open_only_its_objects() {
+    let (s3, sts) = (S3Double::memory().await.expect("start"), StoreSts::default());
+    let checked = check_part_keys(&s3.record(), &s3.credentials(), &sts, 5).await;
+    assert!(checked.ok, "{checked:?}");
+    assert_eq!(s3.store().list("", None, 10).await, Ok(vec![]), "the check leaves nothing");
+
+    let volumes = [VolumeId(1), VolumeId(2)].map(|volume| s3.record().part_of(volume));
+    let keys = async |at: usize, reads| part_keys(&volumes[at], &s3.credentials(), &sts, reads).await.expect("keys");
+    let (own, reads) = (keys(0, false).await, keys(0, true).await);
+    assert!(own.expires_ns > 0 && !own.session_token.is_empty());
+    store_suite(open(&volumes[0], &own).expect("open"), 6, true).await;
+
+    let all = s3.credentials();
+    for record in [&volumes[0], &volumes[1], &s3.record()] {
+        let store = open(record, &all).expect("open");
+        store.put("aa/x", Bytes::from_static(b"x"), PutMode::Any).await.expect("put");
+    }
+    let denied =
+        |refused: Result<(), StoreError>| assert!(matches!(refused, Err(StoreError::Denied(_))), "{refused:?}");
+    for record in [&volumes[1], &s3.record()] {
+        let other = open(record, &own).expect("open");
+        denied(other.get("aa/x", None).await.map(drop));
+        denied(other.get("aa/missing", None).await.map(drop));
+        denied(other.list("", None, 10).await.map(drop));
+        denied(other.put("aa/y", Bytes::from_static(b"y"), PutMode::Any).await);
+        denied(other.delete(&["aa/x".into()]).await);
+        denied(other.delete(&["aa/x".into(), "aa/y".into()]).await);
+    }
+    let reader = open(&volumes[0], &reads).expect("open");
+    assert_eq!(reader.get("aa/x", None).await, Ok(Bytes::from_static(b"x")));
+    assert_eq!(reader.get("aa/missing", None).await, Err(StoreError::NotFound));
+    denied(reader.put("aa/y", Bytes::from_static(b"y"), PutMode::Any).await);
+    denied(reader.delete(&["aa/x".into()]).await);
+    assert_eq!(s3.store().list("", None, 10).await.expect("list").len(), 3, "nothing came and nothing went");
+}
+
+#[tokio::test]
+async fn keys_of_a_volume_end_and_their_check_says_what_is_missing() {
+    let (s3, sts) = (S3Double::memory().await.expect("start"), StoreSts::default());
+    s3.faults(|f| f.keys_last = Some(Duration::ZERO));
+    let ended = part_keys(&s3.record(), &s3.credentials(), &sts, false).await.expect("keys");
+    let store = open(&s3.record(), &ended).expect("open");
+    assert!(matches!(store.get("k", None).await, Err(StoreError::Denied(why)) if why.contains("expired")));
+    let again = part_keys(&s3.record(), &ended, &sts, false).await;
+    assert!(matches!(&again, Err(StoreError::Denied(_))), "only the user gets keys: {again:?}");
+    s3.faults(|f| f.no_sts = true);
+    let checked = check_part_keys(&s3.record(), &s3.credentials(), &sts, 5).await;
+    assert!(!checked.ok && checked.detail.contains("AccessDenied"), "{checked:?}");
 }

@@ -28,7 +28,7 @@ pub struct Giant {
 
 fn commit(ino: Ino, pieces: Vec<Piece>, grow_to: u64) -> Write {
     Write::Commit(Commit {
-        files: vec![CommitFile { ino, trunc_seq: 0, pieces, mtime: None, grow_to, kill_priv: false }],
+        files: vec![CommitFile { ino, trunc_seq: 0, pieces, mtime: None, grow_to, kill_priv: false, set: None }],
     })
 }
 

@@ -14,7 +14,8 @@ use async_trait::async_trait;
 use fusefs_meta_client::{CallError, EventStream, MapStream, Strict, Transport};
 use fusefs_metanode::Metanode;
 use fusefs_types::{
-    FsError, FsResult, PartitionId, Rng, VolumeId,
+    FsError, FsResult, Ino, PartitionId, Rng, VolumeId,
+    answered::{AnsweredBatch, BatchAnswer},
     cluster::{MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply},
     ids::OpId,
     ops::{Envelope, Read, ReadReply, Refusal, Reply, ReplyHead, Write, WriteReply},
@@ -348,6 +349,23 @@ impl Transport for SimEndpoint {
         self.call(addr, move |live| {
             let (envelope, read) = (envelope.clone(), read.clone());
             async move { live.core.serve_read(envelope, partition, read).await }
+        })
+        .await
+    }
+
+    async fn answered(
+        &self,
+        addr: &str,
+        envelope: Envelope,
+        partition: PartitionId,
+        batch: &AnsweredBatch,
+        opened: &[Ino],
+    ) -> Result<Reply<BatchAnswer>, CallError> {
+        self.vouch(&envelope);
+        let (batch, opened) = (batch.clone(), opened.to_vec());
+        self.call(addr, move |live| {
+            let (envelope, batch, opened) = (envelope.clone(), batch.clone(), opened.clone());
+            async move { live.core.serve_answered(envelope, partition, batch, opened).await }
         })
         .await
     }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use fusefs_meta_client::{CallError, EventStream, MapStream, Transport};
 use fusefs_raft_host::{NetError, PeerNet, PeerReply, PeerRequest};
 use fusefs_types::{
-    PartitionId, VolumeId,
+    Ino, PartitionId, VolumeId,
+    answered::{AnsweredBatch, BatchAnswer},
     cluster::{MasterCall, MasterRefusal, MasterReply, Member, NodeCall, NodeReply},
     ids::OpId,
     limits,
@@ -102,6 +103,17 @@ impl Transport for Saboteur {
             return Ok(Reply { head, result: Ok(ReadReply::StatFs(PartitionUsage::default())) });
         }
         Ok(reply)
+    }
+
+    async fn answered(
+        &self,
+        addr: &str,
+        envelope: Envelope,
+        partition: PartitionId,
+        batch: &AnsweredBatch,
+        opened: &[Ino],
+    ) -> Result<Reply<BatchAnswer>, CallError> {
+        self.inner.answered(addr, self.signed(envelope), partition, batch, opened).await
     }
 
     async fn node(&self, addr: &str, envelope: Envelope, call: &NodeCall) -> Result<Reply<NodeReply>, CallError> {

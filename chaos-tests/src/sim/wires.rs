@@ -181,8 +181,16 @@ impl User {
             pause_ms(50 + rng.below(400)).await;
             let parent = rng.pick(&self.bases).unwrap_or(Ino::ROOT);
             let text = format!("u{}-{count}", self.n);
-            let create =
-                Create { parent, name: name(&text), node: NewNode::File, mode: 0o644, uid: 1, gid: 1, exclusive: true };
+            let create = Create {
+                parent,
+                name: name(&text),
+                node: NewNode::File,
+                mode: 0o644,
+                masked: 0,
+                uid: 1,
+                gid: 1,
+                exclusive: true,
+            };
             self.timed(&text, self.change(Write::Create(create))).await?;
             let read = Read::Lookup { parent, name: name(&text) };
             self.timed(&text, async { self.client.read(read).await.map(drop).map_err(|e| format!("{e:?}")) }).await?;

@@ -84,7 +84,7 @@ pub fn name(text: &str) -> Name {
 
 /// Makes a name that must not exist.
 pub fn create(parent: Ino, text: &str, node: NewNode) -> Write {
-    Write::Create(Create { parent, name: name(text), node, mode: 0o755, uid: 1, gid: 1, exclusive: true })
+    Write::Create(Create { parent, name: name(text), node, mode: 0o755, masked: 0, uid: 1, gid: 1, exclusive: true })
 }
 
 /// Removes a name.

@@ -23,10 +23,14 @@ const CLAIMS: u64 = 40;
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Pods wait when no other one has started for so long.
 const QUIET: Duration = Duration::from_secs(120);
+/// The same when the scheduler says that their nodes are full.
+const FULL_QUIET: Duration = Duration::from_secs(15);
 /// For all pods that find room at the same time.
 const ROUND: Duration = Duration::from_secs(1800);
 /// What the scheduler and kubelet say of every pod that is not ready yet. It is no reason to wait.
 const NO_REASON: [&str; 3] = ["unbound immediate PersistentVolumeClaims", "timed out waiting", "deadline exceeded"];
+/// What the scheduler says of pods that wait until others have gone.
+const NO_ROOM: [&str; 3] = ["exceed max volume count", "Too many pods", "Insufficient memory"];
 /// Characters of a reason in the table.
 const REASON_CHARS: usize = 100;
 /// What a pod does when it has used its volume.
@@ -115,19 +119,28 @@ fn settled(c: &KubeCluster) -> Result<(Vec<String>, BTreeMap<String, String>)> {
     until("pods of the claims", ROUND, || {
         let pods = pods_of_step(c)?;
         let (run, wait): (Vec<&Value>, Vec<&Value>) = pods.iter().partition(|p| p["status"]["phase"] == "Running");
-        (running, others) = (run.into_iter().map(name).collect(), wait.into_iter().map(name).collect());
+        (running, others) = (run.into_iter().map(name).collect(), wait.iter().map(|pod| name(pod)).collect());
         let again = |p: &&Value| p["status"]["initContainerStatuses"][0]["restartCount"].as_u64() > Some(0);
         failed = pods.iter().filter(again).map(name).collect();
         if running.len() > most {
             (most, since) = (running.len(), Instant::now());
         }
-        Ok(!failed.is_empty() || others.is_empty() || since.elapsed() > QUIET)
+        let full = !running.is_empty() && wait.iter().all(|pod| crowded_out(pod));
+        let quiet = if full { FULL_QUIET } else { QUIET };
+        Ok(!failed.is_empty() || others.is_empty() || since.elapsed() > quiet)
     })?;
     ensure!(failed.is_empty(), "the first I/O of these pods failed: {failed:?}");
     let reasons = if others.is_empty() { BTreeMap::new() } else { reasons(c)? };
     let silent: Vec<&String> = others.iter().filter(|pod| !reasons.contains_key(*pod)).collect();
     ensure!(silent.is_empty(), "no event says why these pods wait: {silent:?}");
     Ok((running, reasons.into_iter().filter(|(pod, _)| others.contains(pod)).collect()))
+}
+
+/// Whether the node of a pod is full.
+fn crowded_out(pod: &Value) -> bool {
+    let conditions = pod["status"]["conditions"].as_array();
+    let full = |c: &Value| c["type"] == "PodScheduled" && NO_ROOM.iter().any(|no| text(&c["message"]).contains(no));
+    conditions.is_some_and(|all| all.iter().any(full))
 }
 
 /// The last failure of each pod or its claim, which has the same name.

@@ -32,7 +32,8 @@ fn drain(c: &KubeCluster, release: &Release<'_>, node: &str) -> Result<String> {
     Ok(note)
 }
 
-fn drained(c: &KubeCluster, set: &MovingSet<'_>, synced: &[u64], node: &str) -> Result<String> {
+/// Drains a node, and waits until the set works on the other one.
+pub fn drained(c: &KubeCluster, set: &MovingSet<'_>, synced: &[u64], node: &str) -> Result<String> {
     let command =
         ["drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--pod-selector=app!=load", "--timeout=100s"];
     let emptied = until(&format!("drain of {node}"), PATIENCE * 3, || c.run(&command).map(|_| true))?;
@@ -46,8 +47,9 @@ fn drained(c: &KubeCluster, set: &MovingSet<'_>, synced: &[u64], node: &str) -> 
     })
     .with_context(|| format!("{left} fuse pods on {node}"))?;
     Ok(format!(
-        "drained after {:.0} s; {REPLICAS} pods work on the other node {:.0} s later, all synced data there",
+        "drained after {:.0} s; {} of its pods work on the other node {:.0} s later, all synced data there",
         emptied.as_secs_f64(),
+        synced.len(),
         moved.as_secs_f64()
     ))
 }

@@ -1,7 +1,7 @@
 //! Everything else: kinds of volumes, pairs of kills, leaders, upgrades, power cut, many pods.
 
 use super::{
-    around, crowd, growth, heavy, nodes,
+    around, crowd, growth, heavy, nodes, secrets, servers,
     smoke::CLAIM,
     suite::{PATIENCE, Run},
 };
@@ -44,13 +44,14 @@ pub fn run<'a>(run: &mut Run<'a>, release: &mut Release<'a>, a: &App<'a>, b: &Ap
         }
     }
     around::run(run, release, a, b)?;
-    let next = run.cluster.settings.image_next.clone();
-    run.fault("rolling upgrade of everything", &apps, |r| growth::upgrade(r, release, &next))?;
+    growth::run(run, release, a, b)?;
     power_cut(run, a, b)?;
     nodes::run(run, release, a, b)?;
     run.fault(&format!("{PODS} pods created and deleted"), &apps, |r| many(r.cluster))?;
     heavy::run(run, a, b)?;
     crowd::more(run, &apps)?;
+    secrets::run(run, release, a, b)?;
+    servers::run(run, release, a, b)?;
     // The last one: with two of four metanodes on one of two nodes, partitions stop when that node is lost.
     run.fault("a fourth metanode", &apps, |r| r.tidy("fourth", |r| growth::fourth_metanode(r.cluster, release)))
 }

@@ -2,13 +2,14 @@
 
 use super::{
     full::delete_pod,
+    smoke::CLAIM,
     suite::{PATIENCE, Run, volume_of},
 };
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::kube::{
     App, AppJob, KubeCluster, Release, Use,
     apps::{claim, of_step},
-    cluster::{FUSE, RELEASE, name, text, until},
+    cluster::{APPS, FUSE, RELEASE, back_seconds, name, text, until},
 };
 use serde_json::Value;
 use std::{
@@ -34,9 +35,79 @@ struct Version {
 
 type Versions = BTreeMap<String, Version>;
 
+/// To the next version: if the environment says for how long that can be taken back, first there and back, and then
+/// until its features are in use.
+pub fn run<'a>(run: &mut Run<'a>, release: &mut Release<'a>, a: &App<'a>, b: &App<'a>) -> Result<()> {
+    let (apps, next) = ([a, b], run.cluster.settings.image_next.clone());
+    let back = back_seconds().map(Duration::from_secs);
+    if let Some(most) = back {
+        run.fault("an upgrade of the servers, taken back", &apps, |r| there_and_back(r, release, &next, most))?;
+    }
+    run.fault("rolling upgrade of everything", &apps, |r| upgrade(r, release, &next))?;
+    if let Some(most) = back {
+        run.fault("features that only the next version has", &apps, |r| features(r.cluster, release, most))?;
+    }
+    Ok(())
+}
+
+/// Age of the claim of both applications.
+fn age(r: &Run<'_>) -> Result<Duration> {
+    let claim = r.cluster.get("persistentvolumeclaim", APPS, CLAIM)?.context("claim")?;
+    let made = text(&claim["metadata"]["creationTimestamp"]);
+    let seconds = r.agent.sh(&r.cluster.nodes[0], &format!("echo $(($(date +%s) - $(date -d {made} +%s)))"))?;
+    Ok(Duration::from_secs(seconds.trim().parse()?))
+}
+
+/// Servers of both versions work side by side, twice. After `most` the earlier ones would not start any more.
+fn there_and_back(r: &mut Run<'_>, release: &mut Release<'_>, next: &str, most: Duration) -> Result<String> {
+    let c = r.cluster;
+    // A younger cluster counts as new: it has hardly run with the earlier version, and uses the next one's features at
+    // once.
+    until("a cluster that is old enough", most + PATIENCE, || Ok(age(r)? > most + PATIENCE / 10))?;
+    let (began, before) = (Instant::now(), versions(c)?);
+    release.upgrade_servers(next)?;
+    servers_have(c, next)?;
+    let there = began.elapsed();
+    release.go_back()?;
+    servers_have(c, &c.settings.image)?;
+    let back = began.elapsed() - there;
+    release.ready(PATIENCE * 2)?;
+    let now = versions(c)?;
+    let same = |(pod, old): (&String, &Version)| {
+        now.get(pod).is_some_and(|new| new.uid == old.uid && new.restarts == old.restarts)
+    };
+    ensure!(before.iter().all(same), "fuse pods were touched");
+    Ok(format!(
+        "all of the next version after {:.0} s, and of the earlier one {:.0} s later",
+        there.as_secs_f64(),
+        back.as_secs_f64()
+    ))
+}
+
+/// Waits until all masters and metanodes are ready with an image.
+fn servers_have(c: &KubeCluster, image: &str) -> Result<()> {
+    for role in ["master", "metanode"] {
+        c.rolled_out(RELEASE, &format!("statefulset/fs-{role}"), PATIENCE * 3)?;
+        let pods = c.list("pods", Some(RELEASE), &format!("app.kubernetes.io/component={role}"))?;
+        let others: Vec<String> =
+            pods.iter().filter(|p| p["spec"]["containers"][0]["image"] != image).map(name).collect();
+        ensure!(others.is_empty(), "still of another image than {image}: {others:?}");
+    }
+    Ok(())
+}
+
+/// What the masters refuse works when no server can go back any more.
+fn features(c: &KubeCluster, release: &Release<'_>, most: Duration) -> Result<String> {
+    let volume = volume_of(c, CLAIM)?;
+    let keep = |time: &str| release.ask(&["volume", "set", &volume, "--trash", time]);
+    let took = until("a volume that keeps what is removed", most + PATIENCE, || keep("1h").map(|_| true))?;
+    keep("0")?;
+    Ok(format!("the trash works {:.0} s after the end of the upgrade", took.as_secs_f64()))
+}
+
 /// Everything gets the next image, and the next chart if the environment names one. Servers, controllers, plugins and
 /// fuse pods follow by themselves; keepers and mountds are replaced as the documents say.
-pub fn upgrade(r: &mut Run<'_>, release: &mut Release<'_>, image: &str) -> Result<String> {
+fn upgrade(r: &mut Run<'_>, release: &mut Release<'_>, image: &str) -> Result<String> {
     r.tidy("upgrade", |r| {
         let c = r.cluster;
         let apps = more_volumes(c)?;
@@ -61,8 +132,12 @@ pub fn upgrade(r: &mut Run<'_>, release: &mut Release<'_>, image: &str) -> Resul
             ensure!(errors.is_empty(), "{}: {errors:?}", app.name);
         }
         let all = c.list("pods", Some(RELEASE), "app.kubernetes.io/part-of=fusefs")?;
-        let jobs = |p: &&Value| p["metadata"]["labels"]["app.kubernetes.io/component"] != "store";
-        let old: Vec<String> = all.iter().filter(jobs).filter(|p| !p.to_string().contains(image)).map(name).collect();
+        // Jobs are over, and pods that were replaced may still be ending.
+        let stays = |p: &&Value| {
+            let job = p["metadata"]["labels"]["app.kubernetes.io/component"] == "store";
+            !job && p["metadata"]["deletionTimestamp"].is_null()
+        };
+        let old: Vec<String> = all.iter().filter(stays).filter(|p| !p.to_string().contains(image)).map(name).collect();
         ensure!(old.is_empty(), "still of the old image: {old:?}");
         Ok(format!("{} workloads in {:.0} s{followed}", release.workloads()?.len(), began.elapsed().as_secs_f64()))
     })

@@ -63,6 +63,19 @@ pub fn keeper_and_client_may_be_killed_in_turn() -> Result<()> {
     under_load(&Wish::default(), seed(105), 40, &roles, expect, false)
 }
 
+/// The mount answers changes in new directories by itself, and its client dies with some of which no partition has
+/// heard.
+pub fn a_client_that_answers_for_partitions_may_be_killed() -> Result<()> {
+    let wish = Wish { options: &["--delegations"], ..Wish::default() };
+    under_load(&wish, seed(111), 12, &[Role::Client], Expect { answered: true, ..Expect::NOTHING }, false)
+}
+
+/// Files are closed before the cluster has them.
+pub fn a_client_whose_closes_do_not_wait_may_be_killed() -> Result<()> {
+    let wish = Wish { options: &["--close", "journal"], ..Wish::default() };
+    under_load(&wish, seed(112), 12, &[Role::Client], Expect { answered: true, ..Expect::NOTHING }, false)
+}
+
 /// The client dies at each named step of its start (`fusefs_fuse_client::client::STEPS`), several times in a row.
 fn at_every_step(options: &[&str], seed: u64, expect: Expect) -> Result<()> {
     /// Deaths in a row; more would let the supervisor wait between starts.

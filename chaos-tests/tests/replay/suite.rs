@@ -36,6 +36,8 @@ const TESTS: &[Test] = tests! {
     kills::the_keeper_may_be_killed,
     kills::the_supervisor_may_be_killed,
     kills::keeper_and_client_may_be_killed_in_turn,
+    kills::a_client_that_answers_for_partitions_may_be_killed,
+    kills::a_client_whose_closes_do_not_wait_may_be_killed,
     kills::upgrades_under_load_are_pauses,
     kills::an_application_in_a_private_mount_namespace_notices_nothing,
     kills::nothing_is_left_of_killed_processes,

@@ -57,13 +57,15 @@ pub struct Expect {
     pub reserved: bool,
     pub repeated: bool,
     pub replayed: bool,
+    pub answered: bool,
 }
 
 impl Expect {
-    pub const RESEND: Expect = Expect { resent: true, reserved: false, repeated: true, replayed: true };
-    pub const SLOTS: Expect = Expect { resent: false, reserved: true, repeated: true, replayed: true };
     /// Too few kills to insist on each.
-    pub const NOTHING: Expect = Expect { resent: false, reserved: false, repeated: false, replayed: false };
+    pub const NOTHING: Expect =
+        Expect { resent: false, reserved: false, repeated: false, replayed: false, answered: false };
+    pub const RESEND: Expect = Expect { resent: true, repeated: true, replayed: true, ..Expect::NOTHING };
+    pub const SLOTS: Expect = Expect { reserved: true, repeated: true, replayed: true, ..Expect::NOTHING };
 }
 
 impl World {
@@ -139,6 +141,9 @@ impl World {
         need(expect.reserved, counters.reserved, "requests served again from slots")?;
         need(expect.repeated, counters.repeated, "replies repeated by the cluster")?;
         need(expect.replayed, counters.replayed, "journal records replayed")?;
+        need(expect.answered, counters.answered, "changes of names that the mount answered by itself")?;
+        let otherwise = self.stack.answered_otherwise();
+        ensure!(otherwise.is_empty(), "seed {}: partitions have other results: {otherwise:#?}", plan.seed);
         self.mount.again().context("mounting again")?;
         self.compare(plan, &plan.dir)?;
         Ok(report)
@@ -173,8 +178,8 @@ fn summary(report: &WorkReport, c: &MountCounters, kills: &[Kill], control: Opti
     );
     println!(
         "{} requests sent again by the kernel, {} served again from slots, {} replies repeated by the cluster, \
-         {} journal records replayed",
-        c.resent, c.reserved, c.repeated, c.replayed
+         {} journal records replayed, {} changes answered by the mount itself",
+        c.resent, c.reserved, c.repeated, c.replayed, c.answered
     );
     println!(
         "{} calls, {} errors, {} mismatches, {} hangs; steps {:?}",

@@ -17,8 +17,8 @@ pub enum CsiMode {
 /// `fusefs csi`.
 ///
 /// The driver serves the Container Storage Interface 1.12 as csi.fusefs.io. StorageClass parameters: store, inodes,
-/// partitions, replicas, minReplicas, owner, mode, memory. Volume ids are volume names, or VOLUME/DIRECTORY for a part
-/// of one.
+/// partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, close. Volume ids are volume names, or
+/// VOLUME/DIRECTORY for a part of one.
 #[derive(Debug, Args)]
 pub struct CsiArgs {
     /// Unix socket to serve on. A stale one is replaced, a living one is not.

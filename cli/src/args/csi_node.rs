@@ -26,7 +26,8 @@ pub struct NodeArgs {
     /// Directory for records and journals, on a disk that survives reboots.
     #[arg(long, default_value = "/var/lib/fusefs-csi", value_name = "DIR")]
     pub state_dir: PathBuf,
-    /// Most volumes on this node; 0 = by its memory with --runtime pod, else as many as the orchestrator likes.
+    /// Most volumes on this node; 0 = with --runtime pod by its memory and its pods, else as many as the orchestrator
+    /// likes.
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub max_volumes: u32,
     /// Topology of this node: KEY=VALUE,...

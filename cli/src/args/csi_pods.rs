@@ -1,6 +1,6 @@
 //! Options of fuse pods, which the CSI controller makes with `--runtime pod`.
 
-use super::parse_size;
+use super::{mount::cache_size, parse_size};
 use clap::{Args, ValueEnum};
 
 /// When the image of fuse pods is pulled.
@@ -48,6 +48,10 @@ pub struct CsiPodArgs {
     /// Memory that a fuse pod requests: the scheduler counts it, and the node service derives --max-volumes from it.
     #[arg(long, value_parser = parse_size, default_value = "64MiB", value_name = "SIZE")]
     pub fuse_memory_request: u64,
+    /// Size of the disk cache of a fuse pod whose volume has none of its own (StorageClass parameter `diskCache`). It
+    /// lies on the node and ends with the pod. 0 = no cache.
+    #[arg(long, value_parser = pod_cache, default_value = "0", value_name = "SIZE")]
+    pub fuse_disk_cache: u64,
     /// Processor share that a fuse pod requests. There is no limit.
     #[arg(long, default_value = "10m", value_parser = cpu, value_name = "QUANTITY")]
     pub fuse_cpu_request: String,
@@ -78,6 +82,11 @@ fn object(text: &str) -> Result<(String, String), String> {
     let parts = text.split_once('/').filter(|(namespace, name)| !namespace.is_empty() && !name.is_empty());
     let parts = parts.filter(|(_, name)| !name.contains('/'));
     parts.map(|(namespace, name)| (namespace.to_owned(), name.to_owned())).ok_or_else(|| "try NAMESPACE/NAME".into())
+}
+
+/// Size of a disk cache, or 0.
+fn pod_cache(text: &str) -> Result<u64, String> {
+    if parse_size(text) == Ok(0) { Ok(0) } else { cache_size(text) }
 }
 
 /// A quantity such as `100m` or `0.5`.

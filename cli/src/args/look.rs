@@ -1,4 +1,4 @@
-//! Arguments of the commands that show what goes on: in a mount, in the cluster, and in a file.
+//! Arguments of the commands that show what goes on, in a mount, in the cluster, and in a file, and of `fusefs warm`.
 
 use super::{ClusterArgs, Output};
 use clap::{ArgMatches, Args, builder::PossibleValuesParser};
@@ -56,7 +56,18 @@ pub struct StatsArgs {
     pub output: Output,
 }
 
-/// `fusefs info`, `fusefs du`.
+/// `fusefs warm`.
+#[derive(Debug, Args)]
+pub struct WarmArgs {
+    /// Files and directories in one mount that has a disk cache (`fusefs mount --cache-dir`).
+    #[arg(required = true)]
+    pub paths: Vec<PathBuf>,
+    /// Output.
+    #[command(flatten)]
+    pub output: Output,
+}
+
+/// `fusefs info`, `fusefs du`, `fusefs quota`.
 #[derive(Debug, Args)]
 pub struct PathArgs {
     /// File or directory in a mounted volume.

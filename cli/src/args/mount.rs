@@ -2,6 +2,7 @@
 
 use super::{ClusterArgs, Output};
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
+use fusefs_types::{limits::DISK_CACHE_BYTES_MIN, units};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
@@ -31,9 +32,15 @@ pub struct MountOptions {
     /// Files in the volume cannot be executed.
     #[arg(long)]
     pub noexec: bool,
-    /// Show the mount as noatime. Reading a file never changes its atime, with or without this.
-    #[arg(long)]
+    /// Reading changes no access times. Without this it does after a change of the file, and once a day.
+    #[arg(long, conflicts_with = "strictatime")]
     pub noatime: bool,
+    /// Reading directories changes no access times.
+    #[arg(long)]
+    pub nodiratime: bool,
+    /// Reading always changes access times. The kernel then reads a file anew each time that it is opened.
+    #[arg(long)]
+    pub strictatime: bool,
     /// Answer each write when it is committed, as if every file were opened with O_SYNC.
     #[arg(long)]
     pub sync: bool,
@@ -67,6 +74,15 @@ pub struct MountOptions {
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(..=MIB_MAX))]
     #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
     pub cache_mib: Option<u64>,
+    /// Keep file data in this directory of a local disk, too: it is read again without the object store, also after a
+    /// restart. One mount uses a directory at a time.
+    #[arg(long, value_name = "DIR")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache_dir: Option<PathBuf>,
+    /// Most room for that data, e.g. 10GiB, at least 64MiB. A sixth of the disk stays free in any case. Default: 10GiB.
+    #[arg(long, value_name = "SIZE", value_parser = cache_size, requires = "cache_dir")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache_size: Option<u64>,
     /// Memory for written data that is not yet in the store, in MiB; writers wait beyond it. Default: 128.
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(..=MIB_MAX))]
     #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
@@ -83,9 +99,28 @@ pub struct MountOptions {
     /// Let other users use the mount (default for root).
     #[arg(long)]
     pub allow_other: bool,
+    /// Experimental: answer changes of names in directories that this mount makes at once, and tell the cluster of many
+    /// together. A crash of the machine may lose the last ones; fsync keeps them. Needs the journal.
+    #[arg(long)]
+    pub delegations: bool,
+    /// When close(2) returns: `commit` when the cluster has the file, `journal` when the mount's journal has it. With
+    /// `journal` a crash of the machine may lose files that were closed and not fsynced. Experimental, and includes
+    /// --delegations.
+    #[arg(long, value_enum, default_value_t = CloseArg::Commit, value_name = "WHEN")]
+    pub close: CloseArg,
     /// The right to mount that the CSI controller gave this node (given by the CSI driver).
     #[arg(long, default_value_t = 0, value_name = "N", hide = true)]
     pub attach_generation: u64,
+}
+
+/// Bytes of a disk cache whose size is not given.
+const CACHE_SIZE: u64 = 10 << 30;
+
+impl MountOptions {
+    /// Directory and size of the disk cache.
+    pub fn disk_cache(&self) -> Option<(&Path, u64)> {
+        Some((self.cache_dir.as_deref()?, self.cache_size.unwrap_or(CACHE_SIZE)))
+    }
 }
 
 impl Default for MountOptions {
@@ -100,6 +135,16 @@ impl Default for MountOptions {
     }
 }
 
+/// Bytes of a disk cache.
+pub fn cache_size(text: &str) -> Result<u64, String> {
+    match super::parse_size(text)? {
+        bytes if bytes < DISK_CACHE_BYTES_MIN => {
+            Err(format!("a disk cache has at least {}", units::exact(DISK_CACHE_BYTES_MIN)))
+        }
+        bytes => Ok(bytes),
+    }
+}
+
 /// Whose requests count as those of another user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -108,6 +153,16 @@ pub enum SquashArg {
     Root,
     /// Those of all users.
     All,
+}
+
+/// When close(2) returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CloseArg {
+    /// When the cluster has the file.
+    Commit,
+    /// When the mount's journal has it.
+    Journal,
 }
 
 /// `fusefs mount`.

@@ -40,6 +40,8 @@ pub fn read(args: &[OsString]) -> Result<Option<Cli>> {
         a.cluster.settle_if_any(&matches)?;
     } else if let CliCommand::Info(a) | CliCommand::Du(a) = &mut cli.command {
         a.settle(&matches)?;
+    } else if let CliCommand::Quota(c) = &mut cli.command {
+        c.at().settle(&matches)?;
     } else if let Some(cluster) = cli.command.cluster() {
         cluster.settle(&matches)?;
     }
@@ -68,6 +70,7 @@ impl CliCommand {
             CliCommand::Doctor(a) => Some(&mut a.cluster),
             CliCommand::Top(a) if a.mountpoint.is_none() => Some(&mut a.cluster),
             CliCommand::Info(a) | CliCommand::Du(a) => Some(&mut a.cluster),
+            CliCommand::Quota(c) => Some(&mut c.at().cluster),
             CliCommand::Fsck(a) => Some(&mut a.cluster),
             CliCommand::Journal(JournalCommand::Replay { cluster, .. }) => Some(cluster),
             CliCommand::Store(
@@ -75,6 +78,7 @@ impl CliCommand {
                 | StoreCommand::List { cluster, .. }
                 | StoreCommand::Show { cluster, .. }
                 | StoreCommand::Probe { cluster, .. }
+                | StoreCommand::Keys { cluster, .. }
                 | StoreCommand::Remove { cluster, .. }
                 | StoreCommand::SetDefault { cluster, .. },
             ) => Some(cluster),

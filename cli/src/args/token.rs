@@ -2,10 +2,7 @@
 
 use super::{ClusterArgs, Output};
 use clap::{Subcommand, ValueEnum};
-use fusefs_types::{auth::AccessRole, limits::ACCESS_TOKEN_S_MAX};
-
-/// Units of a life, in seconds.
-const UNITS: &[(char, u64)] = &[('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
+use fusefs_types::{auth::AccessRole, limits::ACCESS_TOKEN_S_MAX, units};
 
 /// What the holder of a token may do. Nodes have `fusefs node token`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -83,9 +80,7 @@ pub enum TokenCommand {
 
 /// `90d` as seconds.
 pub fn life(text: &str) -> Result<u64, String> {
-    let unit = UNITS.iter().find_map(|(unit, seconds)| Some((text.strip_suffix(*unit)?, *seconds)));
-    let seconds = unit.and_then(|(number, seconds)| number.parse::<u64>().ok()?.checked_mul(seconds));
-    let good = seconds.filter(|s| (1..=ACCESS_TOKEN_S_MAX).contains(s));
+    let good = units::seconds(text).filter(|s| (1..=ACCESS_TOKEN_S_MAX).contains(s));
     good.ok_or_else(|| format!("`{text}` is no time up to {}d; for example 12h or 90d", ACCESS_TOKEN_S_MAX / 86_400))
 }
 

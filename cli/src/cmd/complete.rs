@@ -107,6 +107,7 @@ const NAMED: &[(&str, &str, NameKind)] = &[
     ("volume create", "store", NameKind::Stores),
     ("store show", "name", NameKind::Stores),
     ("store probe", "name", NameKind::Stores),
+    ("store keys", "name", NameKind::Stores),
     ("store remove", "name", NameKind::Stores),
     ("store set-default", "name", NameKind::Stores),
     ("context use", "name", NameKind::Contexts),

@@ -36,7 +36,9 @@ enum Servers {
 /// Runs until Ctrl-C or an unmount.
 pub async fn run(a: DevArgs) -> Result<()> {
     mount::check_memory(&a.options)?;
+    mount::check_close(&a.options, false)?;
     prepare_mountpoint(&a.mountpoint)?;
+    mount::check_cache(&a.options, &a.mountpoint)?;
     let data_dir = a.data_dir.clone().map_or_else(default_data_dir, Ok)?;
     ensure!(
         !data_dir.starts_with(&a.mountpoint),
@@ -112,6 +114,9 @@ fn tell(a: &DevArgs, dir: &ClusterDir, volume: &VolumeRecord, context: bool) {
     println!("fusefs is mounted at {}", a.mountpoint.display());
     println!("  volume:  {} ({})", volume.name, volume.redundancy);
     println!("  data:    {}", dir.root().display());
+    if let Some(master) = dir.master_addrs().first() {
+        println!("  page:    http://{master}/ui; log in with the text in {}", dir.token_file().display());
+    }
     if context {
         let current = Contexts::read().is_ok_and(|all| all.current.is_none_or(|name| name == DEV));
         println!("  admin:   fusefs status{}", if current { "" } else { " --context dev" });

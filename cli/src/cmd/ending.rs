@@ -4,7 +4,7 @@
 //! for this one: a signal that comes while the server starts is not lost, and does not kill it. The thread also goes on
 //! when a disk that does not answer has stopped all others.
 
-use crate::process::runtime;
+use crate::process::{THREADS_MAX, runtime};
 use anyhow::Result;
 use nix::{
     sys::signal::{SigSet, Signal, kill},
@@ -22,8 +22,6 @@ use tokio::{sync::watch, time::Instant};
 /// From the order to the end. Whatever a server waits for meanwhile has a limit of its own, and the log says what was
 /// not done by then; together these limits are shorter. Kubernetes kills after 30 s.
 const END_MAX: Duration = Duration::from_secs(28);
-/// How long threads may still wait for a disk when all else has ended.
-const THREADS_MAX: Duration = Duration::from_secs(2);
 /// How long standard error may take for the last words.
 const WORDS_MAX: Duration = Duration::from_secs(1);
 

@@ -4,7 +4,7 @@ mod leaders;
 mod names;
 mod repair;
 
-pub(super) use repair::Correction;
+pub(super) use {leaders::VolumeLeaders, repair::Correction};
 
 use super::checked::Checked;
 use crate::{
@@ -24,7 +24,6 @@ use fusefs_types::{
     cluster::{MasterCall, MasterReply, NodeCall, NodeReply, VolumeRecord},
     limits,
 };
-use leaders::VolumeLeaders;
 use serde_json::{Value, json as j};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -102,11 +101,12 @@ pub async fn run(a: FsckArgs) -> Result<ExitCode> {
     let MasterReply::StoreAccess(store, credentials) = cluster.call(MasterCall::StoreAccess(volume.id)).await? else {
         bail!("unexpected answer")
     };
+    let alone = store.is_part_of(volume.id);
     let store = fusefs_data_path::object::open(&store, &credentials)?;
     let now = components().clock.wall_ns() / 1_000_000_000;
     let mut checked = if a.read_data { Checked::open(&volume, a.restart, now) } else { Checked::default() };
     let compared = compare(&cluster, &volume, &a).await;
-    let objects = check(&cluster, &volume, store, a.read_data.then_some(&mut checked)).await;
+    let objects = check(&cluster, &volume, (store, alone), a.read_data.then_some(&mut checked)).await;
     let mut report = objects.unwrap_or_else(|e| FsckFindings::without_objects(&e));
     if report.bodies.unchecked.is_empty() {
         checked.forget();
@@ -152,10 +152,11 @@ async fn compare(
     Ok((repair::corrections(&mut leaders, &report, &sessions, a.repair).await, unchecked))
 }
 
+/// `alone`: the store has only the objects of this volume.
 async fn check(
     cluster: &ClusterClient,
     volume: &VolumeRecord,
-    store: Arc<dyn ObjectStore>,
+    (store, alone): (Arc<dyn ObjectStore>, bool),
     checked: Option<&mut Checked>,
 ) -> Result<FsckFindings> {
     // The store is listed first. An object that is committed after that is not in the list, and is asked for by its key
@@ -167,7 +168,8 @@ async fn check(
     let MasterReply::Volumes(volumes) = cluster.call(MasterCall::ListVolumes).await? else {
         bail!("unexpected answer")
     };
-    for v in volumes.iter().filter(|v| v.store == volume.store) {
+    let here = |v: &&VolumeRecord| v.id == volume.id || (!alone && v.store == volume.store && !v.has_own_prefix());
+    for v in volumes.iter().filter(here) {
         let mut leaders = VolumeLeaders::of(cluster, v.id).await?;
         for partition in leaders.partitions() {
             let objects = objects(&mut leaders, partition).await?;
@@ -353,6 +355,7 @@ mod tests {
     use fusefs_meta_client::{CallError, Components, EventStream, MapStream, Transport};
     use fusefs_types::{
         FsError, Ino, KeyRange, NodeId, ReplicaId, StoreId, VolumeId,
+        answered::{AnsweredBatch, BatchAnswer},
         cluster::{MasterRefusal, Member, PartitionInfo, VolumeMap, VolumeState},
         ops::{Envelope, PartitionUsage, Read, ReadReply, Reply, ReplyHead, Write, WriteReply},
         txn::{PartReply, TxnMessage},
@@ -421,6 +424,16 @@ mod tests {
         async fn read(&self, _: &str, _: Envelope, _: PartitionId, _: &Read) -> Result<Reply<ReadReply>, CallError> {
             Err(CallError::unsent("not asked"))
         }
+        async fn answered(
+            &self,
+            _: &str,
+            _: Envelope,
+            _: PartitionId,
+            _: &AnsweredBatch,
+            _: &[Ino],
+        ) -> Result<Reply<BatchAnswer>, CallError> {
+            Err(CallError::unsent("not asked"))
+        }
         async fn peer(&self, _: &str, _: Envelope, _: &TxnMessage) -> Result<Reply<PartReply>, CallError> {
             Err(CallError::unsent("not asked"))
         }
@@ -453,7 +466,7 @@ mod tests {
     async fn a_check_waits_for_a_metanode_that_is_starting() {
         let components = Components { transport: Arc::new(Starting::default()), ..components() };
         let cluster = ClusterClient::over(components, vec!["master:1".into()], Bytes::new().into());
-        let found = check(&cluster, &volume(), MemoryStore::new(), None).await.unwrap();
+        let found = check(&cluster, &volume(), (MemoryStore::new(), false), None).await.unwrap();
         assert_eq!(found.problems, ["partition 4: a loop"]);
     }
 

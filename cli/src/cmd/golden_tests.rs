@@ -1,6 +1,6 @@
 //! Test: scripts can rely on what commands print with `--json`. `tests/golden` has a sample for each command, and
 //! docs/CLI.md names it. `UPDATE_DOCS=1 cargo test -p fusefs-cli golden` writes the samples anew: fields may
-//! come, and none may go or change its type. `status.txt` is what people see of the same cluster.
+//! come, and none may go or change its type. `status.txt` and `bench.txt` are what people see of the same values.
 
 use super::{
     doctor::finding::{self, Finding},
@@ -8,27 +8,37 @@ use super::{
     fsck::{Bodies, Correction, FsckFindings},
     info,
     journal::{self, JournalState},
-    session, stats, status, store, token,
+    quota, session, stats, status, store, token,
     top::{
         self,
         loads::{ClusterLoads, LoadNames},
         mount::Seen,
     },
-    trace, volume,
+    trace,
+    trash::{self, TrashOutcome},
+    volume, warm,
 };
-use crate::{args::Cli, bench::Cell, contexts::SavedCluster, done::Done, scrape::parse, show};
+use crate::{
+    args::Cli,
+    bench::{cells::Cell, table},
+    contexts::SavedCluster,
+    done::Done,
+    scrape::parse,
+    show,
+};
 use clap::{Command, CommandFactory};
-use fusefs_data_path::journal::{FileSummary, JournalHeader, ReplayStats, Summary};
+use fusefs_data_path::journal::{FileSummary, JournalHeader, PendingAnswer, ReplayStats, Summary};
 use fusefs_mount_host::{
     counts::{MountCounts, MountOperation, TimeCounts},
     live::TracedCall,
 };
 use fusefs_types::{
-    ClusterId, Incarnation, Ino, KeyRange, MountId, NodeId, PartitionId, ReplicaId, SessionId, StoreId, Token,
-    VolumeId,
+    ClusterId, FileKind, Incarnation, Ino, KeyRange, MountId, NodeId, PartitionId, ReplicaId, SessionId, StoreId,
+    Token, VolumeId,
     auth::{AccessClaim, AccessRole},
     cluster::*,
     ops::PartitionUsage,
+    quota::{Amount, FileOwner, OwnerQuota, TreeQuota},
     tree::TreeSum,
 };
 use serde_json::{Value, json, to_value};
@@ -44,6 +54,8 @@ const USAGE: PartitionUsage = PartitionUsage {
     objects: 2,
     stored_bytes: 9000,
     live_bytes: 8192,
+    trash_inodes: 2,
+    trash_bytes: 4096,
 };
 
 fn sample_store() -> StoreRecord {
@@ -197,9 +209,12 @@ fn sample_journal() -> Value {
         tail: 0,
         void: 0,
         volume: 1,
+        needs: 0,
     };
     let file = FileSummary { ino: Ino(20), writes: 2, bytes: 300, end: 400, mtime: None, intents: 1 };
-    let summary = Summary { header, stats: ReplayStats::default(), files: vec![file] };
+    // Of a newer version: what older ones say is in the tests of `answered`.
+    let answer = PendingAnswer { number: 9, ino: Ino(21), payload: vec![0xff].into() };
+    let summary = Summary { header, stats: ReplayStats::default(), files: vec![file], answers: vec![answer] };
     let places = [
         ("/var/lib/fusefs/mounts/a", JournalState::InUse(70)),
         ("/var/lib/fusefs/mounts/b", JournalState::Read(summary)),
@@ -279,7 +294,7 @@ fn of_moves() -> Vec<(&'static str, Value)> {
         ("partition transfer-leader", done(Done::LeaderTransferred { partition, transferred: true })),
         ("partition restart", done(Done::ReplicaRestarted { partition, restarted: true })),
         ("partition recover", done(Done::Recovered { partition, recovered: false })),
-        ("volume set", done(Done::Replicas { volume: "home".into(), replicas: 5 })),
+        ("volume set", done(Done::VolumeSet { volume: "home".into(), replicas: Some(5), trash_s: Some(86_400) })),
     ]
 }
 
@@ -344,6 +359,35 @@ fn of_looks() -> Vec<(&'static str, Value)> {
         ("stats", stats::value(point, volume, &sample_counts())),
         ("info", info::value(&described).unwrap()),
         ("du", du::value(&point.join("dir"), &tree)),
+        ("warm", warm::value(1000, 5_000_000, 3_000_000)),
+    ]
+}
+
+/// What commands print about directories with a quota.
+fn of_quotas() -> Vec<(&'static str, Value)> {
+    let (limit, used) = (Amount { bytes: 10 << 30, inodes: 0 }, Amount { bytes: 5_000_000, inodes: 1020 });
+    let tree = quota::value("/dir", &TreeQuota { project: 1, top: Ino(20), limit, used, unsorted: 0 });
+    let owner = OwnerQuota { owner: FileOwner::User(1000), limit: Some(limit), used, counting: false };
+    vec![
+        ("quota set", tree.clone()),
+        ("quota get", tree.clone()),
+        ("quota list", json!([tree, quota::owner_value(&owner)])),
+        ("quota remove", done(Done::QuotaRemoved { path: "/mnt/home/dir".into(), removed: true })),
+    ]
+}
+
+/// What commands print about removed names.
+fn of_trash() -> Vec<(&'static str, Value)> {
+    let (via, name) = (Path::new("/mnt/home"), trash::tests::removed(20, 1, "file", FileKind::Regular));
+    let path = via.join("file");
+    let outcome = |to: Option<&str>, error: Option<&str>| {
+        let (to, error) = (to.map(|to| via.join(to)), error.map(str::to_owned));
+        trash::outcome(&TrashOutcome { path: path.clone(), to, error }, false)
+    };
+    vec![
+        ("trash list", json!([trash::in_list(&trash::Row { name: &name, path: path.clone(), via })])),
+        ("trash restore", json!([outcome(Some("file"), None), outcome(None, Some("File exists (os error 17)"))])),
+        ("trash empty", json!([outcome(None, None)])),
     ]
 }
 
@@ -373,6 +417,45 @@ fn the_top_of_a_cluster_has_a_sample_too() {
     assert!(doc.contains("(../cli/tests/golden/top-cluster.json)"));
 }
 
+/// A row that ran beside a local directory and two other file systems, one of which cannot do it.
+fn sample_cells() -> Vec<Cell> {
+    let ours = Cell {
+        row: "create".into(),
+        threads: 8,
+        target: "fusefs".into(),
+        unit: "ops/s",
+        rate: 2000.2,
+        p50_us: 3900.2,
+        p99_us: 8000.2,
+        max_us: 20_000.2,
+        cpu_us: Some(400.2),
+        ratio: None,
+        error: None,
+    };
+    let local = Cell {
+        target: "local".into(),
+        rate: 80_020.0,
+        p50_us: 90.2,
+        p99_us: 300.2,
+        max_us: 900.2,
+        cpu_us: None,
+        ratio: Some(0.025),
+        ..ours.clone()
+    };
+    let faster = Cell { target: "moosefs".into(), rate: 4001.0, ratio: Some(0.5), ..ours.clone() };
+    let none = Cell {
+        target: "bare".into(),
+        rate: 0.0,
+        p50_us: 0.0,
+        p99_us: 0.0,
+        max_us: 0.0,
+        cpu_us: None,
+        error: Some("/mnt/bare/f0: Function not implemented (os error 38)".into()),
+        ..ours.clone()
+    };
+    vec![ours, local, faster, none]
+}
+
 /// What other commands print that ask a cluster.
 fn of_clusters() -> Vec<(&'static str, Value)> {
     let (name, stores) = (|| "home".to_owned(), sample_store());
@@ -390,17 +473,8 @@ fn of_clusters() -> Vec<(&'static str, Value)> {
     let session = sample_session();
     let ended =
         Done::SessionEnded { session: session.session.to_string(), client: session.client.clone(), ended: true };
-    let cell = Cell {
-        row: "create".into(),
-        threads: 1,
-        target: "fusefs".into(),
-        unit: "ops/s",
-        rate: 1000.5,
-        p50_us: 900.5,
-        p99_us: 2000.5,
-    };
     vec![
-        ("bench", json!([cell])),
+        ("bench", json!(sample_cells())),
         ("fsck", found.value()),
         ("session list", json!([session::in_list(&(name(), session))])),
         ("session end", done(ended)),
@@ -408,6 +482,7 @@ fn of_clusters() -> Vec<(&'static str, Value)> {
         ("store add", show::store(&stores)),
         ("store show", show::store(&stores)),
         ("store probe", show::store(&stores)),
+        ("store keys", show::store(&stores)),
         ("store list", json!([store::in_list(&stores, StoreId(1))])),
         ("store remove", done(Done::StoreRemoved { store: "main".into(), removed: true })),
         ("store set-default", done(Done::DefaultStore { store: "main".into(), default: true })),
@@ -420,14 +495,22 @@ fn of_clusters() -> Vec<(&'static str, Value)> {
     ]
 }
 
-#[test]
-fn the_status_for_people_begins_with_the_answer() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/status.txt");
-    let text = status::text(&sample_cluster());
+fn compare_text(name: &str, text: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        fs::write(&path, &text).unwrap();
+        fs::write(&path, text).unwrap();
     }
     assert_eq!(text, fs::read_to_string(&path).unwrap());
+}
+
+#[test]
+fn the_status_for_people_begins_with_the_answer() {
+    compare_text("status.txt", &status::text(&sample_cluster()));
+}
+
+#[test]
+fn the_table_of_a_benchmark_says_what_could_not_run() {
+    compare_text("bench.txt", &table::text(&sample_cells()));
 }
 
 /// Commands with `--json`.
@@ -451,8 +534,9 @@ fn compare(path: &Path, value: &Value) {
 #[test]
 fn golden_samples_show_what_each_command_prints_for_scripts() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let of_places = of_looks().into_iter().chain(of_quotas()).chain(of_trash());
     let samples: BTreeMap<&str, Value> =
-        here().into_iter().chain(of_moves()).chain(of_tokens()).chain(of_looks()).chain(of_clusters()).collect();
+        here().into_iter().chain(of_moves()).chain(of_tokens()).chain(of_places).chain(of_clusters()).collect();
     let mut all = Vec::new();
     commands(&Cli::command(), "", &mut all);
     all.sort();

@@ -2,8 +2,13 @@
 //! speaks TLS, in the lines below it the certificates of the authorities.
 
 use bytes::Bytes;
-use fusefs_types::auth::CredentialSource;
+use fusefs_types::{auth::CredentialSource, limits::DISK_CACHE_BYTES_MIN};
 use fusefs_wire::Wires;
+use std::path::{Path, PathBuf};
+
+/// Where the disk cache of a fuse pod is mounted, under its size as name. The size is no argument of the pod: its
+/// program may be exchanged for an earlier one, which would refuse that.
+pub const CACHES: &str = "/cache";
 
 /// Both as one secret.
 #[cfg(feature = "csi")]
@@ -25,9 +30,28 @@ pub fn sources(given: CredentialSource) -> (CredentialSource, Wires) {
     (proof, Wires::trusting(authorities))
 }
 
+/// Directory and size of the disk cache that the controller gave a fuse pod, if it did.
+pub fn disk_cache(caches: &Path) -> Option<(PathBuf, u64)> {
+    let mut found = std::fs::read_dir(caches).ok()?.flatten();
+    found.find_map(|cache| {
+        let bytes = cache.file_name().to_str()?.parse::<u64>().ok()?;
+        (bytes >= DISK_CACHE_BYTES_MIN).then(|| (cache.path(), bytes)) // outside of pods the directory is not ours
+    })
+}
+
 #[cfg(all(test, feature = "csi"))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_fuse_pod_finds_its_disk_cache() {
+        let caches = tempfile::tempdir().unwrap();
+        assert_eq!((disk_cache(caches.path()), disk_cache(&caches.path().join("none"))), (None, None));
+        std::fs::create_dir(caches.path().join("2026")).unwrap();
+        assert_eq!(disk_cache(caches.path()), None, "it is of others");
+        std::fs::create_dir(caches.path().join("10737418240")).unwrap();
+        assert_eq!(disk_cache(caches.path()), Some((caches.path().join("10737418240"), 10 << 30)));
+    }
 
     #[test]
     fn a_client_without_files_gets_its_proof_and_whom_to_trust() {

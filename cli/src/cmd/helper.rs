@@ -15,9 +15,12 @@ const VALUES: &[&str] = &[
     "attr_validity",
     "cache_inodes",
     "cache_mib",
+    "cache_dir",
+    "cache_size",
     "write_buffer_mib",
     "threads",
     "io_timeout",
+    "close",
     "close_timeout",
     "state_dir",
     "journal_mib",
@@ -28,7 +31,7 @@ const VALUES: &[&str] = &[
     "umask",
 ];
 /// Our options without a value.
-const FLAGS: &[&str] = &["allow_other", "insecure", "no_keeper", "no_watchdog", "no_protect"];
+const FLAGS: &[&str] = &["allow_other", "delegations", "insecure", "no_keeper", "no_watchdog", "no_protect"];
 
 /// Whether mount(8) has started this program.
 pub fn is_mount_helper(args: &[OsString]) -> bool {
@@ -82,7 +85,8 @@ fn translate(args: &[String]) -> Result<Vec<String>> {
                 bail!("mount.fusefs: `{o}` is no option; join several masters by +, as in master=HOST:PORT+HOST:PORT")
             }
             _ => bail!(
-                "mount.fusefs: unknown option `{o}`; known are ro, suid, dev, noexec, noatime, sync, {}, {}=",
+                "mount.fusefs: unknown option `{o}`; known are ro, suid, dev, noexec, noatime, strictatime, sync, {}, \
+                 {}=",
                 FLAGS.join(", "),
                 VALUES.join("=, ")
             ),
@@ -115,9 +119,15 @@ mod tests {
             run("home /mnt -o defaults,suid,squash=all,uid=1000,gid=1000,umask=077").unwrap(),
             "fusefs mount home /mnt --background --unless-mounted --squash all --uid 1000 --gid 1000 --umask 077 --suid"
         );
+        assert!(
+            run("home /mnt -o cache_dir=/var/cache/home,cache_size=20G")
+                .unwrap()
+                .ends_with(" --cache-dir /var/cache/home --cache-size 20G")
+        );
+        assert!(run("home /mnt -o close=journal").unwrap().ends_with(" --close journal"));
         assert!(run("home").is_err());
         assert!(run("home /mnt -o mistake=1").unwrap_err().contains("mistake"));
-        assert!(run("home /mnt -o strictatime").is_err(), "nothing that is asked for is dropped");
+        assert!(run("home /mnt -o lazytime").is_err(), "nothing that is asked for is dropped");
         assert!(run("home /mnt -o master=a:1,b:2").unwrap_err().contains("master=HOST:PORT+HOST:PORT"));
     }
 }

@@ -10,7 +10,7 @@ use crate::{
 };
 use anyhow::{Context, Result, anyhow, bail};
 use fusefs_types::{
-    Attr, FileKind, Ino, Name, ObjectId, SessionId, Source,
+    Attr, FileKind, FsResult, Ino, Name, ObjectId, SessionId, Source,
     cluster::{MasterCall, MasterReply, NodeCall, NodeReply, PartitionInfo, SessionStatus, VolumeMap, VolumeRecord},
     lock::{HeldLock, LOCK_END, LockSpace},
     ops::{Read, ReadReply},
@@ -61,11 +61,21 @@ fn partition(map: &VolumeMap, ino: Ino) -> Result<&PartitionInfo> {
     map.partitions.iter().find(owns).with_context(|| format!("inode {ino} is in a partition that is new; try again"))
 }
 
-async fn read(cluster: &ClusterClient, map: &VolumeMap, ino: Ino, question: &Read) -> Result<ReadReply> {
+/// Asks the partition that has an inode.
+pub(super) async fn ask(
+    cluster: &ClusterClient,
+    map: &VolumeMap,
+    ino: Ino,
+    question: &Read,
+) -> Result<FsResult<ReadReply>> {
     let partition = partition(map, ino)?;
     let answer = cluster.read(map, partition, question).await;
-    let answer = answer.with_context(|| format!("partition {} has no leader now; see: fusefs status", partition.id))?;
-    answer.map_err(|e| anyhow!("partition {} refuses: {e}", partition.id))
+    answer.with_context(|| format!("partition {} has no leader now; see: fusefs status", partition.id))
+}
+
+async fn read(cluster: &ClusterClient, map: &VolumeMap, ino: Ino, question: &Read) -> Result<ReadReply> {
+    let partition = partition(map, ino)?.id;
+    ask(cluster, map, ino, question).await?.map_err(|e| anyhow!("partition {partition} refuses: {e}"))
 }
 
 /// Where the bytes of a file are.
@@ -118,7 +128,7 @@ pub(super) struct Described {
     pub bytes: Bytes,
     /// Locks of applications.
     pub locks: Vec<HeldLock>,
-    /// Sessions that have it open; None = the metanode does not tell.
+    /// Sessions that have it open, or the one that has this directory for itself; None = the metanode does not tell.
     pub holders: Option<Vec<SessionId>>,
     /// Sessions of the volume.
     pub sessions: Vec<SessionStatus>,
@@ -200,6 +210,13 @@ pub(super) fn text(all: &Described) -> Result<String> {
         table.row([&"data", &format!("{more}{} extents: {objects}, {rest}", b.extents)]);
     }
     match &all.holders {
+        Some(delegates) if a.kind == FileKind::Directory => {
+            for id in delegates {
+                let (client, condition) = all.session(*id);
+                let condition = condition.unwrap_or_else(|| "ended".into());
+                table.row([&"delegated", &format!("to {client} ({condition}): it changes names here alone")]);
+            }
+        }
         None => table.row([&"open", &"not known: its metanode must be upgraded first"]),
         Some(holders) if holders.is_empty() => table.row([&"open", &"by no client that the partition has heard of"]),
         Some(holders) => {
@@ -328,7 +345,8 @@ pub(super) mod tests {
             labels: Vec::new(),
             usage: PartitionUsage::default(),
         };
-        let text = text(&sample(volume, map, session)).unwrap();
+        let mut all = sample(volume, map, session);
+        let shown = text(&all).unwrap();
         for part in [
             "inode      20, file, link count 1, change 900",
             "5 on 10.0.0.1:7001, leads",
@@ -336,7 +354,10 @@ pub(super) mod tests {
             "by host pid 70 at /mnt/home (alive)",
             "fcntl 0 to end, exclusive, by process 70 of host pid 70 at /mnt/home",
         ] {
-            assert!(text.contains(part), "{part} is missing in\n{text}");
+            assert!(shown.contains(part), "{part} is missing in\n{shown}");
         }
+        all.found.attr.kind = FileKind::Directory;
+        let shown = text(&all).unwrap();
+        assert!(shown.contains("to host pid 70 at /mnt/home (alive): it changes names here alone"), "{shown}");
     }
 }

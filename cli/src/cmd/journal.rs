@@ -1,6 +1,6 @@
 //! `fusefs journal`: what mounts could not write to the object store.
 
-use super::{mount, volume::ask_for};
+use super::{answered, mount, volume::ask_for};
 use crate::{
     args::{JournalCommand, MountOptions},
     cluster::{components, credential},
@@ -9,7 +9,9 @@ use crate::{
     show::{self, json},
 };
 use anyhow::{Context, Result, bail, ensure};
-use fusefs_data_path::journal::{FileSummary, Journal, JournalError, Summary, discard, export, holder, inspect};
+use fusefs_data_path::journal::{
+    FileSummary, Journal, JournalError, PendingAnswer, Summary, discard, export, holder, inspect,
+};
 use fusefs_fuse_client::{
     ClientError,
     client::{ends_session, journal::replay},
@@ -22,12 +24,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// Answered operations of a journal that people are shown. `fusefs journal export` writes all.
+const OPERATIONS_SHOWN: usize = 20;
+
 /// Runs one of the commands.
 pub fn run(command: JournalCommand) -> Result<()> {
     match command {
         JournalCommand::List { dir, output } => list(dir, output.json),
         JournalCommand::Export { dir, target, output } => {
             let summary = export(&free(&dir)?, &target).with_context(|| format!("exporting {}", dir.display()))?;
+            answered::export(&summary.answers, &target).with_context(|| format!("writing to {}", target.display()))?;
             let files = summary.files.len();
             if output.json {
                 return json(&Done::Exported { dir, target, files });
@@ -180,10 +186,14 @@ pub(super) fn value(dir: &Path, found: &JournalState) -> Value {
         };
         s.files.iter().map(file).collect::<Vec<_>>()
     });
+    let operations = summary.map(|s| {
+        let one = |a: &PendingAnswer| j!({"record": a.number, "inode": a.ino.0, "operation": answered::words(a)});
+        s.answers.iter().map(one).collect::<Vec<_>>()
+    });
     j!({
         "dir": dir, "in_use_by": pid, "error": why, "put_aside": places::is_parked(dir),
         "mount": summary.map(|s| s.header.mount.to_string()), "session": summary.map(|s| s.header.session.to_string()),
-        "pending": pending,
+        "pending": pending, "operations": operations,
     })
 }
 
@@ -204,5 +214,11 @@ fn tell(dir: &Path, s: &Summary) {
             f.end,
             if f.intents > 0 { ", a commit on its way" } else { "" }
         );
+    }
+    for a in s.answers.iter().take(OPERATIONS_SHOWN) {
+        println!("  answered, perhaps not in the volume: {}", answered::words(a));
+    }
+    if let Some(more) = s.answers.len().checked_sub(OPERATIONS_SHOWN).filter(|more| *more > 0) {
+        println!("  and {more} more operations; `fusefs journal export` lists them all");
     }
 }

@@ -14,8 +14,13 @@ const EFFECTS: &[Effect] = &[
     ("dev", &["dev"], &["nodev"]),
     ("noexec", &["noexec"], &[]),
     ("exec", &[], &["noexec"]),
-    ("noatime", &["noatime"], &[]),
+    ("noatime", &["noatime"], &["strictatime"]),
     ("atime", &[], &["noatime"]),
+    ("strictatime", &["strictatime"], &["noatime"]),
+    ("nostrictatime", &[], &["strictatime"]),
+    ("relatime", &[], &["noatime", "strictatime"]),
+    ("nodiratime", &["nodiratime"], &[]),
+    ("diratime", &[], &["nodiratime"]),
     ("sync", &["sync"], &[]),
     ("async", &[], &["sync"]),
     // What mount(8) promises for these in fstab.
@@ -23,9 +28,7 @@ const EFFECTS: &[Effect] = &[
     ("users", &["nosuid", "nodev", "noexec"], &["suid", "dev"]),
     ("owner", &["nosuid", "nodev"], &["suid", "dev"]),
     ("group", &["nosuid", "nodev"], &["suid", "dev"]),
-    // Always so: reading changes no atime, and a changed directory is on disk before the answer.
-    ("relatime", &[], &[]),
-    ("nodiratime", &[], &[]),
+    // Always so: a changed directory is on disk before the answer.
     ("dirsync", &[], &[]),
 ];
 
@@ -75,7 +78,9 @@ mod tests {
             (flags("user"), flags("user=jane,exec")),
             ("--nodev --noexec --nosuid".into(), "--nodev --nosuid".into())
         );
-        for option in ["strictatime", "lazytime", "remount", "bind", "cache_mib=5"] {
+        assert_eq!(flags("noatime,strictatime"), "--strictatime");
+        assert_eq!((flags("strictatime,noatime"), flags("strictatime,relatime")), ("--noatime".into(), String::new()));
+        for option in ["lazytime", "remount", "bind", "cache_mib=5"] {
             assert!(!KernelOptions::default().take(option), "{option}");
         }
     }

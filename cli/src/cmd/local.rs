@@ -1,16 +1,8 @@
 //! What the mounts on this machine say while no master answers.
 
 use crate::show;
-use fusefs_types::problems::{Fault, MASTERS_AWAY, lasting};
+use fusefs_types::problems::{Fault, lasting};
 use serde_json::{Value, json as j};
-use std::time::Duration;
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep_until},
-};
-
-/// How often the mounts are asked whether masters are away. Those that are well answer sooner.
-const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// A mount of this user on this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,34 +11,10 @@ pub struct Mount {
     pub(super) point: String,
     /// Name of its volume.
     volume: String,
-    /// Addresses of its masters.
-    masters: Vec<String>,
     /// What people should know of its client process; empty while that serves.
     pub(super) client: &'static str,
     /// What it waits for and which servers it cannot reach; None = it does not say.
     pub(super) faults: Option<Vec<Fault>>,
-}
-
-impl Mount {
-    /// Whether it has one of these masters, and has found out that none answers. What a client that is gone has left
-    /// may be old.
-    fn misses(&self, masters: &[String]) -> bool {
-        let shared = self.masters.iter().any(|m| masters.contains(m));
-        shared && self.client.is_empty() && self.faults.iter().flatten().any(|f| f.key == MASTERS_AWAY)
-    }
-}
-
-/// Returns when a mount of this user has found out that these masters are away.
-pub async fn masters_away(masters: &[String]) {
-    loop {
-        sleep_until(Instant::now() + ASK_EVERY).await;
-        let (tell, told) = oneshot::channel();
-        // A thread of its own: the end of the runtime would wait for a mount whose processes are stopped.
-        let asks = std::thread::Builder::new().name("ask-mounts".into()).spawn(move || tell.send(mounts()).is_ok());
-        if asks.is_ok() && told.await.is_ok_and(|all| all.iter().any(|m| m.misses(masters))) {
-            return;
-        }
-    }
 }
 
 /// Mounts of this user that have a keeper, by mount point.
@@ -65,7 +33,7 @@ pub fn mounts() -> Vec<Mount> {
             None => "its client process is gone, and applications wait until it is started again",
         };
         let (point, volume) = (options.mountpoint.display().to_string(), options.volume);
-        Some(Mount { point, volume, masters: options.cluster.master, client, faults: m.faults })
+        Some(Mount { point, volume, client, faults: m.faults })
     };
     let mut all: Vec<Mount> = local_mounts().into_iter().filter_map(mount).collect();
     all.sort_by(|a, b| a.point.cmp(&b.point));
@@ -85,7 +53,8 @@ pub fn text(mounts: &[Mount]) -> String {
         let says = match &m.faults {
             _ if !m.client.is_empty() => m.client,
             None => "it does not say what it waits for",
-            Some(faults) if faults.is_empty() => "its masters answer, and nothing waits",
+            // It may belong to another cluster, or find out a little later that its masters are away.
+            Some(faults) if faults.is_empty() => "it has missed no master yet, and nothing waits",
             Some(_) => "",
         };
         let colon = if says.is_empty() { "" } else { ": " };
@@ -131,7 +100,7 @@ mod tests {
             /a (volume v)\n    \
             ! no master answers (for 3 min)\n    \
             ! partition 4: operations wait (3) (for 20 s)\n  \
-            /b (volume v): its masters answer, and nothing waits\n  \
+            /b (volume v): it has missed no master yet, and nothing waits\n  \
             /c (volume v): it is starting\n    \
             ! no master answers (for 3 min)\n  \
             /d (volume v): it does not say what it waits for\n";
@@ -139,21 +108,5 @@ mod tests {
         let value = json(&all, "refused");
         assert_eq!((&value["error"], &value["mounts"][0]["faults"][1]["for_ms"]), (&j!("refused"), &j!(20_000)));
         assert_eq!(value["mounts"][3]["faults"], Value::Null);
-    }
-
-    #[test]
-    fn only_a_living_client_of_the_same_masters_says_that_they_are_away() {
-        let addresses = |all: &[&str]| all.iter().map(|m| (*m).to_owned()).collect::<Vec<_>>();
-        let fault = |key: &str| Fault { key: key.into(), subject: String::new(), text: String::new(), for_ms: 0 };
-        let mount = Mount {
-            masters: addresses(&["a:1", "b:1"]),
-            faults: Some(vec![fault("store"), fault(MASTERS_AWAY)]),
-            ..Mount::default()
-        };
-        let asked = addresses(&["b:1", "c:1"]);
-        assert!(mount.misses(&asked));
-        assert!(!mount.misses(&addresses(&["c:1"])), "another cluster");
-        assert!(!Mount { client: "it is gone", ..mount.clone() }.misses(&asked));
-        assert!(!Mount { faults: Some(vec![fault("store")]), ..mount }.misses(&asked));
     }
 }

@@ -1,5 +1,7 @@
 //! One file per command.
 
+#[cfg(target_os = "linux")]
+mod answered;
 mod bench;
 mod checked;
 mod complete;
@@ -41,10 +43,14 @@ mod pages_tests;
 mod partition;
 #[cfg(all(target_os = "linux", feature = "csi"))]
 mod proofs;
+#[cfg(target_os = "linux")]
+mod quota;
 mod recovery;
 mod removal;
 mod serve;
 mod session;
+#[cfg(target_os = "linux")]
+mod signs;
 #[cfg(target_os = "linux")]
 mod stats;
 mod status;
@@ -54,8 +60,13 @@ mod token;
 mod top;
 #[cfg(target_os = "linux")]
 mod trace;
-mod verdict;
+#[cfg(target_os = "linux")]
+mod trash;
+#[cfg(all(test, target_os = "linux"))]
+mod verdict_tests;
 mod volume;
+#[cfg(target_os = "linux")]
+mod warm;
 mod watch;
 
 use crate::{
@@ -94,6 +105,10 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
         CliCommand::Stats(a) => stats::run(&a).map(done),
         #[cfg(target_os = "linux")]
         CliCommand::Trace(a) => trace::run(a).map(done),
+        #[cfg(target_os = "linux")]
+        CliCommand::Trash(c) => trash::run(c).map(done),
+        #[cfg(target_os = "linux")]
+        CliCommand::Warm(a) => warm::run(&a).map(done),
         CliCommand::Top(a) => top::run(&a).map(done),
         #[cfg(target_os = "linux")]
         CliCommand::Journal(c) => journal::run(c).map(done),
@@ -141,6 +156,8 @@ async fn run_async(command: CliCommand) -> Result<ExitCode> {
         CliCommand::Info(a) => info::run(a).await.map(done),
         #[cfg(target_os = "linux")]
         CliCommand::Du(a) => du::run(a).await.map(done),
+        #[cfg(target_os = "linux")]
+        CliCommand::Quota(c) => quota::run(c).await.map(done),
         // Commands that `run` executes, and on other systems than Linux those that need its /dev/fuse.
         _ => anyhow::bail!("this command does not exist on this system"),
     }

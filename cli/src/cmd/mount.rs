@@ -2,13 +2,15 @@
 
 use super::serve::shutdown;
 use crate::{
-    args::{MountArgs, MountOptions, SquashArg},
+    args::{CloseArg, MountArgs, MountOptions, SquashArg},
     cluster::{components, own_credential, token_source},
     done::Done,
-    process::runtime,
+    misuse::Misuse,
+    process::run_client,
     show::json,
 };
 use anyhow::{Context, Result, bail, ensure};
+use fusefs_data_path::{DiskCache, DiskCacheSettings};
 use fusefs_fuse_client::{ClientSettings, DirectClient, root};
 use fusefs_mount_host::{
     memory::{self, Budgets, Wishes},
@@ -34,6 +36,9 @@ pub fn kernel_settings(volume: &str, mountpoint: &Path, o: &MountOptions) -> Mou
     let mut mount = MountSettings::new(mountpoint, format!("fusefs#{volume}"));
     mount.read_only = o.read_only;
     mount.flags = MountFlags { nosuid: !o.suid, nodev: !o.dev, noexec: o.noexec, noatime: o.noatime, sync: o.sync };
+    (mount.strictatime, mount.nodiratime) = (o.strictatime, o.nodiratime);
+    mount.quick_close = o.close == CloseArg::Journal;
+    mount.delegations = o.delegations || mount.quick_close;
     let squash = match o.squash {
         None => Squash::Off,
         Some(SquashArg::Root) => Squash::Root,
@@ -70,6 +75,7 @@ pub fn settings(
         bodies_bytes: memory.bodies,
         reads_bytes: memory.reads,
         map_bytes: memory.maps,
+        disk: o.disk_cache().map(|(dir, bytes)| DiskCacheSettings::new(dir, bytes, memory.disk)),
         close_timeout: Duration::from_secs(o.close_timeout.max(1)),
         io_timeout: mount.io_timeout,
         ..fusefs_data_path::DataSettings::default()
@@ -94,6 +100,7 @@ pub(super) fn wishes(o: &MountOptions) -> Wishes {
         cache: mib(o.cache_mib),
         writes: mib(o.write_buffer_mib),
         inodes: o.cache_inodes,
+        disk: o.disk_cache().map(|(_, bytes)| bytes),
         threads: o.threads.max(1) as u64,
     }
 }
@@ -102,6 +109,32 @@ pub(super) fn wishes(o: &MountOptions) -> Wishes {
 /// applications use already goes on with less.
 pub fn check_memory(o: &MountOptions) -> Result<()> {
     Budgets::new(memory::limit(), &wishes(o)).map(drop).context("memory")
+}
+
+/// Refuses `--close journal` for a mount without one: each close would wait all the same.
+pub fn check_close(o: &MountOptions, has_journal: bool) -> Result<()> {
+    if o.close == CloseArg::Journal && !has_journal {
+        return Err(Misuse::error(
+            "--close journal needs a journal, and neither mounts with --no-keeper nor fusefs dev have one",
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses a disk cache in the volume itself. Tells why another one cannot be used now: the mount goes on without it.
+pub fn check_cache(o: &MountOptions, mountpoint: &Path) -> Result<()> {
+    let Some((dir, _)) = o.disk_cache() else { return Ok(()) };
+    // The directories above a relative path that does not exist yet would not be looked at.
+    let dir = &std::path::absolute(dir)?;
+    #[cfg(target_os = "linux")]
+    let inside = fusefs_mount_host::dirs::lies_in(dir, &fusefs_mount_host::point::untouched_point(mountpoint));
+    #[cfg(not(target_os = "linux"))]
+    let inside = dir.starts_with(mountpoint);
+    ensure!(!inside, "the disk cache {} lies below the mount point; choose another --cache-dir", dir.display());
+    if let Err(e) = DiskCache::check(dir) {
+        eprintln!("fusefs: the disk cache {} cannot be used now: {e}; files come from the object store", dir.display());
+    }
+    Ok(())
 }
 
 fn host_name() -> String {
@@ -119,6 +152,7 @@ pub fn run(mut a: MountArgs, common: Vec<OsString>) -> Result<()> {
         return Ok(());
     }
     check_memory(&a.options)?;
+    check_close(&a.options, !a.supervision.no_keeper && cfg!(target_os = "linux"))?;
     if a.background {
         return background(&a);
     }
@@ -127,7 +161,8 @@ pub fn run(mut a: MountArgs, common: Vec<OsString>) -> Result<()> {
         None => own_credential(a.cluster.token_file.as_deref())?,
     };
     if a.supervision.no_keeper || !cfg!(target_os = "linux") {
-        return runtime()?.block_on(in_process(a, credential));
+        check_cache(&a.options, &a.mountpoint)?;
+        return run_client(in_process(a, credential))?;
     }
     #[cfg(target_os = "linux")]
     {
@@ -143,6 +178,8 @@ pub fn run(mut a: MountArgs, common: Vec<OsString>) -> Result<()> {
         absolute(&mut a.cluster.token_file)?;
         absolute(&mut a.mount_token_file)?;
         absolute(&mut a.supervision.state_dir)?;
+        absolute(&mut a.options.cache_dir)?;
+        check_cache(&a.options, &a.mountpoint)?;
         let ended = supervisor::mount(plan(&a, common)?).with_context(|| what)?;
         return told(&ended);
     }
@@ -388,7 +425,30 @@ fn log_file(_: &MountArgs) -> Result<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use super::foreground;
+    use super::{check_cache, check_close, foreground, kernel_settings};
+    use crate::args::{CloseArg, MountOptions};
+    use std::path::Path;
+
+    #[test]
+    fn a_disk_cache_in_the_volume_itself_is_refused_and_not_made() {
+        let here = std::env::current_dir().unwrap().canonicalize().unwrap();
+        let options = MountOptions { cache_dir: Some("no-such-cache".into()), ..MountOptions::default() };
+        let refused = check_cache(&options, &here).unwrap_err().to_string();
+        assert!(refused.contains("lies below the mount point"), "{refused}");
+        assert!(!here.join("no-such-cache").exists());
+    }
+
+    #[test]
+    fn a_close_that_does_not_wait_needs_a_journal_and_includes_delegations() {
+        let settings = |close| {
+            let options = MountOptions { close, ..MountOptions::default() };
+            let mount = kernel_settings("home", Path::new("/mnt"), &options);
+            (mount.quick_close, mount.delegations, check_close(&options, false).is_ok())
+        };
+        assert_eq!(settings(CloseArg::Commit), (false, false, true));
+        assert_eq!(settings(CloseArg::Journal), (true, true, false));
+        check_close(&MountOptions { close: CloseArg::Journal, ..MountOptions::default() }, true).unwrap();
+    }
 
     #[test]
     fn a_background_mount_starts_the_same_in_the_foreground() {

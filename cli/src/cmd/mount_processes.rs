@@ -4,14 +4,19 @@ use super::{handed, mount};
 use crate::{
     args::{KeeperArgs, MountArgs, PartArgs},
     cluster::{components, token_source},
-    process::runtime,
+    process::run_client,
     wires::speak,
 };
 use anyhow::{Context, Result};
 use fusefs_fuse_client::client::{ClientProcess, ProcessError};
 use fusefs_mount_host::{keeper::server, supervisor, sys};
 use fusefs_wire::Wires;
-use std::{ffi::OsString, os::fd::OwnedFd, path::PathBuf, process::ExitCode};
+use std::{
+    ffi::OsString,
+    os::fd::OwnedFd,
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
 
 /// `fusefs keeper --socket PATH`, before anything else of the program runs: the keeper stays small because it never
 /// looks at the rest. None = another command.
@@ -56,9 +61,12 @@ pub fn client(a: &PartArgs) -> Result<ExitCode> {
         Ok(client) => client,
         Err(e) => return Ok(failed(&e, "starting")),
     };
-    let mount: MountArgs = serde_json::from_slice(client.spec()).context("options of the mount")?;
+    let mut mount: MountArgs = serde_json::from_slice(client.spec()).context("options of the mount")?;
     let (credential, wires) = match client.credential() {
-        Some(given) => handed::sources(given),
+        Some(given) => {
+            (mount.options.cache_dir, mount.options.cache_size) = handed::disk_cache(Path::new(handed::CACHES)).unzip();
+            handed::sources(given)
+        }
         None => {
             let file = mount.credential_file();
             (token_source(file)?, Wires::beside(file, mount.cluster.insecure))
@@ -67,7 +75,7 @@ pub fn client(a: &PartArgs) -> Result<ExitCode> {
     speak(wires);
     let settings =
         mount::settings(&mount.volume, &mount.mountpoint, mount.cluster.master.clone(), credential, &mount.options);
-    match runtime()?.block_on(client.serve(&settings, components())) {
+    match run_client(client.serve(&settings, components()))? {
         Ok(_) => Ok(ExitCode::SUCCESS),
         Err(e) => Ok(failed(&e, &format!("mounting {} at {}", mount.volume, mount.mountpoint.display()))),
     }

@@ -1,5 +1,6 @@
-//! Tests: docs/SETTINGS.md, docs/HTTP.md and docs/METRICS.md are what the code says, and docs/OPERATIONS.md quotes
-//! messages as the code has them. `UPDATE_DOCS=1 cargo test -p fusefs-cli pages` writes the three pages anew.
+//! Tests: docs/SETTINGS.md, docs/HTTP.md, docs/METRICS.md and the settings files of the Debian package are what the
+//! code says, and docs/OPERATIONS.md quotes messages as the code has them. `UPDATE_DOCS=1 cargo test -p fusefs-cli
+//! pages` writes the pages and files anew.
 
 use super::serve::{MASTER_ENV, METANODE_ENV, master_keys, metanode_keys};
 use crate::args::{Cli, CliCommand};
@@ -7,6 +8,7 @@ use clap::{Command, CommandFactory, Parser};
 use fusefs_master::MasterSettings;
 use fusefs_metanode::MetanodeSettings;
 use fusefs_types::metrics::Metric;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, to_value};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,11 +31,15 @@ fn read(file: &str) -> String {
 /// Compares a page with what the code says, or writes it.
 fn check(page: &str, title: &str, text: &str) {
     let text = format!("# {title}\n\n<!-- Written from the code by: {UPDATE} -->\n\n{text}");
-    let file = format!("docs/{page}");
+    check_file(&format!("docs/{page}"), &text);
+}
+
+/// The same for the whole text of a file.
+fn check_file(file: &str, text: &str) {
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        fs::write(root().join(&file), &text).unwrap();
+        fs::write(root().join(file), text).unwrap();
     }
-    let found = read(&file);
+    let found = read(file);
     let differs = found.lines().zip(text.lines()).find(|(found, wanted)| found != wanted);
     assert!(found == text, "{file} is not what the code says, for example {differs:#?}. Write it anew: {UPDATE}");
 }
@@ -63,7 +69,8 @@ fn quoted(text: &str) -> String {
 /// A field of a struct, from its source.
 struct Field {
     name: String,
-    about: String,
+    /// Its comment, line by line.
+    about: Vec<String>,
     required: bool,
 }
 
@@ -72,14 +79,14 @@ fn fields(source: &str, name: &str) -> Vec<Field> {
     let (mut out, mut about, mut attributes) = (Vec::new(), Vec::new(), String::new());
     for line in body.lines().map(str::trim).take_while(|line| *line != "}") {
         if let Some(text) = line.strip_prefix("/// ") {
-            about.push(text);
+            about.push(text.to_owned());
         } else if line.starts_with('#') {
             attributes.push_str(line);
         } else if let Some((name, _)) = line.split_once(':') {
             let name = name.rsplit(' ').next().unwrap().to_owned();
             let required = !attributes.contains("serde(default");
             if !attributes.contains("serde(skip)") {
-                out.push(Field { name, about: about.join(" "), required });
+                out.push(Field { name, about: about.clone(), required });
             }
             about.clear();
             attributes.clear();
@@ -129,7 +136,7 @@ fn settings(server: &str, source: &str, name: &str, defaults: &Value, by_variabl
             Value::Bool(on) => quoted(&on.to_string()),
             _ => String::new(),
         };
-        let (flags, variables) = (flags.join(", "), variables.join(", "));
+        let (flags, variables, about) = (flags.join(", "), variables.join(", "), about.join(" "));
         out += &format!("| {} | {flags} | {variables} | {default} | {about} |\n", quoted(name));
     }
     assert!(given.is_empty(), "flags of {server} set what {name} does not have: {given:?}");
@@ -185,6 +192,42 @@ fn the_page_of_settings_is_what_the_code_says() {
     check("SETTINGS.md", "Settings", &text);
 }
 
+/// Checks the settings file of a server in the Debian package. It explains each key, and sets those that are not as by
+/// default.
+fn check_settings_file<T: Serialize + DeserializeOwned>(server: &str, name: &str, default: &T, set: &T) {
+    let (default, set) = (to_value(default).unwrap(), to_value(set).unwrap());
+    let mut text = format!(
+        "# Settings of `fusefs {server}`. A line with # and no blank behind it shows a default.\n\
+         # Variables in /etc/default/fusefs win over this file: with them it can stay as the package brings it.\n"
+    );
+    for Field { name, about, .. } in fields(&read(&format!("{server}/src/settings.rs")), name) {
+        let mark = if set[&name] == default[&name] { "#" } else { "" };
+        let value = if set[&name].is_null() { "\"\"".to_owned() } else { set[&name].to_string() };
+        text += &format!("\n# {}\n{mark}{name} = {value}\n", about.join("\n# "));
+    }
+    let file = format!("deploy/package/tree/etc/fusefs/{server}.toml");
+    check_file(&file, &text);
+    let read: T = crate::resolve::settings(Some(&root().join(file)), &[], toml::Table::new()).unwrap();
+    assert_eq!(to_value(read).unwrap(), set);
+    let shown = text.lines().map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line));
+    let shown: toml::Table = shown.collect::<Vec<_>>().join("\n").parse().unwrap();
+    assert_eq!(shown.len(), set.as_object().unwrap().len());
+    shown.try_into::<T>().unwrap_or_else(|e| panic!("a default of {server} cannot be read: {e}"));
+}
+
+#[test]
+fn servers_read_the_settings_files_of_the_package() {
+    let token = Some(PathBuf::from("/etc/fusefs/token"));
+    let master = MasterSettings {
+        cluster_token_file: token.clone(),
+        credentials_dir: Some("/etc/fusefs/stores".into()),
+        ..MasterSettings::new("/var/lib/fusefs/master")
+    };
+    check_settings_file("master", "MasterSettings", &MasterSettings::new("DIR"), &master);
+    let metanode = MetanodeSettings { cluster_token_file: token, ..MetanodeSettings::new("/var/lib/fusefs/meta") };
+    check_settings_file("metanode", "MetanodeSettings", &MetanodeSettings::new("DIR"), &metanode);
+}
+
 /// The requests that a router takes, with what their handlers say about themselves.
 fn requests(file: &str, router: &str, bodies: &str) -> String {
     let source = read(file);
@@ -220,7 +263,7 @@ fn body_fields(fields: &[Field]) -> String {
 fn the_page_of_http_is_what_the_code_says() {
     let http = "master/src/http/mod.rs";
     let parameters = fields(&read(http), "Wait");
-    let parameters = parameters.iter().map(|p| format!("| {} | {} |\n", quoted(&p.name), p.about));
+    let parameters = parameters.iter().map(|p| format!("| {} | {} |\n", quoted(&p.name), p.about.join(" ")));
     let text = format!(
         "A server has one port for everything, that of `--listen`. The default is `{}` for masters and `{}` for \
          metanodes.\n\n\
@@ -233,11 +276,16 @@ fn the_page_of_http_is_what_the_code_says() {
          Bodies and answers are JSON. An error is `{{\"error\": NAME, \"message\": TEXT}}`, with a status that \
          fits.\n\n\
          {}\n| parameter | |\n|---|---|\n{}\n\
+         ## The page of the masters\n\n\
+         Browsers open `/ui` at any master ([what it shows](OPERATIONS.md#the-same-in-a-browser)). A login exchanges a \
+         token for a cookie that opens\nnothing else and ends after 12 hours. All that the page loads is here.\n\n\
+         {}\n\
          ## Metanodes\n\nWithout a token.\n\n{}",
         MasterSettings::new("").listen,
         MetanodeSettings::new("").listen,
         requests(http, "pub fn router(", "master/src/http/json.rs"),
         parameters.collect::<String>(),
+        requests("master/src/http/ui.rs", "fn routes(", ""),
         requests("metanode/src/serve/rpc.rs", "pub(crate) fn http(", ""),
     );
     check("HTTP.md", "HTTP", &text);

@@ -91,6 +91,8 @@ pub async fn master(a: MasterArgs, mut end: EndOrder) -> Result<()> {
         () = end.given() => return Ok(()), // it has answered no caller yet
         server = start => server?,
     };
+    #[cfg(target_os = "linux")]
+    let _running = super::signs::started();
     server.run(async move { end.given().await }).await?;
     Ok(())
 }
@@ -111,6 +113,8 @@ pub async fn metanode(a: MetanodeArgs, mut end: EndOrder) -> Result<()> {
     raise_descriptors();
     let components = fusefs_metanode::ServerComponents { clock: Arc::new(SystemClock), rng: Arc::new(SystemRng) };
     let server = fusefs_metanode::Server::bind(settings, components).await?;
+    #[cfg(target_os = "linux")]
+    let _running = super::signs::started();
     server.run(async move { end.given().await }).await?;
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `fusefs status`: is everything running, and is the data safe?
 
-use super::{local, verdict, watch::watch};
+use super::{local, watch::watch};
 use crate::{
     args::StatusArgs,
     cluster::ClusterClient,
@@ -15,19 +15,19 @@ use std::{process::ExitCode, time::Duration};
 
 /// Exit code of `fusefs status` when there are problems.
 const PROBLEMS: u8 = 2;
-/// How long the masters may take: longer than a usual election. Then the mounts here are asked. When one of these has
-/// found out that no master answers, there is nothing to wait for.
+/// How long the masters may take: longer than a usual election. Then the mounts here are asked. When the masters have
+/// lost their quorum, there is nothing to wait for.
 const PATIENCE: Duration = Duration::from_secs(4);
 
 /// Executes the command. Exit code 0: all safe; 2: the cluster answers and has problems; 1: it does not answer, and
 /// what the mounts on this machine know is printed instead.
 pub async fn run(args: StatusArgs) -> Result<ExitCode> {
-    let (cluster, masters) = (ClusterClient::new(&args.cluster)?, &args.cluster.master);
+    let cluster = ClusterClient::new(&args.cluster)?;
     if args.watch {
-        watch(|| now(&cluster, masters)).await?;
+        watch(|| now(&cluster)).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    let info = match ask(&cluster, masters).await? {
+    let info = match ask(&cluster).await? {
         Ok(info) => info,
         Err(refusal) => {
             if refusal.error.is_retryable() {
@@ -45,8 +45,8 @@ pub async fn run(args: StatusArgs) -> Result<ExitCode> {
 }
 
 /// What the masters know, or why they do not say it.
-async fn ask(cluster: &ClusterClient, masters: &[String]) -> Result<Result<ClusterInfo, MasterRefusal>> {
-    match cluster.ask_until(MasterCall::Info, PATIENCE, local::masters_away(masters)).await {
+async fn ask(cluster: &ClusterClient) -> Result<Result<ClusterInfo, MasterRefusal>> {
+    match cluster.ask_with_quorum(MasterCall::Info, PATIENCE).await {
         Ok(MasterReply::Info(info)) => Ok(Ok(info)),
         Ok(_) => bail!("unexpected answer"),
         Err(refusal) => Ok(Err(refusal)),
@@ -54,8 +54,8 @@ async fn ask(cluster: &ClusterClient, masters: &[String]) -> Result<Result<Clust
 }
 
 /// The text for `--watch`, which goes on while no master answers.
-async fn now(cluster: &ClusterClient, masters: &[String]) -> Result<String> {
-    match ask(cluster, masters).await? {
+async fn now(cluster: &ClusterClient) -> Result<String> {
+    match ask(cluster).await? {
         Ok(info) => Ok(text(&info)),
         Err(refusal) if refusal.error.is_retryable() => {
             Ok(format!("{}\n{}", one_line(&refusal.message), of_mounts(&local::mounts())))
@@ -80,7 +80,7 @@ fn of_mounts(mounts: &[local::Mount]) -> String {
 /// For scripts.
 pub(super) fn value(info: &ClusterInfo) -> Value {
     let mut value = show::info(info);
-    value["summary"] = verdict::sentence(info).into();
+    value["summary"] = info.verdict().sentence.into();
     value
 }
 
@@ -91,7 +91,7 @@ pub(super) fn text(info: &ClusterInfo) -> String {
     let lines = |all: &[&NodeFault]| -> String {
         all.iter().map(|f| format!("  {} {}\n", plain(&f.who), plain(&f.fault.text))).collect()
     };
-    let mut out = format!("{}\ncluster {}\n", verdict::sentence(info), info.cluster);
+    let mut out = format!("{}\ncluster {}\n", info.verdict().sentence, info.cluster);
     out += &format!("\nmasters\n{}{}", masters(info), lines(&of_masters));
     out += &format!("\nmetanodes\n{}", metanodes(info));
     out += &format!("\nvolumes\n{}{}", volumes(info), lines(&others));
@@ -134,8 +134,7 @@ fn metanodes(info: &ClusterInfo) -> Table {
 fn volumes(info: &ClusterInfo) -> Table {
     let mut volumes = Table::list();
     for v in &info.volumes {
-        let used = format!("{} in {} inodes", show::bytes(v.usage.bytes), v.usage.inodes);
-        volumes.row([&v.name, &format!("{}; {used}; {}", show::state(v.state), v.redundancy)]);
+        volumes.row([&v.name, &format!("{}; {}; {}", show::state(v.state), show::used(&v.usage), v.redundancy)]);
     }
     volumes
 }

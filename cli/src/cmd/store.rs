@@ -11,21 +11,30 @@ use anyhow::{Context, Result, bail, ensure};
 use fusefs_data_path::object::probe::MARKER;
 use fusefs_types::{
     StoreId,
-    cluster::{MasterCall, MasterReply, StoreKind, StoreRecord},
+    cluster::{MasterCall, MasterReply, StoreKind, StoreRecord, StoreSts},
 };
 
 /// Executes the command.
 pub async fn run(command: StoreCommand) -> Result<()> {
     match command {
-        StoreCommand::Add { name, url, region, credential, virtual_hosted, cluster, output } => {
+        StoreCommand::Add { name, url, region, credential, virtual_hosted, keys, cluster, output } => {
             let record = StoreRecord { name, region, credential, path_style: !virtual_hosted, ..parse_url(&url)? };
-            let reply = ClusterClient::new(&cluster)?.call(MasterCall::AddStore(record)).await?;
-            let MasterReply::Store(store) = reply else { bail!("unexpected answer") };
+            let store = add(&ClusterClient::new(&cluster)?, record, keys.given()).await?;
             if output.json {
                 return json(&show::store(&store));
             }
             println!("store {} added", store.name);
             show::print_probe(&store.probe);
+            print_keys(&store);
+        }
+        StoreCommand::Keys { name, keys, whole, cluster, output } => {
+            let sts = (!whole).then(|| keys.given().unwrap_or_default());
+            let store = set_keys(&ClusterClient::new(&cluster)?, &name, sts).await?;
+            if output.json {
+                return json(&show::store(&store));
+            }
+            print_keys(&store);
+            println!("mounts that are there now keep their keys until they are mounted again");
         }
         StoreCommand::List { cluster, output } => {
             let (stores, default) = all(&ClusterClient::new(&cluster)?).await?;
@@ -73,6 +82,34 @@ pub async fn run(command: StoreCommand) -> Result<()> {
     Ok(())
 }
 
+async fn add(cluster: &ClusterClient, record: StoreRecord, sts: Option<StoreSts>) -> Result<StoreRecord> {
+    let MasterReply::Store(store) = cluster.call(MasterCall::AddStore(record)).await? else {
+        bail!("unexpected answer")
+    };
+    let Some(sts) = sts else { return Ok(store) };
+    let keyed = set_keys(cluster, &store.name, Some(sts)).await;
+    keyed.with_context(|| format!("store {} is added, and its mounts get other keys than were asked for", store.name))
+}
+
+async fn set_keys(cluster: &ClusterClient, store: &str, sts: Option<StoreSts>) -> Result<StoreRecord> {
+    match cluster.call(MasterCall::SetStoreSts(store.to_owned(), sts)).await? {
+        MasterReply::Store(store) => Ok(store),
+        _ => bail!("unexpected answer"),
+    }
+}
+
+/// Says what the keys open that mounts get.
+fn print_keys(store: &StoreRecord) {
+    if store.has_volume_keys() {
+        println!("each mount gets keys that open only the objects of its volume");
+    } else if store.kind == StoreKind::S3 {
+        println!(
+            "each mount gets the keys of the whole store; for keys of its volume: fusefs store keys {}",
+            store.name
+        );
+    }
+}
+
 /// All stores.
 pub async fn list(cluster: &ClusterClient) -> Result<Vec<StoreRecord>> {
     Ok(all(cluster).await?.0)
@@ -108,6 +145,7 @@ fn print_one(store: &StoreRecord, as_json: bool) -> Result<()> {
         if store.credential.is_empty() { "(the masters' standard chain)" } else { &store.credential }
     );
     show::print_probe(&store.probe);
+    print_keys(store);
     Ok(())
 }
 

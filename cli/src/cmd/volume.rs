@@ -4,6 +4,7 @@ use crate::{
     args::{ClusterArgs, MountOptions, Output, VolumeCommand},
     cluster::{ClusterClient, components, credential},
     done::Done,
+    misuse::Misuse,
     show::{self, json},
     table::Table,
 };
@@ -18,6 +19,8 @@ use fusefs_types::{
     Attr, Incarnation, Mode, MountId, RootDir, SessionId, Token,
     cluster::{MasterCall, MasterReply, SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeSpec},
     ops::PartitionUsage,
+    problems::lasting,
+    trash::TRASH_LABEL,
 };
 use serde_json::Value;
 use std::{io::IsTerminal, path::Path, sync::Arc};
@@ -25,16 +28,23 @@ use std::{io::IsTerminal, path::Path, sync::Arc};
 /// Executes the command.
 pub async fn run(command: VolumeCommand) -> Result<()> {
     match command {
-        VolumeCommand::Create { name, store, capacity, inodes, partitions, replicas, owner, mode, cluster, output } => {
-            let mut labels = Vec::new();
+        VolumeCommand::Create {
+            name,
+            store,
+            capacity,
+            inodes,
+            partitions,
+            replicas,
+            owner,
+            mode,
+            trash,
+            cluster,
+            output,
+        } => {
+            let mut labels = Vec::from_iter((trash > 0).then(|| (TRASH_LABEL.to_owned(), trash.to_string())));
             RootDir { uid: owner.0, gid: owner.1, mode }.add_to(&mut labels);
-            let spec = VolumeSpec { name, store, capacity, inodes, partitions, replicas, labels };
-            let volume = expect_volume(ClusterClient::new(&cluster)?.call(MasterCall::CreateVolume(spec)).await?)?;
-            if output.json {
-                return json(&show::volume(&volume));
-            }
-            println!("volume {} is ready: {}", volume.name, volume.redundancy);
-            println!("mount it with: fusefs mount {} DIRECTORY --master {}", volume.name, cluster.master.join(","));
+            create(VolumeSpec { name, store, capacity, inodes, partitions, replicas, labels }, &cluster, output)
+                .await?;
         }
         #[cfg(all(target_os = "linux", feature = "csi"))]
         VolumeCommand::List { orphans: true, cluster, output } => {
@@ -65,7 +75,9 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
             }
             println!("volume {} holds {} now", volume.name, show::capacity(volume.capacity));
         }
-        VolumeCommand::Set { name, replicas, cluster, output } => set(name, replicas, &cluster, output).await?,
+        VolumeCommand::Set { name, replicas, trash, cluster, output } => {
+            set(name, (replicas, trash), &cluster, output).await?;
+        }
         VolumeCommand::Chown { name, owner, mode, cluster, output } => {
             let root = chown(&name, owner, mode, cluster).await?;
             let (owner, mode) = (format!("{}:{}", root.uid, root.gid), format!("{:04o}", root.mode));
@@ -78,33 +90,69 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
             if !yes {
                 confirm(&name)?;
             }
-            let wait = wait || (!output.json && std::io::stderr().is_terminal());
-            let removed = super::removal::delete(&ClusterClient::new(&cluster)?, &name, force, wait).await?;
-            if output.json {
-                return json(&Done::VolumeDeleted { volume: name, deleted: true, removed });
-            }
-            let objects =
-                if removed { "and so are its objects" } else { "its objects are being removed in the background" };
-            println!("volume {name} is deleted; {objects}");
+            delete(name, (force, wait), &cluster, output).await?;
         }
     }
     Ok(())
 }
 
-async fn set(volume: String, replicas: u32, cluster: &ClusterArgs, output: Output) -> Result<()> {
-    ClusterClient::new(cluster)?.call(MasterCall::SetReplicas(volume.clone(), replicas)).await?;
+async fn create(spec: VolumeSpec, cluster: &ClusterArgs, output: Output) -> Result<()> {
+    let volume = expect_volume(ClusterClient::new(cluster)?.call(MasterCall::CreateVolume(spec)).await?)?;
     if output.json {
-        return json(&Done::Replicas { volume, replicas });
+        return json(&show::volume(&volume));
     }
-    println!("each partition of {volume} is to have {replicas} replicas; `fusefs status` shows how far that is");
+    println!("volume {} is ready: {}", volume.name, volume.redundancy);
+    println!("mount it with: fusefs mount {} DIRECTORY --master {}", volume.name, cluster.master.join(","));
+    Ok(())
+}
+
+async fn delete(name: String, (force, wait): (bool, bool), cluster: &ClusterArgs, output: Output) -> Result<()> {
+    let wait = wait || (!output.json && std::io::stderr().is_terminal());
+    let removed = super::removal::delete(&ClusterClient::new(cluster)?, &name, force, wait).await?;
+    if output.json {
+        return json(&Done::VolumeDeleted { volume: name, deleted: true, removed });
+    }
+    let objects = if removed { "and so are its objects" } else { "its objects are being removed in the background" };
+    println!("volume {name} is deleted; {objects}");
+    Ok(())
+}
+
+async fn set(
+    volume: String,
+    (replicas, trash_s): (Option<u32>, Option<u64>),
+    cluster: &ClusterArgs,
+    output: Output,
+) -> Result<()> {
+    if replicas.is_none() && trash_s.is_none() {
+        return Err(Misuse::error("nothing to set; give --replicas or --trash"));
+    }
+    let cluster = ClusterClient::new(cluster)?;
+    if let Some(replicas) = replicas {
+        cluster.call(MasterCall::SetReplicas(volume.clone(), replicas)).await?;
+    }
+    if let Some(seconds) = trash_s {
+        cluster.call(MasterCall::SetTrash(volume.clone(), seconds)).await?;
+    }
+    if output.json {
+        return json(&Done::VolumeSet { volume, replicas, trash_s });
+    }
+    if let Some(replicas) = replicas {
+        println!("each partition of {volume} is to have {replicas} replicas; `fusefs status` shows how far that is");
+    }
+    match trash_s {
+        Some(0) => println!("{volume} keeps nothing that is removed, and frees what it has kept"),
+        Some(s) => println!("{volume} keeps what is removed for {}", lasting(s.saturating_mul(1000))),
+        None => {}
+    }
     Ok(())
 }
 
 fn print_list(volumes: &[VolumeRecord]) {
-    let mut table = Table::new(&["NAME", "STATE", ">CAPACITY", ">USED", ">INODES", "REDUNDANCY"]);
+    let mut table = Table::new(&["NAME", "STATE", ">CAPACITY", ">USED", ">INODES", ">TRASH", "REDUNDANCY"]);
     for v in volumes {
-        let (state, capacity, used) = (show::state(v.state), show::capacity(v.capacity), show::bytes(v.usage.bytes));
-        table.row([&v.name, &state, &capacity, &used, &v.usage.inodes, &v.redundancy]);
+        let (state, capacity, u) = (show::state(v.state), show::capacity(v.capacity), &v.usage);
+        let used = show::bytes(u.bytes.saturating_sub(u.trash_bytes));
+        table.row([&v.name, &state, &capacity, &used, &u.live_inodes(), &show::bytes(u.trash_bytes), &v.redundancy]);
     }
     table.print();
 }
@@ -162,6 +210,16 @@ pub(super) fn whole(
     value
 }
 
+/// What the keys of the store open that each mount of a volume gets.
+fn keys_of_mounts(store: &StoreRecord, volume: &VolumeRecord) -> Option<&'static str> {
+    let keys = match (store.has_volume_keys(), volume.has_own_prefix()) {
+        (true, true) => "each mount gets keys that open only the objects of this volume",
+        (true, false) => "each mount gets keys that also open what other volumes of earlier versions have there",
+        (false, _) => "each mount gets the keys of the whole store, also for what other volumes have there",
+    };
+    Some(keys).filter(|_| store.kind == StoreKind::S3)
+}
+
 async fn show_one(name: &str, cluster: &ClusterClient, as_json: bool) -> Result<()> {
     let volume = expect_volume(cluster.call(MasterCall::GetVolume(name.to_owned())).await?)?;
     let MasterReply::Map(map) = cluster.call(MasterCall::GetMap(volume.id)).await? else { bail!("unexpected answer") };
@@ -180,10 +238,10 @@ async fn show_one(name: &str, cluster: &ClusterClient, as_json: bool) -> Result<
         volume.redundancy
     );
     println!(
-        "capacity:    {}\nused:        {} in {} inodes",
+        "capacity:    {}\nused:        {}\ntrash:       {}",
         show::capacity(volume.capacity),
-        show::bytes(volume.usage.bytes),
-        volume.usage.inodes
+        show::used(&volume.usage),
+        show::trash(&volume)
     );
     let root = volume.root();
     println!("made for:    {}:{}, mode {:04o} (owner of the root directory)", root.uid, root.gid, root.mode);
@@ -200,8 +258,8 @@ async fn show_one(name: &str, cluster: &ClusterClient, as_json: bool) -> Result<
     print_sessions(&sessions);
     if let Some(store) = store {
         println!("\nstore {}: {}", store.name, show::place(&store));
-        if store.kind == StoreKind::S3 {
-            println!("each mount gets the keys of the whole store, also for what other volumes have there");
+        if let Some(keys) = keys_of_mounts(&store, &volume) {
+            println!("{keys}");
         }
         show::print_probe(&store.probe);
     }

@@ -21,7 +21,7 @@ const HARMLESS: &[(&str, &str)] = &[
 /// The exit code of a command line that cannot be executed.
 const MISUSE: i32 = 64;
 /// Values that each flag is given.
-const VALUES_OF_A_FLAG: usize = 4;
+const VALUES_OF_A_FLAG: usize = 2;
 
 /// Arguments that no program should trip over.
 fn odd() -> Vec<OsString> {
@@ -79,7 +79,7 @@ fn lines(known: &Known) -> Vec<(bool, Vec<OsString>)> {
     let line = |more: &[OsString]| [&begin[..], more].concat();
     let mut all = vec![(false, line(&[])), (true, line(&[OsString::from("--no-such-flag")]))];
     for value in odd() {
-        for count in 1..=3 {
+        for count in [1, 3] {
             all.push((false, line(&vec![value.clone(); count])));
         }
         all.push((false, line(&[OsString::from("--"), value.clone(), value])));

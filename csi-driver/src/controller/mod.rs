@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status};
 
 pub use pods::{Claim, PodMaker};
 pub use publish::{ACCESS_READ, ACCESS_WRITE, PUBLISH_ACCESS, PUBLISH_ATTACH, PUBLISH_POD};
-pub use volume::{claim_of, installation_of, memory_of, promised_replicas, requested_as};
+pub use volume::{claim_of, disk_cache_of, installation_of, memory_of, promised_replicas, requested_as};
 
 /// Settings of the controller.
 #[derive(Clone, Debug, Default)]

@@ -9,15 +9,17 @@ use crate::{
     fault::Fault,
     step::step,
     valid::{
-        Capability, CapacityRange, LABEL_CLAIM, LABEL_CLAIM_NAMESPACE, Parameters, VolumeHandle, VolumeName, map_size,
-        present,
+        CLOSE, Capability, CapacityRange, LABEL_CLAIM, LABEL_CLAIM_NAMESPACE, Parameters, VolumeHandle, VolumeName,
+        map_size, present,
     },
 };
 use fusefs_proto::csi::{validate_volume_capabilities_response::Confirmed, *};
 use fusefs_types::{
     FsError,
     cluster::{VolumeRecord, VolumeSpec},
-    limits, units,
+    limits,
+    trash::TRASH_LABEL,
+    units,
 };
 use tonic::Code;
 
@@ -27,6 +29,8 @@ const LABEL_NAME: &str = "csi.fusefs.io/name";
 const LABEL_PARAMETERS: &str = "csi.fusefs.io/parameters";
 /// Label with the memory limit in bytes of the volume's fuse pods, when it has one of its own.
 const LABEL_MEMORY: &str = "csi.fusefs.io/memory";
+/// Label with the bytes of the disk cache in each of them.
+const LABEL_DISK_CACHE: &str = "csi.fusefs.io/disk-cache";
 /// Label with the id of the Kubernetes cluster that the volume was made for ([`super::Installation`]).
 const LABEL_INSTALLATION: &str = "csi.fusefs.io/installation";
 
@@ -37,6 +41,11 @@ fn label<'a>(v: &'a VolumeRecord, key: &str) -> Option<&'a str> {
 /// Memory limit in bytes that the volume was made with.
 pub fn memory_of(v: &VolumeRecord) -> Option<u64> {
     label(v, LABEL_MEMORY)?.parse().ok()
+}
+
+/// Bytes of the disk cache that the volume was made with.
+pub fn disk_cache_of(v: &VolumeRecord) -> Option<u64> {
+    label(v, LABEL_DISK_CACHE)?.parse().ok()
 }
 
 /// Replicas of each partition that the volume's StorageClass promised: `default` when it did not say, and never fewer
@@ -62,9 +71,12 @@ pub fn installation_of(v: &VolumeRecord) -> Option<&str> {
     label(v, LABEL_INSTALLATION)
 }
 
-/// The volume in answers. The same volume always looks the same.
+/// The volume in answers. The same volume always looks the same. Its context is for the nodes that mount it.
 pub(super) fn shown(id: String, v: &VolumeRecord) -> Volume {
-    Volume { capacity_bytes: signed(v.capacity), volume_id: id, ..Volume::default() }
+    let words = label(v, LABEL_PARAMETERS).unwrap_or_default().split(' ').filter_map(|word| word.split_once('='));
+    let context = words.filter(|(key, _)| *key == CLOSE).map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let volume_context = context.collect();
+    Volume { capacity_bytes: signed(v.capacity), volume_id: id, volume_context, ..Volume::default() }
 }
 
 pub(super) fn signed(n: u64) -> i64 {
@@ -107,6 +119,9 @@ impl Controller {
             (Some(_), None) => Err(Fault::invalid(
                 "the parameter memory needs fuse pods (runtime: pod); without them volumes share it",
             )),
+            (None, None) if parameters.disk_cache.is_some() => {
+                Err(Fault::invalid("the parameter diskCache needs fuse pods (runtime: pod)"))
+            }
             (own, all) => Ok(own.or(all)),
         }
     }
@@ -130,6 +145,8 @@ impl Controller {
         let mut labels =
             vec![(LABEL_NAME.to_owned(), r.name.clone()), (LABEL_PARAMETERS.to_owned(), parameters.canonical())];
         labels.extend(parameters.memory.map(|bytes| (LABEL_MEMORY.to_owned(), bytes.to_string())));
+        labels.extend(parameters.disk_cache.map(|bytes| (LABEL_DISK_CACHE.to_owned(), bytes.to_string())));
+        labels.extend((parameters.trash > 0).then(|| (TRASH_LABEL.to_owned(), parameters.trash.to_string())));
         labels.extend(installation.map(|id| (LABEL_INSTALLATION.to_owned(), id)));
         labels.extend(redundancy.label());
         labels.extend(parameters.claim);

@@ -16,9 +16,18 @@ use kube::{
 };
 use serde_json::json;
 use std::{collections::BTreeMap, time::Duration};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 
 /// How long a connection may take.
 const CONNECT: Duration = Duration::from_secs(1);
+/// How long a question for a Node may take.
+const NODE_CALL: Duration = Duration::from_secs(2);
+/// Pauses between such questions while there is no answer.
+const NODE_RETRY_FIRST: Duration = Duration::from_millis(250);
+const NODE_RETRY_MOST: Duration = Duration::from_secs(15);
 /// Objects in one page of a list.
 const PAGE: u32 = 500;
 /// Most pages of a list.
@@ -159,6 +168,35 @@ pub async fn within<T, E: Into<ApiError>>(limit: Duration, call: impl Future<Out
         Ok(result) => result.map_err(Into::into),
         Err(_) => Err(ApiError::Unavailable(format!("no answer within {} ms", limit.as_millis()))),
     }
+}
+
+/// Most pods of a node, as kubelet says; None until that is known. After a reboot the way to the API server may open
+/// later than the node plugin starts, and mounts must not wait for it.
+pub fn most_pods(client: Client, node: &str) -> watch::Receiver<Option<u64>> {
+    let (told, most) = watch::channel(None);
+    let (nodes, node): (Api<Node>, String) = (Api::all(client), node.to_owned());
+    tokio::spawn(async move {
+        let mut retry = NODE_RETRY_FIRST;
+        loop {
+            match within(NODE_CALL, nodes.get_opt(&node)).await {
+                Ok(found) => {
+                    if let Some(pods) = found.and_then(pods_of) {
+                        told.send_replace(Some(pods));
+                        return;
+                    }
+                }
+                Err(error) => tracing::warn!(%error, "not known yet how many pods this node runs"),
+            }
+            sleep_until(Instant::now() + retry).await;
+            retry = (retry * 2).min(NODE_RETRY_MOST);
+        }
+    });
+    most
+}
+
+fn pods_of(node: Node) -> Option<u64> {
+    let allocatable = node.status?.allocatable?;
+    allocatable.get("pods")?.0.parse().ok()
 }
 
 /// [`Pods`] of a real API server.

@@ -23,7 +23,7 @@ pub mod shortage;
 mod world;
 
 pub use ::kube::Client;
-pub use api::{ApiError, ApiResult, KubePods, Pods, connect, connect_with};
+pub use api::{ApiError, ApiResult, KubePods, Pods, connect, connect_with, most_pods};
 pub use attachments::{Attachment, Attachments};
 pub use collect::Collector;
 pub use counts::PodCounts;

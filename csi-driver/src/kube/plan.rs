@@ -1,7 +1,7 @@
 //! Decides what has to happen so that there is one good pod per publication. Pure functions.
 
 use super::{cache::PodsByName, names, pod::Seat};
-use crate::controller::{claim_of, memory_of};
+use crate::controller::{claim_of, disk_cache_of, memory_of};
 use fusefs_types::cluster::{Publication, VolumeRecord};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 use std::{
@@ -40,8 +40,8 @@ impl KnownPublications {
                 continue;
             };
             let volume = if p.part.is_empty() { v.name.clone() } else { format!("{}/{}", v.name, p.part) };
-            let (memory, claim) = (memory_of(v), claim_of(v));
-            let seat = Seat { node: p.node.clone(), volume, number: p.volume.0, memory, claim };
+            let (memory, disk_cache, claim) = (memory_of(v), disk_cache_of(v), claim_of(v));
+            let seat = Seat { node: p.node.clone(), volume, number: p.volume.0, memory, disk_cache, claim };
             known.live.insert(seat.pod(), seat);
         }
         known

@@ -13,7 +13,7 @@ use std::sync::Arc;
 const NEW: &str = "image:2";
 
 fn seat(node: &str, number: u64) -> Seat {
-    Seat { node: node.into(), volume: format!("vol-{number}"), number, memory: None, claim: None }
+    Seat { node: node.into(), volume: format!("vol-{number}"), number, memory: None, disk_cache: None, claim: None }
 }
 
 /// A pod with a status; `extra` is merged into it one level deep.

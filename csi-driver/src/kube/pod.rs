@@ -25,6 +25,9 @@ pub const USER: i64 = 65532;
 const SOCKET_VOLUME_SIZE: &str = "1Mi";
 /// Room for temporary files.
 const TEMPORARY_SIZE: &str = "256Mi";
+/// Volume of the disk cache. The client finds it in this directory, under its size as name.
+const CACHE_VOLUME: &str = "cache";
+const CACHES: &str = "/cache";
 const MIB: u64 = 1 << 20;
 
 /// What fuse pods are like.
@@ -45,6 +48,8 @@ pub struct PodSettings {
     /// Memory in bytes that the scheduler counts: little, because most volumes are quiet, and a pod that finds no room
     /// serves no volume.
     pub memory_request: u64,
+    /// Bytes of the disk cache, unless the volume has its own size; 0 = there is none.
+    pub disk_cache: u64,
     /// Share of a processor that is requested; there is no limit.
     pub cpu: String,
     /// Seconds that a pod may take to end. Usually it ends at once; a busy node may need them.
@@ -68,6 +73,7 @@ impl PodSettings {
             priority_class: String::new(),
             memory: 1024 * MIB,
             memory_request: 64 * MIB,
+            disk_cache: 0,
             cpu: "10m".into(),
             grace_seconds: 600,
             user_namespace: false,
@@ -93,6 +99,8 @@ pub struct Seat {
     pub number: u64,
     /// Memory limit in bytes that the volume was made with.
     pub memory: Option<u64>,
+    /// Bytes of the disk cache that the volume was made with.
+    pub disk_cache: Option<u64>,
     /// Namespace and name of the claim that the volume was made for.
     pub claim: Option<(String, String)>,
 }
@@ -154,6 +162,13 @@ pub fn owner(node: &str, uid: &str) -> OwnerReference {
 
 fn spec(settings: &PodSettings, seat: &Seat) -> PodSpec {
     let given = |s: &String| (!s.is_empty()).then(|| s.clone());
+    let mut volumes =
+        vec![directory(SOCKET_VOLUME, Some("Memory"), SOCKET_VOLUME_SIZE), directory("tmp", None, TEMPORARY_SIZE)];
+    volumes.extend(disk_cache(settings, seat).map(|bytes| {
+        // kubelet removes a pod whose directory exceeds its limit, and counts whole blocks.
+        let limit = (bytes + bytes / 16).next_multiple_of(MIB) + 16 * MIB;
+        directory(CACHE_VOLUME, None, &memory(limit).0)
+    }));
     let secrets = settings.pull_secrets.iter().map(|name| LocalObjectReference { name: name.clone() }).collect();
     PodSpec {
         affinity: Some(on_node(&seat.node)),
@@ -175,12 +190,14 @@ fn spec(settings: &PodSettings, seat: &Seat) -> PodSpec {
         service_account_name: given(&settings.service_account),
         termination_grace_period_seconds: Some(settings.grace_seconds),
         tolerations: Some(vec![Toleration { operator: Some("Exists".into()), ..Toleration::default() }]),
-        volumes: Some(vec![
-            directory(SOCKET_VOLUME, Some("Memory"), SOCKET_VOLUME_SIZE),
-            directory("tmp", None, TEMPORARY_SIZE),
-        ]),
+        volumes: Some(volumes),
         ..PodSpec::default()
     }
+}
+
+/// Bytes of the disk cache of a seat; None = it has none.
+fn disk_cache(settings: &PodSettings, seat: &Seat) -> Option<u64> {
+    seat.disk_cache.or(Some(settings.disk_cache)).filter(|bytes| *bytes > 0)
 }
 
 /// The scheduler places the pod, so that the node's resources are counted. It has only this node to choose.
@@ -207,6 +224,8 @@ fn container(settings: &PodSettings, seat: &Seat) -> Container {
         mount_path: path.to_owned(),
         ..VolumeMount::default()
     };
+    let cache = disk_cache(settings, seat).map(|bytes| mount(CACHE_VOLUME, &format!("{CACHES}/{bytes}")));
+    let mounts = [mount(SOCKET_VOLUME, "/comm"), mount("tmp", "/tmp")].into_iter().chain(cache);
     Container {
         name: CONTAINER.into(),
         image: Some(settings.image.clone()),
@@ -230,7 +249,7 @@ fn container(settings: &PodSettings, seat: &Seat) -> Container {
             ..SecurityContext::default()
         }),
         termination_message_policy: Some("FallbackToLogsOnError".into()),
-        volume_mounts: Some(vec![mount(SOCKET_VOLUME, "/comm"), mount("tmp", "/tmp")]),
+        volume_mounts: Some(mounts.collect()),
         ..Container::default()
     }
 }

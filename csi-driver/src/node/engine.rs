@@ -10,7 +10,7 @@ use super::{
     paths::hashed,
     plan::{self, BindPlan, MountHealth, PublishPlan, StagePlan, UnstagePlan, VolumeView},
     records::{Phase, Records, StageRecord, TargetRecord, VolumeRecords},
-    room::RoomWatch,
+    room::{self, RoomWatch},
 };
 use crate::{
     CsiResult, Fault,
@@ -25,6 +25,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tokio::sync::watch;
 
 /// Settings of the node half.
 #[derive(Clone, Debug)]
@@ -35,6 +36,9 @@ pub struct NodeSettings {
     pub records: PathBuf,
     /// Most volumes on this node; 0 = the orchestrator decides.
     pub max_volumes: i64,
+    /// Most pods on this node, as soon as that is known: volumes leave room for others among them. Closed without a
+    /// number = pods do not count.
+    pub most_pods: watch::Receiver<Option<u64>>,
     /// Topology segments.
     pub topology: HashMap<String, String>,
     /// How long a look at a mount may take in calls that need an answer.
@@ -54,12 +58,18 @@ impl NodeSettings {
             node: node.into(),
             records: records.into(),
             max_volumes: 0,
+            most_pods: watch::channel(None).1,
             topology: HashMap::new(),
             look_timeout: Duration::from_secs(5),
             stats_timeout: Duration::from_millis(900),
             bind_timeout: Duration::from_secs(20),
             unstage_timeout: Duration::from_secs(90),
         }
+    }
+
+    /// Most volumes on this node, as far as it is known now; 0 = the orchestrator decides.
+    pub fn most_volumes(&self) -> i64 {
+        room::among_pods(self.max_volumes, *self.most_pods.borrow())
     }
 }
 

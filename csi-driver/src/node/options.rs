@@ -4,7 +4,7 @@ use crate::{Fault, valid};
 use serde::{Deserialize, Serialize};
 
 /// Checked options.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Eq, Serialize, Deserialize)]
 pub struct MountOptions {
     /// `ro`.
     pub read_only: bool,
@@ -12,6 +12,30 @@ pub struct MountOptions {
     pub no_exec: bool,
     /// Arguments of `fusefs mount`, without `--read-only`.
     pub arguments: Vec<String>,
+}
+
+/// Argument of a mount where close(2) does not wait for the cluster.
+const QUICK_CLOSE: &str = "--close=journal";
+
+impl MountOptions {
+    /// Takes over what the volume's context says about close(2), if it says anything.
+    pub fn set_close(&mut self, value: Option<&str>) -> Result<(), Fault> {
+        if value.map_or(Ok(false), valid::quick_close)? {
+            self.arguments.push(QUICK_CLOSE.to_owned());
+        }
+        Ok(())
+    }
+}
+
+/// Earlier versions dropped the options about access times and about close(2), and their records are without them. That
+/// makes no other mount.
+impl PartialEq for MountOptions {
+    fn eq(&self, other: &MountOptions) -> bool {
+        let told = |o: &MountOptions| -> Vec<String> {
+            o.arguments.iter().filter(|a| !a.ends_with("atime") && *a != QUICK_CLOSE).cloned().collect()
+        };
+        (self.read_only, self.no_exec, told(self)) == (other.read_only, other.no_exec, told(other))
+    }
 }
 
 impl TryFrom<&valid::AllowedOptions> for MountOptions {
@@ -41,6 +65,16 @@ mod tests {
         };
         let o = parse(&["ro,noexec,nosuid", "cache_mib=64"]).unwrap();
         assert_eq!(o, MountOptions { read_only: true, no_exec: true, arguments: vec!["--cache-mib=64".into()] });
+        let unread = parse(&["noatime,nodiratime"]).unwrap();
+        assert_eq!(unread.arguments, ["--noatime", "--nodiratime"]);
+        assert_eq!(unread, MountOptions::default(), "as an earlier version has recorded it");
+        let mut closes = MountOptions::default();
+        closes.set_close(None).unwrap();
+        closes.set_close(Some("commit")).unwrap();
+        assert_eq!(closes.arguments, [""; 0]);
+        closes.set_close(Some("journal")).unwrap();
+        assert_eq!(closes.arguments, ["--close=journal"]);
+        assert_eq!(closes, MountOptions::default(), "as an earlier version has recorded it");
         assert_eq!(parse(&["context=u:r:t:s0"]).unwrap_err().code, tonic::Code::InvalidArgument);
     }
 }

@@ -69,7 +69,7 @@ impl NodeEngine {
 
     async fn repair_all(self: &Arc<NodeEngine>) -> std::io::Result<Tally> {
         let all = self.records.load_all()?;
-        let (staged, most) = (all.iter().filter(|v| v.stage.is_some()).count(), self.settings.max_volumes);
+        let (staged, most) = (all.iter().filter(|v| v.stage.is_some()).count(), self.settings.most_volumes());
         if self.room.lock().must_tell(staged, most) {
             self.events.tell(Event::NearlyFull(staged, most));
         }

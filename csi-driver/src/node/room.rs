@@ -6,6 +6,11 @@ use tokio::time::Instant;
 
 /// What a fuse pod uses at least, beside what it requests: program, runtime and connections.
 const FUSE_POD: u64 = 64 << 20;
+/// Pods that a volume takes: its fuse pod, and one that uses it. Applications come first, so without a limit they would
+/// take the places of the pods that they wait for.
+const PODS_OF_VOLUME: u64 = 2;
+/// Percent of a node's pods that have nothing to do with volumes.
+const OTHER_PODS_PERCENT: u64 = 20;
 /// A node with so many percent of its most volumes is nearly full.
 const NEARLY_FULL_PERCENT: u64 = 90;
 /// Between two warnings while it stays so. Kubernetes keeps an event for an hour.
@@ -32,6 +37,15 @@ impl RoomWatch {
 /// memory.
 pub fn most_volumes(request: u64) -> Option<i64> {
     of(&std::fs::read_to_string("/proc/meminfo").ok()?, request)
+}
+
+/// Most volumes of a node that kubelet runs at most `pods` pods on, when it has room for `most` otherwise. 0 = not
+/// limited.
+pub(super) fn among_pods(most: i64, pods: Option<u64>) -> i64 {
+    let Some(pods) = pods else { return most };
+    let by_pods = pods.saturating_mul(100 - OTHER_PODS_PERCENT) / (100 * PODS_OF_VOLUME);
+    let by_pods = i64::try_from(by_pods.max(1)).unwrap_or(i64::MAX);
+    if most > 0 { most.min(by_pods) } else { by_pods }
 }
 
 fn of(meminfo: &str, request: u64) -> Option<i64> {
@@ -66,5 +80,12 @@ mod tests {
         assert_eq!(of(node, u64::MAX), Some(1));
         assert_eq!(of("MemFree: 1 kB\n", 0), None);
         assert_eq!(of("MemTotal: many\n", 0), None);
+    }
+
+    #[test]
+    fn volumes_and_their_applications_leave_pods_of_the_node_for_others() {
+        assert_eq!([0, 1, 10, 110, 250].map(|pods| among_pods(0, Some(pods))), [1, 1, 4, 44, 100]);
+        assert_eq!((among_pods(187, Some(110)), among_pods(16, Some(110))), (44, 16), "the smaller one counts");
+        assert_eq!((among_pods(187, None), among_pods(0, None)), (187, 0), "not known yet");
     }
 }

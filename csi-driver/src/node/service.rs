@@ -38,6 +38,9 @@ const CAPABILITIES: [rpc::Type; 6] = [
 /// How long NodeGetInfo waits for the masters to hear of the node: kubelet registers a node with its answer, and
 /// volumes are published to it from then on. Without masters it answers all the same.
 const ANNOUNCE_PATIENCE: Duration = Duration::from_secs(3);
+/// How long it waits for the number of the node's pods. Kubelet asks again only when the plugin starts anew, and cannot
+/// register a node without the API server either.
+const PODS_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The gRPC service. Clones share the node.
 #[derive(Clone)]
@@ -187,10 +190,13 @@ impl node_server::Node for NodeService {
             let _ = timeout(ANNOUNCE_PATIENCE, known.wait_for(|known| *known)).await;
         }
         let s = self.node.settings();
+        let mut most_pods = s.most_pods.clone();
+        // Without the number the limit by memory counts.
+        let _ = timeout(PODS_PATIENCE, most_pods.wait_for(Option::is_some)).await;
         let topology = (!s.topology.is_empty()).then(|| Topology { segments: s.topology.clone() });
         Ok(Response::new(NodeGetInfoResponse {
             node_id: s.node.clone(),
-            max_volumes_per_node: s.max_volumes,
+            max_volumes_per_node: s.most_volumes(),
             accessible_topology: topology,
         }))
     }
@@ -243,7 +249,8 @@ fn stage_request(r: &NodeStageVolumeRequest) -> CsiResult<StageRequest> {
     valid::map_size("secrets", &r.secrets)?;
     valid::map_size("volume_context", &r.volume_context)?;
     let (generation, writable) = attachment(&r.publish_context)?;
-    let capability = capability(r.volume_capability.as_ref(), writable)?;
+    let mut capability = capability(r.volume_capability.as_ref(), writable)?;
+    capability.options.set_close(r.volume_context.get(valid::CLOSE).map(String::as_str))?;
     let handle = valid::VolumeHandle::parse(&r.volume_id)?;
     let staging = paths::existing("staging_target_path", &r.staging_target_path)?;
     let name = handle.volume.as_str().to_owned();

@@ -123,8 +123,20 @@ async fn stage_refuses_what_is_missing_or_wrong() {
     for (key, value) in [(ATTACH, "x"), (ATTACH, "-1"), (ACCESS, "rwx"), (ACCESS, "")] {
         assert_eq!(b.stage_code(|r| r.publish_context = context(key, value)).await, invalid, "{key} {value}");
     }
+    assert_eq!(b.stage_code(|r| r.volume_context = context("close", "journal --log=debug")).await, invalid);
     assert_eq!(b.stage_code(|r| r.secrets = context("k", &"x".repeat(5000))).await, invalid);
     assert_eq!(std::fs::read_dir(b.path("records")).unwrap().count(), 0); // before any side effect
+}
+
+#[tokio::test]
+async fn the_class_of_a_volume_says_when_a_close_returns() {
+    let b = Bench::new(0);
+    let staged = |volume_context| {
+        let request = stage_request(&NodeStageVolumeRequest { volume_context, ..b.stage() }).unwrap();
+        request.capability.options.arguments
+    };
+    assert_eq!(staged(context("close", "journal")), ["--close=journal"]);
+    assert_eq!(staged(context("storage.kubernetes.io/csiProvisionerIdentity", "x")), [""; 0]);
 }
 
 #[tokio::test]
@@ -195,6 +207,21 @@ async fn statistics_and_growth_of_what_is_not_here() {
     assert_eq!(info.accessible_topology.unwrap().segments["zone"], "z");
     let can = b.service.node_get_capabilities(Request::new(NodeGetCapabilitiesRequest {})).await.unwrap();
     assert_eq!(can.into_inner().capabilities.len(), CAPABILITIES.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_is_registered_with_no_more_volumes_than_its_pods_allow() {
+    let dir = tempfile::tempdir().unwrap();
+    let (told, most_pods) = watch::channel(None);
+    let settings = NodeSettings::new("node-a", dir.path().join("records"));
+    let settings = NodeSettings { max_volumes: 187, most_pods, ..settings };
+    let gate = Arc::new(Gate(Semaphore::new(0)));
+    let node = NodeEngine::open(settings, gate, Helpers::own().unwrap(), Arc::new(LogEvents)).unwrap();
+    let service = NodeService::new(node);
+    let answer = || service.node_get_info(Request::new(NodeGetInfoRequest {}));
+    assert_eq!(answer().await.unwrap().into_inner().max_volumes_per_node, 187, "the API server does not answer");
+    let (info, _) = tokio::join!(answer(), async { told.send_replace(Some(110)) });
+    assert_eq!(info.unwrap().into_inner().max_volumes_per_node, 44, "it waits for the answer");
 }
 
 /// 64 calls at once: one works, the others get Aborted. It goes on when its caller hangs up.

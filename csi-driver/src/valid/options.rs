@@ -4,7 +4,7 @@
 use super::text::MAP_BYTES_MAX;
 use crate::Fault;
 use fusefs_mount_host::memory::{Budgets, Wishes};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Options with a number: name, smallest, largest.
 const NUMBERS: &[(&str, u64, u64)] = &[
@@ -17,8 +17,10 @@ const NUMBERS: &[(&str, u64, u64)] = &[
     ("close_timeout", 1, 3_600),
     ("journal_mib", 8, 1 << 20),
 ];
-/// Options of the kernel that change nothing for fusefs and that charts like to set.
-const HARMLESS: &[&str] = &["rw", "defaults", "noatime", "relatime", "nodiratime", "_netdev"];
+/// Options that change nothing for fusefs and that charts like to set.
+const HARMLESS: &[&str] = &["rw", "defaults", "relatime", "_netdev"];
+/// Options of `fusefs mount` without a value.
+const TIMES: &[&str] = &["noatime", "nodiratime"];
 /// Options of the bind mounts.
 const BIND: &[&str] = &["nosuid", "nodev", "noexec"];
 
@@ -33,6 +35,8 @@ pub struct AllowedOptions {
     pub context: Option<String>,
     /// Options of `fusefs mount` that take a number.
     numbers: BTreeMap<&'static str, u64>,
+    /// Those about access times.
+    times: BTreeSet<&'static str>,
 }
 
 impl AllowedOptions {
@@ -57,6 +61,7 @@ impl AllowedOptions {
             match option.split_once('=') {
                 None if option == "ro" => out.read_only = true,
                 None if HARMLESS.contains(&option) => {}
+                None if TIMES.contains(&option) => out.times.extend(TIMES.iter().filter(|t| **t == option)),
                 None if BIND.contains(&option) => out.bind.push(option.to_owned()),
                 Some(("context", label)) if out.context.is_none() => {
                     out.context = Some(context(label)?);
@@ -96,6 +101,7 @@ impl AllowedOptions {
             cache: given("cache_mib").map(|n| n << 20),
             writes: given("write_buffer_mib").map(|n| n << 20),
             inodes: given("cache_inodes"),
+            disk: None,
             threads: given("threads").unwrap_or(2),
         };
         Budgets::new(limit, &wishes)
@@ -107,6 +113,7 @@ impl AllowedOptions {
     pub fn arguments(&self) -> Vec<String> {
         let mut out: Vec<String> =
             self.numbers.iter().map(|(name, n)| format!("--{}={n}", name.replace('_', "-"))).collect();
+        out.extend(self.times.iter().map(|name| format!("--{name}")));
         if self.read_only {
             out.push("--read-only".into());
         }
@@ -118,8 +125,9 @@ impl AllowedOptions {
 fn unknown() -> Fault {
     let numbers: Vec<&str> = NUMBERS.iter().map(|(n, ..)| *n).collect();
     Fault::invalid(format!(
-        "unknown mount option; allowed are ro, {}, {}, context=LABEL and {}=NUMBER",
+        "unknown mount option; allowed are ro, {}, {}, {}, context=LABEL and {}=NUMBER",
         HARMLESS.join(", "),
+        TIMES.join(", "),
         BIND.join(", "),
         numbers.join("=NUMBER, ")
     ))
@@ -152,7 +160,7 @@ mod tests {
     #[test]
     fn allowed_options_become_arguments() {
         let o = parse(&["ro,noatime", "cache_mib=512", "nosuid", "io_timeout=0"]).expect("options");
-        assert_eq!(o.arguments(), ["--cache-mib=512", "--io-timeout=0", "--read-only"]);
+        assert_eq!(o.arguments(), ["--cache-mib=512", "--io-timeout=0", "--noatime", "--read-only"]);
         assert_eq!(o.bind, ["nosuid"]);
         let o = parse(&["context=\"system_u:object_r:container_file_t:s0:c1,c22\""]).expect("a label");
         assert_eq!(o.context.as_deref(), Some("system_u:object_r:container_file_t:s0:c1,c22"));

@@ -5,6 +5,8 @@ use crate::Fault;
 use fusefs_types::{
     Mode, RootDir, limits,
     root::{parse_mode, parse_owner},
+    trash::parse_time,
+    units,
 };
 use std::collections::{BTreeMap, HashMap};
 
@@ -23,6 +25,8 @@ const CLAIM: &[(&str, &str)] = &[
 ];
 /// Longest name of a claim, namespace or persistent volume.
 const CLAIM_BYTES_MAX: usize = 253;
+/// Parameter, and key of a volume's context: when close(2) returns in its mounts.
+pub const CLOSE: &str = "close";
 /// Most replicas per partition.
 const REPLICAS_MAX: u32 = 7;
 /// Most inodes of a volume.
@@ -30,9 +34,9 @@ const INODES_MAX: u64 = 1 << 48;
 /// Longest key that an error repeats.
 const KEY_BYTES_MAX: usize = 63;
 
-/// Largest memory limit of a fuse pod in bytes.
-const MEMORY_MAX: u64 = 1 << 40;
-/// Suffixes of quantities of memory.
+/// Largest memory limit and disk cache of a fuse pod in bytes.
+const QUANTITY_MAX: u64 = 1 << 40;
+/// Suffixes of quantities.
 const UNITS: &[(&str, u64)] = &[
     ("", 1),
     ("k", 1_000),
@@ -61,6 +65,12 @@ pub struct Parameters {
     pub root: RootDir,
     /// Memory limit in bytes of the volume's fuse pods; None = that of all volumes.
     pub memory: Option<u64>,
+    /// Bytes of the disk cache in each of them; None = as for all volumes.
+    pub disk_cache: Option<u64>,
+    /// For how many seconds the volume keeps what is removed; 0 = it does not.
+    pub trash: u64,
+    /// close(2) returns when the journal of the mount has a file, and not only when the cluster has it.
+    pub quick_close: bool,
     /// The claim that the volume is for, for people to see: (label, value).
     pub claim: Vec<(String, String)>,
 }
@@ -83,12 +93,15 @@ impl Parameters {
                 "minReplicas" => out.min_replicas = small(key, value, REPLICAS_MAX)?,
                 "owner" => (out.root.uid, out.root.gid) = owner(value)?,
                 "mode" => out.root.mode = mode(value)?,
-                "memory" => out.memory = Some(memory(value)?),
+                "memory" => out.memory = Some(quantity(key, value, 1)?),
+                "diskCache" => out.disk_cache = Some(quantity(key, value, limits::DISK_CACHE_BYTES_MIN)?),
+                "trash" => out.trash = trash(value)?,
+                CLOSE => out.quick_close = quick_close(value)?,
                 _ if key.starts_with(ORCHESTRATOR) => out.claim.extend(claim(key, value)?),
                 _ => {
                     return Err(Fault::invalid(format!(
                         "unknown parameter{} in the StorageClass; known are store, inodes, partitions, replicas, \
-                         minReplicas, owner, mode and memory",
+                         minReplicas, owner, mode, memory, diskCache, trash and close",
                         shown(key)
                     )));
                 }
@@ -103,7 +116,11 @@ impl Parameters {
         let root = if *root == RootDir::default() { String::new() } else { format!(" root={root}") };
         let memory = memory.map_or_else(String::new, |bytes| format!(" memory={bytes}"));
         let least = if *min_replicas == 0 { String::new() } else { format!(" minReplicas={min_replicas}") };
-        format!("store={store} inodes={inodes} partitions={partitions} replicas={replicas}{root}{memory}{least}")
+        let disk = self.disk_cache.map_or_else(String::new, |bytes| format!(" diskCache={bytes}"));
+        let trash = if self.trash == 0 { String::new() } else { format!(" trash={}", self.trash) };
+        let close = if self.quick_close { " close=journal" } else { "" };
+        let own = format!("{root}{memory}{least}{disk}{trash}{close}");
+        format!("store={store} inodes={inodes} partitions={partitions} replicas={replicas}{own}")
     }
 }
 
@@ -123,14 +140,29 @@ fn mode(value: &str) -> Result<Mode, Fault> {
 }
 
 /// Bytes as Kubernetes writes them: `512Mi`, `1Gi`, `2G`, `536870912`.
-fn memory(value: &str) -> Result<u64, Fault> {
+fn quantity(key: &str, value: &str, least: u64) -> Result<u64, Fault> {
     let digits = value.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = value.split_at(digits);
     let unit = UNITS.iter().find(|(name, _)| *name == unit).map(|(_, bytes)| *bytes);
     let bytes = number.parse::<u64>().ok().zip(unit).and_then(|(n, unit)| n.checked_mul(unit));
-    bytes
-        .filter(|n| (1..=MEMORY_MAX).contains(n))
-        .ok_or_else(|| Fault::invalid("the parameter memory must be a quantity such as 512Mi or 2Gi, of at most 1Ti"))
+    bytes.filter(|n| (least..=QUANTITY_MAX).contains(n)).ok_or_else(|| {
+        let least = if least > 1 { format!("at least {} and ", units::exact(least)) } else { String::new() };
+        Fault::invalid(format!("the parameter {key} must be a quantity such as 512Mi or 2Gi, of {least}at most 1Ti"))
+    })
+}
+
+fn trash(value: &str) -> Result<u64, Fault> {
+    let refused = || Fault::invalid("the parameter trash must be a time from 60s to 366d, such as 24h, or \"0\"");
+    parse_time(value).ok_or_else(refused)
+}
+
+/// Whether close(2) returns when the journal has a file.
+pub fn quick_close(value: &str) -> Result<bool, Fault> {
+    match value {
+        "commit" => Ok(false),
+        "journal" => Ok(true),
+        _ => Err(Fault::invalid("the parameter close must be commit or journal")),
+    }
 }
 
 fn store(value: &str) -> Result<String, Fault> {
@@ -192,8 +224,16 @@ mod tests {
             assert_eq!(p.memory, Some(bytes));
             assert_eq!(p.canonical(), format!("store= inodes=0 partitions=0 replicas=0 memory={bytes}"));
         }
+        let p = Parameters::parse(&map(&[("diskCache", "10Gi")]), &HashMap::new()).expect("known");
+        assert_eq!((p.disk_cache, p.memory), (Some(10 << 30), None));
+        assert!(p.canonical().ends_with(" diskCache=10737418240"));
         let p = Parameters::parse(&map(&[("minReplicas", "1")]), &HashMap::new()).expect("known");
         assert_eq!(p.canonical(), "store= inodes=0 partitions=0 replicas=0 minReplicas=1");
+        let p = Parameters::parse(&map(&[("trash", "24h")]), &HashMap::new()).expect("known");
+        assert_eq!(p.canonical(), "store= inodes=0 partitions=0 replicas=0 trash=86400");
+        let closes = |value| Parameters::parse(&map(&[("close", value)]), &HashMap::new()).expect("known").canonical();
+        assert_eq!(closes("journal"), "store= inodes=0 partitions=0 replicas=0 close=journal");
+        assert_eq!(closes("commit"), Parameters::default().canonical(), "it is the default");
     }
 
     #[test]
@@ -231,6 +271,12 @@ mod tests {
             ("memory", "512MB"),
             ("memory", "2Ti"),
             ("memory", "99999999999Gi"),
+            ("diskCache", "63Mi"),
+            ("diskCache", "2Ti"),
+            ("trash", "24"),
+            ("trash", "1s"),
+            ("close", "never"),
+            ("close", ""),
             ("password", "hunter2"),
             ("csi.storage.k8s.io/pvc/name", "../.."),
             ("csi.storage.k8s.io/pvc/name", "a\nb"),

@@ -276,6 +276,25 @@ async fn a_class_may_give_its_volumes_their_own_memory() {
 }
 
 #[tokio::test]
+async fn a_class_may_give_its_volumes_a_trash() {
+    let rig = Rig::new().await;
+    let parameters = map(&[("trash", "24h")]);
+    rig.create(CreateVolumeRequest { parameters, ..request("pvc-1") }).await.expect("known");
+    let kept: Vec<_> = rig.fake.volumes().iter().map(|v| fusefs_types::trash::kept_seconds(&v.labels)).collect();
+    assert_eq!(kept, [Some(86_400)]);
+}
+
+#[tokio::test]
+async fn a_class_may_have_the_closes_of_its_volumes_not_wait() {
+    let rig = Rig::new().await;
+    for (close, context) in [("journal", map(&[("close", "journal")])), ("commit", map(&[]))] {
+        let parameters = map(&[("close", close)]);
+        let r = CreateVolumeRequest { parameters, ..request(&format!("pvc-{close}")) };
+        assert_eq!(rig.create(r).await.expect("known").volume_context, context, "what nodes hear");
+    }
+}
+
+#[tokio::test]
 async fn a_volume_waits_for_its_metanodes_unless_its_class_takes_fewer() {
     let rig = Rig::new().await;
     let with = |name: &str, pairs: &[(&str, &str)]| CreateVolumeRequest { parameters: map(pairs), ..request(name) };

@@ -6,7 +6,7 @@ use crate::{
     watches::{PACE, put, until},
 };
 use fusefs_csi_driver::{
-    kube::{KubePodFinder, KubePods},
+    kube::{KubePodFinder, KubePods, most_pods},
     runtime::pod::HostFinder,
 };
 use serde_json::json;
@@ -76,4 +76,18 @@ async fn an_ending_pod_is_told_and_a_foreign_one_refused() {
     assert!(finder.find_pod("vol-1").await.expect("an answer").expect("a pod").ending);
     assert_eq!(finder.find_pod("vol-2").await.expect_err("refused").code, tonic::Code::FailedPrecondition);
     assert_eq!(seat("node-a", 2).pod(), pod_of("node-a", 2));
+}
+
+#[tokio::test]
+async fn the_pods_of_a_node_are_asked_for_until_kubelet_has_told_their_number() {
+    let served = Double::start().await;
+    served.faults(|_, _, _| Fault::Error);
+    let mut most = most_pods(served.client(), "node-a");
+    until(&served, "a question", || served.calls("GET", "nodes/node-a") > 0).await;
+    assert_eq!(*most.borrow(), None);
+    let status = json!({ "allocatable": { "cpu": "2", "pods": "110" } });
+    let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": "node-a" }, "status": status });
+    served.put("nodes", "", node);
+    served.heal();
+    assert_eq!(*most.wait_for(Option::is_some).await.expect("told"), Some(110));
 }

@@ -12,6 +12,7 @@ fn seat() -> Seat {
         volume: "home/users/jane doe".into(),
         number: 7,
         memory: None,
+        disk_cache: None,
         claim: Some(("team".into(), "data".into())),
     }
 }
@@ -27,6 +28,7 @@ fn everything() -> PodSettings {
         priority_class: "fuse".into(),
         memory: 1_000_000_001,
         memory_request: 1 << 20,
+        disk_cache: 10 << 30,
         cpu: "100m".into(),
         grace_seconds: 30,
         user_namespace: true,
@@ -76,6 +78,24 @@ fn a_volume_has_its_own_memory_limit_and_never_requests_more() {
     assert_eq!(small, json!({ "limits": { "memory": "32Mi" }, "requests": { "cpu": "10m", "memory": "32Mi" } }));
     let crowded = resources(&plain().without_requests(), 512 << 20);
     assert_eq!(crowded, json!({ "limits": { "memory": "512Mi" }, "requests": { "cpu": "0", "memory": "0" } }));
+}
+
+#[test]
+fn a_disk_cache_is_a_directory_of_the_pod_with_a_limit_above_its_size() {
+    let caches = |settings: &PodSettings, disk_cache: Option<u64>| {
+        let pod = serde_json::to_value(fuse_pod(settings, &Seat { disk_cache, ..seat() })).expect("json");
+        let spec = &pod["spec"];
+        let [volumes, mounts] = [&spec["volumes"], &spec["containers"][0]["volumeMounts"]].map(|list| {
+            let all = list.as_array().expect("a list").iter();
+            all.filter(|item| item["name"] == "cache").cloned().collect::<Vec<_>>()
+        });
+        (volumes, mounts)
+    };
+    assert_eq!(caches(&plain(), None), (vec![], vec![]));
+    let (volumes, mounts) = caches(&plain(), Some(1 << 30));
+    assert_eq!(volumes, [json!({ "name": "cache", "emptyDir": { "sizeLimit": "1104Mi" } })]);
+    assert_eq!(mounts, [json!({ "name": "cache", "mountPath": "/cache/1073741824" })]);
+    assert_eq!(caches(&everything(), None).1[0]["mountPath"], "/cache/10737418240");
 }
 
 #[test]

@@ -216,5 +216,5 @@ impl Pods for Guarded {
 
 /// A seat of `vol-N`.
 pub fn seat(node: &str, number: u64) -> Seat {
-    Seat { node: node.into(), volume: volume_name(number), number, memory: None, claim: None }
+    Seat { node: node.into(), volume: volume_name(number), number, memory: None, disk_cache: None, claim: None }
 }

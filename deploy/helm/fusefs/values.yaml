@@ -147,6 +147,9 @@ metanodes:
 #   url: https://s3.example.com/bucket/prefix
 #   region: us-east-1
 #   virtualHosted: false
+#   # Role of AWS whose keys mounts get, narrowed to their volume, and another service than AWS that makes such keys.
+#   role: ""
+#   sts: ""
 #   # A Secret of the release's namespace with the keys below. Without credentials: the masters' standard AWS chain.
 #   existingSecret: s3-main
 #   accessKeyField: access_key
@@ -193,8 +196,8 @@ csi:
     affinity: {}
     pdb: {enabled: true, maxUnavailable: 1}
   node:
-    # Most volumes on a node; the scheduler heeds it. 0 = with runtime=pod by the node's memory (memory / (fuse.memoryRequest +
-    # 64 MiB)), with runtime=mountd no limit. With runtime=pod each also needs one of the node's pods (kubelet's maxPods).
+    # Most volumes on a node; the scheduler heeds it. 0 = with runtime=mountd no limit, with runtime=pod by the node's memory (memory /
+    # (fuse.memoryRequest + 64 MiB)), and at most 40 % of the pods that kubelet runs: a volume takes one, and so does who uses it.
     maxVolumes: 0
     # Labels of the node as a map, for example {topology.kubernetes.io/zone: a}; the same on every node of the release.
     topology: {}
@@ -268,6 +271,9 @@ fuse:
   memory: 1Gi
   # What the scheduler counts for each volume on a node. Where there is no room for it, a fuse pod runs without requests.
   memoryRequest: 64Mi
+  # Room on the node for file data that a fuse pod has read or written, for example 10Gi; empty = none. It ends with the pod. A
+  # StorageClass with the parameter `diskCache` has its own.
+  diskCache: ""
   cpuRequest: 10m
   # Grows with each change of the image, so that no controller that is left over from before takes it back. 0 = the revision of the
   # Helm release. Tools that only render the chart know none: the last controller to take over decides.
@@ -291,7 +297,8 @@ mountd:
   updateStrategy: {type: OnDelete}
   terminationGracePeriodSeconds: 5
 
-# StorageClasses. Parameters: store, inodes, partitions, replicas, minReplicas, owner, mode, memory (see docs/kubernetes/volumes.md).
+# StorageClasses. Parameters: store, inodes, partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, close
+# (see docs/kubernetes/volumes.md).
 storageClasses:
   - name: fusefs
     default: false

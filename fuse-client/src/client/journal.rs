@@ -2,7 +2,9 @@
 //! to the volume first (PROTOCOL 40, 41).
 
 use super::ProcessError;
-use crate::session::{Attach, ClientError, ClientSettings, Kept, after_reboot, file_system, open_session};
+use crate::session::{
+    Attach, ClientError, ClientSettings, Kept, Unfit, after_reboot, file_system, names_written, open_session,
+};
 use fusefs_data_path::journal::{
     Journal, JournalError, JournalHeader, JournalSettings, RecoveryMode, Storage, inspect,
 };
@@ -78,7 +80,7 @@ impl Files {
     /// Bytes that are in the journal only; at least 1 when it cannot be read.
     pub(crate) fn pending(self) -> u64 {
         match inspect(self.0) {
-            Ok(summary) => summary.files.iter().map(|f| f.bytes.max(1)).sum(),
+            Ok(summary) => summary.files.iter().map(|f| f.bytes.max(1)).sum::<u64>() + summary.answers.len() as u64,
             Err(JournalError::NoHeader) => 0,
             Err(_) => u64::from(!self.0.is_empty()),
         }
@@ -175,6 +177,7 @@ pub async fn replay(
     // A mount for reading writes what an earlier one left, too: metanodes take no change of a session for reading.
     let mut writing = settings.clone();
     writing.mount.read_only = false;
+    writing.data.disk = None; // the directory is for the mount that comes after this
     let settings = &writing;
     let header = journal.header();
     let (mode, incarnation) = journal.begin_replay(boot_id())?;
@@ -187,14 +190,15 @@ pub async fn replay(
     let meta = open_session(settings, components, attach).await?;
     let journal = JournalSettings { mode, ..JournalSettings::new(journal) };
     // Others may have written since, when the machine was down or when the session had ended.
-    let (data, left) = match mode {
+    let (data, unfit) = match mode {
         _ if shared || session.0 == 0 => after_reboot(settings, &meta, clock, attach, journal).await?,
         RecoveryMode::Prefix => after_reboot(settings, &meta, clock, attach, journal).await?,
         RecoveryMode::SameBoot => {
             let kept = Kept { journal: Some(journal), ..Kept::default() };
             let vfs = file_system(settings, &meta, clock, attach, kept)?;
             vfs.resumed(); // the kernel that would send requests again is gone
-            (vfs.data().clone(), Vec::new())
+            let names = !names_written(settings, vfs.settle_names()).await?;
+            (vfs.data().clone(), Unfit { files: 0, names })
         }
     };
     meta.resumed(); // all numbers of the processes before are known: what is settled from here on is acknowledged
@@ -205,12 +209,16 @@ pub async fn replay(
         let message = "the cluster ended the session".into();
         return Err(ClientError::Master(MasterRefusal { error: FsError::Stale, message, leader: None }));
     }
+    let stays = |text: String| Err(ClientError::Journal(JournalError::Io(io::Error::other(text))));
+    if unfit.names {
+        // Before the next look: bytes of a file that was never made have no place to go, however often it is tried.
+        return stays("the volume does not take all changes of names that the mount had answered".into());
+    }
     if end.unflushed > 0 {
         return Err(ClientError::Unwritten(end.unflushed)); // the session stays open for the next try
     }
-    if !left.is_empty() {
-        let text = format!("{} files were changed by others since", left.len());
-        return Err(ClientError::Journal(JournalError::Io(io::Error::other(text))));
+    if unfit.files > 0 {
+        return stays(format!("{} files were changed by others since", unfit.files));
     }
     if let Some(journal) = data.journal() {
         journal.make_void().map_err(JournalError::Io)?;

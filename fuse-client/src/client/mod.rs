@@ -223,7 +223,7 @@ impl ClientProcess {
         {
             eprintln!("{note}");
         }
-        self.connection(settings, init, resumed, &vfs, record.incarnation).await?;
+        self.connection(settings, init, resumed, (&vfs, &meta), record.incarnation).await?;
         self.end(settings, &meta, &vfs).await
     }
 
@@ -257,7 +257,7 @@ impl ClientProcess {
         settings: &ClientSettings,
         init: InitRecord,
         resumed: bool,
-        vfs: &Arc<Vfs>,
+        (vfs, meta): (&Arc<Vfs>, &Arc<MetaClient>),
         incarnation: Incarnation,
     ) -> Result<(), ProcessError> {
         let mut serving = ServeSettings::new(self.recovery(&init)?);
@@ -273,7 +273,7 @@ impl ClientProcess {
         vfs.set_kernel_caches(Arc::new(notifier));
         self.steps.reached(StartStep::Resend);
         self.processes.set_alive(turn_of(runtime, vfs.data().journal().cloned()));
-        stats::report(serving.shared_stats(), vfs.clone());
+        stats::report(serving.shared_stats(), vfs.clone(), meta.clone());
         let counter = serving.counter(u64::from(incarnation.0.saturating_sub(1)));
         counts::report(self.processes.clone(), counter.clone());
         let _until_the_end = self.listen(&serving, counter);
@@ -298,7 +298,7 @@ impl ClientProcess {
     /// After the unmount: everything goes to the store. What does not stays in the journal, and then the session stays
     /// open for the next mount, which writes it.
     async fn end(&self, settings: &ClientSettings, meta: &MetaClient, vfs: &Vfs) -> Result<EndRecord, ProcessError> {
-        let end = vfs.data().shutdown(settings.flush_timeout).await;
+        let end = vfs.shutdown(settings.flush_timeout).await;
         let unflushed = if end.fenced { self.files.pending() } else { end.unflushed };
         if unflushed == 0 || vfs.data().journal().is_none() {
             if let Some(Err(error)) = vfs.data().journal().map(|j| j.make_void()) {

@@ -38,6 +38,7 @@ pub(crate) struct Adapter {
 impl Adapter {
     /// Operations that have to wait go on in `runtime`, at most `io_timeout` long (then EIO).
     pub(crate) fn new(vfs: Arc<Vfs>, runtime: Handle, io_timeout: Option<Duration>) -> Adapter {
+        vfs.refuse_acls();
         let root = Root(vfs.settings().root, vfs.settings().users);
         Adapter { vfs, runtime, root, io_timeout }
     }
@@ -295,11 +296,15 @@ impl Filesystem for Adapter {
         reply: ReplyWrite,
     ) {
         let (ino, data) = (self.root.ino(ino), Bytes::copy_from_slice(data));
-        let op = |vfs: Arc<Vfs>, rq: Arc<Request>| async move {
+        let op = |vfs: Arc<Vfs>, rq: Arc<Request>| {
             if write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
                 rq.kill_privileges();
             }
-            vfs.write(&rq, ino, fh.0, offset, data, flags.0).await
+            if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+                rq.set_mapped();
+            }
+            vfs.write_came(&rq, ino, offset, data.len() as u64, flags.0);
+            async move { vfs.write(&rq, ino, fh.0, offset, data, flags.0).await }
         };
         self.run(rq, op, move |r| match r {
             Ok(n) => reply.written(n),
@@ -399,9 +404,10 @@ impl Filesystem for Adapter {
         self.run(rq, op, empty(reply));
     }
 
-    fn statfs(&self, rq: &fuser::Request, _ino: INodeNo, reply: ReplyStatfs) {
+    fn statfs(&self, rq: &fuser::Request, ino: INodeNo, reply: ReplyStatfs) {
         const BLOCK: u64 = 4096;
-        let op = |vfs: Arc<Vfs>, rq: Arc<Request>| async move { vfs.statfs(&rq).await };
+        let ino = self.root.ino(ino);
+        let op = |vfs: Arc<Vfs>, rq: Arc<Request>| async move { vfs.statfs(&rq, ino).await };
         self.run(rq, op, move |r| match r {
             Ok(s) => {
                 let free = s.bytes_free / BLOCK;

@@ -106,6 +106,7 @@ fn portable_errno(e: FsError) -> i32 {
     use FsError as E;
     match e {
         E::WouldBlock | E::Overloaded => libc::EAGAIN,
+        E::Deadlock => libc::EDEADLK,
         E::NameTooLong => libc::ENAMETOOLONG,
         E::NotEmpty => libc::ENOTEMPTY,
         E::Loop => libc::ELOOP,

@@ -1,11 +1,18 @@
 //! getattr, setattr, statfs.
 
-use super::{Change, EntryAnswer, FsStat, Request, Vfs, left, unexpected};
+use super::{Change, EntryAnswer, FsStat, Request, Vfs, atimes::LastRead, left, unexpected};
+use fusefs_data_path::DirtyAttr;
 use fusefs_types::{
-    Attr, FileKind, FsError, FsResult, Ino, Name,
-    ops::{Read, ReadReply, SetAttr, SetTime, Write, WriteReply},
+    Attr, FileKind, FsError, FsResult, Hlc, Ino, Mode, Name, Time,
+    ops::{Read, ReadReply, Replaced, SET_ON_COMMIT_LEVEL, SetAttr, SetOnCommit, SetTime, Write, WriteReply},
+    quota::TreeQuota,
 };
 use std::time::Duration;
+
+/// Set-uid and set-gid.
+const SET_ID: Mode = 0o6000;
+/// What group and others may do.
+const FOR_OTHERS: Mode = 0o077;
 
 /// Shown as the capacity of a volume without a limit.
 const UNLIMITED_BYTES: u64 = 1 << 50;
@@ -32,7 +39,12 @@ impl Vfs {
             return Ok(gone);
         }
         let (attr, until) = match self.attr(ino).await {
-            Ok(found) => found,
+            Ok((attr, until)) => {
+                if attr.nlink == 0 {
+                    self.leave_ghost(ino); // a removed directory is gone soon
+                }
+                (attr, until)
+            }
             Err(e) => (self.ghost(ino, e).map_err(|e| self.by_number(ino, e))?, self.attr_until(self.now())),
         };
         self.told(&attr, None);
@@ -43,10 +55,10 @@ impl Vfs {
     /// other, 1 RPC brings those of the next ones, too.
     pub(super) async fn attr(&self, ino: Ino) -> FsResult<(Attr, u64)> {
         // The overlay must be read before the base: a commit that ends in between puts its result into the cache first.
-        let dirty = self.data.dirty_attr(ino);
+        let untold = self.untold(ino);
         if let Some((attr, until)) = self.inodes.get(ino, self.now()) {
             self.hit();
-            return Ok((overlay(attr, dirty), until));
+            return Ok((overlay(attr, untold), until));
         }
         self.miss();
         let sent = self.now();
@@ -79,15 +91,31 @@ impl Vfs {
 
     fn learned(&self, attr: &Attr, sent: u64) -> Attr {
         let until = self.attr_until(sent);
-        let dirty = self.data.dirty_attr(attr.ino);
         match attr.kind {
             FileKind::Directory => self.names.observe(attr, until),
-            FileKind::Regular => self.data.observe(attr),
+            FileKind::Regular => {
+                self.data.observe(attr);
+                self.data.close_gap(attr.ino, || self.inodes.newest(attr.ino).map_or(u64::MAX, |a| a.size));
+            }
             _ => {}
         }
+        let untold = self.untold(attr.ino);
         // A later reply may have been faster; never show time running backwards.
-        let newest = self.inodes.newest(attr.ino).filter(|a| a.change > attr.change).unwrap_or(*attr);
-        overlay(newest, dirty)
+        let newest = self.inodes.newest(attr.ino).filter(|a| a.change >= attr.change).unwrap_or(*attr);
+        overlay(newest, untold)
+    }
+
+    /// What the cluster does not know yet of an inode.
+    pub(super) fn untold(&self, ino: Ino) -> Untold {
+        Untold { dirty: self.data.dirty_attr(ino), read: self.atimes.get(ino) }
+    }
+
+    /// An inode that this mount knows was read through a handle with these flags. 0 RPCs.
+    pub(super) fn was_read(&self, ino: Ino, flags: i32) {
+        let untold = self.untold(ino);
+        if let Some(attr) = self.inodes.newest(ino) {
+            self.atimes.read(&overlay(attr, untold), flags);
+        }
     }
 
     /// An entry answer from attributes of a reply, under a name.
@@ -105,15 +133,22 @@ impl Vfs {
     /// Notes what the kernel is told of an inode, perhaps by a name. The kernel drops its pages of a changed file only
     /// when size or mtime are others. `cp -p` and `rsync -t` may leave both as they were: then it gets a message.
     pub(super) fn told(&self, attr: &Attr, name: Option<(Ino, &Name)>) {
+        if attr.kind == FileKind::Directory && attr.nlink > 0 && name.is_some() {
+            self.has_name(attr);
+        }
         let name = name.filter(|_| attr.kind == FileKind::Regular).map(|(dir, name)| (dir, name.clone()));
         if self.inodes.told(attr, name) && attr.kind == FileKind::Regular && self.open.has_handle(attr.ino) {
             self.locks.drop_pages(attr.ino);
         }
     }
 
-    /// chmod, chown, truncate, utimens: 1 RPC, after the dirty bytes that a truncation does not cut.
+    /// chmod, chown, truncate, utimens: 1 RPC, after the dirty bytes that a truncation does not cut. Those that it cuts
+    /// are committed only if the partition has nothing to cut. 0 RPCs for what goes with the commit of a small file.
     pub async fn setattr(&self, rq: &Request, ino: Ino, change: Change) -> FsResult<(Attr, Duration)> {
         self.gate_change().await?;
+        if rq.resent && self.data.has_answered(rq.unique) {
+            return self.getattr(rq, ino).await;
+        }
         self.permit_change(rq, ino, &change).await?;
         // The owner that is only shown stays so: cp -p and tar set it.
         let users = self.settings.users;
@@ -125,15 +160,57 @@ impl Vfs {
         if change == Change::default() {
             return self.getattr(rq, ino).await;
         }
-        let Some(size) = change.size else { return self.setattr_now(rq, ino, change).await };
+        self.take_group(rq, ino, change.gid).await?;
+        let Some(size) = change.size else {
+            return match self.set_on_commit(rq, ino, &change).await {
+                Some(done) => Ok(done),
+                None => self.setattr_now(rq, ino, change).await,
+            };
+        };
         super::check_size(0, size)?;
+        self.before_cut(rq, ino, size).await?;
+        // A truncation that cuts nothing in the partition leaves `trunc_seq` as it is. If this process is killed then,
+        // the journal brings back what was cut only here. So that is committed first, if it can be done soon. Not so
+        // for a request that was sent again: the partition may have executed it, and would cut nothing any more.
+        let in_partition = self.inodes.newest(ino).map_or(0, |attr| attr.size);
+        if !rq.resent && in_partition <= size && self.data.dirty_attr(ino).is_some_and(|dirty| dirty.size > size) {
+            let _ = self.data.flush(ino).await; // the truncation drops what stays
+        }
         let held = self.data.truncate_barrier(ino, size).await?;
         let done = self.setattr_now(rq, ino, change).await?;
         held.truncated(done.0.trunc_seq);
+        self.quotas.cut();
         Ok(done)
     }
 
+    /// Sets attributes behind the uncommitted bytes of a small file, for the command that commits these. The
+    /// application is answered when the journal has them. None = they have to go alone.
+    async fn set_on_commit(&self, rq: &Request, ino: Ino, change: &Change) -> Option<(Attr, Duration)> {
+        // A partition may have executed what is sent again. What was stored into a mapping may come later, with its own
+        // time.
+        let alone = rq.resent || self.open.may_be_mapped(ino) || self.meta.level(ino) < SET_ON_COMMIT_LEVEL;
+        if alone || self.data.dirty_attr(ino).is_none() {
+            return None;
+        }
+        let (attr, until) = self.attr(ino).await.ok()?;
+        let known = self.inodes.newest(ino)?;
+        // Servers' clocks may be ahead. What changes the file after all that is known here is another client's.
+        let told = Time::from(Hlc(self.clock.wall_ns())).max(attr.ctime).max(known.ctime);
+        let set = may_wait(rq.uid, (&attr, &known), change, told)?;
+        if !self.data.set_attributes(ino, set, rq.unique) {
+            return None;
+        }
+        if change.atime.is_some() {
+            self.atimes.forget(ino);
+        }
+        let untold = self.untold(ino);
+        let shown = overlay(self.inodes.newest(ino).unwrap_or(known), untold);
+        self.told(&shown, None);
+        Some((shown, left(until, self.now())))
+    }
+
     async fn setattr_now(&self, rq: &Request, ino: Ino, change: Change) -> FsResult<(Attr, Duration)> {
+        self.data.commit_attributes(ino).await?;
         if let Some(mtime) = change.mtime {
             if matches!(mtime, SetTime::At(_)) {
                 self.write_mapped_back(ino).await;
@@ -143,6 +220,9 @@ impl Vfs {
         if change.mode.is_some_and(|m| m & 0o6000 != 0) && self.data.dirty_attr(ino).is_some_and(|d| d.kill_priv) {
             // Earlier writes that clear these bits when they are committed must not clear what is set now.
             self.data.fsync(ino).await?;
+        }
+        if change.atime.is_some() {
+            self.atimes.forget(ino);
         }
         let sent = self.sent(rq);
         let write = Write::SetAttr(SetAttr {
@@ -155,6 +235,7 @@ impl Vfs {
             mtime: change.mtime,
             ctime: None,
             kill_priv: false,
+            flags: None,
         });
         match self.mutate(rq, write).await? {
             WriteReply::Attr(attr) => {
@@ -179,31 +260,87 @@ impl Vfs {
     }
 
     /// Usage of the volume as the masters counted it last (one renewal of the lease ago at most): 0 RPCs, so that df
-    /// waits for no partition.
-    pub async fn statfs(&self, _rq: &Request) -> FsResult<FsStat> {
+    /// waits for no partition. In a tree with a quota, its limits take the place of the volume's, as in XFS: 1 RPC per
+    /// partition.
+    pub async fn statfs(&self, _rq: &Request, ino: Ino) -> FsResult<FsStat> {
         self.gate().await?;
         let or = |n: u64, unlimited: u64| if n == 0 { unlimited } else { n };
         let space = self.meta.space();
         let (bytes, inodes) = (or(space.capacity, UNLIMITED_BYTES), or(space.inodes, UNLIMITED_INODES));
-        Ok(FsStat {
-            bytes,
-            bytes_free: bytes.saturating_sub(space.used),
-            inodes,
-            inodes_free: inodes.saturating_sub(space.used_inodes),
-        })
+        let project = self.inodes.newest(ino).map_or(0, |attr| attr.project);
+        let tree = if project == 0 { TreeQuota::default() } else { self.quotas.tree(project).await? };
+        let shown = |volume: (u64, u64), limit: u64, used: u64| {
+            let (all, used) = if (1..volume.0).contains(&limit) { (limit, used) } else { volume };
+            (all, all.saturating_sub(used))
+        };
+        let (bytes, bytes_free) = shown((bytes, space.used), tree.limit.bytes, tree.used.bytes);
+        let (inodes, inodes_free) = shown((inodes, space.used_inodes), tree.limit.inodes, tree.used.inodes);
+        Ok(FsStat { bytes, bytes_free, inodes, inodes_free })
     }
 }
 
-/// Lays uncommitted size, times and bytes over attributes (PROTOCOL 37). Whether the bytes lie in holes is known when
-/// they are committed; until then they count as if they did, up to the size: never fewer blocks than there are.
-pub(super) fn overlay(mut attr: Attr, dirty: Option<fusefs_data_path::DirtyAttr>) -> Attr {
-    if let Some(d) = dirty {
+/// A change that `uid` makes at this time, if it may wait for the commit of the file's bytes. None: others must see it
+/// at once, because it takes rights away, or the partition has to look at what is there. `attr`: as this mount shows
+/// the file, `known`: as the partition had it.
+fn may_wait(uid: u32, (attr, known): (&Attr, &Attr), change: &Change, told: Time) -> Option<SetOnCommit> {
+    // Flags may forbid the change, and access control lists have their part in the mode.
+    let plain = attr.kind == FileKind::Regular && attr.flags == 0 && (attr.mode | known.mode) & SET_ID == 0;
+    let mode = change.mode.map(|mode| mode & 0o7777);
+    let gives_more = mode.is_none_or(|mode| mode & SET_ID == 0 && attr.mode & !mode == 0);
+    // Until the commit the owner of before has its rights, and that is the caller. The group of before has none.
+    let same_owner = change.uid.is_none_or(|uid| uid == attr.uid) && change.gid.is_none_or(|gid| gid == attr.gid);
+    let gives_away = attr.uid == uid && attr.mode & FOR_OTHERS == 0;
+    let now = [change.atime, change.mtime].contains(&Some(SetTime::Now));
+    if change.size.is_some() || now || !plain || !gives_more || !(same_owner || gives_away) {
+        return None;
+    }
+    let at = |time: Option<SetTime>| if let Some(SetTime::At(time)) = time { Some(time) } else { None };
+    Some(SetOnCommit {
+        told,
+        mode: mode.map(|to| Replaced { from: known.mode, to }),
+        uid: change.uid.map(|to| Replaced { from: known.uid, to }),
+        gid: change.gid.map(|to| Replaced { from: known.gid, to }),
+        atime: at(change.atime),
+        mtime: at(change.mtime),
+    })
+}
+
+/// What this mount has done to an inode and not told the cluster yet.
+#[derive(Clone, Copy)]
+pub(super) struct Untold {
+    /// Uncommitted bytes.
+    dirty: Option<DirtyAttr>,
+    /// It was read.
+    read: Option<LastRead>,
+}
+
+/// Lays uncommitted size, times and bytes over attributes (PROTOCOL 37), and what the commit does to the others.
+/// Whether the bytes lie in holes is known when they are committed; until then they count as if they did, up to the
+/// size: never fewer blocks than there are.
+pub(super) fn overlay(mut attr: Attr, untold: Untold) -> Attr {
+    let set = untold.dirty.and_then(|d| d.set);
+    attr.atime = set.and_then(|s| s.atime).unwrap_or(attr.atime); // what was read before that is forgotten
+    if let Some(read) = untold.read {
+        attr.atime = read.atime(&attr);
+    }
+    if let Some(d) = untold.dirty {
         attr.size = attr.size.max(d.size);
         attr.allocated = attr.allocated.saturating_add(d.bytes).min(attr.size.max(attr.allocated));
         if let Some(mtime) = d.mtime {
             attr.mtime = mtime;
             attr.ctime = attr.ctime.max(mtime);
         }
+        if d.kill_priv {
+            attr.mode &= !0o4000;
+            attr.mode &= if attr.mode & 0o010 != 0 { !0o2000 } else { !0 };
+        }
+    }
+    if let Some(set) = set {
+        attr.mode = set.mode.map_or(attr.mode, |mode| mode.to);
+        attr.uid = set.uid.map_or(attr.uid, |uid| uid.to);
+        attr.gid = set.gid.map_or(attr.gid, |gid| gid.to);
+        attr.mtime = set.mtime.unwrap_or(attr.mtime);
+        attr.ctime = attr.ctime.max(set.told);
     }
     attr
 }

@@ -1,7 +1,8 @@
 //! Dentry cache: names with a validity each, negative ones too, and directories whose names are all known.
 //!
 //! One LRU holds the names of a shard of directories; when a name is dropped for room, its directory stops being
-//! complete.
+//! complete. The largest shard makes room for all: so the names of one large directory fit, too, and a walk over its
+//! files asks for no name again.
 
 use super::dir_version::DirVersion;
 use super::icache::SHARDS;
@@ -10,7 +11,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Directories whose version is tracked, per shard.
 const DIRS_PER_SHARD: usize = 4096;
@@ -57,28 +58,36 @@ impl Shard {
     }
 }
 
+/// Number of the shard that has a directory.
+fn place(dir: Ino) -> usize {
+    (dir.0 as usize) & (SHARDS - 1)
+}
+
 /// See the module. All times are CLOCK_BOOTTIME nanoseconds.
 pub(crate) struct DentryCache {
     shards: Vec<Mutex<Shard>>,
+    /// Names in each shard.
+    counts: [AtomicUsize; SHARDS],
+    /// Names in all of them, at most.
+    names_max: usize,
     evicted: AtomicU64,
 }
 
 impl DentryCache {
     /// A cache of about `entries` names.
     pub(crate) fn new(entries: usize) -> DentryCache {
-        let names_max = NonZeroUsize::new(entries / SHARDS).unwrap_or(NonZeroUsize::MIN);
         let dirs_max = NonZeroUsize::new(DIRS_PER_SHARD).unwrap_or(NonZeroUsize::MIN);
         let shards = (0..SHARDS).map(|_| {
-            let (mut names, mut dirs) = (LruCache::unbounded(), LruCache::unbounded());
-            names.resize(names_max);
+            let mut dirs = LruCache::unbounded();
             dirs.resize(dirs_max);
-            Mutex::new(Shard { names, dirs, epochs: 0 })
+            Mutex::new(Shard { names: LruCache::unbounded(), dirs, epochs: 0 })
         });
-        DentryCache { shards: shards.collect(), evicted: AtomicU64::new(0) }
+        let (shards, names_max) = (shards.collect(), entries.max(SHARDS));
+        DentryCache { shards, counts: Default::default(), names_max, evicted: AtomicU64::new(0) }
     }
 
     fn shard(&self, dir: Ino) -> &Mutex<Shard> {
-        &self.shards[(dir.0 as usize) & (SHARDS - 1)]
+        &self.shards[place(dir)]
     }
 
     /// What is known about a name at `now`, without asking.
@@ -119,18 +128,47 @@ impl DentryCache {
     }
 
     fn insert(&self, shard: &mut Shard, dir: Ino, name: &Name, dentry: Dentry) {
-        let Some((key, old)) = shard.names.push((dir, name.clone()), dentry) else { return };
-        if key.0 == dir && key.1 == *name {
-            return; // replaced itself
+        if shard.names.put((dir, name.clone()), dentry).is_some() {
+            return;
         }
+        self.counts[place(dir)].fetch_add(1, Ordering::Relaxed);
+        while self.make_room(shard, place(dir)) {}
+    }
+
+    /// Drops a name if there are too many. False: there are not, or another thread uses the largest shard now. Then the
+    /// next insertion drops one more.
+    fn make_room(&self, own: &mut Shard, at: usize) -> bool {
+        let counts = self.counts.each_ref().map(|count| count.load(Ordering::Relaxed));
+        if counts.iter().sum::<usize>() <= self.names_max {
+            return false;
+        }
+        let largest = (0..SHARDS).max_by_key(|i| counts[*i]).unwrap_or(at);
+        if largest == at {
+            return self.evict(own, at);
+        }
+        // Never waits for a lock while it has one.
+        self.shards[largest].try_lock().is_some_and(|mut shard| self.evict(&mut shard, largest))
+    }
+
+    /// Drops the name that was used longest ago.
+    fn evict(&self, shard: &mut Shard, at: usize) -> bool {
+        let Some(((dir, _), old)) = shard.names.pop_lru() else { return false };
+        self.counts[at].fetch_sub(1, Ordering::Relaxed);
         self.evicted.fetch_add(1, Ordering::Relaxed);
         if old.target.is_some() {
             shard.epochs += 1;
             let epoch = shard.epochs;
-            if let Some(d) = shard.dirs.peek_mut(&key.0) {
+            if let Some(d) = shard.dirs.peek_mut(&dir) {
                 d.give_up();
                 d.epoch = epoch;
             }
+        }
+        true
+    }
+
+    fn remove(&self, shard: &mut Shard, dir: Ino, name: &Name) {
+        if shard.names.pop(&(dir, name.clone())).is_some() {
+            self.counts[place(dir)].fetch_sub(1, Ordering::Relaxed);
         }
     }
 
@@ -180,7 +218,16 @@ impl DentryCache {
         if let Some(d) = shard.dirs.peek_mut(&dir) {
             d.give_up();
         }
-        shard.names.pop(&(dir, name.clone()));
+        self.remove(&mut shard, dir, name);
+    }
+
+    /// Forgets everything about a directory: an older version of it counts again. Looks at all names of its shard.
+    pub(crate) fn forget(&self, dir: Ino) {
+        let mut shard = self.shard(dir).lock();
+        shard.dirs.pop(&dir);
+        let names: Vec<Name> =
+            shard.names.iter().filter(|((parent, _), _)| *parent == dir).map(|((_, name), _)| name.clone()).collect();
+        names.iter().for_each(|name| self.remove(&mut shard, dir, name));
     }
 
     /// [`DentryCache::drop_name`] if `condition`.
@@ -244,7 +291,7 @@ impl Mutation<'_> {
             // kernel serialises mutations of one name, so only an unrelated validity is at stake.
             let until = if newest { until } else { 0 };
             if target.is_none() && complete {
-                shard.names.pop(&(self.dir, (*name).clone())); // absent by completeness, without a negative entry
+                self.cache.remove(&mut shard, self.dir, name); // absent by completeness, without a negative entry
                 continue;
             }
             let dentry = Dentry { target: *target, until, version: version.unwrap_or(self.began + 1) };

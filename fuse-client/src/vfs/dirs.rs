@@ -4,10 +4,12 @@ use super::handle::{Handle, HandleKind};
 use super::{
     DirItem, EntryAnswer, Lookup, OpenAnswer, Request, Vfs, attrs::overlay, dcache::KnownName, left, unexpected,
 };
+use crate::meta::Settle;
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Ino, Name, limits,
     ops::{DirEntry, Read, ReadReply},
+    trash::RemovedId,
     users::{READ, SEARCH},
 };
 use futures::StreamExt;
@@ -121,6 +123,14 @@ impl Vfs {
     /// Looks a name up. 0 RPCs while the name and its attributes are valid, or absent from a directory that is known
     /// completely; else 1 (2 when the inode lives in another partition than its name).
     pub async fn lookup(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
+        let removed = RemovedId::of_hidden_name(&name);
+        match (self.lookup_here(rq, parent, name).await?, removed) {
+            (Lookup::Absent(_), Some(id)) => self.find_removed(rq, id).await,
+            (found, _) => Ok(found),
+        }
+    }
+
+    async fn lookup_here(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
         self.strays.looked_up(rq.pid);
         self.gate().await?;
         self.permit(rq, parent, SEARCH).await?;
@@ -188,7 +198,7 @@ impl Vfs {
     /// The kernel dropped the inode and its pages. 0 RPCs.
     pub fn forget(&self, ino: Ino) {
         self.inodes.forget_pages(ino);
-        self.ghosts.forget(ino);
+        self.forget_ghost(ino);
     }
 
     /// Opens a directory stream. 0 RPCs: the first readdir asks.
@@ -207,13 +217,23 @@ impl Vfs {
     /// Entries behind `offset`: 1 RPC per `READDIR_ENTRIES_MAX` names, 0 while the stream's page lasts. Reading from
     /// the start always asks.
     pub async fn readdir(&self, _rq: &Request, ino: Ino, fh: u64, offset: u64, plus: bool) -> FsResult<DirPage> {
-        self.list(ino, fh, offset, if plus { Attrs::All } else { Attrs::None }).await
+        let page = self.list(ino, fh, offset, if plus { Attrs::All } else { Attrs::None }).await?;
+        self.was_listed(ino, fh);
+        Ok(page)
     }
 
     /// As [`Vfs::readdir`] with `plus`, but attributes of children that live in other partitions stay unknown: no RPC
     /// per child. For transports that can send an entry without attributes.
     pub async fn readdir_known(&self, _rq: &Request, ino: Ino, fh: u64, offset: u64) -> FsResult<DirPage> {
-        self.list(ino, fh, offset, Attrs::Known).await
+        let page = self.list(ino, fh, offset, Attrs::Known).await?;
+        self.was_listed(ino, fh);
+        Ok(page)
+    }
+
+    fn was_listed(&self, ino: Ino, fh: u64) {
+        if let Some(handle) = Handle::unpack(fh).filter(|_| !self.settings.nodiratime) {
+            self.was_read(ino, handle.flags);
+        }
     }
 
     async fn list(&self, ino: Ino, fh: u64, offset: u64, attrs: Attrs) -> FsResult<DirPage> {
@@ -325,9 +345,9 @@ impl Vfs {
     /// moment, valid for no time, so the kernel asks again before it uses it.
     fn momentary(&self, e: &DirEntry) -> Option<EntryAnswer> {
         let read = e.attr?;
-        let dirty = self.data.dirty_attr(e.ino);
+        let untold = self.untold(e.ino);
         let newest = self.inodes.newest(e.ino).filter(|a| a.change > read.change).unwrap_or(read);
-        Some(EntryAnswer { attr: overlay(newest, dirty), attr_ttl: Duration::ZERO, entry_ttl: Duration::ZERO })
+        Some(EntryAnswer { attr: overlay(newest, untold), attr_ttl: Duration::ZERO, entry_ttl: Duration::ZERO })
     }
 
     fn parent_of(&self, dir: &Attr) -> Ino {
@@ -337,13 +357,20 @@ impl Vfs {
     fn cached_entry(&self, dir: Ino, e: &DirEntry) -> Option<EntryAnswer> {
         let now = self.now();
         let Some(KnownName::Is(ino, _, until)) = self.names.get(dir, &e.name, now) else { return None };
-        let dirty = self.data.dirty_attr(ino);
+        let untold = self.untold(ino);
         let (attr, attr_until) = self.inodes.get(ino, now).filter(|_| ino == e.ino)?;
-        Some(EntryAnswer { attr: overlay(attr, dirty), attr_ttl: left(attr_until, now), entry_ttl: left(until, now) })
+        Some(EntryAnswer { attr: overlay(attr, untold), attr_ttl: left(attr_until, now), entry_ttl: left(until, now) })
     }
 
-    /// Directory changes are durable when they are answered. 0 RPCs.
-    pub async fn fsyncdir(&self, _rq: &Request, _ino: Ino) -> FsResult<()> {
-        self.gate().await
+    /// Directory changes are durable when their partition has answered them. 0 RPCs; with a delegation 1 if some are
+    /// pending. Where close(2) does not wait, this also makes every file durable that was closed before, wherever it
+    /// is: sync(2) does not get here.
+    pub async fn fsyncdir(&self, _rq: &Request, ino: Ino) -> FsResult<()> {
+        self.gate().await?;
+        if self.settings.quick_close {
+            self.data.settle_closed().await?;
+            let _ = self.meta.settle(None, Settle::Sync).await; // what is lost elsewhere is told there
+        }
+        self.meta.settle(Some(ino), Settle::Sync).await
     }
 }

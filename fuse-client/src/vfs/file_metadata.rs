@@ -4,7 +4,7 @@ use super::icache::InodeCache;
 use super::{ns, unexpected};
 use crate::Meta;
 use async_trait::async_trait;
-use fusefs_data_path::{ExtentMap, FileMetadata};
+use fusefs_data_path::{ExtentMap, FileMetadata, metadata::appended};
 use fusefs_types::{
     Attr, Clock, FsResult, Ino,
     ids::{MountId, OpId, Origin},
@@ -47,6 +47,22 @@ impl CachedMetadata {
         let reply = self.meta.write(op, write).await?;
         Ok((reply, until))
     }
+
+    /// Attributes after a commit. `alone`: no other client can have changed the file since this one saw it last.
+    fn committed(&self, number: u64, attr: Attr, until: u64, alone: bool) -> Attr {
+        if self.old.lock().remove(&number) {
+            // Perhaps a stored reply, and later operations have changed the attributes since. So they are not shown,
+            // but keep out answers from before the commit that are still on their way.
+            let valid = self.clock.boot_ns().saturating_add(ns(self.attr_validity));
+            self.inodes.put_own(&attr, 0);
+            self.inodes.expire(attr.ino, valid);
+        } else if alone {
+            self.inodes.put_own(&attr, until);
+        } else {
+            self.inodes.put(&attr, until);
+        }
+        attr
+    }
 }
 
 #[async_trait]
@@ -67,18 +83,17 @@ impl FileMetadata for CachedMetadata {
     async fn commit(&self, number: u64, file: CommitFile) -> FsResult<Attr> {
         match self.write(self.op(number), Write::Commit(Commit { files: vec![file] })).await? {
             (WriteReply::Committed(attrs), until) if attrs.len() == 1 => {
-                if self.old.lock().remove(&number) {
-                    // Perhaps a stored reply, and later operations have changed the attributes since. So they are not
-                    // shown, but keep out answers from before the commit that are still on their way.
-                    let valid = self.clock.boot_ns().saturating_add(ns(self.attr_validity));
-                    self.inodes.put_own(&attrs[0], 0);
-                    self.inodes.expire(attrs[0].ino, valid);
-                } else {
-                    self.inodes.put_own(&attrs[0], until);
-                }
-                Ok(attrs[0])
+                Ok(self.committed(number, attrs[0], until, true))
             }
             _ => Err(unexpected("commit")),
+        }
+    }
+
+    async fn commit_appended(&self, number: u64, file: CommitFile) -> FsResult<Attr> {
+        let end = file.grow_to;
+        match self.write(self.op(number), Write::Append(appended(file))).await? {
+            (WriteReply::Appended { attr, .. }, until) => Ok(self.committed(number, attr, until, attr.size == end)),
+            _ => Err(unexpected("append")),
         }
     }
 

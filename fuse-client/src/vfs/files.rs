@@ -1,17 +1,19 @@
 //! open, release, read, write, flush, fsync.
 
+use super::chattr::{check_open, check_write};
 use super::handle::Handle;
-use super::{OpenAnswer, Request, Vfs, check_size, unexpected};
+use super::{OpenAnswer, Request, Vfs, check_size, unexpected, xattrs::CAPABILITY};
+use crate::meta::Settle;
 use bytes::Bytes;
-use fusefs_data_path::{ExtentMap, FileBytes, FirstExtents, WriteContext};
+use fusefs_data_path::{DirtyAttr, ExtentMap, FileBytes, FirstExtents, WriteContext};
 use fusefs_types::{
-    Attr, FsError, FsResult, Ino, Mode, limits,
+    Attr, FsError, FsResult, Ino, Mode,
+    ids::OpId,
+    limits::INLINE_COMMIT_BYTES_MAX,
     ops::{Read, ReadReply, SetAttr, Write, WriteReply},
     users::{READ, WRITE},
 };
-
-/// The extended attribute with a program's capabilities.
-const CAPABILITY: &[u8] = limits::XATTR_CAPABILITY.as_bytes();
+use tokio::time::Instant;
 
 /// Rights that an open needs.
 fn rights(flags: i32) -> Mode {
@@ -88,10 +90,12 @@ impl Vfs {
         };
         drop(first); // what is learnt below voids only answers that are still on their way
         let attr = self.arrived(rq, reply, ino, name)?;
-        self.learn_attr(&attr, sent);
+        let shown = self.learn_attr(&attr, sent);
         self.permit(rq, ino, rights(flags)).await?;
+        check_open(&attr, flags)?;
         self.show_anew(&attr).await;
-        let keep_cache = self.inodes.pages(ino) == Some(attr.change);
+        let unseen = rights(flags) & READ != 0 && self.atimes.must_see(&shown, flags);
+        let keep_cache = self.inodes.pages(ino) == Some(attr.change) && !unseen;
         if !keep_cache {
             self.inodes.set_pages(ino, attr.change);
         }
@@ -145,18 +149,32 @@ impl Vfs {
     }
 
     /// Reads at most `len` bytes. 0 metadata RPCs while attributes are valid and the extents are known; 0 requests to
-    /// the store and 0 copies for what this mount has written or read before, as far as its cache goes.
+    /// the store and 0 copies for what this mount has written or read before, as far as its cache goes. Waits for
+    /// writes to this range that came before, if the kernel keeps the answer.
     pub async fn read_parts(&self, _rq: &Request, ino: Ino, fh: u64, offset: u64, len: u32) -> FsResult<FileBytes> {
         self.gate().await?;
-        Handle::unpack(fh).ok_or(FsError::BadHandle)?;
+        let handle = Handle::unpack(fh).ok_or(FsError::BadHandle)?;
         // Bounds how long a reader may go on with an old extent map.
-        self.attr(ino).await?;
-        self.data.read_parts(ino, offset, len as usize).await
+        let (mut attr, _) = self.attr(ino).await?;
+        // As late as possible: after a restart of the client the kernel may send the older write behind this read.
+        if !handle.is_direct() && self.writes.landed(ino, offset..offset.saturating_add(len.into())).await {
+            self.gate().await?;
+            (attr, _) = self.attr(ino).await?;
+        }
+        let mut bytes = self.data.read_parts(ino, offset, len as usize).await?;
+        if (bytes.len() as u64) < attr.size.saturating_sub(offset).min(len.into()) {
+            // The extents were older than the attributes. The kernel would show zeroes up to the size that it knows.
+            self.data.invalidate(ino);
+            bytes = self.data.read_parts(ino, offset, len as usize).await?;
+        }
+        self.atimes.read(&attr, handle.flags);
+        Ok(bytes)
     }
 
-    /// Writes into the buffer of the data path. 0 RPCs (1 per attribute validity); O_SYNC and O_DSYNC commit first;
-    /// O_APPEND is 1 RPC (the partition assigns the offset, PROTOCOL 38). Returns the bytes taken: all, unless a
-    /// long write failed in the middle.
+    /// Writes into the buffer of the data path. 0 RPCs (1 per attribute validity); O_SYNC and O_DSYNC commit first.
+    /// O_APPEND is the same, and the partition assigns the offset when the bytes are committed (PROTOCOL 38): 1 RPC for
+    /// each with O_SYNC, and while other mounts append to the file, too. Returns the bytes taken: all, unless a long
+    /// write failed in the middle.
     pub async fn write(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, data: Bytes, flags: i32) -> FsResult<u32> {
         self.gate_change().await?;
         let handle = Handle::unpack(fh).ok_or(FsError::BadHandle)?;
@@ -164,41 +182,65 @@ impl Vfs {
         if len == 0 {
             return Ok(0);
         }
+        self.take(rq, ino, u64::from(len), 0).await?;
         // What the write is relative to must not be older than the validity: a commit is clipped by truncations that
         // it did not know of.
         let (attr, _) = self.attr(ino).await?;
+        check_write(rq, &attr, false)?;
+        // An append is the first step of its request, whatever must be done before it: if the request is sent again to
+        // another client process, less may be left to do.
+        let append = (flags & libc::O_APPEND != 0).then(|| rq.next_op(self.settings.mount));
         self.strip(rq, &attr).await?;
-        if flags & libc::O_APPEND != 0 {
-            check_size(attr.size, u64::from(len))?;
-            let (_, after) = self.data.append(ino, data, rq.next_op(self.settings.mount)).await?;
-            // Another client may have set the bits since `attr` was read.
-            self.strip(rq, &after).await?;
-            if rq.resent {
-                // The reply may be a stored one.
-                self.expire(ino);
-                self.data.invalidate(ino);
-            }
-            return Ok(len);
-        }
+        let offset = if append.is_some() { attr.size } else { offset };
         check_size(offset, u64::from(len))?;
-        if handle.flags & libc::O_APPEND != 0 && attr.has_xattr {
+        if append.is_none() && handle.appends() && attr.has_xattr {
             self.drop_capability(rq, ino).await?;
         }
+        let sync = self.settings.sync || flags & (libc::O_SYNC | libc::O_DSYNC) != 0;
         let cx = WriteContext {
             trunc_seq: attr.trunc_seq,
             kill_priv: rq.kills_privileges(),
             unique: rq.unique,
             resent: rq.resent,
             change: attr.change,
+            append: append.is_some(),
+            sync,
         };
-        let taken = match self.data.try_write(ino, offset, &data, cx) {
-            Some(done) => done.map(|()| len)?,
-            None => self.data.write(ino, offset, data, cx).await.map(|n| n as u32)?, // at most `len`
+        let taken = match (self.data.try_write(ino, offset, &data, cx), append) {
+            (Some(done), _) => done.map(|()| len)?,
+            (None, Some(op)) => self.append(rq, ino, data, cx, (offset, op)).await.map(|()| len)?,
+            (None, None) => self.data.write(ino, offset, data, cx).await.map(|n| n as u32)?, // at most `len`
         };
-        if self.settings.sync || flags & (libc::O_SYNC | libc::O_DSYNC) != 0 {
+        rq.landed();
+        if sync {
             self.data.fsync(ino).await?;
+            self.meta.settle(Some(ino), Settle::Sync).await?;
         }
         Ok(taken)
+    }
+
+    /// An append that has to wait, for room or for its offset. `at`: where the file ended a moment ago.
+    async fn append(
+        &self,
+        rq: &Request,
+        ino: Ino,
+        data: Bytes,
+        cx: WriteContext,
+        (at, op): (u64, OpId),
+    ) -> FsResult<()> {
+        let end = || self.inodes.newest(ino).map_or(at, |attr| attr.size);
+        if self.data.queue_append(ino, end, &data, cx).await? {
+            return Ok(());
+        }
+        let (_, after) = self.data.append(ino, data, op).await?;
+        // Another client may have set the bits since the attributes were read.
+        self.strip(rq, &after).await?;
+        if rq.resent {
+            // The reply may be a stored one.
+            self.expire(ino);
+            self.data.invalidate(ino);
+        }
+        Ok(())
     }
 
     /// Clears set-uid and set-gid before the bytes of a writer who may not keep them are there. The kernel does it for
@@ -223,8 +265,8 @@ impl Vfs {
         Ok(())
     }
 
-    /// An appender's handle that does not append any more (F_SETFL) bypasses the kernel's page cache all the same, and
-    /// with it what drops capabilities. A partition drops them when it appends.
+    /// An appender's handle that does not append any more (F_SETFL) may bypass the kernel's page cache all the same,
+    /// and with it what drops capabilities. A partition drops them when it appends.
     async fn drop_capability(&self, rq: &Request, ino: Ino) -> FsResult<()> {
         match self.removexattr(rq, ino, Bytes::from_static(CAPABILITY)).await {
             Err(FsError::NoData) => Ok(()),
@@ -234,18 +276,71 @@ impl Vfs {
 
     /// close(2) of one descriptor. 0 RPCs when clean; else commits, at most for the close timeout, then EIO with the
     /// data kept (PROTOCOL 39). After a fence a file that looks clean may have lost its data, so the data path is asked
-    /// always: [`FsError::Stale`] then.
+    /// always: [`FsError::Stale`] then. With [`quick_close`](super::VfsSettings::quick_close) the commits go on in the
+    /// background, unless the process may have locks here: their next owner must find what it has written.
     /// Then the fcntl locks of the closing process on the inode go (`rq.lock.owner`).
     pub async fn flush(&self, rq: &Request, ino: Ino) -> FsResult<()> {
-        let since = tokio::time::Instant::now();
-        let flushed = self.data.flush(ino).await;
+        let since = Instant::now();
+        let giving = self.locks.closes(ino, rq.lock.owner);
+        let quick = self.settings.quick_close && giving.is_none();
+        let flushed = self.close_bytes(ino, quick, since + self.close_timeout).await;
         self.unlock_after_flush(rq, ino, since, flushed.is_ok()).await;
+        drop(giving);
         flushed
     }
 
-    /// fsync(2), fdatasync(2): commits.
+    /// What close(2) does for the bytes of a file. `quick`: it waits for no partition.
+    async fn close_bytes(&self, ino: Ino, quick: bool, deadline: Instant) -> FsResult<()> {
+        if quick && !self.takes_over(ino).await {
+            self.data.close(ino).await?;
+        } else {
+            self.data.flush(ino).await?;
+        }
+        let settled = self.meta.settle(Some(ino), if quick { Settle::QuickClose } else { Settle::Close });
+        tokio::time::timeout_at(deadline, settled).await.unwrap_or(Err(FsError::Io))
+    }
+
+    /// Whether this mount answers the commit of a file's bytes by itself. That is worth a moment: another mount that
+    /// asks for the file from then on gets it with its bytes.
+    async fn takes_over(&self, ino: Ino) -> bool {
+        let goes_inline = |dirty: DirtyAttr| dirty.bytes <= INLINE_COMMIT_BYTES_MAX as u64;
+        self.data.dirty_attr(ino).is_some_and(goes_inline) && self.meta.answers(ino).await
+    }
+
+    /// To be awaited before a name is removed, replaced or added, where no close(2) has waited: a power cut must not
+    /// take the copy when the original is gone, and a name that stands for a finished file has to lead to one.
+    /// `except`: a file that is removed or cut. An error is told once.
+    pub(super) async fn before_removal(&self, rq: &Request, except: impl FnOnce() -> Option<Ino>) -> FsResult<()> {
+        if !self.settings.quick_close {
+            return Ok(());
+        }
+        let done = self.data.before_removal(except()).await;
+        // A program that was interrupted may be gone. Then the next one that removes something has to hear of it.
+        if done.is_err() && !rq.interrupt.raised() {
+            self.data.told();
+        }
+        done
+    }
+
+    /// The same before a file gets this size, if that may cut something. A removal leaves behind what this mount has
+    /// answered by itself, copies of small files among it. A truncation has to wait for that here.
+    pub(super) async fn before_cut(&self, rq: &Request, ino: Ino, size: u64) -> FsResult<()> {
+        if !self.settings.quick_close {
+            return Ok(());
+        }
+        let committed = self.inodes.newest(ino).map_or(u64::MAX, |attr| attr.size);
+        let dirty = self.data.dirty_attr(ino).map_or(0, |dirty| dirty.size);
+        if committed.max(dirty) <= size {
+            return Ok(());
+        }
+        self.before_removal(rq, || Some(ino)).await?;
+        self.meta.settle(Some(ino), Settle::Cut).await
+    }
+
+    /// fsync(2), fdatasync(2): commits. Does not wait for the bytes of other files, which may take long.
     pub async fn fsync(&self, _rq: &Request, ino: Ino) -> FsResult<()> {
         self.gate().await?;
-        self.data.fsync(ino).await
+        self.data.fsync(ino).await?;
+        self.meta.settle(Some(ino), Settle::Sync).await
     }
 }

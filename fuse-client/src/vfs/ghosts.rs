@@ -2,10 +2,14 @@
 //!
 //! The cluster keeps a removed file while a session has it open, but no directory: an empty one has nothing to keep.
 //! This mount remembers what is left of it: stat shows it without links, listing it shows nothing, and names cannot be
-//! made in it. The kernel says when it does not need it any more (FORGET).
+//! made in it. The kernel says when it does not need it any more (FORGET). Until then the next client process finds it
+//! in the table of open handles.
 
-use super::Vfs;
-use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino};
+use super::{
+    Vfs,
+    handle::{OpenTable, RemovedDir},
+};
+use fusefs_types::{Attr, FileKind, FsError, FsResult, Hlc, Ino, Time};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,26 +31,63 @@ impl Default for Ghosts {
     }
 }
 
+/// What a later client process knows of a removed directory. Its times are gone.
+fn remembered(dir: RemovedDir, now: Time) -> Attr {
+    Attr {
+        ino: dir.ino,
+        kind: FileKind::Directory,
+        mode: dir.mode,
+        uid: dir.uid,
+        gid: dir.gid,
+        nlink: 0,
+        rdev: 0,
+        size: 0,
+        allocated: 0,
+        atime: now,
+        mtime: now,
+        ctime: now,
+        btime: now,
+        change: Hlc(0),
+        trunc_seq: 0,
+        flags: 0,
+        project: 0,
+        parent: Ino(0),
+        has_xattr: false,
+    }
+}
+
 impl Ghosts {
-    fn put(&self, attr: Attr) {
+    /// Those that an earlier process has left in the table.
+    pub(crate) fn restore(open: &OpenTable, now: Time) -> Ghosts {
+        let ghosts = Ghosts::default();
+        open.take_removed().into_iter().for_each(|dir| _ = ghosts.put(remembered(dir, now)));
+        ghosts
+    }
+    /// Returns the one that had to make room.
+    fn put(&self, attr: Attr) -> Option<Ino> {
         let mut gone = self.gone.lock();
         gone.put(attr.ino, Attr { nlink: 0, size: 0, ..attr });
-        if gone.len() > GHOSTS_MAX {
-            gone.pop_lru();
-        }
         self.some.store(true, Ordering::Release);
+        if gone.len() > GHOSTS_MAX { gone.pop_lru().map(|(ino, _)| ino) } else { None }
     }
-    /// Inode numbers are never used again, so a directory that is gone stays so.
+    /// Inode numbers are never used again, so a directory that is gone stays so, unless the trash gives it back.
     pub(crate) fn get(&self, ino: Ino) -> Option<Attr> {
         if self.some.load(Ordering::Acquire) { self.gone.lock().get(&ino).copied() } else { None }
     }
-    /// The kernel does not know the inode any more.
-    pub(crate) fn forget(&self, ino: Ino) {
-        if self.some.load(Ordering::Acquire) {
-            let mut gone = self.gone.lock();
-            gone.pop(&ino);
-            self.some.store(!gone.is_empty(), Ordering::Release);
+    /// Whether this directory, which was found by a name, was here. The trash has given it back, unless the answer is
+    /// from before its removal.
+    fn is_back(&self, attr: &Attr) -> bool {
+        self.get(attr.ino).is_some_and(|gone| attr.change > gone.change)
+    }
+    /// Returns whether it was here.
+    fn forget(&self, ino: Ino) -> bool {
+        if !self.some.load(Ordering::Acquire) {
+            return false;
         }
+        let mut gone = self.gone.lock();
+        let was = gone.pop(&ino).is_some();
+        self.some.store(!gone.is_empty(), Ordering::Release);
+        was
     }
 }
 
@@ -54,7 +95,25 @@ impl Vfs {
     /// The inode was removed: if it is a directory, processes here may still use it.
     pub(super) fn leave_ghost(&self, ino: Ino) {
         if let Some(attr) = self.inodes.newest(ino).filter(|a| a.kind == FileKind::Directory) {
-            self.ghosts.put(attr);
+            self.open.keep_removed(RemovedDir { ino, mode: attr.mode, uid: attr.uid, gid: attr.gid });
+            if let Some(other) = self.ghosts.put(attr) {
+                self.open.forget_removed(other);
+            }
+        }
+    }
+
+    /// The kernel does not know the inode any more, or it has a name again. The next client process must not take it
+    /// for a removed one.
+    pub(super) fn forget_ghost(&self, ino: Ino) {
+        if self.ghosts.forget(ino) {
+            self.open.forget_removed(ino);
+        }
+    }
+
+    /// A directory was found by a name.
+    pub(super) fn has_name(&self, attr: &Attr) {
+        if self.ghosts.is_back(attr) {
+            self.forget_ghost(attr.ino);
         }
     }
 

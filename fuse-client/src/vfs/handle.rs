@@ -4,7 +4,7 @@
 //! request's nodeid. The table only counts, per inode, what is open here: it answers the cluster's holder questions.
 
 use super::handle_file::{HandleFile, HandleSlot};
-use fusefs_types::Ino;
+use fusefs_types::{Ino, Mode};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -12,6 +12,13 @@ use tokio::sync::Notify;
 
 /// Bits of a handle's number.
 const NUMBER_MASK: u32 = 0xff_ffff;
+
+/// In the flags of a handle: as to the kernel's page cache it is not like others of its kind ([`Handle::is_direct`]).
+const UNUSUAL: i32 = i32::MIN;
+
+/// In the handle of a slot: no open file, but an owner of fcntl locks that has locked through it. In the place of the
+/// request's number is that of the owner.
+const LOCKER: u64 = 1 << 34;
 
 /// Last closes that wait to be told to the cluster, at most. It asks about other files when it wants to free them.
 const CLOSED_MAX: usize = 1 << 16;
@@ -29,7 +36,7 @@ pub enum HandleKind {
 /// different opens apart (read-ahead of directory listings); losing that state costs only a repeated question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handle {
-    /// Open flags as given by the kernel.
+    /// Open flags as given by the kernel, which leaves the highest bit to [`Handle::is_direct`].
     pub flags: i32,
     /// Kind.
     pub kind: HandleKind,
@@ -59,6 +66,50 @@ impl Handle {
     pub fn writes(self) -> bool {
         self.flags & libc::O_ACCMODE != libc::O_RDONLY
     }
+    /// Opened for reading.
+    pub fn reads(self) -> bool {
+        self.flags & libc::O_ACCMODE != libc::O_WRONLY
+    }
+    /// Opened for appending.
+    pub fn appends(self) -> bool {
+        self.writes() && self.flags & libc::O_APPEND != 0
+    }
+    /// It bypasses the kernel's page cache. Appenders usually do, and others do not.
+    pub fn is_direct(self) -> bool {
+        self.appends() != (self.flags & UNUSUAL != 0)
+    }
+    /// Decides that.
+    fn set_direct(&mut self, direct: bool) {
+        let unusual = if direct == self.appends() { 0 } else { UNUSUAL };
+        self.flags = (self.flags & !UNUSUAL) | unusual;
+    }
+}
+
+/// Kind of a slot in the file that has no handle, but a [`RemovedDir`].
+const REMOVED: u64 = 3;
+
+/// A directory that was removed while processes here may use it: what the next client process must know of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RemovedDir {
+    /// Inode.
+    pub ino: Ino,
+    /// Permission bits.
+    pub mode: Mode,
+    /// Owner.
+    pub uid: u32,
+    /// Group.
+    pub gid: u32,
+}
+
+impl RemovedDir {
+    fn slot(self) -> HandleSlot {
+        let (owners, fh) = (u64::from(self.uid) | u64::from(self.gid) << 32, u64::from(self.mode) | REMOVED << 32);
+        HandleSlot { ino: self.ino.0, unique: owners, fh }
+    }
+    fn from_slot(slot: &HandleSlot) -> Option<RemovedDir> {
+        let (uid, gid) = (slot.unique as u32, (slot.unique >> 32) as u32);
+        (slot.fh >> 32 == REMOVED).then_some(RemovedDir { ino: Ino(slot.ino), mode: slot.fh as Mode, uid, gid })
+    }
 }
 
 /// Open inodes of this mount. With a file behind it ([`HandleFile`]) it survives the process.
@@ -86,6 +137,32 @@ struct OpenHandle {
     slot: Option<u32>,
 }
 
+impl OpenHandle {
+    /// Whether a new handle must bypass the kernel's page cache. The partition assigns the offsets of appends, so the
+    /// kernel should not place them in its cache. But where one handle bypasses the cache with what makes the file
+    /// longer, another one that reads through it may see zeroes at the end. So these two never meet: appends to a file
+    /// that is read through the cache go through it, too, and a file to which appends bypass it is read past it.
+    fn must_bypass(new: Handle, others: &[OpenHandle]) -> bool {
+        let is = |direct, what: fn(Handle) -> bool| {
+            others.iter().filter_map(|h| Handle::unpack(h.fh)).any(|h| h.is_direct() == direct && what(h))
+        };
+        !is(false, Handle::reads) && (new.appends() || (new.reads() && is(true, Handle::writes)))
+    }
+}
+
+/// An owner of fcntl locks that has locked through a handle, as an earlier client process noted it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Locker {
+    /// Inode.
+    pub ino: Ino,
+    /// The handle.
+    pub fh: u64,
+    /// The kernel's number of the owner.
+    pub owner: u64,
+    /// Where that is noted.
+    pub slot: u32,
+}
+
 #[derive(Debug, Default)]
 struct OpenInodes {
     /// Per inode: handles, and opens under way.
@@ -101,7 +178,13 @@ struct OpenInodes {
     created: u64,
     /// Inodes whose last handle was closed, which the cluster has not been told yet.
     closed: HashSet<Ino>,
+    /// Until [`OpenTable::take_lockers`].
+    lockers: Vec<Locker>,
     file: Option<HandleFile>,
+    /// Removed directories in the file, with their slots.
+    removed: HashMap<Ino, u32>,
+    /// Those that an earlier process has left there.
+    left: Vec<RemovedDir>,
 }
 
 impl OpenInodes {
@@ -165,11 +248,40 @@ impl OpenTable {
         let (file, used) = HandleFile::open(file)?;
         let mut state = OpenInodes { file: Some(file), ..OpenInodes::default() };
         for (n, slot) in used {
+            if slot.fh & LOCKER != 0 {
+                state.lockers.push(Locker { ino: Ino(slot.ino), fh: slot.fh & !LOCKER, owner: slot.unique, slot: n });
+                continue;
+            }
+            if let Some(dir) = RemovedDir::from_slot(&slot) {
+                state.removed.insert(dir.ino, n);
+                state.left.push(dir);
+                continue;
+            }
             let handle = OpenHandle { fh: slot.fh, unique: slot.unique, slot: Some(n) };
             state.keep(Ino(slot.ino), handle);
             state.told.insert(Ino(slot.ino));
         }
         Ok(OpenTable { state: Mutex::new(state), corrected: Notify::new() })
+    }
+    /// What an earlier process noted with [`OpenTable::note_locker`].
+    pub fn take_lockers(&self) -> Vec<Locker> {
+        std::mem::take(&mut self.state.lock().lockers)
+    }
+    /// Notes for the next client process that an owner of fcntl locks locks through a handle. Returns the slot; None:
+    /// this process has no successor, or the memory is full.
+    pub fn note_locker(&self, ino: Ino, fh: u64, owner: u64) -> Option<u32> {
+        let slot = HandleSlot { ino: ino.0, unique: owner, fh: fh | LOCKER };
+        self.state.lock().file.as_mut()?.insert(&slot).ok()
+    }
+    /// Frees slots of such notes.
+    pub fn forget_lockers(&self, slots: &[u32]) {
+        let mut s = self.state.lock();
+        let Some(file) = &mut s.file else { return };
+        for slot in slots {
+            if let Err(error) = file.remove(*slot) {
+                tracing::error!(%error, "after a restart of the client a lock may go with another open file");
+            }
+        }
     }
     /// Counts an open; call it before the cluster is asked, so that a holder question in between is answered right.
     pub fn opening(&self, ino: Ino) {
@@ -212,6 +324,7 @@ impl OpenTable {
         }
         // Numbers of requests are even.
         let mut handle = Handle { flags, kind: HandleKind::File, number: (unique >> 1) as u32 & NUMBER_MASK };
+        handle.set_direct(OpenHandle::must_bypass(handle, &entry.0));
         while entry.0.iter().any(|h| h.fh == handle.pack()) {
             handle.number = handle.number.wrapping_add(1) & NUMBER_MASK;
         }
@@ -294,6 +407,32 @@ impl OpenTable {
     pub fn not_open(&self, ino: Ino) {
         self.state.lock().note_closed(ino);
     }
+    /// The next client process hears of this directory, until [`OpenTable::forget_removed`].
+    pub fn keep_removed(&self, dir: RemovedDir) {
+        let mut s = self.state.lock();
+        if s.removed.contains_key(&dir.ino) {
+            return;
+        }
+        match s.file.as_mut().map(|file| file.insert(&dir.slot())) {
+            None => {}
+            Some(Ok(slot)) => _ = s.removed.insert(dir.ino, slot),
+            Some(Err(error)) => {
+                tracing::warn!(ino = %dir.ino, %error, "a restart of the client will make a removed directory stale");
+            }
+        }
+    }
+    /// No process here uses it any more.
+    pub fn forget_removed(&self, ino: Ino) {
+        let mut s = self.state.lock();
+        let Some(slot) = s.removed.remove(&ino) else { return };
+        if let Some(Err(error)) = s.file.as_mut().map(|file| file.remove(slot)) {
+            tracing::warn!(%ino, %error, "a removed directory stays in the table of open handles");
+        }
+    }
+    /// Removed directories that an earlier process has kept; once.
+    pub fn take_removed(&self) -> Vec<RemovedDir> {
+        std::mem::take(&mut self.state.lock().left)
+    }
     /// Number of open inodes.
     pub fn len(&self) -> usize {
         self.state.lock().open.len()
@@ -358,6 +497,35 @@ mod tests {
         assert!(!t.holds(Ino(5)));
         let c = t.opened(Ino(5), 0, 6, false);
         assert!(!t.release(Ino(5), c), "nobody asked");
+    }
+
+    #[test]
+    fn what_bypasses_the_page_cache_never_makes_a_file_longer_that_is_read_through_it() {
+        const READ: i32 = libc::O_RDONLY;
+        const WRITE: i32 = libc::O_WRONLY;
+        const BOTH: i32 = libc::O_RDWR;
+        const APPEND: i32 = libc::O_WRONLY | libc::O_APPEND;
+        let is_direct = |fh| Handle::unpack(fh).is_some_and(Handle::is_direct);
+        for (opens, direct) in [
+            (&[READ, WRITE, BOTH][..], &[false, false, false][..]),
+            (&[APPEND, APPEND, READ, WRITE, BOTH], &[true, true, true, false, true]),
+            (&[READ, APPEND, READ], &[false, false, false]),
+            (&[WRITE, APPEND, BOTH | libc::O_APPEND], &[false, true, true]),
+            (&[BOTH, BOTH | libc::O_APPEND], &[false, false]),
+        ] {
+            // Each time another client process makes the next handle.
+            let file = tempfile::tempfile().unwrap();
+            let open = |(flags, n): (&i32, u64)| {
+                let t = OpenTable::restore(file.try_clone().unwrap()).unwrap();
+                is_direct(t.opened(Ino(5), *flags, 2 * n, false))
+            };
+            let made: Vec<bool> = opens.iter().zip(1..).map(open).collect();
+            assert_eq!(made, direct, "{opens:?}");
+        }
+        let t = OpenTable::default();
+        let (reader, _) = (t.opened(Ino(5), READ, 2, false), t.opened(Ino(5), APPEND, 4, false));
+        t.release(Ino(5), reader);
+        assert!(is_direct(t.opened(Ino(5), APPEND, 6, false)), "the cached reader is gone");
     }
 
     #[test]
@@ -435,6 +603,26 @@ mod tests {
         let t = OpenTable::restore(file).unwrap();
         assert_eq!(t.len(), 1, "it does not come back");
         assert!(t.release(Ino(6), kept));
+    }
+
+    #[test]
+    fn a_removed_directory_is_known_to_the_next_process_until_it_is_forgotten() {
+        let file = tempfile::tempfile().unwrap();
+        let next = || OpenTable::restore(file.try_clone().unwrap()).unwrap();
+        let dir = |ino| RemovedDir { ino: Ino(ino), mode: 0o1755, uid: u32::MAX, gid: 7 };
+        let t = next();
+        let fh = t.opened(Ino(5), 2, 10, false);
+        t.keep_removed(dir(8));
+        t.keep_removed(dir(8));
+        t.keep_removed(dir(9));
+        let t = next();
+        assert_eq!((t.take_removed(), t.take_removed()), (vec![dir(8), dir(9)], vec![]));
+        assert_eq!(t.len(), 1, "they are no open files");
+        t.forget_removed(Ino(8));
+        t.forget_removed(Ino(5));
+        let t = next();
+        assert_eq!(t.take_removed(), [dir(9)]);
+        assert!(t.release(Ino(5), fh));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Inode cache: attributes with a validity time, least recently used out first.
 
-use fusefs_types::{Attr, Hlc, Ino, Name, Time, limits};
+use fusefs_types::{Attr, Hlc, Ino, Name, Time, limits, ops::ReadTime};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::num::NonZeroUsize;
@@ -23,14 +23,16 @@ struct CachedInode {
     seen: Option<(u64, Time)>,
     /// Other mounts may have changed the file since then.
     foreign: bool,
+    /// Version since which only this mount has changed the inode, as far as known.
+    own_since: Hlc,
     /// Directory and name by which the kernel was told of a file last.
     name: Option<(Ino, Name)>,
 }
 
 impl CachedInode {
     fn new(attr: &Attr, until: u64) -> CachedInode {
-        let (pages, shown) = (Hlc(0), Hlc(0));
-        CachedInode { attr: *attr, until, stale: 0, pages, shown, seen: None, foreign: false, name: None }
+        let (pages, shown, own_since) = (Hlc(0), Hlc(0), attr.change);
+        CachedInode { attr: *attr, until, stale: 0, pages, shown, seen: None, foreign: false, own_since, name: None }
     }
 
     /// Asked for or changed here within the validity.
@@ -69,17 +71,19 @@ impl InodeCache {
         (now < node.until).then_some((node.attr, node.until))
     }
 
-    /// Inodes behind this one whose attributes have expired, if the one before it was in use a moment ago: programs ask
-    /// for files in the order in which they were made (`stat *`, tar, rm), so these will be asked for next.
+    /// Inodes behind this one whose attributes are not known or have expired, if the one before it was in use a moment
+    /// ago: programs ask for files in the order in which they were made (`stat *`, tar, rm), or of their numbers (find,
+    /// du and rm in large directories), so these will be asked for next. There may be none with such a number.
     pub(crate) fn next_expired(&self, ino: Ino, now: u64) -> Vec<Ino> {
-        let is = |ino: Ino, what: fn(&CachedInode, u64) -> bool| {
-            self.shard(ino).lock().peek(&ino).is_some_and(|node| what(node, now))
-        };
-        if !is(Ino(ino.0.wrapping_sub(1)), CachedInode::used_lately) {
+        let before = Ino(ino.0.wrapping_sub(1));
+        if !self.shard(before).lock().peek(&before).is_some_and(|node| node.used_lately(now)) {
             return Vec::new();
         }
+        let wanted = |ino: &Ino| {
+            self.shard(*ino).lock().peek(ino).is_none_or(|node| node.attr.nlink > 0 && !node.used_lately(now))
+        };
         let next = (1..=limits::GETATTR_ALSO_MAX as u64).map(|n| Ino(ino.0.wrapping_add(n)));
-        next.filter(|ino| is(*ino, |node, now| node.attr.nlink > 0 && !node.used_lately(now))).collect()
+        next.filter(wanted).collect()
     }
 
     /// The newest attributes seen, valid or not.
@@ -104,10 +108,15 @@ impl InodeCache {
             if node.attr.change > attr.change {
                 return;
             }
-            node.foreign |= foreign && attr.change > node.attr.change;
+            if foreign && attr.change > node.attr.change {
+                (node.foreign, node.own_since) = (true, attr.change);
+            }
             let until = if until < node.stale { 0 } else { until };
-            node.until = if node.attr.change == attr.change { node.until.max(until) } else { until };
-            node.attr = *attr;
+            let same = node.attr.change == attr.change;
+            node.until = if same { node.until.max(until) } else { until };
+            // Reading makes no new version, and within one the access time only grows.
+            let atime = if same { node.attr.atime.max(attr.atime) } else { attr.atime };
+            node.attr = Attr { atime, ..*attr };
             return;
         }
         if shard.push(attr.ino, CachedInode::new(attr, until)).is_some() {
@@ -122,6 +131,23 @@ impl InodeCache {
         if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
             node.until = 0;
             node.stale = node.stale.max(valid);
+        }
+    }
+
+    /// The newest version known, if only this mount has changed the inode since `change`, and the access time is still
+    /// `atime`. Else `change`. An own commit may hide that others have set the time just before.
+    pub(crate) fn own_version(&self, ino: Ino, change: Hlc, atime: Time) -> Hlc {
+        let shard = self.shard(ino).lock();
+        let node = shard.peek(&ino).filter(|node| node.own_since <= change && node.attr.atime == atime);
+        node.map_or(change, |node| node.attr.change.max(change))
+    }
+
+    /// The cluster knows that this mount has read an inode.
+    pub(crate) fn was_read(&self, read: &ReadTime) {
+        if let Some(node) = self.shard(read.ino).lock().peek_mut(&read.ino)
+            && node.attr.change == read.change
+        {
+            node.attr.atime = node.attr.atime.max(read.atime);
         }
     }
 
@@ -173,6 +199,11 @@ impl InodeCache {
         if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
             node.name = name;
         }
+    }
+
+    /// Forgets everything about an inode: older attributes count again.
+    pub(crate) fn forget(&self, ino: Ino) {
+        self.shard(ino).lock().pop(&ino);
     }
 
     /// Cached inodes.

@@ -1,22 +1,27 @@
 //! flock(2) and fcntl(2) locks across clients (`docs/design/0007-file-locks.md`, PROTOCOL 10-18, 38).
 //!
-//! The partition decides. The client waits, retries, and remembers which owners may hold a lock, so that a close
-//! without locks costs nothing. Every attempt is a task of its own: it ends with a definite answer even when the
+//! The partition decides. The client waits for its turn, retries, and remembers which owners may hold a lock, so that a
+//! close without locks costs nothing. Every attempt is a task of its own: it ends with a definite answer even when the
 //! request that asked has gone, and then takes back a lock that it was granted. Attempts of one owner on one inode go
 //! one after the other.
 
-use super::{Request, Vfs, lock_handles::HandleOwners, unexpected};
+use super::{
+    Request, Vfs,
+    lock_handles::HandleOwners,
+    lock_waits::{Bells, GivingUp, WaitProof, question, unless_interrupted},
+    unexpected,
+};
 use crate::{Meta, meta::Holders};
 use async_trait::async_trait;
 use fusefs_data_path::DataPath;
 use fusefs_types::{
     Attr, FsError, FsResult, Ino, SessionId,
-    lock::{HeldLock, LOCK_END, LockOp, LockOwner, LockSpace, SetLock},
+    lock::{HeldLock, LOCK_END, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, LockTurn, SetLock},
     ops::{Read, ReadReply, Write, WriteReply},
 };
 use parking_lot::Mutex;
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashSet},
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
@@ -25,14 +30,16 @@ use std::{
 };
 use tokio::{
     runtime::Handle,
-    sync::{Notify, oneshot, watch},
+    sync::{oneshot, watch},
     time::Instant,
 };
 
-/// First and longest pause of a waiter between its own questions. The partition tells it when a lock is released; the
-/// questions are for events that got lost.
+/// First and longest pause of a waiter between its own questions. The partition tells it when its turn has come; the
+/// questions keep its place, and are for events that got lost.
 const POLL_FIRST: Duration = Duration::from_millis(200);
 const POLL_MOST: Duration = Duration::from_secs(1);
+/// How long the client tries to tell that a call has given up. Later its place has lapsed.
+const LEAVE: Duration = Duration::from_secs(3);
 /// How long an interrupted request waits for the answer of an attempt that is on its way.
 const INTERRUPT_GRACE: Duration = Duration::from_secs(1);
 /// How long the first grants after a resume wait for [`Vfs::set_kernel_caches`]: the kernel's pages are older than this
@@ -97,10 +104,6 @@ impl Owner {
 #[derive(Default)]
 struct LockOwners {
     owners: BTreeMap<(Ino, LockOwner), Arc<Owner>>,
-    /// Requests that wait, by inode.
-    waiting: HashMap<Ino, (usize, Arc<Notify>)>,
-    /// Owners of fcntl locks by the handle that they locked through.
-    handles: HandleOwners,
     /// Some after a resume: the inodes whose locks are known again.
     asked: Option<HashSet<Ino>>,
 }
@@ -114,23 +117,11 @@ pub(super) struct Locks {
     /// How long the end of an owner's locks may hold a close up.
     patience: Duration,
     state: Mutex<LockOwners>,
+    /// Owners of fcntl locks by the handle that they locked through.
+    handles: Mutex<HandleOwners>,
+    pub(super) bells: Bells,
     kernel: watch::Sender<Option<Arc<dyn KernelCaches>>>,
     resumed: bool,
-}
-
-/// A request on the list of waiters, until this is dropped.
-struct LockWait<'a>(&'a Locks, Ino, Arc<Notify>);
-
-impl Drop for LockWait<'_> {
-    fn drop(&mut self) {
-        let mut s = self.0.state.lock();
-        if let Some(entry) = s.waiting.get_mut(&self.1) {
-            entry.0 -= 1;
-            if entry.0 == 0 {
-                s.waiting.remove(&self.1);
-            }
-        }
-    }
 }
 
 /// Whether a request removes everything that its owner has on the inode.
@@ -146,6 +137,7 @@ impl Locks {
     /// Must be called inside a tokio runtime. `resumed`: an earlier process of this session may have left locks.
     pub fn new(
         (meta, data): (Arc<dyn Meta>, Arc<DataPath>),
+        handles: HandleOwners,
         session: SessionId,
         patience: Duration,
         resumed: bool,
@@ -158,25 +150,11 @@ impl Locks {
             runtime: Handle::current(),
             patience,
             state: Mutex::new(LockOwners { asked, ..LockOwners::default() }),
+            handles: Mutex::new(handles),
+            bells: Bells::default(),
             kernel: watch::Sender::new(None),
             resumed,
         })
-    }
-
-    fn wait_on(&self, ino: Ino) -> LockWait<'_> {
-        let mut s = self.state.lock();
-        let entry = s.waiting.entry(ino).or_default();
-        entry.0 += 1;
-        LockWait(self, ino, entry.1.clone())
-    }
-
-    fn freed(&self, inos: &[Ino]) {
-        let s = self.state.lock();
-        inos.iter().filter_map(|ino| s.waiting.get(ino)).for_each(|(_, bell)| bell.notify_waiters());
-    }
-
-    fn wake_all(&self) {
-        self.state.lock().waiting.values().for_each(|(_, bell)| bell.notify_waiters());
     }
 
     fn owner(&self, key: (Ino, LockOwner)) -> Arc<Owner> {
@@ -190,6 +168,29 @@ impl Locks {
         if !owner.holds() && Arc::strong_count(&owner) == 2 {
             s.owners.remove(&key);
         }
+    }
+
+    /// The owner as partitions name it, if it may have a lock for which others wait.
+    pub(super) fn may_be_awaited(&self, owner: LockOwner) -> Option<LockHolder> {
+        let s = self.state.lock();
+        let holds = s.asked.is_some() || s.owners.iter().any(|((_, other), state)| *other == owner && state.holds());
+        holds.then_some((self.session, owner))
+    }
+
+    /// A process closes the inode. None: it has no locks there.
+    pub(super) fn closes(&self, ino: Ino, owner: u64) -> Option<GivingUp> {
+        let owner = LockOwner { space: LockSpace::Posix, id: owner };
+        (!self.surely_none(ino, owner)).then(|| self.bells.gives(owner))
+    }
+
+    /// Ends locks of an owner.
+    async fn give_up(&self, x: SetLock) -> FsResult<WriteReply> {
+        let giving = self.bells.gives(x.owner);
+        let result = self.meta.write_internal(Write::SetLock(x)).await;
+        if matches!(result, Err(e) if e.is_retryable()) {
+            giving.in_doubt();
+        }
+        result
     }
 
     /// All owners in the table that hold or may hold a lock on the inode.
@@ -260,7 +261,12 @@ impl Locks {
                 if x.op == LockOp::Write {
                     owner.set_exclusive();
                 }
-                let result = locks.meta.write_internal(Write::SetLock(x.clone())).await;
+                let gives = x.op == LockOp::Unlock || (x.op == LockOp::Read && !fresh);
+                let result = if gives {
+                    locks.give_up(x.clone()).await
+                } else {
+                    locks.meta.write_internal(Write::SetLock(x.clone())).await
+                };
                 let lost = match &result {
                     Ok(WriteReply::LockBlocked(_)) => fresh || (x.wait && x.owner.space == LockSpace::Flock),
                     Ok(_) => whole(&x),
@@ -274,7 +280,7 @@ impl Locks {
                 // An owner that had locks before keeps what it got until it closes: taking a range back could take
                 // more than this attempt gave.
                 if answer.send(result).is_err() && granted && fresh {
-                    let undone = locks.meta.write_internal(Write::SetLock(all_of(x.ino, x.owner))).await;
+                    let undone = locks.give_up(all_of(x.ino, x.owner)).await;
                     owner.set(undone.is_err());
                 }
             }
@@ -289,7 +295,7 @@ impl Locks {
     /// to which the kernel gives the same owner number waits for its turn.
     fn release(self: &Arc<Self>, ino: Ino, key: LockOwner) -> oneshot::Receiver<FsResult<()>> {
         let (answer, receiver) = oneshot::channel();
-        let (owner, weak) = (self.owner((ino, key)), Arc::downgrade(self));
+        let (owner, weak, giving) = (self.owner((ino, key)), Arc::downgrade(self), self.bells.gives(key));
         self.runtime.spawn(async move {
             let turn = owner.turn.lock().await;
             let result = loop {
@@ -308,7 +314,7 @@ impl Locks {
                 drop(locks);
                 tokio::time::sleep_until(Instant::now() + RETRY).await;
             };
-            drop(turn);
+            drop((giving, turn));
             if let Some(locks) = weak.upgrade() {
                 locks.settle((ino, key), owner);
             }
@@ -375,24 +381,15 @@ impl Holders for Listener {
     fn closed(&self) -> Vec<Ino> {
         self.open.take_closed()
     }
-    fn locks_freed(&self, inos: &[Ino]) {
+    fn locks_freed(&self, turns: &[LockTurn]) {
         if let Some(locks) = self.locks.upgrade() {
-            locks.freed(inos);
+            locks.bells.ring(turns);
         }
     }
     fn broken(&self, _addr: &str) {
         if let Some(locks) = self.locks.upgrade() {
-            locks.wake_all();
+            locks.bells.doubt();
         }
-    }
-}
-
-/// The operation, unless the application is interrupted first.
-async fn unless_interrupted<T>(rq: &Request, op: impl Future<Output = FsResult<T>>) -> FsResult<T> {
-    tokio::select! {
-        biased;
-        result = op => result,
-        () = rq.interrupt.wait() => Err(FsError::Interrupted),
     }
 }
 
@@ -413,9 +410,9 @@ impl Vfs {
         let (start, end) = (lock.start, lock.end.min(LOCK_END));
         unless_interrupted(rq, async {
             self.gate().await?;
-            let read = Read::GetLock { ino, owner, start, end, write: lock.op == LockOp::Write, wait: false };
+            let read = Read::GetLock { ino, owner, start, end, write: lock.op == LockOp::Write, ask: LockAsk::Once };
             match self.meta.read(read).await? {
-                ReadReply::Lock(held) => Ok(held.map(|h| self.shown(&h))),
+                ReadReply::Lock { held, .. } => Ok(held.map(|h| self.shown(&h))),
                 _ => Err(unexpected("getlock")),
             }
         })
@@ -434,8 +431,8 @@ impl Vfs {
     ///
     /// Removing and downgrading commit the inode's dirty data first, stores into mappings included. When the file
     /// changed since this mount last looked, its cached attributes, extents and kernel pages are dropped before the
-    /// lock is granted (PROTOCOL 38). Errors: WouldBlock (without `wait`), Interrupted (nothing was granted), NoLocks,
-    /// Stale, those of fsync.
+    /// lock is granted (PROTOCOL 38). Errors: WouldBlock (without `wait`), Interrupted (nothing was granted), Deadlock,
+    /// NoLocks, Stale, those of fsync.
     pub async fn setlk(&self, rq: &Request, ino: Ino, fh: u64, lock: VfsLock, flock: bool, wait: bool) -> FsResult<()> {
         self.withdraw(rq);
         let owner = LockOwner { space: space(flock), id: lock.owner };
@@ -445,20 +442,36 @@ impl Vfs {
             return Ok(());
         }
         if x.op != LockOp::Unlock && !flock {
-            self.locks.state.lock().handles.locks(ino, fh, lock.owner);
+            self.locks.handles.lock().locks(ino, fh, lock.owner);
         }
-        unless_interrupted(rq, async {
+        let giving = unless_interrupted(rq, async {
             self.gate().await?;
             // Taking a first shared lock gives nothing up.
-            let gives = x.op == LockOp::Unlock || (x.op == LockOp::Read && !self.locks.surely_none(ino, owner));
-            if gives && self.locks.may_have_stored(ino, owner) {
+            if x.op == LockOp::Write || (x.op == LockOp::Read && self.locks.surely_none(ino, owner)) {
+                return Ok(None);
+            }
+            let giving = self.locks.bells.gives(owner);
+            if self.locks.may_have_stored(ino, owner) {
                 self.write_mapped_back(ino).await;
             }
-            if gives { self.locks.commit(ino).await } else { Ok(()) }
+            self.locks.commit(ino).await.map(|()| Some(giving))
         })
         .await?;
+        // A call that waits for a shared lock may wait for ever, and has to prove that.
+        let giving = giving.filter(|_| x.op == LockOp::Unlock);
         let sent = self.now();
-        let attr = self.lock_loop(rq, x).await?;
+        let result = self.lock_loop(rq, &x).await;
+        drop(giving);
+        if x.wait && matches!(result, Err(FsError::Interrupted | FsError::Deadlock)) {
+            let (locks, read) = (self.locks.clone(), question(&x, LockAsk::Leaves));
+            self.locks.runtime.spawn(async move {
+                // A call that the kernel begins again keeps its place: signals that come often must not starve it.
+                if !locks.bells.waits_again(ino, owner).await {
+                    let _ = tokio::time::timeout(LEAVE, locks.meta.read(read)).await; // then its place lapses
+                }
+            });
+        }
+        let attr = result?;
         if lock.op != LockOp::Unlock {
             self.granted(&attr, sent).await;
         }
@@ -467,16 +480,16 @@ impl Vfs {
 
     /// Attempts until the lock is granted, it is refused and the application does not want to wait, or an interrupt
     /// comes.
-    async fn lock_loop(&self, rq: &Request, x: SetLock) -> FsResult<Attr> {
-        let waiting = self.locks.wait_on(x.ino);
-        let (mut pause, mut poll) = (POLL_FIRST, false);
+    async fn lock_loop(&self, rq: &Request, x: &SetLock) -> FsResult<Attr> {
+        let waiting = self.locks.bells.wait(x.ino, x.owner);
+        let (mut pause, mut poll, mut proof) = (POLL_FIRST, false, WaitProof::new());
         loop {
-            let mut woken = std::pin::pin!(waiting.2.notified());
+            let mut turn = std::pin::pin!(waiting.bell.turn.notified());
             // From here on no event is missed: the partition tells of an unlock that follows its refusal after the
             // refusal.
-            woken.as_mut().enable();
-            if !poll || self.looks_free(rq, &x).await? {
-                match self.lock_attempt(rq, &x).await? {
+            turn.as_mut().enable();
+            if !poll || self.is_turn(rq, x, &waiting.bell, &mut proof).await? {
+                match self.lock_attempt(rq, x).await? {
                     WriteReply::Locked(attr) => return Ok(attr),
                     WriteReply::LockBlocked(_) if !x.wait => return Err(FsError::WouldBlock),
                     WriteReply::LockBlocked(_) => {}
@@ -486,23 +499,13 @@ impl Vfs {
             tokio::select! {
                 biased;
                 () = rq.interrupt.wait() => return Err(FsError::Interrupted),
-                () = woken => (pause, poll) = (POLL_FIRST, false),
+                () = turn => (pause, poll) = (POLL_FIRST, false),
+                () = waiting.bell.doubt.notified() => (pause, poll) = (POLL_FIRST, true),
                 () = tokio::time::sleep_until(Instant::now() + pause) => {
                     (pause, poll) = ((pause * 2).min(POLL_MOST), true);
                 }
             }
             unless_interrupted(rq, self.gate()).await?;
-        }
-    }
-
-    /// A question instead of an attempt: the partition logs nothing for waiters that only look. It also tells a new
-    /// leader that this mount waits.
-    async fn looks_free(&self, rq: &Request, x: &SetLock) -> FsResult<bool> {
-        let SetLock { ino, owner, start, end, .. } = *x;
-        let read = Read::GetLock { ino, owner, start, end, write: x.op == LockOp::Write, wait: true };
-        match unless_interrupted(rq, self.meta.read(read)).await? {
-            ReadReply::Lock(held) => Ok(held.is_none()),
-            _ => Err(unexpected("getlock")),
         }
     }
 
@@ -540,17 +543,17 @@ impl Vfs {
     /// not wait for it.
     pub(super) async fn unlock_after_flush(&self, rq: &Request, ino: Ino, since: Instant, flushed: bool) {
         let left = self.locks.patience.saturating_sub(since.elapsed());
-        self.locks.state.lock().handles.flushed(ino, rq.lock.owner);
+        self.locks.handles.lock().flushed(ino, rq.lock.owner);
         let owner = LockOwner { space: LockSpace::Posix, id: rq.lock.owner };
         self.release_locks(ino, owner, if flushed { left } else { Duration::ZERO }).await;
     }
 
     /// RELEASE: the open file is gone, and its own locks (F_OFD_SETLK) with it. `last`: the inode is not open here any
-    /// more, so no lock of this mount on it may stay. After a resume this releases the locks of all its owners: only
-    /// the earlier process knew which of them had locked through which handle.
+    /// more, so no lock of this mount on it may stay. After a resume this releases the locks of all its owners: clients
+    /// of earlier versions did not note which of them had locked through which handle.
     pub(super) async fn release_file_locks(&self, ino: Ino, fh: u64, last: bool) {
         let mut ended: Vec<LockOwner> = Vec::new();
-        let own = self.locks.state.lock().handles.released(ino, fh);
+        let (own, noted) = self.locks.handles.lock().released(ino, fh);
         ended.extend(own.into_iter().map(|id| LockOwner { space: LockSpace::Posix, id }));
         if last && self.locks.resumed {
             ended.extend(self.locks.all_owners(ino));
@@ -558,6 +561,8 @@ impl Vfs {
         for owner in ended {
             self.release_locks(ino, owner, self.locks.patience).await;
         }
+        // Only now: the kernel sends RELEASE again to the successor of a client that is killed before this.
+        self.open.forget_lockers(&noted);
     }
 
     /// RELEASE with FUSE_RELEASE_FLOCK_UNLOCK: the last descriptor of an open file is gone, and its flock with it.

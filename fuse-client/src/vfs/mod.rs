@@ -5,7 +5,9 @@
 //! [`VfsSettings`] bound how far an answer from memory may lag behind other clients; own changes are seen at once.
 //! Every method may be polled once on the thread that read the request and moved to a runtime if it has to wait.
 
+mod atimes;
 mod attrs;
+mod chattr;
 mod dcache;
 mod dir_version;
 mod dirs;
@@ -15,7 +17,9 @@ mod ghosts;
 pub mod handle;
 mod handle_file;
 mod icache;
+pub mod lock_circles;
 mod lock_handles;
+mod lock_waits;
 mod locks;
 mod names;
 mod quota;
@@ -23,23 +27,27 @@ pub mod request;
 mod space;
 mod squash;
 mod stray;
+mod trash;
+mod under_way;
 mod xattrs;
 
+pub use atimes::AtimePolicy;
 use file_metadata::CachedMetadata;
 pub use locks::{KernelCaches, VfsLock};
-use quota::Quota;
+use quota::Quotas;
 pub use request::{Change, DirItem, EntryAnswer, FsStat, Interrupt, LockFlags, Lookup, OpenAnswer, Request};
 pub use space::{KEEP_SIZE, PUNCH_HOLE, SEEK_DATA, SEEK_HOLE, ZERO_RANGE};
 
 use crate::{
     Meta,
+    meta::{Forget, Settle},
     times::{StoreTimes, TimedStore},
 };
 use dcache::DentryCache;
 use dirs::Listings;
-use fusefs_data_path::{DataParts, DataPath, DataSettings, ObjectStore, Replay};
+use fusefs_data_path::{DataParts, DataPath, DataSettings, ObjectStore, Replay, Shutdown, writer::Unlimited};
 use fusefs_types::{
-    Attr, Clock, FsError, FsResult, Ino, Name, SessionId,
+    Clock, FsError, FsResult, Hlc, Ino, Name, SessionId,
     ids::{Incarnation, MountId, OpId, Origin},
     limits,
     ops::{Read, ReadReply, Write, WriteReply},
@@ -50,8 +58,14 @@ use icache::InodeCache;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use under_way::WritesUnderWay;
+
+/// How long the end of a mount waits until the cluster has heard of the last reads.
+const LAST_ATIMES: Duration = Duration::from_secs(2);
+/// The same for changes that this mount has answered by itself, at least.
+const LAST_CHANGES: Duration = Duration::from_secs(2);
 
 /// Inodes and names cached unless configured otherwise.
 pub const CACHE_ENTRIES: usize = 1 << 20;
@@ -77,10 +91,17 @@ pub struct VfsSettings {
     pub soft: Option<Duration>,
     /// Refuse every change.
     pub read_only: bool,
+    /// When reading changes access times. Never where every change is refused.
+    pub atime: AtimePolicy,
+    /// Reading directories changes none.
+    pub nodiratime: bool,
     /// Whom the mount shows as owners, and whom it takes for another user.
     pub users: MountUsers,
     /// Each write is committed before it is answered, as with O_SYNC.
     pub sync: bool,
+    /// close(2) returns when the journal has the file's bytes. Others wait for them in its place: removals, and fsync
+    /// of directories. Without a journal each close waits.
+    pub quick_close: bool,
     /// An earlier process served this session: locks that it took are not known here yet.
     pub resumed: bool,
 }
@@ -99,8 +120,11 @@ impl VfsSettings {
             dentries: CACHE_ENTRIES,
             soft: None,
             read_only: false,
+            atime: AtimePolicy::default(),
+            nodiratime: false,
             users: MountUsers::default(),
             sync: false,
+            quick_close: false,
             resumed: false,
         }
     }
@@ -154,15 +178,23 @@ pub struct Vfs {
     data: Arc<DataPath>,
     clock: Arc<dyn Clock>,
     inodes: Arc<InodeCache>,
-    names: DentryCache,
+    atimes: Arc<atimes::Atimes>,
+    names: Arc<DentryCache>,
     open: Arc<OpenTable>,
     listings: Listings,
     ghosts: ghosts::Ghosts,
     locks: Arc<locks::Locks>,
     strays: stray::Strays,
+    quotas: Quotas,
     /// Kept until everything that the kernel sends again has been read: any of it may be a create.
     resuming: Mutex<Option<Creating>>,
+    writes: Arc<WritesUnderWay>,
     corrections: tokio::task::JoinHandle<()>,
+    /// Whether the kernel checks permissions by access control lists.
+    acls: AtomicBool,
+    telling: tokio::task::JoinHandle<()>,
+    /// How long close(2) waits.
+    close_timeout: Duration,
     hits: AtomicU64,
     misses: AtomicU64,
     store_times: Arc<StoreTimes>,
@@ -171,6 +203,7 @@ pub struct Vfs {
 impl Drop for Vfs {
     fn drop(&mut self) {
         self.corrections.abort();
+        self.telling.abort();
     }
 }
 
@@ -193,31 +226,44 @@ impl Vfs {
         let VfsParts { settings, meta, store, data, clock, session, incarnation, open, journal } = parts;
         let inodes = Arc::new(InodeCache::new(settings.inodes));
         let metadata = Arc::new(CachedMetadata::new(&settings, meta.clone(), inodes.clone(), clock.clone()));
-        let (close_timeout, credits) = (data.close_timeout, Arc::new(Quota::new(meta.clone())));
+        let (close_timeout, uncommitted) = (data.close_timeout, Arc::new(Unlimited::default()));
         let (store, store_times) = TimedStore::over(store);
         let parts = DataParts::new(store, metadata, clock.clone(), session, incarnation);
-        let data = DataPath::open(DataParts { settings: data, credits, journal, ..parts });
+        let data = DataPath::open(DataParts { settings: data, credits: uncommitted.clone(), journal, ..parts });
+        let ghosts = ghosts::Ghosts::restore(&open, Hlc(clock.wall_ns()).into());
         let open = Arc::new(open);
-        let locks = locks::Locks::new((meta.clone(), data.clone()), session, close_timeout, settings.resumed);
+        let handles = lock_handles::HandleOwners::new(open.clone());
+        let locks = locks::Locks::new((meta.clone(), data.clone()), handles, session, close_timeout, settings.resumed);
         let listener = locks::Listener { open: open.clone(), locks: Arc::downgrade(&locks) };
         // Before the cluster asks its first question: a create that the kernel sends again may have made any inode.
         let resuming = settings.resumed.then(|| open.creating());
         meta.set_holders(Arc::new(listener));
         let corrections = tokio::spawn(correct(open.clone(), meta.clone()));
+        let atime = if settings.read_only { AtimePolicy::Never } else { settings.atime };
+        let atimes = Arc::new(atimes::Atimes::new(atime, meta.clone(), clock.clone(), inodes.clone()));
+        let telling = tokio::spawn(atimes.clone().keep_telling());
+        let names = Arc::new(DentryCache::new(settings.dentries));
+        meta.on_loss(forget_lost(inodes.clone(), names.clone()));
         Vfs {
-            names: DentryCache::new(settings.dentries),
+            names,
+            quotas: Quotas::new(meta.clone(), data.clone(), clock.clone(), uncommitted),
             settings,
             meta,
             data,
             clock,
             inodes,
+            atimes,
             open,
             listings: Listings::default(),
-            ghosts: ghosts::Ghosts::default(),
+            ghosts,
             locks,
             strays: stray::Strays::default(),
             resuming: Mutex::new(resuming),
+            writes: Arc::default(),
             corrections,
+            acls: AtomicBool::new(true),
+            telling,
+            close_timeout,
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             store_times,
@@ -284,6 +330,14 @@ impl Vfs {
         self.meta.register(op, rq.resent);
     }
 
+    /// A write was read from the kernel. Reads of its range that come later wait until its bytes are in the file, or
+    /// until the request is dropped. To be called before anything is done for it. 0 RPCs.
+    pub fn write_came(&self, rq: &Request, ino: Ino, offset: u64, len: u64, flags: i32) {
+        // The cluster may know of a later end than the kernel.
+        let end = if flags & libc::O_APPEND == 0 { offset.saturating_add(len) } else { u64::MAX };
+        rq.set_under_way(self.writes.enter(ino, offset..end));
+    }
+
     /// Undoes [`Vfs::register`] for a request that issues no mutations under its own number and may take long: it must
     /// not hold back the acknowledgement of others (PROTOCOL 16).
     fn withdraw(&self, rq: &Request) {
@@ -312,9 +366,31 @@ impl Vfs {
         self.open.disown(rq.unique);
     }
 
+    /// The end of a mount: commits everything, waiting at most `patience`, and tells what was read. Returns what is
+    /// left.
+    pub async fn shutdown(&self, patience: Duration) -> Shutdown {
+        let until = tokio::time::Instant::now() + patience;
+        let mut end = self.data.shutdown(patience).await;
+        if !end.fenced {
+            let _ = tokio::time::timeout(LAST_ATIMES, self.atimes.tell()).await; // without it they stay as they were
+            let until = until.max(tokio::time::Instant::now() + LAST_CHANGES);
+            if !matches!(tokio::time::timeout_at(until, self.meta.settle(None, Settle::Sync)).await, Ok(Ok(()))) {
+                end.unflushed = end.unflushed.max(1); // only the journal has them
+            }
+        }
+        end
+    }
+
     /// Commits everything that is dirty: before a clean unmount.
     pub async fn sync_all(&self) -> FsResult<()> {
-        self.data.sync_all().await
+        self.data.sync_all().await?;
+        self.meta.settle(None, Settle::Sync).await
+    }
+
+    /// Waits until the partitions have applied what an earlier client process of this session has answered by itself.
+    #[cfg(target_os = "linux")]
+    pub(crate) async fn settle_names(&self) -> FsResult<()> {
+        self.meta.settle(None, Settle::Sync).await
     }
 
     /// PROTOCOL 13: nothing is acknowledged or answered from memory past the lease. 0 RPCs while it is valid.
@@ -352,14 +428,7 @@ impl Vfs {
     /// stored one, and later operations of this mount may have changed the attributes in it. So this asks for them
     /// again: 1 RPC per inode.
     async fn renewed(&self, mut reply: WriteReply) -> WriteReply {
-        let attrs: Vec<&mut Attr> = match &mut reply {
-            WriteReply::Created { attr, parent, .. } | WriteReply::Linked { attr, parent } => vec![attr, parent],
-            WriteReply::Unlinked { parent, .. } => vec![parent],
-            WriteReply::Attr(attr) | WriteReply::Locked(attr) | WriteReply::Appended { attr, .. } => vec![attr],
-            WriteReply::Committed(all) => all.iter_mut().collect(),
-            WriteReply::Renamed { .. } | WriteReply::WhitedOut { .. } | WriteReply::LockBlocked(_) => Vec::new(),
-        };
-        for attr in attrs {
+        for attr in reply.attrs_mut() {
             // An inode that is gone by now keeps the attributes of the reply.
             if let Ok(ReadReply::Attr(newer)) = self.meta.read(Read::GetAttr { ino: attr.ino }).await {
                 *attr = newer;
@@ -402,6 +471,16 @@ impl Vfs {
     fn negative_until(&self, sent: u64) -> u64 {
         sent.saturating_add(ns(self.settings.negative_validity))
     }
+}
+
+/// Forgets what was cached of inodes whose last changes are lost. All that the partitions say of them now is older.
+fn forget_lost(inodes: Arc<InodeCache>, names: Arc<DentryCache>) -> Forget {
+    Arc::new(move |lost: &[Ino]| {
+        for ino in lost {
+            inodes.forget(*ino);
+            names.forget(*ino);
+        }
+    })
 }
 
 /// Nanoseconds of a duration, saturating.

@@ -2,7 +2,7 @@
 //! one RPC (PROTOCOL 15); directory replies keep the caches right.
 
 use super::files::Opening;
-use super::{EntryAnswer, OpenAnswer, Request, Vfs, dcache::KnownName, unexpected};
+use super::{EntryAnswer, OpenAnswer, Request, Vfs, dcache::KnownName, handle::Handle, trash::meant, unexpected};
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Ino, Name,
@@ -67,9 +67,10 @@ impl Vfs {
     ) -> FsResult<(EntryAnswer, OpenAnswer)> {
         self.gate_change().await?;
         self.permit_names(rq, parent).await?;
+        self.take(rq, parent, 0, 1).await?;
         let creating = self.open.creating();
         let (sent, (uid, gid)) = (self.sent(rq), self.maker(rq));
-        let write = Tmpfile { parent, mode: mode & 0o7777, uid, gid };
+        let write = Tmpfile { parent, mode: mode & 0o7777, masked: rq.masked, uid, gid };
         let (attr, opening) = match self.mutate(rq, Write::Tmpfile(write)).await {
             Ok(WriteReply::Created { attr, .. }) => {
                 // The partition knows that this mount holds the file, and waits to hear of the last close.
@@ -93,9 +94,7 @@ impl Vfs {
     /// Makes the handle of an opened file; `counted` = the table knows of an open under way.
     pub(super) fn opened(&self, rq: &Request, ino: Ino, flags: i32, keep_cache: bool, counted: bool) -> OpenAnswer {
         let fh = self.open.opened(ino, flags, rq.unique, counted);
-        // The partition assigns the offsets of appends, so the kernel must not place them in its page cache.
-        let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
-        OpenAnswer { fh, keep_cache, direct_io: writes && flags & libc::O_APPEND != 0 }
+        OpenAnswer { fh, keep_cache, direct_io: Handle::unpack(fh).is_some_and(Handle::is_direct) }
     }
 
     /// mknod(2) of any type. 1 RPC.
@@ -141,7 +140,10 @@ impl Vfs {
     pub async fn readlink(&self, _rq: &Request, ino: Ino) -> FsResult<Bytes> {
         self.gate().await?;
         match self.meta.read(Read::ReadLink { ino }).await? {
-            ReadReply::Target(target) => Ok(target),
+            ReadReply::Target(target) => {
+                self.was_read(ino, 0);
+                Ok(target)
+            }
             _ => Err(unexpected("readlink")),
         }
     }
@@ -156,10 +158,19 @@ impl Vfs {
         mode: u16,
         exclusive: bool,
     ) -> FsResult<(Attr, u64, bool)> {
+        self.take(rq, parent, 0, 1).await?;
         let mutation = self.names.begin(parent);
         let (sent, (uid, gid)) = (self.sent(rq), self.maker(rq));
-        let write =
-            Write::Create(Create { parent, name: name.clone(), node, mode: mode & 0o7777, uid, gid, exclusive });
+        let write = Write::Create(Create {
+            parent,
+            name: name.clone(),
+            node,
+            mode: mode & 0o7777,
+            masked: rq.masked,
+            uid,
+            gid,
+            exclusive,
+        });
         match self.mutate(rq, write).await {
             Ok(WriteReply::Created { attr, existed, parent: dir }) => {
                 let target = Some((attr.ino, attr.kind));
@@ -189,6 +200,7 @@ impl Vfs {
         self.gate_change().await?;
         self.permit_names(rq, parent).await?;
         let name = Name::new(name)?;
+        self.before_removal(rq, || None).await?;
         // A file without a name lives as long as a session holds it: the cluster must not hear of its last close before
         // the link is made.
         let _held = self.opening(rq, ino);
@@ -224,12 +236,20 @@ impl Vfs {
         self.gate_change().await?;
         self.permit_removal(rq, parent, &name).await?;
         let name = Name::new(name)?;
+        if !directory {
+            let itself = || match self.names.get(parent, &name, self.now()) {
+                Some(KnownName::Is(ino, ..)) => Some(ino),
+                _ => None,
+            };
+            self.before_removal(rq, itself).await?;
+        }
         let mutation = self.names.begin(parent);
         let sent = self.sent(rq);
         match self.mutate(rq, Write::Unlink(Unlink { parent, name: name.clone(), directory })).await {
             Ok(WriteReply::Unlinked { ino, parent: dir, .. }) => {
                 mutation.done(Some(&dir), &[(&name, None)], self.negative_until(sent), self.attr_until(sent));
                 self.expire(ino);
+                self.quotas.removed();
                 if directory {
                     self.leave_ghost(ino);
                 }
@@ -241,7 +261,10 @@ impl Vfs {
             Err(e) => {
                 self.names.drop_name_if(parent, &name, e == FsError::NotFound);
                 mutation.failed(e);
-                Err(e)
+                match meant(&name, e) {
+                    Some(removed) => self.recall(rq, removed, None).await,
+                    None => Err(e),
+                }
             }
         }
     }
@@ -278,6 +301,7 @@ impl Vfs {
         }
         let (old, new) = (Name::new(from.1)?, Name::new(to.1)?);
         let (old_dir, new_dir) = (from.0, to.0);
+        self.before_removal(rq, || None).await?;
         let known = (self.names.get(old_dir, &old, self.now()), self.names.get(new_dir, &new, self.now()));
         let source = self.names.begin(old_dir);
         let target = (new_dir != old_dir).then(|| self.names.begin(new_dir));
@@ -301,7 +325,12 @@ impl Vfs {
                 }
                 self.names.drop_name_if(old_dir, &old, e == FsError::NotFound);
                 self.names.drop_name_if(new_dir, &new, matches!(e, FsError::Exists | FsError::NotEmpty));
-                return Err(e);
+                return match (meant(&old, e), mode) {
+                    (Some(removed), RenameMode::Replace | RenameMode::NoReplace) => {
+                        self.recall(rq, removed, Some((new_dir, &new))).await
+                    }
+                    _ => Err(e),
+                };
             }
         };
         for stale in [Some(ino), other, Some(old_dir), Some(new_dir)].into_iter().flatten() {
@@ -312,6 +341,7 @@ impl Vfs {
         if let Some(other) = other {
             if !exchange {
                 self.leave_ghost(other);
+                self.quotas.removed();
             }
             self.inodes.set_name(other, exchange.then(|| (old_dir, old.clone())));
         }

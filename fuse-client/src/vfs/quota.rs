@@ -1,46 +1,352 @@
-//! The volume's capacity: writes are refused once the masters have counted that it is used up.
+//! Limits of the volume, of directory trees, users and groups (`docs/design/0047-quotas.md`): what would exceed one is
+//! refused here, before it is acknowledged, and never later.
 //!
-//! The count is as old as the last heartbeat of a partition and the last renewal of the lease (7 s), so a volume can
-//! grow beyond its capacity by what is written meanwhile. Near the end, and while writes are refused, the client asks
-//! for the count up to four times a second. Nothing acknowledged is ever refused later. Cost: no RPC of its own.
+//! - A mount takes what it needs from a *window*: a sixteenth of what was free when the partitions were last asked, or
+//!   16 MiB and 1,000 inodes as far as so much was free. It asks them again when the window is used up, or older than
+//!   10 s. So each mount exceeds a limit by one window at most.
+//! - Nothing is refused for bytes that are not committed yet: they may replace others. Where they matter, they are
+//!   committed first, and then the partitions have the last word.
+//! - What this mount has removed is free soon, but not at once. So a refusal waits for it.
+//! - Which users and groups have a limit, the partition of the root says, every 10 s. The limit is that of the file's
+//!   owner, whatever process writes.
+//!
+//! Cost: without limits 1 RPC in 10 s, and none for files of root; else 1 RPC per partition and window.
 
+use super::{Request, Vfs, unexpected};
 use crate::Meta;
-use fusefs_data_path::writer::Credits;
-use fusefs_types::{FsError, FsResult};
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use fusefs_data_path::{DataPath, writer::Unlimited};
+use fusefs_types::{
+    Attr, Clock, FsError, FsResult, Ino, Mode, limits,
+    ops::{Read, ReadReply},
+    quota::{Amount, FileOwner, Limited, OWNER_QUOTA_LEVEL, TreeQuota},
 };
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep_until};
 
-pub(super) struct Quota {
-    meta: Arc<dyn Meta>,
-    /// Bytes written here since the client last asked for the count ahead of time; the next count has them.
-    since: AtomicU64,
+/// Bytes, and inodes.
+type Pair = [u64; 2];
+
+/// Least window, as far as so much is free.
+const LEAST: Pair = [16 << 20, 1000];
+/// Largest window.
+const MOST: Pair = [1 << 30, 100_000];
+/// So much at once is allowed as long as anything is free: the kernel's longest write.
+const ONE: Pair = [1 << 20, 1];
+/// A window lasts this long.
+const WINDOW_NS: u64 = 10_000_000_000;
+/// A refusal is for this long.
+const REFUSAL_NS: u64 = 250_000_000;
+/// How long a count waits for the commits before it. What has to wait longer is bounded by the memory for it.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The space of a removed file is free after so long, unless a process has it open: clients tell their closes every
+/// second.
+const REMOVED: Duration = Duration::from_secs(3);
+/// Between two looks whether there is space again; longer than a refusal.
+const LOOK: Duration = Duration::from_millis(300);
+/// How long a request waits to hear which users and groups have a limit.
+const OWNERS_PATIENCE: Duration = Duration::from_millis(250);
+/// New inodes in a directory with this bit have its group.
+const SET_GID: Mode = 0o2000;
+
+/// What was free when the partitions were last asked, and what was taken since.
+#[derive(Clone, Copy, Default)]
+struct Count {
+    /// 0 = no limit.
+    limit: Pair,
+    used: Pair,
+    since: Pair,
+    /// When it was, in boot time. None = never.
+    at: Option<u64>,
 }
 
-impl Quota {
-    pub(crate) fn new(meta: Arc<dyn Meta>) -> Quota {
-        Quota { meta, since: AtomicU64::new(0) }
+impl Count {
+    fn free(&self, i: usize) -> u64 {
+        self.limit[i].saturating_sub(self.used[i])
+    }
+    /// Whether the window has this, too.
+    fn fits(&self, want: Pair, i: usize) -> bool {
+        let window = (self.free(i) / 16).clamp(LEAST[i], MOST[i]).min(self.free(i));
+        self.limit[i] == 0 || want[i] == 0 || self.since[i].saturating_add(want[i]) <= window
+    }
+    /// Takes it (true), or says that it is not there. None: that takes a new count.
+    fn take(&mut self, want: Pair, now: u64) -> Option<bool> {
+        let age = now.saturating_sub(self.at?);
+        if age > WINDOW_NS {
+            return None;
+        }
+        for i in (0..2).filter(|i| !self.fits(want, *i)) {
+            if age > REFUSAL_NS || self.since[i] > 0 {
+                return None;
+            }
+            if self.free(i) == 0 || want[i] > self.free(i).max(ONE[i]) {
+                return Some(false);
+            }
+        }
+        for (since, want) in self.since.iter_mut().zip(want) {
+            *since = since.saturating_add(want);
+        }
+        Some(true)
     }
 }
 
-impl Credits for Quota {
-    fn take(&self, bytes: u64) -> FsResult<()> {
-        let space = self.meta.space();
-        if space.capacity == 0 {
-            return Ok(());
+/// Refuses an allocation for which the volume surely has no room. 0 RPCs.
+pub(super) fn check_room(meta: &dyn Meta, bytes: u64) -> FsResult<()> {
+    let space = meta.space();
+    if space.capacity == 0 || bytes <= space.capacity.saturating_sub(space.used) {
+        return Ok(());
+    }
+    meta.recount(); // it may have been expanded
+    Err(FsError::NoSpace)
+}
+
+/// A limit, and what this mount has taken of it.
+#[derive(Default)]
+struct Pool {
+    count: Mutex<Count>,
+    /// One request at a time counts.
+    counting: tokio::sync::Mutex<()>,
+}
+
+/// User and group of an inode, if their limits count. Root has none.
+type Owners = [Option<FileOwner>; 2];
+
+fn owners(uid: u32, gid: u32) -> Owners {
+    [(uid, FileOwner::User(uid)), (gid, FileOwner::Group(gid))].map(|(id, owner)| (id != 0).then_some(owner))
+}
+
+/// Users and groups with a limit.
+#[derive(Default)]
+struct LimitedOwners {
+    known: BTreeSet<FileOwner>,
+    /// When the partition of the root was asked last, in boot time. None = never.
+    asked: Option<u64>,
+}
+
+pub(super) struct Quotas {
+    meta: Arc<dyn Meta>,
+    data: Arc<DataPath>,
+    clock: Arc<dyn Clock>,
+    /// Bytes that are acknowledged and not committed.
+    uncommitted: Arc<Unlimited>,
+    pools: Mutex<BTreeMap<Limited, Arc<Pool>>>,
+    owners: Mutex<LimitedOwners>,
+    /// One request at a time asks for them.
+    asking: tokio::sync::Mutex<()>,
+    /// Until when what this mount has removed may become free.
+    freeing: Mutex<Option<Instant>>,
+}
+
+impl Vfs {
+    /// Takes space for more bytes in this file, or for new inodes in this directory. That may wait for long: what the
+    /// request is relative to is looked at afterwards. The lease holds then.
+    pub(super) async fn take(&self, rq: &Request, ino: Ino, bytes: u64, inodes: u64) -> FsResult<()> {
+        let known = self.inodes.newest(ino);
+        let owners = match known {
+            Some(file) if inodes == 0 => owners(file.uid, file.gid),
+            None if inodes == 0 => [None; 2],
+            dir => {
+                let (uid, gid) = self.maker(rq);
+                owners(uid, dir.filter(|dir| dir.mode & SET_GID != 0).map_or(gid, |dir| dir.gid))
+            }
+        };
+        self.take_for(rq, (ino, known), owners, [bytes, inodes]).await
+    }
+
+    /// The same for an inode that comes back from the trash, into this directory.
+    pub(super) async fn take_back(&self, rq: &Request, parent: Ino, removed: &Attr) -> FsResult<()> {
+        let dir = (parent, self.inodes.newest(parent));
+        self.take_for(rq, dir, owners(removed.uid, removed.gid), [removed.allocated, 1]).await
+    }
+
+    /// `inode`: a file or directory in the tree that counts, with what is known of it.
+    async fn take_for(&self, rq: &Request, inode: (Ino, Option<Attr>), owners: Owners, want: Pair) -> FsResult<()> {
+        if rq.resent {
+            return Ok(()); // an earlier process may have done it
         }
-        if space.used >= space.capacity {
-            self.meta.recount();
+        self.quotas.take(inode.1.map_or(0, |attr| attr.project), want).await?;
+        self.take_owned(inode.0, owners, want).await?;
+        self.gate().await
+    }
+
+    /// A user gives a file to another group. As in XFS, no limit holds up chown and chgrp of root.
+    pub(super) async fn take_group(&self, rq: &Request, ino: Ino, gid: Option<u32>) -> FsResult<()> {
+        let known = gid.zip(self.inodes.newest(ino)).filter(|(gid, attr)| *gid != attr.gid);
+        let Some((gid, attr)) = known.filter(|_| !rq.resent && !self.is_privileged(rq)) else { return Ok(()) };
+        self.take_owned(ino, owners(0, gid), [attr.allocated, 1]).await?;
+        self.gate().await
+    }
+
+    /// Partitions of earlier versions do not count for users and groups.
+    async fn take_owned(&self, at: Ino, owners: Owners, want: Pair) -> FsResult<()> {
+        let counts = owners != [None; 2] && self.meta.level(at) >= OWNER_QUOTA_LEVEL;
+        if counts { self.quotas.take_owned(owners, want).await } else { Ok(()) }
+    }
+}
+
+impl Quotas {
+    pub fn new(meta: Arc<dyn Meta>, data: Arc<DataPath>, clock: Arc<dyn Clock>, uncommitted: Arc<Unlimited>) -> Quotas {
+        let (pools, owners, asking, freeing) = Default::default();
+        Quotas { meta, data, clock, uncommitted, pools, owners, asking, freeing }
+    }
+
+    /// Takes space and inodes from the volume and from the tree `project` (0 = none), before anything is done that
+    /// needs them. NoSpace: the volume has no more. Quota: the tree has no more.
+    async fn take(&self, project: u32, [bytes, inodes]: Pair) -> FsResult<()> {
+        let space = self.meta.space();
+        let limited = |limit: u64, want: u64| if limit == 0 { 0 } else { want };
+        let want = [limited(space.capacity, bytes), limited(space.inodes, inodes)];
+        if want != [0, 0] && !self.take_from(Limited::Volume, want).await? {
+            self.meta.recount(); // it may have been expanded
             return Err(FsError::NoSpace);
         }
-        let since = self.since.fetch_add(bytes, Relaxed).saturating_add(bytes);
-        // This sum has overwritten bytes, too, and no write may be refused for them: only the masters' count decides.
-        if space.used.saturating_add(since) >= space.capacity && self.meta.recount() {
-            self.since.store(0, Relaxed);
+        if project != 0 && !self.take_from(Limited::Tree(project), [bytes, inodes]).await? {
+            return Err(FsError::Quota);
         }
         Ok(())
     }
 
-    fn settle(&self, _: u64) {}
+    /// The same from what a user and a group may have.
+    async fn take_owned(&self, owners: Owners, want: Pair) -> FsResult<()> {
+        self.learn_owners().await;
+        for owner in owners.into_iter().flatten() {
+            let limited = self.owners.lock().known.contains(&owner);
+            if limited && !self.take_from(Limited::Owner(owner), want).await? {
+                return Err(FsError::Quota);
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks which users and groups have a limit, if the last answer is old. Without an answer it stays as it was.
+    async fn learn_owners(&self) {
+        let is_old = || {
+            let asked = self.owners.lock().asked;
+            asked.is_none_or(|at| self.clock.boot_ns().saturating_sub(at) > WINDOW_NS)
+        };
+        if !is_old() {
+            return;
+        }
+        let _one = self.asking.lock().await;
+        if is_old() {
+            let question = self.meta.read(Read::Owners { owners: Vec::new() });
+            let answer = tokio::time::timeout(OWNERS_PATIENCE, question).await;
+            let mut owners = self.owners.lock();
+            if let Ok(Ok(ReadReply::Owners(all))) = answer {
+                owners.known = all.iter().map(|quota| quota.owner).collect();
+            }
+            owners.asked = Some(self.clock.boot_ns());
+        }
+    }
+
+    /// This mount has removed a file or directory.
+    pub fn removed(&self) {
+        self.frees_within(REMOVED);
+    }
+
+    /// This mount has cut a file: that is free at once, but the last count may be older.
+    pub fn cut(&self) {
+        self.frees_within(LOOK);
+    }
+
+    fn frees_within(&self, limit: Duration) {
+        let mut freeing = self.freeing.lock();
+        *freeing = (*freeing).max(Some(Instant::now() + limit));
+    }
+
+    fn is_freeing(&self) -> bool {
+        *self.freeing.lock() > Some(Instant::now())
+    }
+
+    fn pool(&self, of: Limited) -> Arc<Pool> {
+        let mut pools = self.pools.lock();
+        if pools.len() > limits::QUOTAS_MAX {
+            pools.retain(|_, pool| Arc::strong_count(pool) > 1);
+        }
+        pools.entry(of).or_default().clone()
+    }
+
+    async fn take_from(&self, of: Limited, want: Pair) -> FsResult<bool> {
+        let pool = self.pool(of);
+        loop {
+            let (taken, at) = {
+                let mut count = pool.count.lock();
+                if of == Limited::Volume {
+                    count.limit = self.volume();
+                }
+                (count.take(want, self.clock.boot_ns()), count.at)
+            };
+            match taken {
+                Some(false) if self.is_freeing() => sleep_until(Instant::now() + LOOK).await,
+                Some(taken) => return Ok(taken),
+                None => {
+                    let _one = pool.counting.lock().await;
+                    let counted = pool.count.lock().at != at; // by another request
+                    if !counted {
+                        self.count(of, &pool, want).await?;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Asks the partitions, after the commits that matter for `want`.
+    async fn count(&self, of: Limited, pool: &Pool, want: Pair) -> FsResult<()> {
+        for committed in [false, true] {
+            let (before, lent) = (pool.count.lock().since, self.uncommitted.lent.load(Relaxed));
+            let (limit, used) = self.ask(of).await?;
+            let since = if committed { [0, 0] } else { [lent, 0] };
+            let mut new = Count { limit, used, since, at: Some(self.clock.boot_ns()) };
+            if committed || lent == 0 || new.fits(want, 0) {
+                let mut count = pool.count.lock();
+                for (i, before) in before.into_iter().enumerate() {
+                    new.since[i] += count.since[i].saturating_sub(before);
+                }
+                *count = new;
+                break;
+            }
+            // An error is for those who wait for these bytes.
+            _ = tokio::time::timeout(PATIENCE, self.data.sync_all()).await;
+        }
+        Ok(())
+    }
+
+    /// Limit and use.
+    async fn ask(&self, of: Limited) -> FsResult<(Pair, Pair)> {
+        let pair = |amount: Amount| [amount.bytes, amount.inodes];
+        match of {
+            Limited::Volume => match self.meta.read(Read::StatFs).await? {
+                ReadReply::StatFs(usage) => Ok((self.volume(), [usage.space(), usage.live_inodes()])),
+                _ => Err(unexpected("statfs")),
+            },
+            Limited::Tree(project) => {
+                let tree = self.tree(project).await?;
+                Ok((pair(tree.limit), pair(tree.used)))
+            }
+            Limited::Owner(owner) => match self.meta.read(Read::Owners { owners: vec![owner] }).await? {
+                ReadReply::Owners(all) => {
+                    let quota = all.into_iter().find(|quota| quota.owner == owner);
+                    Ok(quota.map_or_else(Default::default, |q| (pair(q.limit.unwrap_or_default()), pair(q.used))))
+                }
+                _ => Err(unexpected("owners")),
+            },
+        }
+    }
+
+    fn volume(&self) -> Pair {
+        let space = self.meta.space();
+        [space.capacity, space.inodes]
+    }
+
+    /// What the partitions know of a tree. 1 RPC to each of them.
+    pub async fn tree(&self, project: u32) -> FsResult<TreeQuota> {
+        match self.meta.read(Read::Quotas { project }).await? {
+            ReadReply::Quotas(trees) => Ok(trees.first().copied().unwrap_or_default()),
+            _ => Err(unexpected("quotas")),
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! The vfs' own request head, whatever library read the request (PROTOCOL 46), and its answers.
 
-use super::handle::Creating;
+use super::{handle::Creating, under_way::WriteUnderWay};
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, Ino,
@@ -66,20 +66,29 @@ pub struct Request {
     pub gid: u32,
     /// Supplementary groups where the transport has them.
     pub gids: Vec<u32>,
-    /// Thread id in the mounter's pid namespace, 0 elsewhere; no decision rests on it (PROTOCOL 52).
+    /// Thread id in the mounter's pid namespace, 0 elsewhere; it grants nothing (PROTOCOL 52).
     pub pid: u32,
+    /// The same where this process finds it in /proc, else 0.
+    pub thread: u32,
     /// Lock flags.
     pub lock: LockFlags,
+    /// Permission bits that the caller's umask took from the mode of a new inode.
+    pub masked: u16,
     /// Interrupt token.
     pub interrupt: Interrupt,
     /// A write that must clear set-uid and set-gid: the writer may not keep them, and the kernel has not cleared them.
+    /// So must an access control list of a user who is not in the file's group.
     kill_priv: AtomicBool,
+    /// A write of bytes that a process has stored into a mapping, perhaps long ago.
+    mapped: AtomicBool,
     /// Mutations issued so far; numbers the steps of a plan.
     steps: AtomicU32,
     /// [`super::Vfs::register`] has noted its number as outstanding.
     registered: AtomicBool,
     /// While a request of an earlier process is under way, any inode may be one that it made.
     maker: Mutex<Option<Creating>>,
+    /// Until the bytes of this write are in the file, reads wait for them.
+    write: Mutex<Option<WriteUnderWay>>,
 }
 
 impl Request {
@@ -87,12 +96,27 @@ impl Request {
     pub fn new(unique: u64, uid: u32, gid: u32) -> Request {
         Request { unique, uid, gid, ..Request::default() }
     }
-    /// This request must clear set-uid and set-gid of the file that it writes to (FUSE_WRITE_KILL_SUIDGID).
+    /// This request must clear set-uid and set-gid of the file that it writes to (FUSE_WRITE_KILL_SUIDGID), or set-gid
+    /// of the inode that gets an access control list (FUSE_SETXATTR_ACL_KILL_SGID).
     pub fn kill_privileges(&self) {
         self.kill_priv.store(true, Ordering::Relaxed);
     }
     pub(super) fn kills_privileges(&self) -> bool {
         self.kill_priv.load(Ordering::Relaxed)
+    }
+    /// This write brings what was stored into a mapping (FUSE_WRITE_CACHE).
+    pub fn set_mapped(&self) {
+        self.mapped.store(true, Ordering::Relaxed);
+    }
+    pub(super) fn is_mapped(&self) -> bool {
+        self.mapped.load(Ordering::Relaxed)
+    }
+    pub(super) fn set_under_way(&self, write: WriteUnderWay) {
+        *self.write.lock() = Some(write);
+    }
+    /// Reads see the bytes of this write. One that fails ends with its request.
+    pub(super) fn landed(&self) {
+        self.write.lock().take();
     }
     pub(super) fn set_registered(&self) {
         self.registered.store(true, Ordering::Relaxed);

@@ -1,11 +1,11 @@
 //! fallocate, lseek(SEEK_DATA / SEEK_HOLE), copy_file_range.
 
-use super::{Request, Vfs, check_size, handle::Handle, unexpected};
+use super::{Request, Vfs, chattr::check_write, check_size, handle::Handle, quota::check_room, unexpected};
 use bytes::Bytes;
 use fusefs_data_path::WriteContext;
 use fusefs_types::{
     Extent, FsError, FsResult, Ino, Source,
-    ops::{Piece, Read, ReadReply},
+    ops::{CopyRange, Piece, Read, ReadReply, Write, WriteReply},
 };
 
 /// FALLOC_FL_KEEP_SIZE
@@ -20,17 +20,23 @@ pub const SEEK_DATA: i32 = 3;
 /// SEEK_HOLE of lseek(2)
 pub const SEEK_HOLE: i32 = 4;
 
-/// Bytes moved by one copy_file_range request; the kernel asks again for the rest.
-const COPY_MAX: u64 = 16 << 20;
-/// Bytes of one step of a copy.
-const COPY_STEP: u64 = 1 << 20;
+/// Bytes of one copy_file_range request; the kernel asks again for the rest.
+const COPY_MAX: u64 = 1 << 30;
+/// Operations of one request that share bytes.
+const SHARES_MAX: u32 = 16;
+/// Most bytes that each of them shares. It takes room for them before.
+const SHARE_STEP: u64 = 64 << 20;
+/// Bytes moved by one request where they cannot be shared.
+const MOVED_MAX: u64 = 16 << 20;
+/// Bytes of one step of that.
+const MOVE_STEP: u64 = 1 << 20;
 
 impl Vfs {
     /// fallocate(2): modes 0, KEEP_SIZE, PUNCH_HOLE and ZERO_RANGE; others are NotSupported. 1 RPC after the dirty
     /// bytes.
     ///
-    /// Space is accounted per volume, so allocation reserves nothing: mode 0 only sets the size, and existing bytes,
-    /// also those that another client writes at the same time, are never touched.
+    /// Allocation reserves nothing: mode 0 only sets the size, and existing bytes, also those that another client
+    /// writes at the same time, are never touched. What the volume has no room for now is NoSpace.
     pub async fn fallocate(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, len: u64, mode: i32) -> FsResult<()> {
         self.gate_change().await?;
         Handle::unpack(fh).filter(|h| h.writes()).ok_or(FsError::BadHandle)?;
@@ -43,7 +49,16 @@ impl Vfs {
         if !matches!((action, keep_size), (0, _) | (PUNCH_HOLE, true) | (ZERO_RANGE, _)) {
             return Err(FsError::NotSupported);
         }
+        if action == ZERO_RANGE {
+            let (attr, _) = self.attr(ino).await?;
+            self.take(rq, ino, growth((attr.size, attr.allocated), offset, end, keep_size), 0).await?;
+        }
         let (attr, _) = self.attr(ino).await?;
+        check_write(rq, &attr, action != 0)?;
+        // An earlier process may have done what is asked again. The range has at most what the whole file has.
+        if action == 0 && !rq.resent {
+            check_room(&*self.meta, len.saturating_sub(attr.allocated))?;
+        }
         let pieces = range_pieces(action, offset, end, attr.size, keep_size);
         let grow_to = if keep_size { 0 } else { end };
         if pieces.is_empty() && grow_to <= attr.size {
@@ -51,14 +66,17 @@ impl Vfs {
         }
         let cx = WriteContext {
             trunc_seq: attr.trunc_seq,
-            kill_priv: false,
             unique: rq.unique,
             resent: rq.resent,
             change: attr.change,
+            ..WriteContext::default()
         };
         let sent = self.now();
         let attr = self.data.commit_pieces(ino, pieces, grow_to, cx).await?;
         self.learn_own_attr(&attr, sent);
+        if action == PUNCH_HOLE {
+            self.quotas.cut();
+        }
         Ok(())
     }
 
@@ -90,36 +108,96 @@ impl Vfs {
         }
     }
 
-    /// copy_file_range(2) by reading and writing here, which saves the way through the kernel. May copy less than
-    /// asked.
+    /// copy_file_range(2). In one partition both files share the bytes: 1 RPC for 64 MiB in up to `COMMIT_ITEMS_MAX`
+    /// extents, after the dirty bytes of both, and no request to the store. Else the bytes are read and written here,
+    /// which saves the way through the kernel. May copy less than asked.
     pub async fn copy_file_range(
         &self,
-        _rq: &Request,
+        rq: &Request,
         from: (Ino, u64),
         to: (Ino, u64, u64),
         len: u64,
     ) -> FsResult<u32> {
         self.gate_change().await?;
-        let (to_ino, to_fh, to_offset) = to;
-        let handle = Handle::unpack(to_fh).ok_or(FsError::BadHandle)?;
-        if handle.flags & libc::O_APPEND != 0 {
-            return Err(FsError::BadHandle);
-        }
+        let (ino, fh, offset) = to;
+        Handle::unpack(fh).filter(|h| !h.appends()).ok_or(FsError::BadHandle)?;
         let len = len.min(COPY_MAX);
-        check_size(from.1, len)?;
-        check_size(to_offset, len)?;
+        let (read_to, written_to) = (check_size(from.1, len)?, check_size(offset, len)?);
+        if from.0 == ino && from.1 < written_to && offset < read_to {
+            return Err(FsError::Invalid);
+        }
+        let (attr, _) = self.attr(ino).await?;
+        check_write(rq, &attr, true)?;
+        let mut done = 0;
+        for _ in 0..SHARES_MAX {
+            let left = len - done;
+            match self.share(rq, (from.0, from.1 + done), (ino, offset + done), left.min(SHARE_STEP)).await {
+                Ok(shared) => {
+                    done += shared;
+                    if shared == 0 || done >= len {
+                        break;
+                    }
+                }
+                Err(_) if done > 0 => break,
+                // Another partition has the source, some metanode is too old, or there is room for a part at most.
+                Err(
+                    FsError::CrossDevice
+                    | FsError::Invalid
+                    | FsError::NotSupported
+                    | FsError::UpgradeNeeded
+                    | FsError::NoSpace
+                    | FsError::Quota,
+                ) => {
+                    done = self.move_bytes(rq, from, (ino, offset), len.min(MOVED_MAX)).await?;
+                    break;
+                }
+                Err(e) => return Err(e),
+            }
+        }
+        if done > 0 {
+            self.was_read(from.0, 0); // whatever the flags with which the source was opened
+        }
+        Ok(done as u32) // at most COPY_MAX
+    }
+
+    /// Makes a file have the same bytes as another one. Returns for how many that was done.
+    async fn share(&self, rq: &Request, from: (Ino, u64), to: (Ino, u64), len: u64) -> FsResult<u64> {
+        let ((source, _), (target, _)) = (self.attr(from.0).await?, self.attr(to.0).await?);
+        let end = to.1 + len.min(source.size.saturating_sub(from.1));
+        let room = growth((target.size, target.allocated), to.1, end, false).min(source.allocated);
+        self.take(rq, to.0, room, 0).await?;
+        self.data.fsync(from.0).await?;
+        let _held = self.data.barrier(to.0).await?;
+        let sent = self.sent(rq);
+        let copy = CopyRange { ino: to.0, offset: to.1, from: from.0, skip: from.1, len };
+        match self.mutate(rq, Write::CopyRange(copy)).await? {
+            WriteReply::Copied { len, attr } => {
+                self.learn_own_attr(&attr, sent);
+                Ok(len)
+            }
+            _ => Err(unexpected("copyrange")),
+        }
+    }
+
+    /// Copies by reading and writing.
+    async fn move_bytes(&self, rq: &Request, from: (Ino, u64), to: (Ino, u64), len: u64) -> FsResult<u64> {
         let mut done = 0u64;
         while done < len {
-            let want = (len - done).min(COPY_STEP);
+            let want = (len - done).min(MOVE_STEP);
             let bytes: Bytes = self.data.read(from.0, from.1 + done, want as usize).await?;
             if bytes.is_empty() {
                 break;
             }
             let n = bytes.len() as u64;
-            let (attr, _) = self.attr(to_ino).await?;
+            match self.take(rq, to.0, n, 0).await {
+                Err(e) if done == 0 => return Err(e),
+                Err(_) => break,
+                Ok(()) => {}
+            }
+            let (attr, _) = self.attr(to.0).await?;
             // One request, many writes: when it is sent again it starts over.
             let cx = WriteContext { trunc_seq: attr.trunc_seq, change: attr.change, ..WriteContext::default() };
-            match self.data.write(to_ino, to_offset + done, bytes, cx).await {
+            match self.data.write(to.0, to.1 + done, bytes, cx).await {
                 Err(e) if done == 0 => return Err(e),
                 Err(_) => break,
                 Ok(taken) => {
@@ -130,7 +208,7 @@ impl Vfs {
                 }
             }
         }
-        Ok(done as u32) // at most COPY_MAX
+        Ok(done)
     }
 }
 
@@ -146,6 +224,12 @@ fn range_pieces(action: i32, offset: u64, end: u64, size: u64, keep_size: bool) 
         ZERO_RANGE => vec![Piece::Extent(Extent { offset, len, codec: 0, source: Source::Zero })],
         _ => Vec::new(),
     }
+}
+
+/// Most bytes that a file of this size gets, with so many allocated, when `[offset, end)` becomes zeroes.
+fn growth((size, allocated): (u64, u64), offset: u64, end: u64, keep_size: bool) -> u64 {
+    let size = if keep_size { size } else { size.max(end) };
+    end.min(size).saturating_sub(offset).min(size.saturating_sub(allocated))
 }
 
 /// First data or hole at or behind `at` within the known part up to `end`; allocated zeroes count as a hole, as in
@@ -192,6 +276,20 @@ mod tests {
         ] {
             assert_eq!(seek_in(&map, at, SEEK_DATA, 50), want_data, "data from {at}");
             assert_eq!(seek_in(&map, at, SEEK_HOLE, 50), want_hole, "hole from {at}");
+        }
+    }
+
+    #[test]
+    fn zeroes_need_space_only_where_the_file_has_none() {
+        for (file, range, keep_size, want) in [
+            ((100, 100), (0, 100), false, 0),
+            ((100, 100), (50, 150), false, 50),
+            ((100, 100), (50, 150), true, 0),
+            ((100, 40), (0, 20), false, 20),
+            ((100, 40), (0, 90), false, 60),
+            ((100, 0), (200, 300), true, 0),
+        ] {
+            assert_eq!(growth(file, range.0, range.1, keep_size), want, "{file:?} {range:?}");
         }
     }
 

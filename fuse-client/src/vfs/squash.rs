@@ -1,10 +1,11 @@
 //! What root may do where it counts as another user (`--squash`). The kernel has checked its request, and lets root do
 //! everything. All others were checked by the kernel.
 
-use super::{Change, Lookup, Request, Vfs};
+use super::{Change, Lookup, Request, Vfs, xattrs::TRUSTED};
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Ino, Mode,
+    acl::{Acl, AclKind},
     ops::SetTime,
     users::{Acting, SEARCH, WRITE},
 };
@@ -15,8 +16,13 @@ impl Vfs {
         self.settings.users.maker(rq.uid, rq.gid)
     }
 
+    /// Whether root asks, and counts as root here. A kernel that names no caller (`u32::MAX`) has checked it.
+    pub(super) fn is_privileged(&self, rq: &Request) -> bool {
+        matches!(rq.uid, 0 | u32::MAX) && self.settings.users.root(rq.uid).is_none()
+    }
+
     /// Attributes as this mount shows them.
-    async fn shown_attr(&self, ino: Ino) -> FsResult<Attr> {
+    pub(super) async fn shown_attr(&self, ino: Ino) -> FsResult<Attr> {
         Ok(self.settings.users.shown(&self.attr(ino).await?.0))
     }
 
@@ -24,7 +30,17 @@ impl Vfs {
     /// are valid.
     pub(super) async fn permit(&self, rq: &Request, ino: Ino, wanted: Mode) -> FsResult<()> {
         let Some(acting) = self.settings.users.root(rq.uid) else { return Ok(()) };
-        if acting.may(&self.shown_attr(ino).await?, wanted) { Ok(()) } else { Err(FsError::AccessDenied) }
+        let inode = self.shown_attr(ino).await?;
+        if self.may(acting, &inode, wanted).await? { Ok(()) } else { Err(FsError::AccessDenied) }
+    }
+
+    /// Whether a squashed user has all of the `wanted` rights. `inode` as shown.
+    async fn may(&self, acting: Acting, inode: &Attr, wanted: Mode) -> FsResult<bool> {
+        let list = if inode.uid == acting.uid { None } else { self.acl(inode, AclKind::Access).await? };
+        match list.map(|value| Acl::parse(&value)).transpose()?.flatten() {
+            Some(list) => Ok(list.allows((acting.uid, acting.gid), inode.gid, wanted)),
+            None => Ok(acting.may(inode, wanted)),
+        }
     }
 
     /// Refuses a change of the names in a directory.
@@ -47,12 +63,24 @@ impl Vfs {
     /// Refuses a change of attributes.
     pub(super) async fn permit_change(&self, rq: &Request, ino: Ino, change: &Change) -> FsResult<()> {
         let Some(acting) = self.settings.users.root(rq.uid) else { return Ok(()) };
-        if may_change(acting, &self.shown_attr(ino).await?, change) { Ok(()) } else { Err(FsError::NotPermitted) }
+        let inode = self.shown_attr(ino).await?;
+        let may_write = self.may(acting, &inode, WRITE).await?;
+        if may_change(acting, &inode, may_write, change) { Ok(()) } else { Err(FsError::NotPermitted) }
+    }
+
+    /// Refuses a change of an extended attribute. Lists of an inode are its owner's.
+    pub(super) async fn permit_xattr(&self, rq: &Request, ino: Ino, name: &[u8]) -> FsResult<()> {
+        let Some(acting) = self.settings.users.root(rq.uid) else { return Ok(()) };
+        let is_list = AclKind::of(name).is_some();
+        if name.starts_with(TRUSTED) || is_list && self.shown_attr(ino).await?.uid != acting.uid {
+            return Err(FsError::NotPermitted);
+        }
+        if is_list { Ok(()) } else { self.permit(rq, ino, WRITE).await }
     }
 }
 
 /// As chmod(2), chown(2), truncate(2) and utimensat(2) have it for users without privileges.
-fn may_change(acting: Acting, inode: &Attr, change: &Change) -> bool {
+fn may_change(acting: Acting, inode: &Attr, may_write: bool, change: &Change) -> bool {
     let given_away = change.uid.is_some_and(|uid| uid != inode.uid)
         || change.gid.is_some_and(|gid| gid != inode.gid && gid != acting.gid);
     if inode.uid == acting.uid {
@@ -60,5 +88,5 @@ fn may_change(acting: Acting, inode: &Attr, change: &Change) -> bool {
     }
     let now = |time: Option<SetTime>| !matches!(time, Some(SetTime::At(_)));
     let only_written = change.mode.is_none() && change.uid.is_none() && change.gid.is_none();
-    only_written && now(change.atime) && now(change.mtime) && acting.may(inode, WRITE)
+    only_written && now(change.atime) && now(change.mtime) && may_write
 }

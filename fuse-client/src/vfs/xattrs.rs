@@ -1,43 +1,107 @@
-//! Extended attributes.
+//! Extended attributes, access control lists among them.
 
 use super::{Request, Vfs, unexpected};
 use bytes::{BufMut, Bytes, BytesMut};
 use fusefs_types::{
-    FsError, FsResult, Ino, limits,
+    Attr, FsError, FsResult, Ino,
+    acl::{Acl, AclKind},
+    limits,
     ops::{Read, ReadReply, RemoveXattr, SetXattr, Write, WriteReply, XattrMode},
-    users::{READ, WRITE},
+    trash::TRASH_XATTR,
+    users::READ,
 };
+use std::sync::atomic::Ordering;
 
-/// Access control lists are not built: they are refused rather than stored without effect.
-const ACL_PREFIX: &[u8] = b"system.posix_acl_";
+/// The extended attribute with a program's capabilities.
+pub(super) const CAPABILITY: &[u8] = limits::XATTR_CAPABILITY.as_bytes();
+/// Classes of names besides access control lists. The kernel checks who may use which, and for what kinds of files.
+#[cfg(target_os = "linux")]
+const CLASSES: [&[u8]; 3] = [b"user.", TRUSTED, SECURITY];
+/// Other systems have no classes.
+#[cfg(not(target_os = "linux"))]
+const CLASSES: [&[u8]; 1] = [b""];
+/// Only root sees these attributes.
+pub(super) const TRUSTED: &[u8] = b"trusted.";
+/// Only root sets these: with them a program gets capabilities.
+const SECURITY: &[u8] = b"security.";
 
 impl Vfs {
-    /// getxattr(2). 0 RPCs on an inode without any attribute, else 1.
+    /// The kernel does not check permissions by access control lists. So the mount refuses them, rather than to take
+    /// some without an effect here.
+    pub fn refuse_acls(&self) {
+        self.acls.store(false, Ordering::Relaxed);
+    }
+
+    fn check_acls(&self) -> FsResult<()> {
+        if self.acls.load(Ordering::Relaxed) { Ok(()) } else { Err(FsError::NotSupported) }
+    }
+
+    /// getxattr(2). 0 RPCs on an inode without such an attribute, else 1. One name stands for a list of removed names.
     pub async fn getxattr(&self, rq: &Request, ino: Ino, name: Bytes) -> FsResult<Bytes> {
         self.gate().await?;
-        check_name(&name)?;
-        self.permit(rq, ino, READ).await?;
-        if !self.attr(ino).await?.0.has_xattr {
-            return Err(FsError::NoData);
+        if let Some(from) = name.strip_prefix(TRASH_XATTR.as_bytes()) {
+            self.permit(rq, ino, READ).await?;
+            return self.trash_page(rq, from).await;
         }
+        check_name(&name)?;
+        if let Some(kind) = AclKind::of(&name) {
+            self.check_acls()?;
+            let list = match self.attr(ino).await {
+                Ok((attr, _)) => self.acl(&attr, kind).await?,
+                // The kernel asks before it uses a file or directory. What follows finds out that it is gone.
+                Err(FsError::NotFound) => None,
+                Err(e) => return Err(e),
+            };
+            return list.ok_or(FsError::NoData);
+        }
+        let hidden = name.starts_with(TRUSTED) && self.settings.users.root(rq.uid).is_some();
+        if hidden || !self.attr(ino).await?.0.has_xattr || self.loses_capability(ino, &name) {
+            return Err(absent(&name));
+        }
+        self.permit(rq, ino, READ).await?;
+        self.read_xattr(ino, name).await
+    }
+
+    async fn read_xattr(&self, ino: Ino, name: Bytes) -> FsResult<Bytes> {
         match self.meta.read(Read::GetXattr { ino, name }).await? {
             ReadReply::Xattr(value) => Ok(value),
             _ => Err(unexpected("getxattr")),
         }
     }
 
+    /// An access control list as this mount shows it: it gives no right that its permission bits do not show. 0 RPCs
+    /// where there is none, else 1.
+    pub(super) async fn acl(&self, attr: &Attr, kind: AclKind) -> FsResult<Option<Bytes>> {
+        if attr.flags & kind.flag() == 0 {
+            return Ok(None);
+        }
+        let value = match self.read_xattr(attr.ino, Bytes::from_static(kind.name().as_bytes())).await {
+            Err(FsError::NoData | FsError::NotFound) => return Ok(None), // it has gone since
+            other => other?,
+        };
+        let users = self.settings.users;
+        if kind == AclKind::Default || users.umask == 0 {
+            return Ok(Some(value));
+        }
+        Ok(Acl::parse(&value)?.map(|list| list.value(list.mode() & !users.umask)))
+    }
+
     /// listxattr(2): names, each ended by NUL. 0 RPCs on an inode without any, else 1.
-    pub async fn listxattr(&self, _rq: &Request, ino: Ino) -> FsResult<Bytes> {
+    pub async fn listxattr(&self, rq: &Request, ino: Ino) -> FsResult<Bytes> {
         self.gate().await?;
-        if !self.attr(ino).await?.0.has_xattr {
+        let (attr, _) = self.attr(ino).await?;
+        let lists = AclKind::Access.flag() | AclKind::Default.flag();
+        if !attr.has_xattr && attr.flags & lists == 0 {
             return Ok(Bytes::new());
         }
         let ReadReply::XattrNames(names) = self.meta.read(Read::ListXattr { ino }).await? else {
             return Err(unexpected("listxattr"));
         };
         let mut list = BytesMut::with_capacity(names.iter().map(|n| n.len() + 1).sum());
-        for name in names {
-            list.put_slice(&name);
+        let (sees_all, acls) = (self.is_privileged(rq), self.check_acls().is_ok());
+        let shown = |name: &Bytes| (sees_all || !name.starts_with(TRUSTED)) && (acls || AclKind::of(name).is_none());
+        for name in names.iter().filter(|name| shown(name)) {
+            list.put_slice(name);
             list.put_u8(0);
         }
         Ok(list.freeze())
@@ -47,22 +111,49 @@ impl Vfs {
     pub async fn setxattr(&self, rq: &Request, ino: Ino, name: Bytes, value: Bytes, mode: XattrMode) -> FsResult<()> {
         self.gate_change().await?;
         check_name(&name)?;
+        match AclKind::of(&name) {
+            Some(_) => self.check_acls()?,
+            None if !has_class(&name) => return Err(FsError::NotSupported),
+            None => {}
+        }
         if value.len() > limits::XATTR_VALUE_MAX {
             return Err(FsError::TooBig);
         }
-        self.permit(rq, ino, WRITE).await?;
-        self.change_xattr(rq, Write::SetXattr(SetXattr { ino, name, value, mode })).await
+        if name.starts_with(SECURITY) && self.settings.users.root(rq.uid).is_some() {
+            return Err(FsError::NotPermitted);
+        }
+        self.permit_xattr(rq, ino, &name).await?;
+        if self.loses_capability(ino, &name) {
+            // What is set now must not be removed for earlier bytes.
+            self.data.fsync(ino).await?;
+        }
+        let kill_set_gid = rq.kills_privileges();
+        self.change_xattr(rq, Write::SetXattr(SetXattr { ino, name, value, mode, kill_set_gid })).await
     }
 
-    /// removexattr(2). 1 RPC.
+    /// removexattr(2). 1 RPC. Names without a class may be there from earlier versions.
     pub async fn removexattr(&self, rq: &Request, ino: Ino, name: Bytes) -> FsResult<()> {
         self.gate_change().await?;
         check_name(&name)?;
-        self.permit(rq, ino, WRITE).await?;
-        self.change_xattr(rq, Write::RemoveXattr(RemoveXattr { ino, name })).await
+        if AclKind::of(&name).is_some() {
+            self.check_acls()?;
+        }
+        self.permit_xattr(rq, ino, &name).await?;
+        match self.change_xattr(rq, Write::RemoveXattr(RemoveXattr { ino, name: name.clone() })).await {
+            Err(FsError::NoData) => Err(absent(&name)),
+            other => other,
+        }
+    }
+
+    /// Whether this is the attribute with capabilities, and the partition will remove it with the next commit, because
+    /// bytes were appended.
+    fn loses_capability(&self, ino: Ino, name: &[u8]) -> bool {
+        name == CAPABILITY && self.data.dirty_attr(ino).is_some_and(|dirty| dirty.appends)
     }
 
     async fn change_xattr(&self, rq: &Request, write: Write) -> FsResult<()> {
+        // An access control list sets the permission bits, too.
+        self.data.commit_attributes(write.route().ino).await?;
         let sent = self.sent(rq);
         match self.mutate(rq, write).await? {
             WriteReply::Attr(attr) => {
@@ -79,7 +170,15 @@ fn check_name(name: &[u8]) -> FsResult<()> {
         [] => Err(FsError::Range),
         n if n.len() > limits::XATTR_NAME_MAX => Err(FsError::Range),
         n if n.contains(&0) => Err(FsError::Invalid),
-        n if n.starts_with(ACL_PREFIX) => Err(FsError::NotSupported),
         _ => Ok(()),
     }
+}
+
+fn has_class(name: &[u8]) -> bool {
+    CLASSES.iter().any(|class| name.starts_with(class))
+}
+
+/// Why there is no attribute of this name.
+fn absent(name: &[u8]) -> FsError {
+    if has_class(name) { FsError::NoData } else { FsError::NotSupported }
 }

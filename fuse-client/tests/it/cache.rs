@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 use bytes::Bytes;
 use fusefs_data_path::ObjectStore;
 use fusefs_fuse_client::vfs::Change;
-use fusefs_types::{FsError, cluster::VolumeSpace, limits, ops::RenameMode};
+use fusefs_types::{FsError, Ino, cluster::VolumeSpace, limits, ops::RenameMode};
 use std::time::Duration;
 
 #[tokio::test]
@@ -198,6 +198,49 @@ async fn a_walk_over_expired_files_asks_for_many_at_once() {
     assert_eq!(a.meta.take_counts().get("getattrs"), None, "one file is no walk");
 }
 
+/// As find, du and rm do in large directories, which they sort by inode number.
+#[tokio::test]
+async fn a_walk_over_unknown_files_asks_for_many_at_once() {
+    let cluster = Cluster::new();
+    let (a, b) = (cluster.client(), cluster.client());
+    let mut files = Vec::new();
+    for i in 0..limits::GETATTR_ALSO_MAX {
+        files.push(a.create(&format!("f{i}")).await.unwrap().0.ino);
+    }
+    for ino in &files {
+        assert_eq!(b.vfs.getattr(&b.rq(), *ino).await.unwrap().0.ino, *ino);
+    }
+    let counts: Vec<_> = b.meta.take_counts().into_iter().collect();
+    assert_eq!(counts, [("getattr", 1), ("getattrs", 1)]);
+}
+
+#[tokio::test]
+async fn one_large_directory_may_have_nearly_all_cached_names() {
+    const NAMES: usize = 1000;
+    let cluster = Cluster::new();
+    let (a, b) = (cluster.client(), cluster.client_with(|s| s.dentries = NAMES));
+    for (dir, files) in [("large", 900), ("other", 300)] {
+        a.mkdir(dir).await.unwrap();
+        for i in 0..files {
+            a.create(&format!("{dir}/f{i}")).await.unwrap();
+        }
+    }
+    let all_exist = async |dir: &str, files: usize| {
+        for i in 0..files {
+            assert!(b.exists(&format!("{dir}/f{i}")).await, "{dir}/f{i}");
+        }
+        b.rpcs()
+    };
+    assert_eq!(b.list("large").await.unwrap().len(), 900);
+    b.meta.take_counts();
+    assert_eq!(all_exist("large", 900).await, 0);
+    assert_eq!(b.list("other").await.unwrap().len(), 300);
+    b.meta.take_counts();
+    assert_eq!(all_exist("other", 300).await, 0, "names of the large one made room");
+    assert!(all_exist("large", 900).await > 0);
+    assert!(b.vfs.stats().dentries <= NAMES, "{:?}", b.vfs.stats());
+}
+
 #[tokio::test]
 async fn open_read_close_of_a_small_file_is_one_rpc() {
     let cluster = Cluster::new();
@@ -284,7 +327,7 @@ async fn df_waits_for_no_partition() {
     let a = Cluster::new().client();
     *a.meta.space.lock() = VolumeSpace { capacity: 1000, inodes: 50, used: 400, used_inodes: 7 };
     a.meta.cut(true);
-    let shown = a.vfs.statfs(&a.rq()).await.unwrap();
+    let shown = a.vfs.statfs(&a.rq(), Ino::ROOT).await.unwrap();
     assert_eq!((shown.bytes, shown.bytes_free, shown.inodes, shown.inodes_free), (1000, 600, 50, 43));
     assert_eq!(a.rpcs(), 0);
 }
@@ -293,22 +336,37 @@ async fn df_waits_for_no_partition() {
 async fn a_full_volume_refuses_writes_and_asks_for_the_count() {
     let a = Cluster::new().client();
     let (attr, fh) = a.create("f").await.unwrap();
-    let write = |len: usize| {
+    let write = |at: u64, len: usize| {
         let a = &a;
-        async move { a.pwrite(attr.ino, fh, 0, &vec![1; len], 0).await }
+        async move { a.pwrite(attr.ino, fh, at, &vec![1; len], 0).await }
     };
-    let recounts = || a.meta.take_counts().get("recount").copied().unwrap_or(0);
-    let space = |capacity, used| *a.meta.space.lock() = VolumeSpace { capacity, used, ..VolumeSpace::default() };
-    write(9).await.unwrap();
-    assert_eq!(recounts(), 0, "unlimited");
-    space(100, 40);
-    write(50).await.unwrap();
-    assert_eq!(recounts(), 0, "far from the end");
-    write(50).await.unwrap();
-    assert_eq!(recounts(), 1, "near the end, as far as one can know here");
-    space(100, 100);
-    assert_eq!(write(1).await, Err(FsError::NoSpace));
-    assert_eq!(recounts(), 1);
-    space(200, 100);
-    write(1).await.unwrap();
+    // Questions to partitions, and to the masters.
+    let asked = || {
+        let counts = a.meta.take_counts();
+        ["statfs", "recount"].map(|name| counts.get(name).copied().unwrap_or(0))
+    };
+    let capacity = |capacity| *a.meta.space.lock() = VolumeSpace { capacity, ..VolumeSpace::default() };
+    write(0, 90_000).await.unwrap();
+    assert_eq!(asked(), [0, 0], "unlimited");
+    capacity(1_000_000);
+    write(0, 90_000).await.unwrap();
+    assert_eq!(asked(), [1, 0]);
+    write(0, 90_000).await.unwrap();
+    assert_eq!(asked(), [0, 0], "far from the end");
+    capacity(100_000);
+    write(0, 90_000).await.unwrap();
+    assert_eq!(asked(), [2, 0], "these bytes replace others, as the partitions say when all are committed");
+    write(90_000, 20_000).await.unwrap();
+    asked();
+    assert_eq!(write(0, 1).await, Err(FsError::NoSpace));
+    assert_eq!(asked(), [2, 1]);
+    assert_eq!(write(0, 1).await, Err(FsError::NoSpace));
+    assert_eq!(asked(), [0, 1], "just counted");
+    capacity(200_000);
+    write(0, 1).await.unwrap();
+    let allocate = |len: u64| {
+        let a = &a;
+        async move { a.vfs.fallocate(&a.rq(), attr.ino, fh, 0, len, 0).await }
+    };
+    assert_eq!((allocate(1000).await, allocate(1 << 20).await), (Ok(()), Err(FsError::NoSpace)));
 }

@@ -3,25 +3,46 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fusefs_data_path::object::MemoryStore;
-use fusefs_fuse_client::meta::{Holders, Meta};
+use fusefs_data_path::{
+    AnswerRecords, Replay,
+    journal::{FILE_BYTES_MIN, FILES_MIN, Journal, JournalSettings, create_files},
+    object::MemoryStore,
+};
+use fusefs_fuse_client::meta::{Holders, Meta, Partitions};
 use fusefs_fuse_client::{
     Vfs, VfsSettings,
+    delegations::{DelegationParts, Delegations},
     vfs::{VfsParts, handle::OpenTable},
 };
-use fusefs_meta_state::{CommandOutcome, LogPos, Partition, PartitionConfig, record::BlobKey, txn::Work};
+use fusefs_meta_state::{
+    Asked, CommandOutcome, Lent, LockQueue, LogPos, Partition, PartitionConfig, WantedLock, record::BlobKey, txn::Work,
+};
 use fusefs_types::{
     Clock, FsError, FsResult, Hlc, Ino, KeyRange, PartitionId, SessionId, Source, Token, VolumeId,
-    cluster::VolumeSpace,
+    answered::{AnsweredBatch, AnsweredBody, BatchAnswer},
+    cluster::{PartitionInfo, VolumeMap, VolumeSpace},
     command::{Body, Command},
     ids::{Incarnation, MountId, OpId, Origin},
+    lock::LockTurn,
     ops::*,
+    quota::{Amount, QuotaStep},
+    stream::CallBack,
     txn::Internal,
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Longest that a test with paused time takes by that.
+const TEST_MAX: std::time::Duration = std::time::Duration::from_secs(200);
+
+/// Does what a test with paused time does. If that would wait for ever, it fails at once.
+pub async fn ends<T>(test: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_MAX, test).await.expect("the test waits for what does not come")
+}
 
 /// A clock that tests push.
 #[derive(Default)]
@@ -29,6 +50,12 @@ pub struct TestClock(AtomicU64);
 
 /// Wall time at boot: 2026.
 const BOOT_WALL_NS: u64 = 1_790_000_000_000_000_000;
+const VOLUME: VolumeId = VolumeId(1);
+/// The only partition.
+const PARTITION: PartitionId = PartitionId(1);
+const HASH_KEY: [u8; 16] = *b"0123456789abcdef";
+/// Pause of a call that a directory of another client is in the way of.
+const RETURN_PAUSE: std::time::Duration = std::time::Duration::from_millis(1);
 
 impl TestClock {
     pub fn advance_ms(&self, ms: u64) {
@@ -50,6 +77,8 @@ struct State {
     p: Partition,
     index: u64,
     blobs: BTreeMap<BlobKey, Bytes>,
+    queue: LockQueue,
+    begun: tokio::time::Instant,
 }
 
 pub struct Cluster {
@@ -58,26 +87,61 @@ pub struct Cluster {
     /// Sessions that are cut off: they cannot say what they hold.
     silent: Mutex<BTreeSet<SessionId>>,
     deaf: AtomicBool,
+    /// Calls that were told that it is their turn.
+    pub told: AtomicU64,
     pub clock: Arc<TestClock>,
     pub store: Arc<MemoryStore>,
+    /// Where clients from now on note what is open, for their successors.
+    pub handles: Mutex<Option<File>>,
+    /// Directory with the journal of the next client, `None` = it has none.
+    pub journal: Mutex<Option<PathBuf>>,
+    /// Clients from now on ask for delegations, if they have a journal.
+    pub delegating: AtomicBool,
+}
+
+/// The journal in a directory, as a client process begins with it. A new one is made where there is none.
+fn open_journal(dir: &Path, mount: MountId, session: SessionId) -> Replay {
+    let files = match create_files(dir, FILES_MIN, FILE_BYTES_MIN) {
+        Ok(files) => {
+            Journal::format(&files, mount, 1).unwrap();
+            files
+        }
+        Err(_) => {
+            let open = |n| File::options().read(true).write(true).open(dir.join(format!("journal.{n}"))).unwrap();
+            (0..FILES_MIN).map(open).collect()
+        }
+    };
+    let journal = Journal::open(files).unwrap();
+    journal.begin_incarnation(1).unwrap();
+    Replay::read(JournalSettings::new(journal), session).unwrap()
 }
 
 impl Cluster {
     pub fn new() -> Arc<Cluster> {
         let p = Partition::new(PartitionConfig {
-            volume: VolumeId(1),
-            partition: PartitionId(1),
+            volume: VOLUME,
+            partition: PARTITION,
             ranges: vec![KeyRange::inos(1, 1 << 40)],
-            hash_key: *b"0123456789abcdef",
+            hash_key: HASH_KEY,
         })
         .unwrap();
         Arc::new(Cluster {
-            state: Mutex::new(State { p, index: 0, blobs: BTreeMap::new() }),
+            state: Mutex::new(State {
+                p,
+                index: 0,
+                blobs: BTreeMap::new(),
+                queue: LockQueue::default(),
+                begun: tokio::time::Instant::now(),
+            }),
             holders: Mutex::default(),
             silent: Mutex::default(),
             deaf: AtomicBool::new(false),
+            told: AtomicU64::new(0),
             clock: Arc::new(TestClock::default()),
             store: Arc::new(MemoryStore::default()),
+            handles: Mutex::default(),
+            journal: Mutex::default(),
+            delegating: AtomicBool::default(),
         })
     }
 
@@ -119,38 +183,124 @@ impl Cluster {
             internal: AtomicU64::new((u64::from(incarnation.0) << 32) | 1),
             cut: AtomicBool::new(false),
             healed: tokio::sync::Notify::new(),
-            journal: AtomicU64::new(1),
+            journal: AtomicU64::new((u64::from(incarnation.0) << 32) | 1),
             replied: Mutex::default(),
             held: tokio::sync::watch::Sender::new(Hold::default()),
             lag: AtomicBool::new(false),
+            copies_refused: Mutex::default(),
+            answers_lost: AtomicU64::new(0),
+            spoilt: AtomicBool::new(false),
+            refuses: AtomicBool::new(false),
+            calls_left: AtomicU64::new(u64::MAX),
         });
         self.internal(Internal::Attach { session, token });
         let mut settings = VfsSettings::new(MountId(session.0), Ino::ROOT);
         change(&mut settings);
         let data = fusefs_data_path::DataSettings::default();
         let (clock, store) = (self.clock.clone(), self.store.clone());
-        let (open, journal) = (OpenTable::default(), None);
-        let parts = VfsParts { settings, meta: meta.clone(), store, data, clock, session, incarnation, open, journal };
+        let open = self.handles.lock().as_ref().map(|file| OpenTable::restore(file.try_clone().unwrap()).unwrap());
+        let open = open.unwrap_or_default();
+        let mut journal = self.journal.lock().take().map(|dir| open_journal(&dir, settings.mount, session));
+        let delegating = journal.as_mut().filter(|_| self.delegating.load(Ordering::Relaxed));
+        let answers: Arc<dyn Meta> = match delegating {
+            Some(journal) => Arc::new(Delegations::new(DelegationParts {
+                meta: meta.clone(),
+                records: AnswerRecords::of(journal),
+                clock: clock.clone(),
+                session,
+                token,
+                volume: VOLUME,
+                hash_key: HASH_KEY,
+                open: open.open_files(0).unwrap(),
+                asks: true,
+                problems: None,
+            })),
+            None => meta.clone(),
+        };
+        let parts = VfsParts { settings, meta: answers, store, data, clock, session, incarnation, open, journal };
         Client { vfs: Arc::new(Vfs::new(parts)), meta, unique: AtomicU64::new(2) }
     }
 
-    /// Applies a command, and tells all clients which locks went, as the event stream would.
+    /// Applies a command, and tells the calls whose turn for a lock has come, as the event stream would.
     fn apply(&self, body: Body) -> CommandOutcome {
         let (outcome, unlocked) = self.state.lock().apply(&self.clock, body);
-        if !unlocked.is_empty() && !self.deaf.load(Ordering::SeqCst) {
-            let all: Vec<_> = self.holders.lock().values().cloned().collect();
-            all.iter().for_each(|h| h.locks_freed(&unlocked));
-        }
+        self.tell_turns(&unlocked);
         outcome
     }
 
-    fn internal(&self, internal: Internal) {
+    fn tell_turns(&self, inos: &[Ino]) {
+        let turns: Vec<WantedLock> = {
+            let mut state = self.state.lock();
+            let (now_ms, State { p, queue, .. }) = (state.now_ms(), &mut *state);
+            inos.iter().flat_map(|ino| queue.turns(p, *ino, now_ms)).collect()
+        };
+        for wanted in turns.iter().filter(|_| !self.deaf.load(Ordering::SeqCst)) {
+            let holder = self.holders.lock().get(&wanted.session).cloned();
+            let turn = LockTurn { ino: wanted.ino, owner: Some(wanted.owner) };
+            holder.iter().for_each(|holder| holder.locks_freed(&[turn]));
+            self.told.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// Asks sessions for directories that are in the way of a request; false = there are none.
+    fn call_back(&self, in_the_way: impl FnOnce(&Partition) -> Vec<Lent>) -> bool {
+        let lent = in_the_way(&self.state.lock().p);
+        for Lent { dir, delegation, session } in &lent {
+            let holder = self.holders.lock().get(session).cloned();
+            let asked = CallBack { group: PARTITION, delegation: *delegation, dirs: vec![*dir], all: false };
+            holder.iter().for_each(|holder| holder.called_back(&asked));
+        }
+        !lent.is_empty()
+    }
+
+    /// A new leader: it remembers no call that waits.
+    pub fn forget_waiters(&self) {
+        self.state.lock().queue = LockQueue::default();
+    }
+
+    pub fn internal(&self, internal: Internal) {
         self.apply(Body::Internal(internal));
+    }
+
+    /// The next client answers changes of names by itself. Its journal is in the returned directory.
+    pub fn delegate(&self) -> tempfile::TempDir {
+        self.raise();
+        self.delegating.store(true, Ordering::Relaxed);
+        let journal = tempfile::tempdir().unwrap();
+        *self.journal.lock() = Some(journal.path().into());
+        journal
+    }
+
+    /// The masters know that all metanodes are of this version.
+    pub fn raise(&self) {
+        self.internal(Internal::SetLevel { level: fusefs_meta_state::LEVEL });
+        self.internal(Internal::Quota(QuotaStep::Sort { sorted: None }));
+    }
+
+    /// The partition had a leader whose clock is ahead: its stamps stay so until time has caught up.
+    pub fn lead_ahead(&self, ms: u64) {
+        let ahead = TestClock::default();
+        ahead.advance_ms(self.clock.boot_ns() / 1_000_000 + ms);
+        let level = fusefs_meta_state::LEVEL;
+        self.state.lock().apply(&ahead, Body::Internal(Internal::SetLevel { level }));
     }
 
     /// The master ends a session.
     pub fn end(&self, session: SessionId) {
         self.internal(Internal::EndSession { session, revoked: true });
+    }
+
+    /// Gives a directory a quota, as `fusefs quota set` does, and does the leader's work for it.
+    pub fn set_quota(&self, top: Ino, limit: Amount) {
+        let step = |step| self.internal(Internal::Quota(step));
+        step(QuotaStep::Limit { top, limit: Some(limit) });
+        let known = self.state.lock().p.read(SessionId(0), &Read::Quotas { project: 0 });
+        let Ok(ReadReply::Quotas(trees)) = known else { panic!("{known:?}") };
+        let project = trees.iter().find(|tree| tree.top == top).unwrap().project;
+        step(QuotaStep::Top { top, project });
+        while self.state.lock().p.txn_work().contains(&Work::Sort) {
+            step(QuotaStep::Sort { sorted: None });
+        }
     }
 
     /// All locks on an inode.
@@ -203,6 +353,24 @@ impl Cluster {
 }
 
 impl State {
+    fn now_ms(&self) -> u64 {
+        self.begun.elapsed().as_millis() as u64
+    }
+    /// Whether a call may try to lock, as far as earlier ones are concerned.
+    fn may_try(&mut self, wanted: &WantedLock) -> bool {
+        let now_ms = self.now_ms();
+        self.queue.may_try(&self.p, wanted, now_ms)
+    }
+    /// The question of a call that waits for a lock.
+    fn ask_for_turn(&mut self, wanted: &WantedLock, ask: LockAsk) -> FsResult<ReadReply> {
+        let LockAsk::Waits { ticket } = ask else {
+            self.queue.leave(wanted);
+            return Ok(ReadReply::Lock { held: None, ticket: 0 });
+        };
+        let look = (self.queue.enter(0), self.now_ms());
+        let (held, ticket) = self.queue.ask(&self.p, wanted, ticket, look)?;
+        Ok(ReadReply::Lock { held, ticket })
+    }
     fn apply(&mut self, clock: &TestClock, body: Body) -> (CommandOutcome, Vec<Ino>) {
         self.index += 1;
         let command = Command { stamp: Hlc(clock.wall_ns()), level: 1, body };
@@ -252,6 +420,16 @@ pub struct FakeMeta {
     pub replied: Mutex<Vec<u64>>,
     held: tokio::sync::watch::Sender<Hold>,
     lag: AtomicBool,
+    /// How its metanodes refuse copyrange, which some of them do not know.
+    pub copies_refused: Mutex<Option<FsError>>,
+    /// So many answers to batches will not arrive.
+    pub answers_lost: AtomicU64,
+    /// The first operation of the next batch is another one when it arrives, which the partition must refuse.
+    pub spoilt: AtomicBool,
+    /// Batches with operations are refused as they are.
+    pub refuses: AtomicBool,
+    /// This client's machine loses its power after so many calls.
+    pub calls_left: AtomicU64,
 }
 
 /// Turns of the runtime that a call takes with [`FakeMeta::set_lag`].
@@ -264,6 +442,8 @@ pub struct Hold {
     pub reads: bool,
     /// Mutations wait before they are executed.
     pub writes: bool,
+    /// The same only for commits of file data.
+    pub commits: bool,
     /// Mutations are executed, but their replies wait.
     pub replies: bool,
 }
@@ -289,6 +469,10 @@ impl FakeMeta {
         self.healed.notify_waiters();
     }
     async fn through(&self) {
+        let less = |left: u64| left.checked_sub(1);
+        if self.calls_left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, less).is_err() {
+            std::future::pending::<()>().await;
+        }
         loop {
             let healed = self.healed.notified();
             if !self.cut.load(Ordering::SeqCst) {
@@ -321,13 +505,34 @@ impl FakeMeta {
 impl Meta for FakeMeta {
     async fn write(&self, op: OpId, write: Write) -> FsResult<WriteReply> {
         self.count(write.name());
-        self.pass(|h| h.writes).await;
-        // These processes have no journal whose numbers would go on from one to the next.
-        let apart = if op.origin == Origin::Journal { u64::from(self.token.incarnation.0) << 40 } else { 0 };
-        let op = OpId { number: op.number | apart, ..op };
+        let is_commit = matches!(write, Write::Commit(_));
+        self.pass(|h| h.writes || (h.commits && is_commit)).await;
         let caller = Caller { session: self.session, token: self.token, op, acks: vec![] };
         self.through().await;
-        let outcome = self.cluster.apply(Body::Client(caller, write));
+        let refused = *self.copies_refused.lock();
+        if let (Some(error), Write::CopyRange(_)) = (refused, &write) {
+            return Err(error);
+        }
+        let wanted = WantedLock::of(self.session, &write);
+        if let Some(wanted) = &wanted
+            && !self.cluster.state.lock().may_try(wanted)
+        {
+            return Ok(WriteReply::LockBlocked(wanted.as_held()));
+        }
+        let outcome = loop {
+            let outcome = self.cluster.apply(Body::Client(caller.clone(), write.clone()));
+            let waits = matches!(outcome, CommandOutcome::Client(Err(FsError::Conflict)))
+                && self.cluster.call_back(|p| p.in_the_way(Asked::Write(&write)));
+            if !waits {
+                break outcome;
+            }
+            tokio::time::sleep_until(tokio::time::Instant::now() + RETURN_PAUSE).await;
+        };
+        if let Some(wanted) = &wanted
+            && !matches!(outcome, CommandOutcome::Client(Ok(WriteReply::LockBlocked(_))))
+        {
+            self.cluster.state.lock().queue.leave(wanted);
+        }
         self.cluster.settle();
         self.pass(|h| h.replies).await;
         match outcome {
@@ -343,9 +548,22 @@ impl Meta for FakeMeta {
         self.count(read.name());
         self.through().await;
         self.pass(|h| h.reads).await;
-        let state = self.cluster.state.lock();
-        let reply = state.read(self.session, &read);
+        let is_own = |lent: &Lent| lent.session == self.session;
+        let in_the_way = |p: &Partition| p.in_the_way(Asked::Read(&read)).into_iter().filter(|l| !is_own(l)).collect();
+        while self.cluster.call_back(in_the_way) {
+            tokio::time::sleep_until(tokio::time::Instant::now() + RETURN_PAUSE).await;
+        }
+        let mut state = self.cluster.state.lock();
+        let reply = match read {
+            Read::GetLock { ino, owner, start, end, write, ask } if ask != LockAsk::Once => {
+                state.ask_for_turn(&WantedLock { ino, session: self.session, owner, start, end, write }, ask)
+            }
+            _ => state.read(self.session, &read),
+        };
         drop(state);
+        if let Read::GetLock { ino, ask: LockAsk::Leaves, .. } = read {
+            self.cluster.tell_turns(&[ino]);
+        }
         self.cluster.settle();
         fusefs_meta_client::passes(reply?)
     }
@@ -359,6 +577,9 @@ impl Meta for FakeMeta {
     fn recount(&self) -> bool {
         self.count("recount");
         true
+    }
+    fn level(&self, _ino: Ino) -> u32 {
+        self.cluster.state.lock().p.level()
     }
     fn lease_valid(&self) -> bool {
         self.leased.load(Ordering::SeqCst)
@@ -383,6 +604,45 @@ impl Meta for FakeMeta {
         self.cluster.holders.lock().insert(self.session, holders.clone());
         self.cluster.silent.lock().remove(&self.session);
         self.cluster.settle();
+    }
+}
+
+#[async_trait]
+impl Partitions for FakeMeta {
+    fn map(&self) -> VolumeMap {
+        let ranges = self.cluster.state.lock().p.ranges().iter().copied().collect();
+        let partition = PartitionInfo { id: PARTITION, volume: VOLUME, ranges, members: Vec::new(), leader: None };
+        VolumeMap { volume: VOLUME, generation: 1, partitions: vec![partition] }
+    }
+    async fn send_answered(
+        &self,
+        _partition: PartitionId,
+        batch: &AnsweredBatch,
+        _opened: &[Ino],
+    ) -> FsResult<BatchAnswer> {
+        self.count("answered");
+        self.pass(|h| h.writes).await;
+        self.through().await;
+        if self.refuses.load(Ordering::SeqCst) && !batch.ops.is_empty() {
+            return Err(FsError::AccessDenied);
+        }
+        let mut batch = batch.clone();
+        if let Some(first) = batch.ops.first_mut().filter(|_| self.spoilt.swap(false, Ordering::SeqCst)) {
+            let name = fusefs_types::Name::new("never made").unwrap();
+            first.body = AnsweredBody::Write(Write::Unlink(Unlink { parent: Ino::ROOT, name, directory: false }));
+        }
+        let outcome = self.cluster.apply(Body::Answered(batch));
+        self.cluster.settle();
+        self.pass(|h| h.replies).await;
+        let CommandOutcome::Answered(answer) = outcome else { panic!("{outcome:?}") };
+        if let Ok(answer) = &answer {
+            assert_eq!(answer.differs, 0, "the partition has another result than the application was told");
+        }
+        let lost = |left: u64| left.checked_sub(1);
+        match self.answers_lost.fetch_update(Ordering::SeqCst, Ordering::SeqCst, lost) {
+            Ok(_) => Err(FsError::Unavailable),
+            Err(_) => answer,
+        }
     }
 }
 

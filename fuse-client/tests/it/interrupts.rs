@@ -43,7 +43,7 @@ fn a_killed_application_ends_while_the_cluster_is_away() {
             (s.interrupt_patience, s.close_timeout) = (hour, hour);
         };
         let process = Process::start_with(&cluster, &kept, patient);
-        process.client.meta.hold(Hold { reads: true, writes: true, replies: false });
+        process.client.meta.hold(Hold { reads: true, writes: true, ..Hold::default() });
         cluster.clock.advance_ms(1001);
         let asking = run("cat", &[], &dir.path().join("absent"));
         until("the question waits", || process.serving.waiting() == 1);

@@ -1,7 +1,7 @@
 //! The same random workload on the vfs and on a local directory: every outcome and the whole tree must be the same.
 
 use crate::cluster::{Client, Cluster};
-use crate::rng::{Random, seeds};
+use crate::rng::{Random, delegates, seeds};
 use fusefs_fuse_client::vfs::Change;
 use fusefs_types::{
     FileKind, FsResult, Ino, Time,
@@ -242,6 +242,7 @@ async fn random_operations_do_what_a_local_directory_does() {
     for seed in seeds(12) {
         let dir = tempfile::tempdir().unwrap();
         let cluster = Cluster::new();
+        let _journal = delegates(seed, 3).then(|| cluster.delegate());
         // Tiny caches for half of the seeds: eviction must not be visible.
         let a = cluster.client_with(|s| {
             if seed % 2 == 0 {
@@ -311,6 +312,30 @@ async fn large_sparse_and_preallocated_files_have_the_right_bytes() {
     let bytes = b.get("copy").await.unwrap();
     assert!(bytes.len() == 5 + (3 << 20) && all(&bytes[..5], 0) && all(&bytes[5..5 + (1 << 20)], 7));
     assert!(all(&bytes[5 + (1 << 20)..5 + (2 << 20)], 0));
+}
+
+#[tokio::test]
+async fn a_file_may_end_at_the_last_byte_that_there_is() {
+    use fusefs_fuse_client::vfs::{SEEK_DATA, SEEK_HOLE};
+    const END: u64 = fusefs_types::limits::FILE_SIZE_MAX;
+    let cluster = Cluster::new();
+    let (a, b) = (cluster.client(), cluster.client());
+    let (attr, fh) = a.create("f").await.unwrap();
+    assert_eq!(a.pwrite(attr.ino, fh, END - 3, b"end", 0).await, Ok(3));
+    assert_eq!(a.pread(attr.ino, fh, END - 4096, 4096).await.unwrap()[4093..], *b"end", "before it is committed");
+    a.close(attr.ino, fh).await.unwrap();
+    let (ino, fh) = b.open("f", libc::O_RDWR).await.unwrap();
+    assert_eq!(b.walk("f").await.unwrap().size, END);
+    let last = b.pread(ino, fh, END - 5000, 1 << 20).await.unwrap();
+    assert!(last.len() == 5000 && last[..4997].iter().all(|byte| *byte == 0) && last[4997..] == *b"end");
+    let seek = async |from, whence| b.vfs.lseek(&b.rq(), ino, from, whence).await;
+    assert_eq!((seek(0, SEEK_DATA).await, seek(END - 3, SEEK_HOLE).await), (Ok(END - 3), Ok(END)));
+    let too_big = Err(fusefs_types::FsError::FileTooBig);
+    assert_eq!(b.pwrite(ino, fh, END - 2, b"end", 0).await, too_big);
+    assert_eq!(b.truncate("f", END + 1).await.map(|_| 0), too_big);
+    b.truncate("f", END - 2).await.unwrap();
+    assert_eq!(b.pread(ino, fh, END - 4, 9).await.unwrap(), &b"\0e"[..]);
+    b.close(ino, fh).await.unwrap();
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! flock and fcntl locks of several mounts. Time is paused: it moves only when nothing else can, so that "without
 //! waiting for the poll" means that none has passed.
 
-use crate::cluster::{Client, Cluster};
+use crate::cluster::{Client, Cluster, Hold};
 use async_trait::async_trait;
 use fusefs_fuse_client::vfs::{Change, KernelCaches, LockFlags, Request, VfsLock};
 use fusefs_types::{
@@ -10,7 +10,10 @@ use fusefs_types::{
     ops::SetTime,
 };
 use parking_lot::Mutex;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::{task::JoinHandle, time::Instant};
 
 const P: u64 = 0x1111;
@@ -93,6 +96,199 @@ async fn a_lost_event_costs_at_most_a_second() {
     a.setlk(ino, all(P, LockOp::Unlock), true).await.unwrap();
     waiter.await.unwrap().unwrap();
     assert!(since.elapsed() <= Duration::from_secs(1), "{:?}", since.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_of_two_mounts_are_served_in_order_and_without_a_herd() {
+    const WAITERS: u64 = 40;
+    for flock in [true, false] {
+        let cluster = Cluster::new();
+        let ((a, b), holder) = (two(&cluster), cluster.client());
+        let ino = a.put("f", b"x").await.unwrap();
+        holder.setlk(ino, all(P, LockOp::Write), flock).await.unwrap();
+        let (served, mut tasks) = (Arc::new(Mutex::new(Vec::new())), Vec::new());
+        for n in 0..WAITERS {
+            let (client, served) = (if n % 2 == 0 { a.clone() } else { b.clone() }, served.clone());
+            tasks.push(tokio::spawn(async move {
+                let lock = |op| all(0x100 + n, op);
+                client.vfs.setlk(&client.rq(), ino, 0, lock(LockOp::Write), flock, true).await.unwrap();
+                served.lock().push(n);
+                client.setlk(ino, lock(LockOp::Unlock), flock).await.unwrap();
+            }));
+            quiet().await;
+        }
+        let asked = |name: &str| -> u64 {
+            [&a, &b].iter().flat_map(|c| c.counts()).filter(|(asked, _)| *asked == name).map(|(_, n)| n).sum()
+        };
+        assert_eq!(asked("setlock"), WAITERS, "each has tried once");
+        holder.setlk(ino, all(P, LockOp::Unlock), flock).await.unwrap();
+        for task in tasks {
+            task.await.unwrap();
+        }
+        assert_eq!(*served.lock(), (0..WAITERS).collect::<Vec<_>>());
+        let told = cluster.told.load(Ordering::SeqCst);
+        assert_eq!((told, asked("setlock")), (WAITERS, 2 * WAITERS), "one event, one attempt and one unlock for each");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_has_gone_holds_up_no_other() {
+    let cluster = Cluster::new();
+    let (a, b) = two(&cluster);
+    let ino = a.put("f", b"x").await.unwrap();
+    for (killed, most) in [(false, Duration::from_millis(150)), (true, Duration::from_secs(4))] {
+        a.setlk(ino, all(P, LockOp::Write), true).await.unwrap();
+        let (gone, rq) = b.setlkw(ino, all(P, LockOp::Write), true);
+        quiet().await;
+        let (waiter, _) = b.setlkw(ino, all(Q, LockOp::Write), true);
+        quiet().await;
+        if killed {
+            gone.abort();
+        } else {
+            rq.interrupt.raise();
+        }
+        let _ = gone.await;
+        quiet().await;
+        let since = Instant::now();
+        a.setlk(ino, all(P, LockOp::Unlock), true).await.unwrap();
+        waiter.await.unwrap().unwrap();
+        assert!(since.elapsed() <= most, "killed {killed}: {:?}", since.elapsed());
+        b.setlk(ino, all(Q, LockOp::Unlock), true).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_goes_on_after_a_signal_keeps_its_place() {
+    let cluster = Cluster::new();
+    let (a, b) = two(&cluster);
+    let ino = a.put("f", b"x").await.unwrap();
+    a.setlk(ino, all(P, LockOp::Write), true).await.unwrap();
+    let (first, rq) = b.setlkw(ino, all(P, LockOp::Write), true);
+    quiet().await;
+    let (second, _) = b.setlkw(ino, all(Q, LockOp::Write), true);
+    quiet().await;
+    rq.interrupt.raise();
+    assert_eq!(first.await.unwrap(), Err(FsError::Interrupted));
+    // The kernel begins it again when the signal was handled.
+    let (again, _) = b.setlkw(ino, all(P, LockOp::Write), true);
+    tokio::time::sleep_until(Instant::now() + Duration::from_secs(1)).await;
+    a.setlk(ino, all(P, LockOp::Unlock), true).await.unwrap();
+    quiet().await;
+    assert!(again.is_finished() && !second.is_finished());
+    b.setlk(ino, all(P, LockOp::Unlock), true).await.unwrap();
+    second.await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_come_again_to_a_new_leader() {
+    let cluster = Cluster::new();
+    let (a, b) = two(&cluster);
+    let ino = a.put("f", b"x").await.unwrap();
+    a.setlk(ino, all(P, LockOp::Write), true).await.unwrap();
+    let waiters = [P, Q].map(|owner| b.setlkw(ino, all(owner, LockOp::Read), true).0);
+    quiet().await;
+    cluster.forget_waiters();
+    let since = Instant::now();
+    a.setlk(ino, all(P, LockOp::Unlock), true).await.unwrap();
+    for waiter in waiters {
+        waiter.await.unwrap().unwrap();
+    }
+    assert!(since.elapsed() <= Duration::from_secs(1), "{:?}", since.elapsed());
+}
+
+/// A thread that waits in fcntl with this command, as long as the tests run.
+#[cfg(target_os = "linux")]
+fn blocked_thread(command: i32) -> u32 {
+    use nix::fcntl::{FcntlArg, fcntl};
+    let whole = libc::flock { l_type: libc::F_WRLCK as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let other = file.reopen().unwrap();
+    let holder = file.into_file();
+    fcntl(&holder, FcntlArg::F_OFD_SETLK(&whole)).unwrap();
+    let (tell, told) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let _holder = holder;
+        tell.send(std::fs::read_link("/proc/thread-self").unwrap()).unwrap();
+        let wait = if command == libc::F_SETLKW { FcntlArg::F_SETLKW(&whole) } else { FcntlArg::F_OFD_SETLKW(&whole) };
+        let _ = fcntl(&other, wait);
+    });
+    let thread = told.recv().unwrap().file_name().unwrap().to_str().unwrap().to_owned();
+    let call = || std::fs::read_to_string(format!("/proc/{thread}/syscall")).unwrap();
+    while !call().contains(&format!(" {command:#x} ")) {
+        std::thread::yield_now();
+    }
+    thread.parse().unwrap()
+}
+
+/// F_SETLKW of a thread that waits for long.
+#[cfg(target_os = "linux")]
+fn wait_in(thread: u32, client: &Arc<Client>, ino: Ino, lock: VfsLock) -> JoinHandle<FsResult<()>> {
+    let (client, mut rq) = (client.clone(), client.rq());
+    rq.thread = thread;
+    tokio::spawn(async move { client.vfs.setlk(&rq, ino, 0, lock, false, true).await })
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(start_paused = true)]
+async fn one_of_two_processes_that_wait_for_each_other_gets_edeadlk() {
+    for command in [libc::F_SETLKW, libc::F_OFD_SETLKW] {
+        let thread = blocked_thread(command);
+        let cluster = Cluster::new();
+        let (a, b) = two(&cluster);
+        let ino = a.put("f", b"x").await.unwrap();
+        a.setlk(ino, part(P, 0, 0, LockOp::Write), false).await.unwrap();
+        b.setlk(ino, part(Q, 1, 1, LockOp::Write), false).await.unwrap();
+        let mut first = wait_in(thread, &a, ino, part(P, 1, 1, LockOp::Write));
+        let mut second = wait_in(thread, &b, ino, part(Q, 0, 0, LockOp::Write));
+        let either = async {
+            tokio::select! {
+                result = &mut first => (result.unwrap(), true),
+                result = &mut second => (result.unwrap(), false),
+            }
+        };
+        let ended = tokio::time::timeout(Duration::from_secs(60), either).await;
+        if command == libc::F_OFD_SETLKW {
+            assert!(ended.is_err(), "another process may have the open file, too, and unlock it: {ended:?}");
+            continue;
+        }
+        let (result, is_first) = ended.unwrap();
+        assert_eq!(result, Err(FsError::Deadlock));
+        // The other one goes on when this one gives up what it has.
+        let (client, owner, other) = if is_first { (&a, P, second) } else { (&b, Q, first) };
+        client.setlk(ino, all(owner, LockOp::Unlock), false).await.unwrap();
+        other.await.unwrap().unwrap();
+    }
+}
+
+/// Another thread is in close(2) or fcntl(2) meanwhile: the lock goes as soon as the data is committed.
+#[cfg(target_os = "linux")]
+#[tokio::test(start_paused = true)]
+async fn no_call_gets_edeadlk_while_its_process_gives_the_lock_up() {
+    let thread = blocked_thread(libc::F_SETLKW);
+    for closes in [true, false] {
+        let cluster = Cluster::new();
+        let (a, b) = two(&cluster);
+        a.put("f", b"x").await.unwrap();
+        let (ino, fh) = a.open("f", libc::O_RDWR).await.unwrap();
+        a.setlk(ino, part(P, 0, 0, LockOp::Write), false).await.unwrap();
+        b.setlk(ino, part(Q, 1, 1, LockOp::Write), false).await.unwrap();
+        let first = wait_in(thread, &a, ino, part(P, 1, 1, LockOp::Write));
+        let second = wait_in(thread, &b, ino, part(Q, 0, 0, LockOp::Write));
+        quiet().await;
+        a.meta.hold(Hold { writes: true, ..Hold::default() });
+        a.pwrite(ino, fh, 0, b"y", 0).await.unwrap();
+        let client = a.clone();
+        let giving = tokio::spawn(async move {
+            if closes { client.flush_by(ino, P).await } else { client.setlk(ino, all(P, LockOp::Unlock), false).await }
+        });
+        tokio::time::sleep_until(Instant::now() + Duration::from_secs(20)).await;
+        assert!(!first.is_finished() && !second.is_finished(), "closes: {closes}");
+        a.meta.hold(Hold::default());
+        second.await.unwrap().unwrap();
+        giving.await.unwrap().unwrap();
+        b.setlk(ino, all(Q, LockOp::Unlock), false).await.unwrap();
+        first.await.unwrap().unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,19 +1,30 @@
 //! The vfs on one real partition in this process, and a real mount of the same.
 
+mod acls;
+mod atimes;
+mod attributes;
 mod cache;
+mod closes;
 mod cluster;
+mod data;
+mod delegations;
 #[cfg(target_os = "linux")]
 mod interrupts;
 #[cfg(target_os = "linux")]
 mod kmount;
 mod local;
+mod lock_circles;
 mod locks;
 #[cfg(target_os = "linux")]
 mod mounted;
+mod quotas;
 #[cfg(target_os = "linux")]
 mod restarts;
 #[cfg(target_os = "linux")]
 mod resume;
 mod rng;
+mod trash;
 mod tree;
 mod two;
+#[cfg(target_os = "linux")]
+mod under_way;

@@ -4,7 +4,7 @@
 use crate::cluster::{Client, Cluster};
 use crate::kmount::Kept;
 use crate::local::{Op, STEPS, assert_same, on_directory, random_op, tree_of_directory};
-use crate::rng::{Random, seeds};
+use crate::rng::{Random, delegates, seeds};
 use fusefs_fuse_client::VfsSettings;
 use fusefs_fuse_client::fuse::kernel::{InitOptions, Locks, Serving};
 use fusefs_fuse_client::fuse::{Mounted, mount, mount_filesystem, passthrough};
@@ -81,18 +81,24 @@ struct Rig {
     cluster: Arc<Cluster>,
     dir: tempfile::TempDir,
     runtime: tokio::runtime::Runtime,
+    _journal: Option<tempfile::TempDir>,
 }
 
 impl Rig {
     fn new(transport: Transport) -> Rig {
+        Rig::with(transport, false)
+    }
+    /// `delegates`: the mount answers changes of names by itself.
+    fn with(transport: Transport, delegates: bool) -> Rig {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let inside = runtime.enter();
         let cluster = Cluster::new();
+        let _journal = delegates.then(|| cluster.delegate());
         let client = cluster.client();
         drop(inside);
         let dir = tempfile::tempdir().unwrap();
         let mounted = AnyMount::new(transport, &client, dir.path(), runtime.handle());
-        Rig { transport, mounted: Some(mounted), cluster, dir, runtime }
+        Rig { transport, mounted: Some(mounted), cluster, dir, runtime, _journal }
     }
     fn path(&self) -> &Path {
         self.dir.path()
@@ -363,7 +369,8 @@ fn random_operations_through_the_kernel_do_what_a_local_directory_does() {
         return;
     }
     for (i, seed) in seeds(4).into_iter().enumerate() {
-        let mut rig = Rig::new(TRANSPORTS[i % TRANSPORTS.len()]);
+        let transport = TRANSPORTS[i % TRANSPORTS.len()];
+        let mut rig = Rig::with(transport, transport != Transport::Fuser && delegates(seed, 4));
         let local = tempfile::tempdir().unwrap();
         let mut rng = Random::new(seed);
         for step in 0..STEPS {

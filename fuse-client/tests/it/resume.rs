@@ -5,8 +5,7 @@ use crate::cluster::{Client, Cluster, Hold};
 use crate::kmount::{DEADLINE, Kept, unmount};
 use crate::mounted::usable;
 use fusefs_fuse_client::fuse::kernel::{
-    InitOptions, InitRecord, Notification, Recovery, ServeSettings, Serving, handshake, handshake_in_slots, poison,
-    serve,
+    InitOptions, InitRecord, Notification, Recovery, ServeSettings, Serving, handshake_in_slots, poison, serve,
 };
 use fusefs_mount_host::slot_file::SlotFile;
 use fusefs_types::{Ino, ids::MountId};
@@ -180,7 +179,7 @@ fn killed_once(slots: bool, dedupe: bool) -> Vec<(&'static str, io::Result<()>)>
     until("the changes wait", || first.serving.waiting() == apps.len());
     // Everything known has become old: questions have to be asked, and are not answered.
     cluster.clock.advance_ms(1001);
-    meta.hold(Hold { reads: true, replies: true, writes: false });
+    meta.hold(Hold { reads: true, replies: true, ..Hold::default() });
     apps.extend(questions(&root, &written, &read));
     until("all wait", || first.serving.waiting() == apps.len());
     let waiting = apps.len() as u64;
@@ -259,11 +258,8 @@ fn an_unanswered_init_is_answered_by_the_next() {
                 *kept = Some(record.clone());
                 Err(io::Error::other("died"))
             };
-            if slots {
-                handshake_in_slots(device_fd(), InitOptions::default(), file.try_clone().unwrap(), true, keep)
-            } else {
-                handshake(device_fd(), keep)
-            }
+            // Without `slots` as well, since newer kernels send requests again only after the answer to INIT.
+            handshake_in_slots(device_fd(), InitOptions::default(), file.try_clone().unwrap(), slots, keep)
         };
         // The first died before its record was kept, the second before its reply was written.
         let (mut lost, mut kept) = (None, None);

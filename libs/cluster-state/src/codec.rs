@@ -8,8 +8,8 @@ use fusefs_types::{
     StoreId, Token, VolumeId,
     auth::{AccessClaim, AccessRole},
     cluster::{
-        AccessMode, Duty, NodeRecord, ProbeCheck, Publication, PublishSpec, StoreKind, StoreRecord, VolumeSpec,
-        VolumeState,
+        AccessMode, Duty, NodeRecord, ProbeCheck, Publication, PublishSpec, StoreKind, StoreRecord, StoreSts,
+        VolumeSpec, VolumeState,
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -245,6 +245,7 @@ pack_struct!(RangeKey { ino, sub });
 pack_struct!(KeyRange { start, end });
 pack_struct!(ProbeCheck { name, ok, required, detail });
 pack_struct!(StoreRecord { id, name, kind, endpoint, region, bucket, prefix, path_style, credential, probe });
+pack_struct!(StoreSts { endpoint, role });
 pack_struct!(NodeRecord { id, addr, host, capacity, memory, feature_level });
 pack_struct!(VolumeSpec { name, store, capacity, inodes, partitions, replicas, labels });
 

@@ -8,7 +8,7 @@ use crate::{
 };
 use fusefs_types::{
     ClusterId, FsError, KeyRange, MountId, NodeId, PartitionId, ReplicaId, SessionId, StoreId, Token, VolumeId,
-    cluster::{Duty, NodeRecord, ProbeCheck, Publication, PublishSpec, StoreRecord, VolumeSpec},
+    cluster::{Duty, NodeRecord, ProbeCheck, Publication, PublishSpec, StoreRecord, StoreSts, VolumeSpec},
 };
 
 /// Version byte in front of every packed command.
@@ -257,6 +257,11 @@ pub enum ClusterCommand {
     AddToken(AccessRecord),
     /// Access token, taken back.
     RevokeToken(u64),
+    /// For how many seconds a volume keeps what is removed.
+    SetTrash((VolumeId, u64)),
+    /// Where mounts of a store get keys for their volume alone; None = they get the store's own. It may come before the
+    /// store, which then has it from the start.
+    SetSts((StoreId, Option<StoreSts>)),
 }
 
 pack_struct!(RemoveStore { store, force });
@@ -313,6 +318,8 @@ pack_enum!(ClusterCommand {
     68 => SetZone((NodeId, String)),
     80 => AddToken(AccessRecord),
     81 => RevokeToken(u64),
+    94 => SetTrash((VolumeId, u64)),
+    102 => SetSts((StoreId, Option<StoreSts>)),
 });
 
 impl ClusterCommand {
@@ -338,6 +345,8 @@ impl ClusterCommand {
     /// it when all of them know it.
     pub fn level(&self) -> u32 {
         match self {
+            ClusterCommand::SetTrash(_) => level::TRASH,
+            ClusterCommand::SetSts(_) => level::VOLUME_KEYS,
             ClusterCommand::AddToken(_) | ClusterCommand::RevokeToken(_) => level::ACCESS_AND_RECOVERY,
             ClusterCommand::SetZone(_) => level::ZONES,
             ClusterCommand::StartMove(c) if c.why.spreads() => level::ZONES,

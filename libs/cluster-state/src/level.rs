@@ -3,7 +3,7 @@
 //! the next one. Until then the masters can go back to the version before.
 
 /// Newest level of log commands that this binary knows.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 /// Level of a new cluster.
 pub const FIRST: u32 = 1;
 /// From this one on replicas move, and the snapshot has what belongs to it.
@@ -18,3 +18,7 @@ pub const MASTERS: u32 = 4;
 /// - a partition that has lost most of its replicas can go on with one of them;
 /// - a metanode that is to stay is not removed. Earlier masters would remove it, so all do below this level.
 pub const ACCESS_AND_RECOVERY: u32 = 5;
+/// From this one on it can be set how long a volume keeps what is removed.
+pub const TRASH: u32 = 6;
+/// From this one on the objects of a new volume have a prefix of their own, and mounts may get keys for it alone.
+pub const VOLUME_KEYS: u32 = 6;

@@ -23,7 +23,7 @@ pub use view::store_place;
 use codec::pack_struct;
 use fusefs_types::{
     ClusterId, NodeId, PartitionId, ReplicaId, SessionId, StoreId, VolumeId,
-    cluster::{Duty, NodeRecord, Publication, StoreRecord},
+    cluster::{Duty, NodeRecord, Publication, StoreRecord, StoreSts},
 };
 use record::{AccessRecord, Doomed, Move, Partition, PublicationKey, Session, Sweep, Volume};
 use std::collections::BTreeMap;
@@ -60,6 +60,11 @@ pub struct ClusterState {
     zones: BTreeMap<NodeId, String>,
     /// Access tokens by their ids. `snapshot.rs` leaves them out before [`level::ACCESS_AND_RECOVERY`].
     tokens: BTreeMap<u64, AccessRecord>,
+    /// First volume whose objects have a prefix of their own; 0 = none has. `snapshot.rs` leaves this and what follows
+    /// out before [`level::VOLUME_KEYS`].
+    prefixes_from: VolumeId,
+    /// Where mounts of a store get keys for their volume alone. Those of other stores get the store's own.
+    sts: BTreeMap<StoreId, StoreSts>,
 }
 
 pack_struct!(ClusterState {
@@ -85,6 +90,8 @@ pack_struct!(ClusterState {
     wishes,
     zones,
     tokens,
+    prefixes_from,
+    sts,
 });
 
 impl Default for ClusterState {
@@ -119,6 +126,8 @@ impl ClusterState {
             wishes: BTreeMap::new(),
             zones: BTreeMap::new(),
             tokens: BTreeMap::new(),
+            prefixes_from: VolumeId(0),
+            sts: BTreeMap::new(),
         }
     }
 }

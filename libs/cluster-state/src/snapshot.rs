@@ -6,7 +6,7 @@ use crate::{
 };
 use fusefs_types::{
     NodeId, PartitionId, StoreId, VolumeId,
-    cluster::{Duty, Publication},
+    cluster::{Duty, Publication, StoreSts},
 };
 use std::{
     collections::BTreeMap,
@@ -14,9 +14,11 @@ use std::{
 };
 
 const MAGIC: &[u8; 4] = b"FFMS";
-/// Version 6 has the access tokens at its end. It is written from [`level::ACCESS_AND_RECOVERY`] on: until then there
-/// may be masters that read only the others.
-const VERSION: u8 = 6;
+/// Version 7 has at its end which volumes have a prefix of their own, and where mounts get keys for it. It is written
+/// from [`level::VOLUME_KEYS`] on: until then there may be masters that read only the others.
+const VERSION: u8 = 7;
+/// Version 6 has the access tokens at its end. It is written from [`level::ACCESS_AND_RECOVERY`] on.
+const VERSION_6: u8 = 6;
 /// Version 5 has the zones of metanodes at its end. It is written from [`level::ZONES`] on.
 const VERSION_5: u8 = 5;
 /// Version 4 has the level of the log at its end, moves, duties and wishes. It is written from [`level::MOVES`] on.
@@ -65,8 +67,12 @@ impl ClusterState {
     /// Version and packed state.
     fn body(&self) -> (u8, Vec<u8>) {
         let mut body = codec::pack(self);
-        if self.level >= level::ACCESS_AND_RECOVERY {
+        if self.level >= level::VOLUME_KEYS {
             return (VERSION, body);
+        }
+        body.truncate(body.len().saturating_sub(before_volume_keys().len()));
+        if self.level >= level::ACCESS_AND_RECOVERY {
+            return (VERSION_6, body);
         }
         body.truncate(body.len().saturating_sub(before_tokens().len()));
         if self.level >= level::ZONES {
@@ -103,7 +109,7 @@ impl ClusterState {
         if &head[..4] != MAGIC {
             return Err(SnapshotError::Damaged);
         }
-        if !matches!(head[4], VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4 | VERSION_5 | VERSION) {
+        if !matches!(head[4], VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4 | VERSION_5 | VERSION_6 | VERSION) {
             return Err(SnapshotError::UpgradeNeeded(head[4]));
         }
         let length = u64::from_le_bytes([head[5], head[6], head[7], head[8], head[9], head[10], head[11], head[12]]);
@@ -132,8 +138,11 @@ impl ClusterState {
         if head[4] < VERSION_5 {
             body.extend_from_slice(&before_zones());
         }
-        if head[4] < VERSION {
+        if head[4] < VERSION_6 {
             body.extend_from_slice(&before_tokens());
+        }
+        if head[4] < VERSION {
+            body.extend_from_slice(&before_volume_keys());
         }
         let state: ClusterState = codec::unpack(&body).map_err(|_| SnapshotError::Damaged)?;
         match state.level {
@@ -151,8 +160,10 @@ impl ClusterState {
 
 /// The version follows from the level. At the first one it may also be an earlier one.
 fn version_at(known: u32) -> u8 {
-    if known >= level::ACCESS_AND_RECOVERY {
+    if known >= level::VOLUME_KEYS {
         VERSION
+    } else if known >= level::ACCESS_AND_RECOVERY {
+        VERSION_6
     } else if known >= level::ZONES {
         VERSION_5
     } else if known >= level::MOVES {
@@ -162,7 +173,12 @@ fn version_at(known: u32) -> u8 {
     }
 }
 
-/// What versions before 6 leave out at the end: no access tokens.
+/// What versions before 7 leave out at the end: no volume has a prefix of its own.
+fn before_volume_keys() -> Vec<u8> {
+    codec::pack(&(VolumeId(0), BTreeMap::<StoreId, StoreSts>::new()))
+}
+
+/// What versions before 6 leave out before that: no access tokens.
 fn before_tokens() -> Vec<u8> {
     codec::pack(&BTreeMap::<u64, AccessRecord>::new())
 }

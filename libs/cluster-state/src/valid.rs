@@ -3,7 +3,7 @@
 use crate::command::{Reject, reject};
 use fusefs_types::{
     FsError,
-    cluster::{NodeRecord, StoreKind, StoreRecord, VolumeSpec},
+    cluster::{NodeRecord, StoreKind, StoreRecord, StoreSts, VolumeSpec},
     limits,
 };
 
@@ -80,6 +80,16 @@ pub fn store(s: &StoreRecord) -> Result<(), Reject> {
         }
         _ => Ok(()),
     }
+}
+
+/// Where a store's mounts get their keys.
+pub fn sts(s: &StoreSts) -> Result<(), Reject> {
+    let text_ok = |text: &str| text.len() <= TEXT_BYTES_MAX && !text.chars().any(char::is_control);
+    let url = s.endpoint.is_empty() || s.endpoint.starts_with("http://") || s.endpoint.starts_with("https://");
+    if !url || !text_ok(&s.endpoint) || !text_ok(&s.role) {
+        return reject(FsError::Invalid, "an STS has a URL (https://HOST), and a role an ARN (arn:aws:iam::...)");
+    }
+    Ok(())
 }
 
 /// Metanode record.

@@ -4,8 +4,8 @@ use crate::{ClusterState, record::*, valid::REPLICAS_MAX};
 use fusefs_types::{
     ClusterId, NodeId, PartitionId, ReplicaId, SessionId, StoreId, VolumeId,
     cluster::{
-        Duty, Member, NodeRecord, PartitionInfo, Publication, REPLICAS_LABEL, StoreKind, StoreRecord, VolumeMap,
-        VolumeRecord, VolumeState,
+        Duty, Member, NodeRecord, PartitionInfo, Publication, REPLICAS_LABEL, StoreKind, StoreRecord, StoreSts,
+        VolumeMap, VolumeRecord, VolumeState,
     },
     limits,
     ops::PartitionUsage,
@@ -31,6 +31,21 @@ impl ClusterState {
     /// One store.
     pub fn store(&self, id: StoreId) -> Option<&StoreRecord> {
         self.stores.get(&id)
+    }
+    /// Whether the objects of a volume have a prefix of their own in this store. The volume may be gone.
+    pub fn has_own_prefix(&self, volume: VolumeId, store: StoreId) -> bool {
+        // Other kinds have no keys that could be for one volume alone.
+        let keyed = self.stores.get(&store).is_some_and(|store| store.kind == StoreKind::S3);
+        keyed && self.prefixes_from != VolumeId(0) && volume >= self.prefixes_from
+    }
+    /// A store as a volume has it: with the prefix of the volume's objects. The volume may be gone.
+    pub fn store_of(&self, volume: VolumeId, store: StoreId) -> Option<StoreRecord> {
+        let whole = self.stores.get(&store)?;
+        Some(if self.has_own_prefix(volume, store) { whole.part_of(volume) } else { whole.clone() })
+    }
+    /// Where mounts of a store get keys for their volume alone; None = they get the store's own.
+    pub fn sts(&self, store: StoreId) -> Option<&StoreSts> {
+        self.sts.get(&store)
     }
     /// One store by name.
     pub fn store_by_name(&self, name: &str) -> Option<&StoreRecord> {

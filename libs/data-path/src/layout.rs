@@ -228,6 +228,12 @@ pub(crate) fn plain_frames(parts: &[Bytes]) -> impl Iterator<Item = Bytes> {
     parts.iter().skip(1).map(|frame| frame.slice((FRAME_HEAD as usize).min(frame.len())..))
 }
 
+/// The bytes of a range read that [`decode_frames`] has verified, cut into frames with their heads. Nothing is copied.
+pub(crate) fn cut_frames(body: &Bytes) -> Vec<Bytes> {
+    let cut = |at: usize| body.slice(at..body.len().min(at + STRIDE as usize));
+    (0..body.len()).step_by(STRIDE as usize).map(cut).collect()
+}
+
 /// Splits and verifies the bytes of a range read of `frames`. The result may hold fewer frames when the object ends
 /// before; each is full except possibly the object's last. Slices share the body, nothing is copied.
 pub fn decode_frames(id: &ObjectId, frames: &Range<u32>, body: &Bytes) -> Result<Vec<Bytes>, FormatError> {

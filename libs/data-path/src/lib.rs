@@ -4,6 +4,7 @@
 //!   send late reads again and report a sick store; the probe.
 //! - [`layout`]: the object format (header, 64 KiB frames with CRCs), pure.
 //! - [`reader`]: extents -> coalesced, verified range reads; block cache; read-ahead.
+//! - [`disk_cache`]: what was read or written, on a local disk.
 //! - [`writer`]: one queue per inode, uploads in parallel, commits in order.
 //! - [`journal`]: what makes acknowledged writes survive the death of the client.
 //! - [`DataPath`]: all of it for one mount.
@@ -23,6 +24,10 @@
 //! - A truncation takes these steps, in this order: [`DataPath::truncate_barrier`], the RPC, its attributes into the
 //!   cache, [`Barrier::truncated`], drop of the barrier, the answer. Without `truncated` the barrier puts back the
 //!   bytes that it has taken out, so a failed RPC costs nothing.
+//! - Attributes may be set behind the bytes of a small file ([`DataPath::set_attributes`]). Before they are set in
+//!   another way comes [`DataPath::commit_attributes`].
+//! - close(2) is [`DataPath::flush`]. With [`DataPath::close`] it does not wait, and the caller has to await
+//!   [`DataPath::before_removal`] before it removes anything.
 //! - While the object store does not answer, fails or is slow, [`DataSettings::problems`] has a fault that says so.
 //!
 //! # With a journal
@@ -37,7 +42,8 @@
 //!    client opens the session with it, and notes that session with
 //!    [`Journal::set_session`](journal::Journal::set_session).
 //! 4. [`Replay::read`] reads what was not committed, and [`DataPath::open`] brings it back. After an error the mount
-//!    cannot go on.
+//!    cannot go on. Between the two calls [`AnswerRecords::of`] takes the operations that the client has answered under
+//!    a delegation: the data path keeps their records and knows nothing else of them.
 //!
 //! A clean end is [`DataPath::sync_all`], then [`Journal::make_void`](journal::Journal::make_void).
 //!
@@ -48,6 +54,7 @@
 //! puts a journal aside that cannot be written to its volume. [`journal::inspect`] and [`journal::export`] read it
 //! there, and [`journal::discard`] empties it.
 
+pub mod disk_cache;
 pub mod journal;
 pub mod layout;
 mod memory;
@@ -62,6 +69,8 @@ mod sums;
 pub mod testing;
 pub mod writer;
 
+pub use disk_cache::{CacheOwner, DiskCache, DiskCacheSettings};
+pub use journal::{AnswerRecords, AnswerRefusal};
 pub use metadata::{ExtentMap, FileMetadata};
 pub use object::{ObjectStore, PutMode, StoreError};
 pub use path::{Barrier, DataParts, DataPath, MemoryCharge, Shutdown};

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use fusefs_types::{
     Attr, Extent, FsResult, Ino,
     ids::OpId,
-    ops::{Append, CommitFile},
+    ops::{Append, CommitFile, Piece},
 };
 
 /// Extents overlapping an asked range (the parts of `ReadReply::Extents`).
@@ -44,10 +44,38 @@ pub trait FileMetadata: Send + Sync + 'static {
     fn acknowledge(&self, number: u64);
     /// Commits data of one file. Returns the attributes afterwards.
     async fn commit(&self, number: u64, file: CommitFile) -> FsResult<Attr>;
+    /// As [`FileMetadata::commit`] for bytes that go to the end of the file, wherever that is by now: see [`appended`].
+    async fn commit_appended(&self, number: u64, file: CommitFile) -> FsResult<Attr>;
     /// Appends at an offset that the partition chooses, exactly once under `op`, which is the operation of the kernel's
     /// request. The same op may come with other pieces (inline, then an object; another object after a restart) but
     /// always with the same length. Returns that offset and the attributes afterwards.
     async fn append(&self, op: OpId, append: Append) -> FsResult<(u64, Attr)>;
     /// Extents overlapping `[offset, offset + len)`.
     async fn extents(&self, ino: Ino, offset: u64, len: u64) -> FsResult<ExtentMap>;
+}
+
+/// Appended bytes, as a partition takes them. The pieces of their commit lie one behind the other, and begin where the
+/// client took the end of the file to be.
+pub fn appended(file: CommitFile) -> Append {
+    let base = file.pieces.first().map_or(0, |piece| match piece {
+        Piece::Extent(e) => e.offset,
+        Piece::Inline { offset, .. } | Piece::Hole { offset, .. } => *offset,
+    });
+    let mut end = 0;
+    let pieces = file.pieces.into_iter().map(|piece| match piece {
+        Piece::Extent(e) => {
+            let offset = e.offset.saturating_sub(base);
+            end = offset + e.len;
+            Piece::Extent(Extent { offset, ..e })
+        }
+        Piece::Inline { offset, bytes } => {
+            let offset = offset.saturating_sub(base);
+            end = offset + bytes.len() as u64;
+            Piece::Inline { offset, bytes }
+        }
+        hole @ Piece::Hole { .. } => hole, // nothing appends one
+    });
+    let pieces = pieces.collect();
+    let CommitFile { ino, mtime, trunc_seq, kill_priv, .. } = file;
+    Append { ino, pieces, len: end, answered: true, mtime, trunc_seq, kill_priv }
 }

@@ -1,6 +1,7 @@
 //! Everything a mount needs for file data.
 
 use crate::{
+    disk_cache::DiskCache,
     journal::{Journal, ReplayStats},
     memory::Room,
     metadata::FileMetadata,
@@ -14,10 +15,13 @@ use bytes::Bytes;
 use fusefs_types::{
     Attr, Clock, FsError, FsResult, Ino, SessionId,
     ids::{Incarnation, OpId},
-    ops::Piece,
+    ops::{Piece, SetOnCommit},
 };
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 use tokio_util::sync::DropGuard;
+
+/// How long the end of a mount waits for frames on their way to the disk cache.
+const LAST_FRAMES: Duration = Duration::from_secs(2);
 
 /// What a [`DataPath`] is made of. [`DataParts::new`] gives what each one needs; the rest has defaults.
 pub struct DataParts {
@@ -133,7 +137,9 @@ impl DataPath {
     pub fn journal(&self) -> Option<&Arc<Journal>> {
         self.log.journal()
     }
-    /// Buffers a write when that needs no waiting (no full buffer, no barrier); None = call [`DataPath::write`].
+    /// Buffers a write when that needs no waiting (no full buffer, no barrier); None = call [`DataPath::write`], or for
+    /// an append [`DataPath::queue_append`]. Until they are committed, appended bytes are read where the caller took
+    /// the end of the file to be, and then where the partition put them.
     pub fn try_write(&self, ino: Ino, offset: u64, data: &Bytes, cx: WriteContext) -> Option<FsResult<()>> {
         self.log.try_write(ino, offset, data, cx)
     }
@@ -143,8 +149,20 @@ impl DataPath {
     pub async fn write(&self, ino: Ino, offset: u64, data: Bytes, cx: WriteContext) -> FsResult<usize> {
         self.log.write(ino, offset, data, cx).await
     }
-    /// O_APPEND: the partition assigns the offset, which is returned with the attributes; durable when it returns. `op`
-    /// is the operation of the kernel's request, the same when the kernel sends it again.
+    /// Buffers an append that [`DataPath::try_write`] did not take, as soon as there is room. `end`: where the file
+    /// ends at that moment, as far as the caller knows. False = it has to wait for its offset: call
+    /// [`DataPath::append`].
+    pub async fn queue_append(
+        &self,
+        ino: Ino,
+        end: impl Fn() -> u64,
+        data: &Bytes,
+        cx: WriteContext,
+    ) -> FsResult<bool> {
+        self.log.queue_append(ino, end, data, cx).await
+    }
+    /// O_APPEND that waits: the partition assigns the offset, which is returned with the attributes; durable when it
+    /// returns. `op` is the operation of the kernel's request, the same when the kernel sends it again.
     pub async fn append(&self, ino: Ino, data: Bytes, op: OpId) -> FsResult<(u64, Attr)> {
         self.log.append(ino, data, op).await
     }
@@ -184,6 +202,26 @@ impl DataPath {
     pub async fn flush(&self, ino: Ino) -> FsResult<()> {
         self.log.flush(ino).await
     }
+    /// As [`DataPath::flush`], but where a journal has the bytes, it begins to commit them and returns. Then
+    /// [`DataPath::before_removal`] and [`DataPath::settle_closed`] have to wait for them. After a commit that has
+    /// failed or came late it waits.
+    pub async fn close(&self, ino: Ino) -> FsResult<()> {
+        self.log.close(ino).await
+    }
+    /// Waits until everything is committed that was closed by [`DataPath::close`]. Errors as for fsync.
+    pub async fn settle_closed(&self) -> FsResult<()> {
+        self.log.settle_closed().await
+    }
+    /// To be called before names or bytes are removed: waits for the same, until nothing of it has moved for
+    /// `close_timeout`. What is removed may be the original of a copy that was closed. `except`: a file that is removed
+    /// itself, or cut. An error means that nothing may be removed now.
+    pub async fn before_removal(&self, except: Option<Ino>) -> FsResult<()> {
+        self.log.before_removal(except).await
+    }
+    /// To be called when an application has heard of such an error: the next removal does not wait for the same files.
+    pub fn told(&self) {
+        self.log.told();
+    }
     /// Drains the file's queue; its writes wait until the guard is dropped.
     pub async fn barrier(self: &Arc<Self>, ino: Ino) -> FsResult<Barrier> {
         self.log.hold(ino, None).await?;
@@ -220,9 +258,29 @@ impl DataPath {
     pub async fn set_explicit_mtime(&self, ino: Ino) {
         self.log.set_explicit_mtime(ino).await;
     }
+    /// Sets attributes behind the uncommitted bytes of a small file: they are in the journal when this returns, and
+    /// take effect with the commit of these bytes, which begins after 0.1 s. False = they have to go alone. Does not
+    /// wait for room, cluster or store.
+    pub fn set_attributes(&self, ino: Ino, set: SetOnCommit, unique: u64) -> bool {
+        self.log.set_attributes(ino, set, unique)
+    }
+    /// To be called before attributes are set in another way: commits those that wait, which would undo the others.
+    /// Costs nothing when there are none.
+    pub async fn commit_attributes(&self, ino: Ino) -> FsResult<()> {
+        self.log.commit_attributes(ino).await
+    }
+    /// Whether an earlier client process has done so for this request of the kernel, which comes again.
+    pub fn has_answered(&self, unique: u64) -> bool {
+        self.log.has_answered(unique)
+    }
     /// Attributes that came from the cluster: a newer `change` makes the cached extents void.
     pub fn observe(&self, attr: &Attr) {
         self.reader.observe(attr);
+    }
+    /// To be called with attributes from the cluster, too: another client may have cut a file to which bytes were
+    /// appended here. `size`: of the file in the newest attributes, those of all commits included.
+    pub fn close_gap(&self, ino: Ino, size: impl FnOnce() -> u64) {
+        self.log.close_gap(ino, size);
     }
     /// The cached extents of a file are void.
     pub fn invalidate(&self, ino: Ino) {
@@ -239,6 +297,9 @@ impl DataPath {
     /// Commits everything, waiting at most `patience`, and returns what is left. Drop the data path afterwards.
     pub async fn shutdown(&self, patience: Duration) -> Shutdown {
         let _ = tokio::time::timeout(patience, self.log.sync_all()).await; // what is left is counted below
+        if let Some(disk) = self.disk_cache() {
+            let _ = tokio::time::timeout(LAST_FRAMES, disk.end()).await; // the next mount can do without them
+        }
         Shutdown { unflushed: self.log.dirty_bytes(), leftovers: self.log.leftovers(), fenced: self.log.is_fenced() }
     }
     /// Memory charged for uncommitted data.
@@ -258,6 +319,14 @@ impl DataPath {
     /// Memory charged for cached file data.
     pub fn cached_bytes(&self) -> u64 {
         self.reader.blocks().cached_bytes()
+    }
+    /// The cache on a local disk, if there is one.
+    pub fn disk_cache(&self) -> Option<&Arc<DiskCache>> {
+        self.reader.blocks().disk()
+    }
+    /// Fetches a range of a file into that cache, past the memory. Returns the bytes that the store sent.
+    pub async fn warm(&self, ino: Ino, range: Range<u64>) -> FsResult<u64> {
+        self.reader.warm(ino, range).await
     }
     /// Counters of the write path.
     pub fn write_stats(&self) -> &WriteStats {

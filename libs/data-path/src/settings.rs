@@ -1,5 +1,6 @@
 //! Settings of the data path, chosen once, when it starts.
 
+use crate::disk_cache::DiskCacheSettings;
 use fusefs_types::{limits, problems::Problems};
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ pub struct DataSettings {
     pub fetches_max: usize,
     /// Bytes of the block cache. Writes that wait take their memory from it.
     pub cache_bytes: u64,
+    /// File data on a local disk, below the block cache; None = only memory.
+    pub disk: Option<DiskCacheSettings>,
     /// Bytes of bodies on their way from and to the store, copies included: range reads and uploads wait for room.
     pub bodies_bytes: u64,
     /// Bytes of reads that wait for the store: further ones wait before they hold anything.
@@ -47,6 +50,7 @@ impl Default for DataSettings {
             uploads_max: 16,
             fetches_max: 32,
             cache_bytes: 256 << 20,
+            disk: None,
             bodies_bytes: 128 << 20,
             reads_bytes: 64 << 20,
             map_bytes: 32 << 20,

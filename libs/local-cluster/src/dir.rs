@@ -6,12 +6,17 @@ use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},
     net::TcpListener,
+    ops::Range,
     os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
 };
 
 /// Format of `cluster.json`.
 const VERSION: u32 = 1;
+/// Where servers listen. The kernel gives higher ports to outgoing connections, and one of these would be in the way
+/// when a server starts again.
+const PORTS: Range<u16> = 10_000..32_000;
 
 /// How many servers of each role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,8 +173,22 @@ fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
 
 /// Free loopback ports. They are recorded, because raft members know each other by address.
 fn free_ports(n: usize) -> Result<Vec<u16>> {
-    let listeners: Vec<_> = (0..n).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    listeners.iter().map(|l| Ok(l.local_addr()?.port())).collect()
+    static LOOKED: AtomicU32 = AtomicU32::new(0);
+    let (mut ports, mut listeners) = (Vec::new(), Vec::new());
+    for _ in PORTS {
+        if ports.len() == n {
+            break;
+        }
+        // Processes that look at the same time begin at places of their own.
+        let place = std::process::id().wrapping_mul(97).wrapping_add(LOOKED.fetch_add(1, Relaxed));
+        let port = PORTS.start + (place % PORTS.len() as u32) as u16;
+        if let Ok(listener) = TcpListener::bind(("127.0.0.1", port)) {
+            listeners.push(listener);
+            ports.push(port);
+        }
+    }
+    ensure!(ports.len() == n, "no free ports from {} to {}", PORTS.start, PORTS.end);
+    Ok(ports)
 }
 
 #[cfg(test)]

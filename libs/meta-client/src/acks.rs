@@ -71,6 +71,8 @@ struct Stored {
     seen: (u32, u8),
     /// Everything up to here is acknowledged, by counter.
     floor: BTreeMap<Origin, u64>,
+    /// Highest number that the partition has answered, by counter.
+    last: BTreeMap<Origin, u64>,
 }
 
 /// Bookkeeping of one mount.
@@ -139,8 +141,11 @@ impl Acks {
     }
 
     /// A partition answered an operation and keeps the reply.
-    pub fn stored(&mut self, partition: PartitionId) {
-        self.stored.entry(partition).or_default().replies += 1;
+    pub fn stored(&mut self, partition: PartitionId, op: OpId) {
+        let stored = self.stored.entry(partition).or_default();
+        stored.replies += 1;
+        let last = stored.last.entry(op.origin).or_default();
+        *last = op.number.max(*last);
     }
 
     /// The reply reached its receiver; it answers all steps of the number.
@@ -223,13 +228,15 @@ impl Acks {
     /// A mutation that carried these ranges was answered.
     pub fn confirm(&mut self, partition: PartitionId, ranges: &[AckRange]) {
         let Some(stored) = self.stored.get_mut(&partition).filter(|_| !ranges.is_empty()) else { return };
-        stored.replies = 0;
         for range in ranges {
             let floor = stored.floor.entry(range.origin).or_default();
             if range.first == *floor + 1 {
                 *floor = range.last;
             }
         }
+        // The newest numbers were perhaps not settled yet. Counted as one, they go when the partition is idle.
+        let left = stored.last.iter().any(|(origin, last)| stored.floor.get(origin).is_none_or(|floor| floor < last));
+        stored.replies = u32::from(left);
     }
 }
 
@@ -246,7 +253,7 @@ mod tests {
     fn run(acks: &mut Acks, numbers: impl Iterator<Item = u64>) {
         for n in numbers {
             acks.begin(op(n));
-            acks.stored(P);
+            acks.stored(P, op(n));
             acks.done(op(n));
         }
     }
@@ -296,6 +303,25 @@ mod tests {
             tokio::time::advance(Duration::from_secs(1)).await;
             assert_eq!(acks.idle(), [], "nothing that could go");
         }
+    }
+
+    /// A report of closed files takes along what is settled by then.
+    #[tokio::test(start_paused = true)]
+    async fn what_an_early_acknowledgement_leaves_out_goes_later() {
+        let mut acks = Acks::new(MountId(7), false, Duration::from_millis(1_500));
+        run(&mut acks, 1..=300);
+        tokio::time::advance(Duration::from_secs(2)).await;
+        assert_eq!(acks.idle(), []);
+        let early = acks.take_all(P);
+        assert!(early[0].last < 300, "{early:?}");
+        acks.confirm(P, &early);
+        let mut looks = 0;
+        while acks.idle().is_empty() {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            looks += 1;
+            assert!(looks < 10, "never");
+        }
+        assert_eq!(acks.take_all(P)[0].last, 300);
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ use crate::{
     maps::watch_map,
     master::{self, MasterClient},
     reopen::Opener,
-    retry::{Ask, OpReply, Route},
+    retry::{AnsweredNews, Ask, OpReply, Route},
     routes::Cache,
     sender::{SenderIdentity, Who},
     session,
@@ -21,13 +21,17 @@ use crate::{
 };
 use fusefs_proto::{convert::master as master_convert, master::v1 as pb};
 use fusefs_types::{
-    Clock, FsError, FsResult, Rng,
+    Clock, FsError, FsResult, Ino, PartitionId, Rng,
+    answered::{AnsweredBatch, BatchAnswer},
     cluster::{
         MasterCall, MasterRefusal, MasterReply, SessionGrant, SessionRequest, StoreCredentials, VolumeMap, VolumeSpace,
     },
     ids::{OpId, Origin},
+    limits,
+    lock::WaitingCall,
     ops::{PartitionUsage, Read, ReadReply, Write, WriteReply},
     problems::Problems,
+    quota::{FileOwner, Limited, OwnerQuota, TreeQuota},
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -45,6 +49,16 @@ const RESEND_BIT: u64 = 1 << 63;
 
 /// A volume's space is asked for ahead of time at most this often.
 pub const RECOUNT_EVERY: Duration = Duration::from_millis(250);
+
+/// How long a count of the volume waits for a partition.
+const COUNT_PATIENCE: Duration = Duration::from_secs(1);
+
+/// How long a look at all calls that wait for locks waits for a partition. The call that looks must ask for its turn
+/// again soon.
+const WAITS_PATIENCE: Duration = Duration::from_millis(500);
+
+/// Most counts that are kept for partitions that are away. What has a quota comes and goes.
+const COUNTS_MAX: usize = 64 << 10;
 
 /// The outside world of a client.
 #[derive(Clone)]
@@ -177,6 +191,7 @@ impl MetaClient {
             refreshing: tokio::sync::Mutex::new(()),
             map_wanted: Notify::new(),
             space: Mutex::new(grant.volume.space()),
+            counted: Mutex::default(),
             recounted_ns: AtomicU64::new(0),
             store_keys: Mutex::new(grant.credentials.clone()),
             secrets: watch::Sender::new(()),
@@ -271,7 +286,7 @@ impl MetaClient {
         }
         match result? {
             OpReply::Write(reply) => Ok(reply),
-            OpReply::Read(_) => Err(FsError::Io),
+            OpReply::Read(_) | OpReply::Answered(_) => Err(FsError::Io),
         }
     }
 
@@ -283,6 +298,27 @@ impl MetaClient {
             self.acknowledge(op);
         }
         result
+    }
+
+    /// Tells a partition of operations that this client has answered by itself, until it answers. The partition counts
+    /// them, so a copy has no effect. 1 RPC. `opened`: the files that the batch makes, and others that were opened
+    /// without an RPC since the last batch; the caller has collected them just now. The partition takes the token of
+    /// this process, whatever the batch says.
+    ///
+    /// Errors: Stale (the session has ended), DelegationLost, NotSupported and the like are final. Unavailable only
+    /// with `io_timeout`: the outcome is unknown, and the same batch may be sent again.
+    pub async fn send_answered(
+        &self,
+        partition: PartitionId,
+        batch: &AnsweredBatch,
+        opened: &[Ino],
+    ) -> FsResult<BatchAnswer> {
+        let order = self.inner.next_order();
+        let news = AnsweredNews { batch, opened, order };
+        match self.inner.run(Route::Partition(partition), Ask::Answered(&news)).await? {
+            OpReply::Answered(answer) => Ok(answer),
+            OpReply::Write(_) | OpReply::Read(_) => Err(FsError::Io),
+        }
     }
 
     /// The kernel sent this request (`resent`: to an earlier process of this mount, too). Its number is not
@@ -303,25 +339,84 @@ impl MetaClient {
         self.inner.acks.lock().done(op);
     }
 
-    /// One question, linearizable. [`Read::StatFs`] is the sum over all partitions.
+    /// One question, linearizable. [`Read::StatFs`], [`Read::Quotas`] and [`Read::Owners`] about a single user or group
+    /// are sums over all partitions: one that does not answer within a second counts with what it said last. A longer
+    /// [`Read::ListTrash`] needs all of them. [`Read::LockWaits`] leaves out those that do not answer soon.
     pub async fn read(&self, read: Read) -> FsResult<ReadReply> {
-        if matches!(read, Read::StatFs) {
-            return self.statfs().await.map(ReadReply::StatFs);
-        }
-        match self.inner.run(Route::Key(read.route()), Ask::Read(&read)).await? {
+        let key = match read {
+            Read::StatFs => return Ok(ReadReply::StatFs(self.statfs().await)),
+            Read::Quotas { project } => {
+                let answers = self.ask_all(&read, Limited::Tree(project)).await.into_iter();
+                let trees = answers.filter_map(|a| if let ReadReply::Quotas(trees) = a { Some(trees) } else { None });
+                return Ok(ReadReply::Quotas(TreeQuota::sum(trees.flatten())));
+            }
+            Read::Owners { ref owners } => match owners.first() {
+                Some(owner) => return Ok(ReadReply::Owners(self.owned(&read, *owner).await)),
+                None => Ino::ROOT.into(), // its partition knows who has a limit
+            },
+            Read::ListTrash { limit, .. } if limit > 1 => return self.list_trash(&read).await,
+            Read::LockWaits { .. } => return Ok(ReadReply::LockWaits(self.lock_waits(&read).await)),
+            _ => read.route(),
+        };
+        match self.inner.run(Route::Key(key), Ask::Read(&read)).await? {
             OpReply::Read(reply) => Ok(reply),
-            OpReply::Write(_) => Err(FsError::Io),
+            OpReply::Write(_) | OpReply::Answered(_) => Err(FsError::Io),
         }
     }
 
-    /// Counters summed over all partitions.
-    pub async fn statfs(&self) -> FsResult<PartitionUsage> {
+    /// Calls that wait for locks, in whatever partition. None if there is only one: its leader finds circles by itself.
+    async fn lock_waits(&self, read: &Read) -> Vec<WaitingCall> {
         let routes = self.inner.cache.routes();
-        let asked =
-            routes.map.partitions.iter().map(|p| self.inner.run(Route::Partition(p.id), Ask::Read(&Read::StatFs)));
-        let mut sum = PartitionUsage::default();
+        if routes.map.partitions.len() < 2 {
+            return Vec::new();
+        }
+        let partitions = routes.map.partitions.iter();
+        let asked = partitions.map(|p| tokio::time::timeout(WAITS_PATIENCE, self.inner.ask_partition(p.id, read)));
+        let mut calls = Vec::new();
         for answer in futures::future::join_all(asked).await {
-            let OpReply::Read(ReadReply::StatFs(u)) = answer? else { return Err(FsError::Io) };
+            // One that does not answer is away, or of an earlier version.
+            if let Ok(Ok(ReadReply::LockWaits(more))) = answer {
+                calls.extend(more);
+            }
+        }
+        calls
+    }
+
+    /// What a user or group has, all partitions together.
+    async fn owned(&self, read: &Read, owner: FileOwner) -> Vec<OwnerQuota> {
+        let answers = self.ask_all(read, Limited::Owner(owner)).await.into_iter();
+        let parts = answers.filter_map(|a| if let ReadReply::Owners(parts) = a { Some(parts) } else { None });
+        OwnerQuota::sum(parts.flatten())
+    }
+
+    /// Asks all partitions for the use of what has a limit.
+    async fn ask_all(&self, read: &Read, of: Limited) -> Vec<ReadReply> {
+        let routes = self.inner.cache.routes();
+        let asked = routes
+            .map
+            .partitions
+            .iter()
+            .map(|p| tokio::time::timeout(COUNT_PATIENCE, self.inner.ask_partition(p.id, read)));
+        let answers = futures::future::join_all(asked).await;
+        let mut counted = self.inner.counted.lock();
+        if counted.len() > COUNTS_MAX {
+            counted.clear();
+        }
+        let mut known = Vec::new();
+        for (p, answer) in routes.map.partitions.iter().zip(answers) {
+            if let Ok(Ok(answer)) = answer {
+                counted.insert((p.id, of), answer);
+            }
+            known.extend(counted.get(&(p.id, of)).cloned());
+        }
+        known
+    }
+
+    /// Counters summed over all partitions.
+    async fn statfs(&self) -> PartitionUsage {
+        let mut sum = PartitionUsage::default();
+        for answer in self.ask_all(&Read::StatFs, Limited::Volume).await {
+            let ReadReply::StatFs(u) = answer else { continue };
             sum.inodes = sum.inodes.saturating_add(u.inodes);
             sum.bytes = sum.bytes.saturating_add(u.bytes);
             sum.inline_bytes = sum.inline_bytes.saturating_add(u.inline_bytes);
@@ -331,10 +426,33 @@ impl MetaClient {
             sum.objects = sum.objects.saturating_add(u.objects);
             sum.stored_bytes = sum.stored_bytes.saturating_add(u.stored_bytes);
             sum.live_bytes = sum.live_bytes.saturating_add(u.live_bytes);
+            sum.trash_inodes = sum.trash_inodes.saturating_add(u.trash_inodes);
+            sum.trash_bytes = sum.trash_bytes.saturating_add(u.trash_bytes);
         }
-        Ok(sum)
+        sum
     }
 
+    /// Removed names of all partitions, as far as each of them has looked.
+    async fn list_trash(&self, read: &Read) -> FsResult<ReadReply> {
+        let routes = self.inner.cache.routes();
+        let asked = routes.map.partitions.iter().map(|p| self.inner.run(Route::Partition(p.id), Ask::Read(read)));
+        let (mut all, mut end) = (Vec::new(), None);
+        for answer in futures::future::join_all(asked).await {
+            let OpReply::Read(ReadReply::Trash { names, next }) = answer? else { return Err(FsError::Io) };
+            all.extend(names);
+            end = end.into_iter().chain(next).min();
+        }
+        all.retain(|name| end.is_none_or(|end| name.id < end));
+        all.sort_by_key(|name| name.id);
+        let next = all.get(limits::TRASH_NAMES_MAX).map(|name| name.id).or(end);
+        all.truncate(limits::TRASH_NAMES_MAX);
+        Ok(ReadReply::Trash { names: all, next })
+    }
+
+    /// Feature level that the partition of an inode surely has, 0 = not known; no RPC.
+    pub fn level(&self, ino: Ino) -> u32 {
+        self.inner.cache.level(ino.into())
+    }
     /// The volume's space as of the last renewal of the lease; no RPC.
     pub fn space(&self) -> VolumeSpace {
         *self.inner.space.lock()

@@ -20,7 +20,7 @@ const LOOK_AFTER: Duration = Duration::from_millis(500);
 /// How long a server may take to show itself: longer than the second after which TCP sends a lost first packet again.
 /// Together with [`LOOK_AFTER`] it is less than two seconds: a metanode sends a heartbeat every second, and masters
 /// call it dead after three.
-const SHOW: Duration = Duration::from_millis(1_300);
+pub(crate) const SHOW: Duration = Duration::from_millis(1_300);
 /// After so long without an answer it is known whether the server can be reached.
 pub(crate) const KNOWN_AFTER: Duration = Duration::from_millis(1_900);
 /// A look counts for so long, for all requests that wait for the same server.

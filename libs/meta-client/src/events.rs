@@ -10,8 +10,9 @@ use crate::{
 };
 use fusefs_types::{
     Ino,
+    lock::LockTurn,
     ops::Envelope,
-    stream::{ClientBody, ClientEvent, NO_LIST, ServerBody, ServerEvent},
+    stream::{CallBack, ClientBody, ClientEvent, NO_LIST, ServerBody, ServerEvent},
 };
 use futures::StreamExt;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -40,8 +41,10 @@ pub trait Holders: Send + Sync + 'static {
     }
     /// The stream with this metanode broke: drop what was cached on its word.
     fn broken(&self, _addr: &str) {}
-    /// Locks on these inodes went or shrank: waiters should try again.
-    fn locks_freed(&self, _inos: &[Ino]) {}
+    /// The turn of these calls has come, which wait for locks: they should try again.
+    fn locks_freed(&self, _turns: &[LockTurn]) {}
+    /// Other sessions wait for directories that this one has for itself: it should return them.
+    fn called_back(&self, _asked: &CallBack) {}
 }
 
 /// Keeps one listener per metanode of the map.
@@ -135,8 +138,12 @@ fn answer(inner: &SessionState, event: ServerEvent, holders: &dyn Holders) -> Cl
             inner.newer_map(generation);
             ClientBody::Nothing
         }
-        ServerBody::LocksFreed { inos, .. } => {
-            holders.locks_freed(&inos);
+        ServerBody::LocksFreed { turns, .. } => {
+            holders.locks_freed(&turns);
+            ClientBody::Nothing
+        }
+        ServerBody::CallBack(asked) => {
+            holders.called_back(&asked);
             ClientBody::Nothing
         }
         ServerBody::HoldersAsked { group, term, inos } => {

@@ -1,14 +1,23 @@
-//! [`Transport`] over gRPC: one HTTP/2 connection per address, made on first use and again when it breaks.
+//! [`Transport`] over gRPC: one HTTP/2 connection per address, made on first use and again when it breaks. Operations
+//! of a mount mostly have a connection of their own, without HTTP (`callers`).
 
-use crate::transport::{CallError, EventStream, MapStream, Transport};
+use crate::{
+    callers::{self, Callers},
+    transport::{CallError, EventStream, MapStream, Transport},
+};
 use async_trait::async_trait;
 use fusefs_proto::{
-    convert::{master as master_convert, node as node_convert, ops, proved, stream as stream_convert, txn},
+    calls,
+    convert::{
+        answered as answered_convert, master as master_convert, node as node_convert, ops, proved,
+        stream as stream_convert, txn,
+    },
     master::v1::{MasterResponse, master_client::MasterClient},
     metanode::v1::metanode_client::MetanodeClient,
 };
 use fusefs_types::{
-    FsError, PartitionId, VolumeId,
+    FsError, Ino, PartitionId, VolumeId,
+    answered::{AnsweredBatch, BatchAnswer},
     cluster::{CallKind, MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply},
     limits,
     ops::{Envelope, Read, ReadReply, Reply, Write, WriteReply},
@@ -18,6 +27,7 @@ use fusefs_types::{
 use fusefs_wire::Wires;
 use futures::StreamExt;
 use parking_lot::RwLock;
+use prost::Message;
 use std::{collections::BTreeMap, error::Error, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -53,23 +63,52 @@ struct Clients {
 }
 
 /// The production transport. Cheap calls: no task of its own stands between caller and connection.
-#[derive(Default)]
 pub struct GrpcTransport {
     pool: RwLock<BTreeMap<String, Clients>>,
+    /// None: gRPC carries everything.
+    callers: Option<Callers>,
     wires: Wires,
     /// The masters' addresses, as an answer named them last.
     masters: RwLock<Vec<String>>,
 }
 
+impl Default for GrpcTransport {
+    fn default() -> GrpcTransport {
+        GrpcTransport::new()
+    }
+}
+
 impl GrpcTransport {
     /// A transport without connections, which will be in plain text.
     pub fn new() -> GrpcTransport {
-        GrpcTransport::default()
+        GrpcTransport::over(Wires::default())
     }
 
     /// The same for a cluster that may speak TLS.
     pub fn over(wires: Wires) -> GrpcTransport {
-        GrpcTransport { wires, ..GrpcTransport::default() }
+        GrpcTransport { callers: Some(Callers::default()), ..GrpcTransport::of_server(wires) }
+    }
+
+    /// For a server, which passes on operations of many mounts: gRPC shows the credential of each one. A connection
+    /// without HTTP counts as that of the mount that it has greeted for.
+    pub fn of_server(wires: Wires) -> GrpcTransport {
+        GrpcTransport { pool: RwLock::default(), callers: None, wires, masters: RwLock::default() }
+    }
+
+    /// Sends an operation without HTTP. None: gRPC is to carry it, and it surely was not executed yet.
+    async fn ask<Q: Message, A: Message + Default>(
+        &self,
+        addr: &str,
+        envelope: &Envelope,
+        kind: u8,
+        request: impl FnOnce() -> Q + Send,
+    ) -> Option<Result<A, CallError>> {
+        let caller = self.callers.as_ref()?.to(addr, envelope, &self.wires)?;
+        let request = callers::message(kind, &request());
+        match caller.call(request).await {
+            Ok(answer) => Some(calls::read(answer).map_err(|_| CallError::lost("an answer that cannot be read"))),
+            Err(fault) => callers::failed(fault).map(Err),
+        }
     }
 
     /// Takes the addresses of the masters from an answer that names them.
@@ -166,6 +205,13 @@ fn failed(status: Status) -> CallError {
     CallError { error, unsent: unsent(&status), reason: cause(&status) }
 }
 
+/// The same for an operation. A metanode that has too much of this client under way is there, and leads as before.
+fn op_failed(status: Status) -> CallError {
+    let busy = status.code() == Code::ResourceExhausted;
+    let lost = failed(status);
+    if busy { CallError { error: FsError::Overloaded, ..lost } } else { lost }
+}
+
 fn undecodable(error: FsError) -> CallError {
     CallError { error, unsent: false, reason: format!("unusable answer: {error}") }
 }
@@ -173,9 +219,12 @@ fn undecodable(error: FsError) -> CallError {
 #[async_trait]
 impl Transport for GrpcTransport {
     async fn write(&self, addr: &str, envelope: Envelope, write: &Write) -> Result<Reply<WriteReply>, CallError> {
+        let request = || ops::write_request(&envelope, write);
+        if let Some(answer) = self.ask(addr, &envelope, calls::WRITE, request).await {
+            return ops::from_write_response(answer?).map_err(undecodable);
+        }
         let mut client = self.clients(addr)?.metanode;
-        let request = proved::request(&envelope, ops::write_request(&envelope, write));
-        let reply = client.write(request).await.map_err(failed)?;
+        let reply = client.write(proved::request(&envelope, request())).await.map_err(op_failed)?;
         ops::from_write_response(reply.into_inner()).map_err(undecodable)
     }
 
@@ -186,10 +235,30 @@ impl Transport for GrpcTransport {
         partition: PartitionId,
         read: &Read,
     ) -> Result<Reply<ReadReply>, CallError> {
+        let request = || ops::read_request(&envelope, partition, read);
+        if let Some(answer) = self.ask(addr, &envelope, calls::READ, request).await {
+            return ops::from_read_response(answer?).map_err(undecodable);
+        }
         let mut client = self.clients(addr)?.metanode;
-        let request = proved::request(&envelope, ops::read_request(&envelope, partition, read));
-        let reply = client.read(request).await.map_err(failed)?;
+        let reply = client.read(proved::request(&envelope, request())).await.map_err(op_failed)?;
         ops::from_read_response(reply.into_inner()).map_err(undecodable)
+    }
+
+    async fn answered(
+        &self,
+        addr: &str,
+        envelope: Envelope,
+        partition: PartitionId,
+        batch: &AnsweredBatch,
+        opened: &[Ino],
+    ) -> Result<Reply<BatchAnswer>, CallError> {
+        let request = || answered_convert::request(&envelope, partition, batch, opened);
+        if let Some(answer) = self.ask(addr, &envelope, calls::ANSWERED, request).await {
+            return answered_convert::from_response(answer?).map_err(undecodable);
+        }
+        let mut client = self.clients(addr)?.metanode;
+        let reply = client.answered(proved::request(&envelope, request())).await.map_err(op_failed)?;
+        answered_convert::from_response(reply.into_inner()).map_err(undecodable)
     }
 
     async fn node(&self, addr: &str, envelope: Envelope, call: &NodeCall) -> Result<Reply<NodeReply>, CallError> {

@@ -35,8 +35,9 @@ async fn newer(inner: &SessionState, after: Instant) -> Instant {
 /// Keeps the map fresh: by the masters' stream, and by asking for it when a server names a newer generation, or when an
 /// operation finds no leader for a while.
 ///
-/// The stream comes from the master that leads. When that dies, hangs or cannot be reached, the stream ends within some
-/// seconds, so that an idle mount need not wait for its next renewal to find out that no master answers.
+/// The stream comes from the master that leads; the others name that master. When it dies, hangs or cannot be reached,
+/// the stream ends within some seconds, so that an idle mount need not wait for its next renewal to find out that no
+/// master answers.
 pub(crate) async fn watch_map(inner: Arc<SessionState>) {
     let volume = inner.identity.who().volume;
     let (mut backoff, mut next) = (Backoff::new(100, 5_000), Instant::now());
@@ -53,7 +54,11 @@ pub(crate) async fn watch_map(inner: Arc<SessionState>) {
                             inner.put_map(map);
                             led = true;
                         }
-                        Some(Ok(Err(_)) | Err(_)) | None => break,
+                        Some(Ok(Err(refusal))) => {
+                            inner.master.led_by(refusal.leader);
+                            break;
+                        }
+                        Some(Err(_)) | None => break,
                     },
                 }
             }

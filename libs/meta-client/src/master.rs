@@ -1,6 +1,8 @@
 //! Calls to the masters: any order of addresses, follow the leader, go through a metanode when no master can be
 //! reached, and say what is wrong when no master answers.
 
+mod quorum;
+
 use crate::{
     backoff::Backoff,
     counters::RpcCounters,
@@ -64,7 +66,8 @@ enum Way {
 enum Manner<'a> {
     /// Until there is an answer, or no time left.
     Patient,
-    /// No longer than until it is known that metanodes reach no master either.
+    /// No longer than until it is known that metanodes reach no master either, or that too few masters are left to
+    /// elect a leader.
     Brief,
     /// For another sender, in its envelope, and only directly.
     For(&'a Envelope),
@@ -112,16 +115,7 @@ impl Tries {
     }
 
     fn nobody(&self) -> MasterRefusal {
-        let mut lines: Vec<String> = self.failures.iter().map(|(a, why)| format!("{a}: {why}")).collect();
-        if lines.is_empty() {
-            lines.push("none can be reached".into());
-        }
-        let text = format!(
-            "no master could answer within {:.0} s: {}. Check the addresses and that a majority of the masters runs.",
-            self.begin.elapsed().as_secs_f32(),
-            lines.join("; ")
-        );
-        refusal(self.busy.unwrap_or(FsError::Unavailable), &text)
+        refusal(self.busy.unwrap_or(FsError::Unavailable), &unanswered(self.begin, &self.failures))
     }
 
     /// No master takes the credential. The refusal says whose it is; here come those that said something else.
@@ -189,23 +183,8 @@ impl MasterClient {
         self.ask(Manner::Patient, call, limit).await
     }
 
-    /// The same, but it ends when `over` does. Then the refusal says what did not help until then.
-    pub async fn call_until(
-        &self,
-        call: MasterCall,
-        limit: Duration,
-        over: impl Future<Output = ()>,
-    ) -> Result<MasterReply, MasterRefusal> {
-        let mut tries = Tries::new();
-        tokio::select! {
-            biased;
-            answer = self.try_all(Manner::Patient, call, limit, &mut tries) => answer,
-            () = over => Err(tries.nobody()),
-        }
-    }
-
-    /// The same, but it ends as soon as it is known that metanodes reach no master either: for callers that have
-    /// another way then.
+    /// The same, but it ends as soon as it is known that metanodes reach no master either, or that too few masters are
+    /// left to elect a leader: for callers that have another way then.
     pub(crate) async fn call_briefly(&self, call: MasterCall, limit: Duration) -> Result<MasterReply, MasterRefusal> {
         self.ask(Manner::Brief, call, limit).await
     }
@@ -245,16 +224,7 @@ impl MasterClient {
     }
 
     async fn ask(&self, manner: Manner<'_>, call: MasterCall, limit: Duration) -> Result<MasterReply, MasterRefusal> {
-        self.try_all(manner, call, limit, &mut Tries::new()).await
-    }
-
-    async fn try_all(
-        &self,
-        manner: Manner<'_>,
-        call: MasterCall,
-        limit: Duration,
-        tries: &mut Tries,
-    ) -> Result<MasterReply, MasterRefusal> {
+        let tries = &mut Tries::new();
         let (end, mut backoff) = (tries.begin + limit, Backoff::new(20, 500));
         tries.shown = (self.identity.who().session.0 == 0).then(|| self.settings.credential.present());
         // Without another way there is nothing to look for.
@@ -283,7 +253,7 @@ impl MasterClient {
             {
                 return Err(tries.refused(refusal));
             }
-            if Instant::now() >= end {
+            if Instant::now() >= end || (matches!(manner, Manner::Brief) && self.lacks_majority(tries)) {
                 return Err(tries.nobody());
             }
             // Every address of the first round and a few hints deserve an immediate try.
@@ -330,6 +300,20 @@ impl MasterClient {
     fn all_tried(&self, tries: &Tries) -> bool {
         let tried = |m: &String| tries.failures.contains_key(m) || self.edges.is_cut(&self.transport, m);
         tries.refusal.is_some() && self.masters().iter().all(tried)
+    }
+
+    /// Whether no master can lead, as far as this client sees: at most half of them can be reached, and these were
+    /// asked in vain and name no leader. One of them has answered: a client that reaches no master at all asks
+    /// metanodes.
+    fn lacks_majority(&self, tries: &Tries) -> bool {
+        // An address that was given may be a former one, or another name of a master: it would count as one more.
+        let told = self.transport.masters();
+        let masters = if told.is_empty() { self.masters() } else { told };
+        let left: Vec<_> = masters.iter().filter(|master| !self.edges.is_cut(&self.transport, master)).collect();
+        let few = !left.is_empty() && 2 * left.len() <= masters.len();
+        few && tries.admitted
+            && tries.leader.is_none()
+            && left.into_iter().all(|master| tries.failures.contains_key(master))
     }
 
     /// Pauses, as no metanode reaches a master, and each says so at once. Then looks for a master that can be reached.
@@ -489,6 +473,14 @@ impl MasterClient {
         }
     }
 
+    /// A master gives no map stream, because it does not lead. The stream and the next calls go to the leader that it
+    /// names. Answers to calls do not tell who that is: the other masters pass calls on.
+    pub(crate) fn led_by(&self, leader: Option<String>) {
+        if let Some(leader) = leader.filter(|addr| !self.edges.is_cut(&self.transport, addr)) {
+            self.place.lock().0 = Some(leader);
+        }
+    }
+
     /// The masters as they have told themselves, and then the addresses that were given: those are only a beginning.
     fn masters(&self) -> Vec<String> {
         let mut all = self.transport.masters();
@@ -537,6 +529,19 @@ impl MasterClient {
             }
         }
     }
+}
+
+/// Says of each address why it has not helped since `begin`.
+fn unanswered(begin: Instant, failures: &BTreeMap<String, String>) -> String {
+    let mut lines: Vec<String> = failures.iter().map(|(addr, why)| format!("{addr}: {why}")).collect();
+    if lines.is_empty() {
+        lines.push("none can be reached".into());
+    }
+    format!(
+        "no master could answer within {:.0} s: {}. Check the addresses and that a majority of the masters runs.",
+        begin.elapsed().as_secs_f32(),
+        lines.join("; ")
+    )
 }
 
 fn not_leader(hint: Option<&str>) -> String {

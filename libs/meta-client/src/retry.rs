@@ -8,7 +8,9 @@ use crate::{
     waits::{WAITS, Why},
 };
 use fusefs_types::{
-    FsError, FsResult, PartitionId, RangeKey, auth,
+    FsError, FsResult, Ino, PartitionId, RangeKey,
+    answered::{AnsweredBatch, BatchAnswer},
+    auth,
     cluster::PartitionInfo,
     ids::{AckRange, OpId},
     ops::{Envelope, Read, ReadReply, Refusal, Reply, Write, WriteReply},
@@ -27,11 +29,22 @@ pub(crate) enum Ask<'a> {
     /// The id the caller knows and the one it is sent under.
     Write(OpId, OpId, &'a Write),
     Read(&'a Read),
+    Answered(&'a AnsweredNews<'a>),
+}
+
+/// What this client has done by itself in a partition.
+pub(crate) struct AnsweredNews<'a> {
+    pub batch: &'a AnsweredBatch,
+    /// Files that it has opened.
+    pub opened: &'a [Ino],
+    /// Number of a call that would have opened them: closes with a lower one came before.
+    pub order: u64,
 }
 
 pub(crate) enum OpReply {
     Write(WriteReply),
     Read(ReadReply),
+    Answered(BatchAnswer),
 }
 
 /// Where an operation goes.
@@ -72,9 +85,10 @@ impl Next {
             Next::Later(_, FsError::Overloaded) => {
                 ("the partition's leader has too much to do", "see the load of its node")
             }
-            Next::Later(_, FsError::Conflict) => {
-                ("an operation over several partitions is not finished", "start the metanodes that are away")
-            }
+            Next::Later(_, FsError::Conflict) => (
+                "an operation over several partitions is not finished, or a client does not return a directory",
+                "start the metanodes that are away; see `fusefs status` for that client",
+            ),
             Next::Later(_, FsError::ClockSkew) => ("the clocks of metanodes differ", "set them right"),
             Next::Later(_, FsError::Unauthenticated) => (
                 "a metanode refuses this mount, as its cluster token has changed",
@@ -153,7 +167,7 @@ impl SessionState {
     pub async fn ask_partition(&self, partition: PartitionId, read: &Read) -> FsResult<ReadReply> {
         match self.run(Route::Partition(partition), Ask::Read(read)).await? {
             OpReply::Read(reply) => Ok(reply),
-            OpReply::Write(_) => Err(FsError::Io),
+            OpReply::Write(_) | OpReply::Answered(_) => Err(FsError::Io),
         }
     }
 
@@ -181,6 +195,35 @@ impl SessionState {
         patient(limit, call, || self.edges.reaches(&*self.transport, addr)).await
     }
 
+    /// Puts what the operation needs into its envelope, and counts the attempt.
+    fn complete(&self, envelope: &mut Envelope, partition: PartitionId, ask: &Ask<'_>) {
+        match ask {
+            Ask::Write(_, op, write) => {
+                self.counters.add(write.name());
+                envelope.op = Some(*op);
+                envelope.acks = self.acks.lock().take(partition);
+                if write.creates_file() {
+                    envelope.order = self.next_order();
+                }
+            }
+            Ask::Read(read) => {
+                self.counters.add(read.name());
+                match read {
+                    Read::Close { .. } => envelope.acks = self.acks.lock().take_all(partition),
+                    Read::Open { .. } => envelope.order = self.next_order(),
+                    _ => {}
+                }
+            }
+            Ask::Answered(AnsweredNews { batch, order, .. }) => {
+                self.counters.add("answered");
+                envelope.order = *order;
+                // The partition dates nothing before the answers of this client.
+                let told = batch.ops.last().map(|op| op.told).unwrap_or_default();
+                envelope.hlc = envelope.hlc.max(told);
+            }
+        }
+    }
+
     /// One attempt. The outer result: over, or what to do next.
     async fn attempt(
         &self,
@@ -194,42 +237,30 @@ impl SessionState {
         let relay = if way.relay { way.leader.to_string() } else { String::new() };
         let prove = self.lease.masters_away();
         let mut envelope = Envelope { relay, prove, ..self.identity.envelope(generation, limit) };
-        let (mut acks, asked) = (Vec::new(), self.lease.now_ns());
+        self.complete(&mut envelope, partition.id, ask);
+        let (acks, asked) = (envelope.acks.clone(), self.lease.now_ns());
         let called = match ask {
-            Ask::Write(_, op, write) => {
-                self.counters.add(write.name());
-                envelope.op = Some(*op);
-                acks = self.acks.lock().take(partition.id);
-                envelope.acks = acks.clone();
-                if write.creates_file() {
-                    envelope.order = self.next_order();
-                }
+            Ask::Write(.., write) => {
                 let call = self.transport.write(&way.to, envelope, write);
                 self.patient(&way.to, limit, call).await.map(|reply| wrap(reply, OpReply::Write))
             }
             Ask::Read(read) => {
-                self.counters.add(read.name());
-                // What has no key names its partition; a key finds its owner even when the map here is old.
-                let named = match read {
-                    Read::StatFs => partition.id,
-                    Read::Close { .. } => {
-                        acks = self.acks.lock().take_all(partition.id);
-                        envelope.acks = acks.clone();
-                        partition.id
-                    }
-                    _ => PartitionId(0),
-                };
-                if matches!(read, Read::Open { .. }) {
-                    envelope.order = self.next_order();
-                }
+                let named = if names_partition(read) { partition.id } else { PartitionId(0) };
                 let call = self.transport.read(&way.to, envelope, named, read);
                 self.patient(&way.to, limit, call).await.map(|reply| wrap(reply, OpReply::Read))
+            }
+            Ask::Answered(news) => {
+                let call = self.transport.answered(&way.to, envelope, partition.id, news.batch, news.opened);
+                self.patient(&way.to, limit, call).await.map(|reply| wrap(reply, OpReply::Answered))
             }
         };
         match called {
             Ok(reply) => {
                 self.identity.observe(reply.head.hlc);
                 self.newer_map(reply.head.map_generation);
+                if reply.result.is_ok() {
+                    self.cache.note_level(partition.id, reply.head.level);
+                }
                 if reply.head.lease_ms > 0 && reply.result.is_ok() {
                     self.lease.extend(asked, u64::from(reply.head.lease_ms).min(self.lease_ms()));
                 }
@@ -238,6 +269,9 @@ impl SessionState {
             Err(e) => {
                 if let (Ask::Write(op, ..), false) = (ask, e.unsent) {
                     self.acks.lock().unknown(*op);
+                }
+                if e.error == FsError::Overloaded {
+                    return Err(Next::Later(0, e.error)); // the leader is there
                 }
                 self.cache.drop_leader(partition.id, &way.leader);
                 tracing::debug!(addr = %way.to, partition = %partition.id, "no answer: {e}");
@@ -270,12 +304,12 @@ impl SessionState {
                 if !way.relay {
                     self.cache.set_leader(partition.id, &way.to);
                 }
-                let wrote = matches!(ask, Ask::Write(..));
-                if wrote || !acks.is_empty() {
+                let wrote = if let Ask::Write(_, op, _) = ask { Some(*op) } else { None };
+                if wrote.is_some() || !acks.is_empty() {
                     let mut table = self.acks.lock();
                     table.confirm(partition.id, acks);
-                    if wrote {
-                        table.stored(partition.id);
+                    if let Some(op) = wrote {
+                        table.stored(partition.id, op);
                     }
                 }
                 return Ok(Ok(answer));
@@ -315,12 +349,23 @@ impl SessionState {
                     // Either the inode or the session is gone; the masters know.
                     self.lease.poke();
                 }
-                if matches!(ask, Ask::Write(..)) && error.code() < 1000 {
-                    self.acks.lock().stored(partition.id);
+                if let Ask::Write(_, op, _) = ask
+                    && error.code() < 1000
+                {
+                    self.acks.lock().stored(partition.id, *op);
                 }
                 Ok(Err(error))
             }
         }
+    }
+}
+
+/// Whether a question names its partition. A key finds its owner even when the map here is old.
+fn names_partition(read: &Read) -> bool {
+    match read {
+        Read::StatFs | Read::Quotas { .. } | Read::Owners { .. } | Read::LockWaits { .. } | Read::Close { .. } => true,
+        Read::ListTrash { limit, .. } => *limit > 1,
+        _ => false,
     }
 }
 

@@ -51,6 +51,8 @@ pub(crate) fn addresses(map: &VolumeMap) -> Vec<String> {
 pub(crate) struct Cache {
     routes: RwLock<Arc<Routes>>,
     leaders: RwLock<BTreeMap<PartitionId, Arc<str>>>,
+    /// Feature level that each partition has at least: levels only rise.
+    levels: RwLock<BTreeMap<PartitionId, u32>>,
 }
 
 impl Cache {
@@ -85,6 +87,19 @@ impl Cache {
         if self.leaders.read().get(&id) != Some(addr) {
             self.leaders.write().insert(id, addr.clone());
         }
+    }
+    /// A partition's leader has answered that its level is this one or higher.
+    pub fn note_level(&self, id: PartitionId, level: u32) {
+        if self.levels.read().get(&id).is_none_or(|known| *known < level) {
+            let mut levels = self.levels.write();
+            let known = levels.entry(id).or_default();
+            *known = level.max(*known);
+        }
+    }
+    /// Feature level that the owner of a key surely has, 0 = not known.
+    pub fn level(&self, key: RangeKey) -> u32 {
+        let routes = self.routes();
+        routes.owner(key).and_then(|p| self.levels.read().get(&p.id).copied()).unwrap_or_default()
     }
     /// Forgets the leader if it is still `addr`.
     pub fn drop_leader(&self, id: PartitionId, addr: &str) {

@@ -7,11 +7,14 @@ use crate::{
 use fusefs_types::{
     Rng,
     cluster::{MasterCall, MasterReply, SessionGrant, StoreCredentials, VolumeMap, VolumeSpace},
-    ids::{MountId, OpId, Origin},
+    ids::{MountId, OpId, Origin, PartitionId},
+    ops::ReadReply,
     problems::Problems,
+    quota::Limited,
 };
 use parking_lot::Mutex;
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -47,6 +50,8 @@ pub(crate) struct SessionState {
     pub secrets: watch::Sender<()>,
     /// The volume's space as last heard.
     pub space: Mutex<VolumeSpace>,
+    /// What each partition said last when all were asked for their use.
+    pub counted: Mutex<BTreeMap<(PartitionId, Limited), ReadReply>>,
     /// When the lease was last renewed ahead of time, on CLOCK_BOOTTIME.
     pub recounted_ns: AtomicU64,
     pub mount: MountId,

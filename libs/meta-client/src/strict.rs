@@ -2,9 +2,10 @@
 
 use crate::transport::{CallError, EventStream, MapStream, Transport};
 use async_trait::async_trait;
-use fusefs_proto::convert::{master, node, ops, stream, txn};
+use fusefs_proto::convert::{answered, master, node, ops, stream, txn};
 use fusefs_types::{
-    FsError, PartitionId, VolumeId,
+    FsError, Ino, PartitionId, VolumeId,
+    answered::{AnsweredBatch, BatchAnswer},
     cluster::{MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply},
     limits,
     ops::{Envelope, Read, ReadReply, Reply, ReplyHead, Write, WriteReply},
@@ -56,6 +57,19 @@ impl<T: Transport + ?Sized> Transport for Strict<T> {
         fits(&ops::read_request(&envelope, partition, read))?;
         let reply = self.0.read(addr, envelope, partition, read).await?;
         fits(&ops::read_response(&reply)).map(|()| reply)
+    }
+
+    async fn answered(
+        &self,
+        addr: &str,
+        envelope: Envelope,
+        partition: PartitionId,
+        batch: &AnsweredBatch,
+        opened: &[Ino],
+    ) -> Result<Reply<BatchAnswer>, CallError> {
+        fits(&answered::request(&envelope, partition, batch, opened))?;
+        let reply = self.0.answered(addr, envelope, partition, batch, opened).await?;
+        fits(&answered::response(&reply)).map(|()| reply)
     }
 
     async fn node(&self, addr: &str, envelope: Envelope, call: &NodeCall) -> Result<Reply<NodeReply>, CallError> {

@@ -2,7 +2,8 @@
 
 use async_trait::async_trait;
 use fusefs_types::{
-    FsError, PartitionId, VolumeId,
+    FsError, Ino, PartitionId, VolumeId,
+    answered::{AnsweredBatch, BatchAnswer},
     cluster::{MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply, VolumeMap},
     ops::{Envelope, Read, ReadReply, Reply, Write, WriteReply},
     stream::{ClientEvent, ServerEvent},
@@ -14,7 +15,8 @@ use tokio::sync::mpsc;
 /// A call that brought no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallError {
-    /// Unavailable = try elsewhere or again, the outcome is unknown; anything else is final.
+    /// Unavailable = try elsewhere or again, Overloaded = the same server after a pause. The outcome is unknown then.
+    /// Anything else is final.
     pub error: FsError,
     /// The request certainly did not reach a server (no connection).
     pub unsent: bool,
@@ -69,6 +71,16 @@ pub trait Transport: Send + Sync + 'static {
         partition: PartitionId,
         read: &Read,
     ) -> Result<Reply<ReadReply>, CallError>;
+    /// Operations that a client has answered by itself, for this partition. `opened`: files that its session has opened
+    /// since the last ones, in the order that the envelope has.
+    async fn answered(
+        &self,
+        addr: &str,
+        envelope: Envelope,
+        partition: PartitionId,
+        batch: &AnsweredBatch,
+        opened: &[Ino],
+    ) -> Result<Reply<BatchAnswer>, CallError>;
     /// The master's order to a metanode.
     async fn node(&self, addr: &str, envelope: Envelope, call: &NodeCall) -> Result<Reply<NodeReply>, CallError>;
     /// A transaction step between metanodes.

@@ -109,6 +109,7 @@ impl Driver {
             name,
             node,
             mode: 0o644,
+            masked: 0,
             uid: 1000,
             gid: 1000,
             exclusive: true,
@@ -136,8 +137,15 @@ impl Driver {
         let id = ObjectId { session: SESSION, incarnation: Incarnation(1), counter: self.index };
         let e =
             Extent { offset: 0, len: 30_000 + i % 1000, codec: 0, source: Source::Object { id, home: ino, skip: 0 } };
-        let file =
-            CommitFile { ino, trunc_seq: 0, pieces: vec![Piece::Extent(e)], mtime: None, grow_to: 0, kill_priv: false };
+        let file = CommitFile {
+            ino,
+            trunc_seq: 0,
+            pieces: vec![Piece::Extent(e)],
+            mtime: None,
+            grow_to: 0,
+            kill_priv: false,
+            set: None,
+        };
         self.write(Write::Commit(Commit { files: vec![file] }));
     }
     fn churn(&mut self, made: &[(Ino, u64)]) {
@@ -168,7 +176,11 @@ impl Driver {
                     Work::DeleteObjects(dead) => {
                         Internal::ObjectsDeleted { objects: dead.into_iter().map(|(id, _)| id).collect() }
                     }
-                    Work::SendTxn(_) | Work::CheckAncestry { .. } => continue,
+                    Work::SendTxn(_)
+                    | Work::CheckAncestry { .. }
+                    | Work::Sort
+                    | Work::Enlist(_)
+                    | Work::CallBack(_) => continue,
                 };
                 idle = false;
                 self.apply(Body::Internal(internal));

@@ -2,10 +2,10 @@
 
 use crate::{
     command::{Applied, CommandOutcome, Cx, InternalReply, LogPos},
-    fsck, gc,
-    ops::{self, rename::EXCHANGE_LEVEL},
+    delegate, fsck, gc,
+    ops::{self, acl::ACL_LEVEL, atimes::ATIMES_LEVEL, copy::COPY_LEVEL, rename::EXCHANGE_LEVEL},
     partition::Partition,
-    record::wire::fingerprint,
+    record::{quota::QUOTA_LEVEL, wire::fingerprint},
     session, txn,
 };
 use fusefs_types::{
@@ -13,21 +13,32 @@ use fusefs_types::{
     check::Mend,
     command::{Body, Command},
     envelope::Caller,
-    ops::{RenameMode, Write, WriteReply},
+    ops::{DELEGATION_LEVEL, RenameMode, SET_ON_COMMIT_LEVEL, Write, WriteReply},
+    quota::{OWNER_QUOTA_LEVEL, QuotaStep},
+    trash::TRASH_LEVEL,
     txn::{Internal, TxnPart, TxnStep},
 };
 
 /// Newest feature level this binary executes.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 8;
 
 /// Lowest feature level of a group at which its leader may propose this command. Below it, a replica may run a binary
 /// that does not know the command, and would stop. A command that comes with a later [`LEVEL`] has that level here.
 pub fn level_of(body: &Body) -> u32 {
     match body {
+        Body::Answered(_) | Body::Internal(Internal::Revoke { .. }) => DELEGATION_LEVEL,
+        Body::Internal(Internal::Quota(QuotaStep::Owner { .. })) => OWNER_QUOTA_LEVEL,
+        Body::Internal(Internal::Quota(_)) => QUOTA_LEVEL,
+        Body::Internal(Internal::SetTrash { .. } | Internal::AgeTrash { .. } | Internal::ShrinkTrash { .. }) => {
+            TRASH_LEVEL
+        }
         Body::Internal(Internal::BeginPack | Internal::Pack { .. }) => 4,
         Body::Internal(Internal::Mend(Mend::FenceNames { .. })) => 3,
         Body::Internal(Internal::Mend(_)) => 2,
         Body::Internal(Internal::Txn(message)) => match &message.step {
+            TxnStep::Enlist(..) => QUOTA_LEVEL,
+            // An earlier version would pass over the number, and decide something else.
+            TxnStep::Prepare(_) | TxnStep::Execute(_) if message.project != 0 => QUOTA_LEVEL,
             TxnStep::Prepare(part) | TxnStep::Execute(part) | TxnStep::Commit(part) => level_of_part(part),
             TxnStep::Abort(_) => 1,
         },
@@ -40,13 +51,24 @@ pub fn level_of(body: &Body) -> u32 {
 /// replica refuses it when it applies the command, whatever its version.
 pub fn level_of_write(write: &Write) -> u32 {
     match write {
+        Write::Recall(_) => TRASH_LEVEL,
         Write::Rename(x) if matches!(x.mode, RenameMode::Whiteout { .. }) => EXCHANGE_LEVEL,
+        Write::SetAttr(x) if x.flags.is_some() => ACL_LEVEL,
+        Write::Commit(x) if x.files.iter().any(|f| f.set.is_some()) => SET_ON_COMMIT_LEVEL,
+        Write::SetAtimes(_) => ATIMES_LEVEL,
+        Write::CopyRange(_) => COPY_LEVEL,
+        Write::Delegate(_) => DELEGATION_LEVEL,
         _ => 1,
     }
 }
 
 fn level_of_part(part: &TxnPart) -> u32 {
-    if matches!(part, TxnPart::Exchange { .. } | TxnPart::Whiteout { .. }) { EXCHANGE_LEVEL } else { 1 }
+    match part {
+        TxnPart::Discard { .. } | TxnPart::Recall { .. } => TRASH_LEVEL,
+        TxnPart::Exchange { .. } | TxnPart::Whiteout { .. } => EXCHANGE_LEVEL,
+        TxnPart::MakeDirectory { default_acl, .. } if !default_acl.is_empty() => ACL_LEVEL,
+        _ => 1,
+    }
 }
 
 impl Partition {
@@ -69,11 +91,14 @@ impl Partition {
         let outcome = match &command.body {
             Body::Client(caller, write) => CommandOutcome::Client(self.client(&mut cx, caller, write)),
             Body::Internal(internal) => CommandOutcome::Internal(self.internal(&mut cx, internal)),
+            Body::Answered(batch) => CommandOutcome::Answered(self.answered(&mut cx, batch)),
         };
+        debug_assert!(self.partial || self.acting == 0, "the next command would count as the delegate's");
         self.settle(&mut cx);
         self.largest = self.largest.max(crate::store::touched() - before);
         let unlocked = cx.unlocked.into_iter().collect();
-        Applied { stamp, outcome, blobs: cx.blobs, freed: cx.freed, unlocked }
+        // Each answered operation of a batch had one of its own.
+        Applied { stamp: self.meta.last, outcome, blobs: cx.blobs, freed: cx.freed, unlocked }
     }
     /// The root is born with the first command: a partition has no clock of its own.
     fn date_root(&mut self, stamp: Hlc) {
@@ -85,10 +110,7 @@ impl Partition {
     }
     /// Gives the root to its owner, if it is still as it was made: root's, 0755 and empty.
     fn give_root(&mut self, cx: &Cx, to: RootDir) -> FsResult<()> {
-        if !self.owns(Ino::ROOT) {
-            return Err(FsError::WrongRange);
-        }
-        let mut root = self.inode(Ino::ROOT)?;
+        let mut root = self.inode_to_change(Ino::ROOT)?;
         let born = RootDir { uid: root.uid, gid: root.gid, mode: root.mode } == RootDir::default();
         if born && self.is_empty_dir(Ino::ROOT) {
             root.touch(cx.stamp);
@@ -103,7 +125,7 @@ impl Partition {
         }
         let print = fingerprint(write);
         if let Some(stored) = session::admit(self, caller, print)? {
-            return stored;
+            return delegate::repeated(self, stored);
         }
         cx.caller = Some(caller.clone());
         let result = ops::write(self, cx, write);
@@ -125,6 +147,9 @@ impl Partition {
             Internal::Credit { bytes, inodes } => self.meta.credit = (*bytes, *inodes),
             Internal::GiveRoot(to) => self.give_root(cx, *to)?,
             Internal::Mend(mend) => fsck::mend(self, cx, mend)?,
+            Internal::Quota(step) => ops::quota::apply(self, cx, step)?,
+            Internal::Revoke { delegation, term } => delegate::revoke(self, cx, *delegation, *term)?,
+            // No more than this: a member of an earlier version executes this command, too, and stops at the next one.
             Internal::SetLevel { level } => self.meta.level = self.meta.level.max(*level),
             Internal::Digest { .. } => return Ok(InternalReply::Digest(self.digest())),
             Internal::EndSession { session, revoked } => self.end_session(cx, *session, *revoked)?,
@@ -144,6 +169,9 @@ impl Partition {
             | Internal::ClearCovers { .. }
             | Internal::BeginPack
             | Internal::Pack { .. }
+            | Internal::SetTrash { .. }
+            | Internal::AgeTrash { .. }
+            | Internal::ShrinkTrash { .. }
             | Internal::ObjectsDeleted { .. } => {
                 return gc::apply(self, cx, internal);
             }

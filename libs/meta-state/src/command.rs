@@ -4,6 +4,7 @@ use crate::record::BlobKey;
 use bytes::Bytes;
 use fusefs_types::{
     FsResult, Hlc, Ino, ObjectId,
+    answered::BatchAnswer,
     envelope::Caller,
     limits,
     ops::WriteReply,
@@ -100,6 +101,8 @@ pub enum CommandOutcome {
     Client(FsResult<WriteReply>),
     /// An internal command.
     Internal(FsResult<InternalReply>),
+    /// Operations that a client has answered by itself.
+    Answered(FsResult<BatchAnswer>),
     /// The command needs a newer binary: this replica must stop, nothing was changed (PROTOCOL 4).
     UpgradeNeeded,
 }
@@ -122,8 +125,12 @@ pub struct Applied {
 /// Context of one command while it executes.
 #[derive(Clone, Debug)]
 pub struct Cx {
-    /// Effective stamp: ctime, version.
+    /// The time that is shown: ctime, version. For an operation that a client has answered by itself it is that of its
+    /// answer.
     pub stamp: Hlc,
+    /// Place in the history of the partition: it grows with each operation, and records say with it what was before
+    /// what. Equal to `stamp`, but for operations that a client has answered by itself.
+    pub now: Hlc,
     /// Position.
     pub at: LogPos,
     /// The client's call; None for internal commands.
@@ -147,6 +154,7 @@ impl Cx {
     pub fn new(stamp: Hlc, at: LogPos) -> Cx {
         Cx {
             stamp,
+            now: stamp,
             at,
             caller: None,
             blobs: Vec::new(),
@@ -156,6 +164,11 @@ impl Cx {
             touched_blobs: BTreeSet::new(),
             cuts: limits::CUT_BATCH,
         }
+    }
+    /// Stamp for an inode whose last one is `change`. A client that answers by itself may not know that others have
+    /// changed the inode since: versions never go back. Equal to `stamp` for all other commands.
+    pub(crate) fn stamp_after(&self, change: Hlc) -> Hlc {
+        if change < self.stamp { self.stamp } else { self.now }
     }
 }
 

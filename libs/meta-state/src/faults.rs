@@ -22,6 +22,8 @@ pub struct Faults {
     pub no_block: bool,
     /// Orphans are freed on the word of a leader of another term.
     pub any_term: bool,
+    /// What only the trash keeps is freed as orphans are.
+    pub free_kept: bool,
     /// A new leader takes the files that it does not know to be open for closed.
     pub forgetful: bool,
     /// A close counts although the session has opened the file again.
@@ -32,6 +34,18 @@ pub struct Faults {
     pub blind_packs: bool,
     /// A pack counts although it was given up, and its body may be deleted.
     pub late_packs: bool,
+    /// Delegated directories are in the way of no command and no question.
+    pub no_guard: bool,
+    /// A session gets a directory for itself although a transaction works in it.
+    pub rash_grants: bool,
+    /// What a client has answered is executed whatever its place, also twice.
+    pub no_places: bool,
+    /// What stands behind a refused operation counts.
+    pub past_refusals: bool,
+    /// A revoked delegate changes directories that others have changed since, and removes such files.
+    pub late_changes: bool,
+    /// Records say with the client's time when an answered operation was.
+    pub told_order: bool,
     /// Instead of `limits::CUT_BATCH`; must be the same on all replicas, and at least 2.
     pub cut_batch: Option<usize>,
 }
@@ -46,11 +60,18 @@ impl Plant for Faults {
         no_ancestry: false,
         no_block: false,
         any_term: false,
+        free_kept: false,
         forgetful: false,
         late_closes: false,
         no_stir: false,
         blind_packs: false,
         late_packs: false,
+        no_guard: false,
+        rash_grants: false,
+        no_places: false,
+        past_refusals: false,
+        late_changes: false,
+        told_order: false,
         cut_batch: None,
     };
 }

@@ -2,24 +2,31 @@
 //!
 //! `Partition` is a value; [`Partition::apply`] is the only way it changes. `record` holds what is stored, `ops` what
 //! clients ask, `session` exactly-once and fences, `txn` operations over several partitions, `gc` orphans and dead
-//! objects, `fsck` finds records that do not fit together, `tree` counts files. Only [`Holders`] is not replicated:
-//! what a leader knows about open files.
+//! objects, `fsck` finds records that do not fit together, `tree` counts files, `delegate` is about directories that a
+//! client has for itself, and `answered` about what it has done there. Only [`Holders`], [`LockQueue`] and
+//! [`CallBacks`] are not replicated: what a leader knows about open files, about calls that wait for locks, and about
+//! requests that wait for a client's directories. [`Shadow`] is what such a client has of a partition.
 //!
 //! No module needs one that needs it. From the ground up: `codec`, `record`, `store`, `partition`, `command`, `locks`,
-//! then `session`, `ops`, `txn`, `gc` and `fsck`, and `apply` on top.
+//! then `session`, `delegate`, `ops`, `txn`, `gc`, `fsck` and `answered`, and `apply` and `shadow` on top.
 
+mod answered;
 pub mod apply;
+mod call_backs;
 pub mod codec;
 mod command;
+mod delegate;
 mod faults;
 pub mod fsck;
 pub mod gc;
 mod holders;
+mod lock_queue;
 mod locks;
 pub mod ops;
 pub mod partition;
 pub mod record;
 pub mod session;
+mod shadow;
 mod snapshot;
 pub mod store;
 #[cfg(feature = "test-hooks")]
@@ -28,10 +35,14 @@ mod tree;
 pub mod txn;
 
 pub use apply::{LEVEL, level_of, level_of_write};
+pub use call_backs::CallBacks;
 pub use command::{Applied, BlobPart, BlobPut, BlobRef, CommandOutcome, Cx, InternalReply, LogPos, WritePlan};
+pub use delegate::{Asked, Lent};
 #[doc(hidden)]
 pub use faults::Faults;
 pub use fsck::{FsckReport, fsck_volume};
 pub use holders::{Holders, Judgement, Opened};
+pub use lock_queue::{LockQueue, PATIENCE_MS, PLACE_MS, WantedLock};
 pub use partition::{Meta, Partition, PartitionConfig, Tables};
+pub use shadow::{Shadow, ShadowAnswer};
 pub use txn::Work;

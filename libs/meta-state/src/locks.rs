@@ -92,7 +92,9 @@ fn keys(part: &TxnPart) -> Vec<(LockKey, LockMode)> {
         TxnPart::AddLink { ino } | TxnPart::DropLink { ino } | TxnPart::Moved { ino, .. } => {
             vec![(LockKey::Link(*ino), LockMode::Exclusive)]
         }
-        TxnPart::RemoveDirectory { ino } => {
+        TxnPart::Discard { ino, directory: false, .. } => vec![(LockKey::Link(*ino), LockMode::Exclusive)],
+        TxnPart::Recall { id, .. } => vec![(LockKey::Link(id.ino), LockMode::Exclusive)],
+        TxnPart::RemoveDirectory { ino } | TxnPart::Discard { ino, .. } => {
             vec![(LockKey::Entries(*ino), LockMode::Exclusive), (LockKey::Link(*ino), LockMode::Exclusive)]
         }
     }

@@ -4,21 +4,25 @@ use crate::{
     codec::{Get, Put},
     faults::Faults,
     record::{
-        Blob, Cover, Covered, Dead, Dentry, FileLock, Inode, Leaving, Lock, Object, Orphan, OutboxItem, Participant,
-        Pin, Record, Resting, Session, Stored, StoredExtent, StoredReply, TxnRecord, Xattr,
+        Aged, Blob, Counted, Cover, Covered, Dead, Delegation, Dentry, FileLock, Inode, KeptInodes, Leaving, Lock,
+        Object, Orphan, OutboxItem, OwnerLimit, OwnerUse, Participant, Pin, Quota, Record, Removed, Resting, Session,
+        Stored, StoredExtent, StoredReply, Trash, TxnRecord, Unsorted, Xattr,
         object::{get_id, put_id},
+        quota::QUOTA_LEVEL,
         wire::Wire,
     },
     store::Table,
 };
 use fusefs_types::{
     FileKind, FsError, FsResult, Hlc, Ino, KeyRange, ObjectId, PartitionId, RangeKey, RangeSet, VolumeId,
-    hooks::ForTests, ops::PartitionUsage,
+    answered::DelegationEnd, hooks::ForTests, ops::PartitionUsage,
 };
 use std::sync::Arc;
 
 /// No partition ever loses so many commands. A range has numbers for 256 such leaps.
 const LOST_MAX: u64 = 1 << 32;
+/// The same for directories that get a quota.
+const LOST_TREES_MAX: u32 = 1 << 16;
 
 /// What a partition is born with. Identical on all replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -181,6 +185,24 @@ tables! {
     leaving: Leaving,
     /// What resting sessions hold open.
     resting: Resting,
+    /// Directory trees with a quota.
+    quotas: Quota,
+    /// Directories with entries that may belong to another tree.
+    unsorted: Unsorted,
+    /// Names that the trash keeps, and those whose inodes it has given up.
+    removed: Removed,
+    /// The names that it keeps, by age.
+    aged: Aged,
+    /// How long it keeps them.
+    trash: Trash,
+    /// What users and groups have here.
+    owners: OwnerUse,
+    /// What they may have in the volume.
+    owner_limits: OwnerLimit,
+    /// How far the inodes are counted for them.
+    counted: Counted,
+    /// What sessions have for themselves.
+    delegations: Delegation,
 }
 
 /// A partition. `Clone` is O(1) and shares everything until one side changes.
@@ -200,6 +222,13 @@ pub struct Partition {
     pub(crate) largest: u64,
     /// Bytes of [`Tables::objects`]; follows from them.
     pub(crate) stored: Stored,
+    /// Inodes without a name in [`Tables::removed`]; follows from them.
+    pub(crate) kept: KeptInodes,
+    /// This is what a client knows of a partition. It answers nothing about inodes that it has no record of.
+    pub(crate) partial: bool,
+    /// Delegation whose operations are being applied, 0 = none. Not replicated: commands begin and end without one.
+    /// What a client knows always has the client's own.
+    pub(crate) acting: u64,
 }
 
 impl Partition {
@@ -208,15 +237,26 @@ impl Partition {
     pub fn new(config: PartitionConfig) -> FsResult<Partition> {
         let Some(last) = config.ranges.last().copied() else { return Err(FsError::Invalid) };
         let ranges = RangeSet::new(config.ranges).ok_or(FsError::Invalid)?;
-        let mut p = Partition {
-            volume: config.volume,
-            id: config.partition,
-            hash_key: config.hash_key,
+        let mut p = Partition::empty(config.volume, config.partition, config.hash_key, ranges);
+        p.meta.free = vec![Self::usable(last)];
+        if p.owns(Ino::ROOT) {
+            let mut root = Inode::new(FileKind::Directory, 0o755, 0, 0, Hlc(0));
+            root.parent = Ino::ROOT;
+            p.t.inodes.put(&Ino::ROOT, &root);
+        }
+        Ok(p)
+    }
+    /// Without any record, and without numbers for new inodes.
+    pub(crate) fn empty(volume: VolumeId, id: PartitionId, hash_key: [u8; 16], ranges: RangeSet) -> Partition {
+        Partition {
+            volume,
+            id,
+            hash_key,
             ranges: Arc::new(ranges),
             meta: Meta {
                 level: 1,
                 last: Hlc(0),
-                free: vec![Self::usable(last)],
+                free: Vec::new(),
                 generation: 0,
                 next_txn: 1,
                 next_outbox: 1,
@@ -233,13 +273,10 @@ impl Partition {
             repeated: 0,
             largest: 0,
             stored: Stored::default(),
-        };
-        if p.owns(Ino::ROOT) {
-            let mut root = Inode::new(FileKind::Directory, 0o755, 0, 0, Hlc(0));
-            root.parent = Ino::ROOT;
-            p.t.inodes.put(&Ino::ROOT, &root);
+            kept: KeptInodes::default(),
+            partial: false,
+            acting: 0,
         }
-        Ok(p)
     }
     /// Numbers of a range that may be given to new inodes: 0 and the root are not.
     fn usable(range: KeyRange) -> (u64, u64) {
@@ -261,9 +298,10 @@ impl Partition {
     pub fn last(&self) -> Hlc {
         self.meta.last
     }
-    /// Whether this partition owns the key.
+    /// Whether this partition owns the key. For a client, which knows only a part of it, everything else is elsewhere.
     pub fn owns(&self, key: impl Into<RangeKey>) -> bool {
-        self.ranges.contains(key)
+        let key = key.into();
+        if self.partial { self.t.inodes.contains(&key.ino) } else { self.ranges.contains(key) }
     }
     /// Ranges owned.
     pub fn ranges(&self) -> &RangeSet {
@@ -285,6 +323,8 @@ impl Partition {
             objects: self.t.objects.len(),
             stored_bytes: self.stored.size,
             live_bytes: self.stored.live,
+            trash_inodes: self.kept.inodes,
+            trash_bytes: self.kept.bytes,
         }
     }
     /// Records that the largest command since this replica was opened has touched. Whatever the state holds, it is
@@ -299,7 +339,8 @@ impl Partition {
             + 70 * (t.dentries.len() + t.extents.len() + t.objects.len() + t.flocks.len())
             + 110 * t.blobs.len()
             + 330 * (t.replies.len() + t.xattrs.len())
-            + 50 * (t.pins.len() + t.orphans.len() + t.dead.len())
+            + 50 * (t.pins.len() + t.orphans.len() + t.dead.len() + t.owners.len())
+            + 120 * t.removed.len()
     }
     /// Order-free digest of all logical records and cursors (PROTOCOL 8). Equal states have equal digests.
     pub fn digest(&self) -> u128 {
@@ -335,8 +376,13 @@ impl Partition {
     }
     /// Passes over the numbers that lost commands may have given out: the partition goes on from an older state than
     /// clients and other partitions have seen. So no old handle leads to a new file (PROTOCOL 2), and no new
-    /// transaction gets the answers of a lost one (PROTOCOL 18).
+    /// transaction gets the answers of a lost one (PROTOCOL 18). Inodes elsewhere may be in a tree that was lost, so no
+    /// new one gets its number. Delegates have seen newer states of their directories, so they lose them.
     pub fn skip_lost(&mut self) {
+        let living: Vec<(u64, Delegation)> = self.t.delegations.iter().filter(|(_, d)| d.over.is_none()).collect();
+        for (number, d) in living {
+            self.t.delegations.put(&number, &d.ended(DelegationEnd::Revoked));
+        }
         let mut lost = LOST_MAX;
         for (next, end) in &mut self.meta.free {
             let here = end.saturating_sub(*next).min(lost);
@@ -344,11 +390,28 @@ impl Partition {
             lost -= here;
         }
         self.meta.next_txn = self.meta.next_txn.saturating_add(LOST_MAX);
+        if self.meta.level >= QUOTA_LEVEL && self.owns(Ino::ROOT) {
+            let last = self.t.quotas.iter().last().map_or(0, |(project, _)| project);
+            self.t.quotas.put(&last.saturating_add(LOST_TREES_MAX), &Quota::default());
+        }
+    }
+    /// Takes free numbers for a delegation, at most half of them: others need some until the masters grant more.
+    pub(crate) fn set_aside(&mut self, wanted: u64) -> Vec<(u64, u64)> {
+        let (mut wanted, mut taken) = (wanted.min(self.inos_left() / 2), Vec::new());
+        for (next, end) in &mut self.meta.free {
+            let here = end.saturating_sub(*next).min(wanted);
+            if here > 0 {
+                taken.push((*next, *next + here));
+                *next += here;
+                wanted -= here;
+            }
+        }
+        taken
     }
     /// Whether [`Partition::alloc_ino`] would succeed: NoSpace when the credit is used up, or when no numbers are left
-    /// until the masters grant more.
+    /// until the masters grant more. What a client has answered already is not refused for the credit.
     pub(crate) fn can_alloc(&self) -> FsResult<()> {
-        if self.t.inodes.len() >= self.meta.credit.1 {
+        if self.acting == 0 && self.t.inodes.len() >= self.meta.credit.1 {
             return Err(FsError::NoSpace);
         }
         if self.inos_left() == 0 { Err(FsError::NoSpace) } else { Ok(()) }
@@ -358,6 +421,17 @@ impl Partition {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_part_of_a_partition_says_nothing_about_inodes_that_it_does_not_know() {
+        let ranges = vec![KeyRange::inos(1, 100)];
+        let config = PartitionConfig { volume: VolumeId(1), partition: PartitionId(1), ranges, hash_key: [0; 16] };
+        let mut part = Partition::new(config).unwrap();
+        let asked = |p: &Partition| [Ino::ROOT, Ino(50)].map(|ino| p.inode(ino).err());
+        assert_eq!(asked(&part), [None, Some(FsError::NotFound)]);
+        part.partial = true;
+        assert_eq!(asked(&part), [None, Some(FsError::WrongRange)]);
+    }
 
     #[test]
     fn numbers_that_lost_commands_may_have_given_out_are_not_given_out_again() {

@@ -12,7 +12,7 @@
 use crate::{
     codec::{Get, Put},
     partition::{Meta, Partition, Tables},
-    record::{Stored, wire::Wire},
+    record::{KeptInodes, Stored, wire::Wire},
 };
 use fusefs_types::{FsError, FsResult, KeyRange, PartitionId, RangeSet, VolumeId, hooks::ForTests};
 use std::{
@@ -110,6 +110,7 @@ impl Partition {
         }
         p.check_end(&payload[1..]).map_err(bad)?;
         p.stored = Stored::of(p.t.objects.iter().map(|(_, o)| o));
+        p.kept = p.count_kept();
         Ok(p)
     }
     fn decode_header(payload: &[u8]) -> FsResult<Partition> {
@@ -138,6 +139,9 @@ impl Partition {
             repeated: 0,
             largest: 0,
             stored: Stored::default(),
+            kept: KeptInodes::default(),
+            partial: false,
+            acting: 0,
         })
     }
     /// Record counts and digest as the writer saw them.

@@ -330,7 +330,16 @@ impl<R: Record> Table<R> {
         let key = Self::key(key);
         let mut value = Vec::with_capacity(96);
         record.encode(&mut value);
-        self.put_raw(&key, &value, self.at)
+        self.put_raw(&key, &value, self.at, |_| {})
+    }
+    /// Inserts or replaces, and returns what was there: cheaper than a look before it.
+    pub(crate) fn replace(&mut self, key: &R::Key, record: &R) -> Option<R> {
+        touch();
+        let (key, mut old) = (Self::key(key), None);
+        let mut value = Vec::with_capacity(96);
+        record.encode(&mut value);
+        self.put_raw(&key, &value, self.at, |bytes| old = R::decode(bytes).ok());
+        old
     }
     /// Removes; true when it was there.
     pub fn remove(&mut self, key: &R::Key) -> bool {
@@ -389,14 +398,16 @@ impl<R: Record> Table<R> {
         R::encode_key(&k, &mut k2);
         v.encode(&mut v2);
         let odd = v2 != value && v2.first() == value.first();
-        if k2 != key || odd || !self.put_raw(key, value, at) {
+        if k2 != key || odd || !self.put_raw(key, value, at, |_| {}) {
             return Err(FsError::Corrupt);
         }
         Ok(())
     }
-    fn put_raw(&mut self, key: &[u8], value: &[u8], at: u64) -> bool {
+    /// Inserts or replaces; true when new. `see` gets what was there.
+    fn put_raw(&mut self, key: &[u8], value: &[u8], at: u64, see: impl FnOnce(&[u8])) -> bool {
         if let Some(old) = self.tree.get(key) {
             self.digest = self.digest.wrapping_sub(record_hash(R::TREE, key, old));
+            see(old);
         }
         self.digest = self.digest.wrapping_add(record_hash(R::TREE, key, value));
         self.tree.put(key, value, at)

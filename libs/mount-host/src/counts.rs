@@ -98,7 +98,12 @@ const STORE_FAILURES: &str = "Reads and writes of objects that failed, after all
 const METADATA_HITS: &str = "Questions for names and attributes that were answered from memory";
 const METADATA_MISSES: &str = "Questions for names and attributes that went to a metanode";
 const DATA_HITS: &str = "Frames of objects that were in memory";
-const DATA_MISSES: &str = "Frames of objects that had to be read from the store";
+const DATA_MISSES: &str = "Frames of objects that were not in memory";
+const DISK_HITS: &str = "Disk cache: frames that were read from it";
+const DISK_MISSES: &str = "Disk cache: frames that had to be read from the store";
+const DISK_EVICTED: &str = "Disk cache: bytes that went to make room";
+const DISK_SKIPPED: &str =
+    "Disk cache: bytes that were not written, because its disk was too slow or could not be used";
 const PLAIN: &[MetricRow<MountCounts>] = &[
     (
         Metric::counter(
@@ -124,6 +129,11 @@ const PLAIN: &[MetricRow<MountCounts>] = &[
     (Metric::counter("fusefs_mount_metadata_misses_total", MOUNT, METADATA_MISSES), |c| c.metadata_misses),
     (Metric::counter("fusefs_mount_data_hits_total", MOUNT, DATA_HITS), |c| c.data_hits),
     (Metric::counter("fusefs_mount_data_misses_total", MOUNT, DATA_MISSES), |c| c.data_misses),
+    (Metric::counter("fusefs_mount_disk_hits_total", MOUNT, DISK_HITS), |c| c.disk_hits),
+    (Metric::counter("fusefs_mount_disk_misses_total", MOUNT, DISK_MISSES), |c| c.disk_misses),
+    (Metric::counter("fusefs_mount_disk_evicted_bytes_total", MOUNT, DISK_EVICTED), |c| c.disk_evicted),
+    (Metric::counter("fusefs_mount_disk_skipped_bytes_total", MOUNT, DISK_SKIPPED), |c| c.disk_skipped),
+    (Metric::gauge("fusefs_mount_disk_bytes", MOUNT, "Disk cache: bytes of its files"), |c| c.disk_bytes),
     (Metric::gauge("fusefs_mount_waiting_requests", MOUNT, "Requests of applications that wait now"), |c| c.waiting),
     (Metric::gauge("fusefs_mount_dirty_bytes", MOUNT, "Written bytes that are not committed yet"), |c| c.dirty_bytes),
     (Metric::gauge("fusefs_mount_open_files", MOUNT, "Files and directories that applications have open"), |c| {
@@ -247,8 +257,18 @@ pub struct MountCounts {
     pub metadata_misses: u64,
     /// Frames from memory.
     pub data_hits: u64,
-    /// Frames from the object store.
+    /// Frames that were not in memory.
     pub data_misses: u64,
+    /// Frames from the disk cache.
+    pub disk_hits: u64,
+    /// Frames that the disk cache did not have.
+    pub disk_misses: u64,
+    /// Bytes that left the disk cache.
+    pub disk_evicted: u64,
+    /// Bytes that the disk cache did not take.
+    pub disk_skipped: u64,
+    /// Bytes of the disk cache now.
+    pub disk_bytes: u64,
     /// Requests that wait now.
     pub waiting: u64,
     /// Written bytes that are not committed now.
@@ -280,9 +300,12 @@ impl MountCounts {
         rows.push(("store", "failed", vec![&mut self.store_failures]));
         rows.push(("cache", "metadata", vec![&mut self.metadata_hits, &mut self.metadata_misses]));
         rows.push(("cache", "data", vec![&mut self.data_hits, &mut self.data_misses]));
+        rows.push(("cache", "disk", vec![&mut self.disk_hits, &mut self.disk_misses]));
+        rows.push(("bytes", "disk", vec![&mut self.disk_evicted, &mut self.disk_skipped]));
         rows.push(("bytes", "application", vec![&mut self.read_bytes, &mut self.written_bytes]));
         rows.push(("bytes", "journal", vec![&mut self.journal_bytes]));
         rows.push(("clients", "after-first", vec![&mut self.takeovers]));
+        rows.push(("now", "disk", vec![&mut self.disk_bytes]));
         rows.push(("now", "waiting", vec![&mut self.waiting]));
         rows.push(("now", "dirty", vec![&mut self.dirty_bytes]));
         rows.push(("now", "open", vec![&mut self.open_files]));

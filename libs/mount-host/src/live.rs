@@ -1,4 +1,5 @@
-//! What a client tells of its mount while it serves: its counts as they are now, and each call as it ends.
+//! What a client tells of its mount while it serves: its counts as they are now, and each call as it ends. And what it
+//! does for other commands: it fetches files into its disk cache.
 //!
 //! The client listens in the mount's runtime directory, where only the mount's user and root come in. A connection asks
 //! one question. Versions may differ: lines that the client does not know are no part of a question, and what it does
@@ -13,6 +14,7 @@ use nix::poll::PollFlags;
 use std::{
     borrow::Cow,
     io,
+    ops::Range,
     os::fd::{AsFd, OwnedFd},
     path::Path,
     time::Duration,
@@ -26,6 +28,8 @@ const ANSWER_BYTES_MAX: usize = 32 << 10;
 const PATH_BYTES_MAX: usize = 4096;
 /// How long a client may take for its first answer.
 const ANSWER_MS: u16 = 2_000;
+/// Most ranges in one question: each takes up to 63 bytes.
+pub const WARM_RANGES_MAX: usize = 64;
 
 /// Which calls are told.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +44,44 @@ pub struct TraceFilter {
     pub failed: bool,
 }
 
+/// Bytes of a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FileRange {
+    /// Inode of the file.
+    pub ino: u64,
+    /// Which bytes.
+    pub bytes: Range<u64>,
+}
+
+/// What a client has done about [`LiveQuestion::Warm`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Warmed {
+    /// Bytes that came from the object store. The rest was in the disk cache.
+    pub fetched: u64,
+    /// Ranges that could not be read.
+    pub failed: u64,
+    /// Bytes that the disk cache can have.
+    pub capacity: u64,
+    /// Why nothing gets into the disk cache; empty = it does.
+    pub trouble: String,
+}
+
+impl Warmed {
+    /// As a message.
+    pub fn encode(&self) -> Vec<u8> {
+        format!("{} {} {}\n{}", self.fetched, self.failed, self.capacity, self.trouble).into_bytes()
+    }
+
+    /// From a message; None = it is none of these.
+    pub fn decode(bytes: &[u8]) -> Option<Warmed> {
+        let text = std::str::from_utf8(bytes).ok()?;
+        let (numbers, trouble) = text.split_once('\n')?;
+        let mut numbers = numbers.split(' ').map(|n| n.parse().ok());
+        let mut next = || numbers.next().flatten();
+        Some(Warmed { fetched: next()?, failed: next()?, capacity: next()?, trouble: trouble.to_owned() })
+    }
+}
+
 /// What another command asks of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LiveQuestion {
@@ -47,12 +89,21 @@ pub enum LiveQuestion {
     Counts,
     /// Each call from now on, in [`TraceBatch`]es. The first one is empty and says that the client has begun.
     Trace(TraceFilter),
+    /// To fetch these into its disk cache, at most [`WARM_RANGES_MAX`]; answered with [`Warmed`] when that is done.
+    Warm(Vec<FileRange>),
 }
 
 impl LiveQuestion {
     /// As a message.
     pub fn encode(&self) -> Vec<u8> {
-        let LiveQuestion::Trace(filter) = self else { return b"counts\n".to_vec() };
+        let filter = match self {
+            LiveQuestion::Counts => return b"counts\n".to_vec(),
+            LiveQuestion::Warm(ranges) => {
+                let line = |r: &FileRange| format!("{} {} {}\n", r.ino, r.bytes.start, r.bytes.end);
+                return format!("warm\n{}", ranges.iter().map(line).collect::<String>()).into_bytes();
+            }
+            LiveQuestion::Trace(filter) => filter,
+        };
         let mut text = format!("trace\npid {}\nslower {}\n", filter.pid, filter.slower.as_nanos());
         if filter.failed {
             text += "failed\n";
@@ -67,6 +118,7 @@ impl LiveQuestion {
         let mut lines = text.lines();
         match lines.next()? {
             "counts" => return Some(LiveQuestion::Counts),
+            "warm" => return lines.map(file_range).collect::<Option<_>>().map(LiveQuestion::Warm),
             "trace" => {}
             _ => return None,
         }
@@ -82,6 +134,12 @@ impl LiveQuestion {
         }
         Some(LiveQuestion::Trace(filter))
     }
+}
+
+fn file_range(line: &str) -> Option<FileRange> {
+    let mut numbers = line.split(' ').map(|n| n.parse().ok());
+    let mut next = || numbers.next().flatten();
+    Some(FileRange { ino: next()?, bytes: next()?..next()? })
 }
 
 /// A call that has ended.
@@ -208,6 +266,17 @@ pub fn counts(point: &Path) -> io::Result<MountCounts> {
     Ok(MountCounts::decode(&buffer[..n]))
 }
 
+/// Has the client of a mount fetch these into its disk cache, and waits for it. At most [`WARM_RANGES_MAX`] ranges.
+/// Errors as in [`counts`]; the client that follows one that has ended may be asked the same again.
+pub fn warm(point: &Path, ranges: Vec<FileRange>) -> io::Result<Warmed> {
+    let (client, mut buffer) = (ask(point, &LiveQuestion::Warm(ranges))?, vec![0; ANSWER_BYTES_MAX]);
+    loop {
+        if let Some(n) = message(&client, &mut buffer, ANSWER_MS)? {
+            return Warmed::decode(&buffer[..n]).ok_or_else(|| io::ErrorKind::InvalidData.into());
+        }
+    }
+}
+
 /// The calls of a mount, as they end.
 pub struct Trace {
     client: OwnedFd,
@@ -263,11 +332,27 @@ mod tests {
         {
             assert_eq!(LiveQuestion::decode(&question.encode()), Some(question));
         }
+        let range = |ino, start, end| FileRange { ino, bytes: start..end };
+        for ranges in [vec![], vec![range(u64::MAX, u64::MAX - 1, u64::MAX); WARM_RANGES_MAX], vec![range(7, 0, 4096)]]
+        {
+            let question = LiveQuestion::Warm(ranges);
+            assert!(question.encode().len() <= QUESTION_BYTES_MAX);
+            assert_eq!(LiveQuestion::decode(&question.encode()), Some(question));
+        }
         let newer = [&LiveQuestion::Trace(filter.clone()).encode()[..], b"color red\n"].concat();
         assert_eq!(LiveQuestion::decode(&newer), Some(LiveQuestion::Trace(filter)));
-        for strange in [&b""[..], b"\xff", b"end\n", b"trace\npid x\n"] {
+        for strange in [&b""[..], b"\xff", b"end\n", b"trace\npid x\n", b"warm\n1 2\n", b"warm\n1 2 x\n"] {
             assert_eq!(LiveQuestion::decode(strange), None);
         }
+    }
+
+    #[test]
+    fn what_was_fetched_comes_back() {
+        let all = Warmed { fetched: 5, failed: 1, capacity: u64::MAX, trouble: "no\nroom".into() };
+        for warmed in [Warmed::default(), all] {
+            assert_eq!(Warmed::decode(&warmed.encode()), Some(warmed));
+        }
+        assert_eq!((Warmed::decode(b""), Warmed::decode(b"1 2\n"), Warmed::decode(b"1 2 x\n")), (None, None, None));
     }
 
     #[test]

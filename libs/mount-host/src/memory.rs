@@ -29,6 +29,8 @@ pub struct Wishes {
     pub writes: Option<u64>,
     /// Cached inodes.
     pub inodes: Option<u64>,
+    /// Bytes of the disk cache; None = there is none.
+    pub disk: Option<u64>,
     /// Threads that read requests.
     pub threads: u64,
 }
@@ -48,6 +50,8 @@ pub struct Budgets {
     pub maps: u64,
     /// Number of cached inodes, and of names.
     pub inodes: u64,
+    /// Index of the disk cache, and what waits to be written there.
+    pub disk: u64,
 }
 
 /// The wishes do not fit below the limit.
@@ -73,13 +77,20 @@ const READS: MemoryPart = (64 * MIB, 4 * MIB);
 const MAPS: MemoryPart = (32 * MIB, 2 * MIB);
 /// Of inodes, in bytes.
 const INODES: MemoryPart = (200_000 * INODE, 10_000 * INODE);
+/// Of a disk cache. Usually its index comes on top.
+const DISK: MemoryPart = (16 * MIB, 8 * MIB);
+/// Most memory for that index, and how many bytes on the disk usually have one byte of it.
+const DISK_INDEX_MAX: u64 = 128 * MIB;
+const DISK_INDEXED: u64 = 256;
 
 impl Budgets {
     /// Divides the memory below `limit` (None = there is none). A size that the wishes name is given in full or
     /// refused; the other parts share the rest, each between its least and its usual size.
     pub fn new(limit: Option<u64>, wishes: &Wishes) -> Result<Budgets, TooMuch> {
-        let asked = [wishes.cache, wishes.writes, None, None, None, wishes.inodes.map(|n| n.saturating_mul(INODE))];
-        let usual = [CACHE, WRITES, BODIES, READS, MAPS, INODES];
+        let inodes = wishes.inodes.map(|n| n.saturating_mul(INODE));
+        let disk = wishes.disk.map_or((0, 0), |n| (DISK.0 + (n / DISK_INDEXED).min(DISK_INDEX_MAX), DISK.1));
+        let asked = [wishes.cache, wishes.writes, None, None, None, inodes, None];
+        let usual = [CACHE, WRITES, BODIES, READS, MAPS, INODES, disk];
         let parts: Vec<MemoryPart> = asked.iter().zip(usual).map(|(a, u)| a.map_or(u, |a| (a, a))).collect();
         let fixed = PROCESS + wishes.threads.saturating_mul(READER);
         let sum = |f: fn(&MemoryPart) -> u64| parts.iter().map(f).fold(fixed, u64::saturating_add);
@@ -94,13 +105,13 @@ impl Budgets {
             let more = u128::from(usual - least) * spare.min(wanted) / wanted;
             least + more as u64 // at most `usual`
         };
-        let [cache, writes, bodies, reads, maps, inodes] = [0, 1, 2, 3, 4, 5].map(|i| share(parts[i]));
-        Ok(Budgets { cache, writes, bodies, reads, maps, inodes: wishes.inodes.unwrap_or(inodes / INODE) })
+        let [cache, writes, bodies, reads, maps, inodes, disk] = [0, 1, 2, 3, 4, 5, 6].map(|i| share(parts[i]));
+        Ok(Budgets { cache, writes, bodies, reads, maps, inodes: wishes.inodes.unwrap_or(inodes / INODE), disk })
     }
 
     /// As [`Budgets::new`] for a mount that applications use already: it goes on with less than was asked for.
     pub fn within(limit: Option<u64>, wishes: &Wishes) -> Budgets {
-        let modest = Wishes { threads: wishes.threads, ..Wishes::default() };
+        let modest = Wishes { threads: wishes.threads, disk: wishes.disk, ..Wishes::default() };
         let least = Budgets {
             cache: CACHE.1,
             writes: WRITES.1,
@@ -108,6 +119,7 @@ impl Budgets {
             reads: READS.1,
             maps: MAPS.1,
             inodes: INODES.1 / INODE,
+            disk: wishes.disk.map_or(0, |_| DISK.1),
         };
         Budgets::new(limit, wishes).unwrap_or_else(|error| {
             tracing::warn!(%error, "this mount goes on with smaller caches");
@@ -207,7 +219,7 @@ mod tests {
     }
 
     fn total(b: &Budgets, threads: u64) -> u64 {
-        PROCESS + threads * READER + b.cache + b.writes + b.bodies + b.reads + b.maps + b.inodes * INODE
+        PROCESS + threads * READER + b.cache + b.writes + b.bodies + b.reads + b.maps + b.inodes * INODE + b.disk
     }
 
     #[test]
@@ -223,7 +235,9 @@ mod tests {
         assert_eq!(Budgets::within(Some(1), &wishes(1024)).cache, CACHE.1);
         assert_eq!(Budgets::new(None, &wishes(1 << 20)).unwrap().cache, 1 << 40);
         let usual = Budgets::new(None, &Wishes::default()).unwrap();
-        assert_eq!((usual.cache, usual.writes, usual.inodes), (256 * MIB, 128 * MIB, 200_000));
+        assert_eq!((usual.cache, usual.writes, usual.inodes, usual.disk), (256 * MIB, 128 * MIB, 200_000, 0));
+        let disk = |limit, bytes| Budgets::within(limit, &Wishes { disk: Some(bytes), ..Wishes::default() }).disk;
+        assert_eq!((disk(None, 10 << 30), disk(None, 1 << 50), disk(Some(1), 1)), (56 * MIB, 144 * MIB, 8 * MIB));
     }
 
     proptest! {
@@ -233,9 +247,10 @@ mod tests {
             cache in prop::option::of(0u64..4 << 30),
             writes in prop::option::of(0u64..4 << 30),
             inodes in prop::option::of(0u64..10_000_000),
+            disk in prop::option::of(0u64..1 << 50),
             threads in 1u64..64,
         ) {
-            let wishes = Wishes { cache, writes, inodes, threads };
+            let wishes = Wishes { cache, writes, inodes, disk, threads };
             if let Ok(b) = Budgets::new(Some(limit), &wishes) {
                 prop_assert!(total(&b, threads) <= limit - limit / RESERVE);
                 prop_assert!(cache.is_none_or(|c| c == b.cache) && writes.is_none_or(|w| w == b.writes));

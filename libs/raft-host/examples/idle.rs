@@ -1,4 +1,4 @@
-//! CPU that idle groups cost: no client proposes, only raft's own timers and heartbeats run.
+//! CPU that idle groups cost: no client proposes, the groups sleep, and only timers and the nodes' heartbeats run.
 //!
 //! `cargo run --release -p fusefs-raft-host --example idle -- [GROUPS] [REPLICAS] [SECONDS]` (default 1000 groups of 1
 //! replica, 20 s). All nodes live in this process, one real log each below target/bench-idle, on the in-memory network
@@ -25,7 +25,7 @@ use std::{
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// How long elections may take before the measurement starts without the rest.
+/// How long elections, and then falling asleep, may take before the measurement starts without the rest.
 const SETTLE: Duration = Duration::from_secs(60);
 
 struct Nothing;
@@ -114,6 +114,11 @@ fn census(hosts: &[Arc<Host<Nothing>>]) -> (usize, u64) {
     (statuses().filter(|s| s.ready).count(), statuses().filter(|s| s.ready).map(|s| s.term).sum())
 }
 
+/// Replicas that take their group for asleep.
+fn asleep(hosts: &[Arc<Host<Nothing>>]) -> usize {
+    hosts.iter().flat_map(|h| h.groups()).filter(|g| g.is_asleep()).count()
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let mut args = std::env::args().skip(1);
@@ -141,7 +146,11 @@ async fn main() -> Result<(), Failure> {
         census(&hosts).0,
         begun.elapsed()
     );
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    let (all, settled) = ((groups * replicas) as usize, Instant::now());
+    while asleep(&hosts) < all && settled.elapsed() < SETTLE {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    println!("{} of {all} replicas sleep after {:.1?}", asleep(&hosts), settled.elapsed());
     let (before, start, used) = (census(&hosts), Instant::now(), cpu()?);
     tokio::time::sleep(Duration::from_secs(seconds)).await;
     let (took, spent) = (start.elapsed(), cpu()? - used);

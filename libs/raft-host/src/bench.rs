@@ -35,7 +35,7 @@ impl BenchLog {
     /// # Errors
     /// Stopped.
     pub async fn append(&self, group: u64, index: u64, payload: Bytes) -> Result<(), HostError> {
-        let batch = Batch { payloads: vec![payload], waiters: None };
+        let batch = Batch { payloads: [payload].into(), waiters: None };
         let entry = LogEntry { log_id: codec::log_id(1, index), payload: EntryPayload::Normal(batch) };
         let lsn = self.0.append(key(group), vec![entry])?;
         self.0.flushed(lsn).await?;

@@ -182,7 +182,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &LogEntry) {
         EntryPayload::Normal(batch) => {
             out.put_u8(1);
             out.put_u32_le(batch.payloads.len() as u32);
-            for payload in &batch.payloads {
+            for payload in batch.payloads.iter() {
                 put_bytes(out, payload);
             }
         }
@@ -203,7 +203,7 @@ pub(crate) fn get_entry(r: &mut ByteReader) -> Result<LogEntry, Bad> {
             for _ in 0..n {
                 payloads.push(r.bytes()?);
             }
-            EntryPayload::Normal(Batch { payloads, waiters: None })
+            EntryPayload::Normal(Batch { payloads: payloads.into(), waiters: None })
         }
         2 => EntryPayload::Membership(get_membership(r)?),
         _ => return Err(Bad),

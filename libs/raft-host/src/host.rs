@@ -14,6 +14,7 @@ use crate::{
         PeerAnswer, PeerBody, PeerHandler, PeerNet, PeerReply, PeerRequest,
         notices::Notices,
         raft_net::{Addresses, Factory, GroupWires},
+        traffic::Traffic,
     },
     pace::Pace,
     raft::{PeerNode, Raft},
@@ -24,7 +25,7 @@ use crate::{
     superblock::Superblock,
 };
 use async_trait::async_trait;
-use fusefs_types::{Clock, DiskId, NodeId, PartitionId, ReplicaId, Rng, cluster::Member, problems::Problems};
+use fusefs_types::{Clock, DiskId, NodeId, PartitionId, ReplicaId, Rng, problems::Problems};
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::{Mutex, RwLock};
 use std::{
@@ -37,12 +38,6 @@ use std::{
 };
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
 
-/// Elections are looked after this often.
-const ELECTION_TICK: Duration = Duration::from_millis(50);
-/// Checkpoints are looked after this often.
-const CHECKPOINT_TICK: Duration = Duration::from_millis(500);
-/// Failed replicas are looked after this often.
-const FAILURE_TICK: Duration = Duration::from_millis(250);
 /// Key of the fault that the node's clock is wrong.
 const CLOCK_FAULT: &str = "clock";
 /// How long the groups have to stop in order.
@@ -88,7 +83,7 @@ pub struct Host<M: Machine> {
     /// A replica is being rebuilt.
     pub(crate) rebuilding: AtomicBool,
     pub(crate) restarts: watch::Sender<u64>,
-    fitness: Arc<Fitness>,
+    pub(crate) fitness: Arc<Fitness>,
     pub(crate) clocks: Arc<Clocks>,
     pub(crate) stray_calls: Mutex<StrayCalls>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -196,10 +191,10 @@ impl<M: Machine> Host<M> {
         host.judge_damage().await?;
         let weak = Arc::downgrade(&host);
         let tasks = vec![
-            tokio::spawn(elections(weak.clone())),
+            tokio::spawn(Host::elections(weak.clone())),
             tokio::spawn(Host::heartbeats(weak.clone())),
-            tokio::spawn(checkpoints(weak.clone())),
-            tokio::spawn(failures(weak.clone())),
+            tokio::spawn(Host::checkpoints(weak.clone())),
+            tokio::spawn(Host::failures(weak.clone())),
             tokio::spawn(disk_failure(weak, host.log.failure())),
         ];
         *host.tasks.lock() = tasks;
@@ -303,6 +298,7 @@ impl<M: Machine> Host<M> {
             copies: Mutex::new(BTreeMap::new()),
             stored: watch::Sender::default(),
             notices: Notices::default(),
+            traffic: Traffic::default(),
             ack_before_sync: planted.ack_before_sync.into(),
         });
         let config = raft_config(&self.settings)?;
@@ -480,15 +476,6 @@ impl<M: Machine> Host<M> {
         self.fitness.note(Unfit::Clock, matches!(verdict, ClockVerdict::Wrong(_)));
         self.problems.note(CLOCK_FAULT, "", verdict.text());
     }
-
-    pub(crate) fn peers(&self) -> BTreeMap<NodeId, Member> {
-        let mut peers = BTreeMap::new();
-        for group in self.groups.read().values() {
-            let others = group.members().into_iter().filter(|m| m.node != self.settings.node);
-            peers.extend(others.map(|m| (m.node, m)));
-        }
-        peers
-    }
 }
 
 #[async_trait]
@@ -497,12 +484,9 @@ impl<M: Machine> PeerHandler for Host<M> {
         if let Some(at) = self.seen.lock().get_mut(&from) {
             *at = Instant::now();
         }
-        match request.body {
+        match &request.body {
             PeerBody::Ping => return PeerReply(PeerAnswer::Pong),
-            PeerBody::Time => {
-                let unreached = u32::try_from(self.reach.unreached(from).as_millis()).unwrap_or(u32::MAX);
-                return PeerReply(PeerAnswer::Time(self.clocks.own_ns(), unreached));
-            }
+            PeerBody::Time(sleepers) => return PeerReply(self.answer_heartbeat(from, sleepers)),
             PeerBody::Census => return PeerReply(self.told_census(request.group, request.to)),
             _ => {}
         }
@@ -531,45 +515,6 @@ impl<M: Machine> PeerHandler for Host<M> {
 
     fn closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
-    }
-}
-
-async fn elections<M: Machine>(weak: Weak<Host<M>>) {
-    let mut tick = tokio::time::interval(ELECTION_TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tick.tick().await;
-        let Some(host) = weak.upgrade() else { return };
-        let cut_off = if host.settings.planted.leads_deaf { Vec::new() } else { host.reach.cut_off() };
-        for group in host.groups() {
-            group.tend_election(&|node| host.node_alive(node), &cut_off);
-        }
-    }
-}
-
-async fn checkpoints<M: Machine>(weak: Weak<Host<M>>) {
-    let mut tick = tokio::time::interval(CHECKPOINT_TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tick.tick().await;
-        let Some(host) = weak.upgrade() else { return };
-        host.keep_members().await;
-        host.note_largest();
-        let (groups, most) = (host.groups(), host.settings.index_entries);
-        let share = if host.log.held() > most { most / groups.len().max(1) } else { usize::MAX };
-        for group in groups {
-            group.0.tend_checkpoint(share).await;
-        }
-    }
-}
-
-async fn failures<M: Machine>(weak: Weak<Host<M>>) {
-    let mut tick = tokio::time::interval(FAILURE_TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tick.tick().await;
-        let Some(host) = weak.upgrade() else { return };
-        host.tend_failed().await;
     }
 }
 

@@ -73,9 +73,9 @@ impl<M: Machine> Host<M> {
         self.log.state(ReplicaKey { group: spec.group, replica: spec.replica }).spec.unwrap_or(spec)
     }
 
-    /// Writes down who votes in each group, where that has changed. Called with the checkpoints' tick.
-    pub(crate) async fn keep_members(&self) {
-        for group in self.groups() {
+    /// Writes down who votes in these groups, where that has changed. Called with the checkpoints' tick.
+    pub(crate) async fn keep_members(&self, groups: &[Group<M>]) {
+        for group in groups {
             if let Err(e) = group.0.keep_members().await {
                 // It is tried again at once, and a disk that fails or is full is reported elsewhere.
                 tracing::debug!("group {}: the record of its members is old: {e}", group.spec().group);

@@ -33,6 +33,7 @@ mod roster;
 mod sick;
 mod store;
 mod superblock;
+mod tend;
 #[cfg(test)]
 mod tests;
 mod wires;
@@ -49,8 +50,9 @@ pub use found::{JoinOrder, Standing};
 pub use group::Group;
 pub use host::{Host, HostComponents};
 pub use net::{
-    CREDENTIAL_METADATA, Connections, Door, GrpcNet, GrpcServer, GrpcSettings, NetError, PeerHandler, PeerNet,
-    PeerReply, PeerRequest, admit_peer, admitted, connections, follow_token_file, may_log_refusal, watch_wires,
+    CREDENTIAL_METADATA, CallServices, Connections, Door, GrpcNet, GrpcServer, GrpcSettings, NetError, Operations,
+    PeerHandler, PeerNet, PeerReply, PeerRequest, PeerService, admit_peer, admitted, connections, follow_token_file,
+    gets_on, may_log_refusal, watch_wires,
 };
 #[cfg(any(test, feature = "test-hooks"))]
 pub use net::{MemNet, MemNetSettings};

@@ -100,10 +100,10 @@ impl DiskFile for NoFile {
     }
 }
 
-/// Commands of one raft entry.
+/// Commands of one raft entry. openraft copies it for each follower and for the state machine, so a copy is cheap.
 #[derive(Clone, Default)]
 pub struct Batch {
-    pub(crate) payloads: Vec<Bytes>,
+    pub(crate) payloads: Arc<[Bytes]>,
     /// The proposers, which wait for the replies; only on the node that proposed, only in memory.
     pub(crate) waiters: Option<Arc<dyn Waiters>>,
 }

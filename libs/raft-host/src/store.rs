@@ -70,6 +70,13 @@ impl Voters {
         self.0.lock().configs.as_ref().is_none_or(|configs| configs.iter().any(|c| c.contains(&replica)))
     }
 
+    /// Whether this is so for a voter other than `me`. Also where no other is known.
+    pub(crate) fn any_other(&self, me: u64, is: impl Fn(u64) -> bool) -> bool {
+        let known = self.0.lock();
+        let mut others = known.configs.iter().flatten().flatten().copied().filter(|id| *id != me).peekable();
+        others.peek().is_none() || others.any(is)
+    }
+
     /// Are those that `has` names a majority of every configuration?
     pub(crate) fn quorum(&self, has: impl Fn(u64) -> bool) -> bool {
         let known = self.0.lock();

@@ -406,7 +406,7 @@ fn readers_do_not_wait_for_a_long_batch() {
     let cell =
         Cell::load(spec(1), Arc::new(move |_| empty.clone()), disk, log, Problems::new(Arc::new(Still))).unwrap();
     let entry = |index| {
-        let batch = crate::raft::Batch { payloads: vec![Bytes::from_static(b"x"); 30], waiters: None };
+        let batch = crate::raft::Batch { payloads: vec![Bytes::from_static(b"x"); 30].into(), waiters: None };
         LogEntry { log_id: codec::log_id(1, index), payload: EntryPayload::Normal(batch) }
     };
     let mut machine = Sm(Arc::clone(&cell));
@@ -490,7 +490,7 @@ proptest::proptest! {
     #[test]
     fn decoders_never_panic(
         bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..300),
-        kind in 0..8u8
+        kind in 0..17u8
     ) {
         let mut framed = vec![codec::VERSION, kind];
         framed.extend(&bytes);

@@ -3,11 +3,11 @@
 use crate::{
     api::Machine,
     host::Host,
-    net::{PeerAnswer, PeerBody, PeerNet, PeerRequest},
+    net::{PeerAnswer, PeerBody, PeerNet, PeerRequest, Sleeper},
 };
 use fusefs_types::{Clock, NodeId, PartitionId, ReplicaId, cluster::Member};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -23,6 +23,12 @@ pub const TOKEN_FAULT: &str = "token";
 const REPORT: Duration = Duration::from_secs(5);
 /// A peer that is there accepts a new connection within this time.
 const KNOCK: Duration = Duration::from_secs(2);
+
+/// One heartbeat. None: there was no answer in time.
+async fn ask(net: &dyn PeerNet, to: &Member, sleepers: Vec<Sleeper>, limit: Duration) -> Option<PeerAnswer> {
+    let request = PeerRequest { group: PartitionId(0), to: ReplicaId(0), body: PeerBody::Time(sleepers) };
+    Some(tokio::time::timeout(limit, net.call(to, request)).await.ok()?.ok()?.0)
+}
 
 impl<M: Machine> Host<M> {
     /// Whether this node reaches the one at an address; one that shares no group with this node counts as reached.
@@ -52,15 +58,25 @@ impl<M: Machine> Host<M> {
         }
     }
 
+    /// The nodes that have members of this node's groups.
+    pub(crate) fn peers(&self) -> BTreeMap<NodeId, Member> {
+        let mut peers = BTreeMap::new();
+        // The newest group first: where groups name different addresses of a node, its one counts.
+        for group in self.groups.read().values().rev() {
+            group.0.add_peers(&mut peers);
+        }
+        peers
+    }
+
     /// One heartbeat per pair of nodes, however many groups they share (PROTOCOL 25).
     pub(crate) async fn heartbeats(weak: Weak<Self>) {
-        let Some(timers) = weak.upgrade().map(|h| h.settings.timers.clone()) else { return };
-        let mut tick = tokio::time::interval(timers.node_heartbeat);
+        let Some(every) = weak.upgrade().map(|h| h.settings.timers.node_heartbeat) else { return };
+        let mut tick = tokio::time::interval(every);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
+        for number in 1.. {
             tick.tick().await;
             let Some(host) = weak.upgrade() else { return };
-            let peers = host.peers();
+            let (peers, mut sleepers) = (host.peers(), host.sleepers(number));
             host.look_at_clock(&peers.keys().copied().collect());
             host.look_at_wires(&peers);
             host.report_disk();
@@ -69,27 +85,63 @@ impl<M: Machine> Host<M> {
                 if host.reach.knocks(node) {
                     tokio::spawn(Self::knock(weak.clone(), Arc::clone(&host.components.net), member.clone()));
                 }
-                let (weak, net, limit) = (weak.clone(), Arc::clone(&host.components.net), timers.node_dead);
-                let sent = host.clocks.boot_ns();
-                tokio::spawn(async move {
-                    let ping = PeerRequest { group: PartitionId(0), to: ReplicaId(0), body: PeerBody::Time };
-                    let answered = tokio::time::timeout(limit, net.call(&member, ping)).await;
-                    if let (Ok(Ok(reply)), Some(host)) = (answered, weak.upgrade()) {
-                        // An answer that comes late must not bring a former peer back: it would soon count as dead.
-                        if let Some(at) = host.seen.lock().get_mut(&node) {
-                            *at = Instant::now();
-                        }
-                        // A peer of an older version refuses the question, and lives all the same.
-                        let mut unreached = 0;
-                        if let PeerAnswer::Time(wall, ms) = reply.0 {
-                            host.clocks.heard(node, wall, sent);
-                            unreached = ms;
-                        }
-                        host.reach.answered(node, Duration::from_millis(u64::from(unreached)));
-                    }
-                });
+                let sleepers = sleepers.remove(&node).unwrap_or_default();
+                tokio::spawn(Self::heartbeat(weak.clone(), member, number, sleepers));
             }
         }
+    }
+
+    /// Groups for which heartbeat `number` speaks, by the node that gets it.
+    fn sleepers(&self, number: u64) -> BTreeMap<NodeId, Vec<Sleeper>> {
+        let mut all: BTreeMap<NodeId, Vec<Sleeper>> = BTreeMap::new();
+        for group in self.groups.read().values() {
+            group.0.heartbeat(number, |node, sleeper| all.entry(node).or_default().push(sleeper));
+        }
+        all
+    }
+
+    async fn heartbeat(weak: Weak<Self>, to: Member, number: u64, sleepers: Vec<Sleeper>) {
+        let parts = |h: Arc<Self>| (Arc::clone(&h.components.net), Arc::clone(&h.clocks), h.settings.timers.node_dead);
+        let Some((net, clocks, limit)) = weak.upgrade().map(parts) else { return };
+        let (begun, mut sent) = (Instant::now(), clocks.boot_ns());
+        let mut answer = ask(net.as_ref(), &to, sleepers.clone(), limit).await;
+        // A peer of an earlier version knows heartbeats only that speak for no group, and so its groups stay awake.
+        let unknown = !sleepers.is_empty() && matches!(answer, Some(PeerAnswer::Refused(_)));
+        if unknown {
+            sent = clocks.boot_ns();
+            answer = ask(net.as_ref(), &to, Vec::new(), limit).await;
+        }
+        let (Some(answer), Some(host)) = (answer, weak.upgrade()) else { return };
+        // An answer that comes late must not bring a former peer back: it would soon count as dead.
+        if let Some(at) = host.seen.lock().get_mut(&to.node) {
+            *at = Instant::now();
+        }
+        // A peer of an older version refuses the question, and lives all the same.
+        let (mut unreached, mut awake) = (0, BTreeSet::new());
+        if let PeerAnswer::Time(wall, ms, places) = answer {
+            clocks.heard(to.node, wall, sent);
+            (unreached, awake) = (ms, places.into_iter().collect());
+        }
+        host.reach.answered(to.node, Duration::from_millis(u64::from(unreached)));
+        for (sleeper, place) in sleepers.iter().zip(0_u32..) {
+            if let Some(group) = host.group(sleeper.group) {
+                group.0.answered(number, sleeper.to, !unknown && !awake.contains(&place), begun);
+            }
+        }
+    }
+
+    /// Answers a heartbeat of another node.
+    pub(crate) fn answer_heartbeat(&self, from: NodeId, sleepers: &[Sleeper]) -> PeerAnswer {
+        let may_sleep = |told: &Sleeper| match self.group(told.group) {
+            Some(group) => group.spec().replica == told.to && group.0.may_sleep(told),
+            None => {
+                self.stray_calls.lock().note(told.to);
+                false
+            }
+        };
+        let awake = sleepers.iter().zip(0_u32..).filter(|(told, _)| !may_sleep(told)).map(|(_, place)| place).collect();
+        let unreached = u32::try_from(self.reach.unreached(from).as_millis()).unwrap_or(u32::MAX);
+        PeerAnswer::Time(self.clocks.own_ns(), unreached, awake)
     }
 
     /// Tries a new connection to a peer.

@@ -73,6 +73,33 @@ impl FileKind {
 /// Permission bits with set-uid, set-gid and sticky: 0..=0o7777.
 pub type Mode = u16;
 
+/// Flags of chattr(1), numbered as Linux does (FS_IOC_GETFLAGS).
+pub mod inode_flags {
+    /// `i`: the inode stays as it is, and so do the names in a directory.
+    pub const IMMUTABLE: u32 = 0x10;
+    /// `a`: a file gets only longer, a directory only more names.
+    pub const APPEND: u32 = 0x20;
+    /// `d`: for dump(8).
+    pub const NODUMP: u32 = 0x40;
+    /// `A`: reading changes no atime.
+    pub const NOATIME: u32 = 0x80;
+    /// Those with which an inode loses no name, and a name is moved nowhere.
+    pub const KEEP_NAMES: u32 = IMMUTABLE | APPEND;
+    /// All that a program can set.
+    pub const ALL: u32 = IMMUTABLE | APPEND | NODUMP | NOATIME;
+
+    /// What a request says that turns `old` into `new`: new values, and in the upper half which flags they are for.
+    /// Another client may have set others since `old` was read. These stay.
+    pub fn change(old: u32, new: u32) -> u32 {
+        ((old ^ new) & ALL) << 16 | new & ALL
+    }
+    /// `flags` after such a change.
+    pub fn changed(flags: u32, change: u32) -> u32 {
+        let which = change >> 16 & ALL;
+        flags & !which | change & which
+    }
+}
+
 /// Attributes of one inode. `change` grows with every change of the inode (PROTOCOL 3, 45).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Attr {
@@ -107,13 +134,13 @@ pub struct Attr {
     /// Files: number of truncations that shrank the file; a commit carries the number that its client saw. Directories:
     /// see [`Attr::entry_version`].
     pub trunc_seq: u64,
-    /// Inode flags (chattr), 0 for now.
+    /// [`inode_flags`], and which access control lists the inode has ([`crate::acl::AclKind::flag`]).
     pub flags: u32,
     /// Project (directory quota) id, inherited.
     pub project: u32,
     /// Parent of a directory; `Ino(0)` for other kinds.
     pub parent: Ino,
-    /// Whether the inode has any extended attribute (saves a getxattr).
+    /// Whether the inode has extended attributes other than access control lists (saves a getxattr).
     pub has_xattr: bool,
 }
 

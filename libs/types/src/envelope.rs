@@ -86,6 +86,8 @@ pub struct ReplyHead {
     /// (PROTOCOL 13). 0 = the answer says nothing about the session; it does only when the sender asks
     /// ([`Envelope::prove`]).
     pub lease_ms: u32,
+    /// Feature level that each of the volume's partitions on the answering metanode has at least, 0 = not said.
+    pub level: u32,
 }
 
 /// A reply of a metanode.

@@ -66,6 +66,8 @@ fs_errors! {
     TooManyLinks = 31, 31, "too many links";
     /// ERANGE: the caller's buffer is too small
     Range = 34, 34, "result too large for the buffer";
+    /// EDEADLK
+    Deadlock = 35, 35, "resource deadlock would occur";
     /// ENAMETOOLONG
     NameTooLong = 36, 36, "file name too long";
     /// ENOLCK
@@ -121,6 +123,8 @@ fs_errors! {
     UseObject = 1014, 5, "inline budget exhausted; use an object";
     /// A checksum did not match.
     Corrupt = 1015, 5, "data failed its checksum";
+    /// The partition cannot take any more what this client has answered under a delegation.
+    DelegationLost = 1020, 5, "operations of this client were lost with its delegation";
 }
 
 impl FsError {

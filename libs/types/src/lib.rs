@@ -3,6 +3,8 @@
 //! This crate is the only one that everything else may depend on. It does no I/O, reads no clock and knows no
 //! protobuf; the rules in `docs/design/0001-boundaries.md` say what may depend on what.
 
+pub mod acl;
+pub mod answered;
 pub mod attr;
 pub mod auth;
 pub mod check;
@@ -23,9 +25,11 @@ pub mod name;
 pub mod ops;
 pub mod problems;
 pub mod publish;
+pub mod quota;
 pub mod root;
 pub mod space;
 pub mod stream;
+pub mod trash;
 pub mod tree;
 pub mod txn;
 pub mod units;

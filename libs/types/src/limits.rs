@@ -14,6 +14,8 @@ pub const XATTR_CAPABILITY: &str = "security.capability";
 pub const XATTR_VALUE_MAX: usize = 64 << 10;
 /// All xattr names of one inode as listxattr returns them.
 pub const XATTR_LIST_MAX: usize = 64 << 10;
+/// Longest access control list: kernels read no more than a page of 4 KiB.
+pub const ACL_BYTES_MAX: usize = 4096;
 /// Largest link count of a file.
 pub const LINK_MAX: u32 = 1 << 30;
 /// Smallest capacity of a volume in bytes: less can only be a number without its unit. (0 = unlimited.)
@@ -32,6 +34,8 @@ pub const OBJECT_BYTES_MAX: usize = 4 << 20;
 pub const FRAME_BYTES: usize = 64 << 10;
 /// Bytes of an object's header.
 pub const OBJECT_HEADER_BYTES: usize = 64;
+/// Smallest disk cache of a mount: with less, few files of some MiB would fit.
+pub const DISK_CACHE_BYTES_MIN: u64 = 64 << 20;
 /// Inline bytes of one commit.
 pub const INLINE_COMMIT_BYTES_MAX: usize = 16 << 10;
 /// Unpacked inline bytes of one partition before commits must use objects.
@@ -58,15 +62,51 @@ pub const REPLIES_PER_SESSION_MAX: usize = 64 << 10;
 pub const ACK_INTERVALS_MAX: usize = 1024;
 /// Locks on one inode, of all owners; beyond it ENOLCK.
 pub const LOCKS_PER_INODE_MAX: usize = 4096;
-/// Clients that a leader remembers as waiting for locks (inodes x sessions); with more it forgets them, and they find
-/// out by asking.
+/// Calls that wait for locks in one partition, as far as its leader remembers them. With more it forgets all, and they
+/// come again.
 pub const LOCK_WAITERS_MAX: usize = 64 << 10;
+/// Those for locks on one inode. More wait, too, but behind all of these, and find out by asking.
+pub const LOCK_WAITERS_PER_INODE_MAX: usize = 1024;
+/// Owners in one question about what they wait for, calls in its answer, and owners that each of these calls waits for.
+/// A circle over several partitions is found if one look at it meets no more than that.
+pub const LOCK_WAITS_MAX: usize = 64;
 /// Tombstones of ended sessions in one partition.
 pub const ENDED_SESSIONS_MAX: usize = 64 << 10;
 /// Transactions between a coordinator's acknowledgement floor and its next number.
 pub const TXN_WINDOW_MAX: u64 = 4096;
 /// Acknowledged ranges in one envelope.
 pub const ACK_RANGES_MAX: usize = 256;
+/// Operations in one batch of a delegation. Its bytes are those of a command ([`COMMAND_BYTES_MAX`]).
+pub const ANSWERED_OPS_MAX: usize = 256;
+/// Pieces of files in all of them: the names of puts into the blob file have 16 bits for what one command brings.
+pub const ANSWERED_PIECES_MAX: usize = 4096;
+/// Files that a batch names as opened; it ends there.
+pub const ANSWERED_OPENED_MAX: usize = 4096;
+/// Answered operations of a mount that its partitions have not applied yet. With more, calls wait.
+pub const PENDING_OPS_MAX: usize = 64 << 10;
+/// Bytes of these operations.
+pub const PENDING_BYTES_MAX: usize = 64 << 20;
+/// Memory of a mount for what it knows of delegated directories. With more, it returns the idlest one.
+pub const SHADOW_BYTES_MAX: u64 = 64 << 20;
+/// Names of a directory that a mount gets for itself. One with more stays the partition's.
+pub const DELEGATED_NAMES_MAX: usize = 64 << 10;
+/// Inode numbers that a delegation has for new inodes.
+pub const DELEGATED_INOS: u64 = 4096;
+/// It gets more when it has fewer than these.
+pub const DELEGATED_INOS_MIN: u64 = 2048;
+/// A delegate answers by itself for so long after it has sent the last request that its partition has answered. The
+/// rest of [`REVOKE_AFTER_MS`] is for clocks that differ, and for what the delegate's kernel still believes.
+pub const SHADOW_TRUST_MS: u64 = 6_000;
+/// Pause after which it says that it lives, if it has nothing else to send.
+pub const DELEGATION_RENEW_MS: u64 = 2_000;
+/// For so long a leader has heard nothing of a delegation, before it gives the directories to others.
+pub const REVOKE_AFTER_MS: u64 = 10_000;
+/// Pause before a delegate is asked for the same directory again.
+pub const CALL_BACK_EVERY_MS: u64 = 250;
+/// Directories in one such question; with more, it is for all.
+pub const CALL_BACK_DIRS_MAX: usize = 256;
+/// Delegations and directories that a leader remembers for that. What it forgets is asked for again.
+pub const CALL_BACKS_MAX: usize = 64 << 10;
 /// Replicas on one metanode: its heartbeat tells of each.
 pub const REPLICAS_PER_NODE_MAX: usize = 16 << 10;
 /// Problems that a check of a partition lists; one more line says how many are left out.
@@ -81,16 +121,22 @@ pub const CHECK_NAME_BYTES_MAX: usize = 2 << 20;
 pub const TREE_ASKED_MAX: usize = 64 << 10;
 /// Entries that a partition counts for one answer about a tree. Each adds at most one row to it.
 pub const TREE_LOOKS_MAX: u64 = 128 << 10;
+/// Quotas of a volume: those of directories, and as many of users and groups.
+pub const QUOTAS_MAX: usize = 4096;
 /// Sessions in one answer about what they do.
 pub const SESSION_LOADS_MAX: usize = 16 << 10;
 /// Entries in one readdir reply.
 pub const READDIR_ENTRIES_MAX: usize = 1024;
+/// Access times in one command.
+pub const ATIMES_MAX: usize = 1024;
 /// Extents in one reply.
 pub const EXTENTS_REPLY_MAX: usize = 4096;
 /// Inodes whose attributes are asked for along with another one's.
 pub const GETATTR_ALSO_MAX: usize = 64;
 /// Extents that the answer to an open brings: a small file has one, and each may be an inline put to be read.
 pub const OPEN_EXTENTS_MAX: usize = 4;
+/// Removed names in one answer about the trash. As text they fit into an extended attribute, however long they are.
+pub const TRASH_NAMES_MAX: usize = 128;
 /// Inline file bytes in one reply; the caller asks again from where the answer ends.
 pub const INLINE_REPLY_BYTES_MAX: u64 = 1 << 20;
 
@@ -121,6 +167,8 @@ pub const MOVE_BYTES_PER_S: u64 = 32 << 20;
 pub const LEARNER_BEHIND_MAX: u64 = 1000;
 /// How long a metanode may be silent before its replicas are made anew elsewhere.
 pub const HEAL_GRACE_MS: u64 = 600_000;
+/// Shortest and longest time for which a volume keeps what is removed, in seconds.
+pub const TRASH_S: (u64, u64) = (60, 366 * 24 * 3600);
 /// Longest name of a zone in bytes.
 pub const ZONE_BYTES_MAX: usize = 253;
 

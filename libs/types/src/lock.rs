@@ -1,6 +1,6 @@
 //! Advisory locks of applications: flock(2) and fcntl(2) POSIX locks (`docs/design/0007-file-locks.md`).
 
-use crate::{Ino, ids::SessionId};
+use crate::{Ino, PartitionId, ids::SessionId};
 
 /// Largest offset a lock names (Linux' OFFSET_MAX): "to the end of the file, wherever that will be".
 pub const LOCK_END: u64 = i64::MAX as u64;
@@ -54,10 +54,34 @@ pub struct SetLock {
     pub op: LockOp,
     /// Process, as the client's kernel names it; only shown (F_GETLK).
     pub pid: u32,
-    /// The caller waits: the leader tells its session when a lock on the inode goes. A flock that is being converted is
-    /// dropped when the new one is not free, as in Linux; otherwise two owners that convert theirs would wait for each
-    /// other for ever.
+    /// The caller waits: it has a place in the leader's queue, and is refused while earlier callers come first
+    /// (`docs/design/0045-fair-locks.md`). A flock that is being converted is dropped when the new one is not free, as
+    /// in Linux; otherwise two owners that convert theirs would wait for each other for ever.
     pub wait: bool,
+}
+
+/// Why a client asks which lock is in the way ([`crate::ops::Read::GetLock`]).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum LockAsk {
+    /// F_GETLK: nothing waits.
+    Once,
+    /// A call waits. It has a place in the leader's queue for as long as it asks.
+    Waits {
+        /// Set for a call that can be refused with Deadlock, F_SETLKW: the ticket of the last answer that it got, 0 =
+        /// it asks for the first time. So the leader knows that the call still waited when that answer arrived.
+        ticket: Option<u64>,
+    },
+    /// The call has given up: its place is free.
+    Leaves,
+}
+
+/// A waiting call may try again: its turn has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct LockTurn {
+    /// Inode.
+    pub ino: Ino,
+    /// Owner within the session. None: a metanode of an earlier version tells all that wait for a lock on the inode.
+    pub owner: Option<LockOwner>,
 }
 
 /// A lock that is held.
@@ -75,4 +99,27 @@ pub struct HeldLock {
     pub write: bool,
     /// Process as that client's kernel names it.
     pub pid: u32,
+}
+
+/// Who holds locks or waits for one: a session, and the owner within it.
+pub type LockHolder = (SessionId, LockOwner);
+
+/// A call that waits for a lock, as the leader of its partition knows it ([`crate::ops::Read::LockWaits`]). Only calls
+/// that can be refused with Deadlock are told.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WaitingCall {
+    /// Partition of the inode.
+    pub partition: PartitionId,
+    /// Inode.
+    pub ino: Ino,
+    /// Who waits.
+    pub waiter: LockHolder,
+    /// Ticket of the first answer that the call got. No other call in the partition has the same.
+    pub first: u64,
+    /// Newest ticket that its client has shown: the call still waited when the answer with it arrived. 0 = none.
+    pub shown: u64,
+    /// Newest ticket that the leader has given, to whatever call.
+    pub given: u64,
+    /// Who has locks in its way, at most LOCK_WAITS_MAX.
+    pub behind: Vec<LockHolder>,
 }

@@ -20,8 +20,12 @@ pub const SPACE: &str = "space";
 pub const MEMORY: &str = "memory";
 /// Key: a mount has found out that no master answers.
 pub const MASTERS_AWAY: &str = "masters-away";
+/// Key: a master reaches no majority of the masters. Only clients hear of it: a leading master has one.
+pub const NO_QUORUM: &str = "no-quorum";
 /// Key: operations of a mount wait for metadata. The subject is the partition.
 pub const OPERATIONS_WAIT: &str = "waits";
+/// Key: a client does not return a directory that it has for itself, and others wait. The subject is the partition.
+pub const NOT_RETURNED: &str = "not-returned";
 /// What the line of a partition without a leader says. `fusefs status` looks for it.
 pub const FILES_WAIT: &str = "its files wait";
 /// Key: a server runs an earlier version than the others.

@@ -30,9 +30,15 @@ pub struct VolumeSpace {
 }
 
 impl PartitionUsage {
-    /// Bytes that count against a volume's capacity.
+    /// Bytes that count against a volume's capacity: not those that only the trash keeps, which it gives up when the
+    /// volume is nearly full.
     pub fn space(&self) -> u64 {
-        self.bytes.saturating_add(self.inline_bytes.min(limits::INLINE_BUDGET_BYTES))
+        let living = |bytes: u64| bytes.saturating_sub(self.trash_bytes);
+        living(self.bytes).saturating_add(living(self.inline_bytes).min(limits::INLINE_BUDGET_BYTES))
+    }
+    /// Inodes, without those that only the trash keeps.
+    pub fn live_inodes(&self) -> u64 {
+        self.inodes.saturating_sub(self.trash_inodes)
     }
 }
 
@@ -57,4 +63,21 @@ pub struct PartitionUsage {
     pub stored_bytes: u64,
     /// Bytes of these objects that belong to files. An object without such bytes is deleted.
     pub live_bytes: u64,
+    /// Inodes that only the trash keeps, and those that it has given up and that are not freed yet.
+    pub trash_inodes: u64,
+    /// Bytes allocated by them.
+    pub trash_bytes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_only_the_trash_keeps_takes_no_space() {
+        let usage = PartitionUsage { bytes: 100, inline_bytes: 60, inodes: 9, ..PartitionUsage::default() };
+        assert_eq!((usage.space(), usage.live_inodes()), (160, 9));
+        let removed = PartitionUsage { trash_bytes: 60, trash_inodes: 8, ..usage };
+        assert_eq!((removed.space(), removed.live_inodes()), (40, 1));
+    }
 }

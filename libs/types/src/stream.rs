@@ -1,7 +1,7 @@
 //! Events between a metanode and a client session: one stream per (session, metanode), multiplexing one logical stream
 //! per partition (PROTOCOL 7, 45). When the stream breaks, the client drops what it learned from it.
 
-use crate::{Ino, PartitionId, ops::Envelope};
+use crate::{Ino, PartitionId, lock::LockTurn, ops::Envelope};
 
 /// `doubt` of a client that has too many files open for a list, or that knows of no lists.
 pub const NO_LIST: u64 = u64::MAX;
@@ -44,14 +44,29 @@ pub enum ServerBody {
         /// Generation.
         generation: u64,
     },
-    /// Locks on these inodes went or shrank: a client that waits for one should try again. The leader sends this once,
-    /// to sessions that said they wait; a lost event costs only time, because waiting clients also ask by themselves.
+    /// The turn of calls that wait for locks has come: they should try again. The leader says it once. A lost event
+    /// costs only time, because waiting clients also ask by themselves.
     LocksFreed {
         /// Group.
         group: PartitionId,
-        /// Inodes.
-        inos: Vec<Ino>,
+        /// Whose turn it is.
+        turns: Vec<LockTurn>,
     },
+    /// Other sessions wait for directories that this one has for itself. The leader says it again while they wait.
+    CallBack(CallBack),
+}
+
+/// The leader of a group asks a session to return directories.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CallBack {
+    /// Group.
+    pub group: PartitionId,
+    /// Number of the delegation.
+    pub delegation: u64,
+    /// Directories, at most [`crate::limits::CALL_BACK_DIRS_MAX`].
+    pub dirs: Vec<Ino>,
+    /// All directories of the delegation, not only these.
+    pub all: bool,
 }
 
 /// What a client tells a metanode.

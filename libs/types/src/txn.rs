@@ -8,7 +8,10 @@ use crate::{
     ids::{AckRange, PartitionId, SessionId},
     key::{KeyRange, RangeKey},
     ops::Write,
+    quota::QuotaStep,
+    trash::RemovedId,
 };
+use bytes::Bytes;
 
 /// A transaction: coordinator's group and a number from its replicated counter (never reused).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -95,6 +98,8 @@ pub enum TxnPart {
         depth: u8,
         /// Project id.
         project: u32,
+        /// Default access control list of the parent, empty = none. From feature level 5 on.
+        default_acl: Bytes,
     },
     /// One more name (link).
     AddLink {
@@ -118,6 +123,26 @@ pub enum TxnPart {
         /// New parent (directories).
         parent: Ino,
     },
+    /// As [`TxnPart::DropLink`] or [`TxnPart::RemoveDirectory`], and the trash keeps the name. From feature level 5 on.
+    Discard {
+        /// Inode.
+        ino: Ino,
+        /// Directory that the name was in.
+        parent: Ino,
+        /// The name.
+        name: Name,
+        /// The inode is a directory.
+        directory: bool,
+    },
+    /// One more name, which the trash gives back. From feature level 5 on.
+    Recall {
+        /// The removed name.
+        id: RemovedId,
+        /// User who asks for it.
+        uid: u32,
+        /// New parent (directories).
+        parent: Ino,
+    },
 }
 
 impl TxnPart {
@@ -133,7 +158,9 @@ impl TxnPart {
             TxnPart::AddLink { ino }
             | TxnPart::DropLink { ino }
             | TxnPart::RemoveDirectory { ino }
-            | TxnPart::Moved { ino, .. } => (*ino).into(),
+            | TxnPart::Moved { ino, .. }
+            | TxnPart::Discard { ino, .. } => (*ino).into(),
+            TxnPart::Recall { id, .. } => id.ino.into(),
         }
     }
 }
@@ -162,6 +189,8 @@ pub struct TxnMessage {
     pub floor: u64,
     /// Session of the client behind it (attach check is the coordinator's).
     pub session: SessionId,
+    /// Tree of the coordinator's directory ([`crate::quota`]): names and links stay in it, else CrossDevice.
+    pub project: u32,
     /// Step.
     pub step: TxnStep,
 }
@@ -179,6 +208,9 @@ pub enum TxnStep {
     Commit(TxnPart),
     /// Unlock. Also sent for parts whose prepare never arrived: then it only leaves a tombstone.
     Abort(RangeKey),
+    /// No step of a transaction: the inode comes into the tree `project` of its directory. Conflict if it has changed
+    /// since it had this stamp, so each copy has an effect at most once. From feature level 5 on.
+    Enlist(Ino, Hlc),
 }
 
 impl TxnMessage {
@@ -187,6 +219,7 @@ impl TxnMessage {
         match &self.step {
             TxnStep::Prepare(p) | TxnStep::Execute(p) | TxnStep::Commit(p) => p.route(),
             TxnStep::Abort(key) => *key,
+            TxnStep::Enlist(ino, _) => (*ino).into(),
         }
     }
 }
@@ -361,6 +394,40 @@ pub enum Internal {
         object: ObjectId,
         /// At most `limits::PACK_EXTENTS_MAX`.
         extents: Vec<PackedExtent>,
+    },
+    /// Quotas. From feature level 5 on, and those of users and groups from 8 on.
+    Quota(QuotaStep),
+    /// For how long the trash keeps what is removed from now on, and what it has; 0 = it gives everything up. From
+    /// feature level 5 on, as the next two.
+    SetTrash {
+        /// Milliseconds.
+        keep_ms: u64,
+        /// Map generation of the volume as of this order. After a newer one it is TooOld.
+        generation: u64,
+    },
+    /// So much time has passed, as the leader of `term` has measured since it began or said so last: the trash gives up
+    /// what it has kept for long enough, a batch per command. In another term the command does nothing.
+    AgeTrash {
+        /// Term of the leader that says so.
+        term: u64,
+        /// Milliseconds.
+        ms: u64,
+    },
+    /// There is too little room: the trash gives up the oldest names, a batch per command, until it keeps no more than
+    /// this.
+    ShrinkTrash {
+        /// Removed names.
+        names: u64,
+        /// Bytes allocated by inodes without another name.
+        bytes: u64,
+    },
+    /// The leader of `term` takes a delegation from a session that does not answer: others may change its directories
+    /// from now on. In another term the command does nothing. From feature level [`crate::ops::DELEGATION_LEVEL`] on.
+    Revoke {
+        /// Number of the delegation.
+        delegation: u64,
+        /// Term of the leader that says so.
+        term: u64,
     },
     /// Raises the group's feature level.
     SetLevel {

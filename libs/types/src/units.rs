@@ -1,4 +1,4 @@
-//! Sizes as people write and read them: `10GiB` is 10 x 2^30 bytes, `10GB` is 10^10 bytes.
+//! Sizes as people write and read them: `10GiB` is 10 x 2^30 bytes, `10GB` is 10^10 bytes. And times: `90d`.
 
 use crate::{FsError, FsResult};
 
@@ -16,6 +16,8 @@ const DECIMAL: [(u64, &str); 6] = [
 ];
 /// Digits behind the point that a size may have.
 const FRACTION_DIGITS_MAX: usize = 9;
+/// Units of time, in seconds.
+const TIMES: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
 /// A size is given in a unit only if it has fewer of them: `97656250 KiB` tells a reader nothing.
 const SHORT: u64 = 10_000;
 
@@ -80,6 +82,12 @@ pub fn about(n: u64) -> String {
 /// A volume's capacity for tables, 0 = unlimited: exact where that is short.
 pub fn capacity(n: u64) -> String {
     if n == 0 { "unlimited".into() } else { short(n).unwrap_or_else(|| about(n)) }
+}
+
+/// Seconds of a number with a unit: `30m`, `12h`, `90d`.
+pub fn seconds(text: &str) -> Option<u64> {
+    let unit = TIMES.iter().find_map(|(unit, seconds)| Some((text.strip_suffix(*unit)?, *seconds)));
+    unit.and_then(|(number, seconds)| number.parse::<u64>().ok()?.checked_mul(seconds))
 }
 
 #[cfg(test)]

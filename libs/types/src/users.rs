@@ -86,10 +86,9 @@ impl Acting {
         (attr.mode >> class) & wanted == wanted
     }
 
-    /// Whether this user may remove a name of `inode` from `dir`, or replace it.
+    /// Whether this user, who has the rights to change names in `dir`, may remove one of `inode` there, or replace it.
     pub fn may_remove(&self, dir: &Attr, inode: &Attr) -> bool {
-        let owns = inode.uid == self.uid || dir.uid == self.uid;
-        self.may(dir, WRITE | SEARCH) && (dir.mode & STICKY == 0 || owns)
+        dir.mode & STICKY == 0 || inode.uid == self.uid || dir.uid == self.uid
     }
 }
 
@@ -151,6 +150,6 @@ mod tests {
         assert!(nobody.may(&file(own, 0, 0o600), READ | WRITE) && !nobody.may(&file(own, 0, 0o477), WRITE));
         let (dir, theirs, mine) = (file(0, 0, 0o1777), file(1000, 0, 0o666), file(own, 0, 0o600));
         assert!(!nobody.may_remove(&dir, &theirs) && nobody.may_remove(&dir, &mine));
-        assert!(nobody.may_remove(&file(0, 0, 0o777), &theirs) && !nobody.may_remove(&file(0, 0, 0o755), &mine));
+        assert!(nobody.may_remove(&file(0, 0, 0o777), &theirs));
     }
 }

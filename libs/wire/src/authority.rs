@@ -8,7 +8,7 @@ use rcgen::{
 use std::{
     fs::{self, OpenOptions},
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -94,8 +94,15 @@ pub(crate) fn of_one_process() -> Result<[String; 3], AuthorityError> {
 fn serve(dir: &Path, authority_key: KeyPair) -> Result<(), AuthorityError> {
     let [certificate, key] = certificate_and_key(authority_key)?;
     // Between the two they do not fit, and servers go on with those before.
-    write(&dir.join(KEY_FILE), &key, SECRET)?;
+    write(&dir.join(KEY_FILE), &key, of_servers(dir))?;
     write(&dir.join(CERTIFICATE_FILE), &certificate, PUBLIC)
+}
+
+/// Mode of the servers' key. Where the directory gives its files to a group (set-group-ID), as that of the Debian
+/// package does, servers are users of this group, and read the key.
+fn of_servers(dir: &Path) -> u32 {
+    let shared = fs::metadata(dir).is_ok_and(|found| found.permissions().mode() & 0o2000 != 0);
+    if shared { SECRET | 0o040 } else { SECRET }
 }
 
 /// Signs a new certificate for servers.
@@ -137,6 +144,7 @@ fn write(file: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
     let written = || {
         let _ = fs::remove_file(&fresh); // of a command that was killed
         let mut out = OpenOptions::new().write(true).create_new(true).mode(mode).open(&fresh)?;
+        out.set_permissions(fs::Permissions::from_mode(mode))?; // also with another umask
         out.write_all(text.as_bytes())?;
         out.sync_all()?;
         fs::rename(&fresh, file)

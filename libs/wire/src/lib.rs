@@ -1,5 +1,6 @@
 //! How processes of one cluster reach each other: plain text, or TLS as soon as its files lie beside the cluster token.
-//! This crate makes and accepts connections, and makes certificates. What travels on them is not its business.
+//! This crate makes and accepts connections, and makes certificates. What travels on them is not its business:
+//! [`calls`] carries what others ask and answer.
 //!
 //! | file | who has it | what it is for |
 //! |---|---|---|
@@ -11,13 +12,16 @@
 
 mod accept;
 mod authority;
+pub mod calls;
 mod dial;
 mod files;
+mod losses;
 mod stream;
 
 pub use accept::Opening;
 pub use authority::{AuthorityError, init, renew, replace_authority};
 pub use dial::Connector;
+pub use losses::Losses;
 pub use stream::WireStream;
 
 use files::{Followed, Identity, Trust};

@@ -6,11 +6,16 @@ use std::{
     task::{Context, Poll},
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite, ReadBuf, split},
     net::TcpStream,
 };
 use tokio_rustls::TlsStream;
 use tonic::transport::server::{Connected, TcpConnectInfo};
+
+/// The half of a connection that is read.
+pub(crate) type Reading = Box<dyn AsyncRead + Send + Unpin>;
+/// The half that is written. Dropping it tells the other side, at the latest when the other half is dropped, too.
+pub(crate) type Writing = Box<dyn AsyncWrite + Send + Unpin>;
 
 /// See the module.
 #[derive(Debug)]
@@ -26,6 +31,20 @@ impl WireStream {
         match self {
             WireStream::Plain(tcp) => tcp,
             WireStream::Tls(tls) => tls.get_ref().0,
+        }
+    }
+
+    /// Both directions, for two tasks. Only those of TLS wait for each other, for a moment.
+    pub(crate) fn halves(self) -> (Reading, Writing) {
+        match self {
+            WireStream::Plain(tcp) => {
+                let (from, to) = tcp.into_split();
+                (Box::new(from), Box::new(to))
+            }
+            WireStream::Tls(tls) => {
+                let (from, to) = split(tls);
+                (Box::new(from), Box::new(to))
+            }
         }
     }
 }

@@ -233,6 +233,17 @@ fn keys_are_for_their_owner_and_an_authority_is_never_overwritten() {
 }
 
 #[test]
+fn the_group_of_the_directory_reads_the_key_of_the_servers_and_no_other() {
+    use std::os::unix::fs::PermissionsExt;
+    let made = tempfile::tempdir().unwrap();
+    fs::set_permissions(made.path(), fs::Permissions::from_mode(0o2750)).unwrap();
+    init(made.path()).unwrap();
+    for (name, wanted) in [(CA_KEY_FILE, 0o600), (KEY_FILE, 0o640)] {
+        assert_eq!(fs::metadata(made.path().join(name)).unwrap().permissions().mode() & 0o777, wanted, "{name}");
+    }
+}
+
+#[test]
 fn the_first_bytes_tell_what_a_client_speaks() {
     for (head, opening) in [
         (&b""[..], Some(Opening::Silent)),

@@ -22,13 +22,18 @@ const KINDS_MAX: usize = 32;
 /// Kind: faults of the object store that the client's volume uses. Clients do not say which one that is.
 const STORE: &str = "store";
 
-/// A fault and the client that has it, by name.
+/// A fault and the client that has it, by its name.
 type ClientFault = (String, Fault);
 
 impl Leading<'_> {
     /// Faults of all clients now. A new leading master has not heard from any client yet: it waits for a lease before
     /// it calls one silent.
-    fn client_faults(&self, s: &ClusterState, memory: &Memory, now: u64) -> Vec<ClientFault> {
+    pub(super) fn client_faults<'s>(
+        &self,
+        s: &'s ClusterState,
+        memory: &Memory,
+        now: u64,
+    ) -> Vec<(&'s Session, Fault)> {
         let lease_ms = self.settings.lease_ms;
         let silent = |id| memory.silent_ms(id, now) > self.settings.node_silent_ms;
         let dead: BTreeSet<&str> = s.nodes().filter(|n| silent(n.id)).map(|n| n.addr.as_str()).collect();
@@ -53,7 +58,7 @@ impl Leading<'_> {
                 {
                     fault.subject = format!("store {}, {}", store.name, fault.subject);
                 }
-                all.push((one_line(&x.client), fault));
+                all.push((x, fault));
             }
         }
         all
@@ -71,7 +76,7 @@ impl Leading<'_> {
 
     /// For the cluster info: what many clients have is one line.
     pub(super) fn client_lines(&self, s: &ClusterState, memory: &Memory, now: u64) -> Vec<NodeFault> {
-        joined(self.client_faults(s, memory, now))
+        joined(self.client_faults(s, memory, now).into_iter().map(|(x, fault)| (one_line(&x.client), fault)).collect())
     }
 
     /// Number of faults by kind, for metrics.
@@ -79,10 +84,12 @@ impl Leading<'_> {
         let memory = self.memory.lock();
         let now = self.clock.boot_ns();
         let mut counts = BTreeMap::new();
-        for (_, fault) in self.view(|s| self.client_faults(s, &memory, now)) {
-            let fits = counts.len() < KINDS_MAX || counts.contains_key(&fault.key);
-            *counts.entry(if fits { fault.key } else { OTHERS.into() }).or_default() += 1;
-        }
+        self.view(|s| {
+            for (_, fault) in self.client_faults(s, &memory, now) {
+                let fits = counts.len() < KINDS_MAX || counts.contains_key(&fault.key);
+                *counts.entry(if fits { fault.key } else { OTHERS.into() }).or_default() += 1;
+            }
+        });
         counts
     }
 }

@@ -23,7 +23,7 @@ use fusefs_types::{
         StoreRecord, VolumeRemoval, VolumeState,
     },
     ops::Envelope,
-    problems::{PLAIN_TEXT, WISH, lasting},
+    problems::{NO_QUORUM, PLAIN_TEXT, WISH, lasting},
 };
 use fusefs_wire::Wires;
 use std::{collections::BTreeSet, time::Duration};
@@ -63,6 +63,7 @@ impl Leading<'_> {
         let envelope = Envelope { deadline_ms: ASK_MASTER.as_millis() as u32, ..self.own_envelope(VolumeId(0)) };
         match timeout(ASK_MASTER, self.outside.master(addr, envelope, MasterCall::OwnFaults)).await {
             Ok(Ok(Ok(MasterReply::Faults(mut faults, level)))) => {
+                faults.retain(|fault| fault.key != NO_QUORUM); // this one leads, so there is a quorum
                 if level < LEVEL && self.view(ClusterState::level) < LEVEL {
                     faults.push(earlier_fault());
                 }

@@ -5,6 +5,7 @@ mod info;
 mod masters;
 mod moves;
 mod nodes;
+mod overview;
 mod publish;
 mod recover;
 pub(crate) mod replicas;
@@ -36,6 +37,7 @@ impl Leading<'_> {
             MasterCall::ProbeStore(name) => self.probe_store(name).await,
             MasterCall::RemoveStore(name, force) => self.remove_store(name, *force, ask).await,
             MasterCall::SetDefaultStore(name) => self.set_default_store(name).await,
+            MasterCall::SetStoreSts(name, sts) => self.set_store_sts(name, sts.as_ref()).await,
             MasterCall::CreateVolume(spec) => self.create_volume(spec, ask).await,
             MasterCall::GetVolume(name) => self.get_volume(name).await,
             MasterCall::ListVolumes => self.seen_by(envelope, self.list_volumes().await?),
@@ -78,6 +80,8 @@ impl Leading<'_> {
             MasterCall::RevokeToken(id) => self.revoke_token(*id).await,
             MasterCall::RecoverPartition(partition, on) => self.recover_partition(*partition, on).await,
             MasterCall::RestartReplica(partition, on) => self.restart_replica(*partition, on).await,
+            MasterCall::SetTrash(volume, seconds) => self.set_trash(volume, *seconds).await,
+            MasterCall::Overview => self.overview().await,
         }
     }
 

@@ -1,12 +1,18 @@
 //! Sessions: open, renew, attach, close, revoke. Renewals are leader memory; everything else is committed.
 
-use crate::core::{Ask, ENDED, Halt, HaltResult, Leading, MasterCaller, halt};
+use crate::{
+    core::{Ask, ENDED, Halt, HaltResult, Leading, MasterCaller, halt},
+    memory::Memory,
+};
 use bytes::Bytes;
 use fusefs_cluster_state::{ClusterCommand, ClusterOutcome, ClusterState, command, level, record::Session};
 use fusefs_types::{
     FsError, Ino, PartitionId, SessionId, Token, VolumeId,
     auth::{ClusterToken, MountClaim, SessionLimits, same_bytes},
-    cluster::{Fault, LeaseGrant, MasterReply, Publication, SessionGrant, SessionRequest, SessionStatus, VolumeState},
+    cluster::{
+        Fault, LeaseGrant, MasterReply, Publication, SessionGrant, SessionRequest, SessionStatus, StoreCredentials,
+        StoreRecord, VolumeState,
+    },
     limits,
     ops::Envelope,
 };
@@ -142,12 +148,12 @@ impl Leading<'_> {
         self.heard(session, &[]);
         let found = self.view(|s| {
             let volume = s.session(session).and_then(|x| s.volume(x.volume))?;
-            Some((volume.clone(), s.store(volume.store)?.clone(), s.cluster()))
+            Some((volume.clone(), s.store_of(volume.id, volume.store)?, s.cluster()))
         });
         let Some((volume, store, cluster)) = found else {
             return halt(FsError::NotFound, "the volume was deleted meanwhile");
         };
-        let credentials = self.stores.credentials(&store).await?;
+        let credentials = self.client_keys(session, &store).await?;
         let Some(map) = self.map(volume.id) else {
             return halt(FsError::NotFound, "the volume was deleted meanwhile");
         };
@@ -165,6 +171,12 @@ impl Leading<'_> {
             credentials,
             root: Ino::ROOT,
         })))
+    }
+
+    /// Keys of a store for the client of a session, whose volume has this part of it.
+    pub(super) async fn client_keys(&self, session: SessionId, part: &StoreRecord) -> HaltResult<StoreCredentials> {
+        let (sts, reads) = self.view(|s| (s.sts(part.id).cloned(), limits(s, session).read_only));
+        Ok(self.stores.mount_credentials(part, sts, reads).await?)
     }
 
     /// The newest cluster token that all living metanodes know. Secrets for clients are made with it: a metanode that
@@ -311,21 +323,20 @@ impl Leading<'_> {
     fn session_list(&self, wanted: impl Fn(&Session) -> bool) -> Vec<SessionStatus> {
         let memory = self.memory.lock();
         let now = self.clock.boot_ns();
-        self.view(|s| {
-            let found = s.sessions().filter(|x| wanted(x));
-            found
-                .map(|x| SessionStatus {
-                    session: x.id,
-                    volume: x.volume,
-                    token: x.token,
-                    client: x.client.clone(),
-                    leased: x.ending.is_none() && memory.idle_ms(x.id, now) < self.settings.lease_ms,
-                    silent_ms: memory.idle_ms(x.id, now),
-                    attached: x.attached.iter().copied().collect(),
-                    ending: x.ending.is_some(),
-                })
-                .collect()
-        })
+        self.view(|s| s.sessions().filter(|x| wanted(x)).map(|x| self.session_status(x, &memory, now)).collect())
+    }
+
+    pub(super) fn session_status(&self, x: &Session, memory: &Memory, now: u64) -> SessionStatus {
+        SessionStatus {
+            session: x.id,
+            volume: x.volume,
+            token: x.token,
+            client: x.client.clone(),
+            leased: x.ending.is_none() && memory.idle_ms(x.id, now) < self.settings.lease_ms,
+            silent_ms: memory.idle_ms(x.id, now),
+            attached: x.attached.iter().copied().collect(),
+            ending: x.ending.is_some(),
+        }
     }
 }
 

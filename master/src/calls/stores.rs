@@ -5,12 +5,13 @@ use crate::{
     stores::unusable,
 };
 use fusefs_cluster_state::{
-    ClusterCommand, ClusterOutcome, ClusterState, Reject, command::RemoveStore, record::Session, store_place, valid,
+    ClusterCommand, ClusterOutcome, ClusterState, Reject, command::RemoveStore, level, record::Session, store_place,
+    valid,
 };
 use fusefs_types::{
     FsError, StoreId, VolumeId,
     auth::Principal,
-    cluster::{MasterReply, StoreRecord},
+    cluster::{MasterReply, StoreKind, StoreRecord, StoreSts, VOLUME_KEYS_CHECK},
     ops::Envelope,
 };
 
@@ -23,8 +24,12 @@ impl Leading<'_> {
         if let Some(id) = self.view(|s| s.existing_store(&store))? {
             return self.store_reply(id);
         }
-        // Here and not in `apply`: the log may have such a pair from earlier versions. No other master adds one while
+        // Here and not in `apply`: the log may have such stores from earlier versions. No other master adds one while
         // this one leads.
+        if store.is_in_volumes() {
+            let text = "is where volumes have their objects; choose another prefix";
+            return halt(FsError::Invalid, format!("{} {text}", store_place(&store)));
+        }
         if let Some(name) = self.view(|s| s.store_at(&store).map(|other| other.name.clone())) {
             return halt(
                 FsError::Exists,
@@ -39,12 +44,57 @@ impl Leading<'_> {
             return halt(FsError::Io, "the masters' log answered something else than was asked");
         };
         store.id = id;
-        store.probe = self.stores.probe(&store, self.named().await?, self.rng.next_u64()).await;
+        store.probe = self.stores.probe(&store, None, self.named().await?, self.rng.next_u64()).await;
         if let Some(refusal) = unusable(&store, &store.probe) {
             return Err(refusal.into());
         }
+        self.try_own_sts(&mut store).await?;
         self.commit(ClusterCommand::AddStore(store)).await?;
         self.store_reply(id)
+    }
+
+    /// Has mounts of a new store get keys that open only their volume, if it gives such keys itself, as MinIO does.
+    async fn try_own_sts(&self, store: &mut StoreRecord) -> HaltResult<()> {
+        self.raise_if_new().await;
+        let known = self.view(ClusterState::level) >= level::VOLUME_KEYS;
+        if !known || store.kind != StoreKind::S3 || store.endpoint.is_empty() {
+            return Ok(()); // AWS needs a role
+        }
+        let sts = StoreSts::default();
+        let check = self.stores.check_sts(store, &sts, self.rng.next_u64()).await;
+        if !check.ok {
+            tracing::info!(store = store.name, why = check.detail, "mounts get the keys of the whole store");
+            return Ok(());
+        }
+        // Before the store itself, which is then never without it.
+        self.commit(ClusterCommand::SetSts((store.id, Some(sts)))).await?;
+        store.probe.push(check);
+        Ok(())
+    }
+
+    /// Says where mounts of a store get keys that open only their volume; None = they get the store's own. An STS that
+    /// gives none now is refused.
+    pub(super) async fn set_store_sts(&self, name: &str, sts: Option<&StoreSts>) -> HaltResult<MasterReply> {
+        self.barrier().await?;
+        self.raise_if_new().await;
+        let store = self.view(|s| named(s, name))?;
+        let mut probe = store.probe.clone();
+        probe.retain(|check| check.name != VOLUME_KEYS_CHECK);
+        if let Some(sts) = sts {
+            valid::sts(sts)?;
+            if store.kind != StoreKind::S3 {
+                return halt(FsError::Invalid, format!("store {name} has no keys: only S3 stores do"));
+            }
+            let check = self.stores.check_sts(&store, sts, self.rng.next_u64()).await;
+            if !check.ok {
+                let why = check.detail;
+                return halt(FsError::Invalid, format!("store {name} gives no keys for single volumes: {why}"));
+            }
+            probe.push(check);
+        }
+        self.commit(ClusterCommand::SetSts((store.id, sts.cloned()))).await?;
+        self.commit(ClusterCommand::SetProbe((store.id, probe))).await?;
+        self.store_reply(store.id)
     }
 
     fn store_reply(&self, id: StoreId) -> HaltResult<MasterReply> {
@@ -65,7 +115,8 @@ impl Leading<'_> {
     pub(super) async fn probe_store(&self, name: &str) -> HaltResult<MasterReply> {
         self.barrier().await?;
         let store = self.view(|s| find_store(s, name))?;
-        let probe = self.stores.probe(&store, self.named().await?, self.rng.next_u64()).await;
+        let sts = self.view(|s| s.sts(store.id).cloned());
+        let probe = self.stores.probe(&store, sts.as_ref(), self.named().await?, self.rng.next_u64()).await;
         self.commit(ClusterCommand::SetProbe((store.id, probe))).await?;
         self.store_reply(store.id)
     }
@@ -96,21 +147,27 @@ impl Leading<'_> {
     pub(super) async fn store_access(&self, envelope: &Envelope, volume: VolumeId) -> HaltResult<MasterReply> {
         self.barrier().await?;
         let lives = |x: &Session| x.ending.is_none() && envelope.token >= x.token;
-        match self.authenticate(envelope) {
+        let client = match self.authenticate(envelope) {
             // Its role was checked when the call was let in.
-            Ok(MasterCaller::Known(Principal::Cluster) | MasterCaller::Access(_)) => {}
+            Ok(MasterCaller::Known(Principal::Cluster) | MasterCaller::Access(_)) => None,
             Ok(MasterCaller::Known(Principal::Session(session, _)))
-                if self.view(|s| s.session(session).is_some_and(lives)) => {}
+                if self.view(|s| s.session(session).is_some_and(lives)) =>
+            {
+                Some(session)
+            }
             Ok(MasterCaller::Known(Principal::Session(..))) => return halt(FsError::Stale, ENDED),
             // It was let in with a cluster token that has been locked out since.
             Ok(MasterCaller::Mount(_)) | Err(_) => {
                 let text = "the cluster token has changed; ask again with the present secret";
                 return halt(FsError::Unauthenticated, text);
             }
-        }
-        let store = self.view(|s| s.volume(volume).and_then(|v| s.store(v.store)).cloned());
+        };
+        let store = self.view(|s| s.store_of(volume, s.volume(volume)?.store));
         let Some(store) = store else { return halt(FsError::NotFound, format!("no volume number {volume}")) };
-        let credentials = self.stores.credentials(&store).await?;
+        let credentials = match client {
+            Some(session) => self.client_keys(session, &store).await?,
+            None => self.stores.credentials(&store).await?, // metanodes serve all volumes
+        };
         Ok(MasterReply::StoreAccess(store, credentials))
     }
 }

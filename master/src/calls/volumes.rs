@@ -13,11 +13,12 @@ use fusefs_cluster_state::{
 };
 use fusefs_types::{
     FsError, VolumeId,
-    cluster::{MasterRefusal, MasterReply, StoreRecord, VolumeRecord, VolumeSpec, VolumeState},
+    cluster::{MasterRefusal, MasterReply, PREFIX_LABEL, StoreRecord, VolumeRecord, VolumeSpec, VolumeState},
     limits,
     ops::Envelope,
     problems::lasting,
     root::ROOT_LABEL,
+    trash::{TRASH_LABEL, kept_seconds},
     units,
 };
 use std::time::Duration;
@@ -25,6 +26,8 @@ use tokio::time::timeout;
 
 /// How long a waiting call sleeps without news.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// How long a call waits until all partitions know what it has set.
+const TELL_MAX: Duration = Duration::from_secs(10);
 
 impl Leading<'_> {
     pub(super) async fn create_volume(&self, spec: &VolumeSpec, _ask: &Ask) -> HaltResult<MasterReply> {
@@ -40,11 +43,15 @@ impl Leading<'_> {
             let text = format!("the label {ROOT_LABEL} must be UID:GID:MODE, for example 1000:1000:0755");
             return halt(FsError::Invalid, text);
         }
+        if spec.labels.iter().any(|(key, _)| key == TRASH_LABEL) {
+            check_trash(kept_seconds(&spec.labels))?;
+        }
         let (store, _, begun) = self.look_for(spec).await?;
         if let Some(id) = begun {
             return Ok(id);
         }
         check_capacity(spec.capacity)?;
+        self.raise_if_new().await;
         self.check_store(&store).await?; // before the lock, so that volumes that are made together share a probe
         let _one = self.adding.lock().await;
         let (_, spec, begun) = self.look_for(spec).await?;
@@ -89,7 +96,8 @@ impl Leading<'_> {
     /// Probes the store again, which worked when it was added. A failure now does not change the store's record, which
     /// mounts rely on; the caller may try again.
     async fn check_store(&self, store: &StoreRecord) -> HaltResult<()> {
-        let probe = self.stores.probe(store, self.named().await?, self.rng.next_u64()).await;
+        let sts = self.view(|s| s.sts(store.id).cloned());
+        let probe = self.stores.probe(store, sts.as_ref(), self.named().await?, self.rng.next_u64()).await;
         if let Some(refusal) = unusable(store, &probe) {
             return Err(MasterRefusal { error: FsError::Io, ..refusal }.into());
         }
@@ -139,7 +147,12 @@ impl Leading<'_> {
             let places = heal::places(s);
             let record = |v: &Volume| {
                 let (redundancy, missing) = look.weaker(v).unwrap_or_else(|| (heal::redundancy(s, &places, v), 0));
-                VolumeRecord { redundancy, missing, ..v.record(memory.usage(&v.partitions)) }
+                let mut record = VolumeRecord { redundancy, missing, ..v.record(memory.usage(&v.partitions)) };
+                record.labels.retain(|(key, _)| key != PREFIX_LABEL); // that of a user would mean nothing
+                if s.has_own_prefix(v.id, v.store) {
+                    record.labels.push((PREFIX_LABEL.into(), "own".into()));
+                }
+                record
             };
             ready.map(record).collect()
         });
@@ -172,6 +185,27 @@ impl Leading<'_> {
             ClusterOutcome::Volume(id) => self.volume_reply(id),
             _ => halt(FsError::Io, "the masters' log answered something else than was asked"),
         }
+    }
+
+    pub(super) async fn set_trash(&self, name: &str, seconds: u64) -> HaltResult<MasterReply> {
+        check_trash(Some(seconds))?;
+        self.barrier().await?;
+        let Some(id) = self.view(|s| s.ready_volume(name).map(|v| v.id)) else {
+            let text = format!("no volume named {}; `fusefs volume list` shows them all", valid::clip(name));
+            return halt(FsError::NotFound, text);
+        };
+        self.commit(ClusterCommand::SetTrash((id, seconds))).await?;
+        self.kick.notify_waiters();
+        let told = async {
+            while self.leads() && self.trash_waits(id) {
+                self.news().await;
+            }
+        };
+        if timeout(TELL_MAX, told).await.is_err() {
+            let text = "it is set, but not all partitions of the volume could be told yet; the masters go on trying";
+            return halt(FsError::Unavailable, text);
+        }
+        Ok(MasterReply::Ok)
     }
 
     pub(super) async fn delete_volume(&self, name: &str, force: bool, ask: &Ask) -> HaltResult<MasterReply> {
@@ -247,6 +281,15 @@ fn check_capacity(bytes: u64) -> HaltResult<()> {
     }
     let (asked, least) = (units::exact(bytes), units::exact(limits::CAPACITY_MIN));
     halt(FsError::Invalid, format!("a capacity of {asked} is too small: at least {least}, as in 10GiB; 0 is no limit"))
+}
+
+/// Refuses a time for which no volume keeps what is removed.
+fn check_trash(seconds: Option<u64>) -> HaltResult<()> {
+    let (least, most) = limits::TRASH_S;
+    if seconds.is_some_and(|s| s == 0 || (least..=most).contains(&s)) {
+        return Ok(());
+    }
+    halt(FsError::Invalid, format!("a volume keeps what is removed for {least} to {most} seconds; 0 = it does not"))
 }
 
 fn placement_code(e: &placement::PlacementError) -> FsError {

@@ -2,16 +2,21 @@
 
 use super::failure::{Failure, refused};
 use fusefs_types::{
-    FsError, RootDir, StoreId,
+    FsError, RootDir, StoreId, VolumeId,
     cluster::{
-        ClusterInfo, Duty, MasterMember, MoveStatus, NodeFault, NodeStatus, PartitionStatus, ReplicaStatus,
-        SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpec, VolumeState,
+        ClusterInfo, Condition, Duty, Fault, MasterMember, MountStatus, MoveStatus, NodeFault, NodeStatus, Overview,
+        PartitionStatus, ReplicaStatus, SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeRemoval,
+        VolumeSpec, VolumeState,
     },
     root::{ROOT_LABEL, parse_mode, parse_owner},
+    units::capacity,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+
+/// Rows of each list that the page gets. Those in trouble come first.
+const ROWS_MAX: usize = 200;
 
 /// Body of POST /v1/stores.
 #[derive(Deserialize)]
@@ -164,7 +169,7 @@ pub(super) fn volume(v: &VolumeRecord) -> Value {
         "usage": {
             "inodes": u.inodes, "bytes": u.bytes, "inline_bytes": u.inline_bytes, "transactions": u.transactions,
             "operations": u.operations, "orphans": u.orphans, "objects": u.objects, "object_bytes": u.stored_bytes,
-            "object_bytes_live": u.live_bytes,
+            "object_bytes_live": u.live_bytes, "trash_inodes": u.trash_inodes, "trash_bytes": u.trash_bytes,
         },
     })
 }
@@ -263,4 +268,61 @@ pub(super) fn session(s: &SessionStatus, volume: &str) -> Value {
         "silent_ms": s.silent_ms, "ending": s.ending, "attach": s.token.attach, "incarnation": s.token.incarnation.0,
         "attached": s.attached.iter().map(|p| p.0).collect::<Vec<_>>(),
     })
+}
+
+/// A mount as the page shows it, with what it waits for.
+fn mount(m: &MountStatus, volumes: &BTreeMap<VolumeId, String>) -> Value {
+    let mut value = session(&m.session, volumes.get(&m.session.volume).map_or("?", String::as_str));
+    let fault = |f: &Fault| json!({"subject": f.subject, "text": f.text, "for_ms": f.for_ms});
+    value["faults"] = m.faults.iter().map(fault).collect();
+    value
+}
+
+/// What the page shows. Without an overview, the leading master is of an earlier version.
+pub(super) fn page(mut info: ClusterInfo, overview: Option<Overview>) -> Value {
+    let verdict = info.verdict();
+    let all = json!({
+        "problems": info.problems.len(), "volumes": info.volumes.len(), "nodes": info.nodes.len(),
+        "moves": info.moves.len() + info.removals.len(), "mounts": overview.as_ref().map_or(0, |o| o.mounts_all),
+    });
+    let notices = info.faults.iter().filter(|f| f.fault.is_notice()).take(ROWS_MAX);
+    let notices: Vec<String> = notices.map(|f| format!("{} {}", f.who, f.fault.text)).collect();
+    let names: BTreeMap<VolumeId, String> = info.volumes.iter().map(|v| (v.id, v.name.clone())).collect();
+    info.faults.clear();
+    info.problems.truncate(ROWS_MAX);
+    info.volumes.sort_by_key(|v| v.missing == 0);
+    info.volumes.truncate(ROWS_MAX);
+    info.nodes.sort_by_key(|n| n.alive && n.duty.is_none());
+    info.nodes.truncate(ROWS_MAX);
+    info.moves.truncate(ROWS_MAX);
+    info.removals.truncate(ROWS_MAX);
+
+    let mut page = cluster(&info);
+    page["summary"] = verdict.sentence.into();
+    page["condition"] = match verdict.condition {
+        Condition::Well => "well",
+        Condition::Weaker => "weaker",
+        Condition::Waiting => "waiting",
+    }
+    .into();
+    page["all"] = all;
+    page["notices"] = notices.into();
+    let knows_more = overview.is_some();
+    let Overview { mounts, history, before_ms, before, .. } = overview.unwrap_or_default();
+    let before: BTreeMap<VolumeId, u64> = before.into_iter().collect();
+    let whole = |v: &VolumeRecord| {
+        let mut value = volume(v);
+        value["used"] = v.space().used.into();
+        value["may_use"] = capacity(v.capacity).into();
+        value["missing"] = v.missing.into();
+        // A volume that is not among them is newer.
+        value["before"] = (before_ms > 0).then(|| before.get(&v.id).copied().unwrap_or(0)).into();
+        value
+    };
+    page["volumes"] = info.volumes.iter().map(whole).collect();
+    page["before_ms"] = before_ms.into();
+    page["mounts"] = mounts.iter().map(|m| mount(m, &names)).collect();
+    let points: Vec<[u64; 4]> = history.iter().map(|p| [p.ago_ms, p.operations, p.used, p.stored]).collect();
+    page["history"] = knows_more.then_some(points).into();
+    page
 }

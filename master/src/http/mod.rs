@@ -1,10 +1,11 @@
 //! HTTP/JSON for people and orchestrators: a façade over the same calls. Errors are `{"error": code, "message": text}`.
 //!
 //! `Authorization: Bearer <token>` is required where a cluster token is configured, except for `/healthz` and
-//! `/readyz`, which say nothing but "ok" (orchestrators probe them).
+//! `/readyz`, which say nothing but "ok" (orchestrators probe them). Browsers have a cookie instead (`ui`).
 
 mod failure;
 mod json;
+mod ui;
 
 use crate::core::Core;
 use axum::{
@@ -22,7 +23,7 @@ use fusefs_types::{
 };
 use serde::Deserialize;
 use serde_json::Value;
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 use tonic::transport::server::TcpConnectInfo;
 
 /// Largest request body.
@@ -59,6 +60,7 @@ pub fn router(core: Arc<Core>) -> Router {
         .route("/v1/nodes/{node}/undrain", post(undrain_node))
         .route("/v1/sessions", get(sessions))
         .route("/v1/sessions/{id}", delete(end_session))
+        .merge(ui::routes())
         .layer(axum::extract::DefaultBodyLimit::max(BODY_MAX))
         .layer(axum::middleware::map_request(note_sender))
         .with_state(core)
@@ -104,8 +106,12 @@ fn envelope(headers: &HeaderMap, wait: &Wait) -> Envelope {
 }
 
 async fn call(core: &Core, headers: &HeaderMap, wait: &Wait, call: MasterCall) -> Result<MasterReply, Failure> {
-    let from = headers.get(FROM).and_then(|from| from.to_str().ok()?.parse().ok());
-    Ok(core.call_from(from, envelope(headers, wait), call, 0).await?)
+    Ok(core.call_from(sender(headers), envelope(headers, wait), call, 0).await?)
+}
+
+/// From where a request comes, as [`note_sender`] has noted it.
+fn sender(headers: &HeaderMap) -> Option<SocketAddr> {
+    headers.get(FROM)?.to_str().ok()?.parse().ok()
 }
 
 /// Notes for the audit log from where a request comes. What the sender says about that does not count.

@@ -20,7 +20,7 @@ impl Leading<'_> {
     }
 
     async fn create_volume_step(&self, v: &Volume) {
-        let Some(store) = self.view(|s| s.store(v.store).cloned()) else { return };
+        let Some(store) = self.view(|s| s.store_of(v.id, v.store)) else { return };
         let credentials = match self.stores.credentials(&store).await {
             Ok(c) => c,
             Err(r) => return self.stuck(v.id, r.message),

@@ -73,7 +73,7 @@ impl Leading<'_> {
     async fn delete_below(&self, s: &Session, below: Incarnation) -> Result<usize, String> {
         let found = self.view(|state| {
             let volume = state.volume(s.volume)?;
-            Some((state.store(volume.store)?.clone(), volume.partitions.clone()))
+            Some((state.store_of(s.volume, volume.store)?, volume.partitions.clone()))
         });
         let (store, partitions) = found.ok_or("its volume or store is unknown")?;
         let store = self.stores.open(&store).await.map_err(|r| r.message)?;

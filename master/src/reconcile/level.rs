@@ -35,6 +35,15 @@ impl Leading<'_> {
         self.note_addresses().await;
     }
 
+    /// Raises the level of a new cluster now, if all its masters run: what is made in it is of the newest kind from the
+    /// start.
+    pub(crate) async fn raise_if_new(&self) {
+        let (level, new) = self.view(|s| (s.level(), self.is_new(s)));
+        if new && level < LEVEL {
+            self.raise_masters(new).await;
+        }
+    }
+
     /// Whether all volumes are younger than the time in which masters may go back to the earlier version. The cluster
     /// has hardly run with one.
     fn is_new(&self, s: &ClusterState) -> bool {

@@ -13,6 +13,7 @@ mod recover;
 mod remove;
 mod sessions;
 mod sweep;
+mod trash;
 
 use crate::core::{Core, Leading};
 use fusefs_cluster_state::ClusterState;
@@ -33,7 +34,7 @@ fn elsewhere(e: FsError) -> bool {
 /// Kinds of work, each with its own loop, so that a slow sweep delays no creation.
 type Pass = for<'a> fn(&'a Leading<'a>) -> BoxFuture<'a, ()>;
 
-const PASSES: [Pass; 11] = [
+const PASSES: [Pass; 12] = [
     |l| Box::pin(l.lead_pass()),
     |l| Box::pin(l.create_pass()),
     |l| Box::pin(l.session_pass()),
@@ -45,6 +46,7 @@ const PASSES: [Pass; 11] = [
     |l| Box::pin(l.level_pass()),
     |l| Box::pin(l.moves_pass()),
     |l| Box::pin(l.leaders_pass()),
+    |l| Box::pin(l.trash_pass()),
 ];
 
 impl Core {
@@ -73,6 +75,7 @@ impl Leading<'_> {
         if self.named().await.is_err() {
             return;
         }
+        self.note_history();
         let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
         // A session that is being opened has no record yet, but is not silent.
         let silent = |id: SessionId| memory.idle_ms(id, now) > self.settings.lease_ms;

@@ -133,7 +133,7 @@ impl Leading<'_> {
             let v = s.volume(p.volume)?;
             // The group's label is that of its founders, who knew the first range only.
             let ranges: Vec<_> = p.ranges.first().copied().into_iter().collect();
-            Some((s.members_now(p), v.id, v.hash_key, s.store(v.store)?.clone(), ranges))
+            Some((s.members_now(p), v.id, v.hash_key, s.store_of(v.id, v.store)?, ranges))
         });
         let Some((members, volume, hash_key, store, ranges)) = found else { return false };
         let Some(addr) = members.iter().find(|x| x.replica == m.new).map(|x| x.addr.clone()) else { return false };

@@ -49,7 +49,7 @@ impl Leading<'_> {
         }
         // A volume that was never ready has no objects, and perhaps not even partitions that could be asked.
         if v.served {
-            let store = self.view(|s| s.store(v.store).cloned()).ok_or("its store is unknown")?;
+            let store = self.view(|s| s.store_of(v.id, v.store)).ok_or("its store is unknown")?;
             let store = self.stores.open(&store).await.map_err(|r| r.message)?;
             let mut kept = Vec::new();
             self.memory.lock().removed.remove(&v.id); // each try begins with the first object

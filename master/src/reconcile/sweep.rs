@@ -68,7 +68,7 @@ impl Leading<'_> {
 
     /// Deletes the unreferenced objects of a session. Returns their number, or why it could not finish.
     async fn sweep(&self, sweep: &Sweep) -> Result<usize, String> {
-        let store = self.view(|s| s.store(sweep.store).cloned()).ok_or("its store is unknown")?;
+        let store = self.view(|s| s.store_of(sweep.volume, sweep.store)).ok_or("its store is unknown")?;
         let store = self.stores.open(&store).await.map_err(|r| r.message)?;
         let found = list_session(&store, sweep.session).await?;
         if found.is_empty() {

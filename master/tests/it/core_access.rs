@@ -34,6 +34,7 @@ const TABLE: &[(&str, &str)] = &[
     ("probe_store", "ao"),
     ("remove_store", "a"),
     ("set_default_store", "a"),
+    ("set_store_sts", "a"),
     ("create_volume", "a"),
     ("get_volume", "ao"),
     ("list_volumes", "aon"),
@@ -70,6 +71,8 @@ const TABLE: &[(&str, &str)] = &[
     ("prove_node", ""),
     ("recover_partition", "a"),
     ("restart_replica", "ao"),
+    ("set_trash", "a"),
+    ("overview", "ao"),
 ];
 
 async fn cluster() -> Rig {

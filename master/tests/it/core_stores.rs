@@ -66,6 +66,7 @@ async fn unusable_stores_are_refused_with_the_reason() {
     for (what, bad) in [
         ("bucket", StoreRecord { kind: StoreKind::S3, ..memory_store("st") }),
         ("prefix", StoreRecord { prefix: "a//b".into(), ..memory_store("st") }),
+        ("another prefix", StoreRecord { prefix: "a/fusefs-volume-7".into(), ..memory_store("st") }),
         ("absolute", StoreRecord { kind: StoreKind::Dir, endpoint: "x".into(), ..memory_store("st") }),
         ("name", memory_store("ST")),
     ] {
@@ -73,6 +74,18 @@ async fn unusable_stores_are_refused_with_the_reason() {
         assert!(r.error == FsError::Invalid && r.message.contains(what), "{what}: {r:?}");
     }
     assert_eq!(rig.view(|s| s.stores().count()), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_stores_with_keys_have_an_sts() {
+    let rig = Rig::start(&[], quick_settings(), None).await;
+    rig.store("st").await;
+    let set = |store: &str, sts| MasterCall::SetStoreSts(store.into(), sts);
+    for (store, error) in [("st", FsError::Invalid), ("other", FsError::NotFound)] {
+        assert_eq!(rig.refused(set(store, Some(StoreSts::default()))).await.error, error);
+    }
+    let MasterReply::Store(store) = rig.ok(set("st", None)).await else { panic!() };
+    assert!(!store.has_volume_keys());
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,8 +2,13 @@
 
 use crate::fake::*;
 use bytes::Bytes;
+use fusefs_cluster_state::{ClusterState, LEVEL};
 use fusefs_data_path::{PutMode, object};
-use fusefs_types::{FsError, Incarnation, Ino, ObjectId, SessionId, cluster::*};
+use fusefs_types::{
+    FsError, Incarnation, Ino, NodeId, ObjectId, SessionId,
+    cluster::*,
+    trash::{TRASH_LABEL, TRASH_LEVEL},
+};
 
 fn map_of(reply: MasterReply) -> VolumeMap {
     match reply {
@@ -242,4 +247,35 @@ async fn ranges_are_granted_ahead_of_need() {
     all.sort();
     assert!(all.len() >= 6 && all.windows(2).all(|w| w[0].end <= w[1].start), "{all:?}");
     assert!(map.generation > 1);
+}
+
+/// They are told again when it changes, and to keep less when files and trash take more than 95 % of the capacity.
+#[tokio::test(start_paused = true)]
+async fn partitions_hear_for_how_long_they_keep_what_is_removed() {
+    let rig = Rig::start(&["a"], quick_settings(), None).await;
+    let node = rig.view(|s| s.node(NodeId(1)).cloned()).unwrap();
+    rig.ok(MasterCall::Register(NodeRecord { feature_level: TRASH_LEVEL, ..node })).await;
+    rig.until("the newest level", |r| r.view(ClusterState::level) == LEVEL).await;
+    rig.store("st").await;
+    let keeping = |seconds: &str| {
+        let labels = vec![(TRASH_LABEL.to_owned(), seconds.to_owned())];
+        MasterCall::CreateVolume(VolumeSpec { labels, capacity: 100 << 30, ..spec("vol") })
+    };
+    for refused in ["59", "a day"] {
+        let r = rig.refused(keeping(refused)).await;
+        assert!(r.error == FsError::Invalid && r.message.contains("60 to 31622400 seconds"), "{r:?}");
+    }
+    rig.ok(keeping("60")).await;
+    let told = |r: &Rig| r.nodes.0.lock().trash.values().copied().collect::<Vec<_>>();
+    rig.until("they keep it for a minute", |r| told(r) == [(60_000, u64::MAX); 3]).await;
+
+    rig.nodes.0.lock().bytes = (40 << 30, 20 << 30);
+    let share = (20 << 30) * 35 / 60;
+    rig.until("they keep less", |r| told(r) == [(60_000, share); 3]).await;
+
+    assert_eq!(rig.refused(MasterCall::SetTrash("vol".into(), 59)).await.error, FsError::Invalid);
+    assert_eq!(rig.refused(MasterCall::SetTrash("other".into(), 0)).await.error, FsError::NotFound);
+    rig.ok(MasterCall::SetTrash("vol".into(), 0)).await;
+    assert!(told(&rig).iter().all(|(keep_ms, _)| *keep_ms == 0), "they know when the call returns");
+    rig.ok(keeping("60")).await; // it was created with this
 }

@@ -121,6 +121,10 @@ pub struct Fake {
     pub earlier: bool,
     /// Feature levels that partitions were raised to. The others have the first one.
     pub levels: BTreeMap<PartitionId, u32>,
+    /// For how many milliseconds partitions keep what is removed, and how many bytes of it they were left last.
+    pub trash: BTreeMap<PartitionId, (u64, u64)>,
+    /// Bytes of each partition, and those of them in the trash.
+    pub bytes: (u64, u64),
 }
 
 #[derive(Default)]
@@ -254,6 +258,8 @@ impl Fake {
                 }
             }
             NodeCall::Command(p, Internal::SetLevel { level }) => _ = self.levels.insert(p, level),
+            NodeCall::Command(p, Internal::SetTrash { keep_ms, .. }) => _ = self.trash.insert(p, (keep_ms, u64::MAX)),
+            NodeCall::Command(p, Internal::ShrinkTrash { bytes, .. }) => self.trash.entry(p).or_default().1 = bytes,
             NodeCall::ListObjects(p, after, limit) => {
                 let all = self.objects.entry(p).or_default().iter().copied();
                 let page = all.filter(|o| after.is_none_or(|a| *o > a)).take(limit as usize).collect();
@@ -500,7 +506,13 @@ pub fn heartbeats(nodes: &FakeNodes) -> Vec<Heartbeat> {
                 leader: !fake.leaderless && fake.leads(addr, r.partition) == Some(true),
                 term: 1,
                 applied: if missing(r).is_some_and(|beats| beats > 0) { 0 } else { 100 - n.behind },
-                usage: PartitionUsage { inodes: 1, orphans: n.orphans.0, ..PartitionUsage::default() },
+                usage: PartitionUsage {
+                    inodes: 1,
+                    orphans: n.orphans.0,
+                    bytes: fake.bytes.0,
+                    trash_bytes: fake.bytes.1,
+                    ..PartitionUsage::default()
+                },
                 inos_left: fake.inos_left,
                 failed: String::new(),
                 orphan_ms: n.orphans.1,

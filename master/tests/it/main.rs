@@ -17,4 +17,5 @@ mod core_tokens;
 mod core_volumes;
 mod fake;
 mod group;
+mod page;
 mod service;

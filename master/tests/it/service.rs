@@ -13,6 +13,7 @@ use fusefs_types::{
     auth::{ClusterToken, MountClaim},
     cluster::*,
     ops,
+    problems::NO_QUORUM,
 };
 use std::{
     path::Path,
@@ -36,10 +37,10 @@ use tonic::{Request, Response, Status, Streaming};
 /// Seeds of the masters' entropy: no two disks have the same number.
 static STARTS: AtomicU64 = AtomicU64::new(1000);
 
-const TOKEN: &str = "token-of-the-test-cluster";
+pub const TOKEN: &str = "token-of-the-test-cluster";
 
 /// A master in its own runtime; dropping the runtime is its death.
-struct Master {
+pub struct Master {
     runtime: Option<Runtime>,
     addr: String,
     /// What stops it in order, and its end.
@@ -47,7 +48,7 @@ struct Master {
 }
 
 impl Master {
-    fn start(peers: &[String], i: usize, dir: &Path) -> Master {
+    pub fn start(peers: &[String], i: usize, dir: &Path) -> Master {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let token = dir.join("token");
         std::fs::write(&token, TOKEN).unwrap();
@@ -101,7 +102,7 @@ impl Drop for Master {
     }
 }
 
-fn free_ports(n: usize) -> Vec<String> {
+pub fn free_ports(n: usize) -> Vec<String> {
     let bound: Vec<_> = (0..n).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     bound.iter().map(|l| l.local_addr().unwrap().to_string()).collect()
 }
@@ -133,6 +134,9 @@ impl metanode_server::Metanode for Rpc {
     }
     async fn read(&self, _: Request<pb::ReadRequest>) -> Result<Response<pb::ReadResponse>, Status> {
         Err(Status::unimplemented("read"))
+    }
+    async fn answered(&self, _: Request<pb::AnsweredRequest>) -> Result<Response<pb::AnsweredResponse>, Status> {
+        Err(Status::unimplemented("answered"))
     }
     async fn node(&self, request: Request<pb::NodeRequest>) -> Result<Response<pb::NodeResponse>, Status> {
         let (envelope, call) = convert::node::from_node_request(request.into_inner()).unwrap();
@@ -210,16 +214,22 @@ async fn leader(addr: &str) -> String {
     }
 }
 
-async fn http(addr: &str, method: &str, path: &str, token: Option<&str>, body: &str) -> (u16, String) {
+/// Sends a request with these lines in its head, and returns the whole answer.
+pub async fn exchange(addr: &str, method: &str, path: &str, lines: &str, body: &str) -> String {
     let mut stream = tokio::net::TcpStream::connect(addr).await.unwrap();
-    let auth = token.map(|t| format!("Authorization: Bearer {t}\r\n")).unwrap_or_default();
     let length = body.len();
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{auth}Content-Length: {length}\r\n\r\n{body}"
+        "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{lines}Content-Length: {length}\r\n\r\n{body}"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.unwrap();
+    answer
+}
+
+pub async fn http(addr: &str, method: &str, path: &str, token: Option<&str>, body: &str) -> (u16, String) {
+    let auth = token.map(|t| format!("Authorization: Bearer {t}\r\n")).unwrap_or_default();
+    let answer = exchange(addr, method, path, &auth, body).await;
     let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
     (status, answer.split_once("\r\n\r\n").map(|(_, b)| b.to_owned()).unwrap_or_default())
 }
@@ -309,6 +319,10 @@ fn two_of_three_masters_gone_is_said_within_the_deadline() {
     assert!(began.elapsed() < Duration::from_secs(15));
     assert_eq!(refusal.error, FsError::Unavailable);
     assert!(refusal.message.contains("no quorum") && refusal.message.contains(&peers[2]), "{refusal:?}");
+    // Clients that wait for an answer hear it at once.
+    let MasterReply::Faults(own, _) = runtime.block_on(ok(&peers[0], MasterCall::OwnFaults)) else { panic!() };
+    let told = own.iter().find(|fault| fault.key == NO_QUORUM);
+    assert!(told.is_some_and(|fault| peers[1..].iter().all(|peer| fault.text.contains(peer))), "{own:?}");
 }
 
 #[test]

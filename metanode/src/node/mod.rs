@@ -352,6 +352,12 @@ impl Metanode {
         groups.values().filter(|r| r.volume == volume).map(|r| r.shared.last()).max().unwrap_or_default()
     }
 
+    /// Feature level that each partition of a volume here has at least, 0 = there is none.
+    pub fn level(&self, volume: VolumeId) -> u32 {
+        let groups = self.groups.read();
+        groups.values().filter(|r| r.volume == volume).map(|r| r.shared.level()).min().unwrap_or_default()
+    }
+
     /// Generation of the newest partition map known here.
     pub fn map_generation(&self, volume: VolumeId) -> u64 {
         self.maps.generation(volume)

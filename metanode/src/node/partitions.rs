@@ -43,7 +43,7 @@ impl Metanode {
         for _ in 0..TRIES {
             let result = match doors.next(self).await {
                 Some(Door::Local(replica)) => {
-                    self.step(&replica, message.clone(), seen).await.map(|reply| (reply, replica.shared.last()))
+                    self.step(&replica, &message, seen).await.map(|reply| (reply, replica.shared.last()))
                 }
                 Some(Door::Remote(addr)) => {
                     let (to, envelope) = self.way(addr, message.route(), self.envelope(volume, seen));

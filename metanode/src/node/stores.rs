@@ -80,7 +80,7 @@ impl Metanode {
         if record.kind == StoreKind::Memory {
             return Ok(());
         }
-        let owner = async { read_marker(&*open_prefix(&record, &secrets)?).await };
+        let owner = async { read_marker(&*open_prefix(&record.whole(volume), &secrets)?).await };
         match owner.await {
             Ok(Some(owner)) if owner == self.identity.cluster => Ok(()),
             Ok(owner) => {

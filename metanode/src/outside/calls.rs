@@ -3,7 +3,8 @@
 
 use fusefs_meta_client::{CallError, EventStream, MasterClient, Transport};
 use fusefs_types::{
-    FsError, Hlc, PartitionId,
+    FsError, Hlc, Ino, PartitionId,
+    answered::{AnsweredBatch, BatchAnswer},
     auth::ClusterTokens,
     cluster::{MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply},
     limits,
@@ -31,6 +32,9 @@ const PASSING_MAX: usize = 256;
 /// The same for steps, questions and orders between servers. They have places of their own, since clients' requests
 /// wait for them.
 const ERRANDS_MAX: usize = 256;
+/// The same for what clients have answered by themselves: requests of others wait in their places until a delegated
+/// directory comes back with it.
+const BATCHES_MAX: usize = 256;
 /// Calls for the masters that are passed on at the same time.
 const CALLS_MAX: usize = 256;
 /// Event streams that are passed on.
@@ -45,6 +49,7 @@ pub(crate) struct Outside {
     tokens: ClusterTokens,
     passing: Semaphore,
     errands: Semaphore,
+    batches: Semaphore,
     calls: Semaphore,
     streams: Arc<Semaphore>,
     passed: AtomicU64,
@@ -62,6 +67,7 @@ impl Outside {
             tokens,
             passing: Semaphore::new(PASSING_MAX),
             errands: Semaphore::new(ERRANDS_MAX),
+            batches: Semaphore::new(BATCHES_MAX),
             calls: Semaphore::new(CALLS_MAX),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             passed: AtomicU64::new(0),
@@ -167,6 +173,19 @@ impl Outside {
         let limit = patience(&envelope);
         let places = if envelope.session.0 == 0 { &self.errands } else { &self.passing };
         self.pass(places, limit, self.transport.read(leader, envelope, partition, read)).await
+    }
+
+    /// The same for operations that a client has answered by itself.
+    pub(crate) async fn pass_answered(
+        &self,
+        leader: &str,
+        envelope: Envelope,
+        partition: PartitionId,
+        (batch, opened): (&AnsweredBatch, &[Ino]),
+    ) -> Reply<BatchAnswer> {
+        let limit = patience(&envelope);
+        let call = self.transport.answered(leader, envelope, partition, batch, opened);
+        self.pass(&self.batches, limit, call).await
     }
 
     /// The same for a step of a transaction.

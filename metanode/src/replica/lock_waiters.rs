@@ -1,93 +1,88 @@
-//! Sessions that wait for application locks: memory of one replica, filled while it leads. It is never in the log: a
-//! session that is forgotten (change of leader, lost event) asks again by itself after at most a second.
+//! The queue of calls that wait for application locks ([`LockQueue`]) beside the state that it looks at: memory of one
+//! replica, filled while it leads. Calls that a leader forgets, or that it does not reach, ask by themselves after at
+//! most a second.
 
-use fusefs_types::{Ino, SessionId, limits};
+use super::Replica;
+use fusefs_meta_state::{LockQueue, Partition, WantedLock};
+use fusefs_types::{
+    FsError, Ino,
+    ops::{Refusal, WriteReply},
+};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use tokio::sync::Notify;
 
 #[derive(Default)]
-struct WaitingSessions {
-    waiting: BTreeMap<Ino, BTreeSet<SessionId>>,
-    /// Entries of `waiting`.
-    count: usize,
-    /// Sessions to tell, and about which inodes.
-    due: BTreeMap<SessionId, BTreeSet<Ino>>,
+struct Waiting {
+    queue: LockQueue,
+    /// Inodes on which it may be the turn of other calls now.
+    changed: BTreeSet<Ino>,
 }
 
-/// Sessions that wait for locks of one partition.
+/// Calls that wait for locks of one partition.
 #[derive(Default)]
 pub(crate) struct LockWaiters {
-    state: Mutex<WaitingSessions>,
-    /// There are sessions to tell.
+    waiting: Mutex<Waiting>,
+    /// There are inodes to look at.
     pub(crate) wake: Notify,
 }
 
 impl LockWaiters {
-    /// Called before a session looks whether a lock is free: so it hears of an unlock that comes just after the look.
-    pub(crate) fn add(&self, ino: Ino, session: SessionId) {
-        let mut s = self.state.lock();
-        if s.count >= limits::LOCK_WAITERS_MAX {
-            // The sessions ask by themselves, only later.
-            s.waiting.clear();
-            s.count = 0;
-        }
-        let new = s.waiting.entry(ino).or_default().insert(session);
-        s.count += usize::from(new);
-    }
-    /// Locks on these inodes went: the sessions that wait for them are to be told, once.
+    /// Locks on these inodes went, or calls that waited for one.
     pub(crate) fn unlocked(&self, inos: &[Ino]) {
-        let mut s = self.state.lock();
-        let mut any = false;
-        for ino in inos {
-            for session in s.waiting.remove(ino).unwrap_or_default() {
-                s.count -= 1;
-                s.due.entry(session).or_default().insert(*ino);
-                any = true;
-            }
-        }
-        drop(s);
-        if any {
+        let mut s = self.waiting.lock();
+        let Waiting { queue, changed } = &mut *s;
+        changed.extend(inos.iter().filter(|ino| queue.waits_on(**ino)));
+        if !changed.is_empty() {
             self.wake.notify_one();
         }
     }
-    /// Takes the sessions to tell; the caller tells them.
-    pub(crate) fn take(&self) -> BTreeMap<SessionId, BTreeSet<Ino>> {
-        std::mem::take(&mut self.state.lock().due)
+    /// Takes the inodes to look at; the caller tells the calls whose turn it is.
+    pub(crate) fn take(&self) -> BTreeSet<Ino> {
+        std::mem::take(&mut self.waiting.lock().changed)
     }
-    /// Sessions x inodes that wait.
-    pub(crate) fn len(&self) -> usize {
-        self.state.lock().count
+    /// The call has given up: it may be the turn of those behind it.
+    pub(crate) fn leave(&self, wanted: &WantedLock) {
+        self.waiting.lock().queue.leave(wanted);
+        self.unlocked(&[wanted.ino]);
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn everybody_who_waits_is_told_once() {
-        let w = LockWaiters::default();
-        let (a, b) = (SessionId(1), SessionId(2));
-        for (ino, session) in [(5, a), (5, b), (5, a), (6, a)] {
-            w.add(Ino(ino), session);
-        }
-        assert_eq!(w.len(), 3);
-        w.unlocked(&[Ino(5), Ino(7)]);
-        let told = w.take();
-        assert_eq!(told.keys().copied().collect::<Vec<_>>(), [a, b]);
-        assert!(told.values().all(|inos| *inos == BTreeSet::from([Ino(5)])));
-        assert_eq!(w.len(), 1);
-        w.unlocked(&[Ino(5)]);
-        assert!(w.take().is_empty());
+impl Replica {
+    /// Looks at the queue and at the state, as their leader: the closure also gets what [`LockQueue::ask`] calls
+    /// `begun`, and the time in ms. Always the state first, then the queue: commands are applied in this order.
+    pub(crate) fn lock_queue<T>(
+        &self,
+        look: impl FnOnce(&mut LockQueue, &Partition, (u64, u64)) -> T,
+    ) -> Result<T, Refusal> {
+        let (term, waiting) = (self.lead()?, &self.shared.lock_waiters.waiting);
+        let begun = waiting.lock().queue.enter(term);
+        self.group.read(|m| {
+            let partition = m.partition()?;
+            let mut s = waiting.lock();
+            s.queue.enter(term);
+            Ok(look(&mut s.queue, partition, (begun, self.boot_ms())))
+        })
     }
 
-    #[test]
-    fn the_table_is_bounded() {
-        let w = LockWaiters::default();
-        for n in 0..=limits::LOCK_WAITERS_MAX as u64 {
-            w.add(Ino(n), SessionId(1));
+    /// An attempt has ended: only a call that is still refused keeps its place.
+    pub(crate) fn lock_tried(&self, wanted: &WantedLock, result: &Result<WriteReply, Refusal>) {
+        let waiters = &self.shared.lock_waiters;
+        match result {
+            Ok(WriteReply::LockBlocked(_)) => {}
+            Ok(_) => waiters.waiting.lock().queue.leave(wanted),
+            // The client sends it again.
+            Err(refusal) if refusal.error.is_retryable() || refusal.error == FsError::FingerprintMismatch => {}
+            Err(_) => waiters.leave(wanted),
         }
-        assert_eq!(w.len(), 1);
+    }
+
+    /// Calls that wait for locks.
+    pub(crate) fn lock_waiters(&self) -> usize {
+        self.shared.lock_waiters.waiting.lock().queue.len(self.boot_ms())
+    }
+
+    pub(super) fn boot_ms(&self) -> u64 {
+        self.clock.boot_ns() / 1_000_000
     }
 }

@@ -10,9 +10,10 @@ use fusefs_meta_state::{Applied, CommandOutcome, Faults, InternalReply, Partitio
 use fusefs_raft_host::{Frozen, GroupSpec, LogPos, Machine, Stop};
 use fusefs_types::{
     Extent, FsError, FsResult, Hlc, Ino, KeyRange, PartitionId, RangeKey, SessionId, Source, VolumeId,
+    answered::AnsweredBody,
     command::{Body, Command},
     key::RangeSet,
-    ops::{Read, ReadReply, WriteReply},
+    ops::{Read, ReadReply, Write, WriteReply},
     txn::{Internal, TxnId},
 };
 use parking_lot::{Mutex, RwLock};
@@ -81,6 +82,8 @@ pub(crate) struct ReplicaShared {
     waiters: Mutex<BTreeMap<TxnId, Vec<oneshot::Sender<FsResult<WriteReply>>>>>,
     /// Notified after every command that may have removed a transaction's lock.
     unlocked: Notify,
+    /// Notified after every command that may have returned a delegated directory.
+    returned: Notify,
     /// Sessions that wait for application locks.
     pub(crate) lock_waiters: LockWaiters,
     /// Sessions whose end the log may not have yet. Here, because they stay when the host starts the replica again.
@@ -113,6 +116,14 @@ impl ReplicaShared {
     pub(crate) fn unlocked(&self) -> tokio::sync::futures::Notified<'_> {
         self.unlocked.notified()
     }
+    /// Resolves when a delegated directory may have been returned; create it before looking.
+    pub(crate) fn returned(&self) -> tokio::sync::futures::Notified<'_> {
+        self.returned.notified()
+    }
+    /// Wakes those that wait for that.
+    pub(crate) fn tell_returned(&self) {
+        self.returned.notify_waiters();
+    }
     fn sync(&self, partition: &Partition) {
         self.last.store(partition.last().0, Ordering::Release);
         self.level.store(partition.level(), Ordering::Release);
@@ -135,9 +146,14 @@ impl ReplicaShared {
                 let _ = waiter.send(result.clone());
             }
         }
-        if news.internal {
+        if news.internal || news.returned {
             self.txn_wake.notify_one();
+        }
+        if news.internal {
             self.unlocked.notify_waiters();
+        }
+        if news.returned {
+            self.tell_returned();
         }
         if !news.unlocked.is_empty() {
             self.lock_waiters.unlocked(&news.unlocked);
@@ -150,6 +166,8 @@ impl ReplicaShared {
 struct News {
     /// Commands that are not a client's were applied: transactions go on, locks of theirs may be free.
     internal: bool,
+    /// Delegated directories may have been returned.
+    returned: bool,
     /// Answers of finished transactions.
     answers: Vec<(TxnId, FsResult<WriteReply>)>,
     /// Inodes on which an application's lock went.
@@ -159,13 +177,27 @@ struct News {
 impl News {
     fn add(&mut self, command: &Command, applied: &Applied) {
         self.internal |= matches!(command.body, Body::Internal(_));
+        self.returned |= returns(&command.body, &applied.outcome);
         if let CommandOutcome::Internal(Ok(InternalReply::Answer { op: Some(txn), result })) = &applied.outcome {
             self.answers.push((*txn, result.clone()));
         }
         self.unlocked.extend(&applied.unlocked);
     }
     fn is_empty(&self) -> bool {
-        !self.internal && self.unlocked.is_empty()
+        !self.internal && !self.returned && self.unlocked.is_empty()
+    }
+}
+
+/// Whether a command may have returned a delegated directory, or ended a delegation.
+fn returns(body: &Body, outcome: &CommandOutcome) -> bool {
+    match body {
+        Body::Answered(batch) => {
+            let over = matches!(outcome, CommandOutcome::Answered(Ok(answer)) if answer.over.is_some());
+            over || batch.ends || batch.ops.iter().any(|op| matches!(op.body, AnsweredBody::Return(_)))
+        }
+        // A session that begins a delegation ends the one before.
+        Body::Client(_, write) => matches!(write, Write::Delegate(_)),
+        Body::Internal(internal) => matches!(internal, Internal::Revoke { .. } | Internal::EndSession { .. }),
     }
 }
 

@@ -1,16 +1,19 @@
 //! One replica as the service sees it: stamping, proposing, attaching, and the memory of a leader's term.
 
 pub(crate) mod blob;
+mod call_backs;
 mod fences;
 mod lock_waiters;
 pub(crate) mod machine;
 pub(crate) mod turns;
 
 use crate::settings::Planted;
+use call_backs::Delegates;
 use fusefs_meta_state::{CommandOutcome, Holders, InternalReply, level_of};
 use fusefs_raft_host::{Group, GroupStatus, ProposeError};
 use fusefs_types::{
     Clock, FsError, Hlc, HlcClock, PartitionId, SessionId, VolumeId,
+    answered::{AnsweredBatch, BatchAnswer},
     cluster::Member,
     command::{Body, Command},
     hooks::ForTests,
@@ -45,6 +48,10 @@ pub(crate) struct ReplicaCounters {
     pub(crate) objects_kept: AtomicU64,
     pub(crate) packs: AtomicU64,
     pub(crate) lock_events: AtomicU64,
+    pub(crate) delegated: AtomicU64,
+    pub(crate) answered: AtomicU64,
+    pub(crate) call_backs: AtomicU64,
+    pub(crate) revokes: AtomicU64,
 }
 
 impl ReplicaCounters {
@@ -66,6 +73,8 @@ pub(crate) struct Replica {
     /// Newest feature level that this binary knows.
     binary: u32,
     pub(crate) holders: Mutex<Holders>,
+    /// Delegated directories that others want.
+    delegates: Delegates,
     /// One attach per session at a time; the session's other requests wait for it.
     pub(crate) attaching: Mutex<BTreeMap<SessionId, Arc<tokio::sync::Mutex<()>>>>,
     /// When the last name of the oldest orphan went, in ns since the epoch; 0 = there is none. As of the last walk.
@@ -89,6 +98,7 @@ impl Replica {
         planted: ForTests<Planted>,
     ) -> Replica {
         Replica {
+            delegates: Delegates::new(group.spec().group),
             id: group.spec().group,
             status: group.watch(),
             group,
@@ -169,7 +179,9 @@ impl Replica {
         let _turn = self.turns.take(caller.session, turns::bytes_in(&write)).await?;
         match self.propose(Body::Client(caller, write), seen).await? {
             CommandOutcome::Client(result) => Ok(result?),
-            CommandOutcome::Internal(_) | CommandOutcome::UpgradeNeeded => Err(FsError::Io.into()),
+            CommandOutcome::Internal(_) | CommandOutcome::Answered(_) | CommandOutcome::UpgradeNeeded => {
+                Err(FsError::Io.into())
+            }
         }
     }
 
@@ -177,7 +189,29 @@ impl Replica {
     pub(crate) async fn internal(&self, internal: Internal, seen: Hlc) -> Result<InternalReply, Refusal> {
         match self.propose(Body::Internal(internal), seen).await? {
             CommandOutcome::Internal(result) => Ok(result?),
-            CommandOutcome::Client(_) | CommandOutcome::UpgradeNeeded => Err(FsError::Io.into()),
+            CommandOutcome::Client(_) | CommandOutcome::Answered(_) | CommandOutcome::UpgradeNeeded => {
+                Err(FsError::Io.into())
+            }
+        }
+    }
+
+    /// Operations that a client has answered by itself. None: they are not in the log, because another term than this
+    /// one has begun. Its table of open files is empty, and the batch may open some.
+    pub(crate) async fn answered(
+        &self,
+        batch: AnsweredBatch,
+        seen: Hlc,
+        term: u64,
+    ) -> Result<Option<BatchAnswer>, Refusal> {
+        let _turn = self.turns.take(batch.session, turns::bytes_in_batch(&batch)).await?;
+        if self.lead()? != term {
+            return Ok(None);
+        }
+        match self.propose(Body::Answered(batch), seen).await? {
+            CommandOutcome::Answered(answer) => Ok(Some(answer?)),
+            CommandOutcome::Client(_) | CommandOutcome::Internal(_) | CommandOutcome::UpgradeNeeded => {
+                Err(FsError::Io.into())
+            }
         }
     }
 

@@ -3,7 +3,9 @@
 //! the other, however many commands each of them has.
 
 use fusefs_types::{
-    FsError, SessionId, limits,
+    FsError, SessionId,
+    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
+    limits,
     ops::{CommitFile, Create, NewNode, Piece, Refusal, Write},
 };
 use parking_lot::Mutex;
@@ -53,6 +55,7 @@ pub(crate) fn bytes_in(write: &Write) -> usize {
         Write::Commit(x) => x.files.iter().map(|f| size_of::<CommitFile>() + in_pieces(&f.pieces)).sum(),
         Write::Append(x) => in_pieces(&x.pieces),
         Write::SetXattr(x) => x.value.len(),
+        Write::SetAtimes(x) => size_of_val(&x.times[..]),
         Write::Create(Create { node: NewNode::Symlink(target), .. }) => target.len(),
         Write::Create(_)
         | Write::Link(_)
@@ -61,9 +64,21 @@ pub(crate) fn bytes_in(write: &Write) -> usize {
         | Write::SetAttr(_)
         | Write::RemoveXattr(_)
         | Write::SetLock(_)
-        | Write::Tmpfile(_) => 0,
+        | Write::Tmpfile(_)
+        | Write::CopyRange(_)
+        | Write::Recall(_)
+        | Write::Delegate(_) => 0,
     };
     size_of::<Write>() + more
+}
+
+/// The same for operations that a client has answered by itself.
+pub(crate) fn bytes_in_batch(batch: &AnsweredBatch) -> usize {
+    let bytes_of = |op: &AnsweredOp| match &op.body {
+        AnsweredBody::Write(write) => bytes_in(write),
+        AnsweredBody::Return(_) => size_of::<AnsweredOp>(),
+    };
+    batch.ops.iter().map(bytes_of).sum()
 }
 
 /// The right to have a command in the queue, until it is dropped.
@@ -211,8 +226,9 @@ mod tests {
     fn the_bytes_of_a_command_are_those_that_it_carries() {
         let inline = Piece::Inline { offset: 0, bytes: vec![1; 10_000].into() };
         let pieces = vec![inline, Piece::Hole { offset: 0, len: u64::MAX }];
-        let append = Write::Append(Append { ino: Ino(2), pieces: pieces.clone(), len: 10_000 });
-        let file = CommitFile { ino: Ino(2), trunc_seq: 0, pieces, mtime: None, grow_to: 0, kill_priv: false };
+        let append = Write::Append(Append::new(Ino(2), pieces.clone(), 10_000));
+        let file =
+            CommitFile { ino: Ino(2), trunc_seq: 0, pieces, mtime: None, grow_to: 0, kill_priv: false, set: None };
         let commit = Write::Commit(Commit { files: vec![file.clone(), file] });
         assert!((10_000..11_000).contains(&bytes_in(&append)), "{}", bytes_in(&append));
         assert!((20_000..22_000).contains(&bytes_in(&commit)), "{}", bytes_in(&commit));

@@ -4,7 +4,12 @@
 use crate::node::Metanode;
 use fusefs_meta_state::Partition;
 use fusefs_types::{
-    FsError, Ino, PartitionId, check::CheckQuestion, cluster::NodeReply, limits, ops::Refusal, tree::TreeQuestion,
+    FileKind, FsError, Ino, PartitionId, SessionId,
+    check::CheckQuestion,
+    cluster::NodeReply,
+    limits,
+    ops::{Read, ReadReply, Refusal},
+    tree::TreeQuestion,
 };
 
 impl Metanode {
@@ -41,10 +46,20 @@ impl Metanode {
         Ok(NodeReply::Tree(self.aside(move || state.count_tree(&question)).await?))
     }
 
-    /// Sessions that have an inode open. A new leader may not have heard of all of them yet.
+    /// Sessions that have a file open; a new leader may not have heard of all of them yet. Of a directory, the session
+    /// that has it for itself.
     pub(super) async fn holders(&self, group: PartitionId, ino: Ino) -> Result<NodeReply, Refusal> {
         let replica = self.replica(group).ok_or(FsError::NotFound)?;
         replica.barrier().await?;
+        let delegate = replica.group.read(|m| {
+            let p = m.partition()?;
+            let attr = p.read(SessionId(0), &Read::GetAttr { ino });
+            let is_directory = matches!(attr, Ok(ReadReply::Attr(attr)) if attr.kind == FileKind::Directory);
+            Ok::<_, FsError>(is_directory.then(|| p.lent(ino)))
+        })?;
+        if let Some(delegate) = delegate {
+            return Ok(NodeReply::Sessions(delegate.into_iter().map(|lent| lent.session).collect()));
+        }
         let holders = replica.holders.lock().of(ino).take(limits::SESSION_LOADS_MAX).collect();
         Ok(NodeReply::Sessions(holders))
     }

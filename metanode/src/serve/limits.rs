@@ -4,11 +4,35 @@
 
 use crate::node::Metanode;
 use fusefs_types::{
-    FsError,
+    FsError, FsResult, Ino,
+    answered::{AnsweredBatch, AnsweredBody},
     auth::{Principal, SECRET_BYTES, SessionLimits},
     ops::{Envelope, Read, Refusal, Write},
 };
 use std::sync::Arc;
+
+/// What a sender may not change.
+struct Bounds {
+    read_only: bool,
+    /// Directories above the one to which it is confined; None = it is not.
+    above: Option<Arc<[Ino]>>,
+}
+
+impl Bounds {
+    /// Errors: ReadOnly, AccessDenied.
+    fn allow(&self, write: &Write) -> FsResult<()> {
+        // Applications may lock what they read.
+        if self.read_only && !matches!(write, Write::SetLock(_)) {
+            return Err(FsError::ReadOnly);
+        }
+        let Some(above) = &self.above else { return Ok(()) };
+        let target = if let Write::Rename(rename) = write { Some(rename.new_parent) } else { None };
+        // It does not see what is in the trash, either.
+        let recalls = matches!(write, Write::Recall(_));
+        let outside = recalls || above.contains(&write.route().ino) || target.is_some_and(|dir| above.contains(&dir));
+        if outside { Err(FsError::AccessDenied) } else { Ok(()) }
+    }
+}
 
 impl Metanode {
     /// Limits of the sender. What has a wrong credential is refused later.
@@ -22,20 +46,30 @@ impl Metanode {
         }
     }
 
+    async fn bounds(self: &Arc<Self>, envelope: &Envelope) -> Bounds {
+        let SessionLimits { read_only, part } = self.limits(envelope);
+        let above = if part.is_empty() { None } else { Some(self.above(envelope.volume, &part).await) };
+        Bounds { read_only, above }
+    }
+
     /// Refuses a change that the sender may not make. Errors: ReadOnly, AccessDenied.
     pub(super) async fn may_change(self: &Arc<Self>, envelope: &Envelope, write: &Write) -> Result<(), Refusal> {
-        let limits = self.limits(envelope);
-        // Applications may lock what they read.
-        if limits.read_only && !matches!(write, Write::SetLock(_)) {
-            return Err(FsError::ReadOnly.into());
+        self.bounds(envelope).await.allow(write).map_err(Refusal::from)
+    }
+
+    /// The same for changes that the sender has answered by itself.
+    pub(super) async fn may_have_changed(
+        self: &Arc<Self>,
+        envelope: &Envelope,
+        batch: &AnsweredBatch,
+    ) -> Result<(), Refusal> {
+        let bounds = self.bounds(envelope).await;
+        for op in &batch.ops {
+            if let AnsweredBody::Write(write) = &op.body {
+                bounds.allow(write)?;
+            }
         }
-        if limits.part.is_empty() {
-            return Ok(());
-        }
-        let above = self.above(envelope.volume, &limits.part).await;
-        let target = if let Write::Rename(rename) = write { Some(rename.new_parent) } else { None };
-        let outside = above.contains(&write.route().ino) || target.is_some_and(|dir| above.contains(&dir));
-        if outside { Err(FsError::AccessDenied.into()) } else { Ok(()) }
+        Ok(())
     }
 
     /// Refuses names that the sender may not see: above its directory only those on the way there. Errors:
@@ -44,6 +78,10 @@ impl Metanode {
         let (dir, name) = match read {
             Read::Lookup { parent, name } => (*parent, Some(name)),
             Read::ReadDir { ino, .. } => (*ino, None),
+            // The trash is that of the whole volume.
+            Read::ListTrash { .. } if !self.limits(envelope).part.is_empty() => {
+                return Err(FsError::AccessDenied.into());
+            }
             _ => return Ok(()),
         };
         let limits = self.limits(envelope);

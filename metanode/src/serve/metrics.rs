@@ -77,6 +77,7 @@ struct ReplicaFigures {
     checkpoint_bytes: u64,
     usage: PartitionUsage,
     file_locks: u64,
+    delegations: u64,
     repeated: u64,
     largest_command: u64,
     blob_bytes: u64,
@@ -107,9 +108,7 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
         Metric::gauge("fusefs_oldest_orphan_seconds", OF, "How long the oldest deleted file has waited to be freed"),
         |r| r.orphan_age.as_secs(),
     ),
-    (Metric::gauge("fusefs_lock_waiters", OF, "Sessions that wait for file locks, once for each file"), |r| {
-        r.replica.shared.lock_waiters.len() as u64
-    }),
+    (Metric::gauge("fusefs_lock_waiters", OF, "Calls that wait for file locks"), |r| r.replica.lock_waiters() as u64),
     (Metric::counter("fusefs_writes_total", OF, "Changes that clients asked for"), |r| {
         count(&r.replica.counters.writes)
     }),
@@ -126,9 +125,10 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_messages_total", OF, "Steps taken for transactions of other partitions"), |r| {
         count(&r.replica.counters.messages)
     }),
-    (Metric::counter("fusefs_conflicts_total", OF, "Times that a change waited for a running transaction"), |r| {
-        count(&r.replica.counters.conflicts)
-    }),
+    (
+        Metric::counter("fusefs_conflicts_total", OF, "Times that a change waited for a transaction or a directory"),
+        |r| count(&r.replica.counters.conflicts),
+    ),
     (Metric::counter("fusefs_attaches_total", OF, "Sessions made known to the partition"), |r| {
         count(&r.replica.counters.attaches)
     }),
@@ -148,6 +148,18 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     }),
     (Metric::counter("fusefs_lock_events_total", OF, "Messages to clients that a file lock is free"), |r| {
         count(&r.replica.counters.lock_events)
+    }),
+    (Metric::counter("fusefs_answered_total", OF, "Changes that clients had answered by themselves"), |r| {
+        count(&r.replica.counters.answered)
+    }),
+    (Metric::counter("fusefs_delegated_total", OF, "Directories that a client got for itself"), |r| {
+        count(&r.replica.counters.delegated)
+    }),
+    (Metric::counter("fusefs_call_backs_total", OF, "Questions to clients for such directories"), |r| {
+        count(&r.replica.counters.call_backs)
+    }),
+    (Metric::counter("fusefs_delegations_revoked_total", OF, "Silent clients that lost such directories"), |r| {
+        count(&r.replica.counters.revokes)
     }),
     (Metric::counter("fusefs_raft_entries_total", OF, "Log entries that carried the proposed commands"), |r| {
         r.raft.entries
@@ -195,6 +207,9 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
         |r| r.dead_object_age.as_secs(),
     ),
     (Metric::gauge("fusefs_partition_file_locks", OF, "File locks that applications hold"), |r| r.file_locks),
+    (Metric::gauge("fusefs_partition_delegations", OF, "Clients that have directories for themselves"), |r| {
+        r.delegations
+    }),
     (Metric::gauge("fusefs_blob_bytes", OF, "Bytes of small files in this replica's files"), |r| r.blob_bytes),
     (Metric::gauge("fusefs_blob_segments", OF, "Number of these files"), |r| r.blob_segments),
 ];
@@ -254,6 +269,7 @@ impl Metanode {
                 checkpoint_bytes: replica.group.checkpoint_bytes(),
                 usage: p.map(|p| p.usage()).unwrap_or_default(),
                 file_locks: p.map_or(0, |p| p.file_locks()),
+                delegations: p.map_or(0, |p| p.delegations() as u64),
                 repeated: p.map_or(0, |p| p.repeated()),
                 largest_command: p.map_or(0, |p| p.largest_command()),
                 blob_bytes,

@@ -1,6 +1,8 @@
 //! Answers to clients, masters and other metanodes.
 
+mod answered;
 mod attach;
+mod call_back;
 mod check;
 mod limits;
 mod members;

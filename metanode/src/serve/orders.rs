@@ -5,16 +5,27 @@ use crate::{
     node::{Metanode, blob_path},
     replica::machine::Label,
 };
+use fusefs_meta_state::Asked;
 use fusefs_raft_host::{GroupSpec, HostError};
 use fusefs_types::{
-    FsError, NodeId, ObjectId, PartitionId, ReplicaId, VolumeId,
+    FsError, NodeId, ObjectId, PartitionId, ReplicaId, SessionId, VolumeId,
     cluster::{Member, NodeCall, NodeReply, ReplicaSpec},
     limits,
     ops::{Envelope, Refusal},
+    quota::QuotaStep,
     txn::Internal,
 };
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::time::Instant;
+
+/// Which delegated directories an order may have to wait for.
+fn needs(order: &Internal) -> Option<Asked<'_>> {
+    match order {
+        Internal::Mend(mend) => Some(Asked::Mend(mend)),
+        Internal::Quota(QuotaStep::Top { top: dir, .. } | QuotaStep::Unsort { dir }) => Some(Asked::Directory(*dir)),
+        _ => None,
+    }
+}
 
 impl Metanode {
     /// Executes an order of the master, or passes it on to the metanode that the master cannot reach.
@@ -156,6 +167,10 @@ impl Metanode {
 
     async fn order(&self, group: PartitionId, internal: Internal, envelope: &Envelope) -> Result<NodeReply, Refusal> {
         let replica = self.replica(group).ok_or(FsError::NotFound)?;
+        if let Internal::ShrinkTrash { names, bytes } = internal {
+            replica.shrink_trash(names, bytes).await?;
+            return Ok(NodeReply::Ok);
+        }
         let ended = match &internal {
             Internal::EndSession { session, .. } => Some(*session),
             _ => None,
@@ -166,6 +181,12 @@ impl Metanode {
         let end = deadline(envelope);
         loop {
             let done = replica.internal(internal.clone(), envelope.hlc).await;
+            if let (Some(asked), Err(r)) = (needs(&internal), &done)
+                && r.error == FsError::Conflict
+                && self.wait_for_return(&replica, (asked, SessionId(0)), end).await?
+            {
+                continue;
+            }
             // A session that leaves much behind ends in many commands.
             let more = matches!(&done, Err(r) if r.error == FsError::Conflict)
                 && ended.is_some_and(|s| replica.group.read(|m| m.partition().is_ok_and(|p| p.is_leaving(s))));

@@ -5,22 +5,26 @@ use crate::{
     node::Metanode,
     replica::{Replica, ReplicaCounters, machine::PartitionMachine},
 };
+use fusefs_meta_state::{Asked, WantedLock, record::quota::QUOTA_LEVEL};
 use fusefs_types::{
     FsError, FsResult, Ino, PartitionId, SessionId,
     auth::Principal,
+    lock::{LockAsk, LockHolder},
     ops::{Envelope, Read, ReadReply, Refusal},
+    quota::OWNER_QUOTA_LEVEL,
     txn::Internal,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// How long a question about a locked name waits here (PROTOCOL 20).
+/// How long a question about a locked name, or about a directory that another session has for itself, waits here
+/// (PROTOCOL 20).
 const LOCKED_BUDGET: Duration = Duration::from_secs(1);
 /// Inline puts that are read on the runtime's thread: a small file has one.
 const BLOBS_HERE_MAX: usize = 4;
 
 impl Metanode {
-    /// Answers a question, linearizably. `partition` names the replica for StatFs, which has no key; 0 = by key.
+    /// Answers a question, linearizably. `partition` names the replica for what has no key; 0 = by key.
     pub async fn read(
         self: &Arc<Self>,
         envelope: Envelope,
@@ -35,18 +39,31 @@ impl Metanode {
         replica.lead()?;
         ReplicaCounters::add(&replica.counters.reads);
         match read {
+            // No directory gets a quota before all partitions can hold to it: `fusefs quota` asks each of them first.
+            Read::Quotas { .. } if replica.shared.level() < QUOTA_LEVEL => Err(FsError::UpgradeNeeded.into()),
+            Read::Owners { .. } if replica.shared.level() < OWNER_QUOTA_LEVEL => Err(FsError::UpgradeNeeded.into()),
             Read::Open { ino, .. } => self.open_file(&replica, &envelope, session, ino, &read).await,
             Read::Close { inos, order } => self.close_files(&replica, &envelope, session, &inos, order).await,
-            Read::GetLock { ino, wait: true, .. } => {
-                replica.shared.lock_waiters.add(ino, session);
-                self.answer(&replica, &envelope, session, &read).await
+            Read::GetLock { ino, owner, start, end, write, ask } if ask != LockAsk::Once => {
+                let wanted = WantedLock { ino, session, owner, start, end, write };
+                self.ask_for_turn(&replica, &envelope, &read, &wanted, ask).await
             }
+            Read::LockWaits { ref owners } => self.lock_waits(&replica, &envelope, session, &read, owners).await,
             _ => self.answer(&replica, &envelope, session, &read).await,
         }
     }
 
     fn asked(&self, envelope: &Envelope, partition: PartitionId, read: &Read) -> Result<Arc<Replica>, Refusal> {
-        if partition.0 != 0 && matches!(read, Read::StatFs | Read::Close { .. }) {
+        let keyless = matches!(
+            read,
+            Read::StatFs
+                | Read::Quotas { .. }
+                | Read::Owners { .. }
+                | Read::Close { .. }
+                | Read::ListTrash { .. }
+                | Read::LockWaits { .. }
+        );
+        if partition.0 != 0 && keyless {
             let replica = self.replica(partition).filter(|r| r.volume == envelope.volume);
             return replica.ok_or_else(|| self.wrong_range(envelope.volume));
         }
@@ -86,7 +103,9 @@ impl Metanode {
                     guest = true;
                 }
                 Err(FsError::Conflict) if Instant::now() < patience => {
-                    let _ = tokio::time::timeout(Duration::from_millis(5), unlocked).await;
+                    if !self.wait_for_return(replica, (Asked::Read(read), session), patience).await? {
+                        let _ = tokio::time::timeout(Duration::from_millis(5), unlocked).await;
+                    }
                 }
                 Err(FsError::WrongRange) => return Err(self.wrong_range(replica.volume)),
                 other => {
@@ -97,6 +116,41 @@ impl Metanode {
                 }
             }
         }
+    }
+
+    /// A call that waits for a lock asks for its turn.
+    async fn ask_for_turn(
+        &self,
+        replica: &Replica,
+        envelope: &Envelope,
+        read: &Read,
+        wanted: &WantedLock,
+        ask: LockAsk,
+    ) -> Result<ReadReply, Refusal> {
+        let LockAsk::Waits { ticket } = ask else {
+            replica.shared.lock_waiters.leave(wanted);
+            return Ok(ReadReply::Lock { held: None, ticket: 0 });
+        };
+        // This proves that the replica leads, and so that it led when it noted, in this term, which calls wait for each
+        // other.
+        self.answer(replica, envelope, wanted.session, read).await?;
+        let (held, ticket) = replica.lock_queue(|queue, p, look| queue.ask(p, wanted, ticket, look))??;
+        Ok(ReadReply::Lock { held, ticket })
+    }
+
+    /// Calls of these owners that wait for locks: a client looks for a circle over several partitions.
+    async fn lock_waits(
+        &self,
+        replica: &Replica,
+        envelope: &Envelope,
+        session: SessionId,
+        read: &Read,
+        owners: &[LockHolder],
+    ) -> Result<ReadReply, Refusal> {
+        // This proves that the replica leads: the locks in its state are those that are held.
+        self.answer(replica, envelope, session, read).await?;
+        let calls = replica.lock_queue(|queue, p, (_, now_ms)| queue.waits_of(p, owners, now_ms))?;
+        Ok(ReadReply::LockWaits(calls))
     }
 
     async fn open_file(

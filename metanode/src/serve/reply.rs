@@ -2,12 +2,14 @@
 //! leader for clients and metanodes that do not reach it themselves.
 
 use crate::{
-    loads::{data_in, timed},
+    loads::{data_in, timed, work_in},
     node::Metanode,
     replica::Replica,
 };
 use fusefs_types::{
-    FsError, PartitionId, RangeKey, SessionId, Token, VolumeId, limits,
+    FsError, Ino, PartitionId, RangeKey, SessionId, Token, VolumeId,
+    answered::{AnsweredBatch, BatchAnswer},
+    limits,
     ops::{Envelope, Read, ReadReply, Refusal, Reply, ReplyHead, Write, WriteReply},
     txn::{PartReply, TxnMessage},
 };
@@ -35,6 +37,11 @@ impl Asker {
         let Envelope { volume, session, token, map_generation, prove, .. } = *envelope;
         Asker { volume, session, token, map_generation, prove: prove && session.0 != 0 }
     }
+}
+
+/// Whether a request was refused because of the very leader that it names.
+fn is_led_by<T>(result: &Result<T, Refusal>, named: &str) -> bool {
+    matches!(result, Err(r) if r.error == FsError::NotLeader && r.leader.as_deref() == Some(named))
 }
 
 impl Metanode {
@@ -81,6 +88,29 @@ impl Metanode {
         }
     }
 
+    /// The same for operations that a client has answered by itself ([`Metanode::answered`]). Their partition counts
+    /// them, so a second copy is harmless.
+    pub async fn serve_answered(
+        self: &Arc<Self>,
+        envelope: Envelope,
+        partition: PartitionId,
+        batch: AnsweredBatch,
+        opened: Vec<Ino>,
+    ) -> Reply<BatchAnswer> {
+        let (asker, work) = (Asker::of(&envelope), work_in(&batch));
+        let copy = (!envelope.relay.is_empty()).then(|| (envelope.clone(), batch.clone(), opened.clone()));
+        let (result, busy) = timed(self.answered(envelope, partition, batch, opened)).await;
+        self.loads.add_batch(asker.session, work, (&result, busy));
+        match copy {
+            Some((mut envelope, batch, opened)) if is_led_by(&result, &envelope.relay) => {
+                let leader = std::mem::take(&mut envelope.relay);
+                let call = self.outside.pass_answered(&leader, envelope, partition, (&batch, &opened));
+                self.pass(&leader, call).await
+            }
+            _ => self.reply(&asker, result, |node| node.replica(partition)),
+        }
+    }
+
     /// The same for a step of another partition's transaction ([`Metanode::peer`]): a second copy is harmless.
     pub async fn serve_peer(self: &Arc<Self>, envelope: Envelope, message: TxnMessage) -> Reply<PartReply> {
         let (asker, key) = (Asker::of(&envelope), message.route());
@@ -99,11 +129,8 @@ impl Metanode {
     /// other metanodes, which alone have no session, go on from here, too, if no replica is here that could know
     /// better. A client takes the refusal for what it is: its map is old.
     fn goes_on<T>(&self, result: &Result<T, Refusal>, asked: &Envelope, key: RangeKey) -> bool {
-        match result {
-            Err(r) if r.error == FsError::NotLeader => r.leader.as_deref() == Some(&*asked.relay),
-            Err(r) if r.error == FsError::WrongRange => asked.session.0 == 0 && self.local(asked.volume, key).is_none(),
-            _ => false,
-        }
+        let elsewhere = matches!(result, Err(r) if r.error == FsError::WrongRange) && asked.session.0 == 0;
+        is_led_by(result, &asked.relay) || (elsewhere && self.local(asked.volume, key).is_none())
     }
 
     /// Passes a request on, as long as the other metanode can be reached from here: a leader that no metanode reaches
@@ -127,7 +154,8 @@ impl Metanode {
 
     /// Head of an answer, for a sender with a valid credential only.
     pub fn head(&self, volume: VolumeId) -> ReplyHead {
-        ReplyHead { hlc: self.seen(volume), map_generation: self.map_generation(volume), lease_ms: 0 }
+        let (hlc, level) = (self.seen(volume), self.level(volume));
+        ReplyHead { hlc, map_generation: self.map_generation(volume), lease_ms: 0, level }
     }
 
     fn reply<T>(

@@ -1,4 +1,5 @@
-//! The one port: gRPC for clients, masters and peers, and /healthz, /readyz, /metrics. Only conversions here.
+//! The one port: operations of mounts with HTTP and without, gRPC for everything else that our processes ask, and
+//! /healthz, /readyz, /metrics. Only conversions here.
 
 use super::stream::EventStream;
 use crate::node::{Metanode, relay::may_ask_masters};
@@ -8,13 +9,15 @@ use axum::{
     http::StatusCode,
     routing::{any, get},
 };
+use bytes::Bytes;
 use fusefs_proto::{
-    convert::{master, node, ops, stream, txn},
+    calls,
+    convert::{answered, master, node, ops, stream, txn},
     master::v1::{MasterRequest, MasterResponse},
     metanode::v1::{self as pb, metanode_server},
     raft::v1::peer_server::PeerServer,
 };
-use fusefs_raft_host::{GrpcServer, admit_peer, admitted, may_log_refusal};
+use fusefs_raft_host::{GrpcServer, Operations, admit_peer, admitted, may_log_refusal};
 use fusefs_types::{
     FsError, FsResult, VolumeId,
     auth::{self, AccessRole, ClusterTokens},
@@ -22,6 +25,7 @@ use fusefs_types::{
     limits,
     ops::{Envelope, Read, Refusal, Reply, ReplyHead},
 };
+use fusefs_wire::calls::{CallRefusal, Message};
 use futures::{Stream, StreamExt};
 use std::{
     pin::Pin,
@@ -119,6 +123,70 @@ impl NodeSlot {
         };
         Reply { head, result }
     }
+
+    async fn answer_write(&self, request: pb::WriteRequest) -> pb::WriteResponse {
+        let (envelope, write) = match ops::from_write_request(request) {
+            Ok(parsed) => parsed,
+            // A request beyond a limit gets its errno, not a transport error.
+            Err(e) => return ops::write_response(&self.reply(VolumeId(0), Err(e.into()))),
+        };
+        let reply = match self.node(&envelope) {
+            Ok(node) => node.serve_write(envelope, write).await,
+            Err(r) => self.reply(envelope.volume, Err(r)),
+        };
+        ops::write_response(&reply)
+    }
+
+    async fn answer_read(&self, request: pb::ReadRequest) -> pb::ReadResponse {
+        let (envelope, partition, read) = match ops::from_read_request(request) {
+            Ok(parsed) => parsed,
+            Err(e) => return ops::read_response(&self.reply(VolumeId(0), Err(e.into()))),
+        };
+        let (volume, roles) = (envelope.volume, if read == Read::StatFs { USAGE_FOR } else { &[] });
+        let reply = match self.node_for(envelope, roles).await {
+            Ok((node, envelope)) => node.serve_read(envelope, partition, read).await,
+            Err(r) => self.reply(volume, Err(r)),
+        };
+        ops::read_response(&reply)
+    }
+
+    async fn answer_batch(&self, request: pb::AnsweredRequest) -> pb::AnsweredResponse {
+        let (envelope, partition, batch, opened) = match answered::from_request(request) {
+            Ok(parsed) => parsed,
+            Err(e) => return answered::response(&self.reply(VolumeId(0), Err(e.into()))),
+        };
+        let reply = match self.node(&envelope) {
+            Ok(node) => node.serve_answered(envelope, partition, batch, opened).await,
+            Err(r) => self.reply(envelope.volume, Err(r)),
+        };
+        answered::response(&reply)
+    }
+}
+
+/// An answer that goes without HTTP.
+fn message(answer: &impl prost::Message) -> Message {
+    Message::answer(answer.encoded_len(), |out| calls::put(answer, out))
+}
+
+#[tonic::async_trait]
+impl Operations for NodeSlot {
+    async fn answer(&self, kind: u8, request: Bytes) -> Message {
+        match kind {
+            calls::WRITE => match calls::read(request) {
+                Ok(request) => message(&self.answer_write(request).await),
+                Err(_) => Message::refusal(CallRefusal::Unreadable),
+            },
+            calls::READ => match calls::read(request) {
+                Ok(request) => message(&self.answer_read(request).await),
+                Err(_) => Message::refusal(CallRefusal::Unreadable),
+            },
+            calls::ANSWERED => match calls::read(request) {
+                Ok(request) => message(&self.answer_batch(request).await),
+                Err(_) => Message::refusal(CallRefusal::Unreadable),
+            },
+            _ => Message::refusal(CallRefusal::Unknown),
+        }
+    }
 }
 
 /// The node has no open data directory yet: the caller asks again soon.
@@ -139,29 +207,15 @@ type Events = Pin<Box<dyn Stream<Item = Result<pb::ServerEvent, Status>> + Send>
 #[tonic::async_trait]
 impl metanode_server::Metanode for NodeSlot {
     async fn write(&self, request: Request<pb::WriteRequest>) -> Result<Response<pb::WriteResponse>, Status> {
-        let (envelope, write) = match ops::from_write_request(request.into_inner()) {
-            Ok(parsed) => parsed,
-            // A request beyond a limit gets its errno, not a transport error.
-            Err(e) => return Ok(Response::new(ops::write_response(&self.reply(VolumeId(0), Err(e.into()))))),
-        };
-        let reply = match self.node(&envelope) {
-            Ok(node) => node.serve_write(envelope, write).await,
-            Err(r) => self.reply(envelope.volume, Err(r)),
-        };
-        Ok(Response::new(ops::write_response(&reply)))
+        Ok(Response::new(self.answer_write(request.into_inner()).await))
     }
 
     async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadResponse>, Status> {
-        let (envelope, partition, read) = match ops::from_read_request(request.into_inner()) {
-            Ok(parsed) => parsed,
-            Err(e) => return Ok(Response::new(ops::read_response(&self.reply(VolumeId(0), Err(e.into()))))),
-        };
-        let (volume, roles) = (envelope.volume, if read == Read::StatFs { USAGE_FOR } else { &[] });
-        let reply = match self.node_for(envelope, roles).await {
-            Ok((node, envelope)) => node.serve_read(envelope, partition, read).await,
-            Err(r) => self.reply(volume, Err(r)),
-        };
-        Ok(Response::new(ops::read_response(&reply)))
+        Ok(Response::new(self.answer_read(request.into_inner()).await))
+    }
+
+    async fn answered(&self, request: Request<pb::AnsweredRequest>) -> Result<Response<pb::AnsweredResponse>, Status> {
+        Ok(Response::new(self.answer_batch(request.into_inner()).await))
     }
 
     async fn node(&self, request: Request<pb::NodeRequest>) -> Result<Response<pb::NodeResponse>, Status> {

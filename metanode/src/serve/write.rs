@@ -6,7 +6,7 @@ use crate::{
     replica::{Replica, ReplicaCounters, turns::bytes_in},
 };
 use bytes::Bytes;
-use fusefs_meta_state::{InternalReply, WritePlan, level_of_write, session::Admission};
+use fusefs_meta_state::{Asked, InternalReply, WantedLock, WritePlan, level_of_write, session::Admission};
 use fusefs_types::{
     FsError, Hlc, Ino, RangeKey, SessionId,
     auth::Principal,
@@ -99,11 +99,19 @@ async fn refuse(replica: &Replica, caller: &Caller, write: &Write, why: FsError)
 }
 
 /// The log has another mutation under the same operation: was that the refusal of this one?
-async fn mismatch(replica: &Replica, caller: &Caller, write: &Write) -> Refusal {
-    match replica.client(caller.clone(), nothing(write), Hlc(0)).await {
-        Err(r) if r.error.code() >= FsError::NotLeader.code() => r,
-        _ => FsError::NoSpace.into(),
+async fn mismatch(replica: &Replica, caller: &Caller, write: &Write) -> Result<WriteReply, Refusal> {
+    match (replica.client(caller.clone(), nothing(write), Hlc(0)).await, WantedLock::of(caller.session, write)) {
+        (Err(r), _) if r.error.code() >= FsError::NotLeader.code() => Err(r),
+        (_, Some(wanted)) => Ok(kept_back(&wanted)),
+        // These are never refused for want of room. Since then the partition has learnt them.
+        _ if matches!(write, Write::SetAttr(_) | Write::Recall(_)) => Err(FsError::NotSupported.into()),
+        _ => Err(FsError::NoSpace.into()),
     }
+}
+
+/// The answer to an attempt at a lock that earlier calls come before: as if a lock was in the way.
+fn kept_back(wanted: &WantedLock) -> WriteReply {
+    WriteReply::LockBlocked(wanted.as_held())
 }
 
 impl Metanode {
@@ -119,11 +127,6 @@ impl Metanode {
         replica.check_fence(session)?;
         ReplicaCounters::add(&replica.counters.writes);
         replica.counters.written_bytes.fetch_add(data_in(&write), Ordering::Relaxed);
-        if let Write::SetLock(lock) = &write
-            && lock.wait
-        {
-            replica.shared.lock_waiters.add(lock.ino, session);
-        }
         let caller = Caller { session, token: envelope.token, op, acks: envelope.acks.clone() };
         let (end, patience) = (deadline(&envelope), Instant::now() + CONFLICT_BUDGET);
         let mut attached = false;
@@ -140,13 +143,18 @@ impl Metanode {
                 }
                 Err(r) if r.error == FsError::Conflict && Instant::now() < patience.min(end) => {
                     ReplicaCounters::add(&replica.counters.conflicts);
-                    // An unlock wakes all requests that wait for it; the jitter keeps them apart.
-                    let _ = tokio::time::timeout(Duration::from_millis(5), unlocked).await;
-                    self.jitter(2).await;
+                    // Also the sender's own directories: its client returns them before it sends a change.
+                    let asked = (Asked::Write(&write), SessionId(0));
+                    if !self.wait_for_return(&replica, asked, patience.min(end)).await? {
+                        // An unlock wakes all requests that wait for it; the jitter keeps them apart.
+                        let _ = tokio::time::timeout(Duration::from_millis(5), unlocked).await;
+                        self.jitter(2).await;
+                    }
                 }
+                Ok(WriteReply::Delegated(given)) => return replica.lend(given),
                 Err(r) if r.error == FsError::WrongRange => return Err(self.wrong_range(envelope.volume)),
                 Err(r) if r.error == FsError::FingerprintMismatch => {
-                    return Err(mismatch(&replica, &caller, &write).await);
+                    return mismatch(&replica, &caller, &write).await;
                 }
                 other => return other,
             }
@@ -162,7 +170,8 @@ impl Metanode {
         end: Instant,
     ) -> Result<WriteReply, Refusal> {
         if level_of_write(write) > replica.shared.level() {
-            return Err(refuse(replica, caller, write, FsError::Invalid).await);
+            let why = if matches!(write, Write::Rename(_)) { FsError::Invalid } else { FsError::NotSupported };
+            return Err(refuse(replica, caller, write, why).await);
         }
         let (plan, running) = replica.group.read(|m| {
             let p = m.partition()?;
@@ -171,6 +180,15 @@ impl Metanode {
         if let Some(Admission::Running(seq)) = running {
             return self.await_reply(replica, caller, TxnId { coordinator: replica.id, seq }, end).await;
         }
+        let wanted = WantedLock::of(caller.session, write);
+        if running.is_none()
+            && let Some(wanted) = &wanted
+            && !replica.lock_queue(|queue, p, (_, now_ms)| queue.may_try(p, wanted, now_ms))?
+        {
+            // In the log, so that no late copy gets the lock for a call that has given up.
+            let refusal = refuse(replica, caller, write, FsError::WouldBlock).await;
+            return if refusal.error == FsError::WouldBlock { Ok(kept_back(wanted)) } else { Err(refusal) };
+        }
         if running.is_none()
             && let Err(error) = self.room.admit(write)
         {
@@ -178,7 +196,11 @@ impl Metanode {
             return Err(if room { refuse(replica, caller, write, error).await } else { error.into() });
         }
         let spill_to = match plan {
-            WritePlan::Local => return replica.client(caller.clone(), write.clone(), envelope.hlc).await,
+            WritePlan::Local => {
+                let result = replica.client(caller.clone(), write.clone(), envelope.hlc).await;
+                wanted.iter().for_each(|wanted| replica.lock_tried(wanted, &result));
+                return result;
+            }
             WritePlan::Transaction => None,
             WritePlan::MaySpill { depth } => match self.spill(replica, depth).await {
                 None => return replica.client(caller.clone(), write.clone(), envelope.hlc).await,

@@ -1,15 +1,14 @@
-//! The leader's slow background work: orphans without a holder. Dead objects are in `bodies`, and bytes that move into
-//! other objects in `packs` (PROTOCOL 22, 32, 34).
+//! The leader's slow background work: orphans without a holder. Dead objects are in `bodies`, bytes that move into
+//! other objects in `packs`, and removed names that are still kept in `trash` (PROTOCOL 22, 32, 34, 86).
 
-use super::{ages::Ages, bodies::Removal, orphans::Rounds, packs::Packing};
+use super::{ages::Ages, bodies::Removal, next_round, orphans::Rounds, packs::Packing, trash::TrashClock};
 use crate::{
     node::Metanode,
     replica::{Replica, ReplicaCounters},
 };
 use fusefs_meta_state::Work;
-use fusefs_types::{FsResult, Hlc, stream::ServerBody, txn::Internal};
-use std::{sync::Arc, time::Duration};
-use tokio::time::Instant;
+use fusefs_types::{FsResult, Hlc, SessionId, lock::LockTurn, stream::ServerBody, txn::Internal};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Clears up one batch, and asks for the next one. After an error the tick does: a refusal may take no time at all.
 async fn clear(replica: &Replica, batch: Internal) -> FsResult<()> {
@@ -28,13 +27,14 @@ impl Metanode {
         let mut rounds = Rounds::default();
         let mut ages = Ages::new(self.settings.object_grace_ms);
         let (mut removal, mut packing) = (Removal::default(), Packing::default());
+        let mut clock = TrashClock::default();
         loop {
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|s| *s) => return,
                 () = replica.stop.cancelled() => return self.forget_dead(&replica),
                 () = replica.slow_wake.notified() => {}
-                () = tokio::time::sleep_until(Instant::now() + tick) => {}
+                () = next_round(&replica, tick) => {}
             }
             // Followers too: a new leader knows at once what is old.
             ages.mark(self.clock.boot_ns(), replica.shared.last());
@@ -43,18 +43,22 @@ impl Metanode {
                 continue;
             };
             rounds.enter(term);
+            clock.enter(term);
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|s| *s) => return,
                 () = replica.stop.cancelled() => return self.forget_dead(&replica),
-                () = self.round(&replica, &mut rounds, &ages, &mut removal) => {}
+                () = async {
+                    self.round(&replica, &mut rounds, &ages, &mut removal).await;
+                    self.tend_trash(&replica, &mut clock).await;
+                } => {}
             }
             self.pack(&replica, &ages, &mut packing);
         }
     }
 
-    /// Tells sessions that wait for locks when one goes; runs until the replica or the node stops. A session without a
-    /// stream finds out by asking.
+    /// Tells calls that wait for locks when their turn has come, and no others; runs until the replica or the node
+    /// stops. A session without a stream finds out by asking.
     pub(crate) async fn tell_unlocked(self: Arc<Self>, replica: Arc<Replica>) {
         let mut stopping = self.stopping();
         loop {
@@ -64,8 +68,16 @@ impl Metanode {
                 () = replica.stop.cancelled() => return,
                 () = replica.shared.lock_waiters.wake.notified() => {}
             }
-            for (session, inos) in replica.shared.lock_waiters.take() {
-                let event = ServerBody::LocksFreed { group: replica.id, inos: inos.into_iter().collect() };
+            let mut due: BTreeMap<SessionId, Vec<LockTurn>> = BTreeMap::new();
+            for ino in replica.shared.lock_waiters.take() {
+                let turns = replica.lock_queue(|queue, p, (_, now_ms)| queue.turns(p, ino, now_ms));
+                // A replica that does not lead has no calls to tell: they are with the leader.
+                for wanted in turns.unwrap_or_default() {
+                    due.entry(wanted.session).or_default().push(LockTurn { ino, owner: Some(wanted.owner) });
+                }
+            }
+            for (session, turns) in due {
+                let event = ServerBody::LocksFreed { group: replica.id, turns };
                 if self.events.send(session, event).is_some() {
                     ReplicaCounters::add(&replica.counters.lock_events);
                 }
@@ -90,7 +102,9 @@ impl Metanode {
             let result = match item {
                 Work::ClearCovers(inos) => clear(replica, Internal::ClearCovers { inos }).await,
                 Work::DeleteObjects(dead) => self.delete_dead(replica, dead, ages, removal).await,
-                Work::SendTxn(_) | Work::CheckAncestry { .. } => Ok(()),
+                Work::SendTxn(_) | Work::CheckAncestry { .. } | Work::Sort | Work::Enlist(_) | Work::CallBack(_) => {
+                    Ok(())
+                }
             };
             if let Err(error) = result {
                 tracing::debug!(partition = %replica.id, %error, "background work waits");

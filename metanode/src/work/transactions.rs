@@ -1,18 +1,25 @@
-//! Drives the transactions that a partition coordinates: what to send is derived from durable records, so that any
-//! leader continues where the last one died.
+//! Drives the transactions that a partition coordinates, and sorts inodes into their trees (quotas): what to send is
+//! derived from durable records, so that any leader continues where the last one died. Also takes delegations from
+//! silent clients, when others wait for their directories.
 
+use super::next_round;
 use crate::{node::Metanode, replica::Replica};
-use fusefs_meta_state::Work;
+use fusefs_meta_state::{Work, ops::quota::Stray};
 use fusefs_types::{
-    FsError, FsResult, Hlc, Ino,
+    FsError, FsResult, Hlc, Ino, PartitionId, SessionId,
+    ops::{Read, ReadReply},
+    problems::NOT_RETURNED,
+    quota::QuotaStep,
     txn::{Internal, TxnId, TxnMessage, TxnPart, TxnStep},
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 /// Steps under way at once for one partition.
 const IN_FLIGHT_MAX: usize = 256;
+/// How often an inode is asked for at once that changes all the time, before the tick goes on with it.
+const ENLIST_TRIES: usize = 32;
 /// A chain of parents longer than this cannot come from real paths.
 const ANCESTORS_MAX: usize = 1 << 16;
 
@@ -23,9 +30,11 @@ type WorkName = (TxnId, u32, u8);
 struct Flight(Mutex<BTreeSet<WorkName>>);
 
 impl Flight {
-    fn take(&self, step: WorkName) -> bool {
+    /// None: the step is under way, or too many others are.
+    fn take(self: &Arc<Self>, step: WorkName) -> Option<Landing> {
         let mut all = self.0.lock();
-        all.len() < IN_FLIGHT_MAX && all.insert(step)
+        let free = all.len() < IN_FLIGHT_MAX && all.insert(step);
+        free.then(|| Landing(self.clone(), step))
     }
 }
 
@@ -38,7 +47,12 @@ impl Drop for Landing {
     }
 }
 
-/// None: not a transaction's.
+/// Name of work that belongs to no transaction: none has this coordinator.
+fn alone(seq: u64) -> TxnId {
+    TxnId { coordinator: PartitionId::MASTER, seq }
+}
+
+/// None: what other tasks do.
 fn name(work: &Work) -> Option<WorkName> {
     Some(match work {
         Work::SendTxn(m) => {
@@ -47,11 +61,14 @@ fn name(work: &Work) -> Option<WorkName> {
                 TxnStep::Execute(_) => 1,
                 TxnStep::Commit(_) => 2,
                 TxnStep::Abort(_) => 3,
+                TxnStep::Enlist(..) => return None, // it is sent by `enlist`
             };
             (m.txn, m.part, kind)
         }
         Work::CheckAncestry { txn, .. } => (*txn, 0, 4),
-        Work::ClearCovers(_) | Work::DeleteObjects(_) => return None,
+        Work::Sort => (alone(0), 0, 5),
+        Work::Enlist(stray) => (alone(stray.ino.0), 0, 6),
+        Work::ClearCovers(_) | Work::DeleteObjects(_) | Work::CallBack(_) => return None,
     })
 }
 
@@ -63,29 +80,38 @@ impl Metanode {
         let mut status = replica.group.watch();
         let flight = Arc::new(Flight::default());
         let tick = Duration::from_millis(self.settings.background_ms.max(10));
+        let (mut told, mut undone) = (false, false);
         loop {
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|s| *s) => return,
-                () = replica.stop.cancelled() => return,
+                () = replica.stop.cancelled() => break,
                 () = replica.shared.txn_wake.notified() => {}
-                changed = status.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep_until(Instant::now() + tick) => {}
+                changed = status.changed() => if changed.is_err() { break },
+                () = sleep_until(Instant::now() + tick), if undone => {}
+                () = next_round(&replica, tick), if !undone => {}
             }
-            if replica.leads() {
-                self.launch(&replica, &flight);
-            }
+            // Revocations first: transactions may fill the flight, and wait for these directories.
+            undone = replica.leads() && (self.revoke_silent(&replica, &flight) | self.launch(&replica, &flight));
+            self.note_not_returned(&replica, replica.not_returned().filter(|_| replica.leads()), &mut told);
         }
+        // This node has the replica no longer, and would not hear of the return.
+        self.note_not_returned(&replica, None, &mut told);
     }
 
-    fn launch(self: &Arc<Self>, replica: &Arc<Replica>, flight: &Arc<Flight>) {
+    /// Begins the work that is not under way. False: there is none.
+    fn launch(self: &Arc<Self>, replica: &Arc<Replica>, flight: &Arc<Flight>) -> bool {
         let (work, seen) = replica.group.read(|m| m.partition().map(|p| (p.txn_work(), p.last()))).unwrap_or_default();
+        let mut found = false;
         for item in work {
-            let Some(step) = name(&item) else { continue };
-            if !flight.take(step) {
-                continue;
+            if let Work::CallBack(wanted) = &item {
+                found = true;
+                // An error: this replica does not lead any more, and the next leader asks.
+                let _ = self.call_back(replica, |p| wanted.iter().filter_map(|lent| p.lent(lent.dir)).collect());
             }
-            let landing = Landing(flight.clone(), step);
+            let Some(step) = name(&item) else { continue };
+            found = true;
+            let Some(landing) = flight.take(step) else { continue };
             let (node, replica) = (self.clone(), replica.clone());
             tokio::spawn(async move {
                 let mut stopping = node.stopping();
@@ -102,6 +128,42 @@ impl Metanode {
                 }
             });
         }
+        found
+    }
+
+    /// Has the log end the delegations of silent clients. What fails is tried again with the next tick. False: there
+    /// are none.
+    fn revoke_silent(&self, replica: &Arc<Replica>, flight: &Arc<Flight>) -> bool {
+        let (term, doomed) = replica.doomed();
+        let found = !doomed.is_empty();
+        for delegation in doomed {
+            let Some(landing) = flight.take((alone(delegation), 0, 7)) else { continue };
+            let (mut stopping, replica) = (self.stopping(), replica.clone());
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    _ = stopping.wait_for(|s| *s) => {}
+                    _ = replica.revoke(delegation, term) => drop(landing),
+                }
+            });
+        }
+        found
+    }
+
+    /// Tells people of a client that is there, and keeps a directory for which others wait ([`Replica::not_returned`]).
+    /// `told`: they know.
+    fn note_not_returned(&self, replica: &Replica, kept: Option<(SessionId, Ino, u64)>, told: &mut bool) {
+        if kept.is_none() && !*told {
+            return;
+        }
+        *told = kept.is_some();
+        let text = kept.map(|(session, dir, seconds)| {
+            format!(
+                "session {session} has not returned directory {dir} for {seconds} s, and others wait for it; restart \
+                 its client, or end the session with `fusefs session end`"
+            )
+        });
+        self.problems.note(NOT_RETURNED, &format!("partition {}", replica.id), text);
     }
 
     /// Does one piece of work and logs its result; false = nothing came of it, the tick tries again.
@@ -115,7 +177,9 @@ impl Metanode {
                     None
                 }
             },
-            Work::ClearCovers(_) | Work::DeleteObjects(_) => None,
+            Work::Sort => Some((Internal::Quota(QuotaStep::Sort { sorted: None }), Hlc(0))),
+            Work::Enlist(stray) => self.enlist(replica, &stray, seen).await,
+            Work::ClearCovers(_) | Work::DeleteObjects(_) | Work::CallBack(_) => None,
         };
         let Some((internal, seen)) = answer else { return false };
         replica.internal(internal, seen).await.is_ok()
@@ -142,6 +206,29 @@ impl Metanode {
                 None
             }
         }
+    }
+
+    /// Has the partition of an inode sort an entry of this one. None: nothing came of it.
+    async fn enlist(self: &Arc<Self>, replica: &Replica, stray: &Stray, seen: Hlc) -> Option<(Internal, Hlc)> {
+        let sorted = Internal::Quota(stray.sorted());
+        for _ in 0..ENLIST_TRIES {
+            let change = match self.ask(replica.volume, &Read::GetAttr { ino: stray.ino }).await {
+                Ok(ReadReply::Attr(attr)) => attr.change,
+                Err(FsError::NotFound) => return Some((sorted, Hlc(0))),
+                _ => return None,
+            };
+            // Only now: if the directory's tree changes from here on, the inode gets a new stamp, or is sorted again.
+            replica.barrier().await.ok()?;
+            if !replica.group.read(|m| m.partition().is_ok_and(|p| p.is_stray(stray))) {
+                return None;
+            }
+            match self.deliver(replica.volume, seen, stray.message(replica.id, change)).await {
+                Ok((_, at)) => return Some((sorted, at)),
+                Err(FsError::Conflict) => {} // it has changed since
+                Err(_) => return None,
+            }
+        }
+        None
     }
 
     /// Whether one of these directories would come below itself. The topology is locked: no other directory moves.

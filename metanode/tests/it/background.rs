@@ -237,7 +237,7 @@ async fn stored(client: &Client<'_>, text: &str, id: ObjectId) {
     bucket.put(&id.key(), Bytes::from_static(b"body"), PutMode::Any).await.unwrap();
     let source = Source::Object { id, home: ino, skip: 0 };
     let pieces = vec![Piece::Extent(Extent { offset: 0, len: 4, codec: 0, source })];
-    let file = CommitFile { ino, trunc_seq: 0, pieces, mtime: Some(Time(1)), grow_to: 4, kill_priv: false };
+    let file = CommitFile { ino, trunc_seq: 0, pieces, mtime: Some(Time(1)), grow_to: 4, kill_priv: false, set: None };
     client.write(Write::Commit(Commit { files: vec![file] })).await.unwrap();
 }
 

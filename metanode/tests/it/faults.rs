@@ -1,6 +1,7 @@
 //! Answers that say nothing, partitions that are away, leaders that were replaced, nodes that moved.
 
 use crate::world::*;
+use fusefs_meta_state::LEVEL;
 use fusefs_types::{
     FsError, Ino, KeyRange, NodeId, PartitionId, ReplicaId,
     cluster::{Member, NodeCall, PartitionInfo},
@@ -112,8 +113,9 @@ async fn a_newer_leader_says_nothing_that_stops_older_followers() {
     let client = Client::new(&world, 1);
     client.create(Ino::ROOT, "f", NewNode::File).await.unwrap();
     let leader = world.leader(PartitionId(1)).await;
-    let raise = |level| NodeCall::Command(PartitionId(1), Internal::SetLevel { level });
-    let refused = world.order(leader, raise(9)).await.expect_err("a level that no binary knows");
+    let level = LEVEL + world.planted.lock().newer + 1;
+    let raise = NodeCall::Command(PartitionId(1), Internal::SetLevel { level });
+    let refused = world.order(leader, raise).await.expect_err("a level that no binary knows");
     assert_eq!(refused.error, FsError::UpgradeNeeded);
     client.create(Ino::ROOT, "g", NewNode::File).await.unwrap();
     for node in 0..3 {

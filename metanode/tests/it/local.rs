@@ -4,7 +4,13 @@ use crate::world::{Client, VOLUME, World, addr, create, eventually, name};
 use bytes::Bytes;
 use fusefs_types::{
     FileKind, FsError, Ino, PartitionId, Time,
-    ops::{Commit, CommitFile, NewNode, Piece, Read, ReadReply, Unlink, Write, WriteReply},
+    answered::AnsweredBatch,
+    cluster::NodeCall,
+    ops::{
+        Commit, CommitFile, Delegate, NewNode, Piece, Read, ReadReply, SET_ON_COMMIT_LEVEL, SetOnCommit, Unlink, Write,
+        WriteReply,
+    },
+    txn::Internal,
 };
 use std::sync::Arc;
 
@@ -17,6 +23,7 @@ pub fn commit(ino: Ino, offset: u64, bytes: &[u8]) -> Write {
             mtime: Some(Time(1_000)),
             grow_to: offset + bytes.len() as u64,
             kill_priv: false,
+            set: None,
         }],
     })
 }
@@ -68,6 +75,40 @@ async fn create_lookup_list_commit_and_read_back() {
     assert_eq!(world.fsck().await, Vec::<String>::new());
     let metrics = world.node(0).metrics();
     assert!(metrics.contains("fusefs_partition_operations{volume=\"5\",partition=\"1\"}"), "{metrics}");
+}
+
+/// A client sets attributes with a commit when the leader has told that all replicas know how. Should it err, the
+/// leader refuses all of it, and leaves nothing out.
+#[tokio::test(start_paused = true)]
+async fn attributes_in_a_commit_wait_until_all_replicas_know_them() {
+    let world = World::new(1, 1).await;
+    let client = Client::new(&world, 1);
+    let f = client.create(Ino::ROOT, "f", NewNode::File).await.unwrap().ino;
+    let Write::Commit(mut with) = commit(f, 0, b"bytes") else { panic!("no commit") };
+    with.files[0].set = Some(SetOnCommit { told: Time(i64::MAX), mtime: Some(Time(5)), ..SetOnCommit::default() });
+    let with = Write::Commit(with);
+    assert!(world.node(0).head(VOLUME).level < SET_ON_COMMIT_LEVEL);
+    assert_eq!(client.write(with.clone()).await, Err(FsError::NotSupported));
+    assert_eq!(client.getattr(f).await.unwrap().size, 0);
+    let raise = Internal::SetLevel { level: SET_ON_COMMIT_LEVEL };
+    world.order(0, NodeCall::Command(PartitionId(1), raise)).await.unwrap();
+    assert_eq!(world.node(0).head(VOLUME).level, SET_ON_COMMIT_LEVEL);
+    client.write(with).await.unwrap();
+    let attr = client.getattr(f).await.unwrap();
+    assert_eq!((attr.size, attr.mtime), (5, Time(5)));
+}
+
+/// As long as metanodes of earlier versions may have replicas, clients hear that they have to go on without.
+#[tokio::test(start_paused = true)]
+async fn delegations_wait_until_all_replicas_know_them() {
+    let world = World::new(1, 1).await;
+    let client = Client::new(&world, 1);
+    let dir = client.create(Ino::ROOT, "d", NewNode::Directory).await.unwrap().ino;
+    assert_eq!(client.write(Write::Delegate(Delegate { dir, known: 0 })).await, Err(FsError::NotSupported));
+    let (session, token) = (client.session, client.token);
+    let batch = AnsweredBatch { session, token, delegation: 1, first: 1, ops: Vec::new(), ends: false };
+    let answer = world.node(0).answered(client.envelope(None), PartitionId(1), batch, Vec::new()).await;
+    assert_eq!(answer.map_err(|refusal| refusal.error), Err(FsError::NotSupported));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 
 mod auth;
 mod background;
+mod delegations;
 mod faults;
 mod fsck;
 mod local;
@@ -13,5 +14,6 @@ mod serve;
 mod server;
 mod small;
 mod transactions;
+mod trash;
 mod wires;
 mod world;

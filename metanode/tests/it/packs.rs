@@ -65,7 +65,7 @@ async fn a_hundred_small_files_cost_one_upload_and_their_object_goes_with_the_la
         files.push(ino);
     }
     // The earlier version stops at packs.
-    raise(&world, LEVEL - 1).await;
+    raise(&world, 3).await;
     sleep(30).await; // by then the log says that the session holds nothing, and the restarted node believes it
     let raw = MemoryStore::named(&store().endpoint);
     assert_eq!((usage(&world, 1).await.inline_bytes, raw.keys().len()), (20_000, 0), "not at this level");
@@ -106,7 +106,7 @@ async fn what_is_left_of_mostly_dead_objects_moves_and_they_go() {
     raise(&world, LEVEL).await;
     let commit = |pieces| {
         let grow_to = OBJECTS * SIZE;
-        let file = CommitFile { ino, trunc_seq: 0, pieces, mtime: Some(Time(1)), grow_to, kill_priv: false };
+        let file = CommitFile { ino, trunc_seq: 0, pieces, mtime: Some(Time(1)), grow_to, kill_priv: false, set: None };
         client.write(Write::Commit(Commit { files: vec![file] }))
     };
     let bucket = object::open(&store(), &StoreCredentials::default()).unwrap();

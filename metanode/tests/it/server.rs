@@ -20,6 +20,7 @@ use fusefs_types::{
     ops::{Envelope, NewNode, Read, ReadReply, WriteReply},
     stream::{ClientBody, ClientEvent, ServerBody},
 };
+use fusefs_wire::calls::CallCounts;
 use futures::StreamExt;
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::{
@@ -232,6 +233,38 @@ async fn one_port_serves_clients_masters_and_people_across_a_restart() {
     let lookup = Read::Lookup { parent: Ino::ROOT, name: name("a") };
     let found = t.read(&running.addr, session_envelope(session, 5), PartitionId(0), &lookup).await.unwrap();
     assert!(matches!(found.result, Ok(ReadReply::Entry { entry: Some(_), .. })), "{found:?}");
+    running.end().await.unwrap();
+}
+
+/// The first ones go over gRPC, until a connection without HTTP is there.
+#[tokio::test]
+async fn operations_of_a_mount_do_without_http_and_mean_the_same() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = run(settings(dir.path(), &master(ClusterId(8)).await)).await;
+    let (t, spec, session) = (GrpcTransport::new(), replica(&running), SessionId(7));
+    t.node(&running.addr, cluster_envelope(), &NodeCall::CreateReplica(spec)).await.unwrap().result.unwrap();
+    let first = write(&t, &running.addr, &session_envelope(session, 1), "first").await.unwrap();
+    let (before, mut number) = (CallCounts::now().calls, 1);
+    let begun = async {
+        while CallCounts::now().calls == before {
+            number += 1;
+            let text = format!("f{number}");
+            write(&t, &running.addr, &session_envelope(session, number), &text).await.unwrap();
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), begun).await.expect("gRPC carries everything");
+
+    let again = write(&t, &running.addr, &session_envelope(session, 1), "first").await;
+    assert_eq!(again, Ok(first), "executed once, whichever way it came");
+    let lookup = Read::Lookup { parent: Ino::ROOT, name: name("first") };
+    let read = async |envelope| t.read(&running.addr, envelope, PartitionId(0), &lookup).await.unwrap().result;
+    let found = read(session_envelope(session, 0)).await;
+    assert!(matches!(found, Ok(ReadReply::Entry { entry: Some(_), .. })), "{found:?}");
+    // The connection has greeted with a good credential. Each request needs one of its own.
+    let stranger = Envelope { credential: Bytes::new(), ..session_envelope(session, 0) };
+    assert_eq!(read(stranger).await.map_err(|r| r.error), Err(FsError::Unauthenticated));
+    let other = Envelope { session: SessionId(8), ..session_envelope(session, 0) };
+    assert_eq!(read(other).await.map_err(|r| r.error), Err(FsError::Unauthenticated));
     running.end().await.unwrap();
 }
 

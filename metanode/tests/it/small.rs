@@ -21,7 +21,7 @@ async fn joined_puts_survive_checkpoints_and_replays() {
             let len = 1 + (rng.next_u64() % 200) as usize;
             if rng.next_u64().is_multiple_of(2) {
                 let pieces = vec![Piece::Inline { offset: 0, bytes: Bytes::from(vec![byte; len]) }];
-                client.write(Write::Append(Append { ino: f, pieces, len: len as u64 })).await.unwrap();
+                client.write(Write::Append(Append::new(f, pieces, len as u64))).await.unwrap();
                 want.extend(vec![byte; len]);
             } else {
                 let at = rng.next_u64() as usize % (want.len() + 50);

@@ -5,7 +5,8 @@ use fusefs_meta_state::LEVEL;
 use fusefs_types::{
     FileKind, FsError, Ino, PartitionId,
     cluster::NodeCall,
-    ops::{Link, NewNode, Rename, RenameMode, Tmpfile, Unlink, Write, WriteReply},
+    ops::{Link, NewNode, Read, Rename, RenameMode, Tmpfile, Unlink, Write, WriteReply},
+    quota::{Amount, QuotaStep},
     txn::Internal,
 };
 use std::{sync::atomic::Ordering, time::Duration};
@@ -26,7 +27,7 @@ async fn raise(world: &World) {
     raise_to(world, LEVEL).await;
 }
 
-async fn raise_to(world: &World, level: u32) {
+pub async fn raise_to(world: &World, level: u32) {
     let ids: Vec<PartitionId> = world.net.map.lock().partitions.iter().map(|p| p.id).collect();
     for id in ids {
         let order = NodeCall::Command(id, Internal::SetLevel { level });
@@ -71,7 +72,7 @@ async fn all_kinds(world: &World) {
     assert_eq!(client.getattr(file.ino).await.unwrap().nlink, 1);
 
     // the first name of a file that was made without one
-    let unnamed = Write::Tmpfile(Tmpfile { parent: one, mode: 0o600, uid: 1, gid: 2 });
+    let unnamed = Write::Tmpfile(Tmpfile { parent: one, mode: 0o600, masked: 0, uid: 1, gid: 2 });
     let WriteReply::Created { attr, .. } = client.write(unnamed).await.unwrap() else { panic!("not created") };
     assert_eq!((attr.nlink, attr.ino.0 / SPAN), (0, 0));
     let named = client.write(Write::Link(Link { ino: attr.ino, parent: two, name: name("named") })).await.unwrap();
@@ -266,6 +267,33 @@ async fn whiteouts_wait_until_all_replicas_know_them() {
         assert_eq!(client.getattr(whiteout).await.unwrap().kind, FileKind::CharDevice);
     }
     at_rest(&world).await;
+}
+
+/// `fusefs quota set` says which directory it is. The leaders do the rest.
+#[tokio::test(start_paused = true)]
+async fn what_other_partitions_have_of_a_directory_counts_for_its_quota() {
+    let world = World::apart().await;
+    let client = Client::new(&world, 1);
+    let top = client.directory_in(1, "top").await;
+    let mut below = Vec::new();
+    for i in 0..20 {
+        let sub = client.create(top, &format!("s{i}"), NewNode::Directory).await.unwrap().ino;
+        below.extend([sub, client.create(sub, "f", NewNode::File).await.unwrap().ino]);
+    }
+    assert!(below.iter().any(|ino| ino.0 / SPAN == 1), "none is in the other partition");
+    let leader = world.leader(PartitionId(1)).await;
+    let ask =
+        || async { world.node(leader).read(client.envelope(None), PartitionId(1), Read::Quotas { project: 0 }).await };
+    assert_eq!(ask().await.unwrap_err().error, FsError::UpgradeNeeded, "replicas of earlier versions would not count");
+    raise(&world).await;
+    ask().await.unwrap();
+    let limit = Some(Amount { bytes: 1 << 30, inodes: 0 });
+    for step in [QuotaStep::Limit { top, limit }, QuotaStep::Top { top, project: 1 }] {
+        world.order(leader, NodeCall::Command(PartitionId(1), Internal::Quota(step))).await.unwrap();
+    }
+    for ino in below {
+        eventually("it counts", || async { client.getattr(ino).await.unwrap().project == 1 }).await;
+    }
 }
 
 /// The masters raise the partitions of a volume one after the other, and those of earlier versions not at all.

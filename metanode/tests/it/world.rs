@@ -9,6 +9,7 @@ use fusefs_raft_host::{MemNet, MemNetSettings, PeerHandler, SimDisk, Timers};
 use fusefs_types::{
     Attr, Clock, ClusterId, FsError, FsResult, Hlc, Incarnation, Ino, KeyRange, MountId, Name, NodeId, PartitionId,
     ReplicaId, Rng, SessionId, StoreId, Token, VolumeId,
+    answered::{AnsweredBatch, BatchAnswer},
     auth::{ClusterToken, ClusterTokens, access_words},
     cluster::{
         MasterCall, MasterRefusal, MasterReply, Member, NodeCall, NodeReply, PartitionInfo, ReplicaSpec, SessionStatus,
@@ -132,6 +133,16 @@ impl Transport for Net {
         read: &Read,
     ) -> Result<Reply<ReadReply>, CallError> {
         reply(self.node(addr)?.serve_read(envelope, partition, read.clone()).await.result)
+    }
+    async fn answered(
+        &self,
+        addr: &str,
+        envelope: Envelope,
+        partition: PartitionId,
+        batch: &AnsweredBatch,
+        opened: &[Ino],
+    ) -> Result<Reply<BatchAnswer>, CallError> {
+        Ok(self.node(addr)?.serve_answered(envelope, partition, batch.clone(), opened.to_vec()).await)
     }
     async fn node(&self, addr: &str, envelope: Envelope, call: &NodeCall) -> Result<Reply<NodeReply>, CallError> {
         reply(self.node(addr)?.call(envelope, call.clone()).await)
@@ -622,7 +633,7 @@ pub fn name(text: &str) -> Name {
 }
 
 pub fn create(parent: Ino, text: &str, node: NewNode) -> Write {
-    Write::Create(Create { parent, name: name(text), node, mode: 0o755, uid: 1, gid: 2, exclusive: true })
+    Write::Create(Create { parent, name: name(text), node, mode: 0o755, masked: 0, uid: 1, gid: 2, exclusive: true })
 }
 
 /// Waits until `f` holds; simulated time makes it cheap.

@@ -14,11 +14,11 @@ use fusefs_types::{
     limits,
 };
 
-fn place(p: NamePlace) -> pb::NamePlace {
+pub(super) fn place(p: NamePlace) -> pb::NamePlace {
     pb::NamePlace { directory: p.directory.0, cookie: p.cookie }
 }
 
-fn from_place(p: pb::NamePlace) -> NamePlace {
+pub(super) fn from_place(p: pb::NamePlace) -> NamePlace {
     NamePlace { directory: Ino(p.directory), cookie: p.cookie }
 }
 

@@ -342,6 +342,8 @@ pub fn usage(u: &PartitionUsage) -> pb::PartitionUsage {
         objects: u.objects,
         stored_bytes: u.stored_bytes,
         live_bytes: u.live_bytes,
+        trash_inodes: u.trash_inodes,
+        trash_bytes: u.trash_bytes,
     }
 }
 
@@ -357,6 +359,8 @@ pub fn from_usage(u: pb::PartitionUsage) -> PartitionUsage {
         objects: u.objects,
         stored_bytes: u.stored_bytes,
         live_bytes: u.live_bytes,
+        trash_inodes: u.trash_inodes,
+        trash_bytes: u.trash_bytes,
     }
 }
 

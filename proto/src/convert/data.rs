@@ -1,9 +1,12 @@
-//! Attributes, extents, pieces and names of `fusefs.metanode.v1`.
+//! Attributes, extents, pieces and names of `fusefs.metanode.v1`, and operations that consist of such.
 
-use super::common::{self, need};
+use super::common::{self, list, need};
 use crate::metanode::v1 as pb;
 use bytes::Bytes;
-use fusefs_types::{Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, Mode, Name, Source, Time, limits, ops::Piece};
+use fusefs_types::{
+    Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, Mode, Name, Source, Time, limits,
+    ops::{Append, CopyRange, Piece, Replaced, SetOnCommit},
+};
 
 /// File type from the wire.
 pub fn from_kind(kind: u32) -> FsResult<FileKind> {
@@ -177,10 +180,74 @@ pub fn from_piece(p: pb::Piece) -> FsResult<Piece> {
             check_run(h.offset, h.len)?;
             Piece::Hole { offset: h.offset, len: h.len }
         }
+        P::Set(_) => return Err(FsError::Invalid), // only the last one of a commit, see `take_set`
     })
+}
+
+/// Attributes that were set behind the other pieces of a commit, to the wire.
+pub fn set_piece(s: &SetOnCommit) -> pb::Piece {
+    let replaced = |r: Replaced<u32>| pb::Replaced { from: r.from, to: r.to };
+    let set = pb::SetOnCommit {
+        told: s.told.0,
+        mode: s.mode.map(|m| pb::Replaced { from: m.from.into(), to: m.to.into() }),
+        uid: s.uid.map(replaced),
+        gid: s.gid.map(replaced),
+        atime: s.atime.map(|t| t.0),
+        mtime: s.mtime.map(|t| t.0),
+    };
+    pb::Piece { piece: Some(pb::piece::Piece::Set(set)) }
+}
+
+/// Takes them from the pieces of a commit on the wire.
+pub fn take_set(pieces: &mut Vec<pb::Piece>) -> FsResult<Option<SetOnCommit>> {
+    use pb::piece::Piece as P;
+    let last = pieces.pop_if(|p| matches!(p.piece, Some(P::Set(_))));
+    let Some(P::Set(s)) = last.and_then(|p| p.piece) else { return Ok(None) };
+    let mode = |m: pb::Replaced| -> FsResult<Replaced<Mode>> {
+        Ok(Replaced { from: from_mode(m.from)?, to: from_mode(m.to)? })
+    };
+    let replaced = |r: pb::Replaced| Replaced { from: r.from, to: r.to };
+    Ok(Some(SetOnCommit {
+        told: Time(s.told),
+        mode: s.mode.map(mode).transpose()?,
+        uid: s.uid.map(replaced),
+        gid: s.gid.map(replaced),
+        atime: s.atime.map(Time),
+        mtime: s.mtime.map(Time),
+    }))
 }
 
 /// Inline bytes of a list of pieces.
 pub fn inline_bytes(pieces: &[Piece]) -> usize {
     pieces.iter().map(|p| if let Piece::Inline { bytes, .. } = p { bytes.len() } else { 0 }).sum()
+}
+
+/// Append to the wire.
+pub fn append(a: &Append) -> pb::Append {
+    let (pieces, mtime) = (a.pieces.iter().map(piece).collect(), a.mtime.map(|t| t.0));
+    let &Append { len, answered, trunc_seq, kill_priv, .. } = a;
+    pb::Append { ino: a.ino.0, pieces, len, answered, mtime, trunc_seq, kill_priv }
+}
+
+/// Append from the wire.
+pub fn from_append(a: pb::Append) -> FsResult<Append> {
+    let pieces = list(a.pieces, limits::COMMIT_ITEMS_MAX, from_piece)?;
+    if inline_bytes(&pieces) > limits::INLINE_COMMIT_BYTES_MAX {
+        return Err(FsError::Invalid);
+    }
+    let (len, mtime) = (from_size(a.len)?, a.mtime.map(Time));
+    let pb::Append { answered, trunc_seq, kill_priv, .. } = a;
+    Ok(Append { ino: Ino(a.ino), pieces, len, answered, mtime, trunc_seq, kill_priv })
+}
+
+/// Copy to the wire.
+pub fn copy_range(c: &CopyRange) -> pb::CopyRange {
+    pb::CopyRange { ino: c.ino.0, offset: c.offset, from: c.from.0, skip: c.skip, len: c.len }
+}
+
+/// Copy from the wire.
+pub fn from_copy_range(c: pb::CopyRange) -> FsResult<CopyRange> {
+    check_run(c.offset, c.len)?;
+    check_run(c.skip, c.len)?;
+    Ok(CopyRange { ino: Ino(c.ino), offset: c.offset, from: Ino(c.from), skip: c.skip, len: c.len })
 }

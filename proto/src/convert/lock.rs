@@ -1,10 +1,10 @@
 //! Locks of applications.
 
-use super::common::{self, need};
+use super::common::{self, list, need};
 use crate::metanode::v1 as pb;
 use fusefs_types::{
-    FsError, FsResult, Ino,
-    lock::{HeldLock, LOCK_END, LockOp, LockOwner, LockSpace, SetLock},
+    FsError, FsResult, Ino, PartitionId, limits,
+    lock::{HeldLock, LOCK_END, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, LockTurn, SetLock, WaitingCall},
     ops::Read,
 };
 
@@ -82,9 +82,78 @@ pub fn from_held(l: pb::HeldLock) -> FsResult<HeldLock> {
     Ok(HeldLock { session, owner: from_owner(l.owner)?, start, end, write: l.write, pid: l.pid })
 }
 
+/// What the fields `wait`, `ticket` and `leaves` of a question are.
+pub fn ask(ask: LockAsk) -> (bool, Option<u64>, bool) {
+    match ask {
+        LockAsk::Once => (false, None, false),
+        LockAsk::Waits { ticket } => (true, ticket, false),
+        LockAsk::Leaves => (false, None, true),
+    }
+}
+
 /// Question from the wire.
 pub fn from_get_lock(g: pb::GetLock) -> FsResult<Read> {
     let (start, end) = from_span(g.start, g.end)?;
+    let ask = match (g.wait, g.leaves) {
+        (true, _) => LockAsk::Waits { ticket: g.ticket },
+        (false, true) => LockAsk::Leaves,
+        (false, false) => LockAsk::Once,
+    };
     let (ino, owner) = (Ino(g.ino), from_owner(g.owner)?);
-    Ok(Read::GetLock { ino, owner, start, end, write: g.write, wait: g.wait })
+    Ok(Read::GetLock { ino, owner, start, end, write: g.write, ask })
+}
+
+/// Turn to the wire.
+pub fn turn(t: &LockTurn) -> pb::LockTurn {
+    pb::LockTurn { ino: t.ino.0, owner: t.owner.map(owner) }
+}
+
+/// Turns from the wire. A metanode of an earlier version names only inodes.
+pub fn from_turns(l: pb::LocksFreed) -> FsResult<Vec<LockTurn>> {
+    if l.turns.is_empty() {
+        return Ok(l.inos.into_iter().map(|ino| LockTurn { ino: Ino(ino), owner: None }).collect());
+    }
+    let turn = |t: pb::LockTurn| Ok::<_, FsError>(LockTurn { ino: Ino(t.ino), owner: Some(from_owner(t.owner)?) });
+    l.turns.into_iter().map(turn).collect()
+}
+
+fn holder(who: &LockHolder) -> pb::LockHolder {
+    pb::LockHolder { session: common::id128(who.0.0), owner: Some(owner(who.1)) }
+}
+
+fn from_holder(who: pb::LockHolder) -> FsResult<LockHolder> {
+    Ok((common::session(who.session), from_owner(who.owner)?))
+}
+
+/// Question for calls that wait, to the wire.
+pub fn waits(owners: &[LockHolder]) -> pb::LockWaits {
+    pb::LockWaits { owners: owners.iter().map(holder).collect() }
+}
+
+/// Owners from the wire.
+pub fn from_holders(all: Vec<pb::LockHolder>) -> FsResult<Vec<LockHolder>> {
+    list(all, limits::LOCK_WAITS_MAX, from_holder)
+}
+
+/// Calls that wait, to the wire.
+pub fn waiting(calls: &[WaitingCall]) -> pb::WaitingCalls {
+    let call = |c: &WaitingCall| pb::WaitingCall {
+        partition: c.partition.0,
+        ino: c.ino.0,
+        waiter: Some(holder(&c.waiter)),
+        first: c.first,
+        shown: c.shown,
+        given: c.given,
+        behind: c.behind.iter().map(holder).collect(),
+    };
+    pb::WaitingCalls { calls: calls.iter().map(call).collect() }
+}
+
+/// Calls that wait, from the wire.
+pub fn from_waiting(w: pb::WaitingCalls) -> FsResult<Vec<WaitingCall>> {
+    list(w.calls, limits::LOCK_WAITS_MAX, |c| {
+        let (partition, ino, waiter) = (PartitionId(c.partition), Ino(c.ino), from_holder(need(c.waiter)?)?);
+        let behind = from_holders(c.behind)?;
+        Ok(WaitingCall { partition, ino, waiter, first: c.first, shown: c.shown, given: c.given, behind })
+    })
 }

@@ -3,12 +3,14 @@
 mod long;
 mod masters;
 mod moves;
+mod overview;
 mod parts;
 mod publish;
 mod tokens;
 pub use long::{ask, join, responses, whole};
 pub use masters::*;
 pub use moves::*;
+pub use overview::*;
 pub use parts::*;
 pub use publish::*;
 pub use tokens::*;
@@ -21,9 +23,9 @@ use crate::master::v1::{
     self as pb, WatchMapResponse, master_request::Call, master_response::Reply, watch_map_response::Reply as WatchReply,
 };
 use fusefs_types::{
-    FsError, FsResult, PartitionId, StoreId, VolumeId,
+    FsError, FsResult, PartitionId, SessionId, StoreId, Token, VolumeId,
     auth::TOKEN_BYTES_MAX,
-    cluster::{LeaseGrant, MasterCall, MasterRefusal, MasterReply, Member, VolumeMap, VolumeSpace},
+    cluster::{Fault, LeaseGrant, MasterCall, MasterRefusal, MasterReply, Member, StoreSts, VolumeMap, VolumeSpace},
     limits::ACCESS_TOKENS_MAX,
     ops::Envelope,
 };
@@ -49,9 +51,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::AddStore(s) => Call::AddStore(store_record(s)),
         MasterCall::ListStores => Call::ListStores(pb::Empty {}),
         MasterCall::ProbeStore(name) => Call::ProbeStore(name.clone()),
-        MasterCall::RemoveStore(name, force) => {
-            Call::RemoveStore(pb::RemoveStore { name: name.clone(), force: *force })
-        }
+        MasterCall::RemoveStore(s, force) => Call::RemoveStore(pb::RemoveStore { name: s.clone(), force: *force }),
         MasterCall::SetDefaultStore(name) => Call::SetDefaultStore(name.clone()),
         MasterCall::CreateVolume(s) => Call::CreateVolume(volume_spec(s)),
         MasterCall::GetVolume(name) => Call::GetVolume(name.clone()),
@@ -64,20 +64,14 @@ fn call_to_wire(call: &MasterCall) -> Call {
         }
         MasterCall::GetMap(v) => Call::GetMap(v.0),
         MasterCall::OpenSession(r) => Call::OpenSession(session_request(r)),
-        MasterCall::RenewSession(s, t, f) => Call::RenewSession(pb::RenewSession {
-            session: id128(s.0),
-            token: token(*t),
-            faults: f.iter().map(fault).collect(),
-        }),
+        MasterCall::RenewSession(s, t, f) => Call::RenewSession(renew_session(*s, *t, f)),
         MasterCall::AttachSession(s, p, t) => {
             Call::AttachSession(pb::AttachSession { session: id128(s.0), partition: p.0, token: token(*t) })
         }
         MasterCall::CloseSession(s, t, leftovers) => {
             Call::CloseSession(pb::CloseSession { session: id128(s.0), token: token(*t), leftovers: *leftovers })
         }
-        MasterCall::RevokeSession(s) => {
-            Call::RevokeSession(id128(s.0).unwrap_or(crate::common::v1::Id128 { hi: 0, lo: 0 }))
-        }
+        MasterCall::RevokeSession(s) => Call::RevokeSession(id128(s.0).unwrap_or_default()),
         MasterCall::EndSession(s, force) => Call::EndSession(pb::EndSession { session: id128(s.0), force: *force }),
         MasterCall::SessionsOf(p) => Call::SessionsOf(p.0),
         MasterCall::ListSessions(v) => Call::ListSessions(v.0),
@@ -109,11 +103,23 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::ProveNode(proof) => Call::ProveNode(proof.clone()),
         MasterCall::RecoverPartition(p, node) => Call::RecoverPartition(replica_on(*p, node)),
         MasterCall::RestartReplica(p, node) => Call::RestartReplica(replica_on(*p, node)),
+        MasterCall::SetTrash(v, s) => Call::SetTrash(pb::SetTrash { volume: v.clone(), seconds: *s }),
+        MasterCall::Overview => Call::Overview(pb::Empty {}),
+        MasterCall::SetStoreSts(store, sts) => Call::SetStoreSts(set_store_sts(store, sts.clone())),
     }
+}
+
+fn renew_session(session: SessionId, renewed: Token, faults: &[Fault]) -> pb::RenewSession {
+    pb::RenewSession { session: id128(session.0), token: token(renewed), faults: faults.iter().map(fault).collect() }
 }
 
 fn join_masters(members: &[Member]) -> pb::JoinMasters {
     pb::JoinMasters { members: members.iter().map(super::common::member).collect() }
+}
+
+fn set_store_sts(store: &str, sts: Option<StoreSts>) -> pb::SetStoreSts {
+    let sts = sts.map(|sts| pb::StoreSts { endpoint: sts.endpoint, role: sts.role });
+    pb::SetStoreSts { store: store.to_owned(), sts }
 }
 
 fn replica_on(partition: PartitionId, node: &str) -> pb::ReplicaOn {
@@ -168,6 +174,12 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::ProveNode(proof) => MasterCall::ProveNode(text(proof)?),
         Call::RecoverPartition(r) => MasterCall::RecoverPartition(PartitionId(r.partition), text(r.node)?),
         Call::RestartReplica(r) => MasterCall::RestartReplica(PartitionId(r.partition), text(r.node)?),
+        Call::SetTrash(s) => MasterCall::SetTrash(text(s.volume)?, s.seconds),
+        Call::Overview(_) => MasterCall::Overview,
+        Call::SetStoreSts(s) => {
+            let sts = s.sts.map(|sts| FsResult::Ok(StoreSts { endpoint: text(sts.endpoint)?, role: text(sts.role)? }));
+            MasterCall::SetStoreSts(text(s.store)?, sts.transpose()?)
+        }
     })
 }
 
@@ -232,6 +244,7 @@ fn reply_to_wire(reply: &MasterReply) -> Reply {
         MasterReply::Masters(m) => Reply::Masters(pb::Masters { masters: m.iter().map(master_member).collect() }),
         MasterReply::Token(t) => Reply::Token(t.clone()),
         MasterReply::Tokens(t) => Reply::Tokens(pb::AccessTokens { tokens: t.iter().map(access_status).collect() }),
+        MasterReply::Overview(o) => Reply::Overview(overview(o)),
     }
 }
 
@@ -281,6 +294,7 @@ fn from_reply(reply: Reply) -> FsResult<MasterReply> {
         Reply::Token(t) if t.len() > TOKEN_BYTES_MAX => return Err(FsError::TooBig),
         Reply::Token(t) => MasterReply::Token(t),
         Reply::Tokens(t) => MasterReply::Tokens(list(t.tokens, ACCESS_TOKENS_MAX, from_access_status)?),
+        Reply::Overview(o) => MasterReply::Overview(from_overview(o)?),
     })
 }
 

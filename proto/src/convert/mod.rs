@@ -2,15 +2,20 @@
 //! bounds and returns [`fusefs_types::FsError::Invalid`], the POSIX errno of the limit, or
 //! [`fusefs_types::FsError::UpgradeNeeded`] for a oneof member that this binary does not know.
 
+pub mod answered;
 pub mod check;
 pub mod common;
 pub mod data;
+pub mod delegation;
+pub mod journaled;
 pub mod lock;
 pub mod look;
 pub mod master;
 pub mod node;
 pub mod ops;
 pub mod proved;
+pub mod quota;
 pub mod raft;
 pub mod stream;
+pub mod trash;
 pub mod txn;

@@ -3,14 +3,15 @@
 use super::{
     common::{self, list, need},
     data::{self, attr, from_attr, from_name, need_attr},
-    lock,
+    delegation, lock, quota, trash,
 };
 use crate::metanode::v1 as pb;
 use fusefs_types::{
     Attr, FsError, FsResult, Hlc, Ino, PartitionId, Time, limits,
     ops::{
-        Append, Commit, CommitFile, Create, DirEntry, Envelope, Link, NewNode, Read, ReadReply, RemoveXattr, Rename,
-        RenameMode, Reply, ReplyHead, SetAttr, SetTime, SetXattr, Tmpfile, Unlink, Write, WriteReply, XattrMode,
+        Commit, CommitFile, Create, DirEntry, Envelope, Link, NewNode, Read, ReadReply, ReadTime, RemoveXattr, Rename,
+        RenameMode, Reply, ReplyHead, SetAtimes, SetAttr, SetTime, SetXattr, Tmpfile, Unlink, Write, WriteReply,
+        XattrMode,
     },
 };
 
@@ -19,7 +20,8 @@ type ResponseParts<T> = (Option<crate::common::v1::ReplyHead>, Result<T, crate::
 
 /// Reply head to the wire.
 pub fn head(h: ReplyHead) -> crate::common::v1::ReplyHead {
-    crate::common::v1::ReplyHead { hlc: h.hlc.0, map_generation: h.map_generation, lease_ms: h.lease_ms }
+    let ReplyHead { hlc, map_generation, lease_ms, level } = h;
+    crate::common::v1::ReplyHead { hlc: hlc.0, map_generation, lease_ms, level }
 }
 
 /// Reply head from the wire.
@@ -28,6 +30,7 @@ pub fn from_head(h: Option<crate::common::v1::ReplyHead>) -> ReplyHead {
         hlc: Hlc(h.hlc),
         map_generation: h.map_generation,
         lease_ms: h.lease_ms,
+        level: h.level,
     })
 }
 
@@ -56,6 +59,7 @@ fn create(c: &Create) -> pb::Create {
         uid: c.uid,
         gid: c.gid,
         exclusive: c.exclusive,
+        masked: u32::from(c.masked),
     }
 }
 
@@ -76,6 +80,7 @@ fn from_create(c: pb::Create) -> FsResult<Create> {
         name: from_name(c.name)?,
         node,
         mode: data::from_mode(c.mode)?,
+        masked: data::from_mode(c.masked)?,
         uid: c.uid,
         gid: c.gid,
         exclusive: c.exclusive,
@@ -151,6 +156,7 @@ fn set_attr(s: &SetAttr) -> pb::SetAttr {
         mtime: s.mtime.map(set_time),
         ctime: s.ctime.map(|t| t.0),
         kill_priv: s.kill_priv,
+        flags: s.flags,
     }
 }
 
@@ -165,21 +171,33 @@ fn from_set_attr(s: pb::SetAttr) -> FsResult<SetAttr> {
         mtime: s.mtime.map(from_set_time).transpose()?,
         ctime: s.ctime.map(Time),
         kill_priv: s.kill_priv,
+        flags: s.flags,
     })
+}
+
+fn set_atimes(s: &SetAtimes) -> pb::SetAtimes {
+    let time = |t: &ReadTime| pb::ReadTime { ino: t.ino.0, change: t.change.0, atime: t.atime.0 };
+    pb::SetAtimes { times: s.times.iter().map(time).collect() }
+}
+
+fn from_set_atimes(s: pb::SetAtimes) -> FsResult<SetAtimes> {
+    let time = |t: pb::ReadTime| Ok(ReadTime { ino: Ino(t.ino), change: Hlc(t.change), atime: Time(t.atime) });
+    Ok(SetAtimes { times: list(s.times, limits::ATIMES_MAX, time)? })
 }
 
 fn commit_file(f: &CommitFile) -> pb::CommitFile {
     pb::CommitFile {
         ino: f.ino.0,
         trunc_seq: f.trunc_seq,
-        pieces: f.pieces.iter().map(data::piece).collect(),
+        pieces: f.pieces.iter().map(data::piece).chain(f.set.as_ref().map(data::set_piece)).collect(),
         mtime: f.mtime.map(|t| t.0),
         grow_to: f.grow_to,
         kill_priv: f.kill_priv,
     }
 }
 
-fn from_commit_file(f: pb::CommitFile) -> FsResult<CommitFile> {
+fn from_commit_file(mut f: pb::CommitFile) -> FsResult<CommitFile> {
+    let set = data::take_set(&mut f.pieces)?;
     Ok(CommitFile {
         ino: Ino(f.ino),
         trunc_seq: f.trunc_seq,
@@ -187,6 +205,7 @@ fn from_commit_file(f: pb::CommitFile) -> FsResult<CommitFile> {
         mtime: f.mtime.map(Time),
         grow_to: data::from_size(f.grow_to)?,
         kill_priv: f.kill_priv,
+        set,
     })
 }
 
@@ -200,21 +219,14 @@ fn from_commit(c: pb::Commit) -> FsResult<Commit> {
     Ok(Commit { files })
 }
 
-fn from_append(a: pb::Append) -> FsResult<Append> {
-    let pieces = list(a.pieces, limits::COMMIT_ITEMS_MAX, data::from_piece)?;
-    if data::inline_bytes(&pieces) > limits::INLINE_COMMIT_BYTES_MAX {
-        return Err(FsError::Invalid);
-    }
-    Ok(Append { ino: Ino(a.ino), pieces, len: data::from_size(a.len)? })
-}
-
 fn set_xattr(x: &SetXattr) -> pb::SetXattr {
     let mode = match x.mode {
         XattrMode::Any => pb::XattrMode::Any,
         XattrMode::Create => pb::XattrMode::Create,
         XattrMode::Replace => pb::XattrMode::Replace,
     };
-    pb::SetXattr { ino: x.ino.0, name: x.name.clone(), value: x.value.clone(), mode: mode.into() }
+    let (name, value) = (x.name.clone(), x.value.clone());
+    pb::SetXattr { ino: x.ino.0, name, value, mode: mode.into(), kill_set_gid: x.kill_set_gid }
 }
 
 fn from_set_xattr(x: pb::SetXattr) -> FsResult<SetXattr> {
@@ -229,6 +241,7 @@ fn from_set_xattr(x: pb::SetXattr) -> FsResult<SetXattr> {
         name: data::from_xattr_name(x.name)?,
         value: data::from_xattr_value(x.value)?,
         mode,
+        kill_set_gid: x.kill_set_gid,
     })
 }
 
@@ -244,16 +257,18 @@ pub fn write(w: &Write) -> pb::WriteOp {
         Write::Rename(r) => Op::Rename(rename(r)),
         Write::SetAttr(s) => Op::SetAttr(set_attr(s)),
         Write::Commit(c) => Op::Commit(pb::Commit { files: c.files.iter().map(commit_file).collect() }),
-        Write::Append(a) => {
-            let pieces = a.pieces.iter().map(data::piece).collect();
-            Op::Append(pb::Append { ino: a.ino.0, pieces, len: a.len })
-        }
+        Write::Append(a) => Op::Append(data::append(a)),
         Write::SetXattr(x) => Op::SetXattr(set_xattr(x)),
         Write::RemoveXattr(x) => Op::RemoveXattr(pb::RemoveXattr { ino: x.ino.0, name: x.name.clone() }),
         Write::SetLock(x) => Op::SetLock(lock::set_lock(x)),
         Write::Tmpfile(x) => {
-            Op::Tmpfile(pb::Tmpfile { parent: x.parent.0, mode: x.mode.into(), uid: x.uid, gid: x.gid })
+            let (mode, masked) = (x.mode.into(), x.masked.into());
+            Op::Tmpfile(pb::Tmpfile { parent: x.parent.0, mode, uid: x.uid, gid: x.gid, masked })
         }
+        Write::CopyRange(x) => Op::CopyRange(data::copy_range(x)),
+        Write::Recall(x) => Op::Recall(trash::recall(x)),
+        Write::SetAtimes(x) => Op::SetAtimes(set_atimes(x)),
+        Write::Delegate(x) => Op::Delegate(delegation::delegate(x)),
     };
     pb::WriteOp { op: Some(op) }
 }
@@ -270,14 +285,19 @@ pub fn from_write(w: Option<pb::WriteOp>) -> FsResult<Write> {
         Op::Rename(r) => Write::Rename(from_rename(r)?),
         Op::SetAttr(s) => Write::SetAttr(from_set_attr(s)?),
         Op::Commit(c) => Write::Commit(from_commit(c)?),
-        Op::Append(a) => Write::Append(from_append(a)?),
+        Op::Append(a) => Write::Append(data::from_append(a)?),
         Op::SetXattr(x) => Write::SetXattr(from_set_xattr(x)?),
         Op::RemoveXattr(x) => Write::RemoveXattr(RemoveXattr { ino: Ino(x.ino), name: data::from_xattr_name(x.name)? }),
         Op::SetLock(x) => Write::SetLock(lock::from_set_lock(x)?),
         Op::Tmpfile(x) => {
             let mode = u16::try_from(x.mode).map_err(|_| FsError::Invalid)?;
-            Write::Tmpfile(Tmpfile { parent: Ino(x.parent), mode, uid: x.uid, gid: x.gid })
+            let masked = data::from_mode(x.masked)?;
+            Write::Tmpfile(Tmpfile { parent: Ino(x.parent), mode, masked, uid: x.uid, gid: x.gid })
         }
+        Op::CopyRange(x) => Write::CopyRange(data::from_copy_range(x)?),
+        Op::Recall(x) => Write::Recall(trash::from_recall(x)?),
+        Op::SetAtimes(x) => Write::SetAtimes(from_set_atimes(x)?),
+        Op::Delegate(x) => Write::Delegate(delegation::from_delegate(x)),
     })
 }
 
@@ -302,8 +322,10 @@ pub fn write_reply(r: &WriteReply) -> pb::WriteReply {
         WriteReply::Attr(a) => R::Attr(attr(a)),
         WriteReply::Committed(attrs) => R::Committed(pb::Committed { attrs: attrs.iter().map(attr).collect() }),
         WriteReply::Appended { offset, attr } => R::Appended(pb::Appended { offset: *offset, attr: some(attr) }),
+        WriteReply::Copied { len, attr } => R::Copied(pb::Copied { len: *len, attr: some(attr) }),
         WriteReply::Locked(a) => R::Locked(attr(a)),
         WriteReply::LockBlocked(by) => R::LockBlocked(lock::held(by)),
+        WriteReply::Delegated(x) => R::Delegated(delegation::delegated(x)),
     };
     pb::WriteReply { reply: Some(reply) }
 }
@@ -324,8 +346,10 @@ pub fn from_write_reply(r: pb::WriteReply) -> FsResult<WriteReply> {
         R::Attr(a) => WriteReply::Attr(from_attr(a)?),
         R::Committed(c) => WriteReply::Committed(list(c.attrs, limits::COMMIT_ITEMS_MAX, from_attr)?),
         R::Appended(a) => WriteReply::Appended { offset: a.offset, attr: need_attr(a.attr)? },
+        R::Copied(c) => WriteReply::Copied { len: c.len, attr: need_attr(c.attr)? },
         R::Locked(a) => WriteReply::Locked(from_attr(a)?),
         R::LockBlocked(by) => WriteReply::LockBlocked(lock::from_held(by)?),
+        R::Delegated(x) => WriteReply::Delegated(delegation::from_delegated(x)?),
     })
 }
 
@@ -350,16 +374,20 @@ pub fn read(r: &Read) -> pb::ReadOp {
         Read::Extents { ino, offset, len, data } => {
             Op::Extents(pb::GetExtents { ino: ino.0, offset: *offset, len: *len, no_data: !data })
         }
-        Read::GetLock { ino, owner, start, end, write, wait } => Op::GetLock(pb::GetLock {
-            ino: ino.0,
-            owner: Some(lock::owner(*owner)),
-            start: *start,
-            end: *end,
-            write: *write,
-            wait: *wait,
-        }),
+        Read::GetLock { ino, owner, start, end, write, ask } => {
+            let (wait, ticket, leaves) = lock::ask(*ask);
+            let (ino, owner) = (ino.0, Some(lock::owner(*owner)));
+            Op::GetLock(pb::GetLock { ino, owner, start: *start, end: *end, write: *write, wait, ticket, leaves })
+        }
         Read::ListLocks { ino } => Op::ListLocks(pb::ListLocks { ino: ino.0 }),
+        Read::LockWaits { owners } => Op::LockWaits(lock::waits(owners)),
+        Read::ListTrash { ino, removed, uid, limit } => {
+            let from = pb::RemovedId { ino: ino.0, removed: removed.0 };
+            Op::ListTrash(pb::ListTrash { from: Some(from), uid: *uid, limit: *limit })
+        }
         Read::StatFs => Op::StatFs(pb::Empty {}),
+        Read::Quotas { project } => Op::Quotas(pb::Quotas { project: *project }),
+        Read::Owners { owners } => Op::Owners(quota::owners(owners)),
     };
     pb::ReadOp { op: Some(op) }
 }
@@ -390,7 +418,11 @@ pub fn from_read(r: Option<pb::ReadOp>) -> FsResult<Read> {
         Op::Extents(e) => Read::Extents { ino: Ino(e.ino), offset: e.offset, len: e.len, data: !e.no_data },
         Op::GetLock(g) => lock::from_get_lock(g)?,
         Op::ListLocks(l) => Read::ListLocks { ino: Ino(l.ino) },
+        Op::LockWaits(w) => Read::LockWaits { owners: lock::from_holders(w.owners)? },
+        Op::ListTrash(l) => trash::from_list_trash(l)?,
         Op::StatFs(_) => Read::StatFs,
+        Op::Quotas(q) => Read::Quotas { project: q.project },
+        Op::Owners(o) => Read::Owners { owners: quota::from_owners(o)? },
     })
 }
 
@@ -442,9 +474,15 @@ pub fn read_reply(r: &ReadReply) -> pb::ReadReply {
             inline: inline.iter().map(|(extent, b)| pb::InlineBytes { extent: *extent, bytes: b.clone() }).collect(),
             end: *end,
         }),
-        ReadReply::Lock(l) => R::Lock(pb::FoundLock { lock: l.as_ref().map(lock::held) }),
+        ReadReply::Lock { held, ticket } => {
+            R::Lock(pb::FoundLock { lock: held.as_ref().map(lock::held), ticket: *ticket })
+        }
         ReadReply::Locks(all) => R::Locks(pb::HeldLocks { locks: all.iter().map(lock::held).collect() }),
+        ReadReply::LockWaits(calls) => R::LockWaits(lock::waiting(calls)),
+        ReadReply::Trash { names, next } => R::Trash(trash::names(names, *next)),
         ReadReply::StatFs(u) => R::StatFs(common::usage(u)),
+        ReadReply::Quotas(all) => R::Quotas(quota::trees(all)),
+        ReadReply::Owners(all) => R::Owners(quota::owner_quotas(all)),
     };
     pb::ReadReply { reply: Some(reply) }
 }
@@ -472,9 +510,13 @@ pub fn from_read_reply(r: pb::ReadReply) -> FsResult<ReadReply> {
         R::Xattr(v) => ReadReply::Xattr(data::from_xattr_value(v)?),
         R::XattrNames(x) => ReadReply::XattrNames(list(x.names, limits::XATTR_LIST_MAX, data::from_xattr_name)?),
         R::Extents(e) => from_extents(e)?,
-        R::Lock(l) => ReadReply::Lock(l.lock.map(lock::from_held).transpose()?),
+        R::Lock(l) => ReadReply::Lock { held: l.lock.map(lock::from_held).transpose()?, ticket: l.ticket },
         R::Locks(l) => ReadReply::Locks(list(l.locks, 2 * limits::LOCKS_PER_INODE_MAX, lock::from_held)?),
+        R::LockWaits(w) => ReadReply::LockWaits(lock::from_waiting(w)?),
+        R::Trash(t) => trash::from_names(t)?,
         R::StatFs(u) => ReadReply::StatFs(common::from_usage(u)),
+        R::Quotas(all) => ReadReply::Quotas(quota::from_trees(all)?),
+        R::Owners(all) => ReadReply::Owners(quota::from_owner_quotas(all)?),
     })
 }
 

@@ -1,10 +1,10 @@
 //! Events between a metanode and a client session.
 
-use super::common;
+use super::{common, lock};
 use crate::metanode::v1 as pb;
 use fusefs_types::{
     FsError, FsResult, PartitionId,
-    stream::{ClientBody, ClientEvent, ServerBody, ServerEvent},
+    stream::{CallBack, ClientBody, ClientEvent, ServerBody, ServerEvent},
 };
 
 /// Server event to the wire.
@@ -21,9 +21,17 @@ pub fn server_event(e: &ServerEvent) -> pb::ServerEvent {
             B::HoldersAsked(pb::HoldersAsked { group: group.0, term: *term, inos: vec![], all: true, after: *after })
         }
         ServerBody::MapChanged { generation } => B::MapChanged(pb::MapChanged { generation: *generation }),
-        ServerBody::LocksFreed { group, inos } => {
-            B::LocksFreed(pb::LocksFreed { group: group.0, inos: common::inos(inos) })
-        }
+        ServerBody::LocksFreed { group, turns } => B::LocksFreed(pb::LocksFreed {
+            group: group.0,
+            inos: turns.iter().map(|t| t.ino.0).collect(),
+            turns: turns.iter().map(lock::turn).collect(),
+        }),
+        ServerBody::CallBack(c) => B::CallBack(pb::CallBack {
+            group: c.group.0,
+            delegation: c.delegation,
+            dirs: common::inos(&c.dirs),
+            all: c.all,
+        }),
     };
     pb::ServerEvent { id: e.id, body: Some(body) }
 }
@@ -40,7 +48,13 @@ pub fn from_server_event(e: pb::ServerEvent) -> FsResult<ServerEvent> {
             ServerBody::HoldersAsked { group: PartitionId(h.group), term: h.term, inos: common::from_inos(h.inos) }
         }
         B::MapChanged(m) => ServerBody::MapChanged { generation: m.generation },
-        B::LocksFreed(l) => ServerBody::LocksFreed { group: PartitionId(l.group), inos: common::from_inos(l.inos) },
+        B::LocksFreed(l) => ServerBody::LocksFreed { group: PartitionId(l.group), turns: lock::from_turns(l)? },
+        B::CallBack(c) => ServerBody::CallBack(CallBack {
+            group: PartitionId(c.group),
+            delegation: c.delegation,
+            dirs: common::from_inos(c.dirs),
+            all: c.all,
+        }),
     };
     Ok(ServerEvent { id: e.id, body })
 }

@@ -1,10 +1,10 @@
 //! Transactions between partitions, internal commands, and the raft-log payload of a partition.
 
 use super::{
-    check,
+    answered, check,
     common::{self, from_inos, inos, need},
     data::{self, from_name},
-    ops,
+    ops, quota, trash,
 };
 use crate::metanode::v1 as pb;
 use bytes::Bytes;
@@ -61,7 +61,7 @@ pub fn part(p: &TxnPart) -> pb::Part {
             uid: *uid,
             gid: *gid,
         }),
-        TxnPart::MakeDirectory { near, parent, mode, uid, gid, depth, project } => {
+        TxnPart::MakeDirectory { near, parent, mode, uid, gid, depth, project, default_acl } => {
             P::MakeDirectory(pb::MakeDirectoryPart {
                 near: Some(common::range_key(*near)),
                 parent: parent.0,
@@ -70,12 +70,22 @@ pub fn part(p: &TxnPart) -> pb::Part {
                 gid: *gid,
                 depth: u32::from(*depth),
                 project: *project,
+                default_acl: default_acl.clone(),
             })
         }
         TxnPart::AddLink { ino } => P::AddLink(one(ino)),
         TxnPart::DropLink { ino } => P::DropLink(one(ino)),
         TxnPart::RemoveDirectory { ino } => P::RemoveDirectory(one(ino)),
         TxnPart::Moved { ino, parent } => P::Moved(pb::MovedPart { ino: ino.0, parent: parent.0 }),
+        TxnPart::Discard { ino, parent, name, directory } => P::Discard(pb::DiscardPart {
+            ino: ino.0,
+            parent: parent.0,
+            name: name.bytes().clone(),
+            directory: *directory,
+        }),
+        TxnPart::Recall { id, uid, parent } => {
+            P::Recall(pb::RecallPart { id: Some(trash::id(*id)), uid: *uid, parent: parent.0 })
+        }
     };
     pb::Part { part: Some(part) }
 }
@@ -121,11 +131,19 @@ pub fn from_part(p: pb::Part) -> FsResult<TxnPart> {
             gid: m.gid,
             depth: u8::try_from(m.depth).map_err(|_| FsError::Invalid)?,
             project: m.project,
+            default_acl: data::from_xattr_value(m.default_acl)?,
         },
         P::AddLink(i) => TxnPart::AddLink { ino: Ino(i.ino) },
         P::DropLink(i) => TxnPart::DropLink { ino: Ino(i.ino) },
         P::RemoveDirectory(i) => TxnPart::RemoveDirectory { ino: Ino(i.ino) },
         P::Moved(m) => TxnPart::Moved { ino: Ino(m.ino), parent: Ino(m.parent) },
+        P::Discard(d) => TxnPart::Discard {
+            ino: Ino(d.ino),
+            parent: Ino(d.parent),
+            name: from_name(d.name)?,
+            directory: d.directory,
+        },
+        P::Recall(r) => TxnPart::Recall { id: trash::from_id(r.id)?, uid: r.uid, parent: Ino(r.parent) },
     })
 }
 
@@ -155,6 +173,7 @@ pub fn txn_message(m: &TxnMessage) -> pb::TxnMessage {
         TxnStep::Execute(p) => S::Execute(part(p)),
         TxnStep::Commit(p) => S::Commit(part(p)),
         TxnStep::Abort(key) => S::Abort(common::range_key(*key)),
+        TxnStep::Enlist(ino, change) => S::Enlist(pb::Enlist { ino: ino.0, change: change.0 }),
     };
     pb::TxnMessage {
         txn: Some(txn_id(m.txn)),
@@ -162,6 +181,7 @@ pub fn txn_message(m: &TxnMessage) -> pb::TxnMessage {
         floor: m.floor,
         session: common::id128(m.session.0),
         step: Some(step),
+        project: m.project,
     }
 }
 
@@ -173,8 +193,10 @@ pub fn from_txn_message(m: pb::TxnMessage) -> FsResult<TxnMessage> {
         S::Execute(p) => TxnStep::Execute(from_part(p)?),
         S::Commit(p) => TxnStep::Commit(from_part(p)?),
         S::Abort(key) => TxnStep::Abort(common::from_range_key(Some(key))?),
+        S::Enlist(e) => TxnStep::Enlist(Ino(e.ino), Hlc(e.change)),
     };
-    Ok(TxnMessage { txn: from_txn_id(m.txn)?, part: m.part, floor: m.floor, session: common::session(m.session), step })
+    let (txn, session) = (from_txn_id(m.txn)?, common::session(m.session));
+    Ok(TxnMessage { txn, part: m.part, floor: m.floor, session, project: m.project, step })
 }
 
 /// Peer RPC to the wire.
@@ -313,6 +335,13 @@ pub fn internal(i: &Internal) -> pb::Internal {
         Internal::Pack { object, extents } => {
             C::Pack(pb::Pack { object: Some(common::object_id(object)), extents: extents.iter().map(packed).collect() })
         }
+        Internal::SetTrash { keep_ms, generation } => {
+            C::SetTrash(pb::SetTrash { keep_ms: *keep_ms, generation: *generation })
+        }
+        Internal::AgeTrash { term, ms } => C::AgeTrash(pb::AgeTrash { term: *term, ms: *ms }),
+        Internal::ShrinkTrash { names, bytes } => C::ShrinkTrash(pb::ShrinkTrash { names: *names, bytes: *bytes }),
+        Internal::Quota(step) => C::Quota(quota::step(step)),
+        Internal::Revoke { delegation, term } => C::Revoke(pb::Revoke { delegation: *delegation, term: *term }),
         Internal::SetLevel { level } => C::SetLevel(pb::SetLevel { level: *level }),
         Internal::Digest { at } => C::Digest(pb::DigestCut { at: at.0 }),
     };
@@ -370,6 +399,11 @@ pub fn from_internal(i: Option<pb::Internal>) -> FsResult<Internal> {
             object: common::from_object_id(need(p.object)?),
             extents: p.extents.into_iter().map(from_packed).collect::<FsResult<_>>()?,
         },
+        C::SetTrash(s) => Internal::SetTrash { keep_ms: s.keep_ms, generation: s.generation },
+        C::AgeTrash(a) => Internal::AgeTrash { term: a.term, ms: a.ms },
+        C::ShrinkTrash(s) => Internal::ShrinkTrash { names: s.names, bytes: s.bytes },
+        C::Quota(step) => Internal::Quota(quota::from_step(step)?),
+        C::Revoke(r) => Internal::Revoke { delegation: r.delegation, term: r.term },
         C::SetLevel(s) => Internal::SetLevel { level: s.level },
         C::Digest(d) => Internal::Digest { at: Hlc(d.at) },
     })
@@ -383,6 +417,7 @@ pub fn command(c: &Command) -> pb::Command {
             B::Client(pb::ClientCommand { caller: Some(caller(who)), op: Some(ops::write(write)) })
         }
         Body::Internal(i) => B::Internal(internal(i)),
+        Body::Answered(b) => B::Answered(answered::batch(b)),
     };
     pb::Command { stamp: c.stamp.0, level: c.level, body: Some(body) }
 }
@@ -393,6 +428,7 @@ pub fn from_command(c: pb::Command) -> FsResult<Command> {
     let body = match c.body.ok_or(FsError::UpgradeNeeded)? {
         B::Client(c) => Body::Client(from_caller(c.caller)?, ops::from_write(c.op)?),
         B::Internal(i) => Body::Internal(from_internal(Some(i))?),
+        B::Answered(b) => Body::Answered(answered::from_batch(b)?),
     };
     Ok(Command { stamp: Hlc(c.stamp), level: c.level, body })
 }

@@ -6,11 +6,13 @@
 
 use crate::make::Make;
 use fusefs_proto::{
-    convert::{common, master, node, ops, stream, txn},
+    convert::{answered, common, journaled, master, node, ops, stream, txn},
+    metanode::v1 as pb,
     raft::v1::{Call, Hello, PeerFrame, peer_frame::Body as FrameBody},
 };
 use fusefs_types::{
-    FsError, PartitionId, VolumeId,
+    FsError, Ino, PartitionId, VolumeId,
+    answered::JournaledAnswer,
     cluster::{MasterCall, MasterRefusal},
     command::{Body, Command},
     ops::{Envelope, Reply},
@@ -25,7 +27,7 @@ use std::{
 const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p fusefs-proto golden";
 
 /// Alternatives inside of a message that have an example. Only errors, operations and types of files have more.
-const CHOICES: usize = 4;
+const CHOICES: usize = 5;
 
 /// The lines of the golden file: what is encoded, and its bytes.
 #[derive(Default)]
@@ -82,6 +84,13 @@ fn metanode_examples(all: &mut Examples) {
     let command =
         |m: &mut Make, _| Command { stamp: m.hlc(), level: m.u32(), body: Body::Client(m.caller(), m.write(1)) };
     all.add("command", 1, command, txn::command);
+    let batch = |m: &mut Make, _| Command { stamp: m.hlc(), level: m.u32(), body: Body::Answered(m.batch()) };
+    all.add("command with answered operations", 1, batch, txn::command);
+    let opened = [Ino(2)];
+    all.add("batch", 1, |m, _| m.batch(), |b| answered::request(&envelope, PartitionId(1), b, &opened));
+    all.add("answer to a batch", 1, |m, _| m.batch_answer(), |a| answered::response(&answer(a)));
+    let record = |a: &JournaledAnswer| pb::JournaledAnswer::decode(&journaled::encode(a)[..]).unwrap();
+    all.add("answer in a journal", 1, |m, _| m.journaled_answer(), record);
 }
 
 fn master_examples(all: &mut Examples) {
@@ -100,7 +109,8 @@ fn master_examples(all: &mut Examples) {
 
 fn raft_examples(all: &mut Examples) {
     let (cluster, node) = (vec![1; 16].into(), vec![2; 16].into());
-    let hello = FrameBody::Hello(Hello { cluster, node, version: 3, address: "a:1".into() });
+    let (address, credential) = ("a:1".into(), vec![8].into());
+    let hello = FrameBody::Hello(Hello { cluster, node, version: 3, address, credential });
     let call = FrameBody::Call(Call { group: 4, to: 5, payload: vec![6].into() });
     let bodies = [hello, call];
     all.add("frame", bodies.len(), |_, n| PeerFrame { id: 7, body: Some(bodies[n].clone()) }, PeerFrame::clone);

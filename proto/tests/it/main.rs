@@ -4,14 +4,15 @@ mod golden;
 mod make;
 
 use fusefs_proto::{
-    convert::{common, node, ops, stream, txn},
+    convert::{answered, common, journaled, node, ops, stream, txn},
     metanode::v1 as pb,
 };
 use fusefs_types::{
-    Extent, FileKind, FsError, Ino, Name, Source,
+    Extent, FileKind, FsError, Hlc, Ino, Name, Source,
+    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
     command::{Body, Command},
     limits,
-    ops::{Commit, CommitFile, Create, NewNode, Piece, Reply, SetXattr, Write, XattrMode},
+    ops::{Commit, CommitFile, Create, NewNode, Piece, Reply, SetOnCommit, SetXattr, Write, XattrMode},
     txn::Internal,
 };
 use make::Make;
@@ -64,6 +65,20 @@ proptest! {
             let command = Command { stamp: m.hlc(), level: m.u32(), body };
             prop_assert_eq!(txn::decode_command(&txn::encode_command(&command)), Ok(command));
         }
+    }
+
+    #[test]
+    fn answered_operations_round_trip(seed: u64) {
+        let mut m = Make::new(seed);
+        let (envelope, partition, batch, opened) = (m.envelope(), m.partition(), m.batch(), m.inos());
+        let back = answered::from_request(wire(&answered::request(&envelope, partition, &batch, &opened)));
+        prop_assert_eq!(back, Ok((envelope, partition, batch.clone(), opened)));
+        let command = Command { stamp: m.hlc(), level: m.u32(), body: Body::Answered(batch) };
+        prop_assert_eq!(txn::decode_command(&txn::encode_command(&command)), Ok(command));
+        let reply = m.reply(Make::batch_answer);
+        prop_assert_eq!(answered::from_response(wire(&answered::response(&reply))), Ok(reply));
+        let record = m.journaled_answer();
+        prop_assert_eq!(journaled::decode(&journaled::encode(&record)), Ok(record));
     }
 
     #[test]
@@ -131,6 +146,9 @@ fn decode_all(bytes: &[u8]) {
     let _ = pb::WriteResponse::decode(bytes).map(ops::from_write_response);
     let _ = pb::ReadRequest::decode(bytes).map(ops::from_read_request);
     let _ = pb::ReadResponse::decode(bytes).map(ops::from_read_response);
+    let _ = pb::AnsweredRequest::decode(bytes).map(answered::from_request);
+    let _ = pb::AnsweredResponse::decode(bytes).map(answered::from_response);
+    let _ = journaled::decode(bytes);
     let _ = pb::PeerRequest::decode(bytes).map(txn::from_peer_request);
     let _ = pb::PeerResponse::decode(bytes).map(txn::from_peer_response);
     let _ = pb::NodeRequest::decode(bytes).map(node::from_node_request);
@@ -180,13 +198,13 @@ fn refused(write: &Write) -> FsError {
 }
 
 fn commit(pieces: Vec<Piece>) -> Write {
-    let file = CommitFile { ino: Ino(2), trunc_seq: 0, pieces, mtime: None, grow_to: 0, kill_priv: false };
+    let file = CommitFile { ino: Ino(2), trunc_seq: 0, pieces, mtime: None, grow_to: 0, kill_priv: false, set: None };
     Write::Commit(Commit { files: vec![file] })
 }
 
 fn create(node: NewNode, mode: u16) -> Write {
     let name = Name::new("a").unwrap();
-    Write::Create(Create { parent: Ino(1), name, node, mode, uid: 0, gid: 0, exclusive: true })
+    Write::Create(Create { parent: Ino(1), name, node, mode, masked: 0, uid: 0, gid: 0, exclusive: true })
 }
 
 #[test]
@@ -195,7 +213,7 @@ fn limits_answer_with_their_errno() {
     let zero = |offset, len| Piece::Extent(Extent { offset, len, codec: 0, source: Source::Zero });
     let xattr = |name: usize, value: usize| {
         let (name, value) = (vec![b'x'; name].into(), vec![0; value].into());
-        Write::SetXattr(SetXattr { ino: Ino(1), name, value, mode: XattrMode::Any })
+        Write::SetXattr(SetXattr { ino: Ino(1), name, value, mode: XattrMode::Any, kill_set_gid: false })
     };
     let cases = [
         (create(NewNode::Symlink(vec![b'x'; limits::SYMLINK_MAX + 1].into()), 0), FsError::NameTooLong),
@@ -215,6 +233,22 @@ fn limits_answer_with_their_errno() {
         assert_eq!(refused(write), *want, "{write:?}");
     }
     assert_eq!(ops::from_write(Some(ops::write(&xattr(255, 65536)))), Ok(xattr(255, 65536)));
+}
+
+#[test]
+fn a_batch_has_no_more_operations_and_pieces_than_a_command_may_bring() {
+    let op = |pieces| {
+        let body = AnsweredBody::Write(commit(vec![Piece::Hole { offset: 0, len: 1 }; pieces]));
+        AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, body }
+    };
+    let taken = |count, pieces| {
+        let (session, token, ops) = (Default::default(), Default::default(), vec![op(pieces); count]);
+        let batch = AnsweredBatch { session, token, delegation: 1, first: 1, ops, ends: false };
+        answered::from_batch(answered::batch(&batch)).map(|back| back == batch)
+    };
+    let (many, full) = (limits::COMMIT_ITEMS_MAX, limits::ANSWERED_PIECES_MAX / limits::COMMIT_ITEMS_MAX);
+    assert_eq!([taken(limits::ANSWERED_OPS_MAX, 1), taken(full, many)], [Ok(true); 2]);
+    assert_eq!([taken(limits::ANSWERED_OPS_MAX + 1, 1), taken(full + 1, many)], [Err(FsError::Invalid); 2]);
 }
 
 #[test]
@@ -244,6 +278,20 @@ fn what_a_newer_binary_sends_asks_for_an_upgrade() {
     assert_eq!(txn::decode_command(&bytes), Err(FsError::UpgradeNeeded));
     assert_eq!(txn::decode_command(&[0xff; 9]), Err(FsError::Corrupt));
     assert_eq!(ops::from_write(None), Err(FsError::UpgradeNeeded));
+}
+
+/// A server of an earlier version may only pass a commit on. It sees a piece without content in the place of the
+/// attributes.
+#[test]
+fn a_commit_with_attributes_is_refused_where_they_are_not_known() {
+    let pieces = vec![Piece::Hole { offset: 0, len: 1 }];
+    let set = Some(SetOnCommit::default());
+    let file = CommitFile { ino: Ino(2), trunc_seq: 0, pieces, mtime: None, grow_to: 0, kill_priv: false, set };
+    let mut sent = ops::write(&Write::Commit(Commit { files: vec![file] }));
+    let Some(pb::write_op::Op::Commit(commit)) = &mut sent.op else { panic!("no commit") };
+    let last = commit.files[0].pieces.last_mut().unwrap();
+    assert!(matches!(last.piece.take(), Some(pb::piece::Piece::Set(_))));
+    assert_eq!(ops::from_write(Some(sent)), Err(FsError::UpgradeNeeded));
 }
 
 #[test]
@@ -277,10 +325,12 @@ fn calls_to_masters_about_stores_and_sessions_travel_whole() {
     use fusefs_proto::convert::master;
     use fusefs_types::{
         SessionId, StoreId,
-        cluster::{LeaseGrant, MasterCall, MasterReply},
+        cluster::{LeaseGrant, MasterCall, MasterReply, StoreSts},
         ops::Envelope,
     };
     for call in [
+        MasterCall::SetStoreSts("main".into(), Some(StoreSts { endpoint: "https://sts".into(), role: "r".into() })),
+        MasterCall::SetStoreSts("main".into(), None),
         MasterCall::RemoveStore("main".into(), true),
         MasterCall::SetDefaultStore("main".into()),
         MasterCall::EndSession(SessionId(7), true),
@@ -330,6 +380,7 @@ fn calls_to_masters_about_moves_travel_whole() {
         MasterCall::SetReplicas("home".into(), 5),
         MasterCall::RecoverPartition(partition, "a:1".into()),
         MasterCall::RestartReplica(partition, "a:1".into()),
+        MasterCall::SetTrash("home".into(), 86_400),
     ] {
         let (_, back, _) = master::from_request(wire(&master::request(&Envelope::default(), &call, 0))).unwrap();
         assert_eq!(back, call);
@@ -432,6 +483,22 @@ fn calls_about_masters_travel_whole_and_each_answer_may_name_them() {
         let mut answer = master::response(&Ok(MasterReply::Ok));
         answer.addresses_of_masters = named;
         assert_eq!(master::masters_named(&answer), [""; 0]);
+    }
+}
+
+#[test]
+fn what_the_page_shows_travels_whole() {
+    use fusefs_proto::convert::master;
+    use fusefs_types::{
+        cluster::{MasterCall, MasterReply},
+        ops::Envelope,
+    };
+    let (_, back, _) =
+        master::from_request(wire(&master::request(&Envelope::default(), &MasterCall::Overview, 0))).unwrap();
+    assert_eq!(back, MasterCall::Overview);
+    for seed in 0..50 {
+        let reply = MasterReply::Overview(Make::new(seed).overview());
+        assert_eq!(master::from_response(wire(&master::response(&Ok(reply.clone())))), Ok(Ok(reply)));
     }
 }
 

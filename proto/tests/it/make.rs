@@ -6,6 +6,7 @@ use bytes::Bytes;
 use fusefs_types::{
     Attr, Extent, FileKind, FsError, Hlc, Incarnation, Ino, KeyRange, MountId, Name, NodeId, ObjectId, PartitionId,
     RangeKey, ReplicaId, RootDir, SessionId, Source, StoreId, Time, Token, VolumeId,
+    answered::{AnsweredBatch, AnsweredBody, AnsweredOp, BatchAnswer, DelegationEnd, JournaledAnswer},
     check::{
         CheckAnswer, CheckMarks, CheckPage, CheckQuestion, CheckedInode, CheckedName, CountedEntries, InodePlace, Mend,
         NamePlace,
@@ -15,8 +16,11 @@ use fusefs_types::{
         SessionLoad, StoreCredentials, StoreKind, StoreRecord,
     },
     ids::{AckRange, OpId, Origin},
+    lock::LockTurn,
     ops::*,
-    stream::{ClientBody, ClientEvent, ServerBody, ServerEvent},
+    quota::{Amount, FileOwner, OwnerQuota, QuotaStep, TreeQuota},
+    stream::{CallBack, ClientBody, ClientEvent, ServerBody, ServerEvent},
+    trash::{RemovedId, RemovedName},
     tree::{LinkedFile, TreePage, TreeQuestion, TreeSum},
     txn::{Internal, PackedExtent, PartReply, Rest, TxnId, TxnMessage, TxnPart, TxnStep},
 };
@@ -29,15 +33,15 @@ pub struct Make {
 }
 
 impl Make {
-    pub const WRITES: usize = 11;
-    pub const WRITE_REPLIES: usize = 10;
-    pub const READS: usize = 13;
-    pub const READ_REPLIES: usize = 12;
-    pub const INTERNALS: usize = 25;
-    pub const PARTS: usize = 10;
+    pub const WRITES: usize = 15;
+    pub const WRITE_REPLIES: usize = 12;
+    pub const READS: usize = 17;
+    pub const READ_REPLIES: usize = 16;
+    pub const INTERNALS: usize = 30;
+    pub const PARTS: usize = 12;
     pub const NODE_CALLS: usize = 17;
     pub const NODE_REPLIES: usize = 9;
-    pub const SERVER_EVENTS: usize = 5;
+    pub const SERVER_EVENTS: usize = 6;
     pub const CLIENT_EVENTS: usize = 3;
 
     pub fn new(seed: u64) -> Make {
@@ -115,7 +119,7 @@ impl Make {
     fn ino(&mut self) -> Ino {
         Ino(self.u64())
     }
-    fn inos(&mut self) -> Vec<Ino> {
+    pub fn inos(&mut self) -> Vec<Ino> {
         self.some(4, Make::ino)
     }
     pub fn partition(&mut self) -> PartitionId {
@@ -229,6 +233,7 @@ impl Make {
             name: self.name(),
             node,
             mode: self.mode(),
+            masked: self.mode(),
             uid: self.u32(),
             gid: self.u32(),
             exclusive: self.bool(),
@@ -253,6 +258,7 @@ impl Make {
             mtime: self.maybe(Make::set_time),
             ctime: self.maybe(Make::time),
             kill_priv: self.bool(),
+            flags: self.maybe(Make::u32),
         }
     }
     fn commit_file(&mut self) -> CommitFile {
@@ -263,6 +269,17 @@ impl Make {
             mtime: self.maybe(Make::time),
             grow_to: self.raw() >> 1,
             kill_priv: self.bool(),
+            set: None,
+        }
+    }
+    fn set_on_commit(&mut self) -> SetOnCommit {
+        SetOnCommit {
+            told: self.time(),
+            mode: self.maybe(|m| Replaced { from: m.mode(), to: m.mode() }),
+            uid: self.maybe(|m| Replaced { from: m.u32(), to: m.u32() }),
+            gid: self.maybe(|m| Replaced { from: m.u32(), to: m.u32() }),
+            atime: self.maybe(Make::time),
+            mtime: self.maybe(Make::time),
         }
     }
     fn lock_owner(&mut self) -> LockOwner {
@@ -289,6 +306,23 @@ impl Make {
         let (session, owner) = (self.session(), self.lock_owner());
         HeldLock { session, owner, start, end, write: self.bool(), pid: self.u32() }
     }
+    fn removed_id(&mut self) -> RemovedId {
+        RemovedId { ino: self.ino(), removed: self.hlc() }
+    }
+    fn removed_name(&mut self) -> RemovedName {
+        RemovedName {
+            id: self.removed_id(),
+            parent: self.ino(),
+            name: self.name(),
+            kind: self.kind(),
+            uid: self.u32(),
+            size: self.u64(),
+            left_ms: self.u64(),
+        }
+    }
+    fn read_time(&mut self) -> ReadTime {
+        ReadTime { ino: self.ino(), change: self.hlc(), atime: self.time() }
+    }
     pub fn write(&mut self, variant: usize) -> Write {
         match variant {
             0 => Write::Create(self.create()),
@@ -305,23 +339,100 @@ impl Make {
             5 => {
                 let mut files = vec![self.commit_file()];
                 files.extend(self.some(2, Make::commit_file));
+                files[0].set = self.maybe(Make::set_on_commit);
                 Write::Commit(Commit { files })
             }
-            6 => Write::Append(Append { ino: self.ino(), pieces: self.some(3, Make::piece), len: self.raw() >> 1 }),
+            6 => Write::Append(Append {
+                ino: self.ino(),
+                pieces: self.some(3, Make::piece),
+                len: self.raw() >> 1,
+                answered: self.bool(),
+                mtime: self.maybe(Make::time),
+                trunc_seq: self.u64(),
+                kill_priv: self.bool(),
+            }),
             7 => Write::SetXattr(SetXattr {
                 ino: self.ino(),
                 name: self.bytes(1, 30),
                 value: self.bytes(0, 100),
                 mode: [XattrMode::Any, XattrMode::Create, XattrMode::Replace][self.below(3)],
+                kill_set_gid: self.bool(),
             }),
             8 => Write::RemoveXattr(RemoveXattr { ino: self.ino(), name: self.bytes(1, 255) }),
             9 => Write::SetLock(self.set_lock()),
-            _ => Write::Tmpfile(Tmpfile {
+            10 => Write::Tmpfile(Tmpfile {
                 parent: self.ino(),
                 mode: self.u32() as u16,
+                masked: self.mode(),
                 uid: self.u32(),
                 gid: self.u32(),
             }),
+            11 => {
+                let mut times = vec![self.read_time()];
+                times.extend(self.some(2, Make::read_time));
+                Write::SetAtimes(SetAtimes { times })
+            }
+            12 => Write::Recall(Recall {
+                id: self.removed_id(),
+                uid: self.u32(),
+                to: self.maybe(|m| (m.ino(), m.name())),
+            }),
+            13 => Write::CopyRange(CopyRange {
+                ino: self.ino(),
+                offset: self.raw() >> 2,
+                from: self.ino(),
+                skip: self.raw() >> 2,
+                len: self.raw() >> 2,
+            }),
+            _ => Write::Delegate(Delegate { dir: self.ino(), known: self.u64() }),
+        }
+    }
+    fn numbers(&mut self) -> Vec<(u64, u64)> {
+        self.some(3, |m| (m.u64(), m.u64()))
+    }
+    fn answered_op(&mut self) -> AnsweredOp {
+        let (told, makes, print) = (self.hlc(), self.ino(), self.u64());
+        let body = match self.below(2) {
+            0 => {
+                let v = self.below(Make::WRITES);
+                AnsweredBody::Write(self.write(v))
+            }
+            _ => AnsweredBody::Return(self.ino()),
+        };
+        AnsweredOp { told, makes, print, body }
+    }
+    pub fn journaled_answer(&mut self) -> JournaledAnswer {
+        let reply = self.below(Make::WRITE_REPLIES);
+        JournaledAnswer {
+            partition: self.partition(),
+            delegation: self.u64(),
+            place: self.u64(),
+            op_id: self.op(),
+            op: self.answered_op(),
+            reply: self.maybe(|m| m.write_reply(reply)),
+        }
+    }
+    pub fn batch(&mut self) -> AnsweredBatch {
+        AnsweredBatch {
+            session: self.session(),
+            token: self.token(),
+            delegation: self.u64(),
+            first: self.u64(),
+            ops: self.some(4, Make::answered_op),
+            ends: self.bool(),
+        }
+    }
+    pub fn batch_answer(&mut self) -> BatchAnswer {
+        let ends = [DelegationEnd::GivenBack, DelegationEnd::Revoked, DelegationEnd::Refused];
+        BatchAnswer {
+            mark: self.u64(),
+            over: self.maybe(|m| ends[m.below(3)]),
+            refused: self.maybe(Make::error),
+            waits: self.bool(),
+            differs: self.u64(),
+            stamp: self.hlc(),
+            numbers: self.numbers(),
+            tight: self.bool(),
         }
     }
     pub fn write_reply(&mut self, variant: usize) -> WriteReply {
@@ -335,7 +446,16 @@ impl Make {
             6 => WriteReply::Appended { offset: self.u64(), attr: self.attr() },
             7 => WriteReply::Locked(self.attr()),
             8 => WriteReply::LockBlocked(self.held_lock()),
-            _ => WriteReply::WhitedOut { ino: self.ino(), replaced: self.maybe(Make::ino), whiteout: self.ino() },
+            9 => WriteReply::WhitedOut { ino: self.ino(), replaced: self.maybe(Make::ino), whiteout: self.ino() },
+            10 => WriteReply::Copied { len: self.u64(), attr: self.attr() },
+            _ => WriteReply::Delegated(Delegated {
+                attr: self.attr(),
+                depth: self.u64() as u8,
+                delegation: self.u64(),
+                mark: self.u64(),
+                level: self.u32(),
+                numbers: self.numbers(),
+            }),
         }
     }
     pub fn read(&mut self, variant: usize) -> Read {
@@ -355,11 +475,31 @@ impl Make {
             8 => Read::Extents { ino, offset: self.u64(), len: self.u64(), data: self.bool() },
             9 => {
                 let (owner, (start, end)) = (self.lock_owner(), self.span());
-                Read::GetLock { ino, owner, start, end, write: self.bool(), wait: self.bool() }
+                let write = self.bool();
+                let ask = [LockAsk::Waits { ticket: self.maybe(Make::u64) }, LockAsk::Once, LockAsk::Leaves];
+                Read::GetLock { ino, owner, start, end, write, ask: ask[self.below(3)] }
             }
             10 => Read::ListLocks { ino },
             11 => Read::StatFs,
-            _ => Read::GetAttrs { ino, also: vec![self.ino(), self.ino()] },
+            12 => Read::GetAttrs { ino, also: vec![self.ino(), self.ino()] },
+            13 => Read::Quotas { project: self.u32() },
+            14 => Read::ListTrash { ino, removed: self.hlc(), uid: self.u32(), limit: self.u32() % 129 },
+            15 => Read::LockWaits { owners: self.some(4, Make::lock_holder) },
+            _ => Read::Owners { owners: self.some(4, Make::file_owner) },
+        }
+    }
+    fn lock_holder(&mut self) -> LockHolder {
+        (self.session(), self.lock_owner())
+    }
+    fn waiting_call(&mut self) -> WaitingCall {
+        WaitingCall {
+            partition: self.partition(),
+            ino: self.ino(),
+            waiter: self.lock_holder(),
+            first: self.u64(),
+            shown: self.u64(),
+            given: self.u64(),
+            behind: self.some(4, Make::lock_holder),
         }
     }
     fn dir_entry(&mut self) -> DirEntry {
@@ -382,6 +522,31 @@ impl Make {
             objects: self.u64(),
             stored_bytes: self.u64(),
             live_bytes: self.u64(),
+            trash_inodes: self.u64(),
+            trash_bytes: self.u64(),
+        }
+    }
+    fn amount(&mut self) -> Amount {
+        Amount { bytes: self.u64(), inodes: self.u64() }
+    }
+    fn tree(&mut self) -> TreeQuota {
+        let (project, top, unsorted) = (self.u32(), self.ino(), self.u64());
+        TreeQuota { project, top, limit: self.amount(), used: self.amount(), unsorted }
+    }
+    fn file_owner(&mut self) -> FileOwner {
+        if self.below(2) == 0 { FileOwner::User(self.u32()) } else { FileOwner::Group(self.u32()) }
+    }
+    fn owner_quota(&mut self) -> OwnerQuota {
+        let (owner, limit) = (self.file_owner(), self.maybe(Make::amount));
+        OwnerQuota { owner, limit, used: self.amount(), counting: self.bool() }
+    }
+    fn quota_step(&mut self) -> QuotaStep {
+        match self.below(5) {
+            0 => QuotaStep::Limit { top: self.ino(), limit: self.maybe(Make::amount) },
+            1 => QuotaStep::Top { top: self.ino(), project: self.u32() },
+            2 => QuotaStep::Unsort { dir: self.ino() },
+            3 => QuotaStep::Sort { sorted: self.maybe(|m| (m.place(), m.hlc())) },
+            _ => QuotaStep::Owner { owner: self.file_owner(), limit: self.maybe(Make::amount) },
         }
     }
     pub fn read_reply(&mut self, variant: usize) -> ReadReply {
@@ -402,17 +567,21 @@ impl Make {
                 let inline = (0..extents.len() as u32).map(|i| (i, self.bytes(0, 20))).collect();
                 ReadReply::Extents { attr: self.attr(), extents, inline, end: self.u64() }
             }
-            8 => ReadReply::Lock(self.maybe(Make::held_lock)),
+            8 => ReadReply::Lock { held: self.maybe(Make::held_lock), ticket: self.u64() },
             9 => ReadReply::Locks(self.some(4, Make::held_lock)),
             10 => ReadReply::StatFs(self.usage()),
-            _ => ReadReply::Attrs { attr: self.attr(), others: self.some(4, Make::attr) },
+            11 => ReadReply::Attrs { attr: self.attr(), others: self.some(4, Make::attr) },
+            12 => ReadReply::Quotas(self.some(4, Make::tree)),
+            13 => ReadReply::Trash { names: self.some(4, Make::removed_name), next: self.maybe(Make::removed_id) },
+            14 => ReadReply::LockWaits(self.some(4, Make::waiting_call)),
+            _ => ReadReply::Owners(self.some(4, Make::owner_quota)),
         }
     }
     fn error(&mut self) -> FsError {
         FsError::ALL[self.below(FsError::ALL.len())]
     }
     pub fn reply<T>(&mut self, f: impl FnOnce(&mut Make) -> T) -> Reply<T> {
-        let head = ReplyHead { hlc: self.hlc(), map_generation: self.u64(), lease_ms: self.u32() };
+        let head = ReplyHead { hlc: self.hlc(), map_generation: self.u64(), lease_ms: self.u32(), level: 0 };
         let refusal = self.below(4) == 0;
         let result = if refusal {
             Err(Refusal {
@@ -424,7 +593,7 @@ impl Make {
         } else {
             Ok(f(self))
         };
-        Reply { head, result }
+        Reply { head: ReplyHead { level: self.u32(), ..head }, result }
     }
     fn key(&mut self) -> RangeKey {
         RangeKey { ino: self.ino(), sub: self.u64() }
@@ -449,27 +618,32 @@ impl Make {
                 gid: self.u32(),
                 depth: self.u64() as u8,
                 project: self.u32(),
+                default_acl: self.bytes(0, 40),
             },
             4 => TxnPart::AddLink { ino },
             5 => TxnPart::DropLink { ino },
             6 => TxnPart::RemoveDirectory { ino },
             7 => TxnPart::Moved { ino, parent },
             8 => TxnPart::Exchange { parent, name: self.name(), had: ino, child: self.ino(), kind: self.kind() },
-            _ => {
+            9 => {
                 let (name, kind) = (self.name(), self.kind());
                 TxnPart::Whiteout { parent, name, child: ino, kind, uid: self.u32(), gid: self.u32() }
             }
+            10 => TxnPart::Discard { ino, parent, name: self.name(), directory: self.bool() },
+            _ => TxnPart::Recall { id: self.removed_id(), uid: self.u32(), parent },
         }
     }
     pub fn txn_message(&mut self, part: usize) -> TxnMessage {
         let p = self.part(part);
-        let step = match self.below(4) {
+        let step = match self.below(5) {
             0 => TxnStep::Prepare(p),
             1 => TxnStep::Execute(p),
             2 => TxnStep::Commit(p),
-            _ => TxnStep::Abort(self.key()),
+            3 => TxnStep::Abort(self.key()),
+            _ => TxnStep::Enlist(self.ino(), self.hlc()),
         };
-        TxnMessage { txn: self.txn(), part: self.u32(), floor: self.u64(), session: self.session(), step }
+        let (txn, part, floor, session) = (self.txn(), self.u32(), self.u64(), self.session());
+        TxnMessage { txn, part, floor, session, step, project: self.u32() }
     }
     pub fn part_reply(&mut self) -> PartReply {
         PartReply { done: self.bool(), existing: self.maybe(|m| (m.ino(), m.kind())), attr: self.maybe(Make::attr) }
@@ -515,10 +689,15 @@ impl Make {
             21 => Internal::Mend(self.mend()),
             22 => Internal::Digest { at: self.hlc() },
             23 => Internal::BeginPack,
-            _ => Internal::Pack {
+            24 => Internal::Pack {
                 object: self.object(),
                 extents: self.some(3, |m| PackedExtent { ino: m.ino(), extent: m.extent() }),
             },
+            25 => Internal::Quota(self.quota_step()),
+            26 => Internal::SetTrash { keep_ms: self.u64(), generation: self.u64() },
+            27 => Internal::AgeTrash { term: self.u64(), ms: self.u64() },
+            28 => Internal::ShrinkTrash { names: self.u64(), bytes: self.u64() },
+            _ => Internal::Revoke { delegation: self.u64(), term: self.u64() },
         }
     }
     fn store(&mut self) -> StoreRecord {
@@ -716,7 +895,17 @@ impl Make {
             1 => ServerBody::HoldersAsked { group: self.partition(), term: self.u64(), inos: self.inos() },
             2 => ServerBody::MapChanged { generation: self.u64() },
             3 => ServerBody::OpenFilesAsked { group: self.partition(), term: self.u64(), after: self.u64() },
-            _ => ServerBody::LocksFreed { group: self.partition(), inos: self.inos() },
+            4 => {
+                let group = self.partition();
+                let turns = self.some(4, |m| LockTurn { ino: m.ino(), owner: Some(m.lock_owner()) });
+                ServerBody::LocksFreed { group, turns }
+            }
+            _ => ServerBody::CallBack(CallBack {
+                group: self.partition(),
+                delegation: self.u64(),
+                dirs: self.inos(),
+                all: self.bool(),
+            }),
         };
         ServerEvent { id: self.u64(), body }
     }

@@ -38,9 +38,14 @@ pub(super) fn prepare(place: &mut JobPlace, io: &mut Io) -> StepResult {
     io.close(fd)
 }
 
-pub(super) fn make(place: JobPlace, io: &mut Io) -> StepResult<Box<dyn Job>> {
+pub(super) fn make(mut place: JobPlace, io: &mut Io) -> StepResult<Box<dyn Job>> {
+    // Appends of a file that is open for reading go through the kernel's page cache, others do not.
+    let early = if place.rng.chance(50) { Some(io.open(&log(&place), OFlags::RDONLY)?) } else { None };
     let fd = io.open(&log(&place), OFlags::WRONLY | OFlags::APPEND)?;
-    let reader = io.open(&log(&place), OFlags::RDONLY)?;
+    let reader = match early {
+        Some(reader) => reader,
+        None => io.open(&log(&place), OFlags::RDONLY)?,
+    };
     let expected = vec![0; place.shared.done.len()];
     Ok(Box::new(Appender { place, log: fd, reader, number: 0, at: 0, expected }))
 }

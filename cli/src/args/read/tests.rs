@@ -50,7 +50,7 @@ fn lines_with_a_cluster(at: &Command, words: &[String], out: &mut Vec<Vec<String
         return;
     }
     let value = |a: &clap::Arg| match a.get_id().as_str() {
-        "capacity" => "1GiB".to_owned(),
+        "capacity" | "bytes" => "1GiB".to_owned(),
         "owner" => "0:0".to_owned(),
         "session" => "0".repeat(32),
         "token" => "0".repeat(16),
@@ -58,7 +58,8 @@ fn lines_with_a_cluster(at: &Command, words: &[String], out: &mut Vec<Vec<String
         "role" => "operator".to_owned(),
         other => other.to_owned(),
     };
-    let needed = at.get_arguments().filter(|a| a.is_required_set());
+    // `quota set` needs one of two limits.
+    let needed = at.get_arguments().filter(|a| a.is_required_set() || a.get_id() == "bytes");
     let needed = needed.map(|a| a.get_long().map_or_else(|| value(a), |long| format!("--{long}={}", value(a))));
     out.push(words.iter().cloned().chain(needed).chain(["--master=a".to_owned()]).collect());
 }

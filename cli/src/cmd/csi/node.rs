@@ -38,12 +38,21 @@ use tokio::{sync::watch, task::JoinSet};
 const START_TIMEOUT: Duration = Duration::from_secs(100);
 
 impl NodeArgs {
-    fn settings(&self, name: &NodeName, fuse_memory_request: u64) -> NodeSettings {
+    /// `most_pods` = most pods of this node, if each volume takes some of them.
+    fn settings(
+        &self,
+        name: &NodeName,
+        fuse_memory_request: u64,
+        most_pods: Option<watch::Receiver<Option<u64>>>,
+    ) -> NodeSettings {
         let mut settings = NodeSettings::new(name.as_str(), self.state_dir.join("records"));
-        settings.max_volumes = match self.max_volumes {
-            0 if self.runtime == RuntimeArg::Pod => most_volumes(fuse_memory_request).unwrap_or(0),
-            most => most.into(),
-        };
+        match (self.max_volumes, most_pods) {
+            (0, Some(most_pods)) => {
+                settings.max_volumes = most_volumes(fuse_memory_request).unwrap_or(0);
+                settings.most_pods = most_pods;
+            }
+            (most, _) => settings.max_volumes = most.into(),
+        }
         settings.topology = self.topology.iter().cloned().collect();
         settings.unstage_timeout = Duration::from_secs(self.unstage_timeout);
         settings
@@ -131,9 +140,9 @@ pub fn start(
     let tokens = MountTokens::new(masters.clone(), name.clone(), own, components().clock);
     let runtime = a.runtime(cluster, tokens, orchestrator.finder)?;
     metrics.add(Arc::new(Mounts(runtime.clone())));
-    let node =
-        NodeEngine::open(a.settings(&name, orchestrator.fuse_memory_request), runtime, helpers, orchestrator.events)
-            .with_context(|| format!("records in {}", a.state_dir.display()))?;
+    let settings = a.settings(&name, orchestrator.fuse_memory_request, orchestrator.most_pods);
+    let node = NodeEngine::open(settings, runtime, helpers, orchestrator.events)
+        .with_context(|| format!("records in {}", a.state_dir.display()))?;
     let (known, announced) = watch::channel(false);
     work.spawn(keep_announced(masters.clone(), name, known));
     let masters: Arc<dyn Attachments> = Arc::new(masters);

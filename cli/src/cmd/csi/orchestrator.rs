@@ -16,6 +16,7 @@ use fusefs_csi_driver::{
         connect,
         election::{Standing, Terms},
         events::EventLimits,
+        most_pods,
         reconcile::Rhythm,
         shortage::{ShortageRules, ShortageTools, ShortageWatch},
     },
@@ -31,6 +32,7 @@ use fusefs_types::{
     ops::PartitionUsage,
 };
 use std::{sync::Arc, time::Duration};
+use tokio::sync::watch;
 
 const NO_SERVER: &str = "finding the API server (in a pod, or KUBECONFIG)";
 
@@ -48,6 +50,7 @@ fn settings(a: &CsiPodArgs) -> Result<PodSettings> {
         priority_class: a.fuse_priority_class.clone(),
         memory: a.fuse_memory,
         memory_request: a.fuse_memory_request,
+        disk_cache: a.fuse_disk_cache,
         cpu: a.fuse_cpu_request.clone(),
         grace_seconds: a.fuse_grace.into(),
         user_namespace: a.fuse_user_namespace,
@@ -147,6 +150,8 @@ pub struct Orchestrator {
     pub attachments: Option<Arc<dyn attachments::Attachments>>,
     /// Memory in bytes that a fuse pod requests.
     pub fuse_memory_request: u64,
+    /// With `--runtime pod`: most pods of this node, as soon as the API server says so.
+    pub most_pods: Option<watch::Receiver<Option<u64>>>,
 }
 
 /// Connects to Kubernetes, as far as this node needs it.
@@ -154,7 +159,7 @@ pub async fn of_node(a: &CsiArgs, metrics: &Metrics) -> Result<Orchestrator> {
     let (pods, fuse_memory_request) = (a.node.runtime == RuntimeArg::Pod, a.pods.fuse_memory_request);
     if !pods && std::env::var_os("KUBERNETES_SERVICE_HOST").is_none() {
         let events = Arc::new(LogEvents);
-        return Ok(Orchestrator { events, finder: None, attachments: None, fuse_memory_request });
+        return Ok(Orchestrator { events, finder: None, attachments: None, fuse_memory_request, most_pods: None });
     }
     let client = connect().await.context(NO_SERVER)?;
     let name = a.node.name()?;
@@ -162,8 +167,9 @@ pub async fn of_node(a: &CsiArgs, metrics: &Metrics) -> Result<Orchestrator> {
     let attachments: Arc<dyn attachments::Attachments> = Arc::new(Attachments::new(client.clone()));
     let (events, attachments) = (Arc::new(events), Some(attachments));
     metrics.add(events.clone());
-    let mut orchestrator = Orchestrator { events, finder: None, attachments, fuse_memory_request };
+    let mut orchestrator = Orchestrator { events, finder: None, attachments, fuse_memory_request, most_pods: None };
     if pods {
+        orchestrator.most_pods = Some(most_pods(client.clone(), name.as_str()));
         let namespace = a.pods.fuse_namespace.as_deref().context("--runtime pod needs --fuse-namespace")?;
         let pods = KubePods::new(client, namespace).of_node(name.as_str());
         orchestrator.finder = Some(Arc::new(KubePodFinder::start(Arc::new(pods), name.as_str(), Pace::default())));

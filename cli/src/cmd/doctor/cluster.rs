@@ -40,6 +40,7 @@ const FAULTS: &[(&[&str], bool, &str)] = &[
     (&["tls-files"], false, "fusefs tls renew; then give that server ca.crt, tls.crt and tls.key, all three"),
     (&["token-late", "token-file"], false, "put the new token file there before the token changes again"),
     (&["waits"], true, "applications go on by themselves as soon as what the line names is back"),
+    (&["not-returned"], true, "restart the client that has the session, or end it: fusefs session end ID"),
 ];
 
 /// Everything about the cluster that is named.

@@ -57,7 +57,11 @@ fn judge(dir: &Path, read: Option<Result<JournalState>>) -> Option<Finding> {
         Some(Ok(JournalState::InUse(_))) => return None,
         Some(Ok(JournalState::Read(summary))) => {
             let pending = bytes(summary.files.iter().map(|f| f.bytes).sum());
-            let text = format!("{pending} of {} files are in no volume yet", summary.files.len());
+            let operations = match summary.answers.len() {
+                0 => String::new(),
+                some => format!(" and {some} operations"),
+            };
+            let text = format!("{pending} of {} files{operations} are in no volume yet", summary.files.len());
             let remedy = match is_parked(dir) {
                 true => format!("unless others have changed the files since: fusefs journal replay {name} VOLUME"),
                 false => "mount the volume on this machine again, which writes them; see: fusefs journal list".into(),

@@ -134,7 +134,8 @@ fn fits(limit: Option<u64>, mounts: &[Wishes]) -> Finding {
     let mut caches = 0_u64;
     for wishes in mounts {
         match Budgets::new(Some(limit), wishes) {
-            Ok(b) => caches += b.cache + b.writes + b.bodies + b.reads + b.maps, // each set fits below the limit
+            // Each set fits below the limit.
+            Ok(b) => caches += b.cache + b.writes + b.bodies + b.reads + b.maps + b.disk,
             Err(e) => {
                 let text = format!("a mount needs {}, and the limit is {}", bytes(e.needed), bytes(limit));
                 let remedy = "raise the limit, or give less to --cache-mib, --write-buffer-mib and --cache-inodes";

@@ -97,14 +97,18 @@ fn since(now: &MountCounts, before: &MountCounts) -> MountCounts {
         (&mut new.metadata_misses, before.metadata_misses),
         (&mut new.data_hits, before.data_hits),
         (&mut new.data_misses, before.data_misses),
+        (&mut new.disk_hits, before.disk_hits),
+        (&mut new.disk_misses, before.disk_misses),
+        (&mut new.disk_evicted, before.disk_evicted),
+        (&mut new.disk_skipped, before.disk_skipped),
     ] {
         less(new, before);
     }
     new
 }
 
-/// Which share of the questions was answered from memory, in percent; None = there was none.
-fn from_memory(hits: u64, misses: u64) -> Option<u64> {
+/// Which share of the questions was answered from a cache, in percent; None = there was none.
+fn from_cache(hits: u64, misses: u64) -> Option<u64> {
     hits.saturating_mul(100).checked_div(hits.saturating_add(misses))
 }
 
@@ -121,7 +125,7 @@ fn rows(c: &MountCounts) -> Vec<(String, &TimeCounts, u64)> {
 fn text(point: &Path, volume: &str, seen: &Seen) -> String {
     let (c, over) = (&seen.counts, seen.over);
     let speed = |n: u64| format!("{}/s", bytes(rate(n as f64, over) as u64));
-    let share = |hits, misses| from_memory(hits, misses).map_or("-".to_owned(), |share| format!("{share} %"));
+    let share = |hits, misses| from_cache(hits, misses).map_or("-".to_owned(), |share| format!("{share} %"));
     let mut out = format!(
         "{} (volume {})\n{} requests wait, {} files are open, {} are not committed yet\n\
          read {}, written {}, journal {}\nfrom memory: {} of names and attributes, {} of file data\n",
@@ -136,6 +140,10 @@ fn text(point: &Path, volume: &str, seen: &Seen) -> String {
         share(c.metadata_hits, c.metadata_misses),
         share(c.data_hits, c.data_misses),
     );
+    if c.disk_bytes > 0 {
+        let found = share(c.disk_hits, c.disk_misses);
+        out += &format!("from the disk cache: {found} of other file data (it has {})\n", bytes(c.disk_bytes));
+    }
     for f in &seen.faults {
         let subject = if f.subject.is_empty() { String::new() } else { format!("{}: ", plain(&f.subject)) };
         out += &format!("! {subject}{} (for {})\n", plain(&f.text), lasting(f.for_ms));
@@ -160,8 +168,9 @@ pub fn value(point: &Path, volume: &str, seen: &Seen) -> Value {
         "mountpoint": point.display().to_string(), "volume": volume,
         "over_ms": u64::try_from(over.as_millis()).unwrap_or(u64::MAX),
         "operations": rows(c).into_iter().map(row).collect::<Vec<_>>(),
-        "metadata_from_memory_percent": from_memory(c.metadata_hits, c.metadata_misses),
-        "data_from_memory_percent": from_memory(c.data_hits, c.data_misses),
+        "metadata_from_memory_percent": from_cache(c.metadata_hits, c.metadata_misses),
+        "data_from_memory_percent": from_cache(c.data_hits, c.data_misses),
+        "data_from_disk_percent": from_cache(c.disk_hits, c.disk_misses),
         "faults": seen.faults.iter().map(show::fault).collect::<Vec<_>>(),
     });
     for (name, count) in [
@@ -171,7 +180,12 @@ pub fn value(point: &Path, volume: &str, seen: &Seen) -> Value {
     ] {
         value[name] = rate(count as f64, over).into();
     }
-    for (name, now) in [("waiting", c.waiting), ("dirty_bytes", c.dirty_bytes), ("open_files", c.open_files)] {
+    for (name, now) in [
+        ("waiting", c.waiting),
+        ("dirty_bytes", c.dirty_bytes),
+        ("open_files", c.open_files),
+        ("disk_bytes", c.disk_bytes),
+    ] {
         value[name] = now.into();
     }
     value
@@ -208,11 +222,15 @@ mod tests {
         ] {
             assert!(text.lines().any(|l| l == line), "{line} is missing in\n{text}");
         }
-        assert!(!text.contains("write "), "{text}");
+        assert!(!text.contains("write ") && !text.contains("disk"), "{text}");
+        let disk = MountCounts { disk_hits: 3, disk_misses: 1, disk_bytes: 5 << 20, ..MountCounts::default() };
+        let seen = Seen { counts: disk, over: Duration::from_secs(2), faults: Vec::new() };
+        let text = super::text(Path::new("/mnt/home"), "home", &seen);
+        assert!(text.contains("\nfrom the disk cache: 75 % of other file data (it has 5.0 MiB)\n"), "{text}");
     }
 
     #[test]
     fn shares_are_of_all_questions() {
-        assert_eq!((from_memory(0, 0), from_memory(3, 1), from_memory(0, 5)), (None, Some(75), Some(0)));
+        assert_eq!((from_cache(0, 0), from_cache(3, 1), from_cache(0, 5)), (None, Some(75), Some(0)));
     }
 }

@@ -39,10 +39,10 @@ csi:
   sidecars:
     attacher: {extraArgs: ["--worker-threads=20"]}
 nodes: {credential: serviceAccount, priorityClassName: system-cluster-critical}
-fuse: {namespace: mounts, createNamespace: false, memory: 2Gi, memoryRequest: 32Mi, cpuRequest: 100m, generation: 7}
+fuse: {namespace: mounts, createNamespace: false, memory: 2Gi, memoryRequest: 32Mi, diskCache: 10Gi, cpuRequest: 100m, generation: 7}
 storageClasses:
   - name: fast
-    parameters: {store: aws, partitions: 8, replicas: 3, minReplicas: 2, inodes: 1000000, owner: "1000:1000", mode: "0770", memory: 4Gi}
+    parameters: {store: aws, partitions: 8, replicas: 3, minReplicas: 2, inodes: 1000000, owner: "1000:1000", mode: "0770", memory: 4Gi, diskCache: 100Gi}
     mountOptions: [cache_mib=1024, noexec]
     volumeBindingMode: WaitForFirstConsumer
     allowVolumeExpansion: false

@@ -635,6 +635,7 @@ reclaimPolicy: Delete
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: false
 parameters:
+  diskCache: "100Gi"
   inodes: "1000000"
   memory: "4Gi"
   minReplicas: "2"
@@ -1288,6 +1289,7 @@ spec:
             - --fuse-priority-class=fusefs-files-fuse
             - --fuse-memory=2Gi
             - --fuse-memory-request=32Mi
+            - --fuse-disk-cache=10Gi
             - --fuse-cpu-request=100m
             - --fuse-image-pull-secrets=registry
             - --forgotten-after=72

@@ -69,6 +69,9 @@ spec:
             - --fuse-priority-class={{ include "fusefs.fusePriorityClass" . }}
             - --fuse-memory={{ .Values.fuse.memory }}
             - --fuse-memory-request={{ .Values.fuse.memoryRequest }}
+            {{- with .Values.fuse.diskCache }}
+            - --fuse-disk-cache={{ . }}
+            {{- end }}
             - --fuse-cpu-request={{ .Values.fuse.cpuRequest }}
             {{- if .Values.imagePullSecrets }}
             {{- $secrets := list }}

@@ -4,6 +4,8 @@
 {{- with .region }}{{ $args = append $args (printf "--region=%s" .) }}{{ end }}
 {{- if or .existingSecret .accessKey }}{{ $args = append $args (printf "--credential=%s" .name) }}{{ end }}
 {{- if .virtualHosted }}{{ $args = append $args "--virtual-hosted" }}{{ end }}
+{{- with .role }}{{ $args = append $args (printf "--role=%s" .) }}{{ end }}
+{{- with .sts }}{{ $args = append $args (printf "--sts=%s" .) }}{{ end }}
 {{- $image := include "fusefs.image" $ }}
 {{- $content := cat $args $image (include "fusefs.masters" $) }}
 {{- with $.Values.tls.mode }}{{ $content = cat $content . (include "fusefs.tlsSecret" $) }}{{ end }}

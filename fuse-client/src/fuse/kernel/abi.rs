@@ -132,14 +132,30 @@ pub(crate) mod fopen {
     pub(crate) const KEEP_CACHE: u32 = 1 << 1;
 }
 
+/// FUSE_WRITE_CACHE
+pub(crate) const WRITE_CACHE: u32 = 1 << 0;
 /// FUSE_WRITE_KILL_SUIDGID
 pub(crate) const WRITE_KILL_SUIDGID: u32 = 1 << 2;
+/// FUSE_SETXATTR_ACL_KILL_SGID
+pub(crate) const SETXATTR_ACL_KILL_SGID: u32 = 1 << 0;
 /// FUSE_RELEASE_FLOCK_UNLOCK
 pub(crate) const RELEASE_FLOCK_UNLOCK: u32 = 1 << 1;
 /// FUSE_LK_FLOCK
 pub(crate) const LK_FLOCK: u32 = 1 << 0;
 /// Extension type of supplementary groups; smaller ones are security contexts.
 pub(crate) const EXT_GROUPS: u32 = 32;
+
+/// Commands of ioctl(2) that ask for the flags of an inode and set them, with the numbers of x86 and ARM.
+pub(crate) mod ioctl {
+    /// FS_IOC_GETFLAGS, with the size of a long and of an int.
+    pub(crate) const GET_FLAGS: [u32; 2] = [0x8008_6601, 0x8004_6601];
+    /// FS_IOC_SETFLAGS
+    pub(crate) const SET_FLAGS: [u32; 2] = [0x4008_6602, 0x4004_6602];
+    /// FS_IOC_FSGETXATTR: the flags with other numbers, and the project.
+    pub(crate) const GET_FSXATTR: u32 = 0x801c_581f;
+    /// FS_IOC_FSSETXATTR
+    pub(crate) const SET_FSXATTR: u32 = 0x401c_5820;
+}
 
 /// Codes of notifications, which travel as the `error` of a reply to request 0.
 pub(crate) mod notify {

@@ -138,6 +138,8 @@ pub struct WriteIn<'a> {
     pub flags: i32,
     /// The write must clear set-uid and set-gid: the writer may not keep them, and the kernel has not cleared them.
     pub kill_priv: bool,
+    /// The bytes were stored into a mapping of the file.
+    pub mapped: bool,
     /// Bytes.
     pub data: &'a [u8],
 }
@@ -176,6 +178,17 @@ pub struct CopyIn {
     pub len: u64,
     /// The answer has 64 bits.
     pub wide: bool,
+}
+
+/// Arguments of IOCTL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct IoctlIn<'a> {
+    /// What is asked for.
+    pub command: u32,
+    /// Bytes that the answer may have.
+    pub room: u32,
+    /// What the caller passes.
+    pub data: &'a [u8],
 }
 
 /// The inodes of a BATCH_FORGET.
@@ -256,6 +269,8 @@ pub enum Op<'a> {
         name: &'a [u8],
         value: &'a [u8],
         flags: i32,
+        /// The caller may not keep set-gid on an inode that gets an access control list.
+        kill_set_gid: bool,
     },
     Getxattr {
         name: &'a [u8],
@@ -303,7 +318,7 @@ pub enum Op<'a> {
     },
     Bmap,
     Destroy,
-    Ioctl,
+    Ioctl(IoctlIn<'a>),
     Poll {
         events: u32,
     },
@@ -444,12 +459,12 @@ fn streams(opcode: u32, mut f: Fields<'_>) -> Result<Op<'_>, MalformedRequest> {
         op::READDIR => Op::Readdir(read(f)?),
         op::READDIRPLUS => Op::Readdirplus(read(f)?),
         op::WRITE => {
-            let (fh, offset, size) = (f.u64()?, f.u64()?, f.u32()?);
-            let kill_priv = f.u32()? & abi::WRITE_KILL_SUIDGID != 0;
+            let (fh, offset, size, how) = (f.u64()?, f.u64()?, f.u32()?, f.u32()?);
+            let (kill_priv, mapped) = (how & abi::WRITE_KILL_SUIDGID != 0, how & abi::WRITE_CACHE != 0);
             f.skip(8)?;
             let flags = f.u32()? as i32;
             f.skip(4)?;
-            Op::Write(WriteIn { fh, offset, flags, kill_priv, data: f.take(size as usize)? })
+            Op::Write(WriteIn { fh, offset, flags, kill_priv, mapped, data: f.take(size as usize)? })
         }
         op::STATFS => Op::Statfs,
         op::RELEASE | op::RELEASEDIR => {
@@ -488,11 +503,10 @@ fn xattrs(opcode: u32, mut f: Fields<'_>, layout: Layout) -> Result<Op<'_>, Malf
     Ok(match opcode {
         op::SETXATTR => {
             let (size, flags) = (f.u32()?, f.u32()? as i32);
-            if layout.setxattr_ext {
-                f.skip(8)?;
-            }
+            let more = if layout.setxattr_ext { (f.u32()?, f.u32()?).0 } else { 0 };
             let name = f.name()?;
-            Op::Setxattr { name, value: f.take(size as usize)?, flags }
+            let kill_set_gid = more & abi::SETXATTR_ACL_KILL_SGID != 0;
+            Op::Setxattr { name, value: f.take(size as usize)?, flags, kill_set_gid }
         }
         op::GETXATTR => {
             let size = f.u32()?;
@@ -528,7 +542,13 @@ fn others(opcode: u32, mut f: Fields<'_>) -> Result<Op<'_>, MalformedRequest> {
         op::INTERRUPT => Op::Interrupt { unique: f.u64()? & !UNIQUE_RESEND },
         op::BMAP => Op::Bmap,
         op::DESTROY => Op::Destroy,
-        op::IOCTL => Op::Ioctl,
+        op::IOCTL => {
+            f.skip(8 + 4)?;
+            let command = f.u32()?;
+            f.skip(8)?;
+            let (size, room) = (f.u32()?, f.u32()?);
+            Op::Ioctl(IoctlIn { command, room, data: f.take(size as usize)? })
+        }
         op::POLL => {
             f.skip(8 + 8 + 4)?;
             Op::Poll { events: f.u32()? }

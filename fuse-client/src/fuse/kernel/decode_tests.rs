@@ -78,7 +78,7 @@ fn samples() -> Vec<(Vec<u8>, Op<'static>)> {
     let l = LockIn { fh: 1, owner: 2, start: 3, end: 4, kind: 1, pid: 9, flock: true };
     let c = CopyIn { from: 2, to_node: 3, to_fh: 4, to: 5, len: 6, wide: false };
     let set = SetattrIn { valid: 0x1ff, size: 10, atime: (-2, 1), mtime: (20, 2), mode: 0o644, uid: 5, gid: 6 };
-    let write = WriteIn { fh: 8, offset: 9, flags: 1, kill_priv: true, data: b"data" };
+    let write = WriteIn { fh: 8, offset: 9, flags: 1, kill_priv: true, mapped: true, data: b"data" };
     let write_in = b().u64(8).u64(9).u32(4).u32(5).u64(0).u32(1).u32(0).bytes(b"data");
     let init = b().u32(7).u32(45).u32(131072).u32(abi::init::INIT_EXT as u32).u32(3).bytes(&[0; 44]);
     vec![
@@ -114,8 +114,8 @@ fn samples() -> Vec<(Vec<u8>, Op<'static>)> {
         ),
         (b().u64(8).u32(1).u32(0).message(FSYNC), Op::Fsync { datasync: true }),
         (
-            b().u32(3).u32(1).u32(0).u32(0).name("user.x").bytes(b"abc").message(SETXATTR),
-            Op::Setxattr { name: b"user.x", value: b"abc", flags: 1 },
+            b().u32(3).u32(1).u32(abi::SETXATTR_ACL_KILL_SGID).u32(0).name("user.x").bytes(b"abc").message(SETXATTR),
+            Op::Setxattr { name: b"user.x", value: b"abc", flags: 1, kill_set_gid: true },
         ),
         (b().u32(9).u32(0).name("user.x").message(GETXATTR), Op::Getxattr { name: b"user.x", size: 9 }),
         (b().u32(9).u32(0).message(LISTXATTR), Op::Listxattr { size: 9 }),
@@ -137,7 +137,10 @@ fn samples() -> Vec<(Vec<u8>, Op<'static>)> {
         (b().u64(UNIQUE_RESEND | 8).message(INTERRUPT), Op::Interrupt { unique: 8 }),
         (b().u64(1).u32(512).u32(0).message(BMAP), Op::Bmap),
         (b().message(DESTROY), Op::Destroy),
-        (b().u64(8).u32(0).u32(1).u64(2).u32(0).u32(0).message(IOCTL), Op::Ioctl),
+        (
+            b().u64(8).u32(0).u32(1).u64(2).u32(2).u32(9).bytes(b"in").message(IOCTL),
+            Op::Ioctl(IoctlIn { command: 1, room: 9, data: b"in" }),
+        ),
         (b().u64(8).u64(1).u32(0).u32(5).message(POLL), Op::Poll { events: 5 }),
         (b().bytes(&[0; 40]).message(NOTIFY_REPLY), Op::NotifyReply),
         (
@@ -210,7 +213,7 @@ fn every_opcode_becomes_what_it_says() {
     let Op::BatchForget(inodes) = Message::parse(&forgets, LONG).unwrap().op else { panic!() };
     assert_eq!(inodes.iter().collect::<Vec<_>>(), [(5, 1), (6, 2)]);
     let short = b().u32(3).u32(1).name("user.x").bytes(b"abc").message(SETXATTR);
-    let want = Op::Setxattr { name: b"user.x", value: b"abc", flags: 1 };
+    let want = Op::Setxattr { name: b"user.x", value: b"abc", flags: 1, kill_set_gid: false };
     assert_eq!(Message::parse(&short, Layout::default()).unwrap().op, want);
 }
 

@@ -155,6 +155,17 @@ pub(crate) fn long_out(v: u64) -> Out {
     out
 }
 
+/// Reply to IOCTL: no error, then words for the caller, with zeroes up to its `room`.
+pub(crate) fn ioctl_out(words: &[u32], room: usize) -> Out {
+    let mut out = Out::default();
+    out.zeros(4 * 4);
+    for word in words {
+        out.u32(*word);
+    }
+    out.zeros(room.saturating_sub(words.len() * 4));
+    out
+}
+
 /// Every error that goes to the kernel passes here. ENOSYS would make the kernel switch the operation off until the
 /// unmount, so it is never sent (PROTOCOL 43).
 pub(crate) fn errno(e: FsError) -> i32 {
@@ -209,6 +220,9 @@ mod tests {
             (statfs_out(&FsStat::default()), 80),
             (word_out(1), 8),
             (long_out(1), 8),
+            (ioctl_out(&[], 0), 16),
+            (ioctl_out(&[1], 4), 20),
+            (ioctl_out(&[1, 0, 0, 2], 28), 44),
         ] {
             assert_eq!(out.body().len(), size);
         }

@@ -101,7 +101,7 @@ impl InitRecord {
 pub struct Negotiated {
     /// Layouts of requests.
     pub layout: Layout,
-    /// The kernel asks for access control lists before it checks permissions.
+    /// The kernel checks permissions by access control lists, for which it asks. It gives none to new inodes.
     pub posix_acl: bool,
     /// The kernel can send requests again.
     pub resend: bool,

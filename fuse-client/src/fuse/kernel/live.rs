@@ -1,16 +1,19 @@
-//! Answers other commands that ask what this mount is doing (`fusefs top`, `fusefs stats`, `fusefs trace`). No request
-//! of the kernel waits for them.
+//! Answers other commands that ask what this mount is doing (`fusefs top`, `fusefs stats`, `fusefs trace`), or to fetch
+//! files (`fusefs warm`). No request of the kernel waits for them.
 
 use super::paths::InodeNames;
 use super::server::KernelServer;
 use super::trace::{AnsweredRequest, TraceReader};
 use crate::{times::Times, vfs::Vfs};
+use fusefs_data_path::disk_cache::DiskStats;
 use fusefs_mount_host::{
     counts::MountCounts,
     dirs::client_socket,
-    live::{LiveQuestion, QUESTION_BYTES_MAX, TraceBatch, TracedCall},
+    live::{FileRange, LiveQuestion, QUESTION_BYTES_MAX, TraceBatch, TracedCall, WARM_RANGES_MAX, Warmed},
     sys,
 };
+use fusefs_types::{FsError, Ino};
+use futures::{StreamExt, stream};
 use nix::{poll::PollFlags, unistd::geteuid};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -32,6 +35,8 @@ const QUESTION_MS: u16 = 1_000;
 const TURN_MS: u16 = 50;
 /// Requests that are told in one turn.
 const TURN_MAX: usize = 1024;
+/// Files that are fetched at the same time for one command.
+const WARMED_AT_ONCE: usize = 8;
 
 /// Counts a mount; None = it has ended.
 pub(crate) type Counter = Arc<dyn Fn() -> Option<MountCounts> + Send + Sync>;
@@ -44,6 +49,8 @@ pub(super) fn counter(server: &Arc<KernelServer>, takeovers: u64) -> Counter {
         let vfs: Arc<Vfs> = vfs.upgrade()?;
         let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (metadata, data, store) = (vfs.stats(), vfs.data().read_stats(), vfs.store_times());
+        let disk =
+            |counter: fn(&DiskStats) -> &AtomicU64| vfs.data().disk_cache().map_or(0, |d| value(counter(d.stats())));
         Some(MountCounts {
             operations: stats.times.each_ref().map(Times::read),
             errors: stats.errors.each_ref().map(value),
@@ -59,6 +66,11 @@ pub(super) fn counter(server: &Arc<KernelServer>, takeovers: u64) -> Counter {
             metadata_misses: metadata.misses,
             data_hits: value(&data.hits),
             data_misses: value(&data.misses),
+            disk_hits: disk(|d| &d.hits),
+            disk_misses: disk(|d| &d.misses),
+            disk_evicted: disk(|d| &d.evicted),
+            disk_skipped: disk(|d| &d.skipped),
+            disk_bytes: vfs.data().disk_cache().map_or(0, |d| d.bytes()),
             waiting: waiting.len() as u64,
             dirty_bytes: vfs.data().dirty_bytes(),
             open_files: metadata.open as u64,
@@ -149,7 +161,18 @@ impl Answering {
                 tracer.leave(&reader);
                 told
             }
-            None => Err(io::ErrorKind::InvalidData.into()),
+            Some(LiveQuestion::Warm(ranges)) if ranges.len() <= WARM_RANGES_MAX => {
+                let Some(server) = self.server.upgrade() else { return Ok(()) };
+                let warmed = server.runtime.block_on(async {
+                    tokio::select! {
+                        biased;
+                        () = server.ended.cancelled() => None,
+                        warmed = warm(&server.vfs, ranges) => Some(warmed),
+                    }
+                });
+                warmed.map_or(Ok(()), |warmed| sys::send(fd.as_fd(), &warmed.encode(), &[]))
+            }
+            _ => Err(io::ErrorKind::InvalidData.into()),
         }
     }
 
@@ -187,6 +210,29 @@ impl Answering {
             }
         }
     }
+}
+
+/// Fetches files into the disk cache, past the memory.
+async fn warm(vfs: &Vfs, ranges: Vec<FileRange>) -> Warmed {
+    let Some(disk) = vfs.data().disk_cache() else {
+        return Warmed { trouble: "the mount has none; mount with --cache-dir".into(), ..Warmed::default() };
+    };
+    disk.settled().await; // at the start of the client: what is there already need not come again
+    if let Some(trouble) = disk.trouble() {
+        return Warmed { trouble, ..Warmed::default() };
+    }
+    let fetch = |range: FileRange| vfs.data().warm(Ino(range.ino), range.bytes);
+    let mut all = stream::iter(ranges).map(fetch).buffer_unordered(WARMED_AT_ONCE);
+    let mut warmed = Warmed::default();
+    while let Some(done) = all.next().await {
+        match done {
+            Ok(fetched) => warmed.fetched += fetched,
+            Err(FsError::NotFound | FsError::Stale) => {} // deleted meanwhile
+            Err(_) => warmed.failed += 1,
+        }
+    }
+    (warmed.capacity, warmed.trouble) = (disk.capacity(), disk.trouble().unwrap_or_default());
+    warmed
 }
 
 /// Only the user who mounted, and root, may ask.

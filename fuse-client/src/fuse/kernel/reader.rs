@@ -3,7 +3,7 @@
 
 use super::abi::op;
 use super::buffers::Pinned;
-use super::decode::{Header, LockIn, Message, Op};
+use super::decode::{Header, LockIn, Message, Op, WriteIn};
 use super::dispatch;
 use super::reply::KernelReply;
 use super::run::Job;
@@ -138,7 +138,13 @@ pub(super) fn admit<'a>(
         free(&mut held);
         return None;
     }
-    let rq = Arc::new(head(&message, again));
+    let mut rq = head(&message, again);
+    rq.thread = if server.foreign_pids { 0 } else { rq.pid };
+    let rq = Arc::new(rq);
+    if let Op::Write(write) = &message.op {
+        let (ino, len) = (server.root.ino(header.node), write.data.len() as u64);
+        server.vfs.write_came(&rq, ino, write.offset, len, write.flags);
+    }
     if !header.only_asks() {
         server.vfs.register(&rq);
     }
@@ -157,8 +163,16 @@ fn head(message: &Message<'_>, again: bool) -> Request {
     rq.resent = h.resent() || again;
     rq.pid = h.pid;
     rq.gids.clone_from(&message.gids);
-    if matches!(message.op, Op::Write(w) if w.kill_priv) {
-        rq.kill_privileges();
+    if matches!(message.op, Op::Write(WriteIn { mapped: true, .. })) {
+        rq.set_mapped();
+    }
+    match message.op {
+        Op::Write(WriteIn { kill_priv: true, .. }) | Op::Setxattr { kill_set_gid: true, .. } => rq.kill_privileges(),
+        Op::Create { mode, umask, .. }
+        | Op::Mkdir { mode, umask, .. }
+        | Op::Mknod { mode, umask, .. }
+        | Op::Tmpfile { mode, umask, .. } => rq.masked = (mode & umask & 0o777) as u16,
+        _ => {}
     }
     rq.lock = match message.op {
         Op::Getlk(l) | Op::Setlk { lock: l, .. } => owner(&l),

@@ -26,6 +26,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+/// Number of the first request of a connection, as the kernel counts (`FUSE_REQ_ID_STEP`).
+const INIT_UNIQUE: u64 = 2;
+
 /// Threads that read requests, unless configured otherwise. They also send the answers from memory, so a second one
 /// puts a second CPU to use; more help only on larger machines.
 const READERS: usize = 2;
@@ -96,6 +99,9 @@ pub fn serve(
     settings: ServeSettings,
 ) -> io::Result<Serving> {
     let negotiated = init.open()?;
+    if !negotiated.posix_acl {
+        vfs.refuse_acls();
+    }
     let stats = Arc::new(ServeStats::default());
     let (ended, abandoned) = (AtomicBool::new(false), AtomicBool::new(false));
     let link = Arc::new(KernelLink { device: File::from(fd), stats, tracer: Arc::default(), ended, abandoned });
@@ -125,9 +131,10 @@ pub fn serve(
         readers_left: AtomicUsize::new(readers),
         ended: CancellationToken::new(),
     });
-    if by_resend {
-        // Before the first read: what this process reads must not be asked for again.
-        server.link.write(&resend())?;
+    // Before the first read: what this process reads must not be asked for again.
+    if by_resend && server.link.write(&resend()).is_err() {
+        // Newer kernels take this only after the answer to INIT. So an earlier process died before it gave that.
+        server.link.write(&server.negotiated.reply(INIT_UNIQUE))?;
     }
     if resumed {
         server.serve_again()?;

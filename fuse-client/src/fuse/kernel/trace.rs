@@ -246,7 +246,7 @@ mod tests {
     async fn a_slow_reader_learns_how_many_it_has_lost_and_where() {
         let tracer = Tracer::default();
         let reader = tracer.join(TraceFilter::default());
-        let write = WriteIn { fh: 1, offset: 4096, flags: 0, kill_priv: false, data: &[0; 10] };
+        let write = WriteIn { fh: 1, offset: 4096, flags: 0, kill_priv: false, mapped: false, data: &[0; 10] };
         let write = message(op::WRITE, Op::Write(write));
         (0..KEPT_MAX + 100).for_each(|_| end(&tracer, &write, 1, 0));
         let (first, lost) = reader.take(KEPT_MAX - 1);

@@ -72,6 +72,8 @@ impl ClusterState {
             ClusterCommand::SetZone((node, zone)) => self.set_zone(*node, zone),
             ClusterCommand::AddToken(token) => self.add_token(token),
             ClusterCommand::RevokeToken(id) => self.revoke_token(*id),
+            ClusterCommand::SetTrash((volume, seconds)) => self.set_trash(*volume, *seconds),
+            ClusterCommand::SetSts((store, sts)) => self.set_sts(*store, sts.as_ref()),
         }
     }
 

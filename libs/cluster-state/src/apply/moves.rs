@@ -15,6 +15,9 @@ use fusefs_types::{
 
 impl ClusterState {
     pub(super) fn set_level(&mut self, level: u32) -> Applied {
+        if self.level < level::VOLUME_KEYS && level >= level::VOLUME_KEYS {
+            self.prefixes_from = VolumeId(self.next_volume); // the objects of earlier volumes stay where they are
+        }
         self.level = self.level.max(level);
         Ok(ClusterOutcome::Ok)
     }

@@ -3,7 +3,7 @@
 use crate::{ClusterState, command::*, valid};
 use fusefs_types::{
     FsError, StoreId,
-    cluster::{ProbeCheck, StoreRecord, VolumeState},
+    cluster::{ProbeCheck, StoreRecord, StoreSts, VolumeState},
 };
 
 /// Whether two records describe the same store; number and probe do not count.
@@ -69,6 +69,7 @@ impl ClusterState {
         }
         self.sweeps.retain(|_, s| s.store != c.store);
         self.stores.remove(&c.store);
+        self.sts.remove(&c.store);
         if self.default_store == c.store {
             self.default_store = StoreId(0);
         }
@@ -91,5 +92,21 @@ impl ClusterState {
             }
             None => reject(FsError::NotFound, format!("no store number {store}")),
         }
+    }
+
+    pub(super) fn set_sts(&mut self, store: StoreId, sts: Option<&StoreSts>) -> Applied {
+        if store.0 == 0 || store.0 >= self.next_store {
+            return reject(FsError::NotFound, format!("no store number {store}"));
+        }
+        match sts {
+            Some(sts) => {
+                valid::sts(sts)?;
+                self.sts.insert(store, sts.clone());
+            }
+            None => {
+                self.sts.remove(&store);
+            }
+        }
+        Ok(ClusterOutcome::Ok)
     }
 }

@@ -4,7 +4,9 @@ use crate::{ClusterState, command::*, record::*, valid};
 use fusefs_types::{
     FsError, Ino, KeyRange, NodeId, PartitionId, ReplicaId, VolumeId,
     cluster::{VolumeSpec, VolumeState},
-    limits, units,
+    limits,
+    trash::{TRASH_LABEL, TRASH_SET_LABEL},
+    units,
 };
 use std::collections::BTreeSet;
 
@@ -24,6 +26,7 @@ impl ClusterState {
         let Some(v) = self.live_volume(&spec.name) else { return Ok(None) };
         let sorted = |s: &VolumeSpec| {
             let mut s = s.clone();
+            s.labels.retain(|(key, _)| key != TRASH_SET_LABEL);
             s.labels.sort();
             s
         };
@@ -163,6 +166,16 @@ impl ClusterState {
         Ok(ClusterOutcome::Volume(id))
     }
 
+    pub(super) fn set_trash(&mut self, volume: VolumeId, seconds: u64) -> Applied {
+        let Some(v) = self.volumes.get_mut(&volume).filter(|v| v.state != VolumeState::Deleting) else {
+            return reject(FsError::NotFound, format!("no volume number {volume}"));
+        };
+        v.spec.labels.retain(|(key, _)| key != TRASH_SET_LABEL);
+        v.spec.labels.push((TRASH_SET_LABEL.to_owned(), seconds.to_string()));
+        v.generation += 1; // partitions refuse an older order that comes late
+        Ok(ClusterOutcome::Ok)
+    }
+
     pub(super) fn delete_volume(&mut self, c: &DeleteVolume) -> Applied {
         let Some(id) = self.live_volume(&c.name).map(|v| v.id) else {
             return reject(FsError::NotFound, no_volume(&c.name));
@@ -272,6 +285,11 @@ fn differences(old: &VolumeSpec, new: &VolumeSpec) -> String {
     differ("replicas", old.replicas.to_string(), new.replicas.to_string());
     let root = |s: &VolumeSpec| s.root().map_or_else(|_| "unknown".to_owned(), |r| r.to_string());
     differ("owner and mode", root(old), root(new));
+    let trash = |s: &VolumeSpec| {
+        let label = s.labels.iter().find(|(key, _)| key == TRASH_LABEL);
+        label.map_or_else(|| "off".to_owned(), |(_, seconds)| format!("{seconds} s"))
+    };
+    differ("trash", trash(old), trash(new));
     if words.is_empty() {
         words.push("other labels".into());
     }

@@ -55,6 +55,8 @@ enum Gen {
     Zone(Index, usize),
     Token { id: u64, role: usize, volume: Index, life_s: u64 },
     Revoke(u64),
+    Trash(Index, u64),
+    Sts(Index, bool),
 }
 
 fn gen_command() -> impl Strategy<Value = Gen> {
@@ -107,6 +109,8 @@ fn gen_command() -> impl Strategy<Value = Gen> {
         1 => (0..9u64, 0..5usize, ix(), 0..3u64)
             .prop_map(|(id, role, volume, life_s)| Gen::Token { id, role, volume, life_s }),
         1 => (0..9u64).prop_map(Gen::Revoke),
+        1 => (ix(), 0..3u64).prop_map(|(v, seconds)| Gen::Trash(v, seconds)),
+        1 => (ix(), any::<bool>()).prop_map(|(i, on)| Gen::Sts(i, on)),
     ]
 }
 
@@ -327,6 +331,11 @@ fn commands(s: &ClusterState, g: &Gen, at_ns: u64) -> Vec<ClusterCommand> {
             ClusterCommand::AddToken(AccessRecord { claim, note, signer, made_s, revoked: false })
         }
         Gen::Revoke(id) => ClusterCommand::RevokeToken(*id),
+        Gen::Trash(v, seconds) => ClusterCommand::SetTrash((volume(v), *seconds)),
+        Gen::Sts(i, on) => {
+            let sts = on.then(|| StoreSts { endpoint: String::new(), role: "r".into() });
+            ClusterCommand::SetSts((pick(s.stores().map(|x| x.id), i), sts))
+        }
     }]
 }
 
@@ -393,6 +402,7 @@ fn check_moves(s: &ClusterState) {
     assert!(s.level() > 1 || s.moves().next().is_none());
     assert!(s.level() > 2 || s.nodes().all(|n| s.zone(n.id).is_empty()));
     assert!(s.level() > 4 || s.tokens().next().is_none());
+    assert!(s.level() > 5 || s.stores().all(|x| s.sts(x.id).is_none()));
 }
 
 /// A volume for one node is with one node, one node writes where one may, and a publication that is being withdrawn
@@ -486,6 +496,12 @@ fn check_step(
         assert!(!idle || old.ending.is_some() == new.ending.is_some(), "a mounted volume was deleted");
         let grown = new.attached.len() > old.attached.len();
         assert!(!grown || old.ending.is_none(), "attached after its end");
+    }
+    if let (ClusterCommand::SetTrash((volume, seconds)), Ok(_)) = (command, applied) {
+        let labels = &after.volume(*volume).unwrap().spec.labels;
+        assert_eq!(fusefs_types::trash::kept_seconds(labels), Some(*seconds));
+        let generation = |s: &ClusterState| s.volume(*volume).unwrap().generation;
+        assert!(generation(after) > generation(before), "partitions cannot tell an older order from it");
     }
     if let (ClusterCommand::CreateVolume(c), Ok(ClusterOutcome::Volume(id))) = (command, applied) {
         let mut again = after.clone();
@@ -583,8 +599,8 @@ proptest! {
 fn newer_snapshots_ask_for_an_upgrade() {
     let mut bytes = Vec::new();
     ClusterState::new().write_to(&mut bytes).unwrap();
-    bytes[4] = 7;
-    assert!(matches!(ClusterState::read_from(&mut &bytes[..]), Err(SnapshotError::UpgradeNeeded(7))));
+    bytes[4] = 8;
+    assert!(matches!(ClusterState::read_from(&mut &bytes[..]), Err(SnapshotError::UpgradeNeeded(8))));
 }
 
 /// The format on disk: a change of these numbers is a new version, not an edit.

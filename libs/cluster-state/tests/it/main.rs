@@ -11,3 +11,4 @@ mod recover;
 mod spread;
 mod steps;
 mod tokens;
+mod volume_keys;

@@ -42,6 +42,11 @@ impl Journal {
         ring
     }
 
+    /// Returns when no other thread waits for the disk.
+    pub(super) fn wait_for_disk(&self) {
+        drop(self.ring());
+    }
+
     /// Notes that a thread had to wait for the disk.
     pub(crate) fn beware(&self) {
         self.calls.caution.store(CAUTION, Ordering::Relaxed);
@@ -67,6 +72,18 @@ impl Journal {
     /// Whether the disk was slow a moment ago. A thread that must not wait for it leaves its write to the runtime.
     pub(crate) fn is_slow(&self) -> bool {
         self.calls.caution.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether the caller must leave a write to a task of the runtime: the disk was slow a moment ago, and this thread
+    /// may be one that reads the kernel's requests. Each refusal counts as a write, so that a caller gets on that has
+    /// no task to leave it to.
+    pub(super) fn refuses_reader(&self) -> bool {
+        if tokio::task::try_id().is_some() {
+            return false;
+        }
+        let left = self.calls.caution.load(Ordering::Relaxed);
+        self.calls.caution.store(left.saturating_sub(1), Ordering::Relaxed);
+        left > 0
     }
 
     /// As [`Journal::is_slow`], and looks whether another thread waits for the disk now.

@@ -7,13 +7,23 @@ use bytes::Bytes;
 use fusefs_types::{
     ClusterId, Extent, FsError, Hlc, Ino, ObjectId, SessionId, Source, Time, VolumeId,
     ids::{Incarnation, MountId},
-    ops::{CommitFile, Piece},
+    ops::{CommitFile, Piece, Replaced, SetOnCommit},
 };
 
 /// First bytes of the first file.
 pub const MAGIC: [u8; 8] = *b"FUSEFSJ1";
-/// Version of headers and records; a journal of another version is refused.
-pub const VERSION: u16 = 1;
+/// Newest version that this program reads; a journal of a newer one is refused.
+pub const VERSION: u16 = 4;
+/// Version of a journal that all programs read.
+const FIRST_VERSION: u16 = 1;
+/// From this version on there may be appends.
+const WITH_APPENDS: u16 = 2;
+/// From this version on there may be attributes.
+const WITH_ATTRIBUTES: u16 = 3;
+/// From this version on there may be answered operations.
+const WITH_ANSWERS: u16 = 4;
+/// Version of the heads of segments.
+const SEGMENT_VERSION: u32 = 1;
 /// Records start here in every file.
 pub const DATA_START: u64 = 4096;
 /// Records start at multiples of this.
@@ -37,6 +47,8 @@ const FLAG_MTIME: u8 = 1;
 const FLAG_KILL_PRIV: u8 = 2;
 /// Done: the partition applied nothing, so what the intent covers is still to be committed.
 const FLAG_REFUSED: u8 = 4;
+/// Write, Intent: the bytes go to the end of the file.
+const FLAG_APPEND: u8 = 8;
 
 /// Whose a journal is, and how far it has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,6 +75,9 @@ pub struct JournalHeader {
     pub void: u64,
     /// Volume of its data, see [`volume_mark`]; 0 = written by a version that did not say.
     pub volume: u64,
+    /// Version of the format that knows all that is or was in it, 0 = each does. An earlier program must refuse the
+    /// journal: it would write appends to where the end of the file once was, and take other records for damage.
+    pub needs: u16,
 }
 
 /// Names a volume of a cluster in a journal's header: FNV-1a over both ids, little-endian, never 0. The sessions tell
@@ -77,7 +92,8 @@ impl JournalHeader {
     pub fn encode(&self) -> [u8; HEADER] {
         let mut out = [0; HEADER];
         let mut w = Writer(&mut out, 0);
-        w.put(&MAGIC).put(&VERSION.to_le_bytes()).put(&[0; 6]).u64(self.generation);
+        let version = self.needs.max(FIRST_VERSION);
+        w.put(&MAGIC).put(&version.to_le_bytes()).put(&[0; 6]).u64(self.generation);
         w.put(&self.boot.to_le_bytes()).put(&self.mount.0.to_le_bytes()).put(&self.session.0.to_le_bytes());
         w.u64(self.attach).u32(self.incarnation.0).u32(self.files).u64(self.file_bytes).u64(self.tail).u64(self.void);
         w.u64(self.volume);
@@ -92,7 +108,7 @@ impl JournalHeader {
             return None;
         }
         let version = r.u16()?;
-        if version != VERSION {
+        if !(FIRST_VERSION..=VERSION).contains(&version) {
             return Some(Err(version));
         }
         if crc32c::crc32c(&bytes[..HEADER - 4]).to_le_bytes() != bytes[HEADER - 4..HEADER] {
@@ -111,6 +127,7 @@ impl JournalHeader {
             tail: r.u64()?,
             void: r.u64()?,
             volume: r.u64()?,
+            needs: if version > FIRST_VERSION { version } else { 0 },
         }))
     }
 }
@@ -131,7 +148,7 @@ impl SegmentHeader {
     pub fn encode(&self, mount: MountId) -> [u8; SEGMENT_HEADER] {
         let mut out = [0; SEGMENT_HEADER];
         let mut w = Writer(&mut out, 0);
-        w.u32(SEGMENT_MAGIC).u32(u32::from(VERSION)).u64(self.seq).u64(self.first).u64(self.before);
+        w.u32(SEGMENT_MAGIC).u32(SEGMENT_VERSION).u64(self.seq).u64(self.first).u64(self.before);
         let crc = crc32c::crc32c_append(mount_seed(mount), &out[..SEGMENT_HEADER - 4]);
         out[SEGMENT_HEADER - 4..].copy_from_slice(&crc.to_le_bytes());
         out
@@ -140,7 +157,7 @@ impl SegmentHeader {
     pub fn decode(bytes: &[u8], mount: MountId) -> Option<SegmentHeader> {
         let body = bytes.get(..SEGMENT_HEADER - 4)?;
         let mut r = RecordReader(body);
-        if r.u32()? != SEGMENT_MAGIC || r.u32()? != u32::from(VERSION) {
+        if r.u32()? != SEGMENT_MAGIC || r.u32()? != SEGMENT_VERSION {
             return None;
         }
         let crc = crc32c::crc32c_append(mount_seed(mount), body);
@@ -168,6 +185,8 @@ pub enum RecordKind {
         mtime: Option<Time>,
         /// Clear set-uid/set-gid.
         kill_priv: bool,
+        /// The bytes go to the end of the file; `offset` is where the client took it to be.
+        append: bool,
     },
     /// A truncation to `size` succeeded. Every older record of the inode is settled.
     Barrier { size: u64, trunc_seq: u64 },
@@ -181,6 +200,8 @@ pub enum RecordKind {
         covers: u64,
         /// Number of the kernel request that waits for it, 0 without one.
         unique: u64,
+        /// Its bytes go to the end of the file.
+        append: bool,
     },
     /// A commit has its answer. Unless it was refused, what it covers is settled.
     Done {
@@ -193,6 +214,28 @@ pub enum RecordKind {
     },
     /// The inode is gone: every older record of it is settled.
     Lost,
+    /// Attributes that were set behind older writes of the inode, which are the payload.
+    Attributes {
+        /// Number of the kernel request.
+        unique: u64,
+    },
+    /// An operation that the client has answered under a delegation, which is the payload. Only
+    /// [`RecordKind::Released`] settles it.
+    Answer,
+    /// The answered operations whose numbers are the payload are not needed any more.
+    Released,
+}
+
+impl RecordKind {
+    /// Version of a journal with such a record, 0 = each may have it.
+    pub(super) fn needs(&self) -> u16 {
+        match self {
+            RecordKind::Write { append: true, .. } | RecordKind::Intent { append: true, .. } => WITH_APPENDS,
+            RecordKind::Attributes { .. } => WITH_ATTRIBUTES,
+            RecordKind::Answer | RecordKind::Released => WITH_ANSWERS,
+            _ => 0,
+        }
+    }
 }
 
 /// The words of a record's header that mean something else for each kind. Those that a kind does not use are 0.
@@ -212,9 +255,9 @@ impl From<RecordKind> for KindWords {
     fn from(kind: RecordKind) -> KindWords {
         let flag = |on: bool, f: u8| if on { f } else { 0 };
         match kind {
-            RecordKind::Write { offset, unique, trunc_seq, known, mtime, kill_priv } => KindWords {
+            RecordKind::Write { offset, unique, trunc_seq, known, mtime, kill_priv, append } => KindWords {
                 tag: 1,
-                flags: flag(mtime.is_some(), FLAG_MTIME) | flag(kill_priv, FLAG_KILL_PRIV),
+                flags: flag(mtime.is_some(), FLAG_MTIME) | flag(kill_priv, FLAG_KILL_PRIV) | flag(append, FLAG_APPEND),
                 at: offset,
                 unique,
                 trunc_seq,
@@ -226,8 +269,9 @@ impl From<RecordKind> for KindWords {
                 KindWords { tag: 2, at: size, trunc_seq, ..KindWords::default() }
             }
             RecordKind::ExplicitMtime => KindWords { tag: 3, ..KindWords::default() },
-            RecordKind::Intent { number, covers, unique } => {
-                KindWords { tag: 4, at: covers, unique, number, ..KindWords::default() }
+            RecordKind::Intent { number, covers, unique, append } => {
+                let flags = flag(append, FLAG_APPEND);
+                KindWords { tag: 4, flags, at: covers, unique, number, ..KindWords::default() }
             }
             RecordKind::Done { number, covers, unique, answer } => KindWords {
                 tag: 5,
@@ -240,6 +284,9 @@ impl From<RecordKind> for KindWords {
                 refused: answer.err().map_or(0, |e| u32::from(e.code())),
             },
             RecordKind::Lost => KindWords { tag: 6, ..KindWords::default() },
+            RecordKind::Attributes { unique } => KindWords { tag: 7, unique, ..KindWords::default() },
+            RecordKind::Answer => KindWords { tag: 8, ..KindWords::default() },
+            RecordKind::Released => KindWords { tag: 9, ..KindWords::default() },
         }
     }
 }
@@ -256,16 +303,20 @@ impl KindWords {
                 known: Hlc(number),
                 mtime: (flags & FLAG_MTIME != 0).then_some(Time(self.mtime as i64)),
                 kill_priv: flags & FLAG_KILL_PRIV != 0,
+                append: flags & FLAG_APPEND != 0,
             },
             2 => RecordKind::Barrier { size: at, trunc_seq },
             3 => RecordKind::ExplicitMtime,
-            4 => RecordKind::Intent { number, covers: at, unique },
+            4 => RecordKind::Intent { number, covers: at, unique, append: flags & FLAG_APPEND != 0 },
             5 => {
                 let refused = flags & FLAG_REFUSED != 0;
                 let answer = if refused { Err(FsError::from_code(self.refused as u16)) } else { Ok(Hlc(trunc_seq)) };
                 RecordKind::Done { number, covers: at, unique, answer }
             }
             6 => RecordKind::Lost,
+            7 => RecordKind::Attributes { unique },
+            8 => RecordKind::Answer,
+            9 => RecordKind::Released,
             _ => return None,
         })
     }
@@ -425,7 +476,57 @@ pub fn encode_commit(f: &CommitFile) -> Vec<u8> {
             Piece::Hole { .. } => {}
         }
     }
+    if let Some(set) = &f.set {
+        out.extend(encode_set(set));
+    }
     out
+}
+
+/// Payload of a record of attributes, and the end of an intent that has such.
+pub fn encode_set(s: &SetOnCommit) -> Vec<u8> {
+    let mut out = Vec::with_capacity(45);
+    out.extend(s.told.0.to_le_bytes());
+    let given = [s.mode.is_some(), s.uid.is_some(), s.gid.is_some(), s.atime.is_some(), s.mtime.is_some()];
+    out.push(given.iter().enumerate().fold(0, |bits, (i, on)| bits | u8::from(*on) << i));
+    let mode = s.mode.unwrap_or_default();
+    out.extend(mode.from.to_le_bytes());
+    out.extend(mode.to.to_le_bytes());
+    for id in [s.uid, s.gid].map(Option::unwrap_or_default) {
+        out.extend(id.from.to_le_bytes());
+        out.extend(id.to.to_le_bytes());
+    }
+    out.extend(s.atime.unwrap_or_default().0.to_le_bytes());
+    out.extend(s.mtime.unwrap_or_default().0.to_le_bytes());
+    out
+}
+
+/// Inverse of [`encode_set`]. None = damage.
+pub fn decode_set(payload: &[u8]) -> Option<SetOnCommit> {
+    let mut r = RecordReader(payload);
+    let (told, given) = (Time(r.u64()? as i64), r.u8()?);
+    let mode = Replaced { from: r.u16()?, to: r.u16()? };
+    let (uid, gid) = (Replaced { from: r.u32()?, to: r.u32()? }, Replaced { from: r.u32()?, to: r.u32()? });
+    let (atime, mtime) = (Time(r.u64()? as i64), Time(r.u64()? as i64));
+    let is = |bit: u8| given >> bit & 1 == 1;
+    r.0.is_empty().then_some(SetOnCommit {
+        told,
+        mode: is(0).then_some(mode),
+        uid: is(1).then_some(uid),
+        gid: is(2).then_some(gid),
+        atime: is(3).then_some(atime),
+        mtime: is(4).then_some(mtime),
+    })
+}
+
+/// Payload of a record of released operations: the numbers of their records.
+pub(super) fn encode_released(numbers: &[u64]) -> Vec<u8> {
+    numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
+}
+
+/// Inverse of [`encode_released`].
+pub(super) fn decode_released(payload: &[u8]) -> Vec<u64> {
+    let mut r = RecordReader(payload);
+    std::iter::from_fn(|| r.u64()).collect()
 }
 
 fn encode_source(source: &Source, out: &mut Vec<u8>) {
@@ -465,7 +566,8 @@ pub fn decode_commit(payload: &Bytes) -> Option<CommitFile> {
         });
     }
     let mtime = has_mtime.then_some(mtime);
-    r.0.is_empty().then_some(CommitFile { ino, trunc_seq, pieces, mtime, grow_to, kill_priv })
+    let set = if r.0.is_empty() { None } else { Some(decode_set(r.0)?) };
+    Some(CommitFile { ino, trunc_seq, pieces, mtime, grow_to, kill_priv, set })
 }
 
 fn decode_source(r: &mut RecordReader<'_>) -> Option<Source> {
@@ -489,16 +591,23 @@ mod tests {
     fn golden_records() {
         let (known, mtime) = (Hlc(9), Some(Time(-1)));
         let (number, covers, unique) = (11, 6, 8);
-        let write = RecordKind::Write { offset: 4096, unique, trunc_seq: 2, known, mtime, kill_priv: true };
+        let write =
+            |append| RecordKind::Write { offset: 4096, unique, trunc_seq: 2, known, mtime, kill_priv: true, append };
+        let intent = |append| RecordKind::Intent { number, covers, unique, append };
         let refused = Err(FsError::NoSpace);
         for (kind, len, crc, sum) in [
-            (write, 5, 0x1122_3344, 0xabef_f94c),
+            (write(false), 5, 0x1122_3344, 0xabef_f94c),
+            (write(true), 5, 0x1122_3344, 0x7848_cb04),
             (RecordKind::Barrier { size: 100, trunc_seq: 3 }, 0, 0, 0x661d_b1e5),
             (RecordKind::ExplicitMtime, 0, 0, 0x6faf_3227),
-            (RecordKind::Intent { number, covers, unique }, 0, 0, 0xc0e6_8186),
+            (intent(false), 0, 0, 0xc0e6_8186),
+            (intent(true), 0, 0, 0x1341_b3ce),
             (RecordKind::Done { number, covers, unique, answer: Ok(Hlc(12)) }, 0, 0, 0x784a_06b7),
             (RecordKind::Done { number, covers, unique, answer: refused }, 0, 0, 0xf4e4_491c),
             (RecordKind::Lost, 0, 0, 0xb132_4ae9),
+            (RecordKind::Attributes { unique }, 45, 0x1122_3344, 0x731e_962d),
+            (RecordKind::Answer, 5, 0x1122_3344, 0xe305_ff34),
+            (RecordKind::Released, 16, 0x1122_3344, 0x72d5_cc34),
         ] {
             let record = Record { len, crc, lsn: 7, ..Record::new(Ino(42), kind) };
             let bytes = record.encode(MountId(0xabcd), 3, 4096);
@@ -506,5 +615,65 @@ mod tests {
             assert_eq!(Record::decode(&bytes, MountId(0xabcd), 3, 4096), Some(record));
             assert_eq!(Record::decode(&bytes, MountId(0xabcd), 3, 4112), None, "elsewhere");
         }
+    }
+
+    /// These bytes are the format, too.
+    #[test]
+    fn golden_attributes() {
+        let all = SetOnCommit {
+            told: Time(1),
+            mode: Some(Replaced { from: 0o600, to: 0o644 }),
+            uid: Some(Replaced { from: 0, to: 2 }),
+            gid: Some(Replaced { from: 3, to: 4 }),
+            atime: Some(Time(-1)),
+            mtime: Some(Time(5)),
+        };
+        let bytes = [
+            &[1, 0, 0, 0, 0, 0, 0, 0, 0b1_1111, 0x80, 1, 0xa4, 1][..],
+            &[0, 0, 0, 0, 2, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0],
+            &[0xff; 8],
+            &[5, 0, 0, 0, 0, 0, 0, 0],
+        ]
+        .concat();
+        assert_eq!(encode_set(&all), bytes);
+        let some = SetOnCommit { told: Time(6), gid: Some(Replaced::default()), ..SetOnCommit::default() };
+        for set in [all, some, SetOnCommit::default()] {
+            let bytes = encode_set(&set);
+            assert_eq!(decode_set(&bytes), Some(set));
+            assert_eq!((decode_set(&bytes[1..]), decode_set(&[&bytes[..], &[0]].concat())), (None, None), "damage");
+            let pieces = vec![Piece::Hole { offset: 1, len: 2 }];
+            let file =
+                CommitFile { ino: Ino(2), trunc_seq: 0, pieces, mtime: None, grow_to: 3, kill_priv: false, set: None };
+            let with = CommitFile { set: Some(set), ..file.clone() };
+            for file in [file, with] {
+                assert_eq!(decode_commit(&encode_commit(&file).into()), Some(file));
+            }
+        }
+    }
+
+    /// A client of an earlier version looks at the version first, whatever else is in the header.
+    #[test]
+    fn earlier_programs_refuse_a_journal_with_what_they_do_not_know_and_no_other() {
+        let append = RecordKind::Intent { number: 1, covers: 1, unique: 0, append: true };
+        let attributes = RecordKind::Attributes { unique: 2 };
+        let kinds =
+            [(RecordKind::Lost, 1), (append, 2), (attributes, 3), (RecordKind::Answer, 4), (RecordKind::Released, 4)];
+        for (needs, version) in kinds.map(|(kind, version)| (kind.needs(), version)) {
+            let header = JournalHeader { generation: 3, files: 8, needs, ..JournalHeader::default() };
+            let bytes = header.encode();
+            assert_eq!(u16::from_le_bytes([bytes[8], bytes[9]]), version);
+            assert_eq!(JournalHeader::decode(&bytes), Some(Ok(header)));
+        }
+        let mut newer = JournalHeader::default().encode();
+        newer[8] = 5;
+        assert_eq!(JournalHeader::decode(&newer), Some(Err(5)));
+    }
+
+    /// These bytes are the format, too.
+    #[test]
+    fn golden_released_operations() {
+        let bytes = [1, 2, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(encode_released(&[0x201, 9]), bytes);
+        assert_eq!(decode_released(&bytes), [0x201, 9]);
     }
 }

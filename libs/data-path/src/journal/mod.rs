@@ -8,8 +8,10 @@
 //!
 //! - `format`: bytes of headers and records, pure; `storage`: the files behind a trait.
 //! - `ring`: appending, space, copies of what pins an old segment; `disk`: what a slow disk may and may not hold up.
+//! - `answers`: operations that the client has answered in the place of a partition.
 //! - `scan`: reading a journal back; `tools`: create, list, export, discard, park.
 
+mod answers;
 mod disk;
 mod format;
 mod ring;
@@ -17,10 +19,12 @@ mod scan;
 mod storage;
 mod tools;
 
+pub use answers::{AnswerRecords, AnswerRefusal};
 pub(crate) use disk::{QUICK, outside};
-pub use format::{JournalHeader, Record, RecordKind, decode_commit, encode_commit, volume_mark};
+pub use format::{JournalHeader, Record, RecordKind, decode_commit, encode_commit, encode_set, volume_mark};
 pub(crate) use ring::{AppendError, Class, RecordPlace};
-pub use scan::{OpOutcome, Pending, PendingWrite, Recovered, ReplayStats, Unfinished};
+pub(crate) use scan::AT_END;
+pub use scan::{OpOutcome, Pending, PendingAnswer, PendingSet, PendingWrite, Recovered, ReplayStats, Unfinished};
 pub use storage::Storage;
 pub use tools::{FileSummary, Summary, create_files, discard, export, holder, inspect, owner, park};
 
@@ -40,6 +44,7 @@ use std::{
     io,
     sync::atomic::{AtomicU64, Ordering},
 };
+use tokio::sync::Notify;
 
 /// Files of a journal by default.
 pub const FILES: usize = 8;
@@ -144,6 +149,9 @@ pub struct Journal {
     ring: Mutex<ring::Ring>,
     stats: JournalStats,
     calls: disk::Calls,
+    released: answers::ReleasedAnswers,
+    /// Room is short.
+    short: Notify,
 }
 
 impl Journal {
@@ -202,6 +210,8 @@ impl Journal {
             files,
             stats: JournalStats::default(),
             calls: disk::Calls::default(),
+            released: answers::ReleasedAnswers::default(),
+            short: Notify::new(),
         })
     }
 
@@ -254,12 +264,22 @@ impl Journal {
     /// error other files may be empty: then the next client refuses the journal, which is better than old bytes that
     /// come back.
     pub fn make_void(&self) -> io::Result<()> {
+        let _unmoved = self.hold_answers();
         let mut ring = self.ring();
         let void = ring.last_lsn();
-        let Err(refused) = self.put_header(&mut ring, |h| h.void = void) else { return Ok(()) };
-        let cleared: Vec<bool> = self.files.iter().map(|f| f.clear().is_ok()).collect();
-        // Without its header nothing of a journal counts, whatever lies in the other files.
-        if cleared.first() == Some(&true) { Ok(()) } else { Err(refused) }
+        let mark = |h: &mut JournalHeader| (h.void, h.needs) = (void, 0);
+        // Earlier programs refuse a journal as long as one of its headers is of a version that they do not know.
+        let headers = if ring.header.needs > 0 { SLOTS.len() } else { 1 };
+        let marked = (0..headers).try_for_each(|_| self.put_header(&mut ring, mark));
+        if let Err(refused) = marked {
+            let cleared: Vec<bool> = self.files.iter().map(|f| f.clear().is_ok()).collect();
+            // Without its header nothing of a journal counts, whatever lies in the other files.
+            if cleared.first() != Some(&true) {
+                return Err(refused);
+            }
+        }
+        ring.forget_answers();
+        Ok(())
     }
 
     /// Changes the header and writes it to the slot whose turn it is.

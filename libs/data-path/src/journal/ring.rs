@@ -5,11 +5,14 @@
 //! the client copies the live records to the end; copies keep their numbers, and order within an inode is by number.
 
 use super::{
-    Journal, JournalHeader, Record, RecordKind, Storage,
+    Journal, JournalHeader, LOW_SEGMENTS, Record, RecordKind, Storage,
     format::{DATA_START, RECORD_HEADER, SEGMENT_AT, SegmentHeader, total},
 };
 use parking_lot::MutexGuard;
-use std::{collections::VecDeque, io};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+};
 
 /// Where a record lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +75,8 @@ pub(super) struct Ring {
     unanswered: u64,
     /// See [`Journal::set_emptied`]; 0 = none.
     emptied: u64,
+    /// Answered operations that are still needed, by the numbers of their records.
+    pub answers: BTreeMap<u64, RecordPlace>,
     /// No appending: not recovered yet, or the disk failed.
     closed: bool,
 }
@@ -79,8 +84,8 @@ pub(super) struct Ring {
 impl Ring {
     pub fn new(header: JournalHeader) -> Ring {
         let segments = vec![RingSegment::default(); header.files as usize];
-        let (order, free) = (VecDeque::new(), VecDeque::new());
-        Ring { header, segments, order, free, lsn: 0, unanswered: 0, emptied: 0, closed: true }
+        let (order, free, answers) = (VecDeque::new(), VecDeque::new(), BTreeMap::new());
+        Ring { header, segments, order, free, lsn: 0, unanswered: 0, emptied: 0, answers, closed: true }
     }
     pub fn last_lsn(&self) -> u64 {
         self.lsn
@@ -99,6 +104,16 @@ impl Ring {
         let oldest = self.segments[*self.order.front()?].seq;
         let file = *self.order.get(usize::try_from(seq.checked_sub(oldest)?).ok()?)?;
         Some((file, &mut self.segments[file]))
+    }
+    /// A record is not needed any more.
+    fn unpin(&mut self, place: &RecordPlace) {
+        if let Some((_, segment)) = self.segment(place.seq) {
+            segment.live = segment.live.saturating_sub(place.len);
+        }
+    }
+    /// No answered operation is needed any more.
+    pub fn forget_answers(&mut self) {
+        std::mem::take(&mut self.answers).values().for_each(|place| self.unpin(place));
     }
     /// The newest segment, if it takes `len` more bytes of this class. Application bytes stay out of a segment that was
     /// opened for an intent or an answer, and intents out of one that was opened for a copy: without room for these
@@ -194,6 +209,14 @@ impl Journal {
             }
             full => return full.map(|_| (0, RecordPlace { seq: 0, at: 0, len: 0 })),
         };
+        // Before the first such record is written: an earlier program must refuse the journal before it can find one.
+        let needs = record.kind.needs();
+        if needs > ring.header.needs
+            && let Err(e) = self.put_header(&mut ring, |h| h.needs = needs)
+        {
+            ring.closed = true;
+            return Err(AppendError::Broken(e));
+        }
         let copied = record.lsn != 0;
         if !copied {
             record.lsn = ring.lsn + 1;
@@ -215,9 +238,13 @@ impl Journal {
         if !copied {
             ring.count_intent(&record.kind);
         }
+        let place = RecordPlace { seq, at, len };
+        if record.kind == RecordKind::Answer {
+            ring.answers.insert(record.lsn, place); // a copy takes the place of the original
+        }
         Self::count(&self.stats.records, 1);
         Self::count(&self.stats.bytes, len);
-        Ok((record.lsn, RecordPlace { seq, at, len }))
+        Ok((record.lsn, place))
     }
 
     /// As [`Journal::append`] for a record that only settles older ones: their segments go first, so it need not pin
@@ -258,11 +285,7 @@ impl Journal {
             return false;
         }
         let mut ring = self.ring();
-        for place in places {
-            if let Some((_, segment)) = ring.segment(place.seq) {
-                segment.live = segment.live.saturating_sub(place.len);
-            }
-        }
+        places.iter().for_each(|place| ring.unpin(place));
         self.free_settled(&mut ring)
     }
 
@@ -271,6 +294,12 @@ impl Journal {
         if let Some((_, segment)) = self.ring().segment(place.seq) {
             segment.live += place.len;
         }
+    }
+
+    /// Counts an answered operation that the scan found as needed.
+    pub(super) fn retain_answer(&self, number: u64, place: RecordPlace) {
+        self.retain(&place);
+        self.ring().answers.insert(number, place);
     }
 
     /// Frees old segments without live records.
@@ -313,6 +342,28 @@ impl Journal {
     /// Free segments; 0 while another thread waits for the disk. Threads that read the kernel's requests ask, too.
     pub(crate) fn free_segments(&self) -> usize {
         self.ring_quickly().map_or(0, |ring| ring.free.len())
+    }
+    /// Whether room is so short that commits have to hurry.
+    pub(crate) fn is_short(&self) -> bool {
+        self.free_segments() < LOW_SEGMENTS
+    }
+    /// Asks the writer to make room, if it is short.
+    pub(crate) fn look_at_room(&self) {
+        if self.is_short() {
+            self.want_room();
+        }
+    }
+    /// Asks the writer to make room.
+    pub(crate) fn want_room(&self) {
+        self.short.notify_one();
+    }
+    /// Waits until a thread has asked for room.
+    pub(crate) async fn room_wanted(&self) {
+        self.short.notified().await;
+    }
+    /// Takes no more records: the writer leaves the journal.
+    pub(crate) fn close(&self) {
+        self.ring().closed = true;
     }
     /// The oldest segment, if copying its live records to the end makes room: then all old segments together hold at
     /// least a segment of dead bytes. Fewer are enough, and those of the newest segment count, when writers or commits
@@ -434,7 +485,7 @@ mod tests {
     fn intents_leave_room_for_their_answers() {
         let (_dir, journal) = smallest_journal();
         fill(&journal, Class::Data);
-        let intent = |number| Record::new(Ino(1), RecordKind::Intent { number, covers: 0, unique: 0 });
+        let intent = |number| Record::new(Ino(1), RecordKind::Intent { number, covers: 0, unique: 0, append: false });
         let sent = (1..).take_while(|n| journal.append(Class::Intent, intent(*n), &[]).is_ok()).count() as u64;
         assert!(sent > 100, "{sent}");
         for number in 1..=sent {

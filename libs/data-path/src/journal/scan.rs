@@ -6,13 +6,20 @@ use super::{
     ring,
 };
 use bytes::Bytes;
-use fusefs_types::{FsError, Hlc, Ino, Time, ops::CommitFile};
+use fusefs_types::{
+    FsError, Hlc, Ino, Time,
+    ops::{CommitFile, SetOnCommit},
+};
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 /// Bytes read at once: many small records, and not much in vain where one large record follows another.
 const WINDOW: usize = 32 << 10;
-/// Writes whose request numbers are remembered: far more than the kernel can have on its way.
+/// Writes whose request numbers are remembered, and so many changes of attributes: far more than the kernel can have on
+/// its way.
 const REQUESTS_MAX: usize = 64 << 10;
+
+/// In the place of the offset of an append: the kernel may take the end of the file to be elsewhere.
+pub(crate) const AT_END: u64 = u64::MAX;
 
 /// What a replay brought back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,7 +55,30 @@ pub struct PendingWrite {
     pub mtime: Option<Time>,
     /// Clear set-uid/set-gid.
     pub kill_priv: bool,
+    /// The bytes go to the end of the file; `offset` is where the client took it to be.
+    pub append: bool,
     pub(crate) place: RecordPlace,
+}
+
+/// Attributes that are not settled.
+#[derive(Clone, Copy, Debug)]
+pub struct PendingSet {
+    /// Number of the record: they were set behind the writes with lower ones.
+    pub lsn: u64,
+    /// What was set.
+    pub set: SetOnCommit,
+    pub(crate) place: RecordPlace,
+}
+
+/// An operation that a client has answered, and that its partition may not know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingAnswer {
+    /// Number of the record: later operations have higher ones.
+    pub number: u64,
+    /// Inode that it is about.
+    pub ino: Ino,
+    /// `JournaledAnswer` of `fusefs.metanode.v1`, which this crate does not read.
+    pub payload: Bytes,
 }
 
 /// A commit whose answer is not known.
@@ -60,6 +90,8 @@ pub struct Unfinished {
     pub covers: u64,
     /// Kernel request that waits for it, 0 without one.
     pub unique: u64,
+    /// Its bytes go to the end of the file.
+    pub append: bool,
     /// The commit as it was sent, byte for byte.
     pub file: CommitFile,
     pub(crate) place: RecordPlace,
@@ -72,6 +104,8 @@ pub struct Pending {
     pub intents: VecDeque<Unfinished>,
     /// Writes; those up to an intent's `covers` belong to it.
     pub writes: Vec<PendingWrite>,
+    /// Attributes; those up to an intent's `covers` belong to it.
+    pub sets: VecDeque<PendingSet>,
     /// A utimens came after the writes up to these numbers.
     pub mtime_marks: Vec<u64>,
     /// Newest version of the inode that a writer had seen or a commit had made.
@@ -86,9 +120,11 @@ pub type OpOutcome = Result<(), FsError>;
 pub struct Recovered {
     /// By inode.
     pub pending: BTreeMap<Ino, Pending>,
-    /// Writes in the journal, settled or not: (request, offset, bytes).
+    /// Answered operations, in order.
+    pub(crate) answers: Vec<(PendingAnswer, RecordPlace)>,
+    /// Writes in the journal, settled or not: (request, offset or [`AT_END`], bytes).
     pub requests: HashSet<(u64, u64, u32)>,
-    /// Requests of other kinds that were answered.
+    /// Requests of other kinds that were answered, or are not to be executed again.
     pub outcomes: HashMap<u64, OpOutcome>,
     /// Counters.
     pub stats: ReplayStats,
@@ -111,6 +147,18 @@ pub(super) struct Scan {
     pub lsn: u64,
     pub torn: u64,
     pub cut: bool,
+}
+
+impl Scan {
+    /// Leaves out everything from this byte of a segment on.
+    fn cut_at(&mut self, seq: u64, at: u64) {
+        self.found.retain(|f| (f.place.seq, f.place.at) < (seq, at));
+        self.used.retain(|u| u.1 <= seq);
+        if let Some(newest) = self.used.last_mut() {
+            newest.2 = at;
+        }
+        self.cut = true;
+    }
 }
 
 /// Reads a file piece by piece.
@@ -268,7 +316,7 @@ pub(super) fn settle(
 ) -> Result<Recovered, JournalError> {
     let mut settled: HashMap<Ino, u64> = HashMap::new();
     let mut known: HashMap<Ino, Hlc> = HashMap::new();
-    let mut finished: HashSet<u64> = HashSet::new();
+    let (mut finished, mut released): (HashSet<u64>, HashSet<u64>) = Default::default();
     let mut out = Recovered::default();
     for found in &scan.found {
         let r = &found.record;
@@ -284,7 +332,15 @@ pub(super) fn settle(
                 }
                 answer.map_or((0, Hlc(0)), |change| (covers, change))
             }
-            RecordKind::ExplicitMtime | RecordKind::Intent { .. } => (0, Hlc(0)),
+            RecordKind::Released => {
+                // Damage costs nothing: a partition knows which operations it has applied.
+                released.extend(payload(files, found)?.iter().flat_map(|numbers| format::decode_released(numbers)));
+                (0, Hlc(0))
+            }
+            RecordKind::ExplicitMtime
+            | RecordKind::Attributes { .. }
+            | RecordKind::Intent { .. }
+            | RecordKind::Answer => (0, Hlc(0)),
         };
         let so_far = settled.entry(r.ino).or_default();
         *so_far = (*so_far).max(to);
@@ -297,11 +353,13 @@ pub(super) fn settle(
         let r = &found.record;
         let done = settled.get(&r.ino).copied().unwrap_or(0).max(header.void);
         let keep = match r.kind {
-            RecordKind::Write { .. } | RecordKind::ExplicitMtime => r.lsn > done,
+            RecordKind::Write { .. } | RecordKind::ExplicitMtime | RecordKind::Attributes { .. } => r.lsn > done,
             // What it covers is settled by now, perhaps by a commit of another session.
             RecordKind::Intent { covers, .. } if covers > 0 && covers <= done => false,
             RecordKind::Intent { number, .. } => r.lsn > header.void && !finished.contains(&number),
-            RecordKind::Barrier { .. } | RecordKind::Done { .. } | RecordKind::Lost => false,
+            // What became of the inode does not matter: its partition wants to know of every operation.
+            RecordKind::Answer => r.lsn > header.void && !released.contains(&r.lsn),
+            RecordKind::Barrier { .. } | RecordKind::Done { .. } | RecordKind::Lost | RecordKind::Released => false,
         };
         if keep {
             live.insert(r.lsn, found);
@@ -312,7 +370,7 @@ pub(super) fn settle(
     }
     remember_requests(scan, header.void, &mut out);
     out.pending.iter_mut().for_each(|(ino, p)| p.known = known.get(ino).copied().unwrap_or_default());
-    out.pending.retain(|_, p| !p.writes.is_empty() || !p.intents.is_empty());
+    out.pending.retain(|_, p| !p.writes.is_empty() || !p.sets.is_empty() || !p.intents.is_empty());
     out.stats.inodes = out.pending.len() as u64;
     (out.stats.scanned, out.stats.torn, out.stats.cut) = (scan.found.len() as u64, scan.torn, scan.cut);
     Ok(out)
@@ -325,22 +383,32 @@ fn load(files: &[&dyn Storage], found: &FoundRecord, plant: bool, out: &mut Reco
     let body = payload(files, found)?.ok_or_else(|| damaged("payload with a wrong checksum"))?;
     let pending = out.pending.entry(r.ino).or_default();
     match r.kind {
-        RecordKind::Write { offset, trunc_seq, mtime, kill_priv, .. } => {
+        RecordKind::Write { offset, trunc_seq, mtime, kill_priv, append, .. } => {
             out.stats.writes += 1;
             out.stats.bytes += body.len() as u64;
             let trunc_seq = if plant { u64::MAX } else { trunc_seq };
-            pending.writes.push(PendingWrite { lsn: r.lsn, offset, bytes: body, trunc_seq, mtime, kill_priv, place });
+            let (lsn, bytes) = (r.lsn, body);
+            let write = PendingWrite { lsn, offset, bytes, trunc_seq, mtime, kill_priv, append, place };
+            pending.writes.push(write);
         }
         RecordKind::ExplicitMtime => {
             pending.writes.iter_mut().for_each(|w| w.mtime = None);
             pending.mtime_marks.push(r.lsn);
         }
-        RecordKind::Intent { number, covers, unique } => {
+        RecordKind::Intent { number, covers, unique, append } => {
             let file = format::decode_commit(&body).ok_or_else(|| damaged("a commit that cannot be read"))?;
             out.stats.intents += 1;
-            pending.intents.push_back(Unfinished { number, covers, unique, file, place });
+            pending.intents.push_back(Unfinished { number, covers, unique, append, file, place });
         }
-        RecordKind::Barrier { .. } | RecordKind::Done { .. } | RecordKind::Lost => {} // they settle others
+        RecordKind::Attributes { .. } => {
+            let set = format::decode_set(&body).ok_or_else(|| damaged("attributes that cannot be read"))?;
+            pending.sets.push_back(PendingSet { lsn: r.lsn, set, place });
+        }
+        RecordKind::Answer => {
+            out.answers.push((PendingAnswer { number: r.lsn, ino: r.ino, payload: body }, place));
+        }
+        // They settle others.
+        RecordKind::Barrier { .. } | RecordKind::Done { .. } | RecordKind::Lost | RecordKind::Released => {}
     }
     Ok(())
 }
@@ -348,12 +416,19 @@ fn load(files: &[&dyn Storage], found: &FoundRecord, plant: bool, out: &mut Reco
 /// Void records count as never written: the kernel repeats only unanswered requests, so the bytes may be nowhere else.
 fn remember_requests(scan: &Scan, void: u64, out: &mut Recovered) {
     let key = |found: &FoundRecord| match found.record {
-        Record { kind: RecordKind::Write { offset, unique, .. }, len, lsn, .. } if unique != 0 && lsn > void => {
-            Some((unique, offset, len))
+        Record { kind: RecordKind::Write { offset, unique, append, .. }, len, lsn, .. }
+            if unique != 0 && lsn > void =>
+        {
+            Some((unique, if append { AT_END } else { offset }, len))
         }
         _ => None,
     };
     out.requests.extend(scan.found.iter().rev().filter_map(key).take(REQUESTS_MAX));
+    let set = |found: &FoundRecord| -> Option<(u64, OpOutcome)> {
+        let RecordKind::Attributes { unique } = found.record.kind else { return None };
+        (unique != 0 && found.record.lsn > void).then_some((unique, Ok(())))
+    };
+    out.outcomes.extend(scan.found.iter().rev().filter_map(set).take(REQUESTS_MAX));
 }
 
 impl Journal {
@@ -366,25 +441,42 @@ impl Journal {
     pub fn recover(&self, mode: RecoveryMode, plant: bool) -> Result<Recovered, JournalError> {
         let files: Vec<&dyn Storage> = self.files.iter().map(|f| &**f).collect();
         let header = self.header();
-        let scan = scan(&files, &header, mode)?;
-        let recovered = settle(&files, &header, &scan, plant)?;
+        let mut scan = scan(&files, &header, mode)?;
+        let recovered = loop {
+            match settle(&files, &header, &scan, plant) {
+                // The page with a record's head has reached the disk before the crash, and that with its payload not.
+                Err(JournalError::Corrupt { segment, at, .. }) if mode == RecoveryMode::Prefix => {
+                    scan.cut_at(segment, at);
+                }
+                settled => break settled?,
+            }
+        };
         if scan.cut {
             self.forget_beyond(&scan)?;
         }
         self.ring().start(&scan.used, scan.lsn);
         for pending in recovered.pending.values() {
-            let places = pending.writes.iter().map(|w| &w.place).chain(pending.intents.iter().map(|i| &i.place));
-            places.for_each(|p| self.retain(p));
+            let places = pending.writes.iter().map(|w| &w.place).chain(pending.sets.iter().map(|s| &s.place));
+            places.chain(pending.intents.iter().map(|i| &i.place)).for_each(|p| self.retain(p));
         }
+        recovered.answers.iter().for_each(|(answer, place)| self.retain_answer(answer.number, *place));
         self.free_now();
         Ok(recovered)
     }
 
-    /// Wipes the heads of the segments behind the damage, so that no later scan finds them.
+    /// Wipes what lies behind the damage: the heads of the later segments, and the rest of the one that takes the next
+    /// records. A later scan would go on with old records there as soon as new ones end where an old one begins.
     fn forget_beyond(&self, scan: &Scan) -> Result<(), JournalError> {
         let unused = (0..self.files.len()).filter(|f| scan.used.iter().all(|u| u.0 != *f));
         for file in unused {
             self.files[file].write_at(&[&[0; SEGMENT_HEADER]], SEGMENT_AT)?;
+        }
+        let size = self.header().file_bytes;
+        if let Some((file, _, end)) = scan.used.last().copied() {
+            for at in (end..size).step_by(WINDOW) {
+                let len = (size - at).min(WINDOW as u64) as usize;
+                self.files[file].write_at(&[&[0; WINDOW][..len]], at)?;
+            }
         }
         Ok(())
     }

@@ -4,7 +4,8 @@
 //! file frees the lock.
 
 use super::{
-    Journal, JournalError, JournalHeader, Recovered, RecoveryMode, ReplayStats, Storage, read_header, scan, whole_file,
+    Journal, JournalError, JournalHeader, PendingAnswer, Recovered, RecoveryMode, ReplayStats, Storage, read_header,
+    scan, whole_file,
 };
 use fusefs_types::{Ino, Time};
 use nix::fcntl::{FcntlArg, fcntl};
@@ -41,12 +42,14 @@ pub struct Summary {
     pub stats: ReplayStats,
     /// Inodes with something pending, in order of their numbers.
     pub files: Vec<FileSummary>,
+    /// Operations that the client has answered, in order. Partitions may have applied the first ones.
+    pub answers: Vec<PendingAnswer>,
 }
 
 impl Summary {
     /// Nothing is pending: the journal may be thrown away.
     pub fn is_clean(&self) -> bool {
-        self.files.is_empty()
+        self.files.is_empty() && self.answers.is_empty()
     }
 }
 
@@ -107,10 +110,10 @@ fn read(files: &[File]) -> Result<(JournalHeader, Recovered), JournalError> {
 /// What is pending in a journal. Changes nothing. Errors: those of [`Journal::open`], Corrupt for damaged live records.
 pub fn inspect(files: &[File]) -> Result<Summary, JournalError> {
     let (header, recovered) = read(files)?;
-    Ok(Summary { header, stats: recovered.stats, files: summaries(&recovered) })
+    Ok(summary(header, recovered))
 }
 
-fn summaries(recovered: &Recovered) -> Vec<FileSummary> {
+fn summary(header: JournalHeader, recovered: Recovered) -> Summary {
     let one = |(ino, p): (&Ino, &super::Pending)| FileSummary {
         ino: *ino,
         writes: p.writes.len() as u64,
@@ -119,11 +122,14 @@ fn summaries(recovered: &Recovered) -> Vec<FileSummary> {
         mtime: p.writes.iter().filter_map(|w| w.mtime).max(),
         intents: p.intents.len() as u64,
     };
-    recovered.pending.iter().map(one).collect()
+    let files = recovered.pending.iter().map(one).collect();
+    let answers = recovered.answers.into_iter().map(|(answer, _)| answer).collect();
+    Summary { header, stats: recovered.stats, files, answers }
 }
 
 /// Writes the pending bytes of every inode to `dir/ino-<number>` (sparse: a byte that was not written is a hole) and a
-/// listing of all writes to `dir/journal.txt`. `dir` is made if needed; existing files of these names are an error.
+/// listing of all records to `dir/journal.txt`. `dir` is made if needed; existing files of these names are an error.
+/// What the answered operations are, the caller has to say: their payloads are in the summary.
 pub fn export(files: &[File], dir: &Path) -> Result<Summary, JournalError> {
     let (header, recovered) = read(files)?;
     fs::create_dir_all(dir)?;
@@ -137,17 +143,25 @@ pub fn export(files: &[File], dir: &Path) -> Result<Summary, JournalError> {
         for w in &pending.writes {
             out.write_all_at(&w.bytes, w.offset)?;
             let mtime = w.mtime.map_or("-".into(), |t| t.0.to_string());
-            let _ = writeln!(list, "{} {} {} {} {} {mtime}", ino.0, w.offset, w.bytes.len(), w.lsn, w.trunc_seq);
+            let append = if w.append { " appended" } else { "" }; // the file may end elsewhere by now
+            let (at, len) = (w.offset, w.bytes.len());
+            let _ = writeln!(list, "{} {at} {len} {} {} {mtime}{append}", ino.0, w.lsn, w.trunc_seq);
+        }
+        for s in &pending.sets {
+            let _ = writeln!(list, "{} attributes behind record {}: {:?}", ino.0, s.lsn, s.set);
         }
         for i in &pending.intents {
             let _ = writeln!(list, "{} commit {} covers records up to {}, answer unknown", ino.0, i.number, i.covers);
         }
         out.sync_all()?;
     }
+    for (a, _) in &recovered.answers {
+        let _ = writeln!(list, "{} answered operation {}, {} bytes", a.ino.0, a.number, a.payload.len());
+    }
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(dir.join("journal.txt"))?;
     file.write_all_at(list.as_bytes(), 0)?;
     file.sync_all()?;
-    Ok(Summary { header, stats: recovered.stats, files: summaries(&recovered) })
+    Ok(summary(header, recovered))
 }
 
 /// Forgets everything that is pending. The caller holds the journal's lock, which is free when this returns.

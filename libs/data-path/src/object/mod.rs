@@ -17,6 +17,8 @@ pub mod retry;
 pub mod s3;
 #[cfg(feature = "s3")]
 mod s3_body;
+#[cfg(feature = "s3")]
+mod sts;
 pub mod watched;
 
 pub use body::ObjectBody;
@@ -29,6 +31,8 @@ pub use prefixed::Prefixed;
 pub use probe::{claim_marker, open_prefix, probe, probe_record, read_marker, remove_marker, standard_credentials};
 pub use renewed::{KeySource, NoKeys, Renewed, StoreKeys};
 pub use retry::{RetryPolicy, Retrying};
+#[cfg(feature = "s3")]
+pub use sts::{check_part_keys, part_keys};
 pub use watched::{Reporting, Watched};
 
 use async_trait::async_trait;
@@ -252,6 +256,29 @@ fn open_s3(r: &StoreRecord, c: &StoreCredentials, t: Timeouts) -> Result<Arc<dyn
 #[cfg(not(feature = "s3"))]
 fn open_s3(_: &StoreRecord, _: &StoreCredentials, _: Timeouts) -> Result<Arc<dyn ObjectStore>, StoreError> {
     Err(StoreError::Config("this build has no S3 support; build with --features s3".into()))
+}
+
+/// Without the `s3` feature no store has keys.
+#[cfg(not(feature = "s3"))]
+pub async fn part_keys(
+    _: &StoreRecord,
+    _: &StoreCredentials,
+    _: &fusefs_types::cluster::StoreSts,
+    _: bool,
+) -> Result<StoreCredentials, StoreError> {
+    Err(StoreError::Config("this build has no S3 support; build with --features s3".into()))
+}
+
+/// The same for their check.
+#[cfg(not(feature = "s3"))]
+pub async fn check_part_keys(
+    record: &StoreRecord,
+    own: &StoreCredentials,
+    sts: &fusefs_types::cluster::StoreSts,
+    _: u64,
+) -> fusefs_types::cluster::ProbeCheck {
+    let made = part_keys(record, own, sts, false).await;
+    probe::check(fusefs_types::cluster::VOLUME_KEYS_CHECK, true, made.map(|_| String::new()))
 }
 
 tokio::task_local! {

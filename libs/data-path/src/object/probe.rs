@@ -102,10 +102,13 @@ async fn run(store: &Arc<dyn ObjectStore>, nonce: u64, checks: &mut Vec<ProbeChe
 
 /// Deletes several objects at once, as garbage collection does it.
 async fn deleted(store: &Arc<dyn ObjectStore>, keys: [String; 3]) -> Result<String, StoreError> {
-    retry_once(|| store.put(&keys[1], Bytes::from_static(b"b"), PutMode::Any)).await?;
-    retry_once(|| store.delete(&keys)).await?;
+    // MinIO closes each connection on which it has refused a conditional create. The client may learn of that from its
+    // next request there only.
+    const TRIES: u32 = RACERS + 1;
+    tried(TRIES, || store.put(&keys[1], Bytes::from_static(b"b"), PutMode::Any)).await?;
+    tried(TRIES, || store.delete(&keys)).await?;
     for key in &keys {
-        match retry_once(|| store.get(key, None)).await {
+        match tried(TRIES, || store.get(key, None)).await {
             Err(StoreError::NotFound) => {}
             Ok(_) => return Err(StoreError::Refused("an object is still there after its deletion".into())),
             Err(e) => return Err(e),
@@ -142,6 +145,21 @@ async fn retry_once<T, F: Future<Output = Result<T, StoreError>>>(mut f: impl Fn
     }
 }
 
+/// For requests to a store that has answered before: so a connection that breaks says nothing about the store.
+async fn tried<T, F: Future<Output = Result<T, StoreError>>>(
+    tries: u32,
+    mut f: impl FnMut() -> F,
+) -> Result<T, StoreError> {
+    let mut last = f().await;
+    for _ in 1..tries {
+        match last {
+            Err(StoreError::Busy(_) | StoreError::Broken(_) | StoreError::Unreachable(_)) => last = f().await,
+            done => return done,
+        }
+    }
+    last
+}
+
 fn same(got: &[u8], want: &[u8]) -> Result<String, StoreError> {
     if got == want {
         return Ok("ok".into());
@@ -149,7 +167,7 @@ fn same(got: &[u8], want: &[u8]) -> Result<String, StoreError> {
     Err(StoreError::Broken(format!("{} bytes came back, not the {} that were written", got.len(), want.len())))
 }
 
-fn check(name: &str, required: bool, r: Result<String, StoreError>) -> ProbeCheck {
+pub(super) fn check(name: &str, required: bool, r: Result<String, StoreError>) -> ProbeCheck {
     let (ok, detail) = match r {
         Ok(d) => (true, d),
         Err(e) => (false, e.to_string()),

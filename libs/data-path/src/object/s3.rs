@@ -228,6 +228,13 @@ impl S3Store {
         }
     }
 
+    /// Whether a refused object is missing. Keys that may list only a part of the bucket get the same answer from AWS
+    /// for both.
+    async fn is_missing(&self, key: &str) -> bool {
+        let listed = self.list(key, None, 1).await;
+        listed.is_ok_and(|found| found.first().is_none_or(|(first, _)| first != key))
+    }
+
     async fn put_over(&self, line: &Arc<Line>, key: &str, body: ObjectBody, mode: PutMode) -> Result<(), StoreError> {
         let signed = self.signing.signs();
         let done = self.put_signed(line, key, &body, mode, signed).await;
@@ -415,7 +422,7 @@ impl S3Store {
 
 /// Timer of the SDK on tokio's clock.
 #[derive(Debug)]
-struct TokioTimer;
+pub(super) struct TokioTimer;
 
 impl aws_sdk_s3::config::AsyncSleep for TokioTimer {
     fn sleep(&self, duration: Duration) -> aws_sdk_s3::config::Sleep {
@@ -424,7 +431,7 @@ impl aws_sdk_s3::config::AsyncSleep for TokioTimer {
 }
 
 /// An error with its causes, which the SDK hides behind `source`.
-fn chain(e: &dyn Error) -> String {
+pub(super) fn chain(e: &dyn Error) -> String {
     let mut text = e.to_string();
     let mut at = e.source();
     while let Some(s) = at {
@@ -501,7 +508,7 @@ impl ObjectStore for S3Store {
         }
         // Reads that waited on the old connections begin their retries within this time after those were given up.
         let wait = Wait { store: self, line: &line, new: line.since.elapsed() < 2 * self.silence };
-        self.within(&line, async {
+        let read = self.within(&line, async {
             let answer = match wait.next(call.send()).await? {
                 Ok(a) => a,
                 Err(e) if e.raw_response().is_some_and(|r| r.status().as_u16() == 416) => return Ok(Bytes::new()),
@@ -518,8 +525,10 @@ impl ObjectStore for S3Store {
                 }
                 _ => Ok(body),
             }
-        })
-        .await
+        });
+        let read = read.await;
+        let missing = matches!(read, Err(StoreError::Denied(_))) && self.is_missing(key).await;
+        if missing { Err(StoreError::NotFound) } else { read }
     }
 
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {

@@ -2,6 +2,7 @@
 //! this mount writes is cached, too, so that reading it back costs no request.
 
 use crate::{
+    disk_cache::DiskCache,
     layout::{self, Damage},
     memory::{COPIES, Room},
     object::{ObjectBody, ObjectStore, StoreError},
@@ -23,10 +24,15 @@ use std::{
     },
     time::Duration,
 };
-use tokio::{runtime::Handle, sync::Semaphore};
+use tokio::{
+    runtime::Handle,
+    sync::{Semaphore, SemaphorePermit},
+};
 
 /// Charge of a cached frame besides its bytes: its places in the table and in the heap.
 const FRAME_COST: u64 = 192;
+/// Objects that are fetched for the disk cache alone at the same time. Fewer than there are permits: reads need some.
+const WARMED_AT_ONCE: usize = 16;
 
 /// Why frames cannot be had.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +83,9 @@ pub struct ReadStats {
 
 pub(crate) struct Blocks {
     store: Arc<dyn ObjectStore>,
+    disk: Option<Arc<DiskCache>>,
+    /// Each for a part of all objects: many small files share one, and its frames are fetched once.
+    warming: [tokio::sync::Mutex<()>; WARMED_AT_ONCE],
     inner: Mutex<FrameCache>,
     budget: u64,
     /// Memory that waiting writes have taken from the budget.
@@ -93,6 +102,7 @@ pub(crate) struct Blocks {
 impl Blocks {
     pub fn new(
         store: Arc<dyn ObjectStore>,
+        disk: Option<Arc<DiskCache>>,
         budget: u64,
         fetches: usize,
         fetch_bytes: u64,
@@ -102,6 +112,8 @@ impl Blocks {
         let inner = FrameCache { frames: LruCache::unbounded(), bytes: 0, flights: HashMap::new() };
         Arc::new(Blocks {
             store,
+            disk,
+            warming: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             inner: Mutex::new(inner),
             budget,
             lent: AtomicU64::new(0),
@@ -201,11 +213,36 @@ impl Blocks {
         flight
     }
 
+    /// Frames from the disk, and from the store those behind them.
     async fn fetch(&self, id: ObjectId, run: &Range<u32>) -> Result<Vec<Bytes>, FetchError> {
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
+        let _room = self.room_for(run).await;
+        let mut found = match &self.disk {
+            Some(disk) => disk.read(id, run).await,
+            None => Vec::new(),
+        };
+        let rest = run.start + found.len() as u32..run.end;
+        if !rest.is_empty() {
+            let (body, frames) = self.get(id, &rest).await?;
+            // Each frame gets memory of its own: a slice would pin the whole body while a single frame is in use.
+            found.extend(frames.iter().map(|f| Bytes::copy_from_slice(f)));
+            if let Some(disk) = &self.disk {
+                disk.keep(id, rest.start, layout::cut_frames(&body));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Memory for a body with these frames.
+    async fn room_for(&self, run: &Range<u32>) -> Option<SemaphorePermit<'_>> {
         let range = layout::byte_range(run);
-        let _room = self.bodies.take((range.end - range.start) * COPIES).await;
+        self.bodies.take((range.end - range.start) * COPIES).await
+    }
+
+    /// Frames from the store: the body, and the verified frames in it.
+    async fn get(&self, id: ObjectId, run: &Range<u32>) -> Result<(Bytes, Vec<Bytes>), FetchError> {
+        let range = layout::byte_range(run);
         let mut wrong = FetchError::Short;
         for _ in 0..2 {
             self.stats.gets.fetch_add(1, Ordering::Relaxed);
@@ -216,8 +253,7 @@ impl Blocks {
             };
             self.stats.get_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
             match layout::decode_frames(&id, run, &body) {
-                // Each frame gets memory of its own: a slice would pin the whole body while a single frame is in use.
-                Ok(f) if !f.is_empty() => return Ok(f.iter().map(|f| Bytes::copy_from_slice(f)).collect()),
+                Ok(f) if !f.is_empty() => return Ok((body, f)),
                 Ok(_) => wrong = FetchError::Short,
                 Err(_) => wrong = FetchError::Corrupt(layout::damage(&id, run, &body)),
             }
@@ -225,6 +261,32 @@ impl Blocks {
             self.stats.corrupt.fetch_add(1, Ordering::Relaxed);
         }
         Err(wrong)
+    }
+
+    /// Fetches frames into the disk cache, past the memory. Returns the bytes that the store sent.
+    pub async fn warm(&self, id: ObjectId, frames: &Range<u32>) -> Result<u64, FetchError> {
+        let Some(disk) = &self.disk else { return Ok(0) };
+        let _turn = self.warming[(id.counter % WARMED_AT_ONCE as u64) as usize].lock().await;
+        let mut fetched = 0;
+        for run in disk.missing(id, frames) {
+            let range = layout::byte_range(&run);
+            // First the disk, so that its slowness holds nothing that reads need.
+            let Some(room) = disk.room_for(range.end - range.start).await else { break };
+            let _permit = self.permits.acquire().await;
+            let _room = self.room_for(&run).await;
+            let (body, _) = self.get(id, &run).await?;
+            fetched += body.len() as u64;
+            disk.keep_in(room, id, run.start, layout::cut_frames(&body));
+        }
+        if fetched > 0 {
+            disk.settled().await; // the next file in this object finds it on the disk
+        }
+        Ok(fetched)
+    }
+
+    /// The cache on a local disk.
+    pub fn disk(&self) -> Option<&Arc<DiskCache>> {
+        self.disk.as_ref()
     }
 
     fn land(&self, id: ObjectId, run: &Range<u32>, done: Result<Vec<Bytes>, FetchError>) -> Result<Run, FetchError> {
@@ -243,6 +305,9 @@ impl Blocks {
     /// Takes the frames of an object that this mount has just stored: 0 copies, 0 requests. Nothing when the object is
     /// larger than the whole cache.
     pub fn keep(&self, id: ObjectId, body: &ObjectBody) {
+        if let Some(disk) = &self.disk {
+            disk.keep(id, 0, body.parts().iter().skip(1).cloned().collect()); // the first part is the header
+        }
         if body.len() > self.room() {
             return;
         }

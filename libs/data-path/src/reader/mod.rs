@@ -5,6 +5,7 @@
 //! | read | requests to store and partition | copies of the bytes |
 //! |---|---|---|
 //! | of what is in memory: not committed yet, written here, or read before | 0 | 0 |
+//! | of what is on the local disk ([`crate::disk_cache`]) | 0 GETs, 1 extent map per 64 MiB | 2, as below |
 //! | of anything else | 1 GET per MiB and object, 1 extent map per 64 MiB | 2: into the GET's body, into frames |
 //! | long and sequential | 1 GET per object of up to 4 MiB | the same |
 //!
@@ -25,6 +26,7 @@ pub use blocks::ReadStats;
 pub use first::FirstExtents;
 
 use crate::{
+    disk_cache::DiskCache,
     layout::{self, Damage},
     memory::{COPIES, Room},
     metadata::{ExtentMap, FileMetadata},
@@ -42,6 +44,7 @@ use parking_lot::Mutex;
 use std::{
     ops::Range,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 use streams::{FetchAhead, FileRead, ReadAhead};
 use tokio::{runtime::Handle, sync::Semaphore, time::Instant};
@@ -51,6 +54,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 const OBJECT_FRAMES: u32 = (limits::OBJECT_BYTES_MAX / limits::FRAME_BYTES) as u32;
 /// Times a read starts over because the file's objects changed under it.
 const RESTARTS_MAX: u32 = 16;
+/// How long the extents of a file may take that is only fetched for the disk cache.
+const WARM_MAP_MAX: Duration = Duration::from_secs(30);
 
 /// Reads of one mount.
 pub struct DataReader {
@@ -139,10 +144,11 @@ impl DataReader {
         let (budget, fetches) = (settings.cache_bytes, settings.fetches_max);
         let ahead = settings.bodies_bytes / 2 / COPIES / layout::FRAME;
         let ahead = ahead.clamp(u64::from(OBJECT_FRAMES), u64::from(u16::MAX)) as u32; // one object always may
+        let disk = settings.disk.clone().and_then(|disk| DiskCache::open(disk, runtime.clone()));
         Arc::new(DataReader {
             metadata,
             maps: MapCache::new(settings.map_bytes),
-            blocks: Blocks::new(store, budget, fetches, settings.fetch_bytes, bodies, runtime.clone()),
+            blocks: Blocks::new(store, disk, budget, fetches, settings.fetch_bytes, bodies, runtime.clone()),
             streams: Mutex::new(ReadAhead::new(settings.readahead_bytes)),
             waiting: Room::new(settings.reads_bytes),
             ahead: Arc::new(Semaphore::new(ahead as usize)),
@@ -184,7 +190,7 @@ impl DataReader {
         if let Some(b) = covered(offset, len, over) {
             return Some((b, None));
         }
-        let view = self.maps.view(ino, offset, len as u64)?;
+        let view = self.cached_map(ino, offset, len as u64, over)?;
         let len = answer_len(offset, len, over, view.size);
         if view.end < offset + len as u64 {
             return None;
@@ -266,6 +272,12 @@ impl DataReader {
         Err(FsError::Io)
     }
 
+    /// Extents from the cache, unless uncommitted bytes were appended to a newer version of the file: what was
+    /// committed between the two would be read as zeroes.
+    fn cached_map(&self, ino: Ino, offset: u64, len: u64, over: &Overlay) -> Option<MapView> {
+        self.maps.view(ino, offset, len).filter(|view| view.size >= over.behind)
+    }
+
     /// Extents of the range from cache or cluster.
     async fn plan(
         &self,
@@ -279,7 +291,7 @@ impl DataReader {
         let mut at = offset;
         loop {
             let want = offset + len as u64 - at;
-            let view = match self.maps.view(ino, at, want) {
+            let view = match self.cached_map(ino, at, want, over) {
                 Some(v) => v,
                 None => self.fetch_map(ino, at, want, deadline).await?,
             };
@@ -365,7 +377,7 @@ impl DataReader {
 
     /// Best effort: errors are met again, and reported, by the read that needs the bytes.
     async fn fetch_ahead(&self, ino: Ino, FetchAhead { range, whole_objects }: FetchAhead) {
-        let deadline = Some(Instant::now() + std::time::Duration::from_secs(30));
+        let deadline = Some(Instant::now() + Duration::from_secs(30));
         let part_frames = (self.settings.fetch_bytes.max(layout::FRAME) / layout::FRAME) as u32;
         let run = if whole_objects { OBJECT_FRAMES } else { part_frames.min(OBJECT_FRAMES) };
         let mut at = range.start;
@@ -394,6 +406,34 @@ impl DataReader {
             }
             at = view.end;
         }
+    }
+}
+
+impl DataReader {
+    /// Fetches a range of a file into the disk cache, past the memory. Returns the bytes that the store sent. What is
+    /// there already costs 0 GETs.
+    pub async fn warm(&self, ino: Ino, range: Range<u64>) -> FsResult<u64> {
+        let (range, mut fetched) = (range.start..range.end.min(limits::FILE_SIZE_MAX), 0);
+        for is_last in [false, true] {
+            self.maps.drop_file(ino); // other clients may have changed the file
+            match self.warm_extents(ino, range.clone(), &mut fetched).await {
+                Err(FsError::Io) if !is_last => {} // an object is gone: the file has changed meanwhile
+                other => return other.map(|()| fetched),
+            }
+        }
+        Err(FsError::Io)
+    }
+
+    async fn warm_extents(&self, ino: Ino, mut range: Range<u64>, fetched: &mut u64) -> FsResult<()> {
+        while !range.is_empty() {
+            let deadline = Some(Instant::now() + WARM_MAP_MAX);
+            let view = self.fetch_map(ino, range.start, range.end - range.start, deadline).await?;
+            for (id, frames) in view.parts.iter().filter_map(|part| object_frames(part, &Overlay::default())) {
+                *fetched += self.blocks.warm(id, &frames).await.map_err(|_| FsError::Io)?;
+            }
+            range.start = view.end.min(range.end); // a view reaches beyond its start
+        }
+        Ok(())
     }
 }
 

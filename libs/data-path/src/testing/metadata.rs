@@ -2,13 +2,13 @@
 
 use crate::{
     layout,
-    metadata::{ExtentMap, FileMetadata},
+    metadata::{ExtentMap, FileMetadata, appended},
     object::{MemoryStore, ObjectStore, retry::mix},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_types::{
-    Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, ObjectId, Source, Time,
+    Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, Mode, ObjectId, Source, Time,
     ids::{Incarnation, OpId, Origin},
     ops::{Append, CommitFile, Piece},
 };
@@ -41,6 +41,8 @@ pub struct MetadataFaults {
 #[derive(Default)]
 struct Model {
     files: BTreeMap<Ino, (Attr, Vec<Extent>)>,
+    /// `trunc_seq` since the last truncation to nothing.
+    emptied: BTreeMap<Ino, u64>,
     inline: BTreeMap<u64, Bytes>,
     replies: BTreeMap<OpId, (String, FsResult<(u64, Attr)>)>,
     /// Operations whose answer was acknowledged, with their content.
@@ -141,10 +143,22 @@ impl ModelMetadata {
             }
             attr.size = size;
             attr.change = change;
-            Ok(*attr)
+            let attr = *attr;
+            if size == 0 {
+                m.emptied.insert(ino, attr.trunc_seq);
+            }
+            Ok(attr)
         };
         self.notify(ino);
         done
+    }
+    /// chmod(2).
+    pub fn set_mode(&self, ino: Ino, mode: Mode) -> FsResult<Attr> {
+        let mut m = self.model.lock();
+        let change = m.tick();
+        let (attr, _) = m.files.get_mut(&ino).ok_or(FsError::NotFound)?;
+        (attr.mode, attr.change) = (mode, change);
+        Ok(*attr)
     }
     /// utimens(2).
     pub fn set_mtime(&self, ino: Ino, mtime: Time) -> FsResult<Attr> {
@@ -346,16 +360,25 @@ impl Model {
         attr.size = attr.size.max(file.grow_to.min(clip));
         attr.mtime = file.mtime.unwrap_or(attr.mtime);
         attr.change = change;
+        if let Some(set) = &file.set {
+            attr.mode = set.mode.map_or(attr.mode, |mode| mode.to);
+            (attr.uid, attr.gid) = (set.uid.map_or(attr.uid, |id| id.to), set.gid.map_or(attr.gid, |id| id.to));
+            (attr.atime, attr.mtime) = (set.atime.unwrap_or(attr.atime), set.mtime.unwrap_or(attr.mtime));
+        }
         let attr = *attr;
         self.committed.push(file.clone());
         Ok((0, attr))
     }
     fn append(&mut self, a: &Append) -> FsResult<(u64, Attr)> {
-        let change = self.tick();
-        let at = self.files.get(&a.ino).ok_or(FsError::NotFound)?.0.size;
+        let before = self.files.get(&a.ino).ok_or(FsError::NotFound)?.0;
+        if a.answered && self.emptied.get(&a.ino).is_some_and(|seq| a.trunc_seq < *seq) {
+            return Ok((before.size, before));
+        }
+        let (change, at) = (self.tick(), before.size);
         self.put(a.ino, at, &a.pieces, u64::MAX);
         let Some((attr, _)) = self.files.get_mut(&a.ino) else { return Err(FsError::NotFound) };
         attr.size = at + a.len;
+        attr.mtime = a.mtime.unwrap_or(attr.mtime);
         attr.change = change;
         Ok((at, *attr))
     }
@@ -390,6 +413,19 @@ impl FileMetadata for ModelMetadata {
         let inline = file.pieces.iter().any(|p| matches!(p, Piece::Inline { .. }));
         let print = (format!("{file:?}"), inline);
         self.mutate("commit", journal_op(number), file.ino, print, |m| m.commit(&file)).await.map(|(_, a)| a)
+    }
+    async fn commit_appended(&self, number: u64, file: CommitFile) -> FsResult<Attr> {
+        let begun = self.model.lock().begun.contains(&number);
+        assert!(begun, "commit {number} was not begun");
+        let inline = file.pieces.iter().any(|p| matches!(p, Piece::Inline { .. }));
+        let print = (format!("appended {file:?}"), inline);
+        let done = self.mutate("commit", journal_op(number), file.ino, print, |m| {
+            m.may_refer(&file.pieces)?;
+            let done = m.append(&appended(file.clone()))?;
+            m.committed.push(file.clone());
+            Ok(done)
+        });
+        done.await.map(|(_, attr)| attr)
     }
     async fn append(&self, op: OpId, a: Append) -> FsResult<(u64, Attr)> {
         let inline = a.pieces.iter().any(|p| matches!(p, Piece::Inline { .. }));
@@ -446,6 +482,9 @@ impl FileMetadata for OtherClient {
     }
     async fn commit(&self, number: u64, file: CommitFile) -> FsResult<Attr> {
         self.metadata.commit(number, file).await
+    }
+    async fn commit_appended(&self, number: u64, file: CommitFile) -> FsResult<Attr> {
+        self.metadata.commit_appended(number, file).await
     }
     async fn append(&self, op: OpId, a: Append) -> FsResult<(u64, Attr)> {
         self.metadata.append(OpId { mount: fusefs_types::ids::MountId(self.mount), ..op }, a).await

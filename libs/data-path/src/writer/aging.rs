@@ -2,16 +2,20 @@
 
 use fusefs_types::Ino;
 use parking_lot::Mutex;
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 use tokio::{
     sync::{Notify, futures::Notified},
     time::Instant,
 };
 
-/// When batches were opened, oldest first. Those that are closed by now are still in it.
+/// A batch with attributes is due so long after the first of them: programs set them one after the other, and other
+/// clients wait for them.
+const SET_AGE: Duration = Duration::from_millis(100);
+
+/// When batches are due, when they were opened, and whose they are. Those that are closed by now are still in it.
 pub(super) struct Aging {
     age: Duration,
-    opened: Mutex<VecDeque<(Instant, Ino)>>,
+    opened: Mutex<BTreeSet<(Instant, Instant, Ino)>>,
     wake: Notify,
 }
 
@@ -23,19 +27,33 @@ impl Aging {
 
     /// An inode has a new batch.
     pub fn add(&self, since: Instant, ino: Ino) {
-        self.opened.lock().push_back((since, ino));
+        self.insert(since + self.age, since, ino);
+    }
+
+    /// A batch has got its first attributes, at its new time.
+    pub fn add_set(&self, since: Instant, ino: Ino) {
+        self.insert(since + self.age.min(SET_AGE), since, ino);
+    }
+
+    fn insert(&self, due: Instant, since: Instant, ino: Ino) {
+        self.opened.lock().insert((due, since, ino));
         self.wake.notify_one();
     }
 
-    /// Takes the oldest batch if it is due `now`; with None it is taken at any age.
+    /// Takes the batch that is due first, if it is `now`; with None it is taken at any age.
     pub fn take(&self, now: Option<Instant>) -> Option<(Instant, Ino)> {
-        let due = |(since, _): &mut (Instant, Ino)| now.is_none_or(|now| *since + self.age <= now);
-        self.opened.lock().pop_front_if(due)
+        let mut opened = self.opened.lock();
+        let (due, since, ino) = *opened.first()?;
+        if now.is_some_and(|now| now < due) {
+            return None;
+        }
+        opened.pop_first();
+        Some((since, ino))
     }
 
-    /// When the oldest batch is due.
+    /// When the next batch is due.
     pub fn next(&self) -> Option<Instant> {
-        self.opened.lock().front().map(|(since, _)| *since + self.age)
+        self.opened.lock().first().map(|(due, ..)| *due)
     }
 
     /// Waits for a new batch.

@@ -2,7 +2,7 @@
 
 use crate::object::ObjectBody;
 use bytes::Bytes;
-use fusefs_types::{Attr, FsResult, Hlc, Ino, ObjectId, Time};
+use fusefs_types::{Attr, FsResult, Hlc, Ino, ObjectId, Time, ops::SetOnCommit};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What the caller knew when it wrote.
@@ -19,6 +19,11 @@ pub struct WriteContext {
     /// Newest version of the inode seen, 0 = not known. After a crash of the machine a write is replayed only onto the
     /// version it was made on.
     pub change: Hlc,
+    /// O_APPEND: the bytes go to the end of the file when they are committed, wherever that is then. The offset of the
+    /// write is where the caller takes it to be.
+    pub append: bool,
+    /// O_SYNC: the caller waits for the commit before it answers.
+    pub sync: bool,
 }
 
 /// What attribute replies must overlay while a file has uncommitted bytes.
@@ -32,6 +37,10 @@ pub struct DirtyAttr {
     pub bytes: u64,
     /// The commit will clear set-uid and set-gid.
     pub kill_priv: bool,
+    /// Some of the bytes were appended: the partition will remove the file's capabilities.
+    pub appends: bool,
+    /// Attributes that were set behind uncommitted bytes. Their mtime comes behind the one above.
+    pub set: Option<SetOnCommit>,
 }
 
 /// Space lent to this session (PROTOCOL 35). Called with plain byte counts.
@@ -66,6 +75,9 @@ pub struct Overlay {
     pub pieces: Vec<(u64, Bytes)>,
     /// End of the furthest uncommitted byte of the file, 0 = the file is clean.
     pub end: u64,
+    /// Uncommitted bytes were appended behind so many committed ones, 0 = not known: extents of a smaller file are
+    /// older, and lack the newest bytes.
+    pub behind: u64,
 }
 
 /// Learns when the extents of a file changed, before the bytes leave the overlay.

@@ -1,6 +1,8 @@
-//! Mutations that do not wait in the queue: O_APPEND, holes, allocations.
+//! Mutations that do not wait in the queue: appends that wait for the partition instead, holes, allocations.
 
-use super::{CommitListener, WriteContext, WriteLog, backlog::Backlog, segments::Segments, upload::Uploader};
+use super::{
+    CommitListener, WriteContext, WriteLog, backlog::Backlog, files::Visit, segments::Segments, upload::Uploader,
+};
 use crate::{metadata::FileMetadata, object::StoreError, pace};
 use bytes::Bytes;
 use fusefs_types::{
@@ -13,6 +15,29 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 impl WriteLog {
+    /// Buffers an append that [`WriteLog::try_write`] did not take, as soon as there is room. `end`: where the file
+    /// ends at that moment, as far as the caller knows. False = it has to wait for its offset: call
+    /// [`WriteLog::append`].
+    pub async fn queue_append(
+        &self,
+        ino: Ino,
+        end: impl Fn() -> u64,
+        data: &Bytes,
+        cx: WriteContext,
+    ) -> FsResult<bool> {
+        let deadline = self.io_deadline();
+        self.records.leave_reader().await;
+        loop {
+            if let Some(done) = self.buffer(ino, end(), data, &cx, false) {
+                return done.map(|()| true);
+            }
+            if self.goes_aside(ino, data.len(), &cx) {
+                return Ok(false);
+            }
+            self.wait_room(ino, data.len() as u64, deadline).await?;
+        }
+    }
+
     /// Writes at the end of the file as the partition sees it: atomic between clients, durable when it returns
     /// (PROTOCOL 38). Earlier buffered writes of the file are committed first. `op` is the operation of the kernel's
     /// request: when the kernel sends it again to another client process, the partition answers with the stored reply.
@@ -23,13 +48,39 @@ impl WriteLog {
         if self.backlog.is_fenced() {
             return Err(FsError::Stale);
         }
-        let mut begun = self.appender.begin(ino, data.len() as u64)?;
+        let mut begun = self.appender.begin(self.files.visit(ino), ino, data.len() as u64)?;
         let done = self.appender.append(ino, &data, op, self.committer.inline_max(), deadline).await;
         if matches!(done, Err(FsError::Stale | FsError::Fenced)) {
             self.fence();
         }
         begun.attr = done.as_ref().ok().map(|(_, attr)| *attr);
         done
+    }
+
+    /// Another client may have cut the file: what was appended here and is not committed must not lie behind a gap.
+    /// `size`: of the file in the newest attributes. The caller has those of a commit before its bytes leave the queue.
+    pub fn close_gap(&self, ino: Ino, size: impl FnOnce() -> u64) {
+        let Some(file) = self.files.peek(ino) else { return };
+        let behind = file.state.read().behind();
+        if behind > 0
+            && let Some(mut st) = file.state.lock_quickly()
+        {
+            st.close_gap(size());
+        }
+        self.files.tidy(file);
+    }
+
+    /// Whether an append must wait for its offset. Only the partition knows whether it has executed one that is sent
+    /// again. When one is answered after its commit (O_SYNC), the journal may have dropped its record before the
+    /// answer: the kernel would send it again, and nothing would tell that it is known. Where others append, too,
+    /// readers here would see bytes that move when they are committed. And a crash must find an append in the journal
+    /// whole, or not at all.
+    pub(super) fn goes_aside(&self, ino: Ino, len: usize, cx: &WriteContext) -> bool {
+        cx.resent
+            || cx.sync
+            || len > self.records.part_max()
+            || self.records.is_synchronous()
+            || self.files.is_shared(ino)
     }
 
     /// Commits holes or allocated zeroes. The caller holds the file ([`WriteLog::hold`]), so that nothing is queued. A
@@ -47,6 +98,7 @@ impl WriteLog {
             mtime: Some(self.now()),
             grow_to,
             kill_priv: cx.kill_priv,
+            set: None,
         };
         self.committer.commit_pieces(&self.files.get(ino), file, cx.unique).await
     }
@@ -64,6 +116,7 @@ pub(super) struct Appender {
 /// follow is done all the same.
 struct BegunAppend<'a> {
     appender: &'a Appender,
+    visit: Visit<'a>,
     ino: Ino,
     bytes: u64,
     /// After the append. None = it failed or was dropped, and its outcome may be unknown.
@@ -74,6 +127,9 @@ impl Drop for BegunAppend<'_> {
     fn drop(&mut self) {
         self.appender.backlog.settle_space(self.bytes);
         self.appender.listener.committed(self.ino, self.attr.as_ref());
+        if let Some(file) = &self.visit.file {
+            file.state.lock().end_aside(self.attr.map(|a| a.size));
+        }
     }
 }
 
@@ -88,10 +144,13 @@ impl Appender {
         Appender { metadata, listener, uploader, backlog }
     }
 
-    /// Takes the space for an append.
-    fn begin(&self, ino: Ino, bytes: u64) -> FsResult<BegunAppend<'_>> {
+    /// Takes the space for an append to the file that `visit` has.
+    fn begin<'a>(&'a self, visit: Visit<'a>, ino: Ino, bytes: u64) -> FsResult<BegunAppend<'a>> {
         self.backlog.take_space(bytes)?;
-        Ok(BegunAppend { appender: self, ino, bytes, attr: None })
+        if let Some(file) = &visit.file {
+            file.state.lock().begin_aside();
+        }
+        Ok(BegunAppend { appender: self, visit, ino, bytes, attr: None })
     }
 
     async fn append(
@@ -106,7 +165,7 @@ impl Appender {
         // Both shapes go under one operation, so a repetition may choose the other one.
         if len <= inline_max {
             let pieces = vec![Piece::Inline { offset: 0, bytes: data.clone() }];
-            let append = Append { ino, pieces, len };
+            let append = Append::new(ino, pieces, len);
             match pace::meta(deadline, || self.metadata.append(op, append.clone())).await {
                 Err(FsError::UseObject) => {}
                 done => return done,
@@ -128,7 +187,7 @@ impl Appender {
             pieces.push(Piece::Extent(Extent { offset, len, codec: 0, source }));
             offset += len;
         }
-        let append = Append { ino, pieces, len };
+        let append = Append::new(ino, pieces, len);
         let done = pace::meta(deadline, || self.metadata.append(op, append.clone())).await;
         if done.is_ok() {
             self.uploader.keep(objects);

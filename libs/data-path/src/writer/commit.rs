@@ -143,7 +143,7 @@ impl Committer {
         loop {
             let attempt = file.state.lock().begin_attempt();
             self.backlog.stats.commits.fetch_add(1, Ordering::Relaxed);
-            let error = match self.metadata.commit(s.number, s.file.clone()).await {
+            let error = match self.commit(s).await {
                 Ok(attr) => {
                     self.backlog.stats.inline_bytes.fetch_add(s.inline_bytes, Ordering::Relaxed);
                     self.finish(file, s, Some(&attr), None);
@@ -204,6 +204,13 @@ impl Committer {
         }
     }
 
+    async fn commit(&self, s: &Sending) -> FsResult<Attr> {
+        match s.append {
+            true => self.metadata.commit_appended(s.number, s.file.clone()).await,
+            false => self.metadata.commit(s.number, s.file.clone()).await,
+        }
+    }
+
     /// Deletes the objects of a refused commit if the partition surely did not apply it; the sweep looks at others.
     fn leave(&self, ids: Vec<ObjectId>, refusal: FsError) {
         let applied_never = refusal == FsError::UseObject
@@ -240,6 +247,12 @@ impl Committer {
                 cost += s.data.cost() as i64;
                 bytes += s.data.bytes;
                 places.extend(s.logged.places);
+            }
+            if let Some(attr) = attr.filter(|a| s.append && a.size != s.file.grow_to) {
+                st.place_appends(attr.size);
+                if !st.went_aside() {
+                    self.files.note_shared(file.ino);
+                }
             }
             self.backlog.clear_failure(&mut st);
             recorded
@@ -282,7 +295,7 @@ impl Committer {
             s.status = if s.data.bytes <= inline_max { Status::Inline } else { Status::Uploading };
             again.push(s.seq);
         }
-        st.sealed.retain(|s| s.committing || s.data.bytes > 0);
+        st.sealed.retain(|s| s.committing || s.data.bytes > 0 || s.set.is_some());
         for seq in again {
             self.start(file, &mut st, seq);
         }
@@ -304,9 +317,17 @@ impl Committer {
     /// Waits for the answer as long as it takes: no later write may be committed before it is known. `unique` is the
     /// number of the kernel's request.
     pub async fn commit_pieces(&self, queue: &File, file: CommitFile, unique: u64) -> FsResult<Attr> {
-        let (number, batches, inline_bytes, covers, resent, place) =
-            (self.metadata.begin_commit(), 0, 0, 0, false, None);
-        let mut sending = Sending { number, batches, file, inline_bytes, covers, unique, resent, place };
+        let mut sending = Sending {
+            number: self.metadata.begin_commit(),
+            batches: 0,
+            file,
+            inline_bytes: 0,
+            covers: 0,
+            unique,
+            append: false,
+            resent: false,
+            place: None,
+        };
         self.records.intent(queue, &mut sending).await;
         let done = pace::meta(None, || self.metadata.commit(sending.number, sending.file.clone())).await;
         self.listener.committed(queue.ino, done.as_ref().ok());
@@ -394,7 +415,9 @@ fn next_step(file: &File, st: &mut FileQueue) -> CommitStep {
         mtime: None,
         grow_to: 0,
         kill_priv: false,
+        set: None,
     };
+    let append = head.append;
     let (mut batches, mut inline_bytes, mut covers) = (0, 0, 0);
     for s in &mut st.sealed {
         let inline = s.status == Status::Inline;
@@ -402,6 +425,9 @@ fn next_step(file: &File, st: &mut FileQueue) -> CommitStep {
         let runs = s.data.runs();
         if s.status == Status::Uploading
             || s.trunc_seq != commit.trunc_seq
+            || s.append != append
+            || commit.set.is_some() // what was written later comes behind these
+            || (batches > 0 && append && s.data.start() != commit.grow_to)
             || (batches > 0 && commit.pieces.len() + runs.len() > limits::COMMIT_ITEMS_MAX)
             || (batches > 0 && inline_bytes + bytes > limits::INLINE_COMMIT_BYTES_MAX as u64)
         {
@@ -422,6 +448,7 @@ fn next_step(file: &File, st: &mut FileQueue) -> CommitStep {
         commit.mtime = s.mtime;
         commit.grow_to = commit.grow_to.max(s.data.end());
         commit.kill_priv |= s.kill_priv;
+        commit.set = s.set;
         inline_bytes += bytes;
         covers = s.logged.last;
         batches += 1;
@@ -430,5 +457,5 @@ fn next_step(file: &File, st: &mut FileQueue) -> CommitStep {
         return CommitStep::Wait;
     }
     let (number, unique, resent, place) = (0, 0, false, None); // the number comes with the intent
-    CommitStep::Send(Sending { number, batches, file: commit, inline_bytes, covers, unique, resent, place })
+    CommitStep::Send(Sending { number, batches, file: commit, inline_bytes, covers, unique, append, resent, place })
 }

@@ -9,7 +9,10 @@ use crate::{
     sums::BlockSums,
 };
 use bytes::Bytes;
-use fusefs_types::{FsError, Ino, ObjectId, Time, limits, ops::CommitFile};
+use fusefs_types::{
+    FsError, Ino, ObjectId, Time, limits,
+    ops::{CommitFile, SetOnCommit},
+};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
 use std::{
     collections::VecDeque,
@@ -41,6 +44,10 @@ pub(super) struct Sealed {
     pub trunc_seq: u64,
     pub mtime: Option<Time>,
     pub kill_priv: bool,
+    /// Its bytes go to the end of the file, and are where the client takes that to be.
+    pub append: bool,
+    /// Attributes that were set behind its bytes.
+    pub set: Option<SetOnCommit>,
     pub status: Status,
     /// A commit that names it is on its way.
     pub committing: bool,
@@ -67,6 +74,8 @@ pub(super) struct Sending {
     pub covers: u64,
     /// Kernel request that waits for it, 0 without one.
     pub unique: u64,
+    /// Its bytes go to the end of the file.
+    pub append: bool,
     /// An earlier client process sent it first.
     pub resent: bool,
     /// Its intent in the journal.
@@ -79,8 +88,27 @@ pub(super) struct OpenBatch {
     pub trunc_seq: u64,
     pub mtime: Option<Time>,
     pub kill_priv: bool,
+    pub append: bool,
+    /// Attributes that were set behind its bytes: it takes no further ones.
+    pub set: Option<SetOnCommit>,
+    /// When it was opened, or got its first attributes.
     pub since: Instant,
     pub logged: Logged,
+}
+
+impl OpenBatch {
+    fn new(trunc_seq: u64, append: bool) -> OpenBatch {
+        OpenBatch {
+            segments: Segments::default(),
+            trunc_seq,
+            mtime: None,
+            kill_priv: false,
+            append,
+            set: None,
+            since: Instant::now(),
+            logged: Logged::default(),
+        }
+    }
 }
 
 /// When a write happened, and its record in the journal.
@@ -123,6 +151,26 @@ pub(super) struct FileQueue {
     pub resend: VecDeque<Sending>,
     /// Intent of the commit on its way.
     pub intent: Option<RecordPlace>,
+    /// Appends of this client that wait for the partition, and in no queue.
+    pub aside: u32,
+    /// Batches below this number may lie behind one that did.
+    pub aside_to: u64,
+    /// Batches below this number were written before a close(2) that did not wait for them.
+    pub closed_to: u64,
+    /// An application has heard that those below this number cannot be committed now.
+    pub told_to: u64,
+    /// Those below this number have kept a removal or an fsync of a directory waiting in vain.
+    pub late_to: u64,
+}
+
+/// What a task waits for at a queue.
+pub(super) struct Goal {
+    /// Every batch below this number is committed, or was dropped.
+    pub done_to: u64,
+    /// [`FileQueue::attempts`] before: the outcome of an earlier one does not count.
+    pub attempts: u64,
+    /// [`FileQueue::lost`] before.
+    pub lost: u64,
 }
 
 /// Locks the queue of a file. Records go to the journal while their queue is locked, and the journal's disk may hang:
@@ -192,14 +240,35 @@ impl FileQueue {
     pub fn done_to(&self) -> u64 {
         self.sealed.front().map_or(self.parked_from(), |s| s.seq)
     }
+    /// Number behind the last batch for which a close(2) should have waited and did not, 0 = all are committed.
+    pub fn left_to(&self) -> u64 {
+        if self.done_to() < self.closed_to { self.closed_to } else { 0 }
+    }
+    /// Whether something is still not committed for which a task has waited in vain.
+    pub fn is_late(&self) -> bool {
+        self.done_to() < self.late_to
+    }
+    /// Uploads and commits that are left for the batches below a number.
+    pub fn steps_to(&self, seq: u64) -> u64 {
+        let steps = |s: &Sealed| 1 + u64::from(s.status == Status::Uploading);
+        self.sealed.iter().filter(|s| s.seq < seq).map(steps).sum()
+    }
+    /// Begins to wait for the batches below a number: wants retries at once.
+    pub fn aim(&mut self, done_to: u64) -> Goal {
+        self.kicks += 1;
+        Goal { done_to, attempts: self.attempts, lost: self.lost }
+    }
     /// Number of the first batch that was taken out, or of the next new one.
     pub fn parked_from(&self) -> u64 {
         self.parked.first().map_or(self.next_seq, |s| s.seq)
     }
-    /// Whether the open batch must be closed before these bytes.
-    pub fn must_seal(&mut self, len: u64, cx: &WriteContext) -> bool {
+    /// Whether the open batch must be closed before these bytes. Appended bytes lie one behind the other in theirs.
+    pub fn must_seal(&mut self, offset: u64, len: u64, cx: &WriteContext) -> bool {
         self.open.as_mut().is_some_and(|o| {
             o.trunc_seq != cx.trunc_seq
+                || o.append != cx.append
+                || o.set.is_some()
+                || (o.append && o.segments.end() != offset)
                 || o.segments.bytes() + len > limits::OBJECT_BYTES_MAX as u64
                 || o.segments.is_ragged(RUNS_MAX)
         })
@@ -208,16 +277,9 @@ impl FileQueue {
     pub fn put(&mut self, offset: u64, data: &Bytes, cx: &WriteContext, by: Stamp) -> (u64, i64, Option<Instant>) {
         let mut opened = None;
         let open = self.open.get_or_insert_with(|| {
-            let since = Instant::now();
-            opened = Some(since);
-            OpenBatch {
-                segments: Segments::default(),
-                trunc_seq: cx.trunc_seq,
-                mtime: None,
-                kill_priv: false,
-                since,
-                logged: Logged::default(),
-            }
+            let batch = OpenBatch::new(cx.trunc_seq, cx.append);
+            opened = Some(batch.since);
+            batch
         });
         let (bytes, cost) = (open.segments.bytes(), open.segments.cost());
         open.segments.write_summed(offset, data, by.sums);
@@ -229,6 +291,26 @@ impl FileQueue {
         }
         let overwritten = bytes + data.len() as u64 - open.segments.bytes();
         (overwritten, open.segments.cost() as i64 - cost as i64, opened)
+    }
+    /// Whether attributes that are set now may wait for the open batch. It has to be next, and needs no upload: so the
+    /// partition hears of them as soon as if they went alone.
+    pub fn takes_set(&self, inline_max: u64) -> bool {
+        let fits = |o: &OpenBatch| !o.append && o.segments.bytes() <= inline_max;
+        let next = !self.held && self.sealed.is_empty() && self.parked.is_empty();
+        next && self.open.as_ref().is_some_and(fits)
+    }
+    /// Puts attributes behind the open batch. Returns its new time if they are the first ones.
+    pub fn set(&mut self, set: SetOnCommit, (lsn, place): (u64, RecordPlace)) -> Option<Instant> {
+        // What a journal brings back has a batch, too. Should it have none, the attributes are committed alone.
+        let open = self.open.get_or_insert_with(|| OpenBatch::new(0, false));
+        open.logged.places.push(place);
+        open.logged.last = lsn;
+        if let Some(before) = &mut open.set {
+            *before = before.then(set);
+            return None;
+        }
+        (open.set, open.since) = (Some(set), Instant::now());
+        Some(open.since)
     }
     /// Closes the open batch. Returns the new batch's number and the change of the memory charge.
     pub fn seal(&mut self, inline_max: u64) -> Option<(u64, i64)> {
@@ -245,6 +327,8 @@ impl FileQueue {
             trunc_seq: open.trunc_seq,
             mtime: open.mtime,
             kill_priv: open.kill_priv,
+            append: open.append,
+            set: open.set,
             status,
             committing: false,
             cancelled: Arc::default(),
@@ -252,14 +336,19 @@ impl FileQueue {
         });
         Some((seq, delta))
     }
-    /// Takes out trailing batches that lie wholly at or behind `size` and are not being committed. Returns the change
-    /// of the memory charge.
+    /// Takes out trailing batches that lie wholly at or behind `size` and are not being committed. (Appended bytes may
+    /// come to lie elsewhere: only a truncation to nothing surely clips them. Attributes are never clipped.) Returns
+    /// the change of the memory charge.
     pub fn park(&mut self, size: u64, inline_max: u64) -> i64 {
-        if self.open.as_ref().is_some_and(|o| o.segments.start() < size) {
+        let clips = |start: u64, append: bool, set: &Option<SetOnCommit>| {
+            start >= size && (size == 0 || !append) && set.is_none()
+        };
+        if self.open.as_ref().is_some_and(|o| !clips(o.segments.start(), o.append, &o.set)) {
             return 0;
         }
         let delta = self.seal(inline_max).map_or(0, |(_, delta)| delta);
-        while let Some(s) = self.sealed.pop_back_if(|s| !s.committing && s.data.start() >= size) {
+        let clipped = |s: &mut Sealed| !s.committing && clips(s.data.start(), s.append, &s.set);
+        while let Some(s) = self.sealed.pop_back_if(clipped) {
             s.cancelled.store(true, Ordering::Release);
             self.parked.insert(0, s);
         }
@@ -280,9 +369,57 @@ impl FileQueue {
         if let Some(o) = &self.open {
             o.segments.overlay(from, to, &mut pieces);
         }
-        Overlay { pieces, end: self.end() }
+        Overlay { pieces, end: self.end(), behind: self.behind() }
     }
-    fn end(&self) -> u64 {
+    /// Where the file is taken to end for what was appended and comes next. 0 = something else comes next.
+    pub fn behind(&self) -> u64 {
+        match (self.sealed.front(), &self.open) {
+            (Some(s), _) if s.append => s.data.start(),
+            (None, Some(o)) if o.append => o.segments.start(),
+            _ => 0,
+        }
+    }
+    /// Begins an append that waits in no queue.
+    pub fn begin_aside(&mut self) {
+        self.aside += 1;
+    }
+    /// Ends it. `size`: of the file afterwards, if it was done.
+    pub fn end_aside(&mut self, size: Option<u64>) {
+        self.aside -= 1;
+        self.aside_to = self.next_seq + 1; // the open batch will have the next number
+        // An earlier answer may come later.
+        if let Some(size) = size.filter(|size| *size > self.behind() && !self.is_committing()) {
+            self.place_appends(size);
+        }
+    }
+    /// The file has this size: if it is smaller than it was taken to be, what was appended comes behind that.
+    pub fn close_gap(&mut self, size: u64) {
+        if size < self.behind() && !self.is_committing() {
+            self.place_appends(size);
+        }
+    }
+    /// Whether a commit is on its way: only its answer tells where the file ends.
+    fn is_committing(&self) -> bool {
+        self.sealed.iter().any(|s| s.committing)
+    }
+    /// Whether such an append may have moved the batches that were just committed: then that is no sign of others.
+    pub fn went_aside(&self) -> bool {
+        self.aside > 0 || self.done_to() <= self.aside_to
+    }
+    /// The file has this size, and what was appended and is not committed yet comes behind that.
+    pub fn place_appends(&mut self, size: u64) {
+        let mut end = size;
+        for s in &mut self.sealed {
+            if s.append && s.data.start() != end {
+                s.data = Arc::new(s.data.moved_to(end));
+            }
+            end = end.max(s.data.end());
+        }
+        if let Some(o) = self.open.as_mut().filter(|o| o.append) {
+            o.segments.move_to(end);
+        }
+    }
+    pub fn end(&self) -> u64 {
         let open = self.open.as_ref().map_or(0, |o| o.segments.end());
         self.sealed.iter().map(|s| s.data.end()).max().unwrap_or(0).max(open)
     }
@@ -292,12 +429,36 @@ impl FileQueue {
             (None, Some(s)) => s.mtime,
             (None, None) => return None,
         };
-        let (mut bytes, mut kill_priv) = self.open.as_ref().map_or((0, false), |o| (o.segments.bytes(), o.kill_priv));
-        for s in &self.sealed {
-            bytes += s.data.bytes;
-            kill_priv |= s.kill_priv;
+        let set = self.waiting_set();
+        let mut dirty = DirtyAttr { size: self.end(), mtime, bytes: 0, kill_priv: false, appends: false, set };
+        let open = self.open.iter().map(|o| (o.segments.bytes(), o.kill_priv, o.append));
+        let sealed = self.sealed.iter().map(|s| (s.data.bytes, s.kill_priv, s.append));
+        for (bytes, kill_priv, append) in open.chain(sealed) {
+            dirty.bytes += bytes;
+            dirty.kill_priv |= kill_priv;
+            dirty.appends |= append;
         }
-        Some(DirtyAttr { size: self.end(), mtime, bytes, kill_priv })
+        Some(dirty)
+    }
+    /// Attributes that wait for a commit. A later write has a later mtime.
+    fn waiting_set(&self) -> Option<SetOnCommit> {
+        let sealed = self.sealed.iter().map(|s| (s.mtime, s.set));
+        let open = self.open.iter().map(|o| (o.mtime, o.set));
+        sealed.chain(open).fold(None, |all: Option<SetOnCommit>, (mtime, set)| {
+            let before = all.map(|all| SetOnCommit { mtime: all.mtime.filter(|_| mtime.is_none()), ..all });
+            match (before, set) {
+                (Some(before), Some(set)) => Some(before.then(set)),
+                (before, set) => set.or(before),
+            }
+        })
+    }
+    /// Whether attributes wait for a commit.
+    pub fn has_set(&self) -> bool {
+        self.open.as_ref().is_some_and(|o| o.set.is_some()) || self.set_to() > 0
+    }
+    /// Number behind the last closed batch with attributes, 0 = there is none.
+    pub fn set_to(&self) -> u64 {
+        self.sealed.iter().rev().find(|s| s.set.is_some()).map_or(0, |s| s.seq + 1)
     }
     /// Drops the mtimes of batches below this number, unless their commit is on its way. Returns true when one of those
     /// has an mtime.

@@ -1,28 +1,51 @@
 //! Which files have uncommitted bytes.
 
-use super::file::{File, Status};
+use super::file::{File, FileQueue, Status};
 use fusefs_types::Ino;
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// After a sign that other clients append to a file, appends to it wait for their offset for this long.
+const SHARED_FOR: Duration = Duration::from_secs(10);
+/// The same at most: the time doubles when there is a sign again soon after it.
+const SHARED_FOR_MAX: Duration = Duration::from_secs(320);
+/// Files with such a sign that are remembered.
+const SHARED_MAX: usize = 4096;
 
 /// The queue of each file with uncommitted bytes, or with a task that uses it.
 #[derive(Default)]
-pub(super) struct Files(Mutex<BTreeMap<Ino, Arc<File>>>);
+pub(super) struct Files {
+    queues: Mutex<BTreeMap<Ino, Arc<File>>>,
+    /// Files to which other clients append, too: until when that counts, and for how long it did.
+    shared: Mutex<BTreeMap<Ino, (Instant, Duration)>>,
+}
 
 impl Files {
     /// Queue of an inode, made if needed.
     pub fn get(&self, ino: Ino) -> Arc<File> {
-        self.0.lock().entry(ino).or_insert_with(|| File::new(ino)).clone()
+        self.queues.lock().entry(ino).or_insert_with(|| File::new(ino)).clone()
     }
 
     /// Queue of an inode, if there is one.
     pub fn peek(&self, ino: Ino) -> Option<Arc<File>> {
-        self.0.lock().get(&ino).cloned()
+        self.queues.lock().get(&ino).cloned()
     }
 
     /// All queues.
     pub fn all(&self) -> Vec<Arc<File>> {
-        self.0.lock().values().cloned().collect()
+        self.queues.lock().values().cloned().collect()
+    }
+
+    /// Number of queues.
+    pub fn count(&self) -> usize {
+        self.queues.lock().len()
+    }
+
+    /// Files whose queues are so.
+    pub fn which(&self, are: impl Fn(&FileQueue) -> bool) -> Vec<Ino> {
+        let files = self.queues.lock();
+        files.values().filter(|f| are(&f.state.read())).map(|f| f.ino).collect()
     }
 
     /// Queue of an inode, made if needed, for a task that may give up: the queue is tidied afterwards.
@@ -32,7 +55,7 @@ impl Files {
 
     /// Forgets a clean queue that no other task uses.
     pub fn tidy(&self, file: Arc<File>) {
-        let mut files = self.0.lock();
+        let mut files = self.queues.lock();
         let (ino, clean) = (file.ino, Arc::strong_count(&file) == 2 && file.state.read().is_clean());
         drop(file); // before the table is unlocked: the next task here must not count it
         if clean {
@@ -40,9 +63,30 @@ impl Files {
         }
     }
 
+    /// Appended bytes moved when they were committed: other clients append to the file, too.
+    pub fn note_shared(&self, ino: Ino) {
+        let (mut shared, now) = (self.shared.lock(), Instant::now());
+        let hold = match shared.get(&ino) {
+            Some((until, _)) if now < *until => return,
+            Some((until, hold)) if now < *until + *hold => (*hold * 2).min(SHARED_FOR_MAX),
+            _ => SHARED_FOR,
+        };
+        if shared.len() >= SHARED_MAX {
+            shared.retain(|_, (until, hold)| now < *until + *hold);
+        }
+        if shared.len() < SHARED_MAX {
+            shared.insert(ino, (now + hold, hold));
+        }
+    }
+
+    /// Whether other clients appended to a file a moment ago.
+    pub fn is_shared(&self, ino: Ino) -> bool {
+        self.shared.lock().get(&ino).is_some_and(|(until, _)| Instant::now() < *until)
+    }
+
     /// Objects that are or may be in the store and not committed.
     pub fn uncommitted_objects(&self) -> u64 {
-        let files = self.0.lock();
+        let files = self.queues.lock();
         let of_file = |f: &Arc<File>| {
             let st = f.state.read();
             st.sealed.iter().chain(&st.parked).filter(|s| s.status != Status::Inline).count() as u64

@@ -8,13 +8,14 @@ use super::{
 };
 use crate::{
     journal::{
-        AppendError, Class, Journal, LOW_SEGMENTS, OpOutcome, Record, RecordKind, RecordPlace, Recovered, ReplayStats,
-        encode_commit,
+        AT_END, AppendError, Class, Journal, OpOutcome, Record, RecordKind, RecordPlace, Recovered, ReplayStats,
+        encode_commit, encode_set,
     },
+    pace::until,
     sums::BlockSums,
 };
 use bytes::Bytes;
-use fusefs_types::{FsError, Hlc, Ino, Time, limits};
+use fusefs_types::{FsError, Hlc, Ino, Time, limits, ops::SetOnCommit};
 use parking_lot::Mutex;
 use std::{
     collections::{HashMap, HashSet},
@@ -22,11 +23,15 @@ use std::{
         Arc,
         atomic::{AtomicU8, Ordering},
     },
+    time::Duration,
 };
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 /// Waits for room between two log lines.
 const LOG_EVERY: u64 = 1024;
+/// How long a journal whose disk failed is kept for the sake of operations that the client has answered. Writers wait
+/// meanwhile, and what the partitions refuse is never released.
+const ANSWERS_PATIENCE: Duration = Duration::from_secs(10);
 
 /// What becomes of a write before it is acknowledged. A journal goes from one to the next, and never back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,8 +73,6 @@ pub(super) struct Journaled {
     requests: HashSet<(u64, u64, u32)>,
     /// Requests of other kinds that were answered.
     outcomes: Mutex<HashMap<u64, OpOutcome>>,
-    /// Room is short.
-    short: Notify,
     /// The disk failed.
     broken: Notify,
 }
@@ -80,19 +83,38 @@ impl Journaled {
         let Replay { journal, mut recovered } = replay;
         let journaled = Journaled {
             payload_max: journal.payload_max(),
-            journal: Arc::new(journal),
+            journal,
             replayed: recovered.stats,
             mode: SharedMode(AtomicU8::new(JournalMode::Recording as u8)),
             requests: std::mem::take(&mut recovered.requests),
             outcomes: Mutex::new(std::mem::take(&mut recovered.outcomes)),
-            short: Notify::new(),
             broken: Notify::new(),
         };
         (journaled, recovered)
     }
 
-    fn is_short(&self) -> bool {
-        self.journal.free_segments() < LOW_SEGMENTS
+    /// Records something that an application is told right afterwards. None = no room now, or the disk is slow or has
+    /// failed.
+    fn append(&self, record: Record, payload: &[u8], crc: u32, quickly: bool) -> Option<(u64, RecordPlace)> {
+        match self.journal.append_data(record, payload, crc, quickly) {
+            Ok(record) => {
+                self.journal.look_at_room();
+                Some(record)
+            }
+            Err(AppendError::Full | AppendError::Busy) => None,
+            Err(AppendError::Broken(e)) => {
+                self.degrade(&e);
+                None
+            }
+        }
+    }
+
+    /// Whether records were copied. `stopped`: why some were not.
+    fn has_copied(&self, stopped: Option<AppendError>) -> bool {
+        if let Some(AppendError::Broken(e)) = &stopped {
+            self.degrade(e);
+        }
+        stopped.is_none()
     }
 
     /// Leaves a journal whose disk failed: the log commits what was acknowledged, and then ends the journal
@@ -141,6 +163,7 @@ impl Records {
     /// Whether this very write is in the journal of an earlier client process.
     pub fn has_write(&self, offset: u64, data: &Bytes, cx: &WriteContext) -> bool {
         let Some(j) = self.journaled.as_ref().filter(|_| cx.resent && cx.unique != 0) else { return false };
+        let offset = if cx.append { AT_END } else { offset };
         let known = j.requests.contains(&(cx.unique, offset, data.len() as u32));
         if known {
             j.journal.stats().deduped.fetch_add(1, Ordering::Relaxed);
@@ -164,6 +187,11 @@ impl Records {
     /// Writes must be committed before they are acknowledged.
     pub fn is_synchronous(&self) -> bool {
         self.journaled.as_ref().is_some_and(|j| j.mode.get() != JournalMode::Recording)
+    }
+
+    /// Whether everything that is acknowledged now is in a journal.
+    pub fn is_recording(&self) -> bool {
+        self.journaled.as_ref().is_some_and(|j| j.mode.get() == JournalMode::Recording)
     }
 
     /// A write of this length must wait for the journal.
@@ -198,7 +226,7 @@ impl Records {
     /// Notes that a writer waits for room in the journal; `first`: it has just begun to wait.
     pub fn want_room(&self, first: bool) {
         let Some(j) = &self.journaled else { return };
-        j.short.notify_one();
+        j.journal.want_room();
         let waits = &j.journal.stats().full_waits;
         // One line for the first waiter and then now and then: with many writers there are many waits.
         if first && waits.fetch_add(1, Ordering::Relaxed).is_multiple_of(LOG_EVERY) {
@@ -225,27 +253,24 @@ impl Records {
             JournalMode::Draining => return None,
             JournalMode::Synchronous => return Some(stamp),
         }
-        let &WriteContext { trunc_seq, kill_priv, unique, change, .. } = cx;
-        let write = RecordKind::Write { offset, unique, trunc_seq, known: change, mtime: Some(mtime), kill_priv };
+        let &WriteContext { trunc_seq, kill_priv, unique, change: known, append, .. } = cx;
+        let write = RecordKind::Write { offset, unique, trunc_seq, known, mtime: Some(mtime), kill_priv, append };
         let record = Record::new(ino, write);
         // Smaller writes are copied together, and their object has other blocks.
         let (sums, crc) = match data.len() > COPY_MAX {
             true => BlockSums::of(data),
             false => (BlockSums::default(), crc32c::crc32c(data)),
         };
-        match j.journal.append_data(record, data, crc, quickly) {
-            Ok(record) => {
-                if j.is_short() {
-                    j.short.notify_one();
-                }
-                Some(Stamp { record: Some(record), sums, ..stamp })
-            }
-            Err(AppendError::Full | AppendError::Busy) => None,
-            Err(AppendError::Broken(e)) => {
-                j.degrade(&e);
-                None
-            }
-        }
+        let record = j.append(record, data, crc, quickly)?;
+        Some(Stamp { record: Some(record), sums, ..stamp })
+    }
+
+    /// Records attributes that were set behind uncommitted bytes; called with the queue locked, as [`Records::write`].
+    /// None = there is no journal that could have them now.
+    pub fn set(&self, ino: Ino, set: &SetOnCommit, unique: u64) -> Option<(u64, RecordPlace)> {
+        let j = self.journaled.as_ref().filter(|j| j.mode.get() == JournalMode::Recording)?;
+        let payload = encode_set(set);
+        j.append(Record::new(ino, RecordKind::Attributes { unique }), &payload, crc32c::crc32c(&payload), true)
     }
 
     /// Records that a commit is about to be sent. Waits for room. Records nothing when the disk has failed: answers are
@@ -253,8 +278,8 @@ impl Records {
     pub async fn intent(&self, file: &File, sending: &mut Sending) {
         let Some(j) = &self.journaled else { return };
         let payload = encode_commit(&sending.file);
-        let Sending { number, covers, unique, .. } = *sending;
-        let record = Record::new(file.ino, RecordKind::Intent { number, covers, unique });
+        let Sending { number, covers, unique, append, .. } = *sending;
+        let record = Record::new(file.ino, RecordKind::Intent { number, covers, unique, append });
         loop {
             let room = self.backlog.room();
             if j.mode.get() != JournalMode::Recording || self.backlog.is_fenced() {
@@ -274,7 +299,7 @@ impl Records {
             match appended {
                 Ok(_) => return,
                 Err(AppendError::Full | AppendError::Busy) => {
-                    j.short.notify_one();
+                    j.journal.want_room();
                     room.await;
                 }
                 Err(AppendError::Broken(e)) => return j.degrade(&e),
@@ -317,7 +342,10 @@ impl Records {
             Err(e) => {
                 let e = match e {
                     AppendError::Broken(e) => e,
-                    AppendError::Full | AppendError::Busy => std::io::Error::other("the reserve is used up"),
+                    AppendError::Full | AppendError::Busy => {
+                        j.journal.close(); // also for operations that the client answers
+                        std::io::Error::other("the reserve is used up")
+                    }
                 };
                 j.degrade(&e);
                 false
@@ -330,8 +358,36 @@ impl Records {
         let Some(j) = &self.journaled else { return };
         if j.journal.release(places) {
             self.backlog.wake_writers();
-            if j.is_short() {
-                j.short.notify_one();
+            j.journal.look_at_room();
+        }
+    }
+
+    /// Frees the records of answered operations that are not needed any more, for as long as it is polled.
+    pub async fn settle_answers(&self) {
+        let Some(j) = &self.journaled else { return };
+        loop {
+            j.journal.answers_released().await;
+            if let Err(error) = j.journal.settle_answers() {
+                j.degrade(&error);
+            }
+            self.backlog.wake_writers();
+            j.journal.look_at_room();
+        }
+    }
+
+    /// Waits until the answered operations in the journal are not needed any more, but not for ever.
+    pub async fn answers_settled(&self) {
+        let Some(j) = &self.journaled else { return };
+        let patience = Instant::now() + ANSWERS_PATIENCE;
+        loop {
+            let room = self.backlog.room();
+            let left = j.journal.answers_left();
+            if left == 0 {
+                return;
+            }
+            if until(Some(patience), room).await.is_none() {
+                tracing::warn!(left, "operations that no partition has confirmed have no journal any more");
+                return;
             }
         }
     }
@@ -347,8 +403,8 @@ impl Records {
     pub async fn short(&self) {
         let Some(j) = &self.journaled else { return std::future::pending().await };
         loop {
-            j.short.notified().await;
-            if j.is_short() {
+            j.journal.room_wanted().await;
+            if j.journal.is_short() {
                 return;
             }
         }
@@ -359,7 +415,7 @@ impl Records {
         let Some(j) = &self.journaled else { return };
         let mut first = true;
         while j.mode.get() == JournalMode::Recording
-            && j.is_short()
+            && j.journal.is_short()
             && let Some(seq) = j.journal.worth_copying()
         {
             let before = j.journal.free_segments();
@@ -387,16 +443,11 @@ impl Records {
             let (mut st, (new, stopped)) = recording(st, || copy_records(&j.journal, &old));
             st.places().filter(|(p, _)| p.seq == seq).zip(new).for_each(|((place, _), new)| *place = new);
             drop(st);
-            match stopped {
-                None => {}
-                Some(AppendError::Full | AppendError::Busy) => return false,
-                Some(AppendError::Broken(e)) => {
-                    j.degrade(&e);
-                    return false;
-                }
+            if !j.has_copied(stopped) {
+                return false;
             }
         }
-        true
+        j.has_copied(j.journal.copy_answers(seq).err())
     }
 
     /// Waits until the journal's disk has failed.

@@ -2,11 +2,14 @@
 
 use super::{
     DirtyAttr, Overlay, WriteContext, WriteLog,
-    file::{File, FileQueue, Stamp, Status, recording},
+    file::{File, FileQueue, Goal, Stamp, Status, recording},
 };
-use crate::{journal::RecordKind, pace::until};
+use crate::{
+    journal::{RecordKind, RecordPlace},
+    pace::until,
+};
 use bytes::Bytes;
-use fusefs_types::{FsError, FsResult, Ino, limits};
+use fusefs_types::{FsError, FsResult, Ino, limits, ops::SetOnCommit};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -14,7 +17,8 @@ use tokio::time::Instant;
 const FULL_AND_FAILING: Duration = Duration::from_secs(5);
 
 impl WriteLog {
-    /// Buffers a write if that needs no waiting; None = call [`WriteLog::write`].
+    /// Buffers a write if that needs no waiting; None = call [`WriteLog::write`], or for an append
+    /// [`WriteLog::queue_append`].
     pub fn try_write(&self, ino: Ino, offset: u64, data: &Bytes, cx: WriteContext) -> Option<FsResult<()>> {
         match offset.checked_add(data.len() as u64) {
             Some(end) if end <= limits::FILE_SIZE_MAX => {}
@@ -74,9 +78,7 @@ impl WriteLog {
 
     /// As [`WriteLog::fsync`], but waits at most `close_timeout`, then `Io`; the data stays and is retried.
     pub async fn flush(&self, ino: Ino) -> FsResult<()> {
-        let close = Instant::now() + self.close_timeout;
-        let deadline = self.io_deadline().map_or(close, |d| d.min(close));
-        self.drain_ino(ino, Some(deadline)).await
+        self.drain_ino(ino, Some(self.close_deadline())).await
     }
 
     /// Drains the queue and holds back later writes until [`WriteLog::release`]. `cancel_from`: a truncation to that
@@ -162,6 +164,56 @@ impl WriteLog {
         self.files.tidy(file);
     }
 
+    /// Sets attributes behind the uncommitted bytes of a small file: they take effect with the commit of these bytes,
+    /// and are in the journal when this returns. `unique` is the number of the kernel's request. False = they have to
+    /// go alone: there are no such bytes, or older ones come first, or the journal cannot take more now, or commits are
+    /// refused (a disk is full).
+    pub fn set_attributes(&self, ino: Ino, set: SetOnCommit, unique: u64) -> bool {
+        if self.backlog.is_fenced() || self.backlog.is_failing() || self.records.is_slow() {
+            return false;
+        }
+        let Some(file) = self.files.peek(ino) else { return false };
+        let done = self.set_behind(&file, set, unique);
+        self.files.tidy(file);
+        done
+    }
+
+    fn set_behind(&self, file: &File, set: SetOnCommit, unique: u64) -> bool {
+        let Some(st) = file.state.lock_quickly() else {
+            self.records.beware();
+            return false;
+        };
+        if !st.takes_set(self.committer.inline_max()) {
+            return false;
+        }
+        let (mut st, record) = recording(st, || self.records.set(file.ino, &set, unique));
+        let Some(record) = record else { return false };
+        self.put_set(file.ino, &mut st, set, record);
+        true
+    }
+
+    /// Commits the attributes that wait, with the bytes before them. To be called before others are set in another way:
+    /// the commit would undo those.
+    pub async fn commit_attributes(&self, ino: Ino) -> FsResult<()> {
+        let Some(file) = self.files.peek(ino) else { return Ok(()) };
+        let waits = file.state.read().has_set();
+        let done = if waits {
+            self.avoid_busy(&file);
+            self.records.leave_reader().await;
+            self.drain_to(&file, self.io_deadline(), FileQueue::set_to).await
+        } else {
+            Ok(())
+        };
+        self.files.tidy(file);
+        done
+    }
+
+    /// Whether an earlier client process has done what this request of the kernel asks for, and the journal says so.
+    pub fn has_answered(&self, unique: u64) -> bool {
+        let cx = WriteContext { unique, resent: true, ..WriteContext::default() };
+        self.records.outcome_of(&cx).is_some_and(|outcome| outcome.is_ok())
+    }
+
     /// Commits everything of every file; the first error wins.
     pub async fn sync_all(&self) -> FsResult<()> {
         let deadline = self.io_deadline();
@@ -178,17 +230,28 @@ impl WriteLog {
 }
 
 impl WriteLog {
-    /// Buffers bytes that fit into one object. None = must wait. `at_once`: the caller acknowledges them right
-    /// afterwards. So if there is a journal, nothing is buffered without a record, even when its disk has failed.
-    fn buffer(&self, ino: Ino, offset: u64, data: &Bytes, cx: &WriteContext, at_once: bool) -> Option<FsResult<()>> {
+    /// Buffers bytes that fit into one object. None = must wait, an append perhaps for its offset. `at_once`: the
+    /// caller acknowledges them right afterwards. So if there is a journal, nothing is buffered without a record, even
+    /// when its disk has failed.
+    pub(super) fn buffer(
+        &self,
+        ino: Ino,
+        offset: u64,
+        data: &Bytes,
+        cx: &WriteContext,
+        at_once: bool,
+    ) -> Option<FsResult<()>> {
         if self.backlog.is_fenced() {
             return Some(Err(FsError::Stale));
         }
         if self.records.has_write(offset, data, cx) {
             return Some(Ok(()));
         }
+        if cx.append && self.goes_aside(ino, data.len(), cx) {
+            return None;
+        }
         let len = data.len() as u64;
-        if self.backlog.is_full(len) {
+        if self.is_full(len) {
             return None;
         }
         let file = self.files.get(ino);
@@ -220,17 +283,23 @@ impl WriteLog {
         if let Err(e) = self.backlog.take_space(len) {
             return Some(Err(e));
         }
-        if st.must_seal(len, cx) {
+        let offset = if cx.append { offset.max(st.end()) } else { offset };
+        // Truncations wait for what this process appended, or drop it: the partition must not.
+        let trunc_seq = if cx.append { u64::MAX } else { cx.trunc_seq };
+        let batch = WriteContext { trunc_seq, ..*cx };
+        if st.must_seal(offset, len, &batch) {
             self.committer.seal(file, &mut st);
         }
         let record = || self.records.write(file.ino, offset, data, cx, self.now(), at_once);
         let (mut st, recorded) = recording(st, record);
-        let safe = |s: &Stamp| s.record.is_some() || self.records.journal().is_none() || !at_once;
+        // An append that is repeated after a crash would be in the file twice.
+        let needed = at_once || cx.append;
+        let safe = |s: &Stamp| s.record.is_some() || self.records.journal().is_none() || !needed;
         let Some(stamp) = recorded.filter(safe) else {
             self.backlog.settle_space(len);
             return None;
         };
-        self.put(file.ino, &mut st, offset, data, cx, stamp);
+        self.put(file.ino, &mut st, offset, data, &batch, stamp);
         if st.open.as_ref().is_some_and(|o| o.segments.bytes() >= limits::OBJECT_BYTES_MAX as u64) {
             self.committer.seal(file, &mut st);
         }
@@ -246,6 +315,13 @@ impl WriteLog {
         }
         if let Some(since) = opened {
             self.aging.add(since, ino);
+        }
+    }
+
+    /// Puts attributes behind the open batch of a file.
+    pub(super) fn put_set(&self, ino: Ino, st: &mut FileQueue, set: SetOnCommit, record: (u64, RecordPlace)) {
+        if let Some(since) = st.set(set, record) {
+            self.aging.add_set(since, ino);
         }
     }
 
@@ -267,7 +343,7 @@ impl WriteLog {
     }
 
     /// Waits for room or for a barrier to go.
-    async fn wait_room(&self, ino: Ino, len: u64, deadline: Option<Instant>) -> FsResult<()> {
+    pub(super) async fn wait_room(&self, ino: Ino, len: u64, deadline: Option<Instant>) -> FsResult<()> {
         let patience = Instant::now() + FULL_AND_FAILING;
         let mut told = false;
         loop {
@@ -279,7 +355,7 @@ impl WriteLog {
                 return Err(FsError::Stale);
             }
             let journal = self.records.is_full(len as usize);
-            let full = journal || self.backlog.is_full(len);
+            let full = journal || self.is_full(len);
             let held = file.state.read().held;
             if !full && !held {
                 return Ok(());
@@ -327,12 +403,17 @@ impl WriteLog {
         deadline: Option<Instant>,
         target: fn(&FileQueue) -> u64,
     ) -> FsResult<()> {
-        let (target, base, lost) = {
+        let goal = {
             let mut st = file.state.lock();
             self.committer.seal(file, &mut st);
-            st.kicks += 1;
-            (target(&st), st.attempts, st.lost)
+            let done_to = target(&st);
+            st.aim(done_to)
         };
+        self.reach(file, &goal, deadline).await
+    }
+
+    /// Waits until the queue of a file is as far as that.
+    pub(super) async fn reach(&self, file: &File, goal: &Goal, deadline: Option<Instant>) -> FsResult<()> {
         file.kick.notify_waiters();
         loop {
             let changed = file.changed.notified();
@@ -341,14 +422,14 @@ impl WriteLog {
                 if self.backlog.is_fenced() {
                     return Err(FsError::Stale);
                 }
-                if st.lost > lost {
+                if st.lost > goal.lost {
                     return Err(FsError::NotFound);
                 }
-                if st.done_to() >= target {
+                if st.done_to() >= goal.done_to {
                     return Ok(());
                 }
                 if let Some((error, attempt)) = st.failure
-                    && attempt > base
+                    && attempt > goal.attempts
                 {
                     return Err(error);
                 }
@@ -361,7 +442,7 @@ impl WriteLog {
 
     /// Another thread may wait for the disk with this file's queue locked: the caller then goes on elsewhere than on a
     /// thread that reads the kernel's requests.
-    fn avoid_busy(&self, file: &File) {
+    pub(super) fn avoid_busy(&self, file: &File) {
         if file.state.lock_quickly().is_none() {
             self.records.beware();
         }

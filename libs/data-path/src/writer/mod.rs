@@ -5,7 +5,7 @@
 //! | value | owns |
 //! |---|---|
 //! | `Committer` (`commit`) | the way out of closed batches, and the commits that are on their way |
-//! | `Appender` (`append`) | O_APPEND writes, which wait in no queue |
+//! | `Appender` (`append`) | appends that wait for the partition, and in no queue |
 //! | `Uploader` (`upload`) | the object store, the names of objects, the count of those that may have no reference |
 //! | `UploadWindow` (`window`) | how many large objects are on their way |
 //! | `Records` (`journaled`) | the journal, if there is one |
@@ -14,24 +14,28 @@
 //! | `Aging` (`aging`) | when open batches are due |
 //! | `Background` (`background`) | tasks, which end with the log |
 //!
-//! `replay` and `reboot` bring back what an earlier client process left in its journal.
+//! `replay` and `reboot` bring back what an earlier client process left in its journal. `closed` is for mounts where
+//! close(2) does not wait: other calls do it later.
 //!
 //! # Locks
 //!
 //! First the table of `Files`, then the queue of one file, then one of the others at a time: `Aging`, the journal's
-//! ring, the lent space, the pause of inline bytes. No task locks two queues, or holds a lock across an await. Writes,
-//! answers and truncations are recorded while their queue is locked: so records are in its order, and no copy of a
-//! record follows the one that settled it. Other threads may look at the queue meanwhile (`file::recording`), because
-//! the journal's disk may hang.
+//! ring, the lent space, the pause of inline bytes, the files to which others append. No task locks two queues, or
+//! holds a lock across an await. Writes, answers and truncations are recorded while their queue is locked: so records
+//! are in its order, and no copy of a record follows the one that settled it. Other threads may look at the queue
+//! meanwhile (`file::recording`), because the journal's disk may hang.
 //!
 //! # Costs
 //!
 //! | call | local syncs | copies of the bytes | requests to store and partition |
 //! |---|---|---|---|
-//! | write | 0 | 1, or 0 above 64 KiB; with a journal 1 more | 0 |
+//! | write, append | 0 | 1, or 0 above 64 KiB; with a journal 1 more | 0 |
+//! | append with O_SYNC, or while others append, too | 0 | as fsync | as fsync |
 //! | fsync, up to 16 KiB dirty | 0 | with a journal 2, for the intent | 1 commit |
 //! | fsync, more | 0 | 1, into frames: sent, then cached | 1 PUT for up to 4 MiB, 1 commit for all stored by then |
 //! | close | 0 | as fsync | as fsync, which it is with a time limit |
+//! | close that does not wait | 0 | as fsync | the same, in the background |
+//! | attributes behind up to 16 KiB | 0 | 0 | 0: they go with the commit of these bytes |
 //!
 //! The CRC of a write above 64 KiB is computed once, for the journal, and the frames that it fills have it from there.
 //! Where a store wants signed payloads (`object/s3_body.rs`), an upload costs 1 copy more and a SHA-256. Otherwise it
@@ -44,6 +48,7 @@ mod api;
 mod append;
 mod background;
 mod backlog;
+mod closed;
 mod commit;
 mod file;
 mod files;
@@ -74,7 +79,10 @@ use commit::Committer;
 use files::Files;
 use fusefs_types::{Clock, SessionId, Time, ids::Incarnation};
 use journaled::{Journaled, Records};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 use upload::{ObjectNames, Uploader};
@@ -115,6 +123,10 @@ pub(crate) struct WriteLog {
     clock: Arc<dyn Clock>,
     io_timeout: Option<Duration>,
     close_timeout: Duration,
+    /// Some close(2) did not wait for its commits.
+    closes_early: AtomicBool,
+    /// What was closed so could not be committed in time: now each close waits, until all of that is committed.
+    late: AtomicBool,
 }
 
 impl WriteLog {
@@ -159,11 +171,14 @@ impl WriteLog {
             clock,
             io_timeout: settings.io_timeout,
             close_timeout: settings.close_timeout,
+            closes_early: AtomicBool::new(false),
+            late: AtomicBool::new(false),
         });
         if let Some(recovered) = recovered {
             log.replay(recovered);
             background.spawn(log.clone().keep_room());
             background.spawn(log.clone().leave_journal());
+            background.spawn(log.clone().settle_answers());
         }
         background.spawn(log.clone().seal_in_time());
         (log, background.guard())
@@ -180,6 +195,11 @@ impl WriteLog {
     /// When an operation that begins now must have come to its end.
     pub fn io_deadline(&self) -> Option<Instant> {
         self.io_timeout.map(|t| Instant::now() + t)
+    }
+    /// The same for close(2), and for what waits in the place of closes.
+    fn close_deadline(&self) -> Instant {
+        let close = Instant::now() + self.close_timeout;
+        self.io_deadline().map_or(close, |io| io.min(close))
     }
     /// Counters.
     pub fn stats(&self) -> &WriteStats {
@@ -226,6 +246,11 @@ impl WriteLog {
         }
     }
 
+    /// Frees what the journal has of answered operations when their partitions know them.
+    async fn settle_answers(self: Arc<Self>) {
+        self.records.settle_answers().await;
+    }
+
     /// When the journal's disk has failed, commits what was acknowledged, and makes the journal void.
     async fn leave_journal(self: Arc<Self>) {
         self.records.broken().await;
@@ -239,6 +264,7 @@ impl WriteLog {
         if left > 0 {
             tracing::warn!(files = left, "files that cannot be committed have no journal any more");
         }
+        self.records.answers_settled().await;
         self.records.end();
         for file in files {
             file.changed.notify_waiters();

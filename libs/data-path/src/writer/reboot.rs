@@ -22,14 +22,20 @@ impl Replay {
         for (ino, mut p) in pending {
             let mut known = p.known;
             for intent in std::mem::take(&mut p.intents) {
-                match pace::meta(None, || metadata.commit(intent.number, intent.file.clone())).await {
+                let (number, file) = (intent.number, &intent.file);
+                let answer = match intent.append {
+                    true => pace::meta(None, || metadata.commit_appended(number, file.clone())).await,
+                    false => pace::meta(None, || metadata.commit(number, file.clone())).await,
+                };
+                match answer {
                     Ok(attr) => known = known.max(attr.change),
                     Err(FsError::TooOld) => {} // executed; what it made of the file is not known
                     Err(_) => continue,        // refused: its writes are as pending as the others
                 }
                 p.writes.retain(|w| w.lsn > intent.covers);
+                p.sets.retain(|s| s.lsn > intent.covers);
             }
-            if p.writes.is_empty() {
+            if p.writes.is_empty() && p.sets.is_empty() {
                 continue;
             }
             match pace::meta(None, || metadata.extents(ino, 0, 0)).await {

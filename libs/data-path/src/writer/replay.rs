@@ -6,7 +6,7 @@ use super::{
     segments::Segments,
 };
 use crate::{
-    journal::{Journal, JournalError, JournalSettings, Pending, PendingWrite, Recovered, Unfinished},
+    journal::{AnswerRecords, Journal, JournalError, JournalSettings, Pending, PendingWrite, Recovered, Unfinished},
     sums::BlockSums,
 };
 use fusefs_types::{Ino, SessionId};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// A journal that was read, and what it has pending for the next client process.
 pub struct Replay {
-    pub(super) journal: Journal,
+    pub(super) journal: Arc<Journal>,
     pub(super) recovered: Recovered,
 }
 
@@ -34,7 +34,15 @@ impl Replay {
                 journal.release(&[intent.place]);
             }
         }
-        Ok(Replay { journal, recovered })
+        Ok(Replay { journal: Arc::new(journal), recovered })
+    }
+}
+
+impl AnswerRecords {
+    /// The answered operations in a journal that was read. To be called once, before the data path takes the replay:
+    /// that keeps their records until they are released, and does nothing else with them.
+    pub fn of(replay: &mut Replay) -> AnswerRecords {
+        AnswerRecords::new(replay.journal.clone(), std::mem::take(&mut replay.recovered.answers))
     }
 }
 
@@ -58,21 +66,18 @@ impl WriteLog {
     fn restore(&self, ino: Ino, mut pending: Pending) {
         let file = self.files.get(ino);
         let mut st = file.state.lock();
-        let mut marks = pending.mtime_marks.into_iter().peekable();
-        for write in pending.writes {
-            while let Some(intent) = pending.intents.pop_front_if(|i| i.covers < write.lsn) {
-                self.restore_intent(&file, &mut st, intent);
-            }
+        let mut marks = std::mem::take(&mut pending.mtime_marks).into_iter().peekable();
+        for write in std::mem::take(&mut pending.writes) {
+            self.restore_before(write.lsn, &file, &mut st, &mut pending);
             if marks.next_if(|m| *m < write.lsn).is_some() {
                 self.committer.close(&mut st);
                 while marks.next_if(|m| *m < write.lsn).is_some() {}
             }
             self.restore_write(&file, &mut st, write);
         }
-        for intent in pending.intents {
-            self.restore_intent(&file, &mut st, intent);
-        }
-        if marks.next().is_some() {
+        self.restore_before(u64::MAX, &file, &mut st, &mut pending);
+        // Others may have appended since: where the end of the file is, only a commit tells.
+        if marks.next().is_some() || st.open.as_ref().is_some_and(|o| o.append) {
             self.committer.close(&mut st);
         }
         let waiting: Vec<u64> = st.sealed.iter().filter(|s| !s.committing).map(|s| s.seq).collect();
@@ -82,12 +87,30 @@ impl WriteLog {
         if !st.resend.is_empty() {
             self.committer.work(&file, &mut st);
         }
+        // No record says whether the file was closed. The open batch will have the next number.
+        st.closed_to = st.next_seq + u64::from(st.open.is_some());
+    }
+
+    /// Puts back what comes before the write with this number: attributes behind older writes, and commits of both.
+    fn restore_before(&self, lsn: u64, file: &File, st: &mut FileQueue, pending: &mut Pending) {
+        while let Some(set) = pending.sets.pop_front_if(|s| s.lsn < lsn) {
+            self.restore_intents(set.lsn, file, st, pending);
+            self.put_set(file.ino, st, set.set, (set.lsn, set.place));
+        }
+        self.restore_intents(lsn, file, st, pending);
+    }
+
+    fn restore_intents(&self, before: u64, file: &File, st: &mut FileQueue, pending: &mut Pending) {
+        while let Some(intent) = pending.intents.pop_front_if(|i| i.covers < before) {
+            self.restore_intent(file, st, intent);
+        }
     }
 
     fn restore_write(&self, file: &File, st: &mut FileQueue, w: PendingWrite) {
         let len = w.bytes.len() as u64;
-        let cx = WriteContext { trunc_seq: w.trunc_seq, kill_priv: w.kill_priv, ..WriteContext::default() };
-        if st.must_seal(len, &cx) {
+        let PendingWrite { trunc_seq, kill_priv, append, .. } = w;
+        let cx = WriteContext { trunc_seq, kill_priv, append, ..WriteContext::default() };
+        if st.must_seal(w.offset, len, &cx) {
             self.committer.close(st);
         }
         let _ = self.backlog.take_space(len); // it was lent when the write was acknowledged (PROTOCOL 35)
@@ -108,7 +131,7 @@ impl WriteLog {
         }
         let batches = st.sealed.len() - taken;
         tracing::debug!(ino = %file.ino, number = intent.number, batches, "a commit is sent again");
-        let Unfinished { number, covers, unique, file, place } = intent;
+        let Unfinished { number, covers, unique, append, file, place } = intent;
         let inline_bytes = 0;
         st.resend.push_back(Sending {
             number,
@@ -117,6 +140,7 @@ impl WriteLog {
             inline_bytes,
             covers,
             unique,
+            append,
             resent: true,
             place: Some(place),
         });
@@ -131,6 +155,8 @@ fn placeholder(seq: u64) -> Sealed {
         trunc_seq: 0,
         mtime: None,
         kill_priv: false,
+        append: false,
+        set: None,
         status: Status::Uploading,
         committing: true,
         cancelled: Arc::default(),

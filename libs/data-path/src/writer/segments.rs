@@ -194,6 +194,13 @@ impl Segments {
         }
     }
 
+    /// Moves all bytes, so that the first one is at `start`.
+    pub fn move_to(&mut self, start: u64) {
+        let before = self.start();
+        let segments = std::mem::take(&mut self.map).into_iter();
+        self.map = segments.map(|(offset, s)| (offset - before + start, s)).collect();
+    }
+
     /// Closes the batch.
     pub fn freeze(self) -> Frozen {
         let (mut held, mut sums) = (0, Vec::with_capacity(self.map.len()));
@@ -227,6 +234,12 @@ impl Frozen {
     }
     pub fn cost(&self) -> u64 {
         self.held + self.segments.len() as u64 * SEGMENT_COST
+    }
+    /// The same bytes elsewhere: the first one is at `start`.
+    pub fn moved_to(&self, start: u64) -> Frozen {
+        let before = self.start();
+        let segments = self.segments.iter().map(|(offset, bytes)| (offset - before + start, bytes.clone()));
+        Frozen { segments: segments.collect(), sums: self.sums.clone(), bytes: self.bytes, held: self.held }
     }
     /// The bytes of each segment, with what is known of their checksums.
     pub fn pieces(&self) -> impl Iterator<Item = (&[u8], &BlockSums)> {

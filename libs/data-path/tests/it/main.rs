@@ -1,7 +1,9 @@
-//! Tests of the data path from outside. Everything runs under paused time except the stores.
+//! Tests of the data path from outside. Everything runs under paused time except stores and disks.
 
+mod appends;
 #[cfg(feature = "s3")]
 mod connections;
+mod disk_cache;
 mod failures;
 mod format;
 mod health;

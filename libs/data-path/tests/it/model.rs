@@ -11,6 +11,9 @@ use std::{
     time::Duration,
 };
 
+/// On a paused clock: when nothing moves any more, this passes at once.
+const HANGS: Duration = Duration::from_secs(7 * 24 * 3600);
+
 #[derive(Clone, Debug)]
 enum Op {
     Write { at: u64, len: usize },
@@ -88,8 +91,12 @@ impl World {
             Op::Append { len } => {
                 let at = self.model.len() as u64;
                 let data = self.fill(at, *len);
-                let (got, attr) = path.append(F, data.into(), fresh_op()).await.expect("append");
-                assert_eq!((got, attr.size), (at, at + *len as u64));
+                if len % 3 > 0 {
+                    assert!(!self.rig.append(data).await, "no other client appends");
+                } else {
+                    let (got, attr) = path.append(F, data.into(), fresh_op()).await.expect("append");
+                    assert_eq!((got, attr.size), (at, at + *len as u64));
+                }
             }
             Op::Truncate { size } => {
                 self.model.resize(*size as usize, 0);
@@ -146,7 +153,7 @@ impl World {
 
 fn check(ops: &[Op], seed: u64, settings: DataSettings) -> [u64; 4] {
     let rt = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("runtime");
-    rt.block_on(async {
+    let all = async {
         let rig = Rig::seeded(settings, seed);
         let history = Arc::new(Mutex::new(History::default()));
         let seen = history.clone();
@@ -177,7 +184,8 @@ fn check(ops: &[Op], seed: u64, settings: DataSettings) -> [u64; 4] {
         let sum =
             [&s.busy, &s.lost_replies, &s.truncated].iter().map(|c| c.load(std::sync::atomic::Ordering::Relaxed)).sum();
         [sum, w.rig.metadata.count("lost"), w.rig.metadata.count("use_object"), w.rig.metadata.count("always")]
-    })
+    };
+    rt.block_on(async { tokio::time::timeout(HANGS, all).await }).expect("it hangs")
 }
 
 fn cramped() -> DataSettings {

@@ -1,5 +1,6 @@
 //! One mount over a memory store with faults and a model partition.
 
+use bytes::Bytes;
 use fusefs_data_path::{
     DataParts, DataPath, DataSettings, WriteContext,
     object::{FaultPlan, Faulty, MemoryStore, ObjectStore, RetryPolicy, Retrying, Watched},
@@ -64,6 +65,11 @@ impl Rig {
     pub async fn write(&self, offset: u64, data: impl Into<Vec<u8>>) -> FsResult<()> {
         self.path.write(F, offset, data.into().into(), self.cx()).await.map(drop)
     }
+    /// Appends as the vfs does. Returns whether it had to wait for its offset.
+    pub async fn append(&self, data: Vec<u8>) -> bool {
+        let at = self.metadata.attr(F).map_or(0, |a| a.size).max(self.path.dirty_attr(F).map_or(0, |d| d.size));
+        append(&self.path, F, at, data, self.cx(), fresh_op()).await.expect("append")
+    }
     pub async fn truncate(&self, size: u64) -> FsResult<()> {
         let barrier = self.path.truncate_barrier(F, size).await?;
         self.metadata.set_size(F, size).map(|a| barrier.truncated(a.trunc_seq))
@@ -83,6 +89,19 @@ impl Rig {
         let metadata = OtherClient::new(self.metadata.clone(), 1);
         DataPath::open(DataParts::new(store, metadata, self.clock.clone(), SessionId(0xc01d), Incarnation(1)))
     }
+}
+
+/// Appends as the vfs does, to a file that is taken to end at `at`. Returns whether it had to wait for its offset.
+pub async fn append(path: &DataPath, ino: Ino, at: u64, data: Vec<u8>, cx: WriteContext, op: OpId) -> FsResult<bool> {
+    let (data, cx) = (Bytes::from(data), WriteContext { append: true, ..cx });
+    let queued = match path.try_write(ino, at, &data, cx) {
+        Some(done) => done.map(|()| true)?,
+        None => path.queue_append(ino, || at, &data, cx).await?,
+    };
+    if !queued {
+        path.append(ino, data, op).await?;
+    }
+    Ok(!queued)
 }
 
 pub fn body(n: usize, seed: u8) -> Vec<u8> {

@@ -18,7 +18,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -205,6 +205,60 @@ fn waits_between_retries_are_spread_over_the_whole_step() {
         assert!((150..350).contains(&n), "{n} of 1000 in quarter {quarter}");
     }
     assert!(waits.iter().all(|w| *w >= Duration::from_millis(6) && *w <= full), "and never none at all");
+}
+
+/// Closes each connection on which it refuses something, as MinIO does: the next request there fails.
+struct ClosesRefused {
+    inner: Arc<MemoryStore>,
+    /// Connections that no request has tried since.
+    closed: AtomicU32,
+    refused: AtomicU32,
+}
+
+impl ClosesRefused {
+    fn connection(&self) -> Result<(), StoreError> {
+        match self.closed.fetch_update(Relaxed, Relaxed, |n| n.checked_sub(1)) {
+            Ok(_) => Err(StoreError::Unreachable("connection closed before message completed".into())),
+            Err(_) => Ok(()),
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl ObjectStore for ClosesRefused {
+    async fn put(&self, key: &str, body: Bytes, mode: PutMode) -> Result<(), StoreError> {
+        // Those that race have a connection each.
+        if mode == PutMode::Any {
+            self.connection()?;
+        }
+        let put = self.inner.put(key, body, mode).await;
+        if put == Err(StoreError::Exists) {
+            self.closed.fetch_add(1, Relaxed);
+            self.refused.fetch_add(1, Relaxed);
+        }
+        put
+    }
+    async fn get(&self, key: &str, range: Option<std::ops::Range<u64>>) -> Result<Bytes, StoreError> {
+        self.connection()?;
+        self.inner.get(key, range).await
+    }
+    async fn delete_each(&self, keys: &[String]) -> Result<Vec<(String, StoreError)>, StoreError> {
+        self.connection()?;
+        self.inner.delete_each(keys).await
+    }
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, u64)>, StoreError> {
+        self.connection()?;
+        self.inner.list(prefix, after, limit).await
+    }
+}
+
+#[tokio::test]
+async fn a_store_may_close_the_connections_on_which_it_refuses() {
+    let store =
+        Arc::new(ClosesRefused { inner: MemoryStore::new(), closed: AtomicU32::new(0), refused: AtomicU32::new(0) });
+    let checks = probe(store.clone(), 1).await;
+    assert!(checks.iter().all(|c| c.ok), "{checks:?}");
+    assert!(store.refused.load(Relaxed) > 1 && store.closed.load(Relaxed) == 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,9 +5,11 @@ use fusefs_meta_client::{CallError, Components, EventStream, MapStream, MetaClie
 use fusefs_types::{
     Attr, Clock, ClusterId, FileKind, FsError, Hlc, Incarnation, Ino, KeyRange, MountId, Name, NodeId, PartitionId,
     ReplicaId, Rng, SessionId, StoreId, Time, Token, VolumeId,
+    answered::{AnsweredBatch, BatchAnswer},
     cluster::*,
     ids::OpId,
     ops::*,
+    problems::NO_QUORUM,
     stream::{ClientEvent, ServerBody, ServerEvent},
     txn::{PartReply, TxnMessage},
 };
@@ -32,6 +34,8 @@ pub enum Act {
     /// Never answers and executes nothing.
     Hang,
     Refuse(Refusal),
+    /// Has too much of this client under way to look at the call.
+    Full,
 }
 
 #[derive(Default)]
@@ -41,6 +45,10 @@ pub struct State {
     pub master_leader: Option<String>,
     /// Followers name this one.
     pub master_hint: Option<String>,
+    /// Followers pass calls on to the leading master instead, as real ones do. Who asks for maps hears who leads.
+    pub forwards: bool,
+    /// Masters that are there reach no majority of the others.
+    pub lonely: bool,
     pub leaders: BTreeMap<PartitionId, String>,
     /// NotLeader answers carry the leader.
     pub hints: bool,
@@ -63,9 +71,15 @@ pub struct State {
     pub asked: u32,
     /// Generation of the map that metanodes name with their answers to writes.
     pub named: u64,
+    /// Feature level that they name.
+    pub level: u32,
     /// Everything that reached a metanode: (address, envelope, name).
     pub seen: Vec<(String, Envelope, &'static str)>,
     pub executed: BTreeMap<OpId, u32>,
+    /// Highest place that a partition has applied of what this client answered by itself.
+    pub marks: BTreeMap<PartitionId, u64>,
+    /// Each batch that reached a leader, with what it opened.
+    pub batches: Vec<(AnsweredBatch, Vec<Ino>)>,
     pub too_old: Vec<OpId>,
     pub events: BTreeMap<String, mpsc::Sender<Result<ServerEvent, CallError>>>,
     pub opened_streams: u32,
@@ -146,6 +160,9 @@ impl Fake {
         tokio::time::sleep_until(Instant::now() + Duration::from_micros(300)).await;
         if matches!(act, Some(Act::Hang)) {
             std::future::pending::<()>().await;
+        }
+        if matches!(act, Some(Act::Full)) {
+            return Err(CallError { error: FsError::Overloaded, ..CallError::lost("too many requests") });
         }
         Ok(act)
     }
@@ -248,8 +265,8 @@ fn grant(map: VolumeMap) -> SessionGrant {
 impl Transport for Fake {
     async fn write(&self, addr: &str, envelope: Envelope, write: &Write) -> Result<Reply<WriteReply>, CallError> {
         let act = self.arrive(addr, &envelope, write.name()).await?;
-        let (hlc, map_generation) = self.with(|s| (Hlc(s.seen.len() as u64), s.named));
-        let head = ReplyHead { hlc, map_generation, ..ReplyHead::default() };
+        let (hlc, map_generation, level) = self.with(|s| (Hlc(s.seen.len() as u64), s.named, s.level));
+        let head = ReplyHead { hlc, map_generation, level, ..ReplyHead::default() };
         if let Some(Act::Refuse(r)) = act {
             return Ok(Reply { head, result: Err(r) });
         }
@@ -289,6 +306,35 @@ impl Transport for Fake {
         Ok(Reply { head, result: owner.map(|_| ReadReply::Attr(attr(read.route().ino))) })
     }
 
+    async fn answered(
+        &self,
+        addr: &str,
+        envelope: Envelope,
+        partition: PartitionId,
+        batch: &AnsweredBatch,
+        opened: &[Ino],
+    ) -> Result<Reply<BatchAnswer>, CallError> {
+        let act = self.arrive(addr, &envelope, "answered").await?;
+        let head = ReplyHead::default();
+        if let Some(Act::Refuse(r)) = act {
+            return Ok(Reply { head, result: Err(r) });
+        }
+        let result = self.with(|s| {
+            let leader = s.leaders.get(&partition).cloned();
+            if leader.as_deref() != Some(addr) {
+                return Err(Refusal { leader: leader.filter(|_| s.hints), ..FsError::NotLeader.into() });
+            }
+            s.batches.push((batch.clone(), opened.to_vec()));
+            let mark = s.marks.entry(partition).or_default();
+            *mark = (batch.first + batch.ops.len() as u64).saturating_sub(1).max(*mark);
+            Ok(BatchAnswer { mark: *mark, ..BatchAnswer::default() })
+        });
+        if matches!(act, Some(Act::LoseReply)) {
+            return Err(CallError::lost("connection reset"));
+        }
+        Ok(Reply { head, result })
+    }
+
     async fn node(&self, _: &str, _: Envelope, _: &NodeCall) -> Result<Reply<NodeReply>, CallError> {
         Err(CallError::lost("not part of these tests"))
     }
@@ -312,7 +358,12 @@ impl Transport for Fake {
             if unknown || s.refusing.contains(addr) {
                 return Ok(Err(refuse(FsError::Unauthenticated)));
             }
-            if s.master_leader.as_deref() != Some(addr) {
+            if matches!(call, MasterCall::OwnFaults) {
+                let text = "no quorum: start the others".into();
+                let fault = Fault { key: NO_QUORUM.into(), subject: String::new(), text, for_ms: 0 };
+                return Ok(Ok(MasterReply::Faults(s.lonely.then_some(fault).into_iter().collect(), 0)));
+            }
+            if s.master_leader.as_deref() != Some(addr) && !(s.forwards && s.master_leader.is_some()) {
                 let leader = s.master_hint.clone();
                 return Ok(Err(MasterRefusal { error: FsError::NotLeader, message: "not the leader".into(), leader }));
             }
@@ -368,7 +419,13 @@ impl Transport for Fake {
 
     async fn watch_map(&self, addr: &str, _: Envelope, _: VolumeId) -> Result<MapStream, CallError> {
         self.with(|s| {
-            let leads = s.master_leader.as_deref() == Some(addr) && !s.down.contains_key(addr);
+            let (leads, lives) = (s.master_leader.as_deref() == Some(addr), !s.down.contains_key(addr));
+            if s.forwards && lives && !leads {
+                let refusal = MasterRefusal { leader: s.master_leader.clone(), ..refuse(FsError::NotLeader) };
+                let told: Result<Result<VolumeMap, _>, CallError> = Ok(Err(refusal));
+                return Ok(futures::stream::iter([told]).boxed());
+            }
+            let leads = leads && lives;
             let Some(watched) = s.watched.as_mut().filter(|_| leads) else {
                 return Err(CallError::lost("no stream here: maps are fetched"));
             };

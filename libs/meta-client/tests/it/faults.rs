@@ -90,7 +90,18 @@ async fn an_idle_mount_soon_notices_that_no_master_leads() {
     tokio::time::sleep_until(Instant::now() + Duration::from_secs(1)).await;
     fake.with(|s| (s.master_leader, s.watched) = (None, None));
     down(&fake, &MASTERS[1..]);
-    until("the fault", Duration::from_secs(6), || own(&client, "masters-away").is_some()).await;
+    // It looks once a second. For another leader it would wait 4 s, but there can be none.
+    until("the fault", SOON, || own(&client, "masters-away").is_some()).await;
+}
+
+/// The mount asks a master that does not lead and passes calls on: the answers do not tell who leads.
+#[tokio::test(start_paused = true)]
+async fn a_mount_follows_the_leading_master_although_others_answer_it() {
+    let fake = Fake::new();
+    fake.with(|s| (s.forwards, s.watched) = (true, Some(Vec::new())));
+    let _client = connect(&fake).await;
+    let follows = || fake.with(|s| s.watched.as_ref().is_some_and(|streams| !streams.is_empty()));
+    until("maps from the leading master", SOON, follows).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,16 +3,18 @@
 use crate::fake::{attr, chmod, lookup};
 use fusefs_meta_client::{GrpcTransport, Transport};
 use fusefs_proto::{
-    convert::{master, ops, stream as convert},
+    convert::{answered, master, ops, stream as convert},
     master::v1::{MasterRequest, MasterResponse},
     metanode::v1::{self as pb, metanode_server},
 };
 use fusefs_types::{
-    FsError, Ino, PartitionId,
+    FsError, Ino, PartitionId, SessionId, Token,
+    answered::{AnsweredBatch, BatchAnswer},
     cluster::{MasterCall, MasterReply},
     ops::{Envelope, ReadReply, Reply, ReplyHead, WriteReply},
     stream::{ClientBody, ClientEvent, ServerBody, ServerEvent},
 };
+use fusefs_wire::calls::CallCounts;
 use futures::{StreamExt, stream::BoxStream};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -24,13 +26,20 @@ impl metanode_server::Metanode for Server {
 
     async fn write(&self, r: Request<pb::WriteRequest>) -> Result<Response<pb::WriteResponse>, Status> {
         let (envelope, write) = ops::from_write_request(r.into_inner()).unwrap();
-        let head = ReplyHead { hlc: envelope.hlc, map_generation: envelope.map_generation, lease_ms: 0 };
+        let head = ReplyHead { hlc: envelope.hlc, map_generation: envelope.map_generation, ..ReplyHead::default() };
         let reply = Reply { head, result: Ok(WriteReply::Attr(attr(write.route().ino))) };
         Ok(Response::new(ops::write_response(&reply)))
     }
     async fn read(&self, _: Request<pb::ReadRequest>) -> Result<Response<pb::ReadResponse>, Status> {
         let reply = Reply { head: ReplyHead::default(), result: Ok(ReadReply::Xattr(vec![7; 65536].into())) };
         Ok(Response::new(ops::read_response(&reply)))
+    }
+    /// Answers with what it was sent.
+    async fn answered(&self, r: Request<pb::AnsweredRequest>) -> Result<Response<pb::AnsweredResponse>, Status> {
+        let (_, partition, batch, opened) = answered::from_request(r.into_inner()).unwrap();
+        let numbers = vec![(partition.0, batch.delegation), (opened[0].0, opened[1].0)];
+        let answer = BatchAnswer { mark: batch.first, numbers, ..BatchAnswer::default() };
+        Ok(Response::new(answered::response(&Reply { head: ReplyHead::default(), result: Ok(answer) })))
     }
     async fn node(&self, _: Request<pb::NodeRequest>) -> Result<Response<pb::NodeResponse>, Status> {
         Err(Status::unauthenticated("no token"))
@@ -86,6 +95,12 @@ async fn calls_and_streams_over_loopback() {
     let reply = transport.read(&addr, envelope.clone(), PartitionId(0), &lookup(1)).await.unwrap();
     assert!(matches!(reply.result, Ok(ReadReply::Xattr(v)) if v.len() == 65536));
 
+    let (session, token) = (SessionId(1), Token::default());
+    let batch = AnsweredBatch { session, token, delegation: 8, first: 3, ops: Vec::new(), ends: false };
+    let reply = transport.answered(&addr, envelope.clone(), PartitionId(4), &batch, &[Ino(5), Ino(6)]).await.unwrap();
+    let answer = reply.result.unwrap();
+    assert_eq!((answer.mark, answer.numbers), (3, vec![(4, 8), (5, 6)]));
+
     let secret = Envelope { credential: vec![5; 32].into(), ..envelope.clone() };
     let passed = transport.pass_master(&addr, secret, &MasterCall::Info).await.unwrap();
     assert_eq!(passed, Ok(MasterReply::MountToken(vec![5; 32].into())));
@@ -102,6 +117,18 @@ async fn calls_and_streams_over_loopback() {
 
     let call = fusefs_types::cluster::NodeCall::Fsck(PartitionId(1));
     assert_eq!(transport.node(&addr, envelope, &call).await.unwrap_err().error, FsError::Unauthenticated);
+}
+
+/// To a metanode of an earlier version the greeting of a mount without HTTP is a broken request.
+#[tokio::test]
+async fn a_mount_works_with_a_metanode_that_speaks_grpc_alone() {
+    let (addr, transport, before) = (serve().await, GrpcTransport::new(), CallCounts::now());
+    let envelope = Envelope { session: SessionId(1), ..Envelope::default() };
+    for ino in 1..200 {
+        let reply = transport.write(&addr, envelope.clone(), &chmod(ino)).await.unwrap();
+        assert_eq!(reply.result, Ok(WriteReply::Attr(attr(Ino(ino)))));
+    }
+    assert_eq!(CallCounts::now().since(before).connections, 0);
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! The client against a scripted cluster, under paused time.
 
+mod delegations;
 mod fake;
 mod faults;
 mod grpc;
@@ -9,9 +10,10 @@ mod wires;
 use fake::*;
 use fusefs_meta_client::{Holders, MasterClient, MetaClient, MetaSettings};
 use fusefs_types::{
-    FsError, Ino, KeyRange, NodeId, PartitionId, ReplicaId,
+    FsError, Ino, KeyRange, NodeId, PartitionId, ReplicaId, VolumeId,
     cluster::{MasterCall, Member, VolumeSpace},
     ids::{OpId, Origin},
+    lock::LockTurn,
     ops::{PartitionUsage, Read, ReadReply, Refusal},
     stream::{ClientBody, ServerBody, ServerEvent},
 };
@@ -64,14 +66,35 @@ async fn nobody_answers_names_every_address_and_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_given_up_says_what_did_not_help() {
+async fn an_election_is_waited_for_and_a_lost_quorum_is_named() {
     let fake = Fake::new();
-    fake.with(|s| s.down = MASTERS.iter().map(|m| ((*m).to_owned(), "no route".to_owned())).collect());
     let masters = MasterClient::new(settings(), fake.clone(), components(&fake, &TestClock::new()).rng);
-    let (begin, second) = (Instant::now(), Duration::from_secs(1));
-    let over = tokio::time::sleep_until(begin + second);
-    let refusal = masters.call_until(MasterCall::Info, 10 * second, over).await.unwrap_err();
-    assert_eq!(begin.elapsed().as_secs(), 1);
+    let ask = || masters.call_with_quorum(MasterCall::GetMap(VolumeId(5)), Duration::from_secs(20));
+    let loses = |master: &str| {
+        fake.with(|s| {
+            s.down.insert(master.into(), "no route".into());
+            s.master_leader = None;
+        });
+    };
+    loses(MASTERS[0]);
+    let election = async {
+        advance(Duration::from_secs(10)).await;
+        fake.with(|s| s.master_leader = Some(MASTERS[1].into()));
+    };
+    let (answer, ()) = tokio::join!(ask(), election);
+    assert!(answer.is_ok(), "{answer:?}");
+
+    loses(MASTERS[1]);
+    fake.with(|s| s.lonely = true);
+    let begin = Instant::now();
+    let refusal = ask().await.unwrap_err();
+    assert!(begin.elapsed() < Duration::from_secs(3), "{:?}", begin.elapsed());
+    for part in ["m1:1: no route", "m2:1: no route", "m3:1: no quorum"] {
+        assert!(refusal.message.contains(part), "{}", refusal.message);
+    }
+
+    loses(MASTERS[2]);
+    let refusal = ask().await.unwrap_err();
     assert!(MASTERS.iter().all(|m| refusal.message.contains(&format!("{m}: no route"))), "{}", refusal.message);
 }
 
@@ -267,6 +290,18 @@ async fn errors_of_the_file_system_are_final_and_refusals_are_not() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_metanode_that_has_too_much_of_this_client_to_do_is_asked_again_and_no_other_one() {
+    let fake = Fake::new();
+    let client = connect(&fake).await;
+    client.read(lookup(2)).await.unwrap(); // now it knows the leader
+    (0..5).for_each(|_| fake.script(NODES[0], Act::Full));
+    fake.with(|s| s.seen.clear());
+    client.write(client.next_internal_op(), chmod(2)).await.unwrap();
+    let asked: Vec<String> = fake.with(|s| s.seen.iter().map(|(addr, ..)| addr.clone()).collect());
+    assert_eq!(asked, [NODES[0]; 6]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn operations_wait_for_ever_unless_told_otherwise() {
     let fake = Fake::new();
     let client = connect(&fake).await;
@@ -431,6 +466,21 @@ async fn statfs_is_the_sum_over_partitions() {
     assert_eq!(client.read(Read::StatFs).await, Ok(ReadReply::StatFs(want)));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_partition_that_is_away_counts_with_what_it_said_last() {
+    let fake = Fake::new();
+    let client = connect(&fake).await;
+    let second = PartitionId(2);
+    for (leader, inodes) in [(None, 100), (Some(NODES[1]), 300), (None, 300)] {
+        fake.with(|s| match leader {
+            Some(leader) => s.leaders.insert(second, leader.into()),
+            None => s.leaders.remove(&second),
+        });
+        let want = PartitionUsage { inodes, ..PartitionUsage::default() };
+        assert_eq!(client.read(Read::StatFs).await, Ok(ReadReply::StatFs(want)), "{leader:?}");
+    }
+}
+
 /// Holds the odd inodes, and notes what it is told.
 #[derive(Default)]
 struct Odd(parking_lot::Mutex<Vec<String>>);
@@ -442,8 +492,10 @@ impl Holders for Odd {
     fn broken(&self, addr: &str) {
         self.0.lock().push(format!("broken {addr}"));
     }
-    fn locks_freed(&self, inos: &[Ino]) {
-        self.0.lock().push(format!("freed {}", inos.iter().map(|i| i.0.to_string()).collect::<Vec<_>>().join(",")));
+    fn locks_freed(&self, turns: &[LockTurn]) {
+        self.0
+            .lock()
+            .push(format!("freed {}", turns.iter().map(|t| t.ino.0.to_string()).collect::<Vec<_>>().join(",")));
     }
 }
 
@@ -454,7 +506,8 @@ async fn freed_locks_and_broken_streams_are_told() {
     let odd = Arc::new(Odd::default());
     client.set_holders(odd.clone());
     settle().await;
-    let body = ServerBody::LocksFreed { group: PartitionId(1), inos: vec![Ino(7), Ino(9)] };
+    let turns = [7, 9].map(|ino| LockTurn { ino: Ino(ino), owner: None }).to_vec();
+    let body = ServerBody::LocksFreed { group: PartitionId(1), turns };
     fake.with(|s| s.events[NODES[0]].clone()).try_send(Ok(ServerEvent { id: 2, body })).unwrap();
     settle().await;
     fake.with(|s| s.events.remove(NODES[0]));
@@ -517,6 +570,19 @@ async fn close_ends_the_session_and_the_background_work() {
     assert_eq!(fake.with(|s| s.master_calls.last().cloned()), Some("CloseSession".to_owned()));
     advance(Duration::from_secs(100)).await;
     assert_eq!(fake.with(|s| s.master_calls.len()), calls);
+}
+
+/// Levels only rise, and answers overtake each other. A refusal may be of a server that does not have the partition.
+#[tokio::test(start_paused = true)]
+async fn the_level_of_a_partition_is_the_highest_that_its_leader_has_told() {
+    let fake = Fake::new();
+    let client = connect(&fake).await;
+    assert_eq!(client.level(Ino(2)), 0);
+    for (n, (told, known)) in [(5, 5), (0, 5), (6, 6), (5, 6)].into_iter().enumerate() {
+        fake.with(|s| s.level = told);
+        client.write(client.fuse_op(2 * n as u64 + 2), chmod(2)).await.unwrap();
+        assert_eq!(client.level(Ino(2)), known);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@
 use super::sums::{differing, mix};
 use crate::{
     Partition,
-    record::{BlobKey, DeadKey, Inode, Stored},
+    record::{AgedKey, BlobKey, DeadKey, Inode, Stored},
 };
 use fusefs_types::{FileKind, Ino, ObjectId, Source, limits, name::name_hash};
 use std::collections::BTreeMap;
@@ -21,7 +21,11 @@ const PARTS: &[Part] = &[
     Partition::check_blobs,
     Partition::check_lists,
     Partition::check_replies,
+    Partition::check_trash,
+    Partition::check_delegations,
     crate::ops::flock::fsck,
+    crate::ops::quota::fsck,
+    crate::ops::owners::fsck,
 ];
 
 /// Whether there are so many problems that more would help no reader.
@@ -214,6 +218,48 @@ impl Partition {
         let lost = orphans.chain(covered).filter(|(ino, _)| !self.t.inodes.contains(ino));
         let lost = lost.map(|(ino, what)| format!("inode {ino}: {what} without an inode"));
         problems.extend(lost.take(limits::FSCK_PROBLEMS_MAX));
+    }
+    /// What the trash keeps: the inodes are there, and each name has its place in the order of age.
+    fn check_trash(&self, problems: &mut Vec<String>) {
+        let mut kept = 0;
+        for (id, removed) in self.t.removed.iter() {
+            let place = AgedKey { since_ms: removed.since_ms, id };
+            let what = match self.t.inodes.get(&id.ino) {
+                None => "without an inode",
+                Some(_) if self.t.aged.contains(&place) == removed.given_up => "at a wrong place in the order of age",
+                Some(inode) if inode.nlink == 0 && removed.given_up != self.t.orphans.contains(&id.ino) => {
+                    "kept and freed at the same time"
+                }
+                Some(_) => "",
+            };
+            kept += u64::from(!removed.given_up);
+            if !what.is_empty() && !enough(problems) {
+                problems.push(format!("inode {}: removed name {:?} {what}", id.ino, removed.name));
+            }
+        }
+        if kept != self.t.aged.len() || self.count_kept() != self.kept {
+            problems.push(format!("trash: {kept} names and {:?}, counted {:?}", self.count_kept(), self.kept));
+        }
+    }
+    /// Delegations: each is the newest one of its session, or the one before, and has inode numbers for itself.
+    fn check_delegations(&self, problems: &mut Vec<String>) {
+        for (number, d) in self.t.delegations.iter() {
+            if enough(problems) {
+                return;
+            }
+            let newest = self.t.sessions.get(&d.session).map_or(0, |session| session.delegation);
+            let before = self.t.delegations.get(&newest).map_or(0, |newest| newest.before);
+            if number != newest && number != before {
+                problems.push(format!("delegation {number}: session {} does not name it", d.session));
+            }
+            for &(next, end) in &d.numbers {
+                let is_free = self.meta.free.iter().any(|(from, to)| *from < end && next < *to);
+                let first = self.t.inodes.range(&Ino(next)).next();
+                if is_free || first.is_some_and(|(ino, _)| ino.0 < end) {
+                    problems.push(format!("delegation {number}: others have numbers of {next} to {end}"));
+                }
+            }
+        }
     }
     fn check_replies(&self, problems: &mut Vec<String>) {
         let mut replies: BTreeMap<_, u32> = BTreeMap::new();

@@ -25,7 +25,7 @@ impl Partition {
             CheckQuestion::Marks => CheckAnswer::Marks(CheckMarks {
                 ended: coordinator::floor(self),
                 next: self.meta.next_txn,
-                free: self.meta.free.clone(),
+                free: self.unused_numbers(),
                 mended: self.meta.mended,
             }),
             CheckQuestion::Inodes(from, only) if only.is_empty() => {
@@ -39,6 +39,11 @@ impl Partition {
             CheckQuestion::Names(from, only) => CheckAnswer::Names(self.page_of_names(*from, only, looks)),
             CheckQuestion::Sessions(from) => CheckAnswer::Sessions(self.page_of_sessions(*from, looks)),
         }
+    }
+    /// Numbers that no inode has had yet, also those that only a delegate's new inodes get.
+    fn unused_numbers(&self) -> Vec<(u64, u64)> {
+        let lent = self.t.delegations.iter().flat_map(|(_, d)| d.numbers);
+        self.meta.free.iter().copied().chain(lent).collect()
     }
     fn page_of_inodes(
         &self,
@@ -95,7 +100,7 @@ impl Partition {
             size: if inode.is_dir() { counted.entries } else { inode.size },
             subdirs: counted.subdirs,
             change: inode.change,
-            orphan: self.t.orphans.contains(&ino),
+            orphan: self.is_nameless(ino),
             locked: locks::link_free(self, ino).is_err(),
         }
     }

@@ -55,7 +55,7 @@ pub(super) struct FirstLook {
     pub from: Ino,
     /// The next look begins here; None = there is none.
     pub next: Option<Ino>,
-    /// Numbers that no inode had when the look began. Names and inodes with these are new.
+    /// Numbers that no inode had when the look began, in ascending order. Names and inodes with these are new.
     free: Vec<(u64, u64)>,
     inos: Vec<u64>,
     sums: Vec<u32>,
@@ -68,9 +68,12 @@ impl FirstLook {
     /// Takes note of free numbers.
     pub fn free(&mut self, numbers: &[(u64, u64)]) {
         self.free.extend(numbers);
+        self.free.sort_unstable();
     }
     fn is_new(&self, ino: Ino) -> bool {
-        self.free.iter().any(|(from, to)| (*from..*to).contains(&ino.0))
+        // Each delegation has some, so there can be many.
+        let behind = self.free.partition_point(|(from, _)| *from <= ino.0);
+        behind.checked_sub(1).is_some_and(|i| ino.0 < self.free[i].1)
     }
     /// Adds an inode. False: there is no room, and the next look begins with it.
     pub fn inode(&mut self, i: &CheckedInode, suspects: &mut Suspects) -> bool {

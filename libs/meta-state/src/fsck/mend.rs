@@ -13,8 +13,8 @@ use fusefs_types::{
 /// From this level of the group on a link count that is the wanted one already is no sign that it was corrected.
 const LOOKS_AGAIN: u32 = 3;
 
-/// Executes a correction. Conflict: the partition is not any more as the check has seen it, or a transaction is
-/// changing it.
+/// Executes a correction. Conflict: the partition is not any more as the check has seen it, a transaction is changing
+/// it, or a session has the directory for itself.
 pub(crate) fn mend(p: &mut Partition, cx: &Cx, mend: &Mend) -> FsResult<()> {
     if !p.owns(mend.route()) {
         return Err(FsError::WrongRange);
@@ -46,7 +46,7 @@ fn drop_name(p: &mut Partition, cx: &Cx, place: NamePlace, child: Ino) -> FsResu
 
 fn set_links(p: &mut Partition, cx: &Cx, mend: &Mend) -> FsResult<()> {
     let Mend::SetLinks { ino, change, links, parent, private } = mend else { return Err(FsError::Invalid) };
-    let mut inode = p.inode(*ino)?;
+    let mut inode = p.inode_to_change(*ino)?;
     let mode = if *private { inode.mode & !0o77 } else { inode.mode };
     let made = (inode.nlink, inode.parent, inode.mode) == (*links, *parent, mode);
     if p.level() < LOOKS_AGAIN && made && p.is_nameless(*ino) == (*links == 0) {
@@ -74,8 +74,9 @@ fn set_links(p: &mut Partition, cx: &Cx, mend: &Mend) -> FsResult<()> {
     p.put_inode(*ino, &inode);
     if *links > 0 {
         p.drop_orphan(*ino);
+        p.drop_marks(*ino);
     } else if !p.is_nameless(*ino) {
-        p.t.orphans.put(ino, &Orphan { since: cx.stamp, maker: None });
+        p.t.orphans.put(ino, &Orphan { since: cx.now, maker: None });
     }
     Ok(())
 }

@@ -1,8 +1,9 @@
-//! Orphans, covered extents, dead objects (`docs/design/0002-transactions.md`) and packs.
+//! Orphans, covered extents, dead objects (`docs/design/0002-transactions.md`), packs and the trash.
 
 mod list;
 pub mod orphans;
 pub mod packs;
+pub mod trash;
 
 use crate::{Cx, InternalReply, Partition, record::DeadKey, txn::Work};
 use fusefs_types::{FsError, FsResult, Hlc, ObjectId, SessionId, ids::Incarnation, txn::Internal};
@@ -29,6 +30,9 @@ pub fn apply(p: &mut Partition, cx: &mut Cx, internal: &Internal) -> FsResult<In
                 forget(p, id);
             }
         }
+        Internal::SetTrash { keep_ms, generation } => trash::set(p, cx, *keep_ms, *generation)?,
+        Internal::AgeTrash { term, ms } => trash::age(p, cx, *term, *ms),
+        Internal::ShrinkTrash { names, bytes } => trash::shrink(p, cx, *names, *bytes),
         _ => return Err(FsError::Invalid),
     }
     Ok(InternalReply::Done)

@@ -42,7 +42,8 @@ pub(super) fn free_unheld(p: &mut Partition, cx: &mut Cx, inos: &[Ino], term: u6
         return; // another leader may have let sessions open them since
     }
     for ino in inos {
-        if cx.cuts > 0 && p.t.orphans.contains(ino) && locks::link_free(p, *ino).is_ok() {
+        let is_over = p.t.orphans.contains(ino) || (p.faults.free_kept && p.is_nameless(*ino));
+        if cx.cuts > 0 && is_over && locks::link_free(p, *ino).is_ok() {
             free(p, cx, *ino);
         }
     }
@@ -117,9 +118,10 @@ impl Partition {
         }
         pins.len()
     }
-    /// Whether the inode is an orphan.
+    /// Whether the inode is an orphan, or has no name but in the trash.
     pub fn is_nameless(&self, ino: Ino) -> bool {
-        self.t.orphans.contains(&ino)
+        let kept = || self.is_kept(ino) && self.t.inodes.get(&ino).is_some_and(|inode| inode.nlink == 0);
+        self.t.orphans.contains(&ino) || kept()
     }
     /// Number of answers about orphans in the log: from makers of files without a name, and those that earlier versions
     /// logged.

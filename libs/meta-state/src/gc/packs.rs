@@ -62,7 +62,7 @@ pub(super) fn begin(p: &mut Partition, cx: &mut Cx) -> ObjectId {
     let id = ObjectId {
         session: SessionId(GROUP | u128::from(p.id.0)),
         incarnation: Incarnation(cx.at.term as u32),
-        counter: cx.stamp.0, // no stamp comes twice, also not after a recovery that lost commands
+        counter: cx.now.0, // no stamp comes twice, also not after a recovery that lost commands
     };
     p.meta.packing = Some(id);
     id
@@ -88,7 +88,7 @@ pub(super) fn finish(p: &mut Partition, cx: &mut Cx, id: ObjectId, extents: &[Pa
         p.release(cx, stored.source, stored.len);
         live += stored.len;
     }
-    let object = Object { home, live, size, birth: cx.stamp, dead: None };
+    let object = Object { home, live, size, birth: cx.now, dead: None };
     p.stored.change(None, Some(&object));
     p.t.objects.put(&id, &object);
     cx.touched.insert(id); // it dies at once if nothing has moved

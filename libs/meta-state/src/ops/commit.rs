@@ -9,13 +9,16 @@
 //! - The size grows to the end of the pieces and to `grow_to`, never shrinks; holes do not grow it.
 //! - mtime: the client's, but not above the command's stamp; None leaves it (explicit utimens, PROTOCOL 37). ctime:
 //!   that of the write, too, but never backwards (an explicit utimens came later and has set it). Version: always.
+//! - Attributes that the application has set behind the bytes come behind all that. It was answered before, so flags
+//!   that forbid them by now do not count. Mode, owner and group that another client has set later stay, and so does
+//!   the mtime of what it has written later. ctime: when they were set, but never backwards. From feature level 6 on.
 //! - No quota check: the client took the space when it acknowledged the write (PROTOCOL 35).
 
 use super::setattr::{clip_to, kill_priv};
 use crate::{BlobPart, BlobPut, Cx, Partition, record::Inode};
 use fusefs_types::{
-    Attr, Extent, FileKind, FsError, FsResult, Ino, Source, Time, limits,
-    ops::{Commit, CommitFile, Piece, WriteReply},
+    Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, Source, Time, limits,
+    ops::{Commit, CommitFile, Piece, SetOnCommit, WriteReply},
 };
 
 pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Commit) -> FsResult<WriteReply> {
@@ -76,7 +79,8 @@ pub(super) fn check_pieces<'a>(
     if inline > limits::INLINE_COMMIT_BYTES_MAX {
         return Err(FsError::TooBig);
     }
-    if inline > 0 && p.meta.inline_bytes + inline as u64 > limits::INLINE_BUDGET_BYTES {
+    // What a client has answered already is not refused for want of room.
+    if inline > 0 && p.acting == 0 && p.meta.inline_bytes + inline as u64 > limits::INLINE_BUDGET_BYTES {
         return Err(FsError::UseObject);
     }
     Ok(())
@@ -84,21 +88,44 @@ pub(super) fn check_pieces<'a>(
 
 fn file(p: &mut Partition, cx: &mut Cx, f: &CommitFile) -> FsResult<Attr> {
     let mut inode = p.inode(f.ino)?;
+    let (mtime, stamp) = (inode.mtime, cx.stamp_after(inode.change));
     let limit = if p.faults.no_clip { u64::MAX } else { clip_to(&inode, f.trunc_seq) };
     for piece in &f.pieces {
         lay(p, cx, f.ino, &mut inode, piece, 0, limit);
     }
     inode.size = inode.size.max(f.grow_to.min(limit));
-    inode.change = cx.stamp;
-    if let Some(mtime) = f.mtime {
-        inode.mtime = mtime.min(Time::from(cx.stamp));
-        inode.ctime = inode.ctime.max(inode.mtime);
-    }
+    inode.change = stamp;
+    written_at(&mut inode, stamp, f.mtime);
     if f.kill_priv {
         kill_priv(&mut inode);
     }
+    if let Some(set) = &f.set {
+        set_behind(&mut inode, stamp, set, mtime);
+    }
     p.put_file(f.ino, &mut inode);
     Ok(inode.attr(f.ino))
+}
+
+/// Attributes that were set before the command `now`, behind its bytes. `mtime`: of the file before these bytes.
+fn set_behind(inode: &mut Inode, now: Hlc, set: &SetOnCommit, mtime: Time) {
+    let newer = inode.ctime > set.told;
+    inode.mode = set.mode.map_or(inode.mode, |mode| mode.over(inode.mode, newer) & 0o7777);
+    inode.uid = set.uid.map_or(inode.uid, |uid| uid.over(inode.uid, newer));
+    inode.gid = set.gid.map_or(inode.gid, |gid| gid.over(inode.gid, newer));
+    inode.atime = set.atime.unwrap_or(inode.atime);
+    // Another client has written to the file since: with an older time `make` would take it for unchanged. A time in
+    // the future was set, not written.
+    let written = mtime > set.told && mtime <= Time::from(now);
+    inode.mtime = set.mtime.map_or(inode.mtime, |explicit| if written { mtime } else { explicit });
+    inode.ctime = inode.ctime.max(set.told.min(Time::from(now)));
+}
+
+/// Times of a file whose application was answered before the command `now`. None: they were set since.
+pub(super) fn written_at(inode: &mut Inode, now: Hlc, mtime: Option<Time>) {
+    if let Some(mtime) = mtime {
+        inode.mtime = mtime.min(Time::from(now));
+        inode.ctime = inode.ctime.max(inode.mtime);
+    }
 }
 
 /// Lays one checked piece, shifted by `base` and clipped to `limit`; size and allocation of `inode` follow.

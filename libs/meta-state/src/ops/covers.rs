@@ -85,7 +85,7 @@ impl Partition {
         self.refer(cx, e.source, e.len);
         self.meta.bytes += e.len;
         if reached < e.end() {
-            let data = StoredExtent { len: e.len, codec: e.codec, source: e.source, birth: cx.stamp };
+            let data = StoredExtent { len: e.len, codec: e.codec, source: e.source, birth: cx.now };
             self.put_cover(ino, inode, e.offset, Cover { to: e.end(), data: Some(data) });
         } else {
             self.put_joined(cx, ino, e);

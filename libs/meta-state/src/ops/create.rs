@@ -4,18 +4,23 @@
 //!   existing regular file instead (IsDirectory for a directory, Exists for other kinds and for a file whose inode
 //!   another partition has: the client looks it up and opens it there).
 //! - Group: the parent's if the parent has set-gid, and a directory inherits the bit.
+//! - Access control lists: [`super::acl`]. The umask has been applied, and counts where the directory has no default
+//!   list.
 //! - O_TMPFILE: an inode without a name, an orphan from birth that its maker holds; link gives it the first name. The
 //!   directory stays as it is.
 //! - Symlink target: empty NotFound, above 4095 bytes NameTooLong; mode 0777. Device numbers only on devices.
 //! - Parent: mtime, ctime; mkdir adds a link to it.
+//! - NotPermitted in an immutable directory.
 //! - NoSpace: no inode numbers, no inode credit, or the 17th collision of a name hash.
 
+use super::acl;
 use crate::{
     Cx, Partition, WritePlan, locks,
     record::{Inode, Orphan, Pin, PinKey},
 };
+use bytes::Bytes;
 use fusefs_types::{
-    FileKind, FsError, FsResult, Ino, Mode, limits,
+    FileKind, FsError, FsResult, Mode, limits,
     ops::{Create, NewNode, Tmpfile, WriteReply},
 };
 
@@ -48,7 +53,8 @@ pub(crate) fn whiteout(cx: &Cx, parent: &Inode, uid: u32, gid: u32) -> Inode {
     inode
 }
 
-fn build(cx: &Cx, x: &Create, parent_ino: Ino, parent: &Inode) -> FsResult<Inode> {
+/// The new inode; `default`: access control list of its directory.
+fn build(cx: &Cx, x: &Create, parent: &Inode, default: &Bytes) -> FsResult<Inode> {
     let kind = match &x.node {
         NewNode::File => FileKind::Regular,
         NewNode::Directory => FileKind::Directory,
@@ -63,7 +69,7 @@ fn build(cx: &Cx, x: &Create, parent_ino: Ino, parent: &Inode) -> FsResult<Inode
     let mut inode = Inode::new(kind, mode, x.uid, gid, cx.stamp);
     inode.project = parent.project;
     match &x.node {
-        NewNode::Directory => (inode.parent, inode.depth) = (parent_ino, parent.depth.saturating_add(1)),
+        NewNode::Directory => (inode.parent, inode.depth) = (x.parent, parent.depth.saturating_add(1)),
         NewNode::Symlink(target) => {
             inode.mode = 0o777;
             inode.size = target.len() as u64;
@@ -72,6 +78,7 @@ fn build(cx: &Cx, x: &Create, parent_ino: Ino, parent: &Inode) -> FsResult<Inode
         NewNode::Special(FileKind::CharDevice | FileKind::BlockDevice, rdev) => inode.rdev = *rdev,
         NewNode::File | NewNode::Special(..) => {}
     }
+    acl::inherit(default, &mut inode, x.masked)?;
     Ok(inode)
 }
 
@@ -92,11 +99,17 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Create) -> FsResult<Writ
             _ => Err(FsError::Exists),
         };
     }
+    parent.may_grow()?;
     locks::entries_shared(p, x.parent)?;
-    let inode = build(cx, x, x.parent, &parent)?;
+    let default = acl::default_of(p, x.parent, &parent);
+    let mut inode = build(cx, x, &parent, &default)?;
+    if inode.is_dir() {
+        inode.delegation = p.acting; // its delegate knows that it is empty
+    }
     let key = p.free_cookie(x.parent, &x.name)?;
     p.can_alloc()?;
     let ino = p.new_inode(&inode)?;
+    acl::store_inherited(p, &default, ino, &inode);
     p.add_name(key, &x.name, ino, inode.kind);
     let parent = p.touch_dir(cx, x.parent, i32::from(inode.is_dir()))?;
     Ok(WriteReply::Created { attr: inode.attr(ino), existed: false, parent })
@@ -104,13 +117,17 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Create) -> FsResult<Writ
 
 pub(super) fn unnamed(p: &mut Partition, cx: &mut Cx, x: &Tmpfile) -> FsResult<WriteReply> {
     let session = cx.caller.as_ref().map(|c| c.session).ok_or(FsError::Invalid)?;
-    let parent = p.dir(x.parent)?;
+    let parent = p.any_dir(x.parent)?; // which gets no name
+    parent.may_grow()?;
     let (mode, gid) = inherit(&parent, false, x.mode, x.gid);
     let mut inode = Inode::new(FileKind::Regular, mode, x.uid, gid, cx.stamp);
     (inode.project, inode.nlink) = (parent.project, 0);
+    let default = acl::default_of(p, x.parent, &parent);
+    acl::inherit(&default, &mut inode, x.masked)?;
     p.can_alloc()?;
     let ino = p.new_inode(&inode)?;
-    p.t.orphans.put(&ino, &Orphan { since: cx.stamp, maker: Some(session) });
+    acl::store_inherited(p, &default, ino, &inode);
+    p.t.orphans.put(&ino, &Orphan { since: cx.now, maker: Some(session) });
     // While this answer is here, link may give the inode its first name (`may_be_named`).
     p.t.pins.put(&PinKey { ino, session }, &Pin { held: true });
     Ok(WriteReply::Created { attr: inode.attr(ino), existed: false, parent: parent.attr(x.parent) })

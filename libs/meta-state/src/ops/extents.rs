@@ -30,7 +30,7 @@ impl Partition {
         let mut removed = 0;
         for e in hit {
             let key = ExtentKey { ino, offset: e.offset };
-            let birth = self.t.extents.get(&key).map_or(cx.stamp, |s| s.birth);
+            let birth = self.t.extents.get(&key).map_or(cx.now, |s| s.birth);
             self.t.extents.remove(&key);
             for part in [e.slice(0, from), e.slice(to, u64::MAX)].into_iter().flatten() {
                 self.put_extent(ino, part, birth);
@@ -63,7 +63,7 @@ impl Partition {
     /// Stores an extent where nothing is stored. If it continues the extent before it, both become one record.
     pub(super) fn put_joined(&mut self, cx: &Cx, ino: Ino, e: Extent) {
         let mut e_all = e;
-        let mut birth = cx.stamp;
+        let mut birth = cx.now;
         if let Some((k, before)) =
             e.offset.checked_sub(1).and_then(|o| self.t.extents.floor(&ExtentKey { ino, offset: o }))
             && k.ino == ino
@@ -98,7 +98,7 @@ impl Partition {
     }
     fn object_or_new(&self, cx: &mut Cx, id: ObjectId, home: Ino) -> Object {
         cx.touched.insert(id);
-        self.t.objects.get(&id).unwrap_or(Object { home, live: 0, size: 0, birth: cx.stamp, dead: None })
+        self.t.objects.get(&id).unwrap_or(Object { home, live: 0, size: 0, birth: cx.now, dead: None })
     }
     /// A commit named the object, but all its bytes were clipped: it gets a record all the same, so that it is deleted.
     pub(crate) fn note_object(&mut self, cx: &mut Cx, id: ObjectId, home: Ino) {
@@ -138,9 +138,9 @@ impl Partition {
         for id in std::mem::take(&mut cx.touched) {
             let Some(mut object) = self.t.objects.get(&id) else { continue };
             if object.live == 0 && object.dead.is_none() {
-                object.dead = Some(cx.stamp);
+                object.dead = Some(cx.now);
                 self.t.objects.put(&id, &object);
-                self.t.dead.put(&DeadKey { since: cx.stamp, id }, &Dead);
+                self.t.dead.put(&DeadKey { since: cx.now, id }, &Dead);
             }
         }
         for key in std::mem::take(&mut cx.touched_blobs) {

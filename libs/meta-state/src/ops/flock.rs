@@ -38,7 +38,7 @@ impl Partition {
         self.t.flocks.prefix(prefix)
     }
     /// Locks of one owner on an inode, by offset.
-    fn locks_of(
+    pub(crate) fn locks_of(
         &self,
         ino: Ino,
         session: SessionId,
@@ -49,13 +49,30 @@ impl Partition {
         self.t.flocks.prefix(prefix)
     }
     /// A lock that the owner would have to wait for.
-    fn in_the_way(&self, ino: Ino, session: SessionId, owner: LockOwner, span: Span, write: bool) -> Option<HeldLock> {
-        self.locks_on(ino, owner.space)
-            .find(|(k, l)| {
-                let other = (k.session, k.owner) != (session, owner.id);
-                other && (write || l.write) && k.start <= span.1 && l.end >= span.0
-            })
-            .map(|(k, l)| k.held(&l))
+    fn lock_in_the_way(
+        &self,
+        ino: Ino,
+        session: SessionId,
+        owner: LockOwner,
+        span: Span,
+        write: bool,
+    ) -> Option<HeldLock> {
+        self.all_in_the_way(ino, session, owner, span, write).next()
+    }
+    /// All of these.
+    pub(crate) fn all_in_the_way(
+        &self,
+        ino: Ino,
+        session: SessionId,
+        owner: LockOwner,
+        span: Span,
+        write: bool,
+    ) -> impl Iterator<Item = HeldLock> {
+        let meets = move |(k, l): &(FileLockKey, FileLock)| {
+            let other = (k.session, k.owner) != (session, owner.id);
+            other && (write || l.write) && k.start <= span.1 && l.end >= span.0
+        };
+        self.locks_on(ino, owner.space).filter(meets).map(|(k, l)| k.held(&l))
     }
     /// Removes all locks on an inode.
     pub(crate) fn drop_inode_locks(&mut self, cx: &mut Cx, ino: Ino) {
@@ -87,7 +104,7 @@ pub(super) fn set(p: &mut Partition, cx: &mut Cx, x: &SetLock) -> FsResult<Write
         LockOp::Write => Some(true),
     };
     if let Some(write) = write
-        && let Some(holder) = p.in_the_way(x.ino, session, x.owner, (x.start, x.end), write)
+        && let Some(holder) = p.lock_in_the_way(x.ino, session, x.owner, (x.start, x.end), write)
     {
         if x.wait && x.owner.space == LockSpace::Flock {
             let old = p.locks_of(x.ino, session, x.owner).map(|(k, _)| k).collect();
@@ -166,7 +183,7 @@ pub(super) fn get(
 ) -> FsResult<Option<HeldLock>> {
     check(owner, span.0, span.1)?;
     p.inode(ino)?;
-    Ok(p.in_the_way(ino, session, owner, span, write))
+    Ok(p.lock_in_the_way(ino, session, owner, span, write))
 }
 
 /// All locks on an inode.

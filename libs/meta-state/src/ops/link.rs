@@ -3,6 +3,8 @@
 //! - Parent: NotDirectory, NotFound when removed. Name taken: Exists. Directory: NotPermitted. Inode gone or without
 //!   any name: NotFound, unless it never had one (O_TMPFILE) and the session that made it lives. At `LINK_MAX` names:
 //!   TooManyLinks.
+//! - NotPermitted in an immutable directory, and for an inode that is immutable or only grows.
+//! - Inode and directory in different trees with a quota: CrossDevice.
 //! - Inode: nlink, ctime. Parent: mtime, ctime.
 //! - An inode of another partition needs a transaction.
 
@@ -13,12 +15,13 @@ use fusefs_types::{
 };
 
 /// Checks everything but the inode itself, which may be in another partition. Returns where the name goes.
-fn check(p: &Partition, x: &Link) -> FsResult<DentryKey> {
-    p.dir(x.parent)?;
+pub(super) fn check(p: &Partition, x: &Link) -> FsResult<DentryKey> {
+    let dir = p.dir(x.parent)?;
     locks::name_free(p, x.parent, &x.name)?;
     if p.find(x.parent, &x.name).is_some() {
         return Err(FsError::Exists);
     }
+    dir.may_grow()?;
     locks::entries_shared(p, x.parent)?;
     p.free_cookie(x.parent, &x.name)
 }
@@ -34,6 +37,9 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Link) -> FsResult<WriteR
     }
     let inode = p.inode(x.ino)?;
     p.can_link(x.ino, &inode)?;
+    if p.dir(x.parent)?.project != inode.project {
+        return Err(FsError::CrossDevice);
+    }
     locks::link_free(p, x.ino)?;
     let attr = p.add_link(cx, x.ino)?;
     p.add_name(key, &x.name, x.ino, inode.kind);

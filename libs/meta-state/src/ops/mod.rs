@@ -1,21 +1,27 @@
 //! One file per operation; the contract is its first comment.
 
+pub(crate) mod acl;
 mod append;
+pub(crate) mod atimes;
 mod commit;
+pub(crate) mod copy;
 pub(crate) mod covers;
 pub(crate) mod create;
 pub mod extents;
 pub(crate) mod flock;
 mod join;
 mod link;
+pub(crate) mod owners;
 pub mod prim;
+pub mod quota;
 pub mod read;
+mod recall;
 pub(crate) mod rename;
 mod setattr;
 mod unlink;
 mod xattr;
 
-use crate::{Cx, Partition, WritePlan};
+use crate::{Cx, Partition, WritePlan, delegate};
 use fusefs_types::{
     FsResult,
     ops::{Write, WriteReply},
@@ -35,6 +41,10 @@ pub(crate) fn write(p: &mut Partition, cx: &mut Cx, write: &Write) -> FsResult<W
         Write::RemoveXattr(x) => xattr::remove(p, cx, x),
         Write::SetLock(x) => flock::set(p, cx, x),
         Write::Tmpfile(x) => create::unnamed(p, cx, x),
+        Write::Recall(x) => recall::apply(p, cx, x),
+        Write::SetAtimes(x) => atimes::apply(p, cx, x),
+        Write::CopyRange(x) => copy::apply(p, cx, x),
+        Write::Delegate(x) => delegate::give(p, cx, x),
     }?;
     if write.creates_file()
         && let Some(caller) = &cx.caller
@@ -52,6 +62,7 @@ impl Partition {
             Write::Link(x) => link::plan(self, x),
             Write::Unlink(x) => unlink::plan(self, x),
             Write::Rename(x) => rename::plan(self, x),
+            Write::Recall(x) => recall::plan(self, x),
             _ => WritePlan::Local,
         }
     }

@@ -19,17 +19,31 @@ impl Partition {
         }
         self.t.inodes.get(&ino).ok_or(FsError::NotFound)
     }
-    /// Directory of this partition that has not been removed.
-    pub fn dir(&self, ino: Ino) -> FsResult<Inode> {
+    /// The same for a command that changes the inode: Conflict for a directory that is delegated
+    /// ([`Partition::undelegated`]).
+    pub(crate) fn inode_to_change(&self, ino: Ino) -> FsResult<Inode> {
+        self.inode(ino).and_then(|inode| self.undelegated(inode))
+    }
+    /// Directory of this partition that has not been removed, delegated or not.
+    pub fn any_dir(&self, ino: Ino) -> FsResult<Inode> {
         let dir = self.inode(ino)?;
         if !dir.is_dir() {
             return Err(FsError::NotDirectory);
         }
         if dir.nlink == 0 { Err(FsError::NotFound) } else { Ok(dir) }
     }
-    /// Stores an inode.
+    /// The same for a command that changes the directory or names in it: Conflict if it is delegated.
+    pub fn dir(&self, ino: Ino) -> FsResult<Inode> {
+        self.any_dir(ino).and_then(|dir| self.undelegated(dir))
+    }
+    /// Stores an inode, and counts what it takes: for its tree and its owners, or in the trash. One that leaves its
+    /// tree for no other one needs [`Partition::replace_inode`].
     pub(crate) fn put_inode(&mut self, ino: Ino, inode: &Inode) {
-        self.t.inodes.put(&ino, inode);
+        if inode.project == 0 && self.t.removed.is_empty() && self.t.counted.is_empty() {
+            self.t.inodes.put(&ino, inode);
+        } else {
+            self.replace_inode(ino, inode);
+        }
     }
     /// Dentry of a name.
     pub fn find(&self, parent: Ino, name: &Name) -> Option<(DentryKey, Dentry)> {
@@ -66,29 +80,35 @@ impl Partition {
     /// The content of a directory changed: mtime, ctime, version, and `links` subdirectories more or less.
     pub(crate) fn touch_dir(&mut self, cx: &Cx, ino: Ino, links: i32) -> FsResult<Attr> {
         let mut dir = self.inode(ino)?;
-        dir.touch_data(cx.stamp);
+        self.claim(&mut dir);
+        dir.touch_data(cx.stamp_after(dir.change));
         // Version of the dentries: it tells a client whether others have changed the directory (`Attr::entry_version`).
         dir.trunc_seq += 1;
         dir.nlink = dir.nlink.saturating_add_signed(links);
         self.put_inode(ino, &dir);
         Ok(dir.attr(ino))
     }
-    /// One name less: link count and ctime; an inode without names becomes an orphan.
-    pub(crate) fn drop_link(&mut self, cx: &Cx, ino: Ino) -> FsResult<Attr> {
+    /// One name less: link count and ctime. The trash may keep the `name`, if it is known; an inode without names
+    /// becomes an orphan otherwise.
+    pub(crate) fn drop_link(&mut self, cx: &Cx, ino: Ino, name: Option<(Ino, &Name)>) -> FsResult<Attr> {
         let mut inode = self.inode(ino)?;
-        // A directory has one name; its links from `.` and from below go with it.
-        inode.nlink = if inode.is_dir() { 0 } else { inode.nlink.saturating_sub(1) };
-        inode.touch(cx.stamp);
+        // A directory has one name; its links from `.` and from below go with it. Nothing comes into it any more, so no
+        // delegate needs it.
+        (inode.nlink, inode.delegation) = (if inode.is_dir() { 0 } else { inode.nlink.saturating_sub(1) }, 0);
+        inode.touch(cx.stamp_after(inode.change));
+        if let Some(name) = name {
+            self.discard(cx, ino, &inode, name);
+        }
         self.put_inode(ino, &inode);
-        if inode.nlink == 0 {
-            self.t.orphans.put(&ino, &Orphan { since: cx.stamp, maker: None });
+        if inode.nlink == 0 && !self.is_kept(ino) {
+            self.t.orphans.put(&ino, &Orphan { since: cx.now, maker: None });
         }
         Ok(inode.attr(ino))
     }
     /// Whether the inode may get another name.
     pub(crate) fn can_link(&self, ino: Ino, inode: &Inode) -> FsResult<()> {
         match inode {
-            i if i.is_dir() => Err(FsError::NotPermitted),
+            i if i.is_dir() || i.may_change().is_err() => Err(FsError::NotPermitted),
             i if i.nlink == 0 && !self.may_be_named(ino) => Err(FsError::NotFound),
             i if i.nlink >= limits::LINK_MAX => Err(FsError::TooManyLinks),
             _ => Ok(()),
@@ -101,7 +121,7 @@ impl Partition {
             return Err(FsError::TooManyLinks);
         }
         inode.nlink += 1;
-        inode.touch(cx.stamp);
+        inode.touch(cx.stamp_after(inode.change));
         self.put_inode(ino, &inode);
         if inode.nlink == 1 {
             self.drop_orphan(ino);
@@ -111,7 +131,8 @@ impl Partition {
     /// A moved inode: ctime; a directory also gets its new parent.
     pub(crate) fn moved(&mut self, cx: &Cx, ino: Ino, parent: Ino) -> FsResult<Attr> {
         let mut inode = self.inode(ino)?;
-        inode.touch(cx.stamp);
+        self.claim(&mut inode);
+        inode.touch(cx.stamp_after(inode.change));
         if inode.is_dir() {
             inode.parent = parent;
         }
@@ -138,7 +159,7 @@ impl Partition {
             }
         }
         self.drop_inode_locks(cx, ino);
-        self.t.inodes.remove(&ino);
+        self.remove_inode(ino);
         self.t.orphans.remove(&ino);
     }
 }

@@ -1,8 +1,8 @@
 //! Reads: a partition answers them from its state, never through the log. The metanode has made sure that the state is
 //! recent enough (ReadIndex). Which sessions have a file open, the leader keeps in memory (PROTOCOL 22).
 //!
-//! - A key of another partition: WrongRange. No such inode: NotFound. A name or inode under an undecided transaction:
-//!   Conflict, and the metanode retries shortly.
+//! - A key of another partition: WrongRange. No such inode: NotFound. A name or inode under an undecided transaction,
+//!   or a name in a directory that another session has for itself: Conflict, and the metanode retries shortly.
 //! - lookup of an absent name is an answer, not an error; in a removed directory it is NotFound.
 //! - readdir: cookies above `after`, so that it is stateless and survives restarts and concurrent changes; a removed
 //!   directory is empty.
@@ -10,11 +10,12 @@
 //!   for reading is answered with the first extents and their inline bytes: a small file needs no other question.
 //! - Extents: slices of the asked range; the metanode adds the bytes of inline ones from the blob file.
 
-use super::{flock, xattr};
+use super::{flock, owners, quota, xattr};
 use crate::{Partition, locks, record::DentryKey};
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Ino, Name, SessionId, Source, limits,
     ops::{DirEntry, Read, ReadReply},
+    trash::RemovedId,
 };
 
 /// How much of a file one answer may tell.
@@ -39,7 +40,7 @@ impl Partition {
     /// Answers a read of `session`.
     pub fn read(&self, session: SessionId, read: &Read) -> FsResult<ReadReply> {
         match read {
-            Read::Lookup { parent, name } => self.lookup(*parent, name),
+            Read::Lookup { parent, name } => self.lookup(session, *parent, name),
             Read::GetAttr { ino } => self.getattr(*ino).map(ReadReply::Attr),
             Read::GetAttrs { ino, also } => {
                 let others = also.iter().filter_map(|ino| self.getattr(*ino).ok()).collect();
@@ -48,11 +49,14 @@ impl Partition {
             Read::Open { ino, write, name, beyond } => {
                 self.may_open(session, *ino)?;
                 if let Some((parent, name)) = name {
-                    self.leads_to(*parent, name, *ino)?;
+                    self.leads_to(session, *parent, name, *ino)?;
                 }
                 let inode = self.inode(*ino)?;
                 if *write && inode.is_dir() {
                     return Err(FsError::IsDirectory);
+                }
+                if *write {
+                    inode.may_grow()?;
                 }
                 let attr = self.getattr(*ino)?;
                 match beyond {
@@ -69,23 +73,35 @@ impl Partition {
                 inode if inode.kind == FileKind::Symlink => Ok(ReadReply::Target(inode.target)),
                 _ => Err(FsError::Invalid),
             },
-            Read::ReadDir { ino, after, limit, plus } => self.readdir(*ino, *after, *limit, *plus),
+            Read::ReadDir { ino, after, limit, plus } => self.readdir(session, *ino, *after, *limit, *plus),
             Read::GetXattr { ino, name } => Ok(ReadReply::Xattr(xattr::get(self, *ino, name)?)),
             Read::ListXattr { ino } => Ok(ReadReply::XattrNames(xattr::list(self, *ino)?)),
             Read::Extents { ino, offset, len, data } => {
                 self.extents(*ino, (*offset, offset.saturating_add(*len)), *data, FULL_ROOM)
             }
             Read::GetLock { ino, owner, start, end, write, .. } => {
-                Ok(ReadReply::Lock(flock::get(self, session, *ino, *owner, (*start, *end), *write)?))
+                let held = flock::get(self, session, *ino, *owner, (*start, *end), *write)?;
+                Ok(ReadReply::Lock { held, ticket: 0 })
             }
             Read::ListLocks { ino } => Ok(ReadReply::Locks(flock::list(self, *ino)?)),
+            // The state has no calls that wait: the leader answers from its queue.
+            Read::LockWaits { .. } => Ok(ReadReply::LockWaits(Vec::new())),
+            Read::ListTrash { ino, removed, uid, limit } => {
+                let (names, next) = self.list_trash(RemovedId { ino: *ino, removed: *removed }, *uid, *limit);
+                Ok(ReadReply::Trash { names, next })
+            }
             Read::StatFs => Ok(ReadReply::StatFs(self.usage())),
+            Read::Quotas { project } => Ok(ReadReply::Quotas(quota::list(self, *project))),
+            Read::Owners { owners } => Ok(ReadReply::Owners(owners::list(self, owners))),
         }
     }
     /// NotFound unless the name is the inode's. The name is not checked if another partition has the directory.
-    fn leads_to(&self, parent: Ino, name: &Name, ino: Ino) -> FsResult<()> {
+    fn leads_to(&self, session: SessionId, parent: Ino, name: &Name, ino: Ino) -> FsResult<()> {
         if !self.owns(parent) {
             return Ok(());
+        }
+        if let Ok(dir) = self.inode(parent) {
+            self.may_list(session, &dir)?;
         }
         wait(locks::blocked_name(self, parent, name))?;
         match self.find(parent, name) {
@@ -98,8 +114,9 @@ impl Partition {
         wait(locks::blocked_ino(self, ino))?;
         Ok(inode.attr(ino))
     }
-    fn lookup(&self, parent: Ino, name: &Name) -> FsResult<ReadReply> {
-        let dir = self.dir(parent)?;
+    fn lookup(&self, session: SessionId, parent: Ino, name: &Name) -> FsResult<ReadReply> {
+        let dir = self.any_dir(parent)?;
+        self.may_list(session, &dir)?;
         wait(locks::blocked_name(self, parent, name))?;
         let found = self.find(parent, name).map(|(_, d)| (d.ino, d.kind));
         let attr = match found {
@@ -111,11 +128,12 @@ impl Partition {
         };
         Ok(ReadReply::Entry { entry: found, attr, parent: dir.attr(parent) })
     }
-    fn readdir(&self, ino: Ino, after: u64, limit: u32, plus: bool) -> FsResult<ReadReply> {
+    fn readdir(&self, session: SessionId, ino: Ino, after: u64, limit: u32, plus: bool) -> FsResult<ReadReply> {
         let dir = self.inode(ino)?;
         if !dir.is_dir() {
             return Err(FsError::NotDirectory);
         }
+        self.may_list(session, &dir)?;
         let limit = (limit as usize).clamp(1, limits::READDIR_ENTRIES_MAX);
         let from = DentryKey { parent: ino, cookie: after.saturating_add(1) };
         let mut found = self.t.dentries.range(&from).take_while(|(k, _)| k.parent == ino && k.cookie > after);

@@ -4,7 +4,9 @@
 //!   Exists). A directory replaces only an empty directory (NotDirectory, NotEmpty), anything else only a non-directory
 //!   (IsDirectory). NoReplace: Exists. Exchange: both must exist (NotFound).
 //! - Whiteout: as Replace or NoReplace, and the old name gets a new character device 0, 0 (NoSpace as for a create).
+//! - NotPermitted if directories or inodes are immutable or only grow; a directory that only grows takes a new name.
 //! - A directory never moves below itself: Invalid (Exchange: neither side).
+//! - Directories in different trees with a quota: CrossDevice.
 //! - Both parents: mtime, ctime, links of moved and replaced subdirectories. Moved inode: ctime. Replaced inode: as
 //!   unlink.
 //! - Local only if the target directory, the moved and the replaced inode are here, and, when a directory gets another
@@ -76,14 +78,15 @@ pub(crate) fn may_span(p: &Partition, mode: RenameMode) -> bool {
 }
 
 fn check(p: &Partition, x: &Rename) -> FsResult<RenameVerdict> {
-    p.dir(x.parent)?;
+    let dir = p.dir(x.parent)?;
     locks::name_free(p, x.parent, &x.name)?;
     let from = p.find(x.parent, &x.name).ok_or(FsError::NotFound)?;
+    dir.may_change()?;
     let exchange = x.mode == RenameMode::Exchange;
     if !p.owns(x.new_parent) {
         return elsewhere(p, x);
     }
-    p.dir(x.new_parent)?;
+    let new_dir = p.dir(x.new_parent)?;
     locks::name_free(p, x.new_parent, &x.new_name)?;
     locks::entries_shared(p, x.new_parent)?;
     let target = p.find(x.new_parent, &x.new_name);
@@ -91,7 +94,9 @@ fn check(p: &Partition, x: &Rename) -> FsResult<RenameVerdict> {
         Some(_) if x.mode.keeps_target() => return Err(FsError::Exists),
         None if exchange => return Err(FsError::NotFound),
         Some((_, t)) if t.ino == from.1.ino => return Ok(RenameVerdict::Nothing(t.ino)),
-        _ => {}
+        _ if new_dir.project != dir.project => return Err(FsError::CrossDevice),
+        Some(_) => new_dir.may_change()?,
+        None => new_dir.may_grow()?,
     }
     let source_dir = from.1.kind == FileKind::Directory;
     if let (Some((_, t)), false) = (&target, exchange) {
@@ -127,10 +132,10 @@ fn check_inodes(
     if matches!(x.mode, RenameMode::Whiteout { .. }) {
         p.can_alloc()?;
     }
-    p.inode(from.1.ino)?;
+    p.may_lose_name(&p.inode_to_change(from.1.ino)?)?;
     locks::link_free(p, from.1.ino)?;
     if let Some((_, t)) = &target {
-        p.inode(t.ino)?;
+        p.may_lose_name(&p.inode_to_change(t.ino)?)?;
         locks::link_free(p, t.ino)?;
         if t.kind == FileKind::Directory && !exchange {
             removable(p, t.ino)?;
@@ -153,6 +158,10 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Rename) -> FsResult<Writ
         RenameVerdict::Transaction => return Err(FsError::Conflict),
         RenameVerdict::Local { from: (key, from), to, target } => (key, from, to, target),
     };
+    p.sort_leaving(cx, x.parent, &x.name)?;
+    if x.mode == RenameMode::Exchange {
+        p.sort_leaving(cx, x.new_parent, &x.new_name)?;
+    }
     let dir = |d: &Dentry| i32::from(d.kind == FileKind::Directory);
     let came = dir(&from);
     let left = target.as_ref().map_or(0, dir);
@@ -175,7 +184,7 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Rename) -> FsResult<Writ
         }
         p.add_name(to, &x.new_name, from.ino, from.kind);
         if let Some(t) = &target {
-            p.drop_link(cx, t.ino)?;
+            p.drop_link(cx, t.ino, Some((x.new_parent, &x.new_name)))?;
         }
         links(p, cx, x, -came, came - left)?;
     }

@@ -4,11 +4,15 @@
 //! - Size: regular files only (IsDirectory, Invalid), at most `FILE_SIZE_MAX` (FileTooBig); sets mtime unless one is
 //!   given. Smaller: extents are cut or covered, and `trunc_seq` grows, so that commits of older bytes are clipped
 //!   (PROTOCOL 36). Larger: a hole.
+//! - NotPermitted for immutable inodes. Of those that only grow, mode, owner, size and explicit times stay. Flags of
+//!   chattr(1) change always.
 //! - `kill_priv`: set-uid goes, set-gid goes where group execute is set; directories keep both.
 
 use crate::{Cx, Partition, record::Inode};
 use fusefs_types::{
-    FileKind, FsError, FsResult, Ino, Time, limits,
+    FileKind, FsError, FsResult, Ino, Time,
+    attr::inode_flags,
+    limits,
     ops::{SetAttr, SetTime, WriteReply},
 };
 
@@ -16,11 +20,15 @@ use fusefs_types::{
 const TRUNC_LOW_MAX: usize = 8;
 
 pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &SetAttr) -> FsResult<WriteReply> {
-    let mut inode = p.inode(x.ino)?;
+    let mut inode = p.inode_to_change(x.ino)?;
+    if x.flags.is_none() {
+        check_flags(&inode, x)?;
+    }
     if let Some(size) = x.size {
         check_size(&inode, size)?;
     }
-    inode.touch(cx.stamp);
+    let stamp = cx.stamp_after(inode.change);
+    inode.touch(stamp);
     if let Some(mode) = x.mode {
         inode.mode = mode & 0o7777;
     }
@@ -30,18 +38,26 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &SetAttr) -> FsResult<Wri
         kill_priv(&mut inode);
     }
     if let Some(size) = x.size {
-        inode.mtime = cx.stamp.into();
+        inode.mtime = stamp.into();
         truncate(p, cx, x.ino, &mut inode, size);
     }
     let at = |t: SetTime| match t {
-        SetTime::Now => Time::from(cx.stamp),
+        SetTime::Now => Time::from(stamp),
         SetTime::At(t) => t,
     };
     inode.atime = x.atime.map_or(inode.atime, at);
     inode.mtime = x.mtime.map_or(inode.mtime, at);
     inode.ctime = x.ctime.unwrap_or(inode.ctime);
+    inode.flags = x.flags.map_or(inode.flags, |change| inode_flags::changed(inode.flags, change));
     p.put_file(x.ino, &mut inode);
     Ok(WriteReply::Attr(inode.attr(x.ino)))
+}
+
+fn check_flags(inode: &Inode, x: &SetAttr) -> FsResult<()> {
+    let is_set = |time| matches!(time, Some(SetTime::At(_)));
+    let ids = x.uid.is_some() || x.gid.is_some();
+    let more = x.mode.is_some() || ids || x.size.is_some() || is_set(x.atime) || is_set(x.mtime);
+    if more { inode.may_change() } else { inode.may_grow() }
 }
 
 fn check_size(inode: &Inode, size: u64) -> FsResult<()> {

@@ -2,8 +2,9 @@
 //!
 //! - NotFound; unlink of a directory IsDirectory (as Linux), rmdir of anything else NotDirectory, rmdir of a directory
 //!   with entries NotEmpty.
-//! - Inode: nlink (a directory: 0), ctime; without a name it becomes an orphan. Parent: mtime, ctime; rmdir takes a
-//!   link.
+//! - NotPermitted if directory or inode are immutable or only grow.
+//! - Inode: nlink (a directory: 0), ctime; without a name it becomes an orphan, unless the trash keeps it. Parent:
+//!   mtime, ctime; rmdir takes a link.
 //! - An inode of another partition needs a transaction.
 
 use crate::{
@@ -17,9 +18,10 @@ use fusefs_types::{
 
 /// Checks everything but the inode itself. Returns the dentry that goes.
 fn check(p: &Partition, x: &Unlink) -> FsResult<(DentryKey, Dentry)> {
-    p.dir(x.parent)?;
+    let dir = p.dir(x.parent)?;
     locks::name_free(p, x.parent, &x.name)?;
     let found = p.find(x.parent, &x.name).ok_or(FsError::NotFound)?;
+    dir.may_change()?;
     match (found.1.kind == FileKind::Directory, x.directory) {
         (true, false) => Err(FsError::IsDirectory),
         (false, true) => Err(FsError::NotDirectory),
@@ -46,11 +48,12 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Unlink) -> FsResult<Writ
     if !p.owns(found.ino) {
         return Err(FsError::Conflict);
     }
+    p.may_lose_name(&p.inode(found.ino)?)?;
     if x.directory {
         removable(p, found.ino)?;
     }
     locks::link_free(p, found.ino)?;
-    let attr = p.drop_link(cx, found.ino)?;
+    let attr = p.drop_link(cx, found.ino, Some((x.parent, &x.name)))?;
     p.t.dentries.remove(&key);
     let parent = p.touch_dir(cx, x.parent, -i32::from(x.directory))?;
     Ok(WriteReply::Unlinked { ino: found.ino, nlink: attr.nlink, parent })

@@ -3,10 +3,16 @@
 use super::Record;
 use crate::codec::{Get, Put};
 use bytes::Bytes;
-use fusefs_types::{Attr, FileKind, FsError, FsResult, Hlc, Ino, Mode, Time};
+use fusefs_types::{
+    Attr, FileKind, FsError, FsResult, Hlc, Ino, Mode, Time,
+    acl::AclKind,
+    attr::inode_flags::{APPEND, IMMUTABLE},
+};
 
-/// Newest version of the encoding.
-const VERSION: u8 = 1;
+/// Of directories that have a delegation.
+const VERSION: u8 = 2;
+/// Of all others: earlier binaries read them.
+const VERSION_PLAIN: u8 = 1;
 
 /// Everything stored about an inode (PROTOCOL 9). Extents, dentries and xattrs are keys of their own.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,16 +48,19 @@ pub struct Inode {
     /// Recent truncations (seq after, size), sizes ascending: a commit that saw `s` is clipped to the first size with
     /// `seq > s` (PROTOCOL 36).
     pub trunc_low: Vec<(u64, u64)>,
-    /// chattr flags.
+    /// As [`Attr::flags`].
     pub flags: u32,
     /// Project id.
     pub project: u32,
-    /// Number of extended attributes.
+    /// Number of extended attributes, access control lists included.
     pub xattrs: u32,
     /// Directories: parent. Others 0.
     pub parent: Ino,
     /// Directories: saturating depth below the root, a hint for spilling (PROTOCOL 21).
     pub depth: u8,
+    /// Directories: number of the delegation that has the names in it, 0 = none. It says nothing once that has ended
+    /// (`crate::delegate`).
+    pub delegation: u64,
     /// Symlinks: target.
     pub target: Bytes,
 }
@@ -81,6 +90,7 @@ impl Inode {
             xattrs: 0,
             parent: Ino(0),
             depth: 0,
+            delegation: 0,
             target: Bytes::new(),
         }
     }
@@ -90,6 +100,14 @@ impl Inode {
     /// Whether this is a directory.
     pub fn is_dir(&self) -> bool {
         self.kind == FileKind::Directory
+    }
+    /// NotPermitted for an immutable inode: no name comes to it, and no byte to its end.
+    pub fn may_grow(&self) -> FsResult<()> {
+        if self.flags & IMMUTABLE == 0 { Ok(()) } else { Err(FsError::NotPermitted) }
+    }
+    /// NotPermitted for one that is immutable or only grows: it keeps its names, and what it has beside its content.
+    pub fn may_change(&self) -> FsResult<()> {
+        if self.flags & (IMMUTABLE | APPEND) == 0 { Ok(()) } else { Err(FsError::NotPermitted) }
     }
     /// The inode changed at `stamp`: ctime and version.
     pub fn touch(&mut self, stamp: Hlc) {
@@ -103,6 +121,7 @@ impl Inode {
     }
     /// The attributes that clients get.
     pub fn attr(&self, ino: Ino) -> Attr {
+        let lists = self.flags & (AclKind::Access.flag() | AclKind::Default.flag());
         Attr {
             ino,
             kind: self.kind,
@@ -122,7 +141,7 @@ impl Inode {
             flags: self.flags,
             project: self.project,
             parent: self.parent,
-            has_xattr: self.xattrs > 0,
+            has_xattr: self.xattrs > lists.count_ones(),
         }
     }
     fn present(&self) -> u16 {
@@ -140,6 +159,7 @@ impl Inode {
             self.flags != 0,
             self.project != 0,
             self.xattrs != 0,
+            self.delegation != 0,
         ]
         .iter()
         .enumerate()
@@ -161,7 +181,8 @@ impl Record for Inode {
     fn encode(&self, out: &mut Vec<u8>) {
         let bits = self.present();
         let has = |i: u16| bits >> i & 1 == 1;
-        out.u8(VERSION).u8(self.kind as u8).u16(bits).u16(self.mode).u32(self.uid).u32(self.gid).u64(self.change.0);
+        let version = if has(12) { VERSION } else { VERSION_PLAIN };
+        out.u8(version).u8(self.kind as u8).u16(bits).u16(self.mode).u32(self.uid).u32(self.gid).u64(self.change.0);
         for (i, v) in [(0, self.nlink), (1, self.rdev)] {
             if has(i) {
                 out.u32(v);
@@ -188,6 +209,9 @@ impl Record for Inode {
                 out.u32(v);
             }
         }
+        if has(12) {
+            out.u64(self.delegation);
+        }
         match self.kind {
             FileKind::Directory => _ = out.u64(self.parent.0).u8(self.depth),
             FileKind::Symlink => _ = out.rest(&self.target),
@@ -196,10 +220,10 @@ impl Record for Inode {
     }
     fn decode(bytes: &[u8]) -> FsResult<Inode> {
         let mut g = Get(bytes);
-        g.version(VERSION)?;
+        let version = g.version(VERSION)?;
         let kind = FileKind::from_dtype(g.u8()?).ok_or(FsError::Corrupt)?;
         let bits = g.u16()?;
-        if bits >> 12 != 0 {
+        if bits >> 12 != u16::from(version == VERSION) {
             return Err(FsError::Corrupt);
         }
         let has = |i: u16| bits >> i & 1 == 1;
@@ -232,6 +256,9 @@ impl Record for Inode {
             if has(i) {
                 *v = g.u32()?;
             }
+        }
+        if has(12) {
+            inode.delegation = g.u64()?;
         }
         match kind {
             FileKind::Directory => (inode.parent, inode.depth) = (Ino(g.u64()?), g.u8()?),

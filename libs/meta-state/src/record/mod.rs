@@ -3,6 +3,7 @@
 
 pub mod blob;
 pub mod cover;
+pub mod delegation;
 pub mod dentry;
 pub mod extent;
 pub mod flock;
@@ -12,9 +13,12 @@ pub mod lock;
 pub mod object;
 pub mod orphan;
 pub mod outbox;
+pub mod owner;
+pub mod quota;
 pub mod reply;
 pub mod resting;
 pub mod session;
+pub mod trash;
 pub mod txn;
 pub mod wire;
 pub mod xattr;
@@ -23,6 +27,7 @@ use fusefs_types::FsResult;
 
 pub use blob::{Blob, BlobKey};
 pub use cover::{Cover, Covered};
+pub use delegation::Delegation;
 pub use dentry::{Dentry, DentryKey};
 pub use extent::{ExtentKey, StoredExtent};
 pub use flock::{FileLock, FileLockKey};
@@ -32,9 +37,12 @@ pub use lock::{Lock, LockKey};
 pub use object::{Dead, DeadKey, Object, Stored};
 pub use orphan::{Orphan, Pin, PinKey};
 pub use outbox::OutboxItem;
+pub use owner::{Counted, Owned, OwnerLimit, OwnerUse};
+pub use quota::{Charge, Quota, Unsorted};
 pub use reply::{ReplyKey, StoredOutcome, StoredReply};
 pub use resting::Resting;
 pub use session::Session;
+pub use trash::{Aged, AgedKey, KeptInode, KeptInodes, Removed, Trash};
 pub use txn::{PartState, Participant, ParticipantKey, TxnRecord, TxnState};
 pub use xattr::{Xattr, XattrKey};
 

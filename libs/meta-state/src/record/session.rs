@@ -7,7 +7,10 @@ use fusefs_types::{
     ids::{AckRange, MountId, Origin},
 };
 
-const VERSION: u8 = 1;
+/// Of sessions that have had a delegation.
+const VERSION: u8 = 2;
+/// Of all others: earlier binaries read them.
+const VERSION_PLAIN: u8 = 1;
 
 /// A session that was attached here.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -22,6 +25,8 @@ pub struct Session {
     pub replies: u32,
     /// Acknowledged number ranges, sorted and merged per (mount, origin).
     pub acked: Vec<AckRange>,
+    /// Its newest delegation, 0 = it never had one.
+    pub delegation: u64,
 }
 
 impl Record for Session {
@@ -36,7 +41,7 @@ impl Record for Session {
         g.end().map(|()| id)
     }
     fn encode(&self, out: &mut Vec<u8>) {
-        out.u8(VERSION);
+        out.u8(if self.delegation == 0 { VERSION_PLAIN } else { VERSION });
         self.token.put(out);
         self.since.put(out);
         self.ended.put(out);
@@ -46,16 +51,20 @@ impl Record for Session {
             a.origin.put(out);
             out.u64(a.first).u64(a.last);
         }
+        if self.delegation != 0 {
+            out.u64(self.delegation);
+        }
     }
     fn decode(bytes: &[u8]) -> FsResult<Session> {
         let mut g = Get(bytes);
-        g.version(VERSION)?;
+        let version = g.version(VERSION)?;
         let (token, since, ended, replies) = (Wire::get(&mut g)?, Wire::get(&mut g)?, Wire::get(&mut g)?, g.u32()?);
         let mut acked = Vec::new();
         for _ in 0..g.count(33)? {
             let (mount, origin) = (MountId::get(&mut g)?, Origin::get(&mut g)?);
             acked.push(AckRange { mount, origin, first: g.u64()?, last: g.u64()? });
         }
-        g.end().map(|()| Session { token, since, ended, replies, acked })
+        let delegation = if version == VERSION { g.u64()? } else { 0 };
+        g.end().map(|()| Session { token, since, ended, replies, acked, delegation })
     }
 }

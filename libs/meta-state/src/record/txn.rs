@@ -3,6 +3,7 @@
 
 use super::{Record, wire::Wire};
 use crate::codec::{Get, Put};
+use bytes::Bytes;
 use fusefs_types::{
     FsError, FsResult, PartitionId, RangeKey, SessionId, Token,
     ids::OpId,
@@ -11,6 +12,8 @@ use fusefs_types::{
 };
 
 const VERSION: u8 = 1;
+/// Of a [`TxnRecord`] that ends with the default access control list of a new directory.
+const VERSION_WITH_ACL: u8 = 2;
 
 /// How far a transaction is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +146,11 @@ impl Record for TxnRecord {
         g.end().map(|()| key)
     }
     fn encode(&self, out: &mut Vec<u8>) {
-        out.u8(VERSION);
+        let list = self.parts.iter().find_map(|(part, _)| match part {
+            TxnPart::MakeDirectory { default_acl, .. } if !default_acl.is_empty() => Some(default_acl),
+            _ => None,
+        });
+        out.u8(if list.is_some() { VERSION_WITH_ACL } else { VERSION });
         self.session.put(out);
         self.token.put(out);
         self.op.put(out);
@@ -151,11 +158,14 @@ impl Record for TxnRecord {
         self.spill_to.put(out);
         self.state.put(out);
         self.parts.put(out);
+        if let Some(list) = list {
+            list.put(out);
+        }
     }
     fn decode(bytes: &[u8]) -> FsResult<TxnRecord> {
         let mut g = Get(bytes);
-        g.version(VERSION)?;
-        let record = TxnRecord {
+        let version = g.version(VERSION_WITH_ACL)?;
+        let mut record = TxnRecord {
             session: Wire::get(&mut g)?,
             token: Wire::get(&mut g)?,
             op: Wire::get(&mut g)?,
@@ -164,6 +174,14 @@ impl Record for TxnRecord {
             state: Wire::get(&mut g)?,
             parts: Wire::get(&mut g)?,
         };
+        if version == VERSION_WITH_ACL {
+            let list = Bytes::get(&mut g)?;
+            for (part, _) in &mut record.parts {
+                if let TxnPart::MakeDirectory { default_acl, .. } = part {
+                    default_acl.clone_from(&list);
+                }
+            }
+        }
         g.end().map(|()| record)
     }
 }

@@ -7,9 +7,10 @@ use fusefs_types::{
     ids::{Incarnation, MountId, OpId, Origin},
     lock::{HeldLock, LockOp, LockOwner, LockSpace, SetLock},
     ops::{
-        Append, Commit, Create, Link, NewNode, Piece, RemoveXattr, Rename, RenameMode, SetAttr, SetTime, SetXattr,
-        Tmpfile, Unlink, Write, WriteReply, XattrMode,
+        Append, Commit, CopyRange, Create, Delegate, Delegated, Link, NewNode, Piece, ReadTime, Recall, RemoveXattr,
+        Rename, RenameMode, SetAtimes, SetAttr, SetTime, SetXattr, Tmpfile, Unlink, Write, WriteReply, XattrMode,
     },
+    trash::RemovedId,
     txn::{PartReply, TxnId, TxnPart},
 };
 use siphasher::sip::SipHasher13;
@@ -30,11 +31,31 @@ pub trait Wire: Sized {
 pub fn fingerprint(write: &Write) -> u64 {
     let mut bytes = Vec::with_capacity(128);
     match write {
-        Write::Append(x) => Write::Append(Append { ino: x.ino, pieces: Vec::new(), len: x.len }).put(&mut bytes),
+        Write::Append(x) => Write::Append(Append::new(x.ino, Vec::new(), x.len)).put(&mut bytes),
         other => other.put(&mut bytes),
     }
+    hash(&bytes)
+}
+
+/// Hash of an answer, by which a partition sees whether a client has answered as it does itself. Access times do not
+/// count, because reading changes them, and neither does the link count of a file that has lost a name: the client may
+/// know the file by that name only. Never 0.
+pub fn answer_print(reply: &WriteReply) -> u64 {
+    let mut reply = reply.clone();
+    if let WriteReply::Unlinked { nlink, .. } = &mut reply {
+        *nlink = 0;
+    }
+    for attr in reply.attrs_mut() {
+        attr.atime = Time(0);
+    }
+    let mut bytes = Vec::with_capacity(512);
+    reply.put(&mut bytes);
+    hash(&bytes).max(1)
+}
+
+fn hash(bytes: &[u8]) -> u64 {
     let mut h = SipHasher13::new();
-    h.write(&bytes);
+    h.write(bytes);
     h.finish()
 }
 
@@ -164,24 +185,31 @@ impl<T: Wire> Wire for Result<T, FsError> {
     }
 }
 
-/// Structs: fields in order. Enums: a tag byte, then the fields.
+/// Structs: fields in order. Enums: a tag byte, then the fields. Fields behind `without` are not stored.
 macro_rules! wire {
-    (struct $t:ident { $($f:ident),* $(,)? }) => { impl Wire for $t {
+    (struct $t:ident { $($f:ident),* $(,)? } $(without $($left:ident),*)?) => { impl Wire for $t {
         fn put(&self, out: &mut Vec<u8>) { $(self.$f.put(out);)* }
-        fn get(g: &mut Get<'_>) -> FsResult<Self> { $(let $f = Wire::get(g)?;)* Ok($t { $($f),* }) }
+        fn get(g: &mut Get<'_>) -> FsResult<Self> {
+            $(let $f = Wire::get(g)?;)*
+            Ok($t { $($f,)* $($($left: Default::default(),)*)? })
+        }
     } };
-    (enum $t:ident { $($tag:literal $v:ident $(($($p:ident),*))? $({$($f:ident),*})?,)* }) => { impl Wire for $t {
-        fn put(&self, out: &mut Vec<u8>) { match self {
-            $($t::$v $(($($p),*))? $({$($f),*})? => { out.u8($tag); $($($p.put(out);)*)? $($($f.put(out);)*)? })*
-        } }
-        fn get(g: &mut Get<'_>) -> FsResult<Self> { match g.u8()? {
-            $($tag => {
-                $($(let $p = Wire::get(g)?;)*)? $($(let $f = Wire::get(g)?;)*)?
-                Ok($t::$v $(($($p),*))? $({$($f),*})?)
-            })*
-            _ => Err(FsError::Corrupt),
-        } }
-    } };
+    (enum $t:ident { $($tag:literal $v:ident $(($($p:ident),*))? $({$($f:ident),*} $(without $left:ident)?)?,)* }) => {
+        impl Wire for $t {
+            fn put(&self, out: &mut Vec<u8>) { match self {
+                $($t::$v $(($($p),*))? $({$($f,)* $($left: _,)?})? => {
+                    out.u8($tag); $($($p.put(out);)*)? $($($f.put(out);)*)?
+                })*
+            } }
+            fn get(g: &mut Get<'_>) -> FsResult<Self> { match g.u8()? {
+                $($tag => {
+                    $($(let $p = Wire::get(g)?;)*)? $($(let $f = Wire::get(g)?;)*)?
+                    Ok($t::$v $(($($p),*))? $({$($f,)* $($left: Default::default(),)?})?)
+                })*
+                _ => Err(FsError::Corrupt),
+            } }
+        }
+    };
 }
 
 wire! { struct Token { attach, incarnation } }
@@ -189,17 +217,26 @@ wire! { struct OpId { mount, origin, number, step } }
 wire! { struct RangeKey { ino, sub } }
 wire! { struct ObjectId { session, incarnation, counter } }
 wire! { struct Extent { offset, len, codec, source } }
-wire! { struct Create { parent, name, node, mode, uid, gid, exclusive } }
-wire! { struct Tmpfile { parent, mode, uid, gid } }
+// A request that a newer client sends again, or a newer metanode gets again, must have the fingerprint of before. So it
+// leaves out what these versions have added.
+wire! { struct Create { parent, name, node, mode, uid, gid, exclusive } without masked }
+wire! { struct Tmpfile { parent, mode, uid, gid } without masked }
+wire! { struct RemovedId { ino, removed } }
+wire! { struct Recall { id, uid, to } }
+wire! { struct SetAtimes { times } }
+wire! { struct ReadTime { ino, change, atime } }
 wire! { struct Link { ino, parent, name } }
 wire! { struct Unlink { parent, name, directory } }
 wire! { struct Rename { parent, name, new_parent, new_name, mode } }
-wire! { struct SetAttr { ino, mode, uid, gid, size, atime, mtime, ctime, kill_priv } }
+wire! { struct SetAttr { ino, mode, uid, gid, size, atime, mtime, ctime, kill_priv } without flags }
 wire! { struct Commit { files } }
-wire! { struct CommitFile { ino, trunc_seq, pieces, mtime, grow_to, kill_priv } }
-wire! { struct Append { ino, pieces, len } }
-wire! { struct SetXattr { ino, name, value, mode } }
+wire! { struct CommitFile { ino, trunc_seq, pieces, mtime, grow_to, kill_priv } without set }
+wire! { struct Append { ino, pieces, len } without answered, mtime, trunc_seq, kill_priv }
+wire! { struct CopyRange { ino, offset, from, skip, len } }
+wire! { struct SetXattr { ino, name, value, mode } without kill_set_gid }
 wire! { struct RemoveXattr { ino, name } }
+wire! { struct Delegate { dir, known } }
+wire! { struct Delegated { attr, depth, delegation, mark, level, numbers } }
 wire! { struct Attr {
     ino, kind, mode, uid, gid, nlink, rdev, size, allocated, atime, mtime, ctime, btime, change, trunc_seq, flags,
     project, parent, has_xattr,
@@ -228,13 +265,15 @@ fusefs_types::operations!(wire_writes);
 wire! { enum WriteReply {
     0 Created { attr, existed, parent }, 1 Linked { attr, parent }, 2 Unlinked { ino, nlink, parent },
     3 Renamed { ino, replaced }, 4 Attr(a), 5 Committed(a), 6 Appended { offset, attr },
-    7 Locked(a), 8 LockBlocked(by), 9 WhitedOut { ino, replaced, whiteout },
+    7 Locked(a), 8 LockBlocked(by), 9 WhitedOut { ino, replaced, whiteout }, 15 Copied { len, attr },
+    50 Delegated(given),
 } }
 wire! { enum TxnPart {
     0 Topology, 1 Remove { parent, name, child, kind }, 2 Insert { parent, name, child, kind, replace },
-    3 MakeDirectory { near, parent, mode, uid, gid, depth, project }, 4 AddLink { ino }, 5 DropLink { ino },
-    6 RemoveDirectory { ino }, 7 Moved { ino, parent }, 8 Exchange { parent, name, had, child, kind },
-    9 Whiteout { parent, name, child, kind, uid, gid },
+    3 MakeDirectory { near, parent, mode, uid, gid, depth, project } without default_acl, 4 AddLink { ino },
+    5 DropLink { ino }, 6 RemoveDirectory { ino }, 7 Moved { ino, parent },
+    8 Exchange { parent, name, had, child, kind }, 9 Whiteout { parent, name, child, kind, uid, gid },
+    22 Discard { ino, parent, name, directory }, 23 Recall { id, uid, parent },
 } }
 
 use fusefs_types::PartitionId;
@@ -252,15 +291,25 @@ impl Wire for u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::Inode;
 
     /// Logs and checkpoints are full of them.
     #[test]
     fn operations_keep_the_tags_under_which_they_are_stored() {
         let (ino, parent, name, none) = (Ino(2), Ino(1), Name::new("n").unwrap(), Bytes::new());
         let owner = LockOwner { space: LockSpace::Posix, id: 0 };
-        let (mode, uid, gid) = (0o644, 1, 1);
+        let (mode, masked, uid, gid) = (0o644, 0o22, 1, 1);
         let writes = [
-            Write::Create(Create { parent, name: name.clone(), node: NewNode::File, mode, uid, gid, exclusive: true }),
+            Write::Create(Create {
+                parent,
+                name: name.clone(),
+                node: NewNode::File,
+                mode,
+                masked,
+                uid,
+                gid,
+                exclusive: true,
+            }),
             Write::Link(Link { ino, parent, name: name.clone() }),
             Write::Unlink(Unlink { parent, name: name.clone(), directory: false }),
             Write::Rename(Rename {
@@ -272,16 +321,39 @@ mod tests {
             }),
             Write::SetAttr(SetAttr::default()),
             Write::Commit(Commit { files: Vec::new() }),
-            Write::Append(Append { ino, pieces: Vec::new(), len: 0 }),
-            Write::SetXattr(SetXattr { ino, name: none.clone(), value: none.clone(), mode: XattrMode::Any }),
+            Write::Append(Append::new(ino, Vec::new(), 0)),
+            Write::SetXattr(SetXattr {
+                ino,
+                name: none.clone(),
+                value: none.clone(),
+                mode: XattrMode::Any,
+                kill_set_gid: false,
+            }),
             Write::RemoveXattr(RemoveXattr { ino, name: none }),
             Write::SetLock(SetLock { ino, owner, start: 0, end: 0, op: LockOp::Read, pid: 1, wait: false }),
-            Write::Tmpfile(Tmpfile { parent, mode, uid, gid }),
+            Write::Tmpfile(Tmpfile { parent, mode, masked, uid, gid }),
+            Write::CopyRange(CopyRange { ino, offset: 0, from: ino, skip: 0, len: 0 }),
+            Write::Recall(Recall { id: RemovedId::default(), uid: 0, to: None }),
+            Write::SetAtimes(SetAtimes { times: Vec::new() }),
+            Write::Delegate(Delegate { dir: ino, known: 0 }),
         ];
-        for (write, tag) in writes.iter().zip(0u8..) {
+        for (write, tag) in writes.iter().zip((0u8..=10).chain([16, 23, 35, 50])) {
             let mut stored = Vec::new();
             write.put(&mut stored);
             assert_eq!(stored[0], tag, "{write:?}");
         }
+    }
+
+    #[test]
+    fn answers_differ_in_all_but_what_a_client_cannot_know() {
+        let attr = Inode::new(FileKind::Directory, 0o755, 1, 1, Hlc(5)).attr(Ino(2));
+        let given = |attr| Delegated { attr, depth: 3, delegation: 4, mark: 5, level: 6, numbers: vec![(7, 8)] };
+        let print = |attr| answer_print(&WriteReply::Delegated(given(attr)));
+        assert_eq!(print(attr), print(Attr { atime: Time(9), ..attr }));
+        assert_ne!(print(attr), print(Attr { mode: 0o700, ..attr }));
+        assert_ne!(print(attr), answer_print(&WriteReply::Attr(attr)));
+        let unlinked = |ino, nlink| answer_print(&WriteReply::Unlinked { ino: Ino(ino), nlink, parent: attr });
+        assert_eq!(unlinked(7, 1), unlinked(7, 0));
+        assert_ne!(unlinked(7, 1), unlinked(8, 1));
     }
 }

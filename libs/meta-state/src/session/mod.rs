@@ -124,7 +124,7 @@ pub(crate) fn live(p: &Partition, id: SessionId) -> FsResult<Session> {
 /// Executes a session command but [`end`].
 pub fn apply(p: &mut Partition, cx: &Cx, internal: &Internal) -> FsResult<InternalReply> {
     match internal {
-        Internal::Attach { session, token } => attach(p, cx.stamp, *session, *token)?,
+        Internal::Attach { session, token } => attach(p, cx.now, *session, *token)?,
         Internal::Fence { session, token } => fence(p, *session, *token),
         Internal::Acknowledge { session, token, acks } => acknowledge(p, *session, *token, acks)?,
         _ => return Err(FsError::Invalid),
@@ -133,9 +133,9 @@ pub fn apply(p: &mut Partition, cx: &Cx, internal: &Internal) -> FsResult<Intern
 }
 
 /// Errors: Stale (ended before; the master recorded the attachment too late), Fenced.
-fn attach(p: &mut Partition, stamp: Hlc, id: SessionId, token: Token) -> FsResult<()> {
+fn attach(p: &mut Partition, now: Hlc, id: SessionId, token: Token) -> FsResult<()> {
     let mut session = match live(p, id) {
-        Err(FsError::NotAttached) => Session { since: stamp, ..Session::default() },
+        Err(FsError::NotAttached) => Session { since: now, ..Session::default() },
         other => other?,
     };
     if token < session.token {
@@ -147,10 +147,11 @@ fn attach(p: &mut Partition, stamp: Hlc, id: SessionId, token: Token) -> FsResul
 }
 
 /// A session that is not here needs no fence: it must attach first, and then the masters refuse an older token.
-fn fence(p: &mut Partition, id: SessionId, token: Token) {
-    if let Ok(mut session) = live(p, id) {
-        session.token = session.token.max(token);
-        p.t.sessions.put(&id, &session);
+pub(crate) fn fence(p: &mut Partition, id: SessionId, token: Token) {
+    if let Ok(session) = live(p, id)
+        && session.token < token
+    {
+        p.t.sessions.put(&id, &Session { token, ..session });
     }
 }
 
@@ -172,14 +173,24 @@ fn acknowledge(p: &mut Partition, id: SessionId, token: Token, acks: &[AckRange]
 pub(crate) fn end(p: &mut Partition, cx: &mut Cx, id: SessionId, revoked: bool) -> bool {
     let mut session = p.t.sessions.get(&id).unwrap_or_default();
     if session.ended.is_none() {
-        session.ended = Some((cx.stamp, revoked));
+        session.ended = Some((cx.now, revoked));
         session.acked.clear();
+        end_delegations(p, &mut session);
         p.t.sessions.put(&id, &session);
         p.t.leaving.put(&id, &Leaving::default());
         p.t.resting.remove(&id);
         forget_oldest(p);
     }
     leave::go_on(p, cx, id)
+}
+
+/// Without a record the directories of a delegation are free.
+fn end_delegations(p: &mut Partition, session: &mut Session) {
+    let newest = std::mem::take(&mut session.delegation);
+    if let Some(d) = p.t.delegations.get(&newest) {
+        p.t.delegations.remove(&d.before);
+        p.t.delegations.remove(&newest);
+    }
 }
 
 /// Keeps the newest ENDED_SESSIONS_MAX tombstones, or a few more: all are looked at once per CUT_BATCH ends.

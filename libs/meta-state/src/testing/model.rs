@@ -1,9 +1,10 @@
 //! The reference: one tree, one operation at a time. Errors are sets, because an operation that fails for two reasons
-//! may name either.
+//! may name either. A link count of [`NLINK_UNKNOWN`] in an answer says nothing: a client has removed a name by itself,
+//! and the partition that counts the links had not heard of it.
 
 use fusefs_types::{
     FsError, FsResult, Ino, Name,
-    ops::{NewNode, RenameMode, Write, WriteReply},
+    ops::{NLINK_UNKNOWN, NewNode, RenameMode, Write, WriteReply},
 };
 use std::collections::BTreeMap;
 
@@ -125,7 +126,10 @@ impl Model {
                 if self.dir(x.parent, &mut e) && self.lookup(x.parent, &x.name).is_some() {
                     e.push(FsError::Exists);
                 }
+                let is_late = matches!(seen, Ok(WriteReply::Linked { attr, .. }) if attr.nlink == NLINK_UNKNOWN);
                 match self.0.get(&x.ino.0) {
+                    // It got this name before the partition heard that its last one was gone.
+                    None if is_late => _ = self.0.insert(x.ino.0, Node::default()),
                     None => e.extend([FsError::NotFound, FsError::NotPermitted]), // it may have been a directory
                     Some(n) if n.dir => e.push(FsError::NotPermitted),
                     _ => {}
@@ -138,7 +142,7 @@ impl Model {
                     n.nlink += 1;
                 }
                 self.add(x.parent, &x.name, x.ino.0);
-                attr.ino == x.ino && attr.nlink == self.nlink(x.ino)
+                attr.ino == x.ino && (is_late || attr.nlink == self.nlink(x.ino))
             }
             Write::Unlink(x) => {
                 let found = if self.dir(x.parent, &mut e) { self.lookup(x.parent, &x.name) } else { None };
@@ -150,7 +154,8 @@ impl Model {
                     _ => {}
                 }
                 let Ok(WriteReply::Unlinked { ino, nlink, .. }) = seen else { return failed(&e, seen) };
-                e.is_empty() && found == Some(ino.0) && self.cut(x.parent, &x.name, true) == *nlink
+                let fits = |left| left == *nlink || *nlink == NLINK_UNKNOWN;
+                e.is_empty() && found == Some(ino.0) && fits(self.cut(x.parent, &x.name, true))
             }
             Write::Rename(x) => self.rename(x, seen),
             _ => false,

@@ -3,6 +3,7 @@
 
 use crate::{
     Cx, InternalReply, Partition, locks,
+    ops::quota,
     record::{PartState, TxnRecord, TxnState, wire::fingerprint},
     session::{self, Admission},
     txn::{
@@ -136,13 +137,17 @@ fn ask(p: &mut Partition, cx: &mut Cx, seq: u64, r: &mut TxnRecord) -> FsResult<
             return Ok(true); // the topology before everything else (PROTOCOL 19)
         }
     }
-    let mut i = 0;
+    let (mut i, tree) = (0, quota::tree_of(p, &r.write));
     while i < r.parts.len() {
         let (todo, state) = &r.parts[i];
         if *state == PartState::Held && p.owns(todo.route()) {
+            quota::stays(p, cx, todo, tree)?;
+            if let (TxnPart::Remove { parent, name, .. }, Write::Rename(_)) = (todo, &r.write) {
+                p.sort_leaving(cx, *parent, name)?;
+            }
             let reply = participant::prepare(p, cx, txn, todo)?;
             r.parts[i].1 = PartState::Local(reply);
-            if !found(r, i) {
+            if !found(p, r, i) {
                 return Ok(false);
             }
         }
@@ -176,9 +181,10 @@ fn is_beside(p: &Partition, r: &TxnRecord, i: usize) -> bool {
 /// Part `i` has been prepared: an insert that found a dentry adds the part that takes the name from the old inode, an
 /// exchange the one that moves it. False: it found the moved inode itself (rename between two names of one file does
 /// nothing).
-fn found(r: &mut TxnRecord, i: usize) -> bool {
+fn found(p: &Partition, r: &mut TxnRecord, i: usize) -> bool {
     let (
-        part @ (TxnPart::Insert { child, .. } | TxnPart::Exchange { had: Ino(0), child, .. }),
+        part @ (TxnPart::Insert { parent, name, child, .. }
+        | TxnPart::Exchange { parent, name, had: Ino(0), child, .. }),
         PartState::Ready(reply) | PartState::Local(reply),
     ) = &r.parts[i]
     else {
@@ -187,7 +193,7 @@ fn found(r: &mut TxnRecord, i: usize) -> bool {
     let more = match (reply.existing, part, &r.write) {
         (Some((ino, _)), ..) if ino == *child => return false,
         (Some((ino, _)), TxnPart::Exchange { .. }, Write::Rename(x)) => TxnPart::Moved { ino, parent: x.parent },
-        (Some((ino, kind)), ..) if !reply.done => participant::replaced(ino, kind),
+        (Some((ino, kind)), ..) if !reply.done => participant::dropped(p, (*parent, name), ino, kind),
         _ => return true,
     };
     r.parts.push((more, PartState::Held));
@@ -220,7 +226,7 @@ pub(crate) fn prepared(
             let closed = reply.done && delegated;
             let reply = reply.clone();
             r.parts[i].1 = if closed { PartState::Closed(Some(reply)) } else { PartState::Ready(reply) };
-            let go = closed || found(&mut r, i);
+            let go = closed || found(p, &mut r, i);
             let end = if go { advance(p, cx, seq, r) } else { abort(p, seq, r, None) };
             Ok(answer(p, seq, end))
         }
@@ -384,6 +390,7 @@ pub(crate) fn messages(p: &Partition, seq: u64, r: &TxnRecord, floor: u64, out: 
             (TxnState::Aborted(_), PartState::Asked | PartState::Ready(_)) => TxnStep::Abort(todo.route()),
             _ => continue,
         };
-        out.push(TxnMessage { txn, part: n as u32, floor, session: r.session, step });
+        let project = quota::tree_of(p, &r.write);
+        out.push(TxnMessage { txn, part: n as u32, floor, session: r.session, project, step });
     }
 }

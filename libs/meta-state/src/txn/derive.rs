@@ -1,9 +1,14 @@
 //! From a client's request to the parts of its transaction.
 
-use crate::{Partition, locks, ops::rename::may_span, record::Dentry};
+use crate::{
+    Partition, locks,
+    ops::{acl, rename::may_span},
+    record::Dentry,
+    txn::participant::dropped,
+};
 use fusefs_types::{
     FileKind, FsError, FsResult, Ino, Name, RangeKey,
-    ops::{Create, Link, NewNode, Rename, RenameMode, Unlink, Write, WriteReply},
+    ops::{Create, Link, NewNode, Recall, Rename, RenameMode, Unlink, Write, WriteReply},
     txn::TxnPart,
 };
 
@@ -21,6 +26,7 @@ pub(crate) fn parts(p: &Partition, write: &Write, spill_to: Option<RangeKey>) ->
     match write {
         Write::Create(x) => create(p, x, spill_to),
         Write::Link(x) => Ok(Derived::Parts(link(x))),
+        Write::Recall(x) => recall(x),
         Write::Unlink(x) => unlink(p, x),
         Write::Rename(x) => rename(p, x),
         _ => Err(FsError::Invalid),
@@ -31,6 +37,8 @@ fn create(p: &Partition, x: &Create, spill_to: Option<RangeKey>) -> FsResult<Der
     let (NewNode::Directory, Some(near)) = (&x.node, spill_to) else { return Err(FsError::Invalid) };
     let parent = p.dir(x.parent)?;
     let set_gid = parent.mode & 0o2000;
+    let default_acl = acl::default_of(p, x.parent, &parent);
+    let masked = if default_acl.is_empty() { 0 } else { x.masked & 0o777 };
     Ok(Derived::Parts(vec![
         TxnPart::Insert {
             parent: x.parent,
@@ -42,11 +50,12 @@ fn create(p: &Partition, x: &Create, spill_to: Option<RangeKey>) -> FsResult<Der
         TxnPart::MakeDirectory {
             near,
             parent: x.parent,
-            mode: (x.mode & 0o7777) | set_gid,
+            mode: (x.mode & 0o7777) | masked | set_gid,
             uid: x.uid,
             gid: if set_gid != 0 { parent.gid } else { x.gid },
             depth: parent.depth.saturating_add(1),
             project: parent.project,
+            default_acl,
         },
     ]))
 }
@@ -65,6 +74,15 @@ fn link(x: &Link) -> Vec<TxnPart> {
     ]
 }
 
+fn recall(x: &Recall) -> FsResult<Derived> {
+    let Some((parent, name)) = x.to.clone() else { return Err(FsError::Invalid) };
+    let (child, kind) = (x.id.ino, FileKind::Regular); // the type comes as with a link
+    Ok(Derived::Parts(vec![
+        TxnPart::Insert { parent, name, child, kind, replace: false },
+        TxnPart::Recall { id: x.id, uid: x.uid, parent },
+    ]))
+}
+
 /// Dentry of a name in a directory of this partition.
 fn entry(p: &Partition, parent: Ino, name: &Name) -> FsResult<Dentry> {
     p.dir(parent)?;
@@ -78,12 +96,12 @@ fn remove(parent: Ino, name: &Name, d: &Dentry) -> TxnPart {
 
 fn unlink(p: &Partition, x: &Unlink) -> FsResult<Derived> {
     let d = entry(p, x.parent, &x.name)?;
-    let last = match (d.kind == FileKind::Directory, x.directory) {
+    match (d.kind == FileKind::Directory, x.directory) {
         (true, false) => return Err(FsError::IsDirectory),
         (false, true) => return Err(FsError::NotDirectory),
-        (true, true) => TxnPart::RemoveDirectory { ino: d.ino },
-        (false, false) => TxnPart::DropLink { ino: d.ino },
-    };
+        _ => {}
+    }
+    let last = dropped(p, (x.parent, &x.name), d.ino, d.kind);
     Ok(Derived::Parts(vec![remove(x.parent, &x.name, &d), last]))
 }
 

@@ -9,7 +9,11 @@ pub mod work;
 pub(crate) use coordinator::end_session;
 pub use work::Work;
 
-use crate::{Cx, Faults, InternalReply, Partition, record::TxnState};
+use crate::{
+    Cx, Faults, InternalReply, Partition,
+    ops::quota::{self, QuotaWork},
+    record::TxnState,
+};
 use fusefs_types::{
     FsError, FsResult,
     txn::{Internal, TxnId},
@@ -43,7 +47,8 @@ fn mine(p: &Partition, txn: &TxnId) -> FsResult<()> {
 }
 
 impl Partition {
-    /// What a leader must do for the running transactions, oldest first. Everything is idempotent.
+    /// What a leader must do for the running transactions, oldest first, for directories that come into another tree,
+    /// and for inodes that no user or group has been charged with. Everything is idempotent.
     pub fn txn_work(&self) -> Vec<Work> {
         let floor = coordinator::floor(self);
         let mut out = Vec::new();
@@ -56,6 +61,10 @@ impl Partition {
                 out.push(Work::CheckAncestry { txn, moves: coordinator::moved_directories(&r) });
             }
         }
+        let QuotaWork { here, strays, lent } = quota::work(self);
+        out.extend(strays.into_iter().map(Work::Enlist));
+        out.extend((here || self.uncounted().is_some()).then_some(Work::Sort));
+        out.extend((!lent.is_empty()).then_some(Work::CallBack(lent)));
         out
     }
     /// Running transactions and held locks: both 0 at rest.

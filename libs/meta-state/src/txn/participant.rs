@@ -2,7 +2,7 @@
 
 use crate::{
     Cx, Partition, locks,
-    ops::create::whiteout,
+    ops::{acl, create::whiteout, quota},
     record::{Inode, Participant, ParticipantKey},
 };
 use fusefs_types::{
@@ -20,12 +20,13 @@ pub(crate) fn step(p: &mut Partition, cx: &mut Cx, msg: &TxnMessage) -> FsResult
         (TxnStep::Prepare(_) | TxnStep::Execute(_), Some(Participant::Prepared(_, r) | Participant::Done(r))) => Ok(r),
         (TxnStep::Prepare(_) | TxnStep::Execute(_), Some(Participant::Refused(e))) => Err(e),
         (TxnStep::Prepare(part), _) => {
-            let result = owned(p, part).and_then(|()| prepare(p, cx, msg.txn, part));
+            let stays = owned(p, part).and_then(|()| quota::stays(p, cx, part, msg.project));
+            let result = stays.and_then(|()| prepare(p, cx, msg.txn, part));
             note(p, &key, part, result)
         }
         (TxnStep::Execute(part), _) => {
             owned(p, part)?;
-            let result = execute(p, cx, msg.txn, part);
+            let result = quota::stays(p, cx, part, msg.project).and_then(|()| execute(p, cx, msg.txn, part));
             note(p, &key, part, result)
         }
         (TxnStep::Commit(part), Some(Participant::Prepared(_, prepared))) => {
@@ -43,6 +44,9 @@ pub(crate) fn step(p: &mut Partition, cx: &mut Cx, msg: &TxnMessage) -> FsResult
             }
             p.t.participants.put(&key, &Participant::Refused(FsError::Conflict));
             Ok(PartReply::default())
+        }
+        (TxnStep::Enlist(ino, change), _) => {
+            quota::enlist(p, cx, *ino, *change, msg.project).map(|()| PartReply::default())
         }
     }
 }
@@ -117,64 +121,68 @@ fn validate(p: &mut Partition, cx: &mut Cx, part: &TxnPart) -> FsResult<PartRepl
     match part {
         TxnPart::Topology => {}
         TxnPart::Remove { parent, name, child, .. } => _ = named_by(p, *parent, name, *child)?,
-        TxnPart::Exchange { parent, name, had, .. } => reply.existing = Some(named_by(p, *parent, name, *had)?),
+        TxnPart::Exchange { parent, name, had, .. } => {
+            reply.existing = Some(named_by(p, *parent, name, *had)?);
+            p.sort_leaving(cx, *parent, name)?;
+        }
         TxnPart::Whiteout { parent, name, child, uid, gid, .. } => {
             named_by(p, *parent, name, *child)?;
+            p.sort_leaving(cx, *parent, name)?;
             let inode = whiteout(cx, &p.dir(*parent)?, *uid, *gid);
             reply.attr = Some(inode.attr(p.alloc_ino()?));
         }
         TxnPart::Insert { parent, name, child, kind, replace } => {
             reply.existing = insertable(p, *parent, name, *child, *kind, *replace)?;
         }
-        TxnPart::MakeDirectory { parent, mode, uid, gid, depth, project, .. } => {
+        TxnPart::MakeDirectory { .. } => {
+            let dir = new_directory(cx, part)?;
             // The number is taken now and lost if the transaction aborts; the inode appears with the commit.
-            let ino = p.alloc_ino()?;
-            let mut dir = Inode::new(FileKind::Directory, *mode, *uid, *gid, cx.stamp);
-            (dir.parent, dir.depth, dir.project) = (*parent, *depth, *project);
-            reply.attr = Some(dir.attr(ino));
+            reply.attr = Some(dir.attr(p.alloc_ino()?));
         }
         TxnPart::AddLink { ino } => {
             let inode = p.inode(*ino)?;
             p.can_link(*ino, &inode)?;
             reply.attr = Some(inode.attr(*ino));
         }
-        TxnPart::DropLink { ino } => {
+        TxnPart::DropLink { ino } | TxnPart::Discard { ino, directory: false, .. } => {
             let inode = named(p, *ino)?;
             if inode.is_dir() {
                 return Err(FsError::IsDirectory);
             }
             reply.attr = Some(inode.attr(*ino));
         }
-        TxnPart::RemoveDirectory { ino } => {
+        TxnPart::RemoveDirectory { ino } | TxnPart::Discard { ino, .. } => {
             let dir = p.dir(*ino)?;
             if *ino == Ino::ROOT {
                 return Err(FsError::InUse);
             }
+            dir.may_change()?;
             if !p.is_empty_dir(*ino) {
                 return Err(FsError::NotEmpty);
             }
             reply.attr = Some(dir.attr(*ino));
         }
         TxnPart::Moved { ino, .. } => reply.attr = Some(named(p, *ino)?.attr(*ino)),
+        TxnPart::Recall { id, uid, .. } => reply.attr = Some(p.can_recall(*id, *uid)?.attr(id.ino)),
     }
     Ok(reply)
 }
 
 /// What a name has, which must be `wanted` unless that is 0.
 fn named_by(p: &Partition, parent: Ino, name: &Name, wanted: Ino) -> FsResult<(Ino, FileKind)> {
-    p.dir(parent)?;
+    let dir = p.dir(parent)?;
     match p.find(parent, name) {
-        Some((_, d)) if d.ino == wanted || wanted.0 == 0 => Ok((d.ino, d.kind)),
+        Some((_, d)) if d.ino == wanted || wanted.0 == 0 => dir.may_change().map(|()| (d.ino, d.kind)),
         // The name has changed since the coordinator looked (a directory move waits for the topology): it looks again.
         Some(_) => Err(FsError::Conflict),
         None => Err(FsError::NotFound),
     }
 }
 
-/// An inode that still has a name.
+/// An inode that still has a name, which it may lose.
 fn named(p: &Partition, ino: Ino) -> FsResult<Inode> {
-    let inode = p.inode(ino)?;
-    if inode.nlink == 0 { Err(FsError::NotFound) } else { Ok(inode) }
+    let inode = p.inode_to_change(ino)?;
+    if inode.nlink == 0 { Err(FsError::NotFound) } else { inode.may_change().map(|()| inode) }
 }
 
 /// Whether `name` in `parent` may be given to `child`; what it names now.
@@ -186,8 +194,9 @@ fn insertable(
     kind: FileKind,
     replace: bool,
 ) -> FsResult<Option<(Ino, FileKind)>> {
-    p.dir(parent)?;
+    let parent_dir = p.dir(parent)?;
     let Some((_, old)) = p.find(parent, name) else {
+        parent_dir.may_grow()?;
         p.free_cookie(parent, name)?;
         return Ok(None);
     };
@@ -201,12 +210,20 @@ fn insertable(
     if old.ino != child && !dir && old_dir {
         return Err(FsError::IsDirectory);
     }
+    parent_dir.may_change()?;
     Ok(Some((old.ino, old.kind)))
 }
 
-/// Part that takes the name from an inode that an insert replaces.
-pub(crate) fn replaced(ino: Ino, kind: FileKind) -> TxnPart {
-    if kind == FileKind::Directory { TxnPart::RemoveDirectory { ino } } else { TxnPart::DropLink { ino } }
+/// Part that takes the name `x` from its inode. With a trash it says the name, too.
+pub(crate) fn dropped(p: &Partition, (parent, name): (Ino, &Name), ino: Ino, kind: FileKind) -> TxnPart {
+    let directory = kind == FileKind::Directory;
+    if p.has_trash() {
+        TxnPart::Discard { ino, parent, name: name.clone(), directory }
+    } else if directory {
+        TxnPart::RemoveDirectory { ino }
+    } else {
+        TxnPart::DropLink { ino }
+    }
 }
 
 /// Prepares and commits in one. An insert that replaces an inode of this partition drops that inode's link, too. If
@@ -217,11 +234,11 @@ fn execute(p: &mut Partition, cx: &mut Cx, txn: TxnId, part: &TxnPart) -> FsResu
     if matches!(part, TxnPart::Exchange { .. }) {
         return Ok(prepared);
     }
-    if let (TxnPart::Insert { child, .. }, Some((ino, kind))) = (part, prepared.existing) {
+    if let (TxnPart::Insert { parent, name, child, .. }, Some((ino, kind))) = (part, prepared.existing) {
         if ino == *child || !p.owns(ino) {
             return Ok(prepared);
         }
-        let also = replaced(ino, kind);
+        let also = dropped(p, (*parent, name), ino, kind);
         match prepare(p, cx, txn, &also) {
             Ok(r) => _ = commit(p, cx, txn, &also, &r)?,
             Err(e) => {
@@ -263,7 +280,7 @@ pub(crate) fn commit(
         TxnPart::Whiteout { parent, name, kind, uid, gid, .. } => {
             let ino = prepared.attr.ok_or(FsError::Corrupt)?.ino;
             let (key, _) = p.find(*parent, name).ok_or(FsError::Corrupt)?;
-            let inode = whiteout(cx, &p.dir(*parent)?, *uid, *gid);
+            let inode = whiteout(cx, &p.any_dir(*parent)?, *uid, *gid);
             p.put_inode(ino, &inode);
             p.add_name(key, name, ino, inode.kind);
             p.touch_dir(cx, *parent, -i32::from(*kind == FileKind::Directory))?;
@@ -271,20 +288,31 @@ pub(crate) fn commit(
         }
         TxnPart::MakeDirectory { .. } => Some(make_directory(p, cx, part, prepared)?),
         TxnPart::AddLink { ino } => Some(p.add_link(cx, *ino)?),
-        TxnPart::DropLink { ino } | TxnPart::RemoveDirectory { ino } => Some(p.drop_link(cx, *ino)?),
+        TxnPart::DropLink { ino } | TxnPart::RemoveDirectory { ino } => Some(p.drop_link(cx, *ino, None)?),
+        TxnPart::Discard { ino, parent, name, .. } => Some(p.drop_link(cx, *ino, Some((*parent, name)))?),
+        TxnPart::Recall { id, parent, .. } => Some(p.recall(cx, *id, *parent)?),
         TxnPart::Moved { ino, parent } => Some(p.moved(cx, *ino, *parent)?),
     };
     locks::release(p, txn, part);
     Ok(PartReply { done: true, existing: prepared.existing, attr })
 }
 
-fn make_directory(p: &mut Partition, cx: &Cx, part: &TxnPart, prepared: &PartReply) -> FsResult<fusefs_types::Attr> {
-    let (TxnPart::MakeDirectory { parent, mode, uid, gid, depth, project, .. }, Some(attr)) = (part, prepared.attr)
-    else {
+/// The inode of a part that makes a directory.
+fn new_directory(cx: &Cx, part: &TxnPart) -> FsResult<Inode> {
+    let TxnPart::MakeDirectory { parent, mode, uid, gid, depth, project, default_acl, .. } = part else {
         return Err(FsError::Corrupt);
     };
     let mut dir = Inode::new(FileKind::Directory, *mode, *uid, *gid, cx.stamp);
     (dir.parent, dir.depth, dir.project) = (*parent, *depth, *project);
-    p.put_inode(attr.ino, &dir);
-    Ok(dir.attr(attr.ino))
+    acl::inherit(default_acl, &mut dir, 0)?;
+    Ok(dir)
+}
+
+fn make_directory(p: &mut Partition, cx: &Cx, part: &TxnPart, prepared: &PartReply) -> FsResult<fusefs_types::Attr> {
+    let (dir, ino) = (new_directory(cx, part)?, prepared.attr.ok_or(FsError::Corrupt)?.ino);
+    p.put_inode(ino, &dir);
+    if let TxnPart::MakeDirectory { default_acl, .. } = part {
+        acl::store_inherited(p, default_acl, ino, &dir);
+    }
+    Ok(dir.attr(ino))
 }

@@ -15,10 +15,12 @@ fn attr(r: &TxnRecord, wanted: impl Fn(&TxnPart) -> bool) -> FsResult<Attr> {
     answer(r, wanted).and_then(|reply| reply.attr).ok_or(FsError::Io)
 }
 
-/// At the decision: the insert learns the number of a new directory and the type of a linked inode, and the source's
-/// part of an exchange what the other name has.
+/// At the decision: the insert learns the number of a new directory and the type of an inode that it names, and the
+/// source's part of an exchange what the other name has.
 pub(crate) fn complete(r: &mut TxnRecord) {
-    let known = attr(r, |part| matches!(part, TxnPart::MakeDirectory { .. } | TxnPart::AddLink { .. }));
+    let known = attr(r, |part| {
+        matches!(part, TxnPart::MakeDirectory { .. } | TxnPart::AddLink { .. } | TxnPart::Recall { .. })
+    });
     let other = answer(r, |part| matches!(part, TxnPart::Exchange { had: Ino(0), .. })).and_then(|r| r.existing);
     for (part, _) in &mut r.parts {
         match (part, known, other) {
@@ -44,12 +46,15 @@ pub(crate) fn build(r: &TxnRecord) -> FsResult<WriteReply> {
             existed: false,
             parent: attr(r, insert)?,
         }),
-        Write::Link(_) => Ok(WriteReply::Linked {
-            attr: attr(r, |part| matches!(part, TxnPart::AddLink { .. }))?,
+        Write::Link(_) | Write::Recall(_) => Ok(WriteReply::Linked {
+            attr: attr(r, |part| matches!(part, TxnPart::AddLink { .. } | TxnPart::Recall { .. }))?,
             parent: attr(r, insert)?,
         }),
         Write::Unlink(_) => {
-            let gone = attr(r, |part| matches!(part, TxnPart::DropLink { .. } | TxnPart::RemoveDirectory { .. }))?;
+            let dropped = |part: &TxnPart| {
+                matches!(part, TxnPart::DropLink { .. } | TxnPart::RemoveDirectory { .. } | TxnPart::Discard { .. })
+            };
+            let gone = attr(r, dropped)?;
             Ok(WriteReply::Unlinked { ino: gone.ino, nlink: gone.nlink, parent: attr(r, remove)? })
         }
         Write::Rename(x) => {

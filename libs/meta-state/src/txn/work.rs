@@ -1,7 +1,7 @@
 //! What a leader must do. Derived from durable records: any leader of any term derives the same, and everything is
 //! idempotent.
 
-use crate::Partition;
+use crate::{Partition, delegate::Lent, ops::quota::Stray};
 use fusefs_types::{
     Hlc, Ino, ObjectId,
     txn::{TxnId, TxnMessage},
@@ -23,11 +23,19 @@ pub enum Work {
         /// Directories that move, and the new parent of each. An exchange may move two.
         moves: Vec<(Ino, Ino)>,
     },
+    /// Propose `Quota(Sort)`.
+    Sort,
+    /// Ask for the attributes of the inode. If [`Partition::is_stray`] still holds, as a linearizable read of this
+    /// partition says afterwards, send [`Stray::message`] to the inode's owner, and when it answers Ok, propose
+    /// [`Stray::sorted`]. An inode that is gone needs no message.
+    Enlist(Stray),
     /// Propose `ClearCovers`.
     ClearCovers(Vec<Ino>),
     /// Delete the bodies of the objects that died longer ago than the grace, then propose `ObjectsDeleted`. In order of
     /// death, at most `gc::DELETE_BATCH`.
     DeleteObjects(Vec<(ObjectId, Hlc)>),
+    /// Ask the delegates to return these directories: other work waits for that.
+    CallBack(Vec<Lent>),
 }
 
 impl Partition {

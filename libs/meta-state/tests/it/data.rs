@@ -2,8 +2,10 @@
 
 use crate::util::*;
 use bytes::Bytes;
-use fusefs_meta_state::CommandOutcome;
-use fusefs_types::{Extent, FsError, Ino, SessionId, Source, Time, command::Body, limits, ops::*};
+use fusefs_meta_state::{CommandOutcome, level_of_write};
+use fusefs_types::{
+    Extent, FsError, FsResult, Ino, SessionId, Source, Time, command::Body, limits, ops::*, txn::Internal,
+};
 
 #[test]
 fn pieces_lie_on_top() {
@@ -109,7 +111,7 @@ fn times_and_sizes_of_commits() {
     let mut r = Rig::new();
     let f = r.file(ROOT, "f");
     let commit = |r: &mut Rig, mtime, grow_to| {
-        let file = CommitFile { ino: f, trunc_seq: 0, pieces: vec![], mtime, grow_to, kill_priv: true };
+        let file = CommitFile { ino: f, trunc_seq: 0, pieces: vec![], mtime, grow_to, kill_priv: true, set: None };
         match r.write(Write::Commit(Commit { files: vec![file] })).unwrap() {
             WriteReply::Committed(a) => a[0],
             other => panic!("{other:?}"),
@@ -128,6 +130,43 @@ fn times_and_sizes_of_commits() {
     assert_eq!((a.mtime, a.ctime, a.change), (wrote, wrote, r.stamp()), "of the write, not of its commit");
     let a = commit(&mut r, Some(Time(i64::MAX)), 0);
     assert_eq!((a.mtime, a.ctime), (r.stamp().into(), r.stamp().into()), "clamped to now");
+}
+
+#[test]
+fn attributes_that_were_set_behind_the_bytes_come_last() {
+    let mut r = Rig::new();
+    let f = r.file(ROOT, "f");
+    let commit = |r: &mut Rig, set| {
+        let mtime = Some(Time(i64::MAX));
+        let file = CommitFile { ino: f, trunc_seq: 0, pieces: vec![], mtime, grow_to: 0, kill_priv: true, set };
+        let write = Write::Commit(Commit { files: vec![file] });
+        assert_eq!(level_of_write(&write), if set.is_some() { 6 } else { 1 }, "earlier versions would leave them out");
+        match r.write(write).unwrap() {
+            WriteReply::Committed(a) => a[0],
+            other => panic!("{other:?}"),
+        }
+    };
+    let (mode, id) = (|from, to| Some(Replaced { from, to }), |from, to| Some(Replaced { from, to }));
+    let times = SetOnCommit { atime: Some(Time(3)), mtime: Some(Time(i64::MAX)), ..SetOnCommit::default() };
+    let all = SetOnCommit { told: Time(i64::MAX), mode: mode(0o644, 0o4755), uid: id(10, 1), gid: id(20, 2), ..times };
+    let a = commit(&mut r, Some(all));
+    assert_eq!((a.mode, a.uid, a.gid), (0o4755, 1, 2), "behind the loss of set-uid, too");
+    assert_eq!((a.atime, a.mtime, a.ctime), (Time(3), Time(i64::MAX), r.stamp().into()), "times as they were given");
+    // Another client has taken rights away since. Its change stays, and nothing else of its time does.
+    let told = r.stamp().into();
+    r.setattr(SetAttr { ino: f, mode: Some(0o600), ..SetAttr::default() }).unwrap();
+    let set = SetOnCommit { told, mode: mode(0o755, 0o777), uid: id(1, 5), ..times };
+    let a = commit(&mut r, Some(set));
+    assert_eq!((a.mode, a.uid, a.gid), (0o600, 5, 2));
+    // It did so before: the later change counts, although its client did not know.
+    let a = commit(&mut r, Some(SetOnCommit { told: Time(i64::MAX), ..set }));
+    assert_eq!((a.mode, a.uid), (0o777, 5));
+    // Another client writes between the two: its time stays, or `make` would not see that.
+    let told = r.stamp().into();
+    let written = commit(&mut r, None);
+    assert_eq!(written.mode, 0o777);
+    assert_eq!(commit(&mut r, Some(SetOnCommit { told, ..times })).mtime, written.mtime);
+    r.clean();
 }
 
 #[test]
@@ -156,7 +195,7 @@ fn limits_change_nothing() {
 fn appends_get_offsets() {
     let mut r = Rig::new();
     let f = r.file(ROOT, "f");
-    let append = |r: &mut Rig, pieces, len| match r.write(Write::Append(Append { ino: f, pieces, len })) {
+    let append = |r: &mut Rig, pieces, len| match r.write(Write::Append(Append::new(f, pieces, len))) {
         Ok(WriteReply::Appended { offset, attr }) => Ok((offset, attr.size)),
         Ok(other) => panic!("{other:?}"),
         Err(e) => Err(e),
@@ -180,7 +219,7 @@ fn a_repeated_append_may_bring_its_bytes_in_another_shape() {
     let f = r.file(ROOT, "f");
     let caller = r.caller();
     let append = |r: &mut Rig, pieces, len| {
-        let write = Write::Append(Append { ino: f, pieces, len });
+        let write = Write::Append(Append::new(f, pieces, len));
         match r.apply(Body::Client(caller.clone(), write)) {
             CommandOutcome::Client(result) => result,
             other => panic!("{other:?}"),
@@ -191,6 +230,142 @@ fn a_repeated_append_may_bring_its_bytes_in_another_shape() {
     assert_eq!(append(&mut r, vec![inline(0, b"abc")], 3), Ok(first), "inline bytes");
     assert_eq!(append(&mut r, vec![inline(0, b"abcd")], 4), Err(FsError::FingerprintMismatch), "another length");
     assert_eq!((r.attr(f).size, r.p.usage().objects), (3, 1), "it was executed once");
+    r.clean();
+}
+
+#[test]
+fn an_append_that_was_answered_before_has_the_time_of_its_write() {
+    let mut r = Rig::new();
+    let f = r.file(ROOT, "f");
+    let append = |r: &mut Rig, mtime| {
+        let x = Append { answered: true, mtime, ..Append::new(f, vec![inline(0, b"abc")], 3) };
+        match r.write(Write::Append(x)) {
+            Ok(WriteReply::Appended { attr, .. }) => (attr.mtime, attr.ctime),
+            other => panic!("{other:?}"),
+        }
+    };
+    let born = r.attr(f).ctime;
+    let times = append(&mut r, Some(Time(7)));
+    assert_eq!(times, (r.stamp().into(), r.stamp().into()), "replicas of earlier versions do the same");
+    r.internal(Internal::SetLevel { level: 5 }).unwrap();
+    let before = times.1;
+    let wrote = Time(before.0 + 1);
+    assert!(born < before && wrote < r.stamp().into());
+    assert_eq!(append(&mut r, Some(wrote)), (wrote, wrote));
+    assert_eq!(append(&mut r, Some(Time(7))), (Time(7), wrote), "the version of the file never goes back");
+    assert_eq!(append(&mut r, None), (Time(7), wrote), "its times were set since");
+    assert_eq!((r.attr(f).size, r.attr(f).change), (12, r.stamp()));
+    r.clean();
+}
+
+/// A client was killed when its file was empty and its journal did not say so: it sends again what was there before.
+#[test]
+fn appends_from_before_a_file_was_emptied_are_dropped() {
+    let mut r = Rig::new();
+    r.internal(Internal::SetLevel { level: 5 }).unwrap();
+    let f = r.file(ROOT, "f");
+    let append = |r: &mut Rig, trunc_seq, object| {
+        let x = Append { answered: true, trunc_seq, ..Append::new(f, vec![piece(0, 50, object, 0)], 50) };
+        match r.write(Write::Append(x)) {
+            Ok(WriteReply::Appended { offset, attr }) => (offset, attr.size),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(append(&mut r, 0, 1), (0, 50));
+    r.truncate(f, 0).unwrap();
+    let emptied = r.attr(f);
+    assert_eq!(append(&mut r, 0, 2), (0, 0));
+    assert_eq!(r.attr(f), emptied);
+    assert_eq!(append(&mut r, emptied.trunc_seq, 3), (0, 50));
+    r.truncate(f, 10).unwrap();
+    assert_eq!(append(&mut r, emptied.trunc_seq, 4), (10, 60), "only an empty file says that they were cut");
+    assert_eq!(r.p.dead_objects(None).len(), 2);
+    r.clean();
+}
+
+#[test]
+fn a_strangers_append_clears_set_uid() {
+    let mut r = Rig::new();
+    r.internal(Internal::SetLevel { level: 5 }).unwrap();
+    let f = r.file(ROOT, "f");
+    r.write(Write::SetAttr(SetAttr { ino: f, mode: Some(0o6777), ..SetAttr::default() })).unwrap();
+    for (kill_priv, mode) in [(false, 0o6777), (true, 0o777)] {
+        let x = Append { answered: true, kill_priv, ..Append::new(f, vec![inline(0, b"x")], 1) };
+        r.write(Write::Append(x)).unwrap();
+        assert_eq!(r.attr(f).mode, mode);
+    }
+}
+
+fn copy(r: &mut Rig, to: (Ino, u64), from: (Ino, u64), len: u64) -> FsResult<(u64, u64)> {
+    let x = CopyRange { ino: to.0, offset: to.1, from: from.0, skip: from.1, len };
+    match r.write(Write::CopyRange(x)) {
+        Ok(WriteReply::Copied { len, attr }) => Ok((len, attr.size)),
+        Ok(other) => panic!("{other:?}"),
+        Err(e) => Err(e),
+    }
+}
+
+#[test]
+fn a_copy_shares_all_bytes_and_they_die_with_the_last_file() {
+    let mut r = Rig::new();
+    let (f, g) = (r.file(ROOT, "f"), r.file(ROOT, "g"));
+    r.commit(f, 0, vec![piece(0, 100, 1, 7), inline(150, b"inline")]).unwrap();
+    r.commit(g, 0, vec![piece(0, 300, 2, 0)]).unwrap();
+    assert_eq!(copy(&mut r, (g, 20), (f, 10), 1000), Ok((146, 300)));
+    let mut want: Vec<u8> = (0..300).map(|i| object_byte(&object(2), i)).collect();
+    want[20..166].copy_from_slice(&r.content(f)[10..]);
+    assert_eq!(r.content(g), want);
+    let usage = r.p.usage();
+    assert_eq!((usage.objects, usage.inline_bytes, r.blobs.len()), (2, 6, 1), "nothing was put");
+    assert_eq!(r.attr(g).allocated, 300 - 50, "the hole is a hole");
+    r.clean();
+    // The original goes, and the copy keeps what it had.
+    r.truncate(f, 0).unwrap();
+    assert_eq!((r.content(g), r.p.dead_objects(None).len()), (want, 0));
+    r.clean();
+    r.truncate(g, 10).unwrap();
+    assert_eq!((r.p.dead_objects(None)[0].0, r.blobs.len()), (object(1), 0), "the last reference is gone");
+    r.truncate(g, 0).unwrap();
+    assert_eq!(r.p.dead_objects(None).len(), 2);
+    r.clean();
+}
+
+#[test]
+fn copies_go_on_where_a_command_ends() {
+    let mut r = Rig::new();
+    let (f, g) = (r.file(ROOT, "f"), r.file(ROOT, "g"));
+    const IN_ONE: u64 = limits::COMMIT_ITEMS_MAX as u64;
+    for i in 0..2 * IN_ONE + 9 {
+        r.commit(f, 0, vec![piece(3 * i, 2, i + 1, 0)]).unwrap();
+    }
+    let (size, mut at, mut commands) = (r.attr(f).size, 0, 0);
+    loop {
+        match copy(&mut r, (g, at), (f, at), u64::MAX >> 2).unwrap() {
+            (0, _) => break,
+            (len, _) => (at, commands) = (at + len, commands + 1),
+        }
+    }
+    assert_eq!((at, commands), (size, 3));
+    assert_eq!(r.content(g), r.content(f));
+    // Within one file, too.
+    assert_eq!(copy(&mut r, (f, size), (f, 0), size), Ok((3 * IN_ONE, size + 3 * IN_ONE)));
+    r.clean();
+}
+
+#[test]
+fn impossible_copies_are_refused() {
+    let mut r = Rig::new();
+    let (f, d) = (r.file(ROOT, "f"), r.mkdir(ROOT, "d"));
+    r.commit(f, 0, vec![piece(0, 100, 1, 0)]).unwrap();
+    let before = r.attr(f);
+    assert_eq!(copy(&mut r, (f, 0), (Ino(1 << 30), 0), 1), Err(FsError::CrossDevice), "another partition");
+    assert_eq!(copy(&mut r, (f, 0), (Ino(99), 0), 1), Err(FsError::NotFound));
+    assert_eq!(copy(&mut r, (f, 0), (d, 0), 1), Err(FsError::IsDirectory));
+    assert_eq!(copy(&mut r, (d, 0), (f, 0), 1), Err(FsError::IsDirectory));
+    assert_eq!(copy(&mut r, (f, 50), (f, 0), 51), Err(FsError::Invalid), "the ranges overlap");
+    assert_eq!(copy(&mut r, (f, limits::FILE_SIZE_MAX), (f, 0), 1), Err(FsError::FileTooBig));
+    assert_eq!(copy(&mut r, (f, 500), (f, 100), 10), Ok((0, 100)), "the end of the source");
+    assert_eq!(r.attr(f), before);
     r.clean();
 }
 
@@ -223,6 +398,7 @@ fn one_commit_of_many_files() {
                 mtime: None,
                 grow_to: 0,
                 kill_priv: false,
+                set: None,
             })
             .collect(),
     };

@@ -123,9 +123,9 @@ fn getlock_says_what_is_in_the_way() {
     let f = r.file(ROOT, "f");
     r.lock(ask(f, posix(1), 5, 9, LockOp::Read)).unwrap();
     let get = |r: &Rig, session, id, start, write| {
-        let read = Read::GetLock { ino: f, owner: posix(id), start, end: start, write, wait: false };
+        let read = Read::GetLock { ino: f, owner: posix(id), start, end: start, write, ask: LockAsk::Once };
         match r.p.read(session, &read) {
-            Ok(ReadReply::Lock(l)) => l.map(|l| l.pid),
+            Ok(ReadReply::Lock { held, .. }) => held.map(|l| l.pid),
             other => panic!("{other:?}"),
         }
     };
@@ -133,7 +133,7 @@ fn getlock_says_what_is_in_the_way() {
     assert_eq!(get(&r, OTHER, 1, 9, false), None, "readers share");
     assert_eq!((get(&r, OTHER, 1, 10, true), get(&r, OTHER, 1, 4, true)), (None, None));
     assert_eq!(get(&r, SESSION, 1, 9, true), None, "its own");
-    let bad = Read::GetLock { ino: f, owner: posix(1), start: 2, end: 1, write: true, wait: false };
+    let bad = Read::GetLock { ino: f, owner: posix(1), start: 2, end: 1, write: true, ask: LockAsk::Once };
     assert_eq!(err(r.read(bad)), FsError::Invalid);
     assert_eq!(err(r.read(Read::ListLocks { ino: Ino(999) })), FsError::NotFound);
 }

@@ -54,6 +54,15 @@ fn all(bytes: &[u8]) {
         covered,
         leaving,
         resting,
+        quotas,
+        unsorted,
+        removed,
+        aged,
+        trash,
+        owners,
+        owner_limits,
+        counted,
+        delegations,
     } = Tables::default();
     record(&inodes, bytes);
     record(&dentries, bytes);
@@ -75,6 +84,15 @@ fn all(bytes: &[u8]) {
     record(&covered, bytes);
     record(&leaving, bytes);
     record(&resting, bytes);
+    record(&quotas, bytes);
+    record(&unsorted, bytes);
+    record(&removed, bytes);
+    record(&aged, bytes);
+    record(&trash, bytes);
+    record(&owners, bytes);
+    record(&owner_limits, bytes);
+    record(&counted, bytes);
+    record(&delegations, bytes);
     wire::<Attr>(bytes);
     wire::<Write>(bytes);
     wire::<WriteReply>(bytes);

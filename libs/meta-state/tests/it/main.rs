@@ -1,16 +1,23 @@
 //! Tests of the meta-partition. `util` drives one partition as a leader would; `model` compares it with a simple tree.
 
+mod acl;
+mod answered;
 mod bounded;
 mod cluster;
 mod data;
+mod delegations;
 mod flock;
 mod fuzz;
+mod lock_queue;
 mod model;
 mod names;
+mod owners;
 mod packs;
+mod quotas;
 mod reads;
 mod rename;
 mod small;
 mod snapshot;
 mod store;
+mod trash;
 mod util;

@@ -3,15 +3,38 @@
 //! reads back equal. Seed: FUSEFS_SEED (default 1), sequences: FUSEFS_SEQUENCES (default 2000, 500 for commands that
 //! cut little); both are printed on failure beside the shrunk sequence.
 
-use crate::{snapshot::round_trip, util::*};
+use crate::{acl::value, snapshot::round_trip, util::*};
 use bytes::Bytes;
-use fusefs_meta_state::Faults;
-use fusefs_types::{Attr, FileKind, FsError, FsResult, Hlc, Ino, Time, ops::*};
+use fusefs_meta_state::{Faults, LEVEL};
+use fusefs_types::{
+    Attr, FileKind, FsError, FsResult, Hlc, Ino, Time,
+    ops::*,
+    quota::{Amount, TREE_TOP},
+    trash::RemovedId,
+    txn::Internal,
+};
 use proptest::{
     prelude::*,
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
 };
 use std::collections::BTreeMap;
+
+/// An access control list, as acl(5) has it: tag, rights, number of the user or group.
+type List = Vec<(u16, u16, u32)>;
+/// For the access, and for new inodes.
+const LISTS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
+
+/// The rights in a list that a class of the mode has, too: 6 = owner, 3 = group, 0 = others.
+fn class(list: &mut [(u16, u16, u32)], shift: u16) -> &mut u16 {
+    let masked = list.iter().any(|e| e.0 == 0x10);
+    let tag = match shift {
+        6 => 0x01,
+        3 if masked => 0x10,
+        3 => 0x04,
+        _ => 0x20,
+    };
+    &mut list.iter_mut().find(|e| e.0 == tag).unwrap().1
+}
 
 /// An inode of the model.
 #[derive(Clone, Debug)]
@@ -33,7 +56,11 @@ struct Node {
     /// Directories: commands that changed the entries.
     entries_version: u64,
     xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
+    lists: [Option<List>; 2],
     target: Bytes,
+    /// Number of the tree with a quota; 0 = none. `top`: the quota is that of this directory.
+    tree: u32,
+    top: bool,
 }
 
 const ATIME: usize = 0;
@@ -45,6 +72,9 @@ struct Model {
     next_ino: u64,
     stamp: Hlc,
     objects: u64,
+    /// The volume has a trash, and these names are in it.
+    trash: bool,
+    removed: BTreeMap<RemovedId, usize>,
 }
 
 /// One raw step; its numbers choose among what exists.
@@ -52,7 +82,8 @@ type Raw = (u8, [u8; 6]);
 
 impl Model {
     fn new(root: &Attr) -> Model {
-        let mut m = Model { nodes: vec![], next_ino: 2, stamp: root.change, objects: 0 };
+        let (nodes, removed) = Default::default();
+        let mut m = Model { nodes, next_ino: 2, stamp: root.change, objects: 0, trash: false, removed };
         m.node(FileKind::Directory, 0o755, (0, 0));
         (m.nodes[0].ino, m.nodes[0].parent, m.next_ino) = (ROOT, ROOT, 2);
         m
@@ -76,7 +107,10 @@ impl Model {
             truncations: vec![],
             entries_version: 0,
             xattrs: BTreeMap::new(),
+            lists: [None, None],
             target: Bytes::new(),
+            tree: 0,
+            top: false,
         });
         self.nodes.len() - 1
     }
@@ -96,7 +130,27 @@ impl Model {
             _ => Ok(()),
         }
     }
-    fn create(&mut self, d: usize, name: &str, node: &NewNode, mode: u16, exclusive: bool) -> FsResult<usize> {
+    /// A new inode `n` in `d`, which was asked for with this mode before any umask.
+    fn inherit(&mut self, d: usize, n: usize, asked: u16) {
+        let Some(default) = self.nodes[d].lists[1].clone() else { return };
+        let (mut access, node) = (default.clone(), &mut self.nodes[n]);
+        node.mode &= 0o7000;
+        for shift in [6, 3, 0] {
+            let rights = class(&mut access, shift);
+            *rights &= asked >> shift & 7;
+            node.mode |= *rights << shift;
+        }
+        node.lists[0] = Some(access).filter(|list| list.len() > 3);
+        node.lists[1] = Some(default).filter(|_| node.kind == FileKind::Directory);
+    }
+    fn create(
+        &mut self,
+        d: usize,
+        name: &str,
+        node: &NewNode,
+        (mode, masked): (u16, u16),
+        exclusive: bool,
+    ) -> FsResult<usize> {
         self.live_dir(d)?;
         if let Some(n) = self.nodes[d].names.get(name) {
             return match self.nodes[*n].kind {
@@ -114,6 +168,10 @@ impl Model {
         let sgid = self.nodes[d].mode & 0o2000;
         let gid = if sgid != 0 { self.nodes[d].ids.1 } else { 20 };
         let n = self.node(kind, mode, (10, gid));
+        if kind != FileKind::Symlink {
+            self.inherit(d, n, mode | masked);
+        }
+        self.nodes[n].tree = self.nodes[d].tree;
         match node {
             NewNode::Directory => {
                 self.nodes[n].parent = self.nodes[d].ino;
@@ -127,11 +185,13 @@ impl Model {
         self.touch_dir(d);
         Ok(n)
     }
-    fn tmpfile(&mut self, d: usize, mode: u16) -> FsResult<usize> {
+    fn tmpfile(&mut self, d: usize, mode: u16, masked: u16) -> FsResult<usize> {
         self.live_dir(d)?;
         let gid = if self.nodes[d].mode & 0o2000 != 0 { self.nodes[d].ids.1 } else { 20 };
         let n = self.node(FileKind::Regular, mode, (10, gid));
+        self.inherit(d, n, mode | masked);
         (self.nodes[n].nlink, self.nodes[n].nameless) = (0, true);
+        self.nodes[n].tree = self.nodes[d].tree;
         Ok(n)
     }
     fn link(&mut self, n: usize, d: usize, name: &str) -> FsResult<()> {
@@ -144,6 +204,9 @@ impl Model {
         }
         if self.nodes[n].nlink == 0 && !self.nodes[n].nameless {
             return Err(FsError::NotFound);
+        }
+        if self.nodes[n].tree != self.nodes[d].tree {
+            return Err(FsError::CrossDevice);
         }
         self.nodes[n].nameless = false;
         self.nodes[n].nlink += 1;
@@ -160,6 +223,33 @@ impl Model {
             self.nodes[n].nlink -= 1;
         }
         self.touch(n);
+        if self.trash {
+            self.removed.insert(RemovedId { ino: self.nodes[n].ino, removed: self.stamp }, n);
+        }
+    }
+    /// A removed name comes back as this one.
+    fn recall(&mut self, id: RemovedId, d: usize, name: &str) -> FsResult<()> {
+        self.live_dir(d)?;
+        if self.nodes[d].names.contains_key(name) {
+            return Err(FsError::Exists);
+        }
+        let (n, tree) = (*self.removed.get(&id).ok_or(FsError::NotFound)?, self.nodes[d].tree);
+        match &mut self.nodes[n] {
+            node if node.nlink > 0 && node.tree != tree => return Err(FsError::CrossDevice),
+            node if node.top => {}
+            node => node.tree = tree,
+        }
+        self.removed.remove(&id);
+        if self.nodes[n].kind == FileKind::Directory {
+            (self.nodes[n].nlink, self.nodes[n].parent) = (2, self.nodes[d].ino);
+            self.nodes[d].nlink += 1;
+        } else {
+            self.nodes[n].nlink += 1;
+        }
+        self.touch(n);
+        self.nodes[d].names.insert(name.into(), n);
+        self.touch_dir(d);
+        Ok(())
     }
     fn unlink(&mut self, d: usize, name: &str, directory: bool) -> FsResult<usize> {
         self.live_dir(d)?;
@@ -198,9 +288,10 @@ impl Model {
         let replaces = matches!(mode, RenameMode::Replace | RenameMode::Whiteout { no_replace: false, .. });
         match (target, mode) {
             (None, RenameMode::Exchange) => return Err(FsError::NotFound),
-            (None, _) => {}
             (Some(_), _) if !replaces && mode != RenameMode::Exchange => return Err(FsError::Exists),
             (Some(t), _) if t == n => return Ok(()),
+            _ if self.nodes[d].tree != self.nodes[e].tree => return Err(FsError::CrossDevice),
+            (None, _) => {}
             (Some(t), _) if replaces && is_dir(self, n) && !is_dir(self, t) => return Err(FsError::NotDirectory),
             (Some(t), _) if replaces && !is_dir(self, n) && is_dir(self, t) => return Err(FsError::IsDirectory),
             (Some(_), _) => {}
@@ -229,6 +320,7 @@ impl Model {
         if let RenameMode::Whiteout { uid, gid, .. } = mode {
             let gid = if self.nodes[d].mode & 0o2000 != 0 { self.nodes[d].ids.1 } else { gid };
             let whiteout = self.node(FileKind::CharDevice, 0, (uid, gid));
+            self.nodes[whiteout].tree = self.nodes[d].tree;
             self.nodes[d].names.insert(a.into(), whiteout);
         }
         self.nodes[e].names.insert(b.into(), n);
@@ -246,6 +338,16 @@ impl Model {
             self.nodes[n].parent = self.nodes[e].ino;
             self.nodes[e].nlink += 1;
             self.nodes[d].nlink -= 1;
+        }
+    }
+    /// What is in a directory comes into its tree. Trees inside of it stay as they are.
+    fn sort(&mut self, d: usize) {
+        let tree = self.nodes[d].tree;
+        for n in self.nodes[d].names.values().copied().collect::<Vec<_>>() {
+            if !self.nodes[n].top && self.nodes[n].tree != tree {
+                self.nodes[n].tree = tree;
+                self.sort(n);
+            }
         }
     }
     fn truncate(&mut self, n: usize, size: usize) -> FsResult<()> {
@@ -289,7 +391,8 @@ struct Run {
 
 impl Run {
     fn new() -> Run {
-        let rig = Rig::new();
+        let mut rig = Rig::new();
+        rig.internal(Internal::SetLevel { level: LEVEL }).unwrap();
         let m = Model::new(&rig.attr(ROOT));
         let mut run = Run { rig, m };
         let root = run.rig.attr(ROOT);
@@ -350,13 +453,41 @@ impl Run {
             65..=72 => self.setattr(n, x),
             73..=80 => self.truncate(n, x),
             81..=92 => self.commit(n, x),
-            93..=96 => self.append(n, x),
+            93..=95 => self.append(n, x),
+            96 => self.copy(n, x),
+            97 if x[3] % 2 == 0 => self.read_at(n, x),
+            97 => self.tree(d),
             _ => self.xattr(n, x),
         }
     }
+    /// A directory gets a quota, or loses it, and the leader does its work.
+    fn tree(&mut self, d: usize) {
+        let ino = self.m.nodes[d].ino;
+        if d == 0 || self.m.nodes[d].nlink == 0 {
+            return;
+        }
+        let before: Vec<u32> = self.m.nodes.iter().map(|node| node.tree).collect();
+        if self.m.nodes[d].top {
+            self.rig.remove_quota(ino);
+            self.m.nodes[d].top = false;
+            let parent = self.m.nodes.iter().position(|node| node.ino == self.m.nodes[d].parent).unwrap();
+            self.m.sort(parent);
+        } else {
+            (self.m.nodes[d].top, self.m.nodes[d].tree) = (true, self.rig.set_quota(ino));
+            self.m.sort(d);
+        }
+        while self.rig.sort() {}
+        for (n, node) in self.m.nodes.iter_mut().enumerate() {
+            if n == d || node.tree != before[n] {
+                let attr = self.rig.attr(node.ino);
+                (node.times[CTIME], node.change) = (attr.ctime, attr.change);
+            }
+        }
+    }
     fn tmpfile(&mut self, d: usize, x: [u8; 6]) {
-        let (parent, mode) = (self.m.nodes[d].ino, u16::from(x[1]) << 2);
-        let reply = self.both(Write::Tmpfile(Tmpfile { parent, mode, uid: 10, gid: 20 }), |m| m.tmpfile(d, mode));
+        let (parent, mode, masked) = (self.m.nodes[d].ino, u16::from(x[1]) << 2, u16::from(x[4]) & 0o77);
+        let t = Tmpfile { parent, mode, masked, uid: 10, gid: 20 };
+        let reply = self.both(Write::Tmpfile(t), |m| m.tmpfile(d, mode, masked));
         if let Some((WriteReply::Created { attr, parent: dir, .. }, n)) = reply {
             assert_eq!((attr.ino, attr.nlink), (self.m.nodes[n].ino, 0));
             assert_eq!((dir.ino, dir.change), (parent, self.m.nodes[d].change), "the directory stays as it is");
@@ -369,11 +500,11 @@ impl Run {
             6 => NewNode::Symlink(Bytes::from(vec![b't'; 1 + x[1] as usize])),
             _ => NewNode::Special(FileKind::Fifo, 9),
         };
-        let (mode, exclusive) = (u16::from(x[1]) << 2, x[2].is_multiple_of(2));
+        let (mode, masked, exclusive) = (u16::from(x[1]) << 2, u16::from(x[4]) & 0o77, x[2].is_multiple_of(2));
         let parent = self.m.nodes[d].ino;
-        let c = Create { parent, name: name(a), node: node.clone(), mode, uid: 10, gid: 20, exclusive };
+        let c = Create { parent, name: name(a), node: node.clone(), mode, masked, uid: 10, gid: 20, exclusive };
         if let Some((WriteReply::Created { attr, .. }, n)) =
-            self.both(Write::Create(c), |m| m.create(d, a, &node, mode, exclusive))
+            self.both(Write::Create(c), |m| m.create(d, a, &node, (mode, masked), exclusive))
         {
             assert_eq!(attr.ino, self.m.nodes[n].ino);
         }
@@ -384,7 +515,7 @@ impl Run {
         let (uid, gid) = (bit(1).then_some(u32::from(x[1])), bit(2).then_some(u32::from(x[4])));
         let (atime, mtime) = (bit(3).then_some(SetTime::At(Time(x[5].into()))), bit(4).then_some(SetTime::Now));
         let kill_priv = bit(5);
-        let s = SetAttr { ino: self.m.nodes[n].ino, mode, uid, gid, atime, mtime, kill_priv, size: None, ctime: None };
+        let s = SetAttr { ino: self.m.nodes[n].ino, mode, uid, gid, atime, mtime, kill_priv, ..SetAttr::default() };
         self.both(Write::SetAttr(s), |m| {
             m.touch(n);
             let now = m.stamp.into();
@@ -393,6 +524,11 @@ impl Run {
             node.ids = (uid.unwrap_or(node.ids.0), gid.unwrap_or(node.ids.1));
             if kill_priv && node.kind != FileKind::Directory {
                 node.mode &= if node.mode & 0o10 != 0 { !0o6000 } else { !0o4000 };
+            }
+            if let Some(list) = &mut node.lists[0] {
+                for shift in [6, 3, 0] {
+                    *class(list, shift) = node.mode >> shift & 7;
+                }
             }
             if atime.is_some() {
                 node.times[ATIME] = Time(x[5].into());
@@ -432,7 +568,17 @@ impl Run {
         let grow_to = u64::from(x[2]) * u64::from(x[1] % 2);
         let (real, model): (Vec<_>, Vec<_>) = pieces.into_iter().unzip();
         let ino = self.m.nodes[n].ino;
-        let file = CommitFile { ino, trunc_seq: seen, pieces: real, mtime, grow_to, kill_priv: false };
+        // An application has set attributes behind the bytes: before all that others have done, or after it.
+        let told = if x[4].is_multiple_of(2) { Time(1) } else { Time(i64::MAX) };
+        let (mode, uid) = (u16::from(x[4]) << 1, u32::from(x[5]));
+        let set = x[3].is_multiple_of(3).then_some(SetOnCommit {
+            told,
+            mode: Some(Replaced { from: 0o644, to: mode }),
+            uid: Some(Replaced { from: 10, to: uid }),
+            mtime: Some(Time(5)),
+            ..SetOnCommit::default()
+        });
+        let file = CommitFile { ino, trunc_seq: seen, pieces: real, mtime, grow_to, kill_priv: false, set };
         self.both(Write::Commit(Commit { files: vec![file] }), |m| {
             match m.nodes[n].kind {
                 FileKind::Regular => {}
@@ -446,12 +592,28 @@ impl Run {
             let size = m.nodes[n].data.len().max((grow_to as usize).min(limit));
             m.nodes[n].data.resize(size, 0);
             m.nodes[n].backed.resize(size, false);
-            let ctime = m.nodes[n].times[CTIME];
+            let (written, ctime) = (m.nodes[n].times[MTIME], m.nodes[n].times[CTIME]);
             m.touch(n);
             m.nodes[n].times[CTIME] = ctime;
             if let Some(t) = mtime {
                 m.nodes[n].times[MTIME] = t.min(m.stamp.into());
                 m.nodes[n].times[CTIME] = ctime.max(t.min(m.stamp.into()));
+            }
+            if set.is_some() {
+                let node = &mut m.nodes[n];
+                let last = node.times[CTIME] <= told;
+                if last || node.mode == 0o644 {
+                    node.mode = mode;
+                }
+                if last || node.ids.0 == 10 {
+                    node.ids.0 = uid;
+                }
+                for shift in [6, 3, 0] {
+                    node.lists[0].iter_mut().for_each(|list| *class(list, shift) = node.mode >> shift & 7);
+                }
+                let later = written > told && written <= Time::from(m.stamp);
+                node.times[MTIME] = if later { written } else { Time(5) };
+                node.times[CTIME] = node.times[CTIME].max(told.min(m.stamp.into()));
             }
             Ok(())
         });
@@ -459,7 +621,7 @@ impl Run {
     fn append(&mut self, n: usize, x: [u8; 6]) {
         let (real, (_, bytes, backed)) = self.piece(0, x, 0);
         let len = bytes.len() as u64 + u64::from(x[0] % 4);
-        let a = Append { ino: self.m.nodes[n].ino, pieces: vec![real], len };
+        let a = Append::new(self.m.nodes[n].ino, vec![real], len);
         let reply = self.both(Write::Append(a), |m| {
             match m.nodes[n].kind {
                 FileKind::Regular => {}
@@ -477,7 +639,82 @@ impl Run {
             assert_eq!(offset, base as u64);
         }
     }
+    fn copy(&mut self, n: usize, x: [u8; 6]) {
+        let from = usize::from(x[1]) % self.m.nodes.len();
+        let (offset, skip, len) = (usize::from(x[3]), usize::from(x[4]), 1 + usize::from(x[5]));
+        let (ino, source) = (self.m.nodes[n].ino, self.m.nodes[from].ino);
+        let c = CopyRange { ino, offset: offset as u64, from: source, skip: skip as u64, len: len as u64 };
+        let reply = self.both(Write::CopyRange(c), |m| {
+            for file in [from, n] {
+                match m.nodes[file].kind {
+                    FileKind::Regular => {}
+                    FileKind::Directory => return Err(FsError::IsDirectory),
+                    _ => return Err(FsError::Invalid),
+                }
+            }
+            if from == n && offset < skip + len && skip < offset + len {
+                return Err(FsError::Invalid);
+            }
+            let node = m.nodes[from].clone();
+            let end = node.data.len().min(skip + len);
+            for i in skip..end {
+                m.lay(n, offset + i - skip, &node.data[i..=i], usize::MAX, true);
+                m.nodes[n].backed[offset + i - skip] = node.backed[i];
+            }
+            if skip < end {
+                m.touch_dir(n);
+            }
+            Ok(end.saturating_sub(skip))
+        });
+        if let Some((WriteReply::Copied { len, .. }, copied)) = reply {
+            assert_eq!(len, copied as u64);
+        }
+    }
+    fn acl(&mut self, n: usize, x: [u8; 6]) {
+        let (ino, which) = (self.m.nodes[n].ino, usize::from(x[0] % 2));
+        let name = Bytes::from(LISTS[which]);
+        if x[0].is_multiple_of(5) {
+            self.both(Write::RemoveXattr(RemoveXattr { ino, name }), |m| {
+                if m.nodes[n].lists[which].take().is_some() {
+                    m.touch(n);
+                }
+                Ok(())
+            });
+            return;
+        }
+        let rights = |bits: u8| u16::from(bits) & 7;
+        let mut list = vec![(0x01, rights(x[4]), u32::MAX)];
+        list.extend((x[1] & 1 != 0).then_some((0x02, rights(x[4] >> 3), 5)));
+        list.push((0x04, rights(x[5]), u32::MAX));
+        list.extend((x[1] & 2 != 0).then_some((0x08, rights(x[5] >> 3), 6)));
+        list.extend((x[1] & 7 != 0).then_some((0x10, rights(x[1] >> 3), u32::MAX)));
+        list.push((0x20, rights(x[5] >> 4), u32::MAX));
+        let (kill_set_gid, mode) = (x[1] & 64 != 0, XattrMode::Any);
+        let w = Write::SetXattr(SetXattr { ino, name, value: value(&list), mode, kill_set_gid });
+        self.both(w, |m| {
+            let node = &mut m.nodes[n];
+            match node.kind {
+                FileKind::Symlink => return Err(FsError::NotSupported),
+                FileKind::Directory => {}
+                _ if which == 1 => return Err(FsError::AccessDenied),
+                _ => {}
+            }
+            let before = (node.mode, node.lists[which].is_some());
+            if which == 0 {
+                node.mode &= if kill_set_gid { 0o5000 } else { 0o7000 };
+                node.mode |= [6, 3, 0].map(|shift| *class(&mut list, shift) << shift).iter().sum::<u16>();
+            }
+            node.lists[which] = Some(list).filter(|list| which == 1 || list.len() > 3);
+            if node.lists[which].is_some() || before != (node.mode, false) {
+                m.touch(n);
+            }
+            Ok(())
+        });
+    }
     fn xattr(&mut self, n: usize, x: [u8; 6]) {
+        if x[3] > 127 {
+            return self.acl(n, x);
+        }
         let key = format!("user.{}", x[3] % 3).into_bytes();
         let (ino, value) = (self.m.nodes[n].ino, vec![x[4]; usize::from(x[5])]);
         if x[0].is_multiple_of(3) {
@@ -490,7 +727,8 @@ impl Run {
             return;
         }
         let mode = [XattrMode::Any, XattrMode::Create, XattrMode::Replace][usize::from(x[1] % 3)];
-        let w = Write::SetXattr(SetXattr { ino, name: key.clone().into(), value: value.clone().into(), mode });
+        let stored = value.clone().into();
+        let w = Write::SetXattr(SetXattr { ino, name: key.clone().into(), value: stored, mode, kill_set_gid: false });
         self.both(w, |m| {
             match (m.nodes[n].xattrs.contains_key(&key), mode) {
                 (true, XattrMode::Create) => return Err(FsError::Exists),
@@ -502,8 +740,48 @@ impl Run {
             Ok(())
         });
     }
+    /// A client has read the inode, as it is or as it was.
+    fn read_at(&mut self, n: usize, x: [u8; 6]) {
+        let (ino, change) = (self.m.nodes[n].ino, Hlc(self.m.nodes[n].change.0 - u64::from(x[0] % 2)));
+        let atime = if x[1].is_multiple_of(2) { Time(i64::MAX) } else { Time(i64::from(x[5]) * 20) };
+        self.both(Write::SetAtimes(SetAtimes { times: vec![ReadTime { ino, change, atime }] }), |m| {
+            let now = m.stamp.into();
+            let node = &mut m.nodes[n];
+            if change == node.change {
+                node.times[ATIME] = node.times[ATIME].max(atime.min(now));
+            }
+            Ok(())
+        });
+    }
+    /// A removed name comes back, or is given up, if it is still in the trash.
+    fn recall(&mut self, x: [u8; 6]) {
+        let known = self.m.removed.keys().nth(usize::from(x[2]) % self.m.removed.len().max(1)).copied();
+        let id = known.unwrap_or(RemovedId { ino: ROOT, removed: Hlc(1) });
+        if x[5].is_multiple_of(8) {
+            let gone = |m: &mut Model| m.removed.remove(&id).map(|_| ()).ok_or(FsError::NotFound);
+            self.both(Write::Recall(Recall { id, uid: 0, to: None }), gone);
+            return;
+        }
+        let (d, a) = (usize::from(x[0]) % self.m.nodes.len(), NAMES[usize::from(x[3]) % 6]);
+        let to = Some((self.m.nodes[d].ino, name(a)));
+        self.both(Write::Recall(Recall { id, uid: 0, to }), |m| m.recall(id, d, a));
+    }
+    /// Each tree uses what is in it. What only the trash has is in none.
+    fn compare_trees(&self) {
+        let mut used: BTreeMap<u32, Amount> = BTreeMap::new();
+        let counts = |node: &&Node| node.tree != 0 && (node.nlink > 0 || node.nameless || !self.m.trash);
+        for node in self.m.nodes.iter().filter(counts) {
+            let sum = used.entry(node.tree).or_default();
+            *sum = Amount { bytes: sum.bytes + self.rig.attr(node.ino).allocated, inodes: sum.inodes + 1 };
+        }
+        for tree in self.rig.trees(0) {
+            assert_eq!(tree.used, used.remove(&tree.project).unwrap_or_default(), "{tree:?}");
+        }
+        assert!(used.is_empty(), "{used:?}");
+    }
     /// Everything a client can see.
     fn compare(&self) {
+        self.compare_trees();
         for node in &self.m.nodes {
             let a = self.rig.attr(node.ino);
             let size = match node.kind {
@@ -512,6 +790,7 @@ impl Run {
             };
             assert_eq!((a.kind, a.mode, (a.uid, a.gid)), (node.kind, node.mode, node.ids), "{node:?}");
             assert_eq!((a.nlink, a.size, a.parent), (node.nlink, size, node.parent), "{node:?}");
+            assert_eq!((a.project, a.flags & TREE_TOP != 0), (node.tree, node.top), "{node:?}");
             assert_eq!(([a.atime, a.mtime, a.ctime, a.btime], a.change), (node.times, node.change), "{node:?}");
             assert_eq!(
                 (a.has_xattr, a.trunc_seq),
@@ -533,8 +812,15 @@ impl Run {
                 }
                 _ => {}
             }
-            let names = node.xattrs.keys().map(|k| Bytes::from(k.clone())).collect();
+            let lists: Vec<_> =
+                LISTS.into_iter().zip(&node.lists).filter_map(|(k, l)| Some((k, l.as_ref()?))).collect();
+            let others = node.xattrs.keys().map(|k| Bytes::from(k.clone()));
+            let names = lists.iter().map(|(k, _)| Bytes::from(*k)).chain(others).collect();
             assert_eq!(self.rig.read(Read::ListXattr { ino: node.ino }), Ok(ReadReply::XattrNames(names)));
+            for (k, list) in lists {
+                let got = self.rig.read(Read::GetXattr { ino: node.ino, name: k.into() });
+                assert_eq!(got, Ok(ReadReply::Xattr(value(list))), "{node:?}");
+            }
             for (k, v) in &node.xattrs {
                 let got = self.rig.read(Read::GetXattr { ino: node.ino, name: k.clone().into() });
                 assert_eq!(got, Ok(ReadReply::Xattr(v.clone().into())));
@@ -588,7 +874,8 @@ fn data_steps(run: &mut Run, steps: &[Raw], cut_batch: usize) -> u64 {
         match op {
             0..=19 => meanwhile(run, x[0], faults),
             20..=39 => run.step((73, *x)),
-            40..=49 => run.step((93, *x)),
+            40..=44 => run.step((93, *x)),
+            45..=49 => run.step((96, *x)),
             _ => run.step((81, *x)),
         }
         covered += u64::from(run.m.nodes.iter().any(|n| run.rig.covered(n.ino)));
@@ -628,6 +915,41 @@ fn sequences_behave_like_the_model() {
         let mut run = Run::new();
         for s in steps {
             run.step(s);
+        }
+        run.compare();
+        run.rig.clean();
+        round_trip(&run.rig.p);
+    });
+}
+
+/// Many directories with quotas. What is counted for each tree is compared with its inodes by fsck.
+#[test]
+fn trees_with_quotas_behave_like_the_model() {
+    random(80, 1000, |steps| {
+        let mut run = Run::new();
+        for (op, x) in steps {
+            run.step((if op % 8 == 0 { 97 } else { op }, x));
+        }
+        run.compare();
+        run.rig.clean();
+        round_trip(&run.rig.p);
+    });
+}
+
+/// The same with a trash: names come back, also into another tree.
+#[test]
+fn removed_names_come_back_as_in_the_model() {
+    random(80, 1000, |steps| {
+        let mut run = Run::new();
+        run.rig.internal(Internal::SetTrash { keep_ms: 86_400_000, generation: 1 }).unwrap();
+        run.m.trash = true;
+        for (op, x) in steps {
+            run.rig.clock += 11_000_000_000; // what is removed is not temporary
+            match op % 8 {
+                0 => run.step((97, x)),
+                1 | 2 => run.recall(x),
+                _ => run.step((op, x)),
+            }
         }
         run.compare();
         run.rig.clean();

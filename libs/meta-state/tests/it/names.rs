@@ -2,8 +2,10 @@
 
 use crate::util::*;
 use bytes::Bytes;
-use fusefs_meta_state::WritePlan;
-use fusefs_types::{FileKind, FsError, Ino, KeyRange, SessionId, Time, command::Body, limits, ops::*, txn::Internal};
+use fusefs_meta_state::{WritePlan, level_of_write};
+use fusefs_types::{
+    Attr, FileKind, FsError, Ino, KeyRange, SessionId, Time, command::Body, limits, ops::*, txn::Internal,
+};
 
 #[test]
 fn create_touches_parent_and_counts() {
@@ -33,7 +35,16 @@ fn non_exclusive_create_finds() {
     r.mkdir(ROOT, "d");
     r.create(ROOT, "s", NewNode::Symlink(Bytes::from_static(b"a"))).unwrap();
     let open = |r: &mut Rig, s: &str| {
-        let c = Create { parent: ROOT, name: name(s), node: NewNode::File, mode: 0, uid: 0, gid: 0, exclusive: false };
+        let c = Create {
+            parent: ROOT,
+            name: name(s),
+            node: NewNode::File,
+            mode: 0,
+            masked: 0,
+            uid: 0,
+            gid: 0,
+            exclusive: false,
+        };
         r.write(Write::Create(c))
     };
     let before = r.attr(ROOT);
@@ -147,6 +158,51 @@ fn setattr_fields() {
     assert_eq!(err(r.truncate(f, limits::FILE_SIZE_MAX + 1)), FsError::FileTooBig);
 }
 
+/// ext4 ends at 65,000.
+#[test]
+fn a_file_may_have_more_than_65000_names() {
+    let mut r = Rig::new();
+    let f = r.file(ROOT, "0");
+    for n in 1..=65_000 {
+        r.link(f, ROOT, &n.to_string()).unwrap();
+    }
+    assert_eq!((r.attr(f).nlink, r.lookup(ROOT, "65000")), (65_001, Some(f)));
+    r.unlink(ROOT, "0").unwrap();
+    assert_eq!(r.attr(f).nlink, 65_000);
+    r.clean();
+}
+
+/// What reading does: nothing but the access time changes, and a time that an application has set stays.
+#[test]
+fn access_times_of_reading_change_nothing_else() {
+    let mut r = Rig::new();
+    let (f, d) = (r.file(ROOT, "f"), r.mkdir(ROOT, "d"));
+    let before = r.attr(f);
+    let read = |r: &mut Rig, times: &[(Attr, i64)]| {
+        let time = |(attr, at): &(Attr, i64)| ReadTime { ino: attr.ino, change: attr.change, atime: Time(*at) };
+        r.write(Write::SetAtimes(SetAtimes { times: times.iter().map(time).collect() }))
+    };
+    let done = Ok(WriteReply::Committed(vec![]));
+    let later = before.atime.0 + 15;
+    let gone = Attr { ino: Ino(99), ..before };
+    let elsewhere = Attr { ino: Ino(1 << 40), ..before };
+    let dir = r.attr(d);
+    assert_eq!(read(&mut r, &[(gone, later), (elsewhere, later), (before, later), (dir, i64::MAX)]), done);
+    assert_eq!(r.attr(f), Attr { atime: Time(later), ..before });
+    assert_eq!(r.attr(d).atime, Time::from(r.stamp()), "a wrong clock of a client ends here");
+    assert_eq!(read(&mut r, &[(before, later - 1)]), done);
+    assert_eq!(r.attr(f).atime, Time(later), "never back");
+
+    let set = r.setattr(SetAttr { ino: f, atime: Some(SetTime::At(Time(5))), ..SetAttr::default() }).unwrap();
+    assert_eq!(read(&mut r, &[(before, i64::MAX)]), done);
+    assert_eq!(r.attr(f), set, "it was read before its time was set");
+    assert_eq!(err(read(&mut r, &[])), FsError::WrongRange, "of no inode");
+    assert_eq!(err(read(&mut r, &vec![(set, 9); limits::ATIMES_MAX + 1])), FsError::Invalid);
+    let level = level_of_write(&Write::SetAtimes(SetAtimes { times: vec![] }));
+    assert_eq!(level, 5, "replicas of earlier versions stop there");
+    r.clean();
+}
+
 #[test]
 fn xattrs() {
     let mut r = Rig::new();
@@ -157,6 +213,7 @@ fn xattrs() {
             name: Bytes::copy_from_slice(n.as_bytes()),
             value: Bytes::copy_from_slice(v),
             mode,
+            kill_set_gid: false,
         }))
     };
     let get = |r: &Rig, n: &'static str| r.read(Read::GetXattr { ino: f, name: Bytes::from_static(n.as_bytes()) });
@@ -223,6 +280,7 @@ fn foreign_keys_are_wrong_range_and_plans_say_where() {
             name: name(s),
             node: NewNode::Directory,
             mode: 0,
+            masked: 0,
             uid: 0,
             gid: 0,
             exclusive: true,
@@ -243,7 +301,16 @@ fn foreign_keys_are_wrong_range_and_plans_say_where() {
 fn a_retry_gets_the_stored_reply() {
     let mut r = Rig::new();
     let caller = r.caller();
-    let c = Create { parent: ROOT, name: name("a"), node: NewNode::File, mode: 0, uid: 0, gid: 0, exclusive: true };
+    let c = Create {
+        parent: ROOT,
+        name: name("a"),
+        node: NewNode::File,
+        mode: 0,
+        masked: 0,
+        uid: 0,
+        gid: 0,
+        exclusive: true,
+    };
     let first = r.apply(Body::Client(caller.clone(), Write::Create(c.clone())));
     let again = r.apply(Body::Client(caller, Write::Create(c)));
     assert_eq!(first, again);
@@ -255,13 +322,14 @@ fn a_file_without_a_name_lives_until_its_last_close_or_gets_one() {
     let mut r = Rig::new();
     let other = SessionId(8);
     r.internal(Internal::Attach { session: other, token: token() }).unwrap();
-    let make = |r: &mut Rig| match r.write(Write::Tmpfile(Tmpfile { parent: ROOT, mode: 0o600, uid: 1, gid: 2 })) {
-        Ok(WriteReply::Created { attr, existed: false, .. }) => {
-            assert_eq!((attr.nlink, attr.kind, attr.mode), (0, FileKind::Regular, 0o600));
-            attr.ino
-        }
-        reply => panic!("{reply:?}"),
-    };
+    let make =
+        |r: &mut Rig| match r.write(Write::Tmpfile(Tmpfile { parent: ROOT, mode: 0o600, masked: 0, uid: 1, gid: 2 })) {
+            Ok(WriteReply::Created { attr, existed: false, .. }) => {
+                assert_eq!((attr.nlink, attr.kind, attr.mode), (0, FileKind::Regular, 0o600));
+                attr.ino
+            }
+            reply => panic!("{reply:?}"),
+        };
     let link = |ino, s: &str| Write::Link(Link { ino, parent: ROOT, name: name(s) });
     let (gone, named, late) = (make(&mut r), make(&mut r), make(&mut r));
     let nameless = |r: &Rig| r.p.nameless(Ino(0), 10).0.iter().map(|o| (o.ino, o.maker)).collect::<Vec<_>>();

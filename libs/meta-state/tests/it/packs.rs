@@ -7,7 +7,7 @@ use fusefs_meta_state::{
 };
 use fusefs_types::{
     FsError, Ino, ObjectId, limits,
-    ops::{Read, ReadReply},
+    ops::{CopyRange, Read, ReadReply, Write, WriteReply},
     txn::{Internal, PackedExtent},
 };
 use proptest::prelude::*;
@@ -39,6 +39,13 @@ enum Step {
         file: usize,
         size: u32,
     },
+    /// copy_file_range into the other file.
+    Copy {
+        to: usize,
+        at: u32,
+        skip: u32,
+        len: u32,
+    },
     /// A leader reads what it packs, and uploads it: inline bytes, or what is left of mostly dead objects.
     Upload {
         inline: bool,
@@ -54,7 +61,8 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (0..FILES, 0..40u32, 1..300u16).prop_map(|(file, at, len)| Step::Small { file, at: at * 100, len }),
         3 => (0..FILES, at.clone(), 1..90_000u32).prop_map(|(file, at, len)| Step::Large { file, at, len }),
-        1 => (0..FILES, at).prop_map(|(file, size)| Step::Truncate { file, size }),
+        1 => (0..FILES, at.clone()).prop_map(|(file, size)| Step::Truncate { file, size }),
+        3 => (0..FILES, at.clone(), at, 1..90_000u32).prop_map(|(to, at, skip, len)| Step::Copy { to, at, skip, len }),
         4 => any::<bool>().prop_map(|inline| Step::Upload { inline }),
         4 => Just(Step::Finish),
         2 => Just(Step::Delete),
@@ -120,6 +128,21 @@ fn follow(steps: &[Step], faults: Faults) -> Result<Rig, String> {
                 r.truncate(files[file], u64::from(size)).unwrap();
                 want[file].resize(size as usize, 0);
             }
+            Step::Copy { to, at, skip, len } => {
+                let from = FILES - 1 - to;
+                let x = CopyRange {
+                    ino: files[to],
+                    offset: at.into(),
+                    from: files[from],
+                    skip: skip.into(),
+                    len: len.into(),
+                };
+                let Ok(WriteReply::Copied { len, .. }) = r.write(Write::CopyRange(x)) else { panic!("no copy") };
+                if len > 0 {
+                    let bytes = want[from][skip as usize..skip as usize + len as usize].to_vec();
+                    lay(&mut want[to], at, &bytes);
+                }
+            }
             Step::Upload { inline } => uploads.push(upload(&mut r, inline)),
             Step::Finish if uploads.is_empty() => {}
             Step::Finish => {
@@ -167,7 +190,16 @@ proptest! {
     /// Bytes, attributes, counters and the list of dead objects are right, whatever happens between reading and moving.
     #[test]
     fn packs_change_no_file_and_lose_no_byte(steps in prop::collection::vec(step(), 1..50)) {
-        prop_assert_eq!(follow(&steps, Faults::default()).map(drop), Ok(()));
+        let mut r = follow(&steps, Faults::default()).map_err(TestCaseError::fail)?;
+        // However often bytes were shared: without files nothing is left, in the store and in the partition.
+        for i in 0..FILES {
+            let ino = r.lookup(ROOT, &format!("f{i}")).unwrap();
+            r.truncate(ino, 0).unwrap();
+        }
+        delete_bodies(&mut r);
+        let usage = r.p.usage();
+        prop_assert_eq!((usage.objects, usage.bytes, usage.inline_bytes, r.blobs.len()), (0, 0, 0, 0));
+        r.clean();
     }
 }
 

@@ -139,7 +139,7 @@ fn whiteouts_and_exchanged_names_are_logged_from_feature_level_4_on() {
     assert_eq!([levels(Replace), levels(Exchange)], [[1, 1], [1, 1]], "each replica answers these the same");
     let step = |step| {
         let txn = TxnId { coordinator: PartitionId(2), seq: 1 };
-        let message = TxnMessage { txn, part: 0, floor: 1, session: SessionId(1), step };
+        let message = TxnMessage { txn, part: 0, floor: 1, session: SessionId(1), project: 0, step };
         level_of(&Body::Internal(Internal::Txn(message)))
     };
     let (parent, name, kind) = (ROOT, name("f"), FileKind::Regular);

@@ -62,8 +62,7 @@ proptest! {
             match step {
                 Step::Append(len) => {
                     let bytes = vec![byte; usize::from(len)];
-                    r.write(Write::Append(Append { ino: f, pieces: vec![inline(0, &bytes)], len: len.into() }))
-                        .unwrap();
+                    r.write(Write::Append(Append::new(f, vec![inline(0, &bytes)], len.into()))).unwrap();
                     want.extend(bytes);
                 }
                 Step::Write(at, len) => {
@@ -101,7 +100,7 @@ fn appended_records_cost_one_extent_per_chunk() {
     let (mut copied, mut most) = (0, 0);
     for i in 0..RECORDS {
         let pieces = vec![inline(0, &[i as u8; 100])];
-        r.write(Write::Append(Append { ino: f, pieces, len: 100 })).unwrap();
+        r.write(Write::Append(Append::new(f, pieces, 100))).unwrap();
         let put: usize =
             r.last.as_ref().unwrap().blobs.iter().map(|b| r.blobs.get(&b.key).map_or(0, |b| b.len())).sum();
         (copied, most) = (copied + put as u64, most.max(put));

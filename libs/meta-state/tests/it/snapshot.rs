@@ -31,6 +31,7 @@ pub fn sample() -> Rig {
             name: "user.x".into(),
             value: vec![i as u8; i as usize % 50 * 10].into(),
             mode: XattrMode::Any,
+            kill_set_gid: false,
         }))
         .unwrap();
     }

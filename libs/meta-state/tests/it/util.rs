@@ -106,7 +106,7 @@ impl Rig {
         }
     }
     pub fn create(&mut self, parent: Ino, s: &str, node: NewNode) -> FsResult<Attr> {
-        let c = Create { parent, name: name(s), node, mode: 0o644, uid: 10, gid: 20, exclusive: true };
+        let c = Create { parent, name: name(s), node, mode: 0o644, masked: 0, uid: 10, gid: 20, exclusive: true };
         self.write(Write::Create(c)).map(|r| match r {
             WriteReply::Created { attr, .. } => attr,
             other => panic!("{other:?}"),
@@ -141,7 +141,7 @@ impl Rig {
         self.setattr(SetAttr { ino, size: Some(size), ..SetAttr::default() })
     }
     pub fn commit(&mut self, ino: Ino, trunc_seq: u64, pieces: Vec<Piece>) -> FsResult<Attr> {
-        let file = CommitFile { ino, trunc_seq, pieces, mtime: None, grow_to: 0, kill_priv: false };
+        let file = CommitFile { ino, trunc_seq, pieces, mtime: None, grow_to: 0, kill_priv: false, set: None };
         self.write(Write::Commit(Commit { files: vec![file] })).map(|r| match r {
             WriteReply::Committed(a) => a[0],
             other => panic!("{other:?}"),

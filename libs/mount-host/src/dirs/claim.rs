@@ -44,7 +44,7 @@ pub fn claim_alone(point: &Path) -> io::Result<PathBuf> {
 
 /// Whether a directory, which need not exist, lies below a canonical mount point. From the top down, because a look at
 /// what is mounted there may wait.
-fn lies_in(dir: &Path, point: &Path) -> bool {
+pub fn lies_in(dir: &Path, point: &Path) -> bool {
     let above: Vec<&Path> = dir.ancestors().collect();
     above.iter().rev().any(|dir| dir.canonicalize().is_ok_and(|found| found.starts_with(point)))
 }

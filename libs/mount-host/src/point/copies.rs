@@ -47,10 +47,14 @@ pub fn holders(device: &str) -> Vec<Holder> {
         let Some(pid) = process.file_name().to_str().and_then(|n| n.parse().ok()) else { continue };
         let at = process.path();
         let Ok(namespace) = fs::read_link(at.join("ns/mnt")) else { continue };
-        if !seen.insert(namespace) {
+        if seen.contains(&namespace) {
             continue;
         }
         let lines = fs::read(at.join("mountinfo")).map(|text| mountinfo::parse(&text)).unwrap_or_default();
+        if lines.is_empty() {
+            continue; // a thread of the kernel: newer ones see no mounts, and others in their namespace do
+        }
+        seen.insert(namespace);
         if let Some(line) = lines.into_iter().find(|l| l.device == device) {
             let name = fs::read_to_string(at.join("comm")).unwrap_or_default().trim().to_owned();
             found.push(Holder { pid, name, point: line.point });

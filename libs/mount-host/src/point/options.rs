@@ -1,6 +1,6 @@
 //! Restrictions of a mount under their names in mount(8). An option is kept or refused, never accepted and dropped.
 
-/// What the kernel keeps at the mount; nothing is set unless it was asked for.
+/// What the kernel shows at the mount, and mostly keeps; nothing is set unless it was asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MountFlags {
     /// Programs get no other user or group by their set-id bits.
@@ -9,7 +9,7 @@ pub struct MountFlags {
     pub nodev: bool,
     /// Nothing can be executed.
     pub noexec: bool,
-    /// Shown by the kernel. Reading a file never changes its atime.
+    /// Reading changes no access time. The client keeps this.
     pub noatime: bool,
     /// Each write is answered when it is committed. Not only the kernel keeps this: the client does, too.
     pub sync: bool,

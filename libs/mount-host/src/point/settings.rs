@@ -28,6 +28,11 @@ pub struct MountSettings {
     pub read_only: bool,
     /// Other restrictions.
     pub flags: MountFlags,
+    /// Each read changes the access time, and not only the first one after a change or a day. Only the client keeps
+    /// this.
+    pub strictatime: bool,
+    /// Reading directories changes no access times. Only the client keeps this.
+    pub nodiratime: bool,
     /// Whom the client shows as owners, and whom it takes for another user.
     pub users: MountUsers,
     /// Other users may use it; None = exactly when root mounts.
@@ -40,6 +45,12 @@ pub struct MountSettings {
     pub io_timeout: Option<Duration>,
     /// Serve through fuser on Linux, too: only for comparing the two.
     pub fuser: bool,
+    /// Ask for directories that this mount makes, and answer changes in them without their partition. Only the client
+    /// keeps this.
+    pub delegations: bool,
+    /// close(2) returns when the journal has the file's bytes, and does not wait for their commit. Only the client
+    /// keeps this.
+    pub quick_close: bool,
 }
 
 impl MountSettings {
@@ -50,12 +61,16 @@ impl MountSettings {
             source: source.into(),
             read_only: false,
             flags: MountFlags::default(),
+            strictatime: false,
+            nodiratime: false,
             users: MountUsers::default(),
             allow_other: None,
             readers: READERS,
             clone_fd: false,
             io_timeout: None,
             fuser: false,
+            delegations: false,
+            quick_close: false,
         }
     }
 }

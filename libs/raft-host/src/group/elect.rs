@@ -28,7 +28,7 @@ const LIFE_SIGN: Duration = Duration::from_secs(2);
 
 /// What a replica knows about its leader.
 pub(crate) struct Election {
-    /// Last append that was accepted here; `None` = no leader since the start.
+    /// Last append that was accepted here, or word of the leader's node; `None` = no leader since the start.
     heard: Option<Instant>,
     /// No own attempt before this.
     next_try: Instant,
@@ -45,7 +45,6 @@ pub(crate) struct Election {
     /// When this replica started.
     started: Instant,
     rng: u64,
-    asleep: bool,
 }
 
 impl Election {
@@ -63,13 +62,7 @@ impl Election {
             succession: None,
             started: now,
             rng: seed | 1,
-            asleep: false,
         }
-    }
-
-    pub(crate) fn asleep(&mut self, asleep: bool) {
-        self.asleep = asleep;
-        self.heard = Some(Instant::now());
     }
 
     pub(crate) fn changed(&mut self) {
@@ -124,9 +117,17 @@ impl Election {
 }
 
 impl<M: Machine> Group<M> {
-    /// Called several times per second for every group. `cut_off` = nodes that do not reach this one.
+    /// Called several times per second for every group, and less often while it sleeps. `cut_off` = nodes that do not
+    /// reach this one.
     pub(crate) fn tend_election(&self, node_alive: &dyn Fn(NodeId) -> bool, cut_off: &[NodeId]) {
         let inner = &self.0;
+        if inner.is_asleep() {
+            if !inner.has_leader(node_alive) {
+                inner.wake();
+            } else if cut_off.is_empty() && !inner.is_deaf() {
+                return;
+            }
+        }
         let (leader_node, voters) = {
             let metrics = inner.metrics.borrow();
             let unborn = inner.unborn.load(Ordering::Acquire);
@@ -171,9 +172,6 @@ impl Election {
     /// Is it time for an attempt? Sets the time of the next one.
     fn due(&mut self, timers: &Timers, voters: usize, has_leader: bool, leader_dead: bool, fit: bool) -> bool {
         let now = Instant::now();
-        if self.asleep {
-            return false;
-        }
         let asked = self.succession.filter(|(until, _)| now < *until).map(|(_, place)| place);
         if voters > 1 {
             let patience = match asked {
@@ -224,10 +222,8 @@ impl<M: Machine> GroupShared<M> {
         };
         let (_, last) = self.log.ends(self.key);
         let healthy_leader = leads && !self.links.silent() && self.quorum_fresh();
-        let granted = !healthy_leader
-            && (leads || self.election.lock().misses_leader(&self.settings.timers))
-            && ask.last_log >= last
-            && self.stopped().is_none();
+        let granted =
+            !healthy_leader && (leads || self.misses_leader()) && ask.last_log >= last && self.stopped().is_none();
         (granted, term)
     }
 
@@ -265,6 +261,20 @@ impl<M: Machine> GroupShared<M> {
     /// See [`Election::heard`].
     pub(crate) fn heard_leader(&self) -> bool {
         self.election.lock().heard()
+    }
+
+    /// Whether this replica leads, or its leader's node lives and speaks for the leader.
+    fn has_leader(&self, node_alive: &dyn Fn(NodeId) -> bool) -> bool {
+        let (leads, node) = {
+            let metrics = self.metrics.borrow();
+            let node = metrics.current_leader.and_then(|id| metrics.membership_config.membership().get_node(&id));
+            (metrics.state == ServerState::Leader, node.map(|node| node.node))
+        };
+        leads || (node.is_some_and(node_alive) && !self.misses_leader())
+    }
+
+    fn misses_leader(&self) -> bool {
+        self.election.lock().misses_leader(&self.settings.timers)
     }
 
     pub(crate) fn granted_vote(&self) {

@@ -40,6 +40,9 @@ impl<M: Machine> GroupShared<M> {
             let why = if matches!(body, PeerBody::Restore(_)) { "needs no refill" } else { "is being refilled" };
             return PeerAnswer::Refused(format!("this replica {why}"));
         }
+        if self.is_asleep() && !matches!(body, PeerBody::PreVote(_)) {
+            self.wake();
+        }
         match body {
             PeerBody::Ping => PeerAnswer::Pong,
             PeerBody::Append(request) => self.serve_append(request).await,
@@ -50,7 +53,7 @@ impl<M: Machine> GroupShared<M> {
             }
             PeerBody::Succeed(ask) => PeerAnswer::Succeed(self.would_succeed(&ask)),
             PeerBody::Lead(ask) => PeerAnswer::Lead(self.take_over(ask).await),
-            PeerBody::Time | PeerBody::Census | PeerBody::Refill(_) => {
+            PeerBody::Time(_) | PeerBody::Census | PeerBody::Refill(_) => {
                 PeerAnswer::Refused("the node answers this".into())
             }
             PeerBody::Snapshot(chunk) | PeerBody::Restore(chunk) => {

@@ -14,7 +14,7 @@ use crate::{
     roster,
 };
 use fusefs_types::{
-    ReplicaId,
+    NodeId, ReplicaId,
     cluster::{GroupMembers, Learner, Member, MemberChange, MembersAt},
     limits::LEARNER_BEHIND_MAX,
 };
@@ -146,6 +146,7 @@ impl<M: Machine> Group<M> {
 
     async fn change(&self, at: MembersAt, change: &MemberChange) -> Result<(), ChangeError> {
         let inner = &self.0;
+        inner.wake();
         if let MemberChange::Voters(next) = change {
             // This disk names each voter before it votes. A replica whose record names only itself has its damaged log
             // repaired without the others (`revive.rs`), so there must be no others.
@@ -305,6 +306,20 @@ impl<M: Machine> GroupShared<M> {
         let acked = self.links.acked.lock();
         let lately = |id: &u64| *id == me || acked.get(id).is_some_and(|(at, _)| at.elapsed() < limit);
         all.nodes().map(|(id, _)| *id).filter(lately).map(ReplicaId).collect()
+    }
+
+    /// Adds the other members' nodes that are not in `peers` yet.
+    pub(crate) fn add_peers(&self, peers: &mut BTreeMap<NodeId, Member>) {
+        let now = Arc::clone(&self.metrics.borrow().membership_config);
+        let mut add = |node: NodeId, member: &dyn Fn() -> Member| {
+            if node != self.settings.node {
+                peers.entry(node).or_insert_with(|| self.links.addresses.resolve(&member()));
+            }
+        };
+        now.nodes().for_each(|(id, node)| add(node.node, &|| node.member(*id)));
+        if now.nodes().next().is_none() {
+            self.spec.members.iter().for_each(|member| add(member.node, &|| member.clone()));
+        }
     }
 
     /// A part of a checkpoint is here.

@@ -2,11 +2,13 @@
 
 mod elect;
 mod handle;
+mod hibernation;
 mod members;
 mod propose;
 mod read;
 mod refill;
 mod resign;
+mod sleep;
 mod transfer;
 
 use crate::{
@@ -86,6 +88,7 @@ pub(crate) struct GroupShared<M: Machine> {
     queue: Mutex<Queue<M::Reply>>,
     reads: Mutex<ReadQueue>,
     election: Mutex<elect::Election>,
+    sleep: sleep::Sleep,
     campaigning: AtomicBool,
     /// This replica has lost its disk and is not refilled yet: it neither votes nor acknowledges.
     pub unborn: AtomicBool,
@@ -166,6 +169,7 @@ impl<M: Machine> Group<M> {
             queue: Mutex::new(Queue::default()),
             reads: Mutex::new(ReadQueue::default()),
             election: Mutex::new(elect::Election::new(parts.seed, led)),
+            sleep: sleep::Sleep::default(),
             settings: parts.settings,
             fitness: parts.fitness,
             largest: parts.largest,
@@ -186,7 +190,12 @@ impl<M: Machine> Group<M> {
         }));
         group.0.refresh_status();
         let weak = Arc::downgrade(&group.0);
-        tokio::spawn(follow_status(weak, group.0.metrics.clone()));
+        tokio::spawn(follow_status(weak.clone(), group.0.metrics.clone()));
+        group.0.links.traffic.when_free(move || {
+            if let Some(inner) = weak.upgrade() {
+                inner.dispatch();
+            }
+        });
         group
     }
 
@@ -242,6 +251,7 @@ impl<M: Machine> Group<M> {
             return Ok(());
         }
         let failures = self.0.cell.failures.load(Ordering::Relaxed);
+        self.0.wake(); // the log behind it is purged soon
         self.0.start_checkpoint().await?;
         let deadline = Instant::now() + CHECKPOINT_MAX;
         let mut tick = tokio::time::interval(CHECKPOINT_LOOK);
@@ -278,13 +288,6 @@ impl<M: Machine> Group<M> {
     #[must_use]
     pub fn is_member(&self) -> bool {
         !self.0.unborn.load(Ordering::Acquire)
-    }
-
-    /// Hook for hibernation (PROTOCOL 25): without ticks a leader sends no heartbeats and followers do not campaign.
-    /// The caller must wake all replicas of the group before it uses it again.
-    pub fn enable_tick(&self, enabled: bool) {
-        self.0.raft.runtime_config().tick(enabled);
-        self.0.election.lock().asleep(!enabled);
     }
 }
 
@@ -329,6 +332,7 @@ impl<M: Machine> GroupShared<M> {
             first
         });
         self.fail_queue(&ProposeError::Stopped(why.to_owned()));
+        self.wake();
         let _ = self.raft.shutdown().await;
         self.refresh_status();
     }
@@ -464,6 +468,7 @@ async fn follow_status<M: Machine>(weak: std::sync::Weak<GroupShared<M>>, mut me
         let now = inner.status.borrow().clone();
         if now.is_leader != before.is_leader || now.term != before.term {
             inner.election.lock().changed();
+            inner.wake();
             if inner.links.speak() {
                 inner.refresh_status();
             }

@@ -1,4 +1,5 @@
-//! Batching of proposals in front of raft: while a batch is on its way, new commands wait and share the next entry.
+//! Batching of proposals in front of raft: while a batch is on its way, new commands wait and share the next entry. It
+//! leaves when a follower can take it, or when it is full.
 
 use super::{Group, GroupShared};
 use crate::{
@@ -18,8 +19,8 @@ use std::{
 };
 use tokio::{sync::oneshot, task::coop::unconstrained};
 
-/// Entries of one group on their way at once. One would leave the disk idle while replies travel; more would only make
-/// batches smaller.
+/// Entries of one group on their way at once: one that is being committed and applied, and one behind it. More would
+/// only make batches smaller.
 const BATCHES_IN_FLIGHT: usize = 2;
 
 type ProposeSender<R> = oneshot::Sender<Result<R, ProposeError>>;
@@ -27,6 +28,8 @@ type ProposeSender<R> = oneshot::Sender<Result<R, ProposeError>>;
 /// Commands that wait for their turn.
 pub(crate) struct Queue<R> {
     waiting: VecDeque<(Bytes, ProposeSender<R>)>,
+    /// Bytes of these commands.
+    bytes: usize,
     pub(super) in_flight: usize,
     /// The leader hands over: what waits is not sent.
     pub(super) held: bool,
@@ -36,7 +39,7 @@ pub(crate) struct Queue<R> {
 
 impl<R> Default for Queue<R> {
     fn default() -> Self {
-        Queue { waiting: VecDeque::new(), in_flight: 0, held: false, sent: Vec::new() }
+        Queue { waiting: VecDeque::new(), bytes: 0, in_flight: 0, held: false, sent: Vec::new() }
     }
 }
 
@@ -50,12 +53,14 @@ impl<M: Machine> Group<M> {
             return Err(ProposeError::TooLarge);
         }
         self.0.check_leader()?;
+        self.0.wake();
         let (tx, rx) = oneshot::channel();
         {
             let mut queue = self.0.queue.lock();
             if queue.waiting.len() >= limits::PROPOSAL_QUEUE_MAX {
                 return Err(ProposeError::Busy);
             }
+            queue.bytes += payload.len();
             queue.waiting.push_back((payload, tx));
         }
         self.0.counters.proposals.fetch_add(1, Ordering::Relaxed);
@@ -89,19 +94,27 @@ impl<M: Machine> GroupShared<M> {
         }
     }
 
+    /// Whether a batch may leave now. Each one that is on its way calls [`Self::dispatch`] in the end, so nothing waits
+    /// for ever.
+    fn may_leave(&self, queue: &Queue<M::Reply>) -> bool {
+        let full = queue.waiting.len() >= limits::PROPOSAL_BATCH_MAX || queue.bytes >= limits::PROPOSAL_BATCH_BYTES_MAX;
+        queue.in_flight == 0 || (queue.in_flight < BATCHES_IN_FLIGHT && (full || self.links.has_room()))
+    }
+
     /// Sends batches while there is something to send and room on the way.
     pub(crate) fn dispatch(self: &Arc<Self>) {
         loop {
             let (payloads, senders) = {
                 let mut queue = self.queue.lock();
-                if queue.held || queue.in_flight >= BATCHES_IN_FLIGHT || queue.waiting.is_empty() {
+                if queue.held || queue.waiting.is_empty() || !self.may_leave(&queue) {
                     return;
                 }
-                let taken = take(&mut queue.waiting);
+                let taken = take(&mut queue);
                 if taken.0.is_empty() {
                     return;
                 }
                 queue.in_flight += 1;
+                self.links.traffic.expect();
                 taken
             };
             self.counters.entries.fetch_add(1, Ordering::Relaxed);
@@ -113,7 +126,7 @@ impl<M: Machine> GroupShared<M> {
                 queue.sent.retain(|old| old.upgrade().is_some_and(|p| p.waiting()));
                 queue.sent.push(Arc::downgrade(&waiters));
             }
-            let batch = Batch { payloads, waiters: Some(Arc::clone(&waiters) as Arc<dyn Waiters>) };
+            let batch = Batch { payloads: payloads.into(), waiters: Some(Arc::clone(&waiters) as Arc<dyn Waiters>) };
             // Only queues in RaftCore's channel.
             match self.raft.client_write_ff(batch).now_or_never() {
                 Some(Ok(answer)) => Arc::new(Answer { raft: Mutex::new(Some(answer)), waiters }).look(),
@@ -133,7 +146,11 @@ impl<M: Machine> GroupShared<M> {
 
     /// Fails all commands that wait in the queue.
     pub(crate) fn fail_queue(&self, error: &ProposeError) {
-        let waiting = std::mem::take(&mut self.queue.lock().waiting);
+        let waiting = {
+            let mut queue = self.queue.lock();
+            queue.bytes = 0;
+            std::mem::take(&mut queue.waiting)
+        };
         for (_, tx) in waiting {
             let _ = tx.send(Err(error.clone()));
         }
@@ -181,15 +198,16 @@ fn batch_done<M: Machine>(weak: &Weak<GroupShared<M>>) {
     }
 }
 
-fn take<R>(waiting: &mut VecDeque<(Bytes, ProposeSender<R>)>) -> (Vec<Bytes>, Vec<ProposeSender<R>>) {
+fn take<R>(queue: &mut Queue<R>) -> (Vec<Bytes>, Vec<ProposeSender<R>>) {
     let (mut payloads, mut senders, mut bytes) = (Vec::new(), Vec::new(), 0);
-    while let Some((payload, _)) = waiting.front() {
+    while let Some((payload, _)) = queue.waiting.front() {
         let full = payloads.len() >= limits::PROPOSAL_BATCH_MAX
             || (!payloads.is_empty() && bytes + payload.len() > limits::PROPOSAL_BATCH_BYTES_MAX);
         if full {
             break;
         }
-        if let Some((payload, tx)) = waiting.pop_front() {
+        if let Some((payload, tx)) = queue.waiting.pop_front() {
+            queue.bytes -= payload.len();
             if tx.is_closed() {
                 continue; // the caller gave up before it was sent
             }

@@ -47,6 +47,7 @@ impl<M: Machine> Group<M> {
         let now = self.0.links.clock.boot_ns();
         self.0.read_at.store(now, Ordering::Relaxed);
         if !self.0.leased_at(now) {
+            self.0.wake(); // the leader of a group that sleeps does not renew its lease
             return None;
         }
         let value = self.read(f);
@@ -63,6 +64,7 @@ impl<M: Machine> Group<M> {
     /// NotLeader, Busy, Unavailable (no quorum in time), Stopped. Reads change nothing: all may be retried.
     pub async fn read_barrier(&self) -> Result<(), ProposeError> {
         self.0.check_leader()?;
+        self.0.wake();
         self.0.counters.reads.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = oneshot::channel();
         let start = {
@@ -81,6 +83,10 @@ impl<M: Machine> Group<M> {
             Ok(Err(_)) | Err(_) => Err(self.0.stopped().map_or(ProposeError::Unavailable, ProposeError::Stopped)),
         }
     }
+}
+
+fn ns(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Runs rounds until no read waits.
@@ -127,13 +133,18 @@ impl<M: Machine> GroupShared<M> {
 
     /// Keeps the lease of a group that is being read. Called several times per second while this replica leads.
     pub(crate) fn tend_lease(self: &Arc<Self>) {
-        let (now, read) = (self.links.clock.boot_ns(), self.read_at.load(Ordering::Relaxed));
-        let ns = |d: Duration| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX);
-        let lately = read > 0 && now.saturating_sub(read) < ns(READ_LATELY) && !self.lease_is_void();
-        if lately && !self.links.silent() && !self.leased_at(now.saturating_add(ns(AHEAD))) {
+        let ends = self.links.clock.boot_ns().saturating_add(ns(AHEAD));
+        let wanted = self.read_lately() && !self.lease_is_void() && !self.links.silent();
+        if wanted && !self.leased_at(ends) {
             let inner = Arc::clone(self);
             tokio::spawn(async move { inner.raft.trigger().heartbeat().await });
         }
+    }
+
+    /// Whether a read has lately asked for the lease.
+    pub(super) fn read_lately(&self) -> bool {
+        let (now, read) = (self.links.clock.boot_ns(), self.read_at.load(Ordering::Relaxed));
+        read > 0 && now.saturating_sub(read) < ns(READ_LATELY)
     }
 
     /// The lease was given up for the rest of this term: heartbeats would not bring it back.
@@ -152,7 +163,7 @@ impl<M: Machine> GroupShared<M> {
         if self.voted_away.load(Ordering::SeqCst) > term {
             return false;
         }
-        let limit = u64::try_from((self.settings.timers.lease * LEASE_PART.0 / LEASE_PART.1).as_nanos()).unwrap_or(0);
+        let limit = ns(self.settings.timers.lease * LEASE_PART.0 / LEASE_PART.1);
         let acked = self.links.acked.lock();
         let promised = |id: &u64| {
             *id == self.key.replica.0 || acked.get(id).is_some_and(|(_, sent)| now < sent.saturating_add(limit))

@@ -124,6 +124,7 @@ impl<M: Machine> Group<M> {
 
 impl<M: Machine> GroupShared<M> {
     async fn find_successor(self: &Arc<Self>, to: Option<ReplicaId>) {
+        self.wake();
         let found = self.electors();
         let wanted = |voter: &Member| to.is_none_or(|to| voter.replica == to);
         // A leader that its peers cannot reach gets no request for its vote.

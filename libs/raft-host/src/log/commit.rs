@@ -18,6 +18,8 @@ use tokio::{sync::oneshot, time::Instant};
 const SPARE_SEGMENTS: u64 = 2;
 /// The time of one sync is averaged over about so many.
 const SYNCS_AVERAGED: u32 = 8;
+/// Room for the records of one batch at first. A few short commands fit.
+const BATCH_ROOM: usize = 4 << 10;
 /// A full disk is tried again this often.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 
@@ -27,6 +29,7 @@ pub(crate) struct Queued {
     /// Entry index; `None` = state or truncation.
     index: Option<u64>,
     is_state: bool,
+    /// Behind the beginning of the batch.
     offset: usize,
     len: u32,
     lsn: u64,
@@ -34,6 +37,7 @@ pub(crate) struct Queued {
 
 #[derive(Default)]
 pub(crate) struct Pending {
+    /// The batch as it is written, without its header, whose place is free. Empty: there is no record.
     buf: Vec<u8>,
     records: Vec<Queued>,
 }
@@ -41,6 +45,23 @@ pub(crate) struct Pending {
 impl Pending {
     pub(super) fn bytes(&self) -> usize {
         self.buf.len()
+    }
+
+    /// Where records are appended.
+    fn room(&mut self) -> &mut Vec<u8> {
+        if self.buf.is_empty() {
+            self.buf.reserve(BATCH_ROOM);
+            self.buf.resize(format::BATCH_HEADER, 0);
+        }
+        &mut self.buf
+    }
+
+    /// The whole batch, for this place.
+    fn placed(&mut self, seed: u32, at: Mark) -> &[u8] {
+        let batch = self.room();
+        let header = format::batch_header(seed, at, at, &batch[format::BATCH_HEADER..]);
+        batch[..format::BATCH_HEADER].copy_from_slice(&header);
+        batch
     }
 }
 
@@ -62,8 +83,9 @@ impl LogCore {
     ) -> u64 {
         let lsn = self.next_lsn;
         self.next_lsn += 1;
-        let offset = self.pending.buf.len();
-        let len = format::put_record(seed, &mut self.pending.buf, kind, key, body);
+        let batch = self.pending.room();
+        let offset = batch.len();
+        let len = format::put_record(seed, batch, kind, key, body);
         self.pending.records.push(Queued { key, index, is_state: kind == RecordKind::State, offset, len, lsn });
         self.stats.appends += 1;
         lsn
@@ -91,10 +113,9 @@ impl LogCore {
     /// Notes where the records of a durable batch are; returns the callers that may go on.
     fn finish(&mut self, work: &Work, at: Mark) -> Vec<oneshot::Sender<()>> {
         for q in &work.batch.records {
-            let offset = at.offset + format::BATCH_HEADER as u64 + q.offset as u64;
-            self.place(q, Mark { segment: at.segment, offset });
+            self.place(q, Mark { segment: at.segment, offset: at.offset + q.offset as u64 });
         }
-        let total = format::BATCH_HEADER as u64 + work.batch.buf.len() as u64;
+        let total = work.batch.buf.len() as u64;
         self.segments.end = Mark { segment: at.segment, offset: (at.offset + total).next_multiple_of(8) };
         self.flushed_lsn = work.last_lsn;
         let took = self.busy.take().map_or(Duration::ZERO, |since| since.elapsed());
@@ -186,8 +207,8 @@ impl LogCore {
 
 impl LogShared {
     /// Writes one batch; returns where it is. [`LogShared::sync`] makes it durable.
-    fn write(&self, work: &Work) -> io::Result<Mark> {
-        let total = format::BATCH_HEADER as u64 + work.batch.buf.len() as u64;
+    fn write(&self, work: &mut Work) -> io::Result<Mark> {
+        let total = work.batch.room().len() as u64;
         if !self.inner.lock().segments.fits(total) {
             self.roll(total)?;
         }
@@ -207,11 +228,7 @@ impl LogShared {
             let from = zeroed.max(at.offset + total);
             file.write_at(from, &vec![0; usize::try_from(target - from).unwrap_or(0)])?;
         }
-        let header = format::batch_header(self.seed, at, at, &work.batch.buf);
-        let mut whole = Vec::with_capacity(header.len() + work.batch.buf.len());
-        whole.extend_from_slice(&header);
-        whole.extend_from_slice(&work.batch.buf);
-        file.write_at(at.offset, &whole)?;
+        file.write_at(at.offset, work.batch.placed(self.seed, at))?;
         Ok(at)
     }
 
@@ -335,7 +352,7 @@ fn next(inner: &mut LogCore) -> Next {
 
 fn thread(shared: &LogShared) {
     loop {
-        let (work, closing) = {
+        let (mut work, closing) = {
             let mut inner = shared.inner.lock();
             loop {
                 match next(&mut inner) {
@@ -347,7 +364,7 @@ fn thread(shared: &LogShared) {
             }
         };
         let at = loop {
-            match shared.write(&work) {
+            match shared.write(&mut work) {
                 Err(e) if full(&e) && !shared.inner.lock().closing => {
                     shared.note_full(true);
                     let mut inner = shared.inner.lock();
@@ -371,7 +388,7 @@ fn thread(shared: &LogShared) {
 async fn task(shared: Arc<LogShared>) {
     loop {
         let step = next(&mut shared.inner.lock());
-        let (work, closing) = match step {
+        let (mut work, closing) = match step {
             Next::Batch(work) => (work, false),
             Next::Close(work) => (work, true),
             Next::Abort => return,
@@ -381,7 +398,7 @@ async fn task(shared: Arc<LogShared>) {
             }
         };
         let at = loop {
-            match shared.write(&work) {
+            match shared.write(&mut work) {
                 Err(e) if full(&e) && !shared.inner.lock().closing => {
                     shared.note_full(true);
                     tokio::time::sleep_until(Instant::now() + FULL_RETRY).await;

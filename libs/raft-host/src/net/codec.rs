@@ -1,6 +1,6 @@
 //! Payload of a peer message. Version byte first, then a kind byte.
 
-use super::{Lead, PeerAnswer, PeerBody, PeerReply, PeerRequest, PreVote, SnapshotChunk, Succeed};
+use super::{Lead, PeerAnswer, PeerBody, PeerReply, PeerRequest, PreVote, Sleeper, SnapshotChunk, Succeed};
 use crate::{
     census::{get_census, put_census},
     checkpoint::{get_snapshot_meta, put_snapshot_meta},
@@ -30,34 +30,70 @@ fn get_chunk(r: &mut ByteReader) -> Result<SnapshotChunk, Bad> {
     })
 }
 
+fn put_sleepers(out: &mut Vec<u8>, sleepers: &[Sleeper]) {
+    out.put_u32_le(sleepers.len() as u32);
+    for sleeper in sleepers {
+        out.put_u64_le(sleeper.group.0);
+        out.put_u64_le(sleeper.to.0);
+        out.put_u64_le(sleeper.term);
+        out.put_u64_le(sleeper.index);
+    }
+}
+
+fn get_sleepers(r: &mut ByteReader) -> Result<Vec<Sleeper>, Bad> {
+    let mut sleepers = Vec::new();
+    for _ in 0..r.count()? {
+        let (group, to) = (PartitionId(r.u64()?), ReplicaId(r.u64()?));
+        sleepers.push(Sleeper { group, to, term: r.u64()?, index: r.u64()? });
+    }
+    Ok(sleepers)
+}
+
+/// About how many bytes a long request takes; little for short ones.
+pub(super) fn room_for(request: &PeerRequest) -> usize {
+    match &request.body {
+        PeerBody::Append(append) => append.entries.iter().map(codec::entry_bytes).sum(),
+        PeerBody::Snapshot(chunk) | PeerBody::Restore(chunk) => chunk.data.len(),
+        PeerBody::Time(sleepers) => size_of_val(&sleepers[..]),
+        _ => 0,
+    }
+}
+
 /// Payload bytes of a request.
 pub(crate) fn encode_request(request: &PeerRequest) -> Bytes {
-    let mut out = vec![VERSION];
+    let mut out = Vec::new();
+    put_request(&mut out, request);
+    Bytes::from(out)
+}
+
+/// Appends them.
+pub(crate) fn put_request(out: &mut Vec<u8>, request: &PeerRequest) {
+    out.push(VERSION);
     match &request.body {
         PeerBody::Ping => out.push(0),
         PeerBody::Append(a) => {
             out.push(1);
-            codec::put_vote(&mut out, &a.vote);
-            codec::put_opt_log_id(&mut out, a.prev_log_id.as_ref());
-            codec::put_opt_log_id(&mut out, a.leader_commit.as_ref());
+            codec::put_vote(out, &a.vote);
+            codec::put_opt_log_id(out, a.prev_log_id.as_ref());
+            codec::put_opt_log_id(out, a.leader_commit.as_ref());
             out.put_u32_le(a.entries.len() as u32);
             for entry in &a.entries {
-                codec::put_entry(&mut out, entry);
+                codec::put_entry(out, entry);
             }
         }
         PeerBody::Vote(v) => {
             out.push(2);
-            codec::put_vote(&mut out, &v.vote);
-            codec::put_opt_log_id(&mut out, v.last_log_id.as_ref());
+            codec::put_vote(out, &v.vote);
+            codec::put_opt_log_id(out, v.last_log_id.as_ref());
         }
         PeerBody::PreVote(p) => {
             out.push(3);
             out.put_u64_le(p.term);
-            codec::put_opt_log_id(&mut out, p.last_log.as_ref());
+            codec::put_opt_log_id(out, p.last_log.as_ref());
         }
         PeerBody::Snapshot(s) => {
             out.push(4);
-            put_chunk(&mut out, s);
+            put_chunk(out, s);
         }
         PeerBody::Census => out.push(10),
         PeerBody::Refill(replica) => {
@@ -66,9 +102,14 @@ pub(crate) fn encode_request(request: &PeerRequest) -> Bytes {
         }
         PeerBody::Restore(s) => {
             out.push(12);
-            put_chunk(&mut out, s);
+            put_chunk(out, s);
         }
-        PeerBody::Time => out.push(14),
+        // As the earlier version asks. It refuses kind 16.
+        PeerBody::Time(sleepers) if sleepers.is_empty() => out.push(14),
+        PeerBody::Time(sleepers) => {
+            out.push(16);
+            put_sleepers(out, sleepers);
+        }
         PeerBody::Succeed(s) => {
             out.push(13);
             out.put_u64_le(s.term);
@@ -79,10 +120,9 @@ pub(crate) fn encode_request(request: &PeerRequest) -> Bytes {
         PeerBody::Lead(l) => {
             out.push(15);
             out.put_u64_le(l.term);
-            codec::put_log_id(&mut out, &l.last);
+            codec::put_log_id(out, &l.last);
         }
     }
-    Bytes::from(out)
 }
 
 /// A request from its payload.
@@ -110,7 +150,8 @@ pub(crate) fn decode_request(group: u64, to: u64, payload: Bytes) -> Result<Peer
         10 => PeerBody::Census,
         11 => PeerBody::Refill(ReplicaId(r.u64()?)),
         12 => PeerBody::Restore(get_chunk(&mut r)?),
-        14 => PeerBody::Time,
+        14 => PeerBody::Time(Vec::new()),
+        16 => PeerBody::Time(get_sleepers(&mut r)?),
         13 => PeerBody::Succeed(Succeed { term: r.u64()?, committed: (r.u64()?, r.u64()?), place: r.u32()? }),
         15 => PeerBody::Lead(Lead { term: r.u64()?, last: codec::get_log_id(&mut r)? }),
         _ => return Err(Bad),
@@ -121,7 +162,14 @@ pub(crate) fn decode_request(group: u64, to: u64, payload: Bytes) -> Result<Peer
 
 /// Payload bytes of a reply.
 pub(crate) fn encode_reply(reply: &PeerReply) -> Bytes {
-    let mut out = vec![VERSION];
+    let mut out = Vec::new();
+    put_reply(&mut out, reply);
+    Bytes::from(out)
+}
+
+/// Appends them.
+pub(crate) fn put_reply(out: &mut Vec<u8>, reply: &PeerReply) {
+    out.push(VERSION);
     match &reply.0 {
         PeerAnswer::Pong => out.push(0),
         PeerAnswer::Append(a) => {
@@ -130,20 +178,20 @@ pub(crate) fn encode_reply(reply: &PeerReply) -> Bytes {
                 AppendReply::Success => out.push(0),
                 AppendReply::PartialSuccess(id) => {
                     out.push(1);
-                    codec::put_opt_log_id(&mut out, id.as_ref());
+                    codec::put_opt_log_id(out, id.as_ref());
                 }
                 AppendReply::Conflict => out.push(2),
                 AppendReply::HigherVote(vote) => {
                     out.push(3);
-                    codec::put_vote(&mut out, vote);
+                    codec::put_vote(out, vote);
                 }
             }
         }
         PeerAnswer::Vote(v) => {
             out.push(2);
-            codec::put_vote(&mut out, &v.vote);
+            codec::put_vote(out, &v.vote);
             out.push(u8::from(v.vote_granted));
-            codec::put_opt_log_id(&mut out, v.last_log_id.as_ref());
+            codec::put_opt_log_id(out, v.last_log_id.as_ref());
         }
         PeerAnswer::PreVote(granted, term) => {
             out.push(3);
@@ -156,29 +204,32 @@ pub(crate) fn encode_reply(reply: &PeerReply) -> Bytes {
         }
         PeerAnswer::SnapshotDone(vote) => {
             out.push(5);
-            codec::put_vote(&mut out, vote);
+            codec::put_vote(out, vote);
         }
         PeerAnswer::Refused(why) => {
             out.push(6);
-            codec::put_bytes(&mut out, why.as_bytes());
+            codec::put_bytes(out, why.as_bytes());
         }
         PeerAnswer::Census(census) => {
             out.push(10);
-            put_census(&mut out, census);
+            put_census(out, census);
         }
         PeerAnswer::Refilled(index) => {
             out.push(11);
             out.put_u64_le(*index);
         }
-        PeerAnswer::Time(wall, unheard) => {
-            out.push(14);
+        PeerAnswer::Time(wall, unheard, awake) => {
+            out.push(if awake.is_empty() { 14 } else { 16 });
             out.put_u64_le(*wall);
             out.put_u32_le(*unheard);
+            if !awake.is_empty() {
+                out.put_u32_le(awake.len() as u32);
+                awake.iter().for_each(|place| out.put_u32_le(*place));
+            }
         }
         PeerAnswer::Succeed(would) => out.extend([13, u8::from(*would)]),
         PeerAnswer::Lead(campaigns) => out.extend([15, u8::from(*campaigns)]),
     }
-    Bytes::from(out)
 }
 
 /// A reply from its payload.
@@ -206,10 +257,42 @@ pub(crate) fn decode_reply(payload: Bytes) -> Result<PeerReply, Bad> {
         10 => PeerAnswer::Census(get_census(&mut r)?),
         11 => PeerAnswer::Refilled(r.u64()?),
         13 => PeerAnswer::Succeed(r.u8()? != 0),
-        14 => PeerAnswer::Time(r.u64()?, r.u32()?),
+        14 => PeerAnswer::Time(r.u64()?, r.u32()?, Vec::new()),
+        16 => {
+            let (wall, unheard) = (r.u64()?, r.u32()?);
+            let awake = (0..r.count()?).map(|_| r.u32()).collect::<Result<_, Bad>>()?;
+            PeerAnswer::Time(wall, unheard, awake)
+        }
         15 => PeerAnswer::Lead(r.u8()? != 0),
         _ => return Err(Bad),
     };
     r.end()?;
     Ok(PeerReply(answer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The kinds of the earlier version are 14 without any group, so that both versions hear each other's heartbeats.
+    #[test]
+    fn heartbeats_are_read_as_written_and_without_groups_as_before() {
+        let sleeper = |n| Sleeper { group: PartitionId(n), to: ReplicaId(2 * n), term: 3 * n, index: 4 * n };
+        for (groups, kind) in [(0, 14), (1, 16), (300, 16)] {
+            let sleepers: Vec<Sleeper> = (0..groups).map(sleeper).collect();
+            let body = PeerBody::Time(sleepers.clone());
+            let bytes = encode_request(&PeerRequest { group: PartitionId(0), to: ReplicaId(0), body });
+            assert_eq!(bytes[1], kind);
+            let Ok(PeerRequest { body: PeerBody::Time(read), .. }) = decode_request(0, 0, bytes) else {
+                panic!("another request")
+            };
+            assert_eq!(read, sleepers);
+
+            let awake: Vec<u32> = (0..groups as u32).collect();
+            let bytes = encode_reply(&PeerReply(PeerAnswer::Time(5, 6, awake.clone())));
+            assert_eq!(bytes[1], kind);
+            let Ok(PeerReply(PeerAnswer::Time(5, 6, read))) = decode_reply(bytes) else { panic!("another answer") };
+            assert_eq!(read, awake);
+        }
+    }
 }

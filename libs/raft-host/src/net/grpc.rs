@@ -1,7 +1,11 @@
-//! gRPC between real nodes: one bidirectional stream per ordered pair of nodes carries all groups. A node calls on the
-//! stream it opened; the other one calls back on its own.
+//! The network between real nodes: one connection per ordered pair of nodes carries all groups. Mostly it does without
+//! HTTP (`peers`). With nodes of an earlier version it is a bidirectional stream of gRPC, which is here. A node calls
+//! on what it opened; the other one calls back on its own.
 
-use super::{NetError, PeerAnswer, PeerBody, PeerHandler, PeerNet, PeerReply, PeerRequest, codec};
+use super::{
+    NetError, PeerAnswer, PeerBody, PeerHandler, PeerNet, PeerReply, PeerRequest, codec,
+    peers::{self, PeerService, Unopened, WIRE_VERSION, net_error},
+};
 use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_proto::raft::v1::{
@@ -16,11 +20,12 @@ use fusefs_types::{
     cluster::Member,
     limits,
 };
-use fusefs_wire::Wires;
+use fusefs_wire::{Wires, calls::Caller};
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::{Mutex, RwLock};
 use std::{
     collections::HashMap,
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -51,9 +56,6 @@ const KEEPALIVE: Duration = Duration::from_secs(2);
 pub(super) const STREAM_WINDOW: u32 = 4 << 20;
 /// The same for all streams of a connection.
 pub(super) const CONNECTION_WINDOW: u32 = 8 << 20;
-/// Longest address that a peer may send.
-const ADDRESS_BYTES_MAX: usize = 300;
-const WIRE_VERSION: u32 = crate::codec::VERSION as u32;
 /// A process logs one refused credential in this time: after a new cluster token, old mounts come every second.
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);
 
@@ -66,7 +68,8 @@ pub struct GrpcSettings {
     pub node: NodeId,
     /// Where peers reach this node; those that remember another address learn it. Empty = not sent.
     pub address: String,
-    /// The newest is sent in [`CREDENTIAL_METADATA`]; the receiver's own layer checks it ([`admit_peer`]).
+    /// The newest is sent in the greeting, or in [`CREDENTIAL_METADATA`], where the receiver's own layer checks it
+    /// ([`admit_peer`]).
     pub tokens: ClusterTokens,
     /// Plain text, or TLS.
     pub wires: Wires,
@@ -97,15 +100,19 @@ pub fn may_log_refusal() -> bool {
 /// Unauthenticated; the log says whose token was refused.
 pub fn admit_peer(tokens: &ClusterTokens, request: &Request<()>) -> Result<(), Status> {
     let sent = request.metadata().get_bin(CREDENTIAL_METADATA).and_then(|v| v.to_bytes().ok()).unwrap_or_default();
-    if tokens.admit(&sent) {
-        return Ok(());
-    }
-    if may_log_refusal() {
-        let addr = request.remote_addr().map(|a| a.ip().to_string()).unwrap_or_default();
-        let (theirs, own) = (auth::describe(&sent), tokens.name());
+    let admitted = admits(tokens, &sent, request.remote_addr());
+    if admitted { Ok(()) } else { Err(Status::unauthenticated(FsError::Unauthenticated.text())) }
+}
+
+/// Whether a server that shows this credential may talk raft. The log says whose was refused.
+pub(super) fn admits(tokens: &ClusterTokens, sent: &[u8], from: Option<SocketAddr>) -> bool {
+    let admitted = tokens.admit(sent);
+    if !admitted && may_log_refusal() {
+        let addr = from.map(|a| a.ip().to_string()).unwrap_or_default();
+        let (theirs, own) = (auth::describe(sent), tokens.name());
         tracing::warn!(addr, "refused a server that comes with {theirs}; this one has {own}");
     }
-    Err(Status::unauthenticated(FsError::Unauthenticated.text()))
+    admitted
 }
 
 /// The sending side.
@@ -116,17 +123,37 @@ pub struct GrpcNet {
 
 struct Connection {
     addr: String,
-    active: RwLock<Option<Arc<Active>>>,
+    active: RwLock<Option<Active>>,
     /// Locked while a task connects; holds the last failure.
     connecting: tokio::sync::Mutex<Option<(Instant, NetError)>>,
     /// The peer refused this node's cluster token at the last try.
     refused: AtomicBool,
+    /// The same for a greeting without HTTP that got no answer.
+    silent: AtomicBool,
+}
+
+/// An open way to a peer.
+#[derive(Clone)]
+enum Active {
+    /// Without HTTP.
+    Calls(Arc<Caller>),
+    /// Its peer is of an earlier version.
+    Stream(Arc<PeerStream>),
+}
+
+impl Active {
+    fn is_open(&self) -> bool {
+        match self {
+            Active::Calls(caller) => caller.is_open(),
+            Active::Stream(stream) => stream.waiting.lock().is_some(),
+        }
+    }
 }
 
 type PendingCalls = HashMap<u64, oneshot::Sender<Bytes>>;
 
 /// One open stream.
-struct Active {
+struct PeerStream {
     frames: mpsc::Sender<PeerFrame>,
     next: AtomicU64,
     /// `None` once the stream ended.
@@ -135,20 +162,16 @@ struct Active {
 
 /// Removes a call when its caller stops waiting.
 struct Forget<'a> {
-    active: &'a Active,
+    stream: &'a PeerStream,
     id: u64,
 }
 
 impl Drop for Forget<'_> {
     fn drop(&mut self) {
-        if let Some(waiting) = self.active.waiting.lock().as_mut() {
+        if let Some(waiting) = self.stream.waiting.lock().as_mut() {
             waiting.remove(&self.id);
         }
     }
-}
-
-fn net_error(what: impl std::fmt::Display) -> NetError {
-    NetError(what.to_string())
 }
 
 impl GrpcNet {
@@ -169,15 +192,16 @@ impl GrpcNet {
         }
         let fresh = || {
             let (active, connecting) = (RwLock::new(None), tokio::sync::Mutex::new(None));
-            Arc::new(Connection { addr: addr.to_owned(), active, connecting, refused: AtomicBool::new(false) })
+            let (refused, silent) = (AtomicBool::new(false), AtomicBool::new(false));
+            Arc::new(Connection { addr: addr.to_owned(), active, connecting, refused, silent })
         };
         Arc::clone(peers.entry(addr.to_owned()).or_insert_with(fresh))
     }
 }
 
-/// Opens the stream of a connection, once for all callers that ask meanwhile. Runs as a task of its own: callers give
-/// up after a quarter of a second, connecting to a distant node may take longer.
-async fn connect(settings: Arc<GrpcSettings>, connection: Arc<Connection>) -> Result<Arc<Active>, NetError> {
+/// Opens a way to a peer, once for all callers that ask meanwhile. Runs as a task of its own: callers give up after a
+/// quarter of a second, connecting to a distant node may take longer.
+async fn connect(settings: Arc<GrpcSettings>, connection: Arc<Connection>) -> Result<Active, NetError> {
     let asked = Instant::now();
     let mut last_failure = connection.connecting.lock().await;
     if let Some(active) = connection.open() {
@@ -187,11 +211,8 @@ async fn connect(settings: Arc<GrpcSettings>, connection: Arc<Connection>) -> Re
         return Err(e.clone());
     }
     match tokio::time::timeout(2 * CONNECT_TIMEOUT, open(&settings, &connection)).await {
-        Ok(Ok((frames, replies))) => {
-            let waiting = Mutex::new(Some(HashMap::new()));
-            let active = Arc::new(Active { frames, next: AtomicU64::new(1), waiting });
-            tokio::spawn(receive(Arc::clone(&active), replies));
-            *connection.active.write() = Some(Arc::clone(&active));
+        Ok(Ok(active)) => {
+            *connection.active.write() = Some(active.clone());
             Ok(active)
         }
         failed => {
@@ -205,9 +226,46 @@ async fn connect(settings: Arc<GrpcSettings>, connection: Arc<Connection>) -> Re
     }
 }
 
+async fn open(settings: &GrpcSettings, connection: &Connection) -> Result<Active, NetError> {
+    let (wires, addr, shown) = (&settings.wires, connection.addr.as_str(), settings.tokens.credential());
+    let mut opened = peers::open(wires, addr, hello(settings, shown.clone()), CONNECT_TIMEOUT).await;
+    // The peer may not have read its new token file yet.
+    if matches!(opened, Err(Unopened::Refused))
+        && let Some(other) = settings.tokens.instead_of(&shown)
+    {
+        opened = peers::open(wires, addr, hello(settings, other), CONNECT_TIMEOUT).await;
+    }
+    match opened {
+        Ok(caller) => {
+            connection.judged(settings, false);
+            connection.silent.store(false, Ordering::Relaxed);
+            return Ok(Active::Calls(Arc::new(caller)));
+        }
+        Err(Unopened::Refused) => {
+            connection.judged(settings, true);
+            return Err(net_error(FsError::Unauthenticated.text()));
+        }
+        Err(Unopened::Away(e)) => {
+            connection.silent.store(false, Ordering::Relaxed);
+            connection.refused.store(false, Ordering::Relaxed); // it is away, which says more
+            return Err(e);
+        }
+        Err(Unopened::Denied(e)) => return Err(e),
+        // One that is busy, or that was restarted just now, answers next time.
+        Err(Unopened::Silent) if !connection.silent.swap(true, Ordering::Relaxed) => {
+            return Err(net_error("the peer does not answer"));
+        }
+        Err(Unopened::Silent | Unopened::Earlier) => {}
+    }
+    let (frames, replies) = open_stream(settings, connection).await?;
+    let stream = Arc::new(PeerStream { frames, next: AtomicU64::new(1), waiting: Mutex::new(Some(HashMap::new())) });
+    tokio::spawn(receive(Arc::clone(&stream), replies));
+    Ok(Active::Stream(stream))
+}
+
 type FrameStream = (mpsc::Sender<PeerFrame>, Streaming<PeerFrame>);
 
-async fn open(settings: &GrpcSettings, connection: &Connection) -> Result<FrameStream, NetError> {
+async fn open_stream(settings: &GrpcSettings, connection: &Connection) -> Result<FrameStream, NetError> {
     let endpoint = Endpoint::from_shared(format!("http://{}", connection.addr))
         .map_err(net_error)?
         .http2_keep_alive_interval(KEEPALIVE)
@@ -244,7 +302,8 @@ async fn talk(
     credential: &[u8],
 ) -> Result<FrameStream, Status> {
     let (frames, rx) = mpsc::channel(QUEUE);
-    frames.try_send(hello(settings)).map_err(|e| Status::internal(e.to_string()))?;
+    let hello = PeerFrame { id: 0, body: Some(Body::Hello(hello(settings, Bytes::new()))) };
+    frames.try_send(hello).map_err(|e| Status::internal(e.to_string()))?;
     let mut request = Request::new(ReceiverStream::new(rx));
     if !credential.is_empty() {
         request.metadata_mut().insert_bin(CREDENTIAL_METADATA, MetadataValue::from_bytes(credential));
@@ -252,21 +311,19 @@ async fn talk(
     Ok((frames, client.talk(request).await?.into_inner()))
 }
 
-fn hello(settings: &GrpcSettings) -> PeerFrame {
-    let hello = Hello {
+fn hello(settings: &GrpcSettings, credential: Bytes) -> Hello {
+    Hello {
         cluster: Bytes::copy_from_slice(&settings.cluster.0.to_be_bytes()),
         node: Bytes::copy_from_slice(&settings.node.0.to_be_bytes()),
         version: WIRE_VERSION,
         address: settings.address.clone(),
-    };
-    PeerFrame { id: 0, body: Some(Body::Hello(hello)) }
+        credential,
+    }
 }
 
 impl Connection {
-    fn open(&self) -> Option<Arc<Active>> {
-        let active = self.active.read().clone()?;
-        let alive = active.waiting.lock().is_some();
-        alive.then_some(active)
+    fn open(&self) -> Option<Active> {
+        self.active.read().clone().filter(Active::is_open)
     }
 
     /// The peer has looked at this node's cluster token.
@@ -278,15 +335,32 @@ impl Connection {
 }
 
 /// Hands replies to their callers until the stream ends.
-async fn receive(active: Arc<Active>, mut replies: Streaming<PeerFrame>) {
+async fn receive(stream: Arc<PeerStream>, mut replies: Streaming<PeerFrame>) {
     while let Ok(Some(frame)) = replies.message().await {
         let Some(Body::Call(call)) = frame.body else { continue };
-        let tx = active.waiting.lock().as_mut().and_then(|w| w.remove(&frame.id));
+        let tx = stream.waiting.lock().as_mut().and_then(|w| w.remove(&frame.id));
         if let Some(tx) = tx {
             let _ = tx.send(call.payload);
         }
     }
-    *active.waiting.lock() = None;
+    *stream.waiting.lock() = None;
+}
+
+impl PeerStream {
+    async fn ask(&self, request: &PeerRequest) -> Result<PeerReply, NetError> {
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let (tx, rx) = oneshot::channel();
+        match self.waiting.lock().as_mut() {
+            Some(waiting) => waiting.insert(id, tx),
+            None => return Err(net_error("the connection broke")),
+        };
+        let _forget = Forget { stream: self, id };
+        let payload = codec::encode_request(request);
+        let call = Call { group: request.group.0, to: request.to.0, payload };
+        self.frames.try_send(PeerFrame { id, body: Some(Body::Call(call)) }).map_err(net_error)?;
+        let payload = rx.await.map_err(|_| net_error("the connection broke"))?;
+        codec::decode_reply(payload).map_err(net_error)
+    }
 }
 
 #[async_trait]
@@ -312,39 +386,24 @@ impl PeerNet for GrpcNet {
                 tokio::spawn(opening).await.map_err(net_error)??
             }
         };
-        let id = active.next.fetch_add(1, Ordering::Relaxed);
-        let (tx, rx) = oneshot::channel();
-        match active.waiting.lock().as_mut() {
-            Some(waiting) => waiting.insert(id, tx),
-            None => return Err(net_error("the connection broke")),
-        };
-        let _forget = Forget { active: &active, id };
-        let payload = codec::encode_request(&request);
-        let call = Call { group: request.group.0, to: request.to.0, payload };
-        active.frames.try_send(PeerFrame { id, body: Some(Body::Call(call)) }).map_err(net_error)?;
-        let payload = rx.await.map_err(|_| net_error("the connection broke"))?;
-        codec::decode_reply(payload).map_err(net_error)
+        match active {
+            Active::Calls(caller) => peers::ask(&caller, &request).await,
+            Active::Stream(stream) => stream.ask(&request).await,
+        }
     }
 }
 
-/// The receiving side, for tonic's router.
-pub struct GrpcServer {
-    cluster: ClusterId,
-    handler: Arc<dyn PeerHandler>,
-}
+/// The receiving side for nodes of an earlier version, for tonic's router.
+pub struct GrpcServer(PeerService);
 
 impl GrpcServer {
     /// The service to mount. Authentication is the mounting server's layer; this checks the cluster.
     #[must_use]
     pub fn service(cluster: ClusterId, handler: Arc<dyn PeerHandler>) -> PeerServer<GrpcServer> {
-        PeerServer::new(GrpcServer { cluster, handler })
+        PeerServer::new(GrpcServer(PeerService::new(cluster, handler)))
             .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
     }
-}
-
-fn id_of(bytes: &[u8]) -> Option<u128> {
-    bytes.try_into().ok().map(u128::from_be_bytes)
 }
 
 #[async_trait]
@@ -354,7 +413,7 @@ impl Peer for GrpcServer {
     async fn talk(&self, request: Request<Streaming<PeerFrame>>) -> Result<Response<Self::TalkStream>, Status> {
         let calls = request.into_inner();
         let (tx, rx) = mpsc::channel(QUEUE);
-        tokio::spawn(serve(self.cluster, Arc::clone(&self.handler), calls, tx));
+        tokio::spawn(serve(self.0.clone(), calls, tx));
         Ok(Response::new(ReceiverStream::new(rx)))
     }
 }
@@ -362,17 +421,13 @@ impl Peer for GrpcServer {
 type Replies = mpsc::Sender<Result<PeerFrame, Status>>;
 
 /// Serves one stream until the caller goes away.
-async fn serve(cluster: ClusterId, handler: Arc<dyn PeerHandler>, mut calls: Streaming<PeerFrame>, replies: Replies) {
+async fn serve(peers: PeerService, mut calls: Streaming<PeerFrame>, replies: Replies) {
+    let handler = Arc::clone(&peers.handler);
     let from = match calls.message().await {
-        Ok(Some(PeerFrame { body: Some(Body::Hello(hello)), .. })) => match check_hello(cluster, &hello) {
-            Ok(node) => {
-                if (1..=ADDRESS_BYTES_MAX).contains(&hello.address.len()) {
-                    handler.met(node, &hello.address);
-                }
-                node
-            }
-            Err(status) => {
-                let _ = replies.send(Err(status)).await;
+        Ok(Some(PeerFrame { body: Some(Body::Hello(hello)), .. })) => match peers.meet(&hello) {
+            Ok(node) => node,
+            Err(why) => {
+                let _ = replies.send(Err(Status::failed_precondition(why))).await;
                 return;
             }
         },
@@ -416,16 +471,6 @@ async fn serve(cluster: ClusterId, handler: Arc<dyn PeerHandler>, mut calls: Str
     }
 }
 
-fn check_hello(cluster: ClusterId, hello: &Hello) -> Result<NodeId, Status> {
-    if id_of(&hello.cluster) != Some(cluster.0) {
-        return Err(Status::failed_precondition("this node belongs to another cluster"));
-    }
-    if hello.version < WIRE_VERSION {
-        return Err(Status::failed_precondition("the peer's version is too old"));
-    }
-    id_of(&hello.node).map(NodeId).ok_or_else(|| Status::invalid_argument("node id must be 16 bytes"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -436,8 +481,8 @@ mod tests {
         let (tokens, wires) = (ClusterTokens::default(), Wires::default());
         let net = GrpcNet::new(GrpcSettings { cluster, node, address, tokens, wires });
         let (frames, _rx) = mpsc::channel(1);
-        let stream = Active { frames, next: AtomicU64::new(1), waiting: Mutex::new(Some(HashMap::new())) };
-        *net.connection("open:1").active.write() = Some(Arc::new(stream));
+        let stream = PeerStream { frames, next: AtomicU64::new(1), waiting: Mutex::new(Some(HashMap::new())) };
+        *net.connection("open:1").active.write() = Some(Active::Stream(Arc::new(stream)));
         let used = net.connection("used:1");
         for n in 0..100 {
             net.connection(&format!("moved-{n}:1"));

@@ -41,6 +41,16 @@ pub(crate) fn progress() {
     LAST.fetch_max(now_ms(), Ordering::Relaxed);
 }
 
+/// How long ago the last one was.
+fn silent() -> Duration {
+    Duration::from_millis(now_ms().saturating_sub(LAST.load(Ordering::Relaxed)))
+}
+
+/// Whether this process gets on with its work: what `/healthz` says, for the watchdog of systemd.
+pub fn gets_on() -> bool {
+    silent() < STUCK
+}
+
 /// Status and text.
 fn report(silent: Duration) -> (&'static str, String) {
     if silent < STUCK {
@@ -75,8 +85,7 @@ pub(super) async fn opening(stream: &TcpStream, patience: Duration) -> Option<Op
 
 /// Answers one such connection.
 pub(super) async fn answer(mut stream: TcpStream) -> io::Result<()> {
-    let silent = Duration::from_millis(now_ms().saturating_sub(LAST.load(Ordering::Relaxed)));
-    let (status, text) = report(silent);
+    let (status, text) = report(silent());
     let head = format!("HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\n", text.len());
     // What was sent is read, or closing would reset the connection under the answer.
     let mut request = [0; 4096];

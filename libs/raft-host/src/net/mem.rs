@@ -132,7 +132,8 @@ impl MemNet {
         self.0.lock().mute.insert(node);
     }
 
-    /// A node answers an order to take over as the earlier version does, which does not know it.
+    /// A node answers as the earlier version does, which knows no order to take over, and no heartbeat that speaks for
+    /// groups.
     pub fn outdate(&self, node: NodeId) {
         self.0.lock().outdated.insert(node);
     }
@@ -181,7 +182,12 @@ impl MemNet {
         let delay = self.leg(from, to).filter(|_| !self.0.lock().deaf.contains(&to))?;
         tokio::time::sleep_until(Instant::now() + delay).await;
         let handler = self.handler(to)?;
-        let unknown = matches!(request.body, PeerBody::Lead(_)) && self.0.lock().outdated.contains(&to);
+        let unknown = match &request.body {
+            PeerBody::Lead(_) => true,
+            PeerBody::Time(sleepers) => !sleepers.is_empty(),
+            _ => false,
+        };
+        let unknown = unknown && self.0.lock().outdated.contains(&to);
         let reply = if unknown {
             PeerReply(PeerAnswer::Refused("undecodable bytes".into()))
         } else {

@@ -8,15 +8,19 @@ mod listen;
 #[cfg(any(test, feature = "test-hooks"))]
 mod mem;
 pub(crate) mod notices;
+mod peers;
 pub(crate) mod raft_net;
 mod token_file;
+pub(crate) mod traffic;
 mod wires_file;
 
-pub use door::{Door, admitted};
+pub use door::{CallServices, Door, Operations, admitted};
 pub use grpc::{CREDENTIAL_METADATA, GrpcNet, GrpcServer, GrpcSettings, admit_peer, may_log_refusal};
+pub use health::gets_on;
 pub use listen::{Connections, connections};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use mem::{MemNet, MemNetSettings};
+pub use peers::PeerService;
 pub use token_file::follow_token_file;
 pub use wires_file::watch_wires;
 
@@ -43,8 +47,9 @@ pub struct PeerRequest {
 pub(crate) enum PeerBody {
     /// Node heartbeat of older versions.
     Ping,
-    /// Node heartbeat: what does your clock show, and do your heartbeats reach me?
-    Time,
+    /// Node heartbeat: what does your clock show, and do your heartbeats reach me? It also speaks for the leaders of
+    /// groups that sleep (PROTOCOL 25), as long as the receiver's replicas have all that these leaders have.
+    Time(Vec<Sleeper>),
     /// Log entries.
     Append(AppendRequest),
     /// Vote.
@@ -63,6 +68,18 @@ pub(crate) enum PeerBody {
     Refill(ReplicaId),
     /// Part of the answer to [`PeerBody::Refill`].
     Restore(SnapshotChunk),
+}
+
+/// A group whose leader lives and has nothing to do, as the leader's node says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sleeper {
+    pub group: PartitionId,
+    /// Receiving replica.
+    pub to: ReplicaId,
+    /// The leader's term.
+    pub term: u64,
+    /// Index of its last entry, which is committed and of that term.
+    pub index: u64,
 }
 
 /// Question before an election (PROTOCOL 24).
@@ -120,8 +137,9 @@ pub struct PeerReply(pub(crate) PeerAnswer);
 pub(crate) enum PeerAnswer {
     Pong,
     /// Nanoseconds since 1970 by the receiver's own clock, and for how many milliseconds its own heartbeats to the
-    /// sender have gone unanswered or it could open no connection to the sender.
-    Time(u64, u32),
+    /// sender have gone unanswered or it could open no connection to the sender. And the places of those [`Sleeper`]s
+    /// that must stay awake: the receiver's replica lacks something, or follows no such leader.
+    Time(u64, u32, Vec<u32>),
     Append(AppendReply),
     Vote(VoteReply),
     /// Granted, and the receiver's term.

@@ -8,6 +8,7 @@
 use super::{
     PeerAnswer, PeerBody, PeerNet, PeerReply, PeerRequest, SnapshotChunk,
     notices::{self, Carried, Notices},
+    traffic::Traffic,
 };
 use crate::{
     disk::{Disk, blocking},
@@ -83,6 +84,8 @@ pub(crate) struct GroupWires {
     pub stored: watch::Sender<BTreeMap<u64, (u64, u64)>>,
     /// What followers will be told of commits.
     pub notices: Notices,
+    /// What they have not answered yet.
+    pub traffic: Traffic,
     /// See [`crate::api::Planted`].
     pub ack_before_sync: ForTests<bool>,
 }
@@ -111,6 +114,11 @@ impl GroupWires {
             done = self.log.flushed(gate) => done,
             Ok(_) = stored.wait_for(elsewhere) => Ok(()),
         }
+    }
+
+    /// Whether entries that are appended now would leave for some follower at once. Without followers nothing waits.
+    pub(crate) fn has_room(&self) -> bool {
+        self.voters.any_other(self.key.replica.0, |id| self.traffic.is_free(id))
     }
 
     /// A checkpoint is on its way to a replica, or the log behind it is.
@@ -285,6 +293,7 @@ impl ReplicaWire {
         if self.links.silent() {
             return Err(unreachable(&super::NetError("this leader waits for its successor".into())));
         }
+        let _carrying = (!rpc.entries.is_empty()).then(|| self.links.traffic.begin(self.to.replica.0));
         self.links.notices.told(self.to.replica.0, rpc.leader_commit);
         for entry in &mut rpc.entries {
             if let EntryPayload::Normal(batch) = &mut entry.payload {

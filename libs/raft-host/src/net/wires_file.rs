@@ -1,18 +1,22 @@
-//! What `fusefs status` says about a server's files for TLS.
+//! What `fusefs status` says about a server's network and its files for TLS.
 
 use fusefs_types::problems::Problems;
-use fusefs_wire::Wires;
+use fusefs_wire::{Losses, Wires};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Fault: the files for TLS cannot be used, or not for much longer.
 const FILES_FAULT: &str = "tls-files";
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Fault: the network loses packets.
+const LOSSES_FAULT: &str = "losses";
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Names what is wrong with the files for TLS, for ever.
+/// Names what is wrong with the files for TLS and with the network, for ever.
 pub async fn watch_wires(wires: Wires, problems: Problems) {
+    let mut losses = Losses::default();
     loop {
         problems.note(FILES_FAULT, "", wires.fault());
+        problems.note(LOSSES_FAULT, "", losses.look());
         tokio::time::sleep_until(Instant::now() + LOOK_EVERY).await;
     }
 }

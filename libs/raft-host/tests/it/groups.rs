@@ -68,6 +68,31 @@ fn a_command_is_one_message_to_each_follower() {
     });
 }
 
+/// They lose no time by that: openraft sends a follower nothing before it has answered.
+#[test]
+fn commands_that_no_follower_can_take_yet_share_an_entry() {
+    simulate(async {
+        const COMMANDS: u64 = 100;
+        let c = Cluster::new(3, 8).await;
+        let group = c.group(c.leader(3000).await);
+        let before = group.stats().entries;
+        let write = |_| {
+            let group = group.clone();
+            tokio::spawn(async move {
+                for _ in 0..COMMANDS {
+                    group.propose(Bytes::from_static(b"x")).await.unwrap();
+                }
+            })
+        };
+        for writer in (0..3).map(write).collect::<Vec<_>>() {
+            writer.await.unwrap();
+        }
+        let entries = group.stats().entries - before;
+        // Two for three commands. Each would have one of its own if it left at once.
+        assert!(entries * 100 <= 3 * COMMANDS * 85, "{entries} entries for {} commands", 3 * COMMANDS);
+    });
+}
+
 #[test]
 fn leader_loss_heals_within_two_seconds() {
     for seed in 0..20 {
@@ -274,12 +299,12 @@ fn a_group_that_is_read_keeps_its_lease_without_writes() {
             assert!(group.read_leased(|_| ()).is_some(), "read {n} found no lease");
             pause(7).await;
         }
-        // No client reads any more, so the leader lets the lease end: 30 pings a second between the nodes remain, and
-        // openraft's heartbeats.
+        // No client reads any more, so the leader lets the lease end, and then the group sleeps: 30 heartbeats a second
+        // between the nodes remain.
         pause(6_000).await;
         let quiet = c.net.delivered();
         pause(20_000).await;
         let per_s = (c.net.delivered() - quiet) / 20;
-        assert!(per_s <= 38, "an idle group costs {per_s} messages a second");
+        assert!(per_s <= 31, "an idle group costs {per_s} messages a second");
     });
 }

@@ -6,18 +6,19 @@ use crate::{
 };
 use bytes::Bytes;
 use fusefs_raft_host::{
-    Group, GroupSpec, GrpcNet, GrpcServer, GrpcSettings, Host, HostComponents, HostError, HostSettings, PeerHandler,
-    RealDisk, TOKEN_FAULT, admit_peer,
+    CallServices, Door, Group, GroupSpec, GrpcNet, GrpcServer, GrpcSettings, Host, HostComponents, HostError,
+    HostSettings, PeerHandler, PeerService, RealDisk, TOKEN_FAULT, admit_peer, connections,
 };
 use fusefs_types::{
     ClusterId, NodeId, ReplicaId,
     auth::{self, ClusterToken, ClusterTokens},
     cluster::Member,
 };
+use fusefs_wire::{Wires, calls::CallCounts};
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, task::JoinHandle, time::Instant};
 use tokio_stream::wrappers::TcpListenerStream;
-use tonic::service::interceptor::InterceptedService;
+use tonic::service::{Routes, interceptor::InterceptedService};
 
 const CLUSTER: ClusterId = ClusterId(5);
 /// Each node comes with it.
@@ -45,6 +46,19 @@ async fn open_at(dir: &Path, i: usize, address: String) -> Result<Arc<Host<Journ
         rng: Arc::new(TestRng::new(i as u64)),
     };
     Host::open(settings, components, Arc::new(|_| Journal::default())).await
+}
+
+/// A node as this version runs it. Those of [`start`] speak gRPC alone, like earlier ones.
+async fn start_without_http(dir: &Path, i: usize, listener: TcpListener) -> Running {
+    let address = listener.local_addr().unwrap().to_string();
+    let host = open_at(dir, i, address).await.unwrap();
+    let services = CallServices::default();
+    assert!(services.peers.set(PeerService::new(CLUSTER, host.clone())).is_ok());
+    let routes = Routes::new(GrpcServer::service(CLUSTER, host.clone()));
+    let tokens = ClusterTokens::from(Some(ClusterToken::new(TOKEN).unwrap()));
+    let incoming = connections(&listener, Wires::default()).unwrap();
+    let serving = Door::new(tokens).serve(incoming, routes, services, std::future::pending());
+    Running { host, server: tokio::spawn(async move { drop(serving.await) }) }
 }
 
 async fn start(dir: &Path, i: usize, listener: TcpListener) -> Running {
@@ -271,6 +285,52 @@ async fn a_node_that_moved_is_found_by_its_peers() {
     nodes[0] = Some(start(dir.path(), 0, TcpListener::bind(&members[0].addr).await.unwrap()).await);
     put(&nodes, "after a restart of the other").await;
     for node in nodes.into_iter().flatten() {
+        node.end().await;
+    }
+}
+
+/// One node after the other is upgraded, and the group goes on.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_do_without_http_as_soon_as_both_can() {
+    let dir = tempfile::tempdir().unwrap();
+    let (members, listeners) = members(3).await;
+    let mut nodes = Vec::new();
+    for (i, listener) in listeners.into_iter().enumerate() {
+        nodes.push(start(dir.path(), i, listener).await);
+    }
+    for (i, node) in nodes.iter().enumerate() {
+        create(node, i, &members).await;
+    }
+    let mut proposed = 0;
+    for upgraded in 0..=nodes.len() {
+        if let Some(i) = upgraded.checked_sub(1) {
+            nodes.remove(i).end().await;
+            let listener = TcpListener::bind(&members[i].addr).await.unwrap();
+            nodes.insert(i, start_without_http(dir.path(), i, listener).await);
+        }
+        let before = CallCounts::now();
+        for _ in 0..20 {
+            while leader(&nodes).await.1.propose(Bytes::from_static(b"x")).await.is_err() {}
+            proposed += 1;
+        }
+        println!("{upgraded} upgraded: {:?}", CallCounts::now().since(before));
+    }
+    let (until, mut tick) =
+        (Instant::now() + Duration::from_secs(10), tokio::time::interval(Duration::from_millis(10)));
+    for node in &nodes {
+        while node.host.group(GROUP).unwrap().read(|j| j.entries.len()) < proposed {
+            assert!(Instant::now() < until, "a node does not catch up");
+            tick.tick().await;
+        }
+    }
+    // Other tests of this process have nodes of the earlier version alone. How many entries go in one call is a matter
+    // of time, and so is which node leads meanwhile.
+    let (before, until) = (CallCounts::now(), Instant::now() + Duration::from_secs(10));
+    while CallCounts::now().since(before).calls < 40 || CallCounts::now().connections < 6 {
+        assert!(Instant::now() < until, "upgraded nodes go on with HTTP: {:?}", CallCounts::now().since(before));
+        let _ = leader(&nodes).await.1.propose(Bytes::from_static(b"x")).await; // without a leader it fails
+    }
+    for node in nodes {
         node.end().await;
     }
 }

@@ -9,5 +9,6 @@ mod grpc;
 mod moves;
 mod recover;
 mod resign;
+mod sleep;
 mod support;
 mod transfer;

@@ -4,6 +4,9 @@
 //! VOLUME a number (0 = none), RIGHT `ro` or `rw`, the node's name in hex, and in hex `HMAC-SHA256(HMAC-SHA256(cluster
 //! token, "fusefs access token key v1"), everything before the last dot)`. A master verifies it by itself; the leading
 //! one also looks whether it was revoked. Metanodes take none, they only pass calls with one on to the masters.
+//!
+//! A browser that shows the masters' page has the same words in a cookie, signed with another key: as a token they are
+//! worth nothing.
 
 use super::{
     ACCESS_PREFIX, ClusterToken, hmac_sha256,
@@ -14,6 +17,7 @@ use crate::{FsError, VolumeId};
 use bytes::Bytes;
 
 const KEY_LABEL: &[u8] = b"fusefs access token key v1";
+const COOKIE_LABEL: &[u8] = b"fusefs page cookie key v1";
 
 /// What a holder of an access token is. `MasterCall::is_for` says which calls that allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -71,27 +75,45 @@ pub struct AccessClaim {
 impl ClusterToken {
     /// The token for `claim`.
     pub fn access_token(&self, claim: &AccessClaim) -> Bytes {
-        let AccessClaim { id, role, volume, read_only, node, expires_s } = claim;
-        let right = if *read_only { "ro" } else { "rw" };
-        let (role, node) = (role.name(), hex(node.as_bytes()));
-        let said = format!("{ACCESS_PREFIX}{role}.{id:016x}.{expires_s}.{}.{right}.{node}", volume.0);
-        let mac = hex(&self.access_mac(&said));
-        format!("{said}.{mac}").into()
+        self.sign(claim, KEY_LABEL)
     }
 
     /// What `credential` claims, if it is an access token of this cluster that has not expired.
     pub fn access_claim(&self, credential: &[u8], now_s: u64) -> Result<AccessClaim, FsError> {
+        self.verify(credential, KEY_LABEL, now_s)
+    }
+
+    /// What a browser keeps for `claim`, to see the masters' page.
+    pub fn page_cookie(&self, claim: &AccessClaim) -> Bytes {
+        self.sign(claim, COOKIE_LABEL)
+    }
+
+    /// The access token that a browser's cookie stands for, if this cluster made it and it has not expired.
+    pub fn behind_cookie(&self, cookie: &[u8], now_s: u64) -> Result<Bytes, FsError> {
+        self.verify(cookie, COOKIE_LABEL, now_s).map(|claim| self.access_token(&claim))
+    }
+
+    fn sign(&self, claim: &AccessClaim, label: &[u8]) -> Bytes {
+        let AccessClaim { id, role, volume, read_only, node, expires_s } = claim;
+        let right = if *read_only { "ro" } else { "rw" };
+        let (role, node) = (role.name(), hex(node.as_bytes()));
+        let said = format!("{ACCESS_PREFIX}{role}.{id:016x}.{expires_s}.{}.{right}.{node}", volume.0);
+        let mac = hex(&self.access_mac(&said, label));
+        format!("{said}.{mac}").into()
+    }
+
+    fn verify(&self, credential: &[u8], label: &[u8], now_s: u64) -> Result<AccessClaim, FsError> {
         let refused = FsError::Unauthenticated;
         let text = std::str::from_utf8(credential).ok().filter(|t| t.starts_with(ACCESS_PREFIX)).ok_or(refused)?;
         let (said, mac) = text.rsplit_once('.').ok_or(refused)?;
-        if !same_bytes(hex(&self.access_mac(said)).as_bytes(), mac.as_bytes()) {
+        if !same_bytes(hex(&self.access_mac(said, label)).as_bytes(), mac.as_bytes()) {
             return Err(refused);
         }
         read(said).filter(|claim| claim.expires_s > now_s).ok_or(refused)
     }
 
-    fn access_mac(&self, said: &str) -> [u8; 32] {
-        hmac_sha256(&hmac_sha256(&self.0, KEY_LABEL), said.as_bytes())
+    fn access_mac(&self, said: &str, label: &[u8]) -> [u8; 32] {
+        hmac_sha256(&hmac_sha256(&self.0, label), said.as_bytes())
     }
 }
 
@@ -156,6 +178,21 @@ mod tests {
         assert_eq!(authenticate(Some(&cluster()), &envelope), Err(FsError::Unauthenticated));
         assert!(cluster().mount_claim(&credential, 0).is_err());
         assert!(cluster().access_claim(&cluster().credential(), 0).is_err());
+    }
+
+    #[test]
+    fn a_cookie_stands_for_a_token_and_is_none() {
+        let (claim, other) = (claim(AccessRole::Operator), ClusterToken::new(b"0123456789abcdeX").unwrap());
+        let (cookie, token) = (cluster().page_cookie(&claim), cluster().access_token(&claim));
+        assert_eq!(cluster().behind_cookie(&cookie, 999), Ok(token.clone()));
+        let refused = [
+            cluster().behind_cookie(&cookie, 1000),
+            cluster().behind_cookie(&token, 0),
+            cluster().behind_cookie(&cluster().credential(), 0),
+            other.behind_cookie(&cookie, 0),
+            cluster().access_claim(&cookie, 0).map(|_| cookie),
+        ];
+        assert!(refused.iter().all(|r| *r == Err(FsError::Unauthenticated)), "{refused:?}");
     }
 
     #[test]

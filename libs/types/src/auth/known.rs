@@ -113,6 +113,10 @@ impl ClusterTokens {
     pub fn access_claim(&self, credential: &[u8], now_s: u64) -> Option<AccessClaim> {
         self.known().iter().find_map(|token| token.access_claim(credential, now_s).ok())
     }
+    /// The access token that a browser's cookie stands for, if it was made with one of the tokens and has not expired.
+    pub fn behind_cookie(&self, cookie: &[u8], now_s: u64) -> Option<Bytes> {
+        self.known().iter().find_map(|token| token.behind_cookie(cookie, now_s).ok())
+    }
 }
 
 #[cfg(test)]

@@ -4,8 +4,9 @@
 use super::{
     members::{MasterMember, MoveStatus, PartitionStatus},
     nodes::{Heartbeat, NodeRecord, NodeStatus},
+    overview::Overview,
     sessions::{SessionGrant, SessionRequest, SessionStatus},
-    stores::{StoreCredentials, StoreRecord},
+    stores::{StoreCredentials, StoreRecord, StoreSts},
     tokens::{AccessSpec, AccessStatus},
     volumes::{Member, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpec},
 };
@@ -192,6 +193,13 @@ master_calls! {
     RecoverPartition(PartitionId, String) { name: "recover_partition", is: Slow }
     /// Starts a partition's replica on this metanode anew from its disk.
     RestartReplica(PartitionId, String) { name: "restart_replica", is: Slow }
+    /// Mounts with what they wait for, and the last hour: what the masters' page shows besides [`MasterCall::Info`].
+    Overview { name: "overview" }
+    /// Says where mounts of a store get keys that open only their volume; None = they get the store's own. Invalid: no
+    /// such keys can be had there.
+    SetStoreSts(String, Option<StoreSts>) { name: "set_store_sts", is: Slow }
+    /// For how many seconds a volume keeps what is removed; 0 = it gives up what it has kept.
+    SetTrash(String, u64) { name: "set_trash", is: Slow }
 }
 
 /// Answer of cluster info.
@@ -226,7 +234,7 @@ pub enum MasterReply {
     Registered(ClusterId),
     /// Info.
     Info(ClusterInfo),
-    /// AddStore, ProbeStore.
+    /// AddStore, ProbeStore, SetStoreSts.
     Store(StoreRecord),
     /// ListStores: all of them, and the one for new volumes that name none (0 = there is none).
     Stores(Vec<StoreRecord>, StoreId),
@@ -262,6 +270,8 @@ pub enum MasterReply {
     Token(Bytes),
     /// ListTokens.
     Tokens(Vec<AccessStatus>),
+    /// Overview.
+    Overview(Overview),
 }
 
 /// A refused master call: errno-shaped code and a sentence that says what to do.

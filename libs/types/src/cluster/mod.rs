@@ -4,10 +4,12 @@
 mod calls;
 mod members;
 mod nodes;
+mod overview;
 mod rights;
 mod sessions;
 mod stores;
 mod tokens;
+mod verdict;
 mod volumes;
 
 pub use crate::{
@@ -18,8 +20,10 @@ pub use crate::{
 pub use calls::*;
 pub use members::*;
 pub use nodes::*;
+pub use overview::*;
 pub use rights::*;
 pub use sessions::*;
 pub use stores::*;
 pub use tokens::*;
+pub use verdict::*;
 pub use volumes::*;

@@ -34,7 +34,8 @@ impl MasterCall {
             | MasterCall::GetMap(_)
             | MasterCall::OwnFaults
             | MasterCall::ListPartitions(_)
-            | MasterCall::ListMasters => PEOPLE,
+            | MasterCall::ListMasters
+            | MasterCall::Overview => PEOPLE,
             MasterCall::ListVolumes | MasterCall::ListSessions(_) | MasterCall::ListPublications(_) => PEOPLE_AND_NODES,
             // Keeps servers running, and loses no data.
             MasterCall::ProbeStore(_)
@@ -51,8 +52,10 @@ impl MasterCall {
             MasterCall::AddStore(_)
             | MasterCall::RemoveStore(..)
             | MasterCall::SetDefaultStore(_)
+            | MasterCall::SetStoreSts(..)
             | MasterCall::CreateVolume(_)
             | MasterCall::DeleteVolume(..)
+            | MasterCall::SetTrash(..)
             | MasterCall::RecoverPartition(..)
             | MasterCall::ChangeMasters(..)
             | MasterCall::CreateToken(_)

@@ -1,6 +1,9 @@
 //! Object stores.
 
-use crate::StoreId;
+use crate::{StoreId, VolumeId};
+
+/// Check of a store whose mounts get keys that open only the objects of their volume. Other stores do not have it.
+pub const VOLUME_KEYS_CHECK: &str = "volume-keys";
 
 /// Kind of an object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,10 +42,59 @@ pub struct StoreRecord {
     pub probe: Vec<ProbeCheck>,
 }
 
+/// How the last part of a volume's own prefix begins.
+const OWN_PART: &str = "fusefs-volume-";
+
+/// Last part of the prefix of a volume that has one of its own.
+fn own_part(volume: VolumeId) -> String {
+    format!("{OWN_PART}{volume}")
+}
+
+impl StoreRecord {
+    /// The store as a volume with a prefix of its own has it: what is in this part belongs to this volume alone.
+    pub fn part_of(&self, volume: VolumeId) -> StoreRecord {
+        let part = own_part(volume);
+        let prefix = if self.prefix.is_empty() { part } else { format!("{}/{part}", self.prefix) };
+        StoreRecord { prefix, ..self.clone() }
+    }
+
+    /// Whether this record is that of [`StoreRecord::part_of`].
+    pub fn is_part_of(&self, volume: VolumeId) -> bool {
+        self.prefix.rsplit('/').next() == Some(own_part(volume).as_str())
+    }
+
+    /// Whether its prefix is in a place that belongs to volumes: a new store must not have such a one.
+    pub fn is_in_volumes(&self) -> bool {
+        self.prefix.split('/').any(|part| part.starts_with(OWN_PART))
+    }
+
+    /// The whole store, of which a volume has this record: there is the marker of the cluster.
+    pub fn whole(&self, volume: VolumeId) -> StoreRecord {
+        let above = self.prefix.rsplit_once('/').map_or("", |(above, _)| above);
+        let prefix = if self.is_part_of(volume) { above } else { &self.prefix };
+        StoreRecord { prefix: prefix.to_owned(), ..self.clone() }
+    }
+
+    /// Whether mounts get keys that open only the objects of their volume, as far as the last probe says.
+    pub fn has_volume_keys(&self) -> bool {
+        self.probe.iter().any(|c| c.name == VOLUME_KEYS_CHECK)
+    }
+}
+
+/// Where masters get keys for mounts that open only the objects of their volume: the AssumeRole of a security token
+/// service (STS). The default is that of the store itself, without a role, as MinIO has it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct StoreSts {
+    /// URL; empty = the store's own, or that of AWS for the store's region.
+    pub endpoint: String,
+    /// ARN of the role whose keys these are; empty = those of the user whose keys the masters have.
+    pub role: String,
+}
+
 /// One check of a store probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeCheck {
-    /// write | read | range | delete | conditional-create | marker
+    /// write | read | range | delete | conditional-create | marker | volume-keys
     pub name: String,
     /// Passed.
     pub ok: bool,
@@ -70,5 +122,34 @@ pub struct StoreCredentials {
 impl std::fmt::Debug for StoreCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "StoreCredentials({}, secret hidden)", self.access_key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_of_a_store_leads_back_to_the_whole() {
+        for prefix in ["", "a", "a/b"] {
+            let store = StoreRecord {
+                id: StoreId(1),
+                name: "st".into(),
+                kind: StoreKind::S3,
+                endpoint: String::new(),
+                region: String::new(),
+                bucket: "b".into(),
+                prefix: prefix.into(),
+                path_style: true,
+                credential: String::new(),
+                probe: vec![],
+            };
+            let part = store.part_of(VolumeId(12));
+            assert!(part.prefix.ends_with("fusefs-volume-12") && part.prefix.starts_with(prefix), "{part:?}");
+            assert!(part.is_part_of(VolumeId(12)) && !part.is_part_of(VolumeId(2)) && !store.is_part_of(VolumeId(12)));
+            assert!(part.is_in_volumes() && !store.is_in_volumes());
+            assert_eq!(part.whole(VolumeId(12)), store);
+            assert_eq!(store.whole(VolumeId(12)), store, "an earlier volume has no part of its own");
+        }
     }
 }

@@ -9,6 +9,9 @@ use crate::{
 /// Masters of every version keep labels.
 pub const REPLICAS_LABEL: &str = "fusefs.io/replicas";
 
+/// Label that masters add to the record of a volume whose objects have a prefix of their own in the store.
+pub const PREFIX_LABEL: &str = "fusefs.io/prefix";
+
 /// One replica of a partition and where it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
@@ -89,8 +92,12 @@ pub struct VolumeRecord {
 impl VolumeRecord {
     /// Its space.
     pub fn space(&self) -> VolumeSpace {
-        let (used, used_inodes) = (self.usage.space(), self.usage.inodes);
+        let (used, used_inodes) = (self.usage.space(), self.usage.live_inodes());
         VolumeSpace { capacity: self.capacity, inodes: self.inodes, used, used_inodes }
+    }
+    /// Whether its objects have a prefix of their own in the store.
+    pub fn has_own_prefix(&self) -> bool {
+        self.labels.iter().any(|(key, _)| key == PREFIX_LABEL)
     }
     /// The root as the volume was made; chmod and chown do not change it.
     pub fn root(&self) -> RootDir {

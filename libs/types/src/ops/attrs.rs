@@ -1,6 +1,6 @@
 //! Operations on attributes and extended attributes.
 
-use crate::{Ino, Mode, Time};
+use crate::{Hlc, Ino, Mode, Time};
 use bytes::Bytes;
 
 /// How a timestamp is set.
@@ -36,6 +36,30 @@ pub struct SetAttr {
     pub ctime: Option<Time>,
     /// Clear set-uid/set-gid.
     pub kill_priv: bool,
+    /// Flags of chattr(1), see [`crate::attr::inode_flags::change`]. From feature level 5 on.
+    pub flags: Option<u32>,
+}
+
+/// When a client has read an inode last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadTime {
+    /// File, directory or link.
+    pub ino: Ino,
+    /// Its version then. What has been changed since keeps the access time that it got with the change or before.
+    pub change: Hlc,
+    /// Access time, clamped to the leader's now.
+    pub atime: Time,
+}
+
+/// Access times that reading has changed, of inodes of one partition. Neither ctime nor version follow, so nothing that
+/// clients have cached becomes void. Access times only grow by this. An inode that is gone, has been changed since, or
+/// belongs to another partition is passed over.
+///
+/// Errors: Invalid for more than [`crate::limits::ATIMES_MAX`]. Reply: `Committed` without attributes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SetAtimes {
+    /// One for each inode.
+    pub times: Vec<ReadTime>,
 }
 
 /// XATTR_CREATE / XATTR_REPLACE.
@@ -61,9 +85,11 @@ pub struct SetXattr {
     pub value: Bytes,
     /// Flags.
     pub mode: XattrMode,
+    /// Clear set-gid: an access control list comes from a user who is not in the inode's group.
+    pub kill_set_gid: bool,
 }
 
-/// removexattr(2). NoData when absent.
+/// removexattr(2). NoData when absent, unless it is an access control list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoveXattr {
     /// Inode.

@@ -1,7 +1,10 @@
 //! Operations on file data.
 
-use crate::{Extent, Ino, Time};
+use crate::{Extent, Ino, Mode, Time};
 use bytes::Bytes;
+
+/// Feature level of a partition from which on its commits may set attributes.
+pub const SET_ON_COMMIT_LEVEL: u32 = 6;
 
 /// Bytes or references that a commit adds to a file. They are in the client's journal, too, whose format is in
 /// `libs/data-path/src/journal/format.rs`.
@@ -25,6 +28,54 @@ pub enum Piece {
     },
 }
 
+/// A value that an application has set, and the one that its client knew the partition to have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Replaced<T> {
+    /// The old one.
+    pub from: T,
+    /// The new one.
+    pub to: T,
+}
+
+impl<T: PartialEq> Replaced<T> {
+    /// What the value is when the partition hears of this. `newer`: the inode has changed since. If another client has
+    /// set the value meanwhile, its value stays.
+    pub fn over(self, present: T, newer: bool) -> T {
+        if newer && present != self.from { present } else { self.to }
+    }
+}
+
+/// Attributes that an application has set behind uncommitted bytes. They take effect with the commit of these bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SetOnCommit {
+    /// When, by the clock that stamps writes. It is the new ctime, unless that is later already.
+    pub told: Time,
+    /// Permission bits.
+    pub mode: Option<Replaced<Mode>>,
+    /// Owner.
+    pub uid: Option<Replaced<u32>>,
+    /// Group.
+    pub gid: Option<Replaced<u32>>,
+    /// New access time, never clamped.
+    pub atime: Option<Time>,
+    /// New modification time, never clamped.
+    pub mtime: Option<Time>,
+}
+
+impl SetOnCommit {
+    /// Both, where the others were set later.
+    pub fn then(self, later: SetOnCommit) -> SetOnCommit {
+        SetOnCommit {
+            told: self.told.max(later.told),
+            mode: later.mode.or(self.mode),
+            uid: later.uid.or(self.uid),
+            gid: later.gid.or(self.gid),
+            atime: later.atime.or(self.atime),
+            mtime: later.mtime.or(self.mtime),
+        }
+    }
+}
+
 /// Pieces of one file in journal order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitFile {
@@ -41,6 +92,8 @@ pub struct CommitFile {
     pub grow_to: u64,
     /// Clear set-uid/set-gid (a write by a non-owner without privilege).
     pub kill_priv: bool,
+    /// What was set behind these bytes. From feature level [`SET_ON_COMMIT_LEVEL`] on.
+    pub set: Option<SetOnCommit>,
 }
 
 /// Data of one or several files of one partition becomes visible. Reply: attributes in the same order.
@@ -58,5 +111,39 @@ pub struct Append {
     /// Pieces with offsets relative to the old end of file.
     pub pieces: Vec<Piece>,
     /// Bytes appended.
+    pub len: u64,
+    /// The application was answered when the bytes were in the client's journal. So they are as those of a commit: not
+    /// refused for want of room or because the file is immutable by now, and the next fields count, from feature level
+    /// 5 on.
+    pub answered: bool,
+    /// As in [`CommitFile`].
+    pub mtime: Option<Time>,
+    /// Nothing is appended if the file was truncated to nothing after this `trunc_seq`: that came after the bytes.
+    pub trunc_seq: u64,
+    /// As in [`CommitFile`].
+    pub kill_priv: bool,
+}
+
+impl Append {
+    /// An append whose application waits for the partition.
+    pub fn new(ino: Ino, pieces: Vec<Piece>, len: u64) -> Append {
+        Append { ino, pieces, len, answered: false, mtime: None, trunc_seq: 0, kill_priv: false }
+    }
+}
+
+/// copy_file_range inside one partition: the file gets references to bytes that another file has, holes included, and
+/// no byte moves. Reply: how many bytes were copied; fewer than asked at the end of the source, and when that has more
+/// than [`crate::limits::COMMIT_ITEMS_MAX`] extents there. CrossDevice: the source is in another partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CopyRange {
+    /// File that is written.
+    pub ino: Ino,
+    /// First byte written.
+    pub offset: u64,
+    /// File that is read. It may be the same; then the ranges must not overlap.
+    pub from: Ino,
+    /// First byte read.
+    pub skip: u64,
+    /// Most bytes.
     pub len: u64,
 }

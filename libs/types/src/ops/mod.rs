@@ -12,7 +12,7 @@ mod replies;
 
 pub use crate::{
     envelope::*,
-    lock::{HeldLock, LockOp, LockOwner, LockSpace, SetLock},
+    lock::{HeldLock, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, SetLock, WaitingCall},
     space::PartitionUsage,
 };
 pub use attrs::*;
@@ -20,7 +20,7 @@ pub use data::*;
 pub use names::*;
 pub use replies::*;
 
-use crate::{Hlc, Ino, Name, RangeKey};
+use crate::{Hlc, Ino, Name, RangeKey, quota::FileOwner};
 use bytes::Bytes;
 
 /// The table of all operations, handed to the macro `$make`. The enums `Write` and `Read` are made of it here, the
@@ -59,6 +59,14 @@ macro_rules! operations {
                 9 SetLock { name: "setlock", key: |x| x.ino }
                 /// open with O_TMPFILE
                 10 Tmpfile { name: "tmpfile", key: |x| x.parent, creates_file: |_| true }
+                /// copy_file_range
+                16 CopyRange { name: "copyrange", key: |x| x.ino }
+                /// give a removed name back, or up
+                23 Recall { name: "recall", key: |x| x.to.as_ref().map_or(x.id.ino, |(dir, _)| *dir) }
+                /// access times that reading has changed
+                35 SetAtimes { name: "setatimes", key: |x| x.times.first().map_or(Ino(0), |t| t.ino) }
+                /// have the names in a directory for oneself
+                50 Delegate { name: "delegate", key: |x| x.dir }
             }
             Read {
                 /// Name in a directory. NotFound is a cacheable negative answer; it still carries the directory's
@@ -142,7 +150,8 @@ macro_rules! operations {
                     /// Inline ones come with their bytes.
                     data: bool,
                 } }
-                /// F_GETLK: a lock that `owner` of this session would have to wait for.
+                /// F_GETLK: a lock that `owner` of this session would have to wait for. A waiting call also hears of
+                /// calls that come before it. Deadlock: it waits for itself.
                 GetLock { name: "getlock", key: ino, fields: {
                     /// Inode.
                     ino: Ino,
@@ -154,17 +163,43 @@ macro_rules! operations {
                     end: u64,
                     /// Exclusive.
                     write: bool,
-                    /// The caller waits: the leader tells its session when a lock on the inode goes (as in
-                    /// [`SetLock::wait`]).
-                    wait: bool,
+                    /// Whether a call waits for the lock.
+                    ask: LockAsk,
                 } }
                 /// All locks on an inode, of all sessions.
                 ListLocks { name: "listlocks", key: ino, fields: {
                     /// Inode.
                     ino: Ino,
                 } }
+                /// Calls of these owners that wait for locks, and for whom. Only a leader knows them.
+                LockWaits { name: "lockwaits", fields: {
+                    /// Owners, at most LOCK_WAITS_MAX.
+                    owners: Vec<LockHolder>,
+                } }
+                /// Removed names that the trash keeps, from this one on in the order of their inodes. With `limit` 1
+                /// only the partition of this inode is asked, otherwise all.
+                ListTrash { name: "listtrash", key: ino, fields: {
+                    /// Inode of the first one.
+                    ino: Ino,
+                    /// Stamp of its removal.
+                    removed: Hlc,
+                    /// Only names of this user's inodes; 0 = all.
+                    uid: u32,
+                    /// Most names wanted, at most TRASH_NAMES_MAX.
+                    limit: u32,
+                } }
                 /// Usage of this partition.
                 StatFs { name: "statfs" }
+                /// Limits and use of directory trees, as far as this partition knows them.
+                Quotas { name: "quotas", fields: {
+                    /// Number of the tree; 0 = all.
+                    project: u32,
+                } }
+                /// The same of users and groups.
+                Owners { name: "owners", fields: {
+                    /// Who, at most QUOTAS_MAX. Empty = all with a limit, for the partition of the volume's root.
+                    owners: Vec<FileOwner>,
+                } }
             }
         }
     };

@@ -1,6 +1,6 @@
 //! Operations on names: create, link, unlink, rename.
 
-use crate::{FileKind, Ino, Mode, Name};
+use crate::{FileKind, Ino, Mode, Name, trash::RemovedId};
 use bytes::Bytes;
 
 /// What a new inode is.
@@ -28,8 +28,10 @@ pub struct Create {
     pub name: Name,
     /// What to make.
     pub node: NewNode,
-    /// Permission bits with the umask already applied by the kernel.
+    /// Permission bits with the umask already applied.
     pub mode: Mode,
+    /// Those that the umask took away. They count in a directory with a default access control list.
+    pub masked: Mode,
     /// Owner.
     pub uid: u32,
     /// Group unless the parent is set-gid.
@@ -46,6 +48,8 @@ pub struct Tmpfile {
     pub parent: Ino,
     /// Bits after umask.
     pub mode: Mode,
+    /// As [`Create::masked`].
+    pub masked: Mode,
     /// Owner.
     pub uid: u32,
     /// Group.
@@ -117,4 +121,37 @@ pub struct Rename {
     pub new_name: Name,
     /// Flags.
     pub mode: RenameMode,
+}
+
+/// What becomes of a removed name that the trash keeps. 1 RPC, 1 commit; a transaction when another partition has the
+/// inode. Answered like a link, or with the attributes of what is given up. Errors: NotFound (the trash does not have
+/// it any more), NotPermitted (another user's, or its flags forbid it), Exists, NotDirectory, NoSpace, TooManyLinks,
+/// CrossDevice (it has names in another tree with a quota), NotSupported (a metanode of an earlier version has a
+/// replica).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recall {
+    /// The removed name.
+    pub id: RemovedId,
+    /// User who asks: the owner of the inode, or 0.
+    pub uid: u32,
+    /// Directory and name that the inode gets. None: the name is given up, as if its time were over.
+    pub to: Option<(Ino, Name)>,
+}
+
+/// Feature level of a partition from which on it can give delegations.
+pub const DELEGATION_LEVEL: u32 = 7;
+
+/// The session wants to change the names in a directory alone, and to answer that by itself
+/// (`docs/design/0055-delegations.md`). Reply: [`Delegated`](super::Delegated). From feature level [`DELEGATION_LEVEL`]
+/// on. Errors: NotFound, NotDirectory, Conflict (another session has the directory), NotSupported and NoSpace (the
+/// client goes on without a delegation), DelegationLost (so it does until it has sent all that it has answered: the
+/// delegation that it knows has ended, or the answer is a late one). The client reads the names behind the grant,
+/// unless the version of the directory says that there never was any.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Delegate {
+    /// Directory.
+    pub dir: Ino,
+    /// Delegation that the client process has in this partition: the directory joins it. 0 = none: a new one begins,
+    /// and an earlier one of the session ends.
+    pub known: u64,
 }

@@ -1,7 +1,16 @@
 //! What a partition answers.
 
-use crate::{Attr, Extent, FileKind, Ino, Name, lock::HeldLock, space::PartitionUsage};
+use crate::{
+    Attr, Extent, FileKind, Ino, Name,
+    lock::{HeldLock, WaitingCall},
+    quota::{OwnerQuota, TreeQuota},
+    space::PartitionUsage,
+    trash::{RemovedId, RemovedName},
+};
 use bytes::Bytes;
+
+/// Link count of a file in [`WriteReply::Unlinked`] if a client has answered that knows the file by its name only.
+pub const NLINK_UNKNOWN: u32 = u32::MAX;
 
 /// Stored and sent answer of a mutation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +36,7 @@ pub enum WriteReply {
     Unlinked {
         /// Inode that lost the name.
         ino: Ino,
-        /// Its link count afterwards.
+        /// Its link count afterwards, or [`NLINK_UNKNOWN`].
         nlink: u32,
         /// Directory afterwards.
         parent: Attr,
@@ -59,10 +68,53 @@ pub enum WriteReply {
         /// Inode afterwards.
         attr: Attr,
     },
+    /// copyrange
+    Copied {
+        /// Bytes copied; 0 at the end of the source.
+        len: u64,
+        /// Inode afterwards.
+        attr: Attr,
+    },
     /// setlock: granted or removed. The attributes carry `change`: what a client cached of another version is void.
     Locked(Attr),
     /// setlock: not granted, this lock is in the way.
     LockBlocked(HeldLock),
+    /// delegate
+    Delegated(Delegated),
+}
+
+impl WriteReply {
+    /// All attributes in it.
+    pub fn attrs_mut(&mut self) -> Vec<&mut Attr> {
+        match self {
+            WriteReply::Created { attr, parent, .. } | WriteReply::Linked { attr, parent } => vec![attr, parent],
+            WriteReply::Unlinked { parent, .. } => vec![parent],
+            WriteReply::Attr(attr)
+            | WriteReply::Locked(attr)
+            | WriteReply::Appended { attr, .. }
+            | WriteReply::Copied { attr, .. }
+            | WriteReply::Delegated(Delegated { attr, .. }) => vec![attr],
+            WriteReply::Committed(all) => all.iter_mut().collect(),
+            WriteReply::Renamed { .. } | WriteReply::WhitedOut { .. } | WriteReply::LockBlocked(_) => Vec::new(),
+        }
+    }
+}
+
+/// A directory that the session has for itself from now on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delegated {
+    /// The directory.
+    pub attr: Attr,
+    /// Its depth below the root, as far as it is counted.
+    pub depth: u8,
+    /// Number of the delegation, never 0.
+    pub delegation: u64,
+    /// Highest place of an answered operation that the partition has applied.
+    pub mark: u64,
+    /// Feature level at which the client answers, as long as the delegation lives.
+    pub level: u32,
+    /// Inode numbers that only this delegation gives to new inodes, `[next, end)`.
+    pub numbers: Vec<(u64, u64)>,
 }
 
 /// One directory entry.
@@ -131,10 +183,28 @@ pub enum ReadReply {
         /// Complete up to here.
         end: u64,
     },
-    /// getlock: None = nothing is in the way.
-    Lock(Option<HeldLock>),
+    /// getlock
+    Lock {
+        /// None = nothing is in the way.
+        held: Option<HeldLock>,
+        /// For the next question of the same call ([`LockAsk::Waits`](crate::lock::LockAsk::Waits)), else 0.
+        ticket: u64,
+    },
     /// listlocks, by owner and offset
     Locks(Vec<HeldLock>),
+    /// lockwaits
+    LockWaits(Vec<WaitingCall>),
+    /// listtrash
+    Trash {
+        /// Removed names, by inode and time.
+        names: Vec<RemovedName>,
+        /// Where to go on; None = there are no more.
+        next: Option<RemovedId>,
+    },
     /// statfs
     StatFs(PartitionUsage),
+    /// quotas, by number. One that was asked for is always there.
+    Quotas(Vec<TreeQuota>),
+    /// owners
+    Owners(Vec<OwnerQuota>),
 }

@@ -5,17 +5,18 @@ use fusefs_types::{
     ClusterId, NodeId, ReplicaId, StoreId, VolumeId,
     auth::{AccessClaim, AccessRole},
     cluster::{
-        AccessMode, AccessSpec, AccessStatus, ClusterInfo, Duty, Fault, Heartbeat, LeaseGrant, MasterCall,
-        MasterMember, MasterReply, MoveStatus, NodeFault, NodeRecord, NodeStatus, PartitionInfo, PartitionStatus,
-        Publication, PublishSpec, ReplicaReport, ReplicaStatus, SessionGrant, SessionRequest, SessionStatus,
-        StoreCredentials, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpace, VolumeSpec, VolumeState,
+        AccessMode, AccessSpec, AccessStatus, ClusterInfo, Duty, Fault, Heartbeat, HistoryPoint, LeaseGrant,
+        MasterCall, MasterMember, MasterReply, MountStatus, MoveStatus, NodeFault, NodeRecord, NodeStatus, Overview,
+        PartitionInfo, PartitionStatus, Publication, PublishSpec, ReplicaReport, ReplicaStatus, SessionGrant,
+        SessionRequest, SessionStatus, StoreCredentials, StoreSts, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpace,
+        VolumeSpec, VolumeState,
     },
     ids::MountId,
 };
 
 impl Make {
     pub const MASTER_CALLS: usize = MasterCall::NAMES.len();
-    pub const MASTER_REPLIES: usize = 22;
+    pub const MASTER_REPLIES: usize = 23;
 
     fn volume(&mut self) -> VolumeId {
         VolumeId(self.u64())
@@ -161,7 +162,10 @@ impl Make {
             40 => MasterCall::RevokeToken(self.u64()),
             41 => MasterCall::ProveNode(self.text()),
             42 => MasterCall::RecoverPartition(self.partition(), self.text()),
-            _ => MasterCall::RestartReplica(self.partition(), self.text()),
+            43 => MasterCall::RestartReplica(self.partition(), self.text()),
+            44 => MasterCall::Overview,
+            45 => MasterCall::SetStoreSts(self.text(), self.maybe(|m| StoreSts { endpoint: m.text(), role: m.text() })),
+            _ => MasterCall::SetTrash(self.text(), self.u64()),
         }
     }
 
@@ -307,6 +311,20 @@ impl Make {
             moves: self.some(2, Make::move_status),
         }
     }
+    pub fn overview(&mut self) -> Overview {
+        Overview {
+            mounts: self.some(2, |m| MountStatus { session: m.session_status(), faults: m.some(2, Make::fault) }),
+            mounts_all: self.u64(),
+            history: self.some(2, |m| HistoryPoint {
+                ago_ms: m.u64(),
+                operations: m.u64(),
+                used: m.u64(),
+                stored: m.u64(),
+            }),
+            before_ms: self.u64(),
+            before: self.some(2, |m| (m.volume(), m.u64())),
+        }
+    }
     pub fn master_reply(&mut self, variant: usize) -> MasterReply {
         match variant {
             0 => MasterReply::Ok,
@@ -338,7 +356,8 @@ impl Make {
                 behind: m.u64(),
             })),
             20 => MasterReply::Token(self.bytes(0, 100)),
-            _ => MasterReply::Tokens(self.some(2, Make::access_status)),
+            21 => MasterReply::Tokens(self.some(2, Make::access_status)),
+            _ => MasterReply::Overview(self.overview()),
         }
     }
 }

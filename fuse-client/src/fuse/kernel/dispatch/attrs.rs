@@ -10,13 +10,10 @@ use crate::fuse::kernel::server::KernelServer;
 use crate::vfs::Change;
 use bytes::Bytes;
 use fusefs_types::{
-    FsError, FsResult, Ino, Time,
+    FsResult, Ino, Time,
     ops::{SetTime, XattrMode},
 };
 use std::sync::Arc;
-
-/// Access control lists.
-const ACL_PREFIX: &[u8] = b"system.posix_acl_";
 
 pub(super) fn getattr(server: &Arc<KernelServer>, job: Job, ino: Ino, statx: bool) {
     let (root, (vfs, rq)) = (server.root, parts(server, &job));
@@ -49,9 +46,9 @@ fn change(args: &SetattrIn) -> Change {
     }
 }
 
-pub(super) fn statfs(server: &Arc<KernelServer>, job: Job) {
+pub(super) fn statfs(server: &Arc<KernelServer>, job: Job, ino: Ino) {
     let (vfs, rq) = parts(server, &job);
-    let work = async move { vfs.statfs(&rq).await };
+    let work = async move { vfs.statfs(&rq, ino).await };
     server.run(job, Class::Query, work, |reply, r| reply.result(r.map(|s| statfs_out(&s))));
 }
 
@@ -75,15 +72,7 @@ pub(super) fn setxattr(server: &Arc<KernelServer>, job: Job, ino: Ino, name: &[u
 
 pub(super) fn getxattr(server: &Arc<KernelServer>, job: Job, ino: Ino, name: &[u8], size: u32) {
     let ((vfs, rq), name) = (parts(server, &job), bytes(name));
-    // A kernel that asks for access control lists before it checks permissions takes "not supported" as the outcome of
-    // the check.
-    let none_is_no_data = server.negotiated.posix_acl && name.starts_with(ACL_PREFIX);
-    let work = async move {
-        match vfs.getxattr(&rq, ino, name).await {
-            Err(FsError::NotSupported) if none_is_no_data => Err(FsError::NoData),
-            other => other,
-        }
-    };
+    let work = async move { vfs.getxattr(&rq, ino, name).await };
     server.run(job, Class::Query, work, move |reply, r| xattr(reply, size, r));
 }
 

@@ -6,6 +6,7 @@
 mod attrs;
 mod dirs;
 mod files;
+mod flags;
 mod names;
 
 use super::decode::{Message, Op};
@@ -59,12 +60,13 @@ pub(super) fn dispatch(server: &Arc<KernelServer>, job: Job, message: &Message<'
         Op::Readdirplus(args) => dirs::readdir(server, job, ino, args, true),
         Op::Releasedir { fh } => dirs::releasedir(server, job, ino, fh),
         Op::Fsyncdir => dirs::fsyncdir(server, job, ino),
-        Op::Statfs => attrs::statfs(server, job),
+        Op::Statfs => attrs::statfs(server, job, ino),
         Op::Syncfs => attrs::syncfs(server, job),
-        Op::Setxattr { name, value, flags } => attrs::setxattr(server, job, ino, name, value, flags),
+        Op::Setxattr { name, value, flags, .. } => attrs::setxattr(server, job, ino, name, value, flags),
         Op::Getxattr { name, size } => attrs::getxattr(server, job, ino, name, size),
         Op::Listxattr { size } => attrs::listxattr(server, job, ino, size),
         Op::Removexattr { name } => attrs::removexattr(server, job, ino, name),
+        Op::Ioctl(args) => flags::ioctl(server, job, ino, &args),
         _ => local(server, job, message),
     }
 }
@@ -77,7 +79,6 @@ fn local(server: &KernelServer, job: Job, message: &Message<'_>) {
         // checked already.
         Op::Access | Op::Destroy => job.reply.empty(Ok(())),
         Op::Poll { events } => job.reply.out(word_out(events & READY)),
-        Op::Ioctl => job.reply.error(libc::ENOTTY),
         Op::Unknown(opcode) => {
             tracing::warn!(opcode, "an opcode of a newer kernel");
             job.reply.error(libc::EOPNOTSUPP)

@@ -5,7 +5,7 @@
 //! after every commit the file in the cluster is a state of its history, never an older one than before.
 
 use super::{Disk, Life, Torn};
-use crate::rig::body;
+use crate::rig::{append, body};
 use fusefs_data_path::{
     DataSettings, FileMetadata, WriteContext,
     journal::ReplayStats,
@@ -15,7 +15,7 @@ use fusefs_data_path::{
 use fusefs_types::{
     FsError, Ino, Time,
     ids::OpId,
-    ops::{CommitFile, Piece},
+    ops::{CommitFile, Piece, SetOnCommit},
 };
 use proptest::prelude::*;
 use std::{
@@ -35,6 +35,7 @@ enum Op {
     Truncate { ino: usize, size: u64 },
     Punch { ino: usize, at: u64, len: u64 },
     Utimens { ino: usize },
+    UtimensBehind { ino: usize },
     Fsync { ino: usize },
     Advance { ms: u64 },
     Faults { store: u32, metadata: u32 },
@@ -45,10 +46,11 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         10 => (ino(), 0u64..60_000, 1usize..9_000).prop_map(|(ino, at, len)| Op::Write { ino, at, len }),
         3 => (ino(), 0u64..200_000, 17_000usize..220_000).prop_map(|(ino, at, len)| Op::Write { ino, at, len }),
-        2 => (ino(), 1usize..30_000).prop_map(|(ino, len)| Op::Append { ino, len }),
+        5 => (ino(), 1usize..30_000).prop_map(|(ino, len)| Op::Append { ino, len }),
         3 => (ino(), 0u64..60_000).prop_map(|(ino, size)| Op::Truncate { ino, size: size / 20_000 * 10_000 }),
         2 => (ino(), 0u64..60_000, 1u64..50_000).prop_map(|(ino, at, len)| Op::Punch { ino, at, len }),
         2 => ino().prop_map(|ino| Op::Utimens { ino }),
+        4 => ino().prop_map(|ino| Op::UtimensBehind { ino }),
         2 => ino().prop_map(|ino| Op::Fsync { ino }),
         3 => (1u64..6_000).prop_map(|ms| Op::Advance { ms }),
         1 => (0u32..250, 0u32..250).prop_map(|(store, metadata)| Op::Faults { store, metadata }),
@@ -93,6 +95,8 @@ pub struct Totals {
     copied: u64,
     stored: u64,
     foreign: u64,
+    /// Times that were set behind uncommitted bytes.
+    behind: u64,
 }
 
 impl Totals {
@@ -108,6 +112,7 @@ impl Totals {
         self.copied += t.copied;
         self.stored += t.stored;
         self.foreign += t.foreign;
+        self.behind += t.behind;
     }
 }
 
@@ -199,7 +204,7 @@ impl World {
             Op::Write { ino, .. } | Op::Append { ino, .. } | Op::Truncate { ino, .. } | Op::Punch { ino, .. } => {
                 self.mtime[*ino] = None;
             }
-            Op::Utimens { ino } => self.mtime[*ino] = Some(Time(1_000 + self.n as i64)),
+            Op::Utimens { ino } | Op::UtimensBehind { ino } => self.mtime[*ino] = Some(Time(1_000 + self.n as i64)),
             _ => {}
         }
         data
@@ -227,9 +232,14 @@ impl World {
             Op::Write { ino, at, .. } => {
                 path.write(INOS[*ino], *at, data, self.cx(*ino, resent)).await.map(drop).expect("write")
             }
-            Op::Append { ino, .. } => {
-                let op = OpId { number: self.n * 2, ..OpId::default() };
-                path.append(INOS[*ino], data, op).await.map(drop).expect("append");
+            Op::Append { ino, len } => {
+                let (file, op) = (INOS[*ino], OpId { number: self.n * 2, ..OpId::default() });
+                let at = metadata.attr(file).expect("attr").size.max(path.dirty_attr(file).map_or(0, |d| d.size));
+                let cx = self.cx(*ino, resent);
+                match len % 4 {
+                    0 => path.append(file, data, op).await.map(drop).expect("append"),
+                    _ => append(&path, file, at, data.to_vec(), cx, op).await.map(drop).expect("append"),
+                }
             }
             Op::Truncate { ino, size } => {
                 let barrier = path.truncate_barrier(INOS[*ino], *size).await.expect("barrier");
@@ -242,7 +252,9 @@ impl World {
                 let hole = Piece::Hole { offset: *at, len: *len };
                 path.commit_pieces(INOS[*ino], vec![hole], 0, self.cx(*ino, resent)).await.map(drop).expect("punch");
             }
-            Op::Utimens { ino } => {
+            Op::UtimensBehind { ino } if self.set_behind(INOS[*ino], self.mtime[*ino], resent) => {}
+            Op::Utimens { ino } | Op::UtimensBehind { ino } => {
+                path.commit_attributes(INOS[*ino]).await.expect("commit");
                 path.set_explicit_mtime(INOS[*ino]).await;
                 if !std::mem::replace(executed, true) {
                     metadata.set_mtime(INOS[*ino], self.mtime[*ino].expect("time")).expect("set mtime");
@@ -265,6 +277,15 @@ impl World {
                     ..MetadataFaults::default()
                 });
             }
+        }
+    }
+    /// Whether a time is set behind uncommitted bytes, by this client process or an earlier one.
+    fn set_behind(&self, ino: Ino, mtime: Option<Time>, resent: bool) -> bool {
+        let set = SetOnCommit { mtime, ..SetOnCommit::default() };
+        if resent {
+            self.life.path.has_answered(self.n * 2)
+        } else {
+            self.life.path.set_attributes(ino, set, self.n * 2)
         }
     }
     /// One operation, sent again to every next client process until one answers.
@@ -331,7 +352,8 @@ impl World {
             let dirty = self.life.path.dirty_attr(ino);
             assert_eq!(attr.size.max(dirty.map_or(0, |d| d.size)), self.model[i].len() as u64, "size after {op:?}");
             if let Some(want) = self.mtime[i] {
-                assert_eq!(dirty.and_then(|d| d.mtime).unwrap_or(attr.mtime), want, "mtime after {op:?}");
+                let shown = dirty.and_then(|d| d.set.and_then(|set| set.mtime).or(d.mtime)).unwrap_or(attr.mtime);
+                assert_eq!(shown, want, "mtime after {op:?}");
             }
         }
         assert_eq!(self.watched.lock().unwrap().broken, None, "after {op:?}: not a prefix of the history");
@@ -360,6 +382,7 @@ impl World {
         assert_eq!((r.writes, r.intents), (0, 0), "nothing is left to replay");
         self.totals.stored = self.life.metadata.count("stored");
         self.totals.foreign = self.life.metadata.count("foreign");
+        self.totals.behind = self.life.metadata.committed().iter().filter(|c| c.set.is_some()).count() as u64;
         self.totals
     }
 }
@@ -402,12 +425,16 @@ fn script(seed: u64) -> Vec<Op> {
         ops.push(Op::Write { ino, at: i * 700 % 9000, len: 500 });
         ops.push(match i % 6 {
             0 => Op::Truncate { ino, size: 0 },
-            1 => Op::Append { ino, len: 20_000 },
+            1 => Op::Append { ino, len: 20_000 + i as usize / 6 },
             2 => Op::Utimens { ino },
             3 => Op::Punch { ino, at: 1000, len: 3000 },
             4 => Op::Fsync { ino },
             _ => Op::Write { ino, at: 0, len: 240_000 },
         });
+        if i % 4 != 3 {
+            ops.push(Op::Write { ino, at: 100, len: 50 });
+            ops.push(Op::UtimensBehind { ino });
+        }
         ops.push(Op::Advance { ms: 500 + 700 * (i % 4) });
     }
     ops
@@ -439,7 +466,7 @@ fn the_interesting_things_happen() {
     }
     println!("{sum:?}");
     let replayed = [sum.replayed.writes, sum.replayed.intents, sum.replayed.torn];
-    let seen = [&replayed[..], &[sum.kills, sum.resent, sum.deduped, sum.full]].concat();
+    let seen = [&replayed[..], &[sum.kills, sum.resent, sum.deduped, sum.full, sum.behind]].concat();
     assert!(seen.iter().all(|n| *n > 10), "{sum:?}");
     assert!(sum.stored > 5 && sum.foreign > 5, "stored replies answered, foreign objects were refused: {sum:?}");
 }
@@ -460,8 +487,15 @@ async fn an_executed_commit_does_not_overwrite_what_came_after_it() {
         assert_eq!(life.metadata.content(INOS[0], &life.bodies), body(len, 1), "executed");
         let other = OtherClient::new(life.metadata.clone(), 1);
         let piece = Piece::Inline { offset: 0, bytes: body(400, 2).into() };
-        let file =
-            CommitFile { ino: INOS[0], trunc_seq: 0, pieces: vec![piece], mtime: None, grow_to: 0, kill_priv: false };
+        let file = CommitFile {
+            ino: INOS[0],
+            trunc_seq: 0,
+            pieces: vec![piece],
+            mtime: None,
+            grow_to: 0,
+            kill_priv: false,
+            set: None,
+        };
         other.commit(other.begin_commit(), file).await.expect("another client");
         life.restart().expect("restart");
         assert_eq!(life.path.replayed().intents, 1);

@@ -1,6 +1,10 @@
 //! The journal: kills at every write to its files, damage, a ring that is full, a disk that fails.
 
+mod answers;
+mod appends;
+mod attributes;
 mod bench;
+mod closes;
 mod damage;
 mod kill;
 mod reboot;
@@ -11,7 +15,7 @@ mod tools;
 use crate::rig::TestClock;
 use async_trait::async_trait;
 use fusefs_data_path::{
-    DataParts, DataPath, DataSettings, ExtentMap, FileMetadata, Replay,
+    AnswerRecords, DataParts, DataPath, DataSettings, ExtentMap, FileMetadata, Replay,
     journal::{Journal, JournalError, JournalSettings, RecoveryMode, Storage},
     object::{MemoryStore, ObjectStore},
     testing::ModelMetadata,
@@ -214,6 +218,12 @@ impl FileMetadata for Mortal {
         self.alive().await;
         done
     }
+    async fn commit_appended(&self, number: u64, file: CommitFile) -> FsResult<Attr> {
+        self.alive().await;
+        let done = self.metadata.commit_appended(number, file).await;
+        self.alive().await;
+        done
+    }
     async fn append(&self, op: OpId, append: Append) -> FsResult<(u64, Attr)> {
         self.alive().await;
         let done = self.metadata.append(op, append).await;
@@ -233,6 +243,7 @@ pub struct Life {
     pub store: Arc<dyn ObjectStore>,
     pub clock: Arc<TestClock>,
     pub path: Arc<DataPath>,
+    pub answers: AnswerRecords,
     pub settings: DataSettings,
     pub plant: bool,
 }
@@ -250,8 +261,8 @@ impl Life {
         disk: Arc<Disk>,
     ) -> Life {
         let clock = Arc::new(TestClock::default());
-        let path = start(&settings, &metadata, &store, &clock, &disk, false).expect("an empty journal");
-        Life { disk, metadata, bodies, store, clock, path, settings, plant: false }
+        let (path, answers) = start(&settings, &metadata, &store, &clock, &disk, false).expect("an empty journal");
+        Life { disk, metadata, bodies, store, clock, path, answers, settings, plant: false }
     }
     /// The next client process on the files that the last one left.
     pub fn restart(&mut self) -> Result<(), JournalError> {
@@ -259,7 +270,8 @@ impl Life {
     }
     pub fn restart_on(&mut self, image: Vec<Vec<u8>>) -> Result<(), JournalError> {
         self.disk = Disk::from(image);
-        self.path = start(&self.settings, &self.metadata, &self.store, &self.clock, &self.disk, self.plant)?;
+        (self.path, self.answers) =
+            start(&self.settings, &self.metadata, &self.store, &self.clock, &self.disk, self.plant)?;
         Ok(())
     }
     /// SIGKILL and restart.
@@ -280,6 +292,7 @@ impl Life {
         let mortal = Arc::new(Mortal { metadata: self.metadata.clone(), disk: self.disk.clone() });
         let journal = JournalSettings { mode, ..JournalSettings::new(journal) };
         let mut journal = Replay::read(journal, SESSION).expect("what can be read is taken");
+        self.answers = AnswerRecords::of(&mut journal);
         let left = if mode == RecoveryMode::SameBoot { Vec::new() } else { journal.screen(&*mortal).await };
         let parts = DataParts::new(self.store.clone(), mortal, self.clock.clone(), SESSION, incarnation);
         self.path = DataPath::open(DataParts { settings: self.settings.clone(), journal: Some(journal), ..parts });
@@ -294,13 +307,14 @@ fn start(
     clock: &Arc<TestClock>,
     disk: &Arc<Disk>,
     plant: bool,
-) -> Result<Arc<DataPath>, JournalError> {
+) -> Result<(Arc<DataPath>, AnswerRecords), JournalError> {
     let journal = disk.open()?;
     let incarnation: Incarnation = journal.begin_incarnation(BOOT)?;
     metadata.restart(incarnation);
     let mortal = Arc::new(Mortal { metadata: metadata.clone(), disk: disk.clone() });
     let journal = JournalSettings { ignore_trunc_seq: plant.into(), ..JournalSettings::new(journal) };
-    let journal = Some(Replay::read(journal, SESSION)?);
+    let mut journal = Replay::read(journal, SESSION)?;
+    let answers = AnswerRecords::of(&mut journal);
     let parts = DataParts::new(store.clone(), mortal, clock.clone(), SESSION, incarnation);
-    Ok(DataPath::open(DataParts { settings: settings.clone(), journal, ..parts }))
+    Ok((DataPath::open(DataParts { settings: settings.clone(), journal: Some(journal), ..parts }), answers))
 }

@@ -93,6 +93,25 @@ async fn a_file_that_somebody_changed_stays_in_the_journal() {
     assert_eq!(life.reboot(life.disk.image()).await, [F], "it can still be exported");
 }
 
+/// A commit and its answer take as many bytes as two of these writes: the fourth one would lie right behind them.
+#[tokio::test(start_paused = true)]
+async fn what_lay_behind_the_damage_does_not_come_back_later() {
+    let mut life = begin();
+    for i in 0..4u8 {
+        write(&life, F, u64::from(i) * 41, body(41, i)).await;
+    }
+    life.disk.kill();
+    let mut image = life.disk.image();
+    image[0][4096 + 128] ^= 1;
+    for _ in 0..2 {
+        assert_eq!(life.reboot(image).await, []);
+        life.path.sync_all().await.expect("sync");
+        assert_eq!(life.metadata.content(F, &life.bodies), body(41, 0));
+        life.disk.kill();
+        image = life.disk.image();
+    }
+}
+
 /// The first mount after the power loss came before the cluster: it began an incarnation and never opened the session.
 #[tokio::test(start_paused = true)]
 async fn a_second_try_after_a_reboot_is_as_careful_as_the_first() {

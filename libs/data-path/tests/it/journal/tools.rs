@@ -3,7 +3,7 @@
 use super::{BOOT, MOUNT};
 use crate::rig::{TestClock, body};
 use fusefs_data_path::{
-    DataParts, DataPath, Replay, WriteContext,
+    AnswerRecords, DataParts, DataPath, Replay, WriteContext,
     journal::{self, Journal, JournalError, JournalSettings},
     object::MemoryStore,
     testing::ModelMetadata,
@@ -25,7 +25,7 @@ fn open(dir: &Path) -> Vec<File> {
     (0..4).map(open).collect()
 }
 
-/// A client process that was killed with pending bytes in two files.
+/// A client process that was killed with pending bytes in two files, and an operation that it had answered.
 async fn pending(dir: &Path) {
     let files = journal::create_files(dir, 4, FILE).expect("create");
     Journal::format(&files, MOUNT, BOOT).expect("format");
@@ -35,7 +35,8 @@ async fn pending(dir: &Path) {
     let metadata = ModelMetadata::new(1);
     [7, 8].iter().for_each(|i| _ = metadata.create(Ino(*i)));
     let (store, clock) = (MemoryStore::new(), Arc::new(TestClock::default()));
-    let journal = Replay::read(JournalSettings::new(journal), SessionId(0xfeed)).expect("an empty journal");
+    let mut journal = Replay::read(JournalSettings::new(journal), SessionId(0xfeed)).expect("an empty journal");
+    AnswerRecords::of(&mut journal).append(Ino(9), b"create").expect("room");
     let parts = DataParts::new(store, metadata, clock, SessionId(0xfeed), incarnation);
     let path = DataPath::open(DataParts { journal: Some(journal), ..parts });
     for (ino, at, len) in [(7, 100, 50), (8, 0, 300_000), (7, 120, 10)] {
@@ -54,6 +55,8 @@ async fn people_can_list_export_and_discard() {
     let seen: Vec<_> = summary.files.iter().map(|f| (f.ino.0, f.writes, f.bytes, f.end)).collect();
     // A record holds at most a quarter of a file.
     assert_eq!(seen, [(7, 2, 60, 150), (8, 2, 300_000, 300_000)]);
+    let answers: Vec<_> = summary.answers.iter().map(|a| (a.number, a.ino.0, &a.payload[..])).collect();
+    assert_eq!(answers, [(1, 9, &b"create"[..])]);
     let out = dir.path().join("out");
     assert_eq!(journal::export(&open(dir.path()), &out).expect("export"), summary);
     let mut want = vec![0; 100];
@@ -62,7 +65,7 @@ async fn people_can_list_export_and_discard() {
     assert_eq!(std::fs::read(out.join("ino-7")).expect("exported"), want);
     assert_eq!(std::fs::read(out.join("ino-8")).expect("exported"), body(300_000, 8));
     let list = std::fs::read_to_string(out.join("journal.txt")).expect("listing");
-    assert!(list.contains("7 120 10 "), "{list}");
+    assert!(list.contains("7 120 10 ") && list.contains("9 answered operation 1, 6 bytes"), "{list}");
     assert!(journal::export(&open(dir.path()), &out).is_err(), "nothing is overwritten");
     journal::discard(open(dir.path())).expect("discard");
     assert!(journal::inspect(&open(dir.path())).expect("inspect").is_clean());
@@ -89,8 +92,8 @@ fn other_versions_are_refused_before_anything_is_touched() {
     let files = journal::create_files(dir.path(), 4, FILE).expect("create");
     assert!(matches!(Journal::open(open(dir.path())), Err(JournalError::NoHeader)));
     Journal::format(&files, MOUNT, BOOT).expect("format");
-    std::os::unix::fs::FileExt::write_all_at(&files[0], &[2, 0], 1024 + 8).expect("write");
-    assert!(matches!(Journal::open(open(dir.path())), Err(JournalError::Version(2))));
+    std::os::unix::fs::FileExt::write_all_at(&files[0], &[0xff; 2], 1024 + 8).expect("write");
+    assert!(matches!(Journal::open(open(dir.path())), Err(JournalError::Version(u16::MAX))));
     assert!(journal::create_files(dir.path(), 4, FILE).is_err(), "existing files are not taken");
     let mode = std::os::unix::fs::PermissionsExt::mode(&files[0].metadata().expect("metadata").permissions());
     assert_eq!(mode & 0o777, 0o600);

@@ -2,31 +2,39 @@
 //! leaders crash (what they had not logged is forgotten), clients die or restart. Everything is a function of the seed.
 
 mod checking;
+mod delegates;
 mod holding;
+mod trees;
+
+pub use delegates::Bug;
 
 use checking::Checking;
+use delegates::{Alone, Lendings, Outcomes, Parcel};
 
 use super::check::{Event, What};
 use bytes::Bytes;
 use fusefs_meta_state::{
-    CommandOutcome, Faults, Holders, InternalReply, LEVEL, LogPos, Partition, PartitionConfig, Work, WritePlan,
-    fsck_volume, testing::Model,
+    Asked, CallBacks, CommandOutcome, Faults, Holders, InternalReply, LEVEL, LogPos, Partition, PartitionConfig, Work,
+    WritePlan, fsck_volume, ops::quota::Stray, testing::Model,
 };
 use fusefs_types::{
     Extent, FileKind, FsError, FsResult, Hlc, Ino, KeyRange, Name, ObjectId, PartitionId, RangeKey, SessionId, Source,
     Token, VolumeId,
+    answered::BatchAnswer,
     command::{Body, Command},
     ids::{AckRange, Incarnation, MountId, OpId, Origin},
     ops::{
         Caller, Commit, CommitFile, Create, Link, NewNode, Piece, Read, ReadReply, Rename, RenameMode, Unlink, Write,
         WriteReply,
     },
-    txn::{Internal, TxnId, TxnStep},
+    quota::QuotaStep,
+    stream::CallBack,
+    txn::{Internal, TxnId, TxnPart, TxnStep},
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Inode numbers per partition.
-const SPAN: u64 = 1000;
+/// Inode numbers per partition. Each delegation takes some.
+const SPAN: u64 = 1 << 20;
 /// Partitions.
 pub const PARTS: usize = 3;
 
@@ -89,6 +97,11 @@ pub enum Step {
     Commit {
         file: u8,
         block: u8,
+    },
+    /// A directory gets a quota, or loses it.
+    Quota {
+        dir: u8,
+        remove: bool,
     },
     Die,
     Restart,
@@ -177,6 +190,15 @@ enum Msg {
         inos: Vec<Ino>,
         order: u64,
     },
+    Quota {
+        top: Ino,
+        remove: bool,
+    },
+    Enlist {
+        from: usize,
+        stray: Stray,
+        at: trees::Enlist,
+    },
     /// Questions and answers about open files; no inodes = everything.
     Ask {
         from: usize,
@@ -198,32 +220,61 @@ enum Msg {
         inos: Vec<Ino>,
         order: u64,
     },
+    /// What a client has answered by itself, and what the partition says to that.
+    Batch {
+        to: usize,
+        parcel: Box<Parcel>,
+    },
+    Heard {
+        from: usize,
+        parcel: Box<Parcel>,
+        answer: BatchAnswer,
+    },
+    CallBack {
+        from: usize,
+        session: SessionId,
+        asked: CallBack,
+    },
+    /// A leader enters open files behind the batch that they came with.
+    LateOpens {
+        to: usize,
+        parcel: Box<Parcel>,
+    },
 }
 
 impl Msg {
     fn touches(&self, i: usize) -> bool {
         match self {
             // What a leader of an earlier term proposed may still arrive.
-            Msg::Propose { command: Internal::FreeUnheld { .. } | Internal::Rest { .. }, .. } => false,
+            Msg::Propose {
+                command: Internal::FreeUnheld { .. } | Internal::Rest { .. } | Internal::Revoke { .. },
+                ..
+            } => false,
             Msg::Request { to, .. } | Msg::Propose { to, .. } | Msg::Attach { to, .. } => *to == i,
             Msg::Make { to, .. } | Msg::Apply { to, .. } | Msg::Born { to, .. } | Msg::Open { to, .. } => *to == i,
             Msg::Close { to, .. } | Msg::Denied { to, .. } | Msg::Listed { to, .. } => *to == i,
-            Msg::Opened { .. } => false,
+            Msg::Opened { .. } | Msg::Quota { .. } => false,
             Msg::Reply { from, .. } | Msg::Txn { from, .. } | Msg::Walk { from, .. } | Msg::Ask { from, .. } => {
                 *from == i
             }
+            Msg::Enlist { from, .. } | Msg::Heard { from, .. } | Msg::CallBack { from, .. } => *from == i,
+            Msg::Batch { to, .. } | Msg::LateOpens { to, .. } => *to == i,
             Msg::End { .. } => false, // the master keeps asking
         }
     }
     /// Steps within a process are not lost.
     fn sure(&self) -> bool {
-        matches!(self, Msg::End { .. } | Msg::Apply { .. } | Msg::Born { .. })
+        matches!(
+            self,
+            Msg::End { .. } | Msg::Apply { .. } | Msg::Born { .. } | Msg::Quota { .. } | Msg::LateOpens { .. }
+        )
     }
 }
 
 struct Node {
     p: Partition,
     holders: Holders,
+    call_backs: CallBacks,
     term: u64,
     log: Vec<(LogPos, Command)>,
     waiters: BTreeMap<TxnId, (SessionId, OpId)>,
@@ -247,6 +298,7 @@ struct Client {
     opening: Option<(Ino, u64)>,
     orders: u64,
     asleep_until: u64,
+    lendings: Lendings,
 }
 
 /// The whole system.
@@ -256,6 +308,8 @@ pub struct Cluster {
     late: Vec<Msg>,
     rng: u64,
     now: u64,
+    /// What a command adds to the time.
+    pace: u64,
     weather: Weather,
     faults: Faults,
     clients: Vec<Client>,
@@ -272,6 +326,7 @@ pub struct Cluster {
     store: BTreeSet<ObjectId>,
     /// A check of the volume that goes on meanwhile.
     checking: Option<Checking>,
+    outcomes: Outcomes,
     /// How often each thing happened.
     pub counts: BTreeMap<String, u64>,
 }
@@ -286,7 +341,9 @@ impl Cluster {
             let mut holders = Holders::default();
             holders.plant(faults);
             holders.enter(1, Hlc(0));
-            Node { p, holders, term: 1, log: Vec::new(), waiters: BTreeMap::new() }
+            let mut call_backs = CallBacks::new(p.id());
+            call_backs.enter(1, 0);
+            Node { p, holders, call_backs, term: 1, log: Vec::new(), waiters: BTreeMap::new() }
         });
         let mut c = Cluster {
             nodes: nodes.collect(),
@@ -294,6 +351,7 @@ impl Cluster {
             late: Vec::new(),
             rng: seed | 1,
             now: 1_000_000,
+            pace: 1,
             weather,
             faults,
             clients: Vec::new(),
@@ -308,6 +366,7 @@ impl Cluster {
             files: Vec::new(),
             store: BTreeSet::new(),
             checking: None,
+            outcomes: Outcomes::default(),
             counts: BTreeMap::new(),
         };
         for script in scripts {
@@ -323,6 +382,32 @@ impl Cluster {
         }
         Ok(())
     }
+    /// All partitions keep what is removed, and each command takes so long that no file is too young for that.
+    pub fn keep_removed(&mut self) -> Check {
+        self.pace = 11_000_000_000;
+        for i in 0..PARTS {
+            self.internal(i, Internal::SetTrash { keep_ms: 60_000, generation: 1 })?.map_err(|e| e.to_string())?;
+        }
+        Ok(())
+    }
+    /// They give it up, and have the same inodes then as if they had kept nothing.
+    pub fn empty_trash(&mut self) -> Check {
+        if self.pace == 1 {
+            return Ok(());
+        }
+        for i in 0..PARTS {
+            self.internal(i, Internal::SetTrash { keep_ms: 0, generation: 1 })?.map_err(|e| e.to_string())?;
+            for _ in 0..self.nodes[i].p.names_in_trash() {
+                self.count("a name was kept");
+            }
+            let term = self.nodes[i].term;
+            self.internal(i, Internal::AgeTrash { term, ms: 0 })?.map_err(|e| e.to_string())?;
+            if self.nodes[i].p.names_in_trash() > 0 {
+                return Err(format!("partition {i} still keeps names"));
+            }
+        }
+        self.settle()
+    }
     fn client(&mut self, script: VecDeque<Step>) -> Client {
         self.sessions += 1;
         Client {
@@ -336,6 +421,7 @@ impl Cluster {
             opening: None,
             orders: 0,
             asleep_until: 0,
+            lendings: Lendings::default(),
         }
     }
     fn random(&mut self, below: usize) -> usize {
@@ -358,7 +444,7 @@ impl Cluster {
     // --- partitions -----------------------------------------------------------------------------------------------
 
     fn apply(&mut self, i: usize, body: Body) -> CommandOutcome {
-        self.now += 1;
+        self.now += self.pace;
         let node = &mut self.nodes[i];
         let at = LogPos { term: node.term, index: node.log.len() as u64 + 1, n: 0 };
         let command = Command { stamp: Hlc(self.now), level: 1, body };
@@ -392,18 +478,25 @@ impl Cluster {
         if matches!(result, Err(e) if e.code() >= 1000 || *e == FsError::Stale) {
             return Ok(());
         }
-        if let Some(Ok(WriteReply::Created { attr, .. })) = Some(result) {
+        if matches!(result, Ok(WriteReply::Delegated(_))) {
+            return Ok(()); // it tells how things are now
+        }
+        self.know(result);
+        let now = self.now;
+        let known = self.truth.entry((session, op)).or_insert_with(|| (now, result.clone()));
+        if known.1 == *result { Ok(()) } else { Err(format!("{op:?} answered {:?}, then {result:?}", known.1)) }
+    }
+    fn know(&mut self, result: &FsResult<WriteReply>) {
+        if let Ok(WriteReply::Created { attr, .. }) = result {
             let known = if attr.kind == FileKind::Directory { &mut self.dirs } else { &mut self.files };
             if !known.contains(&attr.ino) {
                 known.push(attr.ino);
             }
         }
-        let now = self.now;
-        let known = self.truth.entry((session, op)).or_insert_with(|| (now, result.clone()));
-        if known.1 == *result { Ok(()) } else { Err(format!("{op:?} answered {:?}, then {result:?}", known.1)) }
     }
     fn request(&mut self, i: usize, caller: Caller, write: Write) -> Check {
         let (session, op) = (caller.session, caller.op);
+        let asked = write.clone();
         let spill_to = match self.nodes[i].p.plan(&write) {
             WritePlan::MaySpill { .. } => {
                 let to = self.random(PARTS + 1);
@@ -435,6 +528,12 @@ impl Cluster {
                 other => return Err(format!("odd outcome {other:?}")),
             }
         };
+        match (&asked, &result) {
+            (Write::Link(x), Ok(_)) => self.counted_links((session, op), x.ino),
+            (_, Ok(WriteReply::Unlinked { ino, .. })) => self.counted_links((session, op), *ino),
+            _ => {}
+        }
+        let result = self.lend(i, (session, &asked), result);
         self.learn(i, session, op, &result)?;
         self.pool.push(Msg::Reply { from: i, session, op, result });
         Ok(())
@@ -448,6 +547,11 @@ impl Cluster {
                     let Some((moved, at)) = more.pop() else { return Err("no directory to check".into()) };
                     self.pool.push(Msg::Walk { from: i, txn, moved, at, more });
                 }
+                Work::Sort => {
+                    let command = Internal::Quota(QuotaStep::Sort { sorted: None });
+                    self.pool.push(Msg::Propose { to: i, command });
+                }
+                Work::Enlist(stray) => self.pool.push(Msg::Enlist { from: i, stray, at: trees::Enlist::Ask }),
                 Work::ClearCovers(inos) => {
                     self.pool.push(Msg::Propose { to: i, command: Internal::ClearCovers { inos } })
                 }
@@ -463,6 +567,7 @@ impl Cluster {
                     }
                     self.pool.push(Msg::Propose { to: i, command: Internal::ObjectsDeleted { objects } });
                 }
+                Work::CallBack(lent) => self.call_back(i, lent),
             }
         }
         self.judge(i);
@@ -496,7 +601,9 @@ impl Cluster {
                 if self.nodes[to].p.txn_work().iter().any(|w| matches!(w, Work::SendTxn(m) if m.session == session)) {
                     self.count("session ended during its transaction");
                 }
-                if self.internal(to, Internal::EndSession { session, revoked: true })? == Err(FsError::Conflict) {
+                let ended = self.internal(to, Internal::EndSession { session, revoked: true })?;
+                self.lose(to, session);
+                if ended == Err(FsError::Conflict) {
                     self.count("end of session waits for a transaction");
                     self.pool.push(Msg::End { to, session });
                 } else {
@@ -512,6 +619,12 @@ impl Cluster {
             }
             Msg::Txn { from, msg } => self.txn(from, msg)?,
             Msg::Walk { from, txn, moved, at, more } => self.walk(from, txn, (moved, at), more),
+            Msg::Quota { top, remove } => self.go_on_with_quota(top, remove)?,
+            Msg::Enlist { from, stray, at } => self.enlist(from, stray, at)?,
+            Msg::Batch { to, parcel } => self.take_batch(to, parcel)?,
+            Msg::Heard { from, parcel, answer } => self.hear(from, &parcel, &answer),
+            Msg::CallBack { from, session, asked } => self.called_back(from, session, asked),
+            Msg::LateOpens { to, parcel } => self.enter_opens(to, &parcel)?,
             other => self.holding(other)?,
         }
         Ok(())
@@ -521,7 +634,17 @@ impl Cluster {
         let (txn, part) = (msg.txn, msg.part);
         let asks = matches!(msg.step, TxnStep::Prepare(_) | TxnStep::Execute(_));
         let step = short(&msg.step);
+        let asked = msg.step.clone();
+        if let TxnStep::Prepare(part) | TxnStep::Execute(part) | TxnStep::Commit(part) = &asked
+            && let TxnPart::AddLink { ino } | TxnPart::DropLink { ino } | TxnPart::Discard { ino, .. } = part
+            && let Some(call) = self.begun.get(&txn).copied()
+        {
+            self.counted_links(call, *ino);
+        }
         let answer = self.internal(to, Internal::Txn(msg))?;
+        if let (Err(FsError::Conflict), TxnStep::Prepare(part) | TxnStep::Execute(part)) = (&answer, &asked) {
+            self.wait_for(to, Asked::Part(part), None);
+        }
         self.count(format!("{step}: {}", answer.as_ref().map_or_else(|e| format!("{e:?}"), |_| "ok".into())));
         let command = match (answer, asks) {
             (Err(FsError::TooOld), _) => return Ok(()),
@@ -556,10 +679,13 @@ impl Cluster {
     /// The leader dies. In half of the cases the next one starts from a snapshot.
     fn crash(&mut self, i: usize) {
         self.count("leader crash");
+        self.order_in_vain(i);
         self.nodes[i].waiters.clear();
         self.nodes[i].term += 1;
         let (term, last) = (self.nodes[i].term, self.nodes[i].p.last());
         self.nodes[i].holders.enter(term, last);
+        let now_ms = self.outcomes.now_ms();
+        self.nodes[i].call_backs.enter(term, now_ms);
         if self.random(2) == 0 {
             let mut bytes = Vec::new();
             self.nodes[i].p.write_to(&mut bytes).unwrap();
@@ -587,33 +713,38 @@ impl Cluster {
                 self.pool.push(attach);
             }
             Err(FsError::Conflict) => self.count("client: conflict"),
+            Err(FsError::DelegationLost) => self.lost(n, from),
             Err(e) if e.is_retryable() || e == FsError::Fenced => {} // an older incarnation's request was fenced
             Err(e) if e.code() >= 1000 || e == FsError::Stale => return Err(format!("{op:?} met {e:?}")),
             result => {
                 self.count(format!("client: {}", result.as_ref().map_or_else(|e| format!("{e:?}"), short)));
-                let c = &mut self.clients[n];
-                let Some(Doing::Write { from: begun, write, .. }) = &c.doing else { return Ok(()) };
-                let born = match &result {
-                    Ok(WriteReply::Created { attr, .. }) if write.creates_file() => Some(attr.ino),
-                    _ => None,
-                };
-                if !matches!(write, Write::Commit(_)) {
-                    let what = What::Write(write.clone(), result);
-                    self.history.push(Event { from: *begun, to: now, what });
+                let Some(Doing::Write { from: begun, write, .. }) = self.clients[n].doing.take() else { return Ok(()) };
+                self.learn_at_client(n, from, &write, &result);
+                self.born(n, &write, &result)?;
+                // The reference has no trees, and a refusal changes nothing.
+                if !matches!(write, Write::Commit(_) | Write::Delegate(_)) && result != Err(FsError::CrossDevice) {
+                    let result = self.outcomes.judged((session, op), result);
+                    self.history.push(Event { from: begun, to: now, what: What::Write(write, result) });
                 }
-                c.doing = None;
-                if let Some(ino) = born {
-                    self.has_open(n, ino)?;
-                    if self.random(4) != 0 {
-                        self.close(n, ino);
-                    }
-                }
+            }
+        }
+        Ok(())
+    }
+    /// The client has the file open that it has made.
+    fn born(&mut self, n: usize, write: &Write, result: &FsResult<WriteReply>) -> Check {
+        if let Ok(WriteReply::Created { attr, .. }) = result
+            && write.creates_file()
+        {
+            self.has_open(n, attr.ino)?;
+            if self.random(4) != 0 {
+                self.close(n, attr.ino);
             }
         }
         Ok(())
     }
     /// Starts the client's next step, or tries the present one again.
     fn turn(&mut self, n: usize) -> Check {
+        self.flush(n);
         let strikes = matches!(self.clients[n].script.front(), Some(Step::Die | Step::Restart));
         if strikes && self.clients[n].doing.is_some() && self.random(2) == 0 {
             // In the middle of an operation.
@@ -622,7 +753,11 @@ impl Cluster {
                 None => Ok(()),
             };
         }
+        if self.is_gated(n) {
+            return Ok(());
+        }
         match self.clients[n].doing.clone() {
+            Some(Doing::Write { write, .. }) if !self.is_clear(n, &write) => {}
             Some(Doing::Write { op, write, .. }) => self.send(n, op, write),
             Some(Doing::Read { from, read }) => self.read(n, from, read)?,
             None => {
@@ -651,14 +786,14 @@ impl Cluster {
         });
     }
     fn start(&mut self, n: usize, step: Step) -> Check {
-        let dir = |c: &Cluster, k: u8| c.dirs[k as usize % c.dirs.len()];
-        let file = |c: &Cluster, k: u8| c.files.get(k as usize % c.files.len().max(1)).copied().unwrap_or(Ino(2));
-        let write = match &step {
+        let (dir, file) = (|c: &Cluster, k| c.dir(n, k), |c: &Cluster, k| c.file(n, k));
+        let mut write = match &step {
             Step::Make { dir: d, name: m, directory } => Write::Create(Create {
                 parent: dir(self, *d),
                 name: name(*m),
                 node: if *directory { NewNode::Directory } else { NewNode::File },
                 mode: 0o755,
+                masked: 0,
                 uid: 0,
                 gid: 0,
                 exclusive: true,
@@ -688,13 +823,18 @@ impl Cluster {
             }
             Step::Commit { file: f, block } => self.commit(n, file(self, *f), *block),
             // Link counts of directories are not promised while a subdirectory comes or goes (0002).
-            Step::Nlink { .. } if self.files.is_empty() => return Ok(()),
+            Step::Nlink { .. } if !self.knows_files(n) => return Ok(()),
             Step::Lookup { .. } | Step::Nlink { .. } | Step::Open { .. } => {
                 self.clients[n].doing = Some(Doing::Read { from: self.now, read: step });
                 return self.turn(n);
             }
             Step::Close { file: f } => {
                 self.close(n, file(self, *f));
+                return Ok(());
+            }
+            Step::Quota { dir: d, remove } => {
+                let top = dir(self, *d);
+                self.start_quota(top, *remove);
                 return Ok(());
             }
             Step::Sleep { turns } => {
@@ -708,10 +848,25 @@ impl Cluster {
                 let c = &mut self.clients[n];
                 c.token.incarnation.0 += 1;
                 c.objects = 0;
+                self.restarted(n);
                 return Ok(());
             }
         };
+        match self.alone(n, &write)? {
+            Alone::Done => return Ok(()),
+            Alone::Wait => {
+                self.clients[n].script.push_front(step);
+                return Ok(());
+            }
+            Alone::Ask => {}
+        }
+        if let Some(wanted) = self.wants(n, &write) {
+            self.clients[n].script.push_front(step);
+            write = wanted;
+        }
+        let now_ms = self.outcomes.now_ms();
         let c = &mut self.clients[n];
+        c.lendings.begun_ms = now_ms;
         let op = OpId { mount: MountId(c.session.0), origin: Origin::Fuse, number: c.next, step: 0 };
         c.next += 1;
         self.now += 1;
@@ -733,14 +888,22 @@ impl Cluster {
             mtime: None,
             grow_to: 0,
             kill_priv: false,
+            set: None,
         };
         Write::Commit(Commit { files: vec![file] })
     }
     fn read(&mut self, n: usize, from: u64, read: Step) -> Check {
-        let file = |c: &Cluster, k: u8| c.files.get(k as usize % c.files.len().max(1)).copied().unwrap_or(Ino(2));
         let (session, token) = (self.clients[n].session, self.clients[n].token);
         if let Step::Open { file: f } = &read {
-            let ino = file(self, *f);
+            let ino = self.file(n, *f);
+            match self.open_alone(n, ino) {
+                Alone::Done => {
+                    self.clients[n].doing = None;
+                    return Ok(());
+                }
+                Alone::Wait => return Ok(()),
+                Alone::Ask => {}
+            }
             let order = self.order(n);
             self.clients[n].opening = Some((ino, order));
             let to = self.owner(ino.into());
@@ -749,35 +912,30 @@ impl Cluster {
         }
         let (ino, question) = match &read {
             Step::Lookup { dir, name: m } => {
-                let parent = self.dirs[*dir as usize % self.dirs.len()];
+                let parent = self.dir(n, *dir);
                 (parent, Read::Lookup { parent, name: name(*m) })
             }
-            Step::Nlink { file: f } => (file(self, *f), Read::GetAttr { ino: file(self, *f) }),
+            Step::Nlink { file: f } => (self.file(n, *f), Read::GetAttr { ino: self.file(n, *f) }),
             other => return Err(format!("not a read: {other:?}")),
         };
         let at = self.owner(ino.into());
-        let answer = self.nodes[at].p.read(session, &question);
-        self.now += 1;
-        let mut seen = |what| self.history.push(Event { from, to: self.now, what });
-        match (read, answer) {
-            (_, Err(FsError::Conflict)) => return Ok(()),
-            (_, Err(FsError::NotAttached)) => {
-                _ = self.internal(at, Internal::Attach { session, token })?;
-                return Ok(());
-            }
+        let Some((answer, told)) = self.answer_to(n, at, &question)? else { return Ok(()) };
+        let what = match (read, answer) {
             (Step::Lookup { name: m, .. }, Ok(ReadReply::Entry { entry, .. })) => {
-                seen(What::Lookup(ino, name(m), entry.map(|(i, _)| i.0)));
+                What::Lookup(ino, name(m), entry.map(|(i, _)| i.0))
             }
-            (Step::Lookup { name: m, .. }, Err(FsError::NotFound)) => seen(What::Lookup(ino, name(m), None)),
-            (Step::Nlink { .. }, Ok(ReadReply::Attr(attr))) => seen(What::Nlink(ino, attr.nlink)),
-            (Step::Nlink { .. }, Err(FsError::NotFound)) => seen(What::Nlink(ino, 0)),
+            (Step::Lookup { name: m, .. }, Err(FsError::NotFound)) => What::Lookup(ino, name(m), None),
+            (Step::Nlink { .. }, Ok(ReadReply::Attr(attr))) => What::Nlink(ino, attr.nlink),
+            (Step::Nlink { .. }, Err(FsError::NotFound)) => What::Nlink(ino, 0),
             (read, odd) => return Err(format!("{read:?} answered {odd:?}")),
-        }
+        };
+        self.saw(at, told, Event { from, to: self.now, what });
         self.clients[n].doing = None;
         Ok(())
     }
     fn close(&mut self, n: usize, ino: Ino) {
         if self.clients[n].open.remove(&ino) {
+            self.clients[n].lendings.untold.remove(&ino);
             let order = self.order(n);
             let (to, session) = (self.owner(ino.into()), self.clients[n].session);
             self.pool.push(Msg::Close { to, session, inos: vec![ino], order });
@@ -808,6 +966,7 @@ impl Cluster {
 
     fn tick(&mut self, calm: bool) -> Check {
         self.now += 1;
+        self.outcomes.ticks += 1;
         match self.random(10) {
             0 | 1 => {
                 let n = self.random(self.clients.len());
@@ -844,7 +1003,7 @@ impl Cluster {
         Ok(())
     }
     fn busy(&self) -> bool {
-        self.clients.iter().any(|c| c.doing.is_some() || !c.script.is_empty())
+        self.clients.iter().any(|c| c.doing.is_some() || !c.script.is_empty() || c.lendings.are_pending())
     }
     /// Runs the scripts in bad weather, then in calm until nothing is left to do.
     pub fn run(&mut self) -> Check {
@@ -863,6 +1022,7 @@ impl Cluster {
                 self.tick(true)?;
             }
             self.clients.iter_mut().for_each(|c| c.asleep_until = 0);
+            self.want_all();
             if self.rests() && self.drain()? {
                 return Ok(());
             }
@@ -875,7 +1035,7 @@ impl Cluster {
     /// Whether nothing is left to do, but for messages on their way.
     fn rests(&self) -> bool {
         let running = self.nodes.iter().any(|n| n.p.txn_counts() != (0, 0) || !n.p.work().is_empty());
-        !self.busy() && !running && !self.leaks()
+        !self.busy() && !running && !self.leaks() && self.lent().is_empty()
     }
     /// Delivers what is on its way without new work, since holders of deleted files are asked again and again. Returns
     /// whether everything still rests.
@@ -896,6 +1056,7 @@ impl Cluster {
         for msg in std::mem::take(&mut self.late) {
             let harmless = match &msg {
                 Msg::Walk { .. } | Msg::Ask { .. } | Msg::Reply { .. } | Msg::Apply { .. } | Msg::Born { .. } => false,
+                Msg::Heard { .. } | Msg::LateOpens { .. } => false,
                 // A request whose session lives and whose reply was not acknowledged is answered from the table.
                 _ => true,
             };
@@ -954,9 +1115,11 @@ impl Cluster {
     pub fn complete_history(&mut self) {
         for (session, op, from, write) in std::mem::take(&mut self.abandoned) {
             if let Some((to, result)) = self.truth.get(&(session, op))
-                && !matches!(write, Write::Commit(_))
+                && !matches!(write, Write::Commit(_) | Write::Delegate(_))
+                && *result != Err(FsError::CrossDevice)
             {
-                self.history.push(Event { from, to: *to, what: What::Write(write, result.clone()) });
+                let result = self.outcomes.judged((session, op), result.clone());
+                self.history.push(Event { from, to: *to, what: What::Write(write, result) });
             }
         }
         self.history.sort_by_key(|e| (e.from, e.to));

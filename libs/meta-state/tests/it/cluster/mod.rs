@@ -7,7 +7,7 @@ mod harness;
 mod session;
 
 use fusefs_meta_state::Faults;
-use harness::{Cluster, Step, Weather};
+use harness::{Bug, Cluster, Step, Weather};
 use proptest::{prelude::*, strategy::ValueTree as _};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -123,8 +123,11 @@ fn judge(mut c: Cluster, faults: Faults) -> Result<BTreeMap<String, u64>, String
         let lines: Vec<String> = c.history.iter().map(|e| format!("{e:?}")).collect();
         return Err(format!("not linearizable:\n{}\nends in {tree:?}", lines.join("\n")));
     }
+    c.trees()?;
     c.fsck()?;
     c.replay_late()?;
+    c.trees()?;
+    c.empty_trash()?;
     c.end_all()?;
     if c.tree()? != tree {
         return Err("ending the sessions changed the tree".into());
@@ -211,6 +214,67 @@ fn exchanges_are_transactions_of_all_kinds() {
     ] {
         assert!(all.get(what).is_some_and(|n| *n > 0), "{what} never happened");
     }
+}
+
+/// Directories get and lose quotas while names come, go and move. Files have one name: one with names in several trees
+/// belongs to any of them.
+fn quota_step() -> impl Strategy<Value = Step> {
+    let (dir, name) = (0..6u8, 0..3u8);
+    let pair = (dir.clone(), name.clone(), dir.clone(), name.clone());
+    prop_oneof![
+        8 => (dir.clone(), name.clone(), prop::bool::weighted(0.7))
+            .prop_map(|(dir, name, directory)| Step::Make { dir, name, directory }),
+        4 => (1..6u8, prop::bool::weighted(0.3)).prop_map(|(dir, remove)| Step::Quota { dir, remove }),
+        6 => pair.clone().prop_map(|(dir, name, to, new)| Step::Rename { dir, name, to, new, no_replace: false }),
+        2 => pair.clone().prop_map(|(dir, name, to, new)| Step::Exchange { dir, name, to, new }),
+        1 => pair.prop_map(|(dir, name, to, new)| Step::Whiteout { dir, name, to, new }),
+        2 => (dir.clone(), name.clone(), any::<bool>())
+            .prop_map(|(dir, name, directory)| Step::Unlink { dir, name, directory }),
+        2 => (dir, name).prop_map(|(dir, name)| Step::Lookup { dir, name }),
+        1 => (0..8u8, 0..3u8).prop_map(|(file, block)| Step::Commit { file, block }),
+        1 => prop::bool::ANY.prop_map(|die| if die { Step::Die } else { Step::Restart }),
+    ]
+}
+
+fn quota_scripts() -> impl Strategy<Value = Vec<Vec<Step>>> {
+    prop::collection::vec(prop::collection::vec(quota_step(), 8..30), 3)
+}
+
+proptest! {
+    #![proptest_config(config(2000))]
+    #[test]
+    fn inodes_are_in_the_tree_of_their_directory(seed in any::<u64>(), scripts in quota_scripts()) {
+        if let Err(e) = run_raised(seed, &scripts, Faults::default()) {
+            panic!("seed {seed:#x}: {e}");
+        }
+    }
+}
+
+/// The cases of `inodes_are_in_the_tree_of_their_directory` reach what they are meant to reach.
+#[test]
+fn quotas_come_and_go_over_partitions() {
+    let mut all: BTreeMap<String, u64> = BTreeMap::new();
+    for (seed, scripts) in cases(500, quota_scripts()) {
+        let counts = run_raised(seed, &scripts, Faults::default()).unwrap_or_else(|e| panic!("seed {seed:#x}: {e}"));
+        counts.into_iter().for_each(|(what, n)| *all.entry(what).or_default() += n);
+    }
+    println!("{all:?}");
+    for what in ["quota set", "quota removed", "enlist: Send", "client: CrossDevice", "transaction: CrossDevice"] {
+        assert!(all.get(what).is_some_and(|n| *n > 0), "{what} never happened");
+    }
+}
+
+/// Trees, quotas, answers and open files are the same with a trash, and nothing is left when it is empty.
+#[test]
+fn partitions_that_keep_removed_names_behave_like_one_tree() {
+    let mut kept = 0;
+    for (seed, scripts) in cases(1000, prop_oneof![scripts(), move_scripts(), holding_scripts(), quota_scripts()]) {
+        let mut c = cluster(seed, &scripts, Faults::default());
+        let judged = c.raise().and_then(|()| c.keep_removed()).and_then(|()| judge(c, Faults::default()));
+        let counts = judged.unwrap_or_else(|e| panic!("seed {seed:#x}: {e}"));
+        kept += counts.get("a name was kept").copied().unwrap_or(0);
+    }
+    assert!(kept > 100, "{kept} names");
 }
 
 /// Runs the scripts while a check of the volume goes on all the time.
@@ -421,4 +485,172 @@ fn closes_that_overtake_opens_are_caught() {
 #[test]
 fn opens_without_a_word_in_the_log_are_caught() {
     is_caught_by(Faults { no_stir: true, ..Faults::default() }, 3000, holding_scripts());
+}
+
+/// Few names in few directories, which clients want to have for themselves.
+fn delegate_step() -> impl Strategy<Value = Step> {
+    let (dir, name) = (0..8u8, 0..3u8);
+    let directory = prop::bool::weighted(0.2);
+    prop_oneof![
+        9 => (dir.clone(), name.clone(), directory)
+            .prop_map(|(dir, name, directory)| Step::Make { dir, name, directory }),
+        5 => (dir.clone(), name.clone(), directory)
+            .prop_map(|(dir, name, directory)| Step::Unlink { dir, name, directory }),
+        5 => (dir.clone(), name.clone(), dir.clone(), name.clone(), prop::bool::weighted(0.2))
+            .prop_map(|(dir, name, to, new, no_replace)| Step::Rename { dir, name, to, new, no_replace }),
+        2 => (0..8u8, dir.clone(), name.clone()).prop_map(|(file, dir, name)| Step::Link { file, dir, name }),
+        6 => (dir, name).prop_map(|(dir, name)| Step::Lookup { dir, name }),
+        2 => (0..8u8).prop_map(|file| Step::Nlink { file }),
+        1 => (0..8u8).prop_map(|file| Step::Open { file }),
+        1 => (0..8u8).prop_map(|file| Step::Close { file }),
+        3 => (1..40u8).prop_map(|turns| Step::Sleep { turns }),
+        1 => (0..8u8, 0..3u8).prop_map(|(file, block)| Step::Commit { file, block }),
+        1 => Just(Step::Die),
+        2 => Just(Step::Restart),
+    ]
+}
+
+/// Four names in the two directories that all clients work in, and clients that are away for long: others get the
+/// directories meanwhile and change the same names, and what was answered before comes late.
+fn away_step() -> impl Strategy<Value = Step> {
+    let (dir, name) = (3..5u8, 0..2u8);
+    prop_oneof![
+        7 => (dir.clone(), name.clone()).prop_map(|(dir, name)| Step::Make { dir, name, directory: false }),
+        5 => (dir.clone(), name.clone()).prop_map(|(dir, name)| Step::Unlink { dir, name, directory: false }),
+        4 => (dir.clone(), name.clone(), dir.clone(), name.clone())
+            .prop_map(|(dir, name, to, new)| Step::Rename { dir, name, to, new, no_replace: false }),
+        2 => (dir, name).prop_map(|(dir, name)| Step::Lookup { dir, name }),
+        2 => (20..40u8).prop_map(|turns| Step::Sleep { turns }),
+        1 => Just(Step::Restart),
+    ]
+}
+
+fn delegate_scripts() -> impl Strategy<Value = Vec<Vec<Step>>> {
+    let scripts = |step: BoxedStrategy<Step>| prop::collection::vec(prop::collection::vec(step, 8..25), 3);
+    prop_oneof![scripts(delegate_step().boxed()), scripts(away_step().boxed())]
+}
+
+/// Runs one case in which clients answer by themselves where they can.
+fn run_delegating(
+    seed: u64,
+    scripts: &[Vec<Step>],
+    (faults, bug): (Faults, Option<Bug>),
+) -> Result<BTreeMap<String, u64>, String> {
+    let mut c = cluster(seed, scripts, faults);
+    c.raise()?;
+    c.delegate(bug)?;
+    judge(c, faults)
+}
+
+proptest! {
+    #![proptest_config(config(1000))]
+    #[test]
+    fn delegates_and_others_see_one_tree(seed in any::<u64>(), scripts in delegate_scripts()) {
+        if let Err(e) = run_delegating(seed, &scripts, (Faults::default(), None)) {
+            panic!("seed {seed:#x}: {e}");
+        }
+    }
+}
+
+/// The cases of `delegates_and_others_see_one_tree` reach what they are meant to reach.
+#[test]
+fn delegations_begin_and_end_in_all_ways() {
+    let mut all: BTreeMap<String, u64> = BTreeMap::new();
+    for (seed, scripts) in cases(500, delegate_scripts()) {
+        let counts = run_delegating(seed, &scripts, (Faults::default(), None));
+        let counts = counts.unwrap_or_else(|e| panic!("seed {seed:#x}: {e}"));
+        counts.into_iter().for_each(|(what, n)| *all.entry(what).or_default() += n);
+    }
+    println!("{all:?}");
+    for what in [
+        "an empty directory is lent",
+        "a directory with names is lent",
+        "a file of others is removed alone",
+        "alone: Created",
+        "alone: Unlinked",
+        "alone: Renamed",
+        "alone: Exists",
+        "opened alone",
+        "a directory is returned",
+        "a successor goes on",
+        "a batch is fenced",
+        "a batch behind a gap",
+        "a batch waits until its delegation is revoked",
+        "a delegation is revoked",
+        "a revoked delegate is heard late",
+        "answered names are lost",
+    ] {
+        assert!(all.get(what).is_some_and(|n| *n > 0), "{what}: never happened");
+    }
+}
+
+/// As [`is_caught`], with clients that answer by themselves.
+fn is_noticed(bugs: (Faults, Option<Bug>)) {
+    let found = cases(3000, delegate_scripts()).enumerate().find_map(|(n, (seed, scripts))| {
+        let result = std::panic::catch_unwind(|| run_delegating(seed, &scripts, bugs));
+        let why = result.map_or_else(|_| Some("panic".into()), |r| r.err())?;
+        println!("{bugs:?}: case {n}: {}", why.lines().next().unwrap_or_default());
+        Some(run_delegating(seed, &scripts, (Faults::default(), None)).map(drop))
+    });
+    assert_eq!(found, Some(Ok(())), "{bugs:?} was not noticed, or a case fails without it");
+}
+
+#[test]
+fn changes_by_others_in_a_delegated_directory_are_noticed() {
+    is_noticed((Faults { no_guard: true, ..Faults::default() }, None));
+}
+
+#[test]
+fn a_grant_over_the_locks_of_a_transaction_is_noticed() {
+    is_noticed((Faults { rash_grants: true, ..Faults::default() }, None));
+}
+
+#[test]
+fn operations_that_count_twice_or_behind_a_gap_are_noticed() {
+    is_noticed((Faults { no_places: true, ..Faults::default() }, None));
+}
+
+#[test]
+fn operations_behind_a_refused_one_are_noticed() {
+    is_noticed((Faults { past_refusals: true, ..Faults::default() }, None));
+}
+
+#[test]
+fn late_changes_over_those_of_others_are_noticed() {
+    is_noticed((Faults { late_changes: true, ..Faults::default() }, None));
+}
+
+#[test]
+fn deposed_leaders_that_revoke_delegations_are_noticed() {
+    is_noticed((Faults { any_term: true, ..Faults::default() }, None));
+}
+
+#[test]
+fn a_successor_that_does_not_send_first_is_noticed() {
+    is_noticed((Faults::default(), Some(Bug::NoGate)));
+}
+
+#[test]
+fn answers_from_a_returned_directory_are_noticed() {
+    is_noticed((Faults::default(), Some(Bug::KeepsReturned)));
+}
+
+#[test]
+fn a_delegate_that_believes_for_too_long_is_noticed() {
+    is_noticed((Faults::default(), Some(Bug::Believes)));
+}
+
+#[test]
+fn a_leader_that_hears_too_late_of_open_files_is_noticed() {
+    is_noticed((Faults::default(), Some(Bug::LateOpens)));
+}
+
+#[test]
+fn names_that_were_read_before_the_grant_are_noticed() {
+    is_noticed((Faults::default(), Some(Bug::ListsBefore)));
+}
+
+#[test]
+fn a_number_that_is_used_twice_is_noticed() {
+    is_noticed((Faults::default(), Some(Bug::NumbersTwice)));
 }

@@ -24,7 +24,7 @@ fn caller(number: u64) -> Caller {
 
 fn create(s: &str) -> Write {
     let node = NewNode::File;
-    Write::Create(Create { parent: ROOT, name: name(s), node, mode: 0o600, uid: 0, gid: 0, exclusive: true })
+    Write::Create(Create { parent: ROOT, name: name(s), node, mode: 0o600, masked: 0, uid: 0, gid: 0, exclusive: true })
 }
 
 fn send(r: &mut Rig, caller: Caller, write: Write) -> FsResult<WriteReply> {

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) const STRANGERS_MAX: usize = 2048;
 /// Requests of strangers at a time: the same. Each may have a body in memory.
 pub(super) const STRANGE_REQUESTS_MAX: usize = 128;
-/// Known connections of a mount at a time. It has one, and its next client another.
+/// Known connections of a mount at a time. It has two, with HTTP and without, and its next client two others.
 const CONNECTIONS_MAX: usize = 64;
 
 /// Whose credential a connection has shown.

@@ -1,10 +1,15 @@
 //! The way into a server's one port. A caller without a credential is a stranger: it may ask for what is no secret, and
 //! costs the server a bounded amount of memory (PROTOCOL 50). Requests of our own processes show their credential in
 //! their head, so that it is known before the body is read. Those of earlier versions show it in the body alone: the
-//! server says so when it has found it there ([`admitted`]).
+//! server says so when it has found it there ([`admitted`]). What is frequent comes without HTTP (`callers`): the first
+//! bytes of a connection tell.
 
 mod book;
+mod callers;
+mod load;
 mod stream;
+
+pub use callers::{CallServices, Operations};
 
 use super::{
     CREDENTIAL_METADATA, Connections,
@@ -12,16 +17,22 @@ use super::{
 };
 use book::{Book, CredentialOwner};
 use bytes::Bytes;
+use callers::Callers;
 use fusefs_types::{
     auth::{ClusterTokens, PROOF_HEADER, Principal, read_proof},
     limits,
     ops::Envelope,
 };
+use fusefs_wire::{
+    WireStream,
+    calls::{Speech, speech},
+};
 use futures::{
     StreamExt,
-    future::{BoxFuture, Either, FutureExt},
+    future::{BoxFuture, Either, FutureExt, ready},
 };
 use http_body_util::{BodyExt, BodyStream, StreamBody};
+use load::{Loads, RequestLoad};
 use parking_lot::Mutex;
 use std::{
     convert::Infallible,
@@ -31,12 +42,13 @@ use std::{
     time::Duration,
 };
 use stream::{GuestInfo, GuestStream};
+use tokio_util::sync::CancellationToken;
 use tonic::{
     Status,
     body::Body,
     codegen::{
         Service,
-        http::{HeaderMap, Request, Response, header::AUTHORIZATION},
+        http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION},
     },
     metadata::MetadataMap,
     service::Routes,
@@ -47,6 +59,8 @@ use tonic::{
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// Requests and streams on a connection at a time. A metanode passes on the streams of many mounts.
 const STREAMS_MAX: u32 = 16 << 10;
+/// How the paths of our gRPC services begin.
+const SERVICES: &str = "/fusefs.";
 /// Bytes that a request may bring before it has shown a credential: a command of an earlier version's client.
 const STRANGE_BYTES_MAX: usize = limits::COMMAND_BYTES_MAX + (64 << 10);
 
@@ -62,6 +76,7 @@ pub struct Door(Arc<DoorState>);
 struct DoorState {
     tokens: ClusterTokens,
     book: Mutex<Book>,
+    loads: Mutex<Loads>,
 }
 
 /// One connection.
@@ -69,11 +84,31 @@ struct Guest {
     door: Arc<DoorState>,
     number: u64,
     known: OnceLock<CredentialOwner>,
+    /// What the last request showed in its head, and who sent it.
+    sender: Mutex<Option<(HeaderValue, CredentialOwner)>>,
 }
 
 impl Guest {
     fn is_known(&self) -> bool {
         self.known.get().is_some() || self.door.tokens.is_empty()
+    }
+
+    /// The sender of a request, if that takes room. Those of servers do not, and neither do people's over HTTP. On a
+    /// metanode's connection the first request may be one that it passes on, so each request has its own sender.
+    fn limited(&self, request: &Request<Body>) -> Option<CredentialOwner> {
+        let first = self.known.get().copied().filter(|first| *first != CredentialOwner::Cluster)?;
+        if !request.uri().path().starts_with(SERVICES) {
+            return None;
+        }
+        let Some(proof) = request.headers().get(PROOF_HEADER) else { return Some(first) };
+        let mut last = self.sender.lock();
+        let same = last.as_ref().filter(|(shown, _)| shown == proof).map(|(_, sender)| *sender);
+        let sender = same.unwrap_or_else(|| {
+            let sender = shown(&self.door.tokens, request.headers()).unwrap_or(first);
+            *last = Some((proof.clone(), sender));
+            sender
+        });
+        Some(sender).filter(|sender| *sender != CredentialOwner::Cluster)
     }
 
     fn shows(&self, owner: CredentialOwner) {
@@ -149,10 +184,10 @@ impl Door {
     /// For a server that takes these tokens. Without any, its port is on loopback, and all callers are known.
     #[must_use]
     pub fn new(tokens: ClusterTokens) -> Door {
-        Door(Arc::new(DoorState { tokens, book: Mutex::default() }))
+        Door(Arc::new(DoorState { tokens, book: Mutex::default(), loads: Mutex::default() }))
     }
 
-    /// Serves connections until `stop` resolves, and then until they have ended.
+    /// Serves connections until `stop` resolves, and then until they have ended. `routes` are for HTTP.
     ///
     /// # Errors
     /// Those of the transport.
@@ -160,19 +195,53 @@ impl Door {
         self,
         connections: Connections,
         routes: Routes,
+        services: CallServices,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<(), tonic::transport::Error> {
         let service = Guarded(routes.prepare());
-        let guests = connections.map(move |stream| io::Result::Ok(GuestStream::new(stream?, self.guest())));
-        Server::builder()
+        let cut = CancellationToken::new();
+        let callers = Callers::new(services, cut.clone());
+        let _cut = cut.drop_guard(); // this future may be dropped
+        let all = callers.clone();
+        // A silent one keeps no other waiting.
+        let guests = connections.map(move |stream| self.clone().hear(stream, all.clone())).buffer_unordered(usize::MAX);
+        let stop = async {
+            stop.await;
+            callers.stop();
+        };
+        let served = Server::builder()
             .accept_http1(true)
             .http2_keepalive_interval(Some(KEEPALIVE))
             // Not windows that grow: on a connection that was quiet they stay at 64 KiB for half a minute.
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_concurrent_streams(STREAMS_MAX)
-            .serve_with_incoming_shutdown(service, guests, stop)
-            .await
+            .serve_with_incoming_shutdown(service, guests.filter_map(ready), stop)
+            .await;
+        callers.ended().await;
+        served
+    }
+
+    /// Waits for the first word of a connection. None: it is none for HTTP.
+    async fn hear(self, stream: io::Result<WireStream>, callers: Callers) -> Option<io::Result<GuestStream>> {
+        let mut stream = match stream {
+            Ok(stream) => stream,
+            Err(e) => return Some(Err(e)),
+        };
+        let (guest, end) = self.guest();
+        let first = tokio::select! {
+            biased;
+            () = end.cancelled(), if !guest.is_known() => return None,
+            first = speech(&mut stream) => first,
+        };
+        match first {
+            Ok(Speech::Other(begun)) => Some(Ok(GuestStream::new(stream, begun, (guest, end)))),
+            Ok(Speech::Calls) => {
+                callers.take(stream, guest, end);
+                None
+            }
+            Err(_) => None,
+        }
     }
 }
 
@@ -204,7 +273,12 @@ where
             guest.shows(owner);
         }
         if guest.is_known() {
-            return Either::Left(self.0.call(request));
+            let Some(caller) = guest.limited(&request) else { return Either::Left(self.0.call(request)) };
+            let Some(load) = RequestLoad::begin(&guest.door, caller) else {
+                return Either::Right(ready(Ok(load::refusal().into_http())).boxed());
+            };
+            let answer = self.0.call(request.map(|body| load.clone().request(body)));
+            return Either::Right(answer.map(|answer| answer.map(|answer| load.answer(answer))).boxed());
         }
         let asked = Asked { door: guest.door.clone(), number: guest.door.book.lock().ask(guest.number) };
         let answer = self.0.call(request.map(|body| bounded(body, guest.clone())));

@@ -1,7 +1,9 @@
 //! A connection that can be ended while its caller is a stranger.
 
 use super::{Door, Guest};
+use bytes::{Buf, Bytes};
 use fusefs_wire::WireStream;
+use parking_lot::Mutex;
 use std::{
     io::{self, IoSlice},
     pin::Pin,
@@ -19,6 +21,8 @@ const TURN_BYTES: usize = 64 << 10;
 /// See the module.
 pub(super) struct GuestStream {
     stream: WireStream,
+    /// What was read from it already.
+    begun: Bytes,
     guest: Arc<Guest>,
     end: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Bytes since the last turn of other tasks.
@@ -36,13 +40,14 @@ impl Door {
     /// A new connection, and what ends it.
     pub(super) fn guest(&self) -> (Arc<Guest>, CancellationToken) {
         let (number, end) = self.0.book.lock().enter();
-        (Arc::new(Guest { door: self.0.clone(), number, known: OnceLock::new() }), end)
+        let (known, sender) = (OnceLock::new(), Mutex::default());
+        (Arc::new(Guest { door: self.0.clone(), number, known, sender }), end)
     }
 }
 
 impl GuestStream {
-    pub(super) fn new(stream: WireStream, (guest, end): (Arc<Guest>, CancellationToken)) -> GuestStream {
-        GuestStream { stream, guest, end: Box::pin(end.cancelled_owned()), brought: 0 }
+    pub(super) fn new(stream: WireStream, begun: Bytes, (guest, end): (Arc<Guest>, CancellationToken)) -> GuestStream {
+        GuestStream { stream, begun, guest, end: Box::pin(end.cancelled_owned()), brought: 0 }
     }
 
     /// An error when another stranger needs the place of this one.
@@ -66,6 +71,11 @@ impl AsyncRead for GuestStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let own = self.get_mut();
         own.check(cx)?;
+        if own.begun.has_remaining() {
+            let here = own.begun.len().min(buf.remaining());
+            buf.put_slice(&own.begun.split_to(here));
+            return Poll::Ready(Ok(()));
+        }
         if own.brought >= TURN_BYTES && !own.guest.is_known() {
             own.brought = 0;
             cx.waker().wake_by_ref();

@@ -1,9 +1,14 @@
 use super::*;
+use fusefs_proto::{calls, convert::common, raft::v1::Hello};
 use fusefs_types::{
     SessionId, VolumeId,
     auth::{AccessClaim, AccessRole, ClusterToken, proof},
 };
-use fusefs_wire::{WireStream, Wires};
+use fusefs_wire::{
+    WireStream, Wires,
+    calls::{CallFault, CallRefusal, Caller, MAGIC, Message, OpenFault},
+};
+use futures::stream::FuturesUnordered;
 use http_body_util::Full;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -83,6 +88,83 @@ async fn a_long_body_is_read_only_for_a_caller_that_has_shown_a_credential() {
     assert_eq!(send(&open, None, None, long).await, long, "a cluster without a token is on loopback");
 }
 
+/// Answers at once with so many bytes, or never.
+#[derive(Clone)]
+struct Answers(Option<usize>);
+
+impl Service<Request<Body>> for Answers {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Request<Body>) -> Self::Future {
+        let Some(bytes) = self.0 else { return std::future::pending().boxed() };
+        ready(Ok(Response::new(Body::new(Full::new(Bytes::from(vec![1u8; bytes])))))).boxed()
+    }
+}
+
+#[test]
+fn a_caller_with_too_much_under_way_is_refused_while_others_are_served() {
+    const ASKED: usize = 5000;
+    let door = door();
+    let known = |session| {
+        let (guest, _) = door.guest();
+        guest.shows(CredentialOwner::Session(SessionId(session)));
+        guest
+    };
+    let (greedy, modest) = (known(1), known(2));
+    let ask = |guest: &Arc<Guest>, answers| {
+        let mut request = Request::new(Body::empty());
+        *request.uri_mut() = "/fusefs.metanode.v1.Metanode/Read".parse().unwrap();
+        let tcp = TcpConnectInfo { local_addr: None, remote_addr: None };
+        request.extensions_mut().insert(GuestInfo { tcp, guest: guest.clone() });
+        let mut answer = Box::pin(Guarded(Answers(answers)).call(request));
+        let now = answer.as_mut().now_or_never().map(|answer| answer.unwrap());
+        let refused = now.as_ref().is_some_and(|answer| answer.headers().contains_key("grpc-status"));
+        (refused, now, answer)
+    };
+    // Requests that wait, then answers that are not fetched.
+    for (answers, most) in [(None, 4096), (Some(1000), 4096), (Some(1 << 20), 124)] {
+        let under_way: Vec<_> = (0..ASKED).map(|_| ask(&greedy, answers)).collect();
+        assert_eq!(under_way.iter().filter(|(refused, ..)| !refused).count(), most);
+        assert!(!ask(&modest, answers).0);
+        drop(under_way);
+        assert!(!ask(&greedy, answers).0, "there is room again");
+    }
+}
+
+#[test]
+fn what_a_metanode_passes_on_first_does_not_limit_what_it_asks_itself() {
+    let (guest, _) = door().guest();
+    guest.shows(CredentialOwner::Session(SessionId(7)));
+    let sender = |head: Option<Envelope>| {
+        let mut request = Request::new(Body::empty());
+        *request.uri_mut() = "/fusefs.metanode.v1.Metanode/Peer".parse().unwrap();
+        if let Some(envelope) = head {
+            request.headers_mut().insert(PROOF_HEADER, proof(&envelope).parse().unwrap());
+        }
+        guest.limited(&request)
+    };
+    let (session, volume) = (SessionId(8), VolumeId(3));
+    let credential = Bytes::copy_from_slice(&token().session_secret(session, volume));
+    let own = Envelope { credential: token().credential(), ..Envelope::default() };
+    let [first, other] = [7, 8].map(|n| Some(CredentialOwner::Session(SessionId(n))));
+    for _ in 0..2 {
+        assert_eq!(sender(Some(envelope())), first);
+        assert_eq!(sender(Some(own.clone())), None);
+        assert_eq!(
+            sender(Some(Envelope { credential: credential.clone(), session, volume, ..Envelope::default() })),
+            other
+        );
+        assert_eq!(sender(Some(Envelope { session, ..envelope() })), first, "it has no proof of that");
+        assert_eq!(sender(None), first);
+    }
+}
+
 #[test]
 fn each_of_our_processes_shows_its_credential_in_the_head() {
     let tokens = ClusterTokens::from(Some(token()));
@@ -118,7 +200,7 @@ async fn a_connection_makes_room_only_while_its_caller_is_a_stranger() {
         if known {
             guest.shows(CredentialOwner::Cluster);
         }
-        let mut stream = GuestStream::new(WireStream::Plain(tcp), (guest, end.clone()));
+        let mut stream = GuestStream::new(WireStream::Plain(tcp), Bytes::new(), (guest, end.clone()));
         end.cancel();
         assert_eq!(stream.write_all(b"x").await.is_ok(), known);
         assert!(known || stream.read(&mut [0]).await.is_err());
@@ -130,7 +212,8 @@ async fn a_connection_makes_room_only_while_its_caller_is_a_stranger() {
 async fn an_append_of_raft_fits_into_the_window_of_a_new_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let connections = crate::net::connections(&listener, Wires::default()).unwrap();
-    let serving = tokio::spawn(door().serve(connections, Routes::default(), std::future::pending()));
+    let (routes, services) = (Routes::default(), CallServices::default());
+    let serving = tokio::spawn(door().serve(connections, routes, services, std::future::pending()));
     let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     // How HTTP/2 begins, and a frame with no settings.
     client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
@@ -143,4 +226,104 @@ async fn an_append_of_raft_fits_into_the_window_of_a_new_connection() {
     let window = window.map(u32::from_be_bytes);
     assert!(window.is_some_and(|bytes| bytes >= 2 << 20), "{window:?}");
     serving.abort();
+}
+
+/// A request that meets a mistake of the server.
+const MISTAKE: u8 = 77;
+
+/// Answers a question with its kind, and never a change.
+struct Kinds;
+
+#[async_trait::async_trait]
+impl Operations for Kinds {
+    async fn answer(&self, kind: u8, _: Bytes) -> Message {
+        assert_ne!(kind, MISTAKE);
+        if kind == calls::WRITE {
+            std::future::pending::<()>().await;
+        }
+        Message::answer(1, |out| out.push(kind))
+    }
+}
+
+/// A port with operations, and without raft so far.
+async fn port() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let connections = crate::net::connections(&listener, Wires::default()).unwrap();
+    let services = CallServices { operations: Some(Arc::new(Kinds)), ..CallServices::default() };
+    tokio::spawn(door().serve(connections, Routes::default(), services, std::future::pending()));
+    listener.local_addr().unwrap().to_string()
+}
+
+async fn greet(addr: &str, kind: u8, who: &impl prost::Message) -> Result<Caller, OpenFault> {
+    let stream = Wires::default().connect(addr, Duration::from_secs(5)).await.unwrap();
+    let greeting = Message::new(kind, who.encoded_len(), |out| calls::put(who, out));
+    Caller::open(stream, greeting, limits::GRPC_MESSAGE_BYTES_MAX).await
+}
+
+async fn ask(caller: &Caller, kind: u8) -> Result<Bytes, CallFault> {
+    caller.call(Message::new(kind, 0, |_| ())).await
+}
+
+#[tokio::test]
+async fn only_mounts_and_servers_are_served_without_http() {
+    let addr = port().await;
+    let refused = async |kind, who: &Envelope| match greet(&addr, kind, &common::envelope(who)).await {
+        Err(OpenFault::Refused(why, _)) => Some(why),
+        other => other.err().map(|fault| panic!("{fault:?}")),
+    };
+    let person = AccessClaim {
+        id: 1,
+        role: AccessRole::Admin,
+        volume: VolumeId(0),
+        read_only: false,
+        node: String::new(),
+        expires_s: 9,
+    };
+    let person = Envelope { credential: token().access_token(&person), ..Envelope::default() };
+    for stranger in [Envelope::default(), Envelope { session: SessionId(8), ..envelope() }, person] {
+        assert_eq!(refused(calls::CLIENT, &stranger).await, Some(CallRefusal::Stranger), "{stranger:?}");
+    }
+    assert_eq!(refused(99, &envelope()).await, Some(CallRefusal::Unknown));
+    assert_eq!(refused(calls::CLIENT, &envelope()).await, None);
+    for (credential, why) in [(Bytes::new(), CallRefusal::Stranger), (token().credential(), CallRefusal::Ending)] {
+        let opened = greet(&addr, calls::PEER, &Hello { credential, ..Hello::default() }).await;
+        assert!(matches!(opened.err(), Some(OpenFault::Refused(said, _)) if said == why), "{why:?}");
+    }
+    // Nothing is kept for what is no greeting, or a long one.
+    for garbage in [&[255; 40][..], &[0, 1, 0, 0], b"\0\0\0\x0a\0\0\0\0\0\0\0\x01\x01x"] {
+        let mut stream = TcpStream::connect(&addr).await.unwrap();
+        stream.write_all(&MAGIC).await.unwrap();
+        stream.write_all(garbage).await.unwrap();
+        // The server may have reset the connection by now.
+        let (_, mut answer) = (stream.shutdown().await, Vec::new());
+        let _ = stream.read_to_end(&mut answer).await;
+        assert!(answer.is_empty(), "{answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_operation_that_fails_by_a_mistake_of_the_server_takes_no_other_along() {
+    let caller = greet(&port().await, calls::CLIENT, &common::envelope(&envelope())).await.unwrap();
+    let mut waits = Box::pin(ask(&caller, calls::WRITE));
+    assert!(futures::poll!(waits.as_mut()).is_pending());
+    assert_eq!(ask(&caller, MISTAKE).await, Err(CallFault::Refused(CallRefusal::Failed)));
+    assert_eq!(ask(&caller, calls::READ).await, Ok(Bytes::from_static(&[calls::READ])));
+    assert!(futures::poll!(waits.as_mut()).is_pending());
+}
+
+#[tokio::test]
+async fn a_mount_with_too_much_under_way_is_refused_without_http_too() {
+    let addr = port().await;
+    let open = async |session| {
+        let credential = Bytes::copy_from_slice(&token().session_secret(SessionId(session), VolumeId(3)));
+        let who = Envelope { credential, session: SessionId(session), volume: VolumeId(3), ..Envelope::default() };
+        greet(&addr, calls::CLIENT, &common::envelope(&who)).await.unwrap()
+    };
+    let (greedy, modest) = (open(1).await, open(2).await);
+    let mut under_way: FuturesUnordered<_> = (0..5000).map(|_| ask(&greedy, calls::WRITE)).collect();
+    for _ in 4096..5000 {
+        assert_eq!(under_way.next().await, Some(Err(CallFault::Refused(CallRefusal::Busy))));
+    }
+    assert_eq!(ask(&modest, calls::READ).await, Ok(Bytes::from_static(&[calls::READ])));
+    assert_eq!(ask(&greedy, calls::READ).await, Err(CallFault::Refused(CallRefusal::Busy)));
 }

@@ -39,6 +39,7 @@ impl Cluster {
                 self.count("orphans freed");
                 self.open_files_exist()?;
             }
+            Internal::Revoke { delegation, term } => self.revoked(to, *delegation, *term)?,
             Internal::Rest { sessions } => {
                 let mine = sessions.iter().filter(|r| r.number >> 32 == node.term);
                 mine.for_each(|r| node.holders.rested(r.session, r.number));
@@ -49,7 +50,7 @@ impl Cluster {
     }
 
     /// The leader logs that a session rests no longer, before it tells the session that a file is open.
-    fn stir(&mut self, to: usize, session: SessionId, stir: Option<u64>) -> Check {
+    pub(super) fn stir(&mut self, to: usize, session: SessionId, stir: Option<u64>) -> Check {
         let resting = self.nodes[to].p.is_resting(session);
         if let Some(number) = self.nodes[to].holders.must_stir(stir, resting) {
             self.count("a resting session opens a file");
@@ -110,6 +111,7 @@ impl Cluster {
 
     fn make(&mut self, to: usize, caller: Caller, write: Write, birth: u64) -> Check {
         let (session, op) = (caller.session, caller.op);
+        let asked = write.clone();
         let result = match self.apply(to, Body::Client(caller, write)) {
             CommandOutcome::Client(Err(FsError::TooOld)) => {
                 self.nodes[to].holders.created(birth, None, false);
@@ -118,6 +120,7 @@ impl Cluster {
             CommandOutcome::Client(result) => result,
             other => return Err(format!("odd outcome {other:?}")),
         };
+        let result = self.lend(to, (session, &asked), result);
         self.learn(to, session, op, &result)?;
         let reply = Box::new(Msg::Reply { from: to, session, op, result });
         self.pool.push(Msg::Born { to, birth, reply });
@@ -170,7 +173,8 @@ impl Cluster {
     pub(super) fn open_files_exist(&self) -> Check {
         for c in &self.clients {
             for ino in &c.open {
-                if self.nodes[self.owner((*ino).into())].p.inode(*ino).is_err() {
+                let told = !self.outcomes.is_unborn(*ino) && !c.lendings.untold.contains_key(ino);
+                if told && self.nodes[self.owner((*ino).into())].p.inode(*ino).is_err() {
                     return Err(format!("{ino:?} was freed although {:?} holds it open", c.session));
                 }
             }

@@ -1,0 +1,83 @@
+//! MinIO as a child process, with a bucket and a user: its AssumeRole gives keys to users, and none to root.
+
+use anyhow::{Context, Result, bail, ensure};
+use std::{
+    net::TcpStream,
+    path::Path,
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+/// Bucket made at the start.
+pub const BUCKET: &str = "fusefs";
+/// Access key of the user, who may read and write.
+pub const USER: &str = "fusefs-user";
+/// Secret key of the user.
+pub const SECRET: &str = "fusefs-user-secret";
+/// Why there is no server.
+pub const MISSING: &str = "minio and mc are not in PATH; `scripts/test --soak` installs them";
+
+const ROOT: (&str, &str) = ("minio-root", "minio-root-secret");
+const PAUSE: Duration = Duration::from_millis(50);
+const TRIES: u32 = 600;
+
+/// A running server; killed when dropped.
+pub struct MinioServer {
+    /// `http://127.0.0.1:port`
+    pub endpoint: String,
+    child: Child,
+}
+
+impl Drop for MinioServer {
+    fn drop(&mut self) {
+        let _ = self.child.kill(); // it may have ended
+        let _ = self.child.wait();
+    }
+}
+
+fn installed(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
+}
+
+/// Runs MinIO's client, which keeps the server's address below `dir`.
+fn mc(dir: &Path, words: &[&str]) -> Result<()> {
+    let out = Command::new("mc").arg("--config-dir").arg(dir.join("mc")).args(words).output()?;
+    ensure!(out.status.success(), "mc {words:?}: {}", String::from_utf8_lossy(&out.stderr));
+    Ok(())
+}
+
+/// Starts it below `dir`. None: it is not installed.
+#[allow(clippy::disallowed_methods)] // a foreign process: no event tells that it listens
+pub fn start(dir: &Path) -> Result<Option<MinioServer>> {
+    if !installed("minio") || !installed("mc") {
+        return Ok(None);
+    }
+    let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let child = Command::new("minio")
+        .args(["server", "--quiet", "--address", &free.to_string()])
+        .arg(dir.join("minio"))
+        .env("MINIO_ROOT_USER", ROOT.0)
+        .env("MINIO_ROOT_PASSWORD", ROOT.1)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .context("minio")?;
+    let mut server = MinioServer { endpoint: format!("http://{free}"), child };
+    for _ in 0..TRIES {
+        // It listens before it takes calls.
+        let alias = ["alias", "set", "t", &server.endpoint, ROOT.0, ROOT.1];
+        if TcpStream::connect(free).is_ok() && mc(dir, &alias).is_ok() {
+            mc(dir, &["mb", &format!("t/{BUCKET}")])?;
+            mc(dir, &["admin", "user", "add", "t", USER, SECRET])?;
+            mc(dir, &["admin", "policy", "attach", "t", "readwrite", "--user", USER])?;
+            return Ok(Some(server));
+        }
+        if let Some(status) = server.child.try_wait()? {
+            bail!("minio ended at once: {status}");
+        }
+        std::thread::sleep(PAUSE);
+    }
+    bail!("minio does not listen after {:?}", PAUSE * TRIES)
+}

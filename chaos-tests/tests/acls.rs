@@ -1,0 +1,126 @@
+//! Access control lists and flags of chattr(1) with the programs that people use, on two mounts of a volume.
+
+#![cfg(target_os = "linux")]
+
+use anyhow::{Context, Result, ensure};
+use fusefs_chaos_tests::{
+    shell::sh,
+    stack::{Stack, eventually},
+};
+use fusefs_local_cluster::Shape;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::{Pid, Uid},
+};
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt,
+    path::Path,
+    process::Command,
+    time::Duration,
+};
+
+/// Numbers that no account has.
+const USER: u32 = 1_999_996;
+const OTHER: u32 = 1_999_997;
+const SOON: Duration = Duration::from_secs(20);
+
+/// A volume that is mounted twice, at places that ordinary users reach. None without root; in CI that is an error.
+fn stack() -> Result<Option<Stack>> {
+    if !Uid::effective().is_root() {
+        ensure!(std::env::var_os("CI").is_none(), "other users need root");
+        println!("SKIPPED: other users need root");
+        return Ok(None);
+    }
+    let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
+    fs::set_permissions(stack.tmp(), Permissions::from_mode(0o711))?;
+    stack.fusefs(&["volume", "create", "acls"])?;
+    for _ in 0..2 {
+        stack.mount_supervised("acls", &["--no-protect"], &[])?;
+    }
+    Ok(Some(stack))
+}
+
+/// Runs a script as root.
+fn root(dir: &Path, script: &str) -> Result<String> {
+    sh(dir, "sh", &["-ec", script])
+}
+
+/// Whether a script succeeds for this user.
+fn may(uid: u32, dir: &Path, script: &str) -> Result<bool> {
+    let id = uid.to_string();
+    let mut user = Command::new("setpriv");
+    user.args(["--reuid", &id, "--regid", &id, "--clear-groups", "--", "sh", "-ec", script]).current_dir(dir);
+    Ok(user.output().context("running setpriv")?.status.success())
+}
+
+/// Kills the client of a mount. The next one takes over, and applications wait for it.
+fn kill_client(stack: &Stack, mount: usize) -> Result<()> {
+    Ok(kill(Pid::from_raw(stack.clients[mount].client()? as i32), Signal::SIGKILL)?)
+}
+
+#[test]
+fn access_control_lists_hold_on_every_mount_and_new_files_get_them() -> Result<()> {
+    let Some(stack) = stack()? else { return Ok(()) };
+    let (here, there) = (stack.at(0), stack.at(1));
+    root(here, &format!("mkdir -m 750 shared; setfacl -m u:{USER}:rwx shared; setfacl -d -m u:{USER}:rwx shared"))?;
+    kill_client(&stack, 0)?;
+    root(here, "umask 077; echo one >shared/f; mkdir shared/d; mkfifo shared/p")?;
+    let list = root(there, "getfacl -cnE shared/f")?;
+    let expected = format!("user::rw-\nuser:{USER}:rwx\ngroup::r-x\nmask::rw-\nother::---");
+    ensure!(list.trim() == expected, "the umask counts not: {list}");
+    ensure!(root(there, "stat -c %a shared/f shared/d")? == "660\n770\n", "modes");
+
+    ensure!(may(USER, there, "echo two >>shared/f; echo three >shared/d/g")?, "the list gives these rights");
+    ensure!(!may(OTHER, there, "cat shared/f")?, "another user reads the file");
+    let written = || Ok(root(here, "cat shared/f shared/d/g").is_ok_and(|text| text == "one\ntwo\nthree\n"));
+    eventually(SOON, written).context("what the user has written")?;
+    root(here, "chmod 640 shared/f")?;
+    eventually(SOON, || Ok(!may(USER, there, "test -w shared/f")?)).context("chmod changes the mask")?;
+    ensure!(may(USER, there, "cat shared/f")?, "the mask leaves the right to read");
+
+    root(here, "cp -a shared copied; mkdir untarred; tar --acls -cf - -C shared . | tar --acls -xpf - -C untarred")?;
+    root(here, "rsync -aA shared/ synced")?;
+    let lists = |dir: &str| root(there, &format!("cd {dir}; getfacl -nE . f d d/g p"));
+    for copy in ["copied", "untarred", "synced"] {
+        ensure!(lists(copy)? == lists("shared")?, "{copy}: {}", lists(copy)?);
+    }
+    root(here, "setfacl -R -b copied")?;
+    eventually(SOON, || Ok(root(there, "getfacl -R --skip-base copied")?.trim().is_empty()))?;
+    eventually(SOON, || Ok(!may(USER, there, "ls copied/d")?)).context("rights of a list that is gone")
+}
+
+#[test]
+fn flags_of_chattr_hold_on_every_mount() -> Result<()> {
+    let Some(stack) = stack()? else { return Ok(()) };
+    let (here, there) = (stack.at(0), stack.at(1));
+    root(here, "echo one >fixed; echo one >log; mkdir dir; touch dir/f; chattr +i fixed dir; chattr +a log")?;
+    kill_client(&stack, 0)?;
+    for mount in [here, there] {
+        for script in [
+            "rm -f fixed",
+            "mv fixed other",
+            "ln fixed other",
+            "chmod 600 fixed",
+            "echo two >>fixed",
+            "touch dir/g",
+            "rm -f dir/f",
+            "rm -f log",
+            "echo two >log",
+        ] {
+            ensure!(root(mount, script).is_err(), "{script} at {}", mount.display());
+        }
+        root(mount, "echo more >>log")?;
+    }
+    ensure!(root(there, "cat fixed log")? == "one\none\nmore\nmore\n", "their contents");
+    let shown = root(there, "lsattr -d fixed dir log")?;
+    let flags: Vec<&str> = shown.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    let expected = [('i', 'a'), ('i', 'a'), ('a', 'i')];
+    let right = flags.iter().zip(expected).all(|(flags, (has, not))| flags.contains(has) && !flags.contains(not));
+    ensure!(flags.len() == 3 && right, "{shown}");
+    ensure!(!may(USER, there, "chattr -i fixed")?, "only root may");
+    ensure!(root(there, "chattr +c log").is_err(), "there is no compression");
+    root(there, "chattr -i fixed dir; chattr -a log")?;
+    root(here, "rm -r fixed dir log")?;
+    Ok(())
+}

@@ -1,0 +1,150 @@
+//! The disk cache of real mounts: clients that are killed while they fill it, disks that are full, `fusefs warm`. What
+//! it saves is counted in `costs.rs`.
+
+use anyhow::{Context, Result, ensure};
+use fusefs_chaos_tests::stack::{Stack, drop_caches, eventually, scratch};
+use fusefs_local_cluster::Shape;
+use nix::{
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sys::{
+        signal::{Signal, kill},
+        statvfs::statvfs,
+    },
+    unistd::Pid,
+};
+use std::{fs, path::Path, time::Duration};
+
+const LIMIT: Duration = Duration::from_secs(30);
+const FILES: u64 = 8;
+const FILE: u64 = 6 << 20;
+
+/// A file system of its own, which is gone when dropped.
+struct Disk(tempfile::TempDir);
+
+impl Disk {
+    fn new(size: &str) -> Result<Disk> {
+        let disk = Disk(scratch()?);
+        mount(Some("none"), disk.0.path(), Some("tmpfs"), MsFlags::empty(), Some(size))
+            .context("mounting a tmpfs (needs root)")?;
+        Ok(disk)
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = umount2(self.0.path(), MntFlags::MNT_DETACH);
+    }
+}
+
+fn content(file: u64) -> Vec<u8> {
+    (0..FILE).map(|i| (i * 31 + (i >> 8) * 7 + (i >> 16) * 13 + file * 101) as u8).collect()
+}
+
+fn check(at: &Path) -> Result<()> {
+    drop_caches(); // else the kernel answers
+    (0..FILES).try_for_each(|n| {
+        ensure!(fs::read(at.join(n.to_string()))? == content(n), "file {n} has wrong bytes");
+        Ok(())
+    })
+}
+
+/// Bytes of all files in a directory.
+fn used(dir: &Path) -> u64 {
+    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+}
+
+/// A volume with files that mount 0 has written, and mount 1 with a cache in this directory.
+fn stack(cache: &Path, size: &str) -> Result<Stack> {
+    let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
+    stack.fusefs(&["volume", "create", "cached"])?;
+    stack.mount("cached", &[])?;
+    (0..FILES).try_for_each(|n| fs::write(stack.at(0).join(n.to_string()), content(n)))?;
+    let cache = cache.display().to_string();
+    stack.mount_supervised("cached", &["--cache-dir", &cache, "--cache-size", size, "--cache-mib", "8"], &[])?;
+    Ok(stack)
+}
+
+fn is_root() -> Result<bool> {
+    let root = nix::unistd::Uid::effective().is_root();
+    ensure!(root || std::env::var_os("CI").is_none(), "mounting small file systems needs root");
+    if !root {
+        println!("SKIPPED: mounting small file systems needs root");
+    }
+    Ok(root)
+}
+
+#[test]
+fn clients_that_are_killed_while_they_fill_their_disk_cache_read_no_wrong_byte() -> Result<()> {
+    if !is_root()? {
+        return Ok(());
+    }
+    let disk = Disk::new("size=400m")?;
+    let cache = disk.0.path().join("cache");
+    let stack = stack(&cache, "256MiB")?;
+    let at = stack.at(1);
+    for round in 0..4 {
+        let before = used(&cache);
+        let client = stack.clients[1].client()?;
+        std::thread::scope(|scope| -> Result<()> {
+            let reading = scope.spawn(|| check(at));
+            // The first client is killed in the middle, and later ones when most is there.
+            eventually(LIMIT, || Ok(used(&cache) > before || round > 0))?;
+            kill(Pid::from_raw(client as i32), Signal::SIGKILL)?;
+            reading.join().expect("the reader panicked")
+        })?;
+        eventually(LIMIT, || Ok(stack.clients[1].processes().client.is_some_and(|next| next != client)))?;
+    }
+    let warm = || stack.fusefs(&["warm", &at.display().to_string()]);
+    print!("{}", warm()?);
+    let again = warm()?;
+    ensure!(again.starts_with("8 files with ") && again.ends_with("; 0 B were fetched\n"), "{again}");
+    check(at)?;
+    // A person makes room.
+    fs::remove_dir_all(&cache)?;
+    check(at)
+}
+
+/// The oldest go first, and some of the files that are wanted are the oldest.
+#[test]
+fn warmed_files_are_all_there_although_something_had_to_go_for_them() -> Result<()> {
+    if !is_root()? {
+        return Ok(());
+    }
+    let disk = Disk::new("size=400m")?;
+    let stack = stack(&disk.0.path().join("cache"), "64MiB")?;
+    fs::write(stack.at(0).join("other"), vec![1_u8; 30 << 20])?;
+    let warm = |names: &[&str]| {
+        let paths: Vec<String> = names.iter().map(|name| stack.at(1).join(name).display().to_string()).collect();
+        let args: Vec<&str> = ["warm"].into_iter().chain(paths.iter().map(String::as_str)).collect();
+        stack.fusefs(&args)
+    };
+    warm(&["0", "1", "2", "3"])?;
+    warm(&["other"])?;
+    let all = ["0", "1", "2", "3", "4", "5", "6", "7"];
+    print!("{}", warm(&all)?);
+    let again = warm(&all)?;
+    ensure!(again.ends_with("; 0 B were fetched\n"), "{again}");
+    Ok(())
+}
+
+#[test]
+fn a_disk_cache_leaves_a_part_of_its_disk_free() -> Result<()> {
+    if !is_root()? {
+        return Ok(());
+    }
+    let disk = Disk::new("size=36m")?;
+    let stack = stack(&disk.0.path().join("cache"), "256MiB")?;
+    for _ in 0..3 {
+        check(stack.at(1))?;
+        // A file that has gone takes room until the last read of it has ended.
+        eventually(LIMIT, || {
+            let found = statvfs(disk.0.path())?;
+            Ok(found.blocks_available() * 7 > found.blocks())
+        })?;
+    }
+    ensure!(used(&disk.0.path().join("cache")) > 10 << 20, "the rest is used");
+    let refused = stack.fusefs_raw(&["warm", &stack.at(1).display().to_string()])?;
+    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
+    ensure!(!refused.status.success() && text.contains("do not fit into the disk cache"), "{text}");
+    Ok(())
+}

@@ -1,0 +1,182 @@
+//! The trash on a real mount: trees come back as they were, whoever is killed meanwhile, and each user has the own
+//! files.
+
+#![cfg(target_os = "linux")]
+
+use anyhow::{Context, Result, ensure};
+use fusefs_chaos_tests::{
+    shell::sh,
+    stack::{Stack, eventually},
+    tree::{Manifest, differences, manifest},
+    users::as_user,
+};
+use fusefs_local_cluster::Shape;
+use fusefs_types::{
+    Hlc, Ino,
+    trash::{RemovedId, RemovedName, TRASH_XATTR, read_page},
+};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use std::{
+    fs::{self, Permissions},
+    io::ErrorKind,
+    os::unix::fs::{PermissionsExt, symlink},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+const SOON: Duration = Duration::from_secs(60);
+/// Younger files are temporary ones, and not kept.
+const OLD: Duration = Duration::from_secs(11);
+
+/// A cluster with a volume that keeps what is removed, and a mount of it.
+fn stack(metanodes: usize) -> Result<Stack> {
+    let mut stack = Stack::start(Shape { masters: 1, metanodes })?;
+    stack.fusefs(&["volume", "create", "home", "--mode", "1777"])?;
+    // The only master soon knows that there is no earlier one.
+    eventually(SOON, || stack.fusefs(&["volume", "set", "home", "--trash", "1h"]).map(|_| true))?;
+    stack.mount_supervised("home", &[], &[])?;
+    Ok(stack)
+}
+
+fn until_old(newest: &Path) -> Result<()> {
+    eventually(SOON, || Ok(fs::metadata(newest)?.modified()?.elapsed().is_ok_and(|age| age > OLD)))
+}
+
+/// Files of many sizes in directories, with links, modes and attributes. Returns the one that was made last.
+fn make_tree(top: &Path) -> Result<PathBuf> {
+    fs::create_dir_all(top.join("a/b"))?;
+    fs::create_dir(top.join("empty"))?;
+    for n in 0..40_usize {
+        let file = top.join(["", "a", "a/b"][n % 3]).join(format!("f{n}"));
+        fs::write(&file, vec![n as u8; n * 3_000])?;
+        fs::set_permissions(&file, Permissions::from_mode(0o600 + n as u32 % 8))?;
+        rustix::fs::setxattr(&file, "user.n", n.to_string().as_bytes(), rustix::fs::XattrFlags::empty())?;
+    }
+    fs::hard_link(top.join("f3"), top.join("a/second"))?;
+    symlink("a/b", top.join("link"))?;
+    fs::set_permissions(top.join("a"), Permissions::from_mode(0o750))?;
+    let last = top.join("last");
+    fs::write(&last, "last")?;
+    Ok(last)
+}
+
+/// Without the times of directories: each name that comes back changes them.
+fn seen(top: &Path) -> Result<Manifest> {
+    let mut all = manifest(top)?;
+    all.values_mut().filter(|node| node.mode & 0o170_000 == 0o040_000).for_each(|node| node.mtime = (0, 0));
+    Ok(all)
+}
+
+#[test]
+fn a_removed_tree_comes_back_whoever_is_killed() -> Result<()> {
+    let mut stack = stack(3)?;
+    let (root, mut before) = (stack.at(0).to_owned(), Vec::new());
+    for n in 0..3 {
+        let top = root.join(format!("tree{n}"));
+        let last = make_tree(&top)?;
+        before.push(seen(&top)?);
+        if n == 2 {
+            until_old(&last)?;
+        }
+    }
+    sh(&root, "rm", &["-rf", "tree0", "tree1", "tree2"])?;
+    ensure!(fs::read_dir(&root)?.next().is_none(), "hidden names are not listed");
+    let point = root.display().to_string();
+    let listed = stack.fusefs(&["trash", "list", &point])?;
+    ensure!((0..3).all(|n| listed.contains(&format!("tree{n}/"))), "{listed}");
+
+    // Each partition has lost its leader once in the end.
+    for (n, before) in before.iter().enumerate() {
+        let client = stack.clients[0].client()?;
+        ensure!(stack.servers.metanodes[n].kill(), "it was not running");
+        kill(Pid::from_raw(client as i32), Signal::SIGKILL)?;
+        let name = format!("tree{n}");
+        let said = stack.fusefs(&["trash", "restore", &point, &name])?;
+        ensure!(said.contains("restored"), "{said}");
+        stack.servers.metanodes[n].start()?;
+        stack.servers.metanodes[n].wait_http("/readyz")?;
+        eventually(SOON, || stack.fusefs(&["status"]).map(|_| true))?;
+        let different = differences(before, &seen(&root.join(&name))?);
+        ensure!(different.is_empty(), "{different:?}");
+        let mut value = [0; 8];
+        let len = rustix::fs::getxattr(root.join(&name).join("a/f1"), "user.n", &mut value[..])?;
+        ensure!(&value[..len] == b"1", "an attribute is lost");
+        fs::write(root.join(&name).join("a/b/new"), "it is a directory as others")?;
+    }
+    let problems = stack.fusefs(&["fsck", "home"])?;
+    ensure!(problems.contains("clean"), "{problems}");
+    Ok(())
+}
+
+#[test]
+fn names_that_are_taken_stay_and_the_trash_can_be_emptied() -> Result<()> {
+    let stack = stack(1)?;
+    let (root, point) = (stack.at(0).to_owned(), stack.at(0).display().to_string());
+    for name in ["notes", "image"] {
+        fs::write(root.join(name), name)?;
+    }
+    until_old(&root.join("image"))?;
+    fs::write(root.join("new"), "new")?;
+    fs::rename(root.join("new"), root.join("notes"))?;
+    fs::remove_file(root.join("image"))?;
+
+    let refused = stack.fusefs_raw(&["trash", "restore", &point, "notes"])?;
+    ensure!(!refused.status.success() && fs::read(root.join("notes"))? == b"new", "a name was replaced");
+    let hidden = list(&root)?.iter().find(|n| n.name.as_bytes() == b"notes").context("notes")?.id.hidden_name();
+    let replaced = fs::rename(root.join(&hidden), root.join("notes"));
+    ensure!(replaced.is_err_and(|e| e.kind() == ErrorKind::AlreadyExists), "nor by rename(2)");
+    let said = stack.fusefs(&["trash", "restore", &point, "no*", "--suffix", ".old"])?;
+    ensure!(said.contains("notes.old") && fs::read(root.join("notes.old"))? == b"notes", "{said}");
+
+    let would = stack.fusefs(&["trash", "empty", &point, "*", "--dry-run"])?;
+    ensure!(would.contains("image") && list(&root)?.len() == 1, "{would}");
+    stack.fusefs(&["trash", "empty", &point, "*"])?;
+    ensure!(list(&root)?.is_empty());
+    eventually(SOON, || Ok(stack.fusefs(&["volume", "show", "home"])?.contains("0 B in 0 inodes, kept for 60 min")))
+}
+
+/// The own names in the trash, as the mount lists them.
+fn list(dir: &Path) -> Result<Vec<RemovedName>> {
+    let (mut value, first) = (vec![0; 64 << 10], RemovedId { ino: Ino(0), removed: Hlc(0) });
+    let len = rustix::fs::getxattr(dir, format!("{TRASH_XATTR}{first}").as_str(), &mut value[..])?;
+    Ok(read_page(&value[..len])?.0)
+}
+
+#[test]
+fn users_restore_their_own_files_and_no_others() -> Result<()> {
+    const ANN: u32 = 2_000_001;
+    const BOB: u32 = 2_000_002;
+    let stack = stack(1)?;
+    let root = stack.at(0);
+    fs::set_permissions(stack.tmp(), Permissions::from_mode(0o755))?;
+    fs::write(root.join("of-root"), "root")?;
+    as_user(ANN, || Ok(fs::write(root.join("of-ann"), "ann")?))?;
+    until_old(&root.join("of-ann"))?;
+    fs::remove_file(root.join("of-root"))?;
+    as_user(ANN, || Ok(fs::remove_file(root.join("of-ann"))?))?;
+
+    let hidden = |name: &str| -> Result<String> {
+        Ok(list(root)?.iter().find(|n| n.name.as_bytes() == name.as_bytes()).context("not kept")?.id.hidden_name())
+    };
+    let (of_root, of_ann) = (hidden("of-root")?, hidden("of-ann")?);
+    as_user(BOB, || {
+        ensure!(list(root)?.is_empty(), "bob sees what others have removed");
+        for name in [&of_root, &of_ann] {
+            let stolen = fs::rename(root.join(name), root.join("mine"));
+            ensure!(stolen.is_err_and(|e| e.kind() == ErrorKind::NotFound), "bob finds what others have removed");
+            ensure!(fs::remove_file(root.join(name)).is_err(), "bob frees what others have removed");
+        }
+        Ok(())
+    })?;
+    as_user(ANN, || {
+        ensure!(list(root)?.len() == 1, "ann sees the own file");
+        fs::rename(root.join(&of_ann), root.join("back"))?;
+        ensure!(fs::read(root.join("back"))? == b"ann");
+        Ok(())
+    })?;
+    ensure!(list(root)?.len() == 1, "root sees what is left");
+    Ok(())
+}

@@ -1,0 +1,800 @@
+//! The delegation of this mount in one partition: what the client knows of its directories, and what it has answered
+//! and the partition has not applied yet.
+//!
+//! Nothing here asks or waits. One lock guards all of it, so places ascend in the journal, too. It is held for some
+//! microseconds, and while an operation goes into the journal.
+
+mod listing;
+
+use super::{names, policy::idle, stamps::AnswerClock};
+use fusefs_meta_state::{PartitionConfig, Shadow};
+use fusefs_types::{
+    Attr, Ino, SessionId, Token,
+    answered::{AnsweredBatch, AnsweredBody, AnsweredOp, BatchAnswer, DelegationEnd},
+    ids::OpId,
+    limits,
+    ops::{Delegated, Read, ReadReply, Write},
+    stream::CallBack,
+};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+
+/// Bytes of the operations in one batch. A command has more than these.
+const BATCH_BYTES_MAX: usize = limits::COMMAND_BYTES_MAX / 4 * 3;
+/// Operations are gathered for so long, unless a call waits for them.
+const GATHER_MS: u64 = 20;
+/// While the partition takes nothing for longer, nothing more is answered here: a power cut would take all of that.
+const LATE_MS: u64 = 500;
+/// How long a removal waits for what was made before it in other partitions.
+pub(super) const HELD_MS: u64 = 1_000;
+/// When a directory is called back, those below it are returned, too, if they have been idle for so long: the caller is
+/// about to walk down.
+const IDLE_BELOW_MS: u64 = 1_000;
+/// Between two looks for idle directories.
+const LOOK_MS: u64 = 10_000;
+
+/// A moment: milliseconds since the mount began, for pauses, and CLOCK_BOOTTIME, which goes on during suspend, for what
+/// a leader counts, too.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Now {
+    pub ms: u64,
+    pub boot_ns: u64,
+}
+
+/// A directory that this mount has for itself.
+#[derive(Default)]
+struct DelegatedDir {
+    parent: Ino,
+    /// Last change.
+    used_ms: u64,
+    /// Changes that were answered in it.
+    answered: u32,
+    /// Its names are being read. The version is that of the grant.
+    listing: Option<u64>,
+    /// The partition is being told that others may have it.
+    returning: bool,
+}
+
+/// An operation that the partition has not applied yet, as far as known.
+pub(super) struct PendingOp {
+    pub place: u64,
+    pub op: AnsweredOp,
+    /// Of whom it was asked and its record in the journal. None: a directory is returned. That has no record, so
+    /// nothing is recorded behind it before it is applied.
+    pub record: Option<(OpId, u64)>,
+    pub bytes: usize,
+    pub since_ms: u64,
+    /// Number among the operations of all partitions.
+    pub order: u64,
+    /// Inodes that are not as they were.
+    pub touched: Vec<Ino>,
+}
+
+impl PendingOp {
+    fn write(&self) -> Option<&Write> {
+        match &self.op.body {
+            AnsweredBody::Write(write) => Some(write),
+            AnsweredBody::Return(_) => None,
+        }
+    }
+    /// The file that it makes and opens.
+    pub fn file(&self) -> Option<Ino> {
+        self.write().filter(|write| write.creates_file()).map(|_| self.op.makes)
+    }
+    fn removes(&self) -> bool {
+        self.write().is_some_and(names::removes)
+    }
+    fn makes(&self) -> bool {
+        self.write().is_some_and(names::makes)
+    }
+}
+
+/// Orders of the last pending operations on an inode, 0 = none.
+#[derive(Clone, Copy, Default)]
+struct LastOps {
+    any: u64,
+    /// With bytes.
+    bytes: u64,
+}
+
+/// A batch on its way.
+pub(super) struct SentBatch {
+    pub batch: AnsweredBatch,
+    /// Files that the leader has to know as open.
+    pub opened: Vec<Ino>,
+    pub at: Now,
+}
+
+/// What is to be sent.
+pub(super) enum NextBatch {
+    Due(AnsweredBatch),
+    /// Its first operation waits for other partitions: for what was made there up to this order.
+    Held(u64),
+    /// Look again at this time, in ms.
+    At(u64),
+    Nothing,
+}
+
+/// What an answer of the partition has changed.
+#[derive(Default)]
+pub(super) struct Outcome {
+    /// Records of operations that are applied.
+    pub applied: Vec<u64>,
+    /// Operations that will never be.
+    pub lost: Vec<PendingOp>,
+    /// Inodes of which applications were told something else than the partition has.
+    pub differs: Vec<Ino>,
+    /// Ask for nothing for a time.
+    pub tight: bool,
+    /// For how long a transaction has been in the way of the next operation.
+    pub stuck_ms: u64,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct DelegationState {
+    /// Number of the delegation, 0 = there is none.
+    pub number: u64,
+    /// None while nothing is answered here.
+    pub shadow: Option<Shadow>,
+    pub clock: AnswerClock,
+    dirs: BTreeMap<Ino, DelegatedDir>,
+    pending: VecDeque<PendingOp>,
+    /// Place of the next operation.
+    next: u64,
+    bytes: usize,
+    touched: HashMap<Ino, LastOps>,
+    /// Order of the last operation on a file that may have names elsewhere.
+    linked: u64,
+    /// Orders of pending operations for which removals elsewhere wait.
+    makers: VecDeque<u64>,
+    /// Files whose names a flag keeps, as the partition has said while names were being read.
+    kept: BTreeMap<Ino, Attr>,
+    /// The partition is being asked for this directory.
+    asking: Option<Ino>,
+    /// The delegation that was to take it has ended meanwhile.
+    asked_in_vain: bool,
+    /// Pending returns.
+    returns: usize,
+    /// All directories are returned with what is pending, and the delegation ends.
+    ending: bool,
+    /// What earlier client processes have answered, by delegation: it comes first, and calls wait.
+    earlier: VecDeque<(u64, VecDeque<PendingOp>)>,
+    recovering: bool,
+    /// The shadow is believed until then, on CLOCK_BOOTTIME.
+    trusted_ns: u64,
+    /// A call waits for that.
+    renew: bool,
+    /// The batch on its way.
+    sent_ms: Option<u64>,
+    /// The last answered one.
+    heard_ms: u64,
+    held_ms: Option<u64>,
+    /// Since when the next operation waits for a transaction.
+    stuck_ms: Option<u64>,
+    looked_ms: u64,
+}
+
+impl DelegationState {
+    /// What earlier client processes have left: operations by delegation, in order.
+    pub fn recovering(earlier: VecDeque<(u64, VecDeque<PendingOp>)>) -> DelegationState {
+        let mut state = DelegationState { earlier, recovering: true, ..DelegationState::default() };
+        state.restart();
+        state
+    }
+
+    /// Begins anew: with the next delegation of an earlier process, or without any.
+    fn restart(&mut self) {
+        self.asked_in_vain |= self.asking.is_some();
+        (self.number, self.next, self.bytes, self.stuck_ms) = (0, 1, 0, None);
+        (self.shadow, self.ending, self.returns, self.renew, self.trusted_ns) = (None, false, 0, false, 0);
+        self.dirs.clear();
+        self.touched.clear();
+        self.makers.clear();
+        match self.earlier.pop_front() {
+            None => self.recovering = false,
+            Some((number, ops)) => {
+                (self.number, self.ending) = (number, true);
+                ops.into_iter().for_each(|op| self.enter(op));
+            }
+        }
+    }
+
+    /// Whether the partition has yet to hear of what earlier client processes have answered.
+    pub fn is_recovering(&self) -> bool {
+        self.recovering
+    }
+
+    /// Pending operations and their bytes.
+    pub fn load(&self) -> (usize, usize) {
+        (self.pending.len(), self.bytes)
+    }
+
+    /// Order of the oldest pending operation for which removals elsewhere wait, `u64::MAX` = there is none.
+    pub fn oldest_maker(&self) -> u64 {
+        self.makers.front().copied().unwrap_or(u64::MAX)
+    }
+
+    /// Memory for the delegated directories, in bytes.
+    pub fn memory(&self) -> u64 {
+        self.shadow.as_ref().map_or(0, Shadow::memory)
+    }
+
+    /// Whether the names of this directory are changed here.
+    pub fn has(&self, dir: Ino) -> bool {
+        self.dirs.contains_key(&dir)
+    }
+
+    /// Whether operations on this directory wait, because it comes or goes.
+    pub fn is_moving(&self, dir: Ino) -> bool {
+        let moves = |dir: &DelegatedDir| dir.returning || dir.listing.is_some() || self.ending;
+        self.asking == Some(dir) || self.dirs.get(&dir).is_some_and(moves)
+    }
+
+    /// Attributes of an inode in the shadow.
+    pub fn attr(&self, session: SessionId, ino: Ino) -> Option<Attr> {
+        match self.shadow.as_ref()?.read(session, &Read::GetAttr { ino })? {
+            Ok(ReadReply::Attr(attr)) => Some(attr),
+            _ => None,
+        }
+    }
+
+    /// The partition has answered a change of a file with these attributes.
+    pub fn learn(&mut self, attr: &Attr) {
+        if let Some(shadow) = &mut self.shadow {
+            shadow.learn(attr);
+        }
+    }
+
+    /// Whether the shadow is true now. If not, the partition is asked at once.
+    pub fn is_trusted(&mut self, now: Now) -> bool {
+        let trusted = now.boot_ns < self.trusted_ns;
+        self.renew |= !trusted;
+        trusted
+    }
+
+    /// Whether a change may be answered here now.
+    pub fn may_answer(&mut self, now: Now) -> bool {
+        let is_late = |since: Option<u64>| since.is_some_and(|at| now.ms >= at.saturating_add(LATE_MS));
+        let late = is_late(self.sent_ms) || is_late(self.stuck_ms);
+        self.is_trusted(now) && !late && !self.ending && self.returns == 0
+    }
+
+    /// Place of the next operation.
+    pub fn next_place(&self) -> u64 {
+        self.next
+    }
+
+    /// Takes an answered operation. Its directories have been used.
+    pub fn push(&mut self, op: PendingOp) {
+        for ino in op.write().map(names::directories).unwrap_or_default() {
+            if let Some(dir) = self.dirs.get_mut(&ino) {
+                (dir.used_ms, dir.answered) = (op.since_ms, dir.answered.saturating_add(1));
+            }
+        }
+        self.enter(op);
+    }
+
+    fn enter(&mut self, op: PendingOp) {
+        let writes_bytes = op.write().is_some_and(names::writes_bytes);
+        for ino in &op.touched {
+            let last = self.touched.entry(*ino).or_default();
+            last.any = op.order;
+            if writes_bytes {
+                last.bytes = op.order;
+            }
+        }
+        if op.makes() {
+            self.makers.push_back(op.order);
+        }
+        self.next = op.place.saturating_add(1);
+        self.bytes += op.bytes;
+        self.pending.push_back(op);
+    }
+
+    /// Whether the sender has to look at what is pending: it looks by itself after the time for gathering.
+    pub fn is_news(&self) -> bool {
+        let full = self.pending.len() == limits::ANSWERED_OPS_MAX || self.bytes >= BATCH_BYTES_MAX;
+        full || self.pending.len() == 1
+    }
+
+    /// A directory was made here: it is delegated from birth.
+    pub fn born(&mut self, dir: Ino, parent: Ino, now: Now) {
+        self.dirs.insert(dir, DelegatedDir { parent, used_ms: now.ms, ..DelegatedDir::default() });
+    }
+
+    /// A directory was removed here.
+    pub fn gone(&mut self, dir: Ino) {
+        self.dirs.remove(&dir);
+    }
+
+    /// Order of the last pending operation of all, of those on an inode, or of those that have brought bytes for it. 0
+    /// = there is none.
+    pub fn last_order(&self) -> u64 {
+        self.pending.back().map_or(0, |op| op.order)
+    }
+
+    /// See [`DelegationState::last_order`].
+    pub fn last_order_of(&self, ino: Ino) -> u64 {
+        self.touched.get(&ino).map_or(0, |last| last.any)
+    }
+
+    /// See [`DelegationState::last_order`].
+    pub fn last_bytes_of(&self, ino: Ino) -> u64 {
+        self.touched.get(&ino).map_or(0, |last| last.bytes)
+    }
+
+    /// Whether everything up to this order is applied, or lost.
+    pub fn is_applied(&self, order: u64) -> bool {
+        !self.recovering && self.pending.front().is_none_or(|op| op.order > order)
+    }
+
+    /// Whether nothing is delegated or pending.
+    pub fn is_over(&self) -> bool {
+        self.number == 0 && !self.recovering
+    }
+}
+
+/// Asking and returning.
+impl DelegationState {
+    /// The partition will be asked for this directory. None: not now. Else the delegation that it is to join, 0 = a new
+    /// one.
+    pub fn begin_asking(&mut self, dir: Ino) -> Option<u64> {
+        // It may have been removed here, and the partition would give what is about to go.
+        let is_pending = self.last_order_of(dir) > 0;
+        if self.asking.is_some() || self.ending || self.recovering || is_pending {
+            return None;
+        }
+        (self.asking, self.asked_in_vain) = (Some(dir), false);
+        Some(self.number)
+    }
+
+    /// The partition has not given the directory.
+    pub fn refused(&mut self) {
+        self.asking = None;
+        self.renew |= self.number != 0; // perhaps it has ended
+    }
+
+    /// It has. `sent`: when it was asked. Nothing is answered in the directory before all of its names are known.
+    /// False: they need not be read any more.
+    pub fn given(
+        &mut self,
+        (config, session): (PartitionConfig, SessionId),
+        given: &Delegated,
+        (sent, now): (Now, Now),
+    ) -> bool {
+        self.asking = None;
+        if self.asked_in_vain && self.number != given.delegation {
+            return false; // it was given to a delegation that has ended, so it is free
+        }
+        if self.number == 0 {
+            (self.number, self.next) = (given.delegation, given.mark.saturating_add(1));
+        }
+        self.trusted_ns = self.trusted_ns.max(trust_from(sent));
+        self.heard_ms = self.heard_ms.max(sent.ms);
+        self.born(given.attr.ino, given.attr.parent, now);
+        if self.ending {
+            return false;
+        }
+        let shadow = self.shadow.get_or_insert_with(|| Shadow::new(config, session, given));
+        shadow.numbers(&given.numbers);
+        self.begin_listing(&given.attr);
+        true
+    }
+
+    /// Returns these directories, as far as they are delegated, with what is pending.
+    pub fn give_back(&mut self, dirs: &[Ino], now: Now, mut order: impl FnMut() -> u64) {
+        let is_here = |dir: &&Ino| self.dirs.get(*dir).is_some_and(|dir| !dir.returning);
+        let here: BTreeSet<Ino> = dirs.iter().filter(is_here).copied().collect();
+        if self.ending || here.is_empty() {
+            return;
+        }
+        // With the end of the delegation, a question for one more directory would be in vain.
+        if here.len() == self.dirs.len() && self.asking.is_none() {
+            return self.end();
+        }
+        for ino in here {
+            if let Some(dir) = self.dirs.get_mut(&ino) {
+                dir.returning = true;
+            }
+            if let Some(shadow) = &mut self.shadow {
+                shadow.forget(ino);
+            }
+            let body = AnsweredBody::Return(ino);
+            let op = AnsweredOp { told: self.clock.last(), makes: Ino(0), print: 0, body };
+            let (place, since_ms, order) = (self.next, now.ms, order());
+            self.enter(PendingOp { place, op, record: None, bytes: 0, since_ms, order, touched: vec![ino] });
+            self.returns += 1;
+        }
+    }
+
+    /// Returns everything: the delegation ends behind what is pending.
+    pub fn end(&mut self) {
+        self.ending = self.number != 0;
+        self.shadow = None;
+    }
+
+    /// Other sessions wait for directories.
+    pub fn called_back(&mut self, asked: &CallBack, now: Now, order: impl FnMut() -> u64) {
+        if asked.delegation != self.number {
+            // An earlier client process had it, and has left nothing. One that is being given is asked for again.
+            if self.is_over() && self.asking.is_none() {
+                (self.number, self.next, self.ending) = (asked.delegation, 1, true);
+            }
+            return;
+        }
+        if asked.all {
+            return self.end();
+        }
+        let mut wanted: BTreeSet<Ino> = asked.dirs.iter().copied().collect();
+        // This mount does not know that it has a directory if the answer to its question was lost. It returns that,
+        // too: the leader would ask for ever.
+        for dir in wanted.iter().filter(|dir| self.asking != Some(**dir)) {
+            self.dirs.entry(*dir).or_insert(DelegatedDir { used_ms: now.ms, ..DelegatedDir::default() });
+        }
+        // What is below a directory was mostly made later, and has a higher number.
+        for (ino, dir) in &self.dirs {
+            if wanted.contains(&dir.parent) && now.ms >= dir.used_ms.saturating_add(IDLE_BELOW_MS) {
+                wanted.insert(*ino);
+            }
+        }
+        let wanted: Vec<Ino> = wanted.into_iter().collect();
+        self.give_back(&wanted, now, order);
+    }
+
+    /// Returns what is idle. `crowded`: the directories of this mount take too much memory.
+    pub fn tidy(&mut self, crowded: bool, now: Now, order: impl FnMut() -> u64) {
+        if self.dirs.is_empty() || self.returns > 0 || !(crowded || now.ms >= self.looked_ms.saturating_add(LOOK_MS)) {
+            return;
+        }
+        self.looked_ms = now.ms;
+        let idle = idle(self.dirs.iter().map(|(ino, dir)| (*ino, dir.used_ms)), crowded, now.ms);
+        self.give_back(&idle, now, order);
+    }
+}
+
+/// Sending.
+impl DelegationState {
+    /// The next batch of this client. Everything up to the order `urgent` is waited for. `waits`: whether a removal
+    /// with this order has to wait for other partitions.
+    pub fn next_batch(
+        &mut self,
+        (session, token): (SessionId, Token),
+        (now, urgent): (Now, u64),
+        waits: impl Fn(u64) -> bool,
+    ) -> NextBatch {
+        let batch = |first, ops, ends| {
+            let delegation = self.number;
+            AnsweredBatch { session, token, delegation, first, ops, ends }
+        };
+        let Some(front) = self.pending.front() else {
+            let renewal_ms = self.heard_ms.saturating_add(limits::DELEGATION_RENEW_MS);
+            return match self.number {
+                0 => NextBatch::Nothing,
+                // Waits for no question: it may be about a directory of a delegate that waits for this one.
+                _ if self.ending || self.renew => NextBatch::Due(batch(self.next, Vec::new(), self.ending)),
+                _ if self.dirs.is_empty() => NextBatch::Nothing,
+                _ if now.ms < renewal_ms => NextBatch::At(renewal_ms),
+                _ => NextBatch::Due(batch(self.next, Vec::new(), false)),
+            };
+        };
+        let due_ms = front.since_ms.saturating_add(GATHER_MS);
+        let full = self.pending.len() >= limits::ANSWERED_OPS_MAX || self.bytes >= BATCH_BYTES_MAX;
+        let waited_for = self.ending || self.renew || self.returns > 0 || front.order <= urgent;
+        if !(full || waited_for || now.ms >= due_ms) {
+            return NextBatch::At(due_ms);
+        }
+        let (first, front_order) = (front.place, front.order);
+        let patient = self.held_ms.is_none_or(|since| now.ms < since.saturating_add(HELD_MS));
+        let (ops, held) = self.gather(first, patient, waits);
+        if ops.is_empty() {
+            self.held_ms.get_or_insert(now.ms);
+            return NextBatch::Held(front_order);
+        }
+        let ends = self.ending && ops.len() == self.pending.len();
+        let batch = batch(first, ops, ends);
+        if !held {
+            self.held_ms = None;
+        }
+        NextBatch::Due(batch)
+    }
+
+    /// Operations for one command, and whether one in them would have to wait for other partitions.
+    fn gather(&self, first: u64, patient: bool, waits: impl Fn(u64) -> bool) -> (Vec<AnsweredOp>, bool) {
+        let (mut ops, mut held, mut bytes, mut pieces) = (Vec::new(), false, 0, 0);
+        for (place, op) in (first..).zip(&self.pending) {
+            (bytes, pieces) = (bytes + op.bytes, pieces + op.op.pieces());
+            let full = bytes > BATCH_BYTES_MAX || pieces > limits::ANSWERED_PIECES_MAX;
+            if op.place != place || ops.len() == limits::ANSWERED_OPS_MAX || (full && !ops.is_empty()) {
+                break;
+            }
+            if op.removes() && waits(op.order) {
+                held = true;
+                if patient {
+                    break;
+                }
+            }
+            ops.push(op.op.clone());
+        }
+        (ops, held)
+    }
+
+    /// A batch goes out.
+    pub fn sent(&mut self, now: Now) {
+        (self.sent_ms, self.renew) = (Some(now.ms), false);
+    }
+
+    /// The partition has answered a batch.
+    pub fn answered(&mut self, sent: &SentBatch, answer: &BatchAnswer, now: Now) -> Outcome {
+        let mut out = Outcome { tight: answer.tight, ..Outcome::default() };
+        (self.sent_ms, self.heard_ms) = (None, self.heard_ms.max(sent.at.ms));
+        self.trusted_ns = self.trusted_ns.max(trust_from(sent.at));
+        self.clock.heard(answer.stamp, now.boot_ns);
+        if answer.differs != 0 {
+            let wrong = self.pending.iter().filter(|op| op.place >= answer.differs);
+            out.differs = wrong.flat_map(|op| op.touched.iter().copied()).collect();
+        }
+        let before = self.pending.len();
+        while self.pending.front().is_some_and(|op| op.place <= answer.mark)
+            && let Some(op) = self.pending.pop_front()
+        {
+            out.applied.extend(op.record.map(|(_, record)| record));
+            self.leave(&op);
+        }
+        let is_stuck = answer.waits && self.pending.len() == before;
+        self.stuck_ms = self.stuck_ms.or(Some(sent.at.ms)).filter(|_| is_stuck);
+        out.stuck_ms = self.stuck_ms.map_or(0, |since| now.ms.saturating_sub(since));
+        let gap = self.pending.front().is_some_and(|op| op.place != answer.mark.saturating_add(1));
+        let closed = matches!(answer.over, Some(DelegationEnd::GivenBack | DelegationEnd::Refused));
+        if gap || closed || answer.mark == u64::MAX {
+            out.lost = self.lose();
+        } else if answer.over.is_some() || answer.differs != 0 || answer.tight {
+            self.end();
+        } else if let Some(shadow) = &mut self.shadow {
+            shadow.numbers(&answer.numbers);
+        }
+        out
+    }
+
+    /// An operation is applied.
+    fn leave(&mut self, op: &PendingOp) {
+        self.bytes = self.bytes.saturating_sub(op.bytes);
+        if self.makers.front() == Some(&op.order) {
+            self.makers.pop_front();
+        }
+        for ino in &op.touched {
+            if self.touched.get(ino).is_some_and(|last| last.any == op.order) {
+                self.touched.remove(ino);
+            }
+        }
+        if let AnsweredBody::Return(dir) = op.op.body {
+            self.returns = self.returns.saturating_sub(1);
+            self.dirs.remove(&dir);
+        }
+    }
+
+    /// The delegation is over, and the partition takes nothing more. Returns the operations that are lost with it.
+    pub fn lose(&mut self) -> Vec<PendingOp> {
+        self.sent_ms = None;
+        let lost = std::mem::take(&mut self.pending);
+        self.restart();
+        lost.into_iter().filter(|op| op.record.is_some()).collect()
+    }
+}
+
+/// Until when the shadow is true, if the leader has answered something that was sent at this time. It gives the
+/// directories to others later than that.
+fn trust_from(sent: Now) -> u64 {
+    sent.boot_ns.saturating_add(limits::SHADOW_TRUST_MS * 1_000_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use fusefs_meta_state::record::Inode;
+    use fusefs_types::{
+        FileKind, Hlc, Incarnation, Name, PartitionId, VolumeId,
+        attr::inode_flags::IMMUTABLE,
+        name::{cookie, name_hash},
+        ops::{Create, DirEntry, NewNode, Unlink},
+    };
+
+    const WHO: (SessionId, Token) = (SessionId(7), Token { attach: 0, incarnation: Incarnation(1) });
+    const DIR: Ino = Ino(10);
+
+    fn at(ms: u64) -> Now {
+        Now { ms, boot_ns: ms * 1_000_000 }
+    }
+
+    fn make() -> Write {
+        let (parent, name, node) = (DIR, Name::new("f").unwrap(), NewNode::File);
+        Write::Create(Create { parent, name, node, mode: 0o644, masked: 0, uid: 0, gid: 0, exclusive: true })
+    }
+
+    fn remove() -> Write {
+        Write::Unlink(Unlink { parent: DIR, name: Name::new("f").unwrap(), directory: false })
+    }
+
+    /// An operation whose place, order and record are the same number.
+    fn pending(number: u64, write: Write) -> PendingOp {
+        let op = AnsweredOp { told: Hlc(number), makes: Ino(0), print: 0, body: AnsweredBody::Write(write) };
+        let record = Some((OpId { number, ..OpId::default() }, number));
+        PendingOp { place: number, op, record, bytes: 10, since_ms: 0, order: number, touched: vec![DIR] }
+    }
+
+    fn delegate(ops: impl IntoIterator<Item = Write>) -> DelegationState {
+        let mut state = DelegationState { number: 5, next: 1, ..DelegationState::default() };
+        (1..).zip(ops).for_each(|(number, write)| state.push(pending(number, write)));
+        state
+    }
+
+    fn places(next: &NextBatch) -> Vec<u64> {
+        match next {
+            NextBatch::Due(batch) => (batch.first..).take(batch.ops.len()).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn answer(state: &mut DelegationState, mark: u64, over: Option<DelegationEnd>) -> Outcome {
+        let (session, token) = WHO;
+        let batch = AnsweredBatch { session, token, delegation: 5, first: 1, ops: Vec::new(), ends: false };
+        let sent = SentBatch { batch, opened: Vec::new(), at: at(0) };
+        state.answered(&sent, &BatchAnswer { mark, over, ..BatchAnswer::default() }, at(0))
+    }
+
+    #[test]
+    fn a_removal_comes_last() {
+        let mut state = delegate([make(), make(), remove(), make()]);
+        let waits = |order| order > 2; // another partition has something that was made between the second and the third
+        assert_eq!(places(&state.next_batch(WHO, (at(0), 4), waits)), [1, 2]);
+        answer(&mut state, 2, None);
+        assert!(matches!(state.next_batch(WHO, (at(50), 4), waits), NextBatch::Held(3)));
+        assert!(matches!(state.next_batch(WHO, (at(49 + HELD_MS), 4), waits), NextBatch::Held(3)));
+        assert_eq!(places(&state.next_batch(WHO, (at(50 + HELD_MS), 4), waits)), [3, 4], "it does not answer");
+        assert_eq!(places(&state.next_batch(WHO, (at(60), 4), |_| false)), [3, 4]);
+    }
+
+    #[test]
+    fn a_batch_leaves_when_a_call_waits_or_after_a_moment() {
+        let mut state = delegate([make()]);
+        assert!(matches!(state.next_batch(WHO, (at(5), 0), |_| false), NextBatch::At(GATHER_MS)));
+        assert_eq!(places(&state.next_batch(WHO, (at(5), 1), |_| false)), [1]);
+        assert_eq!(places(&state.next_batch(WHO, (at(GATHER_MS), 0), |_| false)), [1]);
+        let mut state = delegate((0..300).map(|_| make()));
+        assert_eq!(places(&state.next_batch(WHO, (at(0), 0), |_| false)).len(), limits::ANSWERED_OPS_MAX);
+    }
+
+    /// What a record is there for ends only when the partition has applied the operation.
+    #[test]
+    fn nothing_behind_the_mark_counts_as_applied() {
+        let mut state = delegate([make(), make(), make()]);
+        let outcome = answer(&mut state, 2, None);
+        assert_eq!((outcome.applied, outcome.lost.len()), (vec![1, 2], 0));
+        assert!(state.is_applied(2) && !state.is_applied(3));
+        let lost = answer(&mut state, 2, Some(DelegationEnd::Refused));
+        assert_eq!((lost.applied.len(), lost.lost.len()), (0, 1));
+        assert!(state.is_over());
+        // The partition has gone back to an older state.
+        let mut state = delegate([make(), make(), make()]);
+        answer(&mut state, 2, None);
+        assert_eq!(answer(&mut state, 1, Some(DelegationEnd::Revoked)).lost.len(), 1);
+    }
+
+    #[test]
+    fn what_a_revoked_delegate_has_answered_is_sent_and_nothing_more_is_answered() {
+        let mut state = delegate([make(), make()]);
+        assert!(answer(&mut state, 1, Some(DelegationEnd::Revoked)).lost.is_empty());
+        assert!(!state.may_answer(at(0)));
+        let next = state.next_batch(WHO, (at(0), 0), |_| false);
+        assert!(matches!(&next, NextBatch::Due(batch) if batch.ends && batch.first == 2));
+        assert!(answer(&mut state, 2, Some(DelegationEnd::GivenBack)).lost.is_empty());
+        assert!(state.is_over());
+    }
+
+    /// The answer to a question may be lost, and the leader asks until it has the directory back.
+    #[test]
+    fn a_directory_is_returned_that_the_mount_does_not_know_to_have() {
+        let (group, other) = (PartitionId(1), Ino(11));
+        let asked = CallBack { group, delegation: 5, dirs: vec![other], all: false };
+        let mut state = delegate([make()]);
+        state.born(DIR, Ino(1), at(0));
+        state.called_back(&asked, at(0), || 2);
+        assert!(state.is_moving(other) && !state.is_moving(DIR) && !state.may_answer(at(0)));
+        assert_eq!(places(&state.next_batch(WHO, (at(0), 0), |_| false)), [1, 2]);
+        answer(&mut state, 2, None);
+        assert!(!state.has(other) && state.has(DIR) && state.may_answer(at(0)));
+    }
+
+    #[test]
+    fn directories_are_returned_while_the_partition_is_asked_for_one() {
+        let mut state = delegate([]);
+        state.born(DIR, Ino(1), at(0));
+        assert_eq!(state.begin_asking(Ino(11)), Some(5));
+        state.give_back(&[DIR], at(0), || 1);
+        assert!(matches!(state.next_batch(WHO, (at(0), 0), |_| false), NextBatch::Due(b) if b.ops.len() == 1));
+    }
+
+    /// Two delegates may ask for what the other one has.
+    #[test]
+    fn a_delegation_ends_while_the_partition_is_asked_for_one_more_directory() {
+        let mut state = delegate([]);
+        state.born(DIR, Ino(1), at(0));
+        assert_eq!(state.begin_asking(Ino(11)), Some(5));
+        state.end();
+        assert!(matches!(state.next_batch(WHO, (at(0), 0), |_| false), NextBatch::Due(batch) if batch.ends));
+        answer(&mut state, 0, Some(DelegationEnd::GivenBack));
+        assert!(state.is_over() && state.begin_asking(DIR).is_none(), "one question at a time");
+        state.refused();
+        assert_eq!(state.begin_asking(DIR), Some(0));
+    }
+
+    /// The page was read before the flag was set, and arrives behind the answer that has it.
+    #[test]
+    fn a_flag_that_is_told_while_names_are_read_keeps_them() {
+        const KEY: [u8; 16] = [3; 16];
+        let attr = |ino, kind, flags| Attr { flags, ..Inode::new(kind, 0o755, 0, 0, Hlc(5)).attr(Ino(ino)) };
+        let dir = Attr { trunc_seq: 3, ..attr(DIR.0, FileKind::Directory, 0) };
+        let given = Delegated { attr: dir, depth: 3, delegation: 5, mark: 0, level: 7, numbers: vec![(900, 1000)] };
+        let (volume, partition) = (VolumeId(1), PartitionId(1));
+        let config = PartitionConfig { volume, partition, ranges: Vec::new(), hash_key: KEY };
+        let mut state = DelegationState::default();
+        assert!(state.given((config, WHO.0), &given, (at(0), at(0))));
+        state.heed(&attr(20, FileKind::Regular, IMMUTABLE));
+        let entry = |text: &'static str, ino| {
+            let (name, kind, cookie) =
+                (Name::new(text).unwrap(), FileKind::Regular, cookie(name_hash(&KEY, text.as_bytes()), 0));
+            DirEntry { name, ino: Ino(ino), kind, cookie, attr: Some(attr(ino, kind, 0)) }
+        };
+        assert!(state.list((DIR, 3), &[entry("kept", 20), entry("f", 21)]));
+        assert!(state.listed(&given, &Bytes::new()));
+        let alone = ["kept", "f"].map(|text| {
+            let write = Write::Unlink(Unlink { parent: DIR, name: Name::new(text).unwrap(), directory: false });
+            state.shadow.as_ref().unwrap().answer(Hlc(9), &write).is_some()
+        });
+        assert_eq!(alone, [false, true]);
+    }
+
+    #[test]
+    fn a_transaction_that_stays_in_the_way_is_noticed() {
+        let mut state = delegate([make()]);
+        let (session, token) = WHO;
+        let batch = AnsweredBatch { session, token, delegation: 5, first: 1, ops: Vec::new(), ends: false };
+        let mut waited = |from, to| {
+            let sent = SentBatch { batch: batch.clone(), opened: Vec::new(), at: at(from) };
+            state.answered(&sent, &BatchAnswer { waits: true, ..BatchAnswer::default() }, at(to)).stuck_ms
+        };
+        assert_eq!([waited(100, 4_100), waited(4_200, 8_200)], [4_000, 8_100]);
+        assert!(!state.may_answer(at(8_250)), "a power cut would take more and more");
+        let sent = SentBatch { batch, opened: Vec::new(), at: at(8_300) };
+        let done = state.answered(&sent, &BatchAnswer { mark: 1, ..BatchAnswer::default() }, at(8_400));
+        assert!(done.stuck_ms == 0 && state.may_answer(at(8_400)));
+    }
+
+    #[test]
+    fn earlier_delegations_come_one_after_the_other() {
+        let ops = |places: &[u64]| places.iter().map(|place| pending(*place, make())).collect();
+        let mut state = DelegationState::recovering(VecDeque::from([(3, ops(&[4, 7])), (5, ops(&[1]))]));
+        let next = state.next_batch(WHO, (at(0), 0), |_| false);
+        assert!(matches!(&next, NextBatch::Due(b) if b.delegation == 3 && b.ops.len() == 1 && !b.ends), "a gap");
+        assert_eq!(answer(&mut state, u64::MAX, None).applied, [4, 7]);
+        assert!(state.is_recovering() && !state.is_applied(0));
+        assert!(
+            matches!(state.next_batch(WHO, (at(0), 0), |_| false), NextBatch::Due(b) if b.delegation == 5 && b.ends)
+        );
+        answer(&mut state, 1, Some(DelegationEnd::GivenBack));
+        assert!(!state.is_recovering() && state.is_over());
+    }
+
+    #[test]
+    fn a_shadow_is_true_for_as_long_as_the_leader_waits() {
+        let mut state = delegate([]);
+        answer(&mut state, 0, None);
+        assert!(state.may_answer(at(limits::SHADOW_TRUST_MS - 1)));
+        assert!(!state.may_answer(at(limits::SHADOW_TRUST_MS)));
+        let renewal = state.next_batch(WHO, (at(limits::SHADOW_TRUST_MS), 0), |_| false);
+        assert!(matches!(renewal, NextBatch::Due(batch) if batch.ops.is_empty() && !batch.ends), "a call waits");
+        answer(&mut state, 0, None);
+        state.sent(at(0));
+        assert!(state.may_answer(at(LATE_MS - 1)) && !state.may_answer(at(LATE_MS)), "the partition does not answer");
+    }
+}

@@ -1,0 +1,120 @@
+//! How this mount gets a directory for itself: it asks the partition, then it reads all names in the directory.
+//!
+//! These are exactly the names that the directory has when the first operation is answered there:
+//! - The grant gives the directory a version that it never had. From then on no other session changes a name in it, and
+//!   operations of this mount on it wait.
+//! - Each page is read behind the grant, and has the version and the last change that the directory was given with. If
+//!   the delegation has ended and another session has made a change, one of the two is another one.
+//! - If it has ended and nothing was changed, the names are right, and the shadow is not trusted any more.
+
+use super::{Shared, Slot, delegation::DelegationState};
+use bytes::Bytes;
+use fusefs_types::{
+    Attr, FsError,
+    acl::AclKind,
+    limits::{DELEGATED_NAMES_MAX, READDIR_ENTRIES_MAX},
+    ops::{Delegate, Delegated, Read, ReadReply, Write, WriteReply},
+};
+use std::sync::Arc;
+
+/// [`Attr::entry_version`] of a directory that was given before it had a name: the grant is the first change.
+const NEVER_NAMED: u64 = 1;
+
+/// Names that the shadow takes at once: operations in other directories wait meanwhile.
+const NAMES_AT_ONCE: usize = 128;
+
+/// What shows that a directory has the same names.
+fn version(dir: &Attr) -> (u64, u64) {
+    (dir.entry_version(), dir.change.0)
+}
+
+impl Shared {
+    /// Asks a partition for a directory. Its caller may go away meanwhile; this goes on.
+    pub(super) async fn ask(self: Arc<Self>, slot: Arc<Slot>, question: Delegate) {
+        let sent = self.now();
+        let answer = self.meta.write_internal(Write::Delegate(question)).await;
+        let now = self.now();
+        match answer {
+            Ok(WriteReply::Delegated(given)) => {
+                let pages = self.policy.lock().given(&given, now.ms);
+                let with = (self.config(slot.partition), self.session);
+                let is_here = slot
+                    .with(|state| {
+                        state.clock.seen(given.attr.change, now.boot_ns);
+                        state.given(with, &given, (sent, now))
+                    })
+                    .await;
+                if is_here {
+                    // From now on the mount has to say that it lives, and the partition may be asked for others.
+                    slot.work.notify_one();
+                    self.changed.notify_waiters();
+                    self.list(&slot, &given, pages).await;
+                }
+            }
+            other => {
+                let error = other.err().unwrap_or(FsError::Io);
+                tracing::debug!(dir = %question.dir, partition = %slot.partition, %error, "no delegation");
+                self.policy.lock().refused(question.dir, now.ms);
+                if error == FsError::NoSpace {
+                    self.policy.lock().pause(slot.partition, now.ms);
+                }
+                slot.with(DelegationState::refused).await;
+            }
+        }
+        slot.work.notify_one();
+        self.changed.notify_waiters();
+    }
+
+    /// Has the shadow know the names in a directory. If that cannot be, returns the directory.
+    async fn list(&self, slot: &Slot, given: &Delegated, pages: u32) {
+        let dir = (given.attr.ino, given.attr.entry_version());
+        let is_read = given.attr.entry_version() == NEVER_NAMED || self.read_names(slot, given, pages).await;
+        let default = if is_read { self.default_list(&given.attr).await } else { None };
+        let is_known = match default {
+            Some(default) => slot.with(|state| state.listed(given, &default)).await,
+            None => false,
+        };
+        if !is_known {
+            self.policy.lock().returned(given.attr.ino, 0);
+            let now = self.now();
+            slot.with(|state| state.not_listed(dir, now, || self.next_order())).await;
+        }
+    }
+
+    /// Reads at most so many pages of names into the shadow. False: there are more, or the directory is not as it was
+    /// given any more.
+    async fn read_names(&self, slot: &Slot, given: &Delegated, pages: u32) -> bool {
+        const PAGES_MAX: usize = DELEGATED_NAMES_MAX / READDIR_ENTRIES_MAX;
+        let (ino, mut after) = (given.attr.ino, 0);
+        for _ in 0..PAGES_MAX.min(pages as usize) {
+            let read = Read::ReadDir { ino, after, limit: READDIR_ENTRIES_MAX as u32, plus: true };
+            let Ok(ReadReply::Entries { entries, end, dir }) = self.meta.read(read).await else { return false };
+            if version(&dir) != version(&given.attr) {
+                return false;
+            }
+            for some in entries.chunks(NAMES_AT_ONCE) {
+                if !slot.with(|state| state.list((ino, dir.entry_version()), some)).await {
+                    return false;
+                }
+            }
+            if end {
+                return true;
+            }
+            after = entries.last().map_or(after, |entry| entry.cookie);
+        }
+        false
+    }
+
+    /// Default access control list of a directory that this mount has for itself, empty = it has none. None: not known.
+    async fn default_list(&self, dir: &Attr) -> Option<Bytes> {
+        let kind = AclKind::Default;
+        if dir.flags & kind.flag() == 0 {
+            return Some(Bytes::new());
+        }
+        let name = Bytes::from_static(kind.name().as_bytes());
+        match self.meta.read(Read::GetXattr { ino: dir.ino, name }).await {
+            Ok(ReadReply::Xattr(list)) => Some(list),
+            _ => None,
+        }
+    }
+}

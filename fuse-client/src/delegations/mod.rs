@@ -1,0 +1,487 @@
+//! Delegations (`docs/design/0055-delegations.md`): a mount that is alone in a directory answers for its partition, and
+//! tells it of many operations in one command.
+//!
+//! [`Delegations`] is a [`Meta`] around the client's own one. The file system above it does not know who answers. The
+//! client has a second value of a partition's state, the *shadow* ([`fusefs_meta_state::Shadow`]), with the directories
+//! that are delegated to it. The same code answers there, and later in the partition.
+//!
+//! | file | job |
+//! |---|---|
+//! | `changes`, `questions` | who answers a call: the shadow, or the partition behind what is pending |
+//! | `grants` | how this mount gets a directory for itself, and learns the names in it |
+//! | `delegation` | shadow and pending operations of one partition, as a value behind a lock |
+//! | `sender` | a task for each partition: batches, renewals, call backs |
+//! | `policy` | when a directory is asked for and returned |
+//! | `successor` | what earlier client processes have left, and what is lost |
+//! | `records`, `stamps`, `opened`, `names` | the journal's records; times; open files; inodes that a call is about |
+//!
+//! # Locks
+//!
+//! First the state of one delegation (`Slot::with`), then one of the small ones. No task has two states, or waits with
+//! a lock. A thread may wait for the journal's disk with a state, so others only try it, and wait in the runtime.
+
+mod changes;
+mod delegation;
+mod grants;
+mod names;
+mod opened;
+mod policy;
+mod questions;
+mod records;
+mod sender;
+mod stamps;
+mod successor;
+
+use crate::meta::{Forget, Holders, Meta, Partitions, Settle};
+use async_trait::async_trait;
+use delegation::{DelegationState, Now, PendingOp};
+use fusefs_data_path::AnswerRecords;
+use fusefs_meta_state::PartitionConfig;
+use fusefs_types::{
+    Clock, FsError, FsResult, Ino, KeyRange, PartitionId, RangeKey, SessionId, Token, VolumeId,
+    cluster::VolumeSpace,
+    ids::{OpId, Origin},
+    lock::LockTurn,
+    ops::{Read, ReadReply, Write, WriteReply},
+    problems::Problems,
+    stream::CallBack,
+};
+use opened::OpenedFiles;
+use parking_lot::{Mutex, RwLock};
+use policy::Policy;
+use records::{NeededRecords, request_of};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+use successor::{EarlierRequests, LostInodes};
+use tokio::{runtime::Handle, sync::Notify, time::Instant};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// A thread that waits longer than this for a state waits for the journal's disk.
+const QUICK: Duration = Duration::from_millis(2);
+/// Then it tries again after this time.
+const DISK_PAUSE: Duration = Duration::from_millis(10);
+
+/// What [`Delegations`] are made of.
+pub struct DelegationParts {
+    /// Metadata of the volume.
+    pub meta: Arc<dyn Partitions>,
+    /// The mount's journal. What earlier client processes have left in it is told to the partitions first.
+    pub records: AnswerRecords,
+    /// Clocks.
+    pub clock: Arc<dyn Clock>,
+    /// The mount's session.
+    pub session: SessionId,
+    /// Its token, with the incarnation of this client process.
+    pub token: Token,
+    /// The volume.
+    pub volume: VolumeId,
+    /// Its key for the order of names.
+    pub hash_key: [u8; 16],
+    /// Files that an earlier client process has left open. It may have told no partition of the last ones.
+    pub open: Vec<Ino>,
+    /// Whether this mount asks for directories. If not, it only ends what earlier processes have begun.
+    pub asks: bool,
+    /// Where lost operations are reported.
+    pub problems: Option<Problems>,
+}
+
+/// Metadata of a mount that may answer for the partitions. Must be made inside a tokio runtime.
+pub struct Delegations {
+    shared: Arc<Shared>,
+    /// Ends the tasks.
+    _stop: DropGuard,
+}
+
+/// What calls and tasks share.
+struct Shared {
+    meta: Arc<dyn Partitions>,
+    records: AnswerRecords,
+    clock: Arc<dyn Clock>,
+    session: SessionId,
+    token: Token,
+    volume: VolumeId,
+    hash_key: [u8; 16],
+    problems: Option<Problems>,
+    begun: Instant,
+    runtime: Handle,
+    stop: CancellationToken,
+    slots: RwLock<BTreeMap<PartitionId, Arc<Slot>>>,
+    /// Owners of inodes, by range.
+    owners: RwLock<Vec<(KeyRange, PartitionId)>>,
+    policy: Mutex<Policy>,
+    needed: Mutex<NeededRecords>,
+    opened: OpenedFiles,
+    earlier: EarlierRequests,
+    lost: LostInodes,
+    forget: OnceLock<Forget>,
+    /// Number of the last answered operation, of all partitions.
+    order: AtomicU64,
+    /// Highest version that an answer of a partition had.
+    seen: AtomicU64,
+    load: Arc<Load>,
+    /// Partitions that have yet to hear of what earlier client processes have answered.
+    recovering: AtomicUsize,
+    /// Something has changed for which calls may wait.
+    changed: Notify,
+}
+
+/// What is pending, of all partitions.
+#[derive(Default)]
+struct Load {
+    ops: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+/// The delegation of one partition, shared by calls and its task.
+struct Slot {
+    partition: PartitionId,
+    state: Mutex<DelegationState>,
+    load: Arc<Load>,
+    /// The task has something to do.
+    work: Notify,
+    /// Everything up to this order is to be sent at once.
+    urgent: AtomicU64,
+    /// [`DelegationState::oldest_maker`], for other partitions.
+    oldest_maker: AtomicU64,
+    memory: AtomicU64,
+    /// Directories that others want.
+    asked: Mutex<Vec<CallBack>>,
+    /// Changes under way at the partition, by inode of the shadow.
+    under_way: Mutex<HashMap<Ino, u32>>,
+    /// The outcome of such a change is not known, so the shadow may be wrong.
+    in_doubt: AtomicBool,
+}
+
+impl Slot {
+    fn new(partition: PartitionId, state: DelegationState, load: Arc<Load>) -> Slot {
+        let (ops, bytes) = state.load();
+        load.ops.fetch_add(ops, Ordering::Relaxed);
+        load.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Slot {
+            partition,
+            oldest_maker: AtomicU64::new(state.oldest_maker()),
+            state: Mutex::new(state),
+            load,
+            work: Notify::new(),
+            urgent: AtomicU64::new(0),
+            memory: AtomicU64::new(0),
+            asked: Mutex::default(),
+            under_way: Mutex::default(),
+            in_doubt: AtomicBool::new(false),
+        }
+    }
+
+    /// Does something with the state. A thread that reads the kernel's requests may make the first poll: it never waits
+    /// for the journal's disk.
+    async fn with<T>(&self, work: impl FnOnce(&mut DelegationState) -> T) -> T {
+        loop {
+            {
+                let state = self.state.try_lock_for(QUICK);
+                if let Some(mut state) = state {
+                    return self.change(&mut state, work);
+                }
+            }
+            tokio::time::sleep_until(Instant::now() + DISK_PAUSE).await;
+        }
+    }
+
+    fn change<T>(&self, state: &mut DelegationState, work: impl FnOnce(&mut DelegationState) -> T) -> T {
+        let before = state.load();
+        let done = work(state);
+        let after = state.load();
+        let count = |counter: &AtomicUsize, before: usize, after: usize| match after >= before {
+            true => counter.fetch_add(after - before, Ordering::Relaxed),
+            false => counter.fetch_sub(before - after, Ordering::Relaxed),
+        };
+        count(&self.load.ops, before.0, after.0);
+        count(&self.load.bytes, before.1, after.1);
+        self.oldest_maker.store(state.oldest_maker(), Ordering::Release);
+        self.memory.store(state.memory(), Ordering::Relaxed);
+        done
+    }
+
+    /// Has everything up to this order sent now.
+    fn urge(&self, order: u64) {
+        self.urgent.fetch_max(order, Ordering::AcqRel);
+        self.work.notify_one();
+    }
+}
+
+impl Delegations {
+    /// Starts them. Until the partitions have heard of what earlier client processes have answered, calls wait.
+    pub fn new(parts: DelegationParts) -> Delegations {
+        let DelegationParts { meta, mut records, clock, session, token, volume, hash_key, open, asks, problems } =
+            parts;
+        let found = records.recovered();
+        let (left, earlier) = successor::sort(&found);
+        let mut needed = NeededRecords::default();
+        let ops = left.values().flatten().flat_map(|(_, ops)| ops);
+        ops.filter_map(|op| op.record).for_each(|(id, record)| needed.add(id, record));
+        let (load, stop) = (Arc::<Load>::default(), CancellationToken::new());
+        let shared = Arc::new(Shared {
+            meta,
+            records,
+            clock,
+            session,
+            token,
+            volume,
+            hash_key,
+            problems,
+            begun: Instant::now(),
+            runtime: Handle::current(),
+            stop: stop.clone(),
+            slots: RwLock::default(),
+            owners: RwLock::default(),
+            policy: Mutex::new(Policy::new(asks)),
+            needed: Mutex::new(needed),
+            opened: OpenedFiles::default(),
+            earlier,
+            lost: LostInodes::default(),
+            forget: OnceLock::new(),
+            order: AtomicU64::new(found.iter().map(|(record, _)| *record).max().unwrap_or(0)),
+            seen: AtomicU64::new(0),
+            load,
+            recovering: AtomicUsize::new(left.len()),
+            changed: Notify::new(),
+        });
+        for ino in open {
+            shared.partition_of(ino).into_iter().for_each(|partition| shared.opened.add(partition, ino));
+        }
+        for (partition, earlier) in left {
+            let made = earlier.iter().flat_map(|(_, ops)| ops).filter_map(PendingOp::file);
+            made.for_each(|ino| shared.opened.add(partition, ino)); // the kernel may ask for its handle again
+            shared.add_slot(partition, DelegationState::recovering(earlier));
+        }
+        Delegations { shared, _stop: stop.drop_guard() }
+    }
+}
+
+impl Shared {
+    fn now(&self) -> Now {
+        let ms = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+        Now { ms, boot_ns: self.clock.boot_ns() }
+    }
+
+    fn next_order(&self) -> u64 {
+        self.order.fetch_add(1, Ordering::AcqRel) + 1
+    }
+
+    /// Starts a task that ends with the mount.
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let stop = self.stop.clone();
+        drop(self.runtime.spawn(async move {
+            tokio::select! { biased; () = stop.cancelled() => {}, () = work => {} }
+        }));
+    }
+
+    /// The delegation of a partition, if this mount has or had one.
+    fn known(&self, partition: PartitionId) -> Option<Arc<Slot>> {
+        self.slots.read().get(&partition).cloned()
+    }
+
+    /// The same for the partition of an inode.
+    fn known_of(&self, ino: Ino) -> Option<Arc<Slot>> {
+        if self.slots.read().is_empty() { None } else { self.known(self.partition_of(ino)?) }
+    }
+
+    /// The delegation of a partition, perhaps with nothing in it.
+    fn slot(self: &Arc<Self>, partition: PartitionId) -> Arc<Slot> {
+        match self.known(partition) {
+            Some(slot) => slot,
+            None => self.add_slot(partition, DelegationState::default()),
+        }
+    }
+
+    fn add_slot(self: &Arc<Self>, partition: PartitionId, state: DelegationState) -> Arc<Slot> {
+        let mut slots = self.slots.write();
+        if let Some(slot) = slots.get(&partition) {
+            return slot.clone(); // another thread was faster
+        }
+        let slot = Arc::new(Slot::new(partition, state, self.load.clone()));
+        slots.insert(partition, slot.clone());
+        self.spawn(self.clone().serve(slot.clone()));
+        slot
+    }
+
+    /// All delegations.
+    fn all(&self) -> Vec<Arc<Slot>> {
+        self.slots.read().values().cloned().collect()
+    }
+
+    /// The owner of an inode. None: not in the newest map.
+    fn partition_of(&self, ino: Ino) -> Option<PartitionId> {
+        let key = RangeKey::from(ino);
+        let owner = |owners: &[(KeyRange, PartitionId)]| {
+            let at = owners.partition_point(|(range, _)| range.end <= key);
+            owners.get(at).filter(|(range, _)| range.contains(key)).map(|(_, partition)| *partition)
+        };
+        let known = owner(&self.owners.read());
+        if known.is_some() {
+            return known;
+        }
+        let map = self.meta.map();
+        let ranges = map.partitions.iter().flat_map(|p| p.ranges.iter().map(move |range| (*range, p.id)));
+        let mut owners: Vec<(KeyRange, PartitionId)> = ranges.collect();
+        owners.sort_unstable();
+        let found = owner(&owners);
+        *self.owners.write() = owners;
+        found
+    }
+
+    /// What a shadow of a partition begins with.
+    fn config(&self, partition: PartitionId) -> PartitionConfig {
+        PartitionConfig { volume: self.volume, partition, ranges: Vec::new(), hash_key: self.hash_key }
+    }
+
+    /// Waits until a partition has applied everything up to this order.
+    async fn applied(&self, slot: &Slot, order: u64) {
+        slot.urge(order);
+        loop {
+            let changed = self.changed.notified();
+            if slot.with(|state| state.is_applied(order)).await {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    async fn settle(&self, ino: Option<Ino>, why: Settle) -> FsResult<()> {
+        if why == Settle::Cut {
+            self.wait_for_makers().await;
+            return Ok(());
+        }
+        let Some(ino) = ino else {
+            let all = self.all();
+            let settle = all.iter().map(|slot| async move {
+                let order = slot.with(|state| state.last_order()).await;
+                self.applied(slot, order).await;
+            });
+            futures::future::join_all(settle).await;
+            // What is lost is still in the journal, which must not be made void.
+            return if self.lost.some() { Err(FsError::DelegationLost) } else { Ok(()) };
+        };
+        if let Some(slot) = self.known_of(ino) {
+            let last = |state: &mut DelegationState| match why {
+                Settle::Sync => state.last_order(),
+                Settle::Close => state.last_bytes_of(ino),
+                Settle::QuickClose | Settle::Cut => 0,
+            };
+            let order = slot.with(last).await;
+            if order > 0 {
+                self.applied(&slot, order).await;
+            }
+        }
+        self.lost.settle(ino)
+    }
+
+    /// Nothing can ask for the answer of this request again.
+    fn release(&self, request: records::RequestKey) {
+        let done = self.needed.lock().acknowledged(request);
+        self.records.release(&done);
+    }
+}
+
+#[async_trait]
+impl Meta for Delegations {
+    async fn write(&self, op: OpId, write: Write) -> FsResult<WriteReply> {
+        self.shared.change(Some(op), write).await
+    }
+    async fn write_internal(&self, write: Write) -> FsResult<WriteReply> {
+        self.shared.change(None, write).await
+    }
+    async fn read(&self, read: Read) -> FsResult<ReadReply> {
+        self.shared.question(read).await
+    }
+    async fn settle(&self, ino: Option<Ino>, why: Settle) -> FsResult<()> {
+        self.shared.settle(ino, why).await
+    }
+    async fn answers(&self, ino: Ino) -> bool {
+        self.shared.answers(ino).await
+    }
+    fn tell_closes(&self) {
+        self.shared.meta.tell_closes();
+    }
+    fn space(&self) -> VolumeSpace {
+        self.shared.meta.space()
+    }
+    fn recount(&self) -> bool {
+        self.shared.meta.recount()
+    }
+    fn level(&self, ino: Ino) -> u32 {
+        self.shared.meta.level(ino)
+    }
+    fn lease_valid(&self) -> bool {
+        self.shared.meta.lease_valid()
+    }
+    async fn wait_lease(&self) -> FsResult<()> {
+        self.shared.meta.wait_lease().await
+    }
+    fn acknowledge(&self, op: OpId) {
+        self.shared.release(request_of(op));
+        self.shared.earlier.acknowledged(request_of(op));
+        self.shared.meta.acknowledge(op);
+    }
+    fn register(&self, op: OpId, resent: bool) {
+        if resent {
+            self.shared.earlier.expect([request_of(op)]);
+        }
+        self.shared.meta.register(op, resent);
+    }
+    fn resumed(&self) {
+        self.shared.earlier.resumed().into_iter().for_each(|request| self.shared.release(request));
+        self.shared.meta.resumed();
+    }
+    fn begin_commit(&self) -> u64 {
+        self.shared.meta.begin_commit()
+    }
+    fn resume_commits(&self, unfinished: &[u64]) {
+        self.shared.earlier.expect(unfinished.iter().map(|number| (Origin::Journal, *number)));
+        self.shared.meta.resume_commits(unfinished);
+    }
+    fn set_holders(&self, holders: Arc<dyn Holders>) {
+        let shared = Arc::downgrade(&self.shared);
+        self.shared.meta.set_holders(Arc::new(Listener { holders, shared }));
+    }
+    fn on_loss(&self, forget: Forget) {
+        let _ = self.shared.forget.set(forget); // only the first one counts
+    }
+}
+
+/// Passes questions and events of the cluster on to the file system, but for those about delegations.
+struct Listener {
+    holders: Arc<dyn Holders>,
+    /// Weak: the metadata client has this, and the delegations have the metadata client.
+    shared: Weak<Shared>,
+}
+
+impl Holders for Listener {
+    fn holds(&self, ino: Ino) -> bool {
+        self.holders.holds(ino)
+    }
+    fn open_files(&self, after: u64) -> Result<Vec<Ino>, u64> {
+        self.holders.open_files(after)
+    }
+    fn closed(&self) -> Vec<Ino> {
+        match self.shared.upgrade() {
+            Some(shared) => shared.opened.closed(&*self.holders),
+            None => self.holders.closed(),
+        }
+    }
+    fn broken(&self, addr: &str) {
+        self.holders.broken(addr);
+    }
+    fn locks_freed(&self, turns: &[LockTurn]) {
+        self.holders.locks_freed(turns);
+    }
+    fn called_back(&self, asked: &CallBack) {
+        if let Some(shared) = self.shared.upgrade() {
+            shared.called_back(asked);
+        }
+    }
+}

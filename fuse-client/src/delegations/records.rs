@@ -1,0 +1,108 @@
+//! What the journal has of answered operations, and for how long: until the partition has applied an operation, and
+//! nothing can ask for its answer again. Only this file knows what a record looks like.
+
+use bytes::Bytes;
+use fusefs_proto::convert::journaled;
+use fusefs_types::{
+    FsResult, PartitionId,
+    answered::{AnsweredOp, JournaledAnswer},
+    ids::{OpId, Origin},
+    ops::WriteReply,
+};
+use std::collections::{HashMap, HashSet};
+
+/// Number of an operation without its step: a request is acknowledged with all of its steps.
+pub(super) type RequestKey = (Origin, u64);
+
+/// Request of an operation.
+pub(super) fn request_of(op: OpId) -> RequestKey {
+    (op.origin, op.number)
+}
+
+/// An answered operation of an earlier client process.
+pub(super) struct EarlierAnswer {
+    /// Number of its record.
+    pub record: u64,
+    pub partition: PartitionId,
+    pub delegation: u64,
+    pub place: u64,
+    pub id: OpId,
+    pub op: AnsweredOp,
+    pub reply: Option<WriteReply>,
+    /// Length of the record.
+    pub bytes: usize,
+}
+
+/// Payload of the record of an operation: it has all that the next client process needs.
+pub(super) fn encode(
+    (partition, delegation, place): (PartitionId, u64, u64),
+    op_id: OpId,
+    op: &AnsweredOp,
+    reply: &WriteReply,
+) -> Vec<u8> {
+    let (op, reply) = (op.clone(), Some(reply.clone()));
+    journaled::encode(&JournaledAnswer { partition, delegation, place, op_id, op, reply })
+}
+
+/// Inverse of [`encode`]. Errors: the record is damaged, or of a later version.
+pub(super) fn decode(record: u64, payload: &Bytes) -> FsResult<EarlierAnswer> {
+    let JournaledAnswer { partition, delegation, place, op_id: id, op, reply } = journaled::decode(payload)?;
+    Ok(EarlierAnswer { record, partition, delegation, place, id, op, reply, bytes: payload.len() })
+}
+
+/// Records that are still needed.
+#[derive(Default)]
+pub(super) struct NeededRecords {
+    /// Of requests whose answers have not arrived yet, as far as known.
+    unheard: HashMap<RequestKey, Vec<u64>>,
+    /// Those that only one of the two reasons still keeps.
+    half: HashSet<u64>,
+}
+
+impl NeededRecords {
+    /// A new record.
+    pub fn add(&mut self, id: OpId, record: u64) {
+        self.unheard.entry(request_of(id)).or_default().push(record);
+    }
+
+    /// Partitions have applied the operations of these records. Returns those that are not needed any more.
+    pub fn applied(&mut self, records: &[u64]) -> Vec<u64> {
+        records.iter().copied().filter(|record| self.is_second(*record)).collect()
+    }
+
+    /// The answer of this request has arrived, or nothing can ask for it again. Returns the same.
+    pub fn acknowledged(&mut self, request: RequestKey) -> Vec<u64> {
+        let records = self.unheard.remove(&request).unwrap_or_default();
+        self.applied(&records)
+    }
+
+    /// Each record comes here twice, once for each reason.
+    fn is_second(&mut self, record: u64) -> bool {
+        let known = self.half.remove(&record);
+        if !known {
+            self.half.insert(record);
+        }
+        known
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_goes_when_its_operation_is_applied_and_acknowledged() {
+        let id = |number, step| OpId { origin: Origin::Fuse, number, step, ..OpId::default() };
+        let mut needed = NeededRecords::default();
+        needed.add(id(4, 0), 10);
+        needed.add(id(4, 1), 11);
+        needed.add(id(6, 0), 12);
+        assert!(needed.applied(&[10]).is_empty());
+        assert_eq!(needed.acknowledged((Origin::Fuse, 4)), [10], "the other one is not applied");
+        assert!(needed.acknowledged((Origin::Fuse, 4)).is_empty(), "once");
+        assert!(needed.acknowledged((Origin::Journal, 6)).is_empty(), "another counter");
+        assert_eq!(needed.applied(&[11, 12]), [11]);
+        assert_eq!(needed.acknowledged((Origin::Fuse, 6)), [12]);
+        assert!(needed.unheard.is_empty() && needed.half.is_empty());
+    }
+}

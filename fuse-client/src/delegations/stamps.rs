@@ -1,0 +1,70 @@
+//! Stamps of answered operations. The partition takes them over, so they must not be ahead of its leader's clock: they
+//! are its last known stamp and the time since then.
+
+use fusefs_types::{Hlc, limits::CLOCK_SKEW_MAX_NS};
+
+/// How far what was seen elsewhere moves a stamp ahead of the partition's time. Its leader follows up to
+/// [`CLOCK_SKEW_MAX_NS`].
+const AHEAD_MAX_NS: u64 = CLOCK_SKEW_MAX_NS / 2;
+
+/// Times are CLOCK_BOOTTIME nanoseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct AnswerClock {
+    /// A stamp of the partition, and when it arrived.
+    heard: Hlc,
+    heard_ns: u64,
+    /// Stamp of the last answered operation.
+    last: Hlc,
+}
+
+impl AnswerClock {
+    fn at(&self, now_ns: u64) -> u64 {
+        self.heard.0.saturating_add(now_ns.saturating_sub(self.heard_ns))
+    }
+
+    /// The partition has said its present stamp.
+    pub fn heard(&mut self, stamp: Hlc, now_ns: u64) {
+        if stamp != Hlc(0) {
+            (self.heard, self.heard_ns) = (stamp, now_ns);
+        }
+    }
+
+    /// An answer of the partition had this stamp, which may be old.
+    pub fn seen(&mut self, stamp: Hlc, now_ns: u64) {
+        if stamp.0 > self.at(now_ns) {
+            self.heard(stamp, now_ns);
+        }
+    }
+
+    /// Stamp of the next operation. `seen`: the highest one that this mount has seen anywhere.
+    pub fn next(&mut self, seen: Hlc, now_ns: u64) -> Hlc {
+        let time = self.at(now_ns);
+        let after = seen.0.saturating_add(1).min(time.saturating_add(AHEAD_MAX_NS));
+        self.last = Hlc(time.max(after).max(self.last.0.saturating_add(1)));
+        self.last
+    }
+
+    /// Stamp of the last one.
+    pub fn last(&self) -> Hlc {
+        self.last
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stamps_follow_the_partition_and_never_go_back() {
+        let (mut clock, second) = (AnswerClock::default(), 1_000_000_000);
+        clock.seen(Hlc(100 * second), 5 * second);
+        clock.seen(Hlc(90 * second), 5 * second);
+        assert_eq!(clock.next(Hlc(0), 7 * second), Hlc(102 * second));
+        assert_eq!(clock.next(Hlc(0), 7 * second), Hlc(102 * second + 1));
+        assert_eq!(clock.next(Hlc(102 * second + 50), 7 * second), Hlc(102 * second + 51), "after what was seen");
+        let far = clock.next(Hlc(999 * second), 7 * second);
+        assert_eq!(far, Hlc(102 * second + AHEAD_MAX_NS), "not if a clock elsewhere is wrong");
+        clock.heard(Hlc(101 * second), 8 * second);
+        assert_eq!(clock.next(Hlc(0), 8 * second), Hlc(far.0 + 1), "the leader has another clock now");
+    }
+}

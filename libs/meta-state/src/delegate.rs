@@ -1,0 +1,253 @@
+//! Delegations (`docs/design/0055-delegations.md`): a session changes the names in some directories alone, and its
+//! client answers that by itself. `crate::answered` hears of it later.
+//!
+//! - A directory has the number of its delegation. When that ends, its directories are free at once: the number names a
+//!   record that is over, or none.
+//! - While it lives, no other command changes such a directory, not even one of the same session, and no other session
+//!   hears of the names in it: Conflict, and the leader calls the directory back.
+//! - A dead number stays in a directory until another command changes that. So what a revoked delegate had answered
+//!   still counts where nothing has changed since.
+
+use crate::{
+    Cx, Partition, locks,
+    record::{Delegation, Inode, Session},
+    session,
+};
+use fusefs_types::{
+    FsError, FsResult, Ino, Name, SessionId,
+    answered::DelegationEnd,
+    check::Mend,
+    envelope::Caller,
+    limits::DELEGATED_INOS,
+    ops::{DELEGATION_LEVEL, Delegate, Delegated, Read, Write, WriteReply},
+    txn::TxnPart,
+};
+
+/// What may have to wait for delegated directories.
+#[derive(Clone, Copy, Debug)]
+pub enum Asked<'a> {
+    /// A client's mutation.
+    Write(&'a Write),
+    /// A client's question.
+    Read(&'a Read),
+    /// A part of a transaction.
+    Part(&'a TxnPart),
+    /// A correction of fsck.
+    Mend(&'a Mend),
+    /// Another change of this directory: by a quota.
+    Directory(Ino),
+}
+
+/// A delegated directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lent {
+    /// Directory.
+    pub dir: Ino,
+    /// Number of the delegation.
+    pub delegation: u64,
+    /// The delegate.
+    pub session: SessionId,
+}
+
+/// Gives a directory to the session that asks: it joins the session's delegation, or a new one begins.
+///
+/// Errors: NotSupported (below the feature level, or a directory for which no client can answer now, because a
+/// transaction works in it or a quota has to sort its entries), WrongRange, NotFound, NotDirectory; Conflict (another
+/// session has it); NoSpace (too few inode numbers); DelegationLost (the delegation that the client knows has ended:
+/// what it has answered under that comes first).
+pub(crate) fn give(p: &mut Partition, cx: &mut Cx, x: &Delegate) -> FsResult<WriteReply> {
+    if p.level() < DELEGATION_LEVEL {
+        return Err(FsError::NotSupported);
+    }
+    let caller = cx.caller.clone().ok_or(FsError::Invalid)?;
+    let mut dir = free_dir(p, caller.session, x.dir)?;
+    let newest = session::live(p, caller.session)?.delegation;
+    let living = p.t.delegations.get(&newest).filter(|d| d.over.is_none());
+    // Of one process two first questions can be on their way. Both get the same delegation: the process may have
+    // answered something under it before the second one arrives.
+    let joins = |d: &Delegation| x.known == newest || (x.known == 0 && d.token == caller.token);
+    let (number, given) = match living {
+        Some(d) if joins(&d) => (newest, d),
+        _ if x.known != 0 => return Err(FsError::DelegationLost),
+        _ => begin(p, cx, &caller, newest)?,
+    };
+    if dir.delegation != number {
+        dir.delegation = number;
+        dir.trunc_seq += 1; // lists of names that other clients keep are not complete any more
+        p.put_inode(x.dir, &dir);
+    }
+    Ok(answer(x.dir, &dir, given))
+}
+
+fn answer(ino: Ino, dir: &Inode, given: Delegation) -> WriteReply {
+    let Delegation { mark, level, numbers, .. } = given;
+    let (attr, depth, delegation) = (dir.attr(ino), dir.depth, dir.delegation);
+    WriteReply::Delegated(Delegated { attr, depth, delegation, mark, level, numbers })
+}
+
+/// A mutation has come again, and this is its stored answer. One that gives a directory may not be true any more: when
+/// it was called back, the client has returned what it did not know to have, and others have made names there. Errors:
+/// DelegationLost.
+pub(crate) fn repeated(p: &Partition, stored: FsResult<WriteReply>) -> FsResult<WriteReply> {
+    let Ok(WriteReply::Delegated(Delegated { attr, delegation, .. })) = &stored else { return stored };
+    let dir = p.any_dir(attr.ino)?;
+    // Each grant makes a new version of the names.
+    let is_same = dir.delegation == *delegation && dir.trunc_seq == attr.trunc_seq;
+    let given = p.delegation_of(&dir).filter(|_| is_same).ok_or(FsError::DelegationLost)?;
+    Ok(answer(attr.ino, &dir, given))
+}
+
+/// The directory, if the session may have it for itself now.
+fn free_dir(p: &Partition, session: SessionId, ino: Ino) -> FsResult<Inode> {
+    let dir = p.any_dir(ino)?;
+    p.may_list(session, &dir)?;
+    // No Conflict, after which the client would ask until the transaction ends. That may take hours if a partition is
+    // away, and ordinary changes of other names there need not wait for it.
+    let is_free = locks::entries_exclusive(p, ino).and_then(|()| locks::link_free(p, ino)).is_ok();
+    let can_answer = (is_free || p.faults.rash_grants) && !p.t.unsorted.contains(&ino);
+    if can_answer { Ok(dir) } else { Err(FsError::NotSupported) }
+}
+
+/// Begins the session's next delegation, with which the one before ends.
+fn begin(p: &mut Partition, cx: &Cx, caller: &Caller, before: u64) -> FsResult<(u64, Delegation)> {
+    let numbers = p.set_aside(DELEGATED_INOS);
+    if numbers.is_empty() {
+        return Err(FsError::NoSpace);
+    }
+    if let Some(old) = p.t.delegations.get(&before) {
+        p.t.delegations.remove(&old.before);
+        if old.over.is_none() {
+            p.t.delegations.put(&before, &old.ended(DelegationEnd::GivenBack));
+        }
+    }
+    let (number, level) = (cx.now.0, p.level());
+    let Caller { session, token, .. } = *caller;
+    let given = Delegation { session, token, before, mark: 0, level, over: None, numbers };
+    p.t.delegations.put(&number, &given);
+    let record = session::live(p, session)?;
+    p.t.sessions.put(&session, &Session { delegation: number, ..record });
+    Ok((number, given))
+}
+
+/// Takes a delegation from its session, if the leader that says so still led when the command was logged. Errors:
+/// NotSupported.
+pub(crate) fn revoke(p: &mut Partition, cx: &Cx, delegation: u64, term: u64) -> FsResult<()> {
+    if p.level() < DELEGATION_LEVEL {
+        return Err(FsError::NotSupported);
+    }
+    let living = p.t.delegations.get(&delegation).filter(|d| d.over.is_none());
+    // The next leader may have heard of the delegate since.
+    if let Some(d) = living.filter(|_| term == cx.at.term || p.faults.any_term) {
+        p.t.delegations.put(&delegation, &d.ended(DelegationEnd::Revoked));
+    }
+    Ok(())
+}
+
+impl Partition {
+    /// The delegation of a directory, if it lives.
+    fn delegation_of(&self, dir: &Inode) -> Option<Delegation> {
+        let delegation = if dir.delegation == 0 { None } else { self.t.delegations.get(&dir.delegation) };
+        delegation.filter(|d| d.over.is_none())
+    }
+    /// The inode, for a command that changes it. If it is a directory, no delegation may have it, or only the one that
+    /// acts. Errors: Conflict; for a delegate DelegationLost.
+    pub(crate) fn undelegated(&self, mut inode: Inode) -> FsResult<Inode> {
+        let refused = match self.acting {
+            _ if !inode.is_dir() || self.faults.no_guard => None,
+            0 => self.delegation_of(&inode).map(|_| FsError::Conflict),
+            own if own == inode.delegation || self.faults.late_changes => None,
+            _ => Some(FsError::DelegationLost),
+        };
+        self.claim(&mut inode);
+        refused.map_or(Ok(inode), Err)
+    }
+    /// A command changes this directory: an earlier delegate has no part in it any more.
+    pub(crate) fn claim(&self, dir: &mut Inode) {
+        if dir.delegation != self.acting {
+            dir.delegation = 0;
+        }
+    }
+    /// Whether a name of this inode may go or move: NotPermitted if its flags forbid that. A client that answers by
+    /// itself has looked at them, and others may have set some since. What it has answered about a file stands all the
+    /// same, or everything behind it would be lost, too.
+    pub(crate) fn may_lose_name(&self, inode: &Inode) -> FsResult<()> {
+        let is_answered = self.acting != 0 && !self.partial && !inode.is_dir();
+        if is_answered { Ok(()) } else { inode.may_change() }
+    }
+    /// Whether a session may hear of the names in this directory. Conflict: another one may have changed them.
+    pub(crate) fn may_list(&self, session: SessionId, dir: &Inode) -> FsResult<()> {
+        match self.delegation_of(dir) {
+            Some(d) if d.session != session && !self.faults.no_guard => Err(FsError::Conflict),
+            _ => Ok(()),
+        }
+    }
+    /// The session that has this directory for itself.
+    pub fn lent(&self, dir: Ino) -> Option<Lent> {
+        let inode = self.t.inodes.get(&dir).filter(Inode::is_dir)?;
+        let session = self.delegation_of(&inode)?.session;
+        Some(Lent { dir, delegation: inode.delegation, session })
+    }
+    /// Number of delegations that live.
+    pub fn delegations(&self) -> usize {
+        self.t.delegations.iter().filter(|(_, d)| d.over.is_none()).count()
+    }
+    /// Delegated directories that must be returned before this can be done. Questions of the delegate itself do not
+    /// wait for them.
+    pub fn in_the_way(&self, of: Asked<'_>) -> Vec<Lent> {
+        if self.t.delegations.is_empty() {
+            return Vec::new();
+        }
+        let mut dirs = match of {
+            Asked::Write(write) => self.changed_by(write),
+            Asked::Read(Read::Lookup { parent: dir, .. } | Read::ReadDir { ino: dir, .. }) => vec![*dir],
+            Asked::Read(Read::Open { name: Some((dir, _)), .. }) => vec![*dir],
+            Asked::Read(_) => Vec::new(),
+            Asked::Part(part) => self.changed_by_part(part),
+            Asked::Mend(Mend::DropName { place, .. }) => vec![place.directory],
+            Asked::Mend(Mend::SetLinks { ino: dir, .. } | Mend::AddName { directory: dir, .. }) => vec![*dir],
+            Asked::Mend(Mend::FenceNames { .. }) => Vec::new(),
+            Asked::Directory(dir) => vec![dir],
+        };
+        dirs.sort_unstable();
+        dirs.dedup();
+        dirs.into_iter().filter_map(|dir| self.lent(dir)).collect()
+    }
+    /// A directory, and what a name in it names: that may be a directory, too, and goes or moves.
+    fn both(&self, parent: Ino, name: &Name) -> Vec<Ino> {
+        let child = self.find(parent, name).map(|(_, entry)| entry.ino);
+        std::iter::once(parent).chain(child).collect()
+    }
+    fn changed_by(&self, write: &Write) -> Vec<Ino> {
+        match write {
+            Write::Create(x) => vec![x.parent],
+            Write::Link(x) => vec![x.parent],
+            Write::Unlink(x) => self.both(x.parent, &x.name),
+            Write::Rename(x) => [self.both(x.parent, &x.name), self.both(x.new_parent, &x.new_name)].concat(),
+            Write::SetAttr(x) => vec![x.ino],
+            Write::SetXattr(x) => vec![x.ino],
+            Write::RemoveXattr(x) => vec![x.ino],
+            Write::Recall(x) => x.to.iter().map(|(parent, _)| *parent).collect(),
+            Write::Delegate(x) => vec![x.dir],
+            Write::Commit(_)
+            | Write::Append(_)
+            | Write::SetLock(_)
+            | Write::Tmpfile(_)
+            | Write::SetAtimes(_)
+            | Write::CopyRange(_) => Vec::new(),
+        }
+    }
+    fn changed_by_part(&self, part: &TxnPart) -> Vec<Ino> {
+        match part {
+            TxnPart::Remove { parent, name, .. }
+            | TxnPart::Insert { parent, name, .. }
+            | TxnPart::Exchange { parent, name, .. }
+            | TxnPart::Whiteout { parent, name, .. } => self.both(*parent, name),
+            TxnPart::RemoveDirectory { ino } | TxnPart::Moved { ino, .. } | TxnPart::Discard { ino, .. } => vec![*ino],
+            TxnPart::Topology
+            | TxnPart::MakeDirectory { .. }
+            | TxnPart::AddLink { .. }
+            | TxnPart::DropLink { .. }
+            | TxnPart::Recall { .. } => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,752 @@
+//! Clients that have directories for themselves and answer there at once (`docs/design/0055-delegations.md`). The
+//! shadow and the table of the leader are the product's. What a client and a metanode do around them is here once more,
+//! as short as it can be.
+//!
+//! The oracle: a name takes effect when the client answers. Questions by number ask no delegate, and may see an earlier
+//! state. What a revoked delegate had not sent takes effect when the partition hears of it, or a suffix of it never
+//! does; then what the client has seen of it does not count either.
+//!
+//! A delegate also removes names of files that others know. Until the partition hears of that, others link to such a
+//! file by its number, and the partition counts its links otherwise than clients do. These counts are not judged.
+//!
+//! No client uses the number of an inode before it could have found its name.
+
+use super::*;
+use fusefs_meta_state::{Lent, Shadow, ShadowAnswer};
+use fusefs_types::{
+    Attr,
+    answered::{AnsweredBatch, AnsweredBody, AnsweredOp, DelegationEnd},
+    limits,
+    ops::{Delegate, Delegated, DirEntry, NLINK_UNKNOWN},
+};
+
+/// Time that a tick takes.
+const TICK_MS: u64 = 50;
+/// Most operations that a client sends at once.
+const BATCH: usize = 4;
+
+/// Bugs of clients and leaders. Those of partitions are in [`Faults`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    /// The next client process goes on before it has sent what the last one had answered.
+    NoGate,
+    /// A client answers in directories that it has returned.
+    KeepsReturned,
+    /// A client believes in its delegation however long it has heard nothing.
+    Believes,
+    /// The leader hears of open files behind the batch that may remove them.
+    LateOpens,
+    /// A client forgets that a number was used.
+    NumbersTwice,
+    /// A client takes the names of a directory from before it asked for it.
+    ListsBefore,
+}
+
+/// A delegation as its client has it. The journal outlives the process.
+struct Lending {
+    number: u64,
+    /// None: the process that had it is dead, or the delegation has ended. The rest of the journal is sent then.
+    shadow: Option<Shadow>,
+    /// Place of the first operation in the journal.
+    first: u64,
+    journal: VecDeque<AnsweredOp>,
+    /// When the last request was sent that was answered.
+    proven_ms: u64,
+}
+
+impl Lending {
+    fn is_believed(&self, now_ms: u64, bug: Option<Bug>) -> bool {
+        now_ms < self.proven_ms + limits::SHADOW_TRUST_MS || bug == Some(Bug::Believes)
+    }
+    /// Highest place that was given.
+    fn last(&self) -> u64 {
+        self.first + self.journal.len() as u64 - 1
+    }
+}
+
+/// What a client has for itself.
+#[derive(Default)]
+pub(super) struct Lendings {
+    by_partition: BTreeMap<usize, Lending>,
+    /// Files that it has opened without a word to their leader, and the number of the call that did so.
+    pub untold: BTreeMap<Ino, u64>,
+    /// When the present request was sent first.
+    pub begun_ms: u64,
+    /// Names of the directory that it asks for, with [`Bug::ListsBefore`].
+    listed: Vec<DirEntry>,
+}
+
+impl Lendings {
+    /// Whether something was answered, or has ended, that the partition does not know of.
+    pub fn are_pending(&self) -> bool {
+        self.by_partition.values().any(|l| l.shadow.is_none() || !l.journal.is_empty())
+    }
+}
+
+/// A batch on its way.
+#[derive(Clone, Debug)]
+pub(super) struct Parcel {
+    batch: AnsweredBatch,
+    opened: Vec<Ino>,
+    order: u64,
+    sent_ms: u64,
+}
+
+/// What was answered under a delegation, and not applied yet.
+#[derive(Default)]
+struct Told {
+    session: Option<SessionId>,
+    mark: u64,
+    revoked: bool,
+    /// With the place up to which the partition must have come.
+    events: Vec<(u64, Event)>,
+}
+
+/// What only the harness knows of answered operations.
+#[derive(Default)]
+pub(super) struct Outcomes {
+    /// Clients ask for directories.
+    on: bool,
+    bug: Option<Bug>,
+    pub ticks: u64,
+    /// By partition and number of the delegation.
+    told: BTreeMap<(usize, u64), Told>,
+    /// Inodes of which the partition has not heard.
+    unborn: BTreeSet<Ino>,
+    /// Inodes that only this session can have found, and the delegation under which it has made them.
+    secret: BTreeMap<Ino, (SessionId, u64)>,
+    /// Operations whose partition has counted links of a file without a removal that a client was told.
+    miscounted: BTreeSet<(SessionId, OpId)>,
+    /// The files.
+    miscounted_files: BTreeSet<Ino>,
+}
+
+impl Outcomes {
+    pub fn now_ms(&self) -> u64 {
+        self.ticks * TICK_MS
+    }
+    pub fn is_unborn(&self, ino: Ino) -> bool {
+        self.unborn.contains(&ino)
+    }
+    /// An answer as far as the reference can judge it.
+    pub fn judged(&self, call: (SessionId, OpId), mut result: FsResult<WriteReply>) -> FsResult<WriteReply> {
+        match &mut result {
+            _ if !self.miscounted.contains(&call) => {}
+            Ok(WriteReply::Linked { attr, .. }) => attr.nlink = NLINK_UNKNOWN,
+            Ok(WriteReply::Unlinked { nlink, .. }) => *nlink = NLINK_UNKNOWN,
+            _ => {}
+        }
+        result
+    }
+}
+
+/// What becomes of a step that a client may do by itself.
+pub(super) enum Alone {
+    Done,
+    /// The client has to hear from the partition first.
+    Wait,
+    /// The partition does it.
+    Ask,
+}
+
+// --- clients ------------------------------------------------------------------------------------------------------
+
+impl Cluster {
+    /// From now on clients ask for directories. There are some that are so deep that what is made in them stays there.
+    pub fn delegate(&mut self, bug: Option<Bug>) -> Check {
+        (self.outcomes.on, self.outcomes.bug) = (true, bug);
+        let (session, token) = (self.clients[0].session, self.clients[0].token);
+        self.internal(0, Internal::Attach { session, token })?.map_err(|e| e.to_string())?;
+        let mut above = Ino::ROOT;
+        for (number, s) in [0, 0, 0, 1, 2].into_iter().enumerate() {
+            let (from, node) = (self.now, NewNode::Directory);
+            let (parent, name, exclusive) = (above, name(s), true);
+            let write = Write::Create(Create { parent, name, node, mode: 0o755, masked: 0, uid: 0, gid: 0, exclusive });
+            let op = OpId { mount: MountId(99), origin: Origin::Internal, number: number as u64 + 1, step: 0 };
+            let caller = Caller { session, token, op, acks: Vec::new() };
+            let CommandOutcome::Client(result) = self.apply(0, Body::Client(caller, write.clone())) else {
+                return Err("no directory".into());
+            };
+            self.know(&result);
+            if let (Ok(WriteReply::Created { attr, .. }), true) = (&result, number < 2) {
+                above = attr.ino;
+            }
+            self.history.push(Event { from, to: self.now, what: What::Write(write, result) });
+        }
+        Ok(())
+    }
+    /// Whether this client can have found the inode.
+    fn finds(&self, n: usize, ino: Ino) -> bool {
+        self.outcomes.secret.get(&ino).is_none_or(|(session, _)| *session == self.clients[n].session)
+    }
+    /// Whether the client knows any file.
+    pub(super) fn knows_files(&self, n: usize) -> bool {
+        self.files.iter().any(|ino| self.finds(n, *ino))
+    }
+    /// A directory that the client knows.
+    pub(super) fn dir(&self, n: usize, k: u8) -> Ino {
+        let known: Vec<Ino> = self.dirs.iter().copied().filter(|ino| self.finds(n, *ino)).collect();
+        known[k as usize % known.len()]
+    }
+    /// A file that the client knows.
+    pub(super) fn file(&self, n: usize, k: u8) -> Ino {
+        let known: Vec<Ino> = self.files.iter().copied().filter(|ino| self.finds(n, *ino)).collect();
+        known.get(k as usize % known.len().max(1)).copied().unwrap_or(Ino(2))
+    }
+    fn shadow(&self, n: usize, i: usize) -> Option<&Shadow> {
+        self.clients[n].lendings.by_partition.get(&i)?.shadow.as_ref()
+    }
+    fn is_believed(&self, n: usize, i: usize) -> bool {
+        let (now_ms, bug) = (self.outcomes.now_ms(), self.outcomes.bug);
+        self.clients[n].lendings.by_partition.get(&i).is_some_and(|l| l.is_believed(now_ms, bug))
+    }
+    fn has(&self, n: usize, dir: Ino) -> bool {
+        let read = Read::GetAttr { ino: dir };
+        self.shadow(n, self.owner(dir.into())).is_some_and(|s| s.read(self.clients[n].session, &read).is_some())
+    }
+    /// Directories that the client has for itself, in which the inode has a name.
+    fn homes(&self, n: usize, ino: Ino) -> Vec<Ino> {
+        let session = self.clients[n].session;
+        let Some(shadow) = self.shadow(n, self.owner(ino.into())) else { return Vec::new() };
+        let names = |dir: Ino| shadow.read(session, &Read::ReadDir { ino: dir, after: 0, limit: 1000, plus: false });
+        let is_home = |dir: &Ino| match names(*dir) {
+            Some(Ok(ReadReply::Entries { entries, .. })) => entries.iter().any(|entry| entry.ino == ino),
+            _ => false,
+        };
+        self.dirs.iter().copied().filter(is_home).collect()
+    }
+
+    /// Answers a mutation by itself, if the client can.
+    pub(super) fn alone(&mut self, n: usize, write: &Write) -> Check<Alone> {
+        let i = self.owner(write.route());
+        let answer = self.shadow(n, i).and_then(|shadow| shadow.answer(Hlc(self.now + 1), write));
+        let Some(ShadowAnswer { after, result, op, .. }) = answer else { return Ok(Alone::Ask) };
+        if !self.is_believed(n, i) {
+            return Ok(Alone::Wait);
+        }
+        self.now += 1;
+        self.count(format!("alone: {}", result.as_ref().map_or_else(|e| format!("{e:?}"), short)));
+        if matches!(result, Ok(WriteReply::Unlinked { nlink: NLINK_UNKNOWN, .. })) {
+            self.count("a file of others is removed alone");
+        }
+        let (bug, session) = (self.outcomes.bug, self.clients[n].session);
+        let Some(l) = self.clients[n].lendings.by_partition.get_mut(&i) else { return Ok(Alone::Ask) };
+        let makes = op.as_ref().map_or(Ino(0), |op| op.makes);
+        if bug != Some(Bug::NumbersTwice) || makes == Ino(0) {
+            l.shadow = Some(after);
+        }
+        l.journal.extend(op);
+        let (number, place) = (l.number, l.last());
+        if makes != Ino(0) {
+            self.outcomes.unborn.insert(makes);
+            self.outcomes.secret.insert(makes, (session, number));
+        }
+        self.know(&result);
+        self.born(n, write, &result)?;
+        let what = What::Write(write.clone(), result);
+        self.saw(i, Some((number, place)), Event { from: self.now, to: self.now, what });
+        Ok(Alone::Done)
+    }
+    /// Opens a file without a word to its leader, if the client can.
+    pub(super) fn open_alone(&mut self, n: usize, ino: Ino) -> Alone {
+        let (i, session) = (self.owner(ino.into()), self.clients[n].session);
+        let read = Read::Open { ino, write: false, name: None, beyond: None };
+        match self.shadow(n, i).and_then(|shadow| shadow.read(session, &read)) {
+            Some(_) if !self.is_believed(n, i) => Alone::Wait,
+            Some(answer) => {
+                if answer.is_ok() {
+                    let order = self.order(n);
+                    self.clients[n].open.insert(ino);
+                    self.clients[n].lendings.untold.insert(ino, order);
+                    self.count("opened alone");
+                }
+                Alone::Done
+            }
+            None if self.is_pending(n) => Alone::Wait,
+            None => Alone::Ask,
+        }
+    }
+    /// Answers a question, by the client itself or by the partition. With it comes what the client's answer stands on:
+    /// a delegation and a place in it. None: the client asks again.
+    pub(super) fn answer_to(
+        &mut self,
+        n: usize,
+        at: usize,
+        question: &Read,
+    ) -> Check<Option<(FsResult<ReadReply>, Option<(u64, u64)>)>> {
+        let (session, token) = (self.clients[n].session, self.clients[n].token);
+        if let Some(answer) = self.shadow(n, at).and_then(|shadow| shadow.read(session, question)) {
+            let believed = self.is_believed(n, at);
+            self.now += 1;
+            let l = self.clients[n].lendings.by_partition.get(&at).filter(|_| believed);
+            return Ok(l.map(|l| (answer, Some((l.number, l.last())))));
+        }
+        if self.is_pending(n) {
+            return Ok(None);
+        }
+        let answer = self.nodes[at].p.read(session, question);
+        self.now += 1;
+        match answer {
+            Err(FsError::Conflict) => self.wait_for(at, Asked::Read(question), Some(session)),
+            Err(FsError::NotAttached) => _ = self.internal(at, Internal::Attach { session, token })?,
+            answer => return Ok(Some((answer, None))),
+        }
+        Ok(None)
+    }
+    /// Notes what a client was told. What it has answered by itself counts when the partition has come so far.
+    pub(super) fn saw(&mut self, at: usize, told: Option<(u64, u64)>, event: Event) {
+        if let Some((delegation, place)) = told {
+            let told = self.outcomes.told.entry((at, delegation)).or_default();
+            if place > told.mark {
+                return told.events.push((place, event));
+            }
+        }
+        let mut event = event;
+        if matches!(&event.what, What::Nlink(ino, _) if self.outcomes.miscounted_files.contains(ino)) {
+            return;
+        }
+        if let (What::Nlink(..), None) = (&event.what, told) {
+            // The partition may lack what was answered since then.
+            let pending = self.outcomes.told.range((at, 0)..=(at, u64::MAX)).flat_map(|(_, told)| &told.events);
+            event.from = pending.map(|(_, event)| event.to).fold(event.from, u64::min);
+        }
+        self.history.push(event);
+    }
+
+    /// Whether the client has to send what it has answered, before it asks a partition.
+    fn is_pending(&self, n: usize) -> bool {
+        let gate = self.outcomes.bug != Some(Bug::NoGate);
+        gate && self.clients[n].lendings.by_partition.values().any(|l| !l.journal.is_empty())
+    }
+    /// Whether it does nothing at all before that: an earlier process, or a delegation that has ended, has left it.
+    pub(super) fn is_gated(&self, n: usize) -> bool {
+        let gate = self.outcomes.bug != Some(Bug::NoGate);
+        gate && self.clients[n].lendings.by_partition.values().any(|l| l.shadow.is_none())
+    }
+    /// Whether a request may go to the partitions. The client returns what it names, and sends what is pending.
+    pub(super) fn is_clear(&mut self, n: usize, write: &Write) -> bool {
+        let mut dirs = match write {
+            Write::Create(x) => vec![x.parent],
+            Write::Link(x) => vec![x.parent],
+            Write::Unlink(x) => vec![x.parent],
+            Write::Rename(x) => vec![x.parent, x.new_parent],
+            _ => Vec::new(),
+        };
+        if let Write::Link(x) = write
+            && self.has(n, x.ino)
+        {
+            dirs.extend(self.homes(n, x.ino)); // a file of this client has all its names in one directory
+        }
+        for dir in dirs {
+            if self.has(n, dir) {
+                self.give_back(n, dir, false);
+            }
+        }
+        !self.is_pending(n)
+    }
+    /// The question for a directory that the client wants to have before it does this. Not always.
+    pub(super) fn wants(&mut self, n: usize, write: &Write) -> Option<Write> {
+        let dir = match write {
+            Write::Create(x) => x.parent,
+            Write::Link(x) => x.parent,
+            Write::Unlink(x) => x.parent,
+            Write::Rename(x) => x.new_parent,
+            _ => return None,
+        };
+        if !self.outcomes.on || self.has(n, dir) || self.random(2) == 0 {
+            return None;
+        }
+        let (at, session) = (self.owner(dir.into()), self.clients[n].session);
+        let names = self.nodes[at].p.read(session, &Read::ReadDir { ino: dir, after: 0, limit: 1000, plus: true });
+        let lendings = &mut self.clients[n].lendings;
+        lendings.listed = if let Ok(ReadReply::Entries { entries, .. }) = names { entries } else { Vec::new() };
+        let known = lendings.by_partition.get(&at).map_or(0, |l| l.number);
+        Some(Write::Delegate(Delegate { dir, known }))
+    }
+    /// What a client takes from an answer of a partition.
+    pub(super) fn learn_at_client(&mut self, n: usize, from: usize, write: &Write, result: &FsResult<WriteReply>) {
+        match (write, result) {
+            (Write::Delegate(x), Ok(WriteReply::Delegated(given))) => self.given(n, from, x.known, given),
+            (_, Ok(WriteReply::Committed(attrs))) => {
+                let l = self.clients[n].lendings.by_partition.get_mut(&from);
+                if let Some(shadow) = l.and_then(|l| l.shadow.as_mut()) {
+                    attrs.iter().for_each(|attr| shadow.learn(attr));
+                }
+            }
+            _ => {}
+        }
+    }
+    fn given(&mut self, n: usize, from: usize, known: u64, given: &Delegated) {
+        let (session, ino) = (self.clients[n].session, given.attr.ino);
+        let proven_ms = self.clients[n].lendings.begun_ms;
+        let before = std::mem::take(&mut self.clients[n].lendings.listed);
+        let all = Read::ReadDir { ino, after: 0, limit: 1000, plus: true };
+        let version = |dir: &Attr| (dir.change, dir.entry_version());
+        let entries = match self.nodes[from].p.read(session, &all) {
+            _ if given.attr.entry_version() == 1 => Vec::new(),
+            _ if self.outcomes.bug == Some(Bug::ListsBefore) => before,
+            Ok(ReadReply::Entries { entries, dir, .. }) if version(&dir) == version(&given.attr) => entries,
+            _ => return, // it was revoked meanwhile
+        };
+        self.count(if entries.is_empty() { "an empty directory is lent" } else { "a directory with names is lent" });
+        let all = &mut self.clients[n].lendings.by_partition;
+        if all.get(&from).is_none_or(|l| l.number != given.delegation) {
+            if known == given.delegation {
+                return; // it has ended since
+            }
+            let shadow = Some(Shadow::new(config(from), session, given));
+            let (number, first, journal) = (given.delegation, given.mark + 1, VecDeque::new());
+            all.insert(from, Lending { number, shadow, first, journal, proven_ms });
+        }
+        let Some(l) = all.get_mut(&from) else { return };
+        l.proven_ms = l.proven_ms.max(proven_ms);
+        if let Some(shadow) = &mut l.shadow {
+            shadow.numbers(&given.numbers);
+            shadow.list(ino, &entries);
+            shadow.adopt(&given.attr, given.depth, &Bytes::new());
+        }
+    }
+    /// The partition says that the client's delegation has ended.
+    pub(super) fn lost(&mut self, n: usize, from: usize) {
+        if let Some(l) = self.clients[n].lendings.by_partition.get_mut(&from) {
+            l.shadow = None;
+        }
+        self.clients[n].doing = None;
+    }
+    /// Another process takes over. It has the journal, and not the shadow.
+    pub(super) fn restarted(&mut self, n: usize) {
+        let c = &mut self.clients[n];
+        for l in c.lendings.by_partition.values_mut() {
+            l.shadow = None;
+        }
+        if matches!(&c.doing, Some(Doing::Write { write: Write::Delegate(_), .. })) {
+            c.doing = None; // no application waits for that
+        }
+        if c.lendings.are_pending() {
+            self.count("a successor goes on");
+        }
+    }
+    /// The client returns a directory, unless it has done so.
+    fn give_back(&mut self, n: usize, dir: Ino, keeps: bool) {
+        let (i, told) = (self.owner(dir.into()), Hlc(self.now));
+        let Some(l) = self.clients[n].lendings.by_partition.get_mut(&i) else { return };
+        let body = AnsweredBody::Return(dir);
+        if let Some(shadow) = &mut l.shadow
+            && !l.journal.iter().any(|op| op.body == body)
+        {
+            if !keeps {
+                shadow.forget(dir);
+            }
+            l.journal.push_back(AnsweredOp { told, makes: Ino(0), print: 0, body });
+            self.count("a directory is returned");
+        }
+    }
+    /// A leader asks for directories.
+    pub(super) fn called_back(&mut self, from: usize, session: SessionId, asked: CallBack) {
+        let Some(n) = self.clients.iter().position(|c| c.session == session) else { return };
+        let c = &mut self.clients[n];
+        let wanted = match &c.doing {
+            Some(Doing::Write { write: Write::Delegate(x), .. }) => Some(x.dir),
+            _ => None,
+        };
+        if c.asleep_until > self.now {
+            return;
+        }
+        match c.lendings.by_partition.get(&from).map(|l| l.number) {
+            Some(number) if number == asked.delegation => {
+                let keeps = self.outcomes.bug == Some(Bug::KeepsReturned);
+                // One that is being given is asked for again.
+                for dir in asked.dirs.into_iter().filter(|dir| wanted != Some(*dir)) {
+                    self.give_back(n, dir, keeps);
+                }
+            }
+            None if wanted.is_none() => {
+                // An earlier process had it. The client asks for no other one before that has ended.
+                let (number, journal) = (asked.delegation, VecDeque::new());
+                let left = Lending { number, shadow: None, first: 1, journal, proven_ms: 0 };
+                c.lendings.by_partition.insert(from, left);
+            }
+            _ => {}
+        }
+    }
+
+    /// The client sends what it has answered, or says that it lives. Not always at once.
+    pub(super) fn flush(&mut self, n: usize) {
+        let now_ms = self.outcomes.now_ms();
+        for i in 0..PARTS {
+            let Some(l) = self.clients[n].lendings.by_partition.get(&i) else { continue };
+            let (pending, over) = (l.journal.len(), l.shadow.is_none());
+            let due = pending > 0 || over || now_ms >= l.proven_ms + limits::DELEGATION_RENEW_MS;
+            if !due || self.random(2) == 0 {
+                continue;
+            }
+            // As if the batch before it was on its way, too.
+            let skip = usize::from(pending > 1 && self.random(6) == 0);
+            let order = self.order(n);
+            let c = &self.clients[n];
+            let Some(l) = c.lendings.by_partition.get(&i) else { continue };
+            let ops: Vec<AnsweredOp> = l.journal.iter().skip(skip).take(BATCH).cloned().collect();
+            let made = ops.iter().map(|op| op.makes).filter(|ino| c.open.contains(ino));
+            let untold = c.lendings.untold.keys().copied().filter(|ino| self.owner((*ino).into()) == i);
+            let opened = made.chain(untold).collect();
+            let (ends, first) = (over && ops.len() == pending, l.first + skip as u64);
+            let batch = AnsweredBatch { session: c.session, token: c.token, delegation: l.number, first, ops, ends };
+            let parcel = Box::new(Parcel { batch, opened, order, sent_ms: now_ms });
+            self.pool.push(Msg::Batch { to: i, parcel });
+        }
+    }
+    /// The partition has answered a batch.
+    pub(super) fn hear(&mut self, from: usize, parcel: &Parcel, answer: &BatchAnswer) {
+        let Some(n) = self.clients.iter().position(|c| c.session == parcel.batch.session) else { return };
+        let all = &mut self.clients[n].lendings.by_partition;
+        let Some(l) = all.get_mut(&from).filter(|l| l.number == parcel.batch.delegation) else { return };
+        while l.first <= answer.mark && l.journal.pop_front().is_some() {
+            l.first += 1;
+        }
+        if answer.over == Some(DelegationEnd::Refused) {
+            l.journal.clear();
+        }
+        if answer.over.is_some() || answer.mark == u64::MAX {
+            l.shadow = None;
+            if l.journal.is_empty() {
+                all.remove(&from);
+            }
+        } else if let Some(shadow) = &mut l.shadow {
+            shadow.numbers(&answer.numbers);
+            l.proven_ms = l.proven_ms.max(parcel.sent_ms);
+        }
+    }
+}
+
+// --- leaders ------------------------------------------------------------------------------------------------------
+
+impl Cluster {
+    /// A request waits for delegated directories, but not for those of the session that `passes`.
+    pub(super) fn wait_for(&mut self, i: usize, asked: Asked<'_>, passes: Option<SessionId>) {
+        let mut lent = self.nodes[i].p.in_the_way(asked);
+        lent.retain(|lent| passes != Some(lent.session));
+        self.call_back(i, lent);
+    }
+    pub(super) fn call_back(&mut self, i: usize, lent: Vec<Lent>) {
+        if lent.is_empty() {
+            return;
+        }
+        let now_ms = self.outcomes.now_ms();
+        let (ask, revoke) = self.nodes[i].call_backs.wait(&lent, now_ms);
+        self.pool.extend(ask.into_iter().map(|(session, asked)| Msg::CallBack { from: i, session, asked }));
+        revoke.into_iter().for_each(|delegation| self.revoke(i, delegation));
+    }
+    fn revoke(&mut self, i: usize, delegation: u64) {
+        let command = Internal::Revoke { delegation, term: self.nodes[i].term };
+        self.pool.push(Msg::Propose { to: i, command });
+    }
+    /// A leader that is cut off hears of no delegate. What it has ordered then may arrive when another one leads.
+    pub(super) fn order_in_vain(&mut self, i: usize) {
+        let lent = self.lent().into_iter().filter(|(at, _)| *at == i);
+        let delegations: BTreeSet<u64> = lent.map(|(_, lent)| lent.delegation).collect();
+        delegations.into_iter().for_each(|delegation| self.revoke(i, delegation));
+    }
+    /// Directories that sessions have for themselves.
+    pub(super) fn lent(&self) -> Vec<(usize, Lent)> {
+        if !self.outcomes.on {
+            return Vec::new();
+        }
+        let lent = |dir: &Ino| {
+            let i = self.owner((*dir).into());
+            Some((i, self.nodes[i].p.lent(*dir)?))
+        };
+        self.dirs.iter().filter_map(lent).collect()
+    }
+    /// Other sessions want all of them.
+    pub(super) fn want_all(&mut self) {
+        for (i, lent) in self.lent() {
+            self.call_back(i, vec![lent]);
+        }
+    }
+    /// What a leader does about the outcome of a mutation before it answers.
+    pub(super) fn lend(
+        &mut self,
+        i: usize,
+        (session, write): (SessionId, &Write),
+        result: FsResult<WriteReply>,
+    ) -> FsResult<WriteReply> {
+        match &result {
+            Err(FsError::Conflict) => self.wait_for(i, Asked::Write(write), None),
+            Ok(WriteReply::Delegated(given)) => {
+                let now_ms = self.outcomes.now_ms();
+                if !self.nodes[i].call_backs.heard(given.delegation, now_ms) {
+                    return Err(FsError::DelegationLost);
+                }
+                self.outcomes.told.entry((i, given.delegation)).or_default().session = Some(session);
+            }
+            _ => {}
+        }
+        result
+    }
+    /// A batch has arrived.
+    pub(super) fn take_batch(&mut self, to: usize, parcel: Box<Parcel>) -> Check {
+        let batch = &parcel.batch;
+        let (session, delegation, now_ms) = (batch.session, batch.delegation, self.outcomes.now_ms());
+        if self.nodes[to].p.session_token(session).is_ok_and(|token| batch.token < token) {
+            self.count("a batch is fenced");
+            return Ok(());
+        }
+        if !self.nodes[to].call_backs.heard(delegation, now_ms) {
+            self.count("a batch waits until its delegation is revoked");
+            self.pool.push(Msg::Batch { to, parcel });
+            self.revoke(to, delegation);
+            return Ok(());
+        }
+        if self.outcomes.bug == Some(Bug::LateOpens) {
+            self.pool.push(Msg::LateOpens { to, parcel: parcel.clone() });
+        } else {
+            self.enter_opens(to, &parcel)?;
+        }
+        self.close_lost(to, &parcel);
+        if let Some(c) = self.clients.iter_mut().find(|c| c.session == session) {
+            let is_told = |ino: &Ino, order: u64| order < parcel.order && parcel.opened.contains(ino);
+            c.lendings.untold.retain(|ino, order| !is_told(ino, *order));
+        }
+        let answer = if batch.ops.is_empty() && !batch.ends {
+            self.nodes[to].p.standing(batch)
+        } else {
+            match self.apply(to, Body::Answered(batch.clone())) {
+                CommandOutcome::Answered(answer) => answer,
+                other => return Err(format!("odd outcome {other:?}")),
+            }
+        };
+        match answer {
+            Ok(answer) => {
+                self.applied(to, batch, &answer)?;
+                self.pool.push(Msg::Heard { from: to, parcel, answer });
+                Ok(())
+            }
+            Err(FsError::Stale | FsError::Fenced) => Ok(()),
+            Err(e) => Err(format!("a batch is refused with {e:?}: {batch:?}")),
+        }
+    }
+    /// The leader takes note of the files that a client has opened.
+    pub(super) fn enter_opens(&mut self, to: usize, parcel: &Parcel) -> Check {
+        for ino in &parcel.opened {
+            if let Ok(opened) = self.nodes[to].holders.open(parcel.batch.session, *ino, parcel.order) {
+                self.stir(to, parcel.batch.session, opened.stir)?;
+            }
+        }
+        Ok(())
+    }
+    /// When a delegate is revoked, others may remove a file that it has opened without a word. Then the leader may have
+    /// freed the file, and the client hears of that now.
+    fn close_lost(&mut self, to: usize, parcel: &Parcel) {
+        let session = parcel.batch.session;
+        let is_revoked =
+            |((i, _), told): (&(usize, u64), &Told)| *i == to && told.revoked && told.session == Some(session);
+        if !self.outcomes.told.iter().any(is_revoked) {
+            return;
+        }
+        let (node, unborn) = (&self.nodes[to], &self.outcomes.unborn);
+        let is_there = |ino: Ino| node.p.inode(ino).is_ok() && node.holders.of(ino).any(|id| id == session);
+        if let Some(c) = self.clients.iter_mut().find(|c| c.session == session) {
+            for ino in parcel.opened.iter().copied().filter(|ino| !unborn.contains(ino) && !is_there(*ino)) {
+                if c.lendings.untold.remove(&ino).is_some() {
+                    c.open.remove(&ino);
+                }
+            }
+        }
+    }
+}
+
+// --- the oracle ---------------------------------------------------------------------------------------------------
+
+impl Cluster {
+    /// A partition has heard of a batch: what of it, and of what was seen since, has happened.
+    fn applied(&mut self, to: usize, batch: &AnsweredBatch, answer: &BatchAnswer) -> Check {
+        let now = self.now;
+        let told = self.outcomes.told.entry((to, batch.delegation)).or_default();
+        let (done, left): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut told.events).into_iter().partition(|(place, _)| *place <= answer.mark);
+        let (revoked, pending, before) = (told.revoked, !left.is_empty(), told.mark);
+        told.mark = told.mark.max(answer.mark);
+        if answer.differs != 0 {
+            return Err(format!("place {} was answered differently: {batch:?}", answer.differs));
+        }
+        if answer.mark == u64::MAX && !done.is_empty() {
+            return Err(format!("an older delegation has forgotten {done:?}"));
+        }
+        if answer.refused.is_some() && !revoked || answer.over == Some(DelegationEnd::GivenBack) && pending {
+            return Err(format!("answered names are lost without a cause: {answer:?}, {batch:?}"));
+        }
+        if answer.over != Some(DelegationEnd::Refused) {
+            told.events = left;
+        }
+        for (_, event) in done {
+            self.history.push(Event { to: if revoked { now } else { event.to }, ..event });
+            if revoked {
+                self.count("a revoked delegate is heard late");
+            }
+        }
+        if answer.refused.is_some() {
+            self.count("answered names are lost");
+        }
+        if batch.first > answer.mark.saturating_add(1) && !batch.ops.is_empty() {
+            self.count("a batch behind a gap");
+        }
+        // A late copy from an older delegation tells nothing new, and some of what is in it may have been refused.
+        let is_new = |place: u64| before < place && place <= answer.mark && answer.mark != u64::MAX;
+        for (_, op) in (batch.first..).zip(&batch.ops).filter(|(place, _)| is_new(*place)) {
+            self.outcomes.unborn.remove(&op.makes);
+            // From now on others find what is in there.
+            if let AnsweredBody::Return(dir) = op.body
+                && let Ok(names) = self.list(dir)
+            {
+                names.iter().for_each(|(_, ino)| _ = self.outcomes.secret.remove(ino));
+            }
+        }
+        if answer.over.is_some() && self.outcomes.told[&(to, batch.delegation)].events.is_empty() {
+            self.publish(to, |_, delegation| delegation == batch.delegation);
+        }
+        Ok(())
+    }
+    /// A partition has counted the links of a file for a call. Notes it if a client was told that a name of the file
+    /// went, and the partition has not heard of that.
+    pub(super) fn counted_links(&mut self, call: (SessionId, OpId), ino: Ino) {
+        let i = self.owner(ino.into());
+        let is_gone = |event: &Event| match &event.what {
+            What::Write(_, Ok(WriteReply::Unlinked { ino: gone, .. })) => *gone == ino,
+            What::Write(_, Ok(WriteReply::Renamed { replaced, .. })) => *replaced == Some(ino),
+            _ => false,
+        };
+        let mut told = self.outcomes.told.range((i, 0)..=(i, u64::MAX)).flat_map(|(_, told)| &told.events);
+        if told.any(|(_, event)| is_gone(event)) {
+            self.count("links are counted without a removal");
+            self.outcomes.miscounted.insert(call);
+            self.outcomes.miscounted_files.insert(ino);
+        }
+    }
+    /// From now on all sessions can find what was made in a partition by these sessions and delegations.
+    fn publish(&mut self, i: usize, made_by: impl Fn(SessionId, u64) -> bool) {
+        let mut secret = std::mem::take(&mut self.outcomes.secret);
+        secret.retain(|ino, (session, delegation)| !made_by(*session, *delegation) || self.owner((*ino).into()) != i);
+        self.outcomes.secret = secret;
+    }
+    /// A delegation was revoked. No client may believe in it any more.
+    pub(super) fn revoked(&mut self, to: usize, delegation: u64, term: u64) -> Check {
+        if term != self.nodes[to].term && !self.faults.any_term {
+            return Ok(());
+        }
+        self.count("a delegation is revoked");
+        self.nodes[to].call_backs.over(delegation);
+        self.outcomes.told.entry((to, delegation)).or_default().revoked = true;
+        for n in 0..self.clients.len() {
+            let l = self.clients[n].lendings.by_partition.get(&to);
+            if l.is_some_and(|l| l.number == delegation && l.shadow.is_some()) && self.is_believed(n, to) {
+                return Err(format!("{delegation} is revoked while its client believes in it"));
+            }
+        }
+        Ok(())
+    }
+    /// The session has ended in this partition. What it had not sent never happens.
+    pub(super) fn lose(&mut self, to: usize, session: SessionId) {
+        self.outcomes.told.retain(|(i, _), told| *i != to || told.session != Some(session));
+        self.publish(to, |maker, _| maker == session);
+    }
+}

@@ -1,0 +1,203 @@
+// Shows what /ui/data says. Names come from strangers: every text is set as text, and nothing here reads HTML.
+"use strict";
+
+const EVERY_MS = 5000;
+const PATIENCE_MS = 10000;
+// An answer that takes longer is missed.
+const LATE_MS = 3000;
+const HOUR_MS = 3600000;
+const OVER = "This login has ended.";
+const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+
+const byId = (id) => document.getElementById(id);
+
+// What stays the same is left alone: so scroll, selection and focus stay, too.
+function put(node, text) {
+  if (node.textContent !== text) node.textContent = text;
+}
+
+// Narrow columns break between values, and not before a unit.
+function bytes(n) {
+  let unit = 0;
+  for (; n >= 1024 && unit < UNITS.length - 1; unit++) n /= 1024;
+  return (unit ? n.toFixed(1) : n) + "\u00a0" + UNITS[unit];
+}
+
+function lasting(ms) {
+  const s = Math.floor(ms / 1000);
+  return s < 120 ? s + " s" : s < 7200 ? Math.floor(s / 60) + " min" : Math.floor(s / 3600) + " h";
+}
+
+// A text below a table, or none.
+function note(id, text) {
+  put(byId(id), text);
+  byId(id).hidden = !text;
+}
+
+function list(id, texts) {
+  const ul = byId(id);
+  texts.forEach((text, n) => put(ul.children[n] || ul.appendChild(document.createElement("li")), text));
+  while (ul.children.length > texts.length) ul.lastChild.remove();
+  ul.hidden = !texts.length;
+}
+
+// The rows of a table. A cell is a text, or a text and its colour.
+function table(id, rows) {
+  const heads = byId(id).tHead.rows[0].cells, body = byId(id).tBodies[0];
+  rows.forEach((cells, r) => {
+    const row = body.rows[r] || body.insertRow();
+    cells.forEach((cell, c) => {
+      const [text, colour] = [].concat(cell);
+      const field = row.cells[c] || row.appendChild(document.createElement(c ? "td" : "th"));
+      put(field, String(text));
+      field.className = [heads[c].className, colour].filter(Boolean).join(" ");
+      if (c) field.dataset.head = heads[c].textContent;
+      else field.scope = "row";
+    });
+  });
+  while (body.rows.length > rows.length) body.deleteRow(-1);
+  byId(id).hidden = !rows.length;
+}
+
+// How many rows there are besides those that came, or what to say without any.
+function rest(all, shown, none) {
+  return all > shown ? "and " + (all - shown) + " more" : all ? "" : none;
+}
+
+const of = (used, all) => (all ? bytes(used) + " of " + bytes(all) : bytes(used));
+
+function volumes(data) {
+  const row = (v) => {
+    const full = v.capacity ? v.used / v.capacity : 0;
+    const more = v.used - v.before;
+    const grown = v.before === null ? "" : (more > 0 ? "+" : more < 0 ? "−" : "") + bytes(Math.abs(more));
+    return [
+      v.name,
+      bytes(v.used),
+      v.may_use,
+      v.capacity ? [Math.floor(full * 100) + "\u00a0%", full >= 0.9 && "odd"] : "",
+      grown,
+      [v.redundancy, (v.missing > 0 || v.replicas === 1) && "odd"],
+    ];
+  };
+  put(byId("growth"), data.before_ms ? "Last " + lasting(data.before_ms) : "Growth");
+  table("volumes", data.volumes.map(row));
+  note("volumes-note", rest(data.all.volumes, data.volumes.length, "There is none yet: fusefs volume create NAME"));
+}
+
+function servers(data) {
+  const duty = { drained: ", being drained", leaving: ", being removed" };
+  const state = (n) => {
+    const done = n.duty === "drained" && !n.replicas;
+    return (n.alive ? "up" : "DOWN, silent for " + lasting(n.silent_ms)) + (done ? ", drained" : duty[n.duty] || "");
+  };
+  const row = (n) => [
+    n.addr,
+    [state(n), !n.alive && "bad"],
+    n.replicas,
+    n.leaders,
+    of(n.memory_used, n.memory),
+    of(n.disk_used, n.capacity),
+  ];
+  table("nodes", data.nodes.map(row));
+  note("nodes-note", rest(data.all.nodes, data.nodes.length, "There is no metanode yet: fusefs metanode --master ADDRESS"));
+  const master = (m) => [m.addr, [(m.reachable ? "up" : "DOWN") + (m.leader ? ", leads" : ""), !m.reachable && "bad"]];
+  table("masters", data.masters.map(master));
+}
+
+function mounts(data) {
+  const waits = (f) => (f.subject && f.subject + ": ") + f.text + " (for " + lasting(f.for_ms) + ")";
+  const calm = (m) => (m.ending ? "ending" : m.leased ? "works" : "silent for " + lasting(m.silent_ms));
+  const row = (m) => [m.client, m.volume, m.faults.length ? [m.faults.map(waits).join("; "), "odd"] : calm(m)];
+  table("mounts", data.mounts.map(row));
+  const none = data.history ? "No volume is mounted." : "The leading master runs an earlier version, which does not tell.";
+  note("mounts-note", rest(data.all.mounts, data.mounts.length, none));
+}
+
+function moves(data) {
+  const way = (m) => (m.from && m.to ? m.from + " → " + m.to : m.to ? "one more on " + m.to : "one fewer, that on " + m.from);
+  const done = (m) => (m.expected ? of(m.received, m.expected) : "");
+  const left = (m) => (m.left_s ? lasting(m.left_s * 1000) : "not known yet");
+  const row = (m) => [m.volume + "/" + m.partition + ": " + way(m), m.why, m.step, done(m), left(m)];
+  const removal = (r) => ["objects of " + r.name, "volume deleted", "being removed", r.removed + " of " + r.objects, ""];
+  const rows = data.moves.map(row).concat(data.removals.map(removal));
+  table("moves", rows);
+  note("moves-note", rest(data.all.moves, rows.length, "Nothing is being repaired or moved."));
+}
+
+// `points`: how long ago, and the value then.
+function curve(id, points, say) {
+  const figure = byId(id), values = points.map((p) => p[1]);
+  const most = Math.max(...values), now = values[values.length - 1];
+  const place = ([ago, value]) => [600 - (600 * ago) / HOUR_MS, 99 - (most ? (97 * value) / most : 0)];
+  const line = points.map((p) => place(p).map((n) => n.toFixed(1)).join(",")).join(" ");
+  figure.querySelector("polyline").setAttribute("points", line);
+  const text = "at most " + say(most) + ", at least " + say(Math.min(...values));
+  figure.querySelector("svg").setAttribute("aria-label", say(now) + " now; " + text);
+  put(figure.querySelector("output"), say(now));
+  put(figure.querySelector("small"), text);
+}
+
+function hour(data) {
+  const points = data.history || [], enough = points.length > 1;
+  byId("curves").hidden = !enough;
+  const begun = enough && points[0][0] < 0.9 * HOUR_MS;
+  const since = begun ? "The leading master has led for " + lasting(points[0][0]) + ", and knows no more." : "";
+  note("hour-note", enough ? since : "The curves begin when a master has led for a minute.");
+  if (!enough) return;
+  const rate = points.slice(1).map((p, n) => [p[0], (p[1] * 1000) / Math.max(points[n][0] - p[0], 1)]);
+  curve("operations", rate, (n) => n.toFixed(n < 10 ? 1 : 0));
+  curve("used", points.map((p) => [p[0], p[2]]), bytes);
+  curve("stored", points.map((p) => [p[0], p[3]]), bytes);
+}
+
+function show(data) {
+  put(byId("summary"), data.summary);
+  byId("answer").className = data.condition;
+  title = (data.condition === "well" ? "" : "! ") + "fusefs: " + data.summary;
+  put(byId("cluster"), "fusefs " + data.cluster);
+  list("problems", data.problems.concat(rest(data.all.problems, data.problems.length, "") || []));
+  list("notices", data.notices);
+  [volumes, servers, mounts, moves, hour].forEach((part) => part(data));
+}
+
+let title = document.title, timer;
+// When the last answer came, since when the next one is waited for (0 = it is not), and why there was none.
+let heard = performance.now(), asked = 0, trouble = null;
+
+// Says for how long there was no answer, and why if a master tells.
+function judge() {
+  const now = performance.now(), late = asked && now - asked > LATE_MS;
+  const silent = "No answer for " + lasting(now - heard) + (trouble ? ": " + trouble : "");
+  const text = trouble === OVER ? OVER : trouble !== null || late ? silent : "";
+  put(byId("heard"), text);
+  put(byId("leave"), trouble === OVER ? "Log in again" : "Log out");
+  document.body.classList.toggle("away", text !== "");
+  document.title = text ? "? fusefs: no answer" : title;
+}
+
+async function ask() {
+  if (asked) return;
+  asked = performance.now();
+  clearTimeout(timer);
+  try {
+    const answer = await fetch("/ui/data", { signal: AbortSignal.timeout(PATIENCE_MS) });
+    const data = await answer.json();
+    if (answer.ok) {
+      show(data);
+      heard = performance.now();
+      trouble = null;
+    } else {
+      trouble = answer.status === 401 ? OVER : data.message;
+    }
+  } catch (error) {
+    trouble = error.message;
+  }
+  asked = 0;
+  judge();
+  if (!document.hidden) timer = setTimeout(ask, EVERY_MS);
+}
+
+document.addEventListener("visibilitychange", () => document.hidden || ask());
+setInterval(judge, 1000);
+ask();

@@ -1,0 +1,204 @@
+//! What a partition's leader remembers of its term about delegations (`docs/design/0055-delegations.md`): who has been
+//! heard of, and which directories others want ([`CallBacks`]). Only requests that a delegation is in the way of come
+//! here, and those of delegates.
+//!
+//! A delegate trusts its shadow for a time after it has sent a request that was answered. So the leader notes that it
+//! has heard of the delegation before it answers. Once it has decided to revoke it, it answers when the log has that.
+//!
+//! Order of locks: this memory, then the state.
+
+use super::{Replica, ReplicaCounters};
+use fusefs_meta_state::{CallBacks, Lent, Partition};
+use fusefs_types::{
+    FsError, Hlc, Ino, PartitionId, SessionId, limits,
+    ops::{Delegated, Refusal, WriteReply},
+    stream::CallBack,
+    txn::Internal,
+};
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A request that waits looks again within this time, and so does its client.
+const WANTED_MS: u64 = 2_000;
+/// A directory that was not returned for so long is a fault. A silent delegate would have lost it before.
+const NOT_RETURNED_MS: u64 = limits::REVOKE_AFTER_MS + 5_000;
+
+/// A directory that others want.
+#[derive(Clone, Copy)]
+struct Wanted {
+    session: SessionId,
+    since_ms: u64,
+    /// When a request last looked whether it was returned.
+    last_ms: u64,
+}
+
+/// Memory of one term.
+struct TermMemory {
+    term: u64,
+    table: CallBacks,
+    /// Delegations that this leader takes away. To the table they are doomed.
+    doomed: BTreeSet<u64>,
+    /// Delegations whose session had no event stream when it was to be asked.
+    unasked: BTreeSet<u64>,
+    /// By delegation and directory.
+    wanted: BTreeMap<(u64, Ino), Wanted>,
+}
+
+/// The present term's memory. Term 0: no request about a delegation has come yet.
+pub(super) struct Delegates(Mutex<TermMemory>);
+
+impl Delegates {
+    pub(super) fn new(group: PartitionId) -> Delegates {
+        let (doomed, unasked, wanted) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+        Delegates(Mutex::new(TermMemory { term: 0, table: CallBacks::new(group), doomed, unasked, wanted }))
+    }
+
+    /// Enters a term. The memory of a newer one stays: this request has looked who leads before that began.
+    fn enter(&self, term: u64, now_ms: u64) -> MutexGuard<'_, TermMemory> {
+        let mut s = self.0.lock();
+        if term > s.term {
+            s.table.enter(term, now_ms);
+            s.term = term;
+            s.doomed.clear();
+            s.unasked.clear();
+            s.wanted.clear();
+        }
+        s
+    }
+}
+
+impl TermMemory {
+    /// Notes that requests wait for these directories.
+    fn want(&mut self, lent: &[Lent], now_ms: u64) {
+        if self.wanted.len() + lent.len() > limits::CALL_BACKS_MAX {
+            self.wanted.clear(); // only the fault comes later
+        }
+        for Lent { dir, delegation, session } in lent {
+            let fresh = Wanted { session: *session, since_ms: now_ms, last_ms: now_ms };
+            let wanted = self.wanted.entry((*delegation, *dir)).or_insert(fresh);
+            if now_ms.saturating_sub(wanted.last_ms) > WANTED_MS {
+                *wanted = fresh;
+            }
+            wanted.last_ms = now_ms;
+        }
+    }
+
+    /// The delegation has ended.
+    fn over(&mut self, delegation: u64) {
+        self.table.over(delegation);
+        self.doomed.remove(&delegation);
+        self.unasked.remove(&delegation);
+    }
+}
+
+/// What to do about delegations that are in the way.
+pub(crate) struct Questions {
+    /// Whom to ask, now.
+    pub(crate) ask: Vec<(SessionId, CallBack)>,
+    /// There is something new in [`Replica::doomed`]. Not each time, or the driver, which asks, too, would wake itself
+    /// until the log has it.
+    pub(crate) revoke: bool,
+}
+
+impl Replica {
+    /// A request waits for the delegated directories that `in_the_way` finds. None: there are none.
+    pub(crate) fn want(&self, in_the_way: impl Fn(&Partition) -> Vec<Lent>) -> Result<Option<Questions>, Refusal> {
+        let look = || self.group.read(|m| m.partition().map(&in_the_way));
+        // Without the lock, for requests that wait for a transaction.
+        if look()?.is_empty() {
+            return Ok(None);
+        }
+        let mut s = self.delegates.enter(self.lead()?, self.boot_ms());
+        // Again: the table has forgotten a delegation that ended meanwhile, and would take it for a silent one.
+        let lent = look()?;
+        if lent.is_empty() {
+            return Ok(None);
+        }
+        let now_ms = self.boot_ms();
+        let (ask, revoke) = s.table.wait(&lent, now_ms);
+        s.want(&lent, now_ms);
+        let questions = Questions { ask, revoke: !revoke.is_empty() };
+        s.doomed.extend(revoke);
+        Ok(Some(questions))
+    }
+
+    /// A question has gone out to a delegate, or could not (not `sent`): then it hears with the next answer.
+    pub(crate) fn asked(&self, delegation: u64, sent: bool) {
+        let mut s = self.delegates.0.lock();
+        if sent {
+            s.unasked.remove(&delegation);
+        } else if s.unasked.len() < limits::CALL_BACKS_MAX {
+            s.unasked.insert(delegation);
+        }
+    }
+
+    /// Whether the delegate has yet to hear that others wait. It hears now.
+    pub(crate) fn ask_with_answer(&self, delegation: u64) -> bool {
+        self.delegates.0.lock().unasked.remove(&delegation)
+    }
+
+    /// A delegate has sent something. False: this leader is taking the delegation away. Until the log has that, no
+    /// answer may let the delegate believe that it lives.
+    pub(crate) fn heard(&self, delegation: u64) -> Result<bool, Refusal> {
+        let mut s = self.delegates.enter(self.lead()?, self.boot_ms());
+        let now_ms = self.boot_ms();
+        Ok(s.table.heard(delegation, now_ms))
+    }
+
+    /// The log says that a delegation has ended.
+    pub(crate) fn delegation_over(&self, delegation: u64) {
+        self.delegates.0.lock().over(delegation);
+    }
+
+    /// Delegations to take away, and the term in which this leader has decided that.
+    pub(crate) fn doomed(&self) -> (u64, Vec<u64>) {
+        let s = self.delegates.0.lock();
+        (s.term, s.doomed.iter().copied().collect())
+    }
+
+    /// Takes a delegation from a silent session. False: the outcome is not known.
+    pub(crate) async fn revoke(&self, delegation: u64, term: u64) -> bool {
+        if let Err(refusal) = self.internal(Internal::Revoke { delegation, term }, Hlc(0)).await {
+            tracing::debug!(partition = %self.id, delegation, error = %refusal.error, "not revoked yet");
+            return false;
+        }
+        tracing::info!(partition = %self.id, delegation, "took directories from a silent client: others wait for them");
+        ReplicaCounters::add(&self.counters.revokes);
+        let mut s = self.delegates.0.lock();
+        // In another term the command had no effect.
+        if s.term == term {
+            s.over(delegation);
+        }
+        drop(s);
+        // Batches of the delegate wait for that, too.
+        self.shared.tell_returned();
+        true
+    }
+
+    /// The answer to a session that gets a directory for itself. Its time as a delegate begins here. Errors:
+    /// DelegationLost: others wanted the directory, and the log has revoked the delegation meanwhile, or will.
+    pub(crate) fn lend(&self, given: Delegated) -> Result<WriteReply, Refusal> {
+        // First this: then the delegation cannot end behind the look at the state.
+        let lives = self.heard(given.delegation)?;
+        let lent = self.group.read(|m| m.partition().map(|p| p.lent(given.attr.ino)))?;
+        if !lives || lent.is_none_or(|lent| lent.delegation != given.delegation) {
+            return Err(FsError::DelegationLost.into());
+        }
+        ReplicaCounters::add(&self.counters.delegated);
+        Ok(WriteReply::Delegated(given))
+    }
+
+    /// A directory for which others have waited for long although its delegate is there: the session, the directory,
+    /// and for how many seconds.
+    pub(crate) fn not_returned(&self) -> Option<(SessionId, Ino, u64)> {
+        let mut s = self.delegates.0.lock();
+        if s.wanted.is_empty() {
+            return None;
+        }
+        let now_ms = self.boot_ms();
+        s.wanted.retain(|_, wanted| now_ms.saturating_sub(wanted.last_ms) <= WANTED_MS);
+        let ((_, dir), first) = s.wanted.iter().min_by_key(|(_, wanted)| wanted.since_ms)?;
+        let waited_ms = now_ms.saturating_sub(first.since_ms);
+        (waited_ms >= NOT_RETURNED_MS).then_some((first.session, *dir, waited_ms / 1000))
+    }
+}

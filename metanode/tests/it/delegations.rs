@@ -1,0 +1,332 @@
+//! Directories that a client has for itself, and others that want them.
+
+use crate::{
+    background::usage,
+    transactions::raise_to,
+    world::{Client, SPAN, World, addr, create, eventually, name},
+};
+use fusefs_metanode::EventStream;
+use fusefs_types::{
+    FsError, FsResult, Ino, PartitionId,
+    answered::{AnsweredBatch, AnsweredBody, AnsweredOp, BatchAnswer, DelegationEnd},
+    cluster::{NodeCall, NodeReply},
+    limits::REVOKE_AFTER_MS,
+    ops::{
+        DELEGATION_LEVEL, Delegate, Delegated, Envelope, NewNode, Refusal, Rename, RenameMode, Unlink, Write,
+        WriteReply,
+    },
+    problems::NOT_RETURNED,
+    quota::{Amount, QuotaStep},
+    stream::{CallBack, ServerBody},
+    txn::Internal,
+};
+use std::{pin::pin, time::Duration};
+use tokio::time::{Instant, sleep_until};
+
+const ONE: PartitionId = PartitionId(1);
+
+async fn world(nodes: usize, partitions: u64) -> World {
+    let world = World::new(nodes, partitions).await;
+    raise_to(&world, DELEGATION_LEVEL).await;
+    world
+}
+
+async fn pause(ms: u64) {
+    sleep_until(Instant::now() + Duration::from_millis(ms)).await;
+}
+
+/// Asks for a directory; it joins the delegation that the client has.
+async fn ask(client: &Client<'_>, dir: Ino, known: u64) -> FsResult<Delegated> {
+    match client.write(Write::Delegate(Delegate { dir, known })).await? {
+        WriteReply::Delegated(given) => Ok(given),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// A new directory that the client has for itself.
+async fn delegated(client: &Client<'_>, text: &str) -> (Ino, Delegated) {
+    let dir = client.create(Ino::ROOT, text, NewNode::Directory).await.unwrap().ino;
+    (dir, ask(client, dir, 0).await.unwrap())
+}
+
+fn batch(given: &Delegated, first: u64, ops: Vec<AnsweredOp>) -> AnsweredBatch {
+    // The metanode puts in what the sender has proved.
+    let (session, token) = Default::default();
+    AnsweredBatch { session, token, delegation: given.delegation, first, ops, ends: false }
+}
+
+fn op(given: &Delegated, makes: u64, write: Write) -> AnsweredOp {
+    AnsweredOp { told: given.attr.change, makes: Ino(makes), print: 0, body: AnsweredBody::Write(write) }
+}
+
+/// Makes a file with the nth number of the delegation.
+fn made(given: &Delegated, n: u64, dir: Ino, text: &str) -> AnsweredOp {
+    op(given, given.numbers[0].0 + n, create(dir, text, NewNode::File))
+}
+
+fn returned(given: &Delegated, dir: Ino) -> AnsweredOp {
+    AnsweredOp { told: given.attr.change, makes: Ino(0), print: 0, body: AnsweredBody::Return(dir) }
+}
+
+/// Sends a batch to the partition of the directory until that answers.
+async fn send(client: &Client<'_>, dir: Ino, batch: AnsweredBatch, opened: &[Ino]) -> FsResult<BatchAnswer> {
+    let partition = PartitionId(dir.0 / SPAN + 1);
+    for _ in 0..200 {
+        let (to, transport) = (addr(client.world.leader(partition).await), client.world.transport());
+        let sent = transport.answered(&to, client.envelope(None), partition, &batch, opened).await;
+        match sent.map_err(|e| Refusal::from(e.error)).and_then(|reply| reply.result) {
+            Err(r) if r.error.is_retryable() => pause(20).await,
+            other => return other.map_err(|r| r.error),
+        }
+    }
+    panic!("no answer to {batch:?}");
+}
+
+/// The next question for directories on the stream.
+async fn called_back(stream: &mut EventStream) -> CallBack {
+    loop {
+        if let ServerBody::CallBack(asked) = stream.events.recv().await.expect("the stream lives").body {
+            return asked;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn others_see_what_was_answered_as_soon_as_the_directory_is_returned() {
+    let world = world(3, 1).await;
+    let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
+    let (dir, given) = delegated(&a, "d").await;
+    let leader = world.leader(ONE).await;
+    let mut stream = world.node(leader).open_stream(&a.envelope(None)).ok().unwrap();
+    let returning = async {
+        let asked = called_back(&mut stream).await;
+        assert_eq!((asked.group, asked.delegation, asked.dirs), (ONE, given.delegation, vec![dir]));
+        send(&a, dir, batch(&given, 1, vec![made(&given, 0, dir, "f"), returned(&given, dir)]), &[]).await
+    };
+    let begun = Instant::now();
+    let (found, answer) = tokio::join!(b.lookup(dir, "f"), returning);
+    assert_eq!((found, answer.unwrap().mark), (Ok(Some(Ino(given.numbers[0].0))), 2));
+    assert!(begun.elapsed() < Duration::from_millis(200), "it was not woken: {:?}", begun.elapsed());
+    b.create(dir, "g", NewNode::File).await.unwrap();
+    assert_eq!(world.fsck().await, Vec::<String>::new());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_delegate_is_waited_for_once_and_loses_only_what_others_have_changed() {
+    let world = world(1, 1).await;
+    let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
+    let (one, given) = delegated(&a, "one").await;
+    let mut others = Vec::new();
+    for text in ["two", "three"] {
+        let dir = a.create(Ino::ROOT, text, NewNode::Directory).await.unwrap().ino;
+        assert_eq!(ask(&a, dir, given.delegation).await.unwrap().delegation, given.delegation);
+        others.push(dir);
+    }
+    let begun = Instant::now();
+    b.create(one, "b", NewNode::File).await.unwrap();
+    let waited = begun.elapsed().as_millis() as u64;
+    assert!((REVOKE_AFTER_MS - 100..REVOKE_AFTER_MS + 1_000).contains(&waited), "{waited} ms");
+    let begun = Instant::now();
+    b.create(others[0], "b", NewNode::File).await.unwrap();
+    assert!(begun.elapsed() < Duration::from_millis(100), "{:?}", begun.elapsed());
+
+    let late = vec![made(&given, 0, others[1], "a"), made(&given, 1, one, "a"), made(&given, 2, others[1], "lost")];
+    let answer = send(&a, one, batch(&given, 1, late), &[]).await.unwrap();
+    let refused = (answer.mark, answer.over, answer.refused);
+    assert_eq!(refused, (1, Some(DelegationEnd::Refused), Some(FsError::DelegationLost)));
+    assert_eq!(b.lookup(others[1], "a").await, Ok(Some(Ino(given.numbers[0].0))));
+    assert_eq!(b.lookup(others[1], "lost").await, Ok(None));
+}
+
+/// Others would wait for as long as it likes.
+#[tokio::test(start_paused = true)]
+async fn only_its_delegate_keeps_a_delegation_alive() {
+    let world = world(1, 1).await;
+    let (a, b, other) = (Client::new(&world, 1), Client::new(&world, 2), Client::new(&world, 3));
+    let (dir, given) = delegated(&a, "d").await;
+    let renewing = async {
+        for _ in 0..30 {
+            pause(500).await;
+            let refused = send(&other, dir, batch(&given, 1, Vec::new()), &[]).await;
+            assert_eq!(refused, Err(FsError::DelegationLost));
+        }
+    };
+    tokio::select! {
+        biased;
+        made = b.create(dir, "b", NewNode::File) => assert!(made.is_ok(), "{made:?}"),
+        () = renewing => panic!("another session keeps it alive"),
+    }
+}
+
+/// No client waits here, but the leader itself.
+#[tokio::test(start_paused = true)]
+async fn a_quota_gets_a_directory_from_a_silent_delegate() {
+    let world = world(1, 1).await;
+    let client = Client::new(&world, 1);
+    let top = client.create(Ino::ROOT, "top", NewNode::Directory).await.unwrap().ino;
+    let dir = client.create(top, "d", NewNode::Directory).await.unwrap().ino;
+    ask(&client, dir, 0).await.unwrap();
+    let limit = Some(Amount { bytes: 1 << 30, inodes: 0 });
+    for step in [QuotaStep::Limit { top, limit }, QuotaStep::Top { top, project: 1 }] {
+        world.order(0, NodeCall::Command(ONE, Internal::Quota(step))).await.unwrap();
+    }
+    pause(REVOKE_AFTER_MS / 2).await;
+    assert_eq!(client.getattr(dir).await.unwrap().project, 0);
+    pause(REVOKE_AFTER_MS / 2).await;
+    eventually("it counts", || async { client.getattr(dir).await.unwrap().project == 1 }).await;
+}
+
+/// The reply to the first question is stored. Since then the directory belongs to all again.
+#[tokio::test(start_paused = true)]
+async fn a_repeated_question_does_not_give_a_directory_back_that_was_taken_away() {
+    let world = world(1, 1).await;
+    let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
+    let dir = a.create(Ino::ROOT, "d", NewNode::Directory).await.unwrap().ino;
+    let (op, question) = (a.op(), Write::Delegate(Delegate { dir, known: 0 }));
+    let first = a.write_as(op, question.clone()).await;
+    assert!(matches!(first, Ok(WriteReply::Delegated(_))), "{first:?}");
+    assert_eq!(a.write_as(op, question.clone()).await, first);
+    b.create(dir, "b", NewNode::File).await.unwrap();
+    assert_eq!(a.write_as(op, question).await, Err(FsError::DelegationLost));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_lives_and_keeps_a_directory_is_told_to_people() {
+    let world = world(1, 1).await;
+    let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
+    let (dir, given) = delegated(&a, "d").await;
+    let is_told = || world.node(0).problems().counts().contains_key(NOT_RETURNED);
+    let mut wanting = pin!(b.create(dir, "b", NewNode::File));
+    let renewing = async {
+        for _ in 0..10 {
+            pause(2_000).await;
+            let answer = send(&a, dir, batch(&given, 1, Vec::new()), &[]).await.unwrap();
+            assert_eq!((answer.mark, answer.over), (0, None));
+        }
+    };
+    tokio::select! {
+        biased;
+        made = &mut wanting => panic!("two owners of one directory: {made:?}"),
+        () = renewing => {}
+    }
+    assert!(is_told());
+    send(&a, dir, batch(&given, 1, vec![returned(&given, dir)]), &[]).await.unwrap();
+    wanting.await.unwrap();
+    eventually("the fault is over", || async { !is_told() }).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn to_say_that_it_lives_costs_a_delegate_no_commit() {
+    let world = world(1, 1).await;
+    let client = Client::new(&world, 1);
+    let (dir, given) = delegated(&client, "d").await;
+    send(&client, dir, batch(&given, 1, vec![made(&given, 0, dir, "f")]), &[]).await.unwrap();
+    let proposed = || world.node(0).host().group(ONE).unwrap().stats().proposals;
+    let before = proposed();
+    let answer = send(&client, dir, batch(&given, 2, Vec::new()), &[]).await.unwrap();
+    assert_eq!((answer.mark, answer.over, proposed()), (1, None, before));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delegate_without_an_event_stream_hears_with_the_next_answer_that_others_wait() {
+    let world = world(1, 1).await;
+    let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
+    let (dir, given) = delegated(&a, "d").await;
+    let mut wanting = pin!(b.lookup(dir, "f"));
+    let has_asked = || {
+        let metrics = world.node(0).metrics();
+        metrics.lines().any(|line| line.starts_with("fusefs_call_backs_total{") && !line.ends_with(" 0"))
+    };
+    let renewing = async {
+        // Not at once: before its first question the other session is attached, which takes a master.
+        eventually("the leader asks", || async { has_asked() }).await;
+        send(&a, dir, batch(&given, 1, Vec::new()), &[]).await
+    };
+    let answer = tokio::select! {
+        biased;
+        found = &mut wanting => panic!("an old answer: {found:?}"),
+        answer = renewing => answer.unwrap(),
+    };
+    assert!(answer.tight);
+    let answer = send(&a, dir, batch(&given, 1, vec![returned(&given, dir)]), &[]).await.unwrap();
+    assert!(!answer.tight, "once is enough");
+    assert_eq!(wanting.await, Ok(None));
+}
+
+/// Its answer is lost with the leader. The next one gets it again, by another way.
+#[tokio::test(start_paused = true)]
+async fn a_batch_that_comes_again_counts_once() {
+    let world = world(3, 1).await;
+    let client = Client::new(&world, 1);
+    let (dir, given) = delegated(&client, "d").await;
+    let makes = batch(&given, 1, vec![made(&given, 0, dir, "f"), made(&given, 1, dir, "g")]);
+    let removes = Write::Unlink(Unlink { parent: dir, name: name("f"), directory: false });
+    let removes = batch(&given, 3, vec![op(&given, 0, removes)]);
+    assert_eq!(send(&client, dir, makes.clone(), &[]).await.unwrap().mark, 2);
+    assert_eq!(send(&client, dir, removes, &[]).await.unwrap().mark, 3);
+    let old = world.leader(ONE).await;
+    world.stop(old).await;
+    let leader = world.leader(ONE).await;
+    pause(200).await; // the follower hears who leads
+    let follower = world.node((0..3).find(|node| ![old, leader].contains(node)).unwrap());
+    let around = |relay: String| Envelope { relay, ..client.envelope(None) };
+    let refused = follower.serve_answered(around("elsewhere:1".into()), ONE, makes.clone(), Vec::new()).await;
+    assert_eq!(refused.result.unwrap_err().error, FsError::NotLeader);
+    let passed = follower.serve_answered(around(addr(leader)), ONE, makes, Vec::new()).await;
+    assert_eq!(passed.result.unwrap().mark, 3);
+    let found = (client.lookup(dir, "f").await, client.lookup(dir, "g").await);
+    assert_eq!(found, (Ok(None), Ok(Some(Ino(given.numbers[0].0 + 1)))), "a removed name is back");
+}
+
+/// The batch makes the file, opens it and removes its name. All that is known of it elsewhere comes with the batch.
+#[tokio::test(start_paused = true)]
+async fn a_file_that_a_batch_opens_and_removes_stays_until_it_is_closed() {
+    for held in [true, false] {
+        let world = world(1, 1).await;
+        let client = Client::new(&world, 1);
+        let (dir, given) = delegated(&client, "d").await;
+        let ino = Ino(given.numbers[0].0);
+        let removes = Write::Unlink(Unlink { parent: dir, name: name("f"), directory: false });
+        let ops = vec![made(&given, 0, dir, "f"), op(&given, 0, removes)];
+        let opened = if held { vec![ino] } else { Vec::new() };
+        send(&client, dir, batch(&given, 1, ops), &opened).await.unwrap();
+        pause(3_000).await;
+        assert_eq!(usage(&world, 1).await.orphans, u64::from(held));
+        if held {
+            client.close(ino).await;
+            eventually("it is freed", || async { usage(&world, 1).await.orphans == 0 }).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rename_from_another_partition_has_the_directory_returned() {
+    let world = world(1, 2).await;
+    let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
+    let dir = a.directory_in(2, "two").await;
+    let given = ask(&a, dir, 0).await.unwrap();
+    let file = b.create(Ino::ROOT, "f", NewNode::File).await.unwrap().ino;
+    let mut stream = world.node(0).open_stream(&a.envelope(None)).ok().unwrap();
+    let returning = async {
+        assert_eq!(called_back(&mut stream).await.dirs, [dir]);
+        send(&a, dir, batch(&given, 1, vec![made(&given, 0, dir, "a"), returned(&given, dir)]), &[]).await
+    };
+    let (parent, new_parent, mode) = (Ino::ROOT, dir, RenameMode::Replace);
+    let rename = Write::Rename(Rename { parent, name: name("f"), new_parent, new_name: name("a"), mode });
+    let begun = Instant::now();
+    let (renamed, answer) = tokio::join!(b.write(rename), returning);
+    let replaced = Some(Ino(given.numbers[0].0));
+    assert_eq!((renamed, answer.unwrap().mark), (Ok(WriteReply::Renamed { ino: file, replaced }), 2));
+    assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn people_see_which_client_has_a_directory_for_itself() {
+    let world = world(1, 1).await;
+    let client = Client::new(&world, 1);
+    let (dir, given) = delegated(&client, "d").await;
+    let delegates = || async { world.order(0, NodeCall::Holders(ONE, dir)).await.unwrap() };
+    assert_eq!(delegates().await, NodeReply::Sessions(vec![client.session]));
+    send(&client, dir, batch(&given, 1, vec![returned(&given, dir)]), &[]).await.unwrap();
+    assert_eq!(delegates().await, NodeReply::Sessions(Vec::new()));
+}

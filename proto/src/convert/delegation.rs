@@ -1,0 +1,55 @@
+//! How a delegation is asked for and given.
+
+use super::{
+    common::list,
+    data::{attr, need_attr},
+};
+use crate::metanode::v1 as pb;
+use fusefs_types::{
+    FsError, FsResult, Ino, limits,
+    ops::{Delegate, Delegated},
+};
+
+/// Question for a directory to the wire.
+pub fn delegate(x: &Delegate) -> pb::Delegate {
+    pb::Delegate { dir: x.dir.0, known: x.known }
+}
+
+/// Question for a directory from the wire.
+pub fn from_delegate(x: pb::Delegate) -> Delegate {
+    Delegate { dir: Ino(x.dir), known: x.known }
+}
+
+/// Answer to it to the wire.
+pub fn delegated(x: &Delegated) -> pb::Delegated {
+    pb::Delegated {
+        attr: Some(attr(&x.attr)),
+        depth: u32::from(x.depth),
+        delegation: x.delegation,
+        mark: x.mark,
+        level: x.level,
+        numbers: numbers(&x.numbers),
+    }
+}
+
+/// Answer to it from the wire.
+pub fn from_delegated(x: pb::Delegated) -> FsResult<Delegated> {
+    Ok(Delegated {
+        attr: need_attr(x.attr)?,
+        depth: u8::try_from(x.depth).map_err(|_| FsError::Invalid)?,
+        delegation: x.delegation,
+        mark: x.mark,
+        level: x.level,
+        numbers: from_numbers(x.numbers)?,
+    })
+}
+
+/// Inode numbers to the wire.
+pub fn numbers(ranges: &[(u64, u64)]) -> Vec<pb::NumberRange> {
+    ranges.iter().map(|&(next, end)| pb::NumberRange { next, end }).collect()
+}
+
+/// Inode numbers from the wire: no more ranges than a delegation has numbers.
+pub fn from_numbers(ranges: Vec<pb::NumberRange>) -> FsResult<Vec<(u64, u64)>> {
+    list(ranges, limits::DELEGATED_INOS as usize, |r| Ok((r.next, r.end)))
+}
