@@ -77,9 +77,18 @@ pub enum Done {
     },
     /// `node remove`.
     NodeRemoved {
-        /// Id of the metanode.
+        /// Id of the metanode. The name that was given, if the masters do not know it.
         node: String,
         /// False: decided, and the masters forget it when its replicas are elsewhere.
+        removed: bool,
+    },
+    /// `node replace`.
+    NodeReplaced {
+        /// Id of the metanode that lives at the address.
+        node: String,
+        /// Ids of those that had the address before.
+        old: Vec<String>,
+        /// False: decided, and the masters forget these when their replicas are made anew.
         removed: bool,
     },
     /// `partition move`.

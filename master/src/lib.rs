@@ -27,6 +27,7 @@ mod server;
 pub mod settings;
 mod stores;
 mod strangers;
+mod successors;
 mod volume_keys;
 
 pub use crate::core::Core;
@@ -37,3 +38,4 @@ pub use outbound::GrpcOutside;
 pub use outside::{Outside, Unreachable};
 pub use server::{Server, ServerComponents, StartError};
 pub use settings::{MasterSettings, SettingsError};
+pub use successors::NodeSuccession;

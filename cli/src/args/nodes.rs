@@ -76,6 +76,22 @@ pub enum NodeCommand {
         #[command(flatten)]
         output: Output,
     },
+    /// Let a metanode that has returned with an empty disk take the place of its old self. The old one is removed, and
+    /// its replicas are made anew at once.
+    Replace {
+        /// Address of both.
+        #[arg(value_parser = node_address)]
+        node: String,
+        /// Return when the old one is forgotten. Ctrl-C ends only the wait; the same command goes on with it.
+        #[arg(long)]
+        wait: bool,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Output.
+        #[command(flatten)]
+        output: Output,
+    },
 }
 
 /// `fusefs partition`.
@@ -184,7 +200,11 @@ pub enum PartitionCommand {
 /// Address or id of a metanode.
 fn node(text: &str) -> Result<String, String> {
     let is_id = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
-    if is_id { Ok(text.to_ascii_lowercase()) } else { address::dialled(text, METANODE_PORT) }
+    if is_id { Ok(text.to_ascii_lowercase()) } else { node_address(text) }
+}
+
+fn node_address(text: &str) -> Result<String, String> {
+    address::dialled(text, METANODE_PORT)
 }
 
 /// `3`, or with its volume `home/3` as `fusefs status` shows it.

@@ -102,6 +102,7 @@ const NAMED: &[(&str, &str, NameKind)] = &[
     ("node drain", "node", NameKind::Nodes),
     ("node undrain", "node", NameKind::Nodes),
     ("node remove", "node", NameKind::Nodes),
+    ("node replace", "node", NameKind::Nodes),
     ("master remove", "old", NameKind::Masters),
     ("master replace", "old", NameKind::Masters),
     ("volume create", "store", NameKind::Stores),

@@ -288,6 +288,7 @@ fn of_moves() -> Vec<(&'static str, Value)> {
         ("node drain", done(Done::Drained { node: node(), drained: true, empty: false })),
         ("node undrain", done(Done::Drained { node: node(), drained: false, empty: false })),
         ("node remove", done(Done::NodeRemoved { node: node(), removed: false })),
+        ("node replace", done(Done::NodeReplaced { node: node(), old: vec![NodeId(5).to_string()], removed: false })),
         ("partition list", json!([show::partition_status(&sample_partition())])),
         ("partition show", show::partition_status(&sample_partition())),
         ("partition move", done(Done::Moved { partition, moved: false })),

@@ -33,9 +33,9 @@ pub async fn run(command: MasterCommand) -> Result<()> {
     let cluster = ClusterClient::new(&cluster)?;
     let (add, remove) = change;
     let before = list(&cluster).await?;
-    // Repeated, a replacement is done already.
-    if add.is_empty() && !before.iter().any(|m| is_named(m, &remove)) {
-        bail!("there is no master {remove}; `fusefs master list` shows them all");
+    // The call is made all the same: it finishes a removal that was cut short.
+    if add.is_empty() && !output.json && !before.iter().any(|m| is_named(m, &remove)) {
+        println!("there is no master {remove}: it is removed already, or has another name below");
     }
     let all = match cluster.call_within(MasterCall::ChangeMasters(add, remove), PATIENCE).await? {
         MasterReply::Masters(all) => all,

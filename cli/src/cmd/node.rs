@@ -2,14 +2,15 @@
 
 use super::removal::info;
 use crate::{
-    args::NodeCommand,
+    args::{NodeCommand, Output},
     cluster::ClusterClient,
     done::Done,
     progress::Progress,
     show::{self, json},
     table::Table,
 };
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
+use fusefs_master::NodeSuccession;
 use fusefs_types::{
     auth::AccessRole,
     cluster::{AccessSpec, ClusterInfo, MasterCall, NodeStatus},
@@ -59,20 +60,62 @@ pub async fn run(command: NodeCommand) -> Result<()> {
             super::token::create(spec, &cluster, output).await?;
         }
         NodeCommand::Remove { node, wait, cluster, output } => {
-            let cluster = ClusterClient::new(&cluster)?;
-            let id = id_of(&info(&cluster).await?, &node, false)?;
-            cluster.call(MasterCall::RemoveNode(id.clone())).await?;
-            if wait {
-                follow(&cluster, &id, true).await?;
-            }
-            if output.json {
-                return json(&Done::NodeRemoved { node: id, removed: wait });
-            }
-            let state = if wait { "is removed" } else { "is removed as soon as its replicas are elsewhere" };
-            println!("{node} {state}; its data directory must not be used again");
+            remove(&ClusterClient::new(&cluster)?, node, wait, output).await?;
+        }
+        NodeCommand::Replace { node, wait, cluster, output } => {
+            replace(&ClusterClient::new(&cluster)?, &node, wait, output).await?;
         }
     }
     Ok(())
+}
+
+async fn remove(cluster: &ClusterClient, node: String, wait: bool, output: Output) -> Result<()> {
+    let info = info(cluster).await?;
+    if !info.nodes.iter().any(|n| is_named(n, &node)) {
+        if output.json {
+            return json(&Done::NodeRemoved { node, removed: true });
+        }
+        println!("there is no metanode {node}: it is removed already, or `fusefs node list` has another name for it");
+        return Ok(());
+    }
+    let id = id_of(&info, &node, false)?;
+    cluster.call(MasterCall::RemoveNode(id.clone())).await?;
+    if wait {
+        follow(cluster, &id, true).await?;
+    }
+    if output.json {
+        return json(&Done::NodeRemoved { node: id, removed: wait });
+    }
+    println!("{node} {}; its data directory must not be used again", removal_words(wait));
+    Ok(())
+}
+
+async fn replace(cluster: &ClusterClient, addr: &str, wait: bool, output: Output) -> Result<()> {
+    let found = NodeSuccession::at(&info(cluster).await?.nodes, addr).map_err(|r| anyhow!("{}", r.message))?;
+    let old: Vec<String> = found.old.iter().map(ToString::to_string).collect();
+    for id in &old {
+        cluster.call(MasterCall::RemoveNode(id.clone())).await?;
+    }
+    for id in old.iter().filter(|_| wait) {
+        follow(cluster, id, true).await?;
+    }
+    if output.json {
+        return json(&Done::NodeReplaced { node: found.new.to_string(), removed: wait || old.is_empty(), old });
+    }
+    if old.is_empty() {
+        println!("the masters know only the living metanode at {addr}: there is nothing to replace");
+    } else {
+        println!("the old metanode at {addr} {}; its data directory must not be used again", removal_words(wait));
+    }
+    Ok(())
+}
+
+fn removal_words(waited: bool) -> &'static str {
+    if waited { "is removed" } else { "is removed as soon as its replicas are made anew" }
+}
+
+fn is_named(n: &NodeStatus, name: &str) -> bool {
+    n.record.addr == name || n.record.id.to_string() == name
 }
 
 fn print_list(nodes: &[NodeStatus]) {
@@ -89,8 +132,7 @@ fn print_list(nodes: &[NodeStatus]) {
 /// The id of the metanode that is meant. A new one may have the address of a dead one: then the one that is `alive` is
 /// meant, or else the dead one. Of several dead ones only ids tell which.
 fn id_of(info: &ClusterInfo, node: &str, alive: bool) -> Result<String> {
-    let named = |n: &&NodeStatus| n.record.addr == node || n.record.id.to_string() == node;
-    let mut found: Vec<&NodeStatus> = info.nodes.iter().filter(named).collect();
+    let mut found: Vec<&NodeStatus> = info.nodes.iter().filter(|n| is_named(n, node)).collect();
     if found.len() > 1 && found.iter().any(|n| n.alive == alive) {
         found.retain(|n| n.alive == alive);
     }

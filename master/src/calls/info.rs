@@ -11,7 +11,7 @@ use crate::{
     strangers::{STRANGER_FAULT, earlier_fault, late_fault},
 };
 use fusefs_cluster_state::{
-    ClusterState, LEVEL,
+    ClusterState, LEVEL, heal,
     level::MOVES,
     record::{Partition, Volume},
 };
@@ -137,8 +137,14 @@ impl Leading<'_> {
         if s.level() < MOVES {
             return line;
         }
+        let replaced = nodes.iter().any(|n| n.alive && n.record.addr == *addr);
+        let (line, command) = if replaced {
+            (line + "; a new metanode has its address", format!("fusefs node replace {addr}"))
+        } else {
+            (line, format!("fusefs node remove {addr}"))
+        };
         if silent.replicas == 0 {
-            return format!("{line}; if it will not return: fusefs node remove {addr}");
+            return format!("{line}; if it will not return: {command}");
         }
         let stopped = s.partitions().filter(|p| has_replica(p, id) && has_stopped(p, nodes)).count();
         if stopped > 0 {
@@ -149,14 +155,16 @@ impl Leading<'_> {
         if !s.partitions().filter(|p| has_replica(p, id)).all(can_move) {
             return line + "; no other metanode can take them";
         }
-        let left = self.settings.heal_grace_ms.saturating_sub(silent.silent_ms);
-        match (silent.duty, self.settings.heal_grace_ms) {
-            (None, 0) => format!("{line}; `fusefs node remove {addr}` makes them anew elsewhere"),
-            (None, _) if left > 0 => {
-                let left = lasting(left);
-                format!("{line}; they are made anew elsewhere in {left}, or at once after `fusefs node remove {addr}`")
+        // The plan counts from the moment at which the metanode was missed.
+        let missed_ms = silent.silent_ms.saturating_sub(self.settings.node_silent_ms);
+        let left = heal::patience_ms(self.settings.heal_grace_ms, replaced).map(|ms| ms.saturating_sub(missed_ms));
+        let anew = if replaced { "anew" } else { "anew elsewhere" };
+        match (silent.duty, left) {
+            (None, None) => format!("{line}; `{command}` makes them {anew}"),
+            (None, Some(left @ 1..)) => {
+                format!("{line}; they are made {anew} in {}, or at once after `{command}`", lasting(left))
             }
-            _ => line + "; they are being made anew elsewhere",
+            _ => format!("{line}; they are being made {anew}"),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use super::replicas::Look;
 use crate::{
-    core::{HaltResult, Leading, halt},
+    core::{Halt, HaltResult, Leading, halt},
     healing::Progress,
 };
 use fusefs_cluster_state::{
@@ -33,12 +33,19 @@ impl Leading<'_> {
 
     pub(super) async fn remove_node(&self, node: &str) -> HaltResult<MasterReply> {
         self.barrier().await?;
-        let node = self.node_named(node, false)?;
+        let node = match self.node_named(node, false) {
+            // An earlier call has removed it.
+            Err(Halt::Refused(r)) if r.error == FsError::NotFound => return Ok(MasterReply::Ok),
+            named => named?,
+        };
         if self.view(|s| s.duty(node)) != Some(Duty::Leaving) {
             if let Some(why) = self.still_needed(node) {
                 return halt(FsError::InUse, why);
             }
-            self.commit(ClusterCommand::SetDuty((node, Some(Duty::Leaving)))).await?;
+            match self.commit(ClusterCommand::SetDuty((node, Some(Duty::Leaving)))).await {
+                Err(Halt::Refused(r)) if r.error == FsError::NotFound => {} // forgotten in this moment
+                logged => drop(logged?),
+            }
         }
         Ok(MasterReply::Ok)
     }

@@ -174,7 +174,7 @@ pub(super) fn volume(v: &VolumeRecord) -> Value {
     })
 }
 
-fn node(n: &NodeStatus) -> Value {
+pub(super) fn node(n: &NodeStatus) -> Value {
     let r = &n.record;
     let duty = n.duty.map(|duty| match duty {
         Duty::Drained => "drained",

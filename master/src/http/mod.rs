@@ -7,7 +7,7 @@ mod failure;
 mod json;
 mod ui;
 
-use crate::core::Core;
+use crate::{NodeSuccession, core::Core};
 use axum::{
     Json, Router,
     body::Bytes,
@@ -17,8 +17,8 @@ use axum::{
 };
 use failure::{Failure, refused};
 use fusefs_types::{
-    FsError, PartitionId, SessionId,
-    cluster::{MasterCall, MasterReply},
+    FsError, PartitionId, SessionId, VolumeId,
+    cluster::{ClusterInfo, MasterCall, MasterReply, PartitionStatus},
     ops::Envelope,
 };
 use serde::Deserialize;
@@ -51,11 +51,15 @@ pub fn router(core: Arc<Core>) -> Router {
         .route("/v1/volumes/{name}/map", get(volume_map))
         .route("/v1/volumes/{name}/partitions", get(partitions))
         .route("/v1/volumes/{name}/replicas", post(set_replicas))
+        .route("/v1/partitions", get(all_partitions))
+        .route("/v1/partitions/{id}", get(partition))
         .route("/v1/partitions/{id}/move", post(move_replica))
         .route("/v1/partitions/{id}/leader", post(hand_over))
         .route("/v1/partitions/{id}/restart", post(restart_replica))
         .route("/v1/partitions/{id}/recover", post(recover_partition))
+        .route("/v1/nodes", get(nodes))
         .route("/v1/nodes/{node}", delete(remove_node))
+        .route("/v1/nodes/{node}/replace", post(replace_node))
         .route("/v1/nodes/{node}/drain", post(drain_node))
         .route("/v1/nodes/{node}/undrain", post(undrain_node))
         .route("/v1/sessions", get(sessions))
@@ -172,12 +176,16 @@ async fn metrics(
     Ok(core.metrics())
 }
 
-/// What `fusefs status` shows: masters, metanodes, volumes and problems.
-async fn cluster(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
-    match call(&core, &headers, &wait, MasterCall::Info).await? {
-        MasterReply::Info(info) => Ok(Json(json::cluster(&info))),
+async fn info(core: &Core, headers: &HeaderMap, wait: &Wait) -> Result<ClusterInfo, Failure> {
+    match call(core, headers, wait, MasterCall::Info).await? {
+        MasterReply::Info(info) => Ok(info),
         _ => Err(odd()),
     }
+}
+
+/// What `fusefs status` shows: masters, metanodes, volumes and problems.
+async fn cluster(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+    Ok(Json(json::cluster(&info(&core, &headers, &wait).await?)))
 }
 
 async fn of_masters(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCall) -> HttpAnswer {
@@ -370,9 +378,33 @@ async fn partitions(
     let MasterReply::Volume(v) = call(&core, &headers, &wait, MasterCall::GetVolume(name)).await? else {
         return Err(odd());
     };
-    match call(&core, &headers, &wait, MasterCall::ListPartitions(v.id)).await? {
-        MasterReply::Partitions(all) => Ok(Json(all.iter().map(json::partition).collect())),
+    Ok(Json(listed(&core, &headers, &wait, v.id).await?.iter().map(json::partition).collect()))
+}
+
+/// The partitions of a volume; 0 = of all.
+async fn listed(core: &Core, headers: &HeaderMap, wait: &Wait, of: VolumeId) -> Result<Vec<PartitionStatus>, Failure> {
+    match call(core, headers, wait, MasterCall::ListPartitions(of)).await? {
+        MasterReply::Partitions(all) => Ok(all),
         _ => Err(odd()),
+    }
+}
+
+/// The partitions of all volumes.
+async fn all_partitions(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+    Ok(Json(listed(&core, &headers, &wait, VolumeId(0)).await?.iter().map(json::partition).collect()))
+}
+
+/// One partition: each replica, and how far a move is.
+async fn partition(
+    State(core): State<Arc<Core>>,
+    headers: HeaderMap,
+    Query(wait): Query<Wait>,
+    Path(id): Path<String>,
+) -> HttpAnswer {
+    let id = numbered(&core, &headers, &wait, &id)?;
+    match listed(&core, &headers, &wait, VolumeId(0)).await?.iter().find(|p| p.id == id) {
+        Some(found) => Ok(Json(json::partition(found))),
+        None => Err(refused(FsError::NotFound, format!("no partition {id}"))),
     }
 }
 
@@ -446,6 +478,24 @@ async fn recover_partition(
     order(&core, &headers, &wait, MasterCall::RecoverPartition(partition, wait.on.clone())).await
 }
 
+/// All metanodes: whether they live, and what they carry.
+async fn nodes(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+    Ok(Json(info(&core, &headers, &wait).await?.nodes.iter().map(json::node).collect()))
+}
+
+/// Removes the silent metanodes at this address, where a new one lives. The new one stays.
+async fn replace_node(
+    State(core): State<Arc<Core>>,
+    headers: HeaderMap,
+    Query(wait): Query<Wait>,
+    Path(node): Path<String>,
+) -> Result<StatusCode, Failure> {
+    for old in NodeSuccession::at(&info(&core, &headers, &wait).await?.nodes, &node)?.old {
+        call(&core, &headers, &wait, MasterCall::RemoveNode(old.to_string())).await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
 /// Takes all replicas from a metanode, which is named by address or id.
 async fn drain_node(
     State(core): State<Arc<Core>>,
@@ -466,7 +516,7 @@ async fn undrain_node(
     order(&core, &headers, &wait, MasterCall::DrainNode(node, false)).await
 }
 
-/// Drains a metanode, and forgets it when it has no replicas any more.
+/// Drains a metanode, and forgets it when it has no replicas any more. One that is not known counts as removed.
 async fn remove_node(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,

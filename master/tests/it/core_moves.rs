@@ -4,7 +4,7 @@
 use crate::{fake::*, group::FakeRaft};
 use fusefs_cluster_state::{ClusterCommand, ClusterState, command::CreateVolume, record::Partition};
 use fusefs_master::{
-    MasterSettings,
+    MasterSettings, NodeSuccession,
     log::{Leadership, Log, Solo},
 };
 use fusefs_types::{FsError, NodeId, PartitionId, ReplicaId, StoreId, cluster::*, ops::Envelope};
@@ -261,7 +261,9 @@ async fn a_drained_metanode_gets_no_replicas_and_a_removed_one_is_forgotten() {
     rig.until("the end of a metanode", |r| r.view(|s| s.node(NodeId(2)).is_none())).await;
     assert!(rig.nodes.0.lock().nodes["b:7402"].replicas.is_empty(), "it destroys what it has first");
     whole_without(&rig, 3, &[1, 2]).await;
-    assert_eq!(rig.refused(MasterCall::RemoveNode(id)).await.error, FsError::NotFound);
+    for again in [id, "b:7402".into()] {
+        rig.ok(MasterCall::RemoveNode(again)).await;
+    }
     let record = NodeRecord {
         id: NodeId(2),
         addr: "b:7402".into(),
@@ -297,7 +299,7 @@ async fn a_metanode_that_is_needed_is_not_removed() {
     let rig = cluster(&["a", "b", "c"], 0).await;
     let refusal = rig.refused(MasterCall::RemoveNode("a:7401".into())).await;
     assert!(refusal.error == FsError::InUse && refusal.message.contains("start one first"), "{refusal:?}");
-    let refusal = rig.refused(MasterCall::RemoveNode("x:1".into())).await;
+    let refusal = rig.refused(MasterCall::DrainNode("x:1".into(), true)).await;
     assert!(refusal.error == FsError::NotFound && refusal.message.contains("fusefs node list"), "{refusal:?}");
 
     let rig = cluster(&["a"], 0).await;
@@ -452,6 +454,17 @@ async fn a_new_metanode_at_the_old_address_ends_the_wait_for_the_old_one() {
     rig.nodes.0.lock().nodes.insert("a:7401".into(), FakeNode { id: 9, ..FakeNode::default() });
     let record = rig.view(|s| NodeRecord { id: NodeId(9), ..s.node(NodeId(1)).unwrap().clone() });
     rig.ok(MasterCall::Register(record)).await;
+    let succession = async || NodeSuccession::at(&info(&rig).await.nodes, "a:7401").map_err(|refusal| refusal.error);
+    assert_eq!(succession().await, Err(FsError::Unavailable), "both seem to live");
+    seconds(10).await;
+    assert_eq!(succession().await, Ok(NodeSuccession { new: NodeId(9), old: vec![NodeId(1)] }));
+    let told = info(&rig).await.problems.join("\n");
+    let left = told.split_once("a new metanode has its address; they are made anew in ").expect(&told).1;
+    let left = left.split_once(" s, or at once after `fusefs node replace a:7401`").expect(&told).0;
+    seconds(left.parse::<u64>().unwrap() - 1).await;
+    assert!(rig.nodes.0.lock().sent.is_empty(), "earlier than status has said: {told}");
+    seconds(4).await;
+    assert!(!rig.nodes.0.lock().sent.is_empty(), "later than status has said: {told}");
     whole_without(&rig, 3, &[1]).await;
     assert!(begin.elapsed() < Duration::from_secs(120), "{:?}", begin.elapsed());
     // The address means the dead one where a metanode is to be removed, and else the living one.
@@ -459,6 +472,10 @@ async fn a_new_metanode_at_the_old_address_ends_the_wait_for_the_old_one() {
     rig.ok(MasterCall::RemoveNode("a:7401".into())).await;
     rig.until("the end of the old one", |r| r.view(|s| s.node(NodeId(1)).is_none())).await;
     assert_eq!(rig.view(|s| s.duty(NodeId(9))), None);
+    assert_eq!(succession().await, Ok(NodeSuccession { new: NodeId(9), old: vec![] }), "a repetition finds nothing");
+    down(&rig, 9, true);
+    seconds(5).await;
+    assert_eq!(succession().await, Err(FsError::Conflict), "no metanode takes its place");
 }
 
 #[tokio::test(start_paused = true)]

@@ -352,6 +352,10 @@ fn people_use_http_and_strangers_get_nothing() {
             ("GET", "/v1/volumes/vol/map"),
             ("GET", "/v1/volumes/vol/partitions"),
             ("POST", "/v1/volumes/vol/replicas?replicas=1"),
+            ("GET", "/v1/partitions"),
+            ("GET", "/v1/partitions/x"),
+            ("GET", "/v1/nodes"),
+            ("POST", "/v1/nodes/a/replace"),
             ("POST", "/v1/partitions/x/move"),
             ("POST", "/v1/partitions/x/leader"),
             ("POST", "/v1/nodes/a/drain"),
@@ -405,13 +409,25 @@ fn people_use_http_and_strangers_get_nothing() {
         let (_, body) = http(addr, "GET", "/v1/volumes/vol/partitions", t, "").await;
         assert!(body.contains("\"leads\":true") && body.contains("\"moving\":null"), "{body}");
         let node = format!("/v1/nodes/{}", info(addr).await.nodes[0].record.addr);
-        let undrain = format!("{node}/undrain");
+        let (undrain, replace) = (format!("{node}/undrain"), format!("{node}/replace"));
+        for (path, begin) in [
+            ("/v1/partitions", "[{\"executed\":"),
+            ("/v1/partitions/1", "{\"executed\":"),
+            ("/v1/nodes", "[{\"addr\":"),
+        ] {
+            let (status, body) = http(addr, "GET", path, t, "").await;
+            assert!(status == 200 && body.starts_with(begin), "{path}: {status} {body}");
+        }
         for (method, path, code) in [
             ("POST", "/v1/partitions/x/move", 400),
             ("POST", "/v1/partitions/99/leader", 404),
             ("POST", "/v1/nodes/none/drain", 404),
             ("POST", undrain.as_str(), 204),
             ("DELETE", node.as_str(), 409),
+            ("DELETE", "/v1/nodes/none", 204),
+            ("POST", replace.as_str(), 204),
+            ("POST", "/v1/nodes/none/replace", 404),
+            ("GET", "/v1/partitions/99", 404),
         ] {
             let (status, body) = http(addr, method, path, t, "").await;
             assert_eq!(status, code, "{method} {path}: {body}");

@@ -14,6 +14,7 @@ pub use facts::{HealFacts, HealSettings, NodeFacts, SILENT_MS};
 pub use lead::{LeaderMove, hand_over};
 pub use recover::{Remains, recover};
 pub use step::{MoveFacts, Step, is_led, settled, step};
+pub use survey::patience_ms;
 
 use crate::{
     ClusterState,

@@ -22,6 +22,13 @@ const MEMORY_TENTHS: u64 = 8;
 /// A state takes up to so many bytes of memory for each byte of its checkpoint.
 const MEMORY_PER_BYTE: u64 = 2;
 
+/// How long the masters wait for an unwell replica; None = for ever. `replaced`: its metanode is silent, and a living
+/// one has the address.
+pub fn patience_ms(grace_ms: u64, replaced: bool) -> Option<u64> {
+    let max = if replaced { REPLACED_MS } else { u64::MAX };
+    Some(grace_ms).filter(|ms| *ms > 0).map(|ms| ms.min(max))
+}
+
 /// A partition that should lose a replica, get one, or both.
 pub(super) struct Need<'a> {
     pub partition: &'a Partition,
@@ -159,8 +166,7 @@ impl<'a> Survey<'a> {
         if self.state.duty(node) == Some(Duty::Leaving) && self.silent(node) {
             return Some(0);
         }
-        let max = if self.replaced.contains(&node) { REPLACED_MS } else { u64::MAX };
-        Some(self.grace_ms).filter(|ms| *ms > 0).map(|ms| ms.min(max))
+        patience_ms(self.grace_ms, self.replaced.contains(&node))
     }
 
     /// A replica on a metanode that is to lose all; first one that is unwell.
