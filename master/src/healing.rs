@@ -24,6 +24,19 @@ pub struct Asked {
     pub at: u64,
 }
 
+/// The one replica of a partition whose state differs from that of all others, which agree.
+#[derive(Clone, Debug)]
+pub struct LoneReplica {
+    pub replica: ReplicaId,
+    pub node: NodeId,
+    /// Log entry at which it was seen to differ.
+    pub index: u64,
+    /// When that was (boot ns).
+    pub at: u64,
+    /// It is no member any more. Its metanode keeps its data, and people are told, for as long as this is remembered.
+    pub replaced: bool,
+}
+
 /// Memory of repairs and moves.
 #[derive(Debug, Default)]
 pub struct HealMemory {
@@ -31,6 +44,8 @@ pub struct HealMemory {
     looked: Option<u64>,
     /// Replicas that do not do what they should, and since when (boot ns).
     pub unwell: BTreeMap<ReplicaId, u64>,
+    /// At most one for each partition: while it is remembered, no other one is made anew for differing.
+    pub lone: BTreeMap<PartitionId, LoneReplica>,
     /// New replicas that their metanodes have confirmed, and when (boot ns).
     pub joined: BTreeMap<ReplicaId, u64>,
     /// New replicas that will not come, and why.
@@ -106,6 +121,11 @@ impl HealMemory {
             self.looks = self.looks.wrapping_add(1);
         }
         may
+    }
+
+    /// Whether this replica of a partition is the one that differs from the others.
+    pub fn is_lone(&self, partition: PartitionId, replica: ReplicaId) -> bool {
+        self.lone.get(&partition).is_some_and(|lone| lone.replica == replica)
     }
 
     /// Forgets the moves that are over.

@@ -189,6 +189,19 @@ impl Memory {
         }
     }
 
+    /// Notes that a replica is no member any more. If it alone differed, those that stay are equal.
+    pub fn note_replaced(&mut self, partition: PartitionId, old: ReplicaId) {
+        if let Some(lone) = self.heal.lone.get_mut(&partition).filter(|lone| lone.replica == old && !lone.replaced) {
+            lone.replaced = true;
+            self.diverged.remove(&partition);
+        }
+    }
+
+    /// Partitions whose replicas differ, or did so lately.
+    pub fn differing(&self) -> usize {
+        self.diverged.len() + self.heal.lone.keys().filter(|id| !self.diverged.contains_key(id)).count()
+    }
+
     /// Notes that a volume has become ready.
     pub fn is_ready(&mut self, volume: VolumeId, now: u64) {
         self.ready.retain(|_, at| now.saturating_sub(*at) < LISTED_WITHIN_NS);

@@ -31,6 +31,7 @@ struct MasterFigures {
     short: u64,
     degraded: u64,
     stopped: u64,
+    differing: u64,
 }
 
 const MASTER: &[MetricRow<MasterFigures>] = &[
@@ -63,6 +64,14 @@ const MASTER: &[MetricRow<MasterFigures>] = &[
             "Partitions whose files wait: without a leader, or without a majority of their replicas (leader only)",
         ),
         |m| m.stopped,
+    ),
+    (
+        Metric::gauge(
+            "fusefs_partitions_differing",
+            &[],
+            "Partitions whose replicas differ, or did lately (leader only)",
+        ),
+        |m| m.differing,
     ),
 ];
 
@@ -170,6 +179,7 @@ fn figures(core: &Core) -> MasterFigures {
     let leading = core.leading(&status);
     let alive = leading.as_ref().map_or(0, |l| l.living().len() as u64);
     let (degraded, stopped) = leading.as_ref().map_or((0, 0), unwell);
+    let differing = leading.as_ref().map_or(0, |l| l.memory.lock().differing() as u64);
     let (led, to_copy) = {
         let memory = core.memory.lock();
         let left = memory.heal.progress.values().map(|p| p.expected.saturating_sub(p.received));
@@ -195,6 +205,7 @@ fn figures(core: &Core) -> MasterFigures {
         short: short_of_replicas(s),
         degraded,
         stopped,
+        differing,
     })
 }
 

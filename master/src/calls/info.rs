@@ -193,8 +193,20 @@ fn has_stopped(p: &Partition, nodes: &[NodeStatus]) -> bool {
     p.members.iter().filter(|(_, node)| lives(*node)).count() <= p.members.len() / 2
 }
 
-/// Moves that cannot begin, and groups that the masters do not understand.
+/// Replicas that have differed, groups that the masters do not understand, and moves that cannot begin.
 fn heal_problems(look: &Look<'_>, out: &mut Vec<String>) {
+    for (p, lone) in look.memory.heal.lone.iter().filter(|(_, lone)| lone.replaced) {
+        let (replica, index, ago) = (lone.replica, lone.index, lasting(look.now.saturating_sub(lone.at) / 1_000_000));
+        let kept = look.state.doomed().any(|(r, _)| r == replica);
+        let kept = look.state.node(lone.node).filter(|_| kept);
+        let copy =
+            kept.map(|n| format!(", and copy the data directory of metanode {}, which has it for a day", n.addr));
+        out.push(format!(
+            "partition {p}: replica {replica} had another state than the others at log entry {index}, {ago} ago, and \
+             was made anew: report this{}",
+            copy.unwrap_or_default()
+        ));
+    }
     let foreign = look.memory.heal.foreign.iter();
     out.extend(foreign.map(|(p, why)| format!("partition {p}: {why}. Have the masters lost their newest state?")));
     for (volume, why) in &look.memory.heal.waits {

@@ -304,6 +304,7 @@ pub(super) fn move_status(look: &Look<'_>, m: &Move) -> MoveStatus {
     let from = p.and_then(|p| p.members.iter().find(|(replica, _)| *replica == m.old));
     let progress = look.memory.heal.progress.get(&m.partition).cloned().unwrap_or_else(|| Progress::new(look.now));
     let why = match m.why {
+        MoveReason::Lost if look.memory.heal.is_lone(m.partition, m.old) => "differs from the others",
         MoveReason::Lost => "lost",
         MoveReason::Drain => "drained",
         MoveReason::Raise => "too few replicas",

@@ -1,9 +1,10 @@
 //! Replicas of a partition must be equal at the same log entry (PROTOCOL 8). The leading master asks them for their
 //! digests, one partition after the other, and the group's leader who the members are. `fusefs status` names a
 //! difference for as long as it is found. A new leading master knows of none, so it compares the replicas of a
-//! partition before it takes one away.
+//! partition before it takes one away. A replica that is alone against all others does not lead, and is made anew.
 
-use crate::core::Leading;
+use crate::{core::Leading, healing::LoneReplica};
+use fusefs_cluster_state::record::Partition;
 use fusefs_types::{
     PartitionId, ReplicaId, VolumeId,
     cluster::{Member, NodeCall, NodeReply},
@@ -17,6 +18,14 @@ const EVERY_NS: u64 = 5_000_000_000;
 const TRIES: usize = 5;
 /// A replica that is to go waits no longer for a comparison: a partition may change all the time.
 const WAIT_NS: u64 = 10_000_000_000;
+/// For so long people are told of a replica that has differed, and its metanode keeps its data.
+const LONE_NS: u64 = 24 * 3600 * 1_000_000_000;
+
+/// Replicas that name the same log entry.
+struct Comparison<'a> {
+    index: u64,
+    same: Vec<(&'a Member, u64)>,
+}
 
 impl Leading<'_> {
     pub(super) async fn digest_pass(&self) {
@@ -29,6 +38,8 @@ impl Leading<'_> {
             memory.compared.0 = now;
             self.view(|s| {
                 memory.diverged.retain(|id, _| s.partition(*id).is_some());
+                let lately = |lone: &LoneReplica| now < lone.at.saturating_add(LONE_NS);
+                memory.heal.lone.retain(|id, lone| s.partition(*id).is_some() && lately(lone));
                 memory.seen_together.retain(|id, _| s.partition(*id).is_some());
                 // A wait that is long over was for a move that did not begin: the next one waits anew.
                 let lasts = |until: u64| now < until.saturating_add(WAIT_NS);
@@ -41,9 +52,22 @@ impl Leading<'_> {
             s.partitions().map(|p| p.id).filter(after).min()
         });
         self.memory.lock().compared.1 = next;
-        let Some(id) = next else { return };
-        self.compare_members(id).await;
-        self.compare_replicas(id).await;
+        if let Some(id) = next {
+            self.compare_members(id).await;
+            self.compare_replicas(id).await;
+        }
+        self.depose_lone_replicas().await;
+    }
+
+    /// Such a replica would answer clients from its state, and delete objects that only the others need.
+    async fn depose_lone_replicas(&self) {
+        let leading: Vec<(PartitionId, ReplicaId)> = {
+            let memory = self.memory.lock();
+            let lone = memory.heal.lone.iter().map(|(id, lone)| (*id, lone.replica));
+            lone.filter(|(id, lone)| memory.leaders.get(id).is_some_and(|leader| leader.replica == *lone)).collect()
+        };
+        // What fails is tried again with the next pass.
+        join_all(leading.into_iter().map(|(id, lone)| self.have_hand_over(id, lone, ReplicaId(0)))).await;
     }
 
     /// Whether this master knows if the living replicas of a partition differ, or has waited long enough for that. If
@@ -85,62 +109,98 @@ impl Leading<'_> {
                 }
             });
             let told: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-            let leader = self.memory.lock().leaders.get(&id).map(|leader| leader.replica);
-            if let Some((seen, verdict)) = compare(id, leader, &told) {
-                let mut memory = self.memory.lock();
-                memory.seen_together.insert(id, seen);
-                match verdict {
-                    None => drop(memory.diverged.remove(&id)),
-                    Some(why) => {
-                        tracing::error!(partition = %id, why, "replicas differ");
-                        memory.diverged.insert(id, why);
-                    }
-                }
+            let Some(found) = Comparison::of(&told) else { continue };
+            if self.note_comparison(id, &found, found.same.len() == told.len()) {
                 return;
             }
         }
     }
-}
 
-/// Compares replicas that name the same log entry. None: no two do. Else which ones do, and how they differ.
-fn compare(
-    id: PartitionId,
-    leader: Option<ReplicaId>,
-    told: &[(&Member, u64, u64)],
-) -> Option<(Vec<ReplicaId>, Option<String>)> {
-    let mut by_index: BTreeMap<u64, Vec<(&Member, u64)>> = BTreeMap::new();
-    for (member, index, digest) in told {
-        by_index.entry(*index).or_default().push((member, *digest));
-    }
-    let (index, same) = by_index.into_iter().filter(|(_, same)| same.len() > 1).max_by_key(|(_, same)| same.len())?;
-    let (first, digest) = same[0];
-    let other = same.iter().find(|(_, other)| *other != digest);
-    let verdict = other.map(|(other, _)| match alone(&same) {
-        Some(odd) => {
-            let (replica, addr, others) = (odd.replica, &odd.addr, same.len() - 1);
-            // A new replica is a copy of the leader's.
-            let leads = leader == Some(replica);
-            let before = if leads { format!("`fusefs partition transfer-leader {id}`, then ") } else { String::new() };
-            format!(
-                "replica {replica} ({addr}) has another state than the {others} others at log entry {index}: copy its \
-                 disk, and report this. To have it made anew: {before}`fusefs partition move {id} --from {addr}`"
-            )
+    /// `whole`: all replicas that have answered are in it. False: replicas differ, and another look may tell more.
+    fn note_comparison(&self, id: PartitionId, found: &Comparison<'_>, whole: bool) -> bool {
+        let (mut memory, at) = (self.memory.lock(), self.clock.boot_ns());
+        memory.seen_together.insert(id, found.same.iter().map(|(m, _)| m.replica).collect());
+        let known = memory.diverged.contains_key(&id);
+        if known && !whole {
+            return false; // the one that differs may be at another entry just now
         }
-        None => format!(
-            "replicas {} ({}) and {} ({}) have different states at log entry {index}: keep all of their disks, and \
-             report this",
-            first.replica, first.addr, other.replica, other.addr
-        ),
-    });
-    Some((same.iter().map(|(m, _)| m.replica).collect(), verdict))
+        // A replica that is being replaced is not forgotten: its data would go with the end of its move.
+        let settled =
+            |lone: &LoneReplica| lone.replaced || self.view(|s| s.move_of(id).is_some_and(|m| m.old == lone.replica));
+        let mut by_itself = false;
+        if let Some(lone) = memory.heal.lone.get(&id).filter(|lone| settled(lone)) {
+            by_itself = !lone.replaced && found.alone().is_some_and(|m| m.replica == lone.replica);
+        } else {
+            memory.heal.lone.remove(&id);
+            let is_all = self.view(|s| s.partition(id).is_some_and(|p| found.has_all(p)));
+            if let Some(m) = found.alone().filter(|_| is_all && self.settings.heal_grace_ms > 0) {
+                let lone = LoneReplica { replica: m.replica, node: m.node, index: found.index, at, replaced: false };
+                memory.heal.lone.insert(id, lone);
+                by_itself = true;
+            }
+        }
+        let leader = memory.leaders.get(&id).map(|leader| leader.replica);
+        let Some(why) = found.words(id, leader, by_itself) else {
+            memory.diverged.remove(&id);
+            return true;
+        };
+        let digests: Vec<(ReplicaId, u64)> = found.same.iter().map(|(m, digest)| (m.replica, *digest)).collect();
+        tracing::error!(partition = %id, why, ?digests, "replicas differ");
+        memory.diverged.insert(id, why);
+        whole
+    }
 }
 
-/// The one replica that differs from several others which agree.
-fn alone<'a>(same: &[(&'a Member, u64)]) -> Option<&'a Member> {
-    let agree = |digest: u64| same.iter().filter(|(_, other)| *other == digest).count();
-    let most = same.iter().map(|(_, digest)| agree(*digest)).max()?;
-    let (odd, _) = same.iter().find(|(_, digest)| agree(*digest) == 1)?;
-    (most > 1 && most + 1 == same.len()).then_some(*odd)
+impl<'a> Comparison<'a> {
+    /// The most replicas that name one log entry. None: no two do.
+    fn of(told: &[(&'a Member, u64, u64)]) -> Option<Comparison<'a>> {
+        let mut by_index: BTreeMap<u64, Vec<(&Member, u64)>> = BTreeMap::new();
+        for (member, index, digest) in told {
+            by_index.entry(*index).or_default().push((member, *digest));
+        }
+        let several = by_index.into_iter().filter(|(_, same)| same.len() > 1);
+        several.max_by_key(|(_, same)| same.len()).map(|(index, same)| Comparison { index, same })
+    }
+
+    /// Whether these are the members of the partition now.
+    fn has_all(&self, p: &Partition) -> bool {
+        let seen = |replica: &ReplicaId| self.same.iter().any(|(m, _)| m.replica == *replica);
+        p.members.len() == self.same.len() && p.members.iter().all(|(replica, _)| seen(replica))
+    }
+
+    /// The one replica that differs from several others which agree.
+    fn alone(&self) -> Option<&'a Member> {
+        let agree = |digest: u64| self.same.iter().filter(|(_, other)| *other == digest).count();
+        let most = self.same.iter().map(|(_, digest)| agree(*digest)).max()?;
+        let (odd, _) = self.same.iter().find(|(_, digest)| agree(*digest) == 1)?;
+        (most > 1 && most + 1 == self.same.len()).then_some(*odd)
+    }
+
+    /// How they differ, and what to do; None: they are equal. `by_itself`: the masters replace the one that is alone.
+    fn words(&self, id: PartitionId, leader: Option<ReplicaId>, by_itself: bool) -> Option<String> {
+        let (index, (first, digest)) = (self.index, self.same.first()?);
+        let (other, _) = self.same.iter().find(|(_, other)| other != digest)?;
+        let Some(Member { replica, addr, .. }) = self.alone() else {
+            return Some(format!(
+                "replicas {} ({}) and {} ({}) have different states at log entry {index}: keep all of their disks, and \
+                 report this",
+                first.replica, first.addr, other.replica, other.addr
+            ));
+        };
+        let remedy = if by_itself {
+            "The masters make it anew on another metanode".to_owned()
+        } else {
+            // A new replica is a copy of the leader's.
+            let leads = leader == Some(*replica);
+            let before = if leads { format!("`fusefs partition transfer-leader {id}`, then ") } else { String::new() };
+            format!("To have it made anew: {before}`fusefs partition move {id} --from {addr}`")
+        };
+        Some(format!(
+            "replica {replica} ({addr}) has another state than the {} others at log entry {index}: copy its disk, and \
+             report this. {remedy}",
+            self.same.len() - 1
+        ))
+    }
 }
 
 #[cfg(test)]
@@ -155,7 +215,7 @@ mod tests {
             .collect();
         let said = |leader: u64, digests: &[u64]| {
             let told: Vec<(&Member, u64, u64)> = members.iter().zip(digests).map(|(m, d)| (m, 9, *d)).collect();
-            compare(PartitionId(5), Some(ReplicaId(leader)), &told).unwrap().1.unwrap_or_default()
+            Comparison::of(&told).unwrap().words(PartitionId(5), Some(ReplicaId(leader)), false).unwrap_or_default()
         };
         assert_eq!(said(1, &[7, 7, 7]), "");
         let odd = said(1, &[7, 8, 7]);

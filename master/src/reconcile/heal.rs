@@ -109,6 +109,7 @@ impl Leading<'_> {
             led: led.map(|(p, l)| (*p, (l.bytes, l.level))).collect(),
             foreign: foreign.keys().copied().collect(),
             differ: memory.diverged.keys().copied().collect(),
+            lone: memory.heal.lone.iter().filter(|(_, l)| !l.replaced).map(|(p, l)| (*p, l.replica)).collect(),
             kept: memory.heal.kept.keys().copied().collect(),
             calm: false,
             turn: memory.heal.looks,

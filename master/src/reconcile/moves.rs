@@ -172,6 +172,7 @@ impl Leading<'_> {
         let volume = self.view(|s| s.partition(m.partition).map(|p| p.volume));
         let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
         memory.heal.foreign.remove(&m.partition);
+        memory.note_replaced(m.partition, m.old);
         if let Some(volume) = volume {
             memory.is_ready(volume, now); // the last heartbeat of a metanode may be older than its new replica
         }

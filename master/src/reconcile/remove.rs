@@ -113,10 +113,15 @@ impl Leading<'_> {
 
     /// Destroys doomed replicas on nodes that answer; the others stay doomed until they come back.
     pub(super) async fn doomed_pass(&self) {
-        let doomed: Vec<_> = self.view(|s| {
-            let with_addr = s.doomed().filter_map(|(r, d)| Some((r, d, s.node(d.node)?.addr.clone())));
-            with_addr.collect()
-        });
+        let doomed: Vec<_> = {
+            let memory = self.memory.lock();
+            self.view(|s| {
+                // A replica that differed is the only trace of a fault of the program. A drain does not wait for it.
+                let goes =
+                    s.doomed().filter(|(r, d)| !memory.heal.is_lone(d.partition, *r) || s.duty(d.node).is_some());
+                goes.filter_map(|(r, d)| Some((r, d, s.node(d.node)?.addr.clone()))).collect()
+            })
+        };
         if doomed.is_empty() {
             return;
         }

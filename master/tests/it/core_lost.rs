@@ -215,6 +215,12 @@ async fn replicas_that_differ_are_named() {
     assert!(text.contains("(b:7402) has another state than the 2 others at log entry 100"), "{text}");
     let MasterReply::Volume(v) = rig.ok(MasterCall::GetVolume("vol".into())).await else { panic!() };
     assert!(v.redundancy.contains("replicas that differ") && v.missing == 0, "{}", v.redundancy);
+    // The two others agree at an entry which it does not name.
+    let behind = |entries| rig.nodes.0.lock().nodes.get_mut("b:7402").unwrap().behind = entries;
+    behind(1);
+    seconds(60).await;
+    assert!(problems(&rig).await.contains("has another state"), "the alarm has ended without a reason");
+    behind(0);
     differs(false);
     seconds(60).await;
     assert_eq!(problems(&rig).await, "");

@@ -28,7 +28,15 @@ async fn seconds(n: u64) {
 
 /// Metanodes on these hosts, and a volume with so many partitions (0 = as usual).
 async fn cluster(hosts: &[&str], partitions: u32) -> Rig {
-    let settings = MasterSettings { heal_grace_ms: GRACE_S * 1000, ..quick_settings() };
+    cluster_with(hosts, partitions, MasterSettings { heal_grace_ms: GRACE_S * 1000, ..quick_settings() }).await
+}
+
+/// Masters that make no replica anew by themselves.
+fn passive() -> MasterSettings {
+    MasterSettings { heal_grace_ms: 0, ..quick_settings() }
+}
+
+async fn cluster_with(hosts: &[&str], partitions: u32, settings: MasterSettings) -> Rig {
     let rig = Rig::start(hosts, settings, None).await;
     rig.nodes.0.lock().raft = FakeRaft { copy_beats: 4, ..FakeRaft::default() };
     rig.store(&format!("st{}", CLUSTERS.fetch_add(1, Ordering::Relaxed))).await;
@@ -368,7 +376,7 @@ async fn a_replica_that_is_needed_stays_and_the_masters_do_not_insist() {
 async fn replicas_that_differ_are_not_taken_from_a_drained_metanode() {
     let rig = cluster(&["a", "b", "c", "d"], 3).await;
     let (old, _) = inside_and_outside(&rig);
-    rig.nodes.0.lock().nodes.values_mut().filter(|n| n.id == old).for_each(|n| n.differs = true);
+    rig.nodes.0.lock().nodes.values_mut().for_each(|n| n.differs = true); // no two agree
     seconds(20).await;
     // The next leading master has to find out again.
     next_term(&rig.log);
@@ -380,11 +388,43 @@ async fn replicas_that_differ_are_not_taken_from_a_drained_metanode() {
     whole_without(&rig, 3, &[old]).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_differs_from_all_others_is_made_anew_and_its_data_is_kept_for_a_day() {
+    let rig = cluster(&["a", "b", "c", "d", "e"], 1).await;
+    let differs = |id: u128| rig.nodes.0.lock().nodes.values_mut().for_each(|n| n.differs = n.id == id);
+    let (leader, _) = inside_and_outside(&rig);
+    let before = rig.view(places).remove(0);
+    differs(leader);
+    whole_without(&rig, 3, &[leader]).await;
+    let first = rig.nodes.0.lock().sent.first().cloned();
+    assert!(matches!(first, Some((_, NodeCall::HandOver(..)))), "the new one would be a copy of it: {first:?}");
+    seconds(20).await;
+    let told = info(&rig).await.problems.join("\n");
+    let copy = format!("was made anew: report this, and copy the data directory of metanode {}", addr(&rig, leader));
+    assert!(told.contains(&copy) && !told.contains("has another state"), "{told}");
+    assert!(rig.core.metrics().lines().any(|line| line == "fusefs_partitions_differing 1"));
+
+    // Each copy may be spoilt by the same fault.
+    let after = rig.view(places).remove(0);
+    differs(*after.difference(&before).next().unwrap());
+    seconds(GRACE_S * 2).await;
+    let told = info(&rig).await.problems.join("\n");
+    assert!(told.contains("To have it made anew: `fusefs partition move") && told.contains(&copy), "{told}");
+    assert_eq!((rig.view(places).remove(0), rig.nodes.0.lock().destroyed.len()), (after, 0));
+
+    differs(0);
+    // Heartbeats of a whole day would take too long. Metanodes count as silent for a moment afterwards.
+    tokio::time::advance(Duration::from_secs(24 * 3600)).await;
+    rig.until("the old replica is destroyed", |r| r.view(|s| s.doomed().count() == 0)).await;
+    seconds(20).await;
+    assert_eq!(info(&rig).await.problems, Vec::<String>::new());
+}
+
 /// The leading master first looks at the replicas while all metanodes are away, or only the one with another state.
 #[tokio::test(start_paused = true)]
 async fn replicas_that_were_away_are_compared_before_one_is_taken_away() {
     for all in [true, false] {
-        let rig = cluster(&["a", "b", "c"], 8).await;
+        let rig = cluster_with(&["a", "b", "c"], 8, passive()).await;
         rig.add_node("d", 4).await;
         rig.nodes.0.lock().nodes.values_mut().for_each(|n| (n.differs, n.down) = (n.id == 1, all || n.id == 1));
         next_term(&rig.log);

@@ -245,8 +245,8 @@ impl Fake {
                 self.nodes.get_mut(addr).unwrap().replicas.remove(&r);
             }
             NodeCall::Digest(p) => {
-                let applied = 100 + self.nodes[addr].behind;
-                return Ok(NodeReply::Digest(applied, p.0 + u64::from(self.nodes[addr].differs)));
+                let node = &self.nodes[addr];
+                return Ok(NodeReply::Digest(100 + node.behind, p.0 + if node.differs { node.id as u64 } else { 0 }));
             }
             NodeCall::Command(p, Internal::EndSession { session, .. }) => self.ended.push((p, session)),
             NodeCall::Command(p, Internal::Fence { session, token }) => self.fenced.push((p, session, token)),

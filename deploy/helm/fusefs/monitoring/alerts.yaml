@@ -38,6 +38,12 @@ groups:
         annotations:
           summary: Replicas have been missing for longer than a repair takes, in {{ $value }} of the partitions.
           runbook: docs/OPERATIONS.md#fusefsreplicamissing
+      - alert: FusefsReplicasDiffer
+        expr: max by (job) (max_over_time(fusefs_partitions_differing[1d])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Replicas have had different contents within the last day, in {{ $value }} of the partitions.
+          runbook: docs/OPERATIONS.md#fusefsreplicasdiffer
       - alert: FusefsMetanodeSilent
         expr: max by (job) (fusefs_metanodes - fusefs_metanodes_alive and fusefs_master_leader == 1) > 0
         for: 5m

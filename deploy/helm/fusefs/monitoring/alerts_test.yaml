@@ -48,6 +48,20 @@ tests:
               summary: In 3 of the partitions files wait for replicas that are away.
               runbook: docs/OPERATIONS.md#fusefspartitionstopped
 
+  - name: replicas that have differed are an alarm also after the master that knew it
+    interval: 1m
+    input_series:
+      - {series: 'fusefs_partitions_differing{job="masters", instance="a"}', values: '0 0 1 0+0x60'}
+    alert_rule_test:
+      - {alertname: FusefsReplicasDiffer, eval_time: 1m, exp_alerts: []}
+      - alertname: FusefsReplicasDiffer
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: masters}
+            exp_annotations:
+              summary: Replicas have had different contents within the last day, in 1 of the partitions.
+              runbook: docs/OPERATIONS.md#fusefsreplicasdiffer
+
   - name: only the leading master knows which metanodes are silent
     interval: 1m
     input_series:

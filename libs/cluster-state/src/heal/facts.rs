@@ -35,6 +35,8 @@ pub struct HealFacts {
     pub foreign: BTreeSet<PartitionId>,
     /// Partitions whose replicas differ. None of these is taken away before it is known which one is right.
     pub differ: BTreeSet<PartitionId>,
+    /// Of those, the ones where a single replica differs from all others, which agree: that replica. It is made anew.
+    pub lone: BTreeMap<PartitionId, ReplicaId>,
     /// Partitions that could not do with fewer replicas a few minutes ago. For now they keep what they have.
     pub kept: BTreeSet<PartitionId>,
     /// All has been in order for so long that replicas may also move to be spread.

@@ -138,7 +138,7 @@ impl<'a> Survey<'a> {
     fn need(&self, p: &'a Partition, wish: usize, wished: bool) -> Option<Need<'a>> {
         let (of, spare) = (p.members.len(), self.spare(p)?);
         let well = p.members.iter().all(|(replica, _)| !self.facts.unwell.contains_key(replica));
-        let (why, old) = if let Some(old) = self.lost(p) {
+        let (why, old) = if let Some(old) = self.lost(p).or_else(|| self.lone(p).filter(|_| well)) {
             (MoveReason::Lost, old)
         } else if let Some(old) = self.drained(p) {
             (MoveReason::Drain, old)
@@ -159,6 +159,13 @@ impl<'a> Survey<'a> {
     fn lost(&self, p: &Partition) -> Option<ReplicaId> {
         let unwell = p.members.iter().filter_map(|(r, node)| Some((*self.facts.unwell.get(r)?, *r, *node)));
         unwell.filter(|(ms, _, node)| self.patience_ms(*node).is_some_and(|max| *ms >= max)).max().map(|(_, r, _)| r)
+    }
+
+    /// The one replica that differs from all others. Not while it leads: the new one would be a copy of it.
+    fn lone(&self, p: &Partition) -> Option<ReplicaId> {
+        let follows = |lone: &ReplicaId| self.facts.leaders.get(&p.id) != Some(lone);
+        let is_member = |lone: &ReplicaId| p.members.iter().any(|(replica, _)| replica == lone);
+        self.facts.lone.get(&p.id).copied().filter(follows).filter(is_member)
     }
 
     /// How long a replica on a metanode may be unwell; None = for ever.
@@ -200,7 +207,8 @@ impl<'a> Survey<'a> {
             let addr = self.state.node(*node).map_or("", |n| n.addr.as_str());
             return Err(format!("the replicas of partition {} cannot move before metanode {addr} is upgraded", p.id));
         }
-        if n.old != ReplicaId(0) && self.facts.differ.contains(&p.id) {
+        let lone = self.lone(p) == Some(n.old);
+        if n.old != ReplicaId(0) && !lone && self.facts.differ.contains(&p.id) {
             return Err(format!(
                 "the replicas of partition {} differ, so none is taken away; when it is known which one is wrong, \
                  `fusefs partition move` does it",
@@ -211,6 +219,7 @@ impl<'a> Survey<'a> {
             return Ok(());
         }
         let what = match n.why {
+            MoveReason::Lost if lone => "has a replica that differs from the others",
             MoveReason::Lost => "has lost a replica",
             MoveReason::Drain => "has a replica on a metanode that is drained",
             _ => "has fewer replicas than it should",

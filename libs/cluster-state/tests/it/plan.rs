@@ -170,6 +170,27 @@ fn replicas_that_differ_are_all_kept_until_an_operator_decides() {
 }
 
 #[test]
+fn a_replica_that_differs_from_all_others_is_made_anew_while_these_are_well_and_one_of_them_leads() {
+    let (mut s, p) = (cluster(5, 1, 3), PartitionId(1));
+    let lone = |facts: HealFacts, leader| HealFacts {
+        differ: BTreeSet::from([p]),
+        lone: BTreeMap::from([(p, ReplicaId(2))]),
+        leaders: BTreeMap::from([(p, ReplicaId(leader))]),
+        ..facts
+    };
+    assert_eq!(begins(&s, &lone(well(&s), 1)), [(1, 2, 4, MoveReason::Lost)]);
+    assert_eq!(begins(&s, &lone(well(&s), 2)), NOTHING, "the new one would be a copy of it");
+    for silent_ms in [5_000, GRACE_MS] {
+        assert_eq!(begins(&s, &lone(silent(&s, &[3], silent_ms), 1)), NOTHING, "it is one against one now");
+    }
+    drain(&mut s, 3, Duty::Drained);
+    assert_eq!(begins(&s, &lone(well(&s), 1)), [(1, 2, 4, MoveReason::Lost)], "before a good one goes");
+    let s = cluster(3, 1, 3);
+    let waits = plan(&s, &lone(well(&s), 1), 4).waits;
+    assert!(waits[&VOLUME].contains("differs from the others, and no other metanode"), "{waits:?}");
+}
+
+#[test]
 fn a_partition_that_could_not_do_with_fewer_replicas_keeps_them_for_a_while() {
     let mut s = cluster(5, 1, 3);
     log(&mut s, ClusterCommand::SetReplicas((VOLUME, 2)));
