@@ -200,9 +200,10 @@ fn led(s: &ClusterState, facts: &HealFacts) -> Vec<usize> {
 
 /// Leaders hand over until all is even. Returns how many did.
 fn spread_leaders(s: &ClusterState, facts: &mut HealFacts) -> usize {
+    let mut seen = BTreeSet::new();
     for n in 0.. {
         let Some(LeaderMove { partition, from, to }) = heal::hand_over(s, facts) else { return n };
-        assert!(n < facts.leaders.len(), "for ever: {partition} from {from} to {to}");
+        assert!(seen.insert(facts.leaders.clone()), "for ever: {partition} from {from} to {to}");
         assert_eq!(facts.leaders.insert(partition, to), Some(from));
     }
     unreachable!()
@@ -214,6 +215,32 @@ fn leaders_return_to_a_metanode_that_was_restarted() {
     let mut facts = HealFacts { leaders: leaders(&s, &[3]), ..calm(&s) };
     assert_eq!(led(&s, &facts)[2], 0);
     assert_eq!((spread_leaders(&s, &mut facts), led(&s, &facts)), (3, vec![3, 3, 3]));
+}
+
+#[test]
+fn leaders_are_spread_over_zones_and_hosts_where_metanodes_stay_as_even() {
+    // The first two metanodes lead one partition each, and the third one has a replica of both.
+    let spread = |place: &dyn Fn(&mut ClusterState)| {
+        let mut s = roomy(3, 2, 3);
+        place(&mut s);
+        let mut facts = HealFacts { leaders: leaders(&s, &[3]), ..calm(&s) };
+        spread_leaders(&s, &mut facts);
+        led(&s, &facts)
+    };
+    let zones = |s: &mut ClusterState, all: &[&str]| (1..).zip(all).for_each(|(id, zone)| give_zone(s, id, zone));
+    let one_host = |s: &mut ClusterState| {
+        log(s, ClusterCommand::RegisterNode(NodeRecord { host: "h1".into(), ..node(2) }));
+    };
+    assert_eq!(spread(&|_| {}), [1, 1, 0]);
+    assert_eq!(spread(&|s| zones(s, &["a", "a", "b"])), [0, 1, 1]);
+    assert_eq!(spread(&|s| zones(s, &["a", "a"])), [1, 1, 0], "the third one may be in any zone");
+    assert_eq!(spread(&one_host), [0, 1, 1]);
+    // A zone with one metanode does not lead as much as one with two.
+    let mut s = roomy(3, 9, 3);
+    zones(&mut s, &["a", "a", "b"]);
+    let mut facts = HealFacts { leaders: leaders(&s, &[3]), ..calm(&s) };
+    spread_leaders(&s, &mut facts);
+    assert_eq!(led(&s, &facts), [3, 3, 3]);
 }
 
 #[test]
