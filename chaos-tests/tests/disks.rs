@@ -117,7 +117,7 @@ fn full_disks_refuse_growth_and_heal() -> Result<()> {
     let now: Vec<_> = stack.servers.metanodes.iter().map(fusefs_local_cluster::Child::pid).collect();
     ensure!(pids == now, "a metanode had to be restarted");
 
-    flip_a_record(&mut stack, &dirs[1])?;
+    flip_a_record(&mut stack, 1)?;
     eventually(LIMIT, || replicas_run(&stack))?;
     for i in 1..50 {
         ensure!(fs::read_to_string(at.join(format!("f{i}")))? == format!("content {i}"), "f{i} has changed");
@@ -128,17 +128,20 @@ fn full_disks_refuse_growth_and_heal() -> Result<()> {
     Ok(())
 }
 
-/// Flips a bit in the middle of the log of metanode 1, while it is down.
-fn flip_a_record(stack: &mut Stack, dir: &Path) -> Result<()> {
-    let node = &mut stack.servers.metanodes[1];
+/// Flips a bit in the middle of the oldest log segment of a metanode, while it is down.
+pub fn flip_a_record(stack: &mut Stack, number: usize) -> Result<()> {
+    let log = stack.dir.metanode_dir(number).join("raft/log");
+    let node = &mut stack.servers.metanodes[number];
     node.kill();
-    let log = dir.join("raft/log");
-    let segment = fs::read_dir(&log)?.flatten().map(|e| e.path()).find(|p| p.extension().is_some_and(|e| e == "seg"));
-    let segment = segment.context("no log segment")?;
+    let segments = fs::read_dir(&log)?.flatten().map(|e| e.path());
+    let segment = segments.filter(|p| p.extension().is_some_and(|e| e == "seg")).min().context("no log segment")?;
     let data = fs::read(&segment)?;
     let used = data.iter().rposition(|b| *b != 0).context("an empty log")?;
     let file = fs::OpenOptions::new().write(true).open(&segment)?;
     file.write_all_at(&[data[used / 2] ^ 0x10], (used / 2) as u64)?;
     node.start()?;
-    node.wait_http("/readyz")
+    node.wait_http("/readyz")?;
+    let said = fs::read_to_string(node.log())?;
+    ensure!(said.contains("the log is damaged"), "the metanode has noticed nothing: {}", node.log_tail());
+    Ok(())
 }

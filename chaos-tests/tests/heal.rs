@@ -1,9 +1,11 @@
 //! Metanodes come and go under applications that notice nothing: one dies with its disk, one is drained, both are
-//! removed, and then every server is restarted in turn. Real processes, with shortened graces.
+//! removed, one has a damaged record, and then every server is restarted in turn. Real processes, with shortened
+//! graces. `FUSEFS_HEAL_INODES=1000000` is the long form.
 
+use crate::disks::flip_a_record;
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::stack::{Stack, drop_caches, eventually};
-use fusefs_local_cluster::Shape;
+use fusefs_local_cluster::{Child, Shape};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::{
@@ -28,6 +30,10 @@ const THREADS: usize = 8;
 const FILES: u64 = 100;
 /// Rounds that each thread finishes before a phase is over: then no call that began in it is left.
 const ROUNDS: u64 = 5;
+/// Empty files that the volume has from the start, unless the environment says another number.
+const INODES: u64 = 1_000;
+/// So many of them share a directory. These are spread over the partitions.
+const DIRECTORY_FILES: u64 = 500;
 
 /// Files with what is in them.
 type Model = BTreeMap<PathBuf, Vec<u8>>;
@@ -136,55 +142,128 @@ fn some_leader(stack: &Stack) -> Result<(String, usize)> {
     Ok((addr, number))
 }
 
+/// Gives the volume so many empty files, through a mount that tells the partitions of many at once.
+#[allow(clippy::disallowed_methods)] // real processes live in real time
+fn prefill(stack: &mut Stack, files: u64) -> Result<()> {
+    let begin = Instant::now();
+    let client = stack.mount_supervised("work", &["--no-protect", "--delegations"], &[])?;
+    let top = stack.at(client).join("fill");
+    fs::create_dir(&top)?;
+    let fill = |thread: usize| -> io::Result<()> {
+        for first in (0..files).step_by(DIRECTORY_FILES as usize).skip(thread).step_by(THREADS) {
+            let dir = top.join(first.to_string());
+            fs::create_dir(&dir)?;
+            (first..files.min(first + DIRECTORY_FILES))
+                .try_for_each(|n| File::create(dir.join(n.to_string())).map(drop))?;
+        }
+        Ok(())
+    };
+    std::thread::scope(|threads| {
+        let fillers: Vec<_> = (0..THREADS).map(|n| threads.spawn(move || fill(n))).collect();
+        fillers.into_iter().try_for_each(|filler| filler.join().expect("no panic"))
+    })?;
+    stack.clients[client].stop()?;
+    eventually(SOON, || {
+        let volume: Value = serde_json::from_str(&stack.fusefs(&["volume", "show", "work", "--json"])?)?;
+        Ok(volume["usage"]["inodes"].as_u64() > Some(files))
+    })?;
+    println!("{files} files are made after {:.1} s", begin.elapsed().as_secs_f64());
+    Ok(())
+}
+
+/// Kills a metanode for good, and waits until the masters have made its replicas anew.
+#[allow(clippy::disallowed_methods)] // real processes live in real time
+fn lose(stack: &mut Stack, addr: &str, number: usize) -> Result<()> {
+    let there = |all: &[Value]| all.iter().flat_map(members).filter(|m| m["addr"] == addr).count();
+    let had = there(&partitions(stack)?);
+    ensure!(stack.servers.metanodes[number].kill(), "it was not running");
+    fs::remove_dir_all(stack.dir.metanode_dir(number))?;
+    eventually(SOON, || {
+        let all = partitions(stack)?;
+        Ok(there(&all) < had || all.iter().any(|p| !p["moving"].is_null()))
+    })?;
+    let begin = Instant::now();
+    eventually(SOON, || is_whole(stack, &[addr]))?;
+    println!("the repair of {had} replicas took {:.1} s, after the grace", begin.elapsed().as_secs_f64());
+    Ok(())
+}
+
+/// Waits until nothing is wrong.
+fn is_well_again(stack: &Stack) -> Result<()> {
+    eventually(SOON, || {
+        stack.fusefs(&["status"])?; // it fails while there are problems
+        is_whole(stack, &[])
+    })
+}
+
+/// No other metanode is left that could take a replica, so the damaged ones are refilled in their place.
+fn damage(stack: &mut Stack) -> Result<()> {
+    let (addr, number) = some_leader(stack)?;
+    flip_a_record(stack, number)?;
+    let applied = |stack: &Stack| -> Result<u64> {
+        let own = partitions(stack)?.iter().flat_map(members).filter(|m| m["addr"] == *addr).collect::<Vec<_>>();
+        Ok(own.iter().filter_map(|m| m["applied"].as_u64()).sum())
+    };
+    // What the masters know of it may be from before the kill.
+    let before = applied(stack)?;
+    eventually(SOON, || Ok(applied(stack)? > before))?;
+    is_well_again(stack)
+}
+
+fn restart(server: &mut Child) -> Result<()> {
+    let ended = server.stop().context("it was not running")?;
+    ensure!(ended.success(), "{} ended with {ended}: {}", server.name(), server.log_tail());
+    server.start()?;
+    server.wait_http("/readyz")
+}
+
 fn phases(stack: &mut Stack, load: &Load) -> Result<Vec<String>> {
     measured(load, "everything runs", || Ok(()))?;
     let (lost, first) = some_leader(stack)?;
-    measured(load, "a metanode dies with its disk", || {
-        ensure!(stack.servers.metanodes[first].kill(), "it was not running");
-        fs::remove_dir_all(stack.dir.metanode_dir(first))?;
-        eventually(SOON, || is_whole(stack, &[&lost]))
-    })?;
+    measured(load, "a metanode dies with its disk", || lose(stack, &lost, first))?;
     let (drained, second) = some_leader(stack)?;
     measured(load, "another one is drained", || {
         stack.fusefs(&["node", "drain", &drained])?;
         eventually(SOON, || is_whole(stack, &[&lost, &drained]))?;
         stack.fusefs(&["node", "drain", &drained, "--wait"]).map(drop)
     })?;
-    measured(load, "both are removed", || {
-        for addr in [&lost, &drained] {
-            stack.fusefs(&["node", "remove", addr])?;
+    measured(load, "the first one returns empty", || {
+        stack.servers.metanodes[first].start()?;
+        eventually(SOON, || Ok(stack.status()?.contains(&format!("fusefs node replace {lost}"))))?;
+        for removed in [1, 0] {
+            let done: Value = serde_json::from_str(&stack.fusefs(&["node", "replace", &lost, "--wait", "--json"])?)?;
+            ensure!(done["old"].as_array().map(Vec::len) == Some(removed), "{done}");
         }
+        is_well_again(stack)
+    })?;
+    measured(load, "both are removed", || {
+        let remove = || [&lost, &drained].iter().try_for_each(|addr| stack.fusefs(&["node", "remove", addr]).map(drop));
+        remove()?;
         eventually(SOON, || {
             let left = stack.fusefs(&["node", "list"])?;
             ensure!(!left.contains(lost.as_str()) && !left.contains(drained.as_str()), "{left}");
             Ok(true)
         })?;
-        stack.servers.metanodes[second].stop();
-        Ok(())
-    })?;
-    measured(load, "each server is restarted", || {
-        let others = (0..SHAPE.metanodes).filter(|n| ![first, second].contains(n));
-        let servers = (0..SHAPE.masters).map(|n| (true, n)).chain(others.map(|n| (false, n)));
-        for (master, n) in servers {
-            let server = if master { &mut stack.servers.masters[n] } else { &mut stack.servers.metanodes[n] };
-            let ended = server.stop().context("it was not running")?;
-            ensure!(ended.success(), "{} ended with {ended}: {}", server.name(), server.log_tail());
-            server.start()?;
-            server.wait_http("/readyz")?;
-            eventually(SOON, || {
-                stack.fusefs(&["status"])?; // it fails while there are problems
-                is_whole(stack, &[])
-            })?;
+        remove().context("a second time")?;
+        for n in [first, second] {
+            stack.servers.metanodes[n].stop();
         }
         Ok(())
+    })?;
+    measured(load, "a metanode has a damaged record", || damage(stack))?;
+    measured(load, "each master is restarted", || {
+        (0..SHAPE.masters).try_for_each(|n| restart(&mut stack.servers.masters[n]).and_then(|()| is_well_again(stack)))
+    })?;
+    measured(load, "each metanode is restarted", || {
+        let mut left = (0..SHAPE.metanodes).filter(|n| ![first, second].contains(n));
+        left.try_for_each(|n| restart(&mut stack.servers.metanodes[n]).and_then(|()| is_well_again(stack)))
     })?;
     Ok(Vec::new())
 }
 
-/// Has applications work on a volume `work` while the phases go on, and compares what they have written then, through a
-/// mount without caches. The phases return the flags with which commands reach the cluster afterwards.
+/// Has applications work on the volume `work` while the phases go on, and compares what they have written then, through
+/// a mount without caches. The phases return the flags with which commands reach the cluster afterwards.
 pub fn under_load(mut stack: Stack, phases: impl FnOnce(&mut Stack, &Load) -> Result<Vec<String>>) -> Result<()> {
-    stack.fusefs(&["volume", "create", "work"])?;
     let client = stack.mount_supervised("work", &["--no-protect"], &[])?;
     eventually(SOON, || is_whole(&stack, &[]))?;
     let (at, load) = (stack.at(client).to_path_buf(), Load::default());
@@ -227,5 +306,9 @@ pub fn under_load(mut stack: Stack, phases: impl FnOnce(&mut Stack, &Load) -> Re
 
 #[test]
 fn lost_drained_and_restarted_servers_are_no_matter_for_applications() -> Result<()> {
-    under_load(Stack::start_with(SHAPE, ENV)?, phases)
+    let inodes = std::env::var("FUSEFS_HEAL_INODES").map_or(Ok(INODES), |n| n.parse())?;
+    let mut stack = Stack::start_with(SHAPE, ENV)?;
+    stack.fusefs(&["volume", "create", "work"])?;
+    prefill(&mut stack, inodes)?;
+    under_load(stack, phases)
 }

@@ -1,9 +1,13 @@
 //! Masters come and go under applications that notice nothing: one becomes three, each of these loses its disk and is
-//! replaced, three become five and three again, and the first one is not among them. Real processes.
+//! replaced, three become five and three again, and the first one is not among them. Two of these get other addresses.
+//! Real processes.
 
 use crate::heal::{Load, SOON, measured, under_load};
 use anyhow::{Context, Result, ensure};
-use fusefs_chaos_tests::stack::{Stack, eventually};
+use fusefs_chaos_tests::{
+    shell::sh,
+    stack::{Stack, eventually},
+};
 use fusefs_local_cluster::{Child, Shape};
 use serde_json::Value;
 use std::{collections::BTreeSet, fs, net::TcpListener, path::PathBuf};
@@ -135,7 +139,26 @@ fn remove(stack: &Stack, m: &mut Masters, n: usize, left: &str) -> Result<()> {
         eventually(SOON, || Ok(child.exited().is_some())).with_context(|| format!("{} goes on", child.name()))?;
         ensure!(child.log_tail().contains("was removed from its cluster"), "{}", child.log_tail());
     }
+    let again = ask(stack, left, &["master", "remove", &m.addrs[n]])?;
+    ensure!(again.contains("it is removed already"), "{again}");
     Ok(())
+}
+
+/// Starts master `n` again with its disk, at another address. The others are not told of it.
+fn relocate(stack: &Stack, m: &mut Masters, n: usize, all: [usize; 3]) -> Result<()> {
+    let before = settled(stack, &m.list(&all))?;
+    // While it still has its port, so that it gets another one.
+    m.addrs[n] = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    ensure!(m.children[n].stop().is_some_and(|ended| ended.success()), "{}", m.children[n].log_tail());
+    m.children[n] = m.child(stack, n, &m.list(&all), false)?;
+    m.children[n].start()?;
+    m.children[n].wait_http("/readyz")?;
+    let after = settled(stack, &m.list(&all))?;
+    ensure!(before == after, "they are other masters now: {before:?} {after:?}");
+    // What masters have only heard of each other is gone with their next start.
+    let other = &m.dirs[all[2]];
+    eventually(SOON, || sh(other, "grep", &["-rqaF", &m.addrs[n], "raft/log"]).map(|_| true))
+        .context("the new address is not in the log of the others")
 }
 
 fn phases(stack: &mut Stack, load: &Load) -> Result<Vec<String>> {
@@ -155,6 +178,11 @@ fn phases(stack: &mut Stack, load: &Load) -> Result<Vec<String>> {
         remove(stack, &mut m, 1, &left)?;
         settled(stack, &left).map(drop)
     })?;
+    // While the second one is away, the majority needs the first one at its new address.
+    measured(load, "two masters change addresses", || {
+        [2, 3].into_iter().try_for_each(|n| relocate(stack, &mut m, n, [2, 3, 4]))
+    })?;
+    let left = m.list(&[2, 3, 4]);
     // Each was started with the address of the first master alone, which is none any more.
     measured(load, "metanodes are restarted", || {
         for n in 0..SHAPE.metanodes {
@@ -174,5 +202,7 @@ fn phases(stack: &mut Stack, load: &Load) -> Result<Vec<String>> {
 
 #[test]
 fn masters_are_added_replaced_and_removed_and_applications_notice_nothing() -> Result<()> {
-    under_load(Stack::start_with(SHAPE, ENV)?, phases)
+    let stack = Stack::start_with(SHAPE, ENV)?;
+    stack.fusefs(&["volume", "create", "work"])?;
+    under_load(stack, phases)
 }

@@ -190,8 +190,9 @@ impl Operations for NodeSlot {
 }
 
 /// The node has no open data directory yet: the caller asks again soon.
+/// It asks for no pause: in a rolling restart another metanode leads by now, and the caller is to go there.
 fn starting() -> Refusal {
-    Refusal { backoff_ms: 100, ..FsError::Unavailable.into() }
+    FsError::Unavailable.into()
 }
 
 fn refused(error: FsError, message: &str) -> MasterRefusal {
