@@ -1,7 +1,7 @@
 //! Mount options: an allow-list. What is not on it is refused, so a StorageClass cannot reach options that name files,
 //! addresses or credentials of the node.
 
-use super::text::MAP_BYTES_MAX;
+use super::{params::shown, text::MAP_BYTES_MAX};
 use crate::Fault;
 use fusefs_mount_host::memory::{Budgets, Wishes};
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,7 +68,7 @@ impl AllowedOptions {
                     context_last = true;
                 }
                 Some((name, value)) => out.number(name, value)?,
-                None => return Err(unknown()),
+                None => return Err(unknown(option)),
             }
         }
         if seen_rw && out.read_only {
@@ -80,7 +80,7 @@ impl AllowedOptions {
     }
 
     fn number(&mut self, name: &str, value: &str) -> Result<(), Fault> {
-        let Some(&(name, least, most)) = NUMBERS.iter().find(|(n, ..)| *n == name) else { return Err(unknown()) };
+        let Some(&(name, least, most)) = NUMBERS.iter().find(|(n, ..)| *n == name) else { return Err(unknown(name)) };
         // `parse` would take a sign and would not mind 60 leading zeros.
         let digits = !value.is_empty() && value.len() <= 20 && value.bytes().all(|b| b.is_ascii_digit());
         let parsed = value.parse::<u64>().ok().filter(|n| digits && (least..=most).contains(n));
@@ -121,11 +121,12 @@ impl AllowedOptions {
     }
 }
 
-/// The refusal names what is allowed, not what was sent: flags may be sensitive.
-fn unknown() -> Fault {
+/// The refusal names the option and never its value, which may be sensitive.
+fn unknown(name: &str) -> Fault {
     let numbers: Vec<&str> = NUMBERS.iter().map(|(n, ..)| *n).collect();
     Fault::invalid(format!(
-        "unknown mount option; allowed are ro, {}, {}, {}, context=LABEL and {}=NUMBER",
+        "unknown mount option{}; allowed are ro, {}, {}, {}, context=LABEL and {}=NUMBER",
+        shown(name),
         HARMLESS.join(", "),
         TIMES.join(", "),
         BIND.join(", "),
@@ -177,6 +178,16 @@ mod tests {
         let most = ["cache_mib=1048576,write_buffer_mib=1048576,cache_inodes=100000000,threads=64"];
         parse(&most).expect("options").fit(limit).expect_err("too much");
         parse(&most).expect("options").fit(None).expect("no limit");
+    }
+
+    #[test]
+    fn an_unknown_option_is_named_when_it_is_harmless() {
+        let said = |flag: &str| parse(&[flag]).expect_err(flag).message;
+        assert!(said("ro,noatme").starts_with("unknown mount option noatme; allowed are"));
+        assert!(said("cache_mb=512").starts_with("unknown mount option cache_mb; allowed are"));
+        for hostile in ["a\nERROR forged", "a b=1", &"x".repeat(64)] {
+            assert!(said(hostile).starts_with("unknown mount option; allowed are"), "{hostile:?}");
+        }
     }
 
     #[test]

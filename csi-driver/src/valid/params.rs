@@ -125,7 +125,7 @@ impl Parameters {
 }
 
 /// The key with a space before it, if it is a plain word. Anything else may be hostile.
-fn shown(key: &str) -> String {
+pub(super) fn shown(key: &str) -> String {
     let plain = |c: u8| c.is_ascii_alphanumeric() || b"-_./".contains(&c);
     let harmless = !key.is_empty() && key.len() <= KEY_BYTES_MAX && key.bytes().all(plain);
     if harmless { format!(" {key}") } else { String::new() }
