@@ -11,11 +11,12 @@ use fusefs_chaos_tests::{
 };
 use fusefs_local_cluster::{Child, Shape};
 use fusefs_proto::csi::{
-    ControllerGetCapabilitiesRequest, GetPluginCapabilitiesRequest,
+    ControllerGetCapabilitiesRequest, ControllerPublishVolumeRequest, GetPluginCapabilitiesRequest, VolumeCapability,
     controller_client::ControllerClient,
     controller_service_capability::{self, rpc::Type as Can},
     identity_client::IdentityClient,
     plugin_capability::{self, service::Type as Service},
+    volume_capability::{AccessMode, AccessType, access_mode::Mode},
 };
 use http_body_util::{BodyExt, Collected, Either, Empty};
 use hyper::{
@@ -41,7 +42,10 @@ use tokio::{
     task::JoinHandle,
     time::Instant,
 };
-use tonic::transport::{Channel, Endpoint};
+use tonic::{
+    Code,
+    transport::{Channel, Endpoint},
+};
 
 /// How to get the suite.
 const INSTALL: &str = "go install github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.5.0";
@@ -454,5 +458,66 @@ async fn passes(handed_over: bool) -> Result<()> {
     };
     ensure!(versitygw::may_skip(), "{missing}");
     println!("skipped: {missing}");
+    Ok(())
+}
+
+/// Publishes a volume with these attributes, again and again until the answer has the `wanted` code.
+fn publish(rig: &Rig, id: &str, attributes: &[(&str, &str)], wanted: Code) -> Result<()> {
+    let request = ControllerPublishVolumeRequest {
+        volume_id: id.into(),
+        node_id: "node-a".into(),
+        volume_capability: Some(VolumeCapability {
+            access_type: Some(AccessType::Mount(Default::default())),
+            access_mode: Some(AccessMode { mode: Mode::MultiNodeMultiWriter.into() }),
+        }),
+        volume_context: attributes.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
+        ..Default::default()
+    };
+    let runtime = tokio::runtime::Runtime::new()?;
+    let call = async || {
+        let channel = Endpoint::from_shared(format!("unix://{}", rig.controller.socket.display()))?.connect().await?;
+        let answer = ControllerClient::new(channel).controller_publish_volume(request.clone()).await;
+        ensure!(answer.as_ref().map_or_else(tonic::Status::code, |_| Code::Ok) == wanted, "{id}: {answer:?}");
+        Ok(true)
+    };
+    eventually(Duration::from_secs(60), || runtime.block_on(call()))
+}
+
+#[test]
+fn a_directory_that_is_a_volume_gets_the_quota_of_its_attributes() -> Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        ensure!(versitygw::may_skip(), "a node plugin needs root");
+        return Ok(());
+    }
+    let mut rig = Rig::start(false)?;
+    rig.stack.fusefs(&["volume", "create", "home"])?;
+    let client = rig.stack.mount("home", &[])?;
+    let dir = rig.stack.at(client).join("users/jane");
+    std::fs::create_dir_all(&dir)?;
+    std::fs::write(dir.join("old"), "from before")?;
+    let has = |bytes: u64, inodes: u64| {
+        eventually(Duration::from_secs(60), || {
+            let quota = rig.stack.fusefs(&["quota", "get", &dir.display().to_string(), "--json"])?;
+            let quota: serde_json::Value = serde_json::from_str(&quota)?;
+            ensure!(quota["limit_bytes"] == bytes && quota["limit_inodes"] == inodes, "{quota}");
+            Ok(quota["directory"] == "/users/jane" && quota["used_inodes"] == 2)
+        })
+    };
+    for _ in 0..2 {
+        publish(&rig, "home/users/jane", &[("quota", "2Ti"), ("quotaInodes", "1000")], Code::Ok)?;
+        has(2 << 40, 1000)?;
+    }
+    publish(&rig, "home/users/jane", &[], Code::Ok)?;
+    has(2 << 40, 1000).context("without attributes it stays")?;
+    publish(&rig, "home/users/jane", &[("quota", "64Mi")], Code::Ok)?;
+    has(64 << 20, 0)?;
+    for (id, quota, code) in [
+        ("home/users/jane", "much", Code::InvalidArgument),
+        ("home", "1Gi", Code::InvalidArgument),
+        ("none/users", "1Gi", Code::NotFound),
+        ("home/users/john", "1Gi", Code::Unavailable),
+    ] {
+        publish(&rig, id, &[("quota", quota)], code)?;
+    }
     Ok(())
 }

@@ -81,6 +81,21 @@ pub async fn run(mut command: QuotaCommand) -> Result<()> {
     Ok(())
 }
 
+/// Gives the directory `part` of a volume a limit, without a mount. The partitions count what is in it afterwards.
+#[cfg(feature = "csi")]
+pub(super) async fn limit_part(cluster: &ClusterClient, volume: &str, part: &str, limit: Amount) -> Result<()> {
+    let place = place::Place { point: Default::default(), volume: volume.into(), part: part.into(), ino: Ino::ROOT };
+    let found = Found::new(cluster, &place).await?;
+    let (top, project) = (found.attr.ino, found.attr.project);
+    ensure!(found.attr.kind == FileKind::Directory, "{part} is no directory");
+    let mut trees = Trees::of(cluster, &found).await?;
+    let has = |tree: &TreeQuota| (tree.top, tree.project, tree.limit) == (top, project, limit);
+    if project == 0 || !trees.ask(project).await?.iter().any(has) {
+        trees.limit(top, Some(limit.bytes), Some(limit.inodes)).await?;
+    }
+    Ok(())
+}
+
 /// Executes a command about what a user or group has.
 async fn of_owner(trees: &mut Trees<'_>, command: &QuotaCommand, owner: FileOwner, as_json: bool) -> Result<()> {
     let shown = owner_text(owner);
@@ -276,6 +291,12 @@ impl Trees<'_> {
     }
 
     async fn set(&mut self, top: Ino, bytes: Option<u64>, inodes: Option<u64>) -> Result<TreeQuota> {
+        let project = self.limit(top, bytes, inodes).await?;
+        self.sorted(project).await
+    }
+
+    /// Makes a directory a top with these limits. Returns the number of its tree.
+    async fn limit(&mut self, top: Ino, bytes: Option<u64>, inodes: Option<u64>) -> Result<u32> {
         let all = self.ask(0).await?;
         let before = all.iter().find(|tree| tree.top == top).map_or(Amount::default(), |tree| tree.limit);
         let limit = Amount { bytes: bytes.unwrap_or(before.bytes), inodes: inodes.unwrap_or(before.inodes) };
@@ -292,7 +313,7 @@ impl Trees<'_> {
         let known = self.ask(0).await?.into_iter().find(|tree| tree.top == top);
         let project = known.context("another command has removed it meanwhile")?.project;
         self.order(top, QuotaStep::Top { top, project }).await?;
-        self.sorted(project).await
+        Ok(project)
     }
 
     async fn remove(&mut self, tree: &TreeQuota) -> Result<()> {

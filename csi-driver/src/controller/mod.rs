@@ -7,6 +7,7 @@ mod modify;
 mod pods;
 mod pool;
 mod publish;
+mod quotas;
 mod replicas;
 mod volume;
 
@@ -24,6 +25,7 @@ use tonic::{Request, Response, Status};
 
 pub use pods::{Claim, PodMaker};
 pub use publish::{ACCESS_READ, ACCESS_WRITE, PUBLISH_ACCESS, PUBLISH_ATTACH, PUBLISH_POD};
+pub use quotas::DirectoryQuotas;
 pub use volume::{claim_of, disk_cache_of, installation_of, memory_of, promised_replicas, requested_as};
 
 /// Settings of the controller.
@@ -56,6 +58,7 @@ pub struct Controller {
     settings: ControllerSettings,
     pods: Option<Arc<dyn PodMaker>>,
     installation: Option<Arc<dyn Installation>>,
+    quotas: Option<Arc<dyn DirectoryQuotas>>,
 }
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -65,7 +68,7 @@ impl Controller {
     pub fn new(cluster: Arc<dyn Cluster>, settings: ControllerSettings) -> Controller {
         let (inflight, promises) = (Inflight::default(), pool::Promises::default());
         let masters = Masters::new(cluster);
-        Controller { masters, inflight, promises, settings, pods: None, installation: None }
+        Controller { masters, inflight, promises, settings, pods: None, installation: None, quotas: None }
     }
 
     /// The same, with a fuse pod for each publication.
@@ -76,6 +79,11 @@ impl Controller {
     /// The same; new volumes are marked as made for this cluster.
     pub fn with_installation(self, installation: Arc<dyn Installation>) -> Controller {
         Controller { installation: Some(installation), ..self }
+    }
+
+    /// The same; directories that are volumes get the quota that their context names.
+    pub fn with_quotas(self, quotas: Arc<dyn DirectoryQuotas>) -> Controller {
+        Controller { quotas: Some(quotas), ..self }
     }
 
     /// Calls that run now.

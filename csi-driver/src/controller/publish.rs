@@ -33,6 +33,7 @@ impl Controller {
         map_size("secrets", &r.secrets)?;
         let _busy = self.inflight.enter(handle.volume.as_str())?;
         step("controller.publish.entered");
+        self.limit(&handle, &r.volume_context).await?;
         let read_only = r.readonly || capability.options.read_only;
         let (volume, pods) = (handle.to_string(), self.pods.as_ref());
         // Dropped at the end, also after an error: then the reconciler reads the publications and makes the pod. This

@@ -4,6 +4,7 @@ use super::{VolumeName, text::map_size};
 use crate::Fault;
 use fusefs_types::{
     Mode, RootDir, limits,
+    quota::Amount,
     root::{parse_mode, parse_owner},
     trash::parse_time,
     units,
@@ -33,6 +34,9 @@ const REPLICAS_MAX: u32 = 7;
 const INODES_MAX: u64 = 1 << 48;
 /// Longest key that an error repeats.
 const KEY_BYTES_MAX: usize = 63;
+
+/// Keys of a volume's context: bytes and inodes that its directory may have.
+const QUOTA: [&str; 2] = ["quota", "quotaInodes"];
 
 /// Largest memory limit and disk cache of a fuse pod in bytes.
 const QUANTITY_MAX: u64 = 1 << 40;
@@ -140,15 +144,30 @@ fn mode(value: &str) -> Result<Mode, Fault> {
 }
 
 /// Bytes as Kubernetes writes them: `512Mi`, `1Gi`, `2G`, `536870912`.
-fn quantity(key: &str, value: &str, least: u64) -> Result<u64, Fault> {
+fn bytes(value: &str) -> Option<u64> {
     let digits = value.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = value.split_at(digits);
     let unit = UNITS.iter().find(|(name, _)| *name == unit).map(|(_, bytes)| *bytes);
-    let bytes = number.parse::<u64>().ok().zip(unit).and_then(|(n, unit)| n.checked_mul(unit));
-    bytes.filter(|n| (least..=QUANTITY_MAX).contains(n)).ok_or_else(|| {
+    number.parse::<u64>().ok().zip(unit).and_then(|(n, unit)| n.checked_mul(unit))
+}
+
+fn quantity(key: &str, value: &str, least: u64) -> Result<u64, Fault> {
+    bytes(value).filter(|n| (least..=QUANTITY_MAX).contains(n)).ok_or_else(|| {
         let least = if least > 1 { format!("at least {} and ", units::exact(least)) } else { String::new() };
         Fault::invalid(format!("the parameter {key} must be a quantity such as 512Mi or 2Gi, of {least}at most 1Ti"))
     })
+}
+
+/// The quota that the context of a volume asks for; None = it says nothing. What it does not name is not limited.
+pub fn directory_quota(context: &HashMap<String, String>) -> Result<Option<Amount>, Fault> {
+    let [size, inodes] = QUOTA.map(|key| context.get(key));
+    if size.is_none() && inodes.is_none() {
+        return Ok(None);
+    }
+    let refused = || Fault::invalid("the attribute quota must be a quantity such as 512Mi or 2Ti");
+    let bytes = size.map_or(Ok(0), |value| bytes(value).ok_or_else(refused))?;
+    let inodes = inodes.map_or(Ok(0), |value| number(QUOTA[1], value, INODES_MAX))?;
+    Ok(Some(Amount { bytes, inodes }))
 }
 
 fn trash(value: &str) -> Result<u64, Fault> {

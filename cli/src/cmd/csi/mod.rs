@@ -6,6 +6,8 @@ mod identity;
 mod node;
 #[cfg(target_os = "linux")]
 mod orchestrator;
+#[cfg(target_os = "linux")]
+mod partitions;
 
 use super::serve::shutdown;
 use crate::{
@@ -44,6 +46,8 @@ pub async fn run(a: CsiArgs) -> Result<()> {
         let (capacity_pool, replicas, patience) = (a.capacity_pool, a.replicas, METANODES_PATIENCE);
         let controller =
             Controller::new(masters.clone(), ControllerSettings { capacity_pool, mount_memory, replicas, patience });
+        #[cfg(target_os = "linux")]
+        let controller = controller.with_quotas(Arc::new(partitions::Leaders::of(&a.cluster)?));
         #[cfg(target_os = "linux")]
         let controller = match &fuse_pods {
             Some(pods) => pods.join(&a, controller, &metrics)?,

@@ -1,18 +1,18 @@
 //! Kubernetes for `fusefs csi`: fuse pods of the controller, events of the node.
 
+use super::partitions::Leaders;
 use crate::{
     args::{CsiArgs, CsiPodArgs, PullPolicyArg, RuntimeArg, host_name},
-    cluster::{components, token_source},
+    cluster::components,
 };
 use anyhow::{Context, Result};
-use async_trait::async_trait;
 use fusefs_csi_driver::{
     Cluster, Controller, Masters, Metrics,
     kube::{
         Attachments, Client, Collector, Election, FusePods, KubeEvents, KubeInstallation, KubePodFinder, KubePods,
         PodSettings,
         cache::Pace,
-        collect::{Partitions, Rules, Tools},
+        collect::{Rules, Tools},
         connect,
         election::{Standing, Terms},
         events::EventLimits,
@@ -25,11 +25,6 @@ use fusefs_csi_driver::{
         engine::{Events, LogEvents},
     },
     runtime::pod::HostFinder,
-};
-use fusefs_types::{
-    VolumeId,
-    cluster::{MasterCall, MasterReply},
-    ops::PartitionUsage,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
@@ -73,11 +68,10 @@ impl Attending {
     /// Gives the controller its fuse pods. Looks for volumes whose claims are gone, and for claims whose volumes lack
     /// replicas.
     pub fn join(&self, a: &CsiArgs, controller: Controller, metrics: &Metrics) -> Result<Controller> {
-        let credential = token_source(a.cluster.token_file.as_deref())?;
         let tools = Tools {
             masters: self.masters.clone(),
             client: self.client.clone(),
-            partitions: Arc::new(Leaders(crate::cluster::ClusterClient::at(a.cluster.master.clone(), credential))),
+            partitions: Arc::new(Leaders::of(&a.cluster)?),
             standing: Some(self.standing.clone()),
             inflight: controller.inflight().clone(),
             clock: components().clock,
@@ -101,22 +95,6 @@ impl Attending {
     /// Lets another controller go on at once.
     pub async fn resign(&self) {
         self.pods.resign().await;
-    }
-}
-
-/// Asks the leaders of a volume's partitions.
-struct Leaders(crate::cluster::ClusterClient);
-
-#[async_trait]
-impl Partitions for Leaders {
-    async fn usage(&self, volume: VolumeId) -> Result<Vec<PartitionUsage>, String> {
-        let map = match self.0.call(MasterCall::GetMap(volume)).await {
-            Ok(MasterReply::Map(map)) => map,
-            Ok(_) => return Err("the masters answered something else than was asked".into()),
-            Err(error) => return Err(error.to_string()),
-        };
-        let usage: Option<Vec<PartitionUsage>> = self.0.partition_usage(&map).await.into_iter().collect();
-        usage.ok_or_else(|| "not all of its partitions answer".into())
     }
 }
 
