@@ -278,6 +278,26 @@ fn nobody_reads_secrets_and_nodes_change_no_pods() {
 }
 
 #[test]
+fn controllers_of_each_runtime_have_a_token_and_may_hold_their_lease() {
+    let (all, mut flags) = (objects(), BTreeSet::new());
+    for o in all.iter().filter(|o| o.name().ends_with("-csi-controller") && o.kind() == "Deployment") {
+        let pod = o.pod().expect("pods");
+        let mut mounts = pod.containers[0].volume_mounts.iter().flatten();
+        assert!(mounts.any(|m| m.mount_path.ends_with("/serviceaccount")), "{}", o.place());
+        let given = |flag| Some((flag, argument(&pod, flag)?));
+        let (flag, namespace) = given("--fuse-namespace=").or(given("--lease-namespace=")).expect("a lease");
+        let there = |role: &&Object| role.file == o.file && role.value["metadata"]["namespace"] == namespace;
+        let mut rules = all.iter().filter(there).filter(|role| role.name() == o.name()).flat_map(Object::rules);
+        let lease = Some(vec!["fusefs-controller".to_owned()]);
+        let holds =
+            |rule: PolicyRule| rule.resource_names == lease && rule.verbs == ["get", "watch", "update", "patch"];
+        assert!(rules.any(holds), "{}", o.place());
+        flags.insert(flag);
+    }
+    assert_eq!(flags.len(), 2, "{flags:?}");
+}
+
+#[test]
 fn fuse_pods_live_under_the_restricted_policy() {
     let mut seen = 0;
     for o in objects().iter().filter(|o| o.kind() == "Namespace") {

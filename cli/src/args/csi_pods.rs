@@ -65,6 +65,10 @@ pub struct CsiPodArgs {
     /// Service account of fuse pods. It needs no rights, and its token is never mounted. Default: the namespace's.
     #[arg(long, value_name = "NAME")]
     pub fuse_service_account: Option<String>,
+    /// Without fuse pods: tell claims of missing replicas and look for forgotten volumes all the same. One controller
+    /// at a time does, chosen by a lease in this namespace.
+    #[arg(long, conflicts_with = "fuse_namespace", value_name = "NAMESPACE")]
+    pub lease_namespace: Option<String>,
     /// Remove volumes that this driver made, that no client has ever written to, and whose claims have been gone for
     /// the time below. Without it they are only told, in the log and by an event.
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! One controller at a time changes fuse pods: the holder of a Lease. The others watch the lease and wait.
+//! One controller at a time changes fuse pods and claims: the holder of a Lease. The others watch the lease and wait.
 //!
 //! Clocks are not compared. A waiting controller measures with its own monotonic clock how long the lease has not
 //! changed; the holder stops well before the others may take the lease.
@@ -29,7 +29,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Name of the lease, in the namespace of the fuse pods.
+/// Name of the lease, in the namespace of the fuse pods, or without these in that of the controllers.
 pub const LEASE: &str = "fusefs-controller";
 /// Annotation of the lease: changed by a controller that has recorded a publication and does not hold the lease.
 const CALL: &str = "fusefs.io/call";
@@ -103,14 +103,14 @@ impl Standing {
         *self.until.lock() = Some(until);
         if !led {
             self.gives_way.store(false, Ordering::Relaxed);
-            tracing::info!("this controller makes and changes fuse pods from now on");
+            tracing::info!("this controller looks after fuse pods and claims from now on");
             self.news.notify_one();
         }
     }
 
     fn stop(&self) {
         if self.until.lock().take().is_some() {
-            tracing::info!("this controller makes and changes fuse pods no longer");
+            tracing::info!("this controller looks after fuse pods and claims no longer");
         }
     }
 }
@@ -130,7 +130,7 @@ impl Drop for Election {
 }
 
 impl Election {
-    /// Takes part under the name `me`, which no other living process has. `namespace` is that of the fuse pods.
+    /// Takes part under the name `me`, which no other living process has. `namespace` is that of the lease.
     pub fn start(client: Client, namespace: &str, me: &str, clock: Arc<dyn Clock>, terms: Terms) -> Election {
         let leases = Leases { api: Api::namespaced(client, namespace), limit: terms.call };
         let standing = Arc::new(Standing::default());

@@ -179,7 +179,7 @@ csi:
     seLinuxMount: false
   controller:
     replicas: 2
-    # runtime=pod: volumes that this driver made, no client has ever written to, and whose claims have been gone for so long. They are
+    # Volumes that this driver made, no client has ever written to, and whose claims have been gone for so long. They are
     # told in the log and by an event; `remove: true` removes them.
     forgotten: {remove: false, afterHours: 24}
     extraArgs: []

@@ -37,7 +37,7 @@ pub async fn run(a: CsiArgs) -> Result<()> {
     let metrics = Arc::new(Metrics::default());
     let mut plugin = Plugin::new(PluginIdentity::new()).counted(metrics.clone());
     #[cfg(target_os = "linux")]
-    let fuse_pods = if a.mode == CsiMode::Node { None } else { orchestrator::attend(&a, masters.clone()).await? };
+    let attending = if a.mode == CsiMode::Node { None } else { orchestrator::attend(&a, masters.clone()).await? };
     if a.mode != CsiMode::Node {
         #[cfg(target_os = "linux")]
         let mount_memory = (a.node.runtime == crate::args::RuntimeArg::Pod).then_some(a.pods.fuse_memory);
@@ -49,8 +49,8 @@ pub async fn run(a: CsiArgs) -> Result<()> {
         #[cfg(target_os = "linux")]
         let controller = controller.with_quotas(Arc::new(partitions::Leaders::of(&a.cluster)?));
         #[cfg(target_os = "linux")]
-        let controller = match &fuse_pods {
-            Some(pods) => pods.join(&a, controller, &metrics)?,
+        let controller = match &attending {
+            Some(attending) => attending.join(&a, controller, &metrics)?,
             None => controller,
         };
         plugin = plugin.controller(controller);
@@ -72,8 +72,8 @@ pub async fn run(a: CsiArgs) -> Result<()> {
     }
     let served = plugin.serve(&endpoint, shutdown(false)).await;
     #[cfg(target_os = "linux")]
-    if let Some(pods) = fuse_pods {
-        pods.resign().await;
+    if let Some(attending) = attending {
+        attending.resign().await;
     }
     Ok(served?)
 }

@@ -55,18 +55,25 @@ fn settings(a: &CsiPodArgs) -> Result<PodSettings> {
     })
 }
 
-/// What the controller has from Kubernetes with `--runtime pod`.
+/// What takes part in the election of the one controller that acts.
+enum Candidacy {
+    /// It makes a pod for each publication, too.
+    Pods(Arc<FusePods>),
+    /// There are no fuse pods.
+    Claims(Election),
+}
+
+/// What the controller has from Kubernetes.
 pub struct Attending {
-    /// Makes a pod for each publication, in one controller at a time.
-    pods: Arc<FusePods>,
+    candidacy: Candidacy,
     masters: Masters,
     client: Client,
     standing: Arc<Standing>,
 }
 
 impl Attending {
-    /// Gives the controller its fuse pods. Looks for volumes whose claims are gone, and for claims whose volumes lack
-    /// replicas.
+    /// Gives the controller its fuse pods, if there are any. Looks for volumes whose claims are gone, and for claims
+    /// whose volumes lack replicas.
     pub fn join(&self, a: &CsiArgs, controller: Controller, metrics: &Metrics) -> Result<Controller> {
         let tools = Tools {
             masters: self.masters.clone(),
@@ -78,7 +85,6 @@ impl Attending {
         };
         let grace = Duration::from_secs(3600 * a.pods.forgotten_after);
         let rules = Rules { remove: a.pods.remove_forgotten, grace, ..Rules::default() };
-        metrics.add(self.pods.clone());
         metrics.add(Arc::new(Collector::start(tools, rules)));
         let tools = ShortageTools {
             masters: self.masters.clone(),
@@ -88,34 +94,42 @@ impl Attending {
         };
         let rules = ShortageRules { replicas: a.replicas, ..ShortageRules::default() };
         metrics.add(Arc::new(ShortageWatch::start(tools, rules)));
-        let installation = KubeInstallation::new(self.client.clone());
-        Ok(controller.with_pods(self.pods.clone()).with_installation(Arc::new(installation)))
+        let controller = controller.with_installation(Arc::new(KubeInstallation::new(self.client.clone())));
+        let Candidacy::Pods(pods) = &self.candidacy else { return Ok(controller) };
+        metrics.add(pods.clone());
+        Ok(controller.with_pods(pods.clone()))
     }
 
     /// Lets another controller go on at once.
     pub async fn resign(&self) {
-        self.pods.resign().await;
+        match &self.candidacy {
+            Candidacy::Pods(pods) => pods.resign().await,
+            Candidacy::Claims(election) => election.resign().await,
+        }
     }
 }
 
-/// With `--runtime pod`: connects to the API server, and begins to make fuse pods.
+/// With `--runtime pod` or `--lease-namespace`: connects to the API server, and takes part in the election.
 pub async fn attend(a: &CsiArgs, masters: Arc<dyn Cluster>) -> Result<Option<Attending>> {
-    if a.node.runtime != RuntimeArg::Pod {
+    let settings = (a.node.runtime == RuntimeArg::Pod).then(|| settings(&a.pods)).transpose()?;
+    let Some(namespace) = settings.as_ref().map(|s| &s.namespace).or(a.pods.lease_namespace.as_ref()) else {
         return Ok(None);
-    }
-    let settings = settings(&a.pods)?;
+    };
     let client = connect().await.context(NO_SERVER)?;
     // The name of the pod: a container that is started again need not wait for the end of its own lease.
     let me = host_name()?;
     let clock = components().clock;
-    let election = Election::start(client.clone(), &settings.namespace, me.trim(), clock, Terms::default());
+    let election = Election::start(client.clone(), namespace, me.trim(), clock, Terms::default());
     let (standing, masters) = (election.standing(), Masters::new(masters));
+    let Some(settings) = settings else {
+        return Ok(Some(Attending { candidacy: Candidacy::Claims(election), masters, client, standing }));
+    };
     let mut pods = KubePods::new(client.clone(), &settings.namespace);
     if let Some((namespace, name)) = &a.pods.node_plugins {
         pods = pods.with_plugins(client.clone(), namespace, name);
     }
     let pods = FusePods::start(masters.clone(), Arc::new(pods), settings, Rhythm::default(), Some(election));
-    Ok(Some(Attending { pods: Arc::new(pods), masters, client, standing }))
+    Ok(Some(Attending { candidacy: Candidacy::Pods(Arc::new(pods)), masters, client, standing }))
 }
 
 /// What the node plugin has from Kubernetes.

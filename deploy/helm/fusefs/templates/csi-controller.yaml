@@ -78,10 +78,12 @@ spec:
             {{- range .Values.imagePullSecrets }}{{ $secrets = append $secrets .name }}{{ end }}
             - --fuse-image-pull-secrets={{ join "," $secrets }}
             {{- end }}
+            {{- else }}
+            - --lease-namespace={{ .Release.Namespace }}
+            {{- end }}
             - --forgotten-after={{ int $v.forgotten.afterHours }}
             {{- if $v.forgotten.remove }}
             - --remove-forgotten
-            {{- end }}
             {{- end }}
             {{- range $v.extraArgs }}
             - {{ . | quote }}
@@ -108,9 +110,7 @@ spec:
           volumeMounts:
             - {name: csi, mountPath: /csi}
             {{- include "fusefs.tokenMount" . | nindent 12 }}
-            {{- if eq .Values.runtime "pod" }}
             {{- include "fusefs.apiMount" . | nindent 12 }}
-            {{- end }}
         {{- $provision := concat (list "--timeout=120s" "--extra-create-metadata") $elect }}
         {{- if .Values.csi.driver.storageCapacity }}
         {{- $provision = concat $provision (list "--enable-capacity" "--capacity-ownerref-level=2") }}

@@ -72,6 +72,9 @@ rules:
   {{- if eq .Values.runtime "pod" }}
   # Fuse pods get a new image after the node plugins.
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ $full }}-csi-node], verbs: [get]}
+  {{- else }}
+  # One controller at a time looks after claims.
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [fusefs-controller], verbs: [get, watch, update, patch]}
   {{- end }}
   {{- if .Values.csi.driver.storageCapacity }}
   - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
