@@ -36,6 +36,7 @@
 //! | `FUSEFS_KUBE_NODE_OFF`, `FUSEFS_KUBE_NODE_ON` | cuts a node's power; starts it again |
 //! | `FUSEFS_KUBE_BLACKOUT` | cuts the power of all nodes and of the control plane at once, and starts them again |
 //! | `FUSEFS_KUBE_API_OFF`, `FUSEFS_KUBE_API_ON` | stops the API server; starts it again |
+//! | `FUSEFS_KUBE_ETCD_OFF`, `FUSEFS_KUBE_ETCD_ON` | the same for etcd; without them the API server is away alone |
 //! | `FUSEFS_KUBE_NODE_SHELL` | runs the script on its standard input on a node, as root: `ssh {node} sudo bash` |
 
 // A real cluster runs in real time, and only polling shows when it has done something.
@@ -43,6 +44,7 @@
 
 pub mod agent;
 pub mod apps;
+pub mod autoscaler;
 pub mod cluster;
 pub mod deploy;
 pub mod moving;

@@ -26,6 +26,10 @@ pub enum OutsideCommand {
     ApiOff,
     /// Starts it again.
     ApiOn,
+    /// Stops etcd.
+    EtcdOff,
+    /// Starts it again.
+    EtcdOn,
     /// Runs the script on its standard input on a node, as root, without Kubernetes.
     Shell,
 }
@@ -40,6 +44,8 @@ impl OutsideCommand {
             OutsideCommand::Blackout => "FUSEFS_KUBE_BLACKOUT",
             OutsideCommand::ApiOff => "FUSEFS_KUBE_API_OFF",
             OutsideCommand::ApiOn => "FUSEFS_KUBE_API_ON",
+            OutsideCommand::EtcdOff => "FUSEFS_KUBE_ETCD_OFF",
+            OutsideCommand::EtcdOn => "FUSEFS_KUBE_ETCD_ON",
             OutsideCommand::Shell => "FUSEFS_KUBE_NODE_SHELL",
         }
     }

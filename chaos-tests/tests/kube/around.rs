@@ -99,12 +99,17 @@ fn usable(release: &Release<'_>) -> Result<bool> {
 /// Three parts of a node die one after the other, and kubelet alone starts them again.
 fn api_away(c: &KubeCluster, node: &str) -> Result<String> {
     let last = if c.settings.runtime == "pod" { NodePart::Supervisor } else { NodePart::Mountd };
+    let with_etcd = OutsideCommand::EtcdOff.given() && OutsideCommand::EtcdOn.given();
+    let etcd = |command: OutsideCommand| if with_etcd { command.run("", "").map(drop) } else { Ok(()) };
     OutsideCommand::ApiOff.run("", "")?;
-    let killed = [NodePart::Plugin, NodePart::Keeper, last].iter().try_for_each(|part| kill(c, node, *part));
+    let parts = [NodePart::Plugin, NodePart::Keeper, last];
+    let killed = etcd(OutsideCommand::EtcdOff).and_then(|()| parts.iter().try_for_each(|part| kill(c, node, *part)));
+    let started = etcd(OutsideCommand::EtcdOn);
     OutsideCommand::ApiOn.run("", "")?;
-    killed?;
+    killed.and(started)?;
     let took = until("API server", PATIENCE, || c.run(&["get", "--raw", "/readyz"]).map(|_| true))?;
-    Ok(format!("each was back before the next one died; API server back after {:.0} s", took.as_secs_f64()))
+    let away = if with_etcd { "etcd and API server" } else { "API server (etcd ran on)" };
+    Ok(format!("each was back before the next one died; {away} back after {:.0} s", took.as_secs_f64()))
 }
 
 fn kill(c: &KubeCluster, node: &str, part: NodePart) -> Result<()> {

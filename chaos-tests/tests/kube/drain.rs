@@ -1,11 +1,12 @@
 //! Nodes that an administrator empties: drain, cordon, uncordon.
 
 use super::suite::{PATIENCE, Run};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use fusefs_chaos_tests::kube::{
     App, AppJob, MovingSet, Release, Use,
     apps::{claim, of_step},
-    cluster::{FUSE, KubeCluster, until},
+    autoscaler::holds_up,
+    cluster::{FUSE, KubeCluster, RELEASE, name, until},
 };
 
 /// Pods of the StatefulSet.
@@ -24,12 +25,33 @@ pub fn run<'a>(run: &mut Run<'a>, release: &Release<'a>, a: &App<'a>, b: &App<'a
 fn drain(c: &KubeCluster, release: &Release<'_>, node: &str) -> Result<String> {
     let set = MovingSet::start(c, "drained", REPLICAS, node)?;
     let synced = set.synced()?;
+    let judged = removable(c, node)?;
     let drained = drained(c, &set, &synced, node);
     c.run(&["uncordon", node])?;
     let note = drained?;
     // One master and one metanode have their disks on this node: they waited for it.
     release.ready(PATIENCE * 2)?;
-    Ok(note)
+    Ok(format!("none of the {judged} pods of fusefs there holds up an autoscaler; {note}"))
+}
+
+/// Waits until no pod of fusefs would keep the cluster autoscaler from removing a node: a budget may be spent for a
+/// moment. Returns how many of them run there.
+fn removable(c: &KubeCluster, node: &str) -> Result<usize> {
+    let mut judged = 0;
+    until(&format!("{node} as an autoscaler wants it"), PATIENCE, || {
+        judged = 0;
+        for namespace in [RELEASE, FUSE] {
+            let budgets = c.list("poddisruptionbudgets", Some(namespace), "")?;
+            for pod in c.list("pods", Some(namespace), "")?.iter().filter(|p| p["spec"]["nodeName"] == node) {
+                if let Some(why) = holds_up(pod, &budgets) {
+                    bail!("{}: {why}", name(pod));
+                }
+                judged += 1;
+            }
+        }
+        Ok(judged > 0)
+    })?;
+    Ok(judged)
 }
 
 /// Drains a node, and waits until the set works on the other one.
