@@ -47,6 +47,12 @@ pub fn of_step(mut object: Value, step: &str) -> Value {
     object
 }
 
+/// Resources of a container whose time is measured, or that such a one waits for. Without a request it has the least
+/// weight that there is, and shares even that with all other pods without one: on a busy node it hardly runs.
+pub(super) fn cpu_share() -> Value {
+    json!({"requests": {"cpu": "100m"}})
+}
+
 /// A PersistentVolumeClaim.
 pub fn claim(name: &str, class: &str, mode: &str, size: &str) -> Value {
     json!({
@@ -148,6 +154,7 @@ impl<'a> App<'a> {
         let amounts = job.amounts.iter().map(|(k, v)| (*k, v.to_string()));
         let variable = |(name, value): (&str, String)| json!({"name": name, "value": value});
         object["spec"]["containers"][0]["env"] = words.into_iter().chain(amounts).map(variable).collect();
+        object["spec"]["containers"][0]["resources"] = cpu_share();
         if !job.step.is_empty() {
             object = of_step(object, job.step);
         }

@@ -11,6 +11,8 @@ use std::{
 
 /// Time between two looks at the cluster.
 const LOOK: Duration = Duration::from_millis(300);
+/// The same while there are many pods. Each look starts kubectl, which would take a core from what is measured.
+pub const LOOK_AT_MANY: Duration = Duration::from_secs(3);
 /// Namespace of what the tests bring: agents, S3 server, applications.
 pub const APPS: &str = "fusefs-test";
 /// Namespace of the release.

@@ -2,6 +2,7 @@
 
 use super::{
     agent::{Agent, ROOT},
+    apps::cpu_share,
     cluster::{APPS, FUSE, KubeCluster, RELEASE, back_seconds, in_path, name, text, until},
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -407,6 +408,7 @@ pub fn s3_server(cluster: &KubeCluster) -> Result<String> {
                 {
                     "name": "s3", "image": cluster.settings.s3_image, "imagePullPolicy": "IfNotPresent",
                     "args": ["--port", ":7070", "--iam-dir=/users", "posix", "/data"],
+                    "resources": cpu_share(),
                     "env": [
                         {"name": "ROOT_ACCESS_KEY", "value": KEYS.0}, {"name": "ROOT_SECRET_KEY", "value": KEYS.1},
                         {"name": "VGW_KEEP_ALIVE", "value": "true"},

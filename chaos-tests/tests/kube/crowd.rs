@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use fusefs_chaos_tests::kube::{
     App, Use,
     apps::{claim, of_step, pod},
-    cluster::{APPS, KubeCluster, RELEASE, amount, name, text, until},
+    cluster::{APPS, KubeCluster, LOOK_AT_MANY, RELEASE, amount, name, text, until_every},
 };
 use serde_json::{Value, json};
 use std::{
@@ -106,7 +106,7 @@ fn remove(c: &KubeCluster, pods: &[String]) -> Result<()> {
     let mut command = vec!["delete", "-n", APPS, "--wait=false"];
     command.extend(objects.iter().map(String::as_str));
     c.run(&command)?;
-    until("end of pods that have run", PATIENCE * 3, || {
+    until_every(LOOK_AT_MANY, "end of pods that have run", PATIENCE * 3, || {
         Ok(!pods_of_step(c)?.iter().any(|pod| pods.contains(&name(pod))))
     })
     .map(drop)
@@ -116,7 +116,7 @@ fn remove(c: &KubeCluster, pods: &[String]) -> Result<()> {
 fn settled(c: &KubeCluster) -> Result<(Vec<String>, BTreeMap<String, String>)> {
     let (mut running, mut others, mut failed): (Vec<String>, Vec<String>, Vec<String>) = (vec![], vec![], vec![]);
     let (mut most, mut since) = (0, Instant::now());
-    until("pods of the claims", ROUND, || {
+    until_every(LOOK_AT_MANY, "pods of the claims", ROUND, || {
         let pods = pods_of_step(c)?;
         let (run, wait): (Vec<&Value>, Vec<&Value>) = pods.iter().partition(|p| p["status"]["phase"] == "Running");
         (running, others) = (run.into_iter().map(name).collect(), wait.iter().map(|pod| name(pod)).collect());

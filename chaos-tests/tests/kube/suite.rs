@@ -4,7 +4,7 @@ use super::{crowd, drain, foreign, full, smoke};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::kube::{
     Agent, App, KubeCluster, KubeSettings, Mark, NodePart, OutsideCommand, Release, Table,
-    cluster::{APPS, FUSE, name, text, until},
+    cluster::{APPS, FUSE, LOOK_AT_MANY, name, text, until, until_every},
     deploy,
 };
 use std::{
@@ -241,7 +241,7 @@ impl<'a> Run<'a> {
         let (kinds, label) = ("statefulsets,pods,persistentvolumeclaims", format!("step={step}"));
         self.cluster.run(&["delete", kinds, "-n", APPS, "-l", &label, "--ignore-not-found", "--wait=false"])?;
         let (mut left, mut least, mut since) = (vec![], usize::MAX, Instant::now());
-        let took = until(&format!("an end of {step} without leftovers"), CLEARED, || {
+        let took = until_every(LOOK_AT_MANY, &format!("an end of {step} without leftovers"), CLEARED, || {
             left = beyond(self.footprint()?, before);
             if left.len() < least {
                 (least, since) = (left.len(), Instant::now());

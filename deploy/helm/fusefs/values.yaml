@@ -211,7 +211,8 @@ csi:
     podAnnotations: {}
     podLabels: {}
     resources:
-      requests: {cpu: 10m, memory: 64Mi}
+      # Its weight on a busy node: above that of the fuse pods, which wait for it.
+      requests: {cpu: 50m, memory: 64Mi}
       limits: {memory: 512Mi}
     updateStrategy:
       type: RollingUpdate

@@ -29,6 +29,8 @@ use tokio::time::Instant;
 
 /// Between two tries to reach a pod that is being started.
 const RETRY: Duration = Duration::from_millis(20);
+/// A pod that has not been reached for so long waits for its turn, perhaps with many others on a busy node.
+const LONG_WAIT: Duration = Duration::from_secs(5);
 /// Between two questions for the pod's uid while it cannot be reached.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 /// Between two looks at the state of a client that does not serve yet.
@@ -158,6 +160,7 @@ impl MountThread {
     /// Runs until the mount has ended.
     pub fn run(self: Arc<MountThread>) {
         let (mut path, mut asked) = (None::<PathBuf>, None::<Instant>);
+        let mut missed = Instant::now();
         while !self.over() {
             self.hold_sizes();
             let reached = path.as_deref().map(|path| dial::dial(&self.base, path));
@@ -166,13 +169,14 @@ impl MountThread {
                     if let Err(error) = self.attend(&host) {
                         tracing::debug!(volume = self.volume, %error, "the fuse pod's connection ended");
                     }
-                    asked = None;
+                    (asked, missed) = (None, Instant::now());
                 }
                 _ if asked.is_none_or(|at| at.elapsed() >= ASK_AGAIN) => {
                     asked = Some(Instant::now());
                     path = self.ask();
                 }
-                _ => super::super::pause(RETRY), // nothing tells when a container's socket is there
+                // Nothing tells when a container's socket is there.
+                _ => super::super::pause(if missed.elapsed() < LONG_WAIT { RETRY } else { ASK_AGAIN }),
             }
         }
     }

@@ -95,12 +95,13 @@ spec:
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
             {{- include "fusefs.metricsContainerPort" . | nindent 12 }}
+          # Patient: a driver that is only slow on a busy node gets no faster by a restart.
           livenessProbe:
             httpGet: {path: /healthz, port: healthz}
             initialDelaySeconds: 10
-            periodSeconds: 5
-            timeoutSeconds: 3
-            failureThreshold: 5
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           resources:
             {{- toYaml $v.resources | nindent 12 }}
           securityContext:
@@ -133,7 +134,7 @@ spec:
             - {name: csi, mountPath: /csi}
             - {name: registration, mountPath: /registration}
         - name: livenessprobe
-          {{- include "fusefs.sidecar" (dict "root" $ "name" "livenessprobe" "args" (list "--health-port=9808")) | nindent 10 }}
+          {{- include "fusefs.sidecar" (dict "root" $ "name" "livenessprobe" "args" (list "--health-port=9808" "--probe-timeout=9s")) | nindent 10 }}
           volumeMounts:
             - {name: csi, mountPath: /csi}
       volumes:
