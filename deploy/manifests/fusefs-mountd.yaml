@@ -243,6 +243,8 @@ rules:
     resources: [leases]
     resourceNames: [csi-fusefs-io, external-attacher-leader-csi-fusefs-io, external-resizer-csi-fusefs-io]
     verbs: [get, update, patch]
+  # One controller at a time looks after claims.
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [fusefs-controller], verbs: [get, watch, update, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -373,17 +375,18 @@ spec:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
+          # Patient: a driver that is only slow on a busy node gets no faster by a restart.
           livenessProbe:
             httpGet: {path: /healthz, port: healthz}
             initialDelaySeconds: 10
-            periodSeconds: 5
-            timeoutSeconds: 3
-            failureThreshold: 5
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           resources:
             limits:
               memory: 512Mi
             requests:
-              cpu: 10m
+              cpu: 50m
               memory: 64Mi
           securityContext:
             # Mounts that the node and other pods are to see need it.
@@ -424,6 +427,7 @@ spec:
             - --csi-address=/csi/csi.sock
             - --v=2
             - "--health-port=9808"
+            - "--probe-timeout=9s"
           resources:
             limits:
               memory: 256Mi
@@ -670,6 +674,8 @@ spec:
             - csi
             - --mode=controller
             - --endpoint=unix:///csi/csi.sock
+            - --lease-namespace=fusefs
+            - --forgotten-after=24
           env:
             - {name: FUSEFS_LOG, value: "info,openraft=error"}
             - {name: FUSEFS_LOG_JSON, value: "true"}
@@ -677,12 +683,13 @@ spec:
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
+          # Patient: a driver that is only slow on a busy node gets no faster by a restart.
           livenessProbe:
             httpGet: {path: /healthz, port: healthz}
             initialDelaySeconds: 10
-            periodSeconds: 5
-            timeoutSeconds: 3
-            failureThreshold: 5
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           resources:
             limits:
               memory: 256Mi
@@ -696,6 +703,7 @@ spec:
           volumeMounts:
             - {name: csi, mountPath: /csi}
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
+            - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         - name: provisioner
           image: "registry.k8s.io/sig-storage/csi-provisioner:v6.3.0"
           imagePullPolicy: IfNotPresent
@@ -772,6 +780,7 @@ spec:
             - --csi-address=/csi/csi.sock
             - --v=2
             - "--health-port=9808"
+            - "--probe-timeout=9s"
           resources:
             limits:
               memory: 256Mi

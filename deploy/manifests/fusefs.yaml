@@ -490,17 +490,18 @@ spec:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
+          # Patient: a driver that is only slow on a busy node gets no faster by a restart.
           livenessProbe:
             httpGet: {path: /healthz, port: healthz}
             initialDelaySeconds: 10
-            periodSeconds: 5
-            timeoutSeconds: 3
-            failureThreshold: 5
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           resources:
             limits:
               memory: 512Mi
             requests:
-              cpu: 10m
+              cpu: 50m
               memory: 64Mi
           securityContext:
             # Mounts that the node and other pods are to see need it.
@@ -541,6 +542,7 @@ spec:
             - --csi-address=/csi/csi.sock
             - --v=2
             - "--health-port=9808"
+            - "--probe-timeout=9s"
           resources:
             limits:
               memory: 256Mi
@@ -733,12 +735,13 @@ spec:
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
+          # Patient: a driver that is only slow on a busy node gets no faster by a restart.
           livenessProbe:
             httpGet: {path: /healthz, port: healthz}
             initialDelaySeconds: 10
-            periodSeconds: 5
-            timeoutSeconds: 3
-            failureThreshold: 5
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           resources:
             limits:
               memory: 256Mi
@@ -829,6 +832,7 @@ spec:
             - --csi-address=/csi/csi.sock
             - --v=2
             - "--health-port=9808"
+            - "--probe-timeout=9s"
           resources:
             limits:
               memory: 256Mi

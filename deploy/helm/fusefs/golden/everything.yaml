@@ -1033,17 +1033,18 @@ spec:
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
             - {name: metrics, containerPort: 9810, protocol: TCP}
+          # Patient: a driver that is only slow on a busy node gets no faster by a restart.
           livenessProbe:
             httpGet: {path: /healthz, port: healthz}
             initialDelaySeconds: 10
-            periodSeconds: 5
-            timeoutSeconds: 3
-            failureThreshold: 5
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           resources:
             limits:
               memory: 512Mi
             requests:
-              cpu: 10m
+              cpu: 50m
               memory: 64Mi
           securityContext:
             # Mounts that the node and other pods are to see need it.
@@ -1093,6 +1094,7 @@ spec:
             - --csi-address=/csi/csi.sock
             - --v=2
             - "--health-port=9808"
+            - "--probe-timeout=9s"
           resources:
             limits:
               memory: 256Mi
@@ -1302,12 +1304,13 @@ spec:
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
             - {name: metrics, containerPort: 9810, protocol: TCP}
+          # Patient: a driver that is only slow on a busy node gets no faster by a restart.
           livenessProbe:
             httpGet: {path: /healthz, port: healthz}
             initialDelaySeconds: 10
-            periodSeconds: 5
-            timeoutSeconds: 3
-            failureThreshold: 5
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           resources:
             limits:
               memory: 256Mi
@@ -1404,6 +1407,7 @@ spec:
             - --csi-address=/csi/csi.sock
             - --v=2
             - "--health-port=9808"
+            - "--probe-timeout=9s"
           resources:
             limits:
               memory: 256Mi
@@ -2201,6 +2205,12 @@ spec:
           annotations:
             summary: Replicas have been missing for longer than a repair takes, in {{ $value }} of the partitions.
             runbook: docs/OPERATIONS.md#fusefsreplicamissing
+        - alert: FusefsReplicasDiffer
+          expr: max by (job) (max_over_time(fusefs_partitions_differing[1d])) > 0
+          labels: {severity: critical}
+          annotations:
+            summary: Replicas have had different contents within the last day, in {{ $value }} of the partitions.
+            runbook: docs/OPERATIONS.md#fusefsreplicasdiffer
         - alert: FusefsMetanodeSilent
           expr: max by (job) (fusefs_metanodes - fusefs_metanodes_alive and fusefs_master_leader == 1) > 0
           for: 5m
