@@ -96,7 +96,8 @@ impl CliCommand {
                 | NodeCommand::Drain { cluster, .. }
                 | NodeCommand::Undrain { cluster, .. }
                 | NodeCommand::Token { cluster, .. }
-                | NodeCommand::Remove { cluster, .. },
+                | NodeCommand::Remove { cluster, .. }
+                | NodeCommand::Replace { cluster, .. },
             ) => Some(cluster),
             CliCommand::Partition(
                 PartitionCommand::List { cluster, .. }
