@@ -403,6 +403,7 @@ impl Rig {
         let (core, nodes, token) = (rig.core.clone(), rig.nodes.clone(), rig.token.clone());
         rig.tasks.push(tokio::spawn(async move {
             let mut tick = tokio::time::interval(std::time::Duration::from_millis(500));
+            tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay); // a test may skip a day
             loop {
                 tick.tick().await;
                 nodes.0.lock().beat();
