@@ -429,7 +429,10 @@ impl MasterClient {
                 let message = format!("metanode {addr}: {}", r.message);
                 return ControlFlow::Break(Err(MasterRefusal { message, ..r }));
             }
-            Ok(Err(r)) if r.error == FsError::WrongCluster && self.is_former(way) => {
+            // The address of a former master, or of a metanode, may be another cluster's by now.
+            Ok(Err(r))
+                if r.error == FsError::WrongCluster && (matches!(way, Way::Around(_)) || self.is_former(way)) =>
+            {
                 tries.failures.insert(addr.clone(), r.message);
             }
             Ok(Err(r)) => return ControlFlow::Break(Err(r)),
