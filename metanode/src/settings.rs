@@ -90,6 +90,8 @@ pub struct Planted {
     pub stays_removed: bool,
     /// Instead of `limits::PACK_ABOVE_BYTES`.
     pub pack_above: Option<u64>,
+    /// Dead bytes of a partition's objects that are worth looking for, instead of 64 MiB.
+    pub waste_min: Option<u64>,
 }
 
 impl Plant for Planted {
@@ -102,6 +104,7 @@ impl Plant for Planted {
         joins_unfenced: false,
         stays_removed: false,
         pack_above: None,
+        waste_min: None,
     };
 }
 

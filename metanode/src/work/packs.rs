@@ -6,6 +6,7 @@ use super::ages::Ages;
 use crate::{
     node::Metanode,
     replica::{Replica, ReplicaCounters, blob::BlobRead, refusal},
+    settings::MetanodeSettings,
 };
 use bytes::Bytes;
 use fusefs_data_path::{StoreError, layout, object::PutMode};
@@ -28,11 +29,15 @@ use tokio::{task::JoinHandle, time::Instant};
 const WASTE_MIN: u64 = 64 << 20;
 /// and more than this part of the living ones.
 const WASTE_PART: u64 = 2;
-/// Between two walks through all small files of a partition, and through all of its objects.
-const WALK_AGAIN: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(600)];
+/// When the dead bytes have grown by this part of the living ones, the next walk through all objects comes soon.
+const GROWTH_PART: u64 = 4;
+/// Shortest pause between two walks: half the grace, after which more is old enough, but within these bounds.
+const PAUSE_MIN_MS: (u64, u64) = (1_000, 10_000);
+/// Longest pause between two walks through all objects.
+const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Objects that are emptied in one walk over the extents.
 const EMPTIED: usize = 1024;
-/// Extents in these objects that are remembered; the next walk finds the rest.
+/// Extents in these objects that are remembered; the walk goes on when they have moved.
 const REMEMBERED: usize = 64 << 10;
 /// An upload that takes longer is given up. What arrives later than the grace of dead objects would stay.
 const UPLOAD_MAX: Duration = Duration::from_secs(10);
@@ -46,16 +51,55 @@ enum Aim {
     Sparse,
 }
 
-impl Aim {
-    fn of(usage: &PartitionUsage, inline_most: u64) -> Option<Aim> {
-        let waste = usage.stored_bytes.saturating_sub(usage.live_bytes);
-        if usage.inline_bytes > inline_most {
-            Some(Aim::Inline(inline_most))
-        } else if waste >= WASTE_MIN && waste > usage.live_bytes / WASTE_PART {
-            Some(Aim::Sparse)
-        } else {
-            None
+/// From when on packing is worth it.
+struct PackRules {
+    inline_most: u64,
+    waste_min: u64,
+    pause_min: Duration,
+}
+
+impl PackRules {
+    fn of(settings: &MetanodeSettings) -> PackRules {
+        PackRules {
+            inline_most: settings.planted.pack_above.unwrap_or(limits::PACK_ABOVE_BYTES),
+            waste_min: settings.planted.waste_min.unwrap_or(WASTE_MIN),
+            pause_min: Duration::from_millis((settings.object_grace_ms / 2).clamp(PAUSE_MIN_MS.0, PAUSE_MIN_MS.1)),
         }
+    }
+}
+
+/// When walks begin. A partition may have much waste for good, in objects that are more than half alive. So the pause
+/// between two walks through all objects doubles, until there is clearly more waste.
+#[derive(Default)]
+struct Walks {
+    /// Beginning of the last one through all small files,
+    inline: Option<Instant>,
+    /// and through all objects.
+    sparse: Option<Instant>,
+    /// Pause behind that, unless the shortest one is longer.
+    pause: Duration,
+    /// Least waste since the pause has begun to grow.
+    waste: u64,
+}
+
+impl Walks {
+    /// The walk that begins now, if one is due. Small files come first: writers need their room.
+    fn begin(&mut self, usage: &PartitionUsage, rules: &PackRules, now: Instant) -> Option<Aim> {
+        let waste = usage.stored_bytes.saturating_sub(usage.live_bytes);
+        self.waste = self.waste.min(waste);
+        if waste - self.waste >= rules.waste_min.max(usage.live_bytes / GROWTH_PART) {
+            (self.waste, self.pause) = (waste, Duration::ZERO);
+        }
+        let is_due = |last: Option<Instant>, pause| last.is_none_or(|at| now >= at + rules.pause_min.max(pause));
+        if usage.inline_bytes > rules.inline_most && is_due(self.inline, Duration::ZERO) {
+            self.inline = Some(now);
+            return Some(Aim::Inline(rules.inline_most));
+        }
+        if waste >= rules.waste_min && waste > usage.live_bytes / WASTE_PART && is_due(self.sparse, self.pause) {
+            (self.sparse, self.pause) = (Some(now), (2 * self.pause).clamp(rules.pause_min, PAUSE_MAX));
+            return Some(Aim::Sparse);
+        }
+        None
     }
 }
 
@@ -63,8 +107,7 @@ impl Aim {
 #[derive(Default)]
 pub(crate) struct Packing {
     task: Option<JoinHandle<()>>,
-    /// No other walk begins before.
-    rest: Option<Instant>,
+    walks: Walks,
 }
 
 impl Metanode {
@@ -73,16 +116,14 @@ impl Metanode {
         let now = Instant::now();
         let runs = packing.task.as_ref().is_some_and(|task| !task.is_finished());
         let is_known = replica.shared.level() >= level_of(&Body::Internal(Internal::BeginPack));
-        if runs || packing.rest.is_some_and(|until| now < until) || !is_known {
+        if runs || !is_known {
             return;
         }
-        let usage = replica.group.read(|m| m.partition().map(|p| p.usage()).unwrap_or_default());
-        let inline_most = self.settings.planted.pack_above.unwrap_or(limits::PACK_ABOVE_BYTES);
-        let Some(aim) = Aim::of(&usage, inline_most) else { return };
         // What is younger may still change, and would be packed for nothing.
         let Some(until) = ages.old(self.clock.boot_ns()) else { return };
+        let usage = replica.group.read(|m| m.partition().map(|p| p.usage()).unwrap_or_default());
+        let Some(aim) = packing.walks.begin(&usage, &PackRules::of(&self.settings), now) else { return };
         let kind = usize::from(aim == Aim::Sparse);
-        packing.rest = Some(now + WALK_AGAIN[kind]);
         let (node, replica) = (self.clone(), replica.clone());
         packing.task = Some(self.tasks.spawn(async move {
             let mut stopping = node.stopping();
@@ -150,12 +191,20 @@ impl Metanode {
     async fn empty_objects(&self, replica: &Replica, until: Hlc, objects: &BTreeSet<ObjectId>) -> FsResult<()> {
         all_follow(replica).await?;
         let (mut place, mut extents) = (Some(ExtentPlace::default()), Vec::new());
-        while let Some(from) = place.filter(|_| extents.len() < REMEMBERED) {
+        while let Some(from) = place {
             let wanted = Wanted { until, objects, extents: REMEMBERED - extents.len(), bytes: u64::MAX };
             let found = look(replica, from, &wanted).await?;
             extents.extend(found.extents);
             place = found.next;
+            if extents.len() >= REMEMBERED || place.is_none() {
+                self.move_extents(replica, std::mem::take(&mut extents)).await?;
+            }
         }
+        Ok(())
+    }
+
+    /// Moves extents of objects into packs, object by object.
+    async fn move_extents(&self, replica: &Replica, mut extents: Vec<PackedExtent>) -> FsResult<()> {
         extents.sort_by_key(|x: &PackedExtent| match x.extent.source {
             Source::Object { id, skip, .. } => Some((id, skip)),
             _ => None,
@@ -326,15 +375,36 @@ mod tests {
     use super::*;
     use fusefs_types::{Incarnation, Ino, SessionId};
 
+    const RULES: PackRules = PackRules { inline_most: 1000, waste_min: WASTE_MIN, pause_min: Duration::from_secs(10) };
+
+    fn usage(inline_bytes: u64, stored_bytes: u64, live_bytes: u64) -> PartitionUsage {
+        PartitionUsage { inline_bytes, stored_bytes, live_bytes, ..PartitionUsage::default() }
+    }
+
+    /// The seconds in which walks with this aim begin.
+    fn begun(aim: Aim, seconds: u64, usage_at: impl Fn(u64) -> PartitionUsage) -> Vec<u64> {
+        let (mut walks, start) = (Walks::default(), Instant::now());
+        let begins = |s: &u64| walks.begin(&usage_at(*s), &RULES, start + Duration::from_secs(*s)) == Some(aim);
+        (0..seconds).filter(begins).collect()
+    }
+
+    #[test]
+    fn walks_through_objects_become_rare_until_there_is_more_waste() {
+        let waste = |s| if s < 1500 { 5 * WASTE_MIN } else { 7 * WASTE_MIN };
+        let walks = begun(Aim::Sparse, 1600, |s| usage(0, 8 * WASTE_MIN + waste(s), 8 * WASTE_MIN));
+        assert_eq!(walks, [0, 10, 30, 70, 150, 310, 630, 1230, 1500, 1510, 1530, 1570]);
+    }
+
+    #[test]
+    fn the_pause_of_one_kind_of_walk_holds_up_no_other() {
+        let late = |s| usage(if s < 100 { 0 } else { 1001 }, 2 * WASTE_MIN, WASTE_MIN);
+        assert_eq!(begun(Aim::Inline(1000), 125, late), [100, 110, 120]);
+        assert_eq!(begun(Aim::Sparse, 200, late), [0, 10, 30, 70, 151]);
+    }
+
     #[test]
     fn packing_begins_with_many_small_files_or_much_waste() {
-        let usage = |inline_bytes, stored_bytes, live_bytes| PartitionUsage {
-            inline_bytes,
-            stored_bytes,
-            live_bytes,
-            ..PartitionUsage::default()
-        };
-        let aim = |usage| Aim::of(&usage, 1000);
+        let aim = |usage| Walks::default().begin(&usage, &RULES, Instant::now());
         assert_eq!(aim(usage(1000, 0, 0)), None);
         assert_eq!(aim(usage(1001, 10 * WASTE_MIN, 0)), Some(Aim::Inline(1000)), "writers need the room");
         assert_eq!(aim(usage(0, WASTE_MIN, 0)), Some(Aim::Sparse));
