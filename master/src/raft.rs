@@ -86,6 +86,9 @@ struct Joining {
     status: watch::Sender<Leadership>,
 }
 
+/// Log segment on a simulated disk, which copies all of its files at each power loss.
+const SIMULATED_SEGMENT_BYTES: u64 = 256 << 10;
+
 impl RaftLog {
     /// Opens the disk. If it has a replica of the masters' group, that goes on. `peers` are the founders then, or any
     /// masters. With an empty disk they are all masters, in the same order everywhere, and this one joins them later,
@@ -99,7 +102,10 @@ impl RaftLog {
         orders: Orders,
     ) -> Result<Arc<RaftLog>, HostError> {
         let fresh = ReplicaId(components.rng.next_u64() | JOINED);
-        let settings = HostSettings { timers, ..HostSettings::new(MASTERS, own.node) };
+        let mut settings = HostSettings { timers, ..HostSettings::new(MASTERS, own.node) };
+        if components.disk.simulated().is_some() {
+            settings.segment_bytes = SIMULATED_SEGMENT_BYTES;
+        }
         let host = Host::open(settings, components, Arc::new(|_: &GroupSpec| MasterMachine::default())).await?;
         let held = host.replica_of(PartitionId::MASTER);
         let (is_new, joins) = (held.is_none(), held.is_none() && orders.ask() == JoinOrder::Join);
