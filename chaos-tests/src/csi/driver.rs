@@ -20,6 +20,8 @@ pub struct Volume {
     pub mode: Mode,
     /// Mount flags.
     pub flags: Vec<String>,
+    /// What its class has told the nodes.
+    pub context: HashMap<String, String>,
 }
 
 /// A volume that is published to a node and staged there.

@@ -133,7 +133,12 @@ impl Rig {
 
     /// Describes a volume that exists, without a call.
     pub fn volume(id: &str, mode: Mode) -> Volume {
-        Volume { id: id.into(), mode, flags: FLAGS.iter().map(|f| (*f).to_owned()).collect() }
+        Volume {
+            id: id.into(),
+            mode,
+            flags: FLAGS.iter().map(|f| (*f).to_owned()).collect(),
+            context: Default::default(),
+        }
     }
 
     /// ControllerPublishVolume; the result has the publish context.
@@ -168,6 +173,7 @@ impl Rig {
             publish_context: staged.context.clone(),
             staging_target_path: staged.staging.display().to_string(),
             volume_capability: Some(capability(&staged.volume)),
+            volume_context: staged.volume.context.clone(),
             ..Default::default()
         }
     }

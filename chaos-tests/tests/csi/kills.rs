@@ -6,12 +6,14 @@ use fusefs_chaos_tests::{
     csi::{
         census,
         chaos::Nemesis,
-        driver::{Driver, Published, Staged},
+        driver::{Driver, Published, Staged, Volume},
         pod::{Pod, PodView},
         process::{Rig, Runtime},
     },
     replay::{
-        Rng, now_ns,
+        Rng,
+        mounted::metric,
+        now_ns,
         plan::WorkPlan,
         record::WorkReport,
         storm::Storm,
@@ -121,7 +123,7 @@ fn scenario(rig: &Rig, seed: u64, kills: u64, kinds: &[&str]) -> Result<()> {
     (0..rig.nodes()).try_for_each(|n| life(rig, n, 1000).context("before any kill"))?;
     let fds = census::fds(rig)?;
     let shared = rig.create("shared", Mode::MultiNodeMultiWriter)?;
-    let own = [rig.create("own-0", Mode::SingleNodeMultiWriter)?, rig.create("own-1", Mode::SingleNodeMultiWriter)?];
+    let own = [rig.create("own-0", Mode::SingleNodeMultiWriter)?, with_delegations(rig, "own-1")?];
     let mut mounts = Vec::new();
     for (node, alone) in own.iter().enumerate() {
         mounts.push(rig.stage(&shared, node)?);
@@ -176,6 +178,7 @@ fn scenario(rig: &Rig, seed: u64, kills: u64, kinds: &[&str]) -> Result<()> {
     let missed: Vec<_> = kinds.iter().filter(|k| !killed.by_kind.contains_key(*k)).collect();
     ensure!(missed.is_empty(), "never killed: {missed:?}");
     ensure!(!rig.hands_over() || killed.along > 0, "no hosts were killed with their mountd");
+    answered_alone(rig)?;
     // Compares through the other node's mount of the shared volume, then through new mounts of all volumes.
     let differences = verify_under(&rest[0].1.enter(), &rest[2].2, &rest[0].1.data.join("p2"), VERIFY)?;
     ensure!(differences.is_empty(), "seen from the other node: {differences:#?}");
@@ -184,6 +187,23 @@ fn scenario(rig: &Rig, seed: u64, kills: u64, kinds: &[&str]) -> Result<()> {
         rig.delete(volume)?;
     }
     println!("left: {}", census::nothing_left(rig, &fds)?);
+    Ok(())
+}
+
+/// A volume of a class with `close: journal`, whose mounts have delegations.
+fn with_delegations(rig: &Rig, name: &str) -> Result<Volume> {
+    let context = [("close".to_owned(), "journal".to_owned())].into();
+    Ok(Volume { context, ..rig.create(name, Mode::SingleNodeMultiWriter)? })
+}
+
+/// Its clients have answered changes by themselves, and as their partitions did later.
+fn answered_alone(rig: &Rig) -> Result<()> {
+    let nodes = rig.stack.dir.metanode_addrs();
+    let answered = nodes.iter().map(|addr| metric(addr, "fusefs_answered_total")).sum::<Result<u64>>()?;
+    println!("{answered} changes were answered under delegations");
+    ensure!(answered > 0, "no client has answered a change by itself");
+    let wrong = rig.stack.answered_otherwise();
+    ensure!(wrong.is_empty(), "{wrong:#?}");
     Ok(())
 }
 
