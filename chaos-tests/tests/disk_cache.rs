@@ -12,7 +12,7 @@ use nix::{
     },
     unistd::Pid,
 };
-use std::{fs, path::Path, time::Duration};
+use std::{fs, io::ErrorKind, path::Path, time::Duration};
 
 const LIMIT: Duration = Duration::from_secs(30);
 const FILES: u64 = 8;
@@ -147,4 +147,45 @@ fn a_disk_cache_leaves_a_part_of_its_disk_free() -> Result<()> {
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     ensure!(!refused.status.success() && text.contains("do not fit into the disk cache"), "{text}");
     Ok(())
+}
+
+/// Others take all of the disk: its blocks, and then its inodes, of which a look at the free space tells nothing.
+#[test]
+fn a_disk_that_others_fill_costs_readers_no_error_and_is_used_again_later() -> Result<()> {
+    if !is_root()? {
+        return Ok(());
+    }
+    let disk = Disk::new("size=36m,nr_inodes=200")?;
+    let (cache, others) = (disk.0.path().join("cache"), disk.0.path().join("others"));
+    let stack = stack(&cache, "256MiB")?;
+    let client = &stack.clients[1];
+    let reads_until = |text: &str| {
+        eventually(LIMIT, || {
+            check(stack.at(1)).expect("a reader has noticed the full disk");
+            Ok(fs::read_to_string(client.child.log())?.contains(text))
+        })
+        .with_context(|| format!("the log does not say {text:?}: {}", client.child.log_tail()))
+    };
+    let is_full = |tried: std::io::Result<()>| tried.is_err_and(|e| e.kind() == ErrorKind::StorageFull);
+
+    ensure!(is_full(fs::write(&others, vec![1; 40 << 20])), "the disk is not full");
+    reads_until("too little of its disk is free")?;
+
+    // One inode is left, and each file of the cache needs two.
+    let small = |n: u32| disk.0.path().join(format!("other{n}"));
+    let made = (0..200).find(|n| is_full(fs::write(small(*n), ""))).context("the disk has inodes left")?;
+    fs::remove_file(&others)?;
+    // Its successor tries the disk at once.
+    kill(Pid::from_raw(client.client()? as i32), Signal::SIGKILL)?;
+    reads_until("No space left on device")?;
+
+    (0..made).try_for_each(|n| fs::remove_file(small(n)))?;
+    eventually(LIMIT, || {
+        fs::read(stack.at(1).join("0"))?;
+        fs::read(stack.at(1).join("1"))?;
+        drop_caches();
+        Ok(used(&cache) > FILE)
+    })
+    .context("the cache is not used again")?;
+    check(stack.at(1))
 }
