@@ -22,6 +22,7 @@ mod page;
 mod quotas;
 mod recover;
 mod rotation;
+mod small_files;
 mod soak;
 mod strangers;
 mod supervise;

@@ -150,6 +150,8 @@ fn bugs() -> fusefs_metanode::Planted {
     bugs.state.no_fence = planted("no-fence");
     bugs.state.no_clip = planted("no-clip");
     bugs.refuse_ahead = planted("refuse-ahead");
+    let early = planted("packs-early").then_some(1 << 20);
+    (bugs.pack_above, bugs.waste_min) = (early, early);
     bugs
 }
 
