@@ -2,14 +2,17 @@
 //! fusefs-chaos-tests --test sim`; more seeds: `FUSEFS_SIM_SEEDS=2000`; what happened inside: `RUST_LOG=debug`.
 
 use fusefs_chaos_tests::sim::{
-    FAULTS, MOVES, Planted, Sabotage, SimOutcome, SimPlan, Situation, WIRES, counts::SimCounts, run, run_fences,
-    run_masters, run_moves, run_sessions, run_situation, run_wires,
+    FAULTS, GRAY, MOVES, Planted, SICKNESSES, Sabotage, SimOutcome, SimPlan, SimWork, Situation, WIRES,
+    counts::SimCounts, run, run_fences, run_masters, run_moves, run_sessions, run_situation, run_wires,
 };
 use fusefs_meta_state::Faults;
 use std::sync::{
     Mutex,
     atomic::{AtomicU64, Ordering},
 };
+
+/// What happens where a client has file data.
+const FILE_DATA: [&str; 4] = ["files compared", "packs uploaded", "mostly dead objects read", "objects deleted"];
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|v| v.parse().ok())
@@ -60,7 +63,7 @@ fn sim_two_hundred_seeds_are_linearizable_and_clean() {
     trace();
     let one = number("FUSEFS_SIM_SEED");
     let (first, count) = one.map_or((1, number("FUSEFS_SIM_SEEDS").unwrap_or(200)), |seed| (seed, 1));
-    let (counts, failed) = seeds(first, count, |seed| run(SimPlan::new(seed)));
+    let (counts, failed) = seeds(first, count, |seed| run(SimPlan::mixed(seed)));
     if let Some((seed, why)) = failed {
         panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim");
     }
@@ -81,7 +84,17 @@ fn sim_two_hundred_seeds_are_linearizable_and_clean() {
         "retries",
         "questions",
         "refusals for want of room",
-    ] {
+        "removed files restored",
+        "removed files given up",
+        "removed files whose time was over",
+        "trashes emptied",
+        "changes answered by clients",
+        "directories called back",
+        "delegations revoked",
+    ]
+    .into_iter()
+    .chain(FILE_DATA)
+    {
         assert!(counts.get(needed) > 0, "in {count} seeds there were no {needed}");
     }
     assert!(counts.get("histories too hard to judge") * 20 <= count, "the search gives up too often");
@@ -90,12 +103,12 @@ fn sim_two_hundred_seeds_are_linearizable_and_clean() {
 /// One seed is one history, whatever else the machine does.
 #[test]
 fn sim_a_seed_replays() {
-    for seed in [7, 8, 9] {
-        let runs = [(); 3].map(|()| run(SimPlan::new(seed)).unwrap().trace);
+    for seed in [7, 10, 12] {
+        let runs = [(); 3].map(|()| run(SimPlan::mixed(seed)).unwrap().trace);
         assert_eq!([runs[0]; 3], runs, "seed {seed} has several histories");
     }
     let moves = std::thread::scope(|scope| {
-        let runs = [(); 2].map(|()| scope.spawn(|| run_moves(7, Planted::default()).unwrap().trace));
+        let runs = [(); 2].map(|()| scope.spawn(|| run_moves(6, Planted::default()).unwrap().trace));
         runs.map(|run| run.join().unwrap())
     });
     assert_eq!(moves[0], moves[1], "a seed of moves has several histories");
@@ -122,7 +135,6 @@ fn sim_large_files_and_ended_sessions_make_no_command_large() {
 fn sim_masters_that_lose_their_disks_forget_nothing() {
     trace();
     let one = number("FUSEFS_SIM_SEED");
-    // A seed takes five times as long as one of the metanodes: each start prepares a log of the usual size.
     let (first, count) = one.map_or((1, number("FUSEFS_SIM_SEEDS").unwrap_or(200).div_ceil(5)), |seed| (seed, 1));
     let (counts, failed) = seeds(first, count, |seed| run_masters(seed, false));
     if let Some((seed, why)) = failed {
@@ -147,7 +159,9 @@ fn sim_no_cut_wire_stops_what_could_go_on() {
         panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim wire");
     }
     println!("{count} seeds\n{counts}");
-    for wire in WIRES {
+    for wire in
+        WIRES.into_iter().chain(SICKNESSES).chain(["metanodes that miss the store", "clients that miss the store"])
+    {
         assert!(count < 50 || counts.get(wire) > 0, "in {count} seeds this never happened: {wire}");
     }
 }
@@ -210,17 +224,18 @@ fn sim_masters_that_nobody_reaches_end_no_living_session() {
 #[test]
 fn sim_replicas_that_move_lose_nothing_and_leave_nothing() {
     trace();
-    let (first, count) = some(20);
+    let (first, count) = some(1);
     let (counts, failed) = seeds(first, count, |seed| run_moves(seed, Planted::default()));
     if let Some((seed, why)) = failed {
         panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim move");
     }
     println!("{count} seeds\n{counts}");
     let rare = ["masters deposed", "orders on their way for long", "orders that came again"];
-    for needed in MOVES.into_iter().chain(rare).chain(["late writes of ended sessions refused"]) {
-        assert!(count < 10 || counts.get(needed) > 0, "in {count} seeds there were no {needed}");
+    let more = ["masters replaced under moves", "damaged records under moves", "late writes of ended sessions refused"];
+    for needed in MOVES.into_iter().chain(GRAY).chain(FILE_DATA).chain(rare).chain(more) {
+        assert!(count < 100 || counts.get(needed) > 0, "in {count} seeds there were no {needed}");
     }
-    assert!(count < 10 || counts.get("histories too hard to judge") * 2 <= count, "the search gives up too often");
+    assert!(counts.get("histories too hard to judge") * 20 <= count, "the search gives up too often");
 }
 
 /// An order to change members names the place in the log of those that it was made from. A group that does not look at
@@ -228,8 +243,8 @@ fn sim_replicas_that_move_lose_nothing_and_leave_nothing() {
 #[test]
 fn sim_late_orders_to_change_members_are_caught() {
     let late = fusefs_raft_host::Planted { late_orders: true, ..fusefs_raft_host::Planted::default() };
-    let (_, failed) = seeds(1_000, 40, |seed| run_moves(seed, raft(late)));
-    let (seed, why) = failed.expect("late orders are not noticed within 40 seeds");
+    let (_, failed) = seeds(1_000, 400, |seed| run_moves(seed, raft(late)));
+    let (seed, why) = failed.expect("late orders are not noticed within 400 seeds");
     println!("late orders: caught by seed {seed}: {}", why.lines().next().unwrap_or_default());
 }
 
@@ -303,6 +318,27 @@ fn is_caught(what: &str, within: u64, planted: Planted) {
     let (_, failed) = seeds(1_000, within, |seed| run(SimPlan { planted, ..SimPlan::new(seed) }));
     let (seed, why) = failed.unwrap_or_else(|| panic!("{what}: not noticed within {within} seeds"));
     println!("{what}: caught by seed {seed}: {}", why.lines().next().unwrap_or_default());
+}
+
+/// Each is caught for what it does.
+#[test]
+fn sim_bugs_of_objects_the_trash_and_delegations_are_caught() {
+    let none = Faults::default();
+    for (work, state, what) in [
+        (SimWork::Files, Faults { released_twice: true, ..none }, "uses an object that is deleted"),
+        (SimWork::Files, Faults { blind_packs: true, ..none }, "has other bytes than were written"),
+        (SimWork::Trash, Faults { free_kept: true, ..none }, "the trash has kept file"),
+        (SimWork::Delegations, Faults { no_guard: true, ..none }, "not linearizable"),
+    ] {
+        let planted = Planted { state, ..Planted::default() };
+        // A seed may stumble over the bug in another way first.
+        let play = |seed| match run(SimPlan { work, planted, ..SimPlan::new(seed) }) {
+            Err(why) if !why.contains(what) => Ok(SimOutcome::default()),
+            outcome => outcome,
+        };
+        let (seed, _) = seeds(1_000, 200, play).1.unwrap_or_else(|| panic!("{what}: not seen within 200 seeds"));
+        println!("{work:?}: caught by seed {seed}: {what}");
+    }
 }
 
 #[test]

@@ -242,6 +242,7 @@ impl Server {
             transport: self.transport.clone(),
             masters,
             blob_dir: Some(dir.join("blobs")),
+            store: None,
             tokens: self.slot.tokens.clone(),
         };
         let identity = NodeIdentity { cluster, node: self.identity.node };

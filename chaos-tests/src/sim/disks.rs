@@ -5,7 +5,7 @@ use crate::sim::{
     volume::{NODES, PARTITIONS},
     world::World,
 };
-use fusefs_raft_host::{Disk, SimFault};
+use fusefs_raft_host::{Disk, SimDisk, SimFault};
 use fusefs_types::PartitionId;
 use std::{sync::Arc, time::Duration};
 
@@ -96,16 +96,8 @@ impl Disks {
         }
         self.world.kill(node, None);
         let Some(disk) = self.world.disk(node) else { return Ok(()) };
-        let text = |e: std::io::Error| e.to_string();
-        let files = disk.list("log").map_err(text)?;
-        let name = format!("log/{}", self.rng.pick(&files).ok_or("no log")?);
-        let file = disk.open(&name).map_err(text)?;
-        let mut data = vec![0; usize::try_from(file.len().map_err(text)?).unwrap_or(0)];
-        file.read_at(0, &mut data).map_err(text)?;
-        let used: Vec<u64> = (0u64..).zip(&data).filter(|(_, byte)| **byte != 0).map(|(at, _)| at).collect();
-        if let Some(at) = self.rng.pick(&used) {
+        if flip_a_bit(&disk, &self.rng)? {
             self.world.net.counts.add("damaged records");
-            disk.flip(&name, at, 1 << self.rng.below(8));
         }
         self.world.boot(node).await?;
         for _ in 0..REBUILD_MS / 50 {
@@ -118,4 +110,16 @@ impl Disks {
         }
         Err(format!("node {node}: replicas with a damaged record do not come back"))
     }
+}
+
+/// Damages a record of the log on a disk; false = the file that it chose has none.
+pub fn flip_a_bit(disk: &SimDisk, rng: &SimRng) -> Result<bool, String> {
+    let text = |e: std::io::Error| e.to_string();
+    let files = disk.list("log").map_err(text)?;
+    let name = format!("log/{}", rng.pick(&files).ok_or("no log")?);
+    let file = disk.open(&name).map_err(text)?;
+    let mut data = vec![0; usize::try_from(file.len().map_err(text)?).unwrap_or(0)];
+    file.read_at(0, &mut data).map_err(text)?;
+    let used: Vec<u64> = (0u64..).zip(&data).filter(|(_, byte)| **byte != 0).map(|(at, _)| at).collect();
+    Ok(rng.pick(&used).is_some_and(|at| disk.flip(&name, at, 1 << rng.below(8))))
 }

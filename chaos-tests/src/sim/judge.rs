@@ -1,10 +1,12 @@
 //! One seed from the first mount to the verdict.
 
 use crate::sim::{
-    SimPlan,
+    SimPlan, SimWork,
     check::{Event, HistoryVerdict, What, linearizable},
     counts::SimCounts,
-    env::pause_ms,
+    delegates,
+    env::{SimRng, pause_ms},
+    files::FileClient,
     grown::Giant,
     lock,
     nemesis::Nemesis,
@@ -12,12 +14,14 @@ use crate::sim::{
     work::{Book, SimClient},
     world::World,
 };
+use fusefs_fuse_client::meta::Settle;
 use fusefs_meta_state::fsck::{FsckReport, fsck_volume};
 use fusefs_types::{
     FileKind, FsResult, Ino, PartitionId,
     cluster::{NodeCall, NodeReply},
     ops::{NewNode, Write, WriteReply},
 };
+use futures::future::OptionFuture;
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher},
@@ -31,45 +35,83 @@ use std::{
 /// How long the healed cluster may take for any step.
 const SETTLE: Duration = Duration::from_secs(60);
 
+/// Steps of the client with file data.
+const FILE_STEPS: u64 = 40;
+/// Clients with delegations at most, and the directories that each works in.
+const DELEGATES: usize = 3;
+const ROWS: u64 = 10;
+
 async fn in_time<T>(what: &str, f: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     tokio::time::timeout(SETTLE, f).await.unwrap_or_else(|_| Err(format!("healed, but {what} does not end")))
 }
 
-/// Plays and judges one history; returns its hash.
-pub async fn history(world: &Arc<World>, plan: SimPlan) -> Result<u64, String> {
-    let book = Arc::<Book>::default();
-    let mut workers = Vec::new();
+/// Mounts the volume for the clients that change names, and makes the directories that stay.
+async fn mount_all(world: &Arc<World>, plan: &SimPlan, book: &Arc<Book>) -> Result<Vec<SimClient>, String> {
     // The others are those of an upgrade: replicas do as the earlier version does.
-    let raised = plan.seed.is_multiple_of(2);
+    let raised = plan.seed.is_multiple_of(2) || plan.work != SimWork::Names;
     if raised {
         world.raise().await?;
     }
-    for n in 0..plan.clients {
-        let mut worker = SimClient::new(n, world.mount(n).await?, world, &book, plan.seed);
+    let (mut workers, rng) = (Vec::new(), SimRng::new(plan.seed ^ 0xde1e));
+    let have_delegations = plan.work == SimWork::Delegations;
+    for n in 0..if have_delegations { DELEGATES - rng.below(2) as usize } else { plan.clients } {
+        let mut worker = if have_delegations {
+            let (client, meta) = delegates::mount(world, n).await?;
+            let mut worker = SimClient::new(n, client, world, book, plan.seed);
+            worker.meta = meta;
+            worker
+        } else {
+            SimClient::new(n, world.mount(n).await?, world, book, plan.seed)
+        };
         worker.exchanges = raised;
         workers.push(worker);
     }
     if let Some(first) = workers.first_mut() {
         first.found().await?;
     }
-    let giant = if plan.grown {
-        let worker = SimClient::new(plan.clients, world.mount(plan.clients).await?, world, &book, plan.seed);
-        Some(Giant::grow(world, worker, plan.clients).await?)
+    if let [first, second, ..] = &mut workers[..]
+        && have_delegations
+        && rng.below(4) == 0
+    {
+        delegates::cut_off(world, first, second).await?;
+    }
+    Ok(workers)
+}
+
+/// Plays and judges one history; returns its hash.
+pub async fn history(world: &Arc<World>, plan: SimPlan) -> Result<u64, String> {
+    let book = Arc::<Book>::default();
+    let workers = mount_all(world, &plan, &book).await?;
+    let another = async || {
+        Ok::<_, String>(SimClient::new(plan.clients, world.mount(plan.clients).await?, world, &book, plan.seed))
+    };
+    let giant = if plan.grown { Some(Giant::grow(world, another().await?, plan.clients).await?) } else { None };
+    let files = if matches!(plan.work, SimWork::Files | SimWork::Trash) {
+        Some(FileClient::new(another().await?, &world.store, plan.seed, plan.work == SimWork::Trash).await?)
     } else {
         None
     };
     let over = Arc::new(AtomicBool::new(false));
     let nemesis = tokio::spawn(Nemesis::new(world, &plan).run(plan.faults, over.clone()));
-    let mut running: Vec<_> = workers.into_iter().map(|w| tokio::spawn(w.run(plan.operations))).collect();
+    let start = |worker: SimClient| match plan.work {
+        SimWork::Delegations => {
+            let rng = SimRng::new(plan.seed ^ (0xde1f + worker.n as u64) << 20);
+            tokio::spawn(delegates::run(worker, rng, ROWS))
+        }
+        _ => tokio::spawn(worker.run(plan.operations)),
+    };
+    let mut running: Vec<_> = workers.into_iter().map(start).collect();
     running.extend(giant.map(|giant| tokio::spawn(giant.shrink())));
+    let files = files.map(|files| tokio::spawn(files.run(FILE_STEPS)));
     // The clients have no limit while the nemesis breaks things. Once all is healed, each must finish.
     let ended = async {
         let mut done = Vec::new();
         for worker in running {
             done.push(worker.await.map_err(|e| e.to_string())??);
         }
+        let files = OptionFuture::from(files).await.transpose().map_err(|e| e.to_string())?.transpose()?;
         over.store(true, Ordering::Relaxed);
-        Ok::<_, String>(done)
+        Ok::<_, String>((done, files))
     };
     let mut ended = Box::pin(ended);
     let (healed, early) = tokio::join!(
@@ -77,19 +119,29 @@ pub async fn history(world: &Arc<World>, plan: SimPlan) -> Result<u64, String> {
         tokio::time::timeout(Duration::from_secs(120), &mut ended)
     );
     healed?;
-    let mut workers = match early {
+    let (mut workers, files) = match early {
         Ok(done) => done?,
         Err(_) => in_time("the clients' work", ended).await?,
     };
+    if let Some(mut files) = files {
+        files.audit().await?;
+        workers.push(files.worker);
+    }
+    verdict(world, &book, workers).await
+}
+
+/// Judges the names and the cluster when the work is done; returns the hash of the history.
+async fn verdict(world: &World, book: &Book, mut workers: Vec<SimClient>) -> Result<u64, String> {
     for worker in &mut workers {
         in_time("the liveness phase", worker.last_words()).await?;
     }
     in_time("reading the tree", walk(&mut workers[0])).await?;
-    let trace = judge_history(&world.net.counts, &book)?;
+    let trace = judge_history(&world.net.counts, book)?;
     for worker in &workers {
         let calls: u64 =
             worker.client.counters().snapshot().iter().filter(|(k, _)| **k != "master").map(|(_, n)| n).sum();
         world.net.counts.more("calls", calls);
+        worker.meta.settle(None, Settle::Sync).await.map_err(|e| format!("the last fsync: {e:?}"))?;
         worker.client.close(0).await.map_err(|e| format!("a session does not close: {}", e.message))?;
     }
     let counts = &world.net.counts;

@@ -5,14 +5,16 @@
 //! [`run`] plays one seed and judges it. The directory operations must be linearizable (`check` searches an order that
 //! the model of `fusefs_meta_state::testing` accepts). Every operation has one answer, however often it was sent, and a
 //! client knows every outcome for names that only it uses. After healing the volume is clean, at rest, equal on all
-//! replicas, and makes progress.
+//! replicas, and makes progress. Some seeds have more: see [`SimWork`].
 
 pub mod check;
 mod clocks;
 pub mod counts;
+mod delegates;
 mod disks;
 mod env;
 mod fences;
+mod files;
 mod grown;
 mod judge;
 mod master;
@@ -23,21 +25,36 @@ mod net;
 mod nodes;
 mod sabotage;
 mod sessions;
+mod store;
 mod volume;
 mod wires;
 mod work;
 mod world;
+mod writer;
 
 use counts::SimCounts;
 pub use fusefs_metanode::Planted;
-pub use moves::{MOVES, situations::Situation};
+pub use moves::{GRAY, MOVES, situations::Situation};
 pub use nemesis::FAULTS;
 pub use sabotage::Sabotage;
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-pub use wires::WIRES;
+pub use wires::{SICKNESSES, WIRES};
+
+/// What the clients of a seed do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SimWork {
+    /// They change names.
+    Names,
+    /// Another one has file data, which leaders pack, compact and delete (`files`).
+    Files,
+    /// The same in a volume with a trash.
+    Trash,
+    /// They have delegations (`delegates`).
+    Delegations,
+}
 
 /// How much one seed does.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +65,8 @@ pub struct SimPlan {
     pub clients: usize,
     /// Operations per mount.
     pub operations: u64,
+    /// What they do.
+    pub work: SimWork,
     /// Faults at most.
     pub faults: u64,
     /// Whether a file of many extents is there, and many sessions were, before the first fault.
@@ -67,12 +86,24 @@ impl SimPlan {
             seed,
             clients: 4,
             operations: 25,
+            work: SimWork::Names,
             faults: 8,
             grown: false,
             planted: Planted::default(),
             amnesia: false,
             sabotage: Sabotage::default(),
         }
+    }
+
+    /// The same with the work that the seed chooses. Odd ones are at the first feature level, which has only names.
+    pub fn mixed(seed: u64) -> SimPlan {
+        let work = match seed % 8 {
+            0 => SimWork::Files,
+            2 => SimWork::Trash,
+            4 => SimWork::Delegations,
+            _ => SimWork::Names,
+        };
+        SimPlan { work, ..SimPlan::new(seed) }
     }
 }
 
@@ -181,7 +212,7 @@ fn watch_panics() {
 
 fn run_alone(limit: Duration, play: impl Future<Output = Result<SimOutcome, String>>) -> Result<SimOutcome, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
+        .enable_time()
         .start_paused(true)
         .build()
         .map_err(|e| e.to_string())?;

@@ -444,7 +444,7 @@ impl Transport for SimEndpoint {
         }
         match to {
             Who::Node(node) => self.net.nodes.live(node).is_some(),
-            Who::Master | Who::Client(_) => true,
+            Who::Master | Who::Client(_) | Who::Store => true,
         }
     }
 

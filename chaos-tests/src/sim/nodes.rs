@@ -17,6 +17,8 @@ pub enum Who {
     Client(usize),
     /// All masters, as one.
     Master,
+    /// The object store.
+    Store,
 }
 
 /// `host:port` of a metanode.
@@ -52,6 +54,11 @@ impl Nodes {
     /// Removes a metanode that has ended.
     pub fn leave(&self, node: usize) -> Option<Live> {
         lock(&self.0).remove(&node)
+    }
+
+    /// All of them.
+    pub fn all(&self) -> Vec<Live> {
+        lock(&self.0).values().cloned().collect()
     }
 
     /// A running metanode.

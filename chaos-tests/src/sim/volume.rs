@@ -73,7 +73,7 @@ pub fn home(ino: Ino) -> u64 {
     ino.0 / SPAN + 1
 }
 
-/// The object store of the volume; no test puts anything there.
+/// Record of the volume's object store. Metanodes and clients use the seed's own one in its place.
 pub fn store() -> StoreRecord {
     StoreRecord {
         id: StoreId(1),

@@ -1,17 +1,22 @@
-//! One cut wire at a time, for longer than any lease. While a client reaches some metanode, and a majority of metanodes
+//! One cut wire at a time, for 10 to 40 s. While a client reaches some metanode, and a majority of metanodes
 //! reach each other, no operation waits for longer than [`PATIENCE`], and none needs the masters. A metanode that no
-//! request reaches, or whose answers are lost, leads nothing, and the leadership comes to rest.
+//! request reaches, or whose answers are lost, leads nothing, and the leadership comes to rest. Without the store
+//! only what needs an object waits.
+//!
+//! In one seed of three a metanode has a wrong clock or a sick disk for as long as a wire is cut.
 
 use crate::sim::{
     SimOutcome, SimPlan,
-    env::{SimRng, pause_ms},
+    env::{SimRng, Wrong, pause_ms},
     lock,
     nodes::Who,
     volume::{NODES, PARTITIONS, node_id},
     work::{Book, SimClient, name},
     world::World,
+    writer::SimWriter,
 };
 use fusefs_meta_client::MetaClient;
+use fusefs_raft_host::SimFault;
 use fusefs_types::{
     Ino, PartitionId,
     ops::{Create, NewNode, Read, Unlink, Write},
@@ -24,6 +29,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// Longest time that an operation may take, whichever wire is cut.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -34,16 +40,23 @@ const CUTS: usize = 4;
 const REST_MS: u64 = 8_000;
 /// Time after a cut until every partition has the leader that it keeps.
 const SETTLED_MS: u64 = 10_000;
+/// A cut lasts up to so much longer: time for a leader to yield again, or for a lease of the masters to end.
+const LONGER_MS: u64 = 15_000;
+const WITHOUT_MASTERS_MS: u64 = 30_000;
 
 /// Kinds of cuts.
-pub const WIRES: [&str; 6] = [
+pub const WIRES: [&str; 7] = [
     "nobody reaches a leader",
     "a leader's answers are lost",
     "a client and a leader are parted",
     "a client and the masters are parted",
     "the masters are away",
     "two metanodes are parted",
+    "the store is parted from all or some",
 ];
+/// What a metanode may have on top of a cut.
+pub const SICKNESSES: [&str; 3] =
+    ["a wrong clock beside a cut", "a slow disk beside a cut", "a hung disk beside a cut"];
 
 /// Plays one seed.
 pub async fn play(plan: SimPlan) -> Result<SimOutcome, String> {
@@ -61,6 +74,8 @@ pub async fn play(plan: SimPlan) -> Result<SimOutcome, String> {
 
 async fn history(world: &Arc<World>, seed: u64) -> Result<(), String> {
     let book = Arc::<Book>::default();
+    world.raise().await?;
+    let writer = SimWriter::mount(world, CLIENTS).await?;
     let mut clients = Vec::new();
     for n in 0..CLIENTS {
         clients.push(world.mount(n).await?);
@@ -80,39 +95,77 @@ async fn history(world: &Arc<World>, seed: u64) -> Result<(), String> {
     for cut in 0..CUTS {
         let what = rng.below(WIRES.len() as u64) as usize;
         world.net.counts.add(WIRES[what]);
-        let unreached = sever(world, &rng, what);
+        let leader = world.leads(PartitionId(1 + rng.below(PARTITIONS))).unwrap_or_default();
+        sever(world, &rng, what, leader);
+        let sickness = seed.is_multiple_of(3).then(|| sicken(world, &rng, what, leader));
         if cut == 0 {
             users.push(start(CLIENTS - 1));
         }
-        pause_ms(SETTLED_MS).await;
-        let settled = reigns(world);
-        if let Some((_, node)) = settled.iter().flatten().find(|(_, node)| Some(*node) == unreached) {
-            return Err(format!("{}: that is node {node}, and it still leads", WIRES[what]));
+        let healed = CancellationToken::new();
+        let writes =
+            async { if what == 6 { writer.work(bases[cut % bases.len()], PATIENCE, &healed).await } else { Ok(()) } };
+        let lasted = tokio::try_join!(biased; last(world, &rng, what, leader, &healed), writes);
+        let stuck = users.iter().position(|user| user.is_finished());
+        let named = |why| format!("{} (node {leader}), with {sickness:?}: {why}", WIRES[what]);
+        if let Some(stuck) = stuck {
+            users.remove(stuck).await.map_err(|e| e.to_string())?.map_err(named)?;
         }
-        pause_ms(rng.below(30_000)).await;
-        let now = reigns(world);
-        if now != settled {
-            return Err(format!(
-                "{}: the leadership goes round, from (term, node) {settled:?} to {now:?}",
-                WIRES[what]
-            ));
-        }
-        let named = faults(world);
-        if [0, 1, 5].contains(&what) && named.is_empty() {
-            return Err(format!("{}, and no node reports it", WIRES[what]));
-        }
-        world.net.heal();
-        world.raft.heal();
-        pause_ms(REST_MS).await;
-        if let Some(stale) = faults(world).first() {
-            return Err(format!("{}: that is over, and still there is this: {stale}", WIRES[what]));
-        }
+        lasted.map_err(named)?;
     }
     over.store(true, Ordering::Relaxed);
     for user in users {
         user.await.map_err(|e| e.to_string())??;
     }
     Ok(())
+}
+
+/// Judges the metanodes while a cut lasts, heals everything, and judges them again.
+async fn last(
+    world: &World,
+    rng: &SimRng,
+    what: usize,
+    leader: usize,
+    healed: &CancellationToken,
+) -> Result<(), String> {
+    pause_ms(SETTLED_MS).await;
+    let settled = reigns(world);
+    if what < 2 && settled.iter().flatten().any(|(_, node)| *node == leader) {
+        return Err("it still leads".into());
+    }
+    pause_ms(rng.below(if [3, 4].contains(&what) { WITHOUT_MASTERS_MS } else { LONGER_MS })).await;
+    let now = reigns(world);
+    if now != settled {
+        return Err(format!("the leadership goes round, from (term, node) {settled:?} to {now:?}"));
+    }
+    if [0, 1, 5].contains(&what) && faults(world).is_empty() {
+        return Err("no node reports it".into());
+    }
+    world.net.heal();
+    world.raft.heal();
+    (0..NODES).filter_map(|n| world.clock(n)).for_each(|clock| clock.set(Wrong::default()));
+    (0..NODES).filter_map(|n| world.disk(n)).for_each(|disk| disk.heal());
+    healed.cancel();
+    pause_ms(REST_MS).await;
+    faults(world).first().map_or(Ok(()), |stale| Err(format!("that is over, and still there is this: {stale}")))
+}
+
+/// Makes a metanode sick, so that two healthy ones remain that reach each other. Returns with what, and which one.
+fn sicken(world: &World, rng: &SimRng, what: usize, leader: usize) -> (&'static str, usize) {
+    const HOUR_NS: i64 = 3_600_000_000_000;
+    let node = match what {
+        0 | 1 => leader,
+        5 => (leader + rng.below(2) as usize) % NODES,
+        _ => rng.below(NODES as u64) as usize,
+    };
+    let kind = rng.below(SICKNESSES.len() as u64) as usize;
+    world.net.counts.add(SICKNESSES[kind]);
+    if kind == 0 {
+        let by_ns = if rng.below(2) == 0 { HOUR_NS } else { -HOUR_NS };
+        world.clock(node).inspect(|clock| clock.set(Wrong { by_ns, gains_ms: 0 }));
+    } else {
+        world.disk(node).inspect(|disk| disk.fault(SimFault::Slow(if kind == 1 { 100 } else { u32::MAX })));
+    }
+    (SICKNESSES[kind], node)
 }
 
 /// What the nodes report about their wires.
@@ -131,9 +184,8 @@ fn reigns(world: &World) -> Vec<Option<(u64, usize)>> {
     (1..=PARTITIONS).map(|p| (0..NODES).filter_map(|n| leads(PartitionId(p), n)).max()).collect()
 }
 
-/// Cuts a wire; returns the node that gets no request or whose answers are lost, if there is one.
-fn sever(world: &World, rng: &SimRng, what: usize) -> Option<usize> {
-    let leader = world.leads(PartitionId(1 + rng.below(PARTITIONS))).unwrap_or_default();
+/// Cuts a wire.
+fn sever(world: &World, rng: &SimRng, what: usize, leader: usize) {
     let client = Who::Client(rng.below(CLIENTS as u64) as usize);
     let part = |a, b| {
         world.net.cut(a, b);
@@ -154,14 +206,22 @@ fn sever(world: &World, rng: &SimRng, what: usize) -> Option<usize> {
             (0..NODES).for_each(|n| part(Who::Node(n), Who::Master));
             (0..CLIENTS).for_each(|n| part(Who::Client(n), Who::Master));
         }
-        _ => {
+        5 => {
             let other = (leader + 1) % NODES;
             part(Who::Node(leader), Who::Node(other));
             world.raft.cut(node_id(leader), node_id(other));
             world.raft.cut(node_id(other), node_id(leader));
         }
+        _ => {
+            let sides = rng.below(3);
+            if sides != 0 {
+                part(Who::Client(CLIENTS), Who::Store);
+            }
+            if sides != 1 {
+                (0..NODES).for_each(|n| part(Who::Node(n), Who::Store));
+            }
+        }
     }
-    (what < 2).then_some(leader)
 }
 
 /// A client that works in a directory of each partition. Like a mount, it does nothing without a lease.
@@ -178,7 +238,7 @@ impl User {
             if over.load(Ordering::Relaxed) {
                 break;
             }
-            pause_ms(50 + rng.below(400)).await;
+            pause_ms(50 + rng.below(900)).await;
             let parent = rng.pick(&self.bases).unwrap_or(Ino::ROOT);
             let text = format!("u{}-{count}", self.n);
             let create = Create {

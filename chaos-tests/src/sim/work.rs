@@ -9,6 +9,7 @@ use crate::sim::{
     volume::PARTITIONS,
 };
 use bytes::Bytes;
+use fusefs_fuse_client::Meta;
 use fusefs_meta_client::MetaClient;
 use fusefs_types::{
     FileKind, FsError, FsResult, Ino, Name,
@@ -62,6 +63,8 @@ pub struct SimClient {
     pub n: usize,
     /// Its mount.
     pub client: Arc<MetaClient>,
+    /// What answers its operations: the mount, or delegations around it.
+    pub meta: Arc<dyn Meta>,
     /// All partitions exchange names and leave whiteouts: they have the feature level for it.
     pub exchanges: bool,
     world: Arc<dyn Workplace>,
@@ -92,7 +95,8 @@ pub fn unlink(parent: Ino, text: &str, directory: bool) -> Write {
     Write::Unlink(Unlink { parent, name: name(text), directory })
 }
 
-fn rename(from: (Ino, &str), to: (Ino, &str), mode: RenameMode) -> Write {
+/// Gives an inode another name.
+pub fn rename(from: (Ino, &str), to: (Ino, &str), mode: RenameMode) -> Write {
     Write::Rename(Rename { parent: from.0, name: name(from.1), new_parent: to.0, new_name: name(to.1), mode })
 }
 
@@ -111,6 +115,7 @@ impl SimClient {
         let (world, book) = (world.clone(), book.clone());
         SimClient {
             n,
+            meta: client.clone(),
             client,
             exchanges: false,
             world,
@@ -123,22 +128,42 @@ impl SimClient {
         }
     }
 
-    /// Makes and records a mutation. If there is no room, it tries again under a new id until there is: a refusal must
-    /// mean that nothing was done.
-    pub async fn write(&mut self, write: Write) -> FsResult<WriteReply> {
-        let (from, result) = loop {
+    /// Makes a mutation that changes no name.
+    pub async fn change(&mut self, write: &Write) -> FsResult<WriteReply> {
+        let (_, result) = self.send(write).await;
+        self.world.ended(self.began, &write.name());
+        result
+    }
+
+    /// Returns when the last try began, and its answer. If there is no room, it tries again under a new id until there
+    /// is: a refusal must mean that nothing was done.
+    async fn send(&mut self, write: &Write) -> (u64, FsResult<WriteReply>) {
+        loop {
             self.unique += 2;
             let op = self.client.fuse_op(self.unique);
             let from = self.begin();
-            let result = self.client.write(op, write.clone()).await;
-            self.client.acknowledge(op);
+            let result = self.meta.write(op, write.clone()).await;
+            self.meta.acknowledge(op);
             if result != Err(FsError::NoSpace) {
-                break (from, result);
+                self.world.counts().add("mutations");
+                return (from, result);
             }
             self.world.counts().add("refusals for want of room");
             pause_ms(200).await;
-        };
-        self.world.counts().add("mutations");
+        }
+    }
+
+    /// Makes and records a mutation of names.
+    pub async fn write(&mut self, write: Write) -> FsResult<WriteReply> {
+        let (from, result) = self.send(&write).await;
+        if let Write::Recall(recall) = &write {
+            // The model has no trash: to it a file that comes back is a new one.
+            if let (Some((dir, to)), Ok(WriteReply::Linked { attr, parent })) = (&recall.to, &result) {
+                let made = WriteReply::Created { attr: *attr, existed: false, parent: *parent };
+                self.record(from, What::Write(create(*dir, &to.to_string(), NewNode::File), Ok(made)));
+            }
+            return result;
+        }
         match (&write, &result) {
             (_, Ok(WriteReply::WhitedOut { .. })) => self.world.counts().add("whiteouts"),
             (Write::Rename(x), Ok(_)) if x.mode == RenameMode::Exchange => self.world.counts().add("exchanges"),
@@ -164,9 +189,9 @@ impl SimClient {
     }
 
     /// Looks a name up and records the answer.
-    async fn lookup(&mut self, parent: Ino, text: &str) -> Result<Option<Ino>, String> {
+    pub async fn lookup(&mut self, parent: Ino, text: &str) -> Result<Option<Ino>, String> {
         let from = self.begin();
-        let found = match self.client.read(Read::Lookup { parent, name: name(text) }).await {
+        let found = match self.meta.read(Read::Lookup { parent, name: name(text) }).await {
             Ok(ReadReply::Entry { entry, .. }) => entry.map(|(ino, _)| ino),
             Err(FsError::NotFound) => None,
             odd => return Err(format!("client {}: lookup answered {odd:?}", self.n)),
@@ -178,7 +203,7 @@ impl SimClient {
 
     async fn nlink(&mut self, ino: Ino) -> Check {
         let from = self.begin();
-        let seen = match self.client.read(Read::GetAttr { ino }).await {
+        let seen = match self.meta.read(Read::GetAttr { ino }).await {
             Ok(ReadReply::Attr(attr)) => attr.nlink,
             Err(FsError::NotFound) => 0,
             odd => return Err(format!("client {}: getattr answered {odd:?}", self.n)),
@@ -191,7 +216,7 @@ impl SimClient {
     /// Lists a directory and records the answer.
     pub async fn list(&mut self, ino: Ino) -> Result<BTreeMap<Vec<u8>, (u64, FileKind)>, String> {
         let from = self.begin();
-        let all = match self.client.read(Read::ReadDir { ino, after: 0, limit: 1000, plus: false }).await {
+        let all = match self.meta.read(Read::ReadDir { ino, after: 0, limit: 1000, plus: false }).await {
             Ok(ReadReply::Entries { entries, end: true, .. }) => {
                 Some(entries.into_iter().map(|e| (e.name.as_bytes().to_vec(), (e.ino.0, e.kind))).collect())
             }
@@ -232,8 +257,7 @@ impl SimClient {
 
     /// Creates the file that will be large, in one of the directories that stay; returns (directory, file).
     pub async fn giant(&mut self) -> Result<(Ino, Ino), String> {
-        let bases = lock(&self.book.bases).clone();
-        let parent = self.rng.pick(&bases).unwrap_or(Ino::ROOT);
+        let parent = self.base();
         match self.write(create(parent, GIANT, NewNode::File)).await {
             Ok(WriteReply::Created { attr, .. }) => Ok((parent, attr.ino)),
             odd => Err(format!("create of the large file answered {odd:?}")),
@@ -258,8 +282,7 @@ impl SimClient {
 
     /// Makes and removes a file in every partition; no fault may be in the way any more.
     pub async fn last_words(&mut self) -> Check {
-        let bases = lock(&self.book.bases).clone();
-        for base in bases {
+        for base in self.bases() {
             let text = format!("last{}", self.n);
             self.write(create(base, &text, NewNode::File)).await.map_err(|e| format!("create at the end: {e:?}"))?;
             self.write(unlink(base, &text, false)).await.map_err(|e| format!("unlink at the end: {e:?}"))?;
@@ -267,9 +290,18 @@ impl SimClient {
         Ok(())
     }
 
+    /// The directories that stay.
+    pub fn bases(&self) -> Vec<Ino> {
+        lock(&self.book.bases).clone()
+    }
+
+    /// One of them.
+    pub fn base(&self) -> Ino {
+        self.rng.pick(&self.bases()).unwrap_or(Ino::ROOT)
+    }
+
     fn slot(&self) -> (Ino, String) {
-        let bases = lock(&self.book.bases).clone();
-        (self.rng.pick(&bases).unwrap_or(Ino::ROOT), format!("own{}-{}", self.n, self.rng.below(3)))
+        (self.base(), format!("own{}-{}", self.n, self.rng.below(3)))
     }
 
     /// An operation on a name that only this client uses, so that it knows the outcome.

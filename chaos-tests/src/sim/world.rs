@@ -8,6 +8,7 @@ use crate::sim::{
     net::Net,
     nodes::{Live, Who},
     sabotage,
+    store::{GRACE, SimStore, packing_early},
     volume::{CLUSTER, NODES, PARTITIONS, VOLUME, home, info, node_id, replica},
     work::Workplace,
 };
@@ -35,7 +36,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// A disk whose syncs take longer hangs.
-const HANGS: Duration = Duration::from_secs(60);
+pub(super) const HANGS: Duration = Duration::from_secs(60);
 /// Time that a sync of a replaced disk takes.
 const SYNC_OF_A_NEW_DISK: Duration = Duration::from_millis(1);
 /// Right clocks differ by less than this; no node reports so small an error.
@@ -99,6 +100,8 @@ pub struct World {
     pub net: Arc<Net>,
     /// Raft.
     pub raft: MemNet,
+    /// Objects.
+    pub store: Arc<SimStore>,
     seed: u64,
     planted: Planted,
     checkpoint_bytes: u64,
@@ -130,8 +133,10 @@ impl World {
             let disk = SimDisk::new(Duration::from_micros(200 + rng.below(4_000)));
             (n, SimNode { id: node_id(n), bereft: false, disk, handler: None, clock, starts: 0 })
         };
+        let net = Net::new(seed ^ 0x0e7, plan.sabotage);
         let world = Arc::new(World {
-            net: Net::new(seed ^ 0x0e7, plan.sabotage),
+            store: SimStore::new(seed, &net),
+            net,
             raft: MemNet::new(seed ^ 0x4af7, MemNetSettings::default()),
             seed,
             planted,
@@ -174,7 +179,8 @@ impl World {
             background_ms: 100,
             log_segment_bytes: 256 << 10,
             checkpoint_bytes: self.checkpoint_bytes,
-            planted: self.planted.into(),
+            object_grace_ms: GRACE.as_millis() as u64,
+            planted: packing_early(self.planted).into(),
             ..MetanodeSettings::new("")
         };
         let transport = self.net.endpoint(Who::Node(node), life.clone());
@@ -187,6 +193,7 @@ impl World {
             transport: transport.clone(),
             masters: MasterClient::new(masters, transport, rng),
             blob_dir: None,
+            store: Some(self.store.endpoint(Who::Node(node), life.clone())),
             tokens: Default::default(),
         };
         let identity = NodeIdentity { cluster: CLUSTER, node: id };
@@ -216,6 +223,7 @@ impl World {
     /// Ends a node's process. With `power` its machine loses data that was not synced; the seed decides which.
     pub fn kill(&self, node: usize, power: Option<u64>) {
         let Some(live) = self.net.nodes.leave(node) else { return };
+        self.count_delegations(&live.core);
         for group in live.core.host().groups() {
             self.net.counts.more("checkpoints", group.stats().checkpoints);
             let largest = group.read(|m| m.partition().map_or(0, Partition::largest_command));
@@ -232,6 +240,20 @@ impl World {
             machine.handler = None;
         }
         live.core.abort();
+    }
+
+    /// Counts what a process has done with delegations.
+    fn count_delegations(&self, core: &Metanode) {
+        let metrics = core.metrics();
+        for (metric, what) in [
+            ("fusefs_delegated_total{", "directories delegated"),
+            ("fusefs_answered_total{", "changes answered by clients"),
+            ("fusefs_call_backs_total{", "directories called back"),
+            ("fusefs_delegations_revoked_total{", "delegations revoked"),
+        ] {
+            let lines = metrics.lines().filter(|line| line.starts_with(metric));
+            self.net.counts.more(what, lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum());
+        }
     }
 
     /// Loses a node's disk and the power of its machine. Another, empty node starts at the same address. With
@@ -297,11 +319,19 @@ impl World {
 
     /// Opens a session.
     pub async fn mount_with(&self, n: usize, holders: Arc<dyn Holders>) -> Result<Arc<MetaClient>, String> {
+        let (client, _) = self.connect(n).await?;
+        client.set_holders(holders);
+        Ok(client)
+    }
+
+    /// Opens a session that has no event streams yet. Returns the clock of its machine, too.
+    pub async fn connect(&self, n: usize) -> Result<(Arc<MetaClient>, Arc<SimClock>), String> {
         let rng = SimRng::new(self.seed ^ (0xc11e << 32) ^ n as u64);
+        let clock = SimClock::new(self.start, rng.below(SKEW_NS));
         let mount = MountId(0x1000 + n as u128);
         let components = ClientParts {
             transport: self.net.endpoint(Who::Client(n), CancellationToken::new()),
-            clock: SimClock::new(self.start, rng.below(SKEW_NS)),
+            clock: clock.clone(),
             rng: rng.clone(),
         };
         let request = SessionRequest {
@@ -315,8 +345,7 @@ impl World {
         let settings = fusefs_meta_client::MetaSettings::new(vec!["master:1".into()], Bytes::new());
         let _ = rng.next_u64();
         let client = MetaClient::connect(settings, components, request).await.map_err(|e| e.message)?;
-        client.set_holders(holders);
-        Ok(client)
+        Ok((client, clock))
     }
 
     /// The masters fence a session. When this returns, they have told every partition that knows it.

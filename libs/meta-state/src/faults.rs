@@ -30,6 +30,8 @@ pub struct Faults {
     pub late_closes: bool,
     /// A session that rests opens files without a word in the log.
     pub no_stir: bool,
+    /// Bytes of an object that a file loses are counted as dead twice.
+    pub released_twice: bool,
     /// Packs take the place of whatever lies where their bytes were read, if it has the same length.
     pub blind_packs: bool,
     /// A pack counts although it was given up, and its body may be deleted.
@@ -64,6 +66,7 @@ impl Plant for Faults {
         forgetful: false,
         late_closes: false,
         no_stir: false,
+        released_twice: false,
         blind_packs: false,
         late_packs: false,
         no_guard: false,

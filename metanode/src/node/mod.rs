@@ -78,6 +78,8 @@ pub struct MetanodeComponents {
     pub masters: MasterClient,
     /// Directory for inline bytes; None = memory (simulation).
     pub blob_dir: Option<PathBuf>,
+    /// Object store of all volumes (simulation); None = those that the masters name.
+    pub store: Option<Arc<dyn ObjectStore>>,
     /// Cluster tokens; without any the node is open (loopback only).
     pub tokens: ClusterTokens,
 }
@@ -100,6 +102,8 @@ pub struct Metanode {
     /// Whether this node takes what makes its replicas larger.
     pub(crate) room: Room,
     pub(crate) stores: Mutex<BTreeMap<VolumeId, Arc<dyn ObjectStore>>>,
+    /// See [`MetanodeComponents::store`].
+    only_store: Option<Arc<dyn ObjectStore>>,
     /// Turns of partitions that pack: see [`PACKING_MAX`].
     pub(crate) packing: [tokio::sync::Semaphore; 2],
     /// Whether this node's replicas may delete objects of a volume.
@@ -184,6 +188,7 @@ impl Metanode {
             health: PartitionHealth::default(),
             room: Room::default(),
             stores: Mutex::default(),
+            only_store: components.store,
             packing: PACKING_MAX.map(tokio::sync::Semaphore::new),
             counted: Mutex::default(),
             events: Events::default(),

@@ -47,6 +47,9 @@ impl Metanode {
         record: &StoreRecord,
         secrets: &StoreCredentials,
     ) -> Result<Arc<dyn ObjectStore>, StoreError> {
+        if let Some(store) = &self.only_store {
+            return Ok(store.clone());
+        }
         let keys = StoreKeys::new(secrets.clone(), self.clock.wall_ns());
         let source = Arc::new(MasterKeys { outside: self.outside.clone(), clock: self.clock.clone(), volume });
         object::open_renewed(record, keys, self.identity.node.0 as u64, source)

@@ -400,6 +400,7 @@ impl World {
             transport: self.transport(),
             masters: MasterClient::new(masters, self.transport(), self.rng.clone()),
             blob_dir: self.data.lock().as_ref().map(|dir| dir.join("blobs")),
+            store: None,
             tokens,
         };
         let identity = NodeIdentity { cluster: CLUSTER, node: node_id(node) };

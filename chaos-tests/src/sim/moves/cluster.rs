@@ -8,9 +8,10 @@ use crate::sim::{
     net::Net,
     nodes::{Live, Who, addr},
     sabotage::Sabotage,
+    store::{GRACE, SimStore, packing_early},
     volume::{CLUSTER, PARTITIONS, store},
     work::Workplace,
-    world::{LifeGate, NothingOpen},
+    world::{HANGS, LifeGate, NothingOpen},
 };
 use bytes::Bytes;
 use fusefs_cluster_state::{
@@ -18,9 +19,9 @@ use fusefs_cluster_state::{
 };
 use fusefs_meta_client::{Components as ClientParts, MasterClient, MetaClient, MetaSettings};
 use fusefs_metanode::{Metanode, MetanodeComponents, MetanodeSettings, NodeIdentity, Planted};
-use fusefs_raft_host::{HostComponents, MemNet, MemNetSettings, PeerHandler, PeerNet, SimDisk, Timers};
+use fusefs_raft_host::{Disk, HostComponents, MemNet, MemNetSettings, PeerHandler, PeerNet, SimDisk, Timers};
 use fusefs_types::{
-    FsError, Incarnation, Ino, MountId, NodeId, SessionId, Token, VolumeId,
+    ClusterId, FsError, Incarnation, Ino, MountId, NodeId, SessionId, Token, VolumeId,
     cluster::{MasterCall, NodeCall, NodeRecord, NodeReply, SessionRequest, StoreRecord, VolumeSpec, VolumeState},
     ops::{Envelope, Refusal},
 };
@@ -48,15 +49,37 @@ const LOOK_MS: u64 = 100;
 /// A disk that replaces a lost one has an id that is larger by this.
 const NEXT_ID: u128 = 1_000;
 
+/// The cluster that foreign disks are of.
+const OTHER_CLUSTER: ClusterId = ClusterId(78);
+/// How long the metanode of such a disk serves before it gets to the masters.
+const UNNOTICED_MS: u64 = 3_000;
+
+/// A disk, and whose it is.
+pub struct NodeDisk {
+    /// Its metanode.
+    pub id: NodeId,
+    cluster: ClusterId,
+    data: SimDisk,
+    /// The masters of its cluster have known it.
+    registered: bool,
+}
+
+impl NodeDisk {
+    /// An empty one for a machine that has had so many.
+    fn new(machine: usize, before: u128, sync: Duration) -> NodeDisk {
+        let id = NodeId(100 + machine as u128 + before * NEXT_ID);
+        NodeDisk { id, cluster: CLUSTER, data: SimDisk::new(sync), registered: false }
+    }
+}
+
 struct Machine {
-    id: NodeId,
-    disk: SimDisk,
+    disk: NodeDisk,
+    /// Disks that it has had, this one included.
+    disks: u128,
     clock: Arc<SimClock>,
     /// The raft network keeps only a weak reference.
     handler: Option<Arc<dyn PeerHandler>>,
     starts: u64,
-    /// The masters know its disk.
-    registered: bool,
 }
 
 /// The cluster.
@@ -65,6 +88,8 @@ pub struct MoveCluster {
     pub net: Arc<Net>,
     /// Raft.
     pub raft: MemNet,
+    /// Objects.
+    pub store: Arc<SimStore>,
     /// The masters.
     pub masters: Arc<MasterPair>,
     machines: Mutex<Vec<Machine>>,
@@ -96,16 +121,16 @@ impl MoveCluster {
     pub async fn new(seed: u64, planted: Planted) -> Result<Arc<MoveCluster>, String> {
         let (start, rng) = (Instant::now(), SimRng::new(seed ^ 0x30e5));
         let machine = |n: usize| Machine {
-            id: NodeId(100 + n as u128),
-            disk: SimDisk::new(Duration::from_micros(200 + rng.below(4_000))),
+            disk: NodeDisk::new(n, 0, Duration::from_micros(200 + rng.below(4_000))),
+            disks: 1,
             clock: SimClock::new(start, 0),
             handler: None,
             starts: 0,
-            registered: false,
         };
         let net = Net::new(seed ^ 0x0e8, Sabotage::Nothing);
         let cluster = Arc::new(MoveCluster {
             masters: MasterPair::start(seed, &net),
+            store: SimStore::new(seed, &net),
             net,
             raft: MemNet::new(seed ^ 0x4af8, MemNetSettings::default()),
             machines: Mutex::new((0..NODES).map(machine).collect()),
@@ -154,12 +179,34 @@ impl MoveCluster {
 
     /// Id of the disk of a machine.
     pub fn id(&self, n: usize) -> NodeId {
-        lock(&self.machines)[n].id
+        lock(&self.machines)[n].disk.id
+    }
+
+    /// That disk, as the present or next process sees it.
+    pub fn disk(&self, n: usize) -> SimDisk {
+        lock(&self.machines)[n].disk.data.clone()
+    }
+
+    /// Clock of a machine.
+    pub fn clock(&self, n: usize) -> Arc<SimClock> {
+        lock(&self.machines)[n].clock.clone()
     }
 
     /// The machine that has this disk.
     pub fn machine(&self, id: NodeId) -> Option<usize> {
-        lock(&self.machines).iter().position(|m| m.id == id)
+        lock(&self.machines).iter().position(|m| m.disk.id == id)
+    }
+
+    fn settings(&self) -> MetanodeSettings {
+        MetanodeSettings {
+            masters: MASTERS.map(str::to_owned).to_vec(),
+            log_segment_bytes: 256 << 10,
+            checkpoint_bytes: CHECKPOINT_BYTES,
+            move_bytes_per_s: 0,
+            object_grace_ms: GRACE.as_millis() as u64,
+            planted: packing_early(self.planted).into(),
+            ..MetanodeSettings::new("")
+        }
     }
 
     /// Starts a metanode from its disk.
@@ -168,29 +215,25 @@ impl MoveCluster {
             return Ok(());
         }
         let life = CancellationToken::new();
-        let (id, disk, clock, starts, registered) = {
+        let (disk, clock) = (self.disk(n), self.clock(n));
+        let (id, of, starts, registered) = {
             let machine = &mut lock(&self.machines)[n];
             machine.starts += 1;
-            (machine.id, machine.disk.clone(), machine.clock.clone(), machine.starts, machine.registered)
+            (machine.disk.id, machine.disk.cluster, machine.starts, machine.disk.registered)
         };
+        if disk.simulated() >= Some(HANGS) {
+            disk.heal(); // no process starts from a disk that does not answer
+        }
         let rng = SimRng::new(self.seed ^ (starts << 32) ^ ((n as u64) << 56));
-        let settings = MetanodeSettings {
-            masters: MASTERS.map(str::to_owned).to_vec(),
-            background_ms: 100,
-            log_segment_bytes: 256 << 10,
-            checkpoint_bytes: CHECKPOINT_BYTES,
-            move_bytes_per_s: 0,
-            planted: self.planted.into(),
-            ..MetanodeSettings::new("")
-        };
+        let settings = self.settings();
         let transport = self.net.endpoint(Who::Node(n), life.clone());
         let known = MetaSettings::new(settings.masters.clone(), Bytes::new());
         let masters = MasterClient::new(known, transport.clone(), rng.clone());
         if !registered {
             register(&masters, n, id).await?;
-            lock(&self.machines)[n].registered = true;
+            lock(&self.machines)[n].disk.registered = true;
         }
-        masters.identify(CLUSTER, VolumeId(0));
+        masters.identify(of, VolumeId(0));
         let net: Arc<dyn PeerNet> = Arc::new(LifeGate { inner: self.raft.endpoint(id), life: life.clone() });
         let components = MetanodeComponents {
             raft: HostComponents { disk: Arc::new(disk), net, clock, rng },
@@ -198,9 +241,10 @@ impl MoveCluster {
             transport,
             masters,
             blob_dir: None,
+            store: Some(self.store.endpoint(Who::Node(n), life.clone())),
             tokens: Default::default(),
         };
-        let core = Metanode::open(settings, NodeIdentity { cluster: CLUSTER, node: id }, components).await;
+        let core = Metanode::open(settings, NodeIdentity { cluster: of, node: id }, components).await;
         let core = core.map_err(|e| format!("node {n} does not open its disk again: {e}"))?;
         let inner: Arc<dyn PeerHandler> = core.host().clone();
         let handler: Arc<dyn PeerHandler> = Arc::new(LifeGate { inner, life: life.clone() });
@@ -209,6 +253,9 @@ impl MoveCluster {
         self.net.nodes.join(n, Live { core: core.clone(), life: life.clone() });
         let cluster = self.clone();
         tokio::spawn(async move {
+            if of != CLUSTER {
+                pause_ms(UNNOTICED_MS).await;
+            }
             // A metanode that the masters refuse ends.
             if core.report(addr(n)).await.is_err() && !life.is_cancelled() {
                 cluster.net.counts.add("metanodes that the masters refused");
@@ -224,20 +271,38 @@ impl MoveCluster {
         live.life.cancel();
         {
             let machine = &mut lock(&self.machines)[n];
-            self.raft.unregister(machine.id);
-            machine.disk = power.map_or_else(|| machine.disk.kill(), |seed| machine.disk.crash(seed));
+            let disk = &mut machine.disk;
+            self.raft.unregister(disk.id);
+            disk.data = power.map_or_else(|| disk.data.kill(), |seed| disk.data.crash(seed));
             machine.handler = None;
         }
         live.core.abort();
     }
 
-    /// Takes a machine's disk for good. The next start there is that of a new metanode.
-    pub fn lose(&self, n: usize) {
+    /// Takes a machine's disk out. The next start there is that of a new metanode.
+    pub fn lose(&self, n: usize) -> NodeDisk {
         self.kill(n, Some(0));
         let machine = &mut lock(&self.machines)[n];
-        machine.disk = SimDisk::new(Duration::from_millis(1));
-        machine.id = NodeId(machine.id.0 + NEXT_ID);
-        machine.registered = false;
+        let new = NodeDisk::new(n, machine.disks, Duration::from_millis(1));
+        machine.disks += 1;
+        std::mem::replace(&mut machine.disk, new)
+    }
+
+    /// Starts a machine from a disk that it had before. The one that it has now is lost.
+    pub async fn put_back(self: &Arc<Self>, n: usize, old: NodeDisk) -> Result<(), String> {
+        self.kill(n, Some(0));
+        lock(&self.machines)[n].disk = old;
+        self.boot(n).await
+    }
+
+    /// Starts a machine from a disk of another cluster, and returns its id. The one that it has now is lost.
+    pub async fn boot_foreign(self: &Arc<Self>, n: usize) -> Result<NodeId, String> {
+        self.lose(n);
+        {
+            let disk = &mut lock(&self.machines)[n].disk;
+            (disk.cluster, disk.registered) = (OTHER_CLUSTER, true);
+        }
+        self.boot(n).await.map(|()| self.id(n))
     }
 
     /// Sends a metanode an order or a question of the masters.

@@ -1,5 +1,6 @@
 //! Two real masters on a log that loses nothing. One of them leads. The other one may not know yet that it was deposed:
-//! it sees an old state, and no command of it is taken. Orders of both may be on their way for long.
+//! it sees an old state, and no command of it is taken. Orders of both may be on their way for long. A new master
+//! may take the place of one: it has the log, and nothing of what the old one had heard or begun.
 
 use crate::sim::{
     env::{SimClock, SimRng, pause_ms},
@@ -20,13 +21,17 @@ use fusefs_types::{
     ops::{Envelope, Refusal},
 };
 use parking_lot::RwLock;
-use std::sync::{Arc, Mutex};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
 use tokio::{sync::watch, time::Instant};
+use tokio_util::sync::CancellationToken;
 
 /// Their addresses.
 pub const MASTERS: [&str; 2] = ["master0:1", "master1:1"];
 /// Time without a heartbeat after which replicas are made anew.
-pub const GRACE_MS: u64 = 20_000;
+pub const GRACE_MS: u64 = 4_000;
 /// Longest way of an order to change members; a master gives up long before that.
 const LATE_MS: u64 = 10_000;
 /// One in so many of these orders takes long.
@@ -102,8 +107,8 @@ pub struct MasterPair {
     net: Arc<Net>,
     agreed: Arc<Agreed>,
     logs: Vec<Arc<OwnLog>>,
-    /// Empty at first, and after the end.
-    cores: Mutex<Vec<Arc<Core>>>,
+    /// With what ends their processes. Empty at first, and after the end.
+    cores: Mutex<BTreeMap<usize, (Arc<Core>, CancellationToken)>>,
     /// All orders to join and to change members, as they were sent.
     orders: Mutex<Vec<(String, Envelope, NodeCall)>>,
     rng: Arc<SimRng>,
@@ -134,21 +139,37 @@ impl MasterPair {
             orders: Mutex::default(),
             rng,
         });
-        let settings = |addr: &str| MasterSettings {
-            advertise: addr.into(),
+        (0..MASTERS.len()).for_each(|n| pair.boot(n));
+        let real: Arc<dyn RealMasters> = pair.clone();
+        let _ = net.real.set(Arc::downgrade(&real)); // the network is new
+        pair
+    }
+
+    /// Starts a master, and ends the one that had its address.
+    fn boot(self: &Arc<Self>, n: usize) {
+        let settings = MasterSettings {
+            advertise: MASTERS[n].into(),
             heal_grace_ms: GRACE_MS,
             level_after_ms: 1_000,
             ..MasterSettings::new("/nowhere")
         };
-        for (log, addr) in pair.logs.iter().zip(MASTERS) {
-            let (clock, rng) = (SimClock::new(Instant::now(), 0), SimRng::new(pair.rng.below(u64::MAX)));
-            let core = Core::new(settings(addr), Default::default(), log.clone(), pair.clone(), clock, rng);
-            tokio::spawn(core.clone().reconcile()); // ends with the seed's runtime
-            lock(&pair.cores).push(core);
+        let (clock, rng) = (SimClock::new(Instant::now(), 0), SimRng::new(self.rng.below(u64::MAX)));
+        let core = Core::new(settings, Default::default(), self.logs[n].clone(), self.clone(), clock, rng);
+        let life = CancellationToken::new();
+        tokio::spawn(life.clone().run_until_cancelled_owned(core.clone().reconcile()));
+        if let Some((_, old)) = lock(&self.cores).insert(n, (core, life)) {
+            old.cancel();
         }
-        let real: Arc<dyn RealMasters> = pair.clone();
-        let _ = net.real.set(Arc::downgrade(&real)); // the network is new
-        pair
+    }
+
+    /// The leading master is lost in the middle of its work. A new one takes its place, and may be elected.
+    pub fn replace(self: &Arc<Self>) {
+        let lost = lock(&self.agreed.leader).0;
+        self.depose(0);
+        self.boot(lost);
+        if self.rng.below(2) == 0 {
+            self.depose(0);
+        }
     }
 
     /// Commits a command beside the masters: for what the simulation begins with.
@@ -219,19 +240,25 @@ impl MasterPair {
         lock(&self.cores).clear();
     }
 
-    fn core(&self, addr: &str) -> Option<Arc<Core>> {
+    /// The answer of a master; None = there is none at this address, or it has ended meanwhile.
+    async fn call(
+        &self,
+        addr: &str,
+        envelope: Envelope,
+        call: MasterCall,
+        hops: u32,
+    ) -> Option<Result<MasterReply, MasterRefusal>> {
         let at = MASTERS.iter().position(|master| *master == addr)?;
-        lock(&self.cores).get(at).cloned()
+        let (core, life) = lock(&self.cores).get(&at).cloned()?;
+        life.run_until_cancelled(core.call(envelope, call, hops)).await
     }
 }
 
 #[async_trait]
 impl RealMasters for MasterPair {
     async fn answer(&self, addr: &str, envelope: Envelope, call: MasterCall) -> Result<MasterReply, MasterRefusal> {
-        match self.core(addr) {
-            Some(core) => core.call(envelope, call, 0).await,
-            None => Err(MasterRefusal { error: FsError::Unavailable, message: "no such master".into(), leader: None }),
-        }
+        let gone = || MasterRefusal { error: FsError::Unavailable, message: "no such master".into(), leader: None };
+        self.call(addr, envelope, call, 0).await.ok_or_else(gone)?
     }
 }
 
@@ -276,7 +303,7 @@ impl Outside for MasterPair {
     async fn reaches(&self, addr: &str) -> bool {
         match who(addr) {
             Who::Node(node) => self.net.nodes.live(node).is_some() && !self.net.parted(Who::Master, Who::Node(node)),
-            Who::Master | Who::Client(_) => false,
+            Who::Master | Who::Client(_) | Who::Store => false,
         }
     }
 
@@ -286,9 +313,6 @@ impl Outside for MasterPair {
         envelope: Envelope,
         call: MasterCall,
     ) -> Result<Result<MasterReply, MasterRefusal>, Unreachable> {
-        match self.core(addr) {
-            Some(core) => Ok(core.call(envelope, call, 1).await),
-            None => Err(Unreachable(format!("{addr} cannot be reached"))),
-        }
+        self.call(addr, envelope, call, 1).await.ok_or_else(|| Unreachable(format!("{addr} cannot be reached")))
     }
 }

@@ -1,9 +1,12 @@
 //! Replicas that move. Two real masters repair, drain, raise and lower what five real metanodes have, while disks are
-//! lost, metanodes stay away and return, leaders hand over, and masters are deposed without knowing it. Clients work
-//! all the time. What they see must be linearizable. At the end each partition has its replicas, equal ones, and
-//! nothing else is left anywhere.
+//! lost, old and foreign ones come, metanodes are sick or stay away, leaders hand over, and masters are replaced, or
+//! deposed without knowing it. Clients work all the time, one of them with file data. What they see must be
+//! linearizable. At the end each partition has its replicas, equal ones, and nothing else is left anywhere.
+//!
+//! A seed costs what its simulated time costs. So most have one round, and all times are short.
 
 mod cluster;
+mod gray;
 mod judge;
 mod masters;
 pub mod situations;
@@ -11,55 +14,65 @@ pub mod situations;
 use crate::sim::{
     SimOutcome,
     env::{SimRng, pause_ms},
+    files::FileClient,
     judge::{judge_history, walk},
     nodes::Who,
     volume::PARTITIONS,
     work::{Book, SimClient},
 };
-use cluster::{MoveCluster, NODES, REPLICAS, VOLUME};
+use cluster::{MoveCluster, NODES, NodeDisk, REPLICAS, VOLUME};
 use fusefs_metanode::Planted;
 use fusefs_types::{
-    NodeId, PartitionId,
+    NodeId, PartitionId, SessionId,
     cluster::{MasterCall, MasterRefusal},
 };
+pub use gray::GRAY;
 use masters::GRACE_MS;
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
-const CLIENTS: usize = 3;
-/// Client that is ended in the middle of everything.
+const CLIENTS: usize = 2;
+/// Client that is ended in the middle of everything,
 const ENDED: usize = CLIENTS;
+/// and the one with file data. One seed in so many has it.
+const WRITER: usize = CLIENTS + 1;
+const WRITER_ONE_IN: u64 = 3;
 /// Operations that a client makes at a time, and the longest rest after them.
-const OPERATIONS: u64 = 5;
-const REST_MS: u64 = 20_000;
-/// Times at which replicas have to move.
+const OPERATIONS: u64 = 4;
+const REST_MS: u64 = 5_000;
+/// One seed in so many has several times at which replicas have to move.
+const LONG_ONE_IN: u64 = 20;
 const ROUNDS: usize = 3;
-/// Smaller faults on top of each.
+/// Smaller faults on top of each, at most, and the longest pause before one.
 const SMALL: u64 = 4;
+const PAUSE_MS: u64 = 2_500;
 /// Longest wait for another leader.
-const HAND_OVER_MAX: Duration = Duration::from_secs(10);
-/// How long a cut lasts at most: longer than it takes to give a target up.
-const CUT_MS: u64 = 15_000;
+const HAND_OVER_MAX: Duration = Duration::from_secs(3);
+/// How long a cut lasts at most: longer than the grace.
+const CUT_MS: u64 = 6_000;
 /// How long the masters may take until all is in order, with new elections and targets that died.
 const HEALED_MS: u64 = 240_000;
 /// How long all may take to be in order after orders that came again: replicas may have handed over.
 const AGAIN_MS: u64 = 30_000;
 
 /// What makes replicas move. Each has happened at least once in the test's seeds.
-pub const MOVES: [&str; 4] =
-    ["disks lost under moves", "metanodes away for too long", "metanodes drained", "volumes with one replica more"];
+pub const MOVES: [&str; 6] = [
+    "disks lost under moves",
+    "old disks that come back",
+    "foreign disks",
+    "metanodes away for too long",
+    "metanodes drained",
+    "volumes with one replica more",
+];
 
 /// Plays one seed.
 pub async fn play(seed: u64, planted: Planted) -> Result<SimOutcome, String> {
     let cluster = MoveCluster::new(seed, planted).await?;
-    let story = Story { rng: SimRng::new(seed ^ 0x5707), cluster: cluster.clone() };
+    let (begun, story) = (Instant::now(), Story { rng: SimRng::new(seed ^ 0x5707), cluster: cluster.clone() });
     let result = story.history(seed).await;
     cluster.end();
+    cluster.net.counts.more("simulated seconds", begun.elapsed().as_secs());
     if let Some(first) = cluster.net.violations().into_iter().next() {
         return Err(first);
     }
@@ -72,6 +85,10 @@ pub async fn play(seed: u64, planted: Planted) -> Result<SimOutcome, String> {
 enum Begun {
     /// A metanode is down; its disk is as it was, or another one.
     Down(usize),
+    /// A machine has a new disk, and gets this one back. Whether the masters were told to remove it.
+    Swapped(usize, NodeDisk, bool),
+    /// A machine has a disk of another cluster.
+    Foreign(usize, NodeId),
     Drained(NodeId),
     OneMore,
 }
@@ -92,31 +109,33 @@ impl Story {
         workers[0].found().await?;
         let ended = cluster.mount(ENDED).await?;
         SimClient::new(ENDED, ended.clone(), cluster, &book, seed).last_words().await?;
-        let over = Arc::new(AtomicBool::new(false));
+        let over = CancellationToken::new();
         let work = |w: SimClient| tokio::spawn(go_on(w, SimRng::new(self.rng.below(u64::MAX)), over.clone()));
         let running: Vec<_> = workers.into_iter().map(work).collect();
-        for round in 0..ROUNDS {
+        let mut writing = None;
+        if seed.is_multiple_of(WRITER_ONE_IN) {
+            let worker = SimClient::new(WRITER, cluster.mount(WRITER).await?, cluster, &book, seed);
+            let files = FileClient::new(worker, &cluster.store, seed, false).await?;
+            writing = Some(tokio::spawn(write_on(files, SimRng::new(seed ^ 0x3417e), over.clone())));
+        }
+        for round in 0..if seed.is_multiple_of(LONG_ONE_IN) { ROUNDS } else { 1 } {
             judge::settle(cluster, HEALED_MS).await?;
-            let begun = self.begin().await?;
-            if round == 1 {
-                // Some partitions hear of it only when they have other replicas.
-                self.ask(MasterCall::RevokeSession(ended.grant().session)).await?;
-            }
-            for _ in 0..self.rng.below(SMALL + 1) {
-                pause_ms(self.rng.below(GRACE_MS)).await;
-                self.disturb().await?;
-            }
-            self.undo(begun).await?;
+            self.round((round == 0).then_some(ended.grant().session)).await?;
         }
         self.heal().await?;
         judge::settle(cluster, HEALED_MS).await?;
         let again = cluster.masters.repeat_orders().await;
         cluster.net.counts.more("orders that came again", again as u64);
         judge::settle(cluster, AGAIN_MS).await.map_err(|why| format!("orders came again, and {why}"))?;
-        over.store(true, Ordering::Relaxed);
+        over.cancel();
         let mut workers = Vec::new();
         for worker in running {
             workers.push(worker.await.map_err(|e| e.to_string())??);
+        }
+        if let Some(writing) = writing {
+            let mut files = writing.await.map_err(|e| e.to_string())??;
+            files.audit().await?;
+            workers.push(files.worker);
         }
         for worker in &mut workers {
             worker.last_words().await?;
@@ -128,6 +147,36 @@ impl Story {
             worker.client.close(0).await.map_err(|e| format!("a session does not close: {}", e.message))?;
         }
         judge::agree(cluster).await.map(|()| trace)
+    }
+
+    /// Has replicas move, with other faults before and behind the beginning. `ended`: a session that is revoked.
+    async fn round(&self, ended: Option<SessionId>) -> Result<(), String> {
+        if self.rng.below(3) == 0 {
+            gray::sicken(&self.cluster, &self.rng, self.any());
+            pause_ms(self.rng.below(PAUSE_MS)).await;
+        }
+        let begun = self.begin().await?;
+        // Some partitions hear of it only when they have other replicas.
+        let revokes = async {
+            let Some(session) = ended else { return Ok(()) };
+            self.ask(MasterCall::RevokeSession(session)).await
+        };
+        let disturbs = async {
+            let mut may_damage = matches!(begun, Begun::Drained(_) | Begun::OneMore);
+            for _ in 0..=self.rng.below(SMALL) {
+                pause_ms(self.rng.below(PAUSE_MS)).await;
+                if self.rng.below(4) == 0 && std::mem::take(&mut may_damage) {
+                    gray::damage(&self.cluster, &self.rng, self.any()).await?;
+                } else {
+                    self.disturb().await?;
+                }
+            }
+            pause_ms(self.rng.below(PAUSE_MS)).await;
+            gray::cure(&self.cluster);
+            Ok(())
+        };
+        tokio::try_join!(biased; revokes, disturbs)?;
+        self.undo(begun).await
     }
 
     async fn ask(&self, call: MasterCall) -> Result<(), String> {
@@ -142,23 +191,26 @@ impl Story {
 
     /// Something after which replicas have to move.
     async fn begin(&self) -> Result<Begun, String> {
-        let (cluster, n, kind) = (&self.cluster, self.any(), self.rng.below(4) as usize);
+        let (cluster, n, kind) = (&self.cluster, self.any(), self.rng.below(MOVES.len() as u64) as usize);
         cluster.net.counts.add(MOVES[kind]);
         match kind {
-            0 => {
-                let lost = cluster.id(n);
-                cluster.lose(n);
-                if self.rng.below(2) == 0 {
-                    self.ask(MasterCall::RemoveNode(lost.to_string())).await?;
+            0..=2 => {
+                let (lost, is_removed) = (cluster.lose(n), self.rng.below(2) == 0);
+                if is_removed {
+                    self.ask(MasterCall::RemoveNode(lost.id.to_string())).await?;
                 }
-                Ok(Begun::Down(n))
+                match kind {
+                    0 => Ok(Begun::Down(n)),
+                    1 => cluster.boot(n).await.map(|()| Begun::Swapped(n, lost, is_removed)),
+                    _ => cluster.boot_foreign(n).await.map(|id| Begun::Foreign(n, id)),
+                }
             }
-            1 => {
+            3 => {
                 cluster.kill(n, Some(self.rng.below(u64::MAX)));
-                pause_ms(GRACE_MS + self.rng.below(GRACE_MS)).await;
+                pause_ms(GRACE_MS).await;
                 Ok(Begun::Down(n))
             }
-            2 => {
+            4 => {
                 let node = cluster.id(n);
                 self.ask(MasterCall::DrainNode(node.to_string(), true)).await?;
                 Ok(Begun::Drained(node))
@@ -173,15 +225,37 @@ impl Story {
     async fn undo(&self, begun: Begun) -> Result<(), String> {
         match begun {
             Begun::Down(n) => self.cluster.boot(n).await,
+            Begun::Swapped(n, old, false) => self.cluster.put_back(n, old).await,
+            Begun::Swapped(n, old, true) => {
+                self.cluster.put_back(n, old).await?;
+                self.renew(n).await
+            }
+            Begun::Foreign(n, id) => {
+                self.renew(n).await?;
+                let known = self.cluster.masters.view(|s| s.node(id).is_some());
+                if known { Err("the masters have taken a metanode of another cluster".into()) } else { Ok(()) }
+            }
             Begun::Drained(node) => self.ask(MasterCall::DrainNode(node.to_string(), false)).await,
             Begun::OneMore => self.ask(MasterCall::SetReplicas(VOLUME.into(), REPLICAS)).await,
         }
     }
 
-    /// A smaller fault. It is over before the next one.
+    /// Gives a machine an empty disk, when the masters have refused the one that it has.
+    async fn renew(&self, n: usize) -> Result<(), String> {
+        gray::is_refused(&self.cluster, n, HEALED_MS).await?;
+        self.cluster.lose(n);
+        self.cluster.boot(n).await
+    }
+
+    /// A smaller fault. A gray one goes on beside the next ones.
     async fn disturb(&self) -> Result<(), String> {
         let (cluster, n) = (&self.cluster, self.any());
-        match self.rng.below(6) {
+        match self.rng.below(11) {
+            6..=9 => gray::sicken(cluster, &self.rng, n),
+            10 => {
+                cluster.net.counts.add("masters replaced under moves");
+                cluster.masters.replace();
+            }
             0..=1 => {
                 cluster.net.counts.add("masters deposed");
                 cluster.masters.depose(self.rng.below(10_000));
@@ -189,7 +263,7 @@ impl Story {
             2 if cluster.net.nodes.live(n).is_some() => {
                 cluster.net.counts.add("metanodes restarted under moves");
                 cluster.kill(n, Some(self.rng.below(u64::MAX)));
-                pause_ms(self.rng.below(5_000)).await;
+                pause_ms(self.rng.below(PAUSE_MS)).await;
                 cluster.boot(n).await?;
             }
             3 => {
@@ -217,9 +291,6 @@ impl Story {
 
     /// Ends all faults, and has the masters forget the disks that were lost.
     async fn heal(&self) -> Result<(), String> {
-        for n in 0..NODES {
-            self.cluster.boot(n).await?;
-        }
         judge::settle(&self.cluster, HEALED_MS).await?;
         let known: Vec<NodeId> = self.cluster.masters.view(|s| s.nodes().map(|node| node.id).collect());
         let lost = known.into_iter().filter(|id| self.cluster.machine(*id).is_none());
@@ -232,10 +303,19 @@ impl Story {
 }
 
 /// A client that works now and then.
-async fn go_on(mut worker: SimClient, rng: Arc<SimRng>, over: Arc<AtomicBool>) -> Result<SimClient, String> {
-    while !over.load(Ordering::Relaxed) {
+async fn go_on(mut worker: SimClient, rng: Arc<SimRng>, over: CancellationToken) -> Result<SimClient, String> {
+    while !over.is_cancelled() {
         worker = worker.run(OPERATIONS).await?;
-        pause_ms(rng.below(REST_MS)).await;
+        over.run_until_cancelled(pause_ms(rng.below(REST_MS))).await;
     }
     Ok(worker)
+}
+
+/// The same with file data.
+async fn write_on(mut files: FileClient, rng: Arc<SimRng>, over: CancellationToken) -> Result<FileClient, String> {
+    while !over.is_cancelled() {
+        files = files.run(OPERATIONS).await?;
+        over.run_until_cancelled(pause_ms(rng.below(PAUSE_MS))).await;
+    }
+    Ok(files)
 }

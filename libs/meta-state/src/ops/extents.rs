@@ -110,6 +110,7 @@ impl Partition {
         match source {
             Source::Object { id, .. } => {
                 if let Some(before) = self.t.objects.get(&id) {
+                    let len = if self.faults.released_twice { len.saturating_mul(2) } else { len };
                     let object = Object { live: before.live.saturating_sub(len), ..before };
                     self.stored.change(Some(&before), Some(&object));
                     self.t.objects.put(&id, &object);
