@@ -9,6 +9,9 @@ use tokio_util::sync::CancellationToken;
 pub(super) const STRANGERS_MAX: usize = 2048;
 /// Requests of strangers at a time: the same. Each may have a body in memory.
 pub(super) const STRANGE_REQUESTS_MAX: usize = 128;
+/// Ticks of [`Book::tick`] that a stranger may take for a request with its answer, or for the head of the next one. Not
+/// 15, 30 or 60 s: Prometheus reads in such intervals, and its request would meet the end of its connection.
+pub(super) const PATIENCE_TICKS: u64 = 20;
 /// Known connections of a mount at a time. It has two, with HTTP and without, and its next client two others.
 const CONNECTIONS_MAX: usize = 64;
 
@@ -25,14 +28,30 @@ pub(super) enum CredentialOwner {
     Access([u8; 8]),
 }
 
+/// A connection without a credential.
+struct StrangeConnection {
+    end: CancellationToken,
+    /// The tick at which it came, or at which a request of it last began or ended.
+    since: u64,
+}
+
+/// A request on such a connection.
+struct StrangeRequest {
+    connection: u64,
+    /// The tick at which its head came.
+    since: u64,
+}
+
 /// See the module.
 #[derive(Default)]
 pub(super) struct Book {
     next: u64,
-    /// Connections without a credential, in the order in which they came, and what ends them.
-    strangers: BTreeMap<u64, CancellationToken>,
-    /// Requests on such connections: their number, and that of the connection.
-    requests: BTreeMap<u64, u64>,
+    /// Time is counted, not read: a server that has stood still does not blame its callers for that.
+    ticks: u64,
+    /// In the order in which they came.
+    strangers: BTreeMap<u64, StrangeConnection>,
+    /// The same.
+    requests: BTreeMap<u64, StrangeRequest>,
     known: HashMap<CredentialOwner, usize>,
 }
 
@@ -46,10 +65,10 @@ impl Book {
     pub(super) fn enter(&mut self) -> (u64, CancellationToken) {
         while self.strangers.len() >= STRANGERS_MAX {
             let Some((_, oldest)) = self.strangers.pop_first() else { break };
-            oldest.cancel();
+            oldest.end.cancel();
         }
         let (number, end) = (self.number(), CancellationToken::new());
-        self.strangers.insert(number, end.clone());
+        self.strangers.insert(number, StrangeConnection { end: end.clone(), since: self.ticks });
         (number, end)
     }
 
@@ -57,19 +76,48 @@ impl Book {
     pub(super) fn ask(&mut self, connection: u64) -> u64 {
         while self.requests.len() >= STRANGE_REQUESTS_MAX {
             let Some((_, slow)) = self.requests.pop_first() else { break };
-            self.requests.retain(|_, from| *from != slow);
-            if let Some(end) = self.strangers.remove(&slow) {
-                end.cancel();
-            }
+            self.end(slow.connection);
         }
+        self.has_got_on(connection);
         let number = self.number();
-        self.requests.insert(number, connection);
+        self.requests.insert(number, StrangeRequest { connection, since: self.ticks });
         number
     }
 
     /// Such a request has been answered.
     pub(super) fn answered(&mut self, request: u64) {
-        self.requests.remove(&request);
+        if let Some(request) = self.requests.remove(&request) {
+            self.has_got_on(request.connection);
+        }
+    }
+
+    /// A tick has passed: ends the connections of strangers that have taken too long.
+    pub(super) fn tick(&mut self) {
+        self.ticks += 1;
+        let is_late = |since: u64| self.ticks - since > PATIENCE_TICKS;
+        let silent = self.strangers.iter().filter(|(_, stranger)| is_late(stranger.since)).map(|(number, _)| *number);
+        let slow = self.requests.values().filter(|request| is_late(request.since)).map(|request| request.connection);
+        let late: Vec<u64> = silent.chain(slow).collect();
+        late.into_iter().for_each(|connection| self.end(connection));
+    }
+
+    fn has_got_on(&mut self, connection: u64) {
+        if let Some(stranger) = self.strangers.get_mut(&connection) {
+            stranger.since = self.ticks;
+        }
+    }
+
+    fn end(&mut self, connection: u64) {
+        self.requests.retain(|_, request| request.connection != connection);
+        if let Some(stranger) = self.strangers.remove(&connection) {
+            stranger.end.cancel();
+        }
+    }
+
+    /// Connections without a credential.
+    #[cfg(test)]
+    pub(super) fn strangers(&self) -> usize {
+        self.strangers.len()
     }
 
     /// A connection has shown a credential. False: it stays a stranger's, because its owner has too many, or it has to
@@ -80,7 +128,7 @@ impl Book {
         if too_many || self.strangers.remove(&connection).is_none() {
             return false;
         }
-        self.requests.retain(|_, from| *from != connection);
+        self.requests.retain(|_, request| request.connection != connection);
         self.known.insert(owner, count + 1);
         true
     }
@@ -134,6 +182,25 @@ mod tests {
         }
         assert_eq!([&ended, &stays, &works].map(CancellationToken::is_cancelled), [true, false, false]);
         book.answered(first);
+    }
+
+    #[test]
+    fn a_stranger_stays_only_while_its_requests_come_and_end_in_time() {
+        let mut book = Book::default();
+        let [silent, slow, browser, mount] = [(); 4].map(|()| book.enter());
+        assert!(book.know(mount.0, CredentialOwner::Cluster));
+        book.ask(slow.0);
+        let ended = || [&silent, &slow, &browser, &mount].map(|(_, end)| end.is_cancelled());
+        for tick in 1..=PATIENCE_TICKS * 3 {
+            book.tick();
+            // Quick requests beside it do not excuse a slow one.
+            for connection in [slow.0, browser.0] {
+                let request = book.ask(connection);
+                book.answered(request);
+            }
+            let late = tick > PATIENCE_TICKS;
+            assert_eq!(ended(), [late, late, false, false], "tick {tick}");
+        }
     }
 
     #[test]

@@ -42,7 +42,8 @@ use std::{
     time::Duration,
 };
 use stream::{GuestInfo, GuestStream};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{
     Status,
     body::Body,
@@ -57,6 +58,8 @@ use tonic::{
 
 /// A silent connection is probed this often.
 const KEEPALIVE: Duration = Duration::from_secs(10);
+/// Between two looks for strangers that take too long (`book::PATIENCE_TICKS`).
+const TICK: Duration = Duration::from_secs(1);
 /// Requests and streams on a connection at a time. A metanode passes on the streams of many mounts.
 const STREAMS_MAX: u32 = 16 << 10;
 /// How the paths of our gRPC services begin.
@@ -202,6 +205,7 @@ impl Door {
         let cut = CancellationToken::new();
         let callers = Callers::new(services, cut.clone());
         let _cut = cut.drop_guard(); // this future may be dropped
+        let _ticking = AbortOnDropHandle::new(tokio::spawn(self.clone().tick()));
         let all = callers.clone();
         // A silent one keeps no other waiting.
         let guests = connections.map(move |stream| self.clone().hear(stream, all.clone())).buffer_unordered(usize::MAX);
@@ -220,6 +224,14 @@ impl Door {
             .await;
         callers.ended().await;
         served
+    }
+
+    /// Ends the connections of strangers that take too long. Never returns.
+    async fn tick(self) {
+        loop {
+            sleep_until(Instant::now() + TICK).await;
+            self.0.book.lock().tick();
+        }
     }
 
     /// Waits for the first word of a connection. None: it is none for HTTP.

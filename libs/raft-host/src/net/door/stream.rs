@@ -50,7 +50,7 @@ impl GuestStream {
         GuestStream { stream, begun, guest, end: Box::pin(end.cancelled_owned()), brought: 0 }
     }
 
-    /// An error when another stranger needs the place of this one.
+    /// An error when this stranger has taken too long, or another one needs its place.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if !self.guest.is_known() && self.end.as_mut().poll(cx).is_ready() {
             return Err(io::ErrorKind::ConnectionAborted.into());

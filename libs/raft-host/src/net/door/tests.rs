@@ -207,6 +207,43 @@ async fn a_connection_makes_room_only_while_its_caller_is_a_stranger() {
     }
 }
 
+/// Sends a request with the cluster token, and reads the head of its answer, which has no body.
+async fn ask_over_http(stream: &mut TcpStream) {
+    stream.write_all(b"GET /x HTTP/1.1\r\nhost: x\r\nauthorization: Bearer 0123456789abcdef\r\n\r\n").await.unwrap();
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await.expect("the connection has ended"));
+    }
+}
+
+#[tokio::test]
+async fn a_stranger_that_does_not_finish_its_greeting_or_head_is_sent_away() {
+    let (listener, door) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), door());
+    let connections = crate::net::connections(&listener, Wires::default()).unwrap();
+    tokio::spawn(door.clone().serve(connections, Routes::default(), CallServices::default(), std::future::pending()));
+    let connect = async || TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let mut known = connect().await;
+    ask_over_http(&mut known).await;
+    let mut strangers = Vec::new();
+    for begun in [&MAGIC[..1], &MAGIC[..], b"GET /metrics HTTP/1.1\r\nhost: ", b"PRI * HTTP/2.0\r\n"] {
+        let mut stream = connect().await;
+        stream.write_all(begun).await.unwrap();
+        strangers.push(stream);
+    }
+    while door.0.book.lock().strangers() < strangers.len() {
+        tokio::task::yield_now().await; // the port has a thread of its own, whose time is not paused
+    }
+    tokio::time::pause();
+    sleep_until(Instant::now() + TICK * (book::PATIENCE_TICKS as u32 + 2)).await;
+    tokio::time::resume();
+    assert_eq!(door.0.book.lock().strangers(), 0);
+    for mut stream in strangers {
+        // The server closes or resets it.
+        let _ = tokio::time::timeout(Duration::from_secs(60), stream.read_to_end(&mut Vec::new())).await.unwrap();
+    }
+    ask_over_http(&mut known).await;
+}
+
 /// Between distant nodes each round trip would hold up the whole group.
 #[tokio::test]
 async fn an_append_of_raft_fits_into_the_window_of_a_new_connection() {
