@@ -28,6 +28,9 @@ use std::{
 /// Bucket that the stack creates.
 pub const BUCKET: &str = "fusefs-test";
 
+/// Token with which tests read the metrics of all servers.
+pub const METRICS_TOKEN: &str = "a-token-that-reads-metrics";
+
 /// Journal of a supervised mount: small, so that tests meet its limits.
 const TEST_JOURNAL_MIB: &str = "32";
 /// Option of a mount that answers changes of names by itself.
@@ -112,6 +115,9 @@ impl Stack {
         let mut all: Vec<(String, String)> = env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         all.push(("AWS_ACCESS_KEY_ID".into(), s3.access_key.clone()));
         all.push(("AWS_SECRET_ACCESS_KEY".into(), s3.secret_key.clone()));
+        let monitoring = tmp.path().join("metrics-token");
+        std::fs::write(&monitoring, METRICS_TOKEN)?;
+        all.push(("FUSEFS_METRICS_TOKEN_FILE".into(), monitoring.display().to_string()));
         let program = program()?;
         let ProcessCluster { masters, metanodes } = ProcessCluster::new(&dir, &program, &all)?;
         let known = |children: Vec<Child>, who: fn(usize) -> End| {

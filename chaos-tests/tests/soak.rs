@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
-    replay::mounted::{http, metric},
+    replay::mounted::{metric, metrics},
     stack::{Stack, eventually},
 };
 use fusefs_local_cluster::Shape;
@@ -76,9 +76,7 @@ type Sample = BTreeMap<String, u64>;
 
 fn sample(stack: &mut Stack) -> Result<Sample> {
     let mut out = Sample::new();
-    let token = fs::read_to_string(stack.dir.token_file())?;
-    let master =
-        http(&stack.dir.master_addrs()[0], "GET", "/metrics", &format!("Authorization: Bearer {}\r\n", token.trim()))?;
+    let master = metrics(&stack.dir.master_addrs()[0])?;
     let sessions = master.lines().find_map(|l| l.strip_prefix("fusefs_sessions ")).context("fusefs_sessions")?;
     out.insert("sessions".into(), sessions.trim().parse()?);
     for addr in stack.dir.metanode_addrs() {

@@ -169,10 +169,10 @@ fn a_cluster_goes_over_to_tls_and_renews_its_certificates_under_load() -> Result
     let servers = [stack.dir.master_addrs(), stack.dir.metanode_addrs()].concat();
     let worked = Load::under(&busy, |load| {
         load.goes_on()?;
-        ensure!(ask_in_plain_text(&servers[3])?.contains("200"), "a metanode tells its metrics");
+        ensure!(ask_in_plain_text(&servers[3])?.contains("401"), "a metanode answers plain text");
         fusefs_wire::init(&files)?;
         load.goes_on().context("there are certificates")?;
-        ensure!(ask_in_plain_text(&servers[3])?.contains("200"), "plain text ends before its time");
+        ensure!(ask_in_plain_text(&servers[3])?.contains("401"), "plain text ends before its time");
         restart(&mut stack, load)?;
         for server in &servers {
             let answer = ask_in_plain_text(server)?;

@@ -130,6 +130,11 @@ impl ClusterClient {
         ClusterClient { masters: MasterClient::new(settings, transport.clone(), rng), transport, credential }
     }
 
+    /// What its calls show now.
+    pub fn token(&self) -> Bytes {
+        self.credential.present()
+    }
+
     /// One call; the error is the master's sentence.
     pub async fn call(&self, call: MasterCall) -> Result<MasterReply> {
         self.masters.call(call).await.map_err(|r| anyhow!("{}", r.message))

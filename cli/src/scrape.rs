@@ -31,15 +31,16 @@ impl Sample {
     }
 }
 
-/// What a metanode counts.
-pub async fn metrics(addr: &str) -> Result<Vec<Sample>> {
-    let asked = timeout(ANSWER_MAX, get(addr, "/metrics")).await;
+/// What a metanode counts. `token`: the cluster token or an access token; empty in a cluster without any.
+pub async fn metrics(addr: &str, token: &[u8]) -> Result<Vec<Sample>> {
+    let asked = timeout(ANSWER_MAX, get(addr, "/metrics", token)).await;
     Ok(parse(&asked.with_context(|| format!("{addr} does not answer"))??))
 }
 
-async fn get(addr: &str, path: &str) -> Result<String> {
+async fn get(addr: &str, path: &str, token: &[u8]) -> Result<String> {
     let mut stream = spoken().connect(addr, ANSWER_MAX).await.with_context(|| format!("connecting to {addr}"))?;
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {addr}\r\nconnection: close\r\n\r\n");
+    let bearer = format!("authorization: Bearer {}", String::from_utf8_lossy(token));
+    let request = format!("GET {path} HTTP/1.1\r\nhost: {addr}\r\n{bearer}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut bytes = Vec::new();
     stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).await?;

@@ -463,6 +463,11 @@ fn monitors_read_ports_that_their_pods_have() {
         let mut ports = pod.containers.iter().flat_map(|c| c.ports.iter().flatten());
         let wanted = monitor.value["spec"]["podMetricsEndpoints"][0]["port"].as_str();
         assert!(ports.any(|port| port.name.as_deref() == wanted), "{}: no port {wanted:?}", monitor.place());
+        // Servers want a token, and have the one that Prometheus shows.
+        let shown = monitor.value["spec"]["podMetricsEndpoints"][0]["authorization"]["credentials"]["name"].as_str();
+        let volumes = serde_json::to_string(&pod.volumes).expect("JSON");
+        let known = shown.map(|secret| volumes.contains(&format!("\"{secret}\"")));
+        assert_eq!(known, (wanted == Some("grpc")).then_some(true), "{}", monitor.place());
         seen.insert(component.to_string());
     }
     assert_eq!(seen.len(), 4, "{seen:?}");

@@ -7,10 +7,10 @@ use crate::{
     core::{Core, MasterCaller, NS_PER_S, refuse},
 };
 use bytes::Bytes;
-use fusefs_raft_host::may_log_refusal;
+use fusefs_raft_host::{is_token_of, may_log_refusal};
 use fusefs_types::{
     FsError, VolumeId,
-    auth::{self, AccessClaim, AccessRole, Principal, same_bytes},
+    auth::{self, AccessClaim, AccessRole, Principal},
     cluster::{METRICS_FOR, MasterCall, MasterRefusal, MasterReply},
     limits,
     ops::Envelope,
@@ -61,11 +61,7 @@ impl Core {
 
     /// Lets those read the metrics that may: also a reader with the token of `metrics_token_file`.
     pub(crate) async fn admit_metrics(&self, envelope: &Envelope) -> Result<(), MasterRefusal> {
-        if let Some(file) = &self.settings.metrics_token_file
-            && let Ok(token) = tokio::fs::read(file).await
-            && !token.trim_ascii().is_empty()
-            && same_bytes(token.trim_ascii(), &envelope.credential)
-        {
+        if is_token_of(self.settings.metrics_token_file.as_deref(), &envelope.credential).await {
             return Ok(());
         }
         let who = self.authenticate(envelope)?;

@@ -86,7 +86,8 @@ impl Server {
         let known = known::with_remembered(&settings.data_dir, &settings.masters);
         let mut masters = fusefs_meta_client::MetaSettings::showing(known, tokens.clone().into());
         masters.master_timeout = Duration::from_secs(5);
-        let slot = NodeSlot { node: Arc::default(), peers: Arc::default(), tokens };
+        let metrics_token_file = settings.metrics_token_file.clone();
+        let slot = NodeSlot { node: Arc::default(), peers: Arc::default(), tokens, metrics_token_file };
         let wires = Wires::beside(settings.cluster_token_file.as_deref(), settings.insecure);
         let transport: Arc<dyn Transport> = Arc::new(GrpcTransport::of_server(wires.clone()));
         let peers = Arc::default();

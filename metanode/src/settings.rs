@@ -37,6 +37,9 @@ pub struct MetanodeSettings {
     /// Plain text off loopback is wanted: `fusefs status` does not name it, and beside TLS it is still spoken.
     #[serde(default)]
     pub insecure: bool,
+    /// File with a token that only reads the metrics, for monitoring. Access tokens with the role metrics do so, too.
+    #[serde(default)]
+    pub metrics_token_file: Option<PathBuf>,
     /// Bytes of disk it may use, as reported to the master; 0 = not limited.
     #[serde(default)]
     pub capacity: u64,
@@ -145,6 +148,7 @@ impl MetanodeSettings {
             data_dir: data_dir.into(),
             cluster_token_file: None,
             insecure: false,
+            metrics_token_file: None,
             capacity: 0,
             memory: 0,
             heartbeat_ms: default_heartbeat_ms(),

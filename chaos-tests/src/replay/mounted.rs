@@ -5,7 +5,7 @@ use super::{
     now_ns,
 };
 use crate::{
-    stack::{Stack, is_mounted},
+    stack::{METRICS_TOKEN, Stack, is_mounted},
     wires::{End, grouped},
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -212,14 +212,14 @@ impl Mount for Mounted {
 
 /// Sum of a metric over its labels, from a metanode's `/metrics`.
 pub fn metric(addr: &str, name: &str) -> Result<u64> {
-    let text = http_get(addr, "/metrics")?;
+    let text = metrics(addr)?;
     let values = text.lines().filter(|l| l.starts_with(name) && l.contains('{'));
     Ok(values.filter_map(|l| l.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>() as u64)
 }
 
-/// GET over plain HTTP/1.1.
-pub fn http_get(addr: &str, path: &str) -> Result<String> {
-    http(addr, "GET", path, "")
+/// What a server of a [`Stack`] answers to `GET /metrics` in plain text.
+pub fn metrics(addr: &str) -> Result<String> {
+    http(addr, "GET", "/metrics", &format!("Authorization: Bearer {METRICS_TOKEN}\r\n"))
 }
 
 /// A request without a body; `headers` are whole lines.

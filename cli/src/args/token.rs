@@ -13,7 +13,7 @@ pub enum RoleArg {
     Operator,
     /// Mount one volume.
     Volume,
-    /// Read the metrics of the masters.
+    /// Read the metrics of masters and metanodes.
     Metrics,
 }
 

@@ -280,7 +280,7 @@ fn the_page_of_http_is_what_the_code_says() {
          Browsers open `/ui` at any master ([what it shows](OPERATIONS.md#the-same-in-a-browser)). A login exchanges a \
          token for a cookie that opens\nnothing else and ends after 12 hours. All that the page loads is here.\n\n\
          {}\n\
-         ## Metanodes\n\nWithout a token.\n\n{}",
+         ## Metanodes\n\nTokens are shown as to the masters.\n\n{}",
         MasterSettings::new("").listen,
         MetanodeSettings::new("").listen,
         requests(http, "pub fn router(", "master/src/http/json.rs"),
@@ -308,7 +308,8 @@ fn the_page_of_metrics_is_what_the_code_says() {
     let text = format!(
         "`GET /metrics` has them in the text format of Prometheus. Counters begin at 0 with the process.\n\n\
          ## Masters\n\nWith a [token for that](OPERATIONS.md#access-tokens), or the cluster token.\n\n{}\n\
-         ## Metanodes\n\nWithout a token.\n\n{}\n\
+         ## Metanodes\n\nWith the same tokens. While no master answers, a metanode goes on with the access tokens that \
+         they took before.\n\n{}\n\
          ## CSI driver\n\nOn the port of `--metrics-port`, without a token. Where the cluster speaks TLS, the driver \
          makes a certificate for itself:\n`curl --insecure`, or `insecure_skip_verify`.\n\n{}\n\
          ## Mounts\n\n\

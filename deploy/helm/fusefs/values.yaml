@@ -320,7 +320,7 @@ networkPolicy:
 podMonitor:
   enabled: false
   interval: 30s
-  # Token that reads the masters' metrics and opens nothing else; empty = random at the first install, kept by upgrades, or with
+  # Token that reads the servers' metrics and opens nothing else; empty = random at the first install, kept by upgrades, or with
   # token.existingSecret the cluster token.
   token: ""
   labels: {}

@@ -52,7 +52,7 @@ pub use host::{Host, HostComponents};
 pub use net::{
     CREDENTIAL_METADATA, CallServices, Connections, Door, GrpcNet, GrpcServer, GrpcSettings, NetError, Operations,
     PeerHandler, PeerNet, PeerReply, PeerRequest, PeerService, admit_peer, admitted, connections, follow_token_file,
-    gets_on, may_log_refusal, watch_wires,
+    gets_on, is_token_of, may_log_refusal, watch_wires,
 };
 #[cfg(any(test, feature = "test-hooks"))]
 pub use net::{MemNet, MemNetSettings};

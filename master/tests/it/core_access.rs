@@ -62,7 +62,7 @@ const TABLE: &[(&str, &str)] = &[
     ("move_replica", "ao"),
     ("hand_over", "ao"),
     ("set_replicas", "ao"),
-    ("list_masters", "ao"),
+    ("list_masters", "aor"),
     ("change_masters", "a"),
     ("join_masters", ""),
     ("create_token", "a"),

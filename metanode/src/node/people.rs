@@ -3,36 +3,45 @@
 
 use super::Metanode;
 use fusefs_types::{
-    FsError, SessionId, Token,
-    auth::AccessRole,
-    cluster::MasterCall,
+    FsError, FsResult, SessionId, Token,
+    auth::{AccessClaim, AccessRole},
+    cluster::{METRICS_FOR, MasterCall},
     ops::{Envelope, Refusal},
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// How long the masters' word about a token counts. A check of a volume asks thousands of questions.
 const WORD_LASTS: Duration = Duration::from_secs(10);
-/// Most tokens with such a word. For others the masters are asked each time.
+/// Most tokens with such a word. The one with the oldest word makes room.
 const TOKENS_MAX: usize = 256;
+/// How long a reader of metrics waits for a newer word, if there is an older one.
+const READER_WAITS: Duration = Duration::from_secs(1);
+const NS_PER_S: u64 = 1_000_000_000;
 
-/// When the masters were asked about access tokens that they take, by id.
+/// Access tokens that the masters took when they last answered, by id, and when they were asked.
 #[derive(Default)]
 pub(crate) struct People(Mutex<BTreeMap<u64, Instant>>);
 
 impl People {
-    fn knows(&self, token: u64) -> bool {
-        let mut all = self.0.lock();
-        all.retain(|_, asked| asked.elapsed() < WORD_LASTS);
-        all.contains_key(&token)
+    /// How old the masters' word for a token is.
+    fn age(&self, token: u64) -> Option<Duration> {
+        self.0.lock().get(&token).map(Instant::elapsed)
     }
 
     fn note(&self, token: u64, asked: Instant) {
         let mut all = self.0.lock();
-        if all.len() < TOKENS_MAX {
-            all.insert(token, asked);
+        all.insert(token, asked);
+        if all.len() > TOKENS_MAX
+            && let Some((&oldest, _)) = all.iter().min_by_key(|(_, asked)| **asked)
+        {
+            all.remove(&oldest);
         }
+    }
+
+    fn forget(&self, token: u64) {
+        self.0.lock().remove(&token);
     }
 }
 
@@ -51,16 +60,45 @@ impl Metanode {
         if !asker.relay.is_empty() && !self.is_metanode(&asker.relay) {
             return Err(FsError::Unavailable.into());
         }
-        if !self.people.knows(claim.id) {
-            let asked = Instant::now();
-            // All people may make this call.
-            match self.pass_master(asker, MasterCall::ListMasters).await {
-                Ok(_) => self.people.note(claim.id, asked),
-                Err(r) if r.error == FsError::Unauthenticated => return Err(r.error.into()),
-                Err(_) => return Err(FsError::Unavailable.into()),
-            }
-        }
+        self.masters_take(asker, &claim).await?;
         let (credential, session, token) = (self.tokens.credential(), SessionId(0), Token::default());
         Ok(Some(Envelope { credential, session, token, ..asker.clone() }))
+    }
+
+    /// Lets the holder of an access token read the metrics. Monitoring is needed most while no master answers: then
+    /// a token goes on that they took when they last did, until its end.
+    ///
+    /// # Errors
+    /// Unauthenticated: it has another role, or the masters do not take it. Unavailable: none has answered.
+    pub async fn admit_reader(&self, asker: &Envelope) -> FsResult<()> {
+        let claim = self.tokens.access_claim(&asker.credential, self.clock.wall_ns() / NS_PER_S);
+        let claim = claim.filter(|claim| METRICS_FOR.contains(&claim.role)).ok_or(FsError::Unauthenticated)?;
+        if self.people.age(claim.id).is_none() {
+            return self.masters_take(asker, &claim).await;
+        }
+        match timeout(READER_WAITS, self.masters_take(asker, &claim)).await {
+            Ok(Err(FsError::Unauthenticated)) => Err(FsError::Unauthenticated),
+            _ => Ok(()),
+        }
+    }
+
+    /// Asks the masters whether they take an access token, unless they have just said so.
+    async fn masters_take(&self, asker: &Envelope, claim: &AccessClaim) -> FsResult<()> {
+        if self.people.age(claim.id).is_some_and(|age| age < WORD_LASTS) {
+            return Ok(());
+        }
+        let asked = Instant::now();
+        // All roles that get anything from a metanode may make this call.
+        match self.pass_master(asker, MasterCall::ListMasters).await {
+            Ok(_) => {
+                self.people.note(claim.id, asked);
+                Ok(())
+            }
+            Err(refusal) if refusal.error == FsError::Unauthenticated => {
+                self.people.forget(claim.id);
+                Err(refusal.error)
+            }
+            Err(_) => Err(FsError::Unavailable),
+        }
     }
 }

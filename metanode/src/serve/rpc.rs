@@ -6,7 +6,7 @@ use crate::node::{Metanode, relay::may_ask_masters};
 use axum::{
     Router,
     extract::State,
-    http::StatusCode,
+    http::{HeaderMap, StatusCode, header::AUTHORIZATION},
     routing::{any, get},
 };
 use bytes::Bytes;
@@ -17,10 +17,10 @@ use fusefs_proto::{
     metanode::v1::{self as pb, metanode_server},
     raft::v1::peer_server::PeerServer,
 };
-use fusefs_raft_host::{GrpcServer, Operations, admit_peer, admitted, may_log_refusal};
+use fusefs_raft_host::{GrpcServer, Operations, admit_peer, admitted, is_token_of, may_log_refusal};
 use fusefs_types::{
     FsError, FsResult, VolumeId,
-    auth::{self, AccessRole, ClusterTokens},
+    auth::{self, AccessRole, ClusterTokens, Principal},
     cluster::{MasterCall, MasterRefusal, MasterReply, USAGE_FOR},
     limits,
     ops::{Envelope, Read, Refusal, Reply, ReplyHead},
@@ -28,6 +28,7 @@ use fusefs_types::{
 use fusefs_wire::calls::{CallRefusal, Message};
 use futures::{Stream, StreamExt};
 use std::{
+    path::PathBuf,
     pin::Pin,
     sync::{Arc, OnceLock},
 };
@@ -36,6 +37,9 @@ use tonic::{
     service::{Interceptor, interceptor::InterceptedService},
 };
 
+/// How long the masters may take for their word about the token of a reader of metrics. Prometheus waits for 10 s.
+const READER_DEADLINE_MS: u32 = 4000;
+
 /// The node behind the port, once its data directory is open.
 #[derive(Clone)]
 pub(crate) struct NodeSlot {
@@ -43,6 +47,8 @@ pub(crate) struct NodeSlot {
     /// The raft service, which needs the open host.
     pub(crate) peers: Arc<OnceLock<Peers>>,
     pub(crate) tokens: ClusterTokens,
+    /// Has the token of monitoring.
+    pub(crate) metrics_token_file: Option<PathBuf>,
 }
 
 /// Raft between nodes, behind the check of the cluster token.
@@ -85,6 +91,21 @@ impl NodeSlot {
             }
         }
         Ok((self.node(&envelope)?, envelope))
+    }
+
+    /// Lets those read the metrics that may read those of the masters.
+    async fn admit_metrics(&self, credential: Bytes) -> FsResult<()> {
+        let asker = Envelope { credential, deadline_ms: READER_DEADLINE_MS, ..Envelope::default() };
+        if self.tokens.authenticate(&asker) == Ok(Principal::Cluster)
+            || is_token_of(self.metrics_token_file.as_deref(), &asker.credential).await
+        {
+            return Ok(());
+        }
+        match self.node.get() {
+            Some(node) => node.admit_reader(&asker).await,
+            None if self.tokens.access_claim(&asker.credential, 0).is_some() => Err(FsError::Unavailable),
+            None => Err(FsError::Unauthenticated),
+        }
     }
 
     /// The caller learns only that it was refused; the log says with what it came.
@@ -352,7 +373,7 @@ pub(crate) fn service(slot: NodeSlot) -> metanode_server::MetanodeServer<NodeSlo
         .max_encoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
 }
 
-/// /healthz, /readyz, /metrics: no secrets and no names of files, so open to every caller that reaches the port.
+/// What probes and monitoring ask, and raft over HTTP.
 pub(crate) fn http(slot: NodeSlot) -> Router {
     Router::new()
         .route("/healthz", get(healthz))
@@ -362,13 +383,13 @@ pub(crate) fn http(slot: NodeSlot) -> Router {
         .with_state(slot)
 }
 
-/// Whether the process answers.
+/// Whether the process answers. Without a token.
 async fn healthz() -> &'static str {
     "ok\n"
 }
 
 /// Whether this metanode serves. It does not while it waits for the masters, nor in its first 10 s while its replicas
-/// catch up.
+/// catch up. Without a token.
 async fn ready(State(slot): State<NodeSlot>) -> (StatusCode, String) {
     let why = slot.node.get().map_or_else(|| "starting: waiting for the masters".into(), |n| n.not_ready());
     if why.is_empty() { (StatusCode::OK, "ready\n".into()) } else { (StatusCode::SERVICE_UNAVAILABLE, why + "\n") }
@@ -386,8 +407,15 @@ async fn raft(State(slot): State<NodeSlot>, request: axum::extract::Request) -> 
 }
 
 /// Metrics of this metanode and its replicas.
-async fn metrics(State(slot): State<NodeSlot>) -> String {
-    slot.node.get().map(|n| n.metrics()).unwrap_or_default()
+async fn metrics(State(slot): State<NodeSlot>, head: HeaderMap) -> (StatusCode, String) {
+    let bearer = head.get(AUTHORIZATION).and_then(|text| text.as_bytes().strip_prefix(b"Bearer "));
+    match slot.admit_metrics(Bytes::copy_from_slice(bearer.unwrap_or_default().trim_ascii())).await {
+        Ok(()) => (StatusCode::OK, slot.node.get().map(|n| n.metrics()).unwrap_or_default()),
+        Err(FsError::Unauthenticated) => {
+            (StatusCode::UNAUTHORIZED, "metrics need an access token with the role metrics\n".into())
+        }
+        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "no master has said yet whether this token is good\n".into()),
+    }
 }
 
 #[cfg(test)]
@@ -408,7 +436,7 @@ mod tests {
             expires_s: 1000,
         };
         let (node, peers) = (Arc::default(), Arc::default());
-        let slot = NodeSlot { node, peers, tokens: Some(own.clone()).into() };
+        let slot = NodeSlot { node, peers, tokens: Some(own.clone()).into(), metrics_token_file: None };
         for (credential, roles, answer) in [
             (own.credential(), vec![], FsError::Unavailable),
             (own.access_token(&claim), vec![AccessRole::Admin], FsError::Unavailable),

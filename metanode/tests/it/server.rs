@@ -176,10 +176,10 @@ async fn write(t: &GrpcTransport, addr: &str, envelope: &Envelope, text: &str) -
     }
 }
 
-async fn http(addr: &str, path: &str) -> String {
+pub async fn http(addr: &str, path: &str, token: &[u8]) -> String {
     let mut stream = TcpStream::connect(addr).await.unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.unwrap();
+    let head = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\nauthorization: Bearer ");
+    stream.write_all(&[head.as_bytes(), token, b"\r\n\r\n"].concat()).await.unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.unwrap();
     answer
@@ -218,9 +218,9 @@ async fn one_port_serves_clients_masters_and_people_across_a_restart() {
     let foreign = Envelope { relay: "elsewhere:1".into(), ..session_envelope(session, 4) };
     assert_eq!(t.events(&running.addr, foreign).await.err().unwrap().error, FsError::Unavailable, "not its own stream");
 
-    assert!(http(&running.addr, "/healthz").await.contains("200 OK"));
-    assert!(http(&running.addr, "/readyz").await.contains("200 OK"));
-    let metrics = http(&running.addr, "/metrics").await;
+    assert!(http(&running.addr, "/healthz", b"").await.contains("200 OK"));
+    assert!(http(&running.addr, "/readyz", b"").await.contains("200 OK"));
+    let metrics = http(&running.addr, "/metrics", TOKEN).await;
     assert!(metrics.contains("fusefs_partition_operations{volume=\"5\",partition=\"1\"} 1"), "{metrics}");
 
     let addr = running.addr.clone();

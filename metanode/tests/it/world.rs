@@ -83,6 +83,8 @@ pub struct Net {
     pub attach_error: Mutex<Option<FsError>>,
     /// No master answers.
     pub masterless: AtomicBool,
+    /// The masters refuse [`LISTED_TOKEN`], too.
+    pub revoked: AtomicBool,
     /// What ListSessions answers.
     pub sessions: Mutex<Vec<SessionStatus>>,
     /// Envelopes in which the masters were asked for the map.
@@ -210,7 +212,7 @@ impl Transport for Net {
             MasterCall::ListSessions(_) => Ok(MasterReply::Sessions(self.sessions.lock().clone())),
             MasterCall::ListMasters => {
                 let id = access_words(&envelope.credential).map(|token| token.id);
-                if id == Some(LISTED_TOKEN) {
+                if id == Some(LISTED_TOKEN) && !self.revoked.load(Ordering::Relaxed) {
                     Ok(MasterReply::Masters(vec![]))
                 } else {
                     Err(refuse(FsError::Unauthenticated))

@@ -82,9 +82,9 @@ impl ClusterView {
 
     /// What each metanode counts; None = it does not answer.
     async fn ask(&self) -> Vec<(String, Option<Vec<Sample>>, Option<Vec<SessionLoad>>)> {
-        let cluster = &self.cluster;
+        let (cluster, token) = (&self.cluster, &self.cluster.token());
         let ask = |addr: String| async move {
-            let (samples, sessions) = tokio::join!(scrape::metrics(&addr), sessions(cluster, &addr));
+            let (samples, sessions) = tokio::join!(scrape::metrics(&addr, token), sessions(cluster, &addr));
             (addr, samples.ok(), sessions)
         };
         stream::iter(self.nodes.clone()).map(ask).buffered(ASKED_AT_ONCE).collect().await

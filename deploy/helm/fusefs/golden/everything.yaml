@@ -1521,8 +1521,8 @@ spec:
             - {name: FUSEFS_JOIN, value: member}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
-            - {name: FUSEFS_METRICS_TOKEN_FILE, value: /etc/fusefs/metrics/token}
             - {name: FUSEFS_NODE_ACCOUNT, value: "fusefs:fusefs-files-csi-node"}
+            - {name: FUSEFS_METRICS_TOKEN_FILE, value: /etc/fusefs/metrics/token}
             - name: FUSEFS_LEASE_MS
               value: "20000"
           ports:
@@ -1691,6 +1691,7 @@ spec:
             - {name: FUSEFS_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: FUSEFS_CAPACITY, value: "53687091200"}
             - {name: FUSEFS_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: "1"}}}
+            - {name: FUSEFS_METRICS_TOKEN_FILE, value: /etc/fusefs/metrics/token}
           ports:
             - {name: grpc, containerPort: 7001, protocol: TCP}
           # Replaying a long log takes its time.
@@ -1722,12 +1723,15 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
+            - {name: metrics, mountPath: /etc/fusefs/metrics, readOnly: true}
       volumes:
         - name: token
           secret:
             secretName: cluster-token
             defaultMode: 288 # 0440
             items: [{key: secret, path: token}]
+        - name: metrics
+          secret: {secretName: fusefs-files-metrics, defaultMode: 288, items: [{key: token, path: token}]} # 0440
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -2096,6 +2100,9 @@ spec:
     - port: grpc
       path: /metrics
       interval: 30s
+      authorization:
+        type: Bearer
+        credentials: {name: fusefs-files-metrics, key: token} # it opens nothing else
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor

@@ -1164,6 +1164,7 @@ spec:
             - {name: FUSEFS_HOST, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
             - {name: FUSEFS_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: FUSEFS_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: "1"}}}
+            - {name: FUSEFS_METRICS_TOKEN_FILE, value: /etc/fusefs/metrics/token}
           ports:
             - {name: grpc, containerPort: 7001, protocol: TCP}
           # Replaying a long log takes its time.
@@ -1195,6 +1196,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
+            - {name: metrics, mountPath: /etc/fusefs/metrics, readOnly: true}
       volumes:
         - name: token
           projected:
@@ -1207,6 +1209,8 @@ spec:
                     - {key: ca.crt, path: ca.crt}
                     - {key: tls.crt, path: tls.crt}
                     - {key: tls.key, path: tls.key}
+        - name: metrics
+          secret: {secretName: fusefs-metrics, defaultMode: 288, items: [{key: token, path: token}]} # 0440
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -1448,6 +1452,9 @@ spec:
       tlsConfig:
         serverName: fusefs
         ca: {secret: {name: fusefs-tls, key: ca.crt}}
+      authorization:
+        type: Bearer
+        credentials: {name: fusefs-metrics, key: token} # it opens nothing else
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor

@@ -167,9 +167,6 @@ spec:
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
             {{- include "fusefs.insecureEnv" $root | nindent 12 }}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
-            {{- if include "fusefs.ownMetricsToken" $root }}
-            - {name: FUSEFS_METRICS_TOKEN_FILE, value: /etc/fusefs/metrics/token}
-            {{- end }}
             {{- if eq $root.Values.nodes.credential "serviceAccount" }}
             - {name: FUSEFS_NODE_ACCOUNT, value: "{{ $ns }}:{{ $full }}-csi-node"}
             {{- end }}
@@ -187,6 +184,9 @@ spec:
             {{- if dig "limits" "memory" "" $v.resources }}
             - {name: FUSEFS_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: "1"}}}
             {{- end }}
+            {{- end }}
+            {{- if include "fusefs.ownMetricsToken" $root }}
+            - {name: FUSEFS_METRICS_TOKEN_FILE, value: /etc/fusefs/metrics/token}
             {{- end }}
             {{- with $v.env }}
             {{- toYaml . | nindent 12 }}
@@ -219,10 +219,10 @@ spec:
             {{- if $v.clusterIPs }}
             - {name: config, mountPath: /etc/fusefs/config, readOnly: true}
             {{- end }}
-            {{- if eq $role "master" }}
             {{- if include "fusefs.ownMetricsToken" $root }}
             - {name: metrics, mountPath: /etc/fusefs/metrics, readOnly: true}
             {{- end }}
+            {{- if eq $role "master" }}
             {{- if eq $root.Values.nodes.credential "serviceAccount" }}
             {{- include "fusefs.apiMount" $root | nindent 12 }}
             {{- end }}
@@ -242,11 +242,11 @@ spec:
         - name: data
           emptyDir: {}
         {{- end }}
-        {{- if eq $role "master" }}
         {{- if include "fusefs.ownMetricsToken" $root }}
         - name: metrics
           secret: {secretName: {{ $full }}-metrics, defaultMode: 288, items: [{key: token, path: token}]} # 0440
         {{- end }}
+        {{- if eq $role "master" }}
         {{- if eq $root.Values.nodes.credential "serviceAccount" }}
         {{- include "fusefs.apiVolume" $root | nindent 8 }}
         {{- end }}

@@ -34,7 +34,7 @@ spec:
         ca: {secret: {name: {{ include "fusefs.tlsSecret" $ }}, key: ca.crt}}
       {{- end }}
       {{- end }}
-      {{- if eq $role "master" }}
+      {{- if not (hasPrefix "csi-" $role) }}
       authorization:
         type: Bearer
         {{- if include "fusefs.ownMetricsToken" $ }}

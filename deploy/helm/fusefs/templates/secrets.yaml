@@ -17,7 +17,7 @@ type: Opaque
 stringData:
   {{ .Values.token.key }}: {{ $value | default (randAlphaNum 44) | quote }}
 {{- end }}
-{{- if and .Values.masters.enabled (include "fusefs.ownMetricsToken" .) }}
+{{- if and (or .Values.masters.enabled .Values.metanodes.enabled) (include "fusefs.ownMetricsToken" .) }}
 {{- $known := lookup "v1" "Secret" .Release.Namespace (printf "%s-metrics" $full) }}
 {{- $token := .Values.podMonitor.token }}
 {{- if not $token }}

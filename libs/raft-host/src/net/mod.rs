@@ -21,7 +21,7 @@ pub use listen::{Connections, connections};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use mem::{MemNet, MemNetSettings};
 pub use peers::PeerService;
-pub use token_file::follow_token_file;
+pub use token_file::{follow_token_file, is_token_of};
 pub use wires_file::watch_wires;
 
 use crate::{

@@ -1,10 +1,13 @@
 //! The token file of a running server: people and orchestrators replace it.
 
 use fusefs_types::{
-    auth::{ClusterTokens, read_tokens},
+    auth::{ClusterTokens, read_tokens, same_bytes},
     problems::Problems,
 };
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// Fault: the token file cannot be used.
@@ -13,6 +16,12 @@ const FILE_FAULT: &str = "token-file";
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// What is wrong with a file that can be read.
 const UNUSABLE: &str = "16 to 1024 printable characters, and perhaps the token before in a second line";
+
+/// Whether a credential is the token that a file has now, such as that of monitoring. An empty file has none.
+pub async fn is_token_of(file: Option<&Path>, credential: &[u8]) -> bool {
+    let Some(file) = file.filter(|_| !credential.is_empty()) else { return false };
+    tokio::fs::read(file).await.is_ok_and(|token| same_bytes(token.trim_ascii(), credential))
+}
 
 /// Looks at the token file for ever, and tells `tokens` what it says. While it cannot be used, the server goes on with
 /// the tokens that it has.

@@ -28,7 +28,7 @@ pub enum AccessRole {
     Operator,
     /// Mounts one volume.
     Volume,
-    /// Reads the masters' metrics.
+    /// Reads the metrics of masters and metanodes.
     Metrics,
     /// Node plugin of one node: gets mount tokens of the volumes that are published there.
     Node,

@@ -11,7 +11,7 @@ use crate::{
     txn::Internal,
 };
 
-/// Roles that may read the masters' metrics.
+/// Roles that may read the metrics of masters and metanodes.
 pub const METRICS_FOR: &[AccessRole] = &[Admin, Operator, Metrics];
 /// Roles that may ask a partition how full it is.
 pub const USAGE_FOR: &[AccessRole] = PEOPLE;
@@ -34,8 +34,9 @@ impl MasterCall {
             | MasterCall::GetMap(_)
             | MasterCall::OwnFaults
             | MasterCall::ListPartitions(_)
-            | MasterCall::ListMasters
             | MasterCall::Overview => PEOPLE,
+            // Metanodes make it with a token that they are shown, to learn whether the masters take that.
+            MasterCall::ListMasters => METRICS_FOR,
             MasterCall::ListVolumes | MasterCall::ListSessions(_) | MasterCall::ListPublications(_) => PEOPLE_AND_NODES,
             // Keeps servers running, and loses no data.
             MasterCall::ProbeStore(_)
