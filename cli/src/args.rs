@@ -233,7 +233,7 @@ pub struct MasterArgs {
     /// File with the cluster token; required when --listen is not loopback.
     #[arg(long, env = "FUSEFS_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Plain text is wanted off loopback, also beside TLS.
+    /// Plain text is wanted, also beside TLS; required off loopback without certificates.
     #[arg(long, env = "FUSEFS_INSECURE")]
     pub insecure: bool,
     /// Directory of credential files for object stores: NAME.toml with access_key and secret_key.
@@ -280,7 +280,7 @@ pub struct MetanodeArgs {
     /// File with the cluster token; required when --listen is not loopback.
     #[arg(long, env = "FUSEFS_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Plain text is wanted off loopback, also beside TLS.
+    /// Plain text is wanted, also beside TLS; required off loopback without certificates.
     #[arg(long, env = "FUSEFS_INSECURE")]
     pub insecure: bool,
     /// Failure domain for placement (default: the host of --listen).

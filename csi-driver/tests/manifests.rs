@@ -540,6 +540,19 @@ fn node_plugins_with_their_own_credential_have_no_secret() {
     assert!(seen > 0);
 }
 
+/// A server with neither would not start.
+#[test]
+fn servers_have_a_certificate_or_the_word_that_plain_text_is_wanted() {
+    let mut seen = BTreeSet::new();
+    for server in objects().iter().filter(|o| o.kind() == "StatefulSet") {
+        let pod = serde_json::to_string(&server.pod()).expect("JSON");
+        let encrypted = ["ca.crt", "tls.crt", "tls.key"].iter().all(|file| pod.contains(file));
+        assert_ne!(encrypted, pod.contains("FUSEFS_INSECURE"), "{}", server.place());
+        seen.insert(encrypted);
+    }
+    assert_eq!(seen.len(), 2);
+}
+
 #[test]
 fn secrets_are_in_no_argument_and_no_variable() {
     for o in objects() {

@@ -80,13 +80,14 @@ impl Server {
         if tokens.is_empty() && !bound.ip().is_loopback() {
             return Err(token_needed(&bound.to_string()).into());
         }
+        let wires = Wires::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
+        let wires = wires.map_err(SettingsError::Invalid)?;
         if settings.advertise.is_empty() && settings.listen.ends_with(":0") {
             settings.advertise = bound.to_string();
         }
         let dir = settings.data_dir.clone();
         let host = |e| StartError::Host(dir.clone(), e);
         let disk = RealDisk::open(dir.join("raft")).map_err(|e| host(HostError::Io(e)))?;
-        let wires = Wires::beside(settings.cluster_token_file.as_deref(), settings.insecure);
         let own = identify(&settings, &*disk, &*components.rng)?;
         let peers = if settings.peers.is_empty() { vec![own.addr.clone()] } else { settings.peers.clone() };
         let net = GrpcNet::new(GrpcSettings {

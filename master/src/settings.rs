@@ -81,7 +81,7 @@ pub struct MasterSettings {
     /// File with the cluster token; required off loopback. It is read again when it changes.
     #[serde(default)]
     pub cluster_token_file: Option<PathBuf>,
-    /// Plain text off loopback is wanted: `fusefs status` does not name it, and beside TLS it is still spoken.
+    /// Plain text is wanted, also beside TLS. Off loopback a server without certificates does not start otherwise.
     #[serde(default)]
     pub insecure: bool,
     /// Directory with the keys of object stores: `NAME.toml` with access_key and secret_key, or a Secret of Kubernetes

@@ -82,13 +82,14 @@ impl Server {
         if tokens.is_empty() && !bound.ip().is_loopback() {
             return Err(token_needed(&settings.listen));
         }
+        let wires = Wires::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
+        let wires = wires.map_err(StartError::Settings)?;
         let addr = if settings.advertise.is_empty() { bound.to_string() } else { settings.advertise.clone() };
         let known = known::with_remembered(&settings.data_dir, &settings.masters);
         let mut masters = fusefs_meta_client::MetaSettings::showing(known, tokens.clone().into());
         masters.master_timeout = Duration::from_secs(5);
         let metrics_token_file = settings.metrics_token_file.clone();
         let slot = NodeSlot { node: Arc::default(), peers: Arc::default(), tokens, metrics_token_file };
-        let wires = Wires::beside(settings.cluster_token_file.as_deref(), settings.insecure);
         let transport: Arc<dyn Transport> = Arc::new(GrpcTransport::of_server(wires.clone()));
         let peers = Arc::default();
         Ok(Server { settings, components, identity, listener, addr, slot, peers, wires, masters, transport })

@@ -14,7 +14,7 @@ pub fn run(command: TlsCommand) -> Result<()> {
             println!(
                 "and {CA_FILE} beside that of each client. {CA_KEY_FILE} stays here. New connections are encrypted"
             );
-            println!("from then on. To end plain text, start the servers again, one after the other.");
+            println!("from then on. To end plain text, start the servers again without --insecure, one by one.");
         }
         TlsCommand::Renew { dir, ca: false } => {
             renew(&dir)?;

@@ -41,9 +41,9 @@ token:
 
 # Encryption of what servers, CSI driver and mounts say to each other.
 tls:
-  # "" = plain text, which `fusefs status` names. plain = the same, and wanted. required = TLS alone. optional = both, to change a
-  # running installation: first optional, then required.
-  mode: ""
+  # plain = none: the servers get --insecure, and who listens on the pods' network has tokens and keys. required = TLS alone.
+  # optional = both, to change a running installation: first optional, then required.
+  mode: plain
   # A Secret with ca.crt, tls.crt and tls.key, for example from `fusefs tls init`. Empty = cert-manager makes one and renews it.
   existingSecret: ""
 

@@ -25,7 +25,7 @@ pub use losses::Losses;
 pub use stream::WireStream;
 
 use files::{Followed, Identity, Trust};
-use std::{path::Path, sync::Arc};
+use std::{net::SocketAddr, path::Path, sync::Arc};
 
 /// Certificates of the authorities that this cluster trusts.
 pub const CA_FILE: &str = "ca.crt";
@@ -92,6 +92,22 @@ impl Wires {
         Wires::new(files::trusted_in(dir.clone()), files::own_in(dir), insecure)
     }
 
+    /// The same for a server whose port is `bound` there.
+    ///
+    /// # Errors
+    /// It would speak plain text off loopback, which is not wanted; the text has both remedies.
+    pub fn of_server(bound: SocketAddr, token_file: Option<&Path>, insecure: bool) -> Result<Wires, String> {
+        let wires = Wires::beside(token_file, insecure);
+        if insecure || bound.ip().is_loopback() || !(wires.0.takes_plain || wires.0.dials_plain) {
+            return Ok(wires);
+        }
+        Err(format!(
+            "{bound} is not a loopback address, and in plain text tokens and keys can be read on the way. Put \
+             {CA_FILE}, {CERTIFICATE_FILE} and {KEY_FILE} of `fusefs tls init` beside the cluster token, or say that \
+             the network is safe (--insecure, FUSEFS_INSECURE=true, or insecure = true in the file of --config)"
+        ))
+    }
+
     /// For a client that is handed what [`authorities`] returns. It is asked again for later connections, and says
     /// alone whether plain text is allowed: without any, the cluster speaks no TLS.
     #[must_use]
@@ -116,12 +132,6 @@ impl Wires {
     pub fn fault(&self) -> Option<String> {
         let (own, wrong) = self.0.own.get();
         wrong.or_else(|| self.0.trusted.get().1).or_else(|| own.and_then(|own| own.ends_soon()))
-    }
-
-    /// Whether this server has no certificate, and so takes only plain text.
-    #[must_use]
-    pub fn is_open(&self) -> bool {
-        !self.0.own.is_there()
     }
 }
 

@@ -163,6 +163,21 @@ async fn a_mount_is_told_whether_servers_may_still_speak_plain_text() {
     }
 }
 
+#[test]
+fn off_loopback_a_server_needs_all_its_files_or_the_word_that_plain_text_is_wanted() {
+    let made = cluster();
+    for files in [&[][..], CLIENT, &[CERTIFICATE_FILE, KEY_FILE], SERVER] {
+        let (_dir, token) = machine(made.path(), files);
+        let refusal = |bound: &str, insecure| Wires::of_server(bound.parse().unwrap(), Some(&token), insecure).err();
+        for bound in ["0.0.0.0:7000", "10.0.0.1:7000", "[::]:7000"] {
+            let remedies = refusal(bound, false).map(|text| text.contains("tls init") && text.contains("--insecure"));
+            assert_eq!(remedies, (files != SERVER).then_some(true), "{bound} with {files:?}");
+            assert_eq!(refusal(bound, true), None);
+        }
+        assert_eq!((refusal("127.0.0.1:7000", false), refusal("[::1]:7000", false)), (None, None));
+    }
+}
+
 /// A server whose key belongs to another user must not go on in plain text.
 #[tokio::test]
 async fn files_that_are_there_and_of_no_use_allow_no_plain_text() {
@@ -173,7 +188,7 @@ async fn files_that_are_there_and_of_no_use_allow_no_plain_text() {
         fs::create_dir(made.path().join(name)).unwrap(); // root can read every file
     }
     let wires = Wires::beside(Some(&token), false);
-    assert!(!wires.is_open() && wires.fault().is_some_and(|text| text.contains("cannot be used")));
+    assert!(wires.fault().is_some_and(|text| text.contains("cannot be used")));
     assert!(ask(&wires, open).await.unwrap_err().to_string().contains(CA_FILE));
     assert!(!ask(&Wires::default(), serve(wires).await).await.is_ok_and(|answer| answer == "open"));
 }

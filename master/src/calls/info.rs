@@ -7,7 +7,7 @@ use super::{
 use crate::{
     core::{HaltResult, Leading},
     memory::{Memory, Tally},
-    settings::{MasterSettings, loopback},
+    settings::loopback,
     strangers::{STRANGER_FAULT, earlier_fault, late_fault},
 };
 use fusefs_cluster_state::{
@@ -25,7 +25,6 @@ use fusefs_types::{
     ops::Envelope,
     problems::{NO_QUORUM, PLAIN_TEXT, WISH, lasting},
 };
-use fusefs_wire::Wires;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
 
@@ -76,7 +75,6 @@ impl Leading<'_> {
 
     /// Everything `fusefs status` shows; `faults` are those of the masters.
     pub(crate) fn cluster_info(&self, mut faults: Vec<NodeFault>) -> ClusterInfo {
-        faults.extend(open_port(&self.settings));
         let (masters, master_nodes) = (self.masters(), self.master_nodes());
         let memory = self.memory.lock();
         let now = self.clock.boot_ns();
@@ -227,16 +225,6 @@ fn plain_text(who: String, text: &str) -> NodeFault {
     NodeFault { who, fault: Fault { key: PLAIN_TEXT.into(), subject: String::new(), text: text.into(), for_ms: 0 } }
 }
 
-/// A notice that others can read what servers say to each other. Only the leading master makes it: one of an earlier
-/// version would take what others report for a problem, and `fusefs status` would hold up the upgrade.
-fn open_port(settings: &MasterSettings) -> Option<NodeFault> {
-    let wanted = settings.insecure || loopback(&settings.listen);
-    let open = !wanted && Wires::beside(settings.cluster_token_file.as_deref(), false).is_open();
-    let text = "speaks plain text, so tokens and keys can be read on the way. Encrypt it (fusefs tls init), or say \
-                that the network is safe (--insecure): later versions will ask for one of them";
-    open.then(|| plain_text(format!("master {}", settings.address()), text))
-}
-
 /// A notice that the way to an object store can be read by others.
 fn open_store(store: &StoreRecord) -> Option<NodeFault> {
     let text = "is reached in plain text: file data can be read on the way. Use one with an https:// address";
@@ -316,21 +304,7 @@ fn volume_problems(look: &Look<'_>, v: &Volume, out: &mut Vec<String>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{MasterSettings, is_open_way, open_port};
-
-    #[test]
-    fn a_port_without_certificate_is_named_unless_plain_text_is_wanted() {
-        let dir = tempfile::tempdir().unwrap();
-        let named = |listen: &str, insecure| {
-            let cluster_token_file = Some(dir.path().join("token"));
-            let own = MasterSettings { listen: listen.into(), insecure, cluster_token_file, ..MasterSettings::new("") };
-            open_port(&own).map(|notice| (notice.fault.is_notice(), notice.who))
-        };
-        assert_eq!(named("0.0.0.0:7000", false), Some((true, "master 0.0.0.0:7000".into())));
-        assert_eq!((named("0.0.0.0:7000", true), named("127.0.0.1:7000", false)), (None, None));
-        fusefs_wire::init(dir.path()).unwrap();
-        assert_eq!(named("0.0.0.0:7000", false), None);
-    }
+    use super::is_open_way;
 
     #[test]
     fn only_plain_text_that_leaves_the_machine_is_named() {

@@ -587,3 +587,15 @@ fn a_master_with_an_empty_disk_forgets_nothing_for_the_cluster() {
     runtime.block_on(ok(&peers[1], MasterCall::GetVolume("vol".into())));
     assert_eq!(nodes.0.lock().destroyed, [], "a replica was destroyed");
 }
+
+#[tokio::test]
+async fn off_loopback_a_master_does_not_begin_in_plain_text_by_itself() {
+    let dir = tempfile::tempdir().unwrap();
+    let (token, data) = (dir.path().join("token"), dir.path().join("data"));
+    std::fs::write(&token, TOKEN).unwrap();
+    let settings = MasterSettings { listen: "0.0.0.0:0".into(), cluster_token_file: Some(token), ..MasterSettings::new(&data) };
+    let components = ServerComponents { clock: TestClock::new(), rng: TestRng::new(1) };
+    let refused = Server::bind(settings, components).await.err().unwrap().to_string();
+    assert!(refused.contains("fusefs tls init") && refused.contains("--insecure"), "{refused}");
+    assert!(!data.exists(), "it has founded a cluster");
+}

@@ -363,6 +363,10 @@ async fn what_cannot_work_says_why() {
     (open.listen, open.cluster_token_file) = ("0.0.0.0:0".into(), None);
     let open = Server::bind(open, components()).await.err().unwrap();
     assert!(open.to_string().contains("cluster token is required"), "{open}");
+    let plain = MetanodeSettings { listen: "0.0.0.0:0".into(), ..settings(elsewhere.path(), &first) };
+    let refused = Server::bind(plain.clone(), components()).await.err().unwrap();
+    assert!(refused.to_string().contains("fusefs tls init"), "{refused}");
+    Server::bind(MetanodeSettings { insecure: true, ..plain }, components()).await.map(drop).unwrap();
     let mut nobody = settings(elsewhere.path(), &first);
     nobody.masters.clear();
     assert!(Server::bind(nobody, components()).await.err().unwrap().to_string().contains("--master"));

@@ -1029,6 +1029,7 @@ spec:
             - {name: FUSEFS_LOG, value: "debug"}
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
@@ -1301,6 +1302,7 @@ spec:
             - {name: FUSEFS_LOG, value: "debug"}
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
             - {name: metrics, containerPort: 9810, protocol: TCP}
@@ -1520,6 +1522,7 @@ spec:
             - {name: FUSEFS_PEERS, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_JOIN, value: member}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
             - {name: FUSEFS_NODE_ACCOUNT, value: "fusefs:fusefs-files-csi-node"}
             - {name: FUSEFS_METRICS_TOKEN_FILE, value: /etc/fusefs/metrics/token}
@@ -1687,6 +1690,7 @@ spec:
             - {name: FUSEFS_ADVERTISE, value: "$(POD_NAME).fusefs-files-metanode.fusefs.svc.k8s.example.com:7001"}
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_HOST, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
             - {name: FUSEFS_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: FUSEFS_CAPACITY, value: "53687091200"}
@@ -1752,7 +1756,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-files-masters-ead65ff0
+  name: fusefs-files-masters-92e9f8d6
   namespace: fusefs
   labels:
     app.kubernetes.io/name: files
@@ -1797,6 +1801,7 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi
@@ -1819,6 +1824,7 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi
@@ -1841,6 +1847,7 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi
@@ -1864,6 +1871,7 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi
@@ -1887,7 +1895,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-files-store-aws-3312766b
+  name: fusefs-files-store-aws-1bdec48c
   namespace: fusefs
   labels:
     app.kubernetes.io/name: files
@@ -1935,6 +1943,7 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi
@@ -1958,7 +1967,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-files-store-other-43bf719c
+  name: fusefs-files-store-other-ba56476b
   namespace: fusefs
   labels:
     app.kubernetes.io/name: files
@@ -2005,6 +2014,7 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi

@@ -498,6 +498,7 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "10.0.0.1:7000,10.0.0.2:7000,[fd00::3]:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
@@ -748,6 +749,7 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "10.0.0.1:7000,10.0.0.2:7000,[fd00::3]:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
           # Patient: a driver that is only slow on a busy node gets no faster by a restart.

@@ -419,6 +419,7 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
@@ -670,6 +671,7 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
           # Patient: a driver that is only slow on a busy node gets no faster by a restart.
@@ -878,6 +880,7 @@ spec:
             - {name: FUSEFS_ADVERTISE, value: "$(POD_NAME).fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_PEERS, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
           ports:
             - {name: grpc, containerPort: 7000, protocol: TCP}
@@ -1011,6 +1014,7 @@ spec:
             - {name: FUSEFS_ADVERTISE, value: "$(POD_NAME).fusefs-metanode.fusefs.svc.cluster.local:7001"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_HOST, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
             - {name: FUSEFS_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: FUSEFS_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: "1"}}}

@@ -393,6 +393,7 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
@@ -708,6 +709,7 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
           # Patient: a driver that is only slow on a busy node gets no faster by a restart.
@@ -916,6 +918,7 @@ spec:
             - {name: FUSEFS_ADVERTISE, value: "$(POD_NAME).fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_PEERS, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
           ports:
             - {name: grpc, containerPort: 7000, protocol: TCP}
@@ -1057,6 +1060,7 @@ spec:
             - {name: FUSEFS_ADVERTISE, value: "$(POD_NAME).fusefs-metanode.fusefs.svc.cluster.local:7001"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_HOST, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
             - {name: FUSEFS_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: FUSEFS_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: "1"}}}
@@ -1116,7 +1120,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-store-main-d9a09c7b
+  name: fusefs-store-main-95ba5886
   namespace: fusefs
   labels:
     app.kubernetes.io/name: fusefs
@@ -1160,6 +1164,7 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi

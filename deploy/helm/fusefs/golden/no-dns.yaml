@@ -827,6 +827,7 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "10.96.0.51:7000,10.96.0.52:7000,10.96.0.53:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
@@ -1077,6 +1078,7 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "10.96.0.51:7000,10.96.0.52:7000,10.96.0.53:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
           # Patient: a driver that is only slow on a busy node gets no faster by a restart.
@@ -1299,6 +1301,7 @@ spec:
             - {name: FUSEFS_CONFIG, value: /etc/fusefs/config/$(POD_NAME).toml}
             - {name: FUSEFS_PEERS, value: "10.96.0.51:7000,10.96.0.52:7000,10.96.0.53:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
           ports:
             - {name: grpc, containerPort: 7000, protocol: TCP}
@@ -1443,6 +1446,7 @@ spec:
             - {name: FUSEFS_CONFIG, value: /etc/fusefs/config/$(POD_NAME).toml}
             - {name: FUSEFS_MASTER, value: "10.96.0.51:7000,10.96.0.52:7000,10.96.0.53:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_HOST, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
             - {name: FUSEFS_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: FUSEFS_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: "1"}}}
@@ -1493,7 +1497,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fs-store-main-3ecebd41
+  name: fs-store-main-9d0488ea
   namespace: fusefs
   labels:
     app.kubernetes.io/name: fusefs
@@ -1536,6 +1540,7 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "10.96.0.51:7000,10.96.0.52:7000,10.96.0.53:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
+            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi

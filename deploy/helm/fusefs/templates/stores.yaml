@@ -7,8 +7,7 @@
 {{- with .role }}{{ $args = append $args (printf "--role=%s" .) }}{{ end }}
 {{- with .sts }}{{ $args = append $args (printf "--sts=%s" .) }}{{ end }}
 {{- $image := include "fusefs.image" $ }}
-{{- $content := cat $args $image (include "fusefs.masters" $) }}
-{{- with $.Values.tls.mode }}{{ $content = cat $content . (include "fusefs.tlsSecret" $) }}{{ end }}
+{{- $content := cat $args $image (include "fusefs.masters" $) $.Values.tls.mode (include "fusefs.tlsSecret" $) }}
 ---
 # Adding a store that is there already changes nothing. The name changes with the content: a Job cannot be updated.
 apiVersion: batch/v1
