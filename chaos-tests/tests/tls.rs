@@ -133,6 +133,19 @@ fn an_eavesdropper_gets_neither_token_nor_key_nor_data() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_store_in_plain_text_off_loopback_is_a_problem_unless_it_is_wanted() -> Result<()> {
+    for wanted in [false, true] {
+        let env = [("FUSEFS_INSECURE", "true"), ("FUSEFS_INSECURE_STORES", if wanted { "true" } else { "false" })];
+        // No loopback address, and yet this machine.
+        let front = |s3: &str| Ok(s3.replace("127.0.0.1", "0.0.0.0"));
+        let said = Stack::start_behind(Shape { masters: 1, metanodes: 1 }, &env, front)?.status()?;
+        let named = said.contains("! store main is reached in plain text");
+        ensure!(said.contains("\ncluster ") && named != wanted, "wanted: {wanted}\n{said}");
+    }
+    Ok(())
+}
+
 /// What a server says to a request in plain text.
 fn ask_in_plain_text(addr: &str) -> Result<String> {
     let mut stream = TcpStream::connect(addr)?;

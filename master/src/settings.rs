@@ -84,6 +84,9 @@ pub struct MasterSettings {
     /// Plain text is wanted, also beside TLS. Off loopback a server without certificates does not start otherwise.
     #[serde(default)]
     pub insecure: bool,
+    /// Object stores may have http:// addresses off loopback. Otherwise `fusefs status` names them as a problem.
+    #[serde(default)]
+    pub insecure_stores: bool,
     /// Directory with the keys of object stores: `NAME.toml` with access_key and secret_key, or a Secret of Kubernetes
     /// that is mounted at `NAME`.
     #[serde(default)]
@@ -212,6 +215,7 @@ impl MasterSettings {
             join: Join::default(),
             cluster_token_file: None,
             insecure: false,
+            insecure_stores: false,
             credentials_dir: None,
             metrics_token_file: None,
             node_account: String::new(),

@@ -436,10 +436,10 @@ fn values(cluster: &KubeCluster, s3: &str, count: u64) -> Result<Value> {
         })
     };
     let mut masters = servers(cluster, "master", 51, 3)?;
-    if let Some(seconds) = back_seconds() {
-        let after = (seconds * 1000).to_string();
-        masters["env"] = json!([{"name": "FUSEFS_LEVEL_AFTER_MS", "value": after}]);
-    }
+    // The S3 server speaks no TLS. As a variable, because an earlier chart refuses values that it does not know.
+    let plain = ("FUSEFS_INSECURE_STORES", "true".to_owned());
+    let back = back_seconds().map(|seconds| ("FUSEFS_LEVEL_AFTER_MS", (seconds * 1000).to_string()));
+    masters["env"] = [plain].into_iter().chain(back).map(|(name, value)| json!({"name": name, "value": value})).collect();
     Ok(json!({
         "fullnameOverride": "fs",
         "namespace": {"create": true},

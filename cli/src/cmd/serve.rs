@@ -34,10 +34,18 @@ pub(super) const MASTER_ENV: &[&str] = &[
     "join",
     "metrics_token_file",
     "node_account",
+    "insecure_stores",
 ];
 /// The same for a metanode.
-pub(super) const METANODE_ENV: &[&str] =
-    &["capacity", "memory", "heartbeat_ms", "background_ms", "object_grace_ms", "move_bytes_per_s", "metrics_token_file"];
+pub(super) const METANODE_ENV: &[&str] = &[
+    "capacity",
+    "memory",
+    "heartbeat_ms",
+    "background_ms",
+    "object_grace_ms",
+    "move_bytes_per_s",
+    "metrics_token_file",
+];
 
 /// The keys that a master's flags set.
 pub(super) fn master_keys(a: &MasterArgs) -> toml::Table {

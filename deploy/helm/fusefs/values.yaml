@@ -46,6 +46,8 @@ tls:
   mode: plain
   # A Secret with ca.crt, tls.crt and tls.key, for example from `fusefs tls init`. Empty = cert-manager makes one and renews it.
   existingSecret: ""
+  # Stores may have http:// addresses. Otherwise `fusefs status` names them as a problem.
+  insecureStores: false
 
 # Namespace of the release: only for rendered manifests, Helm has --create-namespace.
 namespace:

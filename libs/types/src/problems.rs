@@ -32,8 +32,6 @@ pub const FILES_WAIT: &str = "its files wait";
 pub const EARLIER_VERSION: &str = "version";
 /// Key: operators want what the masters cannot do now, such as more replicas than there are metanodes.
 pub const WISH: &str = "wish";
-/// Key: a server or an object store is reached in plain text, and the operators have not said that they want that.
-pub const PLAIN_TEXT: &str = "plain-text";
 /// Key of the last entry of a list that could not hold all faults.
 const MORE: &str = "more";
 
@@ -58,7 +56,7 @@ impl Fault {
     }
     /// Whether it is worth knowing and no problem: `fusefs status` shows it, and its exit code does not tell of it.
     pub fn is_notice(&self) -> bool {
-        [EARLIER_VERSION, PLAIN_TEXT, WISH].contains(&self.key.as_str())
+        [EARLIER_VERSION, WISH].contains(&self.key.as_str())
     }
     /// Cuts what came from outside to the limits of this module.
     pub fn cut(mut self) -> Fault {

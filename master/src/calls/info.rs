@@ -23,7 +23,7 @@ use fusefs_types::{
         StoreRecord, VolumeRemoval, VolumeState,
     },
     ops::Envelope,
-    problems::{NO_QUORUM, PLAIN_TEXT, WISH, lasting},
+    problems::{NO_QUORUM, WISH, lasting},
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
@@ -112,8 +112,8 @@ impl Leading<'_> {
             let has_address = |key: &str| [EDGE_FAULT, TOKEN_FAULT, STRANGER_FAULT].contains(&key);
             faults.iter_mut().filter(|f| has_address(&f.fault.key)).for_each(|f| f.fault.subject.clear());
             faults.extend(self.client_lines(s, &memory, now));
-            if !self.settings.insecure {
-                faults.extend(s.stores().filter_map(open_store));
+            if !self.settings.insecure_stores {
+                problems.extend(s.stores().filter_map(|store| open_store(s, store)));
             }
             faults.extend(memory.heal.wishes.iter().map(|(volume, why)| wish(s, *volume, why)));
             problems.extend(faults.iter().filter(|f| !f.fault.is_notice()).map(|f| f.fault.line(&f.who)));
@@ -221,15 +221,15 @@ fn wish(s: &ClusterState, volume: VolumeId, why: &str) -> NodeFault {
     NodeFault { who: format!("volume {name}"), fault }
 }
 
-fn plain_text(who: String, text: &str) -> NodeFault {
-    NodeFault { who, fault: Fault { key: PLAIN_TEXT.into(), subject: String::new(), text: text.into(), for_ms: 0 } }
-}
-
-/// A notice that the way to an object store can be read by others.
-fn open_store(store: &StoreRecord) -> Option<NodeFault> {
-    let text = "is reached in plain text: file data can be read on the way. Use one with an https:// address";
-    let open = store.kind == StoreKind::S3 && is_open_way(&store.endpoint);
-    open.then(|| plain_text(format!("store {}", store.name), text))
+/// Says that others can read the way to an object store, or to the service that makes its keys.
+fn open_store(s: &ClusterState, store: &StoreRecord) -> Option<String> {
+    let mut ways = [&store.endpoint].into_iter().chain(s.sts(store.id).map(|sts| &sts.endpoint));
+    let open = ways.find(|way| store.kind == StoreKind::S3 && is_open_way(way))?;
+    Some(format!(
+        "store {} is reached in plain text ({open}): file data and keys can be read on the way. Use https://, or tell \
+         the masters that this network is safe (insecure_stores)",
+        store.name
+    ))
 }
 
 /// Whether requests to a URL leave this machine in plain text.

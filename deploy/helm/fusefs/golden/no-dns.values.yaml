@@ -15,6 +15,7 @@ metanodes:
   clusterIPs: ["fd00:96::61", "fd00:96::62", "fd00:96::63"]
   listen: "[::]"
   storage: {type: emptyDir}
+tls: {insecureStores: true}
 stores:
   - name: main
     url: http://10.96.0.70:7070/fusefs

@@ -1303,6 +1303,7 @@ spec:
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
             - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
+            - {name: FUSEFS_INSECURE_STORES, value: "true"}
           ports:
             - {name: grpc, containerPort: 7000, protocol: TCP}
           # Replaying a long log takes its time.

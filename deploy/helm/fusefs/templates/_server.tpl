@@ -167,6 +167,9 @@ spec:
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
             {{- include "fusefs.insecureEnv" $root | nindent 12 }}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
+            {{- if $root.Values.tls.insecureStores }}
+            - {name: FUSEFS_INSECURE_STORES, value: "true"}
+            {{- end }}
             {{- if eq $root.Values.nodes.credential "serviceAccount" }}
             - {name: FUSEFS_NODE_ACCOUNT, value: "{{ $ns }}:{{ $full }}-csi-node"}
             {{- end }}
