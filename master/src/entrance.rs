@@ -3,11 +3,10 @@
 
 use crate::{
     access::NodeProofs,
-    audit::{Audit, AuditEntry, utc},
     core::{Core, MasterCaller, NS_PER_S, refuse},
 };
 use bytes::Bytes;
-use fusefs_raft_host::{is_token_of, may_log_refusal};
+use fusefs_raft_host::{Audit, AuditEntry, AuditedCall, is_by_hand, is_token_of, may_log_refusal};
 use fusefs_types::{
     FsError, VolumeId,
     auth::{self, AccessClaim, AccessRole, Principal},
@@ -15,7 +14,6 @@ use fusefs_types::{
     limits,
     ops::Envelope,
 };
-use serde_json::json;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -28,8 +26,6 @@ const PROOF_BYTES_MAX: usize = 16 << 10;
 pub(crate) const PAGE_LOGIN_S: u64 = 12 * 3600;
 /// How long the page waits for the leading master, in ms. It asks every 5 s.
 const PAGE_CALL_MS: u32 = 4000;
-/// Most characters of a call's parameters in the audit log.
-const WHAT_CHARS: usize = 400;
 
 impl Core {
     /// From now on nodes get access tokens for proofs that `proofs` knows.
@@ -161,7 +157,7 @@ impl Core {
             self.access.refused.note(from, self.clock.boot_ns());
         }
         if let Some(entry) = entry {
-            entry.end(&result);
+            entry.end(result.as_ref().err().map(|refusal| format!("{:?}: {}", refusal.error, refusal.message)));
         }
         result
     }
@@ -173,19 +169,14 @@ impl Core {
         call: &MasterCall,
         passed_on: bool,
     ) -> Option<AuditEntry<'_>> {
-        let audit = self.access.audit.get().filter(|_| call.is_audited())?;
+        // Metanodes attach sessions all the time, and `fusefs fsck --repair` does so by hand.
+        let repairs = matches!(call, MasterCall::AttachSession(..)) && is_by_hand(envelope);
+        let audit = self.access.audit.get().filter(|_| call.is_audited() || repairs)?;
         if self.admit(envelope, call).is_err() && !audit.may_note_refused(self.clock.boot_ns()) {
             return None;
         }
-        let what: String = format!("{call:?}").chars().take(WHAT_CHARS).collect();
-        Some(audit.begin(json!({
-            "time": utc(self.now_ns() / NS_PER_S),
-            "who": self.sender_name(envelope),
-            "from": from.map(|addr| addr.to_string()),
-            "passed_on": passed_on,
-            "call": call.name(),
-            "what": what,
-        })))
+        let (time_s, who) = (self.now_ns() / NS_PER_S, self.sender_name(envelope));
+        Some(audit.begin(&AuditedCall { time_s, who, from, passed_on, call: call.name(), what: call }))
     }
 
     /// Names the sender of a request without telling its secret.

@@ -2,7 +2,6 @@
 //! gRPC for components, HTTP/JSON for people, and raft between masters.
 
 mod access;
-mod audit;
 mod calls;
 mod clients;
 pub mod core;

@@ -10,7 +10,7 @@ use crate::{
 };
 use fusefs_meta_client::{GrpcTransport, MasterClient, Transport};
 use fusefs_raft_host::{
-    CallServices, Door, GrpcNet, GrpcServer, GrpcSettings, HostError, PeerService, RealDisk, follow_token_file,
+    Audit, CallServices, Door, GrpcNet, GrpcServer, GrpcSettings, HostError, PeerService, RealDisk, follow_token_file,
     watch_wires,
 };
 use fusefs_types::{
@@ -88,8 +88,11 @@ impl Server {
         let known = known::with_remembered(&settings.data_dir, &settings.masters);
         let mut masters = fusefs_meta_client::MetaSettings::showing(known, tokens.clone().into());
         masters.master_timeout = Duration::from_secs(5);
+        let audit =
+            Audit::start(&settings.data_dir).inspect_err(|error| tracing::error!(%error, "there is no audit log"));
+        let audit = audit.ok().map(Arc::new);
         let metrics_token_file = settings.metrics_token_file.clone();
-        let slot = NodeSlot { node: Arc::default(), peers: Arc::default(), tokens, metrics_token_file };
+        let slot = NodeSlot { node: Arc::default(), peers: Arc::default(), tokens, metrics_token_file, audit };
         let transport: Arc<dyn Transport> = Arc::new(GrpcTransport::of_server(wires.clone()));
         let peers = Arc::default();
         Ok(Server { settings, components, identity, listener, addr, slot, peers, wires, masters, transport })

@@ -5,6 +5,7 @@
 //! [`Machine`], [`Group::read_barrier`] makes the next [`Group::read`] linearizable. See PROTOCOL §6 for the rules.
 
 mod api;
+mod audit;
 #[cfg(feature = "test-hooks")]
 #[doc(hidden)]
 pub mod bench;
@@ -42,6 +43,7 @@ pub use api::{
     ChangeError, DiskHealth, DiskRoom, Frozen, GroupSpec, GroupStats, GroupStatus, HostError, HostSettings, LogPos,
     LogStats, Machine, MakeMachine, Planted, ProposeError, SYNC_ENDS, Stop, Timers,
 };
+pub use audit::{Audit, AuditEntry, AuditedCall, is_by_hand};
 pub use disk::{Disk, DiskFile, RealDisk};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use disk::{SimDisk, SimFault};

@@ -9,7 +9,7 @@ use fusefs_proto::{
     raft::v1::{PeerFrame, peer_client::PeerClient},
 };
 use fusefs_types::{
-    FsError, NodeId, VolumeId,
+    FsError, NodeId, PartitionId, SessionId, Token, VolumeId,
     auth::{ClusterToken, MountClaim},
     cluster::*,
     ops,
@@ -478,15 +478,21 @@ fn administrative_calls_are_in_the_audit_log_and_monitoring_has_a_token_of_its_o
         // It waits until the master leads. A deletion that waits counts as repeated, and NotFound as its success.
         assert_eq!(http(addr, "GET", "/v1/volumes", Some(TOKEN), "").await.0, 200);
         assert_eq!(http(addr, "DELETE", "/v1/volumes/none", Some(TOKEN), "").await.0, 404);
+        // As `fusefs fsck --repair` does.
+        ask(addr, MasterCall::AttachSession(SessionId(1), PartitionId(1), Token::default()))
+            .await
+            .unwrap()
+            .unwrap_err();
         let end = Instant::now() + Duration::from_secs(20);
         let text = loop {
             match std::fs::read_to_string(&audit) {
-                Ok(text) if text.ends_with('\n') => break text,
-                _ => assert!(Instant::now() < end, "there is no line"),
+                Ok(text) if text.contains("attach_session") && text.ends_with('\n') => break text,
+                _ => assert!(Instant::now() < end, "a line is missing"),
             }
             tokio::time::sleep_until(Instant::now() + Duration::from_millis(20)).await;
         };
-        let line: serde_json::Value = serde_json::from_str(&text).expect("one line: reading is not administrative");
+        let lines: Vec<serde_json::Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let [line, _] = &lines[..] else { panic!("reading is not administrative: {text}") };
         assert!(line["who"].as_str().unwrap().starts_with("cluster token "), "{line}");
         assert!(line["from"].as_str().unwrap().starts_with("127.0.0.1:"), "{line}");
         assert!(line["result"].as_str().unwrap().starts_with("NotFound: "), "{line}");
@@ -593,7 +599,8 @@ async fn off_loopback_a_master_does_not_begin_in_plain_text_by_itself() {
     let dir = tempfile::tempdir().unwrap();
     let (token, data) = (dir.path().join("token"), dir.path().join("data"));
     std::fs::write(&token, TOKEN).unwrap();
-    let settings = MasterSettings { listen: "0.0.0.0:0".into(), cluster_token_file: Some(token), ..MasterSettings::new(&data) };
+    let settings =
+        MasterSettings { listen: "0.0.0.0:0".into(), cluster_token_file: Some(token), ..MasterSettings::new(&data) };
     let components = ServerComponents { clock: TestClock::new(), rng: TestRng::new(1) };
     let refused = Server::bind(settings, components).await.err().unwrap().to_string();
     assert!(refused.contains("fusefs tls init") && refused.contains("--insecure"), "{refused}");

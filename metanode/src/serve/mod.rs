@@ -2,6 +2,7 @@
 
 mod answered;
 mod attach;
+mod audit;
 mod call_back;
 mod check;
 mod limits;

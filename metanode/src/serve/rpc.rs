@@ -1,7 +1,7 @@
 //! The one port: operations of mounts with HTTP and without, gRPC for everything else that our processes ask, and
 //! /healthz, /readyz, /metrics. Only conversions here.
 
-use super::stream::EventStream;
+use super::{audit, stream::EventStream};
 use crate::node::{Metanode, relay::may_ask_masters};
 use axum::{
     Router,
@@ -17,7 +17,7 @@ use fusefs_proto::{
     metanode::v1::{self as pb, metanode_server},
     raft::v1::peer_server::PeerServer,
 };
-use fusefs_raft_host::{GrpcServer, Operations, admit_peer, admitted, is_token_of, may_log_refusal};
+use fusefs_raft_host::{Audit, GrpcServer, Operations, admit_peer, admitted, is_token_of, may_log_refusal};
 use fusefs_types::{
     FsError, FsResult, VolumeId,
     auth::{self, AccessRole, ClusterTokens, Principal},
@@ -49,6 +49,8 @@ pub(crate) struct NodeSlot {
     pub(crate) tokens: ClusterTokens,
     /// Has the token of monitoring.
     pub(crate) metrics_token_file: Option<PathBuf>,
+    /// None: there is no audit log.
+    pub(crate) audit: Option<Arc<Audit>>,
 }
 
 /// Raft between nodes, behind the check of the cluster token.
@@ -241,13 +243,20 @@ impl metanode_server::Metanode for NodeSlot {
     }
 
     async fn node(&self, request: Request<pb::NodeRequest>) -> Result<Response<pb::NodeResponse>, Status> {
-        let (envelope, call) = invalid(node::from_node_request(request.into_inner()))?;
-        let volume = envelope.volume;
-        let result = match self.node_for(envelope, call.roles()).await {
+        let from = request.remote_addr();
+        let (asker, call) = invalid(node::from_node_request(request.into_inner()))?;
+        let admitted = self.node_for(asker.clone(), call.roles()).await;
+        let may = admitted.as_ref().is_ok_and(|(node, envelope)| node.admit_cluster(envelope).is_ok());
+        let noting = self.audit.as_ref().zip(self.node.get());
+        let entry = noting.and_then(|(log, node)| audit::begin(log, node, (from, &asker), &call, may));
+        let result = match admitted {
             Ok((node, envelope)) => node.call(envelope, call).await,
             Err(r) => Err(r),
         };
-        Ok(Response::new(node::node_response(&self.reply(volume, result))))
+        if let Some(entry) = entry {
+            entry.end(result.as_ref().err().map(|refusal| format!("{:?}: {}", refusal.error, refusal.error.text())));
+        }
+        Ok(Response::new(node::node_response(&self.reply(asker.volume, result))))
     }
 
     async fn peer(&self, request: Request<pb::PeerRequest>) -> Result<Response<pb::PeerResponse>, Status> {
@@ -436,7 +445,7 @@ mod tests {
             expires_s: 1000,
         };
         let (node, peers) = (Arc::default(), Arc::default());
-        let slot = NodeSlot { node, peers, tokens: Some(own.clone()).into(), metrics_token_file: None };
+        let slot = NodeSlot { node, peers, tokens: Some(own.clone()).into(), metrics_token_file: None, audit: None };
         for (credential, roles, answer) in [
             (own.credential(), vec![], FsError::Unavailable),
             (own.access_token(&claim), vec![AccessRole::Admin], FsError::Unavailable),

@@ -12,6 +12,7 @@ use fusefs_types::{
     Clock, ClusterId, FsError, Incarnation, Ino, KeyRange, MountId, NodeId, PartitionId, ReplicaId, SessionId, Token,
     VolumeId,
     auth::{self, AccessClaim, AccessRole, ClusterToken},
+    check::Mend,
     cluster::{
         MasterCall, MasterRefusal, MasterReply, Member, NodeCall, NodeReply, ReplicaSpec, SessionStatus,
         StoreCredentials,
@@ -19,6 +20,7 @@ use fusefs_types::{
     ids::{OpId, Origin},
     ops::{Envelope, NewNode, Read, ReadReply, WriteReply},
     stream::{ClientBody, ClientEvent, ServerBody},
+    txn::Internal,
 };
 use fusefs_wire::calls::CallCounts;
 use futures::StreamExt;
@@ -306,6 +308,54 @@ async fn admins_check_partitions_with_access_tokens_that_the_masters_know() {
     let answer = t.node(&running.addr, envelope, &NodeCall::Fsck(partition)).await.unwrap().result;
     assert_eq!(answer.map_err(|r| r.error), Err(FsError::Unavailable));
     assert!(stranger.accept().is_err(), "this node has connected to it");
+    running.end().await.unwrap();
+}
+
+#[tokio::test]
+async fn corrections_of_fsck_are_in_the_audit_log_and_orders_of_the_masters_are_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = run(settings(dir.path(), &master(ClusterId(8)).await)).await;
+    let (t, spec, partition) = (GrpcTransport::new(), replica(&running), PartitionId(1));
+    t.node(&running.addr, cluster_envelope(), &NodeCall::CreateReplica(spec)).await.unwrap().result.unwrap();
+    write(&t, &running.addr, &session_envelope(SessionId(7), 1), "it leads").await.unwrap();
+    let of_master = Envelope { cluster: ClusterId(8), ..cluster_envelope() };
+    let (role, volume, node) = (AccessRole::Admin, VolumeId(0), String::new());
+    let claim = AccessClaim { id: LISTED_TOKEN, role, volume, read_only: false, node, expires_s: u64::MAX };
+    let admin = Envelope { credential: ClusterToken::new(TOKEN).unwrap().access_token(&claim), ..of_master.clone() };
+    let end = |session| NodeCall::Command(partition, Internal::EndSession { session: SessionId(session), revoked: true });
+    let mend = NodeCall::Command(partition, Internal::Mend(Mend::FenceNames { mended: 0 }));
+    for (envelope, call) in [
+        (of_master, end(20)),
+        (cluster_envelope(), NodeCall::Fsck(partition)),
+        (cluster_envelope(), end(21)),
+        (admin, end(22)),
+        (session_envelope(SessionId(7), 2), mend.clone()),
+        (cluster_envelope(), mend),
+    ] {
+        t.node(&running.addr, envelope, &call).await.unwrap();
+    }
+    let written = async {
+        loop {
+            match std::fs::read_to_string(dir.path().join("data/audit.log")) {
+                Ok(text) if text.matches("mend\"").count() == 2 && text.ends_with('\n') => return text,
+                _ => tokio::task::yield_now().await, // a thread writes it
+            }
+        }
+    };
+    let text = tokio::time::timeout(Duration::from_secs(60), written).await.expect("lines are missing");
+    let lines: Vec<serde_json::Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let wanted = [
+        ("end_session", "cluster token ", "ok"),
+        ("end_session", "admin 0000000000000007", "ok"),
+        ("mend", "session secret ", "Unauthenticated: "),
+        ("mend", "cluster token ", ""),
+    ];
+    assert_eq!(lines.len(), wanted.len(), "{text}");
+    for (line, (call, who, result)) in lines.iter().zip(wanted) {
+        for (key, begins) in [("call", call), ("who", who), ("result", result), ("from", "127.0.0.1:"), ("what", "Command(")] {
+            assert!(line[key].as_str().unwrap().starts_with(begins), "{key} in {line}");
+        }
+    }
     running.end().await.unwrap();
 }
 

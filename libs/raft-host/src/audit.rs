@@ -1,11 +1,14 @@
-//! The audit log: a line for each administrative call that this master was asked, in files of its own. A thread writes
+//! The audit log: a line for each administrative call that a server was asked, in files of its own. A thread writes
 //! them, so that a slow disk holds no answer up.
 
-use fusefs_types::cluster::{MasterRefusal, MasterReply};
+use fusefs_types::{auth::access_words, ops::Envelope};
 use parking_lot::Mutex;
+use serde_json::json;
 use std::{
+    fmt::Debug,
     fs::{self, File},
     io::{self, Write},
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::mpsc::{Receiver, SyncSender, sync_channel},
 };
@@ -16,14 +19,39 @@ const FILE: &str = "audit.log";
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Older files that are kept.
 const OLDER: u32 = 4;
-/// Lines that wait for the disk. Further ones are only in the master's own log.
+/// Lines that wait for the disk. Further ones are only in the server's own log.
 const WAITING: usize = 1024;
 /// A caller that may not make its call gets a line at most so often, in ns: otherwise strangers, or the client of one
 /// mount, could push all other lines out.
 const REFUSED_EVERY_NS: u64 = 1_000_000_000;
+/// Most characters of a call's parameters.
+const WHAT_CHARS: usize = 400;
 
-/// The log of one master.
-pub(crate) struct Audit {
+/// Whether a person has sent a request that servers send, too, all the time. Servers name their cluster, and commands
+/// do not. Holders of the cluster token can pass for a server; those of an access token cannot.
+#[must_use]
+pub fn is_by_hand(envelope: &Envelope) -> bool {
+    envelope.cluster.0 == 0 || access_words(&envelope.credential).is_some()
+}
+
+/// What a line says besides the result.
+pub struct AuditedCall<'a> {
+    /// When it came, in seconds since 1970.
+    pub time_s: u64,
+    /// Names the sender without telling its secret.
+    pub who: String,
+    /// The sender's address.
+    pub from: Option<SocketAddr>,
+    /// The sender says that it passes the call on for another one.
+    pub passed_on: bool,
+    /// Name of the call.
+    pub call: &'static str,
+    /// The call with its parameters.
+    pub what: &'a dyn Debug,
+}
+
+/// The log of one server.
+pub struct Audit {
     lines: SyncSender<String>,
     /// When the last such caller got a line (boot ns).
     refused: Mutex<Option<u64>>,
@@ -31,7 +59,10 @@ pub(crate) struct Audit {
 
 impl Audit {
     /// Writes below a data directory from now on.
-    pub(crate) fn start(dir: &Path) -> io::Result<Audit> {
+    ///
+    /// # Errors
+    /// There is no thread for it.
+    pub fn start(dir: &Path) -> io::Result<Audit> {
         let (lines, from) = sync_channel(WAITING);
         let path = dir.join(FILE);
         std::thread::Builder::new().name("audit".into()).spawn(move || write_all(&path, &from))?;
@@ -39,7 +70,7 @@ impl Audit {
     }
 
     /// Whether a caller that may not make its call gets a line now (boot ns).
-    pub(crate) fn may_note_refused(&self, now: u64) -> bool {
+    pub fn may_note_refused(&self, now: u64) -> bool {
         let mut last = self.refused.lock();
         let due = last.is_none_or(|at| now.saturating_sub(at) >= REFUSED_EVERY_NS);
         if due {
@@ -48,9 +79,17 @@ impl Audit {
         due
     }
 
-    /// Begins a line, a JSON object without the result.
-    pub(crate) fn begin(&self, mut line: serde_json::Value) -> AuditEntry<'_> {
-        line["result"] = "the caller was gone before the answer".into();
+    /// Begins a line, which is a JSON object.
+    pub fn begin(&self, call: &AuditedCall<'_>) -> AuditEntry<'_> {
+        let line = json!({
+            "time": utc(call.time_s),
+            "who": call.who,
+            "from": call.from.map(|addr| addr.to_string()),
+            "passed_on": call.passed_on,
+            "call": call.call,
+            "what": format!("{:?}", call.what).chars().take(WHAT_CHARS).collect::<String>(),
+            "result": "the caller was gone before the answer",
+        });
         AuditEntry { audit: self, line }
     }
 
@@ -62,7 +101,7 @@ impl Audit {
     }
 }
 
-/// Ends when the master has no more use for it.
+/// Ends when the server has no more use for it.
 fn write_all(path: &Path, lines: &Receiver<String>) {
     while let Ok(line) = lines.recv() {
         if let Err(error) = append(path, &line, FILE_BYTES_MAX) {
@@ -98,18 +137,15 @@ fn numbered(path: &Path, n: u32) -> PathBuf {
 }
 
 /// A call that is under way. Its line is written when it ends, also when its caller has gone before the answer.
-pub(crate) struct AuditEntry<'a> {
+pub struct AuditEntry<'a> {
     audit: &'a Audit,
     line: serde_json::Value,
 }
 
 impl AuditEntry<'_> {
-    /// Notes the answer.
-    pub(crate) fn end(mut self, result: &Result<MasterReply, MasterRefusal>) {
-        self.line["result"] = match result {
-            Ok(_) => "ok".into(),
-            Err(refusal) => format!("{:?}: {}", refusal.error, refusal.message).into(),
-        };
+    /// Notes the answer: why the call was refused, or None.
+    pub fn end(mut self, refusal: Option<String>) {
+        self.line["result"] = refusal.as_deref().unwrap_or("ok").into();
     }
 }
 
@@ -120,7 +156,7 @@ impl Drop for AuditEntry<'_> {
 }
 
 /// `2026-12-23T21:07:57Z`.
-pub(crate) fn utc(seconds: u64) -> String {
+fn utc(seconds: u64) -> String {
     let (days, rest) = (seconds / 86_400, seconds % 86_400);
     // Years begin in March here, so that a leap day is the last one. 1970 is in the 400 years that began on 0000-03-01.
     let days = days + 719_468;
