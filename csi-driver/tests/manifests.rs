@@ -534,7 +534,11 @@ fn node_plugins_with_their_own_credential_have_no_secret() {
         let proves = master.is_some_and(|o| variables(o).contains(&account));
         let volumes = serde_json::to_value(plugin.pod().expect("pods").volumes).expect("JSON").to_string();
         assert_eq!(volumes.contains("\"audience\":\"csi.fusefs.io\""), proves, "{}", plugin.place());
-        assert_eq!(!volumes.contains("\"secret"), proves, "{}", plugin.place());
+        let keys = volumes.replace("\"key\":\"ca.crt\"", ""); // which is no secret
+        assert_eq!(!keys.contains("\"key\""), proves, "{}", plugin.place());
+        let name = plugin.file.file_stem().unwrap_or_default().to_string_lossy();
+        // Only where the masters run elsewhere, or the values ask for it.
+        assert_eq!(!proves, ["external", "mountd"].contains(&&*name), "{}", plugin.place());
         seen += usize::from(proves);
     }
     assert!(seen > 0);

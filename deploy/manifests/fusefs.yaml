@@ -208,6 +208,20 @@ reclaimPolicy: Delete
 volumeBindingMode: Immediate
 allowVolumeExpansion: true
 ---
+# Masters ask the API server from which node the ServiceAccount token of a node plugin is.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: fusefs-master
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: master
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: fusefs
+rules:
+  - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
+---
 # What provisioner, attacher and resizer need, and the driver for events and conditions of claims. No secrets.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -246,6 +260,20 @@ rules:
   - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list]}
   - {apiGroups: [""], resources: [nodes], verbs: [get]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: fusefs-master
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: master
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: fusefs
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: fusefs-master}
+subjects:
+  - {kind: ServiceAccount, name: fusefs-master, namespace: fusefs}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -570,10 +598,10 @@ spec:
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: 8Mi}
         - name: token
-          secret:
-            secretName: fusefs-token
+          projected:
             defaultMode: 288 # 0440
-            items: [{key: token, path: token}]
+            sources:
+              - serviceAccountToken: {path: token, audience: csi.fusefs.io, expirationSeconds: 3607}
         - name: api
           projected:
             defaultMode: 292 # 0444
@@ -943,6 +971,7 @@ spec:
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
             - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
+            - {name: FUSEFS_NODE_ACCOUNT, value: "fusefs:fusefs-csi-node"}
           ports:
             - {name: grpc, containerPort: 7000, protocol: TCP}
           # Replaying a long log takes its time.
@@ -974,12 +1003,20 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
+            - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
       volumes:
         - name: token
           secret:
             secretName: fusefs-token
             defaultMode: 288 # 0440
             items: [{key: token, path: token}]
+        - name: api
+          projected:
+            defaultMode: 292 # 0444
+            sources:
+              - serviceAccountToken: {path: token, expirationSeconds: 3607}
+              - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}}]}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

@@ -17,6 +17,8 @@ use std::{
 const STEP: &str = "secrets";
 /// The next cluster token.
 const TOKEN: &str = "another-token-for-tests-only";
+/// How the token of a ServiceAccount begins, which node plugins have in place of the cluster's.
+const OF_SERVICE_ACCOUNT: &str = "eyJ";
 /// Users of the S3 server that take turns.
 const USERS: [&str; 2] = ["first-user", "second-user"];
 /// Size of the blocks that only the object store can take.
@@ -96,6 +98,7 @@ fn shown(r: &Run<'_>, release: &Release<'_>, file: &str, text: Option<&str>) -> 
     let took = until(&format!("{file} in all processes"), PATIENCE * 2, || {
         let lines = r.agent.everywhere(&script)?;
         found = lines.lines().filter_map(|l| Some(l.split_once(": ")?.1.to_owned())).collect();
+        found.retain(|text| !text.starts_with(OF_SERVICE_ACCOUNT));
         if found != wanted {
             release.hand_out()?;
         }

@@ -245,8 +245,9 @@ csi:
 # What runs on each node: CSI node plugin, keeper, mount daemon.
 nodes:
   # What the node plugin shows to the masters. cluster = the cluster token, which opens everything. serviceAccount = the token of its own
-  # ServiceAccount: it then mounts what is attached to its node, and no more. docs/kubernetes/upgrade.md has the way from one to the other.
-  credential: cluster
+  # ServiceAccount: it then mounts what is attached to its node, and no more. auto = serviceAccount where the chart runs the masters,
+  # and these can check such tokens: docs/kubernetes/upgrade.md#node-plugins-without-the-cluster-token.
+  credential: auto
   # User and group of keeper and mount daemon.
   runAsUser: 65532
   runAsGroup: 65532

@@ -38,7 +38,7 @@ csi:
     podAnnotations: {example.com/scrape: "false"}
   sidecars:
     attacher: {extraArgs: ["--worker-threads=20"]}
-nodes: {credential: serviceAccount, priorityClassName: system-cluster-critical}
+nodes: {priorityClassName: system-cluster-critical}
 fuse: {namespace: mounts, createNamespace: false, memory: 2Gi, memoryRequest: 32Mi, diskCache: 10Gi, cpuRequest: 100m, generation: 7}
 storageClasses:
   - name: fast

@@ -234,6 +234,22 @@ reclaimPolicy: Delete
 volumeBindingMode: Immediate
 allowVolumeExpansion: true
 ---
+# Masters ask the API server from which node the ServiceAccount token of a node plugin is.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: fusefs-master
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: master
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+rules:
+  - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
+---
 # What provisioner, attacher and resizer need, and the driver for events and conditions of claims. No secrets.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -276,6 +292,22 @@ rules:
   - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list]}
   - {apiGroups: [""], resources: [nodes], verbs: [get]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: fusefs-master
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: master
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: fusefs-master}
+subjects:
+  - {kind: ServiceAccount, name: fusefs-master, namespace: fusefs}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -626,11 +658,8 @@ spec:
           projected:
             defaultMode: 288 # 0440
             sources:
-              - secret: {name: fusefs-token, items: [{key: token, path: token}]}
-              - secret:
-                  name: fusefs-tls
-                  items:
-                    - {key: ca.crt, path: ca.crt}
+              - serviceAccountToken: {path: token, audience: csi.fusefs.io, expirationSeconds: 3607}
+              - secret: {name: fusefs-tls, items: [{key: ca.crt, path: ca.crt}]}
         - name: api
           projected:
             defaultMode: 292 # 0444
@@ -1010,6 +1039,7 @@ spec:
             - {name: FUSEFS_PEERS, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
+            - {name: FUSEFS_NODE_ACCOUNT, value: "fusefs:fusefs-csi-node"}
             - {name: FUSEFS_METRICS_TOKEN_FILE, value: /etc/fusefs/metrics/token}
           ports:
             - {name: grpc, containerPort: 7000, protocol: TCP}
@@ -1043,6 +1073,7 @@ spec:
             - {name: data, mountPath: /data}
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
             - {name: metrics, mountPath: /etc/fusefs/metrics, readOnly: true}
+            - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
             - {name: store-main, mountPath: /etc/fusefs/credentials/main, readOnly: true}
       volumes:
         - name: token
@@ -1058,6 +1089,13 @@ spec:
                     - {key: tls.key, path: tls.key}
         - name: metrics
           secret: {secretName: fusefs-metrics, defaultMode: 288, items: [{key: token, path: token}]} # 0440
+        - name: api
+          projected:
+            defaultMode: 292 # 0444
+            sources:
+              - serviceAccountToken: {path: token, expirationSeconds: 3607}
+              - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}}]}
         - name: store-main
           secret:
             secretName: s3

@@ -140,9 +140,25 @@ cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
 {{ include "fusefs.secretsVolume" (dict "root" . "files" (list "ca.crt")) }}
 {{- end }}
 
-{{/* What the node plugin has in place of it: a token by which masters see the node that its pod runs on. */}}
+{{/* Whether the masters of the chart check the ServiceAccount tokens of node plugins. */}}
+{{- define "fusefs.mastersCheckNodes" -}}
+{{- if and .Values.masters.enabled (ne .Values.nodes.credential "cluster") }}true{{ end }}
+{{- end }}
+
+{{/* What node plugins show: cluster or serviceAccount. An upgrade replaces masters and plugins at the same time, so with `auto` plugins
+follow one upgrade after the masters have learnt to check them. */}}
+{{- define "fusefs.nodeCredential" -}}
+{{- if ne .Values.nodes.credential "auto" }}{{ .Values.nodes.credential }}
+{{- else if not .Values.masters.enabled }}cluster
+{{- else }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-master" (include "fusefs.fullname" .)) }}
+{{- if and $running (not (toJson $running.spec | contains "FUSEFS_NODE_ACCOUNT")) }}cluster{{ else }}serviceAccount{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* What the node plugin has in place of the token: a token by which masters see the node that its pod runs on. */}}
 {{- define "fusefs.nodeTokenVolume" -}}
-{{- if ne .Values.nodes.credential "serviceAccount" }}{{ include "fusefs.tokenVolume" . }}{{ else -}}
+{{- if eq (include "fusefs.nodeCredential" .) "cluster" }}{{ include "fusefs.tokenVolume" . }}{{ else -}}
 - name: token
   projected:
     defaultMode: 288 # 0440

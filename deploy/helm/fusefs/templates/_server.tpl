@@ -170,7 +170,7 @@ spec:
             {{- if $root.Values.tls.insecureStores }}
             - {name: FUSEFS_INSECURE_STORES, value: "true"}
             {{- end }}
-            {{- if eq $root.Values.nodes.credential "serviceAccount" }}
+            {{- if include "fusefs.mastersCheckNodes" $root }}
             - {name: FUSEFS_NODE_ACCOUNT, value: "{{ $ns }}:{{ $full }}-csi-node"}
             {{- end }}
             {{- else }}
@@ -226,7 +226,7 @@ spec:
             - {name: metrics, mountPath: /etc/fusefs/metrics, readOnly: true}
             {{- end }}
             {{- if eq $role "master" }}
-            {{- if eq $root.Values.nodes.credential "serviceAccount" }}
+            {{- if include "fusefs.mastersCheckNodes" $root }}
             {{- include "fusefs.apiMount" $root | nindent 12 }}
             {{- end }}
             {{- range $root.Values.stores }}
@@ -250,7 +250,7 @@ spec:
           secret: {secretName: {{ $full }}-metrics, defaultMode: 288, items: [{key: token, path: token}]} # 0440
         {{- end }}
         {{- if eq $role "master" }}
-        {{- if eq $root.Values.nodes.credential "serviceAccount" }}
+        {{- if include "fusefs.mastersCheckNodes" $root }}
         {{- include "fusefs.apiVolume" $root | nindent 8 }}
         {{- end }}
         {{- range $root.Values.stores }}

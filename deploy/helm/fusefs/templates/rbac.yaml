@@ -1,4 +1,4 @@
-{{- if and .Values.masters.enabled (eq .Values.nodes.credential "serviceAccount") }}
+{{- if include "fusefs.mastersCheckNodes" . }}
 {{- $master := dict "root" $ "component" "master" }}
 # Masters ask the API server from which node the ServiceAccount token of a node plugin is.
 apiVersion: rbac.authorization.k8s.io/v1
