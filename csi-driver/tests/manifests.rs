@@ -544,6 +544,38 @@ fn node_plugins_with_their_own_credential_have_no_secret() {
     assert!(seen > 0);
 }
 
+/// Whether labels have all that a selector asks for.
+fn selects(selector: &Value, labels: &Value) -> bool {
+    selector["matchLabels"].as_object().is_some_and(|all| all.iter().all(|(key, value)| labels[key] == *value))
+}
+
+#[test]
+fn by_default_servers_are_reached_by_all_pods_that_need_them_and_by_no_others() {
+    let (all, mut seen) = (objects(), BTreeSet::new());
+    let servers = all.iter().filter(|o| o.kind() == "StatefulSet");
+    for server in servers.filter(|o| !o.file.ends_with("minimal.yaml")) {
+        let of_file = || all.iter().filter(|o| o.file == server.file);
+        let labels = |o: &Object| o.value["spec"]["template"]["metadata"]["labels"].clone();
+        let guards =
+            |o: &&Object| o.kind() == "NetworkPolicy" && selects(&o.value["spec"]["podSelector"], &labels(server));
+        let policy = of_file().find(guards).unwrap_or_else(|| panic!("{}: no policy", server.place()));
+        let rule = &policy.value["spec"]["ingress"][0];
+        let port = &server.value["spec"]["template"]["spec"]["containers"][0]["ports"][0]["containerPort"];
+        assert_eq!(rule["ports"][0]["port"], *port, "{}", policy.place());
+        let peers = rule["from"].as_array().expect("peers");
+        let admits = |kind: &str, labels: Value| peers.iter().any(|peer| selects(&peer[kind], &labels));
+        let admits_namespace = |name: &str| admits("namespaceSelector", json!({"kubernetes.io/metadata.name": name}));
+        for (maker, pod) in of_file().filter_map(|o| Some((o, o.pod()?))) {
+            assert!(admits("podSelector", labels(maker)), "{} is kept from {}", maker.place(), server.name());
+            let fuse = argument(&pod, "--fuse-namespace=");
+            assert!(fuse.as_deref().is_none_or(admits_namespace), "{}: fuse pods are kept out", policy.place());
+            seen.insert(maker.kind().to_owned());
+        }
+        assert!(!admits("podSelector", json!({"app": "other"})) && !admits_namespace("default"), "{}", policy.place());
+    }
+    assert_eq!(seen.len(), 4, "{seen:?}");
+}
+
 /// A server with neither would not start.
 #[test]
 fn servers_have_a_certificate_or_the_word_that_plain_text_is_wanted() {

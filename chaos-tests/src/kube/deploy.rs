@@ -341,7 +341,7 @@ pub fn sweep(c: &KubeCluster, agent: &Agent<'_>) -> Result<()> {
     }
     until("end of volumes", PATIENCE, || Ok(driver_volumes(c)?.is_empty()))?;
     let namespaced = "statefulsets,daemonsets,deployments,jobs,services,configmaps,secrets,serviceaccounts,\
-         poddisruptionbudgets,resourcequotas,roles,rolebindings,pods,persistentvolumeclaims";
+         networkpolicies,poddisruptionbudgets,resourcequotas,roles,rolebindings,pods,persistentvolumeclaims";
     for namespace in [RELEASE, FUSE] {
         c.run(&["delete", namespaced, "-n", namespace, "-l", PART, "--ignore-not-found", "--timeout=100s"])?;
         c.run(&["delete", "namespace", namespace, "--ignore-not-found", "--timeout=100s"])?;
@@ -439,7 +439,8 @@ fn values(cluster: &KubeCluster, s3: &str, count: u64) -> Result<Value> {
     // The S3 server speaks no TLS. As a variable, because an earlier chart refuses values that it does not know.
     let plain = ("FUSEFS_INSECURE_STORES", "true".to_owned());
     let back = back_seconds().map(|seconds| ("FUSEFS_LEVEL_AFTER_MS", (seconds * 1000).to_string()));
-    masters["env"] = [plain].into_iter().chain(back).map(|(name, value)| json!({"name": name, "value": value})).collect();
+    masters["env"] =
+        [plain].into_iter().chain(back).map(|(name, value)| json!({"name": name, "value": value})).collect();
     Ok(json!({
         "fullnameOverride": "fs",
         "namespace": {"create": true},
@@ -449,6 +450,8 @@ fn values(cluster: &KubeCluster, s3: &str, count: u64) -> Result<Value> {
         "masters": masters,
         "metanodes": metanodes(cluster, count)?,
         "fuse": {"generation": GENERATION},
+        // A foreign pod there has to get as far as the masters' refusal.
+        "networkPolicy": {"clients": [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": APPS}}}]},
         "stores": BUCKETS.map(store),
         "storageClasses": [
             {"name": "fusefs", "parameters": {"store": "main"}}, {"name": SPARE, "parameters": {"store": SPARE}},

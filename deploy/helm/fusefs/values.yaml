@@ -313,13 +313,14 @@ storageClasses:
     volumeBindingMode: Immediate
     allowVolumeExpansion: true
 
+# Only the pods of fusefs reach masters and metanodes, where the cluster's network enforces such policies.
 networkPolicy:
-  enabled: false
-  # Further peers (NetworkPolicyPeer) that may reach masters and metanodes: monitoring, machines that mount directly.
+  enabled: true
+  # Further peers (NetworkPolicyPeer) that may: monitoring, machines that mount directly, parts of fusefs outside of this release.
   clients: []
 
-# For the Prometheus operator: masters, metanodes, CSI controller and node plugins. With networkPolicy.enabled Prometheus has to be
-# among networkPolicy.clients.
+# For the Prometheus operator: masters, metanodes, CSI controller and node plugins. Prometheus has to be among
+# networkPolicy.clients.
 podMonitor:
   enabled: false
   interval: 30s

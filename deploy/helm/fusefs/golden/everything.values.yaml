@@ -50,7 +50,6 @@ storageClasses:
     annotations: {example.com/for: people}
     reclaimPolicy: Retain
 networkPolicy:
-  enabled: true
   clients: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
 podMonitor: {enabled: true, token: not-a-secret-not-a-secret, labels: {release: prometheus}}
 prometheusRule: {enabled: true, labels: {release: prometheus}}

@@ -2,4 +2,3 @@
 token: {existingSecret: fusefs-token}
 masters: {enabled: false, addresses: ["10.0.0.1:7000", "10.0.0.2:7000", "[fd00::3]:7000"]}
 metanodes: {enabled: false}
-networkPolicy: {enabled: true}

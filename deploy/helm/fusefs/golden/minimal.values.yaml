@@ -13,6 +13,7 @@ metanodes:
 csi:
   controller: {replicas: 1, pdb: {enabled: false}}
 quota: {enabled: false}
+networkPolicy: {enabled: false}
 storageClasses:
   - name: fusefs
     default: true

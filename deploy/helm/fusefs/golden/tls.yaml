@@ -35,6 +35,173 @@ metadata:
     pod-security.kubernetes.io/audit: restricted
     pod-security.kubernetes.io/warn: restricted
 ---
+# Servers, the driver, fuse pods and the peers of networkPolicy.clients; kubelet's probes are let in by the network plugin.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: fusefs-master
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: master
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: fusefs
+      app.kubernetes.io/instance: fusefs
+      app.kubernetes.io/component: master
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/instance: fusefs
+              app.kubernetes.io/part-of: fusefs
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: fusefs-fuse
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: monitoring
+      ports:
+        - {protocol: TCP, port: 7000}
+---
+# Servers, the driver, fuse pods and the peers of networkPolicy.clients; kubelet's probes are let in by the network plugin.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: fusefs-metanode
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: metanode
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: fusefs
+      app.kubernetes.io/instance: fusefs
+      app.kubernetes.io/component: metanode
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/instance: fusefs
+              app.kubernetes.io/part-of: fusefs
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: fusefs-fuse
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: monitoring
+      ports:
+        - {protocol: TCP, port: 7001}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: fusefs-csi-controller
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: csi-controller
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: fusefs
+      app.kubernetes.io/instance: fusefs
+      app.kubernetes.io/component: csi-controller
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: monitoring
+      ports:
+        - {protocol: TCP, port: 9810}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: fusefs-csi-node
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: csi-node
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: fusefs
+      app.kubernetes.io/instance: fusefs
+      app.kubernetes.io/component: csi-node
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: monitoring
+      ports:
+        - {protocol: TCP, port: 9810}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: fusefs-keeper
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: keeper
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: fusefs
+      app.kubernetes.io/instance: fusefs
+      app.kubernetes.io/component: keeper
+  policyTypes: [Ingress, Egress]
+---
+# Nobody connects to fuse pods; they reach the servers and the object store.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: fusefs-fuse
+  namespace: fusefs-fuse
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: fuse
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+spec:
+  podSelector: {}
+  policyTypes: [Ingress]
+---
 # Some clusters allow critical priority classes only where a quota names them.
 apiVersion: v1
 kind: ResourceQuota

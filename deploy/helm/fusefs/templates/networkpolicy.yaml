@@ -4,6 +4,13 @@
 {{- $servers := list }}
 {{- if .Values.masters.enabled }}{{ $servers = append $servers (dict "role" "master" "values" .Values.masters) }}{{ end }}
 {{- if .Values.metanodes.enabled }}{{ $servers = append $servers (dict "role" "metanode" "values" .Values.metanodes) }}{{ end }}
+{{- if not .Values.networkPolicy.clients }}
+{{- $remedy := "name them in networkPolicy.clients, or set networkPolicy.enabled=false" }}
+{{- if .Values.podMonitor.enabled }}{{ fail (cat "the network policies would keep the pods of Prometheus out:" $remedy) }}{{ end }}
+{{- if and $servers (not (and .Values.masters.enabled .Values.metanodes.enabled .Values.csi.enabled)) }}
+{{- fail (cat "the network policies would keep the addresses of servers and clients outside of this release out:" $remedy) }}
+{{- end }}
+{{- end }}
 {{- range $servers }}
 ---
 # Servers, the driver, fuse pods and the peers of networkPolicy.clients; kubelet's probes are let in by the network plugin.
