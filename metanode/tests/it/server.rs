@@ -33,7 +33,7 @@ use tokio::{
 };
 use tonic::{Request, Response, Status};
 
-const TOKEN: &[u8] = b"0123456789abcdef0123";
+pub const TOKEN: &[u8] = b"0123456789abcdef0123";
 
 struct Wall;
 
@@ -78,7 +78,7 @@ impl master_server::Master for Scripted {
     }
 }
 
-async fn master(cluster: ClusterId) -> String {
+pub async fn master(cluster: ClusterId) -> String {
     master_that_knows(cluster, Vec::new()).await
 }
 
@@ -93,7 +93,7 @@ async fn master_that_knows(cluster: ClusterId, sessions: Vec<SessionStatus>) -> 
     addr
 }
 
-fn settings(dir: &Path, master: &str) -> MetanodeSettings {
+pub fn settings(dir: &Path, master: &str) -> MetanodeSettings {
     let token = dir.join("token");
     std::fs::write(&token, TOKEN).unwrap();
     MetanodeSettings {
@@ -109,14 +109,14 @@ fn components() -> ServerComponents {
     ServerComponents { clock: Arc::new(Wall), rng: SimRng::new(std::process::id().into()) }
 }
 
-struct Running {
-    addr: String,
+pub struct Running {
+    pub addr: String,
     node: NodeId,
     stop: Option<oneshot::Sender<()>>,
     task: JoinHandle<Result<(), StartError>>,
 }
 
-async fn run(settings: MetanodeSettings) -> Running {
+pub async fn run(settings: MetanodeSettings) -> Running {
     let server = Server::bind(settings, components()).await.unwrap();
     let addr = server.address().to_string();
     let node = server.node();
@@ -130,7 +130,7 @@ async fn run(settings: MetanodeSettings) -> Running {
 }
 
 impl Running {
-    async fn end(mut self) -> Result<(), StartError> {
+    pub async fn end(mut self) -> Result<(), StartError> {
         drop(self.stop.take());
         self.task.await.unwrap()
     }
@@ -140,7 +140,7 @@ fn cluster_envelope() -> Envelope {
     Envelope { volume: VOLUME, credential: Bytes::from_static(TOKEN), deadline_ms: 5_000, ..Envelope::default() }
 }
 
-fn session_envelope(session: SessionId, op: u64) -> Envelope {
+pub fn session_envelope(session: SessionId, op: u64) -> Envelope {
     let secret = ClusterToken::new(TOKEN).unwrap().session_secret(session, VOLUME);
     Envelope {
         session,
@@ -151,7 +151,7 @@ fn session_envelope(session: SessionId, op: u64) -> Envelope {
     }
 }
 
-fn replica(running: &Running) -> ReplicaSpec {
+pub fn replica(running: &Running) -> ReplicaSpec {
     ReplicaSpec {
         partition: PartitionId(1),
         replica: ReplicaId(1),
@@ -322,7 +322,8 @@ async fn corrections_of_fsck_are_in_the_audit_log_and_orders_of_the_masters_are_
     let (role, volume, node) = (AccessRole::Admin, VolumeId(0), String::new());
     let claim = AccessClaim { id: LISTED_TOKEN, role, volume, read_only: false, node, expires_s: u64::MAX };
     let admin = Envelope { credential: ClusterToken::new(TOKEN).unwrap().access_token(&claim), ..of_master.clone() };
-    let end = |session| NodeCall::Command(partition, Internal::EndSession { session: SessionId(session), revoked: true });
+    let end =
+        |session| NodeCall::Command(partition, Internal::EndSession { session: SessionId(session), revoked: true });
     let mend = NodeCall::Command(partition, Internal::Mend(Mend::FenceNames { mended: 0 }));
     for (envelope, call) in [
         (of_master, end(20)),
@@ -352,7 +353,9 @@ async fn corrections_of_fsck_are_in_the_audit_log_and_orders_of_the_masters_are_
     ];
     assert_eq!(lines.len(), wanted.len(), "{text}");
     for (line, (call, who, result)) in lines.iter().zip(wanted) {
-        for (key, begins) in [("call", call), ("who", who), ("result", result), ("from", "127.0.0.1:"), ("what", "Command(")] {
+        for (key, begins) in
+            [("call", call), ("who", who), ("result", result), ("from", "127.0.0.1:"), ("what", "Command(")]
+        {
             assert!(line[key].as_str().unwrap().starts_with(begins), "{key} in {line}");
         }
     }
