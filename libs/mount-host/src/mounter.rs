@@ -186,9 +186,11 @@ impl HeldMount {
     }
 }
 
-/// What the client of a mount wrote and the next client needs, from the mount host.
+/// What the client of a mount wrote and the next client needs, from the mount host. Bytes alone: the node
+/// plugin and the node keeper must not keep a descriptor that a fuse pod has chosen, whose closing may never end.
 pub fn written(host: &Channel) -> io::Result<Vec<(String, KeptItem)>> {
-    let items = FROM_CLIENTS.iter().map(|name| Ok(host.get(name)?.map(|item| ((*name).to_owned(), item))));
+    let bytes = |name: &str, item: KeptItem| (name.to_owned(), KeptItem { bytes: item.bytes, fd: None });
+    let items = FROM_CLIENTS.iter().map(|name| Ok(host.get(name)?.map(|item| bytes(name, item))));
     items.filter_map(io::Result::transpose).collect()
 }
 

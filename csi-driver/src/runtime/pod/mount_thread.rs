@@ -27,8 +27,8 @@ use std::{
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Between two tries to reach a pod that is being started.
-const RETRY: Duration = Duration::from_millis(20);
+/// Between two tries to reach a pod that is being started, or whose connection has failed.
+pub(super) const RETRY: Duration = Duration::from_millis(20);
 /// A pod that has not been reached for so long waits for its turn, perhaps with many others on a busy node.
 const LONG_WAIT: Duration = Duration::from_secs(5);
 /// Between two questions for the pod's uid while it cannot be reached.
@@ -42,6 +42,8 @@ const SELDOM: Duration = Duration::from_secs(1);
 /// Journals of a volume that may lie aside on a node. A fuse pod says when one has to, and each new one takes room on
 /// the node's disk.
 pub(super) const PARKED_MAX: usize = 8;
+/// Most characters of what a fuse pod says about a failure. They go into events and kubelet's log.
+pub(super) const REASON_CHARS_MAX: usize = 1000;
 
 /// Finds the process (`fusefs fuse-pod`) that serves a volume on this node.
 #[async_trait::async_trait]
@@ -168,6 +170,7 @@ impl MountThread {
                 Some(Ok(host)) => {
                     if let Err(error) = self.attend(&host) {
                         tracing::debug!(volume = self.volume, %error, "the fuse pod's connection ended");
+                        super::super::pause(RETRY); // a pod that answers rubbish must not keep a core busy
                     }
                     (asked, missed) = (None, Instant::now());
                 }
@@ -298,6 +301,9 @@ impl MountThread {
                 Some(why) => HostOutcome::Failed(why),
                 None => return Ok(()),
             },
+            HostOutcome::Failed(why) => {
+                HostOutcome::Failed(why.replace(char::is_control, " ").chars().take(REASON_CHARS_MAX).collect())
+            }
             ended => ended,
         };
         let _ = host.end(); // only the outcome is left there

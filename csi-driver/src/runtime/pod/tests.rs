@@ -1,6 +1,8 @@
 //! A fuse pod that was stopped, or answers nothing on purpose, holds up only the thread of its own mount; and what one
 //! that answers has counted is in the metrics.
 
+mod hostile;
+
 use super::*;
 use fusefs_mount_host::{
     counts::MountCounts,
