@@ -13,6 +13,7 @@ pub mod remount;
 #[cfg(target_os = "linux")]
 pub mod replay;
 pub mod s3double;
+pub mod secrets;
 pub mod shell;
 pub mod sim;
 pub mod stack;

@@ -107,8 +107,19 @@ impl Stack {
         env: &[(&str, &str)],
         front: impl FnOnce(&str) -> Result<String>,
     ) -> Result<Stack> {
+        Stack::start_prepared(shape, env, |_| Ok(()), front)
+    }
+
+    /// The same, and `prepare` gets the cluster's directory before any server runs: for certificates, for example.
+    pub fn start_prepared(
+        shape: Shape,
+        env: &[(&str, &str)],
+        prepare: impl FnOnce(&ClusterDir) -> Result<()>,
+        front: impl FnOnce(&str) -> Result<String>,
+    ) -> Result<Stack> {
         let tmp = scratch()?;
         let dir = ClusterDir::open(&tmp.path().join("cluster"), shape)?;
+        prepare(&dir)?;
         let buckets = tmp.path().join("s3");
         std::fs::create_dir_all(buckets.join(BUCKET))?;
         let s3 = versitygw::start(&buckets)?;

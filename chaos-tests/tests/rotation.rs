@@ -1,5 +1,5 @@
-//! Credentials change while applications work: the cluster token, mount tokens, the keys of an object store. The
-//! applications see no error.
+//! Mount tokens change while applications work, which see no error; other secrets do in `replay/secrets.rs`. And these
+//! applications, for other tests, too.
 
 use anyhow::{Context, Result, anyhow, ensure};
 use fusefs_chaos_tests::{
@@ -8,19 +8,16 @@ use fusefs_chaos_tests::{
         process::{Rig, Runtime},
     },
     replay::{nemesis::pause, now_ns},
-    stack::{Stack, eventually, objects_in, scratch},
-    versitygw,
+    stack::eventually,
 };
-use fusefs_local_cluster::Shape;
 use fusefs_proto::csi::volume_capability::access_mode::Mode;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use std::{
-    fs::{self, File, Permissions},
+    fs::{self, File},
     io::Write,
-    os::unix::fs::PermissionsExt,
     path::Path,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
@@ -100,47 +97,8 @@ pub(crate) fn content(round: u64) -> Vec<u8> {
     vec![round as u8; FILE_BYTES]
 }
 
-/// Replaces a secret as orchestrators do: whole or not at all.
-pub(crate) fn replace(file: &Path, text: &str) -> Result<()> {
-    let fresh = file.with_extension("new");
-    fs::write(&fresh, text)?;
-    fs::set_permissions(&fresh, Permissions::from_mode(0o600))?;
-    Ok(fs::rename(fresh, file)?)
-}
-
 fn sigkill(pid: u32) -> Result<()> {
     Ok(kill(Pid::from_raw(pid as i32), Signal::SIGKILL)?)
-}
-
-/// All servers read the file by themselves. An operator waits between two changes until `fusefs status` names no server
-/// that has not done so.
-#[test]
-fn the_cluster_token_changes_three_times_under_load() -> Result<()> {
-    let mut stack = Stack::start_with(Shape { masters: 3, metanodes: 3 }, &[("FUSEFS_LEASE_MS", "3000")])?;
-    stack.fusefs(&["volume", "create", VOLUME])?;
-    stack.mount_supervised(VOLUME, &["--no-protect"], &[])?;
-    let (file, first) = (stack.dir.token_file(), stack.tmp().join("first-token"));
-    fs::copy(&file, &first)?;
-    Load::under(stack.at(0), |load| {
-        load.goes_on()?;
-        for change in 1..=CHANGES {
-            replace(&file, &format!("token-{change}-of-the-whole-cluster\n"))?;
-            let mut said = String::new();
-            eventually(SOON, || {
-                said = stack.status()?;
-                Ok(said.contains("\ncluster ") && !said.contains("newest cluster token"))
-            })
-            .with_context(|| format!("change {change}: {said}"))?;
-            load.goes_on().with_context(|| format!("change {change}"))?;
-        }
-        let first = stack.fusefs_raw(&["status", "--token-file", first.to_str().context("path")?])?;
-        let said = String::from_utf8_lossy(&first.stderr);
-        ensure!(said.contains("no valid cluster token"), "the first token is still good: {said}");
-        // The successor opens the session with what the token file says now.
-        sigkill(stack.clients[0].client()?)?;
-        load.goes_on()
-    })
-    .with_context(|| stack.clients[0].child.log_tail())
 }
 
 /// Mount tokens are good for 20 s. A plugin that was started again adopts the mount, and renews a token that it has not
@@ -198,50 +156,4 @@ pub(crate) fn clear(dir: &Path) -> Result<()> {
         removed.with_context(|| path.display().to_string())?;
     }
     Ok(())
-}
-
-#[test]
-fn the_keys_of_a_store_change_three_times_under_load() -> Result<()> {
-    let tmp = scratch()?;
-    let [buckets, users, keys] = ["buckets", "users", "keys"].map(|name| tmp.path().join(name));
-    let s3 = versitygw::start_with_users(&buckets, &users)?;
-    fs::create_dir_all(&keys)?;
-    let user = |change: usize| format!("user{change}");
-    let give = |change: usize| -> Result<()> {
-        let (user, secret) = (user(change), format!("secret-of-user-{change}"));
-        s3.add_user(&user, &secret)?;
-        replace(&keys.join("keyed.toml"), &format!("access_key = '{user}'\nsecret_key = '{secret}'\n"))
-    };
-    give(0)?;
-    let env = [("FUSEFS_CREDENTIALS_DIR", keys.to_str().context("path")?), ("FUSEFS_OBJECT_GRACE_MS", "1000")];
-    let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 3 }, &env)?;
-    let url = format!("{}/{}", s3.endpoint, versitygw::BUCKET);
-    stack.fusefs(&["store", "add", "keyed", &url, "--credential", "keyed"])?;
-    stack.fusefs(&["volume", "create", VOLUME, "--store", "keyed"])?;
-    for _ in 0..2 {
-        stack.mount_supervised(VOLUME, &["--no-protect"], &[])?;
-    }
-    let (busy, idle) = (stack.at(0), stack.at(1));
-    let cold = |dir: &Path, change: usize| dir.join(format!("cold{change}"));
-    for change in 1..=CHANGES {
-        let mut file = File::create(cold(busy, change))?;
-        file.write_all(&content(change as u64))?;
-        file.sync_all()?;
-    }
-    Load::under(busy, |load| {
-        for change in 1..=CHANGES {
-            load.goes_on()?;
-            give(change)?;
-            s3.remove_user(&user(change - 1))?;
-            load.goes_on().with_context(|| format!("change {change}"))?;
-            // This mount has asked the store for nothing since the last change.
-            let read = fs::read(cold(idle, change)).with_context(|| format!("change {change}"))?;
-            ensure!(read == content(change as u64), "change {change}: other bytes");
-        }
-        Ok(())
-    })
-    .with_context(|| stack.clients[0].child.log_tail())?;
-    clear(busy)?; // metanodes remove the objects with the present keys
-    let left = || objects_in(&buckets.join(versitygw::BUCKET));
-    eventually(SOON, || Ok(left()?.is_empty())).with_context(|| format!("left: {:?}", left()))
 }

@@ -1,12 +1,13 @@
 //! Keys that open only the objects of one volume: those of a mount open no other volume, and they are renewed while
 //! applications work, without an error.
 
-use crate::rotation::{Load, clear, content, replace};
+use crate::rotation::{Load, clear, content};
 use anyhow::{Context, Result, anyhow, ensure};
 use fusefs_chaos_tests::{
     intruder::Intruder,
     minio,
     s3double::{self, S3Double},
+    secrets::give_keys,
     stack::{Stack, eventually, scratch},
 };
 use fusefs_data_path::{PutMode, StoreError, object};
@@ -27,8 +28,7 @@ const SOON: Duration = Duration::from_secs(60);
 /// A cluster with two volumes on a bucket that gives keys for single volumes. Both are mounted.
 fn with_volume_keys(endpoint: &str, bucket: &str, user: (&str, &str)) -> Result<(Stack, tempfile::TempDir)> {
     let keys = scratch()?;
-    let text = format!("access_key = '{}'\nsecret_key = '{}'\n", user.0, user.1);
-    replace(&keys.path().join("narrow.toml"), &text)?;
+    give_keys(&keys.path().join("narrow.toml"), user.0, user.1)?;
     let env = [("FUSEFS_CREDENTIALS_DIR", keys.path().to_str().context("path")?), ("FUSEFS_OBJECT_GRACE_MS", "1000")];
     let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 3 }, &env)?;
     let added = stack.fusefs(&["store", "add", "narrow", &format!("{endpoint}/{bucket}"), "--credential", "narrow"])?;

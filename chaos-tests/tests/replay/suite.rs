@@ -6,6 +6,7 @@ mod kills;
 mod oracle;
 mod outages;
 mod remounts;
+mod secrets;
 mod shared;
 mod world;
 
@@ -51,6 +52,7 @@ const TESTS: &[Test] = tests! {
     outages::blocked_applications_can_be_killed,
     outages::a_fenced_mount_answers_estale_and_unmounts,
     remounts::remounts_at_once_lose_nothing,
+    secrets::each_secret_changes_three_times_while_the_mount_is_killed,
     controls::without_dedupe_applications_see_errors,
     controls::without_resend_applications_hang,
     controls::without_trunc_seq_replay_brings_cut_bytes_back,

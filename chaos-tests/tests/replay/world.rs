@@ -26,7 +26,7 @@ pub const ONE: Shape = Shape { masters: 1, metanodes: 1 };
 /// Limit of a comparison of the whole tree.
 const VERIFY: Duration = Duration::from_secs(120);
 /// Volume of every scenario.
-const VOLUME: &str = "work";
+pub const VOLUME: &str = "work";
 
 /// A running deployment. Mounts first: they end before the servers.
 pub struct World {
@@ -80,6 +80,10 @@ impl World {
             gate = Some(started);
             Ok(front)
         })?;
+        World::on(stack, gate, wish)
+    }
+    /// Makes the volume in a cluster that runs, and mounts it.
+    pub fn on(stack: Stack, gate: Option<TcpGate>, wish: &Wish<'_>) -> Result<World> {
         let owner = format!("{}:{}", nix::unistd::geteuid(), nix::unistd::getegid());
         stack.fusefs(&["volume", "create", VOLUME, "--owner", &owner])?;
         let options = [&["--no-protect", "--journal-mib", "64"], wish.options].concat();
