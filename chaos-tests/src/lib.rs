@@ -1,5 +1,6 @@
 //! Test servers, workloads and drivers for whole clusters.
 
+pub mod capture;
 #[cfg(target_os = "linux")]
 pub mod csi;
 pub mod intruder;
@@ -7,7 +8,6 @@ pub mod kube;
 #[cfg(target_os = "linux")]
 pub mod limited;
 pub mod minio;
-pub mod recorder;
 #[cfg(target_os = "linux")]
 pub mod remount;
 #[cfg(target_os = "linux")]

@@ -3,127 +3,147 @@
 use crate::rotation::Load;
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
-    recorder::Recorder,
+    capture::{self, Capture},
     replay::now_ns,
     secrets::renew_certificate,
-    stack::{MountedClient, Stack, program, scratch},
+    stack::{Stack, eventually, scratch},
     versitygw,
 };
-use fusefs_local_cluster::{Child, ClusterDir, Shape};
+use fusefs_local_cluster::{ClusterDir, Shape};
 use std::{
+    collections::BTreeMap,
     fs,
     io::{Read, Write},
-    net::TcpStream,
-    path::PathBuf,
+    net::{SocketAddr, TcpStream},
     process::Command,
     time::Duration,
 };
 
-const VOLUME: &str = "secret";
+const VOLUME: &str = "name-of-a-volume";
 /// Contents of a file, which is small enough to travel to a metanode.
 const WORDS: &[u8] = b"what only the owner of this file may read; ";
-const SMALL_FILES: u64 = 200;
+const SMALL_FILES: u64 = 100;
+const SOON: Duration = Duration::from_secs(60);
+/// Masters, and metanodes.
+const EACH: usize = 3;
 
-/// One master and one metanode, which others reach only through recorders.
+/// What an eavesdropper has of a cluster at work.
 struct Overheard {
-    client: MountedClient,
-    _servers: [Child; 2],
-    master: Recorder,
-    metanode: Recorder,
-    secrets: [(&'static str, Vec<u8>); 3],
-    _s3: versitygw::S3Server,
-    _dir: ClusterDir,
-    _tmp: tempfile::TempDir,
+    /// At how many masters and at how many metanodes each secret was heard.
+    told: BTreeMap<&'static str, (usize, usize)>,
+    /// Bytes at the server that had the fewest.
+    least: usize,
+    /// What a small file costs there: create, write, fsync and close.
+    cost: Duration,
+}
+
+fn addresses(dir: &ClusterDir) -> Result<Vec<SocketAddr>> {
+    [dir.master_addrs(), dir.metanode_addrs()].concat().iter().map(|addr| Ok(addr.parse()?)).collect()
+}
+
+/// Asks a server as docs/OPERATIONS.md tells people to.
+fn curl(stack: &Stack, tls: bool, server: SocketAddr, path: &str, token: &str) -> Result<()> {
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--connect-to", &format!("fusefs:1:{server}")]);
+    if tls {
+        curl.arg("--cacert").arg(stack.dir.root().join(fusefs_wire::CA_FILE));
+    }
+    let url = format!("{}://fusefs:1{path}", if tls { "https" } else { "http" });
+    let ended = curl.args(["--header", &format!("Authorization: Bearer {token}"), &url]).output()?;
+    ensure!(ended.status.success(), "{path} at {server}: {}", String::from_utf8_lossy(&ended.stderr));
+    Ok(())
+}
+
+/// Has mounts, people and monitoring use a cluster; returns what must not be heard.
+fn work(stack: &mut Stack, tls: bool) -> Result<Vec<(&'static str, Vec<u8>)>> {
+    stack.fusefs(&["volume", "create", VOLUME])?;
+    stack.mount(VOLUME, &[])?;
+    let mut file = fs::File::create(stack.at(0).join("file"))?;
+    file.write_all(&WORDS.repeat(100))?;
+    file.sync_all()?;
+    let (cluster, mut reader) = (fs::read_to_string(stack.dir.token_file())?.trim().to_owned(), String::new());
+    eventually(SOON, || {
+        reader = stack.fusefs(&["token", "create", "prometheus", "--role", "metrics"])?.trim().to_owned();
+        Ok(true)
+    })?;
+    for (i, server) in addresses(&stack.dir)?.into_iter().enumerate() {
+        // A master that follows may not have heard of the token yet.
+        eventually(SOON, || curl(stack, tls, server, "/metrics", &reader).map(|()| true))?;
+        if i < EACH {
+            curl(stack, tls, server, "/v1/volumes", &cluster)?;
+        }
+    }
+    // Then each replica has the file.
+    let kept = |i| {
+        Command::new("grep")
+            .arg("-rqF")
+            .arg(str::from_utf8(WORDS)?)
+            .arg(stack.dir.metanode_dir(i))
+            .status()
+            .context("grep")
+    };
+    (0..EACH).try_for_each(|i| eventually(SOON, || Ok(kept(i)?.success())))?;
+    Ok(vec![
+        ("the cluster token", cluster.into_bytes()),
+        ("the token of monitoring", reader.into_bytes()),
+        ("the key of the store", stack.s3.secret_key.clone().into_bytes()),
+        ("the bytes of the file", WORDS.to_vec()),
+        ("an answer over HTTP", format!("\"name\":\"{VOLUME}\"").into_bytes()),
+        ("metrics", b"# TYPE fusefs_".to_vec()),
+    ])
 }
 
 impl Overheard {
-    /// Starts everything, mounts a volume and writes a file.
-    fn start(tls: bool) -> Result<Overheard> {
-        let tmp = scratch()?;
-        let dir = ClusterDir::open(&tmp.path().join("cluster"), Shape { masters: 1, metanodes: 1 })?;
-        if tls {
-            fusefs_wire::init(dir.root())?;
-        }
-        let s3 = versitygw::start(&tmp.path().join("s3"))?;
-        let [own, node] = [&dir.master_addrs()[0], &dir.metanode_addrs()[0]].map(String::clone);
-        let (master, metanode) = (Recorder::start(&own)?, Recorder::start(&node)?);
-        let (front, behind) = (master.addr.to_string(), metanode.addr.to_string());
-        let token = dir.token_file().display().to_string();
-        let start = |role: &str, at: &str, shown: &str, masters: &str, data: PathBuf| -> Result<Child> {
-            let data = data.display().to_string();
-            let place = [role, "--listen", at, "--advertise", shown, masters, &front, "--data-dir", &data];
-            let args = [&place[..], &["--token-file", &token, "--exit-with-parent"]].concat();
-            let args = args.into_iter().map(String::from).collect();
-            let log = tmp.path().join(format!("{role}.log"));
-            let child = Child::new(role, &program()?, args, Some(at), &log)?;
-            let mut child = child.env("AWS_ACCESS_KEY_ID", &s3.access_key).env("AWS_SECRET_ACCESS_KEY", &s3.secret_key);
-            child.start()?;
-            Ok(child)
+    /// Listens at the ports of three masters and three metanodes, from before their start.
+    fn listen(tls: bool) -> Result<Overheard> {
+        let (tmp, mut capture) = (scratch()?, None);
+        let prepare = |dir: &ClusterDir| {
+            capture = Some(Capture::start(&addresses(dir)?, tmp.path())?);
+            if tls { Ok(fusefs_wire::init(dir.root())?) } else { Ok(()) }
         };
-        let mut servers = [
-            start("master", &own, &front, "--peers", dir.master_dir(0))?,
-            start("metanode", &node, &behind, "--master", dir.metanode_dir(0))?,
-        ];
-        servers.iter_mut().try_for_each(|server| server.wait_http("/readyz"))?;
-        let cluster = ["--master", &front, "--token-file", &token];
-        let fusefs = |args: &[&str]| -> Result<()> {
-            let ended = Command::new(program()?).args(args).args(cluster).output()?;
-            ensure!(ended.status.success(), "{args:?}: {}", String::from_utf8_lossy(&ended.stderr));
-            Ok(())
-        };
-        fusefs(&["store", "add", "main", &format!("{}/{}", s3.endpoint, versitygw::BUCKET)])?;
-        fusefs(&["volume", "create", VOLUME])?;
+        let shape = Shape { masters: EACH, metanodes: EACH };
+        let mut stack = Stack::start_prepared(shape, &[], prepare, |s3| Ok(s3.to_owned()))?;
+        let secrets = work(&mut stack, tls)?;
+        let (captured, servers) = (capture.context("no capture")?.end()?, addresses(&stack.dir)?);
+        let at = |servers: &[SocketAddr], bytes: &[u8]| servers.iter().filter(|at| captured.heard(**at, bytes)).count();
+        let (masters, metanodes) = servers.split_at(EACH);
+        let told = secrets.iter().map(|(name, bytes)| (*name, (at(masters, bytes), at(metanodes, bytes)))).collect();
+        let least = servers.iter().map(|server| captured.bytes(*server)).min().unwrap_or(0);
 
-        let mountpoint = tmp.path().join("mnt");
-        fs::create_dir(&mountpoint)?;
-        let at = mountpoint.display().to_string();
-        let args = [&["mount", VOLUME, &at, "--no-keeper", "--exit-with-parent"][..], &cluster].concat();
-        let args = args.into_iter().map(String::from).collect();
-        let child = Child::new("client", &program()?, args, None, &tmp.path().join("client.log"))?;
-        let mut client = MountedClient { child, mountpoint, supervised: false };
-        client.start()?;
-        let mut file = fs::File::create(client.mountpoint.join("file"))?;
-        file.write_all(&WORDS.repeat(100))?;
-        file.sync_all()?;
-        let secrets = [
-            ("the cluster token", fs::read(dir.token_file())?.trim_ascii().to_vec()),
-            ("the key of the store", s3.secret_key.clone().into_bytes()),
-            ("the bytes of the file", WORDS.to_vec()),
-        ];
-        let (_servers, _s3, _dir, _tmp) = (servers, s3, dir, tmp);
-        Ok(Overheard { client, _servers, master, metanode, secrets, _s3, _dir, _tmp })
-    }
-
-    /// What a small file costs: create, write, fsync and close.
-    fn cost(&self) -> Result<Duration> {
         let begin = now_ns();
         for n in 0..SMALL_FILES {
-            let mut file = fs::File::create(self.client.mountpoint.join(format!("small{n}")))?;
+            let mut file = fs::File::create(stack.at(0).join(format!("small{n}")))?;
             file.write_all(WORDS)?;
             file.sync_all()?;
         }
-        Ok(Duration::from_nanos((now_ns() - begin) / SMALL_FILES))
-    }
-
-    /// Which secrets an eavesdropper has.
-    fn told(&self) -> Vec<&'static str> {
-        let heard = |bytes: &[u8]| self.master.heard(bytes) || self.metanode.heard(bytes);
-        self.secrets.iter().filter(|(_, bytes)| heard(bytes)).map(|(name, _)| *name).collect()
+        Ok(Overheard { told, least, cost: Duration::from_nanos((now_ns() - begin) / SMALL_FILES) })
     }
 }
 
 #[test]
 fn an_eavesdropper_gets_neither_token_nor_key_nor_data() -> Result<()> {
-    let plain = Overheard::start(false)?;
-    let all: Vec<&str> = plain.secrets.iter().map(|(name, _)| *name).collect();
-    ensure!(plain.told() == all, "in plain text only {:?} were heard: the recorder misses something", plain.told());
-    let open = plain.cost()?;
-    drop(plain);
-    let encrypted = Overheard::start(true)?;
-    ensure!(encrypted.told().is_empty(), "heard: {:?}", encrypted.told());
-    println!("a small file through a recorder: {open:?} in plain text, {:?} with TLS", encrypted.cost()?);
-    let through = encrypted.master.total().min(encrypted.metanode.total());
-    ensure!(through > 10_000, "only {through} bytes went through a recorder");
+    if !Capture::is_possible() {
+        ensure!(versitygw::may_skip(), capture::MISSING);
+        println!("SKIPPED: {}", capture::MISSING);
+        return Ok(());
+    }
+    let plain = Overheard::listen(false)?;
+    for (secret, masters, metanodes) in [
+        ("the cluster token", EACH, EACH),
+        ("the token of monitoring", EACH, EACH),
+        ("the key of the store", 1, 1),
+        // The mount tells one of them, and raft the others.
+        ("the bytes of the file", 0, EACH),
+        ("an answer over HTTP", EACH, 0),
+        ("metrics", EACH, EACH),
+    ] {
+        let heard = plain.told[secret];
+        ensure!(heard.0 >= masters && heard.1 >= metanodes, "the capture misses something: {:?}", plain.told);
+    }
+    let encrypted = Overheard::listen(true)?;
+    ensure!(encrypted.told.values().all(|heard| *heard == (0, 0)), "heard: {:?}", encrypted.told);
+    ensure!(encrypted.least > 10_000, "only {} bytes were captured at a server", encrypted.least);
+    println!("a small file with {EACH} replicas: {:?} in plain text, {:?} with TLS", plain.cost, encrypted.cost);
     Ok(())
 }
 
