@@ -100,11 +100,13 @@ fn a_stolen_mount_token_costs_a_bounded_amount_of_memory_while_other_mounts_go_o
     let intruder = Intruder::new(&stack.dir)?;
     Load::under(stack.at(0), |load| {
         load.goes_on()?;
+        load.p99("idle", || load.goes_on())?;
         let before = peaks()?;
         let (token, attach) = runtime.block_on(intruder.mount_token(VOLUME))?;
-        let open = (1..=OPENED).map(|mount| intruder.open(&token, VOLUME, mount, attach));
-        let opened: Vec<_> = runtime.block_on(stream::iter(open).buffer_unordered(1000).collect());
-        load.goes_on().context("sessions without end")?;
+        let opened: Vec<_> = load.p99("sessions without end", || {
+            let open = (1..=OPENED).map(|mount| intruder.open(&token, VOLUME, mount, attach));
+            Ok(runtime.block_on(stream::iter(open).buffer_unordered(1000).collect()))
+        })?;
         let refused = opened.iter().filter(|one| matches!(one, Err(FsError::Overloaded))).count();
         let grants: Vec<&SessionGrant> = opened.iter().filter_map(|one| one.as_ref().ok()).collect();
         println!("{OPENED} openings with one token: {} sessions, {refused} refused", grants.len());
@@ -113,14 +115,15 @@ fn a_stolen_mount_token_costs_a_bounded_amount_of_memory_while_other_mounts_go_o
 
         let (own, question) = (envelope(grants[0]), Read::GetAttr { ino: Ino::ROOT });
         let ask = || intruder.transport.read(&metanode, own.clone(), PartitionId(0), &question);
-        let asked = stream::iter((0..FLOOD).map(|_| ask())).buffer_unordered(FLOOD_AT_ONCE);
-        let answered = runtime.block_on(asked.filter(|answer| std::future::ready(answer.is_ok())).count());
+        let answered = load.p99("a flood of requests", || {
+            let asked = stream::iter((0..FLOOD).map(|_| ask())).buffer_unordered(FLOOD_AT_ONCE);
+            Ok(runtime.block_on(asked.filter(|answer| std::future::ready(answer.is_ok())).count()))
+        })?;
         println!("{FLOOD} questions of one session, {FLOOD_AT_ONCE} at a time: {answered} answered");
         ensure!(answered > 0, "a greedy session is slowed down, not shut out");
-        load.goes_on().context("a flood of requests")?;
 
-        let meanwhile = || load.goes_on().context("requests without their end");
-        let kept = runtime.block_on(flood_with_unfinished(&metanode, grants[1], meanwhile))?;
+        let flood = || runtime.block_on(flood_with_unfinished(&metanode, grants[1], || load.goes_on()));
+        let kept = load.p99("requests without their end", flood)?;
         println!("{UNFINISHED} requests without their end: {kept} kept");
         ensure!((1..=KEPT_MAX).contains(&kept), "{kept} kept");
         for ((before, after), pid) in before.into_iter().zip(peaks()?).zip(&pids) {

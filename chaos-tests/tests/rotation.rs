@@ -7,7 +7,7 @@ use fusefs_chaos_tests::{
         driver::Driver,
         process::{Rig, Runtime},
     },
-    replay::{nemesis::pause, now_ns},
+    replay::{nemesis::{pause, quantile}, now_ns},
     stack::eventually,
 };
 use fusefs_proto::csi::volume_capability::access_mode::Mode;
@@ -15,11 +15,12 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use parking_lot::Mutex;
 use std::{
     fs::{self, File},
     io::Write,
     path::Path,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::{OnceLock, atomic::{AtomicBool, AtomicU64, Ordering}},
     time::Duration,
 };
 
@@ -40,6 +41,10 @@ pub(crate) struct Load {
     stop: AtomicBool,
     /// Of each application.
     rounds: [AtomicU64; APPLICATIONS],
+    /// What each round has taken in ms, while that is measured.
+    times: Mutex<Option<Vec<f64>>>,
+    /// The p99 of the first measurement.
+    first_p99: OnceLock<f64>,
 }
 
 impl Load {
@@ -50,6 +55,24 @@ impl Load {
         eventually(SOON, || Ok(rounds().zip(&from).all(|(now, from)| now > from + 1))).context("an application stands")
     }
 
+    /// Prints the p99 of the applications' rounds while `attack` runs, and compares it with that of the first call.
+    /// `FUSEFS_P99_ROUNDS=n` repeats the attack until there are so many. Returns what its first run has returned.
+    pub(crate) fn p99<T>(&self, name: &str, mut attack: impl FnMut() -> Result<T>) -> Result<T> {
+        let wanted = std::env::var("FUSEFS_P99_ROUNDS").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
+        *self.times.lock() = Some(Vec::new());
+        let first = attack().with_context(|| name.to_owned())?;
+        while self.times.lock().as_ref().is_some_and(|times| times.len() < wanted) {
+            attack().with_context(|| name.to_owned())?;
+        }
+        // Rounds that the attack has held up count, too.
+        self.goes_on().with_context(|| name.to_owned())?;
+        let times = self.times.lock().take().unwrap_or_default();
+        let (rounds, p99) = (times.len(), quantile(times, 0.99));
+        let factor = p99 / self.first_p99.get_or_init(|| p99);
+        println!("{name}: p99 of {rounds} rounds of another mount {p99:.1} ms, {factor:.1} times the idle one");
+        Ok(first)
+    }
+
     /// Runs `changes` while the applications work in `dir`.
     pub(crate) fn under(dir: &Path, changes: impl FnOnce(&Load) -> Result<()>) -> Result<()> {
         let load = Load::default();
@@ -57,8 +80,8 @@ impl Load {
             let rounds = load.rounds.iter().enumerate();
             let applications: Vec<_> = rounds
                 .map(|(i, rounds)| {
-                    let (dir, stop) = (dir.join(format!("app{i}")), &load.stop);
-                    scope.spawn(move || work(&dir, stop, rounds))
+                    let (dir, load) = (dir.join(format!("app{i}")), &load);
+                    scope.spawn(move || work(&dir, load, rounds))
                 })
                 .collect();
             let changed = changes(&load);
@@ -73,11 +96,11 @@ impl Load {
 }
 
 /// Writes a file with fsync and rename, and reads an older one, again and again. Returns the time of the slowest round.
-fn work(dir: &Path, stop: &AtomicBool, rounds: &AtomicU64) -> Result<Duration> {
+fn work(dir: &Path, load: &Load, rounds: &AtomicU64) -> Result<Duration> {
     fs::create_dir_all(dir)?;
     let (mut slowest, mut round) = (0, 0u64);
     let name = |round: u64| dir.join(format!("f{}", round % FILES));
-    while !stop.load(Ordering::Acquire) {
+    while !load.stop.load(Ordering::Acquire) {
         let begin = now_ns();
         let fresh = dir.join("fresh");
         let mut file = File::create(&fresh)?;
@@ -87,7 +110,11 @@ fn work(dir: &Path, stop: &AtomicBool, rounds: &AtomicU64) -> Result<Duration> {
         fs::rename(&fresh, name(round))?;
         let older = round.saturating_sub(FILES - 1);
         ensure!(fs::read(name(older))? == content(older), "round {round}: the file of round {older} has other bytes");
-        slowest = slowest.max(now_ns() - begin);
+        let took = now_ns() - begin;
+        slowest = slowest.max(took);
+        if let Some(times) = &mut *load.times.lock() {
+            times.push(took as f64 / 1e6);
+        }
         round = rounds.fetch_add(1, Ordering::AcqRel) + 1;
     }
     Ok(Duration::from_nanos(slowest))

@@ -62,15 +62,16 @@ fn strangers_cost_a_bounded_amount_of_memory_while_mounts_go_on() -> Result<()> 
     let runtime = tokio::runtime::Runtime::new()?;
     Load::under(stack.at(0), |load| {
         load.goes_on()?;
+        load.p99("idle", || load.goes_on())?;
         for ((name, addr, method), pid) in servers.iter().zip(pids) {
             let before = peak(pid)?;
             let idle = (0..IDLE).map(|_| TcpStream::connect(addr)).collect::<std::io::Result<Vec<_>>>()?;
             let mut slow = (0..SLOW).map(|_| TcpStream::connect(addr)).collect::<std::io::Result<Vec<_>>>()?;
             slow.iter_mut().try_for_each(|stream| stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: "))?;
-            load.goes_on().with_context(|| format!("{IDLE} idle connections to the {name}"))?;
-            let sent = runtime.block_on(join_all((0..LONG).map(|_| long_request(addr, method))));
+            load.p99(&format!("{IDLE} idle and {SLOW} slow connections to the {name}"), || load.goes_on())?;
+            let send = || Ok(runtime.block_on(join_all((0..LONG).map(|_| long_request(addr, method)))));
+            let sent = load.p99(&format!("{LONG} long requests to the {name}"), send)?;
             let reached = sent.iter().filter(|sent| sent.is_ok()).count();
-            load.goes_on().with_context(|| format!("{LONG} long requests to the {name}"))?;
             ensure!(stack.status()?.contains("cluster "), "no command gets through");
             let cost = peak(pid)?.saturating_sub(before);
             println!("{name}: {IDLE} idle, {SLOW} slow connections, {reached} long requests: {} MiB", cost >> 20);
