@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use std::{
     net::TcpStream,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     time::Duration,
 };
@@ -14,6 +14,8 @@ pub const BUCKET: &str = "fusefs";
 pub const USER: &str = "fusefs-user";
 /// Secret key of the user.
 pub const SECRET: &str = "fusefs-user-secret";
+/// How long the keys are good that it makes, whatever is asked for. It makes none for a shorter time.
+pub const KEYS_LAST: Duration = Duration::from_secs(15 * 60);
 /// Why there is no server.
 pub const MISSING: &str = "minio and mc are not in PATH; `scripts/test --soak` installs them";
 
@@ -26,6 +28,20 @@ pub struct MinioServer {
     /// `http://127.0.0.1:port`
     pub endpoint: String,
     child: Child,
+    dir: PathBuf,
+}
+
+impl MinioServer {
+    /// Adds a user who may read and write.
+    pub fn add_user(&self, user: &str, secret: &str) -> Result<()> {
+        mc(&self.dir, &["admin", "user", "add", "t", user, secret])?;
+        mc(&self.dir, &["admin", "policy", "attach", "t", "readwrite", "--user", user])
+    }
+
+    /// Removes a user, and so ends all keys that were made with the user's own.
+    pub fn remove_user(&self, user: &str) -> Result<()> {
+        mc(&self.dir, &["admin", "user", "remove", "t", user])
+    }
 }
 
 impl Drop for MinioServer {
@@ -59,19 +75,19 @@ pub fn start(dir: &Path) -> Result<Option<MinioServer>> {
         .arg(dir.join("minio"))
         .env("MINIO_ROOT_USER", ROOT.0)
         .env("MINIO_ROOT_PASSWORD", ROOT.1)
+        .env("MINIO_STS_DURATION", format!("{}s", KEYS_LAST.as_secs()))
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
         .context("minio")?;
-    let mut server = MinioServer { endpoint: format!("http://{free}"), child };
+    let mut server = MinioServer { endpoint: format!("http://{free}"), child, dir: dir.to_owned() };
     for _ in 0..TRIES {
         // It listens before it takes calls.
         let alias = ["alias", "set", "t", &server.endpoint, ROOT.0, ROOT.1];
         if TcpStream::connect(free).is_ok() && mc(dir, &alias).is_ok() {
             mc(dir, &["mb", &format!("t/{BUCKET}")])?;
-            mc(dir, &["admin", "user", "add", "t", USER, SECRET])?;
-            mc(dir, &["admin", "policy", "attach", "t", "readwrite", "--user", USER])?;
+            server.add_user(USER, SECRET)?;
             return Ok(Some(server));
         }
         if let Some(status) = server.child.try_wait()? {

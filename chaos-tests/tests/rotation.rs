@@ -7,7 +7,10 @@ use fusefs_chaos_tests::{
         driver::Driver,
         process::{Rig, Runtime},
     },
-    replay::{nemesis::{pause, quantile}, now_ns},
+    replay::{
+        nemesis::{pause, quantile},
+        now_ns,
+    },
     stack::eventually,
 };
 use fusefs_proto::csi::volume_capability::access_mode::Mode;
@@ -20,7 +23,10 @@ use std::{
     fs::{self, File},
     io::Write,
     path::Path,
-    sync::{OnceLock, atomic::{AtomicBool, AtomicU64, Ordering}},
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -39,6 +45,8 @@ const VOLUME: &str = "rotation";
 #[derive(Default)]
 pub(crate) struct Load {
     stop: AtomicBool,
+    /// Between two rounds of an application.
+    pause: Duration,
     /// Of each application.
     rounds: [AtomicU64; APPLICATIONS],
     /// What each round has taken in ms, while that is measured.
@@ -75,7 +83,12 @@ impl Load {
 
     /// Runs `changes` while the applications work in `dir`.
     pub(crate) fn under(dir: &Path, changes: impl FnOnce(&Load) -> Result<()>) -> Result<()> {
-        let load = Load::default();
+        Load::paced(Duration::ZERO, dir, changes)
+    }
+
+    /// The same with a pause after each round, for tests that take long.
+    pub(crate) fn paced(pause: Duration, dir: &Path, changes: impl FnOnce(&Load) -> Result<()>) -> Result<()> {
+        let load = Load { pause, ..Load::default() };
         std::thread::scope(|scope| {
             let rounds = load.rounds.iter().enumerate();
             let applications: Vec<_> = rounds
@@ -116,6 +129,7 @@ fn work(dir: &Path, load: &Load, rounds: &AtomicU64) -> Result<Duration> {
             times.push(took as f64 / 1e6);
         }
         round = rounds.fetch_add(1, Ordering::AcqRel) + 1;
+        pause(load.pause);
     }
     Ok(Duration::from_nanos(slowest))
 }

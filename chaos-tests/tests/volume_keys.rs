@@ -6,9 +6,11 @@ use anyhow::{Context, Result, anyhow, ensure};
 use fusefs_chaos_tests::{
     intruder::Intruder,
     minio,
+    replay::nemesis::pause,
     s3double::{self, S3Double},
     secrets::give_keys,
     stack::{Stack, eventually, scratch},
+    versitygw,
 };
 use fusefs_data_path::{PutMode, StoreError, object};
 use fusefs_local_cluster::Shape;
@@ -22,7 +24,11 @@ use std::{
 /// The volume whose mount is busy, and the one beside it.
 const VOLUMES: [&str; 2] = ["busy", "other"];
 /// How often the keys change.
-const CHANGES: usize = 2;
+const CHANGES: usize = 3;
+/// How long those of our own server are good: short, as the test waits for the end of each.
+const KEYS_LAST: Duration = Duration::from_secs(14);
+/// Between two rounds of an application in the long form.
+const PACE: Duration = Duration::from_millis(500);
 const SOON: Duration = Duration::from_secs(60);
 
 /// A cluster with two volumes on a bucket that gives keys for single volumes. Both are mounted.
@@ -76,8 +82,8 @@ fn other_volume_keeps_its_file(stack: &Stack, checked: impl FnOnce() -> Result<(
     fs::remove_file(&file).context("removing it")
 }
 
-/// Waits until the keys are of no use any more that the busy volume's clients get now.
-fn present_keys_end(runtime: &tokio::runtime::Runtime, stack: &Stack) -> Result<()> {
+/// Waits until the keys are of no use any more that the busy volume's clients get now: soon after `end` has returned.
+fn present_keys_end(runtime: &tokio::runtime::Runtime, stack: &Stack, end: impl FnOnce() -> Result<()>) -> Result<()> {
     let intruder = Intruder::new(&stack.dir)?;
     let store = runtime.block_on(async {
         let opened = intruder.open(&intruder.cluster, VOLUMES[0], 2, 0).await;
@@ -86,15 +92,16 @@ fn present_keys_end(runtime: &tokio::runtime::Runtime, stack: &Stack) -> Result<
     })?;
     let list = || runtime.block_on(store.list("", None, 1));
     list().context("they are good at first")?;
+    end()?;
     eventually(SOON, || Ok(matches!(list(), Err(StoreError::Denied(_)))))
 }
 
-/// The keys of each volume are good for 20 s. The server is our own: others give none for less than 15 minutes.
+/// The server is our own: others give no keys for less than 15 minutes.
 #[test]
 fn keys_of_volumes_are_renewed_under_load_and_open_no_other_volume() -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let s3 = runtime.block_on(S3Double::memory())?;
-    s3.faults(|f| f.keys_last = Some(Duration::from_secs(20)));
+    s3.faults(|f| f.keys_last = Some(KEYS_LAST));
     let (stack, _keys) =
         with_volume_keys(&s3.endpoint, s3double::BUCKET, (s3double::ACCESS_KEY, s3double::SECRET_KEY))?;
     other_volume_keeps_its_file(&stack, || {
@@ -102,7 +109,7 @@ fn keys_of_volumes_are_renewed_under_load_and_open_no_other_volume() -> Result<(
             load.goes_on()?;
             runtime.block_on(keys_open_no_other_volume(&stack))?;
             for change in 1..=CHANGES {
-                present_keys_end(&runtime, &stack).with_context(|| format!("change {change}"))?;
+                present_keys_end(&runtime, &stack, || Ok(())).with_context(|| format!("change {change}"))?;
                 load.goes_on().with_context(|| format!("change {change}"))?;
             }
             Ok(())
@@ -121,19 +128,44 @@ fn keys_of_volumes_are_renewed_under_load_and_open_no_other_volume() -> Result<(
     eventually(SOON, || Ok(left()?.is_empty())).with_context(|| format!("left: {:?}", left()))
 }
 
+/// The keys of the volume end because their user is replaced. With `FUSEFS_MINIO_EXPIRY=1` they also expire, which
+/// takes 45 minutes.
 #[test]
-fn minio_gives_keys_that_open_no_other_volume() -> Result<()> {
-    let tmp = scratch()?;
+fn keys_of_minio_are_renewed_under_load_and_open_no_other_volume() -> Result<()> {
+    let (tmp, runtime) = (scratch()?, tokio::runtime::Runtime::new()?);
     let Some(server) = minio::start(tmp.path())? else {
+        ensure!(versitygw::may_skip(), minio::MISSING);
         println!("SKIPPED: {}", minio::MISSING);
         return Ok(());
     };
-    let (stack, _keys) = with_volume_keys(&server.endpoint, minio::BUCKET, (minio::USER, minio::SECRET))?;
+    let (stack, keys) = with_volume_keys(&server.endpoint, minio::BUCKET, (minio::USER, minio::SECRET))?;
+    let user = |change: usize| if change == 0 { minio::USER.to_owned() } else { format!("user{change}") };
+    let replace_user = |change: usize| {
+        server.add_user(&user(change), minio::SECRET)?;
+        give_keys(&keys.path().join("narrow.toml"), &user(change), minio::SECRET)?;
+        server.remove_user(&user(change - 1))
+    };
+    let expire = || {
+        pause(minio::KEYS_LAST); // MinIO's clock is the real one
+        Ok(())
+    };
+    let long = std::env::var_os("FUSEFS_MINIO_EXPIRY").is_some();
     other_volume_keeps_its_file(&stack, || {
-        Load::under(stack.at(0), |load| {
+        Load::paced(if long { PACE } else { Duration::ZERO }, stack.at(0), |load| {
             load.goes_on()?;
-            tokio::runtime::Runtime::new()?.block_on(keys_open_no_other_volume(&stack))?;
-            load.goes_on()
+            runtime.block_on(keys_open_no_other_volume(&stack))?;
+            for change in 1..=CHANGES {
+                present_keys_end(&runtime, &stack, || replace_user(change))
+                    .with_context(|| format!("user {change}"))?;
+                load.goes_on().with_context(|| format!("user {change}"))?;
+            }
+            for expiry in (1..=CHANGES).filter(|_| long) {
+                present_keys_end(&runtime, &stack, expire).with_context(|| format!("expiry {expiry}"))?;
+                load.goes_on().with_context(|| format!("expiry {expiry}"))?;
+                println!("keys of MinIO have expired {expiry} time(s)");
+            }
+            Ok(())
         })
+        .with_context(|| stack.clients[0].child.log_tail())
     })
 }
