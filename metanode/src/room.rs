@@ -109,6 +109,7 @@ impl Room {
             | Write::SetXattr(_)
             | Write::Append(_)
             | Write::CopyRange(_)
+            | Write::Reserve(_)
             | Write::SetAtimes(_)
             | Write::Delegate(_) => Err(FsError::NoSpace),
             Write::Rename(x) if matches!(x.mode, RenameMode::Whiteout { .. }) => Err(FsError::NoSpace),

@@ -24,6 +24,7 @@ pub(super) fn may_be_answered(write: &Write) -> bool {
         | Write::Recall(_)
         | Write::SetAtimes(_)
         | Write::CopyRange(_)
+        | Write::Reserve(_)
         | Write::Delegate(_) => false,
     }
 }
@@ -53,6 +54,7 @@ pub(super) fn numbers(write: &Write) -> Vec<Ino> {
         Write::SetLock(x) => vec![x.ino],
         Write::Tmpfile(x) => vec![x.parent],
         Write::CopyRange(x) => vec![x.ino, x.from],
+        Write::Reserve(x) => vec![x.ino],
         Write::SetAtimes(x) => x.times.iter().map(|time| time.ino).collect(),
         Write::Recall(x) => vec![x.id.ino],
         Write::Create(_) | Write::Unlink(_) | Write::Rename(_) | Write::Delegate(_) => Vec::new(),

@@ -182,7 +182,7 @@ impl Vfs {
         if len == 0 {
             return Ok(0);
         }
-        self.take(rq, ino, u64::from(len), 0).await?;
+        self.take_range(rq, ino, ((flags & libc::O_APPEND == 0).then_some(offset), len.into()), len.into()).await?;
         // What the write is relative to must not be older than the validity: a commit is clipped by truncations that
         // it did not know of.
         let (attr, _) = self.attr(ino).await?;

@@ -6,13 +6,14 @@
 //!   10 s. So each mount exceeds a limit by one window at most.
 //! - Nothing is refused for bytes that are not committed yet: they may replace others. Where they matter, they are
 //!   committed first, and then the partitions have the last word.
+//! - What a file has allocated needs no space again. The partition is asked about that only before a refusal.
 //! - What this mount has removed is free soon, but not at once. So a refusal waits for it.
 //! - Which users and groups have a limit, the partition of the root says, every 10 s. The limit is that of the file's
 //!   owner, whatever process writes.
 //!
 //! Cost: without limits 1 RPC in 10 s, and none for files of root; else 1 RPC per partition and window.
 
-use super::{Request, Vfs, unexpected};
+use super::{Request, Vfs, check_size, unexpected};
 use crate::Meta;
 use fusefs_data_path::{DataPath, writer::Unlimited};
 use fusefs_types::{
@@ -23,6 +24,7 @@ use fusefs_types::{
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -94,14 +96,18 @@ impl Count {
     }
 }
 
-/// Refuses an allocation for which the volume surely has no room. 0 RPCs.
-pub(super) fn check_room(meta: &dyn Meta, bytes: u64) -> FsResult<()> {
-    let space = meta.space();
-    if space.capacity == 0 || bytes <= space.capacity.saturating_sub(space.used) {
-        return Ok(());
+/// What a request wants of the limits.
+#[derive(Clone, Copy)]
+struct Demand {
+    amount: Pair,
+    /// A refusal waits for what this mount has removed.
+    patient: bool,
+}
+
+impl Demand {
+    fn patient(amount: Pair) -> Demand {
+        Demand { amount, patient: true }
     }
-    meta.recount(); // it may have been expanded
-    Err(FsError::NoSpace)
 }
 
 /// A limit, and what this mount has taken of it.
@@ -145,7 +151,47 @@ impl Vfs {
     /// Takes space for more bytes in this file, or for new inodes in this directory. That may wait for long: what the
     /// request is relative to is looked at afterwards. The lease holds then.
     pub(super) async fn take(&self, rq: &Request, ino: Ino, bytes: u64, inodes: u64) -> FsResult<()> {
-        let known = self.inodes.newest(ino);
+        self.take_in(rq, ino, Demand::patient([bytes, inodes])).await
+    }
+
+    /// Takes space for `len` bytes of a file, at an offset or (None) at its end, but for no more than `most`.
+    pub(super) async fn take_range(
+        &self,
+        rq: &Request,
+        ino: Ino,
+        (offset, len): (Option<u64>, u64),
+        most: u64,
+    ) -> FsResult<()> {
+        match self.take_in(rq, ino, Demand { amount: [most, 0], patient: false }).await {
+            Err(FsError::NoSpace | FsError::Quota) => {}
+            taken => return taken,
+        }
+        let offset = match offset {
+            Some(offset) => offset,
+            None => self.attr(ino).await?.0.size,
+        };
+        let needed = self.unallocated(ino, offset..check_size(offset, len)?).await?;
+        self.take(rq, ino, needed.min(most), 0).await
+    }
+
+    /// Bytes of a range that lie in holes or behind all extents. 1 RPC per `EXTENTS_REPLY_MAX` extents.
+    async fn unallocated(&self, ino: Ino, mut range: Range<u64>) -> FsResult<u64> {
+        let mut missing = range.end - range.start;
+        while !range.is_empty() {
+            let read = Read::Extents { ino, offset: range.start, len: range.end - range.start, data: false };
+            match self.meta.read(read).await? {
+                ReadReply::Extents { extents, end, .. } if end > range.start => {
+                    missing = extents.iter().fold(missing, |missing, e| missing.saturating_sub(e.len));
+                    range.start = end;
+                }
+                _ => return Err(unexpected("extents")),
+            }
+        }
+        Ok(missing)
+    }
+
+    async fn take_in(&self, rq: &Request, ino: Ino, want: Demand) -> FsResult<()> {
+        let (known, [_, inodes]) = (self.inodes.newest(ino), want.amount);
         let owners = match known {
             Some(file) if inodes == 0 => owners(file.uid, file.gid),
             None if inodes == 0 => [None; 2],
@@ -154,17 +200,17 @@ impl Vfs {
                 owners(uid, dir.filter(|dir| dir.mode & SET_GID != 0).map_or(gid, |dir| dir.gid))
             }
         };
-        self.take_for(rq, (ino, known), owners, [bytes, inodes]).await
+        self.take_for(rq, (ino, known), owners, want).await
     }
 
-    /// The same for an inode that comes back from the trash, into this directory.
+    /// Takes space for an inode that comes back from the trash, into this directory.
     pub(super) async fn take_back(&self, rq: &Request, parent: Ino, removed: &Attr) -> FsResult<()> {
         let dir = (parent, self.inodes.newest(parent));
-        self.take_for(rq, dir, owners(removed.uid, removed.gid), [removed.allocated, 1]).await
+        self.take_for(rq, dir, owners(removed.uid, removed.gid), Demand::patient([removed.allocated, 1])).await
     }
 
     /// `inode`: a file or directory in the tree that counts, with what is known of it.
-    async fn take_for(&self, rq: &Request, inode: (Ino, Option<Attr>), owners: Owners, want: Pair) -> FsResult<()> {
+    async fn take_for(&self, rq: &Request, inode: (Ino, Option<Attr>), owners: Owners, want: Demand) -> FsResult<()> {
         if rq.resent {
             return Ok(()); // an earlier process may have done it
         }
@@ -177,12 +223,12 @@ impl Vfs {
     pub(super) async fn take_group(&self, rq: &Request, ino: Ino, gid: Option<u32>) -> FsResult<()> {
         let known = gid.zip(self.inodes.newest(ino)).filter(|(gid, attr)| *gid != attr.gid);
         let Some((gid, attr)) = known.filter(|_| !rq.resent && !self.is_privileged(rq)) else { return Ok(()) };
-        self.take_owned(ino, owners(0, gid), [attr.allocated, 1]).await?;
+        self.take_owned(ino, owners(0, gid), Demand::patient([attr.allocated, 1])).await?;
         self.gate().await
     }
 
     /// Partitions of earlier versions do not count for users and groups.
-    async fn take_owned(&self, at: Ino, owners: Owners, want: Pair) -> FsResult<()> {
+    async fn take_owned(&self, at: Ino, owners: Owners, want: Demand) -> FsResult<()> {
         let counts = owners != [None; 2] && self.meta.level(at) >= OWNER_QUOTA_LEVEL;
         if counts { self.quotas.take_owned(owners, want).await } else { Ok(()) }
     }
@@ -196,22 +242,22 @@ impl Quotas {
 
     /// Takes space and inodes from the volume and from the tree `project` (0 = none), before anything is done that
     /// needs them. NoSpace: the volume has no more. Quota: the tree has no more.
-    async fn take(&self, project: u32, [bytes, inodes]: Pair) -> FsResult<()> {
-        let space = self.meta.space();
+    async fn take(&self, project: u32, want: Demand) -> FsResult<()> {
+        let (space, [bytes, inodes]) = (self.meta.space(), want.amount);
         let limited = |limit: u64, want: u64| if limit == 0 { 0 } else { want };
-        let want = [limited(space.capacity, bytes), limited(space.inodes, inodes)];
-        if want != [0, 0] && !self.take_from(Limited::Volume, want).await? {
+        let amount = [limited(space.capacity, bytes), limited(space.inodes, inodes)];
+        if amount != [0, 0] && !self.take_from(Limited::Volume, Demand { amount, ..want }).await? {
             self.meta.recount(); // it may have been expanded
             return Err(FsError::NoSpace);
         }
-        if project != 0 && !self.take_from(Limited::Tree(project), [bytes, inodes]).await? {
+        if project != 0 && !self.take_from(Limited::Tree(project), want).await? {
             return Err(FsError::Quota);
         }
         Ok(())
     }
 
     /// The same from what a user and a group may have.
-    async fn take_owned(&self, owners: Owners, want: Pair) -> FsResult<()> {
+    async fn take_owned(&self, owners: Owners, want: Demand) -> FsResult<()> {
         self.learn_owners().await;
         for owner in owners.into_iter().flatten() {
             let limited = self.owners.lock().known.contains(&owner);
@@ -270,7 +316,7 @@ impl Quotas {
         pools.entry(of).or_default().clone()
     }
 
-    async fn take_from(&self, of: Limited, want: Pair) -> FsResult<bool> {
+    async fn take_from(&self, of: Limited, Demand { amount: want, patient }: Demand) -> FsResult<bool> {
         let pool = self.pool(of);
         loop {
             let (taken, at) = {
@@ -281,7 +327,7 @@ impl Quotas {
                 (count.take(want, self.clock.boot_ns()), count.at)
             };
             match taken {
-                Some(false) if self.is_freeing() => sleep_until(Instant::now() + LOOK).await,
+                Some(false) if patient && self.is_freeing() => sleep_until(Instant::now() + LOOK).await,
                 Some(taken) => return Ok(taken),
                 None => {
                     let _one = pool.counting.lock().await;

@@ -1,11 +1,11 @@
 //! fallocate, lseek(SEEK_DATA / SEEK_HOLE), copy_file_range.
 
-use super::{Request, Vfs, chattr::check_write, check_size, handle::Handle, quota::check_room, unexpected};
+use super::{Request, Vfs, chattr::check_write, check_size, handle::Handle, unexpected};
 use bytes::Bytes;
 use fusefs_data_path::WriteContext;
 use fusefs_types::{
     Extent, FsError, FsResult, Ino, Source,
-    ops::{CopyRange, Piece, Read, ReadReply, Write, WriteReply},
+    ops::{CopyRange, Piece, Read, ReadReply, Reserve, Write, WriteReply},
 };
 
 /// FALLOC_FL_KEEP_SIZE
@@ -33,10 +33,10 @@ const MOVE_STEP: u64 = 1 << 20;
 
 impl Vfs {
     /// fallocate(2): modes 0, KEEP_SIZE, PUNCH_HOLE and ZERO_RANGE; others are NotSupported. 1 RPC after the dirty
-    /// bytes.
+    /// bytes, 2 for ZERO_RANGE.
     ///
-    /// Allocation reserves nothing: mode 0 only sets the size, and existing bytes, also those that another client
-    /// writes at the same time, are never touched. What the volume has no room for now is NoSpace.
+    /// All but PUNCH_HOLE reserve the range: it counts for every limit from then on, and no write to it is refused for
+    /// one. That touches no byte, not even those that another client writes at the same time.
     pub async fn fallocate(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, len: u64, mode: i32) -> FsResult<()> {
         self.gate_change().await?;
         Handle::unpack(fh).filter(|h| h.writes()).ok_or(FsError::BadHandle)?;
@@ -49,16 +49,12 @@ impl Vfs {
         if !matches!((action, keep_size), (0, _) | (PUNCH_HOLE, true) | (ZERO_RANGE, _)) {
             return Err(FsError::NotSupported);
         }
-        if action == ZERO_RANGE {
-            let (attr, _) = self.attr(ino).await?;
-            self.take(rq, ino, growth((attr.size, attr.allocated), offset, end, keep_size), 0).await?;
+        check_write(rq, &self.attr(ino).await?.0, action != 0)?;
+        if action != PUNCH_HOLE {
+            self.take_range(rq, ino, (Some(offset), len), len).await?;
+            self.reserve(rq, Reserve { ino, offset, len, keep_size }).await?;
         }
         let (attr, _) = self.attr(ino).await?;
-        check_write(rq, &attr, action != 0)?;
-        // An earlier process may have done what is asked again. The range has at most what the whole file has.
-        if action == 0 && !rq.resent {
-            check_room(&*self.meta, len.saturating_sub(attr.allocated))?;
-        }
         let pieces = range_pieces(action, offset, end, attr.size, keep_size);
         let grow_to = if keep_size { 0 } else { end };
         if pieces.is_empty() && grow_to <= attr.size {
@@ -76,6 +72,25 @@ impl Vfs {
         self.learn_own_attr(&attr, sent);
         if action == PUNCH_HOLE {
             self.quotas.cut();
+        }
+        Ok(())
+    }
+
+    /// Has the partition allocate the holes in a range: 1 RPC per `COMMIT_ITEMS_MAX` extents there. Does nothing while
+    /// some metanode is too old for that.
+    async fn reserve(&self, rq: &Request, mut left: Reserve) -> FsResult<()> {
+        let _held = self.data.barrier(left.ino).await?;
+        while left.len > 0 {
+            let sent = self.sent(rq);
+            match self.mutate(rq, Write::Reserve(left.clone())).await {
+                Ok(WriteReply::Reserved { len, attr }) if (1..=left.len).contains(&len) => {
+                    self.learn_own_attr(&attr, sent);
+                    (left.offset, left.len) = (left.offset + len, left.len - len);
+                }
+                Ok(_) => return Err(unexpected("reserve")),
+                Err(FsError::Invalid | FsError::NotSupported | FsError::UpgradeNeeded) => break,
+                Err(e) => return Err(e),
+            }
         }
         Ok(())
     }
@@ -162,10 +177,9 @@ impl Vfs {
 
     /// Makes a file have the same bytes as another one. Returns for how many that was done.
     async fn share(&self, rq: &Request, from: (Ino, u64), to: (Ino, u64), len: u64) -> FsResult<u64> {
-        let ((source, _), (target, _)) = (self.attr(from.0).await?, self.attr(to.0).await?);
-        let end = to.1 + len.min(source.size.saturating_sub(from.1));
-        let room = growth((target.size, target.allocated), to.1, end, false).min(source.allocated);
-        self.take(rq, to.0, room, 0).await?;
+        let (source, _) = self.attr(from.0).await?;
+        let copied = len.min(source.size.saturating_sub(from.1));
+        self.take_range(rq, to.0, (Some(to.1), copied), copied.min(source.allocated)).await?;
         self.data.fsync(from.0).await?;
         let _held = self.data.barrier(to.0).await?;
         let sent = self.sent(rq);
@@ -189,7 +203,7 @@ impl Vfs {
                 break;
             }
             let n = bytes.len() as u64;
-            match self.take(rq, to.0, n, 0).await {
+            match self.take_range(rq, to.0, (Some(to.1 + done), n), n).await {
                 Err(e) if done == 0 => return Err(e),
                 Err(_) => break,
                 Ok(()) => {}
@@ -224,12 +238,6 @@ fn range_pieces(action: i32, offset: u64, end: u64, size: u64, keep_size: bool) 
         ZERO_RANGE => vec![Piece::Extent(Extent { offset, len, codec: 0, source: Source::Zero })],
         _ => Vec::new(),
     }
-}
-
-/// Most bytes that a file of this size gets, with so many allocated, when `[offset, end)` becomes zeroes.
-fn growth((size, allocated): (u64, u64), offset: u64, end: u64, keep_size: bool) -> u64 {
-    let size = if keep_size { size } else { size.max(end) };
-    end.min(size).saturating_sub(offset).min(size.saturating_sub(allocated))
 }
 
 /// First data or hole at or behind `at` within the known part up to `end`; allocated zeroes count as a hole, as in
@@ -276,20 +284,6 @@ mod tests {
         ] {
             assert_eq!(seek_in(&map, at, SEEK_DATA, 50), want_data, "data from {at}");
             assert_eq!(seek_in(&map, at, SEEK_HOLE, 50), want_hole, "hole from {at}");
-        }
-    }
-
-    #[test]
-    fn zeroes_need_space_only_where_the_file_has_none() {
-        for (file, range, keep_size, want) in [
-            ((100, 100), (0, 100), false, 0),
-            ((100, 100), (50, 150), false, 50),
-            ((100, 100), (50, 150), true, 0),
-            ((100, 40), (0, 20), false, 20),
-            ((100, 40), (0, 90), false, 60),
-            ((100, 0), (200, 300), true, 0),
-        ] {
-            assert_eq!(growth(file, range.0, range.1, keep_size), want, "{file:?} {range:?}");
         }
     }
 

@@ -358,12 +358,13 @@ async fn a_full_volume_refuses_writes_and_asks_for_the_count() {
     assert_eq!(asked(), [2, 0], "these bytes replace others, as the partitions say when all are committed");
     write(90_000, 20_000).await.unwrap();
     asked();
-    assert_eq!(write(0, 1).await, Err(FsError::NoSpace));
-    assert_eq!(asked(), [2, 1]);
-    assert_eq!(write(0, 1).await, Err(FsError::NoSpace));
-    assert_eq!(asked(), [0, 1], "just counted");
+    assert_eq!(write(110_000, 1).await, Err(FsError::NoSpace));
+    assert_eq!(asked(), [2, 2]);
+    assert_eq!(write(110_000, 1).await, Err(FsError::NoSpace));
+    assert_eq!(asked(), [0, 2], "just counted");
+    assert_eq!(write(109_999, 1).await, Ok(1), "the file has this byte");
     capacity(200_000);
-    write(0, 1).await.unwrap();
+    write(110_000, 1).await.unwrap();
     let allocate = |len: u64| {
         let a = &a;
         async move { a.vfs.fallocate(&a.rq(), attr.ino, fh, 0, len, 0).await }

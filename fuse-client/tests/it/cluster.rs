@@ -420,7 +420,7 @@ pub struct FakeMeta {
     pub replied: Mutex<Vec<u64>>,
     held: tokio::sync::watch::Sender<Hold>,
     lag: AtomicBool,
-    /// How its metanodes refuse copyrange, which some of them do not know.
+    /// How its metanodes refuse copyrange and reserve, which some of them do not know.
     pub copies_refused: Mutex<Option<FsError>>,
     /// So many answers to batches will not arrive.
     pub answers_lost: AtomicU64,
@@ -510,7 +510,7 @@ impl Meta for FakeMeta {
         let caller = Caller { session: self.session, token: self.token, op, acks: vec![] };
         self.through().await;
         let refused = *self.copies_refused.lock();
-        if let (Some(error), Write::CopyRange(_)) = (refused, &write) {
+        if let (Some(error), Write::CopyRange(_) | Write::Reserve(_)) = (refused, &write) {
             return Err(error);
         }
         let wanted = WantedLock::of(self.session, &write);

@@ -4,7 +4,7 @@ use crate::cluster::{Client, Cluster};
 use bytes::Bytes;
 use fusefs_fuse_client::{
     meta::Meta,
-    vfs::{Change, Request},
+    vfs::{Change, KEEP_SIZE, PUNCH_HOLE, Request, ZERO_RANGE},
 };
 use fusefs_types::{
     FsError, FsResult, Ino,
@@ -198,4 +198,87 @@ async fn without_limits_a_mount_asks_for_them_every_ten_seconds() {
     assert_eq!(asked(&a), Some(1));
     make(&a, &by(&a, 0, 0), "root").await.unwrap();
     assert_eq!(asked(&a), None);
+}
+
+/// A file `d/f` under a limit of 8 MiB of this kind, and the error at that limit.
+async fn limited_file(cluster: &Cluster, clients: [&Client; 2], kind: &str) -> FsError {
+    cluster.raise();
+    let dir = clients[0].mkdir("d").await.unwrap();
+    clients[0].put("d/f", b"").await.unwrap();
+    clients[0].set("d/f", Change { uid: Some(1000), gid: Some(100), ..Change::default() }).await.unwrap();
+    match kind {
+        "volume" => clients.iter().for_each(|client| client.meta.space.lock().capacity = 8 * MIB),
+        "tree" => cluster.set_quota(dir, Amount { bytes: 8 * MIB, inodes: 0 }),
+        "user" => limit(cluster, FileOwner::User(1000), 8 * MIB, 0),
+        _ => limit(cluster, FileOwner::Group(100), 8 * MIB, 0),
+    }
+    cluster.clock.advance_ms(LATER_MS);
+    if kind == "volume" { FsError::NoSpace } else { FsError::Quota }
+}
+
+#[tokio::test]
+async fn what_fallocate_has_reserved_counts_and_is_written_at_every_limit() {
+    for kind in ["volume", "tree", "user", "group"] {
+        let cluster = Cluster::new();
+        let (a, b) = (cluster.client(), cluster.client());
+        let full = limited_file(&cluster, [&a, &b], kind).await;
+        let (ino, fh) = a.open("d/f", libc::O_RDWR).await.unwrap();
+        let allocate = async |at, mib, mode| a.vfs.fallocate(&a.rq(), ino, fh, at * MIB, mib * MIB, mode).await;
+        let shown = async || a.walk("d/f").await.map(|attr| (attr.size / MIB, attr.allocated / MIB)).unwrap();
+        for mode in [0, KEEP_SIZE, ZERO_RANGE] {
+            assert_eq!((allocate(0, 10, mode).await, shown().await), (Err(full), (0, 0)), "{kind}");
+        }
+        allocate(0, 6, 0).await.unwrap();
+        allocate(4, 4, KEEP_SIZE).await.unwrap();
+        assert_eq!(shown().await, (6, 8), "{kind}: only the holes of a range need room");
+
+        let data = vec![7; MIB as usize];
+        let (_, theirs) = b.open("d/f", libc::O_RDWR).await.unwrap();
+        assert_eq!(b.pwrite(ino, theirs, 8 * MIB, &data, 0).await, Err(full), "{kind}");
+        for n in 0..6 {
+            assert_eq!(b.pwrite(ino, theirs, n * MIB, &data, 0).await, Ok(MIB as u32), "{kind}");
+        }
+        for appended in [Ok(MIB as u32), Ok(MIB as u32), Err(full)] {
+            assert_eq!(b.pwrite(ino, theirs, 0, &data, libc::O_APPEND).await, appended, "{kind}");
+        }
+        b.close(ino, theirs).await.unwrap();
+        assert!(a.get("d/f").await.unwrap() == vec![7; 8 * MIB as usize], "{kind}");
+        assert_eq!(cluster.usage().bytes, 8 * MIB, "{kind}");
+
+        // A hole gives its room back.
+        allocate(0, 2, PUNCH_HOLE | KEEP_SIZE).await.unwrap();
+        cluster.clock.advance_ms(LATER_MS);
+        allocate(7, 3, ZERO_RANGE | KEEP_SIZE).await.unwrap();
+        assert_eq!(shown().await, (8, 8), "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn fallocate_keeps_what_others_write_meanwhile() {
+    const RECORDS: u64 = 600;
+    const APART: u64 = 20_000;
+    let cluster = Cluster::new();
+    let (a, b) = (cluster.client(), cluster.client());
+    let (attr, ours) = a.create("f").await.unwrap();
+    let (ino, theirs) = b.open("f", libc::O_RDWR).await.unwrap();
+    // More extents than one command passes, of which the first client has not heard. Then bytes that come later.
+    for n in 0..RECORDS {
+        b.pwrite(ino, theirs, n * APART, b"x", 0).await.unwrap();
+    }
+    b.vfs.fsync(&b.rq(), ino).await.unwrap();
+    b.pwrite(ino, theirs, 1, b"y", 0).await.unwrap();
+    a.rpcs();
+    a.vfs.fallocate(&a.rq(), attr.ino, ours, 0, RECORDS * APART, 0).await.unwrap();
+    assert_eq!(a.meta.take_counts().into_iter().collect::<Vec<_>>(), [("reserve", 3)]);
+    b.close(ino, theirs).await.unwrap();
+    let mut want = vec![0; (RECORDS * APART) as usize];
+    want.iter_mut().step_by(APART as usize).for_each(|byte| *byte = b'x');
+    want[1] = b'y';
+    assert!(a.get("f").await.unwrap() == want);
+    assert_eq!(cluster.usage().bytes, RECORDS * APART);
+
+    // Some metanode is of an earlier version.
+    *a.meta.copies_refused.lock() = Some(FsError::NotSupported);
+    a.vfs.fallocate(&a.rq(), ino, ours, 0, 20 * MIB, 0).await.unwrap();
+    assert_eq!(a.walk("f").await.map(|attr| (attr.size, attr.allocated)), Ok((20 * MIB, RECORDS * APART)));
 }

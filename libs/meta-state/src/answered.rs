@@ -44,6 +44,7 @@ fn is_for_clients(write: &Write) -> bool {
         | Write::Recall(_)
         | Write::SetAtimes(_)
         | Write::CopyRange(_)
+        | Write::Reserve(_)
         | Write::Delegate(_) => false,
     }
 }

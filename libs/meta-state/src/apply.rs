@@ -3,7 +3,9 @@
 use crate::{
     command::{Applied, CommandOutcome, Cx, InternalReply, LogPos},
     delegate, fsck, gc,
-    ops::{self, acl::ACL_LEVEL, atimes::ATIMES_LEVEL, copy::COPY_LEVEL, rename::EXCHANGE_LEVEL},
+    ops::{
+        self, acl::ACL_LEVEL, atimes::ATIMES_LEVEL, copy::COPY_LEVEL, rename::EXCHANGE_LEVEL, reserve::RESERVE_LEVEL,
+    },
     partition::Partition,
     record::{quota::QUOTA_LEVEL, wire::fingerprint},
     session, txn,
@@ -57,6 +59,7 @@ pub fn level_of_write(write: &Write) -> u32 {
         Write::Commit(x) if x.files.iter().any(|f| f.set.is_some()) => SET_ON_COMMIT_LEVEL,
         Write::SetAtimes(_) => ATIMES_LEVEL,
         Write::CopyRange(_) => COPY_LEVEL,
+        Write::Reserve(_) => RESERVE_LEVEL,
         Write::Delegate(_) => DELEGATION_LEVEL,
         _ => 1,
     }

@@ -233,7 +233,8 @@ impl Partition {
             | Write::SetLock(_)
             | Write::Tmpfile(_)
             | Write::SetAtimes(_)
-            | Write::CopyRange(_) => Vec::new(),
+            | Write::CopyRange(_)
+            | Write::Reserve(_) => Vec::new(),
         }
     }
     fn changed_by_part(&self, part: &TxnPart) -> Vec<Ino> {

@@ -241,6 +241,7 @@ impl Shadow {
             Write::SetLock(_)
             | Write::Tmpfile(_)
             | Write::CopyRange(_)
+            | Write::Reserve(_)
             | Write::Recall(_)
             | Write::SetAtimes(_)
             | Write::Delegate(_) => false,

@@ -66,6 +66,7 @@ pub(crate) fn bytes_in(write: &Write) -> usize {
         | Write::SetLock(_)
         | Write::Tmpfile(_)
         | Write::CopyRange(_)
+        | Write::Reserve(_)
         | Write::Recall(_)
         | Write::Delegate(_) => 0,
     };

@@ -5,7 +5,7 @@ use crate::metanode::v1 as pb;
 use bytes::Bytes;
 use fusefs_types::{
     Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, Mode, Name, Source, Time, limits,
-    ops::{Append, CopyRange, Piece, Replaced, SetOnCommit},
+    ops::{Append, CopyRange, Piece, Replaced, Reserve, SetOnCommit, SetTime},
 };
 
 /// File type from the wire.
@@ -64,6 +64,25 @@ pub fn from_size(size: u64) -> FsResult<u64> {
 /// Checks `[offset, offset + len)` against the largest file.
 pub fn check_run(offset: u64, len: u64) -> FsResult<()> {
     from_size(offset.checked_add(len).ok_or(FsError::FileTooBig)?).map(drop)
+}
+
+/// A time that is set, to the wire.
+pub(super) fn set_time(t: SetTime) -> pb::SetTime {
+    use pb::set_time::Time as T;
+    let time = match t {
+        SetTime::Now => T::Now(pb::Empty {}),
+        SetTime::At(t) => T::At(t.0),
+    };
+    pb::SetTime { time: Some(time) }
+}
+
+/// The same from the wire.
+pub(super) fn from_set_time(t: pb::SetTime) -> FsResult<SetTime> {
+    use pb::set_time::Time as T;
+    Ok(match t.time.ok_or(FsError::UpgradeNeeded)? {
+        T::Now(_) => SetTime::Now,
+        T::At(ns) => SetTime::At(Time(ns)),
+    })
 }
 
 /// Attributes to the wire.
@@ -250,4 +269,15 @@ pub fn from_copy_range(c: pb::CopyRange) -> FsResult<CopyRange> {
     check_run(c.offset, c.len)?;
     check_run(c.skip, c.len)?;
     Ok(CopyRange { ino: Ino(c.ino), offset: c.offset, from: Ino(c.from), skip: c.skip, len: c.len })
+}
+
+/// Reservation to the wire.
+pub fn reserve(r: &Reserve) -> pb::Reserve {
+    pb::Reserve { ino: r.ino.0, offset: r.offset, len: r.len, keep_size: r.keep_size }
+}
+
+/// Reservation from the wire.
+pub fn from_reserve(r: pb::Reserve) -> FsResult<Reserve> {
+    check_run(r.offset, r.len)?;
+    Ok(Reserve { ino: Ino(r.ino), offset: r.offset, len: r.len, keep_size: r.keep_size })
 }

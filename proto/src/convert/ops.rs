@@ -10,8 +10,7 @@ use fusefs_types::{
     Attr, FsError, FsResult, Hlc, Ino, PartitionId, Time, limits,
     ops::{
         Commit, CommitFile, Create, DirEntry, Envelope, Link, NewNode, Read, ReadReply, ReadTime, RemoveXattr, Rename,
-        RenameMode, Reply, ReplyHead, SetAtimes, SetAttr, SetTime, SetXattr, Tmpfile, Unlink, Write, WriteReply,
-        XattrMode,
+        RenameMode, Reply, ReplyHead, SetAtimes, SetAttr, SetXattr, Tmpfile, Unlink, Write, WriteReply, XattrMode,
     },
 };
 
@@ -128,23 +127,6 @@ fn from_rename(r: pb::Rename) -> FsResult<Rename> {
     })
 }
 
-fn set_time(t: SetTime) -> pb::SetTime {
-    use pb::set_time::Time as T;
-    let time = match t {
-        SetTime::Now => T::Now(pb::Empty {}),
-        SetTime::At(t) => T::At(t.0),
-    };
-    pb::SetTime { time: Some(time) }
-}
-
-fn from_set_time(t: pb::SetTime) -> FsResult<SetTime> {
-    use pb::set_time::Time as T;
-    Ok(match t.time.ok_or(FsError::UpgradeNeeded)? {
-        T::Now(_) => SetTime::Now,
-        T::At(ns) => SetTime::At(Time(ns)),
-    })
-}
-
 fn set_attr(s: &SetAttr) -> pb::SetAttr {
     pb::SetAttr {
         ino: s.ino.0,
@@ -152,8 +134,8 @@ fn set_attr(s: &SetAttr) -> pb::SetAttr {
         uid: s.uid,
         gid: s.gid,
         size: s.size,
-        atime: s.atime.map(set_time),
-        mtime: s.mtime.map(set_time),
+        atime: s.atime.map(data::set_time),
+        mtime: s.mtime.map(data::set_time),
         ctime: s.ctime.map(|t| t.0),
         kill_priv: s.kill_priv,
         flags: s.flags,
@@ -167,8 +149,8 @@ fn from_set_attr(s: pb::SetAttr) -> FsResult<SetAttr> {
         uid: s.uid,
         gid: s.gid,
         size: s.size.map(data::from_size).transpose()?,
-        atime: s.atime.map(from_set_time).transpose()?,
-        mtime: s.mtime.map(from_set_time).transpose()?,
+        atime: s.atime.map(data::from_set_time).transpose()?,
+        mtime: s.mtime.map(data::from_set_time).transpose()?,
         ctime: s.ctime.map(Time),
         kill_priv: s.kill_priv,
         flags: s.flags,
@@ -266,6 +248,7 @@ pub fn write(w: &Write) -> pb::WriteOp {
             Op::Tmpfile(pb::Tmpfile { parent: x.parent.0, mode, uid: x.uid, gid: x.gid, masked })
         }
         Write::CopyRange(x) => Op::CopyRange(data::copy_range(x)),
+        Write::Reserve(x) => Op::Reserve(data::reserve(x)),
         Write::Recall(x) => Op::Recall(trash::recall(x)),
         Write::SetAtimes(x) => Op::SetAtimes(set_atimes(x)),
         Write::Delegate(x) => Op::Delegate(delegation::delegate(x)),
@@ -295,6 +278,7 @@ pub fn from_write(w: Option<pb::WriteOp>) -> FsResult<Write> {
             Write::Tmpfile(Tmpfile { parent: Ino(x.parent), mode, masked, uid: x.uid, gid: x.gid })
         }
         Op::CopyRange(x) => Write::CopyRange(data::from_copy_range(x)?),
+        Op::Reserve(x) => Write::Reserve(data::from_reserve(x)?),
         Op::Recall(x) => Write::Recall(trash::from_recall(x)?),
         Op::SetAtimes(x) => Write::SetAtimes(from_set_atimes(x)?),
         Op::Delegate(x) => Write::Delegate(delegation::from_delegate(x)),
@@ -323,6 +307,7 @@ pub fn write_reply(r: &WriteReply) -> pb::WriteReply {
         WriteReply::Committed(attrs) => R::Committed(pb::Committed { attrs: attrs.iter().map(attr).collect() }),
         WriteReply::Appended { offset, attr } => R::Appended(pb::Appended { offset: *offset, attr: some(attr) }),
         WriteReply::Copied { len, attr } => R::Copied(pb::Copied { len: *len, attr: some(attr) }),
+        WriteReply::Reserved { len, attr } => R::Reserved(pb::Reserved { len: *len, attr: some(attr) }),
         WriteReply::Locked(a) => R::Locked(attr(a)),
         WriteReply::LockBlocked(by) => R::LockBlocked(lock::held(by)),
         WriteReply::Delegated(x) => R::Delegated(delegation::delegated(x)),
@@ -347,6 +332,7 @@ pub fn from_write_reply(r: pb::WriteReply) -> FsResult<WriteReply> {
         R::Committed(c) => WriteReply::Committed(list(c.attrs, limits::COMMIT_ITEMS_MAX, from_attr)?),
         R::Appended(a) => WriteReply::Appended { offset: a.offset, attr: need_attr(a.attr)? },
         R::Copied(c) => WriteReply::Copied { len: c.len, attr: need_attr(c.attr)? },
+        R::Reserved(r) => WriteReply::Reserved { len: r.len, attr: need_attr(r.attr)? },
         R::Locked(a) => WriteReply::Locked(from_attr(a)?),
         R::LockBlocked(by) => WriteReply::LockBlocked(lock::from_held(by)?),
         R::Delegated(x) => WriteReply::Delegated(delegation::from_delegated(x)?),

@@ -33,8 +33,8 @@ pub struct Make {
 }
 
 impl Make {
-    pub const WRITES: usize = 15;
-    pub const WRITE_REPLIES: usize = 12;
+    pub const WRITES: usize = 16;
+    pub const WRITE_REPLIES: usize = 13;
     pub const READS: usize = 17;
     pub const READ_REPLIES: usize = 16;
     pub const INTERNALS: usize = 30;
@@ -384,7 +384,13 @@ impl Make {
                 skip: self.raw() >> 2,
                 len: self.raw() >> 2,
             }),
-            _ => Write::Delegate(Delegate { dir: self.ino(), known: self.u64() }),
+            14 => Write::Delegate(Delegate { dir: self.ino(), known: self.u64() }),
+            _ => Write::Reserve(Reserve {
+                ino: self.ino(),
+                offset: self.raw() >> 2,
+                len: self.raw() >> 2,
+                keep_size: self.bool(),
+            }),
         }
     }
     fn numbers(&mut self) -> Vec<(u64, u64)> {
@@ -448,7 +454,7 @@ impl Make {
             8 => WriteReply::LockBlocked(self.held_lock()),
             9 => WriteReply::WhitedOut { ino: self.ino(), replaced: self.maybe(Make::ino), whiteout: self.ino() },
             10 => WriteReply::Copied { len: self.u64(), attr: self.attr() },
-            _ => WriteReply::Delegated(Delegated {
+            11 => WriteReply::Delegated(Delegated {
                 attr: self.attr(),
                 depth: self.u64() as u8,
                 delegation: self.u64(),
@@ -456,6 +462,7 @@ impl Make {
                 level: self.u32(),
                 numbers: self.numbers(),
             }),
+            _ => WriteReply::Reserved { len: self.u64(), attr: self.attr() },
         }
     }
     pub fn read(&mut self, variant: usize) -> Read {

@@ -17,6 +17,7 @@ pub mod quota;
 pub mod read;
 mod recall;
 pub(crate) mod rename;
+pub(crate) mod reserve;
 mod setattr;
 mod unlink;
 mod xattr;
@@ -44,6 +45,7 @@ pub(crate) fn write(p: &mut Partition, cx: &mut Cx, write: &Write) -> FsResult<W
         Write::Recall(x) => recall::apply(p, cx, x),
         Write::SetAtimes(x) => atimes::apply(p, cx, x),
         Write::CopyRange(x) => copy::apply(p, cx, x),
+        Write::Reserve(x) => reserve::apply(p, cx, x),
         Write::Delegate(x) => delegate::give(p, cx, x),
     }?;
     if write.creates_file()

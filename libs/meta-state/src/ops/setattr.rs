@@ -3,7 +3,7 @@
 //! - Always: ctime and version (chown(-1, -1) included, as Linux does). Works on orphans (fchmod of an unlinked file).
 //! - Size: regular files only (IsDirectory, Invalid), at most `FILE_SIZE_MAX` (FileTooBig); sets mtime unless one is
 //!   given. Smaller: extents are cut or covered, and `trunc_seq` grows, so that commits of older bytes are clipped
-//!   (PROTOCOL 36). Larger: a hole.
+//!   (PROTOCOL 36). Larger: a hole. What was reserved behind the end goes, unless the file gets longer, as in ext4.
 //! - NotPermitted for immutable inodes. Of those that only grow, mode, owner, size and explicit times stay. Flags of
 //!   chattr(1) change always.
 //! - `kill_priv`: set-uid goes, set-gid goes where group execute is set; directories keep both.
@@ -85,6 +85,8 @@ fn truncate(p: &mut Partition, cx: &mut Cx, ino: Ino, inode: &mut Inode, size: u
         p.cut_extents(cx, ino, inode, size, u64::MAX);
         inode.trunc_seq += 1;
         note_truncation(&mut inode.trunc_low, inode.trunc_seq, size);
+    } else if size == inode.size && p.extents_in(ino, size, u64::MAX).next().is_some() {
+        p.cut_extents(cx, ino, inode, size, u64::MAX);
     }
     inode.size = size;
 }

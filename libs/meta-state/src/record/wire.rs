@@ -8,7 +8,8 @@ use fusefs_types::{
     lock::{HeldLock, LockOp, LockOwner, LockSpace, SetLock},
     ops::{
         Append, Commit, CopyRange, Create, Delegate, Delegated, Link, NewNode, Piece, ReadTime, Recall, RemoveXattr,
-        Rename, RenameMode, SetAtimes, SetAttr, SetTime, SetXattr, Tmpfile, Unlink, Write, WriteReply, XattrMode,
+        Rename, RenameMode, Reserve, SetAtimes, SetAttr, SetTime, SetXattr, Tmpfile, Unlink, Write, WriteReply,
+        XattrMode,
     },
     trash::RemovedId,
     txn::{PartReply, TxnId, TxnPart},
@@ -233,6 +234,7 @@ wire! { struct Commit { files } }
 wire! { struct CommitFile { ino, trunc_seq, pieces, mtime, grow_to, kill_priv } without set }
 wire! { struct Append { ino, pieces, len } without answered, mtime, trunc_seq, kill_priv }
 wire! { struct CopyRange { ino, offset, from, skip, len } }
+wire! { struct Reserve { ino, offset, len, keep_size } }
 wire! { struct SetXattr { ino, name, value, mode } without kill_set_gid }
 wire! { struct RemoveXattr { ino, name } }
 wire! { struct Delegate { dir, known } }
@@ -266,7 +268,7 @@ wire! { enum WriteReply {
     0 Created { attr, existed, parent }, 1 Linked { attr, parent }, 2 Unlinked { ino, nlink, parent },
     3 Renamed { ino, replaced }, 4 Attr(a), 5 Committed(a), 6 Appended { offset, attr },
     7 Locked(a), 8 LockBlocked(by), 9 WhitedOut { ino, replaced, whiteout }, 15 Copied { len, attr },
-    50 Delegated(given),
+    16 Reserved { len, attr }, 50 Delegated(given),
 } }
 wire! { enum TxnPart {
     0 Topology, 1 Remove { parent, name, child, kind }, 2 Insert { parent, name, child, kind, replace },
@@ -333,11 +335,12 @@ mod tests {
             Write::SetLock(SetLock { ino, owner, start: 0, end: 0, op: LockOp::Read, pid: 1, wait: false }),
             Write::Tmpfile(Tmpfile { parent, mode, masked, uid, gid }),
             Write::CopyRange(CopyRange { ino, offset: 0, from: ino, skip: 0, len: 0 }),
+            Write::Reserve(Reserve { ino, offset: 0, len: 0, keep_size: false }),
             Write::Recall(Recall { id: RemovedId::default(), uid: 0, to: None }),
             Write::SetAtimes(SetAtimes { times: Vec::new() }),
             Write::Delegate(Delegate { dir: ino, known: 0 }),
         ];
-        for (write, tag) in writes.iter().zip((0u8..=10).chain([16, 23, 35, 50])) {
+        for (write, tag) in writes.iter().zip((0u8..=10).chain([16, 17, 23, 35, 50])) {
             let mut stored = Vec::new();
             write.put(&mut stored);
             assert_eq!(stored[0], tag, "{write:?}");

@@ -410,3 +410,49 @@ fn one_commit_of_many_files() {
     }
     r.clean();
 }
+
+/// How far it has come, and size and allocation of the file.
+fn reserve(r: &mut Rig, ino: Ino, offset: u64, len: u64, keep_size: bool) -> FsResult<(u64, u64, u64)> {
+    match r.write(Write::Reserve(Reserve { ino, offset, len, keep_size }))? {
+        WriteReply::Reserved { len, attr } => Ok((len, attr.size, attr.allocated)),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn what_is_reserved_behind_the_end_stays_until_a_truncation() {
+    let mut r = Rig::new();
+    let f = r.file(ROOT, "f");
+    assert_eq!(reserve(&mut r, f, 0, 1000, true), Ok((1000, 0, 1000)));
+    // So many that they are joined, with the zeroes behind them.
+    for _ in 0..20 {
+        r.write(Write::Append(Append::new(f, vec![inline(0, b"0123456789")], 10))).unwrap();
+    }
+    let mut want = b"0123456789".repeat(20);
+    assert_eq!((r.content(f), r.attr(f).allocated), (want.clone(), 1000));
+    r.clean();
+    assert_eq!(r.truncate(f, 300).unwrap().allocated, 1000, "a file that gets longer keeps it");
+    want.resize(300, 0);
+    let same = r.truncate(f, 300).unwrap();
+    assert_eq!((r.content(f), same.allocated, same.trunc_seq, r.p.usage().bytes), (want, 300, 0, 300));
+    r.clean();
+}
+
+#[test]
+fn a_reservation_is_bounded_in_its_work_and_in_its_bytes() {
+    const ITEMS: u64 = limits::COMMIT_ITEMS_MAX as u64;
+    let mut r = Rig::new();
+    let (f, g) = (r.file(ROOT, "f"), r.file(ROOT, "g"));
+    for n in 0..ITEMS + 1 {
+        r.commit(f, 0, vec![piece(10 * n + 5, 5, n + 1, 0)]).unwrap();
+    }
+    let (before, size) = (r.content(f), 10 * ITEMS + 10);
+    assert_eq!(reserve(&mut r, f, 0, size + 7, false), Ok((10 * ITEMS, size, size - 5)));
+    assert_eq!(reserve(&mut r, f, 10 * ITEMS, 17, false), Ok((17, size + 7, size + 7)));
+    assert_eq!(r.content(f), [&before[..], &[0; 7]].concat());
+    assert_eq!(reserve(&mut r, g, 0, limits::FILE_SIZE_MAX, false), Err(FsError::NoSpace));
+    assert_eq!(reserve(&mut r, g, 1, limits::FILE_SIZE_MAX, true), Err(FsError::FileTooBig));
+    assert_eq!(reserve(&mut r, ROOT, 0, 1, false), Err(FsError::IsDirectory));
+    assert_eq!(level_of_write(&Write::Reserve(Reserve { ino: g, offset: 0, len: 1, keep_size: false })), 8);
+    r.clean();
+}

@@ -451,7 +451,8 @@ impl Run {
                 self.both(Write::Rename(r), |m| m.rename(d, a, e, b, mode));
             }
             65..=72 => self.setattr(n, x),
-            73..=80 => self.truncate(n, x),
+            73..=78 => self.truncate(n, x),
+            79 | 80 => self.reserve(n, x),
             81..=92 => self.commit(n, x),
             93..=95 => self.append(n, x),
             96 => self.copy(n, x),
@@ -669,6 +670,16 @@ impl Run {
         if let Some((WriteReply::Copied { len, .. }, copied)) = reply {
             assert_eq!(len, copied as u64);
         }
+    }
+    fn reserve(&mut self, n: usize, x: [u8; 6]) {
+        let (offset, end) = (usize::from(x[3]), usize::from(x[3]) + 1 + usize::from(x[5]));
+        let (ino, keep_size) = (self.m.nodes[n].ino, end <= self.m.nodes[n].data.len());
+        let r = Reserve { ino, offset: offset as u64, len: (end - offset) as u64, keep_size };
+        self.both(Write::Reserve(r), |m| {
+            m.truncate(n, end.max(m.nodes[n].data.len()))?;
+            m.nodes[n].backed[offset..end].fill(true);
+            Ok(())
+        });
     }
     fn acl(&mut self, n: usize, x: [u8; 6]) {
         let (ino, which) = (self.m.nodes[n].ino, usize::from(x[0] % 2));

@@ -147,3 +147,17 @@ pub struct CopyRange {
     /// Most bytes.
     pub len: u64,
 }
+
+/// fallocate: the holes in a range become allocated zeroes, which count for every limit. No byte changes. Reply: how
+/// much of the range is done; less than asked when it has more than [`crate::limits::COMMIT_ITEMS_MAX`] extents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reserve {
+    /// File.
+    pub ino: Ino,
+    /// First byte.
+    pub offset: u64,
+    /// Bytes.
+    pub len: u64,
+    /// The file gets no longer, also when the range ends behind it.
+    pub keep_size: bool,
+}

@@ -61,6 +61,8 @@ macro_rules! operations {
                 10 Tmpfile { name: "tmpfile", key: |x| x.parent, creates_file: |_| true }
                 /// copy_file_range
                 16 CopyRange { name: "copyrange", key: |x| x.ino }
+                /// fallocate
+                17 Reserve { name: "reserve", key: |x| x.ino }
                 /// give a removed name back, or up
                 23 Recall { name: "recall", key: |x| x.to.as_ref().map_or(x.id.ino, |(dir, _)| *dir) }
                 /// access times that reading has changed

@@ -75,6 +75,13 @@ pub enum WriteReply {
         /// Inode afterwards.
         attr: Attr,
     },
+    /// reserve
+    Reserved {
+        /// Bytes from the start of the range on that are allocated now.
+        len: u64,
+        /// Inode afterwards.
+        attr: Attr,
+    },
     /// setlock: granted or removed. The attributes carry `change`: what a client cached of another version is void.
     Locked(Attr),
     /// setlock: not granted, this lock is in the way.
@@ -93,6 +100,7 @@ impl WriteReply {
             | WriteReply::Locked(attr)
             | WriteReply::Appended { attr, .. }
             | WriteReply::Copied { attr, .. }
+            | WriteReply::Reserved { attr, .. }
             | WriteReply::Delegated(Delegated { attr, .. }) => vec![attr],
             WriteReply::Committed(all) => all.iter_mut().collect(),
             WriteReply::Renamed { .. } | WriteReply::WhitedOut { .. } | WriteReply::LockBlocked(_) => Vec::new(),
