@@ -1,9 +1,13 @@
 //! Where a path is: in which volume, and which inode it has there.
 
 use anyhow::{Context, Result, bail};
-use fusefs_mount_host::point::{SUBTYPE, mountinfo};
+use fusefs_mount_host::{
+    point::{SUBTYPE, mountinfo},
+    sys,
+};
 use fusefs_types::Ino;
 use std::{
+    fs::Metadata,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
@@ -32,7 +36,13 @@ pub fn find(path: &Path) -> Result<Place> {
     };
     let source = line.source.trim_start_matches("fusefs#");
     let (volume, part) = source.split_once('/').unwrap_or((source, ""));
-    Ok(Place { point: line.point.clone(), volume: volume.into(), part: part.into(), ino: Ino(found.ino()) })
+    Ok(Place { point: line.point.clone(), volume: volume.into(), part: part.into(), ino: inode(path, &found) })
+}
+
+/// The inode of a path in a volume. `found`: what lstat says, which is another number on a mount with `inode32`.
+pub fn inode(path: &Path, found: &Metadata) -> Ino {
+    // Where the call is forbidden, such another number is that of no inode, until numbers are shown twice.
+    Ino(sys::fuse_node(path).unwrap_or(found.ino()))
 }
 
 #[cfg(test)]

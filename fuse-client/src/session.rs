@@ -212,6 +212,7 @@ fn granted(
         (false, false) => AtimePolicy::Relative,
     };
     vfs_settings.nodiratime = settings.mount.nodiratime;
+    vfs_settings.inode32 = settings.mount.inode32;
     vfs_settings.users = settings.mount.users;
     vfs_settings.sync = settings.mount.flags.sync;
     vfs_settings.quick_close = settings.mount.quick_close;

@@ -41,6 +41,10 @@ pub struct MountOptions {
     /// Reading always changes access times. The kernel then reads a file anew each time that it is opened.
     #[arg(long)]
     pub strictatime: bool,
+    /// Show inode numbers below 2^32, for programs that have no room for larger ones. Two files may then have the same:
+    /// with three partitions after one of them has made a billion.
+    #[arg(long)]
+    pub inode32: bool,
     /// Answer each write when it is committed, as if every file were opened with O_SYNC.
     #[arg(long)]
     pub sync: bool,

@@ -31,7 +31,7 @@ const VALUES: &[&str] = &[
     "umask",
 ];
 /// Our options without a value.
-const FLAGS: &[&str] = &["allow_other", "delegations", "insecure", "no_keeper", "no_watchdog", "no_protect"];
+const FLAGS: &[&str] = &["allow_other", "delegations", "inode32", "insecure", "no_keeper", "no_watchdog", "no_protect"];
 
 /// Whether mount(8) has started this program.
 pub fn is_mount_helper(args: &[OsString]) -> bool {
@@ -125,6 +125,7 @@ mod tests {
                 .ends_with(" --cache-dir /var/cache/home --cache-size 20G")
         );
         assert!(run("home /mnt -o close=journal").unwrap().ends_with(" --close journal"));
+        assert!(run("home /mnt -o inode32").unwrap().ends_with(" --inode32"));
         assert!(run("home").is_err());
         assert!(run("home /mnt -o mistake=1").unwrap_err().contains("mistake"));
         assert!(run("home /mnt -o lazytime").is_err(), "nothing that is asked for is dropped");

@@ -37,6 +37,7 @@ pub fn kernel_settings(volume: &str, mountpoint: &Path, o: &MountOptions) -> Mou
     mount.read_only = o.read_only;
     mount.flags = MountFlags { nosuid: !o.suid, nodev: !o.dev, noexec: o.noexec, noatime: o.noatime, sync: o.sync };
     (mount.strictatime, mount.nodiratime) = (o.strictatime, o.nodiratime);
+    mount.inode32 = o.inode32;
     mount.quick_close = o.close == CloseArg::Journal;
     mount.delegations = o.delegations || mount.quick_close;
     let squash = match o.squash {

@@ -3,6 +3,7 @@
 
 use crate::{
     args::{TrashArgs, TrashCommand},
+    place,
     progress::Progress,
     show::{bytes, json},
     table::Table,
@@ -179,7 +180,7 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
 /// The directory, or all directories below it, too.
 fn places(from: &TrashArgs) -> Result<Vec<(PathBuf, Ino)>> {
     let top = fs::metadata(&from.dir).with_context(|| from.dir.display().to_string())?;
-    let mut all = vec![(from.dir.clone(), Ino(top.ino()))];
+    let mut all = vec![(from.dir.clone(), place::inode(&from.dir.join("."), &top))];
     let mut next = 0;
     while from.recursive && next < all.len() {
         let dir = all[next].0.clone();
@@ -194,7 +195,7 @@ fn places(from: &TrashArgs) -> Result<Vec<(PathBuf, Ino)>> {
         };
         for entry in entries {
             let found = entry.metadata().ok().filter(|m| m.is_dir() && m.dev() == top.dev());
-            all.extend(found.map(|m| (entry.path(), Ino(m.ino()))));
+            all.extend(found.map(|m| (entry.path(), place::inode(&entry.path(), &m))));
         }
     }
     Ok(all)

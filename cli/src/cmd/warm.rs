@@ -140,8 +140,8 @@ fn find(paths: &[PathBuf]) -> Result<Found> {
                 return Ok(());
             }
             if at.is_file() {
-                let (ino, bytes, stored) = (at.ino(), at.len(), at.len().min(at.blocks().saturating_mul(512)));
-                found.files.push(FoundFile { ino, bytes, stored });
+                let (bytes, stored) = (at.len(), at.len().min(at.blocks().saturating_mul(512)));
+                found.files.push(FoundFile { ino: place::inode(&path, &at).0, bytes, stored });
                 found.bytes = found.bytes.saturating_add(stored);
             } else if at.is_dir() {
                 let below = fs::read_dir(&path)?.map(|entry| entry.map(|entry| entry.path()));

@@ -68,6 +68,7 @@ mod tests {
         let unread = parse(&["noatime,nodiratime"]).unwrap();
         assert_eq!(unread.arguments, ["--noatime", "--nodiratime"]);
         assert_eq!(unread, MountOptions::default(), "as an earlier version has recorded it");
+        assert_eq!(parse(&["inode32"]).unwrap().arguments, ["--inode32"]);
         let mut closes = MountOptions::default();
         closes.set_close(None).unwrap();
         closes.set_close(Some("commit")).unwrap();

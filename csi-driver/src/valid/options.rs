@@ -20,7 +20,7 @@ const NUMBERS: &[(&str, u64, u64)] = &[
 /// Options that change nothing for fusefs and that charts like to set.
 const HARMLESS: &[&str] = &["rw", "defaults", "relatime", "_netdev"];
 /// Options of `fusefs mount` without a value.
-const TIMES: &[&str] = &["noatime", "nodiratime"];
+const SWITCHES: &[&str] = &["noatime", "nodiratime", "inode32"];
 /// Options of the bind mounts.
 const BIND: &[&str] = &["nosuid", "nodev", "noexec"];
 
@@ -35,8 +35,8 @@ pub struct AllowedOptions {
     pub context: Option<String>,
     /// Options of `fusefs mount` that take a number.
     numbers: BTreeMap<&'static str, u64>,
-    /// Those about access times.
-    times: BTreeSet<&'static str>,
+    /// Those without a value.
+    switches: BTreeSet<&'static str>,
 }
 
 impl AllowedOptions {
@@ -61,7 +61,7 @@ impl AllowedOptions {
             match option.split_once('=') {
                 None if option == "ro" => out.read_only = true,
                 None if HARMLESS.contains(&option) => {}
-                None if TIMES.contains(&option) => out.times.extend(TIMES.iter().filter(|t| **t == option)),
+                None if SWITCHES.contains(&option) => out.switches.extend(SWITCHES.iter().filter(|t| **t == option)),
                 None if BIND.contains(&option) => out.bind.push(option.to_owned()),
                 Some(("context", label)) if out.context.is_none() => {
                     out.context = Some(context(label)?);
@@ -113,7 +113,7 @@ impl AllowedOptions {
     pub fn arguments(&self) -> Vec<String> {
         let mut out: Vec<String> =
             self.numbers.iter().map(|(name, n)| format!("--{}={n}", name.replace('_', "-"))).collect();
-        out.extend(self.times.iter().map(|name| format!("--{name}")));
+        out.extend(self.switches.iter().map(|name| format!("--{name}")));
         if self.read_only {
             out.push("--read-only".into());
         }
@@ -128,7 +128,7 @@ fn unknown(name: &str) -> Fault {
         "unknown mount option{}; allowed are ro, {}, {}, {}, context=LABEL and {}=NUMBER",
         shown(name),
         HARMLESS.join(", "),
-        TIMES.join(", "),
+        SWITCHES.join(", "),
         BIND.join(", "),
         numbers.join("=NUMBER, ")
     ))

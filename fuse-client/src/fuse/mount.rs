@@ -18,6 +18,11 @@ pub fn mount(settings: &MountSettings, vfs: Arc<Vfs>, runtime: tokio::runtime::H
     if !settings.fuser {
         return mount_kernel(settings, vfs, runtime);
     }
+    if settings.inode32 {
+        // fuser has one number for the kernel and for applications.
+        let refusal = std::io::Error::new(std::io::ErrorKind::Unsupported, "the option inode32 is only for Linux");
+        return Err(MountError::Other(settings.mountpoint.clone(), refusal));
+    }
     let adapter = Adapter::new(vfs, runtime, settings.io_timeout);
     mount_filesystem(settings, adapter)
 }

@@ -95,6 +95,8 @@ pub struct VfsSettings {
     pub atime: AtimePolicy,
     /// Reading directories changes none.
     pub nodiratime: bool,
+    /// Applications see inode numbers below 2^32.
+    pub inode32: bool,
     /// Whom the mount shows as owners, and whom it takes for another user.
     pub users: MountUsers,
     /// Each write is committed before it is answered, as with O_SYNC.
@@ -122,6 +124,7 @@ impl VfsSettings {
             read_only: false,
             atime: AtimePolicy::default(),
             nodiratime: false,
+            inode32: false,
             users: MountUsers::default(),
             sync: false,
             quick_close: false,

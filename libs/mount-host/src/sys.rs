@@ -227,6 +227,27 @@ pub fn take_stdin() -> io::Result<OwnedFd> {
     Ok(taken)
 }
 
+/// The number under which the kernel knows a file of a FUSE mount, whatever stat shows. A symbolic link is not
+/// followed.
+#[allow(unsafe_code)]
+pub fn fuse_node(path: &Path) -> io::Result<u64> {
+    /// FILEID_INO64_GEN: the upper and the lower half of the number, and a generation.
+    const NUMBER_AND_GENERATION: u32 = 0x81;
+    let name = std::ffi::CString::new(path.as_os_str().as_encoded_bytes())?;
+    // A `struct file_handle`: bytes of room, kind, and that room.
+    let (mut handle, mut mount): ([u32; 5], libc::c_int) = ([12, 0, 0, 0, 0], 0);
+    let (place, no_flags): (_, libc::c_int) = (handle.as_mut_ptr(), 0);
+    // SAFETY: the kernel reads the path, and writes one integer, and as much of the handle as its first word says.
+    let done = unsafe {
+        libc::syscall(libc::SYS_name_to_handle_at, libc::AT_FDCWD, name.as_ptr(), place, &raw mut mount, no_flags)
+    };
+    match handle {
+        _ if done != 0 => Err(io::Error::last_os_error()),
+        [_, NUMBER_AND_GENERATION, upper, lower, _] => Ok(u64::from(upper) << 32 | u64::from(lower)),
+        _ => Err(io::ErrorKind::Unsupported.into()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,9 +13,21 @@ const STATFS_BLOCK: u64 = 4096;
 const STATX_MASK: u32 = 0x7ff | 0x800;
 
 /// The mount's root inode is the kernel's nodeid 1 (PROTOCOL 2); every other inode has its own number there. And the
-/// owners that the mount shows.
+/// owners that the mount shows, and whether applications see inode numbers of 32 bits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Root(pub Ino, pub MountUsers);
+pub(crate) struct Root(pub Ino, pub MountUsers, pub bool);
+
+/// An inode number in 32 bits, the same on every mount and for every client process. The place in its range counts up
+/// from the lowest bit, and the number of the range down from the highest one. So with up to 2^k ranges two inodes get
+/// the same number only when a partition has made 2^(32 - k) of them.
+fn folded(number: u64) -> u64 {
+    let range = ((number / limits::RANGE_INOS) as u32).reverse_bits(); // there are 2^24 at most
+    match number as u32 ^ range {
+        // Programs pass over entries with 0, and take 1 for the root.
+        taken @ (0 | 1) => u64::from(!taken),
+        free => u64::from(free),
+    }
+}
 
 impl Root {
     /// From the kernel.
@@ -27,11 +39,19 @@ impl Root {
         if ino == self.0 { abi::ROOT_NODE } else { ino.0 }
     }
 
+    /// To applications, in st_ino and d_ino.
+    fn shown(self, ino: Ino) -> u64 {
+        match self.node(ino) {
+            node if self.2 && node != abi::ROOT_NODE => folded(node),
+            node => node,
+        }
+    }
+
     /// `fuse_attr`.
     fn attr(self, out: &mut Out, a: &Attr) {
         let a = &self.1.shown(a);
         let (atime, mtime, ctime) = (a.atime.split(), a.mtime.split(), a.ctime.split());
-        out.u64(self.node(a.ino)).u64(a.size).u64(a.allocated.div_ceil(512));
+        out.u64(self.shown(a.ino)).u64(a.size).u64(a.allocated.div_ceil(512));
         out.u64(atime.0 as u64).u64(mtime.0 as u64).u64(ctime.0 as u64);
         out.u32(atime.1).u32(mtime.1).u32(ctime.1);
         out.u32(a.kind.mode_bits() | u32::from(a.mode)).u32(a.nlink).u32(a.uid).u32(a.gid).u32(a.rdev);
@@ -53,7 +73,7 @@ impl Root {
         out.u64(ttl.as_secs()).u32(ttl.subsec_nanos()).u32(0).zeros(16);
         out.u32(STATX_MASK).u32(BLOCK).u64(0).u32(a.nlink).u32(a.uid).u32(a.gid);
         out.u16((a.kind.mode_bits() | u32::from(a.mode)) as u16).zeros(2); // 16 bits by definition
-        out.u64(self.node(a.ino)).u64(a.size).u64(a.allocated.div_ceil(512)).u64(0);
+        out.u64(self.shown(a.ino)).u64(a.size).u64(a.allocated.div_ceil(512)).u64(0);
         for time in [a.atime, a.btime, a.ctime, a.mtime] {
             let (sec, nsec) = time.split();
             out.u64(sec as u64).u32(nsec).u32(0);
@@ -101,7 +121,7 @@ impl Root {
             }
             page.extend_from_slice(out.body());
         }
-        page.extend_from_slice(&self.node(item.ino).to_ne_bytes());
+        page.extend_from_slice(&self.shown(item.ino).to_ne_bytes());
         page.extend_from_slice(&item.offset.to_ne_bytes());
         page.extend_from_slice(&(item.name.len() as u32).to_ne_bytes()); // at most NAME_MAX
         page.extend_from_slice(&(item.kind as u32).to_ne_bytes());
@@ -207,7 +227,7 @@ mod tests {
 
     #[test]
     fn replies_have_the_kernels_sizes() {
-        let root = Root(Ino(1), MountUsers::default());
+        let root = Root(Ino(1), MountUsers::default(), false);
         let e = EntryAnswer { attr: attr(), attr_ttl: Duration::from_secs(1), entry_ttl: Duration::from_secs(2) };
         let o = OpenAnswer { fh: 1, keep_cache: true, direct_io: false };
         for (out, size) in [
@@ -230,7 +250,7 @@ mod tests {
 
     #[test]
     fn times_before_the_epoch_keep_their_fraction() {
-        let out = Root(Ino(1), MountUsers::default()).attr_out(&attr(), Duration::ZERO);
+        let out = Root(Ino(1), MountUsers::default(), false).attr_out(&attr(), Duration::ZERO);
         let word = |at: usize| i64::from_ne_bytes(out.body()[at..at + 8].try_into().unwrap());
         let half = |at: usize| u32::from_ne_bytes(out.body()[at..at + 4].try_into().unwrap());
         assert_eq!((word(16 + 24), half(16 + 48)), (-2, 800_000_000));
@@ -249,13 +269,26 @@ mod tests {
         let item =
             DirItem { name: Bytes::from_static(b"abc"), ino: Ino(9), kind: FileKind::Regular, offset: 5, entry: None };
         let mut page = Vec::new();
-        let root = Root(Ino(1), MountUsers::default());
+        let root = Root(Ino(1), MountUsers::default(), false);
         assert!(root.dirent(&mut page, 64, &item, false) && root.dirent(&mut page, 64, &item, false));
         assert!(!root.dirent(&mut page, 64, &item, false));
         assert_eq!(page.len(), 64);
         let mut plus = Vec::new();
         assert!(root.dirent(&mut plus, 160, &item, true));
         assert_eq!((&plus[..ENTRY], plus.len()), (&[0u8; ENTRY][..], 160));
+    }
+
+    #[test]
+    fn numbers_of_32_bits_differ_until_a_partition_has_used_its_share() {
+        let root = Root(Ino(1), MountUsers::default(), true);
+        for (ranges, each) in [(1, 1_u64 << 32), (3, 1 << 30), (u64::from(limits::PARTITIONS_MAX), 1 << 22)] {
+            let places = || (0..50).chain(each / 2..each / 2 + 50).chain(each - 50..each);
+            let inos = (0..ranges).flat_map(|range| places().map(move |place| Ino(range * limits::RANGE_INOS + place)));
+            let shown: Vec<u64> = inos.skip(1).map(|ino| root.shown(ino)).collect();
+            assert!(shown.iter().all(|number| (1..1 << 32).contains(number)));
+            assert_eq!(shown.iter().collect::<std::collections::BTreeSet<_>>().len(), shown.len(), "{ranges} ranges");
+        }
+        assert!([1 << 32, (1 << 32) + 1].iter().all(|ino| root.shown(Ino(*ino)) > 1));
     }
 
     #[test]

@@ -112,7 +112,7 @@ pub fn serve(
     let by_resend = resumed && slots.is_none();
     let readers = settings.readers.max(1);
     let server = Arc::new(KernelServer {
-        root: Root(vfs.settings().root, vfs.settings().users),
+        root: Root(vfs.settings().root, vfs.settings().users, vfs.settings().inode32),
         vfs,
         runtime,
         link,

@@ -33,6 +33,8 @@ pub struct MountSettings {
     pub strictatime: bool,
     /// Reading directories changes no access times. Only the client keeps this.
     pub nodiratime: bool,
+    /// Applications see inode numbers below 2^32. Only the client keeps this.
+    pub inode32: bool,
     /// Whom the client shows as owners, and whom it takes for another user.
     pub users: MountUsers,
     /// Other users may use it; None = exactly when root mounts.
@@ -63,6 +65,7 @@ impl MountSettings {
             flags: MountFlags::default(),
             strictatime: false,
             nodiratime: false,
+            inode32: false,
             users: MountUsers::default(),
             allow_other: None,
             readers: READERS,
