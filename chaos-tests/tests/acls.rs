@@ -12,6 +12,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::{Pid, Uid},
 };
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
@@ -121,6 +122,13 @@ fn flags_of_chattr_hold_on_every_mount() -> Result<()> {
     ensure!(!may(USER, there, "chattr -i fixed")?, "only root may");
     ensure!(root(there, "chattr +c log").is_err(), "there is no compression");
     root(there, "chattr -i fixed dir; chattr -a log")?;
-    root(here, "rm -r fixed dir log")?;
+    root(here, "touch removed moved")?;
+    let open = [fs::File::open(here.join("removed"))?, fs::File::open(here.join("moved"))?];
+    root(here, "rm -r fixed dir log removed")?;
+    eventually(SOON, || root(there, "mv moved away").map(|_| true))?;
+    for file in open {
+        ioctl_setflags(&file, IFlags::NODUMP).context("a file that has lost its name")?;
+        ensure!(ioctl_getflags(&file)? == IFlags::NODUMP);
+    }
     Ok(())
 }

@@ -74,7 +74,7 @@ impl Vfs {
         let opening = self.opening(rq, ino);
         self.miss();
         let sent = self.now();
-        let name = self.inodes.name(ino);
+        let name = self.way_to(rq, ino);
         let mut first = (rights(flags) & READ != 0).then(|| self.data.first_extents(ino));
         let beyond = first.as_ref().map(FirstExtents::known);
         let reply = match self.meta.read(Read::Open { ino, write, name: name.clone(), beyond }).await {

@@ -81,6 +81,8 @@ pub struct Request {
     kill_priv: AtomicBool,
     /// A write of bytes that a process has stored into a mapping, perhaps long ago.
     mapped: AtomicBool,
+    /// An open that the kernel makes by itself, for a call on a file that is open.
+    by_descriptor: AtomicBool,
     /// Mutations issued so far; numbers the steps of a plan.
     steps: AtomicU32,
     /// [`super::Vfs::register`] has noted its number as outstanding.
@@ -110,6 +112,13 @@ impl Request {
     }
     pub(super) fn is_mapped(&self) -> bool {
         self.mapped.load(Ordering::Relaxed)
+    }
+    /// This open has come by a descriptor, and by no name.
+    pub fn set_by_descriptor(&self) {
+        self.by_descriptor.store(true, Ordering::Relaxed);
+    }
+    pub(super) fn is_by_descriptor(&self) -> bool {
+        self.by_descriptor.load(Ordering::Relaxed)
     }
     pub(super) fn set_under_way(&self, write: WriteUnderWay) {
         *self.write.lock() = Some(write);

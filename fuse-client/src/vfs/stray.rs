@@ -7,7 +7,8 @@
 //!
 //! Both look alike at first, and both are answered ESTALE. Linux then tries once more: a path is looked up again, name
 //! by name, while a /proc link leads straight to the same OPEN. So the second OPEN of a thread that looked nothing up
-//! since is by way of a /proc link.
+//! since is by way of a /proc link. What the kernel opens for an ioctl it does not try again: the transport tells such
+//! an OPEN by its flags.
 
 use super::{Request, Vfs};
 use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino, Name};
@@ -50,6 +51,11 @@ impl Strays {
 }
 
 impl Vfs {
+    /// The name by which the kernel has come to a file that it opens, as far as that is known.
+    pub(super) fn way_to(&self, rq: &Request, ino: Ino) -> Option<(Ino, Name)> {
+        if rq.is_by_descriptor() && self.open.has_handle(ino) { None } else { self.inodes.name(ino) }
+    }
+
     /// What an open found, unless it came by a name that leads elsewhere by now.
     pub(super) fn arrived(
         &self,
@@ -71,7 +77,7 @@ impl Vfs {
     /// Whether a file without a name is opened by way of a descriptor of this mount. Processes that the kernel cannot
     /// number are believed.
     fn means_the_file(&self, rq: &Request, ino: Ino) -> bool {
-        self.open.has_handle(ino) && (rq.pid == 0 || self.strays.take(rq.pid) == Some(ino))
+        self.open.has_handle(ino) && (rq.is_by_descriptor() || rq.pid == 0 || self.strays.take(rq.pid) == Some(ino))
     }
 
     /// Forgets the name, which would only lead the kernel's second lookup back here, and remembers the thread.

@@ -18,6 +18,10 @@ use std::time::Duration;
 
 pub(super) fn open(server: &Arc<KernelServer>, job: Job, ino: Ino, flags: i32) {
     let (vfs, rq) = parts(server, &job);
+    // So the kernel opens a file for the ioctls of chattr(1). Programs bring O_LARGEFILE, unless they are of 32 bits.
+    if flags == libc::O_RDONLY {
+        rq.set_by_descriptor();
+    }
     let work = async move { vfs.open(&rq, ino, flags).await };
     server.run(job, Class::Query, work, |reply, r| reply.result(r.map(|o| opened_out(&o))));
 }
