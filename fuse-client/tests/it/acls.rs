@@ -20,7 +20,7 @@ fn list(named: u16) -> Bytes {
     value(&entries)
 }
 
-fn value(entries: &[(u16, u16, u32)]) -> Bytes {
+pub fn value(entries: &[(u16, u16, u32)]) -> Bytes {
     let mut value = 2u32.to_le_bytes().to_vec();
     for (tag, rights, id) in entries {
         value.extend([tag.to_le_bytes(), rights.to_le_bytes()].concat());

@@ -1,204 +1,154 @@
 //! The same random workload on the vfs and on a local directory: every outcome and the whole tree must be the same.
 
 use crate::cluster::{Client, Cluster};
-use crate::rng::{Random, delegates, seeds};
-use fusefs_fuse_client::vfs::Change;
-use fusefs_types::{
-    FileKind, FsResult, Ino, Time,
-    ops::{RenameMode, SetTime},
+use crate::rng::delegates;
+use crate::workload::{
+    EXPLICIT_NS, Endings, HOLDERS, Node, Op, Outcome, SystemCalls, Workload, assert_same, explicit, sequences,
+    tree_of_directory, xattr_names,
 };
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use bytes::Bytes;
+use fusefs_fuse_client::vfs::{Change, VfsLock};
+use fusefs_types::{
+    FileKind, FsError, FsResult, Ino, Time,
+    lock::{LOCK_END, LockOp},
+    ops::{RenameMode, SetTime},
+    quota::Amount,
+};
 use std::collections::BTreeMap;
-use std::io;
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, PermissionsExt};
-use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
-#[derive(Clone, Debug)]
-pub enum Op {
-    Create(String),
-    Mkdir(String),
-    Write(String, u64, Vec<u8>),
-    Truncate(String, u64),
-    Chmod(String, u16),
-    Utimens(String, i64),
-    Unlink(String),
-    Rmdir(String),
-    Rename(String, String),
-    Exchange(String, String),
-    Link(String, String),
-    Symlink(String, String),
-    Read(String),
+/// After so long a client trusts nothing that it remembers.
+const FORGOTTEN_MS: u64 = 11_000;
+
+/// Runs operations on a vfs, each on a client of the caller's choice. As a kernel would: what that checks itself before
+/// it asks is checked here.
+#[derive(Default)]
+struct VfsCalls<'a> {
+    holders: [Option<(&'a Client, Ino, u64)>; HOLDERS],
 }
 
-/// Operations of one seed.
-pub const STEPS: u32 = 600;
+impl<'a> VfsCalls<'a> {
+    async fn run(&mut self, c: &'a Client, op: &Op) -> Outcome {
+        let result = async {
+            match op {
+                Op::Read(p) => {
+                    regular(c, p).await?;
+                    c.get(p).await
+                }
+                Op::GetXattr(p, name) => {
+                    Ok(c.vfs.getxattr(&c.rq(), c.walk(p).await?.ino, Bytes::from(*name)).await?.to_vec())
+                }
+                _ => self.change(c, op).await.map(|()| Vec::new()),
+            }
+        };
+        result.await.map_err(|e| e.errno())
+    }
 
-/// Paths of at most three names of few, so that they meet. Names with `l` are for symbolic links only, which no path
-/// goes through.
-fn path(rng: &mut Random) -> String {
-    let names = ["a", "b", "c", "dd"];
-    (0..1 + rng.below(3)).map(|_| names[rng.below(names.len())]).collect::<Vec<_>>().join("/")
-}
-
-pub fn random_op(rng: &mut Random) -> Op {
-    let p = path(rng);
-    match rng.below(24) {
-        0..5 => Op::Create(p),
-        5..8 => Op::Mkdir(p),
-        8..12 => {
-            let len = [1, 100, 5000, 40_000][rng.below(4)];
-            Op::Write(p, rng.below(50_000) as u64, vec![rng.next() as u8; len])
+    async fn change(&mut self, c: &'a Client, op: &Op) -> FsResult<()> {
+        match op {
+            Op::Create(p) => {
+                let (attr, fh) = c.create(p).await?;
+                c.close(attr.ino, fh).await
+            }
+            Op::Mkdir(p) => c.mkdir(p).await.map(drop),
+            Op::Write(p, offset, len, byte) => {
+                let flags = if offset.is_some() { libc::O_RDWR } else { libc::O_WRONLY | libc::O_APPEND };
+                let (ino, fh) = c.open(p, flags).await?;
+                let written = c.pwrite(ino, fh, offset.unwrap_or(0), &vec![*byte; *len], flags).await;
+                assert_eq!(written, Ok(*len as u32));
+                c.close(ino, fh).await
+            }
+            Op::Truncate(p, size) => {
+                let (ino, fh) = c.open(p, libc::O_RDWR).await?;
+                c.truncate(p, *size).await.and(c.close(ino, fh).await)
+            }
+            Op::Chmod(p, mode) => c.set(p, Change { mode: Some(*mode), ..Change::default() }).await.map(drop),
+            Op::Utimens(p, ns) => set_times(c, p, *ns).await,
+            Op::Unlink(p) => c.unlink(p).await,
+            Op::Rmdir(p) => c.rmdir(p).await,
+            Op::Rename(p, q) => rename(c, p, q, RenameMode::Replace).await,
+            Op::Exchange(p, q) => rename(c, p, q, RenameMode::Exchange).await,
+            Op::Link(p, q) => c.link(p, q).await,
+            Op::Symlink(p, target) => c.symlink(p, target).await,
+            Op::Fallocate(p, offset, len, mode) => {
+                let (ino, fh) = c.open(p, libc::O_RDWR).await?;
+                c.vfs.fallocate(&c.rq(), ino, fh, *offset, *len, *mode).await?;
+                set_times(c, p, EXPLICIT_NS).await.and(c.close(ino, fh).await)
+            }
+            Op::Copy(from, to, len) => copy(c, from, to, *len).await,
+            Op::SetXattr(p, name, value, mode) => {
+                let ino = c.walk(p).await?.ino;
+                c.vfs.setxattr(&c.rq(), ino, Bytes::from(*name), value.clone().into(), *mode).await
+            }
+            Op::RemoveXattr(p, name) => c.vfs.removexattr(&c.rq(), c.walk(p).await?.ino, Bytes::from(*name)).await,
+            Op::Hold(holder, p) => {
+                if let Some((before, ino, fh)) = self.holders[*holder] {
+                    self.lock(*holder, LockOp::Unlock, None).await?;
+                    self.lock(*holder, LockOp::Unlock, Some((0, LOCK_END))).await?;
+                    self.holders[*holder] = None;
+                    before.close(ino, fh).await?;
+                }
+                let (ino, fh) = c.open(p, libc::O_RDWR).await?;
+                self.holders[*holder] = Some((c, ino, fh));
+                Ok(())
+            }
+            Op::Lock(holder, op, range) => {
+                if range.is_none() {
+                    self.lock(*holder, LockOp::Unlock, None).await?;
+                }
+                self.lock(*holder, *op, *range).await
+            }
+            Op::Read(_) | Op::GetXattr(..) => unreachable!("they change nothing"),
         }
-        12 => Op::Truncate(p, rng.below(60_000) as u64),
-        13 => Op::Chmod(p, 0o700 | rng.below(0o100) as u16), // an owner who is not root can still use it
-        14 => Op::Utimens(p, rng.below(2_000_000_000) as i64 * 1_000_000_000 + 7),
-        15 | 16 => Op::Unlink(p),
-        17 => Op::Rmdir(p),
-        18 => Op::Rename(p, path(rng)),
-        19 => Op::Exchange(p, path(rng)),
-        20 => Op::Link(p, path(rng)),
-        21 => Op::Symlink(format!("l{}", rng.below(3)), p),
-        22 => Op::Unlink(format!("l{}", rng.below(3))),
-        _ => Op::Read(p),
+    }
+
+    async fn lock(&self, holder: usize, op: LockOp, range: Option<(u64, u64)>) -> FsResult<()> {
+        let (c, ino, fh) = self.holders[holder].ok_or(FsError::BadHandle)?;
+        let (start, end) = range.unwrap_or((0, LOCK_END));
+        let lock = VfsLock { owner: 1 + holder as u64, start, end, op, pid: 42 };
+        c.vfs.setlk(&c.rq(), ino, fh, lock, range.is_none(), false).await
     }
 }
 
-/// What one op did: bytes read, or an errno.
-pub type Outcome = Result<Vec<u8>, i32>;
-
-pub fn on_directory(base: &Path, op: &Op) -> Outcome {
-    let at = |p: &str| base.join(p);
-    let unit = |r: io::Result<()>| r.map(|()| Vec::new());
-    let result = match op {
-        Op::Create(p) => unit(std::fs::File::create_new(at(p)).map(drop)),
-        Op::Mkdir(p) => unit(std::fs::create_dir(at(p))),
-        Op::Write(p, offset, data) => {
-            unit(std::fs::OpenOptions::new().write(true).open(at(p)).and_then(|f| f.write_all_at(data, *offset)))
-        }
-        Op::Truncate(p, size) => {
-            unit(std::fs::OpenOptions::new().write(true).open(at(p)).and_then(|f| f.set_len(*size)))
-        }
-        Op::Chmod(p, mode) => unit(std::fs::set_permissions(at(p), PermissionsExt::from_mode(u32::from(*mode)))),
-        Op::Utimens(p, ns) => unit(std::fs::File::open(at(p)).and_then(|f| {
-            let t = UNIX_EPOCH + Duration::from_nanos(*ns as u64);
-            f.set_times(std::fs::FileTimes::new().set_accessed(t).set_modified(t))
-        })),
-        Op::Unlink(p) => unit(std::fs::remove_file(at(p))),
-        Op::Rmdir(p) => unit(std::fs::remove_dir(at(p))),
-        Op::Rename(p, q) => unit(std::fs::rename(at(p), at(q))),
-        Op::Exchange(p, q) => {
-            let flags = RenameFlags::RENAME_EXCHANGE;
-            unit(renameat2(AT_FDCWD, &at(p), AT_FDCWD, &at(q), flags).map_err(io::Error::from))
-        }
-        Op::Link(p, q) => unit(std::fs::hard_link(at(p), at(q))),
-        Op::Symlink(p, target) => unit(std::os::unix::fs::symlink(target, at(p))),
-        Op::Read(p) => std::fs::read(at(p)),
-    };
-    result.map_err(|e| e.raw_os_error().unwrap_or(libc::EIO))
+/// The inode and size of what must be a file.
+async fn regular(c: &Client, path: &str) -> FsResult<(Ino, u64)> {
+    let attr = c.walk(path).await?;
+    if attr.kind == FileKind::Directory { Err(FsError::IsDirectory) } else { Ok((attr.ino, attr.size)) }
 }
 
-/// As a kernel would: what it checks itself before it asks is checked here.
-async fn on_vfs(c: &Client, op: &Op) -> Outcome {
-    let unit = |r: FsResult<()>| r.map(|()| Vec::new());
-    let file = async |p: &str, write: bool| -> FsResult<(Ino, u64)> {
-        if c.walk(p).await?.kind == FileKind::Directory && write {
-            return Err(fusefs_types::FsError::IsDirectory);
-        }
-        c.open(p, if write { libc::O_RDWR } else { libc::O_RDONLY }).await
-    };
-    let set = async |p: &str, change: Change| unit(c.set(p, change).await.map(drop));
-    let result = match op {
-        Op::Create(p) => match c.create(p).await {
-            Ok((attr, fh)) => unit(c.close(attr.ino, fh).await),
-            Err(e) => Err(e),
-        },
-        Op::Mkdir(p) => unit(c.mkdir(p).await.map(drop)),
-        Op::Write(p, offset, data) => match file(p, true).await {
-            Ok((ino, fh)) => {
-                assert_eq!(c.pwrite(ino, fh, *offset, data, 0).await, Ok(data.len() as u32));
-                unit(c.close(ino, fh).await)
-            }
-            Err(e) => Err(e),
-        },
-        Op::Truncate(p, size) => match file(p, true).await {
-            Ok((ino, fh)) => {
-                let done = c.truncate(p, *size).await;
-                c.close(ino, fh).await.unwrap();
-                unit(done.map(drop))
-            }
-            Err(e) => Err(e),
-        },
-        Op::Chmod(p, mode) => set(p, Change { mode: Some(*mode), ..Change::default() }).await,
-        Op::Utimens(p, ns) => {
-            let t = Some(SetTime::At(Time(*ns)));
-            set(p, Change { atime: t, mtime: t, ..Change::default() }).await
-        }
-        Op::Unlink(p) => unit(c.unlink(p).await),
-        Op::Rmdir(p) => unit(c.rmdir(p).await),
-        Op::Rename(p, q) if p.starts_with(&format!("{q}/")) => Err(fusefs_types::FsError::NotEmpty),
-        Op::Rename(p, q) => unit(c.rename(p, q, RenameMode::Replace).await),
-        Op::Exchange(p, q) if p.starts_with(&format!("{q}/")) || q.starts_with(&format!("{p}/")) => {
-            Err(fusefs_types::FsError::Invalid)
-        }
-        Op::Exchange(p, q) => unit(c.rename(p, q, RenameMode::Exchange).await),
-        Op::Link(p, q) => unit(c.link(p, q).await),
-        Op::Symlink(p, target) => unit(c.symlink(p, target).await),
-        Op::Read(p) => match file(p, false).await {
-            Ok((ino, fh)) if c.walk(p).await.map(|a| a.kind) != Ok(FileKind::Directory) => {
-                c.close(ino, fh).await.unwrap();
-                c.get(p).await
-            }
-            Ok(_) => Err(fusefs_types::FsError::IsDirectory),
-            Err(e) => Err(e),
-        },
-    };
-    result.map_err(|e| e.errno())
+async fn set_times(c: &Client, path: &str, ns: i64) -> FsResult<()> {
+    let time = Some(SetTime::At(Time(ns)));
+    c.set(path, Change { atime: time, mtime: time, ..Change::default() }).await.map(drop)
 }
 
-/// One inode of a tree, as far as file systems must agree.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Node {
-    kind: FileKind,
-    mode: u32,
-    nlink: u64,
-    size: u64,
-    /// Bytes or link target.
-    content: Vec<u8>,
-    /// Explicitly set times only: others come from different clocks.
-    mtime: Option<i64>,
-}
-
-/// Explicit times of the workload end in 7 ns.
-fn explicit(ns: i64) -> Option<i64> {
-    (ns % 1_000_000_000 == 7).then_some(ns)
-}
-
-pub fn tree_of_directory(base: &Path) -> BTreeMap<String, Node> {
-    let mut tree = BTreeMap::new();
-    let mut dirs: Vec<PathBuf> = vec![base.into()];
-    while let Some(dir) = dirs.pop() {
-        for e in std::fs::read_dir(&dir).unwrap() {
-            let path = e.unwrap().path();
-            let m = std::fs::symlink_metadata(&path).unwrap();
-            let t = m.file_type();
-            let (kind, content) = if t.is_dir() {
-                dirs.push(path.clone());
-                (FileKind::Directory, Vec::new())
-            } else if t.is_symlink() {
-                (FileKind::Symlink, std::fs::read_link(&path).unwrap().into_os_string().into_encoded_bytes())
-            } else {
-                assert!(!t.is_fifo());
-                (FileKind::Regular, std::fs::read(&path).unwrap())
-            };
-            let name = path.strip_prefix(base).unwrap().to_str().unwrap().to_owned();
-            let size = if kind == FileKind::Directory { 0 } else { m.len() };
-            let mtime = explicit(m.mtime() * 1_000_000_000 + m.mtime_nsec());
-            let mode = m.mode() & 0o7777;
-            tree.insert(name, Node { kind, mode, nlink: m.nlink(), size, content, mtime });
+async fn rename(c: &Client, p: &str, q: &str, mode: RenameMode) -> FsResult<()> {
+    for (dir, _) in [p, q].iter().filter_map(|path| path.rsplit_once('/')) {
+        if c.walk(dir).await?.kind != FileKind::Directory {
+            return Err(FsError::NotDirectory);
         }
     }
-    tree
+    c.walk(p).await?;
+    let is_below = |path: &str, dir: &str| path.starts_with(&format!("{dir}/"));
+    match mode {
+        RenameMode::Exchange if is_below(p, q) || is_below(q, p) => c.walk(q).await.and(Err(FsError::Invalid)),
+        _ if is_below(q, p) => Err(FsError::Invalid),
+        _ if is_below(p, q) => Err(FsError::NotEmpty),
+        _ => c.rename(p, q, mode).await,
+    }
+}
+
+async fn copy(c: &Client, from: &(String, u64), to: &(String, u64), len: u64) -> FsResult<()> {
+    let (source, size) = regular(c, &from.0).await?;
+    let (ino, fh) = c.open(&to.0, libc::O_RDWR).await?;
+    let (len, mut done) = (len.min(size.saturating_sub(from.1)), 0);
+    let copied = async {
+        while done < len {
+            let n = c.vfs.copy_file_range(&c.rq(), (source, from.1 + done), (ino, fh, to.1 + done), len - done).await?;
+            assert_ne!(n, 0);
+            done += u64::from(n);
+        }
+        Ok::<_, FsError>(())
+    };
+    copied.await.and(c.close(ino, fh).await)
 }
 
 async fn tree_of_vfs(c: &Client) -> BTreeMap<String, Node> {
@@ -216,61 +166,75 @@ async fn tree_of_vfs(c: &Client) -> BTreeMap<String, Node> {
                 FileKind::Symlink => c.readlink(&path).await.unwrap().into_bytes(),
                 _ => c.get(&path).await.unwrap(),
             };
+            let mut xattrs = BTreeMap::new();
+            for name in xattr_names(&c.vfs.listxattr(&c.rq(), attr.ino).await.unwrap()) {
+                let value = c.vfs.getxattr(&c.rq(), attr.ino, Bytes::copy_from_slice(name)).await;
+                xattrs.insert(name.to_vec(), value.unwrap().to_vec());
+            }
             let size = if attr.kind == FileKind::Directory { 0 } else { attr.size };
             let (mode, nlink, mtime) = (u32::from(attr.mode), u64::from(attr.nlink), explicit(attr.mtime.0));
-            tree.insert(path, Node { kind: attr.kind, mode, nlink, size, content, mtime });
+            tree.insert(path, Node { kind: attr.kind, mode, nlink, size, content, mtime, xattrs });
         }
     }
     tree
 }
 
-pub fn assert_same(seed: u64, ours: &BTreeMap<String, Node>, local: &BTreeMap<String, Node>) {
-    for (path, node) in local {
-        let mine = ours.get(path).unwrap_or_else(|| panic!("seed {seed}: {path} is missing"));
-        if mine != node {
-            let head = |n: &Node| (n.kind, format!("{:o}", n.mode), n.nlink, n.size, n.mtime);
-            let at = mine.content.iter().zip(&node.content).position(|(a, b)| a != b);
-            panic!("seed {seed}: {path}: {:?} here, {:?} locally, first difference at {at:?}", head(mine), head(node));
+/// One sequence, in which two clients take turns. `inodes`: it runs in a directory whose quota allows so many.
+async fn compare(seed: u64, inodes: Option<u64>, endings: &mut Endings) {
+    let (dir, cluster) = (tempfile::tempdir().unwrap(), Cluster::new());
+    cluster.raise();
+    let mut root = Ino::ROOT;
+    if let Some(inodes) = inodes {
+        root = cluster.client().mkdir("top").await.unwrap();
+        cluster.set_quota(root, Amount { bytes: 0, inodes });
+    }
+    let _journal = (inodes.is_none() && delegates(seed, 3)).then(|| cluster.delegate());
+    // Tiny caches for half of the seeds: eviction must not be visible. But a quota counts for what a client knows.
+    let entries = if inodes.is_none() && seed.is_multiple_of(2) { 16 } else { 1 << 20 };
+    let client = || cluster.client_with(|s| (s.root, s.inodes, s.dentries) = (root, entries, entries));
+    let (clients, mut turn) = ([client(), client()], 0);
+    let (mut work, mut ours, mut local) = (Workload::new(seed), VfsCalls::default(), SystemCalls::default());
+    for _ in 0..work.steps() {
+        let op = work.op();
+        let got = ours.run(&clients[turn], &op).await;
+        endings.note(&op, &got);
+        if got == Err(libc::EDQUOT) {
+            let is_free = op.makes().is_some_and(|name| dir.path().join(name).symlink_metadata().is_err());
+            assert!(is_free && Some(local.inodes(dir.path())) == inodes, "FUSEFS_SEED={seed}: {op:?} was refused");
+        } else {
+            work.judge(&op, &got, &local.run(dir.path(), &op));
+            assert!(inodes.is_none_or(|most| local.inodes(dir.path()) <= most), "FUSEFS_SEED={seed}: {op:?}");
+        }
+        // A refusal for a quota holds for a quarter of a second.
+        cluster.clock.advance_ms(if inodes.is_some() { 300 } else { work.rng.below(300) as u64 });
+        if work.rng.below(10) == 0 {
+            turn = 1 - turn;
+            cluster.clock.advance_ms(FORGOTTEN_MS);
         }
     }
-    let extra: Vec<_> = ours.keys().filter(|p| !local.contains_key(*p)).collect();
-    assert!(extra.is_empty(), "seed {seed}: {extra:?} should not exist");
+    let want = tree_of_directory(dir.path());
+    assert_same(seed, &tree_of_vfs(&clients[turn]).await, &want);
+    // A client that remembers nothing.
+    assert_same(seed, &tree_of_vfs(&client()).await, &want);
 }
 
 #[tokio::test]
 async fn random_operations_do_what_a_local_directory_does() {
-    for seed in seeds(12) {
-        let dir = tempfile::tempdir().unwrap();
-        let cluster = Cluster::new();
-        let _journal = delegates(seed, 3).then(|| cluster.delegate());
-        // Tiny caches for half of the seeds: eviction must not be visible.
-        let a = cluster.client_with(|s| {
-            if seed % 2 == 0 {
-                (s.inodes, s.dentries) = (16, 16);
-            }
-        });
-        let mut rng = Random::new(seed);
-        let mut worked = 0;
-        for step in 0..STEPS {
-            let op = if step < 8 { Op::Mkdir(path(&mut rng)) } else { random_op(&mut rng) };
-            let want = on_directory(dir.path(), &op);
-            let got = on_vfs(&a, &op).await;
-            assert!(
-                got == want || (got.is_err() && want.is_err()),
-                "seed {seed} step {step} (FUSEFS_SEED={seed}): {op:?}\n ours {:?}\nlocal {:?}",
-                got.as_ref().map(Vec::len),
-                want.as_ref().map(Vec::len)
-            );
-            worked += u32::from(want.is_ok());
-            cluster.clock.advance_ms(rng.below(300) as u64);
-        }
-        assert!(worked > STEPS / 8, "seed {seed}: only {worked} operations had an effect");
-        let local = tree_of_directory(dir.path());
-        assert_same(seed, &tree_of_vfs(&a).await, &local);
-        // A second client, which remembers nothing.
-        let fresh = cluster.client();
-        assert_same(seed, &tree_of_vfs(&fresh).await, &local);
+    let (seeds, mut endings) = (sequences(300), Endings::default());
+    for seed in &seeds {
+        compare(*seed, None, &mut endings).await;
     }
+    endings.assert_varied(seeds.len());
+}
+
+/// Time is paused: a refusal waits for what was removed.
+#[tokio::test(start_paused = true)]
+async fn random_operations_are_refused_exactly_at_a_quota() {
+    let (seeds, mut endings) = (sequences(60), Endings::default());
+    for seed in &seeds {
+        compare(*seed, Some(4 + seed % 8), &mut endings).await;
+    }
+    assert!(seeds.len() == 1 || endings.has("Create", libc::EDQUOT), "nothing was refused");
 }
 
 #[tokio::test]

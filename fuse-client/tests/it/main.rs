@@ -28,3 +28,4 @@ mod tree;
 mod two;
 #[cfg(target_os = "linux")]
 mod under_way;
+mod workload;

@@ -3,8 +3,8 @@
 
 use crate::cluster::{Client, Cluster};
 use crate::kmount::Kept;
-use crate::local::{Op, STEPS, assert_same, on_directory, random_op, tree_of_directory};
-use crate::rng::{Random, delegates, seeds};
+use crate::rng::delegates;
+use crate::workload::{Endings, Op, SystemCalls, Workload, assert_same, sequences, tree_of_directory};
 use fusefs_fuse_client::VfsSettings;
 use fusefs_fuse_client::fuse::kernel::{InitOptions, Locks, Serving};
 use fusefs_fuse_client::fuse::{Mounted, mount, mount_filesystem, passthrough};
@@ -50,8 +50,10 @@ impl AnyMount {
             settings.fuser = true;
             return AnyMount::Fuser(mount(&settings, client.vfs.clone(), runtime.clone()).unwrap());
         }
-        let kept = Kept::mount(dir, transport == Transport::Slots).unwrap();
-        let serving = kept.serve(client.vfs.clone(), runtime.clone(), false);
+        let options = InitOptions { locks: true, callers: false };
+        let kept = Kept::mount_with(dir, transport == Transport::Slots, options).unwrap();
+        let locks: Arc<dyn Locks> = client.vfs.clone();
+        let serving = kept.serve_with(client.vfs.clone(), runtime.clone(), false, |s| s.locks = Some(locks));
         client.vfs.set_kernel_caches(Arc::new(serving.notifier()));
         AnyMount::Own(kept, Some(serving))
     }
@@ -86,15 +88,16 @@ struct Rig {
 
 impl Rig {
     fn new(transport: Transport) -> Rig {
-        Rig::with(transport, false)
+        Rig::with(transport, false, |_| {})
     }
     /// `delegates`: the mount answers changes of names by itself.
-    fn with(transport: Transport, delegates: bool) -> Rig {
+    fn with(transport: Transport, delegates: bool, change: impl FnOnce(&mut VfsSettings)) -> Rig {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let inside = runtime.enter();
         let cluster = Cluster::new();
+        cluster.raise();
         let _journal = delegates.then(|| cluster.delegate());
-        let client = cluster.client();
+        let client = cluster.client_with(change);
         drop(inside);
         let dir = tempfile::tempdir().unwrap();
         let mounted = AnyMount::new(transport, &client, dir.path(), runtime.handle());
@@ -368,32 +371,41 @@ fn random_operations_through_the_kernel_do_what_a_local_directory_does() {
     if !usable() {
         return;
     }
-    for (i, seed) in seeds(4).into_iter().enumerate() {
-        let transport = TRANSPORTS[i % TRANSPORTS.len()];
-        let mut rig = Rig::with(transport, transport != Transport::Fuser && delegates(seed, 4));
-        let local = tempfile::tempdir().unwrap();
-        let mut rng = Random::new(seed);
-        for step in 0..STEPS {
-            let op = random_op(&mut rng);
-            let (want, got) = (on_directory(local.path(), &op), on_directory(rig.path(), &op));
-            let what = |r: &Result<Vec<u8>, i32>| r.as_ref().map(Vec::len).map_err(|e| *e);
-            assert!(
-                got == want,
-                "seed {seed} step {step} (FUSEFS_SEED={seed}): {op:?}\n ours {:?}\nlocal {:?}",
-                what(&got),
-                what(&want)
-            );
-            if rng.below(50) == 0 {
+    let (seeds, mut endings) = (sequences(18), Endings::default());
+    for seed in seeds.iter().copied() {
+        let transport = TRANSPORTS[(seed - 1) as usize % TRANSPORTS.len()];
+        // fuser keeps locks to its mount, and refuses access control lists.
+        let is_own = transport != Transport::Fuser;
+        // Two mounts that take turns must remember nothing: no test can push the clock of a kernel.
+        let in_turn = is_own && seed.is_multiple_of(2);
+        let settings = |s: &mut VfsSettings| {
+            if in_turn {
+                (s.attr_validity, s.entry_validity, s.negative_validity) = Default::default();
+            }
+        };
+        let mut rig = Rig::with(transport, is_own && delegates(seed, 5), settings);
+        let (mut other, second) = rig.second_with(settings);
+        let dir = tempfile::tempdir().unwrap();
+        let (mut work, mut ours, mut local) = (Workload::new(seed), SystemCalls::default(), SystemCalls::default());
+        for _ in 0..work.steps() {
+            let (op, at) = (work.op(), if in_turn && work.rng.below(2) == 0 { second.path() } else { rig.path() });
+            if is_own || !op.is_acl() {
+                let got = ours.run(at, &op);
+                endings.note(&op, &got);
+                work.judge(&op, &got, &local.run(dir.path(), &op));
+            }
+            if work.rng.below(50) == 0 {
                 rig.pass();
             }
         }
-        let want = tree_of_directory(local.path());
+        drop(ours);
+        let want = tree_of_directory(dir.path());
         assert_same(seed, &tree_of_directory(rig.path()), &want);
-        let (mut other, dir) = rig.second();
-        assert_same(seed, &tree_of_directory(dir.path()), &want);
+        assert_same(seed, &tree_of_directory(second.path()), &want);
         other.unmount().unwrap();
         rig.unmount();
     }
+    endings.assert_varied(seeds.len());
 }
 
 #[test]
@@ -547,14 +559,14 @@ fn the_passthrough_shows_its_directory() {
     let fs = passthrough::Passthrough::new(base.path());
     let mut mounted = mount_filesystem(&MountSettings::new(point.path(), "floor"), fs).unwrap();
     let local = tempfile::tempdir().unwrap();
-    let mut rng = Random::new(5);
-    for step in 0..300 {
-        let op = random_op(&mut rng);
-        if matches!(op, Op::Link(..) | Op::Exchange(..)) {
-            continue; // it says that it knows one name per file, and plain renames only
+    let (mut work, mut calls) = (Workload::new(5), SystemCalls::default());
+    for _ in 0..600 {
+        // It says that it knows one name per file, plain renames only, and nothing but names and bytes.
+        let op = work.op();
+        let is_name = op.makes().is_some() || matches!(op, Op::Unlink(_) | Op::Rmdir(_) | Op::Rename(..));
+        if is_name || matches!(op, Op::Write(..) | Op::Read(_) | Op::Truncate(..) | Op::Chmod(..) | Op::Utimens(..)) {
+            work.judge(&op, &calls.run(point.path(), &op), &calls.run(local.path(), &op));
         }
-        let (want, got) = (on_directory(local.path(), &op), on_directory(point.path(), &op));
-        assert_eq!(got, want, "step {step}: {op:?}");
     }
     let want = tree_of_directory(local.path());
     assert_same(5, &tree_of_directory(base.path()), &want);

@@ -22,7 +22,7 @@ impl Client {
         Ok((self.walk(dir).await?.ino, name))
     }
     pub async fn walk(&self, path: &str) -> FsResult<Attr> {
-        let mut at = self.vfs.getattr(&self.rq(), Ino::ROOT).await?.0;
+        let mut at = self.vfs.getattr(&self.rq(), self.vfs.settings().root).await?.0;
         for name in path.split('/').filter(|s| !s.is_empty()) {
             at = self.look(at.ino, name).await?.ok_or(NOT_FOUND)?.attr;
         }
