@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     shell::sh,
     stack::{Stack, eventually},
+    tree::{differences, manifest},
 };
 use fusefs_local_cluster::Shape;
 use nix::{
@@ -15,7 +16,7 @@ use nix::{
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use std::{
     fs::{self, Permissions},
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::Path,
     process::Command,
     time::Duration,
@@ -89,6 +90,36 @@ fn access_control_lists_hold_on_every_mount_and_new_files_get_them() -> Result<(
     root(here, "setfacl -R -b copied")?;
     eventually(SOON, || Ok(root(there, "getfacl -R --skip-base copied")?.trim().is_empty()))?;
     eventually(SOON, || Ok(!may(USER, there, "ls copied/d")?)).context("rights of a list that is gone")
+}
+
+/// A tree with all that archives can keep.
+const ORIGINAL: &str = "mkdir -p original/d; cd original; echo one >f; ln f d/hard; ln -s ../f d/soft; mkfifo p
+    echo start >sparse; truncate -s 4M sparse; echo end >>sparse; seq 50000 >d/long; chown 7:8 d/long; chmod 4755 d/long
+    setfattr -n user.a -v 1 f; setfattr -n user.empty d; setfattr -n trusted.b -v 0x00ff d/long
+    setfacl -m u:1999996:rw,g:1999997:r f p; setfacl -d -m u:1999996:rx d; touch -hd '1969-02-03 04:05:06.789' d/soft f";
+
+#[test]
+fn tar_and_rsync_bring_back_all_that_they_have_put_on_a_volume() -> Result<()> {
+    const TAR: &str = "tar --xattrs --xattrs-include='*' --acls --sparse --numeric-owner --format=posix";
+    let Some(stack) = stack()? else { return Ok(()) };
+    root(stack.tmp(), ORIGINAL)?;
+    let original = stack.tmp().join("original");
+    let attributes = |dir: &Path| root(dir, "find . | sort | xargs getfattr -h -d -e hex -m '^(user|trusted|system)'");
+    let by_tar = format!("mkdir TO; {TAR} -cf - -C FROM . | {TAR} -xpf - -C TO");
+    for (name, line) in [("tar", &*by_tar), ("rsync", "rsync -aHAXS --numeric-ids FROM/ TO")] {
+        let (here, there, back) = (stack.at(0).join(name), stack.at(1).join(name), stack.tmp().join(name));
+        for (from, to) in [(&original, &here), (&there, &back)] {
+            let line = line.replace("FROM", "\"$0\"").replace("TO", "\"$1\"");
+            sh(stack.tmp(), "sh", &["-ec", &line, &from.to_string_lossy(), &to.to_string_lossy()])?;
+        }
+        for copy in [&there, &back] {
+            let different = differences(&manifest(&original)?, &manifest(copy)?);
+            ensure!(different.is_empty(), "{}: {different:#?}", copy.display());
+            ensure!(attributes(copy)? == attributes(&original)?, "{}: {}", copy.display(), attributes(copy)?);
+            ensure!(fs::metadata(copy.join("sparse"))?.blocks() < 1000, "{}: the hole is filled", copy.display());
+        }
+    }
+    Ok(())
 }
 
 #[test]

@@ -19,6 +19,7 @@ mod masters;
 mod mount;
 mod odd;
 mod page;
+mod programs;
 mod quotas;
 mod recover;
 mod rotation;

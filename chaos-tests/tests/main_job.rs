@@ -47,6 +47,10 @@ fn git(at: &Path, tree: &Path) -> Result<()> {
     sh(&repo, "git", &["init", "-q"])?;
     sh(&repo, "git", &["add", "-A"])?;
     sh(&repo, "git", &["-c", "user.name=t", "-c", "user.email=t@example.com", "commit", "-q", "-m", "all"])?;
+    sh(&repo, "git", &["gc", "--quiet", "--prune=now"])?;
+    ensure!(sh(&repo, "git", &["count-objects"])?.starts_with("0 objects"), "git has not packed all objects");
+    sh(at, "git", &["clone", "--quiet", "--bare", "repo", "clone"])?;
+    sh(&at.join("clone"), "git", &["fsck", "--full", "--strict"])?;
     sh(&repo, "git", &["fsck", "--full", "--strict"])?;
     ensure!(sh(&repo, "git", &["status", "--porcelain"])?.is_empty(), "git sees changes after a commit");
     Ok(())

@@ -11,17 +11,23 @@ use fusefs_chaos_tests::{
 use fusefs_local_cluster::Shape;
 use fusefs_types::limits;
 use std::{
+    collections::BTreeSet,
     fs,
     io::{BufRead, BufReader, Read, Write},
-    os::unix::fs::{FileTypeExt, MetadataExt},
+    os::unix::fs::{FileTypeExt, MetadataExt, symlink},
     path::{Path, PathBuf},
-    process::Command,
+    process::{Child, Command},
     time::Duration,
 };
 
 const ONE: Shape = Shape { masters: 1, metanodes: 1 };
-/// Of the 383 cases that ext4 passes here, at least this many must pass.
-const PJDFSTEST_MIN: usize = 370;
+/// Cases that pass. With ext4 it is one more, `link_count_max`.
+const PJDFSTEST_PASSED: usize = 384;
+/// Cases that pjdfstest skips: those that would mount anew for reading, as it does with ext4. And one that needs
+/// LINK_MAX, which the C library knows only for file systems of the kernel.
+const PJDFSTEST_SKIPPED: &str = "chmod::erofs_named chown::erofs_named chown::lchown::erofs_named link::erofs_named \
+    link::link_count_max mkdir::erofs_new_file mkfifo::erofs_new_file open::erofs_named open::erofs_new_file \
+    rename::erofs_named rmdir::erofs_named symlink::erofs_new_file truncate::erofs_named unlink::erofs_named";
 const PJDFSTEST_CONFIG: &str = r#"
 [features]
 posix_fallocate = {}
@@ -45,9 +51,7 @@ fn stack(volume: &str, clients: usize, env: &[(&str, &str)]) -> Result<Stack> {
     Ok(stack)
 }
 
-#[test]
-fn pjdfstest_passes() -> Result<()> {
-    let stack = stack("posix", 1, &[])?;
+fn pjdfstest(stack: &Stack) -> Result<()> {
     let config = stack.dir.root().join("pjdfstest.toml");
     fs::write(&config, PJDFSTEST_CONFIG)?;
     // The suite underflows for some lengths of the base path ("capacity overflow" in every enametoolong_path case); one
@@ -56,40 +60,93 @@ fn pjdfstest_passes() -> Result<()> {
         let dir = stack.at(0).join(sub);
         fs::create_dir(&dir)?;
         fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
-        let out = Command::new("pjdfstest")
-            .arg("-c")
-            .arg(&config)
-            .arg("-p")
-            .arg(&dir)
-            .output()
-            .context("running pjdfstest")?;
+        let mut suite = Command::new("pjdfstest");
+        suite.arg("-c").arg(&config).arg("-p").arg(&dir).arg("--secondary-fs").arg(stack.tmp()).env("NO_COLOR", "1");
+        let out = suite.output().context("running pjdfstest")?;
         let text = String::from_utf8_lossy(&out.stdout).into_owned() + &String::from_utf8_lossy(&out.stderr);
         if text.contains("capacity overflow") && sub == "p" {
             continue;
         }
-        let summary = text.lines().find(|l| l.starts_with("Summary:")).with_context(|| text.clone())?;
-        for failed in text.lines().filter(|l| l.trim_end().ends_with("FAILED")) {
-            println!("failed: {failed}");
-        }
-        println!("{summary}");
-        let passed = summary
-            .split(", ")
-            .find_map(|p| p.strip_suffix(" passed"))
-            .and_then(|n| n.parse::<usize>().ok())
-            .context("no count")?;
-        ensure!(passed >= PJDFSTEST_MIN, "{passed} cases passed, at least {PJDFSTEST_MIN} must:\n{text}");
+        let ended = |how: &str| -> BTreeSet<&str> {
+            text.lines().filter_map(|line| Some(line.strip_suffix(how)?.trim_end())).collect()
+        };
+        let rest: Vec<&str> = text.lines().filter(|line| !line.ends_with(" ok")).collect();
+        let as_known = ended(" skipped") == PJDFSTEST_SKIPPED.split_whitespace().collect();
+        ensure!(out.status.success() && as_known && ended(" ok").len() == PJDFSTEST_PASSED, "{}", rest.join("\n"));
+        println!("{}", rest.iter().find(|line| line.starts_with("Summary:")).context("no summary")?);
         return Ok(());
     }
     anyhow::bail!("pjdfstest could not run at either path length")
 }
 
 #[test]
+fn pjdfstest_passes() -> Result<()> {
+    pjdfstest(&stack("posix", 1, &[])?)
+}
+
+/// The partition of a file, as long as each has its first range of inodes.
+fn partition(path: &Path) -> Result<u64> {
+    Ok(fs::metadata(path)?.ino() / limits::RANGE_INOS)
+}
+
+#[test]
+fn pjdfstest_passes_where_no_directory_is_in_the_partition_of_its_parent() -> Result<()> {
+    let mut stack = stack("apart", 0, &[("FUSEFS_PLANT", "directories-apart")])?;
+    stack.delegations = false; // such a mount makes directories without asking
+    stack.mount("apart", &[])?;
+    let (mut dir, mut used) = (stack.at(0).to_owned(), BTreeSet::new());
+    for _ in 0..40 {
+        let above = partition(&dir)?;
+        dir.push("d");
+        fs::create_dir(&dir)?;
+        ensure!(partition(&dir)? != above, "{} is in the partition of its parent", dir.display());
+        used.insert(above);
+    }
+    ensure!(used.len() == 3, "directories are in the partitions {used:?}");
+    pjdfstest(&stack)
+}
+
+/// All that fsx can do to a file.
+const FSX_CONFIG: &str = "[weights]
+read = 10\nwrite = 10\nmapread = 10\nmapwrite = 5\ntruncate = 3\nclose_open = 1\ninvalidate = 1\nfsync = 1
+fdatasync = 1\nposix_fallocate = 2\npunch_hole = 2\nsendfile = 2\nposix_fadvise = 1\ncopy_file_range = 3
+";
+
+/// Makes a symbolic link lead to the other one of two paths whenever the process has opened the one, until it ends.
+/// Returns how often that was.
+fn alternate(link: &Path, paths: [PathBuf; 2], process: &mut Child) -> Result<usize> {
+    const TURN_MAX: Duration = Duration::from_secs(300);
+    let (descriptors, next) = (PathBuf::from(format!("/proc/{}/fd", process.id())), link.with_extension("next"));
+    let mut turns = 0;
+    while process.try_wait()?.is_none() {
+        let is_it = |fd: fs::DirEntry| fs::read_link(fd.path()).is_ok_and(|path| path == paths[turns % 2]);
+        eventually(TURN_MAX, || Ok(process.try_wait()?.is_some() || fs::read_dir(&descriptors)?.flatten().any(is_it)))?;
+        turns += 1;
+        symlink(&paths[turns % 2], &next)?;
+        fs::rename(&next, link)?;
+    }
+    Ok(turns)
+}
+
+/// With each second seed two clients take turns: fsx closes its file now and then, and opens it again through a link.
+#[test]
 fn fsx_is_clean() -> Result<()> {
-    let stack = stack("fsx", 1, &[])?;
-    for seed in ["1", "20261121"] {
-        let file = stack.at(0).join(format!("fsx{seed}")).display().to_string();
-        sh(stack.at(0), "fsx", &["-N", "20000", "-S", seed, &file])?;
-        println!("fsx -N 20000 -S {seed}: clean");
+    let number = |name: &str, usual: u64| std::env::var(name).map_or(Ok(usual), |n| n.parse().context(name.to_owned()));
+    let operations = number("FUSEFS_FSX_OPERATIONS", 20_000)?.to_string();
+    let stack = stack("fsx", 2, &[])?;
+    fs::write(stack.tmp().join("fsx.toml"), FSX_CONFIG)?;
+    for seed in 1..=number("FUSEFS_FSX_SEEDS", 2)? {
+        let name = format!("fsx{seed}");
+        let (link, paths) = (stack.tmp().join(&name), [0, 1].map(|i| stack.at(i).join(&name)));
+        symlink(&paths[0], &link)?;
+        let mut fsx = Command::new("fsx");
+        fsx.args(["-f", "fsx.toml", "-P", ".", "-N", &operations, "-S", &seed.to_string(), &name]);
+        let mut fsx = fsx.current_dir(stack.tmp()).spawn().context("running fsx")?;
+        let turns = if seed % 2 == 0 { Some(alternate(&link, paths, &mut fsx)) } else { None };
+        ensure!(fsx.wait()?.success(), "fsx -N {operations} -S {seed} has failed");
+        let turns = turns.transpose()?;
+        ensure!(turns.is_none_or(|turns| turns > 4), "the clients have had {turns:?} turns");
+        println!("fsx -N {operations} -S {seed}: clean, in {} turns", turns.unwrap_or(1));
     }
     Ok(())
 }
@@ -222,7 +279,6 @@ fn an_overlay_has_its_upper_layer_on_a_volume() -> Result<()> {
     let image = "mkdir -p lower/d/sub merged; for n in f g old d/x d/sub/s; do echo $n >lower/$n; done";
     sh(local.path(), "sh", &["-ec", image])?;
     // An overlay exchanges names between these two directories, which are in different partitions here.
-    let partition = |dir: &Path| -> Result<u64> { Ok(fs::metadata(dir)?.ino() / limits::RANGE_INOS) };
     let (upper, mut work) = (stack.at(0).join("upper"), stack.at(0).join("work"));
     fs::create_dir(&upper)?;
     fs::create_dir(&work)?;

@@ -19,6 +19,7 @@ use nix::{
     unistd::{Pid, Uid, Whence, lseek},
 };
 use std::{
+    collections::BTreeSet,
     ffi::CString,
     fs::{self, File},
     io,
@@ -26,7 +27,7 @@ use std::{
         fd::{AsRawFd, FromRawFd},
         unix::{
             ffi::OsStrExt,
-            fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink},
+            fs::{DirEntryExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink},
         },
     },
     path::{Path, PathBuf},
@@ -244,7 +245,7 @@ impl FileHandle {
 }
 
 /// Kills the client of a supervised mount, and waits for the next one.
-fn replace_client(stack: &Stack, i: usize) -> Result<()> {
+pub fn replace_client(stack: &Stack, i: usize) -> Result<()> {
     let client = || stack.clients[i].processes().client;
     eventually(SOON, || Ok(client().is_some()))?;
     let before = client().context("no client")?;
@@ -263,7 +264,7 @@ fn files_are_found_by_number_and_removed_directories_go_on_after_a_kill() -> Res
     stack.fusefs(&["volume", "create", "numbers"])?;
     stack.mount_supervised("numbers", &[], &[])?;
     stack.mount("numbers", &[])?;
-    let (here, there) = (stack.at(0), stack.at(1));
+    let (here, there) = (&stack.at(0).to_owned(), &stack.at(1).to_owned());
     fs::create_dir_all(here.join("a/b"))?;
     fs::write(here.join("a/b/f"), "found")?;
     let (mut file, mut dir) = (FileHandle::of(&here.join("a/b/f"))?, FileHandle::of(&here.join("a/b"))?);
@@ -294,8 +295,59 @@ fn files_are_found_by_number_and_removed_directories_go_on_after_a_kill() -> Res
             replace_client(&stack, 0)?;
         }
     }
+    // A kernel that has never heard of the names, and another one after it.
+    for _ in 0..2 {
+        let other = File::open(there)?;
+        ensure!(io::read_to_string(file.open(&other)?)? == "found", "on another mount");
+        let opened = dir.open(&other)?;
+        ensure!(fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))? == there.join("a/b"));
+        drop((other, opened));
+        stack.clients[1].stop()?;
+        stack.clients[1].start()?;
+    }
     fs::remove_file(here.join("a/b/f"))?;
-    eventually(SOON, || Ok(errno(file.open(&mount)) == Some(libc::ESTALE))).context("a removed file is found")
+    for mount in [mount, File::open(there)?] {
+        eventually(SOON, || Ok(errno(file.open(&mount)) == Some(libc::ESTALE))).context("a removed file is found")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_mount_with_inode32_shows_small_numbers_that_differ() -> Result<()> {
+    let mut stack = Stack::start(ONE)?;
+    stack.fusefs(&["volume", "create", "narrow"])?;
+    stack.mount("narrow", &[])?;
+    stack.mount_supervised("narrow", &["--inode32", "--no-protect"], &[])?;
+    let (wide, narrow) = (stack.at(0), stack.at(1));
+    // So many that some are in other partitions than the root.
+    let dirs: Vec<String> = (0..30).map(|n| n.to_string()).collect();
+    for dir in &dirs {
+        fs::create_dir(wide.join(dir))?;
+        fs::write(wide.join(dir).join("f"), "x")?;
+    }
+    let numbers = || -> Result<Vec<u64>> {
+        let mut all = Vec::new();
+        for dir in dirs.iter().map(String::as_str).chain([""]) {
+            for entry in fs::read_dir(narrow.join(dir))? {
+                let entry = entry?;
+                all.push(entry.ino());
+                ensure!(entry.metadata()?.ino() == entry.ino() && entry.ino() < 1 << 32, "{entry:?}: {}", entry.ino());
+            }
+        }
+        Ok(all)
+    };
+    let shown = numbers()?;
+    ensure!(shown.iter().collect::<BTreeSet<_>>().len() == 2 * dirs.len(), "{shown:?}");
+    replace_client(&stack, 1)?;
+    drop_caches();
+    ensure!(numbers()? == shown, "the next client shows other numbers");
+
+    // Commands find the inode all the same.
+    let real = |dir: &str| fs::metadata(wide.join(dir)).map_or(0, |found| found.ino());
+    let far = dirs.iter().find(|dir| real(dir) >= 1 << 32).context("all directories are in one partition")?;
+    let told = stack.fusefs(&["info", "--json", &narrow.join(far).to_string_lossy()])?;
+    ensure!(serde_json::from_str::<serde_json::Value>(&told)?["inode"] == real(far), "{told}");
+    Ok(())
 }
 
 /// Files in the directory that is listed.
@@ -383,6 +435,19 @@ fn list_again(dir: &Path, count: usize, changes: &AtomicUsize, over: impl Fn() -
     Ok(listings)
 }
 
+/// Prints the memory of the first mount's client.
+fn print_memory(stack: &Stack, when: &str) -> Result<()> {
+    let mount = &stack.clients[0];
+    let pid = if mount.supervised { mount.client()? } else { mount.child.pid().context("the client has ended")? };
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let mib = |name: &str| -> Result<u64> {
+        let kib = status.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"));
+        Ok(kib.context("no memory in the status")?.trim().parse::<u64>()? >> 10)
+    };
+    println!("  client {when}: {} MiB resident, {} MiB at most", mib("VmRSS:")?, mib("VmHWM:")?);
+    Ok(())
+}
+
 /// The long form, with all figures beside those of the local file system:
 /// `FUSEFS_LARGE_DIRECTORY=1000000 cargo test -p fusefs-chaos-tests --test cluster odd::a_listing -- --nocapture`.
 #[test]
@@ -391,7 +456,9 @@ fn a_listing_of_a_large_directory_shows_each_entry_once_while_others_change() ->
     let stack = stack("large")?;
     let (dir, theirs) = (stack.at(0).join("d"), stack.at(1).join("d"));
     fs::create_dir(&dir)?;
+    print_memory(&stack, "at the start")?;
     measure(&dir, count, false)?;
+    print_memory(&stack, "after ls -l")?;
     let (stop, changes) = (AtomicBool::new(false), AtomicUsize::new(0));
     let listings = std::thread::scope(|s| -> Result<usize> {
         let changing = s.spawn(|| churn(&theirs, &stop, &changes));
@@ -410,6 +477,7 @@ fn a_listing_of_a_large_directory_shows_each_entry_once_while_others_change() ->
     timed("counted by du -s", count, || sh(&dir, "du", &["-s", "."]))?;
     if whole {
         timed("removed (rm -r)", count, || Ok(fs::remove_dir_all(&dir)?))?;
+        print_memory(&stack, "after rm -r")?;
         let local = scratch()?;
         let dir = local.path().join("d");
         fs::create_dir(&dir)?;

@@ -11,6 +11,7 @@ use fusefs_chaos_tests::{
 };
 use fusefs_local_cluster::Shape;
 use nix::{
+    fcntl::posix_fallocate,
     libc::{EDQUOT, ENOSPC, EXDEV},
     sys::{
         signal::{Signal, kill},
@@ -22,8 +23,8 @@ use serde_json::Value;
 use std::{
     fs::{self, Permissions},
     io,
-    os::unix::fs::{MetadataExt, PermissionsExt, chown},
-    path::Path,
+    os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown},
+    path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
@@ -48,8 +49,14 @@ fn set(stack: &Stack, path: &Path, options: &[&str]) -> Result<()> {
 
 /// Writes files of 1 MiB until that is refused with this error; returns their number.
 fn fill(dir: &Path, refusal: i32) -> Result<u64> {
-    for n in 0.. {
-        match fs::write(dir.join(n.to_string()), vec![n as u8; MIB as usize]) {
+    fill_with(dir, MIB, refusal)
+}
+
+/// The same with files of this size.
+fn fill_with(dir: &Path, bytes: u64, refusal: i32) -> Result<u64> {
+    const FILES_MAX: u64 = 2000;
+    for n in 0..FILES_MAX {
+        match fs::write(dir.join(n.to_string()), vec![n as u8; bytes as usize]) {
             Ok(()) => {}
             Err(e) if e.raw_os_error() == Some(refusal) => return Ok(n),
             Err(e) => return Err(e.into()),
@@ -260,4 +267,64 @@ fn a_user_keeps_to_a_limit_on_all_mounts_and_others_write_on() -> Result<()> {
     let again = parts[0].0.join("again");
     eventually(SOON, || as_user(ANN, || Ok(fs::write(&again, vec![1; 2 * WINDOW as usize]).map(|()| true)?)))?;
     eventually(SOON, || stack.fusefs(&["fsck", "home"]).map(|_| true))
+}
+
+/// A directory of this user for each of three mounts, from the mount `first` on, as that mount names it.
+fn homes(stack: &Stack, first: usize, below: &str, uid: u32) -> Result<[PathBuf; 3]> {
+    let homes = [0, 1, 2].map(|n| stack.at(first + n).join(below).join(n.to_string()));
+    for home in &homes {
+        fs::create_dir_all(home)?;
+        chown(home, Some(uid), Some(uid))?;
+    }
+    Ok(homes)
+}
+
+/// Fills the directories at the same time, and returns the bytes and inodes that the user has there then.
+fn fill_all(homes: &[PathBuf; 3], uid: u32, bytes: u64, refusal: i32) -> Result<(u64, u64)> {
+    let ended = std::thread::scope(|s| {
+        let writers = homes.each_ref().map(|home| s.spawn(move || as_user(uid, || fill_with(home, bytes, refusal))));
+        writers.map(|w| w.join().unwrap_or_else(|_| bail!("a writer panicked")))
+    });
+    ended.into_iter().sum::<Result<u64>>()?;
+    homes.iter().try_fold((0, 0), |sum, home| owned_by(home, uid).map(|own| (sum.0 + own.0, sum.1 + own.1)))
+}
+
+#[test]
+fn three_mounts_end_within_their_windows_of_each_limit_and_write_what_was_reserved() -> Result<()> {
+    const BYTES: u64 = 32 * MIB;
+    const INODES: u64 = 300;
+    const WINDOW_INODES: u64 = 1000;
+    const RESERVED: u64 = 2 * MIB;
+    let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, ENV)?;
+    fs::set_permissions(stack.tmp(), Permissions::from_mode(0o755))?;
+    stack.fusefs(&["volume", "create", "small", "--capacity", "32MiB", "--inodes", &INODES.to_string()])?;
+    stack.fusefs(&["volume", "create", "home"])?;
+    for volume in ["small", "small", "small", "home", "home", "home"] {
+        stack.mount(volume, &[])?;
+    }
+    fs::create_dir(stack.at(3).join("tree"))?;
+    set(&stack, &stack.at(3).join("tree"), &["--bytes", "32MiB"])?;
+    set(&stack, stack.at(3), &["--user", "2000003", "--bytes", "32MiB"])?;
+    set(&stack, stack.at(3), &["--group", "2000004", "--bytes", "32MiB"])?;
+    let kinds = [("volume", 0, 2_000_001), ("tree", 3, 2_000_002), ("user", 3, 2_000_003), ("group", 3, 2_000_004)];
+    for (kind, first, uid) in kinds {
+        let (homes, refusal) = (homes(&stack, first, kind, uid)?, if first == 0 { ENOSPC } else { EDQUOT });
+        let file = as_user(uid, || Ok(fs::File::create(homes[0].join("reserved"))?))?;
+        ensure!(posix_fallocate(&file, 0, 2 * BYTES as i64).map_err(|e| e as i32) == Err(refusal), "{kind}");
+        posix_fallocate(&file, 0, RESERVED as i64)?;
+        ensure!(file.metadata()?.blocks() * 512 == RESERVED, "{kind}: {:?}", file.metadata());
+        let (used, _) = fill_all(&homes, uid, MIB, refusal)?;
+        println!("bytes of a {kind}: {} MiB were taken of {}", used / MIB, BYTES / MIB);
+        // The end of a write that came in parts may lie inline, which counts twice for a volume.
+        ensure!((BYTES - MIB..=BYTES + 3 * WINDOW).contains(&used));
+        let theirs = fs::File::options().write(true).open(stack.at(first + 1).join(kind).join("0/reserved"))?;
+        theirs.write_all_at(&vec![1; RESERVED as usize], 0).with_context(|| format!("reserved in a full {kind}"))?;
+        theirs.sync_all()?;
+        ensure!(errno(theirs.write_all_at(b"x", RESERVED)) == Some(refusal), "{kind}");
+    }
+    fill_all(&homes(&stack, 0, "inodes", 2_000_005)?, 2_000_005, 0, ENOSPC)?;
+    let used = sh(stack.at(0), "find", &["."])?.lines().count() as u64;
+    println!("inodes of a volume: {used} were taken of {INODES}");
+    ensure!((INODES..=INODES + 3 * WINDOW_INODES).contains(&used));
+    Ok(())
 }

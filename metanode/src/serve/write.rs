@@ -10,8 +10,8 @@ use fusefs_meta_state::{Asked, InternalReply, WantedLock, WritePlan, level_of_wr
 use fusefs_types::{
     FsError, Hlc, Ino, RangeKey, SessionId,
     auth::Principal,
-    limits,
-    ops::{Caller, Envelope, Refusal, RemoveXattr, Write, WriteReply},
+    hooks, limits,
+    ops::{Caller, Envelope, NewNode, Refusal, RemoveXattr, Write, WriteReply},
     txn::{Internal, TxnId},
 };
 use std::{
@@ -24,6 +24,8 @@ use tokio::time::Instant;
 const REQUEST_MAX: Duration = Duration::from_secs(10);
 /// How long conflicts are retried here before the client hears of one.
 const CONFLICT_BUDGET: Duration = Duration::from_millis(500);
+/// Planted by tests: no directory is in the partition of its parent, however deep it is.
+const APART: &str = "directories-apart";
 
 /// A create of a file while it is under way: the creator holds the new inode open without ever asking to open it.
 struct CreateInFlight<'a>(Option<(&'a Replica, u64)>);
@@ -195,6 +197,8 @@ impl Metanode {
             let room = error == FsError::NoSpace;
             return Err(if room { refuse(replica, caller, write, error).await } else { error.into() });
         }
+        let is_mkdir = matches!(write, Write::Create(x) if x.node == NewNode::Directory);
+        let plan = if is_mkdir && hooks::planted(APART) { WritePlan::MaySpill { depth: 0 } } else { plan };
         let spill_to = match plan {
             WritePlan::Local => {
                 let result = replica.client(caller.clone(), write.clone(), envelope.hlc).await;
@@ -251,7 +255,8 @@ impl Metanode {
             let _ = self.refresh_map(replica.volume).await;
         }
         let map = self.maps.get(replica.volume)?;
-        let mut choices: Vec<_> = map.partitions.iter().collect();
+        let mut choices: Vec<_> =
+            map.partitions.iter().filter(|p| p.id != replica.id || !hooks::planted(APART)).collect();
         // Once logged, the choice stays: a directory in a partition that is down would wait for it.
         while !choices.is_empty() {
             let chosen = choices.swap_remove((self.rng.next_u64() % choices.len() as u64) as usize);
