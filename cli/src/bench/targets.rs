@@ -6,7 +6,10 @@ use super::{
 };
 use crate::args::BenchArgs;
 use anyhow::{Context, Result, ensure};
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU32, Ordering},
+};
 
 /// One place that is measured.
 pub struct BenchTarget {
@@ -20,7 +23,9 @@ pub struct BenchTarget {
 
 impl BenchTarget {
     fn new(name: &str, base: &Path, servers: Servers) -> Result<BenchTarget> {
-        let dir = base.join(format!("fusefs-bench-{}", std::process::id()));
+        // Two targets may be mounts of one volume.
+        static MADE: AtomicU32 = AtomicU32::new(0);
+        let dir = base.join(format!("fusefs-bench-{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed)));
         std::fs::create_dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
         Ok(BenchTarget { name: name.to_owned(), dir, servers })
     }
