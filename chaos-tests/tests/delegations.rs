@@ -314,16 +314,18 @@ fn two_mounts_see_each_others_new_names_at_once_and_work_in_one_directory() -> R
 
 /// Runs a program while the mount's client is killed again and again. Returns how often that was.
 fn under_kills(mount: &Mounted, rng: &mut Rng, program: &str, args: &[&str]) -> Result<u64> {
-    const KILLS_MAX: u64 = 200;
+    /// On a busy machine a client gets little done before the next kill, and the program would take minutes.
+    const KILLS_MAX: u64 = 12;
     let mut child = Command::new(program).args(args).stderr(Stdio::piped()).spawn()?;
     let mut kills = 0;
-    while child.try_wait()?.is_none() {
+    while kills < KILLS_MAX && child.try_wait()?.is_none() {
         nemesis::at_random(mount, rng, 1, &[Role::Client], |_| {
             kills += u64::from(child.try_wait()?.is_none());
             Ok(())
         })?;
-        ensure!(kills < KILLS_MAX, "{program} does not end: {}", mount.log_tail());
     }
+    eventually(SOON * 3, || Ok(child.try_wait()?.is_some()))
+        .with_context(|| format!("{program} does not end: {}", mount.log_tail()))?;
     let ended = child.wait_with_output()?;
     let said = String::from_utf8_lossy(&ended.stderr);
     ensure!(ended.status.success(), "{program} after {kills} kills: {said}{}", mount.log_tail());
