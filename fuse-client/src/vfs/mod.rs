@@ -246,7 +246,7 @@ impl Vfs {
         let atimes = Arc::new(atimes::Atimes::new(atime, meta.clone(), clock.clone(), inodes.clone()));
         let telling = tokio::spawn(atimes.clone().keep_telling());
         let names = Arc::new(DentryCache::new(settings.dentries));
-        meta.on_loss(forget_lost(inodes.clone(), names.clone()));
+        meta.on_loss(forget_lost(inodes.clone(), names.clone(), &data));
         Vfs {
             names,
             quotas: Quotas::new(meta.clone(), data.clone(), clock.clone(), uncommitted),
@@ -477,11 +477,13 @@ impl Vfs {
 }
 
 /// Forgets what was cached of inodes whose last changes are lost. All that the partitions say of them now is older.
-fn forget_lost(inodes: Arc<InodeCache>, names: Arc<DentryCache>) -> Forget {
+fn forget_lost(inodes: Arc<InodeCache>, names: Arc<DentryCache>, data: &DataPath) -> Forget {
+    let forget_extents = data.invalidator();
     Arc::new(move |lost: &[Ino]| {
         for ino in lost {
             inodes.forget(*ino);
             names.forget(*ino);
+            forget_extents(*ino);
         }
     })
 }

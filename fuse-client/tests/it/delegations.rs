@@ -108,6 +108,8 @@ async fn a_small_file_with_its_attributes_is_one_command() {
         let counts = a.meta.take_counts();
         assert!((FILES..=FILES + 1).contains(&counts["answered"]), "{counts:?}");
         assert_eq!((counts.get("create"), counts.get("commit"), counts.get("setattr")), (None, None, None));
+        assert_eq!(a.get("d/e/9").await.unwrap(), b"bytes");
+        assert_eq!(a.meta.take_counts().get("extents"), None, "the mount knows what it has written");
         let seen = b.walk("d/e/7").await.unwrap();
         assert_eq!((seen.mode, seen.mtime, seen.size), (0o755, Time(1_234_567_890), 5));
         assert_eq!(
@@ -226,6 +228,21 @@ async fn a_partition_that_goes_on_refusing_is_an_error_after_a_time() {
         a.rpcs();
         a.create("d/new/f").await.unwrap();
         assert_eq!(a.meta.take_counts().get("delegate"), None, "from now on everything goes to the partition");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn bytes_that_the_partition_has_refused_are_not_read() {
+    ends(async {
+        let (_cluster, a, _b, _journal, _) = delegates().await;
+        let (attr, fh) = a.create("d/e/f").await.unwrap();
+        a.pwrite(attr.ino, fh, 0, b"kept", 0).await.unwrap();
+        a.vfs.fsync(&a.rq(), attr.ino).await.unwrap();
+        a.pwrite(attr.ino, fh, 0, b"lost", 0).await.unwrap();
+        a.meta.spoilt.store(true, Ordering::Relaxed);
+        assert!(a.vfs.fsync(&a.rq(), attr.ino).await.is_err());
+        assert_eq!(a.vfs.read(&a.rq(), attr.ino, fh, 0, 10).await.unwrap(), b"kept"[..]);
     })
     .await;
 }

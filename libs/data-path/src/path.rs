@@ -286,6 +286,11 @@ impl DataPath {
     pub fn invalidate(&self, ino: Ino) {
         self.reader.invalidate(ino);
     }
+    /// The same for a caller that must not keep the data path alive.
+    pub fn invalidator(&self) -> impl Fn(Ino) + Send + Sync + use<> {
+        let reader = Arc::downgrade(&self.reader);
+        move |ino| reader.upgrade().iter().for_each(|reader| reader.invalidate(ino))
+    }
     /// Commits everything of every file.
     pub async fn sync_all(&self) -> FsResult<()> {
         self.log.sync_all().await

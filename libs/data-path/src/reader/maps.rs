@@ -131,8 +131,15 @@ impl MapCache {
 
     /// Forgets a file, and the answers of fetches that are under way.
     pub fn drop_file(&self, ino: Ino) {
+        self.keep_only(ino, None);
+    }
+
+    /// The same, but what is cached of this version stays.
+    pub fn keep_only(&self, ino: Ino, version: Option<Hlc>) {
         let mut maps = self.maps.lock();
-        maps.remove(ino);
+        if maps.files.peek(&ino).map(|e| e.attr.change) != version {
+            maps.remove(ino);
+        }
         maps.turn += 1;
         let turn = maps.turn;
         if let Some(p) = maps.pending.get_mut(&ino) {

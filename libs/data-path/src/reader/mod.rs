@@ -9,10 +9,12 @@
 //! | of anything else | 1 GET per MiB and object, 1 extent map per 64 MiB | 2: into the GET's body, into frames |
 //! | long and sequential | 1 GET per object of up to 4 MiB | the same |
 //!
-//! The first read after a commit asks for the file's extents once more, unless the file was opened since: the answer to
-//! an open brings the first extents ([`FirstExtents`]). The table is for
-//! [`DataPath::read_parts`](crate::DataPath::read_parts); [`DataPath::read`](crate::DataPath::read) joins the parts of
-//! an answer, if there are several: 1 copy more. Small writes in a row are copied once more while their batch is open.
+//! The first read after a commit asks for the file's extents once more, unless that commit had all bytes of a small
+//! file, or the file was opened since: the answer to an open brings the first extents ([`FirstExtents`]).
+//!
+//! The table is for [`DataPath::read_parts`](crate::DataPath::read_parts); [`DataPath::read`](crate::DataPath::read)
+//! joins the parts of an answer, if there are several: 1 copy more. Small writes in a row are copied once more while
+//! their batch is open.
 
 mod answer;
 mod blocks;
@@ -438,8 +440,20 @@ impl DataReader {
 }
 
 impl CommitListener for DataReader {
-    fn committed(&self, ino: Ino, _: Option<&Attr>) {
-        self.maps.drop_file(ino);
+    fn committed(&self, ino: Ino, attr: Option<&Attr>) {
+        self.maps.keep_only(ino, attr.map(|attr| attr.change));
+    }
+    fn replacing(&self, ino: Ino) -> u64 {
+        self.maps.begin(ino).1
+    }
+    fn replaced(&self, ino: Ino, turn: u64, file: Option<(&Attr, &Bytes)>) {
+        let map = file.map(|(attr, bytes)| {
+            // Only the partition needs to know where it has them.
+            let source = Source::Inline { index: 0, n: 0, skip: 0 };
+            let extents = vec![Extent { offset: 0, len: attr.size, codec: 0, source }];
+            ExtentMap { attr: *attr, extents, inline: vec![(0, bytes.clone())], end: attr.size }
+        });
+        self.maps.end(ino, 0, turn, map.as_ref());
     }
     fn stored(&self, id: ObjectId, body: &ObjectBody) {
         self.blocks.keep(id, body);

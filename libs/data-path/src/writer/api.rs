@@ -86,6 +86,11 @@ pub trait CommitListener: Send + Sync + 'static {
     fn stored(&self, id: ObjectId, body: &ObjectBody);
     /// Attributes after the commit; None when they are not known, or the inode is gone.
     fn committed(&self, ino: Ino, attr: Option<&Attr>);
+    /// A commit leaves whose inline bytes may be all that the file has then. Returns a number for
+    /// [`CommitListener::replaced`], which follows in any case.
+    fn replacing(&self, ino: Ino) -> u64;
+    /// It is answered. `file`: the attributes after it, and all bytes of that version; None when they are not known.
+    fn replaced(&self, ino: Ino, turn: u64, file: Option<(&Attr, &Bytes)>);
 }
 
 /// Counters of the write path.

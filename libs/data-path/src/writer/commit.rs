@@ -205,10 +205,19 @@ impl Committer {
     }
 
     async fn commit(&self, s: &Sending) -> FsResult<Attr> {
-        match s.append {
-            true => self.metadata.commit_appended(s.number, s.file.clone()).await,
-            false => self.metadata.commit(s.number, s.file.clone()).await,
+        if s.append {
+            return self.metadata.commit_appended(s.number, s.file.clone()).await;
         }
+        // The answer to a commit of an earlier client process may be hours old.
+        let ([Piece::Inline { offset: 0, bytes }], false) = (&s.file.pieces[..], s.resent) else {
+            return self.metadata.commit(s.number, s.file.clone()).await;
+        };
+        let turn = self.listener.replacing(s.file.ino);
+        let done = self.metadata.commit(s.number, s.file.clone()).await;
+        // After a truncation that the commit did not know of, the partition may have dropped some of the bytes.
+        let is_all = |attr: &&Attr| attr.size == bytes.len() as u64 && attr.trunc_seq == s.file.trunc_seq;
+        self.listener.replaced(s.file.ino, turn, done.as_ref().ok().filter(is_all).map(|attr| (attr, bytes)));
+        done
     }
 
     /// Deletes the objects of a refused commit if the partition surely did not apply it; the sweep looks at others.

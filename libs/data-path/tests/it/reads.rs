@@ -170,6 +170,22 @@ async fn what_is_read_now_takes_the_place_of_what_was_read_before() {
 
 /// A client whose cache is smaller than what it writes keeps to its budget.
 #[tokio::test(start_paused = true)]
+async fn a_small_file_that_one_commit_has_written_is_read_without_a_question() {
+    let r = Rig::new(DataSettings::default());
+    for (written, whole, questions) in [("first", "first", 0), ("second", "second", 0), ("th", "thcond", 1)] {
+        r.write(0, written.as_bytes()).await.expect("write");
+        r.path.fsync(F).await.expect("fsync");
+        assert_eq!(r.path.read(F, 0, 100).await.expect("read"), whole.as_bytes());
+        assert_eq!(r.metadata.count("extents"), questions, "{written}");
+    }
+    r.write(0, b"fourth").await.expect("write");
+    r.path.fsync(F).await.expect("fsync");
+    r.path.observe(&r.metadata.set_mtime(F, Time(7)).expect("mtime"));
+    assert_eq!(r.path.read(F, 0, 100).await.expect("read"), b"fourth"[..]);
+    assert_eq!(r.metadata.count("extents"), 2, "another client has changed the file");
+}
+
+#[tokio::test(start_paused = true)]
 async fn own_writes_are_cached_within_the_budget() {
     for mib in [1, 6] {
         let r = Rig::new(DataSettings { cache_bytes: mib << 20, readahead_bytes: 0, ..DataSettings::default() });
