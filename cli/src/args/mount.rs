@@ -2,6 +2,7 @@
 
 use super::{ClusterArgs, Output};
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
+use fusefs_mount_host::point::default_readers;
 use fusefs_types::{limits::DISK_CACHE_BYTES_MIN, units};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -91,8 +92,8 @@ pub struct MountOptions {
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(..=MIB_MAX))]
     #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
     pub write_buffer_mib: Option<u64>,
-    /// Threads that read requests from the kernel.
-    #[arg(long, default_value_t = 2, value_name = "N")]
+    /// Threads that read requests from the kernel. Default: one for each CPU, from 2 to 4.
+    #[arg(long, default_value_t = default_readers(), hide_default_value = true, value_name = "N")]
     pub threads: usize,
     /// Give up on metadata and data requests after this many seconds with EIO; 0 waits for the cluster to come back.
     #[arg(long, default_value_t = 0, value_name = "SECONDS")]

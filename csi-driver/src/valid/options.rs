@@ -3,7 +3,10 @@
 
 use super::{params::shown, text::MAP_BYTES_MAX};
 use crate::Fault;
-use fusefs_mount_host::memory::{Budgets, Wishes};
+use fusefs_mount_host::{
+    memory::{Budgets, Wishes},
+    point::READERS,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Options with a number: name, smallest, largest.
@@ -102,7 +105,7 @@ impl AllowedOptions {
             writes: given("write_buffer_mib").map(|n| n << 20),
             inodes: given("cache_inodes"),
             disk: None,
-            threads: given("threads").unwrap_or(2),
+            threads: given("threads").unwrap_or(*READERS.end() as u64),
         };
         Budgets::new(limit, &wishes)
             .map(drop)

@@ -13,7 +13,7 @@ use super::server::KernelServer;
 use super::slots::Slots;
 use super::stats::ServeStats;
 use crate::vfs::Vfs;
-use fusefs_mount_host::{slot_file::SlotFile, sys::connection_gone};
+use fusefs_mount_host::{point::default_readers, slot_file::SlotFile, sys::connection_gone};
 use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
@@ -29,9 +29,6 @@ use tokio_util::sync::CancellationToken;
 /// Number of the first request of a connection, as the kernel counts (`FUSE_REQ_ID_STEP`).
 const INIT_UNIQUE: u64 = 2;
 
-/// Threads that read requests, unless configured otherwise. They also send the answers from memory, so a second one
-/// puts a second CPU to use; more help only on larger machines.
-const READERS: usize = 2;
 /// How often idle slots are looked for.
 const PUNCH_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -68,7 +65,7 @@ impl ServeSettings {
     /// Defaults.
     pub fn new(recovery: Recovery) -> ServeSettings {
         ServeSettings {
-            readers: READERS,
+            readers: default_readers(),
             io_timeout: None,
             recovery,
             locks: None,

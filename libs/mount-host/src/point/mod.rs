@@ -29,5 +29,5 @@ pub use existing::{FoundMount, find_mount, is_present, own_points, untouched_poi
 pub use immutable::set_immutable;
 pub use options::MountFlags;
 pub use prepare::prepare;
-pub use settings::{IO_BYTES, MountError, MountSettings, SUBTYPE, explain};
+pub use settings::{IO_BYTES, MountError, MountSettings, READERS, SUBTYPE, default_readers, explain};
 pub use unmount::Unmounter;

@@ -3,6 +3,7 @@
 use super::options::MountFlags;
 use fusefs_types::users::MountUsers;
 use std::{
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -13,9 +14,14 @@ pub const SUBTYPE: &str = "fusefs";
 /// Largest read and write request of a mount, in bytes.
 pub const IO_BYTES: u32 = 1 << 20;
 
-/// Threads that read requests, unless configured otherwise. They also send the answers from memory, so a second one
-/// puts a second CPU to use; more help only on larger machines.
-const READERS: usize = 2;
+/// Threads that read requests, unless configured otherwise. They also send the answers from memory, so each puts a CPU
+/// to use. With one CPU there are two all the same: one may wait for the journal's disk.
+pub const READERS: RangeInclusive<usize> = 2..=4;
+
+/// As many of [`READERS`] as this process has CPUs.
+pub fn default_readers() -> usize {
+    std::thread::available_parallelism().map_or(0, usize::from).clamp(*READERS.start(), *READERS.end())
+}
 
 /// How and where to mount.
 #[derive(Clone, Debug)]
@@ -68,7 +74,7 @@ impl MountSettings {
             inode32: false,
             users: MountUsers::default(),
             allow_other: None,
-            readers: READERS,
+            readers: default_readers(),
             clone_fd: false,
             io_timeout: None,
             fuser: false,
