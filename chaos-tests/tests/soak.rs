@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
-    replay::mounted::{metric, metrics},
+    replay::mounted::{http_get, metric},
     stack::{Stack, eventually},
 };
 use fusefs_local_cluster::Shape;
@@ -76,7 +76,7 @@ type Sample = BTreeMap<String, u64>;
 
 fn sample(stack: &mut Stack) -> Result<Sample> {
     let mut out = Sample::new();
-    let master = metrics(&stack.dir.master_addrs()[0])?;
+    let master = http_get(&stack.dir.master_addrs()[0], "/metrics")?;
     let sessions = master.lines().find_map(|l| l.strip_prefix("fusefs_sessions ")).context("fusefs_sessions")?;
     out.insert("sessions".into(), sessions.trim().parse()?);
     for addr in stack.dir.metanode_addrs() {

@@ -212,14 +212,14 @@ impl Mount for Mounted {
 
 /// Sum of a metric over its labels, from a metanode's `/metrics`.
 pub fn metric(addr: &str, name: &str) -> Result<u64> {
-    let text = metrics(addr)?;
+    let text = http_get(addr, "/metrics")?;
     let values = text.lines().filter(|l| l.starts_with(name) && l.contains('{'));
     Ok(values.filter_map(|l| l.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>() as u64)
 }
 
-/// What a server of a [`Stack`] answers to `GET /metrics` in plain text.
-pub fn metrics(addr: &str) -> Result<String> {
-    http(addr, "GET", "/metrics", &format!("Authorization: Bearer {METRICS_TOKEN}\r\n"))
+/// GET over plain HTTP/1.1, with the token that reads the metrics of the servers of a [`Stack`].
+pub fn http_get(addr: &str, path: &str) -> Result<String> {
+    http(addr, "GET", path, &format!("Authorization: Bearer {METRICS_TOKEN}\r\n"))
 }
 
 /// A request without a body; `headers` are whole lines.
