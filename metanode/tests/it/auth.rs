@@ -94,6 +94,7 @@ async fn monitoring_goes_on_without_masters_with_a_token_that_they_took_last() {
     ] {
         net.masterless.store(away, Ordering::Relaxed);
         net.revoked.store(revoked, Ordering::Relaxed);
+        let _ = read(expires_s).await; // a metanode looks in the background whether masters are back
         assert_eq!(read(expires_s).await, answer, "masters away: {away}, revoked: {revoked}, end: {expires_s}");
     }
 }
