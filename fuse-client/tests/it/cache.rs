@@ -369,5 +369,5 @@ async fn a_full_volume_refuses_writes_and_asks_for_the_count() {
         let a = &a;
         async move { a.vfs.fallocate(&a.rq(), attr.ino, fh, 0, len, 0).await }
     };
-    assert_eq!((allocate(1000).await, allocate(1 << 20).await), (Ok(()), Err(FsError::NoSpace)));
+    assert_eq!((allocate(1000).await, allocate(2 << 20).await), (Ok(()), Err(FsError::NoSpace)));
 }

@@ -52,13 +52,13 @@ impl<'a> VfsCalls<'a> {
             Op::Mkdir(p) => c.mkdir(p).await.map(drop),
             Op::Write(p, offset, len, byte) => {
                 let flags = if offset.is_some() { libc::O_RDWR } else { libc::O_WRONLY | libc::O_APPEND };
-                let (ino, fh) = c.open(p, flags).await?;
+                let (ino, fh) = open(c, p, flags).await?;
                 let written = c.pwrite(ino, fh, offset.unwrap_or(0), &vec![*byte; *len], flags).await;
                 assert_eq!(written, Ok(*len as u32));
                 c.close(ino, fh).await
             }
             Op::Truncate(p, size) => {
-                let (ino, fh) = c.open(p, libc::O_RDWR).await?;
+                let (ino, fh) = open(c, p, libc::O_RDWR).await?;
                 c.truncate(p, *size).await.and(c.close(ino, fh).await)
             }
             Op::Chmod(p, mode) => c.set(p, Change { mode: Some(*mode), ..Change::default() }).await.map(drop),
@@ -70,7 +70,7 @@ impl<'a> VfsCalls<'a> {
             Op::Link(p, q) => c.link(p, q).await,
             Op::Symlink(p, target) => c.symlink(p, target).await,
             Op::Fallocate(p, offset, len, mode) => {
-                let (ino, fh) = c.open(p, libc::O_RDWR).await?;
+                let (ino, fh) = open(c, p, libc::O_RDWR).await?;
                 c.vfs.fallocate(&c.rq(), ino, fh, *offset, *len, *mode).await?;
                 set_times(c, p, EXPLICIT_NS).await.and(c.close(ino, fh).await)
             }
@@ -87,7 +87,7 @@ impl<'a> VfsCalls<'a> {
                     self.holders[*holder] = None;
                     before.close(ino, fh).await?;
                 }
-                let (ino, fh) = c.open(p, libc::O_RDWR).await?;
+                let (ino, fh) = open(c, p, libc::O_RDWR).await?;
                 self.holders[*holder] = Some((c, ino, fh));
                 Ok(())
             }
@@ -115,6 +115,12 @@ async fn regular(c: &Client, path: &str) -> FsResult<(Ino, u64)> {
     if attr.kind == FileKind::Directory { Err(FsError::IsDirectory) } else { Ok((attr.ino, attr.size)) }
 }
 
+/// The kernel asks to open no directory as a file.
+async fn open(c: &Client, path: &str, flags: i32) -> FsResult<(Ino, u64)> {
+    regular(c, path).await?;
+    c.open(path, flags).await
+}
+
 async fn set_times(c: &Client, path: &str, ns: i64) -> FsResult<()> {
     let time = Some(SetTime::At(Time(ns)));
     c.set(path, Change { atime: time, mtime: time, ..Change::default() }).await.map(drop)
@@ -138,7 +144,7 @@ async fn rename(c: &Client, p: &str, q: &str, mode: RenameMode) -> FsResult<()> 
 
 async fn copy(c: &Client, from: &(String, u64), to: &(String, u64), len: u64) -> FsResult<()> {
     let (source, size) = regular(c, &from.0).await?;
-    let (ino, fh) = c.open(&to.0, libc::O_RDWR).await?;
+    let (ino, fh) = open(c, &to.0, libc::O_RDWR).await?;
     let (len, mut done) = (len.min(size.saturating_sub(from.1)), 0);
     let copied = async {
         while done < len {

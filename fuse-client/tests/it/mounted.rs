@@ -371,7 +371,7 @@ fn random_operations_through_the_kernel_do_what_a_local_directory_does() {
     if !usable() {
         return;
     }
-    let (seeds, mut endings) = (sequences(18), Endings::default());
+    let (seeds, mut endings) = (sequences(30), Endings::default());
     for seed in seeds.iter().copied() {
         let transport = TRANSPORTS[(seed - 1) as usize % TRANSPORTS.len()];
         // fuser keeps locks to its mount, and refuses access control lists.
