@@ -5,6 +5,7 @@ mod access;
 mod calls;
 mod clients;
 pub mod core;
+mod deafness;
 mod entrance;
 mod healing;
 mod history;

@@ -1,7 +1,7 @@
 //! Memory of the leading master: heartbeats, leases, usage, the leaders of partitions. Nothing of it is replicated; a
 //! new leader starts with an empty one and grants every session a full lease (PROTOCOL 12).
 
-use crate::{clients::Clients, healing::HealMemory, history::History};
+use crate::{clients::Clients, deafness::Deafness, healing::HealMemory, history::History};
 use fusefs_cluster_state::record::SweepRound;
 use fusefs_types::{
     Incarnation, NodeId, PartitionId, ReplicaId, SessionId, VolumeId,
@@ -80,6 +80,8 @@ pub struct Memory {
     pub shown: BTreeMap<NodeId, ClusterToken>,
     /// Last renewal of sessions (boot ns).
     pub renewed: BTreeMap<SessionId, u64>,
+    /// Time since then in which this master could not have heard of them.
+    pub deafness: Deafness,
     /// Faults that clients reported with that renewal.
     pub clients: Clients,
     /// Leaders of partitions.

@@ -3,6 +3,7 @@
 use crate::{
     clients::{MORE, OTHERS, SILENT, one_line},
     core::Leading,
+    deafness::Unheard,
     memory::Memory,
 };
 use fusefs_cluster_state::{ClusterState, record::Session};
@@ -38,7 +39,7 @@ impl Leading<'_> {
         let silent = |id| memory.silent_ms(id, now) > self.settings.node_silent_ms;
         let dead: BTreeSet<&str> = s.nodes().filter(|n| silent(n.id)).map(|n| n.addr.as_str()).collect();
         let of = |x: &Session| match memory.idle_ms(x.id, now) {
-            idle if idle > lease_ms => vec![self.silence(x, idle)],
+            idle if idle > lease_ms => vec![self.silence(x, memory, now)],
             _ => {
                 // The client with the oldest fault speaks for all, so no fault may be older than its session.
                 let age_ms = self.now_ns().saturating_sub(x.opened_ns) / 1_000_000;
@@ -64,14 +65,19 @@ impl Leading<'_> {
         all
     }
 
-    fn silence(&self, x: &Session, idle_ms: u64) -> Fault {
-        let left = lasting(self.settings.session_ttl_ms.saturating_sub(idle_ms));
+    fn silence(&self, x: &Session, memory: &Memory, now: u64) -> Fault {
+        let left = lasting(self.settings.session_ttl_ms.saturating_sub(memory.counted_silence_ms(x.id, now)));
+        let stays = match memory.unheard(x.id) {
+            None => format!("until it is back, at most {left} more"),
+            Some(Unheard::Metanodes) => "without a limit while the masters hear no majority of the metanodes".into(),
+            Some(Unheard::Partition(p)) => format!("without a limit while the masters hear no leader of partition {p}"),
+        };
         let text = format!(
-            "no sign of life; its session, with locks and open files, stays until it is back, at most {left} more. If \
-             it is gone for good: fusefs session end {}",
+            "no sign of life; its session, with locks and open files, stays {stays}. If it is gone for good: fusefs \
+             session end {}",
             x.id
         );
-        Fault { key: SILENT.into(), subject: String::new(), text, for_ms: idle_ms }
+        Fault { key: SILENT.into(), subject: String::new(), text, for_ms: memory.idle_ms(x.id, now) }
     }
 
     /// For the cluster info: what many clients have is one line.

@@ -34,9 +34,10 @@ fn elsewhere(e: FsError) -> bool {
 /// Kinds of work, each with its own loop, so that a slow sweep delays no creation.
 type Pass = for<'a> fn(&'a Leading<'a>) -> BoxFuture<'a, ()>;
 
-const PASSES: [Pass; 12] = [
+const PASSES: [Pass; 13] = [
     |l| Box::pin(l.lead_pass()),
     |l| Box::pin(l.create_pass()),
+    |l| Box::pin(l.expiry_pass()),
     |l| Box::pin(l.session_pass()),
     |l| Box::pin(l.delete_pass()),
     |l| Box::pin(l.doomed_pass()),

@@ -16,36 +16,42 @@ use std::collections::BTreeMap;
 
 impl Leading<'_> {
     pub(super) async fn session_pass(&self) {
-        self.expire().await;
         let ending: Vec<Session> = self.view(|s| s.sessions().filter(|x| x.ending.is_some()).cloned().collect());
         join_all(ending.iter().map(|s| self.tell_partitions(s))).await;
         self.deliver_ranges().await;
         self.grant_ranges().await;
     }
 
-    /// Ends sessions that were not renewed for `session_ttl_ms`. That is a committed decision.
+    /// Ends sessions that were not renewed for `session_ttl_ms`. That is a committed decision. Silence counts only
+    /// while this master would hear of a living client (`deafness.rs`). The last lease of it must be without a gap: the
+    /// client may have come back during one.
     ///
     /// A node mounts an attached volume once. So a session whose lease is over ends at once when the node has made the
     /// mount anew, as after a power cut: nothing of it can come back. While its journal is written to the volume it has
     /// a lease. A new mount that finds such a journal in another directory has its own session by then: so it gets the
     /// time of a lease to take the earlier one over.
-    async fn expire(&self) {
+    pub(super) async fn expiry_pass(&self) {
         let now = self.clock.boot_ns();
         let begun_ns = self.now_ns().saturating_sub(self.settings.lease_ms.saturating_mul(1_000_000));
         let expired: Vec<_> = {
-            let memory = self.memory.lock();
-            let silent = |x: &Session, ms: u64| memory.idle_ms(x.id, now) > ms;
+            let mut memory = self.memory.lock();
+            let silent_ms = self.settings.node_silent_ms;
+            let late_ms = silent_ms.saturating_add(self.settings.background_ms);
+            self.view(|s| memory.note_deafness(s, now, silent_ms, late_ms));
+            let silent = |x: &Session, ms: u64| memory.counted_silence_ms(x.id, now) > ms;
             let (lease, ttl) = (self.settings.lease_ms, self.settings.session_ttl_ms);
             self.view(|s| {
                 let open = || s.sessions().filter(|x| x.ending.is_none());
                 // When the newest living mount of each attachment was made.
                 let mut newest = BTreeMap::new();
-                for x in open().filter(|x| x.token.attach != 0 && x.opened_ns <= begun_ns && !silent(x, lease)) {
+                let lives = |x: &Session| memory.idle_ms(x.id, now) <= lease;
+                for x in open().filter(|x| x.token.attach != 0 && x.opened_ns <= begun_ns && lives(x)) {
                     let made = newest.entry((x.volume, x.token.attach)).or_insert(x.opened_ns);
                     *made = x.opened_ns.max(*made);
                 }
                 let again = |x: &Session| newest.get(&(x.volume, x.token.attach)).is_some_and(|at| *at > x.opened_ns);
-                let over = |x: &&Session| silent(x, ttl) || (silent(x, lease) && again(x));
+                let gone = |x: &Session| silent(x, ttl) && memory.unbroken_silence_ms(x.id, now) > lease.min(ttl);
+                let over = |x: &&Session| gone(x) || (silent(x, lease) && again(x));
                 open().filter(over).map(|x| x.id).collect()
             })
         };

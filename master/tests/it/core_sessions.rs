@@ -4,7 +4,7 @@ use crate::fake::*;
 use bytes::Bytes;
 use fusefs_data_path::{PutMode, object};
 use fusefs_master::log::Leadership;
-use fusefs_types::{FsError, Incarnation, ObjectId, Token, cluster::*, limits};
+use fusefs_types::{FsError, Incarnation, ObjectId, PartitionId, Token, cluster::*, limits};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -240,4 +240,119 @@ async fn a_mount_token_opens_no_endless_number_of_sessions() {
     assert!(refusal.error == FsError::Overloaded && refusal.message.contains("session list"), "{refusal:?}");
     rig.ok(open(most, right.generation)).await; // the answer was lost; asked again
     rig.ok(open(most + 1, 0)).await; // another mount of the volume
+}
+
+/// A session that one partition knows. The masters end it after a minute of silence.
+struct Attached {
+    rig: Rig,
+    grant: SessionGrant,
+    partition: PartitionId,
+    /// Metanodes with replicas of that partition, its leader first.
+    members: Vec<String>,
+}
+
+impl Attached {
+    async fn among(hosts: &[&str]) -> Attached {
+        let rig = Rig::start(hosts, quick_settings(), None).await;
+        rig.store("st").await;
+        rig.ok(MasterCall::CreateVolume(VolumeSpec { partitions: 7, ..spec("vol") })).await;
+        pass(Duration::from_secs(30)).await; // heartbeats have told who leads
+        let grant = rig.session("vol", 1).await;
+        let first = &grant.map.partitions[0];
+        let mut members = first.members.clone();
+        members.sort_by_key(|m| Some(m.replica) != first.leader);
+        let (partition, members) = (first.id, members.into_iter().map(|m| m.addr).collect());
+        rig.ok(MasterCall::AttachSession(grant.session, partition, grant.token)).await;
+        Attached { rig, grant, partition, members }
+    }
+
+    fn change(&self, which: impl Fn(&String) -> bool, how: impl Fn(&mut FakeNode)) {
+        self.rig.nodes.0.lock().nodes.iter_mut().filter(|(addr, _)| which(addr)).for_each(|(_, node)| how(node));
+    }
+
+    async fn is_open_after(&self, seconds: u64) -> bool {
+        pass(Duration::from_secs(seconds)).await;
+        self.rig.view(|s| s.session(self.grant.session).is_some_and(|x| x.ending.is_none()))
+    }
+
+    /// What status says about its client.
+    async fn line(&self) -> String {
+        let MasterReply::Info(info) = self.rig.ok(MasterCall::Info).await else { panic!() };
+        info.problems.into_iter().find(|line| line.contains("no sign of life")).unwrap_or_default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn silence_does_not_count_while_the_masters_hear_no_metanode() {
+    let x = Attached::among(&["a", "b", "c"]).await;
+    assert!(x.is_open_after(20).await);
+    x.change(|_| true, |node| node.down = true);
+    assert!(x.is_open_after(300).await, "its client may work with the metanodes");
+    let line = x.line().await;
+    assert!(line.contains("without a limit while the masters hear no majority of the metanodes"), "{line}");
+    x.change(|_| true, |node| node.down = false);
+    assert!(x.is_open_after(30).await, "50 s of silence are known");
+    let line = x.line().await;
+    assert!(line.contains("until it is back, at most"), "{line}");
+    assert!(!x.is_open_after(15).await, "the silence before the outage counts");
+}
+
+#[tokio::test(start_paused = true)]
+async fn masters_that_hear_no_majority_of_the_metanodes_end_no_session() {
+    let x = Attached::among(&["a", "b", "c", "d", "e", "f", "g"]).await;
+    x.change(|addr| !x.members.contains(addr), |node| node.down = true);
+    assert!(x.is_open_after(200).await);
+    x.change(|_| true, |node| node.down = false);
+    assert!(!x.is_open_after(65).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_stays_while_the_leader_of_one_of_its_partitions_is_not_heard() {
+    let x = Attached::among(&["a", "b", "c", "d", "e"]).await;
+    let other = x.rig.session("vol", 2).await;
+    let safe = |p: &&PartitionInfo| p.members.iter().filter(|m| x.members[..2].contains(&m.addr)).count() < 2;
+    let elsewhere = other.map.partitions.iter().find(safe).unwrap().id;
+    x.rig.ok(MasterCall::AttachSession(other.session, elsewhere, other.token)).await;
+    x.change(|addr| x.members[..2].contains(addr), |node| node.down = true);
+    assert!(x.is_open_after(200).await);
+    assert!(x.rig.view(|s| s.session(other.session).is_none()), "this partition knows nothing of the other session");
+    let (line, session) = (x.line().await, x.grant.session);
+    let why = format!("without a limit while the masters hear no leader of partition {}.", x.partition);
+    assert!(line.contains(&why) && line.contains(&format!("fusefs session end {session}")), "{line}");
+    x.change(|_| true, |node| node.down = false);
+    assert!(!x.is_open_after(65).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_heartbeats_of_a_deposed_leader_prove_no_silence() {
+    let x = Attached::among(&["a", "b", "c"]).await;
+    x.change(|addr| *addr != x.members[0], |node| node.later_terms = 1);
+    assert!(x.is_open_after(200).await);
+    x.change(|_| true, |node| node.later_terms = 1);
+    assert!(!x.is_open_after(65).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_came_back_unheard_has_a_lease_to_be_heard_of() {
+    let x = Attached::among(&["a", "b", "c"]).await;
+    assert!(x.is_open_after(54).await);
+    x.change(|_| true, |node| node.down = true);
+    assert!(x.is_open_after(100).await);
+    x.change(|_| true, |node| node.down = false);
+    assert!(x.is_open_after(15).await);
+    let beat = heartbeats(&x.rig.nodes).remove(0);
+    x.rig.ok(MasterCall::Heartbeat(Heartbeat { sessions: vec![(x.grant.session, x.grant.token)], ..beat })).await;
+    assert!(x.is_open_after(55).await, "its silence begins anew");
+    assert!(!x.is_open_after(10).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_master_that_stood_still_takes_that_for_no_silence() {
+    let rig = Rig::start(&["a"], quick_settings(), None).await;
+    rig.store("st").await;
+    rig.volume("vol").await;
+    let g = rig.session("vol", 1).await;
+    tokio::time::advance(Duration::from_secs(300)).await;
+    pass(Duration::from_secs(5)).await;
+    rig.ok(MasterCall::RenewSession(g.session, g.token, vec![])).await;
 }

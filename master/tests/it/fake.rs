@@ -67,6 +67,8 @@ pub struct FakeNode {
     pub down: bool,
     /// Only the other metanodes reach it.
     pub cut: bool,
+    /// Its replicas know of so many later terms.
+    pub later_terms: u64,
     /// Log entries that its replicas lack.
     pub behind: u64,
     /// Its replicas have another state than the others.
@@ -505,7 +507,7 @@ pub fn heartbeats(nodes: &FakeNodes) -> Vec<Heartbeat> {
                 partition: r.partition,
                 replica: r.replica,
                 leader: !fake.leaderless && fake.leads(addr, r.partition) == Some(true),
-                term: 1,
+                term: 1 + n.later_terms,
                 applied: if missing(r).is_some_and(|beats| beats > 0) { 0 } else { 100 - n.behind },
                 usage: PartitionUsage {
                     inodes: 1,

@@ -1,0 +1,104 @@
+//! When the leading master could not have heard of a session that lives. A client that reaches no master gets its lease
+//! from the leaders of its partitions, and only their heartbeats tell of it. So a session's silence counts while these
+//! heartbeats arrive, and not otherwise (PROTOCOL 12).
+
+use crate::memory::Memory;
+use fusefs_cluster_state::{
+    ClusterState,
+    record::{Partition, Session},
+};
+use fusefs_types::{NodeId, PartitionId, SessionId};
+use std::collections::{BTreeMap, BTreeSet};
+
+const NS_PER_MS: u64 = 1_000_000;
+
+/// What keeps the master from hearing of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unheard {
+    /// No majority of the metanodes that have replicas sends heartbeats.
+    Metanodes,
+    /// The leader of this partition, which knows the session, sends none.
+    Partition(PartitionId),
+}
+
+/// Time since a session's last renewal in which the master was deaf to it.
+#[derive(Clone, Copy, Debug, Default)]
+struct DeafTime {
+    /// All of it together.
+    ns: u64,
+    /// When it was so last (boot ns).
+    last: u64,
+    /// Why it is so now; None = it is over.
+    why: Option<Unheard>,
+}
+
+/// Sessions to which the master was deaf since their last renewal. Mostly there are none.
+#[derive(Debug, Default)]
+pub struct Deafness {
+    /// When the master looked last (boot ns).
+    looked: u64,
+    sessions: BTreeMap<SessionId, DeafTime>,
+}
+
+impl Memory {
+    /// Notes for which sessions the time since the last look does not count. A metanode is heard for `silent_ms` after
+    /// a heartbeat. A look that comes more than `late_ms` after the last one finds that this process stood still.
+    pub(crate) fn note_deafness(&mut self, s: &ClusterState, now: u64, silent_ms: u64, late_ms: u64) {
+        let looked = self.deafness.looked.max(self.since);
+        let stood_still = now.saturating_sub(looked) / NS_PER_MS > late_ms;
+        let heard = |node: NodeId| self.nodes.contains_key(&node) && self.silent_ms(node, now) <= silent_ms;
+        // Metanodes whose replicas were made anew elsewhere may never come back.
+        let serving: BTreeSet<NodeId> = s.partitions().flat_map(|p| p.members.iter().map(|(_, node)| *node)).collect();
+        let hears_most = serving.iter().filter(|node| heard(**node)).count() * 2 > serving.len();
+        let unled: BTreeSet<PartitionId> =
+            s.partitions().filter(|p| !self.hears_leader(p, &heard)).map(|p| p.id).collect();
+        let unheard = |x: &Session| match x.attached.intersection(&unled).next() {
+            // Only masters give such a session a lease, and nothing is kept for it.
+            _ if x.attached.is_empty() => None,
+            _ if !hears_most => Some(Unheard::Metanodes),
+            partition => partition.copied().map(Unheard::Partition),
+        };
+        let mut sessions = BTreeMap::new();
+        for x in s.sessions().filter(|x| x.ending.is_none()) {
+            let (before, why) = (self.deaf_time(x.id), unheard(x));
+            if why.is_some() || stood_still {
+                let from = looked.max(self.renewed.get(&x.id).copied().unwrap_or(0));
+                let ns = before.map_or(0, |time| time.ns) + now.saturating_sub(from);
+                sessions.insert(x.id, DeafTime { ns, last: now, why });
+            } else if let Some(before) = before {
+                sessions.insert(x.id, DeafTime { why, ..before });
+            }
+        }
+        self.deafness = Deafness { looked: now, sessions };
+    }
+
+    /// Whether the heartbeats of the partition's leader arrive. A deposed leader may still say that it leads, so most
+    /// replicas have to report its term.
+    fn hears_leader(&self, p: &Partition, heard: &impl Fn(NodeId) -> bool) -> bool {
+        let Some(leader) = self.leaders.get(&p.id).filter(|leader| heard(leader.node)) else { return false };
+        let reports = p.members.iter().filter(|(_, node)| heard(*node)).filter_map(|(r, n)| self.report_of(*n, *r));
+        reports.filter(|report| report.term == leader.term).count() * 2 > p.members.len()
+    }
+
+    fn deaf_time(&self, session: SessionId) -> Option<DeafTime> {
+        let time = self.deafness.sessions.get(&session).copied()?;
+        self.renewed.get(&session).is_none_or(|at| *at < time.last).then_some(time)
+    }
+
+    /// Milliseconds since the session's last renewal in which this master would have heard of it.
+    pub(crate) fn counted_silence_ms(&self, session: SessionId, now: u64) -> u64 {
+        let deaf_ms = self.deaf_time(session).map_or(0, |time| time.ns / NS_PER_MS);
+        self.idle_ms(session, now).saturating_sub(deaf_ms)
+    }
+
+    /// The newest stretch of these milliseconds.
+    pub(crate) fn unbroken_silence_ms(&self, session: SessionId, now: u64) -> u64 {
+        let since = self.deaf_time(session).map(|time| now.saturating_sub(time.last) / NS_PER_MS);
+        since.unwrap_or_else(|| self.idle_ms(session, now))
+    }
+
+    /// Why the session's silence does not count now.
+    pub(crate) fn unheard(&self, session: SessionId) -> Option<Unheard> {
+        self.deaf_time(session)?.why
+    }
+}
