@@ -1,11 +1,12 @@
-//! Sick disks under real processes: the data directories of the metanodes are small file systems of their own.
+//! Sick disks under real processes: the data directories of the servers are small file systems of their own.
 
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
+    replay::mounted::http,
     shell::sh,
     stack::{Stack, eventually},
 };
-use fusefs_local_cluster::Shape;
+use fusefs_local_cluster::{Child, Shape};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::{
     fs,
@@ -39,6 +40,14 @@ impl Small {
             println!("SKIPPED: mounting small file systems needs root");
         }
         Ok(is_root)
+    }
+
+    /// Restarts a server with its data on a file system of its own.
+    pub fn move_server(&mut self, server: &mut Child, dir: &Path) -> Result<()> {
+        server.stop();
+        self.replace(dir)?;
+        server.start()?;
+        server.wait_http("/readyz")
     }
 
     /// Moves the data of a stopped server to a file system of its own.
@@ -99,7 +108,7 @@ fn full_disks_refuse_growth_and_heal() -> Result<()> {
     for i in 0..50 {
         fs::write(at.join(format!("f{i}")), format!("content {i}"))?;
     }
-    let pids: Vec<_> = stack.servers.metanodes.iter().map(fusefs_local_cluster::Child::pid).collect();
+    let pids: Vec<_> = stack.servers.metanodes.iter().map(Child::pid).collect();
 
     let fillers = dirs.iter().map(|dir| fill(dir)).collect::<Result<Vec<_>>>()?;
     let mut n = 0;
@@ -114,7 +123,7 @@ fn full_disks_refuse_growth_and_heal() -> Result<()> {
     fillers.iter().try_for_each(fs::remove_file)?;
     eventually(LIMIT, || Ok(fs::write(at.join("after"), b"room again").is_ok()))?;
     eventually(LIMIT, || replicas_run(&stack))?;
-    let now: Vec<_> = stack.servers.metanodes.iter().map(fusefs_local_cluster::Child::pid).collect();
+    let now: Vec<_> = stack.servers.metanodes.iter().map(Child::pid).collect();
     ensure!(pids == now, "a metanode had to be restarted");
 
     flip_a_record(&mut stack, 1)?;
@@ -126,6 +135,27 @@ fn full_disks_refuse_growth_and_heal() -> Result<()> {
     stack.clients.clear();
     stack.servers.stop();
     Ok(())
+}
+
+#[test]
+fn a_master_with_a_full_disk_is_named_until_there_is_room_again() -> Result<()> {
+    if !Small::can_be_made()? {
+        return Ok(());
+    }
+    let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
+    let (mut small, dir, addr) = (Small::default(), stack.dir.master_dir(0), stack.dir.master_addrs().remove(0));
+    small.move_server(&mut stack.servers.masters[0], &dir)?;
+    let token = format!("Authorization: Bearer {}\r\n", fs::read_to_string(stack.dir.token_file())?.trim());
+    let free = || -> Result<u64> {
+        let text = http(&addr, "GET", "/metrics", &token)?;
+        Ok(text.lines().find_map(|l| l.strip_prefix("fusefs_disk_free_bytes ")).context("no gauge")?.parse()?)
+    };
+    eventually(LIMIT, || Ok(replicas_run(&stack)? && free()? > 100 << 20))?;
+    let filler = fill(&dir)?;
+    let line = format!("master {addr}: 0 MiB are free for its data directory");
+    eventually(LIMIT, || Ok(stack.status()?.contains(&line) && free()? < 1 << 20))?;
+    fs::remove_file(filler)?;
+    eventually(LIMIT, || replicas_run(&stack))
 }
 
 /// Flips a bit in the middle of the oldest log segment of a metanode, while it is down.

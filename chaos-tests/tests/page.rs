@@ -223,11 +223,7 @@ fn a_browser_shows_whose_disk_is_full_until_there_is_room_again() -> Result<()> 
     }
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;
     let (mut small, data) = (Small::default(), stack.dir.metanode_dir(0));
-    let node = &mut stack.servers.metanodes[0];
-    node.stop();
-    small.replace(&data)?;
-    node.start()?;
-    node.wait_http("/readyz")?;
+    small.move_server(&mut stack.servers.metanodes[0], &data)?;
     stack.fusefs(&["volume", "create", "work"])?;
 
     let (token, addr) = (fs::read_to_string(stack.dir.token_file())?, stack.dir.metanode_addrs()[0].clone());

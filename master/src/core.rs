@@ -12,7 +12,7 @@ use crate::{
     strangers::Strangers,
 };
 use fusefs_cluster_state::{ClusterCommand, ClusterOutcome, ClusterState, LEVEL, Reject};
-use fusefs_raft_host::{TOKEN_FAULT, admitted, may_log_refusal};
+use fusefs_raft_host::{DiskRoom, TOKEN_FAULT, admitted, may_log_refusal};
 use fusefs_types::{
     Clock, FsError, NodeId, ReplicaId, Rng, VolumeId,
     auth::{self, AccessClaim, ClusterTokens, MountClaim, Principal},
@@ -101,6 +101,10 @@ pub(crate) struct MasterCounters {
     pub moved: u64,
     /// Moves that it has given up.
     pub abandoned: u64,
+    /// Space on its disk at the last look.
+    pub room: Option<DiskRoom>,
+    /// Seconds by which its clock was ahead of the others' then.
+    pub clock_offset_s: f64,
 }
 
 /// One master.

@@ -28,6 +28,7 @@ pub mod settings;
 mod stores;
 mod strangers;
 mod successors;
+mod vitals;
 mod volume_keys;
 
 pub use crate::core::Core;

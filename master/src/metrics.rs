@@ -5,6 +5,7 @@ use crate::{
     core::{Core, Leading},
 };
 use fusefs_cluster_state::{ClusterState, record::Volume};
+use fusefs_raft_host::DiskRoom;
 use fusefs_types::{
     FsError,
     cluster::{VolumeSpace, VolumeState},
@@ -112,6 +113,19 @@ const VOLUME: &[MetricRow<VolumeFigures>] = &[
     }),
 ];
 
+const DISK: &[MetricRow<DiskRoom>] = &[
+    (Metric::gauge("fusefs_disk_free_bytes", &[], "Free space on the disk of the data directory"), |room| room.free),
+    (
+        Metric::gauge("fusefs_disk_needed_bytes", &[], "Free space that the log and the next checkpoint may need"),
+        |room| room.needed,
+    ),
+];
+
+const CLOCK: &[MetricRow<f64, f64>] = &[(
+    Metric::gauge("fusefs_clock_offset_seconds", &[], "How far its clock is ahead of the middle one of the masters"),
+    |seconds| *seconds,
+)];
+
 const PROBLEMS: &[MetricRow<u64>] =
     &[(Metric::gauge("fusefs_problems", &["key"], "Faults of this master by kind"), |count| *count)];
 
@@ -143,7 +157,8 @@ const CALLS: &[MetricRow<u64>] =
 
 /// All metrics of a master.
 pub fn metric_list() -> Vec<Metric> {
-    let master = MASTER.iter().map(|row| row.0).chain(VOLUME.iter().map(|row| row.0));
+    let machine = DISK.iter().map(|row| row.0).chain(CLOCK.iter().map(|row| row.0));
+    let master = MASTER.iter().map(|row| row.0).chain(machine).chain(VOLUME.iter().map(|row| row.0));
     master.chain([PROBLEMS, CLIENT_PROBLEMS, MOVES, STORE_KEYS, CALLS].concat().into_iter().map(|row| row.0)).collect()
 }
 
@@ -233,6 +248,12 @@ impl Core {
 fn text(core: &Core) -> String {
     let mut out = String::new();
     write_table(&mut out, MASTER, &[(Vec::new(), figures(core))]);
+    let (room, clock_offset_s) = {
+        let counters = core.counters.lock();
+        (counters.room, counters.clock_offset_s)
+    };
+    write_table(&mut out, DISK, room.map(|room| (Vec::new(), room)).as_slice());
+    write_table(&mut out, CLOCK, &[(Vec::new(), clock_offset_s)]);
     let status = core.leadership();
     if status.ready {
         write_table(&mut out, VOLUME, &volumes(core));

@@ -6,6 +6,7 @@ use crate::{
     raft::{MASTERS, MasterIdentity, RaftLog, master_node},
     rpc::MasterRpc,
     settings::token_needed,
+    vitals::watch_vitals,
 };
 use fusefs_raft_host::{
     CallServices, Disk, Door, GrpcNet, GrpcServer, GrpcSettings, HostError, JoinOrder, PeerService, RealDisk,
@@ -152,6 +153,7 @@ impl Server {
         let mut serving = tokio::spawn(serving);
         let background = tokio::spawn(self.core.clone().reconcile());
         let (mut following, problems) = (JoinSet::new(), self.core.problems().clone());
+        following.spawn(watch_vitals(self.core.clone(), self.log.host().clone()));
         following.spawn(watch_wires(self.wires, problems.clone()));
         if let Some(file) = self.settings.cluster_token_file.clone() {
             following.spawn(follow_token_file(file, self.tokens, problems));

@@ -291,6 +291,18 @@ pub struct DiskRoom {
     pub needed: u64,
 }
 
+impl DiskRoom {
+    /// What is missing, in words; None = there is room. A disk that `was_short` needs a quarter more: a node must not
+    /// change its mind with every file.
+    #[must_use]
+    pub fn lack(self, was_short: bool) -> Option<String> {
+        const MIB: u64 = 1 << 20;
+        let mark = if was_short { self.needed.saturating_add(self.needed / 4) } else { self.needed };
+        let (free, needed) = (self.free / MIB, mark.div_ceil(MIB));
+        (self.free < mark).then(|| format!("{free} MiB are free for its data directory, {needed} MiB must be"))
+    }
+}
+
 /// How the disk keeps up with the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct DiskHealth {

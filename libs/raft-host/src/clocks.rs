@@ -54,6 +54,8 @@ struct PeerClocks {
     off: bool,
     /// Since when the clocks say the opposite of `off` (boot ns).
     doubt: Option<u64>,
+    /// Nanoseconds by which the own clock was ahead at the last look.
+    ahead: i128,
 }
 
 /// The own clock and those of the peers. As a [`Clock`] it shows what most nodes take for the time.
@@ -77,6 +79,11 @@ impl Clocks {
     /// What the own clock shows, right or wrong: peers that ask get this time.
     pub(crate) fn own_ns(&self) -> u64 {
         self.own.wall_ns()
+    }
+
+    /// Seconds by which the own clock is ahead of the middle one, beyond what round trips explain; negative: behind.
+    pub(crate) fn offset_s(&self) -> f64 {
+        self.inner.lock().ahead as f64 / 1e9
     }
 
     fn epoch(&self) -> i128 {
@@ -114,6 +121,7 @@ impl Clocks {
         let middle = (low.len() > 2).then(|| (low[(low.len() - 1) / 2], high[high.len() / 2]));
         *self.middle.write() = middle;
         let by = middle.or(only).map_or(0, |span| outside(own, span));
+        inner.ahead = by;
         let off = by.abs() > if inner.off { RIGHT_NS } else { OFF_NS };
         if off == inner.off {
             inner.doubt = None;
@@ -224,6 +232,7 @@ mod tests {
             assert!(rig.error().abs() <= 1_000_000, "a jump is never believed, not for a moment");
             let ClockVerdict::Wrong(by) = rig.run(&[0, 0], S / 1000) else { panic!("{wrong} was not noticed") };
             assert!((by - i128::from(wrong)).abs() < 2_000_000);
+            assert!((rig.clocks.offset_s() - wrong as f64 / 1e9).abs() < 0.002);
             assert!(rig.error().abs() <= 1_000_000);
             rig.own.1.store(0, Relaxed);
             assert_eq!(rig.run(&[0, 0], S / 1000), ClockVerdict::Right);

@@ -214,6 +214,12 @@ impl<M: Machine> Host<M> {
         Arc::clone(&self.clocks) as Arc<dyn Clock>
     }
 
+    /// Seconds by which this machine's clock is ahead of the middle one of the nodes; negative: behind.
+    #[must_use]
+    pub fn clock_offset_s(&self) -> f64 {
+        self.clocks.offset_s()
+    }
+
     /// This node should lead no group for this reason, or the reason is gone. While one holds, groups of three voters
     /// and more that it leads go to another caught-up voter within about a second, and it campaigns only when no other
     /// voter does. Repeating it is free.

@@ -66,6 +66,11 @@ const NODE: &[MetricRow<NodeFigures>] = &[
 const LOG_SYNC_SECONDS: Metric =
     Metric::histogram("fusefs_log_sync_seconds", &[], "How long the log took to write and sync one batch");
 
+const CLOCK: &[MetricRow<f64, f64>] = &[(
+    Metric::gauge("fusefs_clock_offset_seconds", &[], "How far its clock is ahead of the middle one of its peers"),
+    |seconds| *seconds,
+)];
+
 const PROBLEMS: &[MetricRow<u64>] =
     &[(Metric::gauge("fusefs_problems", &["key"], "Faults of this metanode by kind"), |count| *count)];
 
@@ -230,7 +235,8 @@ fn count(counter: &AtomicU64) -> u64 {
 
 /// All metrics of a metanode.
 pub fn metric_list() -> Vec<Metric> {
-    let node = NODE.iter().map(|row| row.0).chain([LOG_SYNC_SECONDS]).chain(PROBLEMS.iter().map(|row| row.0));
+    let node = NODE.iter().map(|row| row.0).chain([LOG_SYNC_SECONDS]).chain(CLOCK.iter().map(|row| row.0));
+    let node = node.chain(PROBLEMS.iter().map(|row| row.0));
     let replica = REPLICA.iter().map(|row| row.0).chain(REPLICA_SECONDS.iter().map(|row| row.0));
     node.chain(replica).collect()
 }
@@ -246,6 +252,7 @@ impl Metanode {
         LOG_SYNC_SECONDS.begin(&mut out);
         let buckets = SYNC_ENDS.iter().zip(log.syncs).map(|((end, _), count)| (*end, count));
         LOG_SYNC_SECONDS.distribution(&mut out, &[""; 0], buckets, log.fsyncs, log.sync_time.as_secs_f64());
+        write_table(&mut out, CLOCK, &[(Vec::new(), self.host.clock_offset_s())]);
         let problems: Vec<_> = self.problems.counts().into_iter().map(|(key, n)| (vec![key.to_owned()], n)).collect();
         write_table(&mut out, PROBLEMS, &problems);
         let labels = |r: &Replica| vec![r.volume.to_string(), r.id.to_string()];

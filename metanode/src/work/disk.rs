@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 
 /// Free space is looked at this often.
 const LOOK: Duration = Duration::from_secs(1);
-const MIB: u64 = 1 << 20;
 
 impl Metanode {
     /// Runs until the node stops.
@@ -33,18 +32,11 @@ impl Metanode {
     async fn look_for_room(&self) {
         let Ok(Some(room)) = self.host.room().await else { return };
         self.room.note_space(room.free, room.needed);
-        // A quarter above the mark ends it: a node must not change its mind with every file.
-        let mark = if self.room.disk_full() { room.needed + room.needed / 4 } else { room.needed };
-        let short = room.free < mark;
-        self.room.note_disk(short);
-        let text = || {
-            let (free, needed) = (room.free / MIB, mark.div_ceil(MIB));
-            format!(
-                "{free} MiB are free for its data directory, {needed} MiB must be: new files and data are refused \
-                 (ENOSPC); delete files or make room on the disk"
-            )
-        };
-        self.problems.note(problems::SPACE, "", short.then(text));
+        let lack = room.lack(self.room.disk_full());
+        self.room.note_disk(lack.is_some());
+        let text =
+            |lack| format!("{lack}: new files and data are refused (ENOSPC); delete files or make room on the disk");
+        self.problems.note(problems::SPACE, "", lack.map(text));
     }
 
     /// Takes replicas into service that the host has started again.

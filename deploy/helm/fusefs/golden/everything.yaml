@@ -601,7 +601,7 @@ data:
          "targets": [
            {"refId": "A", "expr": "fusefs_memory_used_bytes / (fusefs_memory_limit_bytes > 0)", "legendFormat": "{{instance}}"}
          ]},
-        {"id": 23, "type": "timeseries", "title": "Metanodes: free disk", "gridPos": {"h": 7, "w": 8, "x": 8, "y": 39},
+        {"id": 23, "type": "timeseries", "title": "Servers: free disk", "gridPos": {"h": 7, "w": 8, "x": 8, "y": 39},
          "datasource": {"type": "prometheus", "uid": "${datasource}"},
          "fieldConfig": {"defaults": {"unit": "bytes"}, "overrides": []},
          "targets": [
@@ -2240,14 +2240,14 @@ spec:
           for: 1m
           labels: {severity: critical}
           annotations:
-            summary: Metanode {{ $labels.instance }} has too little {{ $labels.key }} and takes no new files.
+            summary: Server {{ $labels.instance }} has too little {{ $labels.key }}. Such a metanode takes no new files.
             runbook: docs/OPERATIONS.md#fusefsnoroom
         - alert: FusefsDiskNearlyFull
           expr: fusefs_disk_free_bytes < 3 * fusefs_disk_needed_bytes
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: The disk of metanode {{ $labels.instance }} is nearly full.
+            summary: The disk of server {{ $labels.instance }} is nearly full.
             runbook: docs/OPERATIONS.md#fusefsdisknearlyfull
         - alert: FusefsMemoryNearlyFull
           expr: fusefs_memory_used_bytes / (fusefs_memory_limit_bytes > 0) > 0.75

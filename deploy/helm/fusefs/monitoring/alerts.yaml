@@ -56,14 +56,14 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Metanode {{ $labels.instance }} has too little {{ $labels.key }} and takes no new files.
+          summary: Server {{ $labels.instance }} has too little {{ $labels.key }}. Such a metanode takes no new files.
           runbook: docs/OPERATIONS.md#fusefsnoroom
       - alert: FusefsDiskNearlyFull
         expr: fusefs_disk_free_bytes < 3 * fusefs_disk_needed_bytes
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The disk of metanode {{ $labels.instance }} is nearly full.
+          summary: The disk of server {{ $labels.instance }} is nearly full.
           runbook: docs/OPERATIONS.md#fusefsdisknearlyfull
       - alert: FusefsMemoryNearlyFull
         expr: fusefs_memory_used_bytes / (fusefs_memory_limit_bytes > 0) > 0.75

@@ -114,7 +114,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: metanodes, instance: a}
             exp_annotations:
-              summary: The disk of metanode a is nearly full.
+              summary: The disk of server a is nearly full.
               runbook: docs/OPERATIONS.md#fusefsdisknearlyfull
       - alertname: FusefsMemoryNearlyFull
         eval_time: 15m
