@@ -64,7 +64,7 @@ pub struct DataPath {
     _stop: DropGuard,
     reader: Arc<DataReader>,
     /// Faults of the store are reported for as long as this lives.
-    _reporting: Option<Reporting>,
+    _reporting: Option<Arc<Reporting>>,
 }
 
 /// What was left when the data path ended.
@@ -119,9 +119,10 @@ impl DataPath {
     /// its way to the cluster.
     pub fn open(parts: DataParts) -> Arc<DataPath> {
         let DataParts { store, metadata, clock, session, incarnation, settings, credits, journal } = parts;
-        let reporting = settings.problems.as_ref().and_then(|problems| store.report(problems));
+        let reporting = settings.problems.as_ref().and_then(|problems| store.report(problems)).map(Arc::new);
+        let told = reporting.as_ref().map(Arc::downgrade).unwrap_or_default();
         let bodies = Arc::new(Room::new(settings.bodies_bytes));
-        let reader = DataReader::new(store.clone(), metadata.clone(), settings.clone(), bodies.clone(), session);
+        let reader = DataReader::new(store.clone(), told, metadata.clone(), settings.clone(), bodies.clone(), session);
         let listener = reader.clone();
         let parts =
             WriterParts { store, metadata, clock, session, incarnation, credits, listener, settings, bodies, journal };

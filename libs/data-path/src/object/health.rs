@@ -176,8 +176,7 @@ impl StoreHealth {
             RequestOutcome::TimedOut(_) if took < now.saturating_duration_since(request.since) => {}
             RequestOutcome::TimedOut(error) | RequestOutcome::Failed(error) => {
                 second.ended += 1;
-                second.failed += 1;
-                self.error = error;
+                self.fail(now, error);
             }
             RequestOutcome::Answered => {
                 second.ended += 1;
@@ -188,6 +187,12 @@ impl StoreHealth {
                 times.add(took, took > SLOW + extra);
             }
         }
+    }
+
+    /// A request that has ended counts as failed.
+    pub fn fail(&mut self, now: Instant, error: String) {
+        self.second(now).failed += 1;
+        self.error = error;
     }
 
     fn lost_by(&self, now: Instant) -> Duration {

@@ -8,11 +8,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_types::problems::Problems;
 use parking_lot::Mutex;
-use std::{future::Future, ops::Range, sync::Arc};
+use std::{future::Future, ops::Range, sync::Arc, time::Duration};
 use tokio::{runtime::Handle, task::AbortHandle, time::Instant};
 
 /// Key of all faults of an object store.
 const FAULT: &str = "store";
+/// A store that has given no answer for so long is worth a line in the log.
+const LONG: Duration = Duration::from_secs(10);
 
 /// Follows the reads and writes of another store. Below the retries, so that each failure counts, and above the hedges,
 /// so that only requests with a waiting caller do. Lists and deletions do not count: no application waits for them, and
@@ -32,6 +34,32 @@ struct WatchState {
     health: StoreHealth,
     report: Option<FaultReport>,
     reports: u64,
+    outage: Outage,
+}
+
+/// Time in which the store is asked and gives no good answer. However many requests wait, the log has one line when it
+/// is long, and one when it is over.
+#[derive(Default)]
+struct Outage {
+    since: Option<Instant>,
+    logged: bool,
+}
+
+impl Outage {
+    /// `fault`: what is wrong with the store now. Without one the time has passed while this process was stopped.
+    fn lasts(&mut self, fault: Option<&String>) {
+        let waited = self.since.map(|since| since.elapsed()).filter(|waited| *waited >= LONG && !self.logged);
+        if let (Some(waited), Some(fault)) = (waited, fault) {
+            self.logged = true;
+            tracing::warn!("operations have waited for the object store for {} s: {fault}", waited.as_secs());
+        }
+    }
+
+    fn end(&mut self) {
+        if let Outage { since: Some(since), logged: true } = std::mem::take(self) {
+            tracing::warn!("no operation waits for the object store any more, after {} s", since.elapsed().as_secs());
+        }
+    }
 }
 
 /// Where faults go.
@@ -58,6 +86,14 @@ pub struct Reporting {
     number: u64,
 }
 
+impl Reporting {
+    /// An answer has turned out to have wrong or too few bytes: only its reader can tell.
+    pub(crate) fn wrong_answer(&self) {
+        let mut state = self.shared.state.lock();
+        state.health.fail(Instant::now(), "an answer had other bytes than were stored".into());
+    }
+}
+
 impl Drop for Reporting {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
@@ -77,7 +113,11 @@ struct Request<'a> {
 impl Drop for Request<'_> {
     fn drop(&mut self) {
         let outcome = std::mem::take(&mut self.outcome);
-        self.shared.state.lock().health.end(Instant::now(), self.number, outcome);
+        let mut state = self.shared.state.lock();
+        if matches!(outcome, RequestOutcome::Answered) {
+            state.outage.end();
+        }
+        state.health.end(Instant::now(), self.number, outcome);
     }
 }
 
@@ -85,6 +125,7 @@ impl StoreWatch {
     fn begin(self: &Arc<Self>, kind: RequestKind, bytes: u64) -> Request<'_> {
         let mut state = self.state.lock();
         let number = state.health.begin(Instant::now(), kind, bytes);
+        state.outage.since.get_or_insert_with(Instant::now);
         self.look_on(&mut state);
         Request { shared: self, number, outcome: RequestOutcome::Dropped }
     }
@@ -99,15 +140,20 @@ impl StoreWatch {
     /// Judges and reports. Returns false when there is nothing to look at until the next request.
     fn look(&self) -> bool {
         let mut state = self.state.lock();
-        let WatchState { health, report, .. } = &mut *state;
+        let WatchState { health, report, outage, .. } = &mut *state;
         let Some(report) = report else { return false };
         let faults = health.faults(Instant::now());
         let on = health.is_busy() || faults.iter().any(Option::is_some);
+        if health.is_busy() {
+            outage.since.get_or_insert_with(Instant::now); // these requests were under way at the last answer
+        }
+        outage.lasts(faults.iter().flatten().next());
         for (subject, text) in SUBJECTS.iter().zip(faults) {
             report.problems.note(FAULT, subject, text);
         }
         if !on {
             report.task = None;
+            outage.end();
         }
         on
     }

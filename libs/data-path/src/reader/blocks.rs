@@ -5,7 +5,7 @@ use crate::{
     disk_cache::DiskCache,
     layout::{self, Damage},
     memory::{COPIES, Room},
-    object::{ObjectBody, ObjectStore, StoreError},
+    object::{ObjectBody, ObjectStore, Reporting, StoreError},
 };
 use bytes::Bytes;
 use fusefs_types::ObjectId;
@@ -19,7 +19,7 @@ use std::{
     collections::HashMap,
     ops::Range,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -83,6 +83,8 @@ pub struct ReadStats {
 
 pub(crate) struct Blocks {
     store: Arc<dyn ObjectStore>,
+    /// Hears of answers with wrong bytes, while the data path reports faults of the store.
+    reporting: Weak<Reporting>,
     disk: Option<Arc<DiskCache>>,
     /// Each for a part of all objects: many small files share one, and its frames are fetched once.
     warming: [tokio::sync::Mutex<()>; WARMED_AT_ONCE],
@@ -102,6 +104,7 @@ pub(crate) struct Blocks {
 impl Blocks {
     pub fn new(
         store: Arc<dyn ObjectStore>,
+        reporting: Weak<Reporting>,
         disk: Option<Arc<DiskCache>>,
         budget: u64,
         fetches: usize,
@@ -112,6 +115,7 @@ impl Blocks {
         let inner = FrameCache { frames: LruCache::unbounded(), bytes: 0, flights: HashMap::new() };
         Arc::new(Blocks {
             store,
+            reporting,
             disk,
             warming: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             inner: Mutex::new(inner),
@@ -259,6 +263,9 @@ impl Blocks {
             }
             // If this repeats, the read fails, and the reader reports it.
             self.stats.corrupt.fetch_add(1, Ordering::Relaxed);
+            if let Some(reporting) = self.reporting.upgrade() {
+                reporting.wrong_answer();
+            }
         }
         Err(wrong)
     }

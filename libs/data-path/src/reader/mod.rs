@@ -32,7 +32,7 @@ use crate::{
     layout::{self, Damage},
     memory::{COPIES, Room},
     metadata::{ExtentMap, FileMetadata},
-    object::{ObjectBody, ObjectStore},
+    object::{ObjectBody, ObjectStore, Reporting},
     pace,
     settings::DataSettings,
     writer::{CommitListener, Overlay},
@@ -45,7 +45,7 @@ use maps::{MapCache, MapPart, MapView};
 use parking_lot::Mutex;
 use std::{
     ops::Range,
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 use streams::{FetchAhead, FileRead, ReadAhead};
@@ -137,6 +137,7 @@ impl DataReader {
     /// Must be called inside a tokio runtime.
     pub(crate) fn new(
         store: Arc<dyn ObjectStore>,
+        reporting: Weak<Reporting>,
         metadata: Arc<dyn FileMetadata>,
         settings: DataSettings,
         bodies: Arc<Room>,
@@ -150,7 +151,7 @@ impl DataReader {
         Arc::new(DataReader {
             metadata,
             maps: MapCache::new(settings.map_bytes),
-            blocks: Blocks::new(store, disk, budget, fetches, settings.fetch_bytes, bodies, runtime.clone()),
+            blocks: Blocks::new(store, reporting, disk, budget, fetches, settings.fetch_bytes, bodies, runtime.clone()),
             streams: Mutex::new(ReadAhead::new(settings.readahead_bytes)),
             waiting: Room::new(settings.reads_bytes),
             ahead: Arc::new(Semaphore::new(ahead as usize)),

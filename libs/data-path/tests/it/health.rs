@@ -70,6 +70,18 @@ async fn a_store_that_fails_is_a_fault_until_it_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_store_that_gives_wrong_bytes_is_a_fault() {
+    let (r, problems) = rig().await;
+    r.faulty.set(|p| p.flipped = 1000);
+    r.path.read(F, 0, 1000).await.expect_err("each answer is wrong");
+    pass(2 * SECOND).await;
+    assert_eq!(subjects(&problems), ["errors"]);
+    assert!(problems.list()[0].text.ends_with("other bytes than were stored"), "{problems:?}");
+    pass(12 * SECOND).await;
+    assert_eq!(subjects(&problems), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_store_is_a_fault() {
     let (r, problems) = rig().await;
     r.faulty.set(|p| p.latency_min = 2 * SECOND);
