@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
-    replay::mounted::http,
+    replay::mounted::http_get,
     shell::sh,
     stack::{Stack, eventually},
 };
@@ -40,6 +40,11 @@ impl Small {
             println!("SKIPPED: mounting small file systems needs root");
         }
         Ok(is_root)
+    }
+
+    /// Whether this directory is one of them.
+    pub fn has(&self, dir: &Path) -> bool {
+        self.0.iter().any(|own| own == dir)
     }
 
     /// Restarts a server with its data on a file system of its own.
@@ -145,9 +150,8 @@ fn a_master_with_a_full_disk_is_named_until_there_is_room_again() -> Result<()> 
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
     let (mut small, dir, addr) = (Small::default(), stack.dir.master_dir(0), stack.dir.master_addrs().remove(0));
     small.move_server(&mut stack.servers.masters[0], &dir)?;
-    let token = format!("Authorization: Bearer {}\r\n", fs::read_to_string(stack.dir.token_file())?.trim());
     let free = || -> Result<u64> {
-        let text = http(&addr, "GET", "/metrics", &token)?;
+        let text = http_get(&addr, "/metrics")?;
         Ok(text.lines().find_map(|l| l.strip_prefix("fusefs_disk_free_bytes ")).context("no gauge")?.parse()?)
     };
     eventually(LIMIT, || Ok(replicas_run(&stack)? && free()? > 100 << 20))?;

@@ -1,9 +1,14 @@
-//! Cut wires and a sick store under real processes, in a network of the test's own. While a fault lasts, applications
-//! go on working, and `fusefs status` names it; afterwards status forgets it. The test prints one line for each fault.
+//! Cut wires, sick disks and a sick store under real processes, in a network of the test's own. While a fault lasts,
+//! applications go on working, and `fusefs status` names it; afterwards status forgets it. The test prints one line for
+//! each fault.
 //!
-//! `FUSEFS_WIRES=TEXT` takes only the faults whose names contain it, `FUSEFS_MASTERS_AWAY_SECONDS=n` keeps all masters
-//! away for that long, and `FUSEFS_CHAOS_LOGS=DIR` keeps the logs of a failure.
+//! `FUSEFS_ALL_FAULTS=1` is the long form, with the faults of `wires/long.rs`. `FUSEFS_WIRES=TEXT` takes only the
+//! faults whose names contain it (several: `A|B`), `FUSEFS_MASTERS_AWAY_SECONDS=n` keeps all masters away for that
+//! long, and `FUSEFS_CHAOS_LOGS=DIR` keeps the logs of a failure.
 
+mod long;
+
+use crate::disks::Small;
 use anyhow::{Context, Result, bail, ensure};
 use fusefs_chaos_tests::{
     replay::{
@@ -13,13 +18,14 @@ use fusefs_chaos_tests::{
         proxy::{GateMode, TcpGate},
     },
     shell::{Shell, sh},
-    stack::{Stack, eventually},
+    stack::{Stack, eventually, scratch},
     wires::{
         End::{self, Clients, Everybody, Master, Metanode, Store},
         Network, Wire, Wires,
     },
 };
-use fusefs_local_cluster::{Child, Shape};
+use fusefs_local_cluster::{Shape, system::PLANTED_CLOCKS};
+use fusefs_raft_host::PLANTED_DISKS;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -27,9 +33,9 @@ use nix::{
 use parking_lot::Mutex;
 use std::{
     fs::{self, File},
-    io::Write,
+    io::{self, Write},
     ops::Range,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -58,10 +64,14 @@ const ERRORS_MAX: usize = 20;
 const NAMED: Duration = Duration::from_secs(20);
 /// A thread that makes no round in this time waits for the end of the fault. A cluster is whole within this time.
 const WORKS: Duration = Duration::from_secs(60);
-/// How long the store does not answer: shorter than a close waits.
-const HUNG: Duration = Duration::from_secs(20);
+/// What a mount logs when it has waited for its store for 10 s, and when that is over.
+const WAITS: [&str; 2] = ["operations have waited for the object store", "no operation waits for the object store"];
 /// How long the masters are away: longer than a lease, since no client misses them before its end.
 const AWAY: Duration = Duration::from_secs(24);
+
+fn is_long_form() -> bool {
+    std::env::var_os("FUSEFS_ALL_FAULTS").is_some()
+}
 
 fn seconds(since: u64) -> f64 {
     (now_ns() - since) as f64 / 1e9
@@ -74,6 +84,10 @@ struct Work {
     rounds: [AtomicU64; ALL.end],
     longest_ms: [AtomicU64; ALL.end],
     errors: Mutex<Vec<String>>,
+    /// ENOSPC is a right answer now.
+    may_be_full: AtomicBool,
+    /// Rounds that have ended so.
+    refused: AtomicU64,
 }
 
 impl Work {
@@ -84,7 +98,11 @@ impl Work {
                 return;
             }
             let begin = now_ns();
-            if let Err(e) = one_round(dir, round, if large { LINES } else { 1 }) {
+            let done = one_round(dir, round, if large { LINES } else { 1 });
+            let cause = done.as_ref().err().and_then(|e| e.downcast_ref::<io::Error>()).map(io::Error::kind);
+            let refused = cause == Some(io::ErrorKind::StorageFull) && self.may_be_full.load(Relaxed);
+            self.refused.fetch_add(u64::from(refused), Relaxed);
+            if let (Err(e), false) = (done, refused) {
                 let mut errors = self.errors.lock();
                 if errors.len() < ERRORS_MAX {
                     errors.push(format!("{name} file {round} of thread {n}, after {:.1} s: {e:#}", seconds(begin)));
@@ -95,7 +113,7 @@ impl Work {
             }
             self.longest_ms[n].fetch_max((now_ns() - begin) / 1_000_000, Relaxed);
             self.rounds[n].fetch_add(1, Relaxed);
-            if large {
+            if large || refused {
                 pause(PACE);
             }
         }
@@ -110,6 +128,14 @@ impl Work {
         let errors = std::mem::take(&mut *self.errors.lock());
         ensure!(errors.is_empty(), "applications got errors: {errors:#?}");
         waited.with_context(|| format!("the applications of threads {:?} wait", behind()))
+    }
+
+    fn refused(&self) -> u64 {
+        self.refused.load(Relaxed)
+    }
+
+    fn forget_times(&self) {
+        self.longest_ms.iter().for_each(|ms| ms.store(0, Relaxed));
     }
 
     fn longest_ms(&self, who: Range<usize>) -> u64 {
@@ -145,6 +171,10 @@ struct Faults<'a> {
     work: &'a Work,
     /// Began before the applications.
     shell: Shell,
+    /// Where the servers look how slow their disks are, and how wrong their clocks.
+    disks: PathBuf,
+    clocks: PathBuf,
+    small: Small,
 }
 
 type Row = fn(&mut Faults<'_>) -> Result<Seen>;
@@ -183,16 +213,14 @@ const ROWS: &[(&str, Row)] = &[
         f.cut(&wires, &["client ", "reaches no master"], ALL)
     }),
     ("the client alone does not reach the store", |f| f.cut(&[(Clients, Store)], &["client ", "object store"], SMALL)),
-    ("a tenth of all packets is lost", |f| {
-        let cut = f.wires.lossy("0.1")?;
-        let lasted = f.lasts(&["the network loses packets"], ALL, Duration::ZERO);
-        Ok(Seen { named: lasted?, hits: cut.lost()? })
-    }),
+    ("a tenth of all packets is lost", |f| f.loses("0.1", Duration::ZERO)),
+    ("a leading metanode's disk takes 300 ms for a sync", |f| f.slow_disk(300, "is slow")),
+    ("a leading metanode's disk hangs", |f| f.slow_disk(i64::MAX, "does not answer")),
     ("the store refuses every second request", |f| f.store(GateMode::Half, "store failed", ALL, Duration::ZERO)),
     ("the store takes 3 s for each request", |f| {
         f.store(GateMode::Late(Duration::from_secs(3)), "object store takes", ALL, Duration::ZERO)
     }),
-    ("the store does not answer for 20 s", |f| f.store(GateMode::Hold, "store has not answered", SMALL, HUNG)),
+    ("the store does not answer for 10 s", |f| f.store_hangs()),
     ("two of three masters are dead", |f| f.masters_die()),
     ("all masters are stopped, then the client is killed", |f| f.masters_stop()),
 ];
@@ -200,6 +228,15 @@ const ROWS: &[(&str, Row)] = &[
 impl Faults<'_> {
     fn addr(&self, server: End) -> Result<String> {
         self.wires.addr(server).map(str::to_owned)
+    }
+
+    fn pid(&self, server: End) -> Result<u32> {
+        let pid = match server {
+            Master(m) => self.stack.servers.masters[m].pid(),
+            Metanode(n) => self.stack.servers.metanodes[n].pid(),
+            _ => None,
+        };
+        pid.with_context(|| format!("{server:?} does not run"))
     }
 
     /// Metanode that leads most partitions.
@@ -258,6 +295,46 @@ impl Faults<'_> {
         Ok(Seen { named: lasted?, hits: cut.lost()? })
     }
 
+    fn loses(&self, part: &str, least: Duration) -> Result<Seen> {
+        let cut = self.wires.lossy(part)?;
+        let lasted = self.lasts(&["the network loses packets"], ALL, least);
+        Ok(Seen { named: lasted?, hits: cut.lost()? })
+    }
+
+    /// Gives a server a slow disk or a wrong clock while `during` runs.
+    fn planted(&self, dir: &Path, server: End, ms: i64, during: impl FnOnce() -> Result<f64>) -> Result<Seen> {
+        let file = dir.join(self.pid(server)?.to_string());
+        fs::write(&file, ms.to_string())?;
+        let lasted = during();
+        fs::remove_file(file)?;
+        Ok(Seen { named: lasted?, hits: 1 })
+    }
+
+    fn slow_disk(&self, ms: i64, says: &str) -> Result<Seen> {
+        let node = Metanode(self.busiest()?);
+        let words = [&*self.addr(node)?, "the disk of its data directory", says];
+        self.planted(&self.disks, node, ms, || self.lasts(&words, ALL, Duration::ZERO))
+    }
+
+    /// The store hangs until the mount's log says so. That is shorter than a close waits.
+    fn store_hangs(&self) -> Result<Seen> {
+        let lines = || -> Result<[usize; 2]> {
+            let log = fs::read_to_string(self.stack.clients[0].child.log())?;
+            Ok(WAITS.map(|line| log.matches(line).count()))
+        };
+        let (before, held) = (lines()?, self.gate.held());
+        self.gate.set(GateMode::Hold);
+        let lasted = self.lasts(&["client ", "store has not answered"], SMALL, Duration::ZERO).and_then(|named| {
+            eventually(NAMED, || Ok(lines()?[0] > before[0])).context("the mount waits silently")?;
+            self.work.goes_on(SMALL).map(|()| named)
+        });
+        self.gate.set(GateMode::Open);
+        let named = lasted?;
+        self.work.goes_on(LARGE)?;
+        ensure!(lines()? == before.map(|n| n + 1), "{WAITS:?} are not in the log once each");
+        Ok(Seen { named, hits: self.gate.held() - held })
+    }
+
     fn store(&self, mode: GateMode, says: &str, who: Range<usize>, least: Duration) -> Result<Seen> {
         let hits = || self.gate.refused() + self.gate.held();
         let before = hits();
@@ -268,8 +345,7 @@ impl Faults<'_> {
     }
 
     /// Stops these processes with SIGSTOP while `during` runs: they accept connections and do not answer.
-    fn stopped(children: &[&Child], during: impl FnOnce() -> Result<f64>) -> Result<Seen> {
-        let pids: Vec<u32> = children.iter().filter_map(|child| child.pid()).collect();
+    fn stopped(pids: &[u32], during: impl FnOnce() -> Result<f64>) -> Result<Seen> {
         let signal = |signal| pids.iter().try_for_each(|pid| kill(Pid::from_raw(*pid as i32), signal));
         signal(Signal::SIGSTOP)?;
         let lasted = during();
@@ -280,13 +356,14 @@ impl Faults<'_> {
     fn a_node_stops(&mut self) -> Result<Seen> {
         let node = self.busiest()?;
         let words = [&*self.addr(Metanode(node))?, "has been silent"];
-        Self::stopped(&[&self.stack.servers.metanodes[node]], || self.lasts(&words, ALL, Duration::ZERO))
+        Self::stopped(&[self.pid(Metanode(node))?], || self.lasts(&words, ALL, Duration::ZERO))
     }
 
     fn masters_stop(&mut self) -> Result<Seen> {
         let away = std::env::var("FUSEFS_MASTERS_AWAY_SECONDS").ok().and_then(|v| v.parse().ok());
         let away = away.map_or(AWAY, Duration::from_secs);
-        Self::stopped(&self.stack.servers.masters.iter().collect::<Vec<_>>(), || {
+        let pids = (0..MASTERS).map(|m| self.pid(Master(m))).collect::<Result<Vec<_>>>()?;
+        Self::stopped(&pids, || {
             let named = self.lasts(&["no master answers; the mount goes on"], ALL, away)?;
             let [small, large] = [SMALL, LARGE].map(|who| self.work.longest_ms(who));
             println!("\n{} s without masters: longest round {small} ms, with large files {large} ms", away.as_secs());
@@ -310,7 +387,9 @@ impl Faults<'_> {
         let dead = [leader, (leader + 1) % MASTERS];
         let [first, second] = [self.addr(Master(dead[0]))?, self.addr(Master(dead[1]))?];
         let hits = dead.iter().filter(|m| self.stack.servers.masters[**m].kill()).count() as u64;
-        let lasted = self.lasts(&["no master answers; the mount goes on"], ALL, AWAY).and_then(|named| {
+        // Every day it is the next fault that outlasts a lease.
+        let away = if is_long_form() { AWAY } else { Duration::ZERO };
+        let lasted = self.lasts(&["no master answers; the mount goes on"], ALL, away).and_then(|named| {
             self.says(&[ERROR, "no quorum: only 1 of 3", &first, &second], NAMED)?;
             Ok(named)
         });
@@ -321,11 +400,14 @@ impl Faults<'_> {
 
     /// Plays one fault from its beginning until status has forgotten it and all applications work; returns its line.
     fn row(&mut self, row: Row) -> Result<String> {
-        self.work.longest_ms.iter().for_each(|ms| ms.store(0, Relaxed));
+        self.work.forget_times();
         let Seen { named, hits } = row(self)?;
         ensure!(hits > 0, "it hit nothing: that proves nothing");
         let forgotten = self.says(&["no problems"], NAMED).context("it is over")?;
         self.work.goes_on(ALL).context("it is over")?;
+        if self.work.may_be_full.swap(false, Relaxed) {
+            self.work.goes_on(ALL).context("there is room again")?;
+        }
         let [small, large] = [SMALL, LARGE].map(|who| self.work.longest_ms(who));
         Ok(format!("{small:>8} ms {large:>8} ms {named:>6.1} s {forgotten:>6.1} s {hits:>8}"))
     }
@@ -335,13 +417,16 @@ impl Faults<'_> {
         self.says(&["no problems"], WORKS).context("before any fault")?;
         self.work.goes_on(ALL).context("before any fault")?;
         let only = std::env::var("FUSEFS_WIRES").unwrap_or_default();
-        ensure!(ROWS.iter().any(|(what, _)| what.contains(&only)), "FUSEFS_WIRES={only} names no fault");
+        let more = if is_long_form() { long::ROWS } else { &[] };
+        let wanted = |(what, _): &&(&str, Row)| only.split('|').any(|part| what.contains(part));
+        let rows: Vec<_> = ROWS.iter().chain(more).filter(wanted).collect();
+        ensure!(!rows.is_empty(), "FUSEFS_WIRES={only} names no fault");
         let (mut failed, begin) = (Vec::new(), now_ns());
         println!(
             "{:<52} {:>11} {:>11} {:>8} {:>8} {:>8}",
             "longest round with", "small files", "large ones", "named", "over", "hits"
         );
-        for (what, row) in ROWS.iter().filter(|(what, _)| what.contains(&only)) {
+        for (what, row) in rows {
             match self.row(*row) {
                 Ok(line) => println!("{what:<52} {line}"),
                 Err(e) => {
@@ -363,7 +448,7 @@ impl Faults<'_> {
 
 /// Plays all faults beside the applications. It waits for their threads with a limit: one may hang in the kernel until
 /// the mount is gone.
-fn with_applications(stack: &mut Stack, gate: &TcpGate, wires: Wires) -> Result<()> {
+fn with_applications(stack: &mut Stack, gate: &TcpGate, wires: Wires, planted: [PathBuf; 2]) -> Result<()> {
     let (at, work) = (stack.at(0).to_path_buf(), Arc::new(Work::default()));
     let shell = Shell::start(&stack.env())?;
     let start = |n: usize| {
@@ -371,7 +456,9 @@ fn with_applications(stack: &mut Stack, gate: &TcpGate, wires: Wires) -> Result<
         fs::create_dir(&dir).map(|()| std::thread::spawn(move || work.run(n, &dir)))
     };
     let threads = ALL.map(start).collect::<Result<Vec<_>, _>>()?;
-    let failed = Faults { stack, gate, wires, work: &work, shell }.all();
+    let [disks, clocks] = planted;
+    let mut faults = Faults { stack, gate, wires, work: &work, shell, disks, clocks, small: Small::default() };
+    let failed = faults.all();
     work.stop.store(true, Relaxed);
     let ended = eventually(WORKS, || Ok(threads.iter().all(|thread| thread.is_finished())));
     let failed = failed?;
@@ -393,7 +480,13 @@ fn cut_wires_are_pauses_and_are_named() -> Result<()> {
     };
     let mut gate = None;
     let shape = Shape { masters: MASTERS, metanodes: METANODES };
-    let mut stack = Stack::start_behind(shape, &[], |endpoint| {
+    let (disks, clocks) = (scratch()?, scratch()?);
+    let planted = [disks.path().to_owned(), clocks.path().to_owned()];
+    let [of_disks, of_clocks] = planted.each_ref().map(|dir| dir.display().to_string());
+    let mut env = vec![(PLANTED_DISKS, &*of_disks)];
+    // This one costs each look at a clock a system call.
+    env.extend(is_long_form().then_some((PLANTED_CLOCKS, &*of_clocks)));
+    let mut stack = Stack::start_behind(shape, &env, |endpoint| {
         let started = TcpGate::start(endpoint.trim_start_matches("http://"))?;
         let front = format!("http://{}", started.addr);
         gate = Some(started);
@@ -402,7 +495,7 @@ fn cut_wires_are_pauses_and_are_named() -> Result<()> {
     stack.fusefs(&["volume", "create", "vol"])?;
     stack.mount_supervised("vol", &["--no-protect"], &[])?;
     let wires = Wires::new(network, &stack.dir, &stack.store)?;
-    let result = with_applications(&mut stack, &gate.context("no gate")?, wires);
+    let result = with_applications(&mut stack, &gate.context("no gate")?, wires, planted);
     if let (Err(_), Some(to)) = (&result, std::env::var_os("FUSEFS_CHAOS_LOGS")) {
         fs::create_dir_all(&to)?;
         let (logs, to) = (stack.dir.root().join("log"), to.to_string_lossy().into_owned());

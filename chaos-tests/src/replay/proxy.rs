@@ -4,6 +4,7 @@
 use anyhow::Result;
 use parking_lot::{Condvar, Mutex};
 use std::{
+    collections::BTreeSet,
     io::{Read, Write},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     sync::{
@@ -32,7 +33,30 @@ pub enum GateMode {
     Late(Duration),
     /// Every second HTTP request gets 503 SlowDown, on connections that stay; the others go through.
     Half,
+    /// The server executes everything. Its answer is spoiled, unless the same was asked before.
+    Spoils(Spoil),
 }
+
+/// What happens to an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spoil {
+    /// The connection ends in the place of the answer to a PUT.
+    LostPut,
+    /// The answer to a GET has a flipped bit in its body.
+    FlippedGet,
+    /// The connection ends within the body of the answer to a GET.
+    CutGet,
+}
+
+impl Spoil {
+    /// The method of the requests that it hits, and the place in their answers. No head is so long.
+    fn aim(self) -> (&'static str, usize) {
+        if self == Spoil::LostPut { ("put ", 0) } else { ("get ", 2048) }
+    }
+}
+
+/// What happens to the next answer on a connection, and after how many more bytes.
+type NextSpoil = Mutex<Option<(Spoil, usize)>>;
 
 /// How far a connection is in its HTTP requests, which follow one another.
 #[derive(Default)]
@@ -91,6 +115,8 @@ struct GateState {
     held: AtomicU64,
     /// Requests that came in [`GateMode::Half`].
     tossed: AtomicU64,
+    /// Requests that have had their spoiled answer since the mode was set.
+    spoiled: Mutex<BTreeSet<String>>,
     /// See [`LATE_MAX`].
     late_max: Duration,
     /// Both sockets of each connection, by the client's address.
@@ -128,6 +154,7 @@ impl TcpGate {
             refused: AtomicU64::new(0),
             held: AtomicU64::new(0),
             tossed: AtomicU64::new(0),
+            spoiled: Mutex::default(),
             late_max,
             live: Mutex::default(),
         });
@@ -147,6 +174,7 @@ impl TcpGate {
     /// Changes the mode at once.
     pub fn set(&self, mode: GateMode) {
         *self.state.mode.lock() = mode;
+        self.state.spoiled.lock().clear();
         if mode == GateMode::Unavailable {
             for (_, socket) in self.state.live.lock().drain(..) {
                 let _ = socket.shutdown(Shutdown::Both); // it may be closed
@@ -154,7 +182,7 @@ impl TcpGate {
         }
         self.state.changed.notify_all();
     }
-    /// 503 answers so far.
+    /// 503 answers and spoiled ones so far.
     pub fn refused(&self) -> u64 {
         self.state.refused.load(Ordering::SeqCst)
     }
@@ -185,12 +213,14 @@ impl GateState {
         }
         let (mut from_server, mut to_client) = (server.try_clone()?, client.try_clone()?);
         let (rest, (ended, end)) = (server.try_clone()?, mpsc::channel::<()>());
+        let next = Arc::new(NextSpoil::default());
+        let (gate, told) = (self.clone(), next.clone());
         let answers = std::thread::spawn(move || {
-            let _ = std::io::copy(&mut from_server, &mut to_client); // ends with either side
+            let _ = gate.answer(&mut from_server, &mut to_client, &told); // ends with either side
             let _ = to_client.shutdown(Shutdown::Write);
             drop(ended);
         });
-        let result = self.forward(client, server);
+        let result = self.forward(client, server, &next);
         // The server may still execute what a dead client has sent, and would give up if it saw the end of the
         // connection. When it has nothing to answer, it would wait for the next request for ever.
         if result.is_err() && end.recv_timeout(self.late_max) == Err(RecvTimeoutError::Timeout) {
@@ -200,7 +230,39 @@ impl GateState {
         self.live.lock().retain(|(of, _)| *of != from);
         result
     }
-    fn forward(&self, mut client: TcpStream, mut server: TcpStream) -> std::io::Result<()> {
+    /// Copies the server's answers to the client.
+    fn answer(&self, server: &mut TcpStream, client: &mut TcpStream, next: &NextSpoil) -> std::io::Result<()> {
+        let mut buf = vec![0; 64 << 10];
+        loop {
+            let n = server.read(&mut buf)?;
+            if n == 0 {
+                return Ok(());
+            }
+            let mut next = next.lock();
+            let passes = if buf[..n].starts_with(b"HTTP/1.1 100") { 0 } else { n };
+            let hit = next.take_if(|(_, at)| *at < passes);
+            *next = next.map(|(how, at)| (how, at - passes));
+            drop(next);
+            if let Some((how, at)) = hit {
+                self.refused.fetch_add(1, Ordering::SeqCst);
+                if how != Spoil::FlippedGet {
+                    client.write_all(&buf[..at])?;
+                    return client.shutdown(Shutdown::Both);
+                }
+                buf[at] ^= 0x10;
+            }
+            client.write_all(&buf[..n])?;
+        }
+    }
+    /// What happens to the answer to the request that begins with these bytes.
+    fn spoil(&self, mode: GateMode, begin: &[u8]) -> Option<(Spoil, usize)> {
+        let GateMode::Spoils(how) = mode else { return None };
+        let ((method, at), text) = (how.aim(), String::from_utf8_lossy(begin).to_ascii_lowercase());
+        let head = text.lines().take_while(|line| !line.is_empty());
+        let asked: String = head.filter(|line| line.starts_with(method) || line.starts_with("range:")).collect();
+        (asked.starts_with(method) && self.spoiled.lock().insert(asked)).then_some((how, at))
+    }
+    fn forward(&self, mut client: TcpStream, mut server: TcpStream, next: &NextSpoil) -> std::io::Result<()> {
         let (mut buf, mut requests) = (vec![0; 64 << 10], Requests::default());
         loop {
             let n = client.read(&mut buf)?;
@@ -231,6 +293,9 @@ impl GateState {
                 requests.rest(&mut client, &mut buf)?;
                 self.slow_down(&mut client)?;
                 continue;
+            }
+            if begins {
+                *next.lock() = self.spoil(now, &buf[..n]);
             }
             server.write_all(&buf[..n])?;
         }

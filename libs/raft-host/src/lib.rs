@@ -44,7 +44,7 @@ pub use api::{
     LogStats, Machine, MakeMachine, Planted, ProposeError, SYNC_ENDS, Stop, Timers,
 };
 pub use audit::{Audit, AuditEntry, AuditedCall, is_by_hand};
-pub use disk::{Disk, DiskFile, RealDisk};
+pub use disk::{Disk, DiskFile, PLANTED_DISKS, RealDisk};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use disk::{SimDisk, SimFault};
 pub use fitness::Unfit;

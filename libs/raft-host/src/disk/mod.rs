@@ -4,7 +4,7 @@ mod real;
 #[cfg(any(test, feature = "test-hooks"))]
 mod sim;
 
-pub use real::RealDisk;
+pub use real::{PLANTED_DISKS, RealDisk};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use sim::{SimDisk, SimFault};
 

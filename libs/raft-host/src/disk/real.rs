@@ -1,13 +1,33 @@
 //! Files of one directory of the real file system.
 
 use super::{Disk, DiskFile};
+use fusefs_types::hooks::{HOOKS, variable};
 use std::{
     fs::{self, File, OpenOptions},
     io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, LazyLock},
+    time::Duration,
 };
+
+/// Environment variable with the directory in which tests put slow disks. The file named like the process id holds how
+/// many milliseconds each sync takes longer, and may change at any time. Only with the test hooks.
+pub const PLANTED_DISKS: &str = "FUSEFS_PLANT_DISKS";
+
+/// Waits for as long as a test wants a sync to take.
+#[allow(clippy::disallowed_methods)] // it plays a disk, and the test's file has no event to wait for
+fn wait_as_planted() {
+    const STEP_MS: u64 = 20;
+    static FILE: LazyLock<Option<PathBuf>> =
+        LazyLock::new(|| Some(Path::new(&variable(PLANTED_DISKS)?).join(std::process::id().to_string())));
+    let wanted_ms = || fs::read_to_string(FILE.as_ref()?).ok()?.trim().parse::<u64>().ok();
+    let mut waited_ms = 0;
+    while wanted_ms().is_some_and(|ms| waited_ms < ms) {
+        std::thread::sleep(Duration::from_millis(STEP_MS));
+        waited_ms += STEP_MS;
+    }
+}
 
 /// A directory on a real disk, locked against other processes until [`Disk::release`] or the end of the process.
 pub struct RealDisk {
@@ -116,6 +136,9 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        if HOOKS {
+            wait_as_planted();
+        }
         self.0.sync_data()
     }
 
