@@ -237,6 +237,11 @@ fn a_file_is_described_with_its_data_its_holders_and_its_locks() -> Result<()> {
     drop(locked);
     let info = json(&stack, &["info", &small.display().to_string()])?;
     ensure!(info["data"]["inline_bytes"] == 5 && info["data"]["objects"] == Value::Array(vec![]), "{info}");
+    fs::create_dir(stack.at(0).join("dir"))?;
+    ["twin", "dir/far"].iter().try_for_each(|name| fs::hard_link(&small, stack.at(0).join(name)))?;
+    let text = stack.fusefs(&["info", &small.display().to_string()])?;
+    let rest = format!("1 more; to see all: find {} -xdev -inum {}", at(&stack), fs::metadata(&small)?.ino());
+    ensure!(text.contains(&format!("{}/twin", at(&stack))) && text.contains(&rest), "{text}");
     let refused = stack.fusefs_raw(&["info", "/proc/self"])?;
     ensure!(String::from_utf8_lossy(&refused.stderr).contains("is not in a volume of fusefs"));
     Ok(())

@@ -9,6 +9,7 @@ use crate::{
     table::Table,
 };
 use anyhow::{Context, Result, anyhow, bail};
+use fusefs_meta_state::gc::packs::is_pack;
 use fusefs_types::{
     Attr, FileKind, FsResult, Ino, Name, ObjectId, SessionId, Source,
     cluster::{MasterCall, MasterReply, NodeCall, NodeReply, PartitionInfo, SessionStatus, VolumeMap, VolumeRecord},
@@ -16,10 +17,16 @@ use fusefs_types::{
     ops::{Read, ReadReply},
 };
 use serde_json::{Value, json as j};
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::BTreeSet,
+    os::unix::fs::DirEntryExt,
+    path::{Path, PathBuf},
+};
 
 /// Extents that are looked at. A file with more is described by its beginning.
 const EXTENTS_MAX: usize = 1 << 20;
+/// Entries of a file's directory in which its other names are looked for.
+const SIBLINGS_MAX: usize = 1 << 16;
 
 /// A file or directory as its partition has it.
 pub(super) struct Found {
@@ -84,6 +91,8 @@ pub(super) struct Bytes {
     extents: usize,
     objects: BTreeSet<ObjectId>,
     in_objects: u64,
+    /// Those of them in objects that many files share.
+    packed: u64,
     inline: u64,
     zeroes: u64,
     /// There are more extents than were looked at.
@@ -111,6 +120,7 @@ impl Bytes {
             Source::Object { id, .. } => {
                 self.objects.insert(id);
                 self.in_objects += len;
+                self.packed += if is_pack(id) { len } else { 0 };
             }
             Source::Inline { .. } => self.inline += len,
             Source::Zero => self.zeroes += len,
@@ -122,6 +132,10 @@ impl Bytes {
 pub(super) struct Described {
     /// As the user has typed it.
     pub path: String,
+    /// Where its volume is mounted.
+    pub point: PathBuf,
+    /// Its names, as far as they are known.
+    pub names: Vec<String>,
     /// The file.
     pub found: Found,
     /// Its data.
@@ -144,8 +158,21 @@ pub async fn run(a: PathArgs) -> Result<()> {
     Ok(())
 }
 
+/// The names of a file in the directory of `path`. Inodes do not know their names, so those in other directories would
+/// take a walk over the volume.
+fn names(path: &Path, attr: &Attr) -> Vec<String> {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let dir = path.parent().filter(|_| attr.kind != FileKind::Directory && attr.nlink > 1);
+    // A directory that this user may not list has no other names to show.
+    let entries = dir.and_then(|dir| dir.read_dir().ok()).into_iter().flatten().take(SIBLINGS_MAX).flatten();
+    let same = entries.filter(|entry| entry.ino() == attr.ino.0).take(attr.nlink as usize).map(|entry| entry.path());
+    let all: BTreeSet<PathBuf> = same.chain([path.clone()]).collect();
+    all.iter().map(|name| name.display().to_string()).collect()
+}
+
 async fn describe(cluster: &ClusterClient, path: &Path) -> Result<Described> {
-    let found = Found::new(cluster, &place::find(path)?).await?;
+    let place = place::find(path)?;
+    let found = Found::new(cluster, &place).await?;
     let (map, ino) = (&found.map, found.attr.ino);
     let bytes = match found.attr.kind {
         FileKind::Regular => Bytes::of(cluster, map, &found.attr).await?,
@@ -163,7 +190,17 @@ async fn describe(cluster: &ClusterClient, path: &Path) -> Result<Described> {
         MasterReply::Sessions(sessions) => sessions,
         _ => bail!("unexpected answer"),
     };
-    Ok(Described { path: path.display().to_string(), found, bytes, locks, holders, sessions })
+    let names = names(path, &found.attr);
+    Ok(Described {
+        path: path.display().to_string(),
+        point: place.point,
+        names,
+        found,
+        bytes,
+        locks,
+        holders,
+        sessions,
+    })
 }
 
 fn kind(kind: FileKind) -> &'static str {
@@ -196,6 +233,13 @@ pub(super) fn text(all: &Described) -> Result<String> {
     let (a, b, owner) = (&all.found.attr, &all.bytes, partition(&all.found.map, all.found.attr.ino)?);
     let mut table = Table::list();
     table.row([&"inode", &format!("{}, {}, link count {}, change {}", a.ino, kind(a.kind), a.nlink, a.change.0)]);
+    if a.kind != FileKind::Directory && a.nlink > 1 {
+        all.names.iter().for_each(|name| table.row([&"name", &plain(name)]));
+        let (more, point) = ((a.nlink as usize).saturating_sub(all.names.len()), all.point.display().to_string());
+        if more > 0 {
+            table.row([&"name", &format!("{more} more; to see all: find {} -xdev -inum {}", plain(&point), a.ino)]);
+        }
+    }
     table.row([&"volume", &all.found.volume.name]);
     table.row([&"partition", &owner.id]);
     for m in &owner.members {
@@ -205,7 +249,8 @@ pub(super) fn text(all: &Described) -> Result<String> {
     if a.kind == FileKind::Regular {
         let more = if b.more { "at least " } else { "" };
         table.row([&"size", &format!("{}, {} stored", bytes(a.size), bytes(a.allocated))]);
-        let objects = format!("{} in {} objects", bytes(b.in_objects), b.objects.len());
+        let packed = (b.packed > 0).then(|| format!(" ({} packed with other files)", bytes(b.packed)));
+        let objects = format!("{} in {} objects{}", bytes(b.in_objects), b.objects.len(), packed.unwrap_or_default());
         let rest = format!("{} with the metadata, {} zeroes", bytes(b.inline), bytes(b.zeroes));
         table.row([&"data", &format!("{more}{} extents: {objects}, {rest}", b.extents)]);
     }
@@ -249,14 +294,14 @@ pub(super) fn value(all: &Described) -> Result<Value> {
     };
     let mut value = j!({
         "path": all.path, "volume": all.found.volume.name, "inode": a.ino.0, "kind": kind(a.kind), "links": a.nlink,
-        "change": a.change.0, "size": a.size, "stored_bytes": a.allocated,
+        "change": a.change.0, "size": a.size, "stored_bytes": a.allocated, "names": all.names,
         "partition": show::partition(owner, None),
         "holders": all.holders.as_ref().map(|holders| holders.iter().map(holder).collect::<Vec<_>>()),
         "locks": all.locks.iter().map(lock).collect::<Vec<_>>(),
     });
     value["data"] = j!({
         "extents": b.extents, "more": b.more, "objects": b.objects.iter().map(ObjectId::key).collect::<Vec<_>>(),
-        "object_bytes": b.in_objects, "inline_bytes": b.inline, "zero_bytes": b.zeroes
+        "object_bytes": b.in_objects, "packed_bytes": b.packed, "inline_bytes": b.inline, "zero_bytes": b.zeroes
     });
     Ok(value)
 }
@@ -302,6 +347,8 @@ pub(super) mod tests {
         let lock = HeldLock { session: session.session, owner, start: 0, end: LOCK_END, write: true, pid: 70 };
         Described {
             path: "/mnt/home/a".into(),
+            point: "/mnt/home".into(),
+            names: vec!["/mnt/home/a".into()],
             found: Found { volume, map, attr },
             bytes,
             locks: vec![lock],
@@ -356,6 +403,10 @@ pub(super) mod tests {
         ] {
             assert!(shown.contains(part), "{part} is missing in\n{shown}");
         }
+        let pack = ObjectId { session: SessionId(1 << 127 | 4), incarnation: Incarnation(1), counter: 9 };
+        all.bytes.add(Source::Object { id: pack, home: Ino(20), skip: 0 }, 1024);
+        let shown = text(&all).unwrap();
+        assert!(shown.contains("5.0 KiB in 2 objects (1.0 KiB packed with other files)"), "{shown}");
         all.found.attr.kind = FileKind::Directory;
         let shown = text(&all).unwrap();
         assert!(shown.contains("to host pid 70 at /mnt/home (alive): it changes names here alone"), "{shown}");

@@ -26,6 +26,11 @@ const PACKED_MAX: usize = 4;
 /// Objects with fewer dead bytes are not worth a copy of the rest.
 const GAIN_MIN: u64 = 64 << 10;
 
+/// Whether the leader of a partition has written the object, with bytes of many files, and not a client.
+pub fn is_pack(id: ObjectId) -> bool {
+    id.session.0 & GROUP != 0
+}
+
 /// Where a walk over the extents of a partition is: file and offset.
 pub type ExtentPlace = (Ino, u64);
 
