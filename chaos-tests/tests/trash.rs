@@ -138,6 +138,45 @@ fn names_that_are_taken_stay_and_the_trash_can_be_emptied() -> Result<()> {
     eventually(SOON, || Ok(stack.fusefs(&["volume", "show", "home"])?.contains("0 B in 0 inodes, kept for 60 min")))
 }
 
+#[test]
+fn a_full_volume_gives_up_the_oldest_names_and_refuses_by_living_bytes() -> Result<()> {
+    let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_OBJECT_GRACE_MS", "500")])?;
+    stack.fusefs(&["volume", "create", "home", "--capacity", "32MiB"])?;
+    eventually(SOON, || stack.fusefs(&["volume", "set", "home", "--trash", "1h"]).map(|_| true))?;
+    stack.mount("home", &[])?;
+    let (root, point) = (stack.at(0), stack.at(0).display().to_string());
+    // Each file is one object of 1 MiB.
+    let write = |name: &str, n: u8| fs::write(root.join(format!("{name}{n:02}")), vec![n; 1 << 20]);
+    let kept = || -> Result<Vec<String>> {
+        let mut names: Vec<_> = list(root)?.iter().map(|n| String::from_utf8_lossy(n.name.as_bytes()).into()).collect();
+        names.sort();
+        Ok(names)
+    };
+    (0..16).try_for_each(|n| write("old", n))?;
+    until_old(&root.join("old15"))?;
+    let old: Vec<String> = (0..16).map(|n| format!("old{n:02}")).collect();
+    old.iter().try_for_each(|name| fs::remove_file(root.join(name)))?;
+    ensure!(kept()? == old, "there is room for all of them");
+
+    // Together with the trash these do not fit. The mount hears a little later that the removed files do not count.
+    for n in 0..24 {
+        eventually(SOON, || Ok(write("new", n).map(|()| true)?))?;
+    }
+    eventually(SOON, || Ok(stack.objects()?.len() <= 30)).context("the bucket has more than 95 % of the capacity")?;
+    let left = kept()?;
+    ensure!(!left.is_empty() && left.len() <= 6 && old.ends_with(&left), "not the newest are kept: {left:?}");
+    stack.fusefs(&["trash", "restore", &point, "old15"])?;
+    ensure!(fs::read(root.join("old15"))? == vec![15; 1 << 20], "old15 has other bytes");
+
+    let refused = (24..64).find_map(|n| write("new", n).err().map(|e| (n, e.kind())));
+    ensure!(matches!(refused, Some((30.., ErrorKind::StorageFull))), "{refused:?}");
+    eventually(SOON, || Ok(kept()?.is_empty())).context("a full volume keeps removed files")?;
+    for n in 0..24 {
+        ensure!(fs::read(root.join(format!("new{n:02}")))? == vec![n; 1 << 20], "new{n:02} has other bytes");
+    }
+    Ok(())
+}
+
 /// The own names in the trash, as the mount lists them.
 fn list(dir: &Path) -> Result<Vec<RemovedName>> {
     let (mut value, first) = (vec![0; 64 << 10], RemovedId { ino: Ino(0), removed: Hlc(0) });
