@@ -191,6 +191,7 @@ fn a_browser_shows_how_the_cluster_is_and_asks_no_other_server() -> Result<()> {
 
     ensure!(stack.servers.metanodes[0].kill(), "it was not running");
     browser.shows(&["DOWN, silent for", &format!("metanode {} has been silent for", nodes[0])])?;
+    browser.look("away", 1440, "light")?;
     browser.shows(&["being made or moved", "work/", "lost"])?;
     browser.look("repair", 1440, "light")?;
 
