@@ -15,11 +15,13 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-# The caches keep crates and objects between builds; the binary is copied out of them.
+# The caches keep crates and objects between builds; the binary is copied out of them. It is the one of the packages. The
+# time is that of the files in these packages, which stay behind: the sources come without their commit.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target,sharing=locked \
-    cargo build --release --locked -p fusefs-cli \
- && scripts/split-debug target/release/fusefs /out
+    SOURCE_DATE_EPOCH=$(date +%s) cargo run --locked -p fusefs-xtask -- dist \
+ && mkdir /out \
+ && cp target/dist/fusefs target/dist/fusefs.debug /out/
 
 FROM scratch AS debug
 COPY --from=build /out/fusefs.debug /

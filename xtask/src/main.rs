@@ -18,7 +18,7 @@ const USAGE: &str = "usage:
   cargo xtask tidy      check sizes, crates, modules, purity, op coverage, protocol rules and style
   cargo xtask measure   print the tree's size, shape and words in figures
   cargo xtask ratchet   lower the numbers of xtask/ratchet.toml to the sizes in the tree
-  cargo xtask dist [--target-dir DIR] [--binary FILE]
+  cargo xtask dist [--target-dir DIR] [--binary FILE] [--target TRIPLE]
                         make packages in target/dist, of a release or of a program `fusefs` that is built already";
 
 fn main() -> Result<()> {

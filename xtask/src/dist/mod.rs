@@ -31,30 +31,35 @@ struct DistArgs {
     target: PathBuf,
     /// None = a release is built.
     binary: Option<PathBuf>,
+    /// What the program is built for, such as `x86_64-unknown-linux-musl`; None = this machine.
+    triple: Option<String>,
 }
 
 impl DistArgs {
     fn read(root: &Path, mut words: impl Iterator<Item = String>) -> Result<DistArgs> {
-        let mut args = DistArgs { target: root.join("target"), binary: None };
+        let mut args = DistArgs { target: root.join("target"), binary: None, triple: None };
         while let Some(flag) = words.next() {
-            let path = words.next().map(std::path::absolute).transpose()?;
-            match (flag.as_str(), path) {
-                ("--target-dir", Some(path)) => args.target = path,
-                ("--binary", Some(path)) => args.binary = Some(path),
+            match (flag.as_str(), words.next()) {
+                ("--target-dir", Some(path)) => args.target = std::path::absolute(path)?,
+                ("--binary", Some(path)) => args.binary = Some(std::path::absolute(path)?),
+                ("--target", Some(triple)) => args.triple = Some(triple),
                 _ => bail!(USAGE),
             }
         }
+        let own = format!("{}-", env::consts::ARCH);
+        let runs = args.triple.as_ref().is_none_or(|triple| triple.starts_with(&own));
+        ensure!(runs, "the program writes its own manual, so --target has to begin with {own}");
         Ok(args)
     }
 }
 
 /// Makes all of it.
 pub fn make(root: &Path, words: impl Iterator<Item = String>) -> Result<()> {
-    let DistArgs { target, binary } = DistArgs::read(root, words)?;
+    let DistArgs { target, binary, triple } = DistArgs::read(root, words)?;
     let (version, epoch, out) = (version(root)?, epoch(root)?, target.join("dist"));
     let built = match &binary {
         Some(file) => file.clone(),
-        None => build(root, &target)?,
+        None => build(root, &target, triple.as_deref())?,
     };
     let (said, wanted) = (output(Command::new(&built).arg("--version"))?, format!("fusefs {version}"));
     // Tests make a package of a program with their hooks.
@@ -68,9 +73,9 @@ pub fn make(root: &Path, words: impl Iterator<Item = String>) -> Result<()> {
     let program = out.join("fusefs");
     ensure!(program.exists(), "{} is to have the name fusefs", built.display());
     let bill = out.join(format!("fusefs-{version}.cdx.json"));
-    fs::write(&bill, sbom::bill(&libraries(root)?, &read(&root.join("Cargo.lock"))?)?)?;
+    fs::write(&bill, sbom::bill(&libraries(root, triple.as_deref())?, &read(&root.join("Cargo.lock"))?)?)?;
 
-    let name = format!("fusefs-{version}-{}-linux", env::consts::ARCH);
+    let name = format!("fusefs-{version}-{}", triple.unwrap_or_else(|| format!("{}-linux", env::consts::ARCH)));
     let tree = out.join(&name);
     fill(root, &tree, &program)?;
     fs::copy(&bill, tree.join(DOCUMENTS).join("sbom.cdx.json"))?;
@@ -92,11 +97,11 @@ pub fn make(root: &Path, words: impl Iterator<Item = String>) -> Result<()> {
 }
 
 /// Builds a release.
-fn build(root: &Path, target: &Path) -> Result<PathBuf> {
+fn build(root: &Path, target: &Path, triple: Option<&str>) -> Result<PathBuf> {
     let mut cargo = Command::new("cargo");
     cargo.args(["build", "--release", "--locked", "--package", "fusefs-cli", "--target-dir"]).arg(target);
-    output(cargo.current_dir(root))?;
-    Ok(target.join("release/fusefs"))
+    output(cargo.args(triple.map(|triple| format!("--target={triple}"))).current_dir(root))?;
+    Ok(target.join(triple.unwrap_or_default()).join("release/fusefs"))
 }
 
 /// Puts everything into `tree` that archive and package bring.
@@ -156,14 +161,18 @@ fn checksums(out: &Path) -> Result<String> {
 }
 
 /// What the program is built from, as [`sbom::bill`] reads it.
-fn libraries(root: &Path) -> Result<String> {
+fn libraries(root: &Path, triple: Option<&str>) -> Result<String> {
     let mut cargo = Command::new("cargo");
     cargo.args(["tree", "--locked", "--package", "fusefs-cli", "--edges", "normal", "--prefix", "depth"]);
+    cargo.args(triple.map(|triple| format!("--target={triple}")));
     output(cargo.args(["--format", sbom::FORMAT]).current_dir(root))
 }
 
 /// The packages that a program needs, from what `objdump -p` says about it.
 fn depends(dump: &str) -> Result<String> {
+    if !dump.contains("NEEDED") {
+        return Ok("passwd".into()); // a static program
+    }
     let mut needed = dump.lines().filter_map(|line| line.trim().strip_prefix("NEEDED")).map(str::trim);
     if let Some(other) = needed.find(|name| !LIBRARIES.iter().any(|known| name.starts_with(known))) {
         bail!("the program needs {other}: name its package in xtask/src/dist");
@@ -228,6 +237,7 @@ mod tests {
     #[test]
     fn a_package_names_what_its_program_needs() {
         assert_eq!(depends(DUMP).unwrap(), "libc6 (>= 2.34), libgcc-s1, passwd");
+        assert_eq!(depends("\nDynamic Section:\n  FLAGS_1              0x0000000008000001\n").unwrap(), "passwd");
         let refused = depends(&DUMP.replace("libgcc_s.so.1", "libssl.so.3")).unwrap_err().to_string();
         assert!(refused.contains("libssl.so.3"), "{refused}");
     }
@@ -238,6 +248,9 @@ mod tests {
         let args = read("--target-dir /t --binary /b/fusefs").unwrap();
         assert_eq!((args.target.as_path(), args.binary), (Path::new("/t"), Some("/b/fusefs".into())));
         assert_eq!(read("").unwrap().target, Path::new("/src/target"));
+        let musl = format!("{}-unknown-linux-musl", env::consts::ARCH);
+        assert_eq!(read(&format!("--target {musl}")).unwrap().triple, Some(musl));
+        assert!(read("--target wasm32-wasip1").is_err());
         assert!(read("--binary").is_err() && read("--other x").is_err());
     }
 
