@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use fusefs_chaos_tests::{
     limited::resident,
-    replay::{Rng, mounted::metrics},
+    replay::{Rng, mounted::http_get},
     stack::{Stack, eventually},
 };
 use fusefs_data_path::DataSettings;
@@ -84,7 +84,7 @@ impl PackRig {
 
     /// Metrics of the metanode, of one moment. Their names are without `fusefs_`.
     fn metrics<const N: usize>(&self, names: [&str; N]) -> Result<[f64; N]> {
-        let text = metrics(&self.stack.dir.metanode_addrs()[0])?;
+        let text = http_get(&self.stack.dir.metanode_addrs()[0], "/metrics")?;
         let mut values = [0.0; N];
         for (value, name) in values.iter_mut().zip(names) {
             let is_it = |line: &&str| line.split(['{', ' ']).next() == Some(&format!("fusefs_{name}"));
