@@ -214,12 +214,15 @@ async fn compare(seed: u64, inodes: Option<u64>, endings: &mut Endings) {
         // A refusal for a quota holds for a quarter of a second.
         cluster.clock.advance_ms(if inodes.is_some() { 300 } else { work.rng.below(300) as u64 });
         if work.rng.below(10) == 0 {
+            // In so long a time a client has told what it has answered by itself.
+            clients[turn].vfs.sync_all().await.unwrap();
             turn = 1 - turn;
             cluster.clock.advance_ms(FORGOTTEN_MS);
         }
     }
     let want = tree_of_directory(dir.path());
     assert_same(seed, &tree_of_vfs(&clients[turn]).await, &want);
+    clients[turn].vfs.sync_all().await.unwrap();
     // A client that remembers nothing.
     assert_same(seed, &tree_of_vfs(&client()).await, &want);
 }

@@ -383,7 +383,8 @@ fn random_operations_through_the_kernel_do_what_a_local_directory_does() {
                 (s.attr_validity, s.entry_validity, s.negative_validity) = Default::default();
             }
         };
-        let mut rig = Rig::with(transport, is_own && delegates(seed, 5), settings);
+        // The attributes of a delegated directory reach others some milliseconds later.
+        let mut rig = Rig::with(transport, is_own && !in_turn && delegates(seed, 5), settings);
         let (mut other, second) = rig.second_with(settings);
         let dir = tempfile::tempdir().unwrap();
         let (mut work, mut ours, mut local) = (Workload::new(seed), SystemCalls::default(), SystemCalls::default());
@@ -399,6 +400,7 @@ fn random_operations_through_the_kernel_do_what_a_local_directory_does() {
             }
         }
         drop(ours);
+        std::fs::File::open(rig.path()).unwrap().sync_all().unwrap();
         let want = tree_of_directory(dir.path());
         assert_same(seed, &tree_of_directory(rig.path()), &want);
         assert_same(seed, &tree_of_directory(second.path()), &want);
