@@ -52,6 +52,7 @@ impl<M: Machine> GroupShared<M> {
                 PeerAnswer::PreVote(granted, term)
             }
             PeerBody::Succeed(ask) => PeerAnswer::Succeed(self.would_succeed(&ask)),
+            PeerBody::Without(leader) => PeerAnswer::Succeed(self.reaches_quorum_without(leader).await),
             PeerBody::Lead(ask) => PeerAnswer::Lead(self.take_over(ask).await),
             PeerBody::Time(_) | PeerBody::Census | PeerBody::Refill(_) => {
                 PeerAnswer::Refused("the node answers this".into())

@@ -4,14 +4,19 @@
 //! sends no more appends and takes no more commands. The voters' promises to it run out after `Timers::lease`; those
 //! that said yes campaign then, one after the other. A pause of little more than that lease is the price. Nothing new
 //! is trusted: the election is an ordinary one. When no higher term shows up in time, this replica leads on.
+//!
+//! A leader that is cut off from some voters cannot count them. So it asks those that would lead whether they reach a
+//! quorum without it. Otherwise a leader whose disk hangs, and that reaches one voter of two, would commit nothing and
+//! stay.
 
 use super::{Group, GroupShared, elect::quorum};
 use crate::{
     api::Machine,
-    net::{PeerAnswer, PeerBody, Succeed, raft_net::others},
+    net::{PeerAnswer, PeerBody, PeerReply, PreVote, Succeed, raft_net::others},
     raft::LogId,
 };
-use fusefs_types::cluster::Member;
+use fusefs_types::{ReplicaId, cluster::Member};
+use futures::future::join_all;
 use openraft::ServerState;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -113,7 +118,7 @@ impl<M: Machine> GroupShared<M> {
                 }
             }
         });
-        let answers: Vec<(u64, bool)> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        let answers: Vec<(u64, bool)> = join_all(asked).await.into_iter().flatten().collect();
         Willing {
             reached: answers.iter().map(|(id, _)| *id).collect(),
             would: answers.iter().filter(|(_, would)| *would).map(|(id, _)| *id).collect(),
@@ -126,10 +131,35 @@ impl<M: Machine> GroupShared<M> {
         (metrics.state == ServerState::Leader).then_some(metrics.vote.leader_id.term)
     }
 
+    /// Whether a voter that would lead reaches a quorum without this replica. An earlier version refuses the question.
+    async fn successor_reaches_quorum(&self, found: &Electors, answers: &Willing) -> bool {
+        let asked = found.others.iter().filter(|to| answers.would.contains(&to.replica.0)).map(|to| {
+            tokio::time::timeout(self.settings.timers.lease, self.links.call(to, PeerBody::Without(self.key.replica)))
+        });
+        join_all(asked).await.iter().any(|reply| matches!(reply, Ok(Ok(PeerReply(PeerAnswer::Succeed(true))))))
+    }
+
+    /// Answers that question.
+    pub(super) async fn reaches_quorum_without(&self, leader: ReplicaId) -> bool {
+        let found = self.electors();
+        let ask = &PreVote { term: found.term + 1, last_log: self.log.ends(self.key).1 };
+        let asked = found.others.iter().filter(|to| to.replica != leader).map(|to| async move {
+            let call = self.links.call(to, PeerBody::PreVote(ask.clone()));
+            // Also a no: the voter may still hear its leader.
+            let reply = tokio::time::timeout(self.settings.timers.lease / 2, call).await;
+            matches!(reply, Ok(Ok(PeerReply(PeerAnswer::PreVote(..))))).then_some(to.replica.0)
+        });
+        let reached = join_all(asked).await.into_iter().flatten().chain([self.key.replica.0]).collect();
+        quorum(&found.configs, &reached)
+    }
+
     async fn resign(&self) {
         let found = self.electors();
         let answers = self.would_lead(found.term, &found.others).await;
-        if answers.would.is_empty() || !quorum(&found.configs, &answers.reached) {
+        if answers.would.is_empty() {
+            return;
+        }
+        if !quorum(&found.configs, &answers.reached) && !self.successor_reaches_quorum(&found, &answers).await {
             return;
         }
         if self.leads() != Some(found.term) || self.fit() {

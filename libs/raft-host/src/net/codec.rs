@@ -117,6 +117,10 @@ pub(crate) fn put_request(out: &mut Vec<u8>, request: &PeerRequest) {
             out.put_u64_le(s.committed.1);
             out.put_u32_le(s.place);
         }
+        PeerBody::Without(leader) => {
+            out.push(17);
+            out.put_u64_le(leader.0);
+        }
         PeerBody::Lead(l) => {
             out.push(15);
             out.put_u64_le(l.term);
@@ -153,6 +157,7 @@ pub(crate) fn decode_request(group: u64, to: u64, payload: Bytes) -> Result<Peer
         14 => PeerBody::Time(Vec::new()),
         16 => PeerBody::Time(get_sleepers(&mut r)?),
         13 => PeerBody::Succeed(Succeed { term: r.u64()?, committed: (r.u64()?, r.u64()?), place: r.u32()? }),
+        17 => PeerBody::Without(ReplicaId(r.u64()?)),
         15 => PeerBody::Lead(Lead { term: r.u64()?, last: codec::get_log_id(&mut r)? }),
         _ => return Err(Bad),
     };

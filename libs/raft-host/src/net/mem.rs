@@ -183,7 +183,7 @@ impl MemNet {
         tokio::time::sleep_until(Instant::now() + delay).await;
         let handler = self.handler(to)?;
         let unknown = match &request.body {
-            PeerBody::Lead(_) => true,
+            PeerBody::Lead(_) | PeerBody::Without(_) => true,
             PeerBody::Time(sleepers) => !sleepers.is_empty(),
             _ => false,
         };

@@ -58,6 +58,8 @@ pub(crate) enum PeerBody {
     PreVote(PreVote),
     /// Would you lead in my place? Only a leader asks.
     Succeed(Succeed),
+    /// Do you reach a quorum without this replica? Only a leader asks that reaches none itself. Changes nothing.
+    Without(ReplicaId),
     /// Campaign at once, and get my vote. Only a leader asks (`group/transfer.rs`).
     Lead(Lead),
     /// Part of a checkpoint file.
@@ -144,7 +146,7 @@ pub(crate) enum PeerAnswer {
     Vote(VoteReply),
     /// Granted, and the receiver's term.
     PreVote(bool, u64),
-    /// See [`PeerBody::Succeed`].
+    /// See [`PeerBody::Succeed`] and [`PeerBody::Without`].
     Succeed(bool),
     /// See [`PeerBody::Lead`]: whether the receiver campaigns.
     Lead(bool),
