@@ -142,6 +142,11 @@ impl Replica {
         self.lead().is_ok()
     }
 
+    /// Whether the group's stamps are ahead of the time, after a clock that was wrong. Then they hardly grow.
+    pub(crate) fn is_ahead(&self) -> bool {
+        self.shared.last().0 > self.clock.wall_ns().saturating_add(fusefs_types::limits::CLOCK_SKEW_MAX_NS)
+    }
+
     /// A stamp above everything this group and the sender have seen (PROTOCOL 3).
     pub(crate) fn stamp(&self, seen: Hlc) -> Hlc {
         let now = self.clock.wall_ns();

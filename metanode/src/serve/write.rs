@@ -197,6 +197,11 @@ impl Metanode {
             let room = error == FsError::NoSpace;
             return Err(if room { refuse(replica, caller, write, error).await } else { error.into() });
         }
+        if running.is_none() && matches!(write, Write::Delegate(_)) && replica.is_ahead() {
+            // The delegate's time would run away from the partition's, and each of its answers be wrong. After this
+            // error it asks for no directory here for a while.
+            return Err(refuse(replica, caller, write, FsError::NoSpace).await);
+        }
         let is_mkdir = matches!(write, Write::Create(x) if x.node == NewNode::Directory);
         let plan = if is_mkdir && hooks::planted(APART) { WritePlan::MaySpill { depth: 0 } } else { plan };
         let spill_to = match plan {

@@ -20,7 +20,7 @@ use fusefs_types::{
     stream::{CallBack, ServerBody},
     txn::Internal,
 };
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
 const ONE: PartitionId = PartitionId(1);
@@ -47,6 +47,18 @@ async fn ask(client: &Client<'_>, dir: Ino, known: u64) -> FsResult<Delegated> {
 async fn delegated(client: &Client<'_>, text: &str) -> (Ino, Delegated) {
     let dir = client.create(Ino::ROOT, text, NewNode::Directory).await.unwrap().ino;
     (dir, ask(client, dir, 0).await.unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_directory_is_given_while_the_stamps_of_its_partition_are_ahead() {
+    let world = world(1, 1).await;
+    let client = Client::new(&world, 1);
+    world.clock.1.store(5_000_000_000, Ordering::Relaxed);
+    let dir = client.create(Ino::ROOT, "d", NewNode::Directory).await.unwrap().ino;
+    world.clock.1.store(0, Ordering::Relaxed);
+    assert_eq!(ask(&client, dir, 0).await, Err(FsError::NoSpace));
+    pause(5_000).await;
+    ask(&client, dir, 0).await.expect("time has caught up");
 }
 
 fn batch(given: &Delegated, first: u64, ops: Vec<AnsweredOp>) -> AnsweredBatch {

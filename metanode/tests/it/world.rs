@@ -40,11 +40,12 @@ pub const LISTED_TOKEN: u64 = 7;
 /// Inodes of one partition.
 pub const SPAN: u64 = 1 << 40;
 
-pub struct SimClock(Instant);
+/// Its start, and the nanoseconds that it is ahead.
+pub struct SimClock(Instant, pub AtomicU64);
 
 impl Clock for SimClock {
     fn wall_ns(&self) -> u64 {
-        1_700_000_000_000_000_000 + self.boot_ns()
+        1_700_000_000_000_000_000 + self.boot_ns() + self.1.load(Ordering::Relaxed)
     }
     fn boot_ns(&self) -> u64 {
         self.0.elapsed().as_nanos() as u64
@@ -277,7 +278,7 @@ pub struct World {
     /// The cluster tokens that each node takes.
     pub tokens: Mutex<BTreeMap<usize, ClusterTokens>>,
     handlers: Mutex<BTreeMap<NodeId, Arc<dyn PeerHandler>>>,
-    clock: Arc<SimClock>,
+    pub clock: Arc<SimClock>,
 }
 
 pub fn addr(node: usize) -> String {
@@ -331,7 +332,7 @@ impl World {
             data: Mutex::default(),
             tokens: Mutex::default(),
             handlers: Mutex::default(),
-            clock: Arc::new(SimClock(Instant::now())),
+            clock: Arc::new(SimClock(Instant::now(), AtomicU64::new(0))),
         };
         for node in 0..nodes {
             world.start(node).await;
