@@ -317,7 +317,8 @@ impl SessionState {
             Err(refusal) => refusal,
         };
         match refusal.error {
-            FsError::NotLeader => {
+            // A metanode of another cluster may have the address by now.
+            FsError::NotLeader | FsError::WrongCluster => {
                 match refusal.leader {
                     Some(leader) if *leader != *way.to => self.cache.set_leader(partition.id, &leader.into()),
                     _ => self.cache.drop_leader(partition.id, &way.leader),
@@ -337,11 +338,6 @@ impl SessionState {
                 Err(Next::Later(refusal.backoff_ms, FsError::Unavailable))
             }
             FsError::Unauthenticated => Err(self.turned_away(partition, way)),
-            // A metanode of another cluster has the address by now, and has done nothing.
-            FsError::WrongCluster => {
-                self.cache.drop_leader(partition.id, &way.leader);
-                Err(Next::Elsewhere)
-            }
             // A server behind the stamp that we carry from another one catches up by itself.
             FsError::ClockSkew => Err(Next::Later(refusal.backoff_ms.max(20), FsError::ClockSkew)),
             error if error.is_retryable() => Err(Next::Later(refusal.backoff_ms, error)),
