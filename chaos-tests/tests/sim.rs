@@ -186,7 +186,12 @@ fn sim_leaders_and_sessions_that_depend_on_one_wire_are_caught() {
 /// First seed and number of seeds of a smaller suite: one in `share` of the usual number, or only the seed that was
 /// asked for.
 fn some(share: u64) -> (u64, u64) {
-    let all = number("FUSEFS_SIM_SEEDS").unwrap_or(200);
+    some_of(1, share)
+}
+
+/// The same with so many in `share`.
+fn some_of(many: u64, share: u64) -> (u64, u64) {
+    let all = many * number("FUSEFS_SIM_SEEDS").unwrap_or(200);
     number("FUSEFS_SIM_SEED").map_or((1, all.div_ceil(share)), |seed| (seed, 1))
 }
 
@@ -224,7 +229,7 @@ fn sim_masters_that_nobody_reaches_end_no_living_session() {
 #[test]
 fn sim_replicas_that_move_lose_nothing_and_leave_nothing() {
     trace();
-    let (first, count) = some(1);
+    let (first, count) = some_of(3, 2);
     let (counts, failed) = seeds(first, count, |seed| run_moves(seed, Planted::default()));
     if let Some((seed, why)) = failed {
         panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim move");

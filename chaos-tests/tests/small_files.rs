@@ -94,6 +94,11 @@ impl PackRig {
         Ok(values)
     }
 
+    /// Memory of the metanode's process, in bytes.
+    fn memory(&self) -> Result<f64> {
+        Ok(resident(self.stack.servers.metanodes[0].pid().context("the metanode has ended")?) as f64)
+    }
+
     /// Objects in the bucket, and their bytes.
     fn bucket(&self) -> Result<(usize, u64)> {
         let objects = self.stack.objects()?;
@@ -259,6 +264,7 @@ fn small_files_go_into_few_objects_and_further_writes_stay_one_commit() -> Resul
     let mut filler = Filler { rig: &rig, client, dirs, timed, took: Duration::ZERO, checkpoints: [0.0; 3] };
     let timed_writes = if long.is_some() { 100 * WRITES } else { WRITES };
 
+    let empty = rig.memory()?;
     filler.fill(0..fit - 1)?;
     print_times("before", filler.writes(timed_writes)?);
     ensure!(rig.metrics(["packs_total"])? == [0.0], "packed below the limit");
@@ -272,12 +278,10 @@ fn small_files_go_into_few_objects_and_further_writes_stay_one_commit() -> Resul
     let uploads = client.costs().1;
     println!("{files} files of 4 KiB in {took:.1?}; the client has uploaded {uploads} of them for want of room");
     ensure!(long.is_some() || uploads == 0, "small files were uploaded");
-    let [memory, blobs, checkpoint] = rig.metrics(["memory_used_bytes", "blob_bytes", "raft_checkpoint_bytes"])?;
-    let process = resident(rig.stack.servers.metanodes[0].pid().context("the metanode has ended")?) as f64;
+    let [blobs, checkpoint] = rig.metrics(["blob_bytes", "raft_checkpoint_bytes"])?;
     let (objects, bucket) = rig.bucket()?;
-    let [memory, process, blobs, each] = [memory, process, blobs, bucket as f64].map(|bytes| bytes / files as f64);
-    println!("bytes per file: {memory:.0} in memory as counted, {process:.0} of the process, {blobs:.0} in blobs");
-    println!("{each:.0} bytes per file in the bucket, in {objects} objects");
+    let [memory, blobs, each] = [rig.memory()? - empty, blobs, bucket as f64].map(|bytes| bytes / files as f64);
+    println!("bytes per file: {memory:.0} in memory, {blobs:.0} in blobs, {each:.0} in the bucket ({objects} objects)");
     println!("{checkpoints} checkpoints; the last one has {:.0} MiB and took {last:.2} s", checkpoint / 1048576.0);
     ensure!(bucket >= files * BLOCK - above && bucket < files * BLOCK * 101 / 100, "{bucket} bytes in the bucket");
     ensure!((objects as u64) < uploads + files / 10, "{objects} objects");

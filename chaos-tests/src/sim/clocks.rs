@@ -9,6 +9,7 @@ use crate::sim::{
 use fusefs_types::PartitionId;
 use std::sync::Arc;
 
+const SALT: u64 = 0xc10c;
 const S: i64 = 1_000_000_000;
 const HOUR: i64 = 3_600 * S;
 /// The node of a clock that is further than this from the middle clock reports it and leads nothing. A node reports no
@@ -27,7 +28,7 @@ pub struct Clocks {
 impl Clocks {
     /// Makes some clocks wrong, or none.
     pub fn go_wrong(world: &Arc<World>, seed: u64) -> Clocks {
-        let rng = SimRng::new(seed ^ 0xc10c);
+        let rng = SimRng::new(seed ^ SALT);
         let clocks = Clocks { world: world.clone(), wrong: rng.below(3) == 0 };
         if clocks.wrong {
             let sign = if rng.below(2) == 0 { 1 } else { -1 };
@@ -42,6 +43,11 @@ impl Clocks {
             (0..how_many).filter_map(|n| world.clock((first + n) % NODES)).for_each(|clock| clock.set(wrong));
         }
         clocks
+    }
+
+    /// Whether a seed has wrong clocks.
+    pub fn are_wrong_in(seed: u64) -> bool {
+        SimRng::new(seed ^ SALT).below(3) == 0
     }
 
     /// Whether some clocks are wrong.

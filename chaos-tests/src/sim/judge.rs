@@ -3,6 +3,7 @@
 use crate::sim::{
     SimPlan, SimWork,
     check::{Event, HistoryVerdict, What, linearizable},
+    clocks::Clocks,
     counts::SimCounts,
     delegates,
     env::{SimRng, pause_ms},
@@ -127,7 +128,11 @@ pub async fn history(world: &Arc<World>, plan: SimPlan) -> Result<u64, String> {
         files.audit().await?;
         workers.push(files.worker);
     }
-    verdict(world, &book, workers).await
+    let trace = verdict(world, &book, workers).await?;
+    if world.net.counts.get(delegates::OTHERWISE) > 0 && !Clocks::are_wrong_in(plan.seed) {
+        return Err("all clocks are right, and a client has answered otherwise than its partition".into());
+    }
+    Ok(trace)
 }
 
 /// Judges the names and the cluster when the work is done; returns the hash of the history.

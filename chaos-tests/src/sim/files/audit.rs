@@ -35,13 +35,15 @@ impl FileClient {
             looks.next().ok_or(why)?;
             pause_ms(LOOK_MS).await;
         }
+        let empties = self.has_trash && self.rng.below(2) == 0;
+        if self.has_trash && !empties {
+            self.keep_for(KEEP, 3).await?;
+        }
         while !self.files.is_empty() {
             self.remove(0).await?;
         }
-        match (self.has_trash, self.rng.below(2)) {
-            (true, 0) => self.empty_trash().await?,
-            (true, _) => self.keep_for(KEEP, 3).await?,
-            (false, _) => {}
+        if empties {
+            self.empty_trash().await?;
         }
         let mut looks = 0..LOOKS;
         while let Some(why) = self.left().await? {

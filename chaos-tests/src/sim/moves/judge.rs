@@ -109,10 +109,11 @@ async fn members(cluster: &MoveCluster, partition: PartitionId) -> Option<GroupM
 /// Waits until no partition has transactions, locks or orphans. Then all records must fit together, and all replicas
 /// must be equal.
 pub async fn agree(cluster: &MoveCluster) -> Result<(), String> {
-    let partitions = cluster.masters.view(of_volume);
     let mut last = String::new();
     for _ in 0..REST_LOOKS {
         pause_ms(LOOK_MS).await;
+        // Anew each time: a replica that was unwell for the short grace may still be replaced.
+        let partitions = cluster.masters.view(of_volume);
         let (mut reports, mut busy): (Vec<FsckReport>, Vec<String>) = Default::default();
         for p in &partitions {
             let mut digests = BTreeSet::new();
