@@ -5,7 +5,6 @@ mod access;
 mod calls;
 mod clients;
 pub mod core;
-mod deafness;
 mod entrance;
 mod healing;
 mod history;

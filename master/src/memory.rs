@@ -1,7 +1,11 @@
 //! Memory of the leading master: heartbeats, leases, usage, the leaders of partitions. Nothing of it is replicated; a
 //! new leader starts with an empty one and grants every session a full lease (PROTOCOL 12).
 
-use crate::{clients::Clients, deafness::Deafness, healing::HealMemory, history::History};
+mod deafness;
+
+pub(crate) use deafness::Unheard;
+
+use crate::{clients::Clients, healing::HealMemory, history::History};
 use fusefs_cluster_state::record::SweepRound;
 use fusefs_types::{
     Incarnation, NodeId, PartitionId, ReplicaId, SessionId, VolumeId,
@@ -81,7 +85,7 @@ pub struct Memory {
     /// Last renewal of sessions (boot ns).
     pub renewed: BTreeMap<SessionId, u64>,
     /// Time since then in which this master could not have heard of them.
-    pub deafness: Deafness,
+    deafness: deafness::Deafness,
     /// Faults that clients reported with that renewal.
     pub clients: Clients,
     /// Leaders of partitions.

@@ -3,8 +3,7 @@
 use crate::{
     clients::{MORE, OTHERS, SILENT, one_line},
     core::Leading,
-    deafness::Unheard,
-    memory::Memory,
+    memory::{Memory, Unheard},
 };
 use fusefs_cluster_state::{ClusterState, record::Session};
 use fusefs_types::{

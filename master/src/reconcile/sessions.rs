@@ -23,8 +23,8 @@ impl Leading<'_> {
     }
 
     /// Ends sessions that were not renewed for `session_ttl_ms`. That is a committed decision. Silence counts only
-    /// while this master would hear of a living client (`deafness.rs`). The last lease of it must be without a gap: the
-    /// client may have come back during one.
+    /// while this master would hear of a living client (`memory/deafness.rs`). The last lease of it must be without a
+    /// gap: the client may have come back during one.
     ///
     /// A node mounts an attached volume once. So a session whose lease is over ends at once when the node has made the
     /// mount anew, as after a power cut: nothing of it can come back. While its journal is written to the volume it has

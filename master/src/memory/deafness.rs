@@ -2,7 +2,7 @@
 //! from the leaders of its partitions, and only their heartbeats tell of it. So a session's silence counts while these
 //! heartbeats arrive, and not otherwise (PROTOCOL 12).
 
-use crate::memory::Memory;
+use super::Memory;
 use fusefs_cluster_state::{
     ClusterState,
     record::{Partition, Session},
@@ -34,7 +34,7 @@ struct DeafTime {
 
 /// Sessions to which the master was deaf since their last renewal. Mostly there are none.
 #[derive(Debug, Default)]
-pub struct Deafness {
+pub(super) struct Deafness {
     /// When the master looked last (boot ns).
     looked: u64,
     sessions: BTreeMap<SessionId, DeafTime>,
