@@ -128,8 +128,8 @@ fn keys_of_volumes_are_renewed_under_load_and_open_no_other_volume() -> Result<(
     eventually(SOON, || Ok(left()?.is_empty())).with_context(|| format!("left: {:?}", left()))
 }
 
-/// The keys of the volume end because their user is replaced. With `FUSEFS_MINIO_EXPIRY=1` they also expire, which
-/// takes 45 minutes.
+/// The keys of the volume end because their user is replaced. With `FUSEFS_MINIO_EXPIRY=1` that happens three times,
+/// and they expire three times, which takes 45 minutes.
 #[test]
 fn keys_of_minio_are_renewed_under_load_and_open_no_other_volume() -> Result<()> {
     let (tmp, runtime) = (scratch()?, tokio::runtime::Runtime::new()?);
@@ -154,7 +154,7 @@ fn keys_of_minio_are_renewed_under_load_and_open_no_other_volume() -> Result<()>
         Load::paced(if long { PACE } else { Duration::ZERO }, stack.at(0), |load| {
             load.goes_on()?;
             runtime.block_on(keys_open_no_other_volume(&stack))?;
-            for change in 1..=CHANGES {
+            for change in 1..=if long { CHANGES } else { 1 } {
                 present_keys_end(&runtime, &stack, || replace_user(change))
                     .with_context(|| format!("user {change}"))?;
                 load.goes_on().with_context(|| format!("user {change}"))?;
