@@ -124,7 +124,7 @@ const NAMED: &[(&str, &str, NameKind)] = &[
 type Given = BTreeMap<String, String>;
 
 /// What stands before the word that is being typed.
-struct Line<'a> {
+struct TypedLine<'a> {
     command: &'a Command,
     /// The names of the command, such as `volume show`.
     path: String,
@@ -134,9 +134,10 @@ struct Line<'a> {
     open: Option<&'a Arg>,
 }
 
-impl<'a> Line<'a> {
-    fn read(root: &'a Command, words: &[String]) -> Line<'a> {
-        let mut line = Line { command: root, path: String::new(), given: Given::new(), positionals: 0, open: None };
+impl<'a> TypedLine<'a> {
+    fn read(root: &'a Command, words: &[String]) -> TypedLine<'a> {
+        let mut line =
+            TypedLine { command: root, path: String::new(), given: Given::new(), positionals: 0, open: None };
         let mut flags_end = false;
         for word in words {
             if let Some(flag) = line.open.take() {
@@ -191,7 +192,7 @@ impl<'a> Line<'a> {
 /// What can follow. `words`: without the program's name, the last one is being typed.
 fn candidates(root: &Command, words: &[String], ask: impl Fn(NameKind, &Given) -> Vec<String>) -> Vec<String> {
     let Some((last, before)) = words.split_last() else { return Vec::new() };
-    let mut line = Line::read(root, before);
+    let mut line = TypedLine::read(root, before);
     let (mut prefix, mut typed) = ("", last.as_str());
     if line.open.is_some() && typed == "=" {
         typed = "";

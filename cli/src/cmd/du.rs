@@ -60,7 +60,7 @@ pub(super) fn value(path: &Path, sum: &TreeSum) -> Value {
 
 /// What a partition has still to count.
 #[derive(Debug, Default)]
-struct Waiting {
+struct UncountedInodes {
     dirs: Vec<Ino>,
     /// The last directory goes on behind this cookie.
     from: u64,
@@ -72,7 +72,7 @@ struct Waiting {
 #[derive(Debug, Default)]
 struct TreeCount {
     map: Arc<VolumeMap>,
-    waiting: BTreeMap<PartitionId, Waiting>,
+    waiting: BTreeMap<PartitionId, UncountedInodes>,
     linked: HashSet<Ino>,
     sum: TreeSum,
     /// About how many inodes the volume has.
@@ -99,7 +99,7 @@ impl TreeCount {
         page.dirs_elsewhere.iter().chain(&page.files_elsewhere).all(|ino| self.owner(*ino).is_some())
     }
 
-    fn of(&mut self, ino: Ino) -> Result<&mut Waiting> {
+    fn of(&mut self, ino: Ino) -> Result<&mut UncountedInodes> {
         let owner = self.owner(ino).with_context(|| format!("inode {ino} is in a partition that is new; try again"))?;
         Ok(self.waiting.entry(owner).or_default())
     }

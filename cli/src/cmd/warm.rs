@@ -168,7 +168,7 @@ fn find(paths: &[PathBuf]) -> Result<Found> {
 
 /// What is asked at a time.
 #[derive(Debug, Default)]
-struct Question {
+struct WarmQuestion {
     ranges: Vec<FileRange>,
     bytes: u64,
     /// Files that end in it.
@@ -183,10 +183,10 @@ struct Questions<'a> {
 }
 
 impl Iterator for Questions<'_> {
-    type Item = Question;
+    type Item = WarmQuestion;
 
-    fn next(&mut self) -> Option<Question> {
-        let mut out = Question::default();
+    fn next(&mut self) -> Option<WarmQuestion> {
+        let mut out = WarmQuestion::default();
         while out.ranges.len() < WARM_RANGES_MAX && out.bytes < QUESTION_BYTES {
             let next = self.rest.take().or_else(|| self.files.next().map(|file| (file, 0)));
             let Some((file, from)) = next else { break };
@@ -275,7 +275,7 @@ mod tests {
         let mut files: Vec<FoundFile> = (0..200).map(|n| file(n, n * 1000)).collect();
         files.extend([file(900, 1000 * MIB), file(901, QUESTION_BYTES), file(902, QUESTION_BYTES + 1), file(903, 0)]);
         files.push(FoundFile { stored: 40 * MIB, ..file(904, i64::MAX as u64) });
-        let all: Vec<Question> = Questions { files: files.iter(), rest: None }.collect();
+        let all: Vec<WarmQuestion> = Questions { files: files.iter(), rest: None }.collect();
         assert!(all.len() < 100 && all.iter().all(|question| question.ranges.len() <= WARM_RANGES_MAX));
         assert_eq!(all.iter().map(|question| question.files).sum::<usize>(), files.len());
         for file in files {

@@ -26,7 +26,7 @@ use std::{
 };
 
 /// Who answers a change.
-enum Verdict {
+enum ChangeVerdict {
     /// The shadow has.
     Told(FsResult<WriteReply>),
     /// Not known before something has changed.
@@ -109,20 +109,22 @@ impl Shared {
             let slot = if wanted.is_empty() { self.known(partition)? } else { self.slot(partition) };
             let changed = self.changed.notified();
             match slot.with(|state| self.decide(&slot, state, (id, write), &wanted)).await {
-                Verdict::Told(result) => {
+                ChangeVerdict::Told(result) => {
                     if let Ok(reply) = &result {
-                        self.note_directory(Place::of(write), reply, false);
+                        self.note_directory(DirectoryPlace::of(write), reply, false);
                     }
                     return Some(result);
                 }
-                Verdict::Behind(order) if !std::mem::replace(&mut is_behind, true) => self.applied(&slot, order).await,
-                Verdict::Behind(_) | Verdict::Elsewhere => return None,
-                Verdict::Wait => {
+                ChangeVerdict::Behind(order) if !std::mem::replace(&mut is_behind, true) => {
+                    self.applied(&slot, order).await
+                }
+                ChangeVerdict::Behind(_) | ChangeVerdict::Elsewhere => return None,
+                ChangeVerdict::Wait => {
                     slot.work.notify_one();
                     changed.await;
                 }
-                Verdict::DiskBusy => self.records.disk_moves().await,
-                Verdict::DiskFailed => {
+                ChangeVerdict::DiskBusy => self.records.disk_moves().await,
+                ChangeVerdict::DiskFailed => {
                     tracing::warn!("the journal has failed: this mount answers no change of names by itself any more");
                     self.policy.lock().stop();
                     for slot in self.all() {
@@ -141,7 +143,7 @@ impl Shared {
         state: &mut DelegationState,
         (id, write): (OpId, &Write),
         wanted: &[Ino],
-    ) -> Verdict {
+    ) -> ChangeVerdict {
         let removed = match write {
             Write::Unlink(Unlink { parent, name, directory: true }) => state.subdirectory(self.session, *parent, name),
             _ => None,
@@ -149,45 +151,45 @@ impl Shared {
         let removed = removed.flatten();
         let named = [names::directories(write), names::numbers(write), removed.into_iter().collect()].concat();
         if named.iter().any(|ino| state.is_moving(*ino)) {
-            return Verdict::Wait;
+            return ChangeVerdict::Wait;
         }
         if let Some(dir) = self.missing(slot, state, names::directories(write), wanted, removed) {
             if let Some(known) = state.begin_asking(dir) {
                 self.spawn(self.clone().ask(slot.clone(), Delegate { dir, known }));
             }
-            return Verdict::Wait;
+            return ChangeVerdict::Wait;
         }
         if state.attr(self.session, write.route().ino).is_none() {
-            return Verdict::Elsewhere;
+            return ChangeVerdict::Elsewhere;
         }
         let (now, in_doubt) = (self.now(), slot.in_doubt.load(Ordering::Acquire));
         if in_doubt || !state.may_answer(now) || self.is_full() {
-            return Verdict::Wait;
+            return ChangeVerdict::Wait;
         }
         let told = state.clock.next(Hlc(self.seen.load(Ordering::Relaxed)), now.boot_ns);
         let Some(answer) = state.shadow.as_ref().and_then(|shadow| shadow.answer(told, write)) else {
             let is_create = matches!(write, Write::Create(_));
-            return if is_create { Verdict::Behind(state.last_order()) } else { Verdict::Elsewhere };
+            return if is_create { ChangeVerdict::Behind(state.last_order()) } else { ChangeVerdict::Elsewhere };
         };
         let ShadowAnswer { after, result, op, is_linked } = answer;
         let (reply, op) = match (result, op) {
             (Ok(reply), Some(op)) => (reply, op),
-            (Err(error), _) if error.code() >= FsError::NotLeader.code() => return Verdict::Elsewhere,
-            (result, _) => return Verdict::Told(result), // it changes nothing, so the partition need not know
+            (Err(error), _) if error.code() >= FsError::NotLeader.code() => return ChangeVerdict::Elsewhere,
+            (result, _) => return ChangeVerdict::Told(result), // it changes nothing, so the partition need not know
         };
         let touched = names::touched(write, &reply);
         // In this order: a change whose outcome is not known leaves the table behind the doubt.
         if slot.is_under_way(&touched) || slot.in_doubt.load(Ordering::Acquire) {
-            return Verdict::Wait;
+            return ChangeVerdict::Wait;
         }
         match self.record(slot, state, NewAnswer { id, write, op, reply: &reply, touched, is_linked }, now) {
             Ok(()) => {
                 state.shadow = Some(after);
-                Verdict::Told(Ok(reply))
+                ChangeVerdict::Told(Ok(reply))
             }
-            Err(AnswerRefusal::Busy) => Verdict::DiskBusy,
-            Err(AnswerRefusal::Full) => Verdict::Elsewhere,
-            Err(AnswerRefusal::Broken) => Verdict::DiskFailed,
+            Err(AnswerRefusal::Busy) => ChangeVerdict::DiskBusy,
+            Err(AnswerRefusal::Full) => ChangeVerdict::Elsewhere,
+            Err(AnswerRefusal::Broken) => ChangeVerdict::DiskFailed,
         }
     }
 
@@ -260,8 +262,8 @@ impl Shared {
     }
 
     /// What a directory that is made or renamed means for later questions of the policy. `is_new`: it is not delegated.
-    fn note_directory(&self, place: Option<Place>, reply: &WriteReply, is_new: bool) {
-        let Some(Place { dir, name }) = place else { return };
+    fn note_directory(&self, place: Option<DirectoryPlace>, reply: &WriteReply, is_new: bool) {
+        let Some(DirectoryPlace { dir, name }) = place else { return };
         match reply {
             WriteReply::Created { attr, existed: false, .. } if attr.kind == FileKind::Directory => {
                 self.policy.lock().made(attr.ino, dir, &name, is_new);
@@ -273,19 +275,19 @@ impl Shared {
 }
 
 /// Where a directory is that a change makes or renames.
-struct Place {
+struct DirectoryPlace {
     dir: Ino,
     name: Name,
 }
 
-impl Place {
-    fn of(write: &Write) -> Option<Place> {
+impl DirectoryPlace {
+    fn of(write: &Write) -> Option<DirectoryPlace> {
         match write {
             Write::Create(Create { parent, name, node: NewNode::Directory, .. }) => {
-                Some(Place { dir: *parent, name: name.clone() })
+                Some(DirectoryPlace { dir: *parent, name: name.clone() })
             }
             Write::Rename(Rename { new_parent, new_name, .. }) => {
-                Some(Place { dir: *new_parent, name: new_name.clone() })
+                Some(DirectoryPlace { dir: *new_parent, name: new_name.clone() })
             }
             _ => None,
         }
@@ -296,7 +298,7 @@ impl Place {
 impl Shared {
     /// Sends a change to its partition, when nothing that is pending or delegated is in its way.
     async fn send(self: &Arc<Self>, id: Option<OpId>, write: Write) -> FsResult<WriteReply> {
-        let (place, dirs) = (Place::of(&write), names::directories(&write));
+        let (place, dirs) = (DirectoryPlace::of(&write), names::directories(&write));
         self.policy.lock().used(&dirs);
         let mut under_way = self.make_way(&write).await;
         if names::removes(&write) {

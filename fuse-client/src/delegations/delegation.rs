@@ -77,7 +77,7 @@ impl PendingOp {
         }
     }
     /// The file that it makes and opens.
-    pub fn file(&self) -> Option<Ino> {
+    pub(super) fn file(&self) -> Option<Ino> {
         self.write().filter(|write| write.creates_file()).map(|_| self.op.makes)
     }
     fn removes(&self) -> bool {
@@ -176,7 +176,7 @@ pub(super) struct DelegationState {
 
 impl DelegationState {
     /// What earlier client processes have left: operations by delegation, in order.
-    pub fn recovering(earlier: VecDeque<(u64, VecDeque<PendingOp>)>) -> DelegationState {
+    pub(super) fn recovering(earlier: VecDeque<(u64, VecDeque<PendingOp>)>) -> DelegationState {
         let mut state = DelegationState { earlier, recovering: true, ..DelegationState::default() };
         state.restart();
         state
@@ -200,38 +200,38 @@ impl DelegationState {
     }
 
     /// Whether the partition has yet to hear of what earlier client processes have answered.
-    pub fn is_recovering(&self) -> bool {
+    pub(super) fn is_recovering(&self) -> bool {
         self.recovering
     }
 
     /// Pending operations and their bytes.
-    pub fn load(&self) -> (usize, usize) {
+    pub(super) fn load(&self) -> (usize, usize) {
         (self.pending.len(), self.bytes)
     }
 
     /// Order of the oldest pending operation for which removals elsewhere wait, `u64::MAX` = there is none.
-    pub fn oldest_maker(&self) -> u64 {
+    pub(super) fn oldest_maker(&self) -> u64 {
         self.makers.front().copied().unwrap_or(u64::MAX)
     }
 
     /// Memory for the delegated directories, in bytes.
-    pub fn memory(&self) -> u64 {
+    pub(super) fn memory(&self) -> u64 {
         self.shadow.as_ref().map_or(0, Shadow::memory)
     }
 
     /// Whether the names of this directory are changed here.
-    pub fn has(&self, dir: Ino) -> bool {
+    pub(super) fn has(&self, dir: Ino) -> bool {
         self.dirs.contains_key(&dir)
     }
 
     /// Whether operations on this directory wait, because it comes or goes.
-    pub fn is_moving(&self, dir: Ino) -> bool {
+    pub(super) fn is_moving(&self, dir: Ino) -> bool {
         let moves = |dir: &DelegatedDir| dir.returning || dir.listing.is_some() || self.ending;
         self.asking == Some(dir) || self.dirs.get(&dir).is_some_and(moves)
     }
 
     /// Attributes of an inode in the shadow.
-    pub fn attr(&self, session: SessionId, ino: Ino) -> Option<Attr> {
+    pub(super) fn attr(&self, session: SessionId, ino: Ino) -> Option<Attr> {
         match self.shadow.as_ref()?.read(session, &Read::GetAttr { ino })? {
             Ok(ReadReply::Attr(attr)) => Some(attr),
             _ => None,
@@ -239,33 +239,33 @@ impl DelegationState {
     }
 
     /// The partition has answered a change of a file with these attributes.
-    pub fn learn(&mut self, attr: &Attr) {
+    pub(super) fn learn(&mut self, attr: &Attr) {
         if let Some(shadow) = &mut self.shadow {
             shadow.learn(attr);
         }
     }
 
     /// Whether the shadow is true now. If not, the partition is asked at once.
-    pub fn is_trusted(&mut self, now: Now) -> bool {
+    pub(super) fn is_trusted(&mut self, now: Now) -> bool {
         let trusted = now.boot_ns < self.trusted_ns;
         self.renew |= !trusted;
         trusted
     }
 
     /// Whether a change may be answered here now.
-    pub fn may_answer(&mut self, now: Now) -> bool {
+    pub(super) fn may_answer(&mut self, now: Now) -> bool {
         let is_late = |since: Option<u64>| since.is_some_and(|at| now.ms >= at.saturating_add(LATE_MS));
         let late = is_late(self.sent_ms) || is_late(self.stuck_ms);
         self.is_trusted(now) && !late && !self.ending && self.returns == 0
     }
 
     /// Place of the next operation.
-    pub fn next_place(&self) -> u64 {
+    pub(super) fn next_place(&self) -> u64 {
         self.next
     }
 
     /// Takes an answered operation. Its directories have been used.
-    pub fn push(&mut self, op: PendingOp) {
+    pub(super) fn push(&mut self, op: PendingOp) {
         for ino in op.write().map(names::directories).unwrap_or_default() {
             if let Some(dir) = self.dirs.get_mut(&ino) {
                 (dir.used_ms, dir.answered) = (op.since_ms, dir.answered.saturating_add(1));
@@ -292,44 +292,44 @@ impl DelegationState {
     }
 
     /// Whether the sender has to look at what is pending: it looks by itself after the time for gathering.
-    pub fn is_news(&self) -> bool {
+    pub(super) fn is_news(&self) -> bool {
         let full = self.pending.len() == limits::ANSWERED_OPS_MAX || self.bytes >= BATCH_BYTES_MAX;
         full || self.pending.len() == 1
     }
 
     /// A directory was made here: it is delegated from birth.
-    pub fn born(&mut self, dir: Ino, parent: Ino, now: Now) {
+    pub(super) fn born(&mut self, dir: Ino, parent: Ino, now: Now) {
         self.dirs.insert(dir, DelegatedDir { parent, used_ms: now.ms, ..DelegatedDir::default() });
     }
 
     /// A directory was removed here.
-    pub fn gone(&mut self, dir: Ino) {
+    pub(super) fn gone(&mut self, dir: Ino) {
         self.dirs.remove(&dir);
     }
 
     /// Order of the last pending operation of all, of those on an inode, or of those that have brought bytes for it. 0
     /// = there is none.
-    pub fn last_order(&self) -> u64 {
+    pub(super) fn last_order(&self) -> u64 {
         self.pending.back().map_or(0, |op| op.order)
     }
 
     /// See [`DelegationState::last_order`].
-    pub fn last_order_of(&self, ino: Ino) -> u64 {
+    pub(super) fn last_order_of(&self, ino: Ino) -> u64 {
         self.touched.get(&ino).map_or(0, |last| last.any)
     }
 
     /// See [`DelegationState::last_order`].
-    pub fn last_bytes_of(&self, ino: Ino) -> u64 {
+    pub(super) fn last_bytes_of(&self, ino: Ino) -> u64 {
         self.touched.get(&ino).map_or(0, |last| last.bytes)
     }
 
     /// Whether everything up to this order is applied, or lost.
-    pub fn is_applied(&self, order: u64) -> bool {
+    pub(super) fn is_applied(&self, order: u64) -> bool {
         !self.recovering && self.pending.front().is_none_or(|op| op.order > order)
     }
 
     /// Whether nothing is delegated or pending.
-    pub fn is_over(&self) -> bool {
+    pub(super) fn is_over(&self) -> bool {
         self.number == 0 && !self.recovering
     }
 }
@@ -338,7 +338,7 @@ impl DelegationState {
 impl DelegationState {
     /// The partition will be asked for this directory. None: not now. Else the delegation that it is to join, 0 = a new
     /// one.
-    pub fn begin_asking(&mut self, dir: Ino) -> Option<u64> {
+    pub(super) fn begin_asking(&mut self, dir: Ino) -> Option<u64> {
         // It may have been removed here, and the partition would give what is about to go.
         let is_pending = self.last_order_of(dir) > 0;
         if self.asking.is_some() || self.ending || self.recovering || is_pending {
@@ -349,14 +349,14 @@ impl DelegationState {
     }
 
     /// The partition has not given the directory.
-    pub fn refused(&mut self) {
+    pub(super) fn refused(&mut self) {
         self.asking = None;
         self.renew |= self.number != 0; // perhaps it has ended
     }
 
     /// It has. `sent`: when it was asked. Nothing is answered in the directory before all of its names are known.
     /// False: they need not be read any more.
-    pub fn given(
+    pub(super) fn given(
         &mut self,
         (config, session): (PartitionConfig, SessionId),
         given: &Delegated,
@@ -382,7 +382,7 @@ impl DelegationState {
     }
 
     /// Returns these directories, as far as they are delegated, with what is pending.
-    pub fn give_back(&mut self, dirs: &[Ino], now: Now, mut order: impl FnMut() -> u64) {
+    pub(super) fn give_back(&mut self, dirs: &[Ino], now: Now, mut order: impl FnMut() -> u64) {
         let is_here = |dir: &&Ino| self.dirs.get(*dir).is_some_and(|dir| !dir.returning);
         let here: BTreeSet<Ino> = dirs.iter().filter(is_here).copied().collect();
         if self.ending || here.is_empty() {
@@ -408,13 +408,13 @@ impl DelegationState {
     }
 
     /// Returns everything: the delegation ends behind what is pending.
-    pub fn end(&mut self) {
+    pub(super) fn end(&mut self) {
         self.ending = self.number != 0;
         self.shadow = None;
     }
 
     /// Other sessions wait for directories.
-    pub fn called_back(&mut self, asked: &CallBack, now: Now, order: impl FnMut() -> u64) {
+    pub(super) fn called_back(&mut self, asked: &CallBack, now: Now, order: impl FnMut() -> u64) {
         if asked.delegation != self.number {
             // An earlier client process had it, and has left nothing. One that is being given is asked for again.
             if self.is_over() && self.asking.is_none() {
@@ -442,7 +442,7 @@ impl DelegationState {
     }
 
     /// Returns what is idle. `crowded`: the directories of this mount take too much memory.
-    pub fn tidy(&mut self, crowded: bool, now: Now, order: impl FnMut() -> u64) {
+    pub(super) fn tidy(&mut self, crowded: bool, now: Now, order: impl FnMut() -> u64) {
         if self.dirs.is_empty() || self.returns > 0 || !(crowded || now.ms >= self.looked_ms.saturating_add(LOOK_MS)) {
             return;
         }
@@ -456,7 +456,7 @@ impl DelegationState {
 impl DelegationState {
     /// The next batch of this client. Everything up to the order `urgent` is waited for. `waits`: whether a removal
     /// with this order has to wait for other partitions.
-    pub fn next_batch(
+    pub(super) fn next_batch(
         &mut self,
         (session, token): (SessionId, Token),
         (now, urgent): (Now, u64),
@@ -519,12 +519,12 @@ impl DelegationState {
     }
 
     /// A batch goes out.
-    pub fn sent(&mut self, now: Now) {
+    pub(super) fn sent(&mut self, now: Now) {
         (self.sent_ms, self.renew) = (Some(now.ms), false);
     }
 
     /// The partition has answered a batch.
-    pub fn answered(&mut self, sent: &SentBatch, answer: &BatchAnswer, now: Now) -> Outcome {
+    pub(super) fn answered(&mut self, sent: &SentBatch, answer: &BatchAnswer, now: Now) -> Outcome {
         let mut out = Outcome { tight: answer.tight, ..Outcome::default() };
         (self.sent_ms, self.heard_ms) = (None, self.heard_ms.max(sent.at.ms));
         self.trusted_ns = self.trusted_ns.max(trust_from(sent.at));
@@ -573,7 +573,7 @@ impl DelegationState {
     }
 
     /// The delegation is over, and the partition takes nothing more. Returns the operations that are lost with it.
-    pub fn lose(&mut self) -> Vec<PendingOp> {
+    pub(super) fn lose(&mut self) -> Vec<PendingOp> {
         self.sent_ms = None;
         let lost = std::mem::take(&mut self.pending);
         self.restart();

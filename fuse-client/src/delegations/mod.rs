@@ -124,7 +124,7 @@ struct Shared {
     order: AtomicU64,
     /// Highest version that an answer of a partition had.
     seen: AtomicU64,
-    load: Arc<Load>,
+    load: Arc<PendingLoad>,
     /// Partitions that have yet to hear of what earlier client processes have answered.
     recovering: AtomicUsize,
     /// Something has changed for which calls may wait.
@@ -133,7 +133,7 @@ struct Shared {
 
 /// What is pending, of all partitions.
 #[derive(Default)]
-struct Load {
+struct PendingLoad {
     ops: AtomicUsize,
     bytes: AtomicUsize,
 }
@@ -142,7 +142,7 @@ struct Load {
 struct Slot {
     partition: PartitionId,
     state: Mutex<DelegationState>,
-    load: Arc<Load>,
+    load: Arc<PendingLoad>,
     /// The task has something to do.
     work: Notify,
     /// Everything up to this order is to be sent at once.
@@ -159,7 +159,7 @@ struct Slot {
 }
 
 impl Slot {
-    fn new(partition: PartitionId, state: DelegationState, load: Arc<Load>) -> Slot {
+    fn new(partition: PartitionId, state: DelegationState, load: Arc<PendingLoad>) -> Slot {
         let (ops, bytes) = state.load();
         load.ops.fetch_add(ops, Ordering::Relaxed);
         load.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -223,7 +223,7 @@ impl Delegations {
         let mut needed = NeededRecords::default();
         let ops = left.values().flatten().flat_map(|(_, ops)| ops);
         ops.filter_map(|op| op.record).for_each(|(id, record)| needed.add(id, record));
-        let (load, stop) = (Arc::<Load>::default(), CancellationToken::new());
+        let (load, stop) = (Arc::<PendingLoad>::default(), CancellationToken::new());
         let shared = Arc::new(Shared {
             meta,
             records,

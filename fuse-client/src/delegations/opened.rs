@@ -25,19 +25,19 @@ struct Opened {
 
 impl OpenedFiles {
     /// A file was opened or made here.
-    pub fn add(&self, partition: PartitionId, ino: Ino) {
+    pub(super) fn add(&self, partition: PartitionId, ino: Ino) {
         let mut s = self.0.lock();
         s.closed.remove(&ino);
         s.new.entry(partition).or_default().insert(ino);
     }
 
     /// The partition is about to be asked to open a file: an earlier close must not be told behind that.
-    pub fn asked(&self, ino: Ino) {
+    pub(super) fn asked(&self, ino: Ino) {
         self.0.lock().closed.remove(&ino);
     }
 
     /// Files for the next batch, and whether there are more.
-    pub fn take(&self, partition: PartitionId) -> (Vec<Ino>, bool) {
+    pub(super) fn take(&self, partition: PartitionId) -> (Vec<Ino>, bool) {
         let mut s = self.0.lock();
         let Some(new) = s.new.get_mut(&partition) else { return (Vec::new(), false) };
         let too_many = new.iter().nth(limits::ANSWERED_OPENED_MAX).copied();
@@ -48,14 +48,14 @@ impl OpenedFiles {
     }
 
     /// The leader knows them, or never will.
-    pub fn told(&self, files: &[Ino]) {
+    pub(super) fn told(&self, files: &[Ino]) {
         let mut s = self.0.lock();
         files.iter().for_each(|ino| _ = s.sent.remove(ino));
     }
 
     /// Last closes that may be told now. `holders` is asked while no file can be opened here: so none that is open
     /// again gets lost.
-    pub fn closed(&self, holders: &dyn Holders) -> Vec<Ino> {
+    pub(super) fn closed(&self, holders: &dyn Holders) -> Vec<Ino> {
         let mut s = self.0.lock();
         let mut all = holders.closed();
         all.extend(std::mem::take(&mut s.closed));

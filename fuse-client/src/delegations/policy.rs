@@ -131,12 +131,12 @@ fn cache<T>(entries: usize) -> LruCache<Ino, T> {
 }
 
 impl Policy {
-    pub fn new(asks: bool) -> Policy {
+    pub(super) fn new(asks: bool) -> Policy {
         Policy { asks, known: cache(KNOWN_MAX), listed: cache(LISTED_MAX), pauses: BTreeMap::new() }
     }
 
     /// From now on this mount asks for nothing: the journal has failed, or a partition does not take what was answered.
-    pub fn stop(&mut self) {
+    pub(super) fn stop(&mut self) {
         self.asks = false;
     }
 
@@ -145,7 +145,7 @@ impl Policy {
     }
 
     /// This mount has made a directory. `is_new` = it is not delegated yet.
-    pub fn made(&mut self, dir: Ino, parent: Ino, name: &Name, is_new: bool) {
+    pub(super) fn made(&mut self, dir: Ino, parent: Ino, name: &Name, is_new: bool) {
         let above = self.known.peek(&parent);
         let (pause, of_parent) = (above.map(|dir| dir.pause).unwrap_or_default(), self.depth(parent));
         let (place, depth) = (Some((parent, name.clone())), of_parent.map(|depth| depth.saturating_add(1)));
@@ -157,21 +157,21 @@ impl Policy {
     }
 
     /// This mount has read names in a directory.
-    pub fn listed(&mut self, dir: &Attr) {
+    pub(super) fn listed(&mut self, dir: &Attr) {
         if self.asks {
             self.listed.put(dir.ino, dir.parent);
         }
     }
 
     /// This mount is about to change names in these directories.
-    pub fn changes(&mut self, dirs: &[Ino], now_ms: u64) {
+    pub(super) fn changes(&mut self, dirs: &[Ino], now_ms: u64) {
         if self.asks {
             dirs.iter().for_each(|dir| self.dir(*dir).row.grow(now_ms));
         }
     }
 
     /// Directories that are worth asking for before this change.
-    pub fn wants(&self, write: &Write, partition: PartitionId, now_ms: u64) -> Vec<Ino> {
+    pub(super) fn wants(&self, write: &Write, partition: PartitionId, now_ms: u64) -> Vec<Ino> {
         let can_be_answered = matches!(write, Write::Create(_) | Write::Unlink(_) | Write::Rename(_));
         if !can_be_answered || !self.may_ask(partition, now_ms) {
             return Vec::new();
@@ -200,13 +200,13 @@ impl Policy {
 
     /// Whether to ask for a directory that is about to be removed from one that this mount has for itself. It has to
     /// have both, or it does not know that the directory is empty.
-    pub fn wants_removed(&self, dir: Ino, partition: PartitionId, now_ms: u64) -> bool {
+    pub(super) fn wants_removed(&self, dir: Ino, partition: PartitionId, now_ms: u64) -> bool {
         let may_pay = |dir: &KnownDir| !dir.waits(now_ms) && dir.row.needed == ROW_MIN;
         self.may_ask(partition, now_ms) && self.known.peek(&dir).is_none_or(may_pay)
     }
 
     /// A partition has given a directory. Returns how many pages of names may be read, 0 = others change it, too.
-    pub fn given(&mut self, given: &Delegated, now_ms: u64) -> u32 {
+    pub(super) fn given(&mut self, given: &Delegated, now_ms: u64) -> u32 {
         let dir = self.dir(given.attr.ino);
         dir.changed(given.attr.entry_version(), now_ms); // the grant counts as a change
         (dir.is_new, dir.depth, dir.version) = (false, Some(given.depth), 0);
@@ -214,14 +214,14 @@ impl Policy {
     }
 
     /// It has not.
-    pub fn refused(&mut self, dir: Ino, now_ms: u64) {
+    pub(super) fn refused(&mut self, dir: Ino, now_ms: u64) {
         let dir = self.dir(dir);
         (dir.is_new, dir.not_before_ms) = (false, now_ms.saturating_add(PAUSE_MS));
     }
 
     /// This mount returns a directory because only the partition can make a change there, or because there are too many
     /// names. `answered`: changes that it has answered in the directory.
-    pub fn returned(&mut self, dir: Ino, answered: u32) {
+    pub(super) fn returned(&mut self, dir: Ino, answered: u32) {
         let row = &mut self.dir(dir).row;
         row.length = 0; // the next row is another one
         if answered < row.needed.saturating_mul(ANSWERED_MIN) {
@@ -230,7 +230,7 @@ impl Policy {
     }
 
     /// The partition makes a change in these directories: they are not new any more.
-    pub fn used(&mut self, dirs: &[Ino]) {
+    pub(super) fn used(&mut self, dirs: &[Ino]) {
         for dir in dirs {
             if let Some(dir) = self.known.peek_mut(dir) {
                 dir.is_new = false;
@@ -239,7 +239,7 @@ impl Policy {
     }
 
     /// It has made the change. `after`: attributes of one of the directories, if the answer had any.
-    pub fn changed(&mut self, dirs: &[Ino], after: Option<&Attr>, now_ms: u64) {
+    pub(super) fn changed(&mut self, dirs: &[Ino], after: Option<&Attr>, now_ms: u64) {
         for ino in dirs {
             if let Some(dir) = self.known.peek_mut(ino) {
                 match after.filter(|after| after.ino == *ino) {
@@ -251,25 +251,25 @@ impl Policy {
     }
 
     /// An inode has another name.
-    pub fn renamed(&mut self, ino: Ino, parent: Ino, name: &Name) {
+    pub(super) fn renamed(&mut self, ino: Ino, parent: Ino, name: &Name) {
         if let Some(dir) = self.known.peek_mut(&ino) {
             dir.place = Some((parent, name.clone()));
         }
     }
 
     /// The directory that this name is for, if this mount has made it.
-    pub fn find(&self, parent: Ino, name: &Name) -> Option<Ino> {
+    pub(super) fn find(&self, parent: Ino, name: &Name) -> Option<Ino> {
         let is_there = |dir: &KnownDir| dir.place.as_ref().is_some_and(|(dir, own)| *dir == parent && own == name);
         self.known.iter().find(|(_, dir)| is_there(dir)).map(|(ino, _)| *ino)
     }
 
     /// Whether this mount knows the name of a directory.
-    pub fn has_name(&self, dir: Ino) -> bool {
+    pub(super) fn has_name(&self, dir: Ino) -> bool {
         self.known.peek(&dir).is_some_and(|dir| dir.place.is_some())
     }
 
     /// Others want a directory.
-    pub fn called_back(&mut self, dir: Ino, now_ms: u64) {
+    pub(super) fn called_back(&mut self, dir: Ino, now_ms: u64) {
         let known = self.dir(dir);
         known.pause.extend(now_ms);
         let parent = known.place.as_ref().map(|(parent, _)| *parent);
@@ -279,7 +279,7 @@ impl Policy {
     }
 
     /// A partition is short of room, or could not tell this mount which directories others want.
-    pub fn pause(&mut self, partition: PartitionId, now_ms: u64) {
+    pub(super) fn pause(&mut self, partition: PartitionId, now_ms: u64) {
         self.pauses.insert(partition, now_ms.saturating_add(PAUSE_MS));
     }
 }

@@ -17,7 +17,7 @@ use std::{
 };
 
 /// Who answers a question.
-enum Look {
+enum QuestionVerdict {
     /// The shadow has.
     Told(FsResult<ReadReply>),
     /// Not known before something has changed.
@@ -70,14 +70,14 @@ impl Shared {
         loop {
             let changed = self.changed.notified();
             match slot.with(|state| self.look(&slot, state, &read)).await {
-                Look::Told(result) => return result,
-                Look::Behind(order) => {
+                QuestionVerdict::Told(result) => return result,
+                QuestionVerdict::Behind(order) => {
                     if order > 0 {
                         self.applied(&slot, order).await;
                     }
                     return self.ask_partition(read).await;
                 }
-                Look::Wait => {
+                QuestionVerdict::Wait => {
                     slot.work.notify_one();
                     changed.await;
                 }
@@ -85,22 +85,22 @@ impl Shared {
         }
     }
 
-    fn look(&self, slot: &Slot, state: &mut DelegationState, read: &Read) -> Look {
+    fn look(&self, slot: &Slot, state: &mut DelegationState, read: &Read) -> QuestionVerdict {
         let ino = read.route().ino;
         if state.is_recovering() || state.is_moving(ino) {
-            return Look::Wait;
+            return QuestionVerdict::Wait;
         }
         let own = in_shadow(read);
         let shadow = state.shadow.as_ref().filter(|_| !slot.in_doubt.load(Ordering::Acquire));
         let answer = own.and_then(|read| shadow?.read(self.session, &read));
         match answer {
-            None => Look::Behind(state.needed_for(read)),
-            Some(_) if !state.is_trusted(self.now()) => Look::Wait,
+            None => QuestionVerdict::Behind(state.needed_for(read)),
+            Some(_) if !state.is_trusted(self.now()) => QuestionVerdict::Wait,
             Some(result) => {
                 if let (Read::Open { .. }, Ok(_)) = (read, &result) {
                     self.opened.add(slot.partition, ino);
                 }
-                Look::Told(result)
+                QuestionVerdict::Told(result)
             }
         }
     }

@@ -61,17 +61,17 @@ pub(super) struct NeededRecords {
 
 impl NeededRecords {
     /// A new record.
-    pub fn add(&mut self, id: OpId, record: u64) {
+    pub(super) fn add(&mut self, id: OpId, record: u64) {
         self.unheard.entry(request_of(id)).or_default().push(record);
     }
 
     /// Partitions have applied the operations of these records. Returns those that are not needed any more.
-    pub fn applied(&mut self, records: &[u64]) -> Vec<u64> {
+    pub(super) fn applied(&mut self, records: &[u64]) -> Vec<u64> {
         records.iter().copied().filter(|record| self.is_second(*record)).collect()
     }
 
     /// The answer of this request has arrived, or nothing can ask for it again. Returns the same.
-    pub fn acknowledged(&mut self, request: RequestKey) -> Vec<u64> {
+    pub(super) fn acknowledged(&mut self, request: RequestKey) -> Vec<u64> {
         let records = self.unheard.remove(&request).unwrap_or_default();
         self.applied(&records)
     }

@@ -23,21 +23,21 @@ impl AnswerClock {
     }
 
     /// The partition has said its present stamp.
-    pub fn heard(&mut self, stamp: Hlc, now_ns: u64) {
+    pub(super) fn heard(&mut self, stamp: Hlc, now_ns: u64) {
         if stamp != Hlc(0) {
             (self.heard, self.heard_ns) = (stamp, now_ns);
         }
     }
 
     /// An answer of the partition had this stamp, which may be old.
-    pub fn seen(&mut self, stamp: Hlc, now_ns: u64) {
+    pub(super) fn seen(&mut self, stamp: Hlc, now_ns: u64) {
         if stamp.0 > self.at(now_ns) {
             self.heard(stamp, now_ns);
         }
     }
 
     /// Stamp of the next operation. `seen`: the highest one that this mount has seen anywhere.
-    pub fn next(&mut self, seen: Hlc, now_ns: u64) -> Hlc {
+    pub(super) fn next(&mut self, seen: Hlc, now_ns: u64) -> Hlc {
         let time = self.at(now_ns);
         let after = seen.0.saturating_add(1).min(time.saturating_add(AHEAD_MAX_NS));
         self.last = Hlc(time.max(after).max(self.last.0.saturating_add(1)));
@@ -45,7 +45,7 @@ impl AnswerClock {
     }
 
     /// Stamp of the last one.
-    pub fn last(&self) -> Hlc {
+    pub(super) fn last(&self) -> Hlc {
         self.last
     }
 }

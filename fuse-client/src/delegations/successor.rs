@@ -87,23 +87,23 @@ impl EarlierRequests {
     }
 
     /// These requests come again.
-    pub fn expect(&self, requests: impl IntoIterator<Item = RequestKey>) {
+    pub(super) fn expect(&self, requests: impl IntoIterator<Item = RequestKey>) {
         self.state.lock().again.extend(requests);
         self.some.store(true, Ordering::Release);
     }
 
     /// The answer that an operation had, if an earlier process has answered it by itself.
-    pub fn answer(&self, id: OpId) -> Option<FsResult<WriteReply>> {
+    pub(super) fn answer(&self, id: OpId) -> Option<FsResult<WriteReply>> {
         if self.some() { self.state.lock().replies.get(&id).cloned() } else { None }
     }
 
     /// Whether a partition may have executed this operation for an earlier process.
-    pub fn is_again(&self, id: OpId) -> bool {
+    pub(super) fn is_again(&self, id: OpId) -> bool {
         self.some() && self.state.lock().again.contains(&request_of(id))
     }
 
     /// These operations were never applied.
-    pub fn lost(&self, ids: impl Iterator<Item = OpId>) {
+    pub(super) fn lost(&self, ids: impl Iterator<Item = OpId>) {
         if self.some() {
             let mut s = self.state.lock();
             for id in ids {
@@ -115,7 +115,7 @@ impl EarlierRequests {
     }
 
     /// Nothing more will come again. Returns the requests whose answers are not needed any more.
-    pub fn resumed(&self) -> Vec<RequestKey> {
+    pub(super) fn resumed(&self) -> Vec<RequestKey> {
         let mut s = self.state.lock();
         let ComingAgain { replies, again } = &mut *s;
         let all: HashSet<RequestKey> = replies.keys().map(|id| request_of(*id)).collect();
@@ -124,7 +124,7 @@ impl EarlierRequests {
     }
 
     /// The answer of a request has arrived.
-    pub fn acknowledged(&self, request: RequestKey) {
+    pub(super) fn acknowledged(&self, request: RequestKey) {
         if self.some() {
             let mut s = self.state.lock();
             if s.again.remove(&request) {
@@ -154,12 +154,12 @@ struct Lost {
 
 impl LostInodes {
     /// Whether anything was lost since this process began.
-    pub fn some(&self) -> bool {
+    pub(super) fn some(&self) -> bool {
         self.some.load(Ordering::Acquire)
     }
 
     /// These operations are lost.
-    pub fn add(&self, ops: &[PendingOp]) {
+    pub(super) fn add(&self, ops: &[PendingOp]) {
         if ops.is_empty() {
             return;
         }
@@ -173,13 +173,13 @@ impl LostInodes {
     }
 
     /// For fsync and close.
-    pub fn settle(&self, ino: Ino) -> FsResult<()> {
+    pub(super) fn settle(&self, ino: Ino) -> FsResult<()> {
         let lost = self.some() && self.state.lock().unsynced.remove(&ino);
         if lost { Err(FsError::DelegationLost) } else { Ok(()) }
     }
 
     /// For a change of these inodes, perhaps with bytes.
-    pub fn change(&self, inos: &[Ino], writes_bytes: bool) -> FsResult<()> {
+    pub(super) fn change(&self, inos: &[Ino], writes_bytes: bool) -> FsResult<()> {
         if !self.some() {
             return Ok(());
         }

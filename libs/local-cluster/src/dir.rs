@@ -26,7 +26,7 @@ pub struct Shape {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Record {
+struct ClusterRecord {
     version: u32,
     #[serde(flatten)]
     shape: Shape,
@@ -38,7 +38,7 @@ struct Record {
 #[derive(Debug)]
 pub struct ClusterDir {
     root: PathBuf,
-    record: Record,
+    record: ClusterRecord,
     _lock: nix::fcntl::Flock<File>,
 }
 
@@ -51,7 +51,7 @@ impl ClusterDir {
         let lock = lock(&root)?;
         let path = root.join("cluster.json");
         let record = if path.exists() {
-            let record: Record =
+            let record: ClusterRecord =
                 serde_json::from_slice(&fs::read(&path)?).with_context(|| format!("reading {}", path.display()))?;
             ensure!(
                 record.version == VERSION,
@@ -135,7 +135,7 @@ fn lock(root: &Path) -> Result<nix::fcntl::Flock<File>> {
     })
 }
 
-fn create(root: &Path, shape: Shape) -> Result<Record> {
+fn create(root: &Path, shape: Shape) -> Result<ClusterRecord> {
     ensure!(
         shape.masters % 2 == 1,
         "{} masters: use an odd number (1 or 3), an even one survives no more failures",
@@ -143,7 +143,7 @@ fn create(root: &Path, shape: Shape) -> Result<Record> {
     );
     let mut ports = free_ports(shape.masters + shape.metanodes)?;
     let metanode_ports = ports.split_off(shape.masters);
-    let record = Record { version: VERSION, shape, master_ports: ports, metanode_ports };
+    let record = ClusterRecord { version: VERSION, shape, master_ports: ports, metanode_ports };
     fs::set_permissions(root, fs::Permissions::from_mode(0o700))?;
     write_private(&root.join("token"), hex::encode(random_bytes()?).as_bytes())?;
     write_private(&root.join("cluster.json"), &serde_json::to_vec_pretty(&record)?)?;

@@ -36,7 +36,7 @@ struct BegunOp {
 }
 
 #[derive(Default)]
-struct Counter {
+struct OriginAcks {
     outstanding: BTreeMap<(u64, u32), BegunOp>,
     /// Highest number done; it is acknowledged only two batches later, when readers have begun what they held.
     highest: u64,
@@ -47,7 +47,7 @@ struct Counter {
     done: u32,
 }
 
-impl Counter {
+impl OriginAcks {
     /// Two batches and at least `hold` after a number was the highest, readers have registered what they held then: a
     /// thread that was not scheduled for so long is not to be expected.
     fn settle(&mut self, hold: Duration) {
@@ -79,7 +79,7 @@ struct Stored {
 #[derive(Default)]
 pub(crate) struct Acks {
     mount: MountId,
-    counters: BTreeMap<Origin, Counter>,
+    counters: BTreeMap<Origin, OriginAcks>,
     stored: BTreeMap<PartitionId, Stored>,
     /// Nothing may be acknowledged yet.
     resuming: bool,
@@ -215,7 +215,7 @@ impl Acks {
     }
 
     /// The numbers between outstanding ones.
-    fn holes(&self, origin: Origin, counter: &Counter, ranges: &mut Vec<AckRange>) {
+    fn holes(&self, origin: Origin, counter: &OriginAcks, ranges: &mut Vec<AckRange>) {
         let mut numbers = counter.outstanding.keys().map(|(n, _)| *n).filter(|n| *n < counter.settled).peekable();
         while let Some(n) = numbers.next() {
             let (first, last) = (n + 1, numbers.peek().map_or(counter.settled, |next| next.saturating_sub(1)));

@@ -25,11 +25,11 @@ const POOL_MAX: usize = 1024;
 
 /// The connections of a process.
 #[derive(Default)]
-pub(crate) struct Callers(RwLock<BTreeMap<String, Arc<Server>>>);
+pub(crate) struct Callers(RwLock<BTreeMap<String, Arc<ServerWay>>>);
 
 /// The way to one address.
 #[derive(Default)]
-struct Server(Mutex<State>);
+struct ServerWay(Mutex<State>);
 
 #[derive(Default)]
 enum State {
@@ -57,7 +57,7 @@ impl Callers {
         None
     }
 
-    fn server(&self, addr: &str) -> Arc<Server> {
+    fn server(&self, addr: &str) -> Arc<ServerWay> {
         if let Some(server) = self.0.read().get(addr) {
             return server.clone();
         }
@@ -69,7 +69,7 @@ impl Callers {
     }
 }
 
-impl Server {
+impl ServerWay {
     /// The connection, or none for now. None at all: the caller of this has to have one made.
     fn known(&self) -> Option<Option<Arc<Caller>>> {
         let mut state = self.0.lock();
@@ -99,7 +99,7 @@ pub(crate) fn message(kind: u8, request: &impl prost::Message) -> Message {
     Message::new(kind, request.encoded_len(), |out| calls::put(request, out))
 }
 
-async fn open(server: Arc<Server>, addr: String, greeting: Message, wires: Wires) {
+async fn open(server: Arc<ServerWay>, addr: String, greeting: Message, wires: Wires) {
     let opening = async {
         let stream = wires.connect(&addr, CONNECT_TIMEOUT).await.map_err(|_| AGAIN)?;
         let opened = Caller::open(stream, greeting, limits::GRPC_MESSAGE_BYTES_MAX).await;

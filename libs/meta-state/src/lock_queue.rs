@@ -89,7 +89,7 @@ struct Circle {
 
 /// A call that waits.
 #[derive(Debug)]
-struct Place {
+struct LockWaiter {
     wanted: WantedLock,
     /// When its client asked last.
     heard_ms: u64,
@@ -102,7 +102,7 @@ struct Place {
     circle: Option<Circle>,
 }
 
-impl Place {
+impl LockWaiter {
     /// Notes whose lock is in its way, and since when.
     fn look(&mut self, p: &Partition, now_ms: u64) {
         let (wanted, behind) = (self.wanted, self.behind);
@@ -124,7 +124,7 @@ impl Place {
 pub struct LockQueue {
     term: u64,
     /// By number: lower ones came earlier.
-    places: BTreeMap<u64, Place>,
+    places: BTreeMap<u64, LockWaiter>,
     by_lock: BTreeSet<(Ino, LockSpace, u64)>,
     by_owner: BTreeSet<(SessionId, LockOwner, u64)>,
     /// Given last, to a place or as a ticket.
@@ -230,7 +230,7 @@ impl LockQueue {
     pub fn waits_of(&self, p: &Partition, owners: &[LockHolder], now_ms: u64) -> Vec<WaitingCall> {
         let calls = owners.iter().flat_map(|(session, owner)| self.calls_of(*session, *owner));
         let calls = calls.filter(|number| self.lives(*number, now_ms)).filter_map(|number| {
-            let Place { wanted, waited, .. } = self.places.get(&number)?;
+            let LockWaiter { wanted, waited, .. } = self.places.get(&number)?;
             let Waited { first, shown, .. } = (*waited)?;
             // Locks come in the order of their owners.
             let mut behind: Vec<LockHolder> = Vec::new();
@@ -275,7 +275,7 @@ impl LockQueue {
             *self = LockQueue { term: self.term, number: self.number, ..LockQueue::default() };
         }
         self.number += 1;
-        let place = Place { wanted, heard_ms: 0, told: false, behind: None, waited: None, circle: None };
+        let place = LockWaiter { wanted, heard_ms: 0, told: false, behind: None, waited: None, circle: None };
         self.places.insert(self.number, place);
         self.by_lock.insert((wanted.ino, wanted.owner.space, self.number));
         self.by_owner.insert((wanted.session, wanted.owner, self.number));
@@ -283,7 +283,7 @@ impl LockQueue {
     }
 
     fn remove(&mut self, number: u64) {
-        if let Some(Place { wanted, .. }) = self.places.remove(&number) {
+        if let Some(LockWaiter { wanted, .. }) = self.places.remove(&number) {
             self.by_lock.remove(&(wanted.ino, wanted.owner.space, number));
             self.by_owner.remove(&(wanted.session, wanted.owner, number));
         }

@@ -22,7 +22,7 @@ const DRIFT_PART: u64 = 1_000;
 
 /// A peer's clock.
 #[derive(Clone, Copy)]
-struct Sample {
+struct PeerClock {
     epoch: i128,
     /// How far the epoch may have been off when the answer came: half the round trip.
     error: u64,
@@ -30,7 +30,7 @@ struct Sample {
     at: u64,
 }
 
-impl Sample {
+impl PeerClock {
     fn error(&self, now: u64) -> i128 {
         i128::from(self.error) + i128::from(now.saturating_sub(self.at) / DRIFT_PART)
     }
@@ -49,7 +49,7 @@ pub(crate) enum ClockVerdict {
 
 #[derive(Default)]
 struct PeerClocks {
-    peers: BTreeMap<NodeId, Sample>,
+    peers: BTreeMap<NodeId, PeerClock>,
     /// The own clock counts as wrong.
     off: bool,
     /// Since when the clocks say the opposite of `off` (boot ns).
@@ -94,7 +94,7 @@ impl Clocks {
     pub(crate) fn heard(&self, node: NodeId, wall: u64, sent: u64) {
         let now = self.own.boot_ns();
         let error = now.saturating_sub(sent) / 2;
-        let fresh = Sample { epoch: i128::from(wall) - i128::from(sent + error), error, at: now };
+        let fresh = PeerClock { epoch: i128::from(wall) - i128::from(sent + error), error, at: now };
         let mut inner = self.inner.lock();
         let better = inner.peers.get(&node).is_none_or(|old| {
             let moved = (fresh.epoch - old.epoch).abs() > old.error(now) + i128::from(error);

@@ -50,7 +50,7 @@ fn the_table_names_arguments_that_exist() {
     let root = root();
     for (path, arg, _) in NAMED {
         let words: Vec<String> = path.split(' ').map(str::to_owned).collect();
-        let line = Line::read(&root, &words);
+        let line = TypedLine::read(&root, &words);
         assert_eq!(line.path, *path);
         assert!(line.command.get_arguments().any(|a| a.get_id() == *arg), "{path} {arg}");
     }

@@ -34,7 +34,7 @@ impl DelegationState {
     }
 
     /// Some of the names. False: no more are needed.
-    pub fn list(&mut self, (dir, version): (Ino, u64), entries: &[DirEntry]) -> bool {
+    pub(in crate::delegations) fn list(&mut self, (dir, version): (Ino, u64), entries: &[DirEntry]) -> bool {
         let goes_on = self.is_listing(dir, version);
         if let Some(shadow) = self.shadow.as_mut().filter(|_| goes_on) {
             shadow.list(dir, entries);
@@ -45,7 +45,7 @@ impl DelegationState {
 
     /// All names are here, and the default access control list, empty = there is none. False: the directory cannot be
     /// answered for.
-    pub fn listed(&mut self, given: &Delegated, default: &Bytes) -> bool {
+    pub(in crate::delegations) fn listed(&mut self, given: &Delegated, default: &Bytes) -> bool {
         let goes_on = self.is_listing(given.attr.ino, given.attr.entry_version());
         let shadow = self.shadow.as_mut().filter(|_| goes_on);
         let is_known = shadow.is_some_and(|shadow| shadow.adopt(&given.attr, given.depth, default));
@@ -56,25 +56,35 @@ impl DelegationState {
     }
 
     /// Returns a directory whose names could not all be read.
-    pub fn not_listed(&mut self, (dir, version): (Ino, u64), now: Now, order: impl FnMut() -> u64) {
+    pub(in crate::delegations) fn not_listed(
+        &mut self,
+        (dir, version): (Ino, u64),
+        now: Now,
+        order: impl FnMut() -> u64,
+    ) {
         if self.is_listing(dir, version) {
             self.give_back(&[dir], now, order);
         }
     }
 
     /// Changes that were answered in a directory, if this mount has it and does not return it already.
-    pub fn answered_in(&self, dir: Ino) -> Option<u32> {
+    pub(in crate::delegations) fn answered_in(&self, dir: Ino) -> Option<u32> {
         self.dirs.get(&dir).filter(|dir| !dir.returning).map(|dir| dir.answered)
     }
 
     /// Directories in this one that this mount has for itself, whatever their names are.
-    pub fn below(&self, parent: Ino) -> Vec<Ino> {
+    pub(in crate::delegations) fn below(&self, parent: Ino) -> Vec<Ino> {
         self.dirs.iter().filter(|(_, dir)| dir.parent == parent).map(|(ino, _)| *ino).collect()
     }
 
     /// The subdirectory that a name is for: `Some(None)` = the name is for something else or for nothing, None = the
     /// shadow does not know the directory.
-    pub fn subdirectory(&self, session: SessionId, parent: Ino, name: &Name) -> Option<Option<Ino>> {
+    pub(in crate::delegations) fn subdirectory(
+        &self,
+        session: SessionId,
+        parent: Ino,
+        name: &Name,
+    ) -> Option<Option<Ino>> {
         let read = Read::Lookup { parent, name: name.clone() };
         match self.shadow.as_ref()?.read(session, &read)? {
             Ok(ReadReply::Entry { entry, .. }) => Some(entry.filter(is_directory).map(|(ino, _)| ino)),
@@ -83,24 +93,24 @@ impl DelegationState {
     }
 
     /// The operation with this order is about a file that may have names in other directories.
-    pub fn linked(&mut self, order: u64) {
+    pub(in crate::delegations) fn linked(&mut self, order: u64) {
         self.linked = order;
     }
 
     /// Order up to which the partition must have come to answer this question, 0 = it may have heard of nothing. By
     /// another name a question finds files whose attributes are about to change.
-    pub fn needed_for(&self, read: &Read) -> u64 {
+    pub(in crate::delegations) fn needed_for(&self, read: &Read) -> u64 {
         let by_name = matches!(read, Read::Lookup { .. } | Read::ReadDir { .. }) && !self.is_applied(self.linked);
         self.last_order_of(read.route().ino).max(if by_name { self.linked } else { 0 })
     }
 
     /// Whether the shadow knows something of an inode, perhaps only a name.
-    pub fn knows(&self, ino: Ino) -> bool {
+    pub(in crate::delegations) fn knows(&self, ino: Ino) -> bool {
         self.shadow.as_ref().is_some_and(|shadow| shadow.knows(ino))
     }
 
     /// A partition has told these attributes: see [`fusefs_meta_state::Shadow::heed`].
-    pub fn heed(&mut self, attr: &Attr) {
+    pub(in crate::delegations) fn heed(&mut self, attr: &Attr) {
         if let Some(shadow) = &mut self.shadow {
             shadow.heed(attr);
         }

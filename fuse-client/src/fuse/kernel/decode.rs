@@ -355,7 +355,7 @@ pub struct InitIn {
 
 /// A decoded request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Message<'a> {
+pub struct KernelMessage<'a> {
     /// Its header.
     pub header: Header,
     /// Its arguments.
@@ -364,9 +364,9 @@ pub struct Message<'a> {
     pub gids: Vec<u32>,
 }
 
-impl<'a> Message<'a> {
+impl<'a> KernelMessage<'a> {
     /// Decodes exactly one message.
-    pub fn parse(message: &'a [u8], layout: Layout) -> Result<Message<'a>, MalformedRequest> {
+    pub fn parse(message: &'a [u8], layout: Layout) -> Result<KernelMessage<'a>, MalformedRequest> {
         let header = Header::parse(message)?;
         if header.len as usize != message.len() {
             return Err(MalformedRequest);
@@ -376,7 +376,7 @@ impl<'a> Message<'a> {
         let (body, extensions) = body.split_at_checked(cut).ok_or(MalformedRequest)?;
         let gids = groups(extensions)?;
         let op = arguments(header.opcode, Fields(body), layout)?;
-        Ok(Message { header, op, gids })
+        Ok(KernelMessage { header, op, gids })
     }
 }
 

@@ -170,7 +170,7 @@ fn samples() -> Vec<(Vec<u8>, Op<'static>)> {
 fn exercise(bytes: &[u8]) {
     let _ = Header::parse(bytes);
     for layout in [LONG, Layout::default()] {
-        let Ok(message) = Message::parse(bytes, layout) else { continue };
+        let Ok(message) = KernelMessage::parse(bytes, layout) else { continue };
         assert_eq!(message.header.len as usize, bytes.len());
         assert!(message.gids.len() <= GROUPS_MAX * (bytes.len() / 8));
         if let Op::BatchForget(inodes) = message.op {
@@ -203,18 +203,18 @@ fn every_opcode_becomes_what_it_says() {
         assert!(known.contains(&opcode), "opcode {opcode}");
     }
     for (bytes, want) in &samples {
-        let message = Message::parse(bytes, LONG).unwrap();
+        let message = KernelMessage::parse(bytes, LONG).unwrap();
         assert_eq!(message.op, *want);
         let h = message.header;
         assert_eq!((h.unique(), h.resent(), h.node, h.uid, h.gid, h.pid), (6, true, 77, 1, 2, 3));
         assert!(message.gids.is_empty());
     }
     let forgets = b().u32(2).u32(0).u64(5).u64(1).u64(6).u64(2).message(BATCH_FORGET);
-    let Op::BatchForget(inodes) = Message::parse(&forgets, LONG).unwrap().op else { panic!() };
+    let Op::BatchForget(inodes) = KernelMessage::parse(&forgets, LONG).unwrap().op else { panic!() };
     assert_eq!(inodes.iter().collect::<Vec<_>>(), [(5, 1), (6, 2)]);
     let short = b().u32(3).u32(1).name("user.x").bytes(b"abc").message(SETXATTR);
     let want = Op::Setxattr { name: b"user.x", value: b"abc", flags: 1, kill_set_gid: false };
-    assert_eq!(Message::parse(&short, Layout::default()).unwrap().op, want);
+    assert_eq!(KernelMessage::parse(&short, Layout::default()).unwrap().op, want);
 }
 
 #[test]
@@ -222,15 +222,15 @@ fn extensions_are_taken_off_the_end() {
     let context = b().u32(24).u32(1).u32(3).u32(0).bytes(b"abc\0def\0").0;
     let ext = [context, groups_of(&[100, 200])].concat();
     let bytes = b().u32(0o755).u32(0).name("n").with_extensions(MKDIR, &ext);
-    let message = Message::parse(&bytes, LONG).unwrap();
+    let message = KernelMessage::parse(&bytes, LONG).unwrap();
     assert_eq!(message.gids, [100, 200]);
     assert_eq!(message.op, Op::Mkdir { name: b"n", mode: 0o755, umask: 0 });
     // More groups than bytes, and an extension that says it has no length.
     let mut lying = groups_of(&[1]);
     lying[8..12].copy_from_slice(&u32::MAX.to_ne_bytes());
-    assert!(Message::parse(&b().name("n").with_extensions(LOOKUP, &lying), LONG).is_err());
+    assert!(KernelMessage::parse(&b().name("n").with_extensions(LOOKUP, &lying), LONG).is_err());
     let empty = b().u32(0).u32(EXT_GROUPS).0;
-    assert!(Message::parse(&b().name("n").with_extensions(LOOKUP, &empty), LONG).is_err());
+    assert!(KernelMessage::parse(&b().name("n").with_extensions(LOOKUP, &empty), LONG).is_err());
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn cut_messages_are_refused_and_never_panic() {
     for (bytes, _) in samples() {
         for len in 0..bytes.len() {
             exercise(&bytes[..len]);
-            assert!(Message::parse(&bytes[..len], LONG).is_err());
+            assert!(KernelMessage::parse(&bytes[..len], LONG).is_err());
             // A header that claims exactly what is there.
             let mut honest = bytes[..len].to_vec();
             if len >= 4 {
@@ -248,9 +248,9 @@ fn cut_messages_are_refused_and_never_panic() {
         }
     }
     let lie = b().u64(8).u64(9).u32(5).u32(0).u64(0).u32(1).u32(0).bytes(b"data").message(WRITE);
-    assert!(Message::parse(&lie, LONG).is_err(), "a write of more than there is");
-    assert!(Message::parse(&b().u32(u32::MAX).u32(0).u64(1).message(BATCH_FORGET), LONG).is_err());
-    assert!(Message::parse(&b().bytes(b"no end").message(LOOKUP), LONG).is_err());
+    assert!(KernelMessage::parse(&lie, LONG).is_err(), "a write of more than there is");
+    assert!(KernelMessage::parse(&b().u32(u32::MAX).u32(0).u64(1).message(BATCH_FORGET), LONG).is_err());
+    assert!(KernelMessage::parse(&b().bytes(b"no end").message(LOOKUP), LONG).is_err());
 }
 
 #[test]

@@ -97,11 +97,11 @@ pub(super) struct PageDropper {
 
 struct Running {
     socket: OwnedFd,
-    asked: Mutex<Asked>,
+    asked: Mutex<DropsAsked>,
 }
 
 #[derive(Default)]
-struct Asked {
+struct DropsAsked {
     last: u64,
     /// The process has ended.
     over: bool,

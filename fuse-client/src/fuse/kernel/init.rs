@@ -2,7 +2,7 @@
 
 use super::abi::{self, IO_PAGES, Out, UNIQUE_RESEND, init, notify};
 use super::buffers::Pinned;
-use super::decode::{Header, InitIn, Layout, Message, Op};
+use super::decode::{Header, InitIn, KernelMessage, Layout, Op};
 use super::slots::Slots;
 use bytes::{BufMut, Bytes, BytesMut};
 use fusefs_mount_host::{point::IO_BYTES, slot_file::SlotFile, sys};
@@ -263,7 +263,7 @@ fn answer(
     keep: &mut Option<impl FnOnce(&InitRecord) -> io::Result<()>>,
 ) -> io::Result<Option<InitRecord>> {
     let Ok(header) = Header::parse(message) else { return Ok(None) };
-    let Ok(Message { op: Op::Init(asked), .. }) = Message::parse(message, Layout::default()) else {
+    let Ok(KernelMessage { op: Op::Init(asked), .. }) = KernelMessage::parse(message, Layout::default()) else {
         // The kernel sends nothing before INIT, so an earlier process has read that.
         let _ = device.write(Out::default().finish(-libc::EIO, header.raw_unique, 0));
         return Err(lost());

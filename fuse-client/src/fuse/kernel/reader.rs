@@ -3,7 +3,7 @@
 
 use super::abi::op;
 use super::buffers::Pinned;
-use super::decode::{Header, LockIn, Message, Op, WriteIn};
+use super::decode::{Header, KernelMessage, LockIn, Op, WriteIn};
 use super::dispatch;
 use super::reply::KernelReply;
 use super::run::Job;
@@ -68,7 +68,7 @@ fn read_private(server: &Arc<KernelServer>) -> io::Result<()> {
 
 /// A panic in the handling of one request must not end the reader: the reply is dropped, so the application sees EIO,
 /// and the reader goes on.
-pub(super) fn serve(server: &Arc<KernelServer>, job: Job, message: &Message<'_>) {
+pub(super) fn serve(server: &Arc<KernelServer>, job: Job, message: &KernelMessage<'_>) {
     let (unique, opcode) = (job.rq.unique, message.header.opcode);
     if catch_unwind(AssertUnwindSafe(|| dispatch::dispatch(server, job, message))).is_err() {
         tracing::error!(unique, opcode, "a request's handler panicked");
@@ -113,7 +113,7 @@ pub(super) fn admit<'a>(
     bytes: &'a [u8],
     mut held: Option<HeldSlot>,
     again: bool,
-) -> Option<(Message<'a>, Job)> {
+) -> Option<(KernelMessage<'a>, Job)> {
     let free = |held: &mut Option<HeldSlot>| {
         if let Some(mut held) = held.take() {
             held.release();
@@ -125,7 +125,7 @@ pub(super) fn admit<'a>(
         return None;
     };
     let marker = server.count(&header);
-    let Ok(message) = Message::parse(bytes, server.negotiated.layout) else {
+    let Ok(message) = KernelMessage::parse(bytes, server.negotiated.layout) else {
         tracing::error!(?header, "a request that cannot be understood");
         if !header.unanswered() {
             server.link.error(header.raw_unique, libc::EIO);
@@ -157,7 +157,7 @@ pub(super) fn admit<'a>(
 }
 
 /// The request's head as the vfs wants it (PROTOCOL 46).
-fn head(message: &Message<'_>, again: bool) -> Request {
+fn head(message: &KernelMessage<'_>, again: bool) -> Request {
     let h = &message.header;
     let mut rq = Request::new(h.unique(), h.uid, h.gid);
     rq.resent = h.resent() || again;

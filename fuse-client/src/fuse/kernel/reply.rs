@@ -2,7 +2,7 @@
 
 use super::abi::Out;
 use super::buffers::touch_for_reading;
-use super::decode::Message;
+use super::decode::KernelMessage;
 use super::encode::errno;
 use super::slots::HeldSlot;
 use super::stats::{RequestTimer, ServeStats};
@@ -50,7 +50,7 @@ pub(super) struct KernelReply {
 
 impl KernelReply {
     /// The request was read just now.
-    pub(crate) fn new(link: Arc<KernelLink>, request: &Message<'_>, held: Option<HeldSlot>) -> KernelReply {
+    pub(crate) fn new(link: Arc<KernelLink>, request: &KernelMessage<'_>, held: Option<HeldSlot>) -> KernelReply {
         let (raw_unique, timer) = (request.header.raw_unique, RequestTimer::start(request));
         let traced = link.tracer.request(request);
         KernelReply { link, raw_unique, held, timer, traced, answered: false }

@@ -1,6 +1,6 @@
 //! A served connection: settings, start, end.
 
-use super::decode::Message;
+use super::decode::KernelMessage;
 use super::encode::Root;
 use super::init::{InitRecord, resend};
 use super::live::{self, Counter, LiveAnswers};
@@ -146,7 +146,7 @@ impl KernelServer {
     fn serve_again(self: &Arc<Self>) -> io::Result<()> {
         let Some(slots) = &self.slots else { return Ok(()) };
         let _inside = self.runtime.enter();
-        let mut admitted: Vec<(Message<'_>, Job)> = Vec::new();
+        let mut admitted: Vec<(KernelMessage<'_>, Job)> = Vec::new();
         for mut held in slots.occupied()? {
             if let Some(reply) = held.kept_reply() {
                 // ENOENT when the kernel had it already.

@@ -1,7 +1,7 @@
 //! Counters of a connection.
 
 use super::abi::op;
-use super::decode::{Message, Op};
+use super::decode::{KernelMessage, Op};
 use crate::times::Times;
 use fusefs_mount_host::counts::{ERRORS, MountOperation};
 use std::{
@@ -52,7 +52,7 @@ pub(super) struct RequestTimer {
 
 impl RequestTimer {
     /// The request was read just now.
-    pub(super) fn start(message: &Message<'_>) -> RequestTimer {
+    pub(super) fn start(message: &KernelMessage<'_>) -> RequestTimer {
         let written = if let Op::Write(write) = message.op { write.data.len() as u64 } else { 0 };
         RequestTimer { operation: operation(message.header.opcode), begun: Instant::now(), written }
     }

@@ -2,7 +2,7 @@
 //! request one relaxed load.
 
 use super::abi::{Fields, op};
-use super::decode::{Message, Op};
+use super::decode::{KernelMessage, Op};
 use fusefs_mount_host::live::TraceFilter;
 use parking_lot::Mutex;
 use std::{
@@ -47,7 +47,7 @@ pub(super) struct AnsweredRequest {
 }
 
 impl TracedRequest {
-    fn of(message: &Message<'_>) -> TracedRequest {
+    fn of(message: &KernelMessage<'_>) -> TracedRequest {
         let h = &message.header;
         let whole = TracedRequest { opcode: h.opcode, thread: h.pid, uid: h.uid, node: h.node, ..Default::default() };
         let named = |name: &[u8]| TracedRequest { name: name.to_vec(), ..whole.clone() };
@@ -155,7 +155,7 @@ impl TraceReader {
 
 impl Tracer {
     /// A request was read: what it says, if a reader looks on.
-    pub(super) fn request(&self, message: &Message<'_>) -> Option<Box<TracedRequest>> {
+    pub(super) fn request(&self, message: &KernelMessage<'_>) -> Option<Box<TracedRequest>> {
         if self.watched.load(Ordering::Relaxed) { Some(Box::new(TracedRequest::of(message))) } else { None }
     }
 
@@ -212,11 +212,11 @@ mod tests {
         Header { len: 0, opcode, raw_unique: 2, node: 5, uid: 1000, gid: 1000, pid: 70, extensions: 0 }
     }
 
-    fn message(opcode: u32, op: Op<'_>) -> Message<'_> {
-        Message { header: header(opcode), op, gids: Vec::new() }
+    fn message(opcode: u32, op: Op<'_>) -> KernelMessage<'_> {
+        KernelMessage { header: header(opcode), op, gids: Vec::new() }
     }
 
-    fn end(tracer: &Tracer, message: &Message<'_>, ms: u64, errno: i32) {
+    fn end(tracer: &Tracer, message: &KernelMessage<'_>, ms: u64, errno: i32) {
         if let Some(request) = tracer.request(message) {
             let head = 9_u64.to_ne_bytes();
             tracer.answered(*request, Duration::from_millis(ms), errno, (&head, 0));

@@ -41,7 +41,7 @@ pub(super) struct MapView {
 
 /// Fetches of one file that are under way. Of a file that many processes open, one always is.
 #[derive(Default)]
-struct Pending {
+struct MapFetches {
     fetches: u32,
     /// [`Maps::turn`] when the file was forgotten last: answers to earlier questions are void.
     forgotten: u64,
@@ -54,7 +54,7 @@ struct Maps {
     cost: u64,
     /// How often a file was forgotten.
     turn: u64,
-    pending: BTreeMap<Ino, Pending>,
+    pending: BTreeMap<Ino, MapFetches>,
 }
 
 pub(super) struct MapCache {

@@ -15,7 +15,7 @@ const OLD: u32 = 7;
 
 /// What an upload says about the number of uploads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum WindowVerdict {
     Keep,
     More,
     Fewer,
@@ -52,7 +52,7 @@ impl Flow {
     }
 
     /// An upload was stored. While none has to wait for its turn, its time says nothing about their number.
-    fn stored(&mut self, begun: &Begun, now: Instant) -> Verdict {
+    fn stored(&mut self, begun: &Begun, now: Instant) -> WindowVerdict {
         let took = now.saturating_duration_since(begun.at).max(Duration::from_micros(1));
         if begun.beside <= LEAST {
             self.delay = Some(self.delay.map_or(took, |delay| (delay * OLD + took) / (OLD + 1)));
@@ -62,13 +62,13 @@ impl Flow {
         let wanted = self.delay.map_or(self.most, |delay| (2.0 * moving(delay)).ceil() as usize);
         let wanted = wanted.clamp(LEAST.min(self.most), self.most);
         if !begun.full || wanted == self.allowed {
-            Verdict::Keep
+            WindowVerdict::Keep
         } else if wanted > self.allowed {
             self.allowed += 1;
-            Verdict::More
+            WindowVerdict::More
         } else {
             self.allowed -= 1;
-            Verdict::Fewer
+            WindowVerdict::Fewer
         }
     }
 }
@@ -106,9 +106,9 @@ impl LargeUpload<'_> {
     pub fn stored(&mut self) {
         let verdict = self.window.flow.lock().stored(&self.begun, Instant::now());
         match verdict {
-            Verdict::Keep => {}
-            Verdict::More => self.window.turns.add_permits(1),
-            Verdict::Fewer => {
+            WindowVerdict::Keep => {}
+            WindowVerdict::More => self.window.turns.add_permits(1),
+            WindowVerdict::Fewer => {
                 if let Some(permit) = self.permit.take() {
                     permit.forget();
                 }
@@ -161,7 +161,7 @@ mod tests {
         let mut flow = Flow::new(16);
         for i in 1..100 {
             let begun = flow.begin(now);
-            assert_eq!(flow.stored(&begun, now + Duration::from_millis(i)), Verdict::Keep);
+            assert_eq!(flow.stored(&begun, now + Duration::from_millis(i)), WindowVerdict::Keep);
             flow.on_way -= 1;
         }
     }

@@ -35,7 +35,7 @@ const PEERS_MAX: usize = 32;
 
 /// What became ready.
 #[derive(Clone, Copy)]
-enum Source {
+enum ReadySource {
     Listener,
     Signals,
     Stdin,
@@ -64,18 +64,18 @@ impl Supervisor {
     }
 
     /// Blocks until something happens.
-    fn wait(&self) -> io::Result<Vec<Source>> {
+    fn wait(&self) -> io::Result<Vec<ReadySource>> {
         let upgrade = self.upgrade.as_ref();
         let timers = [Some(self.next_tick_ms), self.restart_at_ms, self.keeper_at_ms, upgrade.map(|u| u.deadline_ms)];
         let next = timers.into_iter().flatten().min().unwrap_or(self.next_tick_ms);
-        let mut sources: Vec<(Source, BorrowedFd<'_>)> =
-            vec![(Source::Listener, self.listener.as_fd()), (Source::Signals, self.signals.as_fd())];
-        sources.extend(self.stdin.as_ref().map(|f| (Source::Stdin, f.as_fd())));
-        sources.extend(self.keeper.as_ref().map(|k| (Source::Keeper, k.pidfd.as_fd())));
-        sources.extend(self.client.as_ref().map(|c| (Source::Client, c.process.pidfd.as_fd())));
-        sources.extend(upgrade.map(|u| (Source::Candidate, u.candidate.pidfd.as_fd())));
-        sources.extend(self.unmounting.as_ref().map(|u| (Source::Unmounted, u.fd())));
-        sources.extend(self.peers.iter().map(|p| (Source::Peer(p.id), p.channel.as_fd())));
+        let mut sources: Vec<(ReadySource, BorrowedFd<'_>)> =
+            vec![(ReadySource::Listener, self.listener.as_fd()), (ReadySource::Signals, self.signals.as_fd())];
+        sources.extend(self.stdin.as_ref().map(|f| (ReadySource::Stdin, f.as_fd())));
+        sources.extend(self.keeper.as_ref().map(|k| (ReadySource::Keeper, k.pidfd.as_fd())));
+        sources.extend(self.client.as_ref().map(|c| (ReadySource::Client, c.process.pidfd.as_fd())));
+        sources.extend(upgrade.map(|u| (ReadySource::Candidate, u.candidate.pidfd.as_fd())));
+        sources.extend(self.unmounting.as_ref().map(|u| (ReadySource::Unmounted, u.fd())));
+        sources.extend(self.peers.iter().map(|p| (ReadySource::Peer(p.id), p.channel.as_fd())));
         let mut fds: Vec<_> = sources.iter().map(|(_, fd)| PollFd::new(*fd, PollFlags::POLLIN)).collect();
         let left = u16::try_from(next.saturating_sub(now_ms())).unwrap_or(u16::MAX);
         match poll(&mut fds, PollTimeout::from(left)) {
@@ -86,22 +86,22 @@ impl Supervisor {
         Ok(sources.iter().zip(&fds).filter(|(_, f)| ready(f)).map(|((s, _), _)| *s).collect())
     }
 
-    fn handle(&mut self, source: Source, buffer: &mut [u8]) {
+    fn handle(&mut self, source: ReadySource, buffer: &mut [u8]) {
         match source {
-            Source::Listener => self.admit(),
-            Source::Signals => self.signalled(),
-            Source::Stdin => self.parent_said(),
-            Source::Keeper => self.keeper_died(),
-            Source::Client => {
+            ReadySource::Listener => self.admit(),
+            ReadySource::Signals => self.signalled(),
+            ReadySource::Stdin => self.parent_said(),
+            ReadySource::Keeper => self.keeper_died(),
+            ReadySource::Client => {
                 if let Some(mut client) = self.client.take() {
                     let status = client.process.status();
                     self.note_death(&client, status);
                     self.client_died(Some((client.phase, status)));
                 }
             }
-            Source::Candidate => self.upgrade_failed("the new client ended before it served"),
-            Source::Unmounted => self.unmounting = None,
-            Source::Peer(id) => {
+            ReadySource::Candidate => self.upgrade_failed("the new client ended before it served"),
+            ReadySource::Unmounted => self.unmounting = None,
+            ReadySource::Peer(id) => {
                 if self.hear(id, buffer).is_err() {
                     self.peers.retain(|p| p.id != id);
                 }

@@ -50,12 +50,12 @@ pub(crate) struct Notices(Mutex<Waiting>);
 
 #[derive(Default)]
 struct Waiting {
-    news: BTreeMap<u64, News>,
+    news: BTreeMap<u64, CommitNews>,
     /// A task sends what waits too long.
     tended: bool,
 }
 
-struct News {
+struct CommitNews {
     since: Instant,
     to: Member,
     append: AppendRequest,
@@ -67,7 +67,7 @@ impl Notices {
     pub(super) fn keep(&self, to: &Member, append: AppendRequest) -> bool {
         let mut waiting = self.0.lock();
         let since = waiting.news.get(&to.replica.0).map_or_else(Instant::now, |earlier| earlier.since);
-        waiting.news.insert(to.replica.0, News { since, to: to.clone(), append });
+        waiting.news.insert(to.replica.0, CommitNews { since, to: to.clone(), append });
         !std::mem::replace(&mut waiting.tended, true)
     }
 
@@ -84,7 +84,7 @@ impl Notices {
         let mut waiting = self.0.lock();
         let news = std::mem::take(&mut waiting.news);
         waiting.tended = !news.is_empty();
-        let (due, rest): (BTreeMap<u64, News>, BTreeMap<u64, News>) =
+        let (due, rest): (BTreeMap<u64, CommitNews>, BTreeMap<u64, CommitNews>) =
             news.into_iter().partition(|(_, news)| news.since.elapsed() >= WAIT);
         waiting.news = rest;
         waiting.tended.then(|| due.into_values().map(|news| (news.to, news.append)).collect())

@@ -116,13 +116,14 @@ impl Answerer {
         self.output.add([&MAGIC[..], &Message::answer(0, |_| ()).numbered(0)].concat());
         let Answerer { input, output } = self;
         let (calls, held) = (FuturesUnordered::new(), Vec::new());
-        let mut serving = Serving { input, output, answers, calls, admitted: None, held, waits: 0, reads: true };
+        let mut serving =
+            ServedConnection { input, output, answers, calls, admitted: None, held, waits: 0, reads: true };
         let _ = serving.run(stop).await; // when the connection broke, the caller is gone, too
     }
 }
 
 /// A connection while it is served.
-struct Serving<A: Answers> {
+struct ServedConnection<A: Answers> {
     input: Input,
     output: Output,
     answers: A,
@@ -137,7 +138,7 @@ struct Serving<A: Answers> {
     reads: bool,
 }
 
-impl<A: Answers> Serving<A> {
+impl<A: Answers> ServedConnection<A> {
     async fn run(&mut self, stop: impl Future<Output = ()> + Send) -> io::Result<()> {
         let (mut stop, mut heard, mut fetched) = (pin!(stop), Instant::now(), 0);
         let mut look = pin!(sleep_until(heard + SILENT_MAX));

@@ -81,13 +81,13 @@ pub struct Caller(Arc<CallerState>);
 
 struct CallerState {
     longest: usize,
-    calls: Mutex<Calls>,
+    calls: Mutex<OpenCalls>,
     outbox: Mutex<Outbox>,
     /// Bytes that may still be queued. Closed when the connection ends.
     room: Semaphore,
 }
 
-struct Calls {
+struct OpenCalls {
     /// Number of the last one.
     last: u64,
     /// Those without an answer; None = the connection has ended.
@@ -115,12 +115,12 @@ enum Turn {
 }
 
 /// Removes a call when its caller stops waiting.
-struct Forget<'a> {
+struct ForgetCall<'a> {
     state: &'a CallerState,
     number: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for ForgetCall<'_> {
     fn drop(&mut self) {
         if let Some(waiting) = self.state.calls.lock().waiting.as_mut() {
             waiting.remove(&self.number);
@@ -176,7 +176,7 @@ impl Caller {
         counts::CONNECTIONS.add();
         let state = Arc::new(CallerState {
             longest,
-            calls: Mutex::new(Calls { last: 0, waiting: Some(HashMap::new()) }),
+            calls: Mutex::new(OpenCalls { last: 0, waiting: Some(HashMap::new()) }),
             outbox: Mutex::new(Outbox { turn: Turn::Free(output), queued: Vec::new(), task: None }),
             room: Semaphore::new(QUEUED_MAX.max(HEAD + longest)),
         });
@@ -204,7 +204,7 @@ impl Caller {
         let room = state.room.acquire_many(bytes).await.map_err(|_| CallFault::Unsent)?;
         room.forget(); // it is given back when the message has left
         let (number, answer) = state.begin().ok_or(CallFault::Unsent)?;
-        let _forget = Forget { state, number };
+        let _forget = ForgetCall { state, number };
         if !state.send(request.numbered(number)) {
             return Err(CallFault::Unsent);
         }
@@ -261,7 +261,7 @@ impl CallerState {
     /// A number for a call, and where its answer comes.
     fn begin(&self) -> Option<(u64, oneshot::Receiver<CallResult>)> {
         let mut calls = self.calls.lock();
-        let Calls { last, waiting } = &mut *calls;
+        let OpenCalls { last, waiting } = &mut *calls;
         let waiting = waiting.as_mut()?;
         let (tell, answer) = oneshot::channel();
         *last += 1;

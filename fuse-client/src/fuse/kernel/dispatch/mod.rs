@@ -9,7 +9,7 @@ mod files;
 mod flags;
 mod names;
 
-use super::decode::{Message, Op};
+use super::decode::{KernelMessage, Op};
 use super::encode::word_out;
 use super::run::Job;
 use super::server::KernelServer;
@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering;
 const READY: u32 = 0x1 | 0x4 | 0x40 | 0x100;
 
 /// Serves a request that wants an answer.
-pub(super) fn dispatch(server: &Arc<KernelServer>, job: Job, message: &Message<'_>) {
+pub(super) fn dispatch(server: &Arc<KernelServer>, job: Job, message: &KernelMessage<'_>) {
     if server.is_poisoned.load(Ordering::Acquire) {
         return refuse(server, job, libc::ESTALE);
     }
@@ -73,7 +73,7 @@ pub(super) fn dispatch(server: &Arc<KernelServer>, job: Job, message: &Message<'
 
 /// Requests that need no file system. Planned opcodes answer EOPNOTSUPP, never ENOSYS, which the kernel would remember
 /// for the life of the connection (PROTOCOL 43).
-fn local(server: &KernelServer, job: Job, message: &Message<'_>) {
+fn local(server: &KernelServer, job: Job, message: &KernelMessage<'_>) {
     let delivered = match message.op {
         // With `default_permissions` the kernel checks by itself and does not ask. If it asks all the same, it has
         // checked already.
@@ -91,7 +91,7 @@ fn local(server: &KernelServer, job: Job, message: &Message<'_>) {
 }
 
 /// Serves what is not answered, or not by way of a [`super::reply::KernelReply`].
-pub(super) fn unanswered(server: &KernelServer, message: &Message<'_>) {
+pub(super) fn unanswered(server: &KernelServer, message: &KernelMessage<'_>) {
     let header = &message.header;
     match message.op {
         Op::Forget { .. } => server.vfs.forget(server.root.ino(header.node)),

@@ -129,12 +129,12 @@ impl Drop for Guest {
 }
 
 /// A stranger's request, until its answer has been sent.
-struct Asked {
+struct StrangersRequest {
     door: Arc<DoorState>,
     number: u64,
 }
 
-impl Drop for Asked {
+impl Drop for StrangersRequest {
     fn drop(&mut self) {
         self.door.book.lock().answered(self.number);
     }
@@ -292,7 +292,7 @@ where
             let answer = self.0.call(request.map(|body| load.clone().request(body)));
             return Either::Right(answer.map(|answer| answer.map(|answer| load.answer(answer))).boxed());
         }
-        let asked = Asked { door: guest.door.clone(), number: guest.door.book.lock().ask(guest.number) };
+        let asked = StrangersRequest { door: guest.door.clone(), number: guest.door.book.lock().ask(guest.number) };
         let answer = self.0.call(request.map(|body| bounded(body, guest.clone())));
         let held = |answer: Response<Body>| answer.map(|body| until_sent(body, asked));
         Either::Right(STRANGER.scope(guest, answer.map(|answer| answer.map(held))).boxed())
@@ -313,7 +313,7 @@ fn bounded(body: Body, guest: Arc<Guest>) -> Body {
 }
 
 /// A body that counts as the answer to a request until it is dropped.
-fn until_sent(body: Body, asked: Asked) -> Body {
+fn until_sent(body: Body, asked: StrangersRequest) -> Body {
     Body::new(body.map_frame(move |frame| {
         let _ = &asked;
         frame
