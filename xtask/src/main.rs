@@ -44,6 +44,7 @@ fn tidy() -> Result<()> {
     problems.extend(ops::check(&root)?);
     problems.extend(rules::check(&root)?);
     problems.extend(style::check(&root)?);
+    problems.extend(measure::check(&root)?);
     if problems.is_empty() {
         println!("tidy: clean");
         return Ok(());

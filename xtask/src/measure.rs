@@ -25,6 +25,8 @@ const PARAMETERS_MANY: usize = 6;
 const DOC_WORDS_FEW: usize = 3;
 /// Types of one name that do not count as shared yet.
 const NAMESAKES_MAX: usize = 2;
+/// Public items that `fuse-client` may have: others use little of it.
+const CLIENT_ITEMS_MAX: usize = 299;
 /// Shared names that are listed.
 const NAMES_LISTED: usize = 8;
 /// Counted in the code, as words and signs that follow each other.
@@ -108,6 +110,16 @@ impl Figures {
             *count += words.windows(phrase.len()).filter(|w| *w == phrase).count();
         }
         Ok(())
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let shared = self.types.iter().filter(|(_, n)| **n > NAMESAKES_MAX);
+        let mut out: Vec<String> =
+            shared.map(|(name, n)| format!("{n} types are called `{name}`: say in the name whose each is")).collect();
+        if let Some(n) = self.public.get("fuse-client").filter(|n| **n > CLIENT_ITEMS_MAX) {
+            out.push(format!("fuse-client has {n} public items, at most {CLIENT_ITEMS_MAX}: make some `pub(crate)`"));
+        }
+        out
     }
 
     /// Size and shape.
@@ -270,8 +282,7 @@ fn crates(uses: &BTreeMap<String, BTreeSet<String>>) -> String {
     format!("{} / {edges} / {} / {}", uses.len(), largest(used.into_iter(), 1), largest(users, 1))
 }
 
-/// Prints the table.
-pub fn print(root: &Path) -> Result<()> {
+fn count(root: &Path) -> Result<Figures> {
     let mut figures = Figures::default();
     for folder in edges::members(root)? {
         for path in crate::rust_files(&root.join(&folder))? {
@@ -279,6 +290,17 @@ pub fn print(root: &Path) -> Result<()> {
             figures.add(&folder, &name, &std::fs::read_to_string(&path)?)?;
         }
     }
+    Ok(figures)
+}
+
+/// The figures that have a limit, where they are beyond it.
+pub fn check(root: &Path) -> Result<Vec<String>> {
+    Ok(count(root)?.problems())
+}
+
+/// Prints the table.
+pub fn print(root: &Path) -> Result<()> {
+    let figures = count(root)?;
     let crates = ("crates / inner edges / most used / most using".into(), crates(&edges::uses(root)?));
     println!("| what | count |\n|---|---|");
     for (what, count) in figures.shape().into_iter().chain(figures.wording()).chain([crates]) {
@@ -290,6 +312,18 @@ pub fn print(root: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_third_type_of_one_name_and_too_many_public_items_are_problems() {
+        let mut figures = Figures::default();
+        for _ in 0..NAMESAKES_MAX {
+            figures.add("cli", "cli/src/a.rs", "struct State;").unwrap();
+        }
+        figures.add("fuse-client", "fuse-client/src/a.rs", &"pub fn a() {}\n".repeat(CLIENT_ITEMS_MAX)).unwrap();
+        assert_eq!(figures.problems(), [""; 0]);
+        figures.add("fuse-client", "fuse-client/src/b.rs", "pub struct State;").unwrap();
+        assert_eq!(figures.problems().len(), 2);
+    }
 
     #[test]
     fn percentiles_are_values_that_exist() {
