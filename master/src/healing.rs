@@ -46,6 +46,8 @@ pub struct HealMemory {
     pub unwell: BTreeMap<ReplicaId, u64>,
     /// At most one for each partition: while it is remembered, no other one is made anew for differing.
     pub lone: BTreeMap<PartitionId, LoneReplica>,
+    /// The replica that was alone when all were compared last. It must not lead, also while it is not made anew.
+    pub outvoted: BTreeMap<PartitionId, ReplicaId>,
     /// New replicas that their metanodes have confirmed, and when (boot ns).
     pub joined: BTreeMap<ReplicaId, u64>,
     /// New replicas that will not come, and why.

@@ -40,6 +40,7 @@ impl Leading<'_> {
                 memory.diverged.retain(|id, _| s.partition(*id).is_some());
                 let lately = |lone: &LoneReplica| now < lone.at.saturating_add(LONE_NS);
                 memory.heal.lone.retain(|id, lone| s.partition(*id).is_some() && lately(lone));
+                memory.heal.outvoted.retain(|id, _| s.partition(*id).is_some());
                 memory.seen_together.retain(|id, _| s.partition(*id).is_some());
                 // A wait that is long over was for a move that did not begin: the next one waits anew.
                 let lasts = |until: u64| now < until.saturating_add(WAIT_NS);
@@ -63,7 +64,7 @@ impl Leading<'_> {
     async fn depose_lone_replicas(&self) {
         let leading: Vec<(PartitionId, ReplicaId)> = {
             let memory = self.memory.lock();
-            let lone = memory.heal.lone.iter().map(|(id, lone)| (*id, lone.replica));
+            let lone = memory.heal.outvoted.iter().map(|(id, replica)| (*id, *replica));
             lone.filter(|(id, lone)| memory.leaders.get(id).is_some_and(|leader| leader.replica == *lone)).collect()
         };
         // What fails is tried again with the next pass.
@@ -124,6 +125,18 @@ impl Leading<'_> {
         if known && !whole {
             return false; // the one that differs may be at another entry just now
         }
+        let is_all = self.view(|s| s.partition(id).is_some_and(|p| found.has_all(p)));
+        let is_member = |replica: &ReplicaId| {
+            self.view(|s| s.partition(id).is_some_and(|p| p.members.iter().any(|(member, _)| member == replica)))
+        };
+        if !is_all && memory.heal.outvoted.get(&id).is_some_and(is_member) {
+            return true; // the others agree while its metanode is away, and it would lead when it is back
+        }
+        let alone = found.alone().filter(|_| is_all && self.settings.heal_grace_ms > 0);
+        match alone {
+            Some(m) => memory.heal.outvoted.insert(id, m.replica),
+            None => memory.heal.outvoted.remove(&id),
+        };
         // A replica that is being replaced is not forgotten: its data would go with the end of its move.
         let settled =
             |lone: &LoneReplica| lone.replaced || self.view(|s| s.move_of(id).is_some_and(|m| m.old == lone.replica));
@@ -132,8 +145,7 @@ impl Leading<'_> {
             by_itself = !lone.replaced && found.alone().is_some_and(|m| m.replica == lone.replica);
         } else {
             memory.heal.lone.remove(&id);
-            let is_all = self.view(|s| s.partition(id).is_some_and(|p| found.has_all(p)));
-            if let Some(m) = found.alone().filter(|_| is_all && self.settings.heal_grace_ms > 0) {
+            if let Some(m) = alone {
                 let lone = LoneReplica { replica: m.replica, node: m.node, index: found.index, at, replaced: false };
                 memory.heal.lone.insert(id, lone);
                 by_itself = true;

@@ -406,8 +406,13 @@ async fn a_replica_that_differs_from_all_others_is_made_anew_and_its_data_is_kep
 
     // Each copy may be spoilt by the same fault.
     let after = rig.view(places).remove(0);
-    differs(*after.difference(&before).next().unwrap());
+    let second = *after.difference(&before).next().unwrap();
+    differs(second);
+    let (id, members) = rig.view(|s| s.partitions().next().map(|p| (p.id, p.members.clone())).unwrap());
+    let spoilt = members.iter().find(|(_, node)| node.0 == second).unwrap().0;
+    rig.nodes.0.lock().groups.get_mut(&id).unwrap().leader = spoilt;
     seconds(GRACE_S * 2).await;
+    assert_ne!(rig.nodes.0.lock().groups[&id].leader, spoilt, "it stays, but does not lead");
     let told = info(&rig).await.problems.join("\n");
     assert!(told.contains("To have it made anew: `fusefs partition move") && told.contains(&copy), "{told}");
     assert_eq!((rig.view(places).remove(0), rig.nodes.0.lock().destroyed.len()), (after, 0));
@@ -418,6 +423,18 @@ async fn a_replica_that_differs_from_all_others_is_made_anew_and_its_data_is_kep
     rig.until("the old replica is destroyed", |r| r.view(|s| s.doomed().count() == 0)).await;
     seconds(20).await;
     assert_eq!(info(&rig).await.problems, Vec::<String>::new());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_differs_is_not_forgotten_while_its_metanode_is_away() {
+    let rig = cluster(&["a", "b", "c"], 1).await;
+    rig.nodes.0.lock().nodes.values_mut().for_each(|n| n.differs = n.id == 1);
+    for away in [false, true] {
+        down(&rig, 1, away);
+        seconds(20).await;
+        let told = info(&rig).await.problems.join("\n");
+        assert!(told.contains("has another state"), "{away}: {told}");
+    }
 }
 
 /// The leading master first looks at the replicas while all metanodes are away, or only the one with another state.
