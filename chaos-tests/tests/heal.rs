@@ -237,14 +237,18 @@ fn phases(stack: &mut Stack, load: &Load) -> Result<Vec<String>> {
         is_well_again(stack)
     })?;
     measured(load, "both are removed", || {
-        let remove = || [&lost, &drained].iter().try_for_each(|addr| stack.fusefs(&["node", "remove", addr]).map(drop));
-        remove()?;
+        let remove = |node: &str| -> Result<String> {
+            let done: Value = serde_json::from_str(&stack.fusefs(&["node", "remove", node, "--json"])?)?;
+            done["node"].as_str().map(str::to_owned).with_context(|| format!("{done}"))
+        };
+        let ids = [remove(&lost)?, remove(&drained)?];
         eventually(SOON, || {
             let left = stack.fusefs(&["node", "list"])?;
             ensure!(!left.contains(lost.as_str()) && !left.contains(drained.as_str()), "{left}");
             Ok(true)
         })?;
-        remove().context("a second time")?;
+        ids.iter().try_for_each(|id| remove(id).map(drop)).context("a second time")?;
+        ensure!(remove(&lost).is_err(), "an address that is not known counts as removed");
         for n in [first, second] {
             stack.servers.metanodes[n].stop();
         }

@@ -12,6 +12,7 @@ use crate::{
 use anyhow::{Context, Result, anyhow, bail};
 use fusefs_master::NodeSuccession;
 use fusefs_types::{
+    NodeId,
     auth::AccessRole,
     cluster::{AccessSpec, ClusterInfo, MasterCall, NodeStatus},
 };
@@ -71,11 +72,12 @@ pub async fn run(command: NodeCommand) -> Result<()> {
 
 async fn remove(cluster: &ClusterClient, node: String, wait: bool, output: Output) -> Result<()> {
     let info = info(cluster).await?;
-    if !info.nodes.iter().any(|n| is_named(n, &node)) {
+    // An address may be misspelt, and a success says that a disk may be erased.
+    if node.parse::<NodeId>().is_ok() && !info.nodes.iter().any(|n| is_named(n, &node)) {
         if output.json {
             return json(&Done::NodeRemoved { node, removed: true });
         }
-        println!("there is no metanode {node}: it is removed already, or `fusefs node list` has another name for it");
+        println!("there is no metanode {node}: it is removed already");
         return Ok(());
     }
     let id = id_of(&info, &node, false)?;

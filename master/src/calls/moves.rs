@@ -34,8 +34,10 @@ impl Leading<'_> {
     pub(super) async fn remove_node(&self, node: &str) -> HaltResult<MasterReply> {
         self.barrier().await?;
         let node = match self.node_named(node, false) {
-            // An earlier call has removed it.
-            Err(Halt::Refused(r)) if r.error == FsError::NotFound => return Ok(MasterReply::Ok),
+            // An earlier call has removed it. An address may be misspelt, and a success says that a disk may be erased.
+            Err(Halt::Refused(r)) if r.error == FsError::NotFound && node.parse::<NodeId>().is_ok() => {
+                return Ok(MasterReply::Ok);
+            }
             named => named?,
         };
         if self.view(|s| s.duty(node)) != Some(Duty::Leaving) {

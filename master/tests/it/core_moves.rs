@@ -269,9 +269,9 @@ async fn a_drained_metanode_gets_no_replicas_and_a_removed_one_is_forgotten() {
     rig.until("the end of a metanode", |r| r.view(|s| s.node(NodeId(2)).is_none())).await;
     assert!(rig.nodes.0.lock().nodes["b:7402"].replicas.is_empty(), "it destroys what it has first");
     whole_without(&rig, 3, &[1, 2]).await;
-    for again in [id, "b:7402".into()] {
-        rig.ok(MasterCall::RemoveNode(again)).await;
-    }
+    rig.ok(MasterCall::RemoveNode(id)).await;
+    let misspelt = rig.refused(MasterCall::RemoveNode("b:7042".into())).await;
+    assert_eq!(misspelt.error, FsError::NotFound, "after a success its disk would be erased");
     let record = NodeRecord {
         id: NodeId(2),
         addr: "b:7402".into(),

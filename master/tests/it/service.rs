@@ -424,7 +424,7 @@ fn people_use_http_and_strangers_get_nothing() {
             ("POST", "/v1/nodes/none/drain", 404),
             ("POST", undrain.as_str(), 204),
             ("DELETE", node.as_str(), 409),
-            ("DELETE", "/v1/nodes/none", 204),
+            ("DELETE", "/v1/nodes/none", 404),
             ("POST", replace.as_str(), 204),
             ("POST", "/v1/nodes/none/replace", 404),
             ("GET", "/v1/partitions/99", 404),
