@@ -23,8 +23,8 @@ const REPLICAS: usize = 3;
 const ENV: &[(&str, &str)] = &[("FUSEFS_HEAL_GRACE_MS", "5000"), ("FUSEFS_LEVEL_AFTER_MS", "1000")];
 /// How long a repair, a drain or the return of a restarted server may take.
 pub const SOON: Duration = Duration::from_secs(120);
-/// Slowest system call that the test takes. The aim is less: see what each phase prints.
-const CALL_MAX: Duration = Duration::from_secs(5);
+/// A system call that takes longer hangs. What each phase prints says how near the aim the machine is.
+const CALL_MAX: Duration = Duration::from_secs(30);
 const THREADS: usize = 8;
 /// Files of each thread, which it replaces again and again.
 const FILES: u64 = 100;

@@ -8,9 +8,9 @@ use fusefs_chaos_tests::{
     shell::sh,
     stack::{Stack, eventually},
 };
-use fusefs_local_cluster::{Child, Shape};
+use fusefs_local_cluster::{Child, Shape, dir::free_ports};
 use serde_json::Value;
-use std::{collections::BTreeSet, fs, net::TcpListener, path::PathBuf};
+use std::{collections::BTreeSet, fs, path::PathBuf};
 
 const SHAPE: Shape = Shape { masters: 1, metanodes: 3 };
 const ENV: &[(&str, &str)] = &[("FUSEFS_LEVEL_AFTER_MS", "1000")];
@@ -25,13 +25,8 @@ struct Masters {
 
 impl Masters {
     fn new(stack: &mut Stack) -> Result<Masters> {
-        // Held until all are known, so that they differ.
-        let ports: Vec<TcpListener> =
-            (1..MASTERS).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
         let mut addrs = stack.dir.master_addrs();
-        for port in &ports {
-            addrs.push(port.local_addr()?.to_string());
-        }
+        addrs.extend(free_ports(MASTERS - 1)?.iter().map(|port| format!("127.0.0.1:{port}")));
         let new = (1..MASTERS).map(|n| stack.tmp().join(format!("master-{n}")));
         let dirs = [stack.dir.master_dir(0)].into_iter().chain(new).collect();
         Ok(Masters { addrs, dirs, children: stack.servers.masters.drain(..).collect() })
@@ -148,7 +143,7 @@ fn remove(stack: &Stack, m: &mut Masters, n: usize, left: &str) -> Result<()> {
 fn relocate(stack: &Stack, m: &mut Masters, n: usize, all: [usize; 3]) -> Result<()> {
     let before = settled(stack, &m.list(&all))?;
     // While it still has its port, so that it gets another one.
-    m.addrs[n] = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    m.addrs[n] = format!("127.0.0.1:{}", free_ports(1)?[0]);
     ensure!(m.children[n].stop().is_some_and(|ended| ended.success()), "{}", m.children[n].log_tail());
     m.children[n] = m.child(stack, n, &m.list(&all), false)?;
     m.children[n].start()?;

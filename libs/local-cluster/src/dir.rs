@@ -172,7 +172,7 @@ fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
 }
 
 /// Free loopback ports. They are recorded, because raft members know each other by address.
-fn free_ports(n: usize) -> Result<Vec<u16>> {
+pub fn free_ports(n: usize) -> Result<Vec<u16>> {
     static LOOKED: AtomicU32 = AtomicU32::new(0);
     let (mut ports, mut listeners) = (Vec::new(), Vec::new());
     for _ in PORTS {
