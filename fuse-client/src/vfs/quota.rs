@@ -145,6 +145,8 @@ pub(super) struct Quotas {
     asking: tokio::sync::Mutex<()>,
     /// Until when what this mount has removed may become free.
     freeing: Mutex<Option<Instant>>,
+    /// Held from taking space to having reserved it: a count between the two would give the same space again.
+    pub reserving: tokio::sync::Mutex<()>,
 }
 
 impl Vfs {
@@ -236,8 +238,8 @@ impl Vfs {
 
 impl Quotas {
     pub fn new(meta: Arc<dyn Meta>, data: Arc<DataPath>, clock: Arc<dyn Clock>, uncommitted: Arc<Unlimited>) -> Quotas {
-        let (pools, owners, asking, freeing) = Default::default();
-        Quotas { meta, data, clock, uncommitted, pools, owners, asking, freeing }
+        let (pools, owners, asking, freeing, reserving) = Default::default();
+        Quotas { meta, data, clock, uncommitted, pools, owners, asking, freeing, reserving }
     }
 
     /// Takes space and inodes from the volume and from the tree `project` (0 = none), before anything is done that

@@ -51,6 +51,7 @@ impl Vfs {
         }
         check_write(rq, &self.attr(ino).await?.0, action != 0)?;
         if action != PUNCH_HOLE {
+            let _one = self.quotas.reserving.lock().await;
             self.take_range(rq, ino, (Some(offset), len), len).await?;
             self.reserve(rq, Reserve { ino, offset, len, keep_size }).await?;
         }
