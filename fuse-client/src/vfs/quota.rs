@@ -52,6 +52,8 @@ const REMOVED: Duration = Duration::from_secs(3);
 const LOOK: Duration = Duration::from_millis(300);
 /// How long a request waits to hear which users and groups have a limit.
 const OWNERS_PATIENCE: Duration = Duration::from_millis(250);
+/// The same for the first question of a client process: without an answer it would know no limit for a whole window.
+const FIRST_OWNERS_PATIENCE: Duration = Duration::from_secs(3);
 /// New inodes in a directory with this bit have its group.
 const SET_GID: Mode = 0o2000;
 
@@ -282,7 +284,8 @@ impl Quotas {
         let _one = self.asking.lock().await;
         if is_old() {
             let question = self.meta.read(Read::Owners { owners: Vec::new() });
-            let answer = tokio::time::timeout(OWNERS_PATIENCE, question).await;
+            let patience = if self.owners.lock().asked.is_none() { FIRST_OWNERS_PATIENCE } else { OWNERS_PATIENCE };
+            let answer = tokio::time::timeout(patience, question).await;
             let mut owners = self.owners.lock();
             if let Ok(Ok(ReadReply::Owners(all))) = answer {
                 owners.known = all.iter().map(|quota| quota.owner).collect();
