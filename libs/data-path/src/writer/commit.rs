@@ -143,7 +143,7 @@ impl Committer {
         loop {
             let attempt = file.state.lock().begin_attempt();
             self.backlog.stats.commits.fetch_add(1, Ordering::Relaxed);
-            let error = match self.commit(s).await {
+            let error = match self.commit(s, s.resent || tries > 0).await {
                 Ok(attr) => {
                     self.backlog.stats.inline_bytes.fetch_add(s.inline_bytes, Ordering::Relaxed);
                     self.finish(file, s, Some(&attr), None);
@@ -204,12 +204,13 @@ impl Committer {
         }
     }
 
-    async fn commit(&self, s: &Sending) -> FsResult<Attr> {
+    /// `again`: the partition may have applied it already, and answer what it answered then.
+    async fn commit(&self, s: &Sending, again: bool) -> FsResult<Attr> {
         if s.append {
             return self.metadata.commit_appended(s.number, s.file.clone()).await;
         }
-        // The answer to a commit of an earlier client process may be hours old.
-        let ([Piece::Inline { offset: 0, bytes }], false) = (&s.file.pieces[..], s.resent) else {
+        // Others may have written the file since such an answer.
+        let ([Piece::Inline { offset: 0, bytes }], false) = (&s.file.pieces[..], again) else {
             return self.metadata.commit(s.number, s.file.clone()).await;
         };
         let turn = self.listener.replacing(s.file.ino);
