@@ -19,7 +19,7 @@ use fusefs_types::{
 use serde_json::{Value, json as j};
 use std::{
     collections::BTreeSet,
-    os::unix::fs::DirEntryExt,
+    os::unix::fs::{DirEntryExt, MetadataExt},
     path::{Path, PathBuf},
 };
 
@@ -165,7 +165,8 @@ fn names(path: &Path, attr: &Attr) -> Vec<String> {
     let dir = path.parent().filter(|_| attr.kind != FileKind::Directory && attr.nlink > 1);
     // A directory that this user may not list has no other names to show.
     let entries = dir.and_then(|dir| dir.read_dir().ok()).into_iter().flatten().take(SIBLINGS_MAX).flatten();
-    let same = entries.filter(|entry| entry.ino() == attr.ino.0).take(attr.nlink as usize).map(|entry| entry.path());
+    let shown = path.symlink_metadata().map_or(attr.ino.0, |m| m.ino()); // another one with `inode32`
+    let same = entries.filter(|entry| entry.ino() == shown).take(attr.nlink as usize).map(|entry| entry.path());
     let all: BTreeSet<PathBuf> = same.chain([path.clone()]).collect();
     all.iter().map(|name| name.display().to_string()).collect()
 }
