@@ -142,7 +142,8 @@ cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
 
 {{/* Whether the masters of the chart check the ServiceAccount tokens of node plugins. */}}
 {{- define "fusefs.mastersCheckNodes" -}}
-{{- if and .Values.masters.enabled (ne .Values.nodes.credential "cluster") }}true{{ end }}
+{{- $ownPlugins := and .Values.csi.enabled (eq .Values.nodes.credential "auto") }}
+{{- if and .Values.masters.enabled (or $ownPlugins (eq .Values.nodes.credential "serviceAccount")) }}true{{ end }}
 {{- end }}
 
 {{/* What node plugins show: cluster or serviceAccount. An upgrade replaces masters and plugins at the same time, so with `auto` plugins
