@@ -1,6 +1,6 @@
 //! Limits of the volume, of directory trees, users and groups, as clients keep them.
 
-use crate::cluster::{Client, Cluster};
+use crate::cluster::{Client, Cluster, Hold};
 use bytes::Bytes;
 use fusefs_fuse_client::{
     meta::Meta,
@@ -251,6 +251,23 @@ async fn what_fallocate_has_reserved_counts_and_is_written_at_every_limit() {
         allocate(7, 3, ZERO_RANGE | KEEP_SIZE).await.unwrap();
         assert_eq!(shown().await, (8, 8), "{kind}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_fallocates_of_one_mount_do_not_get_the_same_space() {
+    let cluster = Cluster::new();
+    let a = cluster.client();
+    let full = limited_file(&cluster, [&a, &a], "tree").await;
+    let (one, other) = (a.create("d/one").await.unwrap(), a.create("d/other").await.unwrap());
+    let allocate = async |ino, fh| a.vfs.fallocate(&a.rq(), ino, fh, 0, 6 * MIB, 0).await;
+    // Questions overtake the first reservation. The paused clock goes on when both calls wait.
+    a.meta.hold(Hold { writes: true, ..Hold::default() });
+    let release = async {
+        sleep_until(Instant::now() + Duration::from_secs(1)).await;
+        a.meta.hold(Hold::default());
+    };
+    let (first, second, ()) = tokio::join!(allocate(one.0.ino, one.1), allocate(other.0.ino, other.1), release);
+    assert_eq!((first, second), (Ok(()), Err(full)));
 }
 
 #[tokio::test]
