@@ -19,7 +19,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 fn trace() {
-    if std::env::var_os("RUST_LOG").is_some() {
+    if std::env::var_os("RUST_LOG").is_some_and(|filter| !filter.is_empty()) {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).without_time().try_init();
     }
