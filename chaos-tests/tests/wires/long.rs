@@ -1,19 +1,25 @@
 //! The faults that only the long form plays.
 
-use super::{ALL, Faults, MASTERS, METANODES, NAMED, Row, Seen, WORKS, seconds};
+use super::{ALL, Faults, LINES, MASTERS, METANODES, NAMED, PACE, Row, Seen, WORKS, seconds};
 use crate::disks::{fill, flip_a_record};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::{
         mounted::http_get,
+        nemesis::pause,
         now_ns,
         proxy::{GateMode, Spoil},
     },
-    stack::eventually,
+    stack::{drop_caches, eventually},
     wires::End::{self, Master, Metanode},
 };
 use fusefs_local_cluster::Child;
-use std::{fs, path::PathBuf, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    fs,
+    path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 /// How long these faults last at least.
 const HELD: Duration = Duration::from_secs(10);
@@ -22,6 +28,8 @@ const LEASE: Duration = Duration::from_secs(20);
 const HOUR_MS: i64 = 3_600_000;
 /// Metanodes that are killed one after the other.
 const KILLS: usize = 6;
+/// Files that are read while answers are spoiled: at `PACE` they last longer than the fault.
+const COLD_FILES: usize = 150;
 /// What status says of a disk without room.
 const NO_ROOM: &str = "MiB are free for its data directory";
 
@@ -29,8 +37,8 @@ const NO_ROOM: &str = "MiB are free for its data directory";
 pub const ROWS: &[(&str, Row)] = &[
     ("2 of 100 packets are lost", |f| f.loses("0.02", HELD)),
     ("the answer to each first PUT is lost", |f| f.spoiled(Spoil::LostPut, "store failed")),
-    ("each first GET has a flipped bit", |f| f.spoiled(Spoil::FlippedGet, "other bytes than were stored")),
-    ("each first GET is cut", |f| f.spoiled(Spoil::CutGet, "store failed")),
+    ("each first GET has a flipped bit", |f| f.spoiled_reads(Spoil::FlippedGet, "other bytes than were stored")),
+    ("each first GET is cut", |f| f.spoiled_reads(Spoil::CutGet, "store failed")),
     ("the leading master is stopped", |f| f.a_master_stops()),
     ("the leading master's disk takes 300 ms for a sync", |f| f.a_master_is_slow()),
     ("all servers are restarted in turn", |f| f.rolling_restart()),
@@ -56,6 +64,32 @@ impl Faults<'_> {
 
     fn spoiled(&self, how: Spoil, says: &str) -> Result<Seen> {
         self.store(GateMode::Spoils(how), says, ALL, HELD)
+    }
+
+    /// The applications read what the mount has just written, from its memory. So one more reads files of a client
+    /// process that is gone.
+    fn spoiled_reads(&self, how: Spoil, says: &str) -> Result<Seen> {
+        let file = |n: usize| (self.stack.at(0).join(format!("{how:?}-{n}")), format!("file {n}\n").repeat(LINES));
+        (0..COLD_FILES).map(file).try_for_each(|(path, text)| fs::write(path, text))?;
+        self.kill_the_client()?;
+        drop_caches();
+        self.work.forget_times();
+        let (files, over): (Vec<_>, _) = ((0..COLD_FILES).map(file).collect(), AtomicBool::new(false));
+        let read = || -> Result<()> {
+            for (path, text) in files.iter().take_while(|_| !over.load(Relaxed)) {
+                ensure!(fs::read_to_string(path)? == *text, "{} has other bytes", path.display());
+                pause(PACE);
+            }
+            Ok(())
+        };
+        let seen = std::thread::scope(|scope| {
+            let reader = scope.spawn(read);
+            let seen = self.spoiled(how, says);
+            over.store(true, Relaxed);
+            reader.join().ok().context("the reader panicked")?.and(seen)
+        });
+        files.iter().try_for_each(|(path, _)| fs::remove_file(path))?;
+        seen
     }
 
     fn a_master_stops(&self) -> Result<Seen> {
