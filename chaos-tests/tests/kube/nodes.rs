@@ -16,6 +16,10 @@ use std::time::{Duration, Instant};
 
 /// By this taint an administrator says that a node's pods do not run any more.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+/// A node keeps what it had not written when it was fenced, until its administrator removes that
+/// (docs/kubernetes/nodes.md). Prints a line for each journal.
+const REMOVE_PARKED: &str =
+    "find /proc/1/root/var/lib/fusefs-csi/mounts -maxdepth 2 -name 'parked-*' -print -exec rm -r {} +";
 /// Files of one loop of the task `churn`.
 const CHURN_FILES: u64 = 100;
 /// Deleted files that may be left some time after the last one was deleted.
@@ -94,9 +98,10 @@ fn out_of_service(
     .context("the volume on the node that has returned")?;
     let again = began.elapsed().as_secs_f64();
     b.progress(&mark, 5, PATIENCE * 2).with_context(|| b.trouble(&mark))?;
+    let parked = r.agent.sh(node, REMOVE_PARKED)?.lines().count();
     Ok(format!(
         "its volume works on the other node {:.0} s after the taint, all synced data there; and on this one again \
-         {again:.0} s after its pod was sent back",
+         {again:.0} s after its pod was sent back; {parked} parked journals removed by hand",
         moved.as_secs_f64()
     ))
 }
