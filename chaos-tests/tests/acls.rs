@@ -92,11 +92,13 @@ fn access_control_lists_hold_on_every_mount_and_new_files_get_them() -> Result<(
     eventually(SOON, || Ok(!may(USER, there, "ls copied/d")?)).context("rights of a list that is gone")
 }
 
-/// A tree with all that archives can keep.
+/// A tree with all that archives can keep. Its times are old ones: rsync compares whole seconds, and does not set the
+/// time of a copy that it has made within the original's second.
 const ORIGINAL: &str = "mkdir -p original/d; cd original; echo one >f; ln f d/hard; ln -s ../f d/soft; mkfifo p
     echo start >sparse; truncate -s 4M sparse; echo end >>sparse; seq 50000 >d/long; chown 7:8 d/long; chmod 4755 d/long
     setfattr -n user.a -v 1 f; setfattr -n user.empty d; setfattr -n trusted.b -v 0x00ff d/long
     setfacl -m u:1999996:rw,g:1999997:r f p; setfacl -d -m u:1999996:rx d
+    touch -d '2001-02-03 04:05:06.123456789' . d p sparse d/long
     touch -hd '1969-02-03 04:05:06.789' d/soft f";
 
 #[test]
