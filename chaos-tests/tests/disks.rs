@@ -172,7 +172,9 @@ pub fn flip_a_record(stack: &mut Stack, number: usize) -> Result<()> {
     let data = fs::read(&segment)?;
     let used = data.iter().rposition(|b| *b != 0).context("an empty log")?;
     let file = fs::OpenOptions::new().write(true).open(&segment)?;
-    file.write_all_at(&[data[used / 2] ^ 0x10], (used / 2) as u64)?;
+    // No checksum covers the zeroes between two batches.
+    let at = (used / 2..=used).find(|at| data[*at] != 0).unwrap_or(used);
+    file.write_all_at(&[data[at] ^ 0x10], at as u64)?;
     node.start()?;
     node.wait_http("/readyz")?;
     let said = fs::read_to_string(node.log())?;
