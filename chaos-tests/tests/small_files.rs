@@ -229,6 +229,8 @@ impl Filler<'_> {
 
     /// Times of the writes between two looks between which a pack was made, until there is room again.
     fn writes_while_packing(&self, above: u64) -> Result<Vec<Duration>> {
+        // Only cold files are packed. If those were few, the next pack comes when the limit is passed again.
+        let room = if above == EARLY { above } else { above - above / 4 };
         let (begun, mut packs, mut times) = (Instant::now(), 0.0, Vec::new());
         while begun.elapsed() < PACKED {
             let some = self.writes(WRITES)?;
@@ -236,7 +238,7 @@ impl Filler<'_> {
             if now > std::mem::replace(&mut packs, now) {
                 times.extend(some);
             }
-            if packs > 0.0 && inline <= (above - above / 4) as f64 {
+            if packs > 0.0 && inline <= room as f64 {
                 return Ok(times);
             }
         }
