@@ -72,7 +72,8 @@ impl Terminal {
     fn given_back(&self) -> Result<String> {
         let modes = ["display-message", "-p", "#{alternate_on}#{cursor_flag}"];
         eventually(SOON, || Ok(self.tmux(&modes)?.trim() == "01")).context("the shell's screen is not back")?;
-        self.types(r#"echo "ended $?, $([ "$m" = "$(stty -g)" ] && echo whole || echo broken)""#)?;
+        // On a line of its own, also if this is typed before the prompt is there.
+        self.types(r#"printf '\nended %s, %s\n' $? "$([ "$m" = "$(stty -g)" ] && echo whole || echo broken)""#)?;
         let screen = self.shows(|screen| status(screen).map(drop))?;
         Ok(status(&screen)?.to_owned())
     }
