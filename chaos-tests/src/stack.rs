@@ -279,9 +279,15 @@ pub fn objects_in(root: &Path) -> Result<Vec<String>> {
     let mut out = Vec::new();
     let mut stack = vec![root.to_owned()];
     while let Some(dir) = stack.pop() {
-        for entry in std::fs::read_dir(&dir)? {
-            let path = entry?.path();
-            if path.is_dir() {
+        let entries = match std::fs::read_dir(&dir) {
+            // The store removes a folder with its last object.
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound && dir != root => continue,
+            entries => entries?,
+        };
+        for entry in entries {
+            let entry = entry?;
+            let path = entry.path();
+            if entry.file_type()?.is_dir() {
                 stack.push(path);
             } else {
                 let name = path.strip_prefix(root)?.display().to_string();
