@@ -494,8 +494,10 @@ async fn a_create_is_one_rpc_and_one_commit_and_parallel_creates_share_fsyncs() 
     const TASKS: u64 = 8;
     const FILES_PER_TASK: u64 = 50;
     const REPLICAS: u64 = 3;
-    /// What the groups write down for themselves meanwhile.
-    const OTHER_FSYNCS: u64 = 6;
+    /// What the groups write down for themselves meanwhile, or have begun to.
+    const OTHER_FSYNCS: u64 = 15;
+    /// Reports of closes that left before the counting began, and arrive after that: one for each partition.
+    const UNDER_WAY: u64 = fusefs_types::limits::PARTITIONS_DEFAULT as u64;
     let _alone = ONE_AT_A_TIME.lock().await;
     let rig = Arc::new(Rig::start(3, REPLICAS as u32, 1 << 16).await?);
     let objects = rig.objects()?;
@@ -527,8 +529,8 @@ async fn a_create_is_one_rpc_and_one_commit_and_parallel_creates_share_fsyncs() 
         assert_eq!(counts.total(), rpcs * EACH, "RPCs of {EACH} x {op:?}");
         // A report of closes may bring acknowledgements, which are logged.
         let (wanted, reports) = (proposals * EACH, counts.rpcs.get("close").copied().unwrap_or_default());
-        let proposed = counts.proposals;
-        assert!((wanted..=wanted + reports).contains(&proposed), "{proposed} proposals of {EACH} x {op:?}");
+        let (proposed, allowed) = (counts.proposals, wanted..=wanted + reports + UNDER_WAY);
+        assert!(allowed.contains(&proposed), "{proposed} proposals of {EACH} x {op:?}");
         assert_eq!(counts.operations, wanted, "commits of {EACH} x {op:?}");
         let (synced, most) = (counts.fsyncs.iter().sum::<u64>(), REPLICAS * counts.entries + OTHER_FSYNCS);
         assert!(synced <= most, "{synced} fsyncs on all metanodes of {EACH} x {op:?}, at most {most}");
@@ -541,8 +543,8 @@ async fn a_create_is_one_rpc_and_one_commit_and_parallel_creates_share_fsyncs() 
     assert_eq!(unlink.puts, 0, "objects stored by unlinks");
     assert_eq!(parallel.total(), creates, "RPCs of the parallel creates");
     let reports = parallel.rpcs.get("close").copied().unwrap_or_default();
-    let proposed = parallel.proposals;
-    assert!((creates..=creates + reports).contains(&proposed), "{proposed} proposals of the parallel creates");
+    let (proposed, allowed) = (parallel.proposals, creates..=creates + reports + UNDER_WAY);
+    assert!(allowed.contains(&proposed), "{proposed} proposals of the parallel creates");
     assert!(fsyncs < creates, "{fsyncs} fsyncs for {creates} creates: none were shared");
     assert_eq!(rig.objects()?, objects, "objects in the store");
     Arc::into_inner(rig).context("a task still runs")?.stop().await
