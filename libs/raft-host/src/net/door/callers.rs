@@ -23,11 +23,16 @@ use std::{
     net::SocketAddr,
     sync::{Arc, OnceLock},
 };
+use tokio::sync::Semaphore;
 use tokio_util::{
     sync::CancellationToken,
     task::{AbortOnDropHandle, TaskTracker},
 };
 use tonic::transport::server::Connected;
+
+/// Operations of a connection with much under way that begin before the runtime has done its other work. So those of
+/// other mounts do not queue behind thousands of them.
+const GREEDY_TURNS: usize = 8;
 
 /// What a port answers without HTTP.
 #[derive(Clone, Default)]
@@ -130,7 +135,7 @@ impl Callers {
             .ok_or((CallRefusal::Stranger, FsError::Unauthenticated.text()))?;
         known(guest, owner)?;
         let owner = Some(owner).filter(|owner| *owner != CredentialOwner::Cluster);
-        Ok(ClientCalls { door: guest.door.clone(), owner, operations })
+        Ok(ClientCalls::new(guest.door.clone(), owner, operations))
     }
 
     /// What answers another server that speaks raft.
@@ -154,11 +159,18 @@ fn known(guest: &Guest, owner: CredentialOwner) -> Result<(), Refused> {
 }
 
 /// Calls of a mount.
-struct ClientCalls {
+pub(super) struct ClientCalls {
     door: Arc<DoorState>,
     /// Whose share of memory they take. None = a server's, which has no limit.
     owner: Option<CredentialOwner>,
     operations: Arc<dyn Operations>,
+    turns: Arc<Semaphore>,
+}
+
+impl ClientCalls {
+    pub(super) fn new(door: Arc<DoorState>, owner: Option<CredentialOwner>, operations: Arc<dyn Operations>) -> Self {
+        ClientCalls { door, owner, operations, turns: Arc::new(Semaphore::new(GREEDY_TURNS)) }
+    }
 }
 
 impl Answers for ClientCalls {
@@ -174,9 +186,14 @@ impl Answers for ClientCalls {
     /// no other one. It ends with the connection.
     fn answer(&self, kind: u8, request: Bytes, load: Self::Load) -> Answering<Self::Load> {
         let operations = Arc::clone(&self.operations);
-        let answering = tokio::spawn(async move { operations.answer(kind, request).await });
-        let answering = AbortOnDropHandle::new(answering);
+        let turns = load.as_ref().is_some_and(|load| load.is_greedy).then(|| self.turns.clone());
         Box::pin(async move {
+            if let Some(turns) = turns {
+                // The turn ends before the operation begins, which may wait for long. The semaphore is never closed.
+                let _turn = turns.acquire().await;
+                tokio::task::yield_now().await;
+            }
+            let answering = AbortOnDropHandle::new(tokio::spawn(async move { operations.answer(kind, request).await }));
             let answer = answering.await.unwrap_or_else(|_| Message::refusal(CallRefusal::Failed));
             let fits = load.as_ref().is_none_or(|load| load.take(room(answer.length())));
             (if fits { answer } else { Message::refusal(CallRefusal::Busy) }, load)

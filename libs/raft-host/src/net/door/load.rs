@@ -62,6 +62,10 @@ impl Loads {
         fits
     }
 
+    fn is_greedy(&self, caller: CredentialOwner) -> bool {
+        self.callers.get(&caller).is_some_and(|own| beyond(*own) > 0)
+    }
+
     fn give_back(&mut self, caller: CredentialOwner, bytes: usize) {
         let before = self.callers.get(&caller).copied().unwrap_or(0);
         let own = before.saturating_sub(bytes);
@@ -114,6 +118,8 @@ pub(super) struct RequestLoad {
     door: Arc<DoorState>,
     caller: CredentialOwner,
     bytes: AtomicUsize,
+    /// With it, its caller had more than [`ALWAYS_BYTES`] under way.
+    pub(super) is_greedy: bool,
 }
 
 impl Drop for RequestLoad {
@@ -131,8 +137,11 @@ pub(super) fn refusal() -> Status {
 impl RequestLoad {
     /// None: the caller has too much under way.
     pub(super) fn begin(door: &Arc<DoorState>, caller: CredentialOwner) -> Option<Arc<RequestLoad>> {
-        let load = RequestLoad { door: door.clone(), caller, bytes: AtomicUsize::new(0) };
-        load.take(REQUEST_BYTES).then(|| Arc::new(load))
+        let is_greedy = {
+            let mut loads = door.loads.lock();
+            loads.take(caller, REQUEST_BYTES).then(|| loads.is_greedy(caller))?
+        };
+        Some(Arc::new(RequestLoad { door: door.clone(), caller, bytes: AtomicUsize::new(REQUEST_BYTES), is_greedy }))
     }
 
     /// Whether it may take so much more.

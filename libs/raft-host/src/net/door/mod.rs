@@ -41,7 +41,7 @@ use std::{
     task::{Context, Poll},
     time::Duration,
 };
-use stream::{GuestInfo, GuestStream};
+use stream::{GuestInfo, GuestStream, StrangersPace};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{
@@ -80,6 +80,7 @@ struct DoorState {
     tokens: ClusterTokens,
     book: Mutex<Book>,
     loads: Mutex<Loads>,
+    pace: Mutex<StrangersPace>,
 }
 
 /// One connection.
@@ -187,7 +188,7 @@ impl Door {
     /// For a server that takes these tokens. Without any, its port is on loopback, and all callers are known.
     #[must_use]
     pub fn new(tokens: ClusterTokens) -> Door {
-        Door(Arc::new(DoorState { tokens, book: Mutex::default(), loads: Mutex::default() }))
+        Door(Arc::new(DoorState { tokens, book: Mutex::default(), loads: Mutex::default(), pace: Mutex::default() }))
     }
 
     /// Serves connections until `stop` resolves, and then until they have ended. `routes` are for HTTP.

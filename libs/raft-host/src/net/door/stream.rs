@@ -1,4 +1,4 @@
-//! A connection that can be ended while its caller is a stranger.
+//! A connection that can be ended while its caller is a stranger, and is read slowly until then.
 
 use super::{Door, Guest};
 use bytes::{Buf, Bytes};
@@ -8,15 +8,38 @@ use std::{
     io::{self, IoSlice},
     pin::Pin,
     sync::{Arc, OnceLock},
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
+    time::Duration,
 };
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::{Instant, Sleep, sleep_until},
+};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
 /// Bytes that a stranger brings before other tasks have their turn. They take what has come, so that little of it lies
 /// in memory unread.
-const TURN_BYTES: usize = 64 << 10;
+pub(super) const TURN_BYTES: usize = 64 << 10;
+/// From one turn of any stranger to the next: the server reads 64 MiB a second for all of them, besides the first turn
+/// of each. That costs it little CPU.
+const TURN_TIME: Duration = Duration::from_millis(1);
+/// No stranger waits longer for its turn, so that the longest request of an earlier version's client ends in time.
+pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// When the next turn of a stranger is free.
+#[derive(Default)]
+pub(super) struct StrangersPace(Option<Instant>);
+
+impl StrangersPace {
+    /// When a stranger may go on that has brought so many bytes.
+    pub(super) fn next_turn(&mut self, brought: usize, now: Instant) -> Instant {
+        let at = self.0.map_or(now, |free| free.clamp(now, now + PAUSE_MAX));
+        let turns = u32::try_from(brought / TURN_BYTES).unwrap_or(u32::MAX);
+        self.0 = Some(at + TURN_TIME.saturating_mul(turns).min(PAUSE_MAX));
+        at
+    }
+}
 
 /// See the module.
 pub(super) struct GuestStream {
@@ -27,6 +50,8 @@ pub(super) struct GuestStream {
     end: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Bytes since the last turn of other tasks.
     brought: usize,
+    /// Until its next turn.
+    pause: Option<Pin<Box<Sleep>>>,
 }
 
 /// What each request of a connection knows of it.
@@ -47,7 +72,7 @@ impl Door {
 
 impl GuestStream {
     pub(super) fn new(stream: WireStream, begun: Bytes, (guest, end): (Arc<Guest>, CancellationToken)) -> GuestStream {
-        GuestStream { stream, begun, guest, end: Box::pin(end.cancelled_owned()), brought: 0 }
+        GuestStream { stream, begun, guest, end: Box::pin(end.cancelled_owned()), brought: 0, pause: None }
     }
 
     /// An error when this stranger has taken too long, or another one needs its place.
@@ -56,6 +81,21 @@ impl GuestStream {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         Ok(())
+    }
+
+    /// Ready when the server may read more of a stranger.
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.brought >= TURN_BYTES {
+            let at = self.guest.door.pace.lock().next_turn(std::mem::take(&mut self.brought), Instant::now());
+            self.pause = Some(Box::pin(sleep_until(at)));
+            cx.waker().wake_by_ref(); // what has come may show a credential: then nothing waits
+            return Poll::Pending;
+        }
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(cx));
+            self.pause = None;
+        }
+        Poll::Ready(())
     }
 }
 
@@ -76,10 +116,8 @@ impl AsyncRead for GuestStream {
             buf.put_slice(&own.begun.split_to(here));
             return Poll::Ready(Ok(()));
         }
-        if own.brought >= TURN_BYTES && !own.guest.is_known() {
-            own.brought = 0;
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
+        if !own.guest.is_known() {
+            ready!(own.poll_turn(cx));
         }
         let before = buf.filled().len();
         let read = Pin::new(&mut own.stream).poll_read(cx, buf);

@@ -207,6 +207,31 @@ async fn a_connection_makes_room_only_while_its_caller_is_a_stranger() {
     }
 }
 
+#[test]
+fn strangers_take_their_turns_one_after_the_other_and_none_waits_for_long() {
+    let (mut pace, now) = (StrangersPace::default(), Instant::now());
+    let waits: Vec<_> = (0..2000).map(|_| pace.next_turn(stream::TURN_BYTES, now) - now).collect();
+    assert_eq!([waits[0], waits[100], waits[1999]], [Duration::ZERO, Duration::from_millis(100), stream::PAUSE_MAX]);
+    let later = now + 2 * stream::PAUSE_MAX;
+    assert_eq!(pace.next_turn(3 * stream::TURN_BYTES, later), later);
+    assert_eq!(pace.next_turn(stream::TURN_BYTES, later), later + Duration::from_millis(3));
+}
+
+#[tokio::test]
+async fn a_stranger_in_a_crowd_waits_between_its_turns() {
+    let (listener, door) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), door());
+    let tcp = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (mut sender, _) = listener.accept().await.unwrap();
+    tokio::spawn(async move { sender.write_all(&vec![0; 2 * stream::TURN_BYTES]).await });
+    let mut stream = GuestStream::new(WireStream::Plain(tcp), Bytes::new(), door.guest());
+    let (begun, mut turn) = (Instant::now(), vec![0; stream::TURN_BYTES]);
+    door.0.pace.lock().next_turn(usize::MAX, begun);
+    for _ in 0..2 {
+        stream.read_exact(&mut turn).await.unwrap();
+    }
+    assert!(begun.elapsed() >= stream::PAUSE_MAX); // no machine makes a timer end early
+}
+
 /// Sends a request with the cluster token, and reads the head of its answer, which has no body.
 async fn ask_over_http(stream: &mut TcpStream) {
     stream.write_all(b"GET /x HTTP/1.1\r\nhost: x\r\nauthorization: Bearer 0123456789abcdef\r\n\r\n").await.unwrap();
@@ -363,4 +388,33 @@ async fn a_mount_with_too_much_under_way_is_refused_without_http_too() {
     }
     assert_eq!(ask(&modest, calls::READ).await, Ok(Bytes::from_static(&[calls::READ])));
     assert_eq!(ask(&greedy, calls::READ).await, Err(CallFault::Refused(CallRefusal::Busy)));
+}
+
+/// Notes the kinds of the operations that begin.
+#[derive(Default)]
+struct Begun(Mutex<Vec<u8>>);
+
+#[async_trait::async_trait]
+impl Operations for Begun {
+    async fn answer(&self, kind: u8, _: Bytes) -> Message {
+        self.0.lock().push(kind);
+        Message::answer(0, |_| ())
+    }
+}
+
+#[tokio::test]
+async fn the_operations_of_a_busy_mount_do_not_queue_behind_a_flood_of_another_one() {
+    use fusefs_wire::calls::Answers as _;
+    const FLOOD: usize = 4000;
+    let (door, begun) = (door(), Arc::new(Begun::default()));
+    let mut under_way = Vec::new();
+    for (mount, count) in [(1, FLOOD), (2, 200)] {
+        let owner = CredentialOwner::Session(SessionId(mount.into()));
+        let calls = callers::ClientCalls::new(door.0.clone(), Some(owner), begun.clone());
+        let ask = |_| tokio::spawn(calls.answer(mount, Bytes::new(), calls.admit(0).unwrap()));
+        under_way.extend((0..count).map(ask).collect::<Vec<_>>());
+    }
+    futures::future::try_join_all(under_way).await.unwrap();
+    let last = begun.0.lock().iter().rposition(|mount| *mount == 2).unwrap();
+    assert!(last < FLOOD / 2, "{last} have begun before it");
 }
