@@ -96,11 +96,9 @@ fn a_stolen_mount_token_costs_a_bounded_amount_of_memory_while_other_mounts_go_o
     stack.mount(VOLUME, &[])?;
     let pids = stack.servers.all().map(|server| server.pid().context("no process")).collect::<Result<Vec<_>>>()?;
     let peaks = || pids.iter().map(|pid| peak(*pid)).collect::<Result<Vec<_>>>();
-    let (runtime, metanode) = (tokio::runtime::Runtime::new()?, stack.dir.metanode_addrs()[0].clone());
+    let metanode = stack.dir.metanode_addrs()[0].clone();
     let intruder = Intruder::new(&stack.dir)?;
-    Load::under(stack.at(0), |load| {
-        load.goes_on()?;
-        load.p99("idle", || load.goes_on())?;
+    Load::attacked(stack.at(0), |load, runtime| {
         let before = peaks()?;
         let (token, attach) = runtime.block_on(intruder.mount_token(VOLUME))?;
         let opened: Vec<_> = load.p99("sessions without end", || {

@@ -11,6 +11,7 @@ use fusefs_chaos_tests::{
         nemesis::{pause, quantile},
         now_ns,
     },
+    shell::sh,
     stack::eventually,
 };
 use fusefs_proto::csi::volume_capability::access_mode::Mode;
@@ -29,6 +30,7 @@ use std::{
     },
     time::Duration,
 };
+use tokio::runtime::Runtime as Tokio;
 
 /// Applications beside each other.
 const APPLICATIONS: usize = 3;
@@ -38,6 +40,10 @@ const FILES: u64 = 8;
 const FILE_BYTES: usize = 300_000;
 /// How often a credential changes.
 const CHANGES: usize = 3;
+/// Asks for so many rounds of the applications under each attack.
+const P99_ROUNDS: &str = "FUSEFS_P99_ROUNDS";
+/// Between two rounds of an application whose cluster is attacked.
+const ATTACKED_PAUSE: Duration = Duration::from_millis(30);
 const SOON: Duration = Duration::from_secs(60);
 const VOLUME: &str = "rotation";
 
@@ -66,7 +72,7 @@ impl Load {
     /// Prints the p99 of the applications' rounds while `attack` runs, and compares it with that of the first call.
     /// `FUSEFS_P99_ROUNDS=n` repeats the attack until there are so many. Returns what its first run has returned.
     pub(crate) fn p99<T>(&self, name: &str, mut attack: impl FnMut() -> Result<T>) -> Result<T> {
-        let wanted = std::env::var("FUSEFS_P99_ROUNDS").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
+        let wanted = std::env::var(P99_ROUNDS).ok().and_then(|n| n.parse().ok()).unwrap_or(0);
         *self.times.lock() = Some(Vec::new());
         let first = attack().with_context(|| name.to_owned())?;
         while self.times.lock().as_ref().is_some_and(|times| times.len() < wanted) {
@@ -79,6 +85,21 @@ impl Load {
         let factor = p99 / self.first_p99.get_or_init(|| p99);
         println!("{name}: p99 of {rounds} rounds of another mount {p99:.1} ms, {factor:.1} times the idle one");
         Ok(first)
+    }
+
+    /// Runs `attacks` while applications work in `dir` that leave most of the CPU free. With `FUSEFS_P99_ROUNDS` the
+    /// attacker gets only the CPU that no other process wants: it stands for one on another machine.
+    pub(crate) fn attacked(dir: &Path, attacks: impl FnOnce(&Load, &Tokio) -> Result<()>) -> Result<()> {
+        Load::paced(ATTACKED_PAUSE, dir, |load| {
+            load.goes_on()?;
+            load.p99("idle", || load.goes_on())?;
+            if std::env::var_os(P99_ROUNDS).is_some() {
+                let thread = fs::read_link("/proc/thread-self")?;
+                let thread = thread.file_name().and_then(|id| id.to_str()).context("no thread")?;
+                sh(Path::new("/"), "chrt", &["--idle", "--pid", "0", thread])?;
+            }
+            attacks(load, &Tokio::new()?) // its threads get the priority of this one
+        })
     }
 
     /// Runs `changes` while the applications work in `dir`.

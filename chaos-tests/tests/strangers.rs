@@ -59,10 +59,7 @@ fn strangers_cost_a_bounded_amount_of_memory_while_mounts_go_on() -> Result<()> 
         ("metanode", stack.dir.metanode_addrs()[0].clone(), "/fusefs.metanode.v1.Metanode/Write"),
     ];
     let pids = stack.servers.all().map(|server| server.pid().context("no process")).collect::<Result<Vec<_>>>()?;
-    let runtime = tokio::runtime::Runtime::new()?;
-    Load::under(stack.at(0), |load| {
-        load.goes_on()?;
-        load.p99("idle", || load.goes_on())?;
+    Load::attacked(stack.at(0), |load, runtime| {
         for ((name, addr, method), pid) in servers.iter().zip(pids) {
             let before = peak(pid)?;
             let idle = (0..IDLE).map(|_| TcpStream::connect(addr)).collect::<std::io::Result<Vec<_>>>()?;
