@@ -229,7 +229,7 @@ async fn compare(seed: u64, inodes: Option<u64>, endings: &mut Endings) {
 
 #[tokio::test]
 async fn random_operations_do_what_a_local_directory_does() {
-    let (seeds, mut endings) = (sequences(300), Endings::default());
+    let (seeds, mut endings) = (sequences(3000), Endings::default());
     for seed in &seeds {
         compare(*seed, None, &mut endings).await;
     }
