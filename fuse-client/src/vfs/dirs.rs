@@ -124,13 +124,13 @@ impl Vfs {
     /// completely; else 1 (2 when the inode lives in another partition than its name).
     pub async fn lookup(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
         let removed = RemovedId::of_hidden_name(&name);
-        match (self.lookup_here(rq, parent, name).await?, removed) {
+        match (self.lookup_and_hold(rq, parent, name).await?, removed) {
             (Lookup::Absent(_), Some(id)) => self.find_removed(rq, id).await,
             (found, _) => Ok(found),
         }
     }
 
-    async fn lookup_here(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
+    pub(super) async fn lookup_here(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
         self.strays.looked_up(rq.pid);
         self.gate().await?;
         self.permit(rq, parent, SEARCH).await?;

@@ -74,7 +74,10 @@ impl Vfs {
         let opening = self.opening(rq, ino);
         self.miss();
         let sent = self.now();
-        let name = self.way_to(rq, ino);
+        let (only_reads, second_try) = (!write && flags & libc::O_TRUNC == 0, self.second_tries.end(rq.pid));
+        let held = second_try.as_ref().and_then(|second| second.held.as_ref());
+        let is_held = only_reads && held.is_some_and(|held| held.ino == ino);
+        let name = if is_held { None } else { self.way_to(rq, ino) };
         let mut first = (rights(flags) & READ != 0).then(|| self.data.first_extents(ino));
         let beyond = first.as_ref().map(FirstExtents::known);
         let reply = match self.meta.read(Read::Open { ino, write, name: name.clone(), beyond }).await {
@@ -89,7 +92,11 @@ impl Vfs {
             Err(e) => Err(e),
         };
         drop(first); // what is learnt below voids only answers that are still on their way
-        let attr = self.arrived(rq, reply, ino, name)?;
+        let arrived = if is_held && reply.is_ok() { reply } else { self.arrived(rq, reply, ino, name) };
+        if only_reads && second_try.is_none() && matches!(arrived, Err(FsError::Stale)) {
+            self.second_tries.begin(rq.pid);
+        }
+        let attr = arrived?;
         let shown = self.learn_attr(&attr, sent);
         self.permit(rq, ino, rights(flags)).await?;
         check_open(&attr, flags)?;

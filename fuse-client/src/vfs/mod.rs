@@ -24,6 +24,7 @@ mod locks;
 mod names;
 mod quota;
 pub mod request;
+mod second_try;
 mod space;
 mod squash;
 mod stray;
@@ -188,6 +189,7 @@ pub struct Vfs {
     ghosts: ghosts::Ghosts,
     locks: Arc<locks::Locks>,
     strays: stray::Strays,
+    second_tries: Arc<second_try::SecondTries>,
     quotas: Quotas,
     /// Kept until everything that the kernel sends again has been read: any of it may be a create.
     resuming: Mutex<Option<Creating>>,
@@ -261,6 +263,7 @@ impl Vfs {
             ghosts,
             locks,
             strays: stray::Strays::default(),
+            second_tries: second_try::SecondTries::new(),
             resuming: Mutex::new(resuming),
             writes: Arc::default(),
             corrections,

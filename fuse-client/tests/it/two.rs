@@ -48,6 +48,37 @@ async fn a_file_that_was_replaced_is_not_found_under_its_name_again() {
 }
 
 #[tokio::test]
+async fn a_reader_opens_a_file_that_is_replaced_again_during_its_second_try() {
+    let cluster = Cluster::new();
+    let (a, b) = (cluster.client(), cluster.client());
+    let publish = async |bytes: &[u8]| {
+        let ino = a.put("new", bytes).await.unwrap();
+        a.rename("new", "f", RenameMode::Replace).await.unwrap();
+        ino
+    };
+    let open = async |ino| b.vfs.open(&b.rq(), ino, libc::O_RDONLY).await.map(|opened| opened.fh);
+    let found = async || b.look(Ino::ROOT, "f").await.unwrap().unwrap().attr.ino;
+    let first = publish(b"one").await;
+    assert_eq!(b.get("f").await.unwrap(), b"one");
+    let second = publish(b"two").await;
+    assert_eq!(open(first).await, Err(FsError::Stale));
+    // Linux looks the name up once to see that it has changed, and once for what it is now.
+    assert_eq!((found().await, found().await), (second, second));
+    let third = publish(b"three").await;
+    let fh = open(second).await.expect("Linux would not try a third time");
+    assert_eq!(b.pread(second, fh, 0, 10).await.unwrap(), &b"two"[..]);
+
+    assert_eq!(open(second).await, Err(FsError::Stale), "this open has begun after the rename");
+    assert_eq!(found().await, third);
+    let again = open(third).await.unwrap();
+    a.unlink("f").await.unwrap();
+    for (ino, fh) in [(second, fh), (third, again)] {
+        b.close(ino, fh).await.unwrap();
+    }
+    assert_eq!(cluster.usage().orphans, 0, "a second try holds nothing behind its open");
+}
+
+#[tokio::test]
 async fn exchanged_names_and_whiteouts_are_what_both_clients_see() {
     let cluster = Cluster::new();
     let (a, b) = (cluster.client(), cluster.client());

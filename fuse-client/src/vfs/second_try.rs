@@ -1,0 +1,149 @@
+//! The second try of an open for reading, whose first one came by a name that another mount has given to another file.
+//!
+//! After ESTALE Linux looks the name up and opens once more, and the application gets a second ESTALE. A file that
+//! other mounts replace all the time may be gone again between these two requests. So the client opens the file at its
+//! partition already during that lookup, which it can repeat, and holds it until the kernel's OPEN. The application
+//! then reads the file that had the name at some moment of its call, as on a local file system.
+//!
+//! Cost: 1 RPC more for each second try, and a look at one flag for other lookups and opens.
+
+use super::{Lookup, Request, Vfs, handle::OpenTable};
+use bytes::Bytes;
+use fusefs_types::{
+    FileKind, FsError, FsResult, Ino, Name,
+    ops::{Read, ReadReply},
+};
+use parking_lot::Mutex;
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep_until},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+/// Second tries at a time. Further ones hold nothing, and may get ESTALE.
+const SECOND_TRIES_MAX: usize = 4096;
+/// No OPEN follows when the kernel refuses the access or the application is killed: the client lets go after so long.
+const SECOND_TRY_MAX: Duration = Duration::from_secs(10);
+/// Files under one name that a lookup tries to hold, one after the other.
+const HOLDS_MAX: usize = 8;
+
+/// A file that counts as open here, until this is dropped.
+pub(super) struct HeldFile {
+    open: Arc<OpenTable>,
+    pub(super) ino: Ino,
+}
+
+impl HeldFile {
+    fn new(open: &Arc<OpenTable>, ino: Ino) -> HeldFile {
+        open.opening(ino);
+        HeldFile { open: open.clone(), ino }
+    }
+}
+
+impl Drop for HeldFile {
+    fn drop(&mut self) {
+        self.open.abandon(self.ino);
+    }
+}
+
+/// From an ESTALE to the next OPEN of the thread.
+pub(super) struct SecondTry {
+    /// What its last lookup has found.
+    pub(super) held: Option<HeldFile>,
+    _expiry: AbortOnDropHandle<()>,
+}
+
+/// Second tries by thread. Threads that the kernel cannot number share one.
+pub(super) struct SecondTries {
+    /// Spares lookups and opens the lock while there are none.
+    some: AtomicBool,
+    threads: Mutex<HashMap<u32, SecondTry>>,
+    runtime: Handle,
+}
+
+impl SecondTries {
+    /// Must be called inside a tokio runtime.
+    pub(super) fn new() -> Arc<SecondTries> {
+        Arc::new(SecondTries { some: AtomicBool::new(false), threads: Mutex::default(), runtime: Handle::current() })
+    }
+
+    /// The client answers the first open of this thread with ESTALE.
+    pub(super) fn begin(self: &Arc<Self>, thread: u32) {
+        let mut threads = self.threads.lock();
+        if threads.len() >= SECOND_TRIES_MAX {
+            return;
+        }
+        let tries = Arc::downgrade(self);
+        let expiry = self.runtime.spawn(async move {
+            sleep_until(Instant::now() + SECOND_TRY_MAX).await;
+            drop(tries.upgrade().and_then(|tries| tries.end(thread)));
+        });
+        threads.insert(thread, SecondTry { held: None, _expiry: AbortOnDropHandle::new(expiry) });
+        self.some.store(true, Ordering::Release);
+    }
+
+    /// Takes the second try of a thread, if it has one.
+    pub(super) fn end(&self, thread: u32) -> Option<SecondTry> {
+        if !self.some.load(Ordering::Acquire) {
+            return None;
+        }
+        let mut threads = self.threads.lock();
+        let ended = threads.remove(&thread);
+        self.some.store(!threads.is_empty(), Ordering::Release);
+        ended
+    }
+
+    /// Whether the thread has a second try that does not hold this file. The kernel may look a name up twice for it.
+    fn lacks(&self, thread: u32, ino: Ino) -> bool {
+        let lacks = |second: &SecondTry| second.held.as_ref().is_none_or(|held| held.ino != ino);
+        self.some.load(Ordering::Acquire) && self.threads.lock().get(&thread).is_some_and(lacks)
+    }
+
+    fn hold(&self, thread: u32, file: HeldFile) {
+        if let Some(second) = self.threads.lock().get_mut(&thread) {
+            second.held = Some(file);
+        }
+    }
+}
+
+impl Vfs {
+    /// Looks a name up, and holds its file if the thread is in its second try.
+    pub(super) async fn lookup_and_hold(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
+        for _ in 0..HOLDS_MAX {
+            let found = self.lookup_here(rq, parent, name.clone()).await?;
+            let Lookup::Found(mut entry) = found else {
+                drop(self.second_tries.end(rq.pid)); // no OPEN follows
+                return Ok(found);
+            };
+            let ino = entry.attr.ino;
+            if entry.attr.kind != FileKind::Regular || !self.second_tries.lacks(rq.pid, ino) {
+                return Ok(Lookup::Found(entry));
+            }
+            let (file, name, sent) = (HeldFile::new(&self.open, ino), Name::new(name.clone())?, self.now());
+            self.miss();
+            let open = Read::Open { ino, write: false, name: Some((parent, name.clone())), beyond: None };
+            match self.meta.read(open).await {
+                Ok(ReadReply::Attr(attr)) if attr.nlink > 0 => self.second_tries.hold(rq.pid, file),
+                Ok(_) | Err(FsError::NotFound) => {
+                    self.names.drop_name(parent, &name);
+                    self.expire(ino);
+                    continue;
+                }
+                Err(_) => {} // the OPEN meets the same error
+            }
+            let waited = Duration::from_nanos(self.now().saturating_sub(sent));
+            entry.attr_ttl = entry.attr_ttl.saturating_sub(waited);
+            entry.entry_ttl = entry.entry_ttl.saturating_sub(waited);
+            return Ok(Lookup::Found(entry));
+        }
+        self.lookup_here(rq, parent, name).await
+    }
+}
