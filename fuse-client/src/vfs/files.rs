@@ -94,7 +94,7 @@ impl Vfs {
         drop(first); // what is learnt below voids only answers that are still on their way
         let arrived = if is_held && reply.is_ok() { reply } else { self.arrived(rq, reply, ino, name) };
         if only_reads && second_try.is_none() && matches!(arrived, Err(FsError::Stale)) {
-            self.second_tries.begin(rq.pid);
+            self.second_tries.begin(rq);
         }
         let attr = arrived?;
         let shown = self.learn_attr(&attr, sent);

@@ -5,7 +5,11 @@
 //! partition already during that lookup, which it can repeat, and holds it until the kernel's OPEN. The application
 //! then reads the file that had the name at some moment of its call, as on a local file system.
 //!
-//! Cost: 1 RPC more for each second try, and a look at one flag for other lookups and opens.
+//! No OPEN may follow, and a later call of the thread must not get what was held for this one. So the kernel may not
+//! keep the answer to such a lookup, and each further lookup has the partition check the name again.
+//!
+//! Cost: 1 RPC more for each lookup of a second try (Linux makes two), and a look
+//! at one flag for other lookups and opens.
 
 use super::{Lookup, Request, Vfs, handle::OpenTable};
 use bytes::Bytes;
@@ -61,7 +65,7 @@ pub(super) struct SecondTry {
     _expiry: AbortOnDropHandle<()>,
 }
 
-/// Second tries by thread. Threads that the kernel cannot number share one.
+/// Second tries by thread.
 pub(super) struct SecondTries {
     /// Spares lookups and opens the lock while there are none.
     some: AtomicBool,
@@ -76,9 +80,10 @@ impl SecondTries {
     }
 
     /// The client answers the first open of this thread with ESTALE.
-    pub(super) fn begin(self: &Arc<Self>, thread: u32) {
-        let mut threads = self.threads.lock();
-        if threads.len() >= SECOND_TRIES_MAX {
+    /// Threads that the kernel cannot number get no second try: one of them would take what is held for another.
+    pub(super) fn begin(self: &Arc<Self>, rq: &Request) {
+        let (thread, mut threads) = (rq.pid, self.threads.lock());
+        if thread == 0 || rq.is_by_descriptor() || threads.len() >= SECOND_TRIES_MAX {
             return;
         }
         let tries = Arc::downgrade(self);
@@ -101,10 +106,8 @@ impl SecondTries {
         ended
     }
 
-    /// Whether the thread has a second try that does not hold this file. The kernel may look a name up twice for it.
-    fn lacks(&self, thread: u32, ino: Ino) -> bool {
-        let lacks = |second: &SecondTry| second.held.as_ref().is_none_or(|held| held.ino != ino);
-        self.some.load(Ordering::Acquire) && self.threads.lock().get(&thread).is_some_and(lacks)
+    fn has(&self, thread: u32) -> bool {
+        self.some.load(Ordering::Acquire) && self.threads.lock().contains_key(&thread)
     }
 
     fn hold(&self, thread: u32, file: HeldFile) {
@@ -124,7 +127,7 @@ impl Vfs {
                 return Ok(found);
             };
             let ino = entry.attr.ino;
-            if entry.attr.kind != FileKind::Regular || !self.second_tries.lacks(rq.pid, ino) {
+            if entry.attr.kind != FileKind::Regular || !self.second_tries.has(rq.pid) {
                 return Ok(Lookup::Found(entry));
             }
             let (file, name, sent) = (HeldFile::new(&self.open, ino), Name::new(name.clone())?, self.now());
@@ -137,11 +140,11 @@ impl Vfs {
                     self.expire(ino);
                     continue;
                 }
-                Err(_) => {} // the OPEN meets the same error
+                Err(_) => drop(self.second_tries.end(rq.pid)), // the OPEN meets the same error
             }
             let waited = Duration::from_nanos(self.now().saturating_sub(sent));
             entry.attr_ttl = entry.attr_ttl.saturating_sub(waited);
-            entry.entry_ttl = entry.entry_ttl.saturating_sub(waited);
+            entry.entry_ttl = Duration::ZERO;
             return Ok(Lookup::Found(entry));
         }
         self.lookup_here(rq, parent, name).await

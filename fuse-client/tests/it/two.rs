@@ -56,8 +56,16 @@ async fn a_reader_opens_a_file_that_is_replaced_again_during_its_second_try() {
         a.rename("new", "f", RenameMode::Replace).await.unwrap();
         ino
     };
-    let open = async |ino| b.vfs.open(&b.rq(), ino, libc::O_RDONLY).await.map(|opened| opened.fh);
-    let found = async || b.look(Ino::ROOT, "f").await.unwrap().unwrap().attr.ino;
+    let by = |thread: u32| {
+        let mut rq = b.rq();
+        rq.pid = thread;
+        rq
+    };
+    let open = async |ino| b.vfs.open(&by(7), ino, libc::O_RDONLY).await.map(|opened| opened.fh);
+    let found = async || match b.vfs.lookup(&by(7), Ino::ROOT, "f".into()).await.unwrap() {
+        fusefs_fuse_client::vfs::Lookup::Found(entry) if entry.entry_ttl.is_zero() => entry.attr.ino,
+        _ => panic!("the kernel must find the name, and not keep it"),
+    };
     let first = publish(b"one").await;
     assert_eq!(b.get("f").await.unwrap(), b"one");
     let second = publish(b"two").await;
@@ -65,14 +73,18 @@ async fn a_reader_opens_a_file_that_is_replaced_again_during_its_second_try() {
     // Linux looks the name up once to see that it has changed, and once for what it is now.
     assert_eq!((found().await, found().await), (second, second));
     let third = publish(b"three").await;
+    assert_eq!(b.vfs.open(&by(8), second, libc::O_RDONLY).await.err(), Some(FsError::Stale), "another thread");
     let fh = open(second).await.expect("Linux would not try a third time");
     assert_eq!(b.pread(second, fh, 0, 10).await.unwrap(), &b"two"[..]);
 
     assert_eq!(open(second).await, Err(FsError::Stale), "this open has begun after the rename");
     assert_eq!(found().await, third);
-    let again = open(third).await.unwrap();
+    // No OPEN follows that lookup, and the next call of the thread finds what has the name by then.
+    let last = publish(b"four").await;
+    assert_eq!(found().await, last);
+    let again = open(last).await.unwrap();
     a.unlink("f").await.unwrap();
-    for (ino, fh) in [(second, fh), (third, again)] {
+    for (ino, fh) in [(second, fh), (last, again)] {
         b.close(ino, fh).await.unwrap();
     }
     assert_eq!(cluster.usage().orphans, 0, "a second try holds nothing behind its open");
