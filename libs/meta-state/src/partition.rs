@@ -5,8 +5,8 @@ use crate::{
     faults::Faults,
     record::{
         Aged, Blob, Counted, Cover, Covered, Dead, Delegation, Dentry, FileLock, Inode, KeptInodes, Leaving, Lock,
-        Object, Orphan, OutboxItem, OwnerLimit, OwnerUse, Participant, Pin, Quota, Record, Removed, Resting, Session,
-        Stored, StoredExtent, StoredReply, Trash, TxnRecord, Unsorted, Xattr,
+        Object, Orphan, OutboxItem, OwnerLimit, OwnerUse, Participant, Pin, Quota, Record, RecordHome, Removed,
+        Resting, Session, Stored, StoredExtent, StoredReply, Trash, TxnRecord, Unsorted, Xattr,
         object::{get_id, put_id},
         quota::QUOTA_LEVEL,
         wire::Wire,
@@ -135,6 +135,10 @@ macro_rules! tables {
             pub(crate) fn load(&mut self, tree: u8, key: &[u8], value: &[u8], at: u64) -> FsResult<()> {
                 $(if tree == <$record as Record>::TREE { return self.$name.load(key, value, at); })*
                 Err(FsError::UpgradeNeeded)
+            }
+            /// Calls `f(name of the table, home)` for every record.
+            pub(crate) fn homes(&self, f: &mut dyn FnMut(&'static str, RecordHome)) {
+                $(self.$name.iter().for_each(|(key, record)| f(stringify!($name), record.home(&key)));)*
             }
             /// (tree, number of records), for the end of a snapshot.
             pub(crate) fn counts(&self) -> Vec<(u8, u64)> {

@@ -5,7 +5,7 @@
 use super::sums::{differing, mix};
 use crate::{
     Partition,
-    record::{AgedKey, BlobKey, DeadKey, Inode, Stored},
+    record::{AgedKey, BlobKey, DeadKey, Inode, RecordHome, Stored},
 };
 use fusefs_types::{FileKind, Ino, ObjectId, Source, limits, name::name_hash};
 use std::collections::BTreeMap;
@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 type Part = fn(&Partition, &mut Vec<String>);
 
 const PARTS: &[Part] = &[
+    Partition::check_homes,
     Partition::check_places,
     Partition::check_inodes,
     Partition::check_extents,
@@ -44,6 +45,17 @@ impl Partition {
         }
         problems
     }
+    /// Records of any kind that belong to an inode of another partition.
+    fn check_homes(&self, problems: &mut Vec<String>) {
+        self.t.homes(&mut |table, home| {
+            if let RecordHome::Key(key) = home
+                && !self.owns(key)
+                && !enough(problems)
+            {
+                problems.push(format!("inode {}: outside our ranges, but in the table of {table}", key.ino));
+            }
+        });
+    }
     /// Names: their directories are here, and each is where its hash belongs.
     fn check_places(&self, problems: &mut Vec<String>) {
         let mut last = None;
@@ -73,9 +85,6 @@ impl Partition {
                 return;
             }
             let mut say = |what: String| problems.push(format!("inode {ino}: {what}"));
-            if !self.owns(ino) {
-                say("outside our ranges".into());
-            }
             if inode.kind == FileKind::Symlink && inode.size != inode.target.len() as u64 {
                 say("size is not the target's".into());
             }
@@ -168,9 +177,6 @@ impl Partition {
             }
             if o.dead.is_some_and(|since| !self.t.dead.contains(&DeadKey { since, id })) {
                 say("dead without a row for the work list".into());
-            }
-            if !self.owns(o.home) {
-                say(format!("home {} is elsewhere", o.home));
             }
         }
         let listed = self.t.dead.iter().map(|(key, _)| key);

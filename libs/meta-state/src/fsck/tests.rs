@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     CommandOutcome, LEVEL, LogPos, Partition, PartitionConfig, level_of,
-    record::{Inode, Orphan},
+    record::{Inode, Lock, LockKey, Orphan},
 };
 use fusefs_types::{
     FileKind::{self, Directory, Regular, Symlink},
@@ -440,4 +440,16 @@ fn answers_come_in_pages() {
     let CheckAnswer::Names(page) = p.check(&CheckQuestion::Names(NamePlace::default(), Vec::new())) else { panic!() };
     assert_eq!((page.rows.len(), page.next.is_some()), (limits::CHECK_ROWS_MAX, true));
     assert_eq!(v.check(usize::MAX, |_| {}), CheckReport::default());
+}
+
+#[test]
+fn records_of_inodes_that_another_partition_has_are_found() {
+    let mut p = MadeUp::new().parts.swap_remove(0);
+    let (own, foreign) = (Ino::ROOT, Ino(SPAN + 5));
+    for key in [LockKey::Topology, LockKey::Link(own), LockKey::Link(foreign)] {
+        p.t.locks.put(&key, &Lock::default());
+    }
+    p.put_inode(foreign, &Inode::new(Regular, 0o644, 0, 0, Hlc(1)));
+    let found = |table| format!("inode {foreign}: outside our ranges, but in the table of {table}");
+    assert_eq!(p.fsck_alone(), ["inodes", "locks"].map(found));
 }

@@ -1,7 +1,7 @@
 //! Inline bytes: key = (log index, n) names one put into the partition's blob file; the bytes themselves are never in a
 //! tree (PROTOCOL 34).
 
-use super::Record;
+use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
 use fusefs_types::FsResult;
 
@@ -28,6 +28,9 @@ pub struct Blob {
 impl Record for Blob {
     const TREE: u8 = 7;
     type Key = BlobKey;
+    fn home(&self, _: &BlobKey) -> RecordHome {
+        RecordHome::Group
+    }
     fn encode_key(key: &BlobKey, out: &mut Vec<u8>) {
         out.key64(key.index).key32(key.n);
     }

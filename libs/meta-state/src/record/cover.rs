@@ -2,7 +2,7 @@
 //! were too many for the command that replaced them to cut. Covers of one file never overlap, and no stored extent lies
 //! across an end of a cover.
 
-use super::{ExtentKey, Record, StoredExtent};
+use super::{ExtentKey, Record, RecordHome, StoredExtent};
 use crate::codec::{Get, Put};
 use fusefs_types::{Extent, FsResult, Ino};
 
@@ -20,6 +20,9 @@ pub struct Cover {
 impl Record for Cover {
     const TREE: u8 = 17;
     type Key = ExtentKey;
+    fn home(&self, key: &ExtentKey) -> RecordHome {
+        RecordHome::Key(key.ino.into())
+    }
     fn encode_key(key: &ExtentKey, out: &mut Vec<u8>) {
         StoredExtent::encode_key(key, out);
     }
@@ -53,6 +56,9 @@ pub struct Covered {
 impl Record for Covered {
     const TREE: u8 = 18;
     type Key = Ino;
+    fn home(&self, key: &Ino) -> RecordHome {
+        RecordHome::Key((*key).into())
+    }
     fn encode_key(key: &Ino, out: &mut Vec<u8>) {
         out.key64(key.0);
     }

@@ -1,7 +1,7 @@
 //! Delegation (owned by `crate::delegate`): key = its number, the stamp of the command that began it. No stamp comes
 //! twice, also not after a recovery that lost commands.
 
-use super::{Record, wire::Wire};
+use super::{Record, RecordHome, wire::Wire};
 use crate::codec::{Get, Put};
 use fusefs_types::{FsError, FsResult, SessionId, Token, answered::DelegationEnd};
 
@@ -39,6 +39,9 @@ impl Delegation {
 impl Record for Delegation {
     const TREE: u8 = 50;
     type Key = u64;
+    fn home(&self, _: &u64) -> RecordHome {
+        RecordHome::Session
+    }
     fn encode_key(key: &u64, out: &mut Vec<u8>) {
         out.key64(*key);
     }

@@ -1,7 +1,7 @@
 //! Dentry: key = (parent, cookie). The name is in the value; (parent, cookie) is unique because the cookie holds the
 //! collision rank, so the order is that of (parent, cookie, name) (PROTOCOL 5).
 
-use super::Record;
+use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
 use bytes::Bytes;
 use fusefs_types::{FileKind, FsError, FsResult, Ino, Name};
@@ -30,6 +30,9 @@ pub struct Dentry {
 impl Record for Dentry {
     const TREE: u8 = 2;
     type Key = DentryKey;
+    fn home(&self, key: &DentryKey) -> RecordHome {
+        RecordHome::Key(key.parent.into())
+    }
     fn encode_key(key: &DentryKey, out: &mut Vec<u8>) {
         out.key64(key.parent.0).key64(key.cookie);
     }

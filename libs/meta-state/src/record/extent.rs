@@ -1,6 +1,6 @@
 //! Extent: key = (inode, file offset). Extents of an inode never overlap.
 
-use super::Record;
+use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
 use fusefs_types::{Extent, FsError, FsResult, Hlc, Ino, ObjectId, SessionId, Source, ids::Incarnation};
 
@@ -38,6 +38,9 @@ impl StoredExtent {
 impl Record for StoredExtent {
     const TREE: u8 = 3;
     type Key = ExtentKey;
+    fn home(&self, key: &ExtentKey) -> RecordHome {
+        RecordHome::Key(key.ino.into())
+    }
     fn encode_key(key: &ExtentKey, out: &mut Vec<u8>) {
         out.key64(key.ino.0).key64(key.offset);
     }

@@ -1,7 +1,7 @@
 //! Application locks (owned by `crate::ops::flock`): key = (inode, family, session, owner, first byte). Ranges of one
 //! owner never overlap, and neighbours of the same type are one record.
 
-use super::Record;
+use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
 use fusefs_types::{
     FsError, FsResult, Ino, SessionId,
@@ -65,6 +65,9 @@ fn space(byte: u8) -> FsResult<LockSpace> {
 impl Record for FileLock {
     const TREE: u8 = 16;
     type Key = FileLockKey;
+    fn home(&self, key: &FileLockKey) -> RecordHome {
+        RecordHome::Key(key.ino.into())
+    }
     fn encode_key(key: &FileLockKey, out: &mut Vec<u8>) {
         out.key64(key.ino.0).u8(key.space as u8).key128(key.session.0).key64(key.owner).key64(key.start);
     }

@@ -1,6 +1,6 @@
 //! Inode: key = inode number. Fields that have their usual value take no space: a fresh empty file packs into 22 bytes.
 
-use super::Record;
+use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
 use bytes::Bytes;
 use fusefs_types::{
@@ -170,6 +170,9 @@ impl Inode {
 impl Record for Inode {
     const TREE: u8 = 1;
     type Key = Ino;
+    fn home(&self, key: &Ino) -> RecordHome {
+        RecordHome::Key((*key).into())
+    }
     fn encode_key(key: &Ino, out: &mut Vec<u8>) {
         out.key64(key.0);
     }

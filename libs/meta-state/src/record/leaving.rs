@@ -1,6 +1,6 @@
 //! Ended session that has left something behind (owned by `crate::session`): key = session id.
 
-use super::Record;
+use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
 use fusefs_types::{FsResult, SessionId};
 
@@ -18,6 +18,9 @@ pub struct Leaving {
 impl Record for Leaving {
     const TREE: u8 = 19;
     type Key = SessionId;
+    fn home(&self, _: &SessionId) -> RecordHome {
+        RecordHome::Session
+    }
     fn encode_key(key: &SessionId, out: &mut Vec<u8>) {
         out.key128(key.0);
     }

@@ -1,6 +1,6 @@
 //! Locks of transactions (owned by `crate::txn`): a name, a directory's entries, an inode's link, or the topology.
 
-use super::{Record, wire::Wire};
+use super::{Record, RecordHome, wire::Wire};
 use crate::codec::{Get, Put};
 use bytes::Bytes;
 use fusefs_types::{FsError, FsResult, Ino, Name, txn::TxnId};
@@ -32,6 +32,12 @@ pub struct Lock {
 impl Record for Lock {
     const TREE: u8 = 10;
     type Key = LockKey;
+    fn home(&self, key: &LockKey) -> RecordHome {
+        match key {
+            LockKey::Topology => RecordHome::Group,
+            LockKey::Name(ino, _) | LockKey::Entries(ino) | LockKey::Link(ino) => RecordHome::Key((*ino).into()),
+        }
+    }
     fn encode_key(key: &LockKey, out: &mut Vec<u8>) {
         match key {
             LockKey::Topology => out.u8(0),

@@ -23,7 +23,7 @@ pub mod txn;
 pub mod wire;
 pub mod xattr;
 
-use fusefs_types::FsResult;
+use fusefs_types::{FsResult, RangeKey};
 
 pub use blob::{Blob, BlobKey};
 pub use cover::{Cover, Covered};
@@ -46,12 +46,25 @@ pub use trash::{Aged, AgedKey, KeptInode, KeptInodes, Removed, Trash};
 pub use txn::{PartState, Participant, ParticipantKey, TxnRecord, TxnState};
 pub use xattr::{Xattr, XattrKey};
 
+/// What a record belongs to, and so which partition may have it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordHome {
+    /// An inode or a directory: only the partition whose ranges have this key has the record.
+    Key(RangeKey),
+    /// A session: each partition to which the session is attached has records of its own.
+    Session,
+    /// The raft group: its work lists, sums and settings, and what is named by a place in its log.
+    Group,
+}
+
 /// One kind of record.
 pub trait Record: Sized {
     /// Number of its tree in snapshots and digests; never reused.
     const TREE: u8;
     /// Key.
     type Key;
+    /// What the record with this key belongs to.
+    fn home(&self, key: &Self::Key) -> RecordHome;
     /// Appends the key's bytes.
     fn encode_key(key: &Self::Key, out: &mut Vec<u8>);
     /// Reads a key; Corrupt unless the bytes are exactly one key.

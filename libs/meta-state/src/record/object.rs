@@ -1,7 +1,7 @@
 //! Object: key = object id; live bytes, home and birth (PROTOCOL 32). A dead object has a second key (stamp of death,
 //! id) so that background work finds it in order of age. Only its home partition can reference an object so far.
 
-use super::Record;
+use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
 use fusefs_types::{FsResult, Hlc, Ino, ObjectId, SessionId, ids::Incarnation, limits};
 
@@ -36,6 +36,9 @@ pub(crate) fn get_id(g: &mut Get<'_>) -> FsResult<ObjectId> {
 impl Record for Object {
     const TREE: u8 = 5;
     type Key = ObjectId;
+    fn home(&self, _: &ObjectId) -> RecordHome {
+        RecordHome::Key(self.home.into())
+    }
     fn encode_key(key: &ObjectId, out: &mut Vec<u8>) {
         put_id(out, key);
     }
@@ -102,6 +105,9 @@ pub struct Dead;
 impl Record for Dead {
     const TREE: u8 = 6;
     type Key = DeadKey;
+    fn home(&self, _: &DeadKey) -> RecordHome {
+        RecordHome::Group
+    }
     fn encode_key(key: &DeadKey, out: &mut Vec<u8>) {
         out.key64(key.since.0);
         put_id(out, &key.id);

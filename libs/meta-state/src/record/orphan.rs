@@ -1,7 +1,7 @@
 //! Orphans and pins (owned by `crate::gc`): inodes without a name that a session may hold open, and what sessions
 //! answered about them (PROTOCOL 22).
 
-use super::Record;
+use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
 use fusefs_types::{FsResult, Hlc, Ino, SessionId};
 
@@ -22,6 +22,9 @@ pub struct Orphan {
 impl Record for Orphan {
     const TREE: u8 = 11;
     type Key = Ino;
+    fn home(&self, key: &Ino) -> RecordHome {
+        RecordHome::Key((*key).into())
+    }
     fn encode_key(key: &Ino, out: &mut Vec<u8>) {
         out.key64(key.0);
     }
@@ -63,6 +66,9 @@ pub struct Pin {
 impl Record for Pin {
     const TREE: u8 = 12;
     type Key = PinKey;
+    fn home(&self, key: &PinKey) -> RecordHome {
+        RecordHome::Key(key.ino.into())
+    }
     fn encode_key(key: &PinKey, out: &mut Vec<u8>) {
         out.key64(key.ino.0).key128(key.session.0);
     }

@@ -1,7 +1,7 @@
 //! Durable effects on other partitions: key = number from the partition's counter. Unused: the records of transactions
 //! do this (PROTOCOL 7).
 
-use super::{Record, wire::Wire};
+use super::{Record, RecordHome, wire::Wire};
 use crate::codec::{Get, Put};
 use fusefs_types::{FsResult, txn::TxnId};
 
@@ -19,6 +19,9 @@ pub struct OutboxItem {
 impl Record for OutboxItem {
     const TREE: u8 = 13;
     type Key = u64;
+    fn home(&self, _: &u64) -> RecordHome {
+        RecordHome::Group
+    }
     fn encode_key(key: &u64, out: &mut Vec<u8>) {
         out.key64(*key);
     }

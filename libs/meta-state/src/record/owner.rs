@@ -1,7 +1,7 @@
 //! What users and groups have and may have (owned by `crate::ops::owners`): key = user or group. And how far the inodes
 //! are counted that were there before the partition did that.
 
-use super::{Inode, Record};
+use super::{Inode, Record, RecordHome};
 use crate::codec::{Get, Put};
 use fusefs_types::{
     FsError, FsResult, Ino,
@@ -20,6 +20,9 @@ macro_rules! by_owner {
         impl Record for $name {
             const TREE: u8 = $tree;
             type Key = FileOwner;
+            fn home(&self, _: &FileOwner) -> RecordHome {
+                RecordHome::Group
+            }
             fn encode_key(key: &FileOwner, out: &mut Vec<u8>) {
                 match *key {
                     FileOwner::User(id) => out.u8(0).key32(id),
@@ -65,6 +68,9 @@ pub struct Counted {
 impl Record for Counted {
     const TREE: u8 = 38;
     type Key = ();
+    fn home(&self, _: &()) -> RecordHome {
+        RecordHome::Group
+    }
     fn encode_key(_: &(), out: &mut Vec<u8>) {
         out.u8(0);
     }

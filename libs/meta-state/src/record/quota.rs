@@ -1,7 +1,7 @@
 //! Trees with a quota (owned by `crate::ops::quota`): key = number of the tree. And directories with entries that may
 //! belong to another tree: key = inode.
 
-use super::{Inode, Record};
+use super::{Inode, Record, RecordHome};
 use crate::codec::{Get, Put};
 use fusefs_types::{FsResult, Hlc, Ino, quota::Amount};
 
@@ -23,6 +23,9 @@ pub struct Quota {
 impl Record for Quota {
     const TREE: u8 = 29;
     type Key = u32;
+    fn home(&self, _: &u32) -> RecordHome {
+        RecordHome::Group
+    }
     fn encode_key(key: &u32, out: &mut Vec<u8>) {
         out.key32(*key);
     }
@@ -76,6 +79,9 @@ pub struct Unsorted {
 impl Record for Unsorted {
     const TREE: u8 = 30;
     type Key = Ino;
+    fn home(&self, key: &Ino) -> RecordHome {
+        RecordHome::Key((*key).into())
+    }
     fn encode_key(key: &Ino, out: &mut Vec<u8>) {
         out.key64(key.0);
     }

@@ -1,6 +1,6 @@
 //! Stored reply (owned by `crate::session`): key = (session, op id) in the order of acknowledgements.
 
-use super::{Record, wire::Wire};
+use super::{Record, RecordHome, wire::Wire};
 use crate::codec::{Get, Put};
 use fusefs_types::{
     FsError, FsResult, SessionId,
@@ -39,6 +39,9 @@ pub struct StoredReply {
 impl Record for StoredReply {
     const TREE: u8 = 9;
     type Key = ReplyKey;
+    fn home(&self, _: &ReplyKey) -> RecordHome {
+        RecordHome::Session
+    }
     fn encode_key(key: &ReplyKey, out: &mut Vec<u8>) {
         let op = &key.op;
         out.key128(key.session.0).key128(op.mount.0).u8(op.origin as u8).key64(op.number).key32(op.step);

@@ -1,6 +1,6 @@
 //! What a resting session holds open here (owned by `crate::gc`): key = session id.
 
-use super::{Record, wire::Wire};
+use super::{Record, RecordHome, wire::Wire};
 use crate::codec::{Get, Put};
 use fusefs_types::{FsResult, Ino, SessionId};
 
@@ -20,6 +20,9 @@ pub struct Resting {
 impl Record for Resting {
     const TREE: u8 = 20;
     type Key = SessionId;
+    fn home(&self, _: &SessionId) -> RecordHome {
+        RecordHome::Session
+    }
     fn encode_key(key: &SessionId, out: &mut Vec<u8>) {
         out.key128(key.0);
     }

@@ -1,6 +1,6 @@
 //! Session in this partition (owned by `crate::session`): key = session id.
 
-use super::{Record, wire::Wire};
+use super::{Record, RecordHome, wire::Wire};
 use crate::codec::{Get, Put};
 use fusefs_types::{
     FsResult, Hlc, SessionId, Token,
@@ -32,6 +32,9 @@ pub struct Session {
 impl Record for Session {
     const TREE: u8 = 8;
     type Key = SessionId;
+    fn home(&self, _: &SessionId) -> RecordHome {
+        RecordHome::Session
+    }
     fn encode_key(key: &SessionId, out: &mut Vec<u8>) {
         out.key128(key.0);
     }

@@ -1,6 +1,6 @@
 //! The trash (owned by `crate::gc`): removed names, the same in the order of their age, and how long they are kept.
 
-use super::Record;
+use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
 use bytes::Bytes;
 use fusefs_types::{FsError, FsResult, Hlc, Ino, Name, trash::RemovedId};
@@ -30,6 +30,9 @@ fn get_id(g: &mut Get<'_>) -> FsResult<RemovedId> {
 impl Record for Removed {
     const TREE: u8 = 33;
     type Key = RemovedId;
+    fn home(&self, key: &RemovedId) -> RecordHome {
+        RecordHome::Key(key.ino.into())
+    }
     fn encode_key(key: &RemovedId, out: &mut Vec<u8>) {
         put_id(key, out);
     }
@@ -65,6 +68,9 @@ pub struct Aged;
 impl Record for Aged {
     const TREE: u8 = 34;
     type Key = AgedKey;
+    fn home(&self, key: &AgedKey) -> RecordHome {
+        RecordHome::Key(key.id.ino.into())
+    }
     fn encode_key(key: &AgedKey, out: &mut Vec<u8>) {
         out.key64(key.since_ms);
         put_id(&key.id, out);
@@ -131,6 +137,9 @@ impl Trash {
 impl Record for Trash {
     const TREE: u8 = 35;
     type Key = ();
+    fn home(&self, _: &()) -> RecordHome {
+        RecordHome::Group
+    }
     fn encode_key(_: &(), out: &mut Vec<u8>) {
         out.u8(0);
     }

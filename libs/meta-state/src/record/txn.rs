@@ -1,7 +1,7 @@
 //! Transactions (owned by `crate::txn`): the coordinator's record under its number, a participant's row under
 //! (coordinator, number, part).
 
-use super::{Record, wire::Wire};
+use super::{Record, RecordHome, wire::Wire};
 use crate::codec::{Get, Put};
 use bytes::Bytes;
 use fusefs_types::{
@@ -137,6 +137,9 @@ pub struct TxnRecord {
 impl Record for TxnRecord {
     const TREE: u8 = 14;
     type Key = u64;
+    fn home(&self, _: &u64) -> RecordHome {
+        RecordHome::Group
+    }
     fn encode_key(key: &u64, out: &mut Vec<u8>) {
         out.key64(*key);
     }
@@ -210,6 +213,9 @@ pub enum Participant {
 impl Record for Participant {
     const TREE: u8 = 15;
     type Key = ParticipantKey;
+    fn home(&self, _: &ParticipantKey) -> RecordHome {
+        RecordHome::Group
+    }
     fn encode_key(key: &ParticipantKey, out: &mut Vec<u8>) {
         out.key64(key.txn.coordinator.0).key64(key.txn.seq).key32(key.part);
     }

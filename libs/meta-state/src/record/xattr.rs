@@ -1,6 +1,6 @@
 //! Extended attribute: key = (inode, full name).
 
-use super::Record;
+use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
 use bytes::Bytes;
 use fusefs_types::{FsResult, Ino};
@@ -25,6 +25,9 @@ pub struct Xattr {
 impl Record for Xattr {
     const TREE: u8 = 4;
     type Key = XattrKey;
+    fn home(&self, key: &XattrKey) -> RecordHome {
+        RecordHome::Key(key.ino.into())
+    }
     fn encode_key(key: &XattrKey, out: &mut Vec<u8>) {
         out.key64(key.ino.0).rest(&key.name);
     }
