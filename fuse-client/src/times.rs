@@ -98,6 +98,13 @@ impl ObjectStore for TimedStore {
         self.times.judge(&done);
         done
     }
+    async fn get_parts(&self, key: &str, range: Range<u64>, part: usize) -> Result<ObjectBody, StoreError> {
+        let begun = Instant::now();
+        let done = self.inner.get_parts(key, range, part).await;
+        self.times.reads.add(begun.elapsed());
+        self.times.judge(&done);
+        done
+    }
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {
         self.inner.delete_each(keys).await
     }

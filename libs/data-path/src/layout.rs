@@ -228,10 +228,14 @@ pub(crate) fn plain_frames(parts: &[Bytes]) -> impl Iterator<Item = Bytes> {
     parts.iter().skip(1).map(|frame| frame.slice((FRAME_HEAD as usize).min(frame.len())..))
 }
 
-/// The bytes of a range read that [`decode_frames`] has verified, cut into frames with their heads. Nothing is copied.
-pub(crate) fn cut_frames(body: &Bytes) -> Vec<Bytes> {
-    let cut = |at: usize| body.slice(at..body.len().min(at + STRIDE as usize));
-    (0..body.len()).step_by(STRIDE as usize).map(cut).collect()
+/// As [`decode_frames`], for a range read in parts of [`STRIDE`] bytes. Each frame shares the memory of its part.
+pub(crate) fn decode_parts(id: &ObjectId, frames: &Range<u32>, parts: &[Bytes]) -> Result<Vec<Bytes>, FormatError> {
+    let is_cut_wrong = parts.iter().rev().skip(1).any(|part| part.len() as u64 != STRIDE);
+    if is_cut_wrong || parts.len() > frames.len() {
+        return Err(FormatError::Checksum);
+    }
+    let decode = |(frame, part)| decode_frames(id, &(frame..frame + 1), part)?.pop().ok_or(FormatError::Cut);
+    frames.clone().zip(parts).map(decode).collect()
 }
 
 /// Splits and verifies the bytes of a range read of `frames`. The result may hold fewer frames when the object ends
@@ -285,5 +289,29 @@ mod tests {
             let frames = decode_frames(&id, &frames_of(0, len), &whole.slice(HEADER as usize..)).expect("verified");
             assert!(plain_frames(&parts).eq(frames));
         }
+    }
+
+    #[test]
+    fn a_body_in_parts_is_taken_and_refused_as_it_is_in_one_piece() {
+        let id = ObjectId { session: SessionId(5), incarnation: Incarnation(2), counter: 7 };
+        let plain: Vec<u8> = (0..5 * FRAME as usize / 2).map(|i| (i * 7 + i / 300) as u8).collect();
+        let whole = encode(&id, Ino(3), plain.len() as u64, [&plain[..]].into_iter()).slice(HEADER as usize..);
+        let stride = STRIDE as usize;
+        let cut = [0, 3, stride, stride + 9, whole.len() - 1, whole.len()].map(|len| whole.slice(..len));
+        let flipped = [0, 4, 100, stride + 6, whole.len() - 1].map(|at| {
+            let mut bytes = whole.to_vec();
+            bytes[at] ^= 1;
+            Bytes::from(bytes)
+        });
+        let mut taken = 0;
+        for body in cut.into_iter().chain(flipped) {
+            let parts: Vec<Bytes> = body.chunks(stride).map(Bytes::copy_from_slice).collect();
+            for frames in [0..2, 0..3, 0..9, 1..4] {
+                let decoded = decode_parts(&id, &frames, &parts).ok();
+                assert!(decoded == decode_frames(&id, &frames, &body).ok(), "{} bytes as {frames:?}", body.len());
+                taken += usize::from(decoded.is_some_and(|frames| !frames.is_empty()));
+            }
+        }
+        assert_eq!(taken, 5, "the first frame in three runs, and the whole object in two");
     }
 }

@@ -4,8 +4,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Bytes of one permit.
 const UNIT: u64 = 4096;
-/// What the body of a request or an answer costs while it is on its way, per byte: itself and one copy (the frames that
-/// are taken out of it; what the HTTP client has buffered; before that, the same body when a late read is sent again).
+/// What the body of a request or an answer costs while it is on its way, per byte: itself and one copy (what the HTTP
+/// client has buffered, the frames that are cut out of a joined body, or the same body when a late read is sent again).
 pub(crate) const COPIES: u64 = 2;
 
 /// Room for a number of bytes. Callers that wait for it are served in order.

@@ -60,7 +60,7 @@ fn plain(counter: u64, bytes: usize) -> Vec<u8> {
 fn frames(counter: u64, bytes: usize) -> Vec<Bytes> {
     let plain = plain(counter, bytes);
     let body = layout::encode(&object(counter), Ino(1), bytes as u64, std::iter::once(&plain[..]));
-    layout::cut_frames(&body.slice(layout::HEADER as usize..))
+    body[layout::HEADER as usize..].chunks(layout::STRIDE as usize).map(Bytes::copy_from_slice).collect()
 }
 
 /// Bytes of all files in a directory.

@@ -1,4 +1,4 @@
-//! The bytes of an object on their way to a store.
+//! The bytes of an object on their way to a store or from it.
 
 use bytes::Bytes;
 use std::sync::Arc;
@@ -16,6 +16,12 @@ impl ObjectBody {
         let parts: Arc<[Bytes]> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         let len = parts.iter().map(|part| part.len() as u64).sum();
         ObjectBody { parts, len }
+    }
+    /// These bytes in parts of `part` bytes, each in memory of its own: 1 copy.
+    pub fn cut(bytes: &[u8], part: usize) -> ObjectBody {
+        let mut cutter = BodyCutter::new(part, bytes.len());
+        cutter.add(bytes);
+        cutter.finish()
     }
     /// Bytes of all parts.
     pub fn len(&self) -> u64 {
@@ -55,9 +61,64 @@ impl From<Bytes> for ObjectBody {
     }
 }
 
+/// Collects bytes that arrive in pieces of any size into parts of one size: 1 copy.
+pub(super) struct BodyCutter {
+    part: usize,
+    /// Bytes that are said to come. It only spares allocations, and may be wrong.
+    expected: usize,
+    len: usize,
+    full: Vec<Bytes>,
+    open: Vec<u8>,
+}
+
+impl BodyCutter {
+    /// For parts of `part` bytes, at least 1.
+    pub(super) fn new(part: usize, expected: usize) -> BodyCutter {
+        BodyCutter { part: part.max(1), expected, len: 0, full: Vec::new(), open: Vec::new() }
+    }
+    /// Bytes so far.
+    #[cfg(feature = "s3")]
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+    pub(super) fn add(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            if self.open.is_empty() {
+                self.open.reserve_exact(self.part.min(self.expected.saturating_sub(self.len)));
+            }
+            let (here, rest) = bytes.split_at(bytes.len().min(self.part - self.open.len()));
+            self.open.extend_from_slice(here);
+            (self.len, bytes) = (self.len + here.len(), rest);
+            if self.open.len() == self.part {
+                self.close_part();
+            }
+        }
+    }
+    pub(super) fn finish(mut self) -> ObjectBody {
+        self.close_part();
+        ObjectBody::new(self.full)
+    }
+    /// Caches charge a part by its length, so it keeps no spare room.
+    fn close_part(&mut self) {
+        self.full.push(std::mem::take(&mut self.open).into_boxed_slice().into());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parts_have_one_size_however_their_bytes_arrive_and_whatever_was_expected() {
+        let bytes: Vec<u8> = (0..23).collect();
+        for (piece, expected) in [1, 4, 5, 7, 23].into_iter().flat_map(|piece| [0, 9, 23, 99].map(|n| (piece, n))) {
+            let mut cutter = BodyCutter::new(5, expected);
+            bytes.chunks(piece).for_each(|piece| cutter.add(piece));
+            assert!(cutter.finish().parts().iter().eq(bytes.chunks(5)), "pieces of {piece}, {expected} expected");
+        }
+        assert_eq!(ObjectBody::cut(&bytes, usize::MAX).parts(), [bytes]);
+        assert!(ObjectBody::cut(&[], 5).parts().is_empty());
+    }
 
     #[test]
     fn parts_are_compared_and_joined_as_one_run_of_bytes() {

@@ -83,7 +83,7 @@ struct HedgeState {
     busy: Option<Instant>,
 }
 
-type Get<'a> = BoxFuture<'a, Result<Bytes, StoreError>>;
+type Get<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
 /// Sends late range reads of another store again. The second request can only help: its answer counts if it is good and
 /// comes first. Objects are immutable, so both answers are the same. Writes and deletions are sent once, and so are
@@ -109,9 +109,25 @@ impl Hedged {
         self.won.load(Ordering::Relaxed)
     }
 
-    fn ask<'a>(&'a self, key: &'a str, range: &Range<u64>) -> Get<'a> {
-        let asked = self.inner.get(key, Some(range.clone()));
-        async move { self.heed(asked.await) }.boxed()
+    /// Reads a range by calling `send`, a second time if the answer is late.
+    async fn read<'a, T>(&self, key: &str, range: &Range<u64>, send: impl Fn() -> Get<'a, T>) -> Result<T, StoreError> {
+        let ask = || send().map(|done| self.heed(done));
+        let bytes = range.end.saturating_sub(range.start);
+        let kind = SIZES.iter().filter(|most| bytes > **most).count();
+        let late = {
+            let mut state = self.state.lock();
+            state.saved = (state.saved + 1).min(SAVED_MAX);
+            state.times[kind].late()
+        };
+        let begin = Instant::now();
+        let done = match late {
+            Some(late) => self.race(late, key, range, ask).await,
+            None => ask().await,
+        };
+        if done.is_ok() {
+            self.state.lock().times[kind].add(begin.elapsed());
+        }
+        done
     }
 
     /// Takes note of a store that is busy.
@@ -135,8 +151,14 @@ impl Hedged {
 
     /// When the second request is late, too, a third one takes its place, and so on: no more than two bodies are on
     /// their way, and the reader has made room for two ([`COPIES`](crate::memory::COPIES)).
-    async fn race(&self, mut late: Duration, key: &str, range: &Range<u64>) -> Result<Bytes, StoreError> {
-        let (mut first, mut second): (_, Option<Get<'_>>) = (self.ask(key, range), None);
+    async fn race<T, F: Future<Output = Result<T, StoreError>> + Unpin>(
+        &self,
+        mut late: Duration,
+        key: &str,
+        range: &Range<u64>,
+        ask: impl Fn() -> F,
+    ) -> Result<T, StoreError> {
+        let (mut first, mut second): (F, Option<F>) = (ask(), None);
         let mut next = Instant::now() + late;
         loop {
             tokio::select! {
@@ -152,7 +174,7 @@ impl Hedged {
                 () = tokio::time::sleep_until(next) => {
                     if self.may_repeat() {
                         tracing::debug!(key, ?range, ?late, "object store: a late read is sent again");
-                        second = Some(self.ask(key, range));
+                        second = Some(ask());
                     }
                     late = late.saturating_mul(2).min(LATE_MAX);
                     next += late;
@@ -172,22 +194,10 @@ impl ObjectStore for Hedged {
     }
     async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         let Some(range) = range else { return self.heed(self.inner.get(key, None).await) };
-        let bytes = range.end.saturating_sub(range.start);
-        let kind = SIZES.iter().filter(|most| bytes > **most).count();
-        let late = {
-            let mut state = self.state.lock();
-            state.saved = (state.saved + 1).min(SAVED_MAX);
-            state.times[kind].late()
-        };
-        let begin = Instant::now();
-        let done = match late {
-            Some(late) => self.race(late, key, &range).await,
-            None => self.ask(key, &range).await,
-        };
-        if done.is_ok() {
-            self.state.lock().times[kind].add(begin.elapsed());
-        }
-        done
+        self.read(key, &range, || self.inner.get(key, Some(range.clone()))).await
+    }
+    async fn get_parts(&self, key: &str, range: Range<u64>, part: usize) -> Result<ObjectBody, StoreError> {
+        self.read(key, &range, || self.inner.get_parts(key, range.clone(), part)).await
     }
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {
         self.heed(self.inner.delete_each(keys).await)

@@ -120,6 +120,11 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// Reads an object or a range of it. A range that reaches beyond the end is cut there; one that starts at or behind
     /// the end gives no bytes.
     async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError>;
+    /// As [`ObjectStore::get`], in parts of `part` bytes; the last one may be shorter. Each has memory of its own, so a
+    /// part that is kept pins no other. Stores that cannot cut the bytes as they arrive pay 1 copy more.
+    async fn get_parts(&self, key: &str, range: Range<u64>, part: usize) -> Result<ObjectBody, StoreError> {
+        Ok(ObjectBody::cut(&self.get(key, Some(range)).await?, part))
+    }
     /// Deletes objects; missing ones are no error. Returns those that are still there: one that cannot be deleted (a
     /// lock, a legal hold) holds back no other. An error says nothing about any of them.
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError>;
@@ -154,6 +159,9 @@ impl<T: ObjectStore + ?Sized> ObjectStore for Arc<T> {
     }
     async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         (**self).get(key, range).await
+    }
+    async fn get_parts(&self, key: &str, range: Range<u64>, part: usize) -> Result<ObjectBody, StoreError> {
+        (**self).get_parts(key, range, part).await
     }
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {
         (**self).delete_each(keys).await

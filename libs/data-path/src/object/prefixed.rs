@@ -33,6 +33,9 @@ impl ObjectStore for Prefixed {
     async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         self.inner.get(&self.full(key), range).await
     }
+    async fn get_parts(&self, key: &str, range: Range<u64>, part: usize) -> Result<ObjectBody, StoreError> {
+        self.inner.get_parts(&self.full(key), range, part).await
+    }
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {
         let keys: Vec<String> = keys.iter().map(|k| self.full(k)).collect();
         let kept = self.inner.delete_each(&keys).await?;

@@ -232,6 +232,10 @@ impl ObjectStore for Renewed {
         let range = &range;
         self.run(|store| async move { store.get(key, range.clone()).await }).await
     }
+    async fn get_parts(&self, key: &str, range: Range<u64>, part: usize) -> Result<ObjectBody, StoreError> {
+        let range = &range;
+        self.run(|store| async move { store.get_parts(key, range.clone(), part).await }).await
+    }
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {
         self.run(|store| async move { store.delete_each(keys).await }).await
     }

@@ -178,6 +178,9 @@ impl ObjectStore for Retrying {
     async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         self.run("get", key, |_| self.inner.get(key, range.clone())).await
     }
+    async fn get_parts(&self, key: &str, range: Range<u64>, part: usize) -> Result<ObjectBody, StoreError> {
+        self.run("get", key, |_| self.inner.get_parts(key, range.clone(), part)).await
+    }
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {
         self.run("delete", keys.first().map_or("", String::as_str), |_| self.inner.delete_each(keys)).await
     }

@@ -1,7 +1,9 @@
 //! S3 and everything that speaks its API. Single attempts: [`super::Retrying`] is the only retry loop.
 
 use super::{
-    Kept, ObjectBody, ObjectStore, PutMode, StoreError, Timeouts, check_key,
+    Kept, ObjectBody, ObjectStore, PutMode, StoreError, Timeouts,
+    body::BodyCutter,
+    check_key,
     closing::ClosingStore,
     s3_body::{Signing, crc_header, sdk_body},
 };
@@ -18,7 +20,7 @@ use aws_sdk_s3::{
 use aws_smithy_http_client::tls::{self, rustls_provider::CryptoMode};
 use aws_smithy_runtime_api::client::{http::SharedHttpClient, orchestrator::HttpResponse};
 use aws_smithy_types::{byte_stream::ByteStream, retry::RetryConfig, timeout::TimeoutConfig};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use fusefs_types::{
     cluster::{StoreCredentials, StoreRecord},
     limits,
@@ -400,23 +402,61 @@ impl S3Store {
         Ok(kept)
     }
 
+    /// An object or a range of it, in parts of `part` bytes.
+    async fn read(&self, key: &str, range: Option<Range<u64>>, part: usize) -> Result<ObjectBody, StoreError> {
+        check_key(key)?;
+        let line = self.line();
+        let mut call = line.client.get_object().bucket(&self.bucket).key(key);
+        if let Some(r) = &range {
+            if r.is_empty() {
+                return Ok(ObjectBody::default());
+            }
+            call = call.range(format!("bytes={}-{}", r.start, r.end - 1));
+        }
+        // Reads that waited on the old connections begin their retries within this time after those were given up.
+        let wait = Wait { store: self, line: &line, new: line.since.elapsed() < 2 * self.silence };
+        let read = self.within(&line, async {
+            let answer = match wait.next(call.send()).await? {
+                Ok(a) => a,
+                Err(e) if e.raw_response().is_some_and(|r| r.status().as_u16() == 416) => {
+                    return Ok(ObjectBody::default());
+                }
+                Err(e) => return Err(self.explain(e)),
+            };
+            // A server that ignores Range sends the whole object.
+            let sent = range.as_ref().filter(|_| answer.content_range.is_some());
+            let most = sent.map_or(BODY_MAX, |r| r.end - r.start);
+            let body = |part| Self::body(&wait, answer.body, answer.content_length, most, part);
+            if range.is_none() || sent.is_some() {
+                return body(part).await;
+            }
+            let whole = body(usize::MAX).await?.join();
+            let r = super::clip(&range, whole.len() as u64);
+            Ok(ObjectBody::cut(&whole[r.start as usize..r.end as usize], part))
+        });
+        let read = read.await;
+        let missing = matches!(read, Err(StoreError::Denied(_))) && self.is_missing(key).await;
+        if missing { Err(StoreError::NotFound) } else { read }
+    }
+
     /// The body of an answer, at most `most` bytes: a store (or a proxy's page) that sends more is cut off.
     async fn body(
         wait: &Wait<'_>,
         mut stream: ByteStream,
         expected: Option<i64>,
         most: u64,
-    ) -> Result<Bytes, StoreError> {
+        part: usize,
+    ) -> Result<ObjectBody, StoreError> {
         let room = expected.and_then(|n| u64::try_from(n).ok()).unwrap_or(0).min(most);
-        let mut body = BytesMut::with_capacity(room as usize);
-        while let Some(part) = wait.next(stream.next()).await? {
-            let part = part.map_err(|e| StoreError::Broken(chain(&e)))?;
-            if (body.len() + part.len()) as u64 > most {
+        let mut body = BodyCutter::new(part, room as usize);
+        while let Some(piece) = wait.next(stream.next()).await? {
+            let piece = piece.map_err(|e| StoreError::Broken(chain(&e)))?;
+            if (body.len() + piece.len()) as u64 > most {
                 return Err(StoreError::Broken(format!("more than the {most} bytes that were asked for")));
             }
-            body.extend_from_slice(&part);
+            body.add(&piece);
         }
-        Ok(body.freeze())
+        Ok(body.finish())
     }
 }
 
@@ -497,38 +537,11 @@ impl ObjectStore for S3Store {
     }
 
     async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
-        check_key(key)?;
-        let line = self.line();
-        let mut call = line.client.get_object().bucket(&self.bucket).key(key);
-        if let Some(r) = &range {
-            if r.is_empty() {
-                return Ok(Bytes::new());
-            }
-            call = call.range(format!("bytes={}-{}", r.start, r.end - 1));
-        }
-        // Reads that waited on the old connections begin their retries within this time after those were given up.
-        let wait = Wait { store: self, line: &line, new: line.since.elapsed() < 2 * self.silence };
-        let read = self.within(&line, async {
-            let answer = match wait.next(call.send()).await? {
-                Ok(a) => a,
-                Err(e) if e.raw_response().is_some_and(|r| r.status().as_u16() == 416) => return Ok(Bytes::new()),
-                Err(e) => return Err(self.explain(e)),
-            };
-            // A server that ignores Range sends the whole object.
-            let part = range.as_ref().filter(|_| answer.content_range.is_some());
-            let most = part.map_or(BODY_MAX, |r| r.end - r.start);
-            let body = Self::body(&wait, answer.body, answer.content_length, most).await?;
-            match (&range, part) {
-                (Some(r), None) => {
-                    let r = super::clip(&Some(r.clone()), body.len() as u64);
-                    Ok(body.slice(r.start as usize..r.end as usize))
-                }
-                _ => Ok(body),
-            }
-        });
-        let read = read.await;
-        let missing = matches!(read, Err(StoreError::Denied(_))) && self.is_missing(key).await;
-        if missing { Err(StoreError::NotFound) } else { read }
+        Ok(self.read(key, range, usize::MAX).await?.join())
+    }
+
+    async fn get_parts(&self, key: &str, range: Range<u64>, part: usize) -> Result<ObjectBody, StoreError> {
+        self.read(key, Some(range), part).await
     }
 
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {

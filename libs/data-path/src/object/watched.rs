@@ -203,6 +203,10 @@ impl ObjectStore for Watched {
         let bytes = range.as_ref().map_or(0, |r| r.end.saturating_sub(r.start));
         self.run(RequestKind::Read, bytes, self.inner.get(key, range)).await
     }
+    async fn get_parts(&self, key: &str, range: Range<u64>, part: usize) -> Result<ObjectBody, StoreError> {
+        let bytes = range.end.saturating_sub(range.start);
+        self.run(RequestKind::Read, bytes, self.inner.get_parts(key, range, part)).await
+    }
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {
         self.inner.delete_each(keys).await
     }

@@ -229,10 +229,9 @@ impl Blocks {
         let rest = run.start + found.len() as u32..run.end;
         if !rest.is_empty() {
             let (body, frames) = self.get(id, &rest).await?;
-            // Each frame gets memory of its own: a slice would pin the whole body while a single frame is in use.
-            found.extend(frames.iter().map(|f| Bytes::copy_from_slice(f)));
+            found.extend(frames);
             if let Some(disk) = &self.disk {
-                disk.keep(id, rest.start, layout::cut_frames(&body));
+                disk.keep(id, rest.start, body.parts().to_vec());
             }
         }
         Ok(found)
@@ -244,22 +243,23 @@ impl Blocks {
         self.bodies.take((range.end - range.start) * COPIES).await
     }
 
-    /// Frames from the store: the body, and the verified frames in it.
-    async fn get(&self, id: ObjectId, run: &Range<u32>) -> Result<(Bytes, Vec<Bytes>), FetchError> {
+    /// Frames from the store: the body, and the verified frames in it. Each is a part of its own: a slice of a joined
+    /// body would pin all of it while a single frame is in use.
+    async fn get(&self, id: ObjectId, run: &Range<u32>) -> Result<(ObjectBody, Vec<Bytes>), FetchError> {
         let range = layout::byte_range(run);
         let mut wrong = FetchError::Short;
         for _ in 0..2 {
             self.stats.gets.fetch_add(1, Ordering::Relaxed);
-            let body = match self.store.get(&id.key(), Some(range.clone())).await {
+            let body = match self.store.get_parts(&id.key(), range.clone(), layout::STRIDE as usize).await {
                 Ok(b) => b,
                 Err(StoreError::NotFound) => return Err(FetchError::Missing),
                 Err(e) => return Err(FetchError::Store(e)),
             };
-            self.stats.get_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
-            match layout::decode_frames(&id, run, &body) {
+            self.stats.get_bytes.fetch_add(body.len(), Ordering::Relaxed);
+            match layout::decode_parts(&id, run, body.parts()) {
                 Ok(f) if !f.is_empty() => return Ok((body, f)),
                 Ok(_) => wrong = FetchError::Short,
-                Err(_) => wrong = FetchError::Corrupt(layout::damage(&id, run, &body)),
+                Err(_) => wrong = FetchError::Corrupt(layout::damage(&id, run, &body.join())),
             }
             // If this repeats, the read fails, and the reader reports it.
             self.stats.corrupt.fetch_add(1, Ordering::Relaxed);
@@ -282,8 +282,8 @@ impl Blocks {
             let _permit = self.permits.acquire().await;
             let _room = self.room_for(&run).await;
             let (body, _) = self.get(id, &run).await?;
-            fetched += body.len() as u64;
-            disk.keep_in(room, id, run.start, layout::cut_frames(&body));
+            fetched += body.len();
+            disk.keep_in(room, id, run.start, body.parts().to_vec());
         }
         if fetched > 0 {
             disk.settled().await; // the next file in this object finds it on the disk

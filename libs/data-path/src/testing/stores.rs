@@ -143,6 +143,8 @@ async fn objects(s: &Arc<dyn ObjectStore>) {
     let got: Vec<u8> = layout::decode_frames(&id(1), &frames, &read).expect("verified").concat();
     assert!(got == plain[65_536..], "frames 1.. to the end");
     assert!(layout::decode_frames(&id(2), &frames, &read).is_err(), "another object's bytes are refused");
+    let parts = s.get_parts(&id(1).key(), layout::byte_range(&frames), layout::STRIDE as usize).await.expect("parts");
+    assert!(parts.parts().iter().eq(read.chunks(layout::STRIDE as usize)), "the same bytes, a part for each frame");
     let header = s.get(&id(2).key(), Some(0..layout::HEADER)).await.expect("header");
     assert_eq!(layout::decode_header(&header).map(|h| (h.id, h.home)), Ok((id(2), Ino(5))));
     let mut keys = vec![id(1).key(), id(2).key()];
