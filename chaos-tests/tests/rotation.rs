@@ -24,10 +24,7 @@ use std::{
     fs::{self, File},
     io::Write,
     path::Path,
-    sync::{
-        OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 use tokio::runtime::Runtime as Tokio;
@@ -42,6 +39,8 @@ const FILE_BYTES: usize = 300_000;
 const CHANGES: usize = 3;
 /// Asks for so many rounds of the applications under each attack.
 const P99_ROUNDS: &str = "FUSEFS_P99_ROUNDS";
+/// Rounds under attack before peace has its turn.
+const TURN_ROUNDS: usize = 150;
 /// Between two rounds of an application whose cluster is attacked.
 const ATTACKED_PAUSE: Duration = Duration::from_millis(30);
 const SOON: Duration = Duration::from_secs(60);
@@ -57,8 +56,6 @@ pub(crate) struct Load {
     rounds: [AtomicU64; APPLICATIONS],
     /// What each round has taken in ms, while that is measured.
     times: Mutex<Option<Vec<f64>>>,
-    /// The p99 of the first measurement.
-    first_p99: OnceLock<f64>,
 }
 
 impl Load {
@@ -69,22 +66,51 @@ impl Load {
         eventually(SOON, || Ok(rounds().zip(&from).all(|(now, from)| now > from + 1))).context("an application stands")
     }
 
-    /// Prints the p99 of the applications' rounds while `attack` runs, and compares it with that of the first call.
-    /// `FUSEFS_P99_ROUNDS=n` repeats the attack until there are so many. Returns what its first run has returned.
-    pub(crate) fn p99<T>(&self, name: &str, mut attack: impl FnMut() -> Result<T>) -> Result<T> {
-        let wanted = std::env::var(P99_ROUNDS).ok().and_then(|n| n.parse().ok()).unwrap_or(0);
-        *self.times.lock() = Some(Vec::new());
-        let first = attack().with_context(|| name.to_owned())?;
-        while self.times.lock().as_ref().is_some_and(|times| times.len() < wanted) {
-            attack().with_context(|| name.to_owned())?;
+    /// Prints the p99 of the applications' rounds while `attack` runs. Returns what its first run has returned.
+    pub(crate) fn p99<T>(&self, name: &str, attack: impl FnMut() -> Result<T>) -> Result<T> {
+        self.p99_with(name, || Ok(()), attack)
+    }
+
+    /// The same while what `stand` has made lives, such as open connections.
+    ///
+    /// With `FUSEFS_P99_ROUNDS=n` attack and peace take turns until each has n rounds, and their p99 are compared. A
+    /// disk or a neighbour that is slow for a while then slows down both.
+    pub(crate) fn p99_with<S, T>(
+        &self,
+        name: &str,
+        mut stand: impl FnMut() -> Result<S>,
+        mut attack: impl FnMut() -> Result<T>,
+    ) -> Result<T> {
+        let wanted: usize = std::env::var(P99_ROUNDS).ok().and_then(|n| n.parse().ok()).unwrap_or(0);
+        let (mut attacked, mut idle, mut first) = (Vec::new(), Vec::new(), None);
+        while first.is_none() || attacked.len() < wanted {
+            let standing = stand().with_context(|| name.to_owned())?;
+            let turn = self.timed(wanted.min(TURN_ROUNDS), || attack().map(|done| _ = first.get_or_insert(done)));
+            attacked.extend(turn.with_context(|| name.to_owned())?);
+            drop(standing);
+            if wanted > 0 {
+                idle.extend(self.timed(attacked.len().saturating_sub(idle.len()), || self.goes_on())?);
+            }
         }
-        // Rounds that the attack has held up count, too.
-        self.goes_on().with_context(|| name.to_owned())?;
-        let times = self.times.lock().take().unwrap_or_default();
-        let (rounds, p99) = (times.len(), quantile(times, 0.99));
-        let factor = p99 / self.first_p99.get_or_init(|| p99);
-        println!("{name}: p99 of {rounds} rounds of another mount {p99:.1} ms, {factor:.1} times the idle one");
-        Ok(first)
+        let (rounds, p99) = (attacked.len(), quantile(attacked, 0.99));
+        println!("{name}: p99 of {rounds} rounds of another mount {p99:.1} ms");
+        if wanted > 0 {
+            let idle = quantile(idle, 0.99);
+            println!("{name}: {:.1} times the {idle:.1} ms without it", p99 / idle);
+        }
+        first.context("no attack")
+    }
+
+    /// Repeats `work` until there are so many rounds, and returns their times in ms.
+    fn timed(&self, rounds: usize, mut work: impl FnMut() -> Result<()>) -> Result<Vec<f64>> {
+        self.goes_on()?; // rounds that have begun before do not count
+        *self.times.lock() = Some(Vec::new());
+        work()?;
+        while self.times.lock().as_ref().is_some_and(|times| times.len() < rounds) {
+            work()?;
+        }
+        self.goes_on()?; // those that the work has held up do
+        Ok(self.times.lock().take().unwrap_or_default())
     }
 
     /// Runs `attacks` while applications work in `dir` that leave most of the CPU free. With `FUSEFS_P99_ROUNDS` the
@@ -92,7 +118,6 @@ impl Load {
     pub(crate) fn attacked(dir: &Path, attacks: impl FnOnce(&Load, &Tokio) -> Result<()>) -> Result<()> {
         Load::paced(ATTACKED_PAUSE, dir, |load| {
             load.goes_on()?;
-            load.p99("idle", || load.goes_on())?;
             if std::env::var_os(P99_ROUNDS).is_some() {
                 let thread = fs::read_link("/proc/thread-self")?;
                 let thread = thread.file_name().and_then(|id| id.to_str()).context("no thread")?;

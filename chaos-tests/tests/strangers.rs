@@ -32,6 +32,13 @@ pub(crate) fn peak(pid: u32) -> Result<u64> {
     Ok(line.split_whitespace().next().context("no number")?.parse::<u64>()? << 10)
 }
 
+/// Connections that say nothing, and some that stop in the head of a request.
+fn idle_and_slow(addr: &str) -> Result<Vec<TcpStream>> {
+    let mut all = (0..IDLE + SLOW).map(|_| TcpStream::connect(addr)).collect::<std::io::Result<Vec<_>>>()?;
+    all.iter_mut().skip(IDLE).try_for_each(|stream| stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: "))?;
+    Ok(all)
+}
+
 /// Sends a request of almost 8 MiB that shows no credential.
 async fn long_request(addr: &str, method: &str) -> Result<()> {
     let stream = tokio::net::TcpStream::connect(addr).await?;
@@ -62,19 +69,17 @@ fn strangers_cost_a_bounded_amount_of_memory_while_mounts_go_on() -> Result<()> 
     Load::attacked(stack.at(0), |load, runtime| {
         for ((name, addr, method), pid) in servers.iter().zip(pids) {
             let before = peak(pid)?;
-            let idle = (0..IDLE).map(|_| TcpStream::connect(addr)).collect::<std::io::Result<Vec<_>>>()?;
-            let mut slow = (0..SLOW).map(|_| TcpStream::connect(addr)).collect::<std::io::Result<Vec<_>>>()?;
-            slow.iter_mut().try_for_each(|stream| stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: "))?;
-            load.p99(&format!("{IDLE} idle and {SLOW} slow connections to the {name}"), || load.goes_on())?;
+            let stand = || idle_and_slow(addr);
+            load.p99_with(&format!("{IDLE} idle and {SLOW} slow connections to the {name}"), stand, || load.goes_on())?;
             let send = || Ok(runtime.block_on(join_all((0..LONG).map(|_| long_request(addr, method)))));
-            let sent = load.p99(&format!("{LONG} long requests to the {name}"), send)?;
+            let sent = load.p99_with(&format!("{LONG} long requests to the {name}"), stand, send)?;
             let reached = sent.iter().filter(|sent| sent.is_ok()).count();
+            let _standing = stand()?;
             ensure!(stack.status()?.contains("cluster "), "no command gets through");
             let cost = peak(pid)?.saturating_sub(before);
             println!("{name}: {IDLE} idle, {SLOW} slow connections, {reached} long requests: {} MiB", cost >> 20);
             ensure!(reached > LONG / 2, "only {reached} strangers reached the {name}: {:?}", sent.first());
             ensure!(cost < COST_MAX, "strangers cost the {name} {} MiB", cost >> 20);
-            drop((idle, slow));
         }
         Ok(())
     })
