@@ -23,6 +23,7 @@ mod programs;
 mod quotas;
 mod recover;
 mod rotation;
+mod s3double;
 mod small_files;
 mod soak;
 mod strangers;

@@ -5,8 +5,6 @@
 mod api;
 mod http;
 mod sts;
-#[cfg(test)]
-mod tests;
 
 use fusefs_data_path::object::{DirStore, MemoryStore, ObjectStore, StoreError};
 use fusefs_types::{

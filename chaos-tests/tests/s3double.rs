@@ -1,14 +1,23 @@
 //! The data path's store suite over the double and over versitygw; faults over real HTTP.
 
-use super::*;
-use crate::versitygw;
 use bytes::Bytes;
+use fusefs_chaos_tests::{
+    s3double::{self, Faults, S3Double},
+    versitygw,
+};
 use fusefs_data_path::{
     PutMode,
-    object::{RetryPolicy, Retrying, Timeouts, check_part_keys, open, open_root, part_keys, probe_record},
+    object::{
+        ObjectStore, RetryPolicy, Retrying, StoreError, Timeouts, check_part_keys, open, open_root, part_keys,
+        probe_record,
+    },
     testing::store_suite,
 };
-use fusefs_types::{VolumeId, cluster::StoreSts};
+use fusefs_types::{
+    VolumeId,
+    cluster::{StoreCredentials, StoreRecord, StoreSts},
+};
+use std::{sync::atomic::Ordering, time::Duration};
 
 async fn suite(record: &StoreRecord, credentials: &StoreCredentials, nonce: u64) {
     store_suite(open(record, credentials).expect("open"), nonce, true).await;
@@ -24,8 +33,8 @@ async fn refusals(good: &StoreRecord, credentials: &StoreCredentials) {
             credentials.clone(),
             "bucket \"nobucket\" does not exist",
         ),
-        (good.clone(), super::credentials("wrong", &credentials.secret_key), "access key \"wrong\""),
-        (good.clone(), super::credentials(&credentials.access_key, "wrong"), "secret key"),
+        (good.clone(), s3double::credentials("wrong", &credentials.secret_key), "access key \"wrong\""),
+        (good.clone(), s3double::credentials(&credentials.access_key, "wrong"), "secret key"),
         (
             StoreRecord { endpoint: "http://127.0.0.1:1".into(), ..good.clone() },
             credentials.clone(),
