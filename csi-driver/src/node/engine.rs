@@ -69,7 +69,9 @@ impl NodeSettings {
 
     /// Most volumes on this node, as far as it is known now; 0 = the orchestrator decides.
     pub fn most_volumes(&self) -> i64 {
-        room::among_pods(self.max_volumes, *self.most_pods.borrow())
+        let is_asked_for = self.most_pods.has_changed().is_ok();
+        let pods = self.most_pods.borrow().or(is_asked_for.then_some(room::USUAL_PODS));
+        room::among_pods(self.max_volumes, pods)
     }
 }
 

@@ -9,6 +9,9 @@ const FUSE_POD: u64 = 64 << 20;
 /// Pods that a volume takes: its fuse pod, and one that uses it. Applications come first, so without a limit they would
 /// take the places of the pods that they wait for.
 const PODS_OF_VOLUME: u64 = 2;
+/// Most pods of a node until the API server has told them: kubelet's default. kubelet asks for the most volumes only
+/// once, so a limit by memory alone would stay.
+pub(super) const USUAL_PODS: u64 = 110;
 /// Percent of a node's pods that have nothing to do with volumes.
 const OTHER_PODS_PERCENT: u64 = 20;
 /// A node with so many percent of its most volumes is nearly full.
@@ -86,6 +89,6 @@ mod tests {
     fn volumes_and_their_applications_leave_pods_of_the_node_for_others() {
         assert_eq!([0, 1, 10, 110, 250].map(|pods| among_pods(0, Some(pods))), [1, 1, 4, 44, 100]);
         assert_eq!((among_pods(187, Some(110)), among_pods(16, Some(110))), (44, 16), "the smaller one counts");
-        assert_eq!((among_pods(187, None), among_pods(0, None)), (187, 0), "not known yet");
+        assert_eq!((among_pods(187, None), among_pods(0, None)), (187, 0), "pods do not count");
     }
 }

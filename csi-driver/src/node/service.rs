@@ -191,7 +191,7 @@ impl node_server::Node for NodeService {
         }
         let s = self.node.settings();
         let mut most_pods = s.most_pods.clone();
-        // Without the number the limit by memory counts.
+        // Without the number the usual one counts.
         let _ = timeout(PODS_PATIENCE, most_pods.wait_for(Option::is_some)).await;
         let topology = (!s.topology.is_empty()).then(|| Topology { segments: s.topology.clone() });
         Ok(Response::new(NodeGetInfoResponse {

@@ -219,9 +219,9 @@ async fn a_node_is_registered_with_no_more_volumes_than_its_pods_allow() {
     let node = NodeEngine::open(settings, gate, Helpers::own().unwrap(), Arc::new(LogEvents)).unwrap();
     let service = NodeService::new(node);
     let answer = || service.node_get_info(Request::new(NodeGetInfoRequest {}));
-    assert_eq!(answer().await.unwrap().into_inner().max_volumes_per_node, 187, "the API server does not answer");
-    let (info, _) = tokio::join!(answer(), async { told.send_replace(Some(110)) });
-    assert_eq!(info.unwrap().into_inner().max_volumes_per_node, 44, "it waits for the answer");
+    assert_eq!(answer().await.unwrap().into_inner().max_volumes_per_node, 44, "the API server does not answer");
+    let (info, _) = tokio::join!(answer(), async { told.send_replace(Some(250)) });
+    assert_eq!(info.unwrap().into_inner().max_volumes_per_node, 100, "it waits for the answer");
 }
 
 /// 64 calls at once: one works, the others get Aborted. It goes on when its caller hangs up.
