@@ -20,6 +20,19 @@ pub fn run_client<T>(client: impl Future<Output = T>) -> Result<T> {
     Ok(ended)
 }
 
+/// Takes all descriptors that the administrator allows: the usual soft limit of 1,024 is for programs that use
+/// select(2). A server holds a connection per client and peer, and files of its log and of its blobs. The processes of
+/// a node of Kubernetes hold a dozen for each mount.
+pub fn raise_descriptors() {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
+        && soft < hard
+        && let Err(e) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard)
+    {
+        tracing::warn!("the limit of open files stays {soft}: {e}");
+    }
+}
+
 /// Makes the memory of this process private: it may hold tokens, keys and other people's data. Other processes of its
 /// user cannot read it any more, and it leaves no core dump. What it starts has to do the same.
 #[cfg(target_os = "linux")]
@@ -71,5 +84,14 @@ mod tests {
         let proc = "22 28 0:21 / /proc rw,nosuid shared:12 - proc proc rw";
         assert!(!super::hides_processes(proc));
         assert!(super::hides_processes(&format!("21 28 0:20 / /sys rw - sysfs sysfs rw\n{proc},hidepid=invisible")));
+    }
+
+    #[test]
+    fn a_server_takes_all_descriptors_that_it_is_allowed() {
+        use nix::sys::resource::{Resource, getrlimit, setrlimit};
+        let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+        setrlimit(Resource::RLIMIT_NOFILE, hard.min(1000), hard).unwrap();
+        super::raise_descriptors();
+        assert_eq!(getrlimit(Resource::RLIMIT_NOFILE).unwrap(), (hard, hard));
     }
 }

@@ -31,6 +31,7 @@ const LISTEN_AGAIN_MS: u8 = 200;
 /// Serves until killed.
 pub fn node_keeper(a: &KeeperArgs) -> Result<()> {
     sys::close_inherited();
+    crate::process::raise_descriptors();
     loop {
         match server::run_shared(&a.socket) {
             Err(e) if matches!(e.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound) => {
@@ -166,6 +167,7 @@ pub fn mountd(a: &MountdArgs, common: &[OsString]) -> Result<()> {
         signalfd::{SfdFlags, SignalFd},
     };
     sys::close_inherited();
+    crate::process::raise_descriptors();
     let mut mask = SigSet::empty();
     [Signal::SIGTERM, Signal::SIGINT].into_iter().for_each(|s| mask.add(s));
     mask.thread_block()?;

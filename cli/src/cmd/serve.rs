@@ -6,6 +6,7 @@ use crate::{
     args::{MasterArgs, MetanodeArgs},
     cluster::open_secrets,
     misuse::Misuse,
+    process::raise_descriptors,
     resolve::{Flags, missing, settings},
 };
 use anyhow::Result;
@@ -139,18 +140,6 @@ fn warn_of_open_secrets(token: Option<&Path>, stores: Option<&Path>) {
     open_secrets(token, stores).iter().for_each(|text| tracing::warn!("{text}"));
 }
 
-/// A server holds a connection per client and peer, files of its log and of its blobs: the usual soft limit of 1,024
-/// descriptors is for programs that use select(2), the hard limit is what the administrator allows.
-fn raise_descriptors() {
-    use nix::sys::resource::{Resource, getrlimit, setrlimit};
-    if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
-        && soft < hard
-        && let Err(e) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard)
-    {
-        tracing::warn!("the limit of open files stays {soft}: {e}");
-    }
-}
-
 /// Bugs that tests plant in this metanode (`FUSEFS_PLANT`), to see that they notice them.
 fn bugs() -> fusefs_metanode::Planted {
     let mut bugs = fusefs_metanode::Planted::default();
@@ -194,8 +183,7 @@ async fn parent_gone() {
 
 #[cfg(test)]
 mod tests {
-    use super::{complete, raise_descriptors};
-    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    use super::complete;
 
     #[test]
     fn addresses_of_settings_are_checked_before_the_start() {
@@ -205,13 +193,5 @@ mod tests {
         assert_eq!((peers.as_slice(), unset.as_str()), (&["a:7000".to_owned(), "b:1".to_owned()][..], ""));
         let refused = complete("listen", [&mut "a:b:c".to_owned()], 7000).unwrap_err().to_string();
         assert!(refused.starts_with("listen: `a:b:c` is no address"), "{refused}");
-    }
-
-    #[test]
-    fn a_server_takes_all_descriptors_that_it_is_allowed() {
-        let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-        setrlimit(Resource::RLIMIT_NOFILE, hard.min(1000), hard).unwrap();
-        raise_descriptors();
-        assert_eq!(getrlimit(Resource::RLIMIT_NOFILE).unwrap(), (hard, hard));
     }
 }

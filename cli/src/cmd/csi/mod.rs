@@ -25,6 +25,7 @@ const METANODES_PATIENCE: Duration = Duration::from_secs(20);
 
 /// Serves until told to end. Mounts go on without the driver.
 pub async fn run(a: CsiArgs) -> Result<()> {
+    crate::process::raise_descriptors();
     let endpoint = CsiEndpoint::parse(&a.endpoint)?;
     let endpoint = if a.group_socket { endpoint.for_group() } else { endpoint };
     let world = components();
