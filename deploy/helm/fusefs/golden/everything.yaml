@@ -1335,6 +1335,9 @@ spec:
             - --v=2
             - "--timeout=120s"
             - "--extra-create-metadata"
+            - "--worker-threads=16"
+            - "--kube-api-qps=20"
+            - "--kube-api-burst=40"
             - "--leader-election"
             - "--leader-election-namespace=fusefs"
             - "--enable-capacity"
@@ -1362,6 +1365,8 @@ spec:
             - --csi-address=/csi/csi.sock
             - --v=2
             - "--timeout=60s"
+            - "--kube-api-qps=20"
+            - "--kube-api-burst=40"
             - "--leader-election"
             - "--leader-election-namespace=fusefs"
             - "--worker-threads=20"

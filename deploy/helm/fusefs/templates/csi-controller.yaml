@@ -112,7 +112,10 @@ spec:
             - {name: csi, mountPath: /csi}
             {{- include "fusefs.tokenMount" . | nindent 12 }}
             {{- include "fusefs.apiMount" . | nindent 12 }}
-        {{- $provision := concat (list "--timeout=120s" "--extra-create-metadata") $elect }}
+        {{- /* At their own 5 calls a second, 200 claims wait minutes for the sidecars. And 100 new volumes at a time would
+        slow down those in use. */}}
+        {{- $pace := list "--kube-api-qps=20" "--kube-api-burst=40" }}
+        {{- $provision := concat (list "--timeout=120s" "--extra-create-metadata" "--worker-threads=16") $pace $elect }}
         {{- if .Values.csi.driver.storageCapacity }}
         {{- $provision = concat $provision (list "--enable-capacity" "--capacity-ownerref-level=2") }}
         {{- end }}
@@ -127,7 +130,7 @@ spec:
             - {name: csi, mountPath: /csi}
             {{- include "fusefs.apiMount" . | nindent 12 }}
         - name: attacher
-          {{- include "fusefs.sidecar" (dict "root" $ "name" "attacher" "args" (prepend $elect "--timeout=60s")) | nindent 10 }}
+          {{- include "fusefs.sidecar" (dict "root" $ "name" "attacher" "args" (concat (list "--timeout=60s") $pace $elect)) | nindent 10 }}
           volumeMounts:
             - {name: csi, mountPath: /csi}
             {{- include "fusefs.apiMount" . | nindent 12 }}
