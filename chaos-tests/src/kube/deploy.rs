@@ -276,18 +276,7 @@ impl<'a> Release<'a> {
 
     /// Asks the masters with the program itself; returns what `--json` prints.
     pub fn ask(&self, command: &[&str]) -> Result<Value> {
-        let mut whole = vec!["fusefs"];
-        whole.extend(command);
-        whole.extend(["--json", "--master", "127.0.0.1:7000"]);
-        // The master of a lost node does not answer.
-        let mut last = None;
-        for i in 0..3 {
-            match self.cluster.ask(RELEASE, &format!("fs-master-{i}"), &whole) {
-                Ok(said) => return Ok(said),
-                Err(e) => last = Some(e),
-            }
-        }
-        Err(last.context("no master")?)
+        ask_masters(self.cluster, command)
     }
 
     /// Kind and name of everything that has a roll-out.
@@ -484,4 +473,20 @@ fn servers(cluster: &KubeCluster, role: &str, first: u64, count: u64) -> Result<
         "replicas": count, "clusterIPs": addresses,
         "storage": {"type": "hostPath", "size": "5Gi", "hostPaths": places},
     }))
+}
+
+/// As [`Release::ask`].
+pub fn ask_masters(cluster: &KubeCluster, command: &[&str]) -> Result<Value> {
+    let mut whole = vec!["fusefs"];
+    whole.extend(command);
+    whole.extend(["--json", "--master", "127.0.0.1:7000"]);
+    // The master of a lost node does not answer.
+    let mut last = None;
+    for i in 0..3 {
+        match cluster.ask(RELEASE, &format!("fs-master-{i}"), &whole) {
+            Ok(said) => return Ok(said),
+            Err(e) => last = Some(e),
+        }
+    }
+    Err(last.context("no master")?)
 }

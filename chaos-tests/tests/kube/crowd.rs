@@ -1,4 +1,4 @@
-//! Many claims at once, on nodes that have little memory. Each pod runs, or waits for a reason that an event tells.
+//! Many claims at once, on nodes that have little memory. Each pod runs, or waits for a reason that Kubernetes tells.
 
 use super::{
     full::WRITE,
@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use fusefs_chaos_tests::kube::{
     App, Use,
     apps::{claim, of_step, pod},
-    cluster::{APPS, KubeCluster, LOOK_AT_MANY, RELEASE, amount, name, text, until_every},
+    cluster::{APPS, KubeCluster, LOOK_AT_MANY, RELEASE, amount, condition, name, text, until_every},
 };
 use serde_json::{Value, json};
 use std::{
@@ -19,9 +19,11 @@ use std::{
 const STEP: &str = "crowd";
 /// Claims at once, unless the environment says another number.
 const CLAIMS: u64 = 40;
+/// Objects for one call of kubectl, which has to end in its time.
+const APPLIED_AT_ONCE: usize = 80;
 /// Longest operation of the applications that were there before.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Pods wait when no other one has started for so long.
+/// Pods wait when no other one has got a node or has started for so long.
 const QUIET: Duration = Duration::from_secs(120);
 /// The same when the scheduler says that their nodes are full.
 const FULL_QUIET: Duration = Duration::from_secs(15);
@@ -55,8 +57,8 @@ fn at_once<'a>(run: &mut Run<'a>, apps: &[&App<'a>], claims: u64) -> Result<()> 
 }
 
 /// A claim, and a pod that is Running only after it has written to the volume and read from it.
-fn user(c: &KubeCluster, i: u64, node: &str) -> [Value; 2] {
-    let name = format!("{STEP}-{i}");
+fn user(c: &KubeCluster, i: u64, claims: u64, node: &str) -> [Value; 2] {
+    let name = format!("{STEP}-{i}-of-{claims}"); // events outlive the pods of the step before
     let volume = Use { claim: name.clone(), ..Use::default() };
     let mut pod = pod(c, &name, node, &volume, &["bash", "-c", STAY]);
     let mut first = pod["spec"]["containers"][0].clone();
@@ -71,8 +73,10 @@ fn crowd(c: &KubeCluster, claims: u64) -> Result<String> {
     let preempted = preemptions(c)?;
     let began = Instant::now();
     let nodes = c.nodes.iter().cycle();
-    let objects: Vec<Value> = (0..claims).zip(nodes).flat_map(|(i, node)| user(c, i, node)).collect();
-    c.apply_json(&json!({"apiVersion": "v1", "kind": "List", "items": objects}))?;
+    let objects: Vec<Value> = (0..claims).zip(nodes).flat_map(|(i, node)| user(c, i, claims, node)).collect();
+    for items in objects.chunks(APPLIED_AT_ONCE) {
+        c.apply_json(&json!({"apiVersion": "v1", "kind": "List", "items": items}))?;
+    }
     let (running, waiting) = settled(c)?;
     let mut note = format!("{} pods run after {:.0} s", running.len(), began.elapsed().as_secs_f64());
     if !waiting.is_empty() {
@@ -115,32 +119,35 @@ fn remove(c: &KubeCluster, pods: &[String]) -> Result<()> {
 /// Waits until all pods run, or no other one starts. Returns those that run, and those that wait with the reason.
 fn settled(c: &KubeCluster) -> Result<(Vec<String>, BTreeMap<String, String>)> {
     let (mut running, mut others, mut failed): (Vec<String>, Vec<String>, Vec<String>) = (vec![], vec![], vec![]);
-    let (mut most, mut since) = (0, Instant::now());
+    let (mut most, mut since, mut no_room) = (0, Instant::now(), BTreeMap::new());
     until_every(LOOK_AT_MANY, "pods of the claims", ROUND, || {
         let pods = pods_of_step(c)?;
         let (run, wait): (Vec<&Value>, Vec<&Value>) = pods.iter().partition(|p| p["status"]["phase"] == "Running");
         (running, others) = (run.into_iter().map(name).collect(), wait.iter().map(|pod| name(pod)).collect());
         let again = |p: &&Value| p["status"]["initContainerStatuses"][0]["restartCount"].as_u64() > Some(0);
         failed = pods.iter().filter(again).map(name).collect();
-        if running.len() > most {
-            (most, since) = (running.len(), Instant::now());
+        let progress = running.len() + pods.iter().filter(|pod| condition(pod, "PodScheduled")).count();
+        if progress > most {
+            (most, since) = (progress, Instant::now());
         }
-        let full = !running.is_empty() && wait.iter().all(|pod| crowded_out(pod));
+        no_room = wait.iter().filter_map(|pod| Some((name(pod), crowded_out(pod)?))).collect();
+        let full = !running.is_empty() && no_room.len() == wait.len();
         let quiet = if full { FULL_QUIET } else { QUIET };
         Ok(!failed.is_empty() || others.is_empty() || since.elapsed() > quiet)
     })?;
     ensure!(failed.is_empty(), "the first I/O of these pods failed: {failed:?}");
-    let reasons = if others.is_empty() { BTreeMap::new() } else { reasons(c)? };
+    let mut reasons = if others.is_empty() { BTreeMap::new() } else { reasons(c)? };
+    // The scheduler counts a new reason as a repetition of its event before. The pod itself has the newest one.
+    reasons.append(&mut no_room);
     let silent: Vec<&String> = others.iter().filter(|pod| !reasons.contains_key(*pod)).collect();
-    ensure!(silent.is_empty(), "no event says why these pods wait: {silent:?}");
+    ensure!(silent.is_empty(), "nothing says why these pods wait: {silent:?}");
     Ok((running, reasons.into_iter().filter(|(pod, _)| others.contains(pod)).collect()))
 }
 
-/// Whether the node of a pod is full.
-fn crowded_out(pod: &Value) -> bool {
-    let conditions = pod["status"]["conditions"].as_array();
-    let full = |c: &Value| c["type"] == "PodScheduled" && NO_ROOM.iter().any(|no| text(&c["message"]).contains(no));
-    conditions.is_some_and(|all| all.iter().any(full))
+/// What the scheduler says of a pod whose node is full.
+fn crowded_out(pod: &Value) -> Option<String> {
+    let scheduled = pod["status"]["conditions"].as_array()?.iter().find(|c| c["type"] == "PodScheduled")?;
+    Some(text(&scheduled["message"])).filter(|said| NO_ROOM.iter().any(|no| said.contains(no)))
 }
 
 /// The last failure of each pod or its claim, which has the same name.

@@ -300,8 +300,8 @@ impl<'a> Run<'a> {
         let took = took.with_context(|| format!("left over: {left:#?}"))?;
         let none = (Duration::ZERO, String::new());
         let note = format!(
-            "after {:.1} s no PV, VolumeAttachment, fuse pod, process, mount, staging directory, target, record, \
-             object",
+            "after {:.1} s no volume, PV, VolumeAttachment, fuse pod, process, mount, staging directory, target, \
+             record, object",
             took.as_secs_f64()
         );
         self.table.add("everything deleted", 1, 0, none, &note);
@@ -317,6 +317,8 @@ impl<'a> Run<'a> {
     /// What volumes have in the cluster and on its nodes, without their objects.
     fn footprint(&self) -> Result<Vec<String>> {
         let mut all = deploy::driver_volumes(self.cluster)?;
+        let known = deploy::ask_masters(self.cluster, &["volume", "list"])?;
+        all.extend(known.as_array().context("volumes")?.iter().map(|v| format!("volume {} of the masters", v["name"])));
         let pods = self.cluster.list("pods", Some(FUSE), "").unwrap_or_default();
         all.extend(pods.iter().map(|p| format!("fuse pod {}", name(p))));
         for node in &self.cluster.nodes {
