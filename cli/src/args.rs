@@ -55,7 +55,7 @@ pub use tls::TlsCommand;
 pub use token::TokenCommand;
 pub use trash::{TrashArgs, TrashCommand};
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 use fusefs_types::{FsError, Mode, hooks::HOOKS, units};
 use std::{ffi::OsString, path::PathBuf};
 
@@ -300,15 +300,6 @@ pub struct Output {
     /// Print JSON for scripts.
     #[arg(long)]
     pub json: bool,
-}
-
-/// Kind of store on the command line.
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum StoreKindArg {
-    /// S3 API.
-    S3,
-    /// A directory that every client and metanode sees (development).
-    Dir,
 }
 
 /// `fusefs volume`.
