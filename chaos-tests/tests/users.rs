@@ -162,6 +162,21 @@ fn two_users_have_a_mount_each_and_permissions_between_them() -> Result<()> {
     machine.is_clean()
 }
 
+#[test]
+fn a_user_mounts_one_volume_with_its_token_and_may_do_nothing_else() -> Result<()> {
+    let Some(world) = Shared::start(&["ann"], &[])? else { return Ok(()) };
+    let ann = world.machine.user(0);
+    world.stack.fusefs(&["volume", "create", "other", "--owner", &ann.uid.to_string()])?;
+    let token = world.stack.fusefs(&["token", "create", "ann", "--role", "volume", "--volume", "team"])?;
+    fs::write(ann.home.join("token"), token)?;
+    ann.sh(&world.mount("team", "m", ""))?;
+    ann.sh("seq 100000 >numbers && cp numbers m/ && sync m/numbers && cmp numbers m/numbers")?;
+    ann.sh_fails(&world.mount("other", "o", ""))?;
+    ann.sh_fails(&format!("{} volume create more", world.fusefs()))?;
+    ann.sh(&format!("{} umount m", world.fusefs()))?;
+    world.machine.is_clean()
+}
+
 fn what_is_missing_is_said_with_its_remedy(world: &Shared, bob: &User<'_>) -> Result<()> {
     let machine = &world.machine;
     let fails = |script: String, helps: &str| -> Result<()> {

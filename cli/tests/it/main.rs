@@ -8,6 +8,7 @@ mod ending;
 mod fuzz;
 mod pipes;
 mod refusals;
+mod tls;
 
 use std::{
     ffi::OsStr,

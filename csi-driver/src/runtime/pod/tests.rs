@@ -11,6 +11,9 @@ use fusefs_mount_host::{
 };
 use std::os::fd::{AsFd, OwnedFd};
 
+/// The only volume of which the masters know a session.
+const LIVING: &str = "living";
+
 struct Maker;
 
 #[async_trait]
@@ -27,6 +30,9 @@ impl MountMaker for Maker {
     }
     fn mount_id(&self) -> u128 {
         7
+    }
+    async fn has_session(&self, name: &str, _: u64) -> CsiResult<bool> {
+        Ok(name == LIVING)
     }
 }
 
@@ -149,12 +155,10 @@ async fn what_a_client_has_counted_is_in_the_metrics_of_the_node() {
     host.join().unwrap().unwrap();
 }
 
-/// Each new journal takes room on the node's disk, and the pod alone says when it needs one.
-#[tokio::test]
-async fn a_pod_gets_no_endless_number_of_journals() {
-    let dir = tempfile::tempdir().unwrap();
+/// A fuse pod at this socket that wants its journal put aside: the test's way to it, and its thread.
+fn pod_that_asks_to_park(socket: &Path) -> (Channel, std::thread::JoinHandle<std::io::Result<()>>) {
     let (ours, theirs) = sys::pair().unwrap();
-    let socket = dir.path().join("v.sock");
+    let socket = socket.to_owned();
     let host = std::thread::spawn(move || server::run(&socket, Some(theirs)));
     let ours = Channel::new(ours);
     for (name, bytes) in [
@@ -165,6 +169,29 @@ async fn a_pod_gets_no_endless_number_of_journals() {
         ours.put(name, &KeptItem { bytes, fd: None }).unwrap();
     }
     complete(&ours);
+    (ours, host)
+}
+
+#[tokio::test]
+async fn no_journal_is_put_aside_while_the_masters_know_its_session() {
+    let dir = tempfile::tempdir().unwrap();
+    let (ours, host) = pod_that_asks_to_park(&dir.path().join(format!("{LIVING}.sock")));
+    let (runtime, state) = (runtime(dir.path()), dir.path().join("state").join(LIVING));
+    let (held, _kernel) = held(&state);
+    let mount = runtime.start_thread(&spec(LIVING), held, false).await.unwrap();
+    let mut states = mount.state.subscribe();
+    let refused = states.wait_for(|s| matches!(s, MountState::Waiting(why) if why.contains("not ended the session")));
+    assert!(tokio::time::timeout(Duration::from_secs(60), refused).await.is_ok_and(|state| state.is_ok()));
+    assert_eq!(places::parked_in(&state), [] as [PathBuf; 0]);
+    let _ = ours.end(); // the plugin may have ended it
+    host.join().unwrap().unwrap();
+}
+
+/// Each new journal takes room on the node's disk, and the pod alone says when it needs one.
+#[tokio::test]
+async fn a_pod_gets_no_endless_number_of_journals() {
+    let dir = tempfile::tempdir().unwrap();
+    let (ours, host) = pod_that_asks_to_park(&dir.path().join("v.sock"));
     let (runtime, state) = (runtime(dir.path()), dir.path().join("state/v"));
     let (held, _kernel) = held(&state);
     for n in 0..mount_thread::PARKED_MAX {
