@@ -5,7 +5,7 @@
 //! | read | requests to store and partition | copies of the bytes |
 //! |---|---|---|
 //! | of what is in memory: not committed yet, written here, or read before | 0 | 0 |
-//! | of what is on the local disk ([`crate::disk_cache`]) | 0 GETs, 1 extent map per 64 MiB | 2: from the disk, into frames |
+//! | of what is on the local disk ([`crate::disk_cache`]) | 0 GETs, 1 extent map per 64 MiB | 2: read, cut |
 //! | of anything else | 1 GET per MiB and object, 1 extent map per 64 MiB | 2: from the socket, into frames |
 //! | long and sequential | 1 GET per object of up to 4 MiB | the same |
 //!
