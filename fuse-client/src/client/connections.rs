@@ -30,6 +30,9 @@ const SECOND_MS: u16 = 200;
 
 /// Tries after which a serving client restarts keeper and supervisor: 2 s, enough for either to restart the other.
 const DESERTED: u32 = 200;
+/// Between two tries from then on, while the supervisor lives. A hosted mount never has a keeper of its own, and a node
+/// has dozens of them: their clients and supervisors must not wake up a hundred times a second.
+const KEEPERLESS_MS: u16 = 1_000;
 /// Tries after which a client starts the supervisor that a living keeper does not start: 10 s, in which the keeper
 /// would have, whatever its pause.
 const UNSUPERVISED: u32 = 1_000;
@@ -174,7 +177,7 @@ impl ProcessConnections {
     fn keep(&self, keeper: bool) {
         let [keeper_path, supervisor_path] = self.sockets();
         let path = if keeper { keeper_path } else { supervisor_path };
-        let mut tries = 0;
+        let mut tries: u32 = 0;
         loop {
             match Channel::connect(&path) {
                 Ok(channel) => {
@@ -183,9 +186,13 @@ impl ProcessConnections {
                         tracing::debug!(%error, socket = %path.display(), "keeper or supervisor went away");
                     }
                 }
-                Err(_) => tries += 1,
+                Err(_) => tries = tries.saturating_add(1),
             }
-            if keeper && tries >= DESERTED && Channel::connect(&supervisor_socket(&self.runtime)).is_err() {
+            if keeper && tries >= DESERTED {
+                if Channel::connect(&supervisor_socket(&self.runtime)).is_ok() {
+                    let _ = nix::poll::poll(&mut [], PollTimeout::from(KEEPERLESS_MS));
+                    continue;
+                }
                 tries = 0;
                 self.restart_both();
             }
@@ -236,4 +243,30 @@ impl ProcessConnections {
 /// Nothing tells when a killed process is back.
 fn pause() {
     let _ = nix::poll::poll(&mut [], PollTimeout::from(RETRY_MS));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fusefs_mount_host::sys;
+    use std::{os::fd::AsFd, time::Duration};
+    use tokio::time::Instant;
+
+    /// A slow machine only makes the time longer.
+    #[test]
+    fn a_client_without_a_keeper_seldom_wakes_its_supervisor() {
+        /// Those of the thread that attends to the supervisor.
+        const OWN_CONNECTIONS: usize = 2;
+        const LOOKS: u16 = 3;
+        let dir = tempfile::tempdir().unwrap();
+        let listener = sys::listener(&supervisor_socket(dir.path())).unwrap();
+        let (begun, mut connections) = (Instant::now(), Vec::new());
+        ProcessConnections::start(dir.path()).unwrap();
+        while connections.len() < OWN_CONNECTIONS + usize::from(LOOKS) {
+            assert!(sys::readiness(listener.as_fd(), nix::poll::PollFlags::POLLIN, 60_000).is_some(), "no more looks");
+            connections.extend(sys::accept(listener.as_fd()).unwrap());
+        }
+        let least = (DESERTED - 1) * u32::from(RETRY_MS) + u32::from((LOOKS - 1) * KEEPERLESS_MS);
+        assert!(begun.elapsed() >= Duration::from_millis(least.into()), "{LOOKS} looks in {:?}", begun.elapsed());
+    }
 }
