@@ -125,10 +125,12 @@ impl KubeCluster {
         Ok(String::from_utf8_lossy(&out.stdout).into_owned())
     }
 
-    /// Runs kubectl, whatever becomes of it. No call may take more than 2 minutes.
+    /// Runs kubectl, whatever becomes of it. No call may take more than 2 minutes, or 10 if it may be about hundreds of
+    /// objects.
     fn output(&self, args: &[&str], input: &str) -> Result<Output> {
+        let seconds = if matches!(args.first(), Some(&("apply" | "delete"))) { "600" } else { "120" };
         let mut child = Command::new("timeout")
-            .args(["--kill-after=5", "120"])
+            .args(["--kill-after=5", seconds])
             .arg(&self.settings.kubectl)
             .args(args)
             .stdin(Stdio::piped())

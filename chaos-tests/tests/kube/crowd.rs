@@ -19,8 +19,6 @@ use std::{
 const STEP: &str = "crowd";
 /// Claims at once, unless the environment says another number.
 const CLAIMS: u64 = 40;
-/// Objects for one call of kubectl, which has to end in its time.
-const APPLIED_AT_ONCE: usize = 80;
 /// Longest operation of the applications that were there before.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Pods wait when no other one has got a node or has started for so long.
@@ -74,9 +72,7 @@ fn crowd(c: &KubeCluster, claims: u64) -> Result<String> {
     let began = Instant::now();
     let nodes = c.nodes.iter().cycle();
     let objects: Vec<Value> = (0..claims).zip(nodes).flat_map(|(i, node)| user(c, i, claims, node)).collect();
-    for items in objects.chunks(APPLIED_AT_ONCE) {
-        c.apply_json(&json!({"apiVersion": "v1", "kind": "List", "items": items}))?;
-    }
+    c.apply_json(&json!({"apiVersion": "v1", "kind": "List", "items": objects}))?;
     let (running, waiting) = settled(c)?;
     let mut note = format!("{} pods run after {:.0} s", running.len(), began.elapsed().as_secs_f64());
     if !waiting.is_empty() {
