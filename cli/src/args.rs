@@ -446,6 +446,10 @@ pub struct StatusArgs {
     /// Go on until Ctrl-C: on a terminal show all of it every 2 s, elsewhere print the first line every 10 s.
     #[arg(long, conflicts_with = "json")]
     pub watch: bool,
+    /// Only this volume: who leads its partitions, how many clients have directories for themselves (delegations), and
+    /// how often others have asked for them (call backs).
+    #[arg(long, value_name = "NAME", conflicts_with = "watch")]
+    pub volume: Option<String>,
     /// Cluster.
     #[command(flatten)]
     pub cluster: ClusterArgs,

@@ -186,7 +186,9 @@ fn replica(r: &ReplicaStatus) -> Value {
 
 /// Partition with its replicas as JSON.
 pub fn partition_status(p: &PartitionStatus) -> Value {
+    let d = p.delegations;
     j!({
+        "delegations": {"living": d.living, "awaited": d.awaited, "call_backs": d.call_backs, "revoked": d.revoked},
         "id": p.id.0, "volume": p.volume, "members": p.members.iter().map(replica).collect::<Vec<_>>(),
         "moving": p.moving.as_ref().map(move_status), "executed": p.executed
     })

@@ -147,6 +147,7 @@ fn sample_partition() -> PartitionStatus {
         members: vec![member],
         moving: Some(sample_move()),
         executed: 899,
+        delegations: fusefs_types::cluster::DelegationCounts { living: 2, awaited: 1, call_backs: 7, revoked: 0 },
     }
 }
 

@@ -54,6 +54,7 @@ mod signs;
 #[cfg(target_os = "linux")]
 mod stats;
 mod status;
+mod status_volume;
 mod store;
 mod tls;
 mod token;

@@ -81,7 +81,7 @@ pub async fn run(command: PartitionCommand) -> Result<()> {
     Ok(())
 }
 
-async fn list(cluster: &ClusterClient, volume: VolumeId) -> Result<Vec<PartitionStatus>> {
+pub(super) async fn list(cluster: &ClusterClient, volume: VolumeId) -> Result<Vec<PartitionStatus>> {
     match cluster.call(MasterCall::ListPartitions(volume)).await? {
         MasterReply::Partitions(all) => Ok(all),
         _ => bail!("unexpected answer"),

@@ -73,7 +73,7 @@ mod tests {
 
     fn partition(executed: u64, logs: [u64; 3]) -> PartitionStatus {
         let members = (1..).zip(logs).map(|(id, index)| replica(id, index)).collect();
-        PartitionStatus { id: PartitionId(4), volume: "home".into(), members, moving: None, executed }
+        PartitionStatus { id: PartitionId(4), volume: "home".into(), members, executed, ..PartitionStatus::default() }
     }
 
     #[test]

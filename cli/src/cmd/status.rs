@@ -1,6 +1,6 @@
 //! `fusefs status`: is everything running, and is the data safe?
 
-use super::{local, watch::watch};
+use super::{local, status_volume, watch::watch};
 use crate::{
     args::StatusArgs,
     cluster::ClusterClient,
@@ -26,6 +26,10 @@ pub async fn run(args: StatusArgs) -> Result<ExitCode> {
     if args.watch {
         watch(|| now(&cluster)).await?;
         return Ok(ExitCode::SUCCESS);
+    }
+    if let Some(name) = args.volume {
+        let is_well = status_volume::print(&cluster, name, args.output.json).await?;
+        return Ok(if is_well { ExitCode::SUCCESS } else { ExitCode::from(PROBLEMS) });
     }
     let info = match ask(&cluster).await? {
         Ok(info) => info,

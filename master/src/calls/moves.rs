@@ -287,10 +287,13 @@ fn partition_status(look: &Look<'_>, p: &Partition) -> PartitionStatus {
             trouble: trouble.map_or_else(String::new, |why| if why.is_empty() { SILENT.to_owned() } else { why }),
         }
     });
+    let members: Vec<ReplicaStatus> = members.collect();
+    let of_leader = members.iter().find(|m| m.leads).and_then(|m| look.memory.report_of(m.node, m.replica));
     PartitionStatus {
         id: p.id,
         volume: s.volume(p.volume).map_or_else(String::new, |v| v.spec.name.clone()),
-        members: members.collect(),
+        members,
+        delegations: of_leader.map(|r| r.delegations).unwrap_or_default(),
         moving: s.move_of(p.id).map(|m| move_status(look, m)),
         executed: look.memory.leaders.get(&p.id).map_or(0, |l| l.applied),
     }

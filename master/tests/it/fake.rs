@@ -519,6 +519,7 @@ pub fn heartbeats(nodes: &FakeNodes) -> Vec<Heartbeat> {
                 inos_left: fake.inos_left,
                 failed: String::new(),
                 orphan_ms: n.orphans.1,
+                delegations: Default::default(),
                 bytes: 1 << 20,
                 received: missing(r).map_or(0, |beats| mib(fake.raft.copy_beats.saturating_sub(beats))),
                 expected: missing(r).map_or(0, |_| mib(fake.raft.copy_beats)),

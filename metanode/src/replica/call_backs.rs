@@ -10,13 +10,18 @@
 use super::{Replica, ReplicaCounters};
 use fusefs_meta_state::{CallBacks, Lent, Partition};
 use fusefs_types::{
-    FsError, Hlc, Ino, PartitionId, SessionId, limits,
+    FsError, Hlc, Ino, PartitionId, SessionId,
+    cluster::DelegationCounts,
+    limits,
     ops::{Delegated, Refusal, WriteReply},
     stream::CallBack,
     txn::Internal,
 };
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering,
+};
 
 /// A request that waits looks again within this time, and so does its client.
 const WANTED_MS: u64 = 2_000;
@@ -186,6 +191,19 @@ impl Replica {
         }
         ReplicaCounters::add(&self.counters.delegated);
         Ok(WriteReply::Delegated(given))
+    }
+
+    /// For people.
+    pub(crate) fn delegation_counts(&self) -> DelegationCounts {
+        let now_ms = self.boot_ms();
+        let is_wanted = |wanted: &&Wanted| now_ms.saturating_sub(wanted.last_ms) <= WANTED_MS;
+        let awaited = self.delegates.0.lock().wanted.values().filter(is_wanted).count() as u64;
+        DelegationCounts {
+            living: self.group.read(|m| m.partition().map_or(0, Partition::delegations)) as u64,
+            awaited,
+            call_backs: self.counters.call_backs.load(Ordering::Relaxed),
+            revoked: self.counters.revokes.load(Ordering::Relaxed),
+        }
     }
 
     /// A directory for which others have waited for long although its delegate is there: the session, the directory,

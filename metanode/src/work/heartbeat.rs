@@ -105,6 +105,7 @@ impl Metanode {
                 expected,
                 level: replica.shared.level(),
                 log: replica.group.log_end(),
+                delegations: if status.is_leader { replica.delegation_counts() } else { Default::default() },
             });
         }
         for (spec, failed) in self.host.failed_groups() {

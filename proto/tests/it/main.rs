@@ -357,7 +357,16 @@ fn calls_to_masters_about_moves_travel_whole() {
         ops::Envelope,
     };
     let partition = PartitionId(3);
-    let report = ReplicaReport { partition, bytes: 1, received: 2, expected: 3, level: 4, ..ReplicaReport::default() };
+    let delegations = fusefs_types::cluster::DelegationCounts { living: 5, awaited: 6, call_backs: 7, revoked: 8 };
+    let report = ReplicaReport {
+        partition,
+        bytes: 1,
+        received: 2,
+        expected: 3,
+        level: 4,
+        delegations,
+        ..ReplicaReport::default()
+    };
     let beat = Heartbeat {
         node: NodeId(1),
         memory_used: 0,
@@ -413,6 +422,7 @@ fn calls_to_masters_about_moves_travel_whole() {
         members: members.clone(),
         moving,
         executed: 14,
+        delegations,
     };
     let record =
         NodeRecord { id: NodeId(1), addr: "a:1".into(), host: String::new(), capacity: 0, memory: 0, feature_level: 1 };

@@ -145,4 +145,19 @@ pub struct PartitionStatus {
     pub moving: Option<MoveStatus>,
     /// The last entry that a leader has reported as executed; 0 = the leading master has heard of none.
     pub executed: u64,
+    /// As its leader has reported them last.
+    pub delegations: DelegationCounts,
+}
+
+/// What a partition's leader knows of directories that clients have for themselves (PROTOCOL 58).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DelegationCounts {
+    /// Sessions that have some.
+    pub living: u64,
+    /// Directories for whose return requests wait, or have waited in the last 2 s.
+    pub awaited: u64,
+    /// Questions to delegates since the replica was started.
+    pub call_backs: u64,
+    /// Silent delegates that have lost their directories since then.
+    pub revoked: u64,
 }

@@ -1,7 +1,7 @@
 //! Metanodes: what they report, and what masters ask of them.
 
 use super::{
-    members::{Duty, GroupMembers, LogEnd, MemberChange, MembersAt},
+    members::{DelegationCounts, Duty, GroupMembers, LogEnd, MemberChange, MembersAt},
     sessions::SessionLoad,
     stores::{StoreCredentials, StoreRecord},
     volumes::Member,
@@ -63,6 +63,8 @@ pub struct ReplicaReport {
     pub level: u32,
     /// Where its log ends.
     pub log: LogEnd,
+    /// Of a leader.
+    pub delegations: DelegationCounts,
 }
 
 /// Metanode heartbeat, every second.

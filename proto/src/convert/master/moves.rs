@@ -6,7 +6,7 @@ use crate::{
 };
 use fusefs_types::{
     FsResult, PartitionId, ReplicaId,
-    cluster::{Duty, LogEnd, MoveStatus, PartitionStatus, ReplicaStatus},
+    cluster::{DelegationCounts, Duty, LogEnd, MoveStatus, PartitionStatus, ReplicaStatus},
 };
 
 /// Most replicas of one partition, far above real use.
@@ -95,6 +95,7 @@ pub fn partition_status(p: &PartitionStatus) -> pb::PartitionStatus {
         members: p.members.iter().map(replica_status).collect(),
         moving: p.moving.as_ref().map(move_status),
         executed: p.executed,
+        delegations: delegations(p.delegations),
     }
 }
 
@@ -106,5 +107,17 @@ pub fn from_partition_status(p: pb::PartitionStatus) -> FsResult<PartitionStatus
         members: list(p.members, MEMBERS_MAX, from_replica_status)?,
         moving: p.moving.map(from_move_status).transpose()?,
         executed: p.executed,
+        delegations: from_delegations(p.delegations),
     })
+}
+
+/// Most partitions have none, and a heartbeat tells of thousands.
+pub(super) fn delegations(d: DelegationCounts) -> Option<pb::DelegationCounts> {
+    let DelegationCounts { living, awaited, call_backs, revoked } = d;
+    (d != DelegationCounts::default()).then_some(pb::DelegationCounts { living, awaited, call_backs, revoked })
+}
+
+pub(super) fn from_delegations(d: Option<pb::DelegationCounts>) -> DelegationCounts {
+    let pb::DelegationCounts { living, awaited, call_backs, revoked } = d.unwrap_or_default();
+    DelegationCounts { living, awaited, call_backs, revoked }
 }

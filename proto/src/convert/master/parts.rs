@@ -70,6 +70,7 @@ fn replica_report(r: &ReplicaReport) -> pb::ReplicaReport {
         level: r.level,
         log_term: r.log.term,
         log_index: r.log.index,
+        delegations: super::moves::delegations(r.delegations),
     }
 }
 
@@ -89,6 +90,7 @@ fn from_replica_report(r: pb::ReplicaReport) -> FsResult<ReplicaReport> {
         expected: r.expected,
         level: r.level,
         log: LogEnd { term: r.log_term, index: r.log_index },
+        delegations: super::moves::from_delegations(r.delegations),
     })
 }
 

@@ -53,6 +53,7 @@ impl Make {
             expected: self.u64(),
             level: self.u32(),
             log: self.log_end(),
+            delegations: Default::default(),
         }
     }
     fn heartbeat(&mut self) -> Heartbeat {
@@ -278,6 +279,7 @@ impl Make {
             members: self.some(3, replica),
             moving: self.maybe(Make::move_status),
             executed: self.u64(),
+            delegations: Default::default(),
         }
     }
     fn node_status(&mut self) -> NodeStatus {
