@@ -228,6 +228,7 @@ fn client(dir: &ClusterDir, cache_inodes: usize) -> Result<ClientSettings> {
         mount,
         validity: VALIDITY,
         cache_inodes,
+        delegation_bytes: 0,
         data: fusefs_data_path::DataSettings::default(),
         flush_timeout: READY,
     })

@@ -58,6 +58,7 @@ impl Client {
             mount: MountSettings::new(tmp.join("unused"), "locks"),
             validity: VALIDITY,
             cache_inodes: 1000,
+            delegation_bytes: 0,
             data: fusefs_data_path::DataSettings::default(),
             flush_timeout: READY,
         };

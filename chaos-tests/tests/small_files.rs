@@ -72,6 +72,7 @@ impl PackRig {
             mount: MountSettings::new("unused", VOLUME),
             validity: Duration::from_secs(1),
             cache_inodes: 1 << 16,
+            delegation_bytes: 0,
             data: DataSettings::default(),
             flush_timeout: PACKED,
         };

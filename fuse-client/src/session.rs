@@ -43,6 +43,8 @@ pub struct ClientSettings {
     pub validity: Duration,
     /// Inodes and names cached at most.
     pub cache_inodes: usize,
+    /// Bytes of memory for delegations.
+    pub delegation_bytes: u64,
     /// Data path.
     pub data: fusefs_data_path::DataSettings,
     /// How long the end of the mount waits for dirty data.
@@ -253,6 +255,7 @@ fn metadata(
         hash_key: grant.volume.hash_key,
         open: handles.open_files(0).unwrap_or_default(),
         asks,
+        memory: settings.delegation_bytes,
         problems: Some(meta.problems().clone()),
     }))
 }

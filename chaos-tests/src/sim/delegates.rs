@@ -92,6 +92,7 @@ pub async fn mount(world: &World, n: usize) -> Result<(Arc<MetaClient>, Arc<dyn 
         hash_key: grant.volume.hash_key,
         open: Vec::new(),
         asks: true,
+        memory: 96 << 20,
         problems: None,
     }));
     meta.set_holders(Arc::new(NothingOpen));

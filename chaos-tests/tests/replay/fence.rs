@@ -66,6 +66,7 @@ impl Rig {
             mount: MountSettings::new(stack.tmp().join("unused"), "fence"),
             validity: Duration::from_secs(1),
             cache_inodes: 1000,
+            delegation_bytes: 0,
             data: fusefs_data_path::DataSettings::default(),
             flush_timeout: Duration::from_secs(10),
         };

@@ -90,6 +90,7 @@ pub fn settings(
         mount,
         validity: Duration::from_millis(o.attr_validity),
         cache_inodes: usize::try_from(memory.inodes).unwrap_or(usize::MAX),
+        delegation_bytes: memory.delegations,
         data,
         flush_timeout: FLUSH_TIMEOUT,
     }

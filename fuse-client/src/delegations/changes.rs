@@ -25,6 +25,9 @@ use std::{
     time::Duration,
 };
 
+/// Memory of a pending operation beside what its record has.
+const PENDING_OP_BYTES: usize = size_of::<PendingOp>();
+
 /// Who answers a change.
 enum ChangeVerdict {
     /// The shadow has.
@@ -258,7 +261,7 @@ impl Shared {
     /// Whether as much is pending as a mount may have.
     fn is_full(&self) -> bool {
         let (ops, bytes) = (self.load.ops.load(Ordering::Relaxed), self.load.bytes.load(Ordering::Relaxed));
-        ops >= limits::PENDING_OPS_MAX || bytes >= limits::PENDING_BYTES_MAX
+        ops >= limits::PENDING_OPS_MAX || (bytes + ops * PENDING_OP_BYTES) as u64 >= self.pending_bytes_max
     }
 
     /// What a directory that is made or renamed means for later questions of the policy. `is_new`: it is not delegated.

@@ -87,6 +87,9 @@ pub struct DelegationParts {
     pub open: Vec<Ino>,
     /// Whether this mount asks for directories. If not, it only ends what earlier processes have begun.
     pub asks: bool,
+    /// Bytes of memory: two thirds for shadows, the idlest directories are returned beyond that; one third for pending
+    /// operations, calls wait beyond that.
+    pub memory: u64,
     /// Where lost operations are reported.
     pub problems: Option<Problems>,
 }
@@ -108,6 +111,8 @@ struct Shared {
     volume: VolumeId,
     hash_key: [u8; 16],
     problems: Option<Problems>,
+    shadow_bytes_max: u64,
+    pending_bytes_max: u64,
     begun: Instant,
     runtime: Handle,
     stop: CancellationToken,
@@ -216,8 +221,19 @@ impl Slot {
 impl Delegations {
     /// Starts them. Until the partitions have heard of what earlier client processes have answered, calls wait.
     pub fn new(parts: DelegationParts) -> Delegations {
-        let DelegationParts { meta, mut records, clock, session, token, volume, hash_key, open, asks, problems } =
-            parts;
+        let DelegationParts {
+            meta,
+            mut records,
+            clock,
+            session,
+            token,
+            volume,
+            hash_key,
+            open,
+            asks,
+            memory,
+            problems,
+        } = parts;
         let found = records.recovered();
         let (left, earlier) = successor::sort(&found);
         let mut needed = NeededRecords::default();
@@ -233,6 +249,8 @@ impl Delegations {
             volume,
             hash_key,
             problems,
+            shadow_bytes_max: memory / 3 * 2,
+            pending_bytes_max: memory / 3,
             begun: Instant::now(),
             runtime: Handle::current(),
             stop: stop.clone(),

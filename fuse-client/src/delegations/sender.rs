@@ -7,9 +7,7 @@ use super::{
     Shared, Slot,
     delegation::{DelegationState, HELD_MS, NextBatch, Outcome, PendingOp, SentBatch},
 };
-use fusefs_types::{
-    FsError, Ino, PartitionId, answered::AnsweredBody, limits, problems::OPERATIONS_WAIT, stream::CallBack,
-};
+use fusefs_types::{FsError, Ino, PartitionId, answered::AnsweredBody, problems::OPERATIONS_WAIT, stream::CallBack};
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -62,7 +60,7 @@ impl Shared {
             if slot.in_doubt.swap(false, Ordering::AcqRel) {
                 state.end();
             }
-            state.tidy(memory > limits::SHADOW_BYTES_MAX, now, || self.next_order());
+            state.tidy(memory > self.shadow_bytes_max, now, || self.next_order());
             let urgent = slot.urgent.load(Ordering::Acquire);
             match state.next_batch((self.session, self.token), (now, urgent), waits) {
                 NextBatch::Due(mut batch) => {

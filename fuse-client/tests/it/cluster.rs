@@ -213,6 +213,7 @@ impl Cluster {
                 hash_key: HASH_KEY,
                 open: open.open_files(0).unwrap(),
                 asks: true,
+                memory: 96 << 20,
                 problems: None,
             })),
             None => meta.clone(),

@@ -52,6 +52,8 @@ pub struct Budgets {
     pub inodes: u64,
     /// Index of the disk cache, and what waits to be written there.
     pub disk: u64,
+    /// Delegated directories, and changes in them of which partitions have yet to hear.
+    pub delegations: u64,
 }
 
 /// The wishes do not fit below the limit.
@@ -77,6 +79,7 @@ const READS: MemoryPart = (64 * MIB, 4 * MIB);
 const MAPS: MemoryPart = (32 * MIB, 2 * MIB);
 /// Of inodes, in bytes.
 const INODES: MemoryPart = (200_000 * INODE, 10_000 * INODE);
+const DELEGATIONS: MemoryPart = (96 * MIB, 3 * MIB);
 /// Of a disk cache. Usually its index comes on top.
 const DISK: MemoryPart = (16 * MIB, 8 * MIB);
 /// Most memory for that index, and how many bytes on the disk usually have one byte of it.
@@ -89,8 +92,8 @@ impl Budgets {
     pub fn new(limit: Option<u64>, wishes: &Wishes) -> Result<Budgets, TooMuch> {
         let inodes = wishes.inodes.map(|n| n.saturating_mul(INODE));
         let disk = wishes.disk.map_or((0, 0), |n| (DISK.0 + (n / DISK_INDEXED).min(DISK_INDEX_MAX), DISK.1));
-        let asked = [wishes.cache, wishes.writes, None, None, None, inodes, None];
-        let usual = [CACHE, WRITES, BODIES, READS, MAPS, INODES, disk];
+        let asked = [wishes.cache, wishes.writes, None, None, None, inodes, None, None];
+        let usual = [CACHE, WRITES, BODIES, READS, MAPS, INODES, disk, DELEGATIONS];
         let parts: Vec<MemoryPart> = asked.iter().zip(usual).map(|(a, u)| a.map_or(u, |a| (a, a))).collect();
         let fixed = PROCESS + wishes.threads.saturating_mul(READER);
         let sum = |f: fn(&MemoryPart) -> u64| parts.iter().map(f).fold(fixed, u64::saturating_add);
@@ -105,8 +108,9 @@ impl Budgets {
             let more = u128::from(usual - least) * spare.min(wanted) / wanted;
             least + more as u64 // at most `usual`
         };
-        let [cache, writes, bodies, reads, maps, inodes, disk] = [0, 1, 2, 3, 4, 5, 6].map(|i| share(parts[i]));
-        Ok(Budgets { cache, writes, bodies, reads, maps, inodes: wishes.inodes.unwrap_or(inodes / INODE), disk })
+        let [cache, writes, bodies, reads, maps, inodes, disk, delegations] = std::array::from_fn(|i| share(parts[i]));
+        let inodes = wishes.inodes.unwrap_or(inodes / INODE);
+        Ok(Budgets { cache, writes, bodies, reads, maps, inodes, disk, delegations })
     }
 
     /// As [`Budgets::new`] for a mount that applications use already: it goes on with less than was asked for.
@@ -120,6 +124,7 @@ impl Budgets {
             maps: MAPS.1,
             inodes: INODES.1 / INODE,
             disk: wishes.disk.map_or(0, |_| DISK.1),
+            delegations: DELEGATIONS.1,
         };
         Budgets::new(limit, wishes).unwrap_or_else(|error| {
             tracing::warn!(%error, "this mount goes on with smaller caches");
@@ -219,7 +224,8 @@ mod tests {
     }
 
     fn total(b: &Budgets, threads: u64) -> u64 {
-        PROCESS + threads * READER + b.cache + b.writes + b.bodies + b.reads + b.maps + b.inodes * INODE + b.disk
+        let parts = [b.cache, b.writes, b.bodies, b.reads, b.maps, b.inodes * INODE, b.disk, b.delegations];
+        PROCESS + threads * READER + parts.iter().sum::<u64>()
     }
 
     #[test]

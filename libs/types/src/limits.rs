@@ -84,10 +84,6 @@ pub const ANSWERED_PIECES_MAX: usize = 4096;
 pub const ANSWERED_OPENED_MAX: usize = 4096;
 /// Answered operations of a mount that its partitions have not applied yet. With more, calls wait.
 pub const PENDING_OPS_MAX: usize = 64 << 10;
-/// Bytes of these operations.
-pub const PENDING_BYTES_MAX: usize = 64 << 20;
-/// Memory of a mount for what it knows of delegated directories. With more, it returns the idlest one.
-pub const SHADOW_BYTES_MAX: u64 = 64 << 20;
 /// Names of a directory that a mount gets for itself. One with more stays the partition's.
 pub const DELEGATED_NAMES_MAX: usize = 64 << 10;
 /// Inode numbers that a delegation has for new inodes.
