@@ -260,7 +260,7 @@ fn metadata(
     }))
 }
 
-/// What the file system of a session is made of. Reads the journal.
+/// What the file system of a session is made of, without delegations. Reads the journal.
 fn vfs_parts(
     settings: &ClientSettings,
     meta: &Arc<MetaClient>,
@@ -270,9 +270,8 @@ fn vfs_parts(
 ) -> Result<VfsParts, ClientError> {
     let (vfs_settings, store, data) = granted(settings, meta, &clock, attach)?;
     let (session, incarnation) = (meta.grant().session, meta.grant().token.incarnation);
-    let mut journal = kept.journal.map(|journal| Replay::read(journal, session)).transpose()?;
-    let open = kept.handles;
-    let meta = metadata(settings, meta, &clock, (journal.as_mut(), &open));
+    let journal = kept.journal.map(|journal| Replay::read(journal, session)).transpose()?;
+    let (open, meta) = (kept.handles, meta.clone());
     Ok(VfsParts { settings: vfs_settings, meta, store, data, clock, session, incarnation, open, journal })
 }
 
@@ -284,7 +283,9 @@ pub(crate) fn file_system(
     attach: Attach,
     kept: Kept,
 ) -> Result<Arc<Vfs>, ClientError> {
-    Ok(Arc::new(Vfs::new(vfs_parts(settings, meta, clock, attach, kept)?)))
+    let mut parts = vfs_parts(settings, meta, clock, attach, kept)?;
+    parts.meta = metadata(settings, meta, &parts.clock, (parts.journal.as_mut(), &parts.open));
+    Ok(Arc::new(Vfs::new(parts)))
 }
 
 /// What an earlier mount has left in its journal and the volume does not take any more. It stays there.
@@ -306,9 +307,15 @@ pub(crate) async fn after_reboot(
     journal: JournalSettings,
 ) -> Result<(Arc<fusefs_data_path::DataPath>, Unfit), ClientError> {
     let kept = Kept { journal: Some(journal), ..Kept::default() };
-    let parts = vfs_parts(settings, meta, clock, attach, kept)?;
-    let settled = parts.meta.settle(None, crate::meta::Settle::Sync);
-    let names = !names_written(settings, settled).await?; // files first, then their bytes
+    let mut parts = vfs_parts(settings, meta, clock, attach, kept)?;
+    let names = match parts.journal.as_mut().filter(|_| attach.session.0 == 0) {
+        Some(journal) => crate::delegations::unproven(&**meta, AnswerRecords::of(journal)).await > 0,
+        None => {
+            parts.meta = metadata(settings, meta, &parts.clock, (parts.journal.as_mut(), &parts.open));
+            let settled = parts.meta.settle(None, crate::meta::Settle::Sync);
+            !names_written(settings, settled).await? // files first, then their bytes
+        }
+    };
     let (data, changed) = Vfs::after_reboot(parts).await;
     Ok((data, Unfit { files: changed.len(), names }))
 }

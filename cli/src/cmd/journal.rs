@@ -92,7 +92,7 @@ async fn replay_anyhow(dir: &Path, settings: fusefs_fuse_client::ClientSettings)
         eprintln!("the mount's session is over ({}); writing in a new one", refusal.message);
         written = replay(Journal::open(lock(dir)?)?, SessionId(0), true, &settings, components()).await;
     }
-    written.with_context(|| format!("replaying {}; it is unchanged", dir.display()))
+    written.with_context(|| format!("replaying {}; it keeps what is not written", dir.display()))
 }
 
 /// The files, `journal.0` and up.

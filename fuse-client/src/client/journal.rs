@@ -212,7 +212,9 @@ pub async fn replay(
     let stays = |text: String| Err(ClientError::Journal(JournalError::Io(io::Error::other(text))));
     if unfit.names {
         // Before the next look: bytes of a file that was never made have no place to go, however often it is tried.
-        return stays("the volume does not take all changes of names that the mount had answered".into());
+        let text = "the volume does not take the last changes of names that the mount had answered; `fusefs journal \
+                    export` saves a list of them and the bytes that are left, `fusefs journal discard` forgets them";
+        return stays(text.into());
     }
     if end.unflushed > 0 {
         return Err(ClientError::Unwritten(end.unflushed)); // the session stays open for the next try

@@ -58,6 +58,7 @@ use std::{
     },
     time::Duration,
 };
+pub use successor::unproven;
 use successor::{EarlierRequests, LostInodes};
 use tokio::{runtime::Handle, sync::Notify, time::Instant};
 use tokio_util::sync::{CancellationToken, DropGuard};

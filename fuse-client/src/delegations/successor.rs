@@ -9,8 +9,15 @@ use super::{
     delegation::PendingOp,
     records::{EarlierAnswer, RequestKey, decode, request_of},
 };
+use crate::meta::Meta;
 use bytes::Bytes;
-use fusefs_types::{FsError, FsResult, Ino, PartitionId, answered::AnsweredBody, ids::OpId, ops::WriteReply};
+use fusefs_data_path::AnswerRecords;
+use fusefs_types::{
+    FsError, FsResult, Ino, PartitionId,
+    answered::AnsweredBody,
+    ids::OpId,
+    ops::{Read, ReadReply, WriteReply},
+};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
@@ -49,6 +56,35 @@ pub(super) fn sort(found: &[(u64, Bytes)]) -> (BTreeMap<PartitionId, EarlierDele
     };
     let sorted = sorted.into_iter().map(|(partition, ops)| (partition, by_delegation(ops))).collect();
     (sorted, EarlierRequests::new(replies))
+}
+
+/// For a journal whose session has ended, so that no partition takes its answered operations or knows their marks any
+/// more: how many of them the volume may lack. A partition applies them in order. So it has all up to the last one that
+/// has left a trace: the inode that it has made, or its time as the version of one. A few RPCs for each behind that.
+pub async fn unproven(meta: &dyn Meta, mut records: AnswerRecords) -> usize {
+    let found = records.recovered();
+    let delegations: Vec<VecDeque<PendingOp>> = sort(&found).0.into_values().flatten().map(|(_, ops)| ops).collect();
+    let mut count = found.len();
+    for mut ops in delegations {
+        while let Some(last) = ops.back()
+            && !has_left_trace(meta, last).await
+        {
+            ops.pop_back();
+        }
+        count -= ops.len();
+    }
+    count
+}
+
+async fn has_left_trace(meta: &dyn Meta, pending: &PendingOp) -> bool {
+    for &ino in &pending.touched {
+        if let Ok(ReadReply::Attr(attr)) = meta.read(Read::GetAttr { ino }).await
+            && (ino == pending.op.makes || attr.change == pending.op.told)
+        {
+            return true;
+        }
+    }
+    false
 }
 
 fn pending(answer: EarlierAnswer) -> PendingOp {

@@ -100,7 +100,7 @@ pub struct Cluster {
 }
 
 /// The journal in a directory, as a client process begins with it. A new one is made where there is none.
-fn open_journal(dir: &Path, mount: MountId, session: SessionId) -> Replay {
+pub fn open_journal(dir: &Path, mount: MountId, session: SessionId) -> Replay {
     let files = match create_files(dir, FILES_MIN, FILE_BYTES_MIN) {
         Ok(files) => {
             Journal::format(&files, mount, 1).unwrap();

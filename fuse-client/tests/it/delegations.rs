@@ -2,11 +2,15 @@
 
 use crate::{
     attributes::kill,
-    cluster::{Client, Cluster, ends},
+    cluster::{Client, Cluster, ends, open_journal},
 };
-use fusefs_fuse_client::vfs::{Change, Request};
+use fusefs_data_path::AnswerRecords;
+use fusefs_fuse_client::{
+    delegations::unproven,
+    vfs::{Change, Request},
+};
 use fusefs_types::{
-    FsError, Ino, Time,
+    FsError, Ino, MountId, Time,
     attr::inode_flags::IMMUTABLE,
     ops::{RenameMode, SetTime},
 };
@@ -157,6 +161,33 @@ async fn answered_names_survive_the_client_and_are_answered_once() {
         assert_eq!(next.meta.take_counts().get("create"), None);
         assert_eq!(names(&b, DEEP).await, ["last", "second"]);
         assert_eq!(names(&next, DEEP).await, ["last", "second"]);
+    })
+    .await;
+}
+
+/// The session has ended, so a replay by hand has to find out by itself what the volume lacks.
+#[tokio::test(start_paused = true)]
+async fn only_what_has_left_no_trace_in_the_volume_counts_as_lacking() {
+    ends(async {
+        let (cluster, a, b, journal, dir) = delegates().await;
+        let lacking = async || {
+            let copy = tempfile::tempdir().unwrap();
+            for file in std::fs::read_dir(journal.path()).unwrap().map(Result::unwrap) {
+                std::fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
+            }
+            let records = AnswerRecords::of(&mut open_journal(copy.path(), MountId(0), a.session()));
+            (records.left(), unproven(&*b.meta, records).await)
+        };
+        // The kernel has heard no answer, so the journal keeps the records.
+        a.vfs.mkdir(&a.rq(), dir, "first".into(), 0o755).await.unwrap();
+        a.vfs.rename(&a.rq(), (dir, "first".into()), (dir, "second".into()), RenameMode::Replace).await.unwrap();
+        fsyncdir(&a, dir).await.unwrap();
+        assert_eq!(lacking().await, (2, 0));
+        a.meta.cut(true);
+        a.vfs.mkdir(&a.rq(), dir, "third".into(), 0o755).await.unwrap();
+        a.vfs.rmdir(&a.rq(), dir, "second".into()).await.unwrap();
+        cluster.end(a.session());
+        assert_eq!(lacking().await, (4, 2));
     })
     .await;
 }
