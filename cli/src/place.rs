@@ -7,7 +7,7 @@ use fusefs_mount_host::{
 };
 use fusefs_types::Ino;
 use std::{
-    fs::Metadata,
+    fs::{File, Metadata},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
@@ -37,6 +37,15 @@ pub fn find(path: &Path) -> Result<Place> {
     let source = line.source.trim_start_matches("fusefs#");
     let (volume, part) = source.split_once('/').unwrap_or((source, ""));
     Ok(Place { point: line.point.clone(), volume: volume.into(), part: part.into(), ino: inode(path, &found) })
+}
+
+/// The same for commands that ask the servers about it: first the mount tells the path's partition of the changes that
+/// it has answered by itself, as far as this user may have it do so.
+pub fn find_settled(path: &Path) -> Result<Place> {
+    let place = find(path)?;
+    let dir = if path.is_dir() { path } else { path.parent().filter(|dir| dir.is_dir()).unwrap_or(Path::new(".")) };
+    let _ = File::open(dir).and_then(|dir| dir.sync_all()); // without it the answer may be 20 ms old
+    Ok(place)
 }
 
 /// The inode of a path in a volume. `found`: what lstat says, which is another number on a mount with `inode32`.

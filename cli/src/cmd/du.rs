@@ -39,7 +39,7 @@ const LINKED_MAX: usize = 8 << 20;
 
 /// Executes the command.
 pub async fn run(a: PathArgs) -> Result<()> {
-    let place = place::find(&a.path)?;
+    let place = place::find_settled(&a.path)?;
     let cluster = ClusterClient::new(&a.cluster)?;
     let found = Found::new(&cluster, &place).await?;
     let mut tree = TreeCount::new(found.map.clone(), found.volume.usage.inodes);

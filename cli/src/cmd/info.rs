@@ -172,7 +172,7 @@ fn names(path: &Path, attr: &Attr) -> Vec<String> {
 }
 
 async fn describe(cluster: &ClusterClient, path: &Path) -> Result<Described> {
-    let place = place::find(path)?;
+    let place = place::find_settled(path)?;
     let found = Found::new(cluster, &place).await?;
     let (map, ino) = (&found.map, found.attr.ino);
     let bytes = match found.attr.kind {

@@ -45,7 +45,7 @@ pub async fn run(mut command: QuotaCommand) -> Result<()> {
     let PathArgs { path, cluster, output } = command.at();
     let (path, as_json) = (path.clone(), output.json);
     let cluster = ClusterClient::new(cluster)?;
-    let found = Found::new(&cluster, &place::find(&path)?).await?;
+    let found = Found::new(&cluster, &place::find_settled(&path)?).await?;
     let mut trees = Trees::of(&cluster, &found).await?;
     if let Some(owner) = command.owner() {
         return of_owner(&mut trees, &command, owner, as_json).await;
