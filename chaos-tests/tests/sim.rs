@@ -347,6 +347,36 @@ fn sim_bugs_of_objects_the_trash_and_delegations_are_caught() {
 }
 
 #[test]
+fn sim_lookups_under_leases_are_linearizable() {
+    trace();
+    let plan = |seed| SimPlan { work: SimWork::Leases, clients: 3, ..SimPlan::new(seed) };
+    let one = number("FUSEFS_SIM_SEED");
+    let (first, count) = one.map_or((1, number("FUSEFS_SIM_SEEDS").unwrap_or(200).div_ceil(8)), |seed| (seed, 1));
+    let (counts, failed) = seeds(first, count, |seed| run(plan(seed)));
+    if let Some((seed, why)) = failed {
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim leases");
+    }
+    println!("{count} seeds\n{counts}");
+    if one.is_some() {
+        return;
+    }
+    for needed in ["lookups under a lease", "ms for which changes waited for leases", "directories called back"] {
+        assert!(counts.get(needed) > 0, "in {count} seeds there were no {needed}");
+    }
+    assert!(counts.get("histories too hard to judge") * 20 <= count, "the search gives up too often");
+    let ignores = Planted { ignores_leases: true, ..Planted::default() };
+    for (what, planted, overdue) in
+        [("changes do not wait", ignores, 0), ("believed too long", Planted::default(), 300)]
+    {
+        let overdue = std::time::Duration::from_millis(overdue);
+        let (_, failed) = seeds(1_000, 20, |seed| run(SimPlan { planted, overdue, ..plan(seed) }));
+        let (seed, why) = failed.unwrap_or_else(|| panic!("{what}: not noticed within 20 seeds"));
+        assert!(why.contains("not linearizable"), "{what}: seed {seed}: {why}");
+        println!("leases, {what}: caught by seed {seed}");
+    }
+}
+
+#[test]
 fn sim_dedupe_off_is_caught() {
     is_caught(
         "dedupe off",

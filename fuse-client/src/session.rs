@@ -213,6 +213,7 @@ fn granted(
         (false, true) => AtimePolicy::Strict,
         (false, false) => AtimePolicy::Relative,
     };
+    vfs_settings.exact_names = settings.mount.exact_names;
     vfs_settings.nodiratime = settings.mount.nodiratime;
     vfs_settings.inode32 = settings.mount.inode32;
     vfs_settings.users = settings.mount.users;

@@ -91,6 +91,8 @@ pub struct Planted {
     pub joins_unfenced: bool,
     /// A metanode that the masters have removed serves on when it returns.
     pub stays_removed: bool,
+    /// Changes of names wait for no lease.
+    pub ignores_leases: bool,
     /// Instead of `limits::PACK_ABOVE_BYTES`.
     pub pack_above: Option<u64>,
     /// Dead bytes of a partition's objects that are worth looking for, instead of 64 MiB.
@@ -106,6 +108,7 @@ impl Plant for Planted {
         refuse_ahead: false,
         joins_unfenced: false,
         stays_removed: false,
+        ignores_leases: false,
         pack_above: None,
         waste_min: None,
     };

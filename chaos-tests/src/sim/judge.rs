@@ -9,7 +9,7 @@ use crate::sim::{
     env::{SimRng, pause_ms},
     files::FileClient,
     grown::Giant,
-    lock,
+    leases, lock,
     nemesis::Nemesis,
     volume::PARTITIONS,
     work::{Book, SimClient},
@@ -56,7 +56,7 @@ async fn mount_all(world: &Arc<World>, plan: &SimPlan, book: &Arc<Book>) -> Resu
     let (mut workers, rng) = (Vec::new(), SimRng::new(plan.seed ^ 0xde1e));
     let have_delegations = plan.work == SimWork::Delegations;
     for n in 0..if have_delegations { DELEGATES - rng.below(2) as usize } else { plan.clients } {
-        let mut worker = if have_delegations {
+        let mut worker = if have_delegations || (plan.work == SimWork::Leases && n == 1) {
             let (client, meta) = delegates::mount(world, n).await?;
             let mut worker = SimClient::new(n, client, world, book, plan.seed);
             worker.meta = meta;
@@ -65,6 +65,7 @@ async fn mount_all(world: &Arc<World>, plan: &SimPlan, book: &Arc<Book>) -> Resu
             SimClient::new(n, world.mount(n).await?, world, book, plan.seed)
         };
         worker.exchanges = raised;
+        worker.overdue = (plan.work == SimWork::Leases).then_some(plan.overdue);
         workers.push(worker);
     }
     if let Some(first) = workers.first_mut() {
@@ -82,7 +83,8 @@ async fn mount_all(world: &Arc<World>, plan: &SimPlan, book: &Arc<Book>) -> Resu
 /// Plays and judges one history; returns its hash.
 pub async fn history(world: &Arc<World>, plan: SimPlan) -> Result<u64, String> {
     let book = Arc::<Book>::default();
-    let workers = mount_all(world, &plan, &book).await?;
+    let mut workers = mount_all(world, &plan, &book).await?;
+    let leased = if plan.work == SimWork::Leases { leases::found(&mut workers[0]).await? } else { Vec::new() };
     let another = async || {
         Ok::<_, String>(SimClient::new(plan.clients, world.mount(plan.clients).await?, world, &book, plan.seed))
     };
@@ -94,12 +96,13 @@ pub async fn history(world: &Arc<World>, plan: SimPlan) -> Result<u64, String> {
     };
     let over = Arc::new(AtomicBool::new(false));
     let nemesis = tokio::spawn(Nemesis::new(world, &plan).run(plan.faults, over.clone()));
-    let start = |worker: SimClient| match plan.work {
-        SimWork::Delegations => {
-            let rng = SimRng::new(plan.seed ^ (0xde1f + worker.n as u64) << 20);
-            tokio::spawn(delegates::run(worker, rng, ROWS))
+    let start = |worker: SimClient| {
+        let rng = SimRng::new(plan.seed ^ (0xde1f + worker.n as u64) << 20);
+        match plan.work {
+            SimWork::Delegations => tokio::spawn(delegates::run(worker, rng, ROWS)),
+            SimWork::Leases => tokio::spawn(leases::run(worker, rng, leased.clone())),
+            _ => tokio::spawn(worker.run(plan.operations)),
         }
-        _ => tokio::spawn(worker.run(plan.operations)),
     };
     let mut running: Vec<_> = workers.into_iter().map(start).collect();
     running.extend(giant.map(|giant| tokio::spawn(giant.shrink())));

@@ -17,6 +17,7 @@ mod fences;
 mod files;
 mod grown;
 mod judge;
+mod leases;
 mod master;
 mod masters;
 mod moves;
@@ -54,6 +55,8 @@ pub enum SimWork {
     Trash,
     /// They have delegations (`delegates`).
     Delegations,
+    /// They have leases on names, and one has delegations, too (`leases`).
+    Leases,
 }
 
 /// How much one seed does.
@@ -75,6 +78,8 @@ pub struct SimPlan {
     pub planted: Planted,
     /// Another planted bug: a node whose disk was lost votes again, without memory.
     pub amnesia: bool,
+    /// A bug planted in clients: they believe a lease for so much longer than it holds.
+    pub overdue: Duration,
     /// A bug planted between the processes.
     pub sabotage: Sabotage,
 }
@@ -91,6 +96,7 @@ impl SimPlan {
             grown: false,
             planted: Planted::default(),
             amnesia: false,
+            overdue: Duration::ZERO,
             sabotage: Sabotage::default(),
         }
     }

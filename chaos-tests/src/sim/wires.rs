@@ -252,7 +252,7 @@ impl User {
                 exclusive: true,
             };
             self.timed(&text, self.change(Write::Create(create))).await?;
-            let read = Read::Lookup { parent, name: name(&text) };
+            let read = Read::Lookup { parent, name: name(&text), lease: false };
             self.timed(&text, async { self.client.read(read).await.map(drop).map_err(|e| format!("{e:?}")) }).await?;
             let unlink = Unlink { parent, name: name(&text), directory: false };
             self.timed(&text, self.change(Write::Unlink(unlink))).await?;

@@ -21,6 +21,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 use tokio::time::Instant;
 
@@ -67,6 +68,10 @@ pub struct SimClient {
     pub meta: Arc<dyn Meta>,
     /// All partitions exchange names and leave whiteouts: they have the feature level for it.
     pub exchanges: bool,
+    /// It asks for leases, and believes each for so much longer than it holds. None: it asks for none.
+    pub overdue: Option<Duration>,
+    /// What it has found under a lease, and when that ends.
+    leased: BTreeMap<(Ino, String), (Option<Ino>, Instant)>,
     world: Arc<dyn Workplace>,
     book: Arc<Book>,
     rng: Arc<SimRng>,
@@ -118,6 +123,8 @@ impl SimClient {
             meta: client.clone(),
             client,
             exchanges: false,
+            overdue: None,
+            leased: BTreeMap::new(),
             world,
             book,
             rng,
@@ -138,6 +145,7 @@ impl SimClient {
     /// Returns when the last try began, and its answer. If there is no room, it tries again under a new id until there
     /// is: a refusal must mean that nothing was done.
     async fn send(&mut self, write: &Write) -> (u64, FsResult<WriteReply>) {
+        self.leased.clear(); // its own changes do not wait for them
         loop {
             self.unique += 2;
             let op = self.client.fuse_op(self.unique);
@@ -191,8 +199,21 @@ impl SimClient {
     /// Looks a name up and records the answer.
     pub async fn lookup(&mut self, parent: Ino, text: &str) -> Result<Option<Ino>, String> {
         let from = self.begin();
-        let found = match self.meta.read(Read::Lookup { parent, name: name(text) }).await {
-            Ok(ReadReply::Entry { entry, .. }) => entry.map(|(ino, _)| ino),
+        let key = (parent, text.to_owned());
+        if let Some((found, _)) = self.leased.get(&key).copied().filter(|(_, end)| self.began < *end) {
+            self.world.counts().add("lookups under a lease");
+            self.record(from, What::Lookup(parent, name(text), found.map(|i| i.0)));
+            return Ok(found);
+        }
+        let found = match self.meta.read(Read::Lookup { parent, name: name(text), lease: self.overdue.is_some() }).await
+        {
+            Ok(ReadReply::Entry { entry, lease_ms, .. }) => {
+                let found = entry.map(|(ino, _)| ino);
+                if let Some(overdue) = self.overdue.filter(|_| lease_ms > 0) {
+                    self.leased.insert(key, (found, self.began + Duration::from_millis(lease_ms.into()) + overdue));
+                }
+                found
+            }
             Err(FsError::NotFound) => None,
             odd => return Err(format!("client {}: lookup answered {odd:?}", self.n)),
         };

@@ -248,6 +248,7 @@ impl World {
         for (metric, what) in [
             ("fusefs_delegated_total{", "directories delegated"),
             ("fusefs_answered_total{", "changes answered by clients"),
+            ("fusefs_lease_wait_ms_total{", "ms for which changes waited for leases"),
             ("fusefs_call_backs_total{", "directories called back"),
             ("fusefs_delegations_revoked_total{", "delegations revoked"),
         ] {

@@ -49,7 +49,7 @@ impl Found {
         let mut ino = place.ino;
         if ino == Ino::ROOT {
             for name in place.part.split('/').filter(|name| !name.is_empty()) {
-                let lookup = Read::Lookup { parent: ino, name: Name::new(name.to_owned())? };
+                let lookup = Read::Lookup { parent: ino, name: Name::new(name.to_owned())?, lease: false };
                 let ReadReply::Entry { entry, .. } = read(cluster, &map, ino, &lookup).await? else {
                     bail!("unexpected answer")
                 };

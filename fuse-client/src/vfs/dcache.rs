@@ -4,7 +4,7 @@
 //! complete. The largest shard makes room for all: so the names of one large directory fit, too, and a walk over its
 //! files asks for no name again.
 
-use super::dir_version::DirVersion;
+use super::dir_version::{DirVersion, LeaseTicket};
 use super::icache::SHARDS;
 use fusefs_types::{Attr, FileKind, FsError, Ino, Name};
 use lru::LruCache;
@@ -33,6 +33,11 @@ struct Dentry {
 }
 
 impl Dentry {
+    /// False: it is from a late or stored reply, and may be older than its version.
+    fn was_ever_valid(&self) -> bool {
+        self.until > 0
+    }
+
     fn known(&self, until: u64) -> KnownName {
         match self.target {
             Some((ino, kind)) => KnownName::Is(ino, kind, until),
@@ -101,6 +106,26 @@ impl DentryCache {
             (Some(d), None) => (now < d.until).then(|| d.known(d.until)),
             (None, None) => None,
         }
+    }
+
+    /// What a name is at `now`, for sure: a lease on its directory holds. The answer is valid for no time.
+    pub(crate) fn get_leased(&self, dir: Ino, name: &Name, now: u64) -> Option<KnownName> {
+        let mut shard = self.shard(dir).lock();
+        let (since, has_all) = shard.dirs.get(&dir)?.leased(now)?;
+        match shard.names.get(&(dir, name.clone())).filter(|d| d.version >= since) {
+            Some(d) => d.was_ever_valid().then(|| d.known(now)),
+            None => has_all.then_some(KnownName::Absent(now)),
+        }
+    }
+
+    /// A lookup is about to ask for a lease.
+    pub(crate) fn ticket(&self, dir: Ino) -> LeaseTicket {
+        self.shard(dir).lock().dir(dir).ticket()
+    }
+
+    /// Its answer, with these attributes of the directory, has brought one.
+    pub(crate) fn lease(&self, ticket: LeaseTicket, dir: &Attr, until: u64) {
+        self.shard(dir.ino).lock().dir(dir.ino).lease(ticket, dir.entry_version(), until);
     }
 
     /// A lookup's answer: `target` of `name`, with the directory's attributes of the same instant.

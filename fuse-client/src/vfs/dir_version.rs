@@ -9,6 +9,10 @@ use std::collections::BTreeSet;
 /// Out-of-order own versions remembered per directory; beyond it completeness is given up.
 const OWN_MAX: usize = 4096;
 
+/// See [`DirVersion::ticket`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LeaseTicket(u64, u64);
+
 /// What is known about one directory. Times are boot-clock nanoseconds.
 #[derive(Debug, Default)]
 pub(super) struct DirVersion {
@@ -30,6 +34,10 @@ pub(super) struct DirVersion {
     until: u64,
     /// Highest version seen in any reply: replies with a lower one are outdated.
     latest: u64,
+    /// No other client changes the directory from this version on, until this time (PROTOCOL 53).
+    lease: (u64, u64),
+    /// Own mutations that have ended without a version. A reply from before one of them looks current.
+    blind_ends: u64,
 }
 
 impl DirVersion {
@@ -51,6 +59,32 @@ impl DirVersion {
     /// Version as of which the directory became complete, if it is and was checked recently enough.
     pub(crate) fn base(&self, now: u64) -> Option<u64> {
         self.answers(now).then_some(self.base)
+    }
+
+    /// To be taken before a question that may bring a lease.
+    pub(crate) fn ticket(&self) -> LeaseTicket {
+        LeaseTicket(self.epoch, self.blind_ends)
+    }
+
+    /// The partition has granted a lease with a reply of this version. It is of no use if an own mutation, which does
+    /// not wait for it, may have overtaken the reply.
+    pub(crate) fn lease(&mut self, ticket: LeaseTicket, version: u64, until: u64) {
+        if ticket == self.ticket() && until > self.lease.1 {
+            self.lease = (version, until);
+        }
+    }
+
+    fn end_blind(&mut self) {
+        self.lease = (0, 0);
+        self.blind_ends += 1;
+    }
+
+    /// While a lease holds: the version from which on what was learned about names is still true, and whether there are
+    /// no other names. Not while an own mutation is on its way: other clients may see its effect already.
+    pub(crate) fn leased(&self, now: u64) -> Option<(u64, bool)> {
+        let (version, until) = self.lease;
+        let has_all = self.complete && self.seen >= version;
+        (now < until && self.in_flight == 0).then_some((if has_all { self.base } else { version }, has_all))
     }
 
     /// Whether all names are known, checked recently or not.
@@ -92,6 +126,9 @@ impl DirVersion {
     pub(crate) fn end_changed(&mut self, began: u64, version: Option<u64>, until: u64) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.latest = self.latest.max(version.unwrap_or(began + 1));
+        if version.is_none() {
+            self.end_blind();
+        }
         if !self.complete {
             return;
         }
@@ -116,6 +153,7 @@ impl DirVersion {
     /// The outcome of an own mutation is unknown.
     pub(crate) fn end_unknown(&mut self) {
         self.in_flight = self.in_flight.saturating_sub(1);
+        self.end_blind();
         self.give_up();
     }
 
@@ -223,5 +261,23 @@ mod tests {
         d.begin();
         d.end_unknown();
         assert!(!d.answers(0));
+    }
+
+    #[test]
+    fn a_lease_counts_only_where_no_own_change_may_have_overtaken_it() {
+        let renames: [fn(&mut DirVersion); 2] = [|d| d.end_changed(5, None, 0), DirVersion::end_unknown];
+        for end in renames {
+            let mut d = DirVersion::default();
+            d.lease(d.ticket(), 5, 100);
+            assert_eq!((d.leased(99), d.leased(100)), (Some((5, false)), None));
+            let before = d.ticket();
+            d.begin();
+            assert_eq!(d.leased(0), None, "others may have seen the change");
+            end(&mut d);
+            d.lease(before, 6, 200);
+            assert_eq!(d.leased(0), None);
+            d.lease(d.ticket(), 7, 200);
+            assert_eq!(d.leased(0), Some((7, false)));
+        }
     }
 }

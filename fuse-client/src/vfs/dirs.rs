@@ -121,7 +121,8 @@ impl DirPage {
 
 impl Vfs {
     /// Looks a name up. 0 RPCs while the name and its attributes are valid, or absent from a directory that is known
-    /// completely; else 1 (2 when the inode lives in another partition than its name).
+    /// completely; else 1 (2 when the inode lives in another partition than its name). With exact names, a name is
+    /// valid while a lease on its directory holds.
     pub async fn lookup(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
         let removed = RemovedId::of_hidden_name(&name);
         match (self.lookup_and_hold(rq, parent, name).await?, removed) {
@@ -136,7 +137,7 @@ impl Vfs {
         self.permit(rq, parent, SEARCH).await?;
         let name = Name::new(name)?;
         let now = self.now();
-        match self.names.get(parent, &name, now) {
+        match self.known_name(parent, &name, now) {
             Some(KnownName::Absent(until)) => {
                 self.hit();
                 return Ok(Lookup::Absent(left(until.min(self.negative_until(now)), now)));
@@ -167,10 +168,16 @@ impl Vfs {
         for _ in 0..LOOKUPS_MAX {
             self.miss();
             let sent = self.now();
-            let reply = self.meta.read(Read::Lookup { parent, name: name.clone() }).await?;
-            let ReadReply::Entry { entry, attr, parent: dir } = reply else { return Err(unexpected("lookup")) };
+            let ticket = self.settings.exact_names.then(|| self.names.ticket(parent));
+            let question = Read::Lookup { parent, name: name.clone(), lease: ticket.is_some() };
+            let ReadReply::Entry { entry, attr, parent: dir, lease_ms } = self.meta.read(question).await? else {
+                return Err(unexpected("lookup"));
+            };
             let until = if entry.is_some() { self.entry_until(sent) } else { self.negative_until(sent) };
             self.names.learn(&dir, name, entry, until, self.attr_until(sent));
+            if let Some(ticket) = ticket.filter(|_| lease_ms > 0) {
+                self.names.lease(ticket, &dir, sent.saturating_add(u64::from(lease_ms) * 1_000_000));
+            }
             self.learn_attr(&dir, sent);
             let Some((ino, _)) = entry else { return Ok(Lookup::Absent(left(until, self.now()))) };
             if let Some(attr) = attr {
@@ -334,7 +341,7 @@ impl Vfs {
 
     /// An item of [`Vfs::dir_item`] goes to the kernel: notes which name and attributes it knows then.
     pub fn gave(&self, page: &DirPage, item: &DirItem) {
-        if let Some(entry) = item.entry.filter(|e| !e.entry_ttl.is_zero())
+        if let Some(entry) = item.entry.filter(|e| !e.entry_ttl.is_zero() || !e.attr_ttl.is_zero())
             && let Ok(name) = Name::new(item.name.clone())
         {
             self.told(&entry.attr, Some((page.dir.ino, &name)));
@@ -356,7 +363,7 @@ impl Vfs {
 
     fn cached_entry(&self, dir: Ino, e: &DirEntry) -> Option<EntryAnswer> {
         let now = self.now();
-        let Some(KnownName::Is(ino, _, until)) = self.names.get(dir, &e.name, now) else { return None };
+        let Some(KnownName::Is(ino, _, until)) = self.known_name(dir, &e.name, now) else { return None };
         let untold = self.untold(ino);
         let (attr, attr_until) = self.inodes.get(ino, now).filter(|_| ino == e.ino)?;
         Some(EntryAnswer { attr: overlay(attr, untold), attr_ttl: left(attr_until, now), entry_ttl: left(until, now) })

@@ -44,7 +44,7 @@ use crate::{
     meta::{Forget, Settle},
     times::{StoreTimes, TimedStore},
 };
-use dcache::DentryCache;
+use dcache::{DentryCache, KnownName};
 use dirs::Listings;
 use fusefs_data_path::{DataParts, DataPath, DataSettings, ObjectStore, Replay, Shutdown, writer::Unlimited};
 use fusefs_types::{
@@ -84,6 +84,9 @@ pub struct VfsSettings {
     pub entry_validity: Duration,
     /// Absent names may lag this long.
     pub negative_validity: Duration,
+    /// Names do not lag at all, whatever their validities: the kernel keeps none, and this process answers from memory
+    /// only under a lease (PROTOCOL 53).
+    pub exact_names: bool,
     /// Inodes cached at most.
     pub inodes: usize,
     /// Names cached at most.
@@ -119,6 +122,7 @@ impl VfsSettings {
             attr_validity: second,
             entry_validity: second,
             negative_validity: second,
+            exact_names: false,
             inodes: CACHE_ENTRIES,
             dentries: CACHE_ENTRIES,
             soft: None,
@@ -228,7 +232,10 @@ impl Vfs {
     /// Starts the file system. Must be called inside a tokio runtime, whose workers do the background work. What an
     /// earlier process left in the journal is visible when this returns.
     pub fn new(parts: VfsParts) -> Vfs {
-        let VfsParts { settings, meta, store, data, clock, session, incarnation, open, journal } = parts;
+        let VfsParts { mut settings, meta, store, data, clock, session, incarnation, open, journal } = parts;
+        if settings.exact_names {
+            (settings.entry_validity, settings.negative_validity) = (Duration::ZERO, Duration::ZERO);
+        }
         let inodes = Arc::new(InodeCache::new(settings.inodes));
         let metadata = Arc::new(CachedMetadata::new(&settings, meta.clone(), inodes.clone(), clock.clone()));
         let (close_timeout, uncommitted) = (data.close_timeout, Arc::new(Unlimited::default()));
@@ -464,6 +471,11 @@ impl Vfs {
     /// Attributes that were asked for before now are not used any more.
     fn expire(&self, ino: Ino) {
         self.inodes.expire(ino, self.attr_until(self.now()));
+    }
+
+    /// What is known about a name without asking.
+    fn known_name(&self, dir: Ino, name: &Name, now: u64) -> Option<KnownName> {
+        if self.settings.exact_names { self.names.get_leased(dir, name, now) } else { self.names.get(dir, name, now) }
     }
 
     fn attr_until(&self, sent: u64) -> u64 {

@@ -118,7 +118,10 @@ impl Vfs {
         self.permit_names(rq, parent).await?;
         let (attr, sent, _) = self.make(rq, parent, &Name::new(name)?, NewNode::Directory, mode, true).await?;
         let entry = self.entry(&attr, sent, None);
-        self.names.set_complete(attr.ino, self.names.epoch(attr.ino), attr.entry_version(), self.attr_until(sent));
+        // If an earlier process has made the directory, other clients may have made names in it since.
+        if !rq.resent {
+            self.names.set_complete(attr.ino, self.names.epoch(attr.ino), attr.entry_version(), self.attr_until(sent));
+        }
         Ok(entry)
     }
 
@@ -237,7 +240,7 @@ impl Vfs {
         self.permit_removal(rq, parent, &name).await?;
         let name = Name::new(name)?;
         if !directory {
-            let itself = || match self.names.get(parent, &name, self.now()) {
+            let itself = || match self.known_name(parent, &name, self.now()) {
                 Some(KnownName::Is(ino, ..)) => Some(ino),
                 _ => None,
             };
@@ -302,7 +305,7 @@ impl Vfs {
         let (old, new) = (Name::new(from.1)?, Name::new(to.1)?);
         let (old_dir, new_dir) = (from.0, to.0);
         self.before_removal(rq, || None).await?;
-        let known = (self.names.get(old_dir, &old, self.now()), self.names.get(new_dir, &new, self.now()));
+        let known = (self.known_name(old_dir, &old, self.now()), self.known_name(new_dir, &new, self.now()));
         let source = self.names.begin(old_dir);
         let target = (new_dir != old_dir).then(|| self.names.begin(new_dir));
         let sent = self.sent(rq);

@@ -15,7 +15,8 @@ use fusefs_fuse_client::{
     vfs::{VfsParts, handle::OpenTable},
 };
 use fusefs_meta_state::{
-    Asked, CommandOutcome, Lent, LockQueue, LogPos, Partition, PartitionConfig, WantedLock, record::BlobKey, txn::Work,
+    Asked, CommandOutcome, Lent, LockQueue, LogPos, NameChange, NameLeases, Partition, PartitionConfig, WantedLock,
+    record::BlobKey, txn::Work,
 };
 use fusefs_types::{
     Clock, FsError, FsResult, Hlc, Ino, KeyRange, PartitionId, SessionId, Source, Token, VolumeId,
@@ -54,6 +55,8 @@ const VOLUME: VolumeId = VolumeId(1);
 /// The only partition.
 const PARTITION: PartitionId = PartitionId(1);
 const HASH_KEY: [u8; 16] = *b"0123456789abcdef";
+/// How long a lease on names holds.
+pub const LEASE_MS: u64 = 300;
 /// Pause of a call that a directory of another client is in the way of.
 const RETURN_PAUSE: std::time::Duration = std::time::Duration::from_millis(1);
 
@@ -78,6 +81,7 @@ struct State {
     index: u64,
     blobs: BTreeMap<BlobKey, Bytes>,
     queue: LockQueue,
+    leases: NameLeases,
     begun: tokio::time::Instant,
 }
 
@@ -97,6 +101,8 @@ pub struct Cluster {
     pub journal: Mutex<Option<PathBuf>>,
     /// Clients from now on ask for delegations, if they have a journal.
     pub delegating: AtomicBool,
+    /// A planted bug: changes of names wait for no lease.
+    pub ignores_leases: AtomicBool,
 }
 
 /// The journal in a directory, as a client process begins with it. A new one is made where there is none.
@@ -131,6 +137,7 @@ impl Cluster {
                 index: 0,
                 blobs: BTreeMap::new(),
                 queue: LockQueue::default(),
+                leases: NameLeases::default(),
                 begun: tokio::time::Instant::now(),
             }),
             holders: Mutex::default(),
@@ -142,6 +149,7 @@ impl Cluster {
             handles: Mutex::default(),
             journal: Mutex::default(),
             delegating: AtomicBool::default(),
+            ignores_leases: AtomicBool::default(),
         })
     }
 
@@ -224,6 +232,11 @@ impl Cluster {
 
     /// Applies a command, and tells the calls whose turn for a lock has come, as the event stream would.
     fn apply(&self, body: Body) -> CommandOutcome {
+        if let Some(change) = NameChange::of(&body).filter(|_| !self.ignores_leases.load(Ordering::Relaxed)) {
+            let (mut state, now_ms) = (self.state.lock(), self.clock.0.load(Ordering::SeqCst) / 1_000_000);
+            self.clock.advance_ms(state.leases.begin(&change, now_ms) - now_ms);
+            state.leases.end(&change);
+        }
         let (outcome, unlocked) = self.state.lock().apply(&self.clock, body);
         self.tell_turns(&unlocked);
         outcome
@@ -558,6 +571,18 @@ impl Meta for FakeMeta {
         let reply = match read {
             Read::GetLock { ino, owner, start, end, write, ask } if ask != LockAsk::Once => {
                 state.ask_for_turn(&WantedLock { ino, session: self.session, owner, start, end, write }, ask)
+            }
+            Read::Lookup { parent, lease: true, .. } => {
+                let now_ms = self.cluster.clock.boot_ns().div_ceil(1_000_000);
+                let mut reply = state.read(self.session, &read);
+                if let Ok(ReadReply::Entry { lease_ms, .. }) = &mut reply
+                    && state.leases.is_open(parent, now_ms)
+                    && state.p.may_lease(self.session, parent)
+                {
+                    state.leases.grant(parent, self.session, now_ms + LEASE_MS);
+                    *lease_ms = LEASE_MS as u32;
+                }
+                reply
             }
             _ => state.read(self.session, &read),
         };

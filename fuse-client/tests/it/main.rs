@@ -12,6 +12,7 @@ mod delegations;
 mod interrupts;
 #[cfg(target_os = "linux")]
 mod kmount;
+mod leases;
 mod local;
 mod lock_circles;
 mod locks;

@@ -3,9 +3,10 @@
 //! `Partition` is a value; [`Partition::apply`] is the only way it changes. `record` holds what is stored, `ops` what
 //! clients ask, `session` exactly-once and fences, `txn` operations over several partitions, `gc` orphans and dead
 //! objects, `fsck` finds records that do not fit together, `tree` counts files, `delegate` is about directories that a
-//! client has for itself, and `answered` about what it has done there. Only [`Holders`], [`LockQueue`] and
-//! [`CallBacks`] are not replicated: what a leader knows about open files, about calls that wait for locks, and about
-//! requests that wait for a client's directories. [`Shadow`] is what such a client has of a partition.
+//! client has for itself, and `answered` about what it has done there. Only [`Holders`], [`LockQueue`],
+//! [`NameLeases`] and [`CallBacks`] are not replicated: what a leader knows about open files, about calls that wait for
+//! locks, about names that clients believe, and about requests that wait for a client's directories. [`Shadow`] is what
+//! such a client has of a partition.
 //!
 //! No module needs one that needs it. From the ground up: `codec`, `record`, `store`, `partition`, `command`, `locks`,
 //! then `session`, `delegate`, `ops`, `txn`, `gc`, `fsck` and `answered`, and `apply` and `shadow` on top.
@@ -20,6 +21,7 @@ mod faults;
 pub mod fsck;
 pub mod gc;
 mod holders;
+mod leases;
 mod lock_queue;
 mod locks;
 pub mod ops;
@@ -42,6 +44,7 @@ pub use delegate::{Asked, Lent};
 pub use faults::Faults;
 pub use fsck::{FsckReport, fsck_volume};
 pub use holders::{Holders, Judgement, Opened};
+pub use leases::{NameChange, NameLeases};
 pub use lock_queue::{LockQueue, PATIENCE_MS, PLACE_MS, WantedLock};
 pub use partition::{Meta, Partition, PartitionConfig, Tables};
 pub use shadow::{Shadow, ShadowAnswer};

@@ -28,6 +28,9 @@ pub struct Stop(pub String);
 pub trait Machine: Send + Sync + 'static {
     /// Answer to one command.
     type Reply: Send + 'static;
+    /// Whether its leaders call [`Group::promise_to_lead`](crate::Group::promise_to_lead). A replica that starts again
+    /// then keeps what it may have promised: for 0.3 s it helps to elect no leader.
+    const PROMISES: bool = false;
     /// Applies one command. Must be deterministic and must not block for long: readers may wait meanwhile.
     ///
     /// # Errors
@@ -213,6 +216,8 @@ pub struct Planted {
     pub late_orders: bool,
     /// A leader that hands over answers reads under its lease until it hears of its successor.
     pub keeps_lease: bool,
+    /// A replica helps to elect the next leader before the time for which it has promised to lead is over.
+    pub breaks_promise: bool,
     /// A destroyed replica leaves no tombstone.
     pub forgets_tombstones: bool,
 }
@@ -231,6 +236,7 @@ impl Plant for Planted {
         first_voters: false,
         late_orders: false,
         keeps_lease: false,
+        breaks_promise: false,
         forgets_tombstones: false,
     };
 }

@@ -103,6 +103,10 @@ pub const CALL_BACK_EVERY_MS: u64 = 250;
 pub const CALL_BACK_DIRS_MAX: usize = 256;
 /// Delegations and directories that a leader remembers for that. What it forgets is asked for again.
 pub const CALL_BACKS_MAX: usize = 64 << 10;
+/// Directories of a partition on whose names sessions have leases. Lookups in further ones get none.
+pub const LEASED_DIRS_MAX: usize = 16 << 10;
+/// For so long a directory gets no lease after a change has had to wait for one.
+pub const NAME_LEASE_PAUSE_MS: u64 = 10_000;
 /// Replicas on one metanode: its heartbeat tells of each.
 pub const REPLICAS_PER_NODE_MAX: usize = 16 << 10;
 /// Problems that a check of a partition lists; one more line says how many are left out.

@@ -81,7 +81,7 @@ impl Metanode {
         for name in above.split('/').filter(|name| !name.is_empty()) {
             let parent = inos.last().copied().unwrap_or(Ino::ROOT);
             let Ok(name) = Name::new(Bytes::copy_from_slice(name.as_bytes())) else { break };
-            match self.ask(part.0, &Read::Lookup { parent, name }).await {
+            match self.ask(part.0, &Read::Lookup { parent, name, lease: false }).await {
                 Ok(ReadReply::Entry { entry: Some((ino, FileKind::Directory)), .. }) => inos.push(ino),
                 Ok(_) | Err(FsError::NotFound | FsError::NotDirectory) => break,
                 Err(_) => {

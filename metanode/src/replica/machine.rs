@@ -336,6 +336,7 @@ pub type MachineReply = CommandOutcome;
 
 impl Machine for PartitionMachine {
     type Reply = MachineReply;
+    const PROMISES: bool = true; // for leases on names
 
     fn apply(&mut self, at: LogPos, payload: &[u8]) -> Result<CommandOutcome, Stop> {
         let state = self.state.as_mut().map_err(|e| e.clone())?;

@@ -3,13 +3,14 @@
 pub(crate) mod blob;
 mod call_backs;
 mod fences;
+mod leases;
 mod lock_waiters;
 pub(crate) mod machine;
 pub(crate) mod turns;
 
 use crate::settings::Planted;
 use call_backs::Delegates;
-use fusefs_meta_state::{CommandOutcome, Holders, InternalReply, level_of};
+use fusefs_meta_state::{CommandOutcome, Holders, InternalReply, NameLeases, level_of};
 use fusefs_raft_host::{Group, GroupStatus, ProposeError};
 use fusefs_types::{
     Clock, FsError, Hlc, HlcClock, PartitionId, SessionId, VolumeId,
@@ -50,6 +51,10 @@ pub(crate) struct ReplicaCounters {
     pub(crate) lock_events: AtomicU64,
     pub(crate) delegated: AtomicU64,
     pub(crate) answered: AtomicU64,
+    pub(crate) batches: AtomicU64,
+    pub(crate) return_wait_ms: AtomicU64,
+    pub(crate) leases: AtomicU64,
+    pub(crate) lease_wait_ms: AtomicU64,
     pub(crate) call_backs: AtomicU64,
     pub(crate) revokes: AtomicU64,
 }
@@ -75,6 +80,8 @@ pub(crate) struct Replica {
     pub(crate) holders: Mutex<Holders>,
     /// Delegated directories that others want.
     delegates: Delegates,
+    /// Names that sessions believe.
+    leases: Mutex<NameLeases>,
     /// One attach per session at a time; the session's other requests wait for it.
     pub(crate) attaching: Mutex<BTreeMap<SessionId, Arc<tokio::sync::Mutex<()>>>>,
     /// When the last name of the oldest orphan went, in ns since the epoch; 0 = there is none. As of the last walk.
@@ -109,6 +116,7 @@ impl Replica {
             hlc: Mutex::default(),
             binary,
             holders: Mutex::default(),
+            leases: Mutex::default(),
             attaching: Mutex::default(),
             oldest_orphan: AtomicU64::new(0),
             slow_wake: Notify::new(),
@@ -161,7 +169,7 @@ impl Replica {
 
     /// Proposes one command and waits until it is applied here.
     async fn propose(&self, body: Body, seen: Hlc) -> Result<CommandOutcome, Refusal> {
-        self.lead()?;
+        let term = self.lead()?;
         if self.planted.refuse_ahead && seen.0 > self.clock.wall_ns() + limits::CLOCK_SKEW_MAX_NS {
             return Err(FsError::ClockSkew.into());
         }
@@ -174,9 +182,14 @@ impl Replica {
         if level_of(&body) > level || wanted > self.binary {
             return Err(FsError::UpgradeNeeded.into());
         }
+        let mut changing = self.outwait_leases(&body, term).await?;
         let command = Command { stamp: self.stamp(seen), level, body };
         ReplicaCounters::add(&self.counters.proposals);
-        self.group.propose(encode_command(&command)).await.map_err(|e| refusal(&e))
+        changing.iter_mut().for_each(|changing| changing.in_doubt = true); // the caller may go away
+        let outcome = self.group.propose(encode_command(&command)).await;
+        let in_doubt = matches!(outcome, Err(ProposeError::Unavailable | ProposeError::Stopped(_)));
+        changing.iter_mut().for_each(|changing| changing.in_doubt = in_doubt);
+        outcome.map_err(|e| refusal(&e))
     }
 
     /// A client's mutation.

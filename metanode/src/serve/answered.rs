@@ -134,6 +134,7 @@ impl Metanode {
 fn count(replica: &Replica, batch: &AnsweredBatch) {
     let (changes, bytes) = work_in(batch);
     replica.counters.writes.fetch_add(changes, Ordering::Relaxed);
+    replica.counters.batches.fetch_add(u64::from(changes > 0), Ordering::Relaxed);
     replica.counters.answered.fetch_add(changes, Ordering::Relaxed);
     replica.counters.written_bytes.fetch_add(bytes, Ordering::Relaxed);
 }

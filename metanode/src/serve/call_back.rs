@@ -6,7 +6,7 @@ use crate::{
 };
 use fusefs_meta_state::{Asked, Lent, Partition};
 use fusefs_types::{FsError, SessionId, limits, ops::Refusal, stream::ServerBody};
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
 /// Longest time without a look at the state. With each look a delegate may be asked again, or lose its delegation.
@@ -60,6 +60,7 @@ impl Metanode {
             }
             waited = true;
             let _ = timeout_at(until.min(now + LOOK_EVERY), returned).await;
+            replica.counters.return_wait_ms.fetch_add(now.elapsed().as_millis() as u64, Ordering::Relaxed);
         }
     }
 }

@@ -76,7 +76,7 @@ impl Metanode {
     /// AccessDenied.
     pub(super) async fn may_see(self: &Arc<Self>, envelope: &Envelope, read: &Read) -> Result<(), Refusal> {
         let (dir, name) = match read {
-            Read::Lookup { parent, name } => (*parent, Some(name)),
+            Read::Lookup { parent, name, .. } => (*parent, Some(name)),
             Read::ReadDir { ino, .. } => (*ino, None),
             // The trash is that of the whole volume.
             Read::ListTrash { .. } if !self.limits(envelope).part.is_empty() => {

@@ -157,6 +157,9 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_answered_total", OF, "Changes that clients had answered by themselves"), |r| {
         count(&r.replica.counters.answered)
     }),
+    (Metric::counter("fusefs_answered_batches_total", OF, "Requests that brought such changes"), |r| {
+        count(&r.replica.counters.batches)
+    }),
     (Metric::counter("fusefs_delegated_total", OF, "Directories that a client got for itself"), |r| {
         count(&r.replica.counters.delegated)
     }),
@@ -165,6 +168,15 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     }),
     (Metric::counter("fusefs_delegations_revoked_total", OF, "Silent clients that lost such directories"), |r| {
         count(&r.replica.counters.revokes)
+    }),
+    (Metric::counter("fusefs_return_wait_ms_total", OF, "How long requests have waited for such directories"), |r| {
+        count(&r.replica.counters.return_wait_ms)
+    }),
+    (Metric::counter("fusefs_name_leases_total", OF, "Leases on the names of a directory"), |r| {
+        count(&r.replica.counters.leases)
+    }),
+    (Metric::counter("fusefs_lease_wait_ms_total", OF, "How long changes have waited for such leases"), |r| {
+        count(&r.replica.counters.lease_wait_ms)
     }),
     (Metric::counter("fusefs_raft_entries_total", OF, "Log entries that carried the proposed commands"), |r| {
         r.raft.entries

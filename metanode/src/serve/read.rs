@@ -43,6 +43,15 @@ impl Metanode {
             Read::Quotas { .. } if replica.shared.level() < QUOTA_LEVEL => Err(FsError::UpgradeNeeded.into()),
             Read::Owners { .. } if replica.shared.level() < OWNER_QUOTA_LEVEL => Err(FsError::UpgradeNeeded.into()),
             Read::Open { ino, .. } => self.open_file(&replica, &envelope, session, ino, &read).await,
+            Read::Lookup { parent, lease: true, .. } => {
+                // Into the table first: a change that is proposed after our read must see it.
+                let granted = replica.lease_names(session, parent);
+                let mut reply = self.answer(&replica, &envelope, session, &read).await?;
+                if let ReadReply::Entry { lease_ms, .. } = &mut reply {
+                    *lease_ms = granted;
+                }
+                Ok(reply)
+            }
             Read::Close { inos, order } => self.close_files(&replica, &envelope, session, &inos, order).await,
             Read::GetLock { ino, owner, start, end, write, ask } if ask != LockAsk::Once => {
                 let wanted = WantedLock { ino, session, owner, start, end, write };

@@ -5,6 +5,7 @@ mod background;
 mod delegations;
 mod faults;
 mod fsck;
+mod leases;
 mod local;
 mod locks;
 mod packs;

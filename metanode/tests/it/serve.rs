@@ -111,7 +111,7 @@ async fn a_session_stays_within_the_limits_of_its_secret() {
     let look = async |limits: &SessionLimits, read: Read| {
         node.serve_read(with(limits), PartitionId(0), read).await.result.map(drop).map_err(|r| r.error)
     };
-    let lookup = |parent, text: &str| Read::Lookup { parent, name: name(text) };
+    let lookup = |parent, text: &str| Read::Lookup { parent, name: name(text), lease: false };
     let list = |ino| Read::ReadDir { ino, after: 0, limit: 10, plus: false };
 
     let reader = SessionLimits::new(true, "");
@@ -184,7 +184,7 @@ async fn a_follower_passes_on_what_cannot_reach_its_leader_and_nothing_else() {
     let WriteReply::Created { attr, existed: false, .. } = &made else { panic!("{made:?}") };
     // A copy that took the direct way, late: executed once.
     assert_eq!(world.node(leader).serve_write(ask(""), make()).await.result, Ok(made.clone()));
-    let look = Read::Lookup { parent: Ino::ROOT, name: name("f") };
+    let look = Read::Lookup { parent: Ino::ROOT, name: name("f"), lease: false };
     let found = follower.serve_read(ask(&addr(leader)), PartitionId(0), look).await.result.unwrap();
     assert!(matches!(found, ReadReply::Entry { entry: Some((ino, _)), .. } if ino == attr.ino), "{found:?}");
 }

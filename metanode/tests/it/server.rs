@@ -232,7 +232,7 @@ async fn one_port_serves_clients_masters_and_people_across_a_restart() {
     let running = run(again).await;
     let retried = write(&t, &running.addr, &session_envelope(session, 1), "a").await.unwrap();
     assert_eq!(retried, first, "the stored reply survived the process");
-    let lookup = Read::Lookup { parent: Ino::ROOT, name: name("a") };
+    let lookup = Read::Lookup { parent: Ino::ROOT, name: name("a"), lease: false };
     let found = t.read(&running.addr, session_envelope(session, 5), PartitionId(0), &lookup).await.unwrap();
     assert!(matches!(found.result, Ok(ReadReply::Entry { entry: Some(_), .. })), "{found:?}");
     running.end().await.unwrap();
@@ -258,7 +258,7 @@ async fn operations_of_a_mount_do_without_http_and_mean_the_same() {
 
     let again = write(&t, &running.addr, &session_envelope(session, 1), "first").await;
     assert_eq!(again, Ok(first), "executed once, whichever way it came");
-    let lookup = Read::Lookup { parent: Ino::ROOT, name: name("first") };
+    let lookup = Read::Lookup { parent: Ino::ROOT, name: name("first"), lease: false };
     let read = async |envelope| t.read(&running.addr, envelope, PartitionId(0), &lookup).await.unwrap().result;
     let found = read(session_envelope(session, 0)).await;
     assert!(matches!(found, Ok(ReadReply::Entry { entry: Some(_), .. })), "{found:?}");

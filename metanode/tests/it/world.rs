@@ -607,7 +607,7 @@ impl<'a> Client<'a> {
     }
 
     pub async fn lookup(&self, parent: Ino, text: &str) -> FsResult<Option<Ino>> {
-        match self.read(Read::Lookup { parent, name: name(text) }).await? {
+        match self.read(Read::Lookup { parent, name: name(text), lease: false }).await? {
             ReadReply::Entry { entry, .. } => Ok(entry.map(|(ino, _)| ino)),
             other => panic!("{other:?}"),
         }

@@ -343,11 +343,14 @@ pub fn from_write_reply(r: pb::WriteReply) -> FsResult<WriteReply> {
 pub fn read(r: &Read) -> pb::ReadOp {
     use pb::read_op::Op;
     let op = match r {
-        Read::Lookup { parent, name } => Op::Lookup(pb::Lookup { parent: parent.0, name: name.bytes().clone() }),
+        Read::Lookup { parent, name, lease } => {
+            Op::Lookup(pb::Lookup { parent: parent.0, name: name.bytes().clone(), lease: *lease })
+        }
         Read::GetAttr { ino } => Op::GetAttr(pb::GetAttr { ino: ino.0, also: Vec::new() }),
         Read::GetAttrs { ino, also } => Op::GetAttr(pb::GetAttr { ino: ino.0, also: common::inos(also) }),
         Read::Open { ino, write, name, beyond } => {
-            let name = name.as_ref().map(|(dir, n)| pb::Lookup { parent: dir.0, name: n.bytes().clone() });
+            let name =
+                name.as_ref().map(|(dir, n)| pb::Lookup { parent: dir.0, name: n.bytes().clone(), lease: false });
             Op::Open(pb::Open { ino: ino.0, write: *write, name, beyond: beyond.map(|version| version.0) })
         }
         Read::Close { inos, order } => Op::Close(pb::Close { inos: common::inos(inos), order: *order }),
@@ -382,7 +385,7 @@ pub fn read(r: &Read) -> pb::ReadOp {
 pub fn from_read(r: Option<pb::ReadOp>) -> FsResult<Read> {
     use pb::read_op::Op;
     Ok(match r.and_then(|r| r.op).ok_or(FsError::UpgradeNeeded)? {
-        Op::Lookup(l) => Read::Lookup { parent: Ino(l.parent), name: from_name(l.name)? },
+        Op::Lookup(l) => Read::Lookup { parent: Ino(l.parent), name: from_name(l.name)?, lease: l.lease },
         Op::GetAttr(g) if g.also.is_empty() => Read::GetAttr { ino: Ino(g.ino) },
         Op::GetAttr(g) => {
             Read::GetAttrs { ino: Ino(g.ino), also: list(g.also, limits::GETATTR_ALSO_MAX, |ino| Ok(Ino(ino)))? }
@@ -436,10 +439,11 @@ fn from_dir_entry(e: pb::DirEntry) -> FsResult<DirEntry> {
 pub fn read_reply(r: &ReadReply) -> pb::ReadReply {
     use pb::read_reply::Reply as R;
     let reply = match r {
-        ReadReply::Entry { entry, attr: a, parent } => R::Entry(pb::Entry {
+        ReadReply::Entry { entry, attr: a, parent, lease_ms } => R::Entry(pb::Entry {
             entry: entry.map(|(ino, kind)| pb::Child { ino: ino.0, kind: data::kind(kind) }),
             attr: a.as_ref().map(attr),
             parent: Some(attr(parent)),
+            lease_ms: *lease_ms,
         }),
         ReadReply::Attr(a) => R::Attr(attr(a)),
         ReadReply::Attrs { attr: a, others } => {
@@ -481,6 +485,7 @@ pub fn from_read_reply(r: pb::ReadReply) -> FsResult<ReadReply> {
             entry: e.entry.map(from_child).transpose()?,
             attr: e.attr.map(from_attr).transpose()?,
             parent: need_attr(e.parent)?,
+            lease_ms: e.lease_ms,
         },
         R::Attr(a) => ReadReply::Attr(from_attr(a)?),
         R::Attrs(a) => {

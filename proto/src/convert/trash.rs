@@ -24,7 +24,7 @@ pub fn from_id(id: Option<pb::RemovedId>) -> FsResult<RemovedId> {
 
 /// Request to the wire.
 pub fn recall(x: &Recall) -> pb::Recall {
-    let to = x.to.as_ref().map(|(dir, name)| pb::Lookup { parent: dir.0, name: name.bytes().clone() });
+    let to = x.to.as_ref().map(|(dir, name)| pb::Lookup { parent: dir.0, name: name.bytes().clone(), lease: false });
     pb::Recall { id: Some(id(x.id)), uid: x.uid, to }
 }
 

@@ -46,12 +46,18 @@ proptest! {
     fn reads_round_trip(seed: u64) {
         let mut m = Make::new(seed);
         for variant in 0..Make::READS {
-            let (envelope, partition, read) = (m.envelope(), m.partition(), m.read(variant));
+            let (envelope, partition, mut read) = (m.envelope(), m.partition(), m.read(variant));
+            if let fusefs_types::ops::Read::Lookup { lease, .. } = &mut read {
+                *lease = m.below(2) == 1; // not in the golden file, which has the bytes of earlier versions
+            }
             let back = ops::from_read_request(wire(&ops::read_request(&envelope, partition, &read)));
             prop_assert_eq!(back, Ok((envelope, partition, read)));
         }
         for variant in 0..Make::READ_REPLIES {
-            let reply = m.reply(|m| m.read_reply(variant));
+            let mut reply = m.reply(|m| m.read_reply(variant));
+            if let Ok(fusefs_types::ops::ReadReply::Entry { lease_ms, .. }) = &mut reply.result {
+                *lease_ms = m.u32();
+            }
             prop_assert_eq!(ops::from_read_response(wire(&ops::read_response(&reply))), Ok(reply));
         }
     }
@@ -261,7 +267,7 @@ fn names_are_checked_on_the_way_in() {
         (b"a\0b", FsError::Invalid),
         (&[b'n'; 256], FsError::NameTooLong),
     ] {
-        let op = pb::read_op::Op::Lookup(pb::Lookup { parent: 1, name: name.to_vec().into() });
+        let op = pb::read_op::Op::Lookup(pb::Lookup { parent: 1, name: name.to_vec().into(), lease: false });
         assert_eq!(ops::from_read(Some(pb::ReadOp { op: Some(op) })), Err(want), "{name:?}");
     }
 }

@@ -468,7 +468,7 @@ impl Make {
     pub fn read(&mut self, variant: usize) -> Read {
         let ino = self.ino();
         match variant {
-            0 => Read::Lookup { parent: ino, name: self.name() },
+            0 => Read::Lookup { parent: ino, name: self.name(), lease: false },
             1 => Read::GetAttr { ino },
             2 => {
                 let (write, name) = (self.bool(), self.bool().then(|| (self.ino(), self.name())));
@@ -562,6 +562,7 @@ impl Make {
                 entry: self.maybe(|m| (m.ino(), m.kind())),
                 attr: self.maybe(Make::attr),
                 parent: self.attr(),
+                lease_ms: 0,
             },
             1 => ReadReply::Attr(self.attr()),
             2 => ReadReply::Closed,

@@ -128,7 +128,7 @@ async fn lone_voter(c: &Arc<MoveCluster>, seed: u64) -> Result<(), String> {
         let n = create_at(c, &client, &only, base, "kept").await?;
         c.kill(n, Some(seed ^ p.id.0));
         c.boot(n).await?;
-        let found = client.read(Read::Lookup { parent: base, name: name("kept") }).await;
+        let found = client.read(Read::Lookup { parent: base, name: name("kept"), lease: false }).await;
         if !matches!(&found, Ok(ReadReply::Entry { entry: Some(_), .. })) {
             return Err(format!("acknowledged and lost with the power of node {n}: {found:?}"));
         }
@@ -204,7 +204,7 @@ async fn cut_with_learner(c: &Arc<MoveCluster>, seed: u64) -> Result<(), String>
     }
     let core = c.net.nodes.live(old).ok_or("the leader is down")?.core;
     let look = || {
-        let read = Read::Lookup { parent: base, name: name("news") };
+        let read = Read::Lookup { parent: base, name: name("news"), lease: false };
         // Without a lease the answer takes a round to the others, which does not end.
         timeout(Duration::from_millis(LOOK_MS), core.serve_read(envelope(&client), p.id, read))
     };

@@ -85,7 +85,7 @@ impl DelegationState {
         parent: Ino,
         name: &Name,
     ) -> Option<Option<Ino>> {
-        let read = Read::Lookup { parent, name: name.clone() };
+        let read = Read::Lookup { parent, name: name.clone(), lease: false };
         match self.shadow.as_ref()?.read(session, &read)? {
             Ok(ReadReply::Entry { entry, .. }) => Some(entry.filter(is_directory).map(|(ino, _)| ino)),
             _ => None,

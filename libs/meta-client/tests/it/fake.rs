@@ -516,5 +516,5 @@ pub fn chmod(ino: u64) -> Write {
 }
 
 pub fn lookup(ino: u64) -> Read {
-    Read::Lookup { parent: Ino(ino), name: Name::new("x").unwrap() }
+    Read::Lookup { parent: Ino(ino), name: Name::new("x").unwrap(), lease: false }
 }

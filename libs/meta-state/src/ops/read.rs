@@ -40,7 +40,7 @@ impl Partition {
     /// Answers a read of `session`.
     pub fn read(&self, session: SessionId, read: &Read) -> FsResult<ReadReply> {
         match read {
-            Read::Lookup { parent, name } => self.lookup(session, *parent, name),
+            Read::Lookup { parent, name, .. } => self.lookup(session, *parent, name),
             Read::GetAttr { ino } => self.getattr(*ino).map(ReadReply::Attr),
             Read::GetAttrs { ino, also } => {
                 let others = also.iter().filter_map(|ino| self.getattr(*ino).ok()).collect();
@@ -126,7 +126,7 @@ impl Partition {
             }
             _ => None,
         };
-        Ok(ReadReply::Entry { entry: found, attr, parent: dir.attr(parent) })
+        Ok(ReadReply::Entry { entry: found, attr, parent: dir.attr(parent), lease_ms: 0 })
     }
     fn readdir(&self, session: SessionId, ino: Ino, after: u64, limit: u32, plus: bool) -> FsResult<ReadReply> {
         let dir = self.inode(ino)?;

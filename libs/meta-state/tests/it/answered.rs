@@ -251,7 +251,7 @@ fn other_sessions_hear_of_no_name_in_a_delegated_directory_and_of_all_else() {
     send(&mut r, batch(&given, 1, vec![op(x.0, create(d, "x"))])).unwrap();
     let listed = Read::ReadDir { ino: d, after: 0, limit: 9, plus: false };
     let opened = Read::Open { ino: x, write: false, name: Some((d, name("x"))), beyond: None };
-    for read in [Read::Lookup { parent: d, name: name("x") }, listed, opened] {
+    for read in [Read::Lookup { parent: d, name: name("x"), lease: false }, listed, opened] {
         assert_eq!(r.p.read(OTHER, &read), Err(FsError::Conflict), "{read:?}");
         assert_eq!(r.p.in_the_way(Asked::Read(&read)).len(), 1, "{read:?}");
         assert!(r.p.read(SESSION, &read).is_ok(), "{read:?}");
@@ -261,7 +261,7 @@ fn other_sessions_hear_of_no_name_in_a_delegated_directory_and_of_all_else() {
         back.apply(at, &Command { stamp: Hlc(0), level: 1, body });
         assert!(back.read(OTHER, &read).is_ok(), "{read:?}");
     }
-    let named = Read::Lookup { parent: ROOT, name: name("d") };
+    let named = Read::Lookup { parent: ROOT, name: name("d"), lease: false };
     for read in [Read::GetAttr { ino: d }, Read::GetAttr { ino: x }, named] {
         assert!(r.p.read(OTHER, &read).is_ok(), "{read:?}");
         assert!(r.p.in_the_way(Asked::Read(&read)).is_empty());

@@ -354,7 +354,7 @@ impl Pair {
         let (dir, s, ino) = self.pick(x);
         let (named, write) = (Some((dir, name(s))), x[3].is_multiple_of(2));
         match kind % 8 {
-            0 => Read::Lookup { parent: dir, name: name(s) },
+            0 => Read::Lookup { parent: dir, name: name(s), lease: false },
             1 => Read::GetAttr { ino },
             2 => Read::ReadDir { ino: dir, after: 0, limit: 3, plus: write },
             3 => Read::ReadLink { ino },
@@ -489,7 +489,7 @@ fn what_a_client_does_not_know_is_no_error() {
     assert_eq!(answer(&shadow, rename((dir, "a"), (dir, "b"), RenameMode::Replace)), None);
     assert_eq!(answer(&shadow, rename((dir, "s"), (ROOT, "s"), RenameMode::Replace)), None);
     assert_eq!(answer(&shadow, Write::Link(Link { ino: Ino(800), parent: dir, name: name("b") })), None);
-    let asked = |s: &str| match shadow.read(SESSION, &Read::Lookup { parent: dir, name: name(s) }) {
+    let asked = |s: &str| match shadow.read(SESSION, &Read::Lookup { parent: dir, name: name(s), lease: false }) {
         Some(Ok(ReadReply::Entry { entry, attr: None, .. })) => entry.map(|(ino, _)| ino),
         other => panic!("{other:?}"),
     };

@@ -102,7 +102,7 @@ fn unlink_and_rmdir() {
     assert!(matches!(reply, WriteReply::Unlinked { ino, nlink: 0, parent } if ino == sub && parent.nlink == 2));
     assert_eq!(r.attr(sub).nlink, 0);
     assert_eq!(err(r.create(sub, "late", NewNode::File)), FsError::NotFound);
-    assert_eq!(err(r.read(Read::Lookup { parent: sub, name: name("x") })), FsError::NotFound);
+    assert_eq!(err(r.read(Read::Lookup { parent: sub, name: name("x"), lease: false })), FsError::NotFound);
     r.rmdir(ROOT, "d").unwrap();
     r.unlink(ROOT, "f").unwrap();
     assert_eq!((r.attr(f).nlink, r.attr(f).ctime), (0, Time::from(r.stamp())), "an orphan can be asked about");

@@ -157,7 +157,7 @@ impl Rig {
         }
     }
     pub fn lookup(&self, parent: Ino, s: &str) -> Option<Ino> {
-        match self.read(Read::Lookup { parent, name: name(s) }) {
+        match self.read(Read::Lookup { parent, name: name(s), lease: false }) {
             Ok(ReadReply::Entry { entry, .. }) => entry.map(|e| e.0),
             other => panic!("{other:?}"),
         }

@@ -56,6 +56,8 @@ pub struct MountSettings {
     /// Ask for directories that this mount makes, and answer changes in them without their partition. Only the client
     /// keeps this.
     pub delegations: bool,
+    /// A name that another mount has changed is never shown as it was before. Only the client keeps this.
+    pub exact_names: bool,
     /// close(2) returns when the journal has the file's bytes, and does not wait for their commit. Only the client
     /// keeps this.
     pub quick_close: bool,
@@ -78,7 +80,8 @@ impl MountSettings {
             clone_fd: false,
             io_timeout: None,
             fuser: false,
-            delegations: false,
+            delegations: true,
+            exact_names: false,
             quick_close: false,
         }
     }

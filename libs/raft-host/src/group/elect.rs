@@ -282,6 +282,7 @@ impl<M: Machine> GroupShared<M> {
     }
 
     async fn campaign(&self) {
+        self.keep_promise().await;
         let (members, configs, term) = {
             let metrics = self.metrics.borrow();
             let m = metrics.membership_config.membership();

@@ -111,6 +111,7 @@ impl<M: Machine> GroupShared<M> {
                     // Before the candidate hears of the vote and can lead.
                     self.voted_away(term);
                     self.granted_vote();
+                    self.keep_promise().await;
                 }
                 PeerAnswer::Vote(reply)
             }

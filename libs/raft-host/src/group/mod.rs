@@ -103,6 +103,8 @@ pub(crate) struct GroupShared<M: Machine> {
     refilling: tokio::sync::Mutex<()>,
     /// Highest term in which this replica voted for another one: leases of its own earlier terms are void.
     voted_away: AtomicU64,
+    /// Until then (boot ns) this replica has promised that no other leader is elected.
+    promised: AtomicU64,
     /// Last read that asked for the lease (boot ns); 0 = never.
     read_at: AtomicU64,
     /// Since it was started it has had all that its group had committed at some moment.
@@ -152,6 +154,9 @@ impl<M: Machine> Group<M> {
         // Another node's leadership, as stored: its lease may still run. openraft's metrics are not filled yet.
         let me = Some(parts.spec.replica.0);
         let led = parts.log.vote(key).is_some_and(|v| v.committed && v.leader_id.voted_for != me);
+        // A founder has voted for itself in the first term, and has never led.
+        let may_have_promised = M::PROMISES && parts.log.vote(key).is_some_and(|v| v.committed || v.leader_id.term > 1);
+        let promised = parts.links.clock.boot_ns().saturating_add(read::lease_ns(&parts.settings.timers));
         let group = Group(Arc::new(GroupShared {
             key,
             joined: parts.joined,
@@ -180,6 +185,7 @@ impl<M: Machine> Group<M> {
             unborn: AtomicBool::new(parts.unborn),
             refilling: tokio::sync::Mutex::new(()),
             voted_away: AtomicU64::new(0),
+            promised: AtomicU64::new(if may_have_promised { promised } else { 0 }),
             read_at: AtomicU64::new(0),
             caught_up: AtomicBool::new(false),
             appending: tokio::sync::Semaphore::new(handle::APPENDS_MAX),

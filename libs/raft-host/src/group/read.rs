@@ -7,10 +7,14 @@
 //! leader counts 3/5 of that time, on CLOCK_BOOTTIME: room for clocks that run at different speeds. The lease ends when
 //! this replica votes for another one, and before it asks another one to campaign (`transfer.rs`). What this leader
 //! acknowledged is applied here, and so is everything older once an entry of its own term is.
+//!
+//! A leader may promise others that it leads to the end of the lease that it has now (PROTOCOL 55). It can still give
+//! the lease up, but before that time no candidate hears of its vote, no successor gets its order, and it does not
+//! campaign. Each quorum has this replica or a voter whose own promise lasts longer.
 
 use super::{Group, GroupShared};
 use crate::{
-    api::{Machine, ProposeError},
+    api::{Machine, ProposeError, Timers},
     raft::forwarded,
 };
 use fusefs_types::limits;
@@ -19,10 +23,11 @@ use openraft::{
     error::{CheckIsLeaderError, RaftError},
 };
 use std::{
+    collections::BTreeSet,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 type ReadSender = oneshot::Sender<Result<(), ProposeError>>;
 
@@ -58,6 +63,19 @@ impl<M: Machine> Group<M> {
         })
     }
 
+    /// Promises that no leader of a later term is elected before the returned time (boot ns), at most 0.3 s from now,
+    /// also if this process dies. Needs [`Machine::PROMISES`]. None: this replica has no lease now. No round trip; a
+    /// hand-over waits for that time.
+    pub fn promise_to_lead(&self) -> Option<u64> {
+        let now = self.0.links.clock.boot_ns();
+        self.0.read_at.store(now, Ordering::Relaxed);
+        let (term, end) = self.0.lease().filter(|(_, end)| M::PROMISES && now < *end)?;
+        let end = end.min(now.saturating_add(lease_ns(&self.0.settings.timers)));
+        self.0.promised.fetch_max(end, Ordering::SeqCst);
+        // A vote and a hand-over first set the mark, then look at the promise: one of the two sees the other.
+        (self.0.voted_away.load(Ordering::SeqCst) <= term).then_some(end)
+    }
+
     /// When this returns, [`Group::read`] sees everything that was acknowledged before this call.
     ///
     /// # Errors
@@ -87,6 +105,11 @@ impl<M: Machine> Group<M> {
 
 fn ns(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// How long a leader relies on a voter's answer, from when it sent the append.
+pub(super) fn lease_ns(timers: &Timers) -> u64 {
+    ns(timers.lease * LEASE_PART.0 / LEASE_PART.1)
 }
 
 /// Runs rounds until no read waits.
@@ -131,6 +154,14 @@ impl<M: Machine> GroupShared<M> {
         self.voted_away.fetch_max(term, Ordering::SeqCst);
     }
 
+    /// Waits for the end of what [`Group::promise_to_lead`] has promised. The lease must be over, or given up.
+    pub(super) async fn keep_promise(&self) {
+        let left = self.promised.load(Ordering::SeqCst).saturating_sub(self.links.clock.boot_ns());
+        if left > 0 && !self.settings.planted.breaks_promise {
+            tokio::time::sleep_until(Instant::now() + Duration::from_nanos(left)).await;
+        }
+    }
+
     /// Keeps the lease of a group that is being read. Called several times per second while this replica leads.
     pub(crate) fn tend_lease(self: &Arc<Self>) {
         let ends = self.links.clock.boot_ns().saturating_add(ns(AHEAD));
@@ -154,24 +185,36 @@ impl<M: Machine> GroupShared<M> {
 
     /// Whether no other replica can lead at `now` (boot ns), and everything acknowledged so far is applied here.
     fn leased_at(&self, now: u64) -> bool {
+        self.lease().is_some_and(|(_, end)| now < end)
+    }
+
+    /// The term in which this replica leads, and until when (boot ns) no other one can. None: it does not lead, has not
+    /// applied all that is older, or has given the lease up.
+    fn lease(&self) -> Option<(u64, u64)> {
         let metrics = self.metrics.borrow();
         let term = metrics.vote.leader_id.term;
         let applied = *self.cell.applied.borrow();
         if metrics.state != ServerState::Leader || !applied.any || applied.term != term || self.stopped().is_some() {
-            return false;
+            return None;
         }
         if self.voted_away.load(Ordering::SeqCst) > term {
-            return false;
+            return None;
         }
-        let limit = ns(self.settings.timers.lease * LEASE_PART.0 / LEASE_PART.1);
+        let limit = lease_ns(&self.settings.timers);
         let acked = self.links.acked.lock();
-        let promised = |id: &u64| {
-            *id == self.key.replica.0 || acked.get(id).is_some_and(|(_, sent)| now < sent.saturating_add(limit))
+        let until = |id: u64| match acked.get(&id) {
+            _ if id == self.key.replica.0 => u64::MAX,
+            Some((_, sent)) => sent.saturating_add(limit),
+            None => 0,
         };
         let members = metrics.membership_config.membership();
-        let planted = self.settings.planted.learner_votes;
-        let learners = if planted { members.learner_ids().filter(|id| promised(id)).count() } else { 0 };
-        let configs = members.get_joint_config();
-        configs.iter().all(|c| (c.iter().filter(|id| promised(id)).count() + learners) * 2 > c.len())
+        let learners = || members.learner_ids().filter(|_| self.settings.planted.learner_votes);
+        // The latest time for which a majority of the voters has promised.
+        let of_majority = |voters: &BTreeSet<u64>| {
+            let mut ends: Vec<u64> = voters.iter().copied().chain(learners()).map(until).collect();
+            ends.sort_unstable_by(|a, b| b.cmp(a));
+            ends.get(voters.len() / 2).copied().unwrap_or(0)
+        };
+        Some((term, members.get_joint_config().iter().map(of_majority).min().unwrap_or(u64::MAX)))
     }
 }

@@ -186,6 +186,7 @@ impl<M: Machine> GroupShared<M> {
         if !self.settings.planted.keeps_lease {
             self.voted_away(term + 1);
         }
+        self.keep_promise().await;
         tracing::info!("group {}: replica {} hands over to {}", self.key.group, self.key.replica, to.replica);
         let ordered = self.links.call(to, PeerBody::Lead(Lead { term, last }));
         match tokio::time::timeout(self.settings.timers.lease / 2, ordered).await {

@@ -78,6 +78,8 @@ macro_rules! operations {
                     parent: Ino,
                     /// Name.
                     name: Name,
+                    /// The session wants a lease on the names of the directory (PROTOCOL 53).
+                    lease: bool,
                 } }
                 /// Attributes.
                 GetAttr { name: "getattr", key: ino, fields: {

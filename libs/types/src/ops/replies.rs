@@ -151,6 +151,9 @@ pub enum ReadReply {
         attr: Option<Attr>,
         /// Attributes of the directory.
         parent: Attr,
+        /// For so many milliseconds from when the question was sent, no other session changes a name in the directory.
+        /// 0 = no lease was granted.
+        lease_ms: u32,
     },
     /// getattr, open ([`Read::Open`](super::Read::Open) may ask for more)
     Attr(Attr),

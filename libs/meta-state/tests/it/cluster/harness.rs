@@ -913,7 +913,7 @@ impl Cluster {
         let (ino, question) = match &read {
             Step::Lookup { dir, name: m } => {
                 let parent = self.dir(n, *dir);
-                (parent, Read::Lookup { parent, name: name(*m) })
+                (parent, Read::Lookup { parent, name: name(*m), lease: false })
             }
             Step::Nlink { file: f } => (self.file(n, *f), Read::GetAttr { ino: self.file(n, *f) }),
             other => return Err(format!("not a read: {other:?}")),

@@ -1,0 +1,67 @@
+//! Leases on names (PROTOCOL 53 to 57): the leader grants them with lookups, and holds back commands that they
+//! contradict. [`NameLeases`] decides; here are the clock and the group.
+//!
+//! A lease ends within the leader's own lease, so the next leader need not know it.
+//!
+//! Order of locks: the leases, then the state.
+
+use super::{Replica, ReplicaCounters};
+use fusefs_meta_state::NameChange;
+use fusefs_types::{FsError, Ino, SessionId, command::Body, ops::Refusal};
+use std::{sync::atomic::Ordering, time::Duration};
+use tokio::time::{Instant, sleep_until};
+
+/// Part of a lease that its holder is told of: room for clocks that run at different speeds.
+const TOLD_PART: (u64, u64) = (9, 10);
+
+/// A command that changes names, from before it is proposed until it is applied. Its directories get no lease.
+pub(super) struct Changing<'a> {
+    replica: &'a Replica,
+    change: NameChange,
+    /// The log may have the command, and this replica has not applied it.
+    pub(super) in_doubt: bool,
+}
+
+impl Drop for Changing<'_> {
+    fn drop(&mut self) {
+        let mut leases = self.replica.leases.lock();
+        if self.in_doubt { leases.abandon(&self.change, self.replica.boot_ms()) } else { leases.end(&self.change) }
+    }
+}
+
+impl Replica {
+    /// Grants a lease on the names of a directory, to be called before they are read. Returns for how many ms it holds
+    /// from when the session sent its question; 0 = there is none. No round trip.
+    pub(crate) fn lease_names(&self, session: SessionId, dir: Ino) -> u32 {
+        let mut leases = self.leases.lock();
+        if session.0 == 0 || !leases.is_open(dir, self.boot_ms()) {
+            return 0;
+        }
+        // First this: then the state is not that of a deposed leader.
+        let Some(until_ns) = self.group.promise_to_lead() else { return 0 };
+        if !self.group.read(|m| m.partition().is_ok_and(|p| p.may_lease(session, dir))) {
+            return 0;
+        }
+        leases.grant(dir, session, until_ns.div_ceil(1_000_000));
+        ReplicaCounters::add(&self.counters.leases);
+        let left_ms = until_ns.saturating_sub(self.clock.boot_ns()) / 1_000_000;
+        u32::try_from(left_ms * TOLD_PART.0 / TOLD_PART.1).unwrap_or(0)
+    }
+
+    /// Waits until no other session has a lease that the command contradicts: at most the 0.3 s of one. None: it
+    /// changes no name. Errors: those of [`Replica::lead`]; Unavailable: another term has begun meanwhile.
+    pub(super) async fn outwait_leases(&self, body: &Body, term: u64) -> Result<Option<Changing<'_>>, Refusal> {
+        let Some(change) = NameChange::of(body).filter(|_| !self.planted.ignores_leases) else { return Ok(None) };
+        let now_ms = self.boot_ms();
+        let wait_ms = self.leases.lock().begin(&change, now_ms).saturating_sub(now_ms);
+        let changing = Changing { replica: self, change, in_doubt: false };
+        if wait_ms > 0 {
+            self.counters.lease_wait_ms.fetch_add(wait_ms, Ordering::Relaxed);
+            sleep_until(Instant::now() + Duration::from_millis(wait_ms)).await;
+            if self.lead()? != term {
+                return Err(FsError::Unavailable.into()); // the caller has prepared the command for its term
+            }
+        }
+        Ok(Some(changing))
+    }
+}

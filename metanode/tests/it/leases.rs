@@ -1,0 +1,127 @@
+//! Leases on names: whom they hold back, and that no other leader is in their way.
+
+use crate::{
+    transactions::raise_to,
+    world::{Client, World, create, name},
+};
+use fusefs_types::{
+    Ino, PartitionId,
+    cluster::NodeCall,
+    limits::NAME_LEASE_PAUSE_MS,
+    ops::{DELEGATION_LEVEL, Delegate, NewNode, Read, ReadReply, Rename, RenameMode, Write},
+};
+use std::{sync::atomic::Ordering, time::Duration};
+use tokio::time::{Instant, sleep_until};
+
+const ONE: PartitionId = PartitionId(1);
+
+/// Asks for a lease. Returns when it ends; None = there is none.
+async fn ask(client: &Client<'_>, parent: Ino) -> Option<Instant> {
+    let sent = Instant::now();
+    match client.read(Read::Lookup { parent, name: name("f"), lease: true }).await {
+        Ok(ReadReply::Entry { lease_ms, .. }) => (lease_ms > 0).then(|| sent + Duration::from_millis(lease_ms.into())),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Gets a lease that has most of its time before it.
+async fn lease(client: &Client<'_>, dir: Ino) -> Instant {
+    for _ in 0..200 {
+        match ask(client, dir).await {
+            Some(end) if end > Instant::now() + Duration::from_millis(200) => return end,
+            _ => sleep_until(Instant::now() + Duration::from_millis(10)).await,
+        }
+    }
+    panic!("no lease");
+}
+
+/// Whether a mutation ends before that time.
+async fn overtakes(client: &Client<'_>, write: Write, end: Instant) -> bool {
+    client.write(write).await.unwrap();
+    Instant::now() < end
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_changes_of_names_by_others_wait_for_a_lease_and_then_there_is_none_for_a_time() {
+    let world = World::new(3, 1).await;
+    let (holder, other) = (Client::new(&world, 1), Client::new(&world, 2));
+    let dir = holder.create(Ino::ROOT, "d", NewNode::Directory).await.unwrap().ino;
+    other.create(dir, "first", NewNode::File).await.unwrap();
+    let end = lease(&holder, dir).await;
+    assert!(overtakes(&holder, create(dir, "own", NewNode::File), end).await);
+    assert!(overtakes(&other, create(Ino::ROOT, "beside", NewNode::File), end).await);
+    assert!(!overtakes(&other, create(dir, "f", NewNode::File), end).await);
+    assert_eq!(ask(&holder, dir).await, None);
+    sleep_until(Instant::now() + Duration::from_millis(NAME_LEASE_PAUSE_MS)).await;
+    lease(&holder, dir).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delegation_waits_for_a_lease_and_no_lease_is_granted_beside_it() {
+    let world = World::new(1, 1).await;
+    raise_to(&world, DELEGATION_LEVEL).await;
+    let (holder, other) = (Client::new(&world, 1), Client::new(&world, 2));
+    let dir = holder.create(Ino::ROOT, "d", NewNode::Directory).await.unwrap().ino;
+    let end = lease(&holder, dir).await;
+    assert!(!overtakes(&other, Write::Delegate(Delegate { dir, known: 0 }), end).await);
+    let may_lease = |client: &Client<'_>| {
+        world.node(0).host().group(ONE).unwrap().read(|m| m.partition().unwrap().may_lease(client.session, dir))
+    };
+    assert!(may_lease(&other) && !may_lease(&holder));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rename_between_partitions_waits_for_the_leases_of_both() {
+    let world = World::apart().await;
+    let (holder, other) = (Client::new(&world, 1), Client::new(&world, 2));
+    let (parent, new_parent) = (other.directory_in(1, "a").await, other.directory_in(2, "b").await);
+    let rename = Rename { parent, name: name("f"), new_parent, new_name: name("f"), mode: RenameMode::Replace };
+    for leased in [parent, new_parent] {
+        other.create(parent, "f", NewNode::File).await.unwrap();
+        let end = lease(&holder, leased).await;
+        assert!(!overtakes(&other, Write::Rename(rename.clone()), end).await);
+    }
+    let back = Rename { parent: new_parent, new_parent: parent, ..rename.clone() };
+    sleep_until(Instant::now() + Duration::from_millis(NAME_LEASE_PAUSE_MS)).await;
+    let end = lease(&other, parent).await;
+    assert!(overtakes(&other, Write::Rename(back), end).await, "it has waited for its own lease");
+    // While the step is on its way, the name is still there, and its end is not in this leader's hands.
+    world.net.step_ms.store(500, Ordering::Relaxed);
+    let meanwhile = async {
+        sleep_until(Instant::now() + Duration::from_millis(100)).await;
+        holder.read(Read::Lookup { parent, name: name("g"), lease: true }).await
+    };
+    let (renamed, found) = tokio::join!(other.write(Write::Rename(rename)), meanwhile);
+    assert!(renamed.is_ok() && matches!(found, Ok(ReadReply::Entry { lease_ms: 0, .. })), "{found:?}");
+}
+
+/// Whether the next leader changes a name before a lease of the last one ends. With one node that starts again, with
+/// three the leader hands over.
+async fn next_leader_overtakes(nodes: usize, breaks_promise: bool) -> bool {
+    let world = World::new(nodes, 1).await;
+    world.planted.lock().raft.breaks_promise = breaks_promise;
+    for node in 0..nodes {
+        world.stop(node).await;
+        world.start(node).await;
+    }
+    let (holder, other) = (Client::new(&world, 1), Client::new(&world, 2));
+    other.create(Ino::ROOT, "first", NewNode::File).await.unwrap();
+    sleep_until(Instant::now() + Duration::from_secs(1)).await; // a new leader does not hand over at once
+    let (end, leader) = (lease(&holder, Ino::ROOT).await, world.leader(ONE).await);
+    if nodes == 1 {
+        world.stop(leader).await;
+        world.start(leader).await;
+    } else {
+        let next = world.node((leader + 1) % nodes).host().group(ONE).unwrap().spec().replica;
+        world.order(leader, NodeCall::HandOver(ONE, next)).await.unwrap();
+    }
+    overtakes(&other, create(Ino::ROOT, "f", NewNode::File), end).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_leader_is_elected_before_the_leases_of_the_last_one_have_ended() {
+    for nodes in [1, 3] {
+        assert!(!next_leader_overtakes(nodes, false).await, "{nodes} nodes");
+        assert!(next_leader_overtakes(nodes, true).await, "{nodes} nodes: the planted bug is not noticed");
+    }
+}
