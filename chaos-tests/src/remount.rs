@@ -61,8 +61,7 @@ impl Remounts {
     /// Runs `fusefs mount --background`; returns whether it succeeded, and its output.
     pub fn try_mount(&self, volume: &str, point: &Path, options: &[&str]) -> Result<(bool, String)> {
         let words = ["mount", volume, point.to_str().context("path")?, "--background", "--journal-mib", "32"];
-        let options = self.stack.options(options);
-        let out = self.stack.fusefs_raw(&[&words[..], &["--no-protect"], &options[..]].concat())?;
+        let out = self.stack.fusefs_raw(&[&words[..], &["--no-protect"], options].concat())?;
         let said = [out.stdout, out.stderr].map(|b| String::from_utf8_lossy(&b).into_owned()).concat();
         Ok((out.status.success(), said))
     }
@@ -96,7 +95,9 @@ impl Remounts {
             file.write_all(&content(name, seed))?;
             Ok(file)
         };
-        names.iter().map(one).collect()
+        let files = names.iter().map(one).collect();
+        File::open(dir)?.sync_all()?; // the volume has their names
+        files
     }
 
     /// Removes what is left of the mounts and of their default state directories.

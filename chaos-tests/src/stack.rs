@@ -1,8 +1,8 @@
 //! A real deployment on loopback: masters, metanodes and clients as processes of the `fusefs` binary, file data in a
 //! real S3 server. Everything that it starts dies with it, and everything that it mounts is unmounted.
 //!
-//! `FUSEFS_TEST_DELEGATIONS=1` gives each mount of a test run the option `--delegations`, and the journal that this
-//! needs: see [`Stack::delegations`].
+//! `FUSEFS_TEST_DELEGATIONS=1` gives each mount of a test run a journal, and with it delegations:
+//! see [`Stack::delegations`].
 
 use crate::{
     versitygw,
@@ -34,7 +34,6 @@ pub const METRICS_TOKEN: &str = "a-token-that-reads-metrics";
 /// Journal of a supervised mount: small, so that tests meet its limits.
 const TEST_JOURNAL_MIB: &str = "32";
 /// Option of a mount that answers changes of names by itself.
-const DELEGATIONS: &str = "--delegations";
 /// What a metanode logs when such an answer was wrong (`metanode/src/serve/answered.rs`).
 const OTHERWISE: &str = "this client has answered otherwise than we do";
 /// A mount has a client within this time.
@@ -52,7 +51,7 @@ pub struct Stack {
     pub s3: versitygw::S3Server,
     /// `host:port` of the store, or of what stands before it, as the cluster knows it.
     pub store: String,
-    /// Mounts from now on have `--delegations`. At first: whether `FUSEFS_TEST_DELEGATIONS` is 1.
+    /// Also [`Stack::mount`] gives delegations from now on. At first: whether `FUSEFS_TEST_DELEGATIONS` is 1.
     pub delegations: bool,
     program: PathBuf,
     _tmp: tempfile::TempDir,
@@ -200,12 +199,6 @@ impl Stack {
         out
     }
 
-    /// Options of a mount, with what this test run adds.
-    pub fn options<'a>(&self, own: &[&'a str]) -> Vec<&'a str> {
-        let adds = self.delegations && !own.contains(&DELEGATIONS);
-        own.iter().copied().chain(adds.then_some(DELEGATIONS)).collect()
-    }
-
     /// Mounts `volume` with a single process, whose death ends the mount; returns the index in `clients`. A mount with
     /// [`Stack::delegations`] has all three processes.
     pub fn mount(&mut self, volume: &str, options: &[&str]) -> Result<usize> {
@@ -243,7 +236,7 @@ impl Stack {
         std::fs::create_dir_all(&mountpoint)?;
         let mut args =
             vec!["mount".into(), volume.into(), mountpoint.display().to_string(), "--exit-with-parent".into()];
-        args.extend(self.options(options).into_iter().map(str::to_owned));
+        args.extend(options.iter().map(|&option| option.to_owned()));
         let log = self.dir.root().join("log").join(format!("client-{n}.log"));
         let mut child = Child::new(&format!("client-{n}"), &self.program, args, None, &log)?;
         for (k, v) in self.env().iter().map(|(k, v)| (*k, v.as_str())).chain(env.iter().copied()) {

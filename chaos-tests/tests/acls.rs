@@ -114,6 +114,7 @@ fn tar_and_rsync_bring_back_all_that_they_have_put_on_a_volume() -> Result<()> {
         for (from, to) in [(&original, &here), (&there, &back)] {
             let line = line.replace("FROM", "\"$0\"").replace("TO", "\"$1\"");
             sh(stack.tmp(), "sh", &["-ec", &line, &from.to_string_lossy(), &to.to_string_lossy()])?;
+            root(to, "find . -type d -exec sync {} +")?; // until then another mount may see older times of directories
         }
         for copy in [&there, &back] {
             let different = differences(&manifest(&original)?, &manifest(copy)?);

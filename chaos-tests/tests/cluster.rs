@@ -12,6 +12,7 @@ mod flags;
 mod formats;
 mod heal;
 mod hostile;
+mod leases;
 mod locks;
 mod looks;
 mod main_job;

@@ -1,4 +1,4 @@
-//! `fusefs mount --delegations` with real servers and mounts: what it and `--close journal` save, and that applications
+//! Delegations with real servers and mounts: what they and `--close journal` save, and that applications
 //! notice nothing else, whoever dies (`docs/design/0055-delegations.md`).
 //!
 //! `FUSEFS_SEED=n` repeats the moments at which clients are killed.
@@ -36,7 +36,8 @@ use std::{
 };
 
 const SOON: Duration = Duration::from_secs(60);
-const DELEGATIONS: &[&str] = &["--no-protect", "--delegations"];
+const DELEGATIONS: &[&str] = &["--no-protect"];
+const NO_DELEGATIONS: &[&str] = &["--no-protect", "--no-delegations"];
 const QUICK_CLOSE: &[&str] = &["--no-protect", "--close", "journal"];
 const JOURNAL: &[&str] = &["--journal-mib", "32"];
 
@@ -159,9 +160,9 @@ fn costs(stack: &Stack, mount: &Mounted, archive: &str) -> Result<[Spent; 3]> {
     Ok(out)
 }
 
-/// Prints what programs cost without the option and with it. `rows`: names, and how many percent the second may be.
+/// Prints what programs cost without delegations and with them. `rows`: names, and how many percent the second may be.
 fn compare_costs(rows: &[(&str, u64)], without: &[Spent], with: &[Spent]) -> Result<()> {
-    println!("RPCs and raft entries for 1,000 files, without --delegations and with it:");
+    println!("RPCs and raft entries for 1,000 files, without delegations and with them:");
     let scaled = |n: u64| n * 1_000 / FILES;
     for ((what, percent), (without, with)) in rows.iter().zip(without.iter().zip(with)) {
         let row = [without.rpcs, without.entries, with.rpcs, with.entries].map(scaled);
@@ -174,14 +175,13 @@ fn compare_costs(rows: &[(&str, u64)], without: &[Spent], with: &[Spent]) -> Res
 
 #[test]
 fn a_tree_that_a_mount_makes_costs_fewer_calls_and_commits_with_delegations() -> Result<()> {
-    let mut stack = stack(1)?;
-    stack.delegations = false; // the first mount has none, whatever this run asks for
+    let stack = stack(1)?;
     let local = scratch()?;
     let tree = local.path().join("tree");
     small_files(&tree, FILES)?;
     let archive = archive(&tree)?;
     let mut all = Vec::new();
-    for (name, options) in [("without", &DELEGATIONS[..1]), ("with", DELEGATIONS), ("journal", QUICK_CLOSE)] {
+    for (name, options) in [("without", NO_DELEGATIONS), ("with", DELEGATIONS), ("journal", QUICK_CLOSE)] {
         let mut mount = Mounted::new(&stack, "home", name, &[options, JOURNAL].concat(), &[])?;
         mount.start()?;
         if name != "without" {
@@ -222,9 +222,8 @@ const AUTHOR: &str = "export GIT_AUTHOR_NAME=t GIT_AUTHOR_EMAIL=t@t GIT_COMMITTE
 
 #[test]
 fn a_tree_that_an_earlier_mount_has_made_costs_fewer_calls_and_commits_with_delegations() -> Result<()> {
-    const MODES: [(&str, &[&str]); 2] = [("without", &["--no-protect"]), ("with", DELEGATIONS)];
-    let mut stack = stack(1)?;
-    stack.delegations = false; // the first two mounts have none, whatever this run asks for
+    const MODES: [(&str, &[&str]); 2] = [("without", NO_DELEGATIONS), ("with", DELEGATIONS)];
+    let stack = stack(1)?;
     let mut maker = Mounted::new(&stack, "home", "maker", &[MODES[0].1, JOURNAL].concat(), &[])?;
     maker.start()?;
     for (name, _) in MODES {
@@ -299,6 +298,14 @@ fn two_mounts_see_each_others_new_names_at_once_and_work_in_one_directory() -> R
     }
     let asked = total(&stack, "fusefs_call_backs_total")? - before;
     ensure!(asked >= ROUNDS, "the mounts were asked for their directories {asked} times in {ROUNDS} rounds");
+    eventually(SOON, || {
+        let status = json(&stack, &["status", "--volume", "home"])?;
+        let partitions = || status["partitions"].as_array().into_iter().flatten();
+        let sum = |what: &str| partitions().filter_map(|p| p["delegations"][what].as_u64()).sum::<u64>();
+        Ok(sum("living") > 0
+            && sum("call_backs") > 0
+            && stack.fusefs(&["status", "--volume", "home"])?.contains("call backs"))
+    })?;
 
     let shared = Path::new("turns/b/c");
     fs::create_dir_all(at[0].join(shared))?;

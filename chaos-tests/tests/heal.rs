@@ -146,7 +146,7 @@ fn some_leader(stack: &Stack) -> Result<(String, usize)> {
 #[allow(clippy::disallowed_methods)] // real processes live in real time
 fn prefill(stack: &mut Stack, files: u64) -> Result<()> {
     let begin = Instant::now();
-    let client = stack.mount_supervised("work", &["--no-protect", "--delegations"], &[])?;
+    let client = stack.mount_supervised("work", &["--no-protect"], &[])?;
     let top = stack.at(client).join("fill");
     fs::create_dir(&top)?;
     let fill = |thread: usize| -> io::Result<()> {

@@ -577,6 +577,7 @@ fn an_open_unlinked_file_of_a_killed_client_is_freed_by_its_last_close() -> Resu
         if killed == "after the unlink" {
             sigkill(victim)?;
         }
+        fs::File::open(path.parent().context("a directory")?)?.sync_all()?; // its partition has the removal
         let mut text = [0; 4];
         file.read_exact_at(&mut text, 0).with_context(|| format!("killed {killed}"))?;
         ensure!(&text == b"held" && orphans()? == 1, "killed {killed}: {} orphans", orphans()?);

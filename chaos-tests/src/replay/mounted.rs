@@ -55,7 +55,7 @@ impl Mounted {
         if let Ok(filter) = std::env::var("FUSEFS_REPLAY_LOG") {
             args.extend(["--log".into(), filter]);
         }
-        args.extend(stack.options(options).into_iter().map(str::to_owned));
+        args.extend(options.iter().map(|&option| option.to_owned()));
         let mut child =
             Child::new(name, stack.program(), args, None, &stack.dir.root().join(format!("log/{name}.log")))?;
         for (key, value) in stack.env() {

@@ -79,7 +79,9 @@ impl<'a> Dirty<'a> {
     fn write(&self, round: &str) -> Result<OpenFile> {
         let text = round.repeat(WORDS);
         self.pod.writes(&format!("{round}-synced"), &text).map_err(|e| anyhow!("writing: {e}"))?;
-        self.pod.leaves_open(&format!("{round}-open"), &text)
+        let open = self.pod.leaves_open(&format!("{round}-open"), &text)?;
+        fs::File::open(&self.published.target)?.sync_all()?; // the volume has its name
+        Ok(open)
     }
 
     fn reads(&self, round: &str, kind: &str) -> Result<()> {

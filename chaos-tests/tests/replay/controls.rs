@@ -45,7 +45,7 @@ fn with_bug(wish: &Wish<'_>, seed: u64, kills: u64, only: &[&str], hang: Duratio
 
 /// Without stored replies, operations that were executed, but not answered, are executed again: EEXIST, ENOENT.
 pub fn without_dedupe_applications_see_errors() -> Result<()> {
-    let wish = Wish { servers: &[("FUSEFS_PLANT", "no-dedupe")], ..Wish::default() };
+    let wish = Wish { servers: &[("FUSEFS_PLANT", "no-dedupe")], options: &["--no-delegations"], ..Wish::default() };
     let report = with_bug(&wish, seed(301), 30, &["create", "dirs", "links"], LONG)?;
     ensure!(report.errors > 0, "executing requests twice was not noticed");
     Ok(())

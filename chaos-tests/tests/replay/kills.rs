@@ -41,11 +41,13 @@ fn under_load(wish: &Wish<'_>, seed: u64, n: u64, roles: &[Role], expect: Expect
 }
 
 pub fn a_hundred_kills_are_pauses_when_the_kernel_resends() -> Result<()> {
-    under_load(&Wish::default(), seed(101), kills(), &[Role::Client], Expect::RESEND, true)
+    // Under delegations few requests have a stored reply; the next test has them.
+    let expect = Expect { repeated: false, answered: true, ..Expect::RESEND };
+    under_load(&Wish::default(), seed(101), kills(), &[Role::Client], expect, true)
 }
 
 pub fn a_hundred_kills_are_pauses_with_request_slots() -> Result<()> {
-    let wish = Wish { options: &["--recovery", "slots"], ..Wish::default() };
+    let wish = Wish { options: &["--recovery", "slots", "--no-delegations"], ..Wish::default() };
     under_load(&wish, seed(102), kills(), &[Role::Client], Expect::SLOTS, true)
 }
 
@@ -60,14 +62,13 @@ pub fn the_supervisor_may_be_killed() -> Result<()> {
 pub fn keeper_and_client_may_be_killed_in_turn() -> Result<()> {
     let roles = [Role::Keeper, Role::Client, Role::Client, Role::Supervisor];
     let expect = Expect { replayed: false, repeated: false, ..Expect::RESEND };
-    under_load(&Wish::default(), seed(105), 40, &roles, expect, false)
+    under_load(&Wish { options: &["--no-delegations"], ..Wish::default() }, seed(105), 40, &roles, expect, false)
 }
 
 /// The mount answers changes in new directories by itself, and its client dies with some of which no partition has
 /// heard.
 pub fn a_client_that_answers_for_partitions_may_be_killed() -> Result<()> {
-    let wish = Wish { options: &["--delegations"], ..Wish::default() };
-    under_load(&wish, seed(111), 12, &[Role::Client], Expect { answered: true, ..Expect::NOTHING }, false)
+    under_load(&Wish::default(), seed(111), 12, &[Role::Client], Expect { answered: true, ..Expect::NOTHING }, false)
 }
 
 /// Files are closed before the cluster has them.

@@ -126,7 +126,7 @@ fn a_dead_mounts_bytes_never_replace_what_another_mount_wrote_since() -> Result<
     all.kill(&a)?;
     drop(files);
     all.gate.set(GateMode::Open);
-    eventually(SOON, || Ok(fs::metadata(b.join("b")).is_ok()))?;
+    eventually(SOON * 2, || Ok(fs::metadata(b.join("b")).is_ok()))?; // the dead mount had the directory for itself
     let mut newer = fs::File::create(b.join("b"))?;
     newer.write_all(&content("b", 2))?;
     newer.sync_all()?;

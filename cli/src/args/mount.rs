@@ -104,18 +104,30 @@ pub struct MountOptions {
     /// Let other users use the mount (default for root).
     #[arg(long)]
     pub allow_other: bool,
-    /// Experimental: answer changes of names in directories that this mount makes at once, and tell the cluster of many
-    /// together. A crash of the machine may lose the last ones; fsync keeps them. Needs the journal.
-    #[arg(long)]
+    /// Answer each change when the cluster has it on its disks. Without this, a mount with a journal answers at once in
+    /// directories that it changes alone: a crash of the machine may then lose the last changes, and fsync keeps them.
+    #[arg(long, overrides_with = "delegations")]
+    #[serde(default = "as_mounted_earlier")]
+    pub no_delegations: bool,
+    /// So it is without this option, too. Earlier versions needed it.
+    #[arg(long, overrides_with = "no_delegations", hide = true)]
     pub delegations: bool,
+    /// Show at once what other mounts do to names: create, remove, rename. Each step of a path then costs a question to
+    /// the client, and a change by another mount may wait 0.3 s for this one.
+    #[arg(long)]
+    pub exact_names: bool,
     /// When close(2) returns: `commit` when the cluster has the file, `journal` when the mount's journal has it. With
-    /// `journal` a crash of the machine may lose files that were closed and not fsynced. Experimental, and includes
-    /// --delegations.
+    /// `journal` a crash of the machine may lose files that were closed and not fsynced. Experimental.
     #[arg(long, value_enum, default_value_t = CloseArg::Commit, value_name = "WHEN")]
     pub close: CloseArg,
     /// The right to mount that the CSI controller gave this node (given by the CSI driver).
     #[arg(long, default_value_t = 0, value_name = "N", hide = true)]
     pub attach_generation: u64,
+}
+
+/// A mount that an earlier version has made keeps its promises through an upgrade: no delegations unless it asked.
+fn as_mounted_earlier() -> bool {
+    true
 }
 
 /// Bytes of a disk cache whose size is not given.

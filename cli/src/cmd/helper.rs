@@ -31,7 +31,17 @@ const VALUES: &[&str] = &[
     "umask",
 ];
 /// Our options without a value.
-const FLAGS: &[&str] = &["allow_other", "delegations", "inode32", "insecure", "no_keeper", "no_watchdog", "no_protect"];
+const FLAGS: &[&str] = &[
+    "allow_other",
+    "delegations",
+    "exact_names",
+    "inode32",
+    "insecure",
+    "no_delegations",
+    "no_keeper",
+    "no_watchdog",
+    "no_protect",
+];
 
 /// Whether mount(8) has started this program.
 pub fn is_mount_helper(args: &[OsString]) -> bool {

@@ -28,8 +28,8 @@ const EFFECTS: &[Effect] = &[
     ("users", &["nosuid", "nodev", "noexec"], &["suid", "dev"]),
     ("owner", &["nosuid", "nodev"], &["suid", "dev"]),
     ("group", &["nosuid", "nodev"], &["suid", "dev"]),
-    // Always so: a changed directory is on disk before the answer.
-    ("dirsync", &[], &[]),
+    // A changed directory is on disk before the answer.
+    ("dirsync", &["no-delegations"], &[]),
 ];
 
 /// Flags that the options so far ask for.
@@ -71,6 +71,7 @@ mod tests {
             flags("nosuid,nodev,noexec,noatime,sync,ro"),
             "--noatime --nodev --noexec --nosuid --read-only --sync"
         );
+        assert_eq!(flags("dirsync"), "--no-delegations");
         assert_eq!(flags("ro,noexec,rw,exec,relatime"), "");
         assert_eq!(flags("suid,dev,nosuid"), "--dev --nosuid");
         assert_eq!(flags("user,suid"), "--nodev --noexec --suid");

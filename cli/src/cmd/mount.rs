@@ -39,7 +39,8 @@ pub fn kernel_settings(volume: &str, mountpoint: &Path, o: &MountOptions) -> Mou
     (mount.strictatime, mount.nodiratime) = (o.strictatime, o.nodiratime);
     mount.inode32 = o.inode32;
     mount.quick_close = o.close == CloseArg::Journal;
-    mount.delegations = o.delegations || mount.quick_close;
+    mount.delegations = !o.no_delegations || o.delegations || mount.quick_close;
+    mount.exact_names = o.exact_names;
     let squash = match o.squash {
         None => Squash::Off,
         Some(SquashArg::Root) => Squash::Root,
@@ -113,8 +114,11 @@ pub fn check_memory(o: &MountOptions) -> Result<()> {
     Budgets::new(memory::limit(), &wishes(o)).map(drop).context("memory")
 }
 
-/// Refuses `--close journal` for a mount without one: each close would wait all the same.
+/// Refuses `--close journal` for a mount without one: each close would wait all the same. It needs delegations, too.
 pub fn check_close(o: &MountOptions, has_journal: bool) -> Result<()> {
+    if o.close == CloseArg::Journal && o.no_delegations {
+        return Err(Misuse::error("--close journal needs delegations: leave it out, or --no-delegations"));
+    }
     if o.close == CloseArg::Journal && !has_journal {
         return Err(Misuse::error(
             "--close journal needs a journal, and neither mounts with --no-keeper nor fusefs dev have one",
@@ -441,15 +445,27 @@ mod tests {
     }
 
     #[test]
-    fn a_close_that_does_not_wait_needs_a_journal_and_includes_delegations() {
+    fn a_close_that_does_not_wait_needs_a_journal_and_delegations() {
         let settings = |close| {
             let options = MountOptions { close, ..MountOptions::default() };
             let mount = kernel_settings("home", Path::new("/mnt"), &options);
             (mount.quick_close, mount.delegations, check_close(&options, false).is_ok())
         };
-        assert_eq!(settings(CloseArg::Commit), (false, false, true));
+        assert_eq!(settings(CloseArg::Commit), (false, true, true));
         assert_eq!(settings(CloseArg::Journal), (true, true, false));
-        check_close(&MountOptions { close: CloseArg::Journal, ..MountOptions::default() }, true).unwrap();
+        let quick = MountOptions { close: CloseArg::Journal, ..MountOptions::default() };
+        check_close(&quick, true).unwrap();
+        let without = MountOptions { no_delegations: true, ..quick };
+        assert!(check_close(&without, true).is_err());
+    }
+
+    #[test]
+    fn a_mount_has_delegations_unless_it_refuses_them_or_an_earlier_version_has_made_it() {
+        let has = |options: MountOptions| kernel_settings("home", Path::new("/mnt"), &options).delegations;
+        let kept = |text: &str| has(serde_json::from_str(text).unwrap());
+        assert!(kept(&serde_json::to_string(&MountOptions::default()).unwrap()));
+        assert!(!has(MountOptions { no_delegations: true, ..MountOptions::default() }));
+        assert!(!kept(r#"{"delegations": false}"#) && kept(r#"{"delegations": true}"#));
     }
 
     #[test]

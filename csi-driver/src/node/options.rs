@@ -67,6 +67,8 @@ mod tests {
         assert_eq!(o, MountOptions { read_only: true, no_exec: true, arguments: vec!["--cache-mib=64".into()] });
         let unread = parse(&["noatime,nodiratime"]).unwrap();
         assert_eq!(unread.arguments, ["--noatime", "--nodiratime"]);
+        let exact = parse(&["no_delegations", "exact_names"]).unwrap();
+        assert_eq!(exact.arguments, ["--exact-names", "--no-delegations"]);
         assert_eq!(unread, MountOptions::default(), "as an earlier version has recorded it");
         assert_eq!(parse(&["inode32"]).unwrap().arguments, ["--inode32"]);
         let mut closes = MountOptions::default();

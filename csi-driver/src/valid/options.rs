@@ -23,7 +23,7 @@ const NUMBERS: &[(&str, u64, u64)] = &[
 /// Options that change nothing for fusefs and that charts like to set.
 const HARMLESS: &[&str] = &["rw", "defaults", "relatime", "_netdev"];
 /// Options of `fusefs mount` without a value.
-const SWITCHES: &[&str] = &["noatime", "nodiratime", "inode32"];
+const SWITCHES: &[&str] = &["noatime", "nodiratime", "inode32", "exact_names", "no_delegations"];
 /// Options of the bind mounts.
 const BIND: &[&str] = &["nosuid", "nodev", "noexec"];
 
@@ -116,7 +116,7 @@ impl AllowedOptions {
     pub fn arguments(&self) -> Vec<String> {
         let mut out: Vec<String> =
             self.numbers.iter().map(|(name, n)| format!("--{}={n}", name.replace('_', "-"))).collect();
-        out.extend(self.switches.iter().map(|name| format!("--{name}")));
+        out.extend(self.switches.iter().map(|name| format!("--{}", name.replace('_', "-"))));
         if self.read_only {
             out.push("--read-only".into());
         }
