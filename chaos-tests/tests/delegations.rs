@@ -366,7 +366,13 @@ fn tar_and_rm_notice_nothing_when_the_client_is_killed_again_and_again() -> Resu
         kills[0] += under_kills(&mount, &mut rng, "tar", &["-xf", &archive, "-C", &path])?;
         // When another mount looks, it gets the directories. Then `rm` has to ask for each name.
         let seen = if round % 2 == 0 { top.clone() } else { stack.at(other).join(&name) };
-        let different = differences(&wanted, &manifest(&seen)?);
+        let mut found = manifest(&seen)?;
+        ensure!(found.keys().eq(wanted.keys()), "seed {seed}, {name}: {:#?}", differences(&wanted, &found));
+        if round % 2 == 1 && found != wanted {
+            // It may have asked for the attributes of a directory before its names, and keeps them for a second.
+            let _ = eventually(SOON, || manifest(&seen).map(|now| std::mem::replace(&mut found, now) == wanted));
+        }
+        let different = differences(&wanted, &found);
         ensure!(different.is_empty(), "seed {seed}, {}: {different:#?}", seen.display());
         kills[1] += under_kills(&mount, &mut rng, "rm", &["-rf", &path])?;
         ensure!(!top.exists(), "seed {seed}: {path} is still there");

@@ -88,6 +88,8 @@ impl Pod {
             ensure!(said == text.len().to_string(), "{file} has {said} bytes");
             Ok(true)
         })?;
+        let (synced, said) = self.namespace.run(&["sync", &self.data.display().to_string()])?;
+        ensure!(synced, "the volume does not have the name of {file}: {said}");
         Ok(open)
     }
 

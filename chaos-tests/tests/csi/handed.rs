@@ -79,9 +79,7 @@ impl<'a> Dirty<'a> {
     fn write(&self, round: &str) -> Result<OpenFile> {
         let text = round.repeat(WORDS);
         self.pod.writes(&format!("{round}-synced"), &text).map_err(|e| anyhow!("writing: {e}"))?;
-        let open = self.pod.leaves_open(&format!("{round}-open"), &text)?;
-        fs::File::open(&self.published.target)?.sync_all()?; // the volume has its name
-        Ok(open)
+        self.pod.leaves_open(&format!("{round}-open"), &text)
     }
 
     fn reads(&self, round: &str, kind: &str) -> Result<()> {
