@@ -25,6 +25,8 @@ use std::{
     time::Duration,
 };
 
+/// An answer that took longer does not tell the present time: it may be a stored one.
+const FRESH_MS: u64 = 100;
 /// Memory of a pending operation beside what its record has.
 const PENDING_OP_BYTES: usize = size_of::<PendingOp>();
 
@@ -32,6 +34,9 @@ const PENDING_OP_BYTES: usize = size_of::<PendingOp>();
 enum ChangeVerdict {
     /// The shadow has.
     Told(FsResult<WriteReply>),
+    /// It has, but the journal took so long that the delegation may be over. The answer holds when the partition has
+    /// applied everything up to this order.
+    Late(WriteReply, u64),
     /// Not known before something has changed.
     Wait,
     /// The partition, when it has applied everything up to this order. Perhaps the shadow can then, because it has got
@@ -118,6 +123,10 @@ impl Shared {
                     }
                     return Some(result);
                 }
+                ChangeVerdict::Late(reply, order) => {
+                    self.applied(&slot, order).await;
+                    return Some(self.lost.settle(write.route().ino).map(|()| reply));
+                }
                 ChangeVerdict::Behind(order) if !std::mem::replace(&mut is_behind, true) => {
                     self.applied(&slot, order).await
                 }
@@ -166,10 +175,12 @@ impl Shared {
             return ChangeVerdict::Elsewhere;
         }
         let (now, in_doubt) = (self.now(), slot.in_doubt.load(Ordering::Acquire));
-        if in_doubt || !state.may_answer(now) || self.is_full() {
+        // What another partition does not take must not stop this one.
+        if in_doubt || !state.may_answer(now) || (self.is_full() && state.load().0 > 0) {
             return ChangeVerdict::Wait;
         }
-        let told = state.clock.next(Hlc(self.seen.load(Ordering::Relaxed)), now.boot_ns);
+        let shown = state.clock.plausible(names::time_shown(write), now.boot_ns);
+        let told = state.clock.next(Hlc(self.seen.load(Ordering::Relaxed)).max(shown), now.boot_ns);
         let Some(answer) = state.shadow.as_ref().and_then(|shadow| shadow.answer(told, write)) else {
             let is_create = matches!(write, Write::Create(_));
             return if is_create { ChangeVerdict::Behind(state.last_order()) } else { ChangeVerdict::Elsewhere };
@@ -188,7 +199,11 @@ impl Shared {
         match self.record(slot, state, NewAnswer { id, write, op, reply: &reply, touched, is_linked }, now) {
             Ok(()) => {
                 state.shadow = Some(after);
-                ChangeVerdict::Told(Ok(reply))
+                self.seen.fetch_max(told.0, Ordering::Relaxed); // the clock of another partition may be behind
+                match state.is_trusted(self.now()) {
+                    true => ChangeVerdict::Told(Ok(reply)),
+                    false => ChangeVerdict::Late(reply, state.last_order()),
+                }
             }
             Err(AnswerRefusal::Busy) => ChangeVerdict::DiskBusy,
             Err(AnswerRefusal::Full) => ChangeVerdict::Elsewhere,
@@ -308,6 +323,7 @@ impl Shared {
             self.wait_for_makers().await;
         }
         under_way.sent = true;
+        let sent = (!id.is_some_and(|id| self.earlier.is_again(id))).then(|| self.now());
         let mut result = match id {
             Some(id) => self.meta.write(id, write).await,
             None => self.meta.write_internal(write).await,
@@ -318,7 +334,7 @@ impl Shared {
             self.earlier.expect([request_of(id)]); // it may have been executed, so it must not be answered here
         }
         if let Ok(reply) = &mut result {
-            self.see(reply).await;
+            self.see(reply, sent).await;
             self.policy.lock().changed(&dirs, names::directory_after(reply), self.now().ms);
             self.note_directory(place, reply, true);
         }
@@ -326,8 +342,9 @@ impl Shared {
         result
     }
 
-    /// Takes note of the stamps in an answer, and of flags.
-    async fn see(self: &Arc<Self>, reply: &mut WriteReply) {
+    /// Takes note of the stamps in an answer, and of flags. `sent`: None = an earlier client process may have had the
+    /// change executed.
+    async fn see(self: &Arc<Self>, reply: &mut WriteReply, sent: Option<Now>) {
         let made = match reply {
             WriteReply::Created { attr, existed: false, .. } if attr.kind == FileKind::Directory => Some(*attr),
             _ => None,
@@ -339,6 +356,7 @@ impl Shared {
         }
         // The partition may soon be asked for this directory, and then its time has to be known.
         if let Some(attr) = made
+            && sent.is_some_and(|sent| self.now().ms.saturating_sub(sent.ms) <= FRESH_MS)
             && let Some(partition) = self.partition_of(attr.ino)
         {
             let (slot, now) = (self.slot(partition), self.now());

@@ -441,14 +441,16 @@ impl DelegationState {
         self.give_back(&wanted, now, order);
     }
 
-    /// Returns what is idle. `crowded`: the directories of this mount take too much memory.
-    pub(super) fn tidy(&mut self, crowded: bool, now: Now, order: impl FnMut() -> u64) {
+    /// Returns what is idle. `crowded`: the directories of this mount take too much memory. The result is
+    /// what was returned.
+    pub(super) fn tidy(&mut self, crowded: bool, now: Now, order: impl FnMut() -> u64) -> Vec<Ino> {
         if self.dirs.is_empty() || self.returns > 0 || !(crowded || now.ms >= self.looked_ms.saturating_add(LOOK_MS)) {
-            return;
+            return Vec::new();
         }
         self.looked_ms = now.ms;
         let idle = idle(self.dirs.iter().map(|(ino, dir)| (*ino, dir.used_ms)), crowded, now.ms);
         self.give_back(&idle, now, order);
+        idle
     }
 }
 

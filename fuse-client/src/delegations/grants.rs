@@ -12,6 +12,7 @@ use bytes::Bytes;
 use fusefs_types::{
     Attr, FsError,
     acl::AclKind,
+    answered::AnsweredBatch,
     limits::{DELEGATED_NAMES_MAX, READDIR_ENTRIES_MAX},
     ops::{Delegate, Delegated, Read, ReadReply, Write, WriteReply},
 };
@@ -38,10 +39,14 @@ impl Shared {
             Ok(WriteReply::Delegated(given)) => {
                 let pages = self.policy.lock().given(&given, now.ms);
                 let with = (self.config(slot.partition), self.session);
+                let knows_time = self.learn_time(&slot, &given).await;
                 let is_here = slot
                     .with(|state| {
-                        state.clock.seen(given.attr.change, now.boot_ns);
-                        state.given(with, &given, (sent, now))
+                        let is_here = state.given(with, &given, (sent, now));
+                        if !knows_time {
+                            state.end();
+                        }
+                        is_here && knows_time
                     })
                     .await;
                 if is_here {
@@ -63,6 +68,20 @@ impl Shared {
         }
         slot.work.notify_one();
         self.changed.notify_waiters();
+    }
+
+    /// Sets the clock of answers. A grant has only the time of the directory's last change, which may be long ago: so
+    /// this costs 1 RPC unless the partition has told its time lately. False: it does not tell it.
+    async fn learn_time(&self, slot: &Slot, given: &Delegated) -> bool {
+        if slot.with(|state| state.clock.is_unsure(self.now().boot_ns)).await {
+            let (session, token, delegation) = (self.session, self.token, given.delegation);
+            let first = given.mark.saturating_add(1);
+            let renewal = AnsweredBatch { session, token, delegation, first, ops: Vec::new(), ends: false };
+            let Ok(answer) = self.meta.send_answered(slot.partition, &renewal, &[]).await else { return false };
+            slot.with(|state| state.clock.heard(answer.stamp, self.now().boot_ns)).await;
+        }
+        slot.with(|state| state.clock.seen(given.attr.change, self.now().boot_ns)).await;
+        true
     }
 
     /// Has the shadow know the names in a directory. If that cannot be, returns the directory.

@@ -1,7 +1,7 @@
 //! Which inodes and names a change is about, as far as its words and its answer say.
 
 use fusefs_types::{
-    Attr, Ino, Name,
+    Attr, Hlc, Ino, Name,
     ops::{Piece, Write, WriteReply},
 };
 
@@ -88,6 +88,16 @@ pub(super) fn makes(write: &Write) -> bool {
 /// Whether it brings bytes for which close(2) waits.
 pub(super) fn writes_bytes(write: &Write) -> bool {
     matches!(write, Write::Commit(_) | Write::Append(_))
+}
+
+/// The latest time that applications were shown for the bytes and attributes that it brings; Hlc(0) = none.
+pub(super) fn time_shown(write: &Write) -> Hlc {
+    let latest = match write {
+        Write::Commit(x) => x.files.iter().flat_map(|f| [f.mtime, f.set.map(|set| set.told)]).flatten().max(),
+        Write::Append(x) => x.mtime,
+        _ => None,
+    };
+    Hlc(latest.and_then(|time| u64::try_from(time.0).ok()).unwrap_or(0))
 }
 
 /// Attributes of the directory in which it has changed a name, as far as its answer has them.

@@ -60,7 +60,10 @@ impl Shared {
             if slot.in_doubt.swap(false, Ordering::AcqRel) {
                 state.end();
             }
-            state.tidy(memory > self.shadow_bytes_max, now, || self.next_order());
+            let crowded = memory > self.shadow_bytes_max;
+            for dir in state.tidy(crowded, now, || self.next_order()).into_iter().filter(|_| crowded) {
+                self.policy.lock().refused(dir, now.ms); // or the next change would read all its names again
+            }
             let urgent = slot.urgent.load(Ordering::Acquire);
             match state.next_batch((self.session, self.token), (now, urgent), waits) {
                 NextBatch::Due(mut batch) => {

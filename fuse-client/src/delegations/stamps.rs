@@ -7,6 +7,11 @@ use fusefs_types::{Hlc, limits::CLOCK_SKEW_MAX_NS};
 /// [`CLOCK_SKEW_MAX_NS`].
 const AHEAD_MAX_NS: u64 = CLOCK_SKEW_MAX_NS / 2;
 
+/// This clock is behind by the time that the partition's last answer took. What is further ahead has a wrong clock.
+const BEHIND_MAX_NS: u64 = 20_000_000;
+/// After so long without a word of the partition the two clocks may differ too much.
+const HEARD_NS_MAX: u64 = 60_000_000_000;
+
 /// Times are CLOCK_BOOTTIME nanoseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct AnswerClock {
@@ -22,6 +27,11 @@ impl AnswerClock {
         self.heard.0.saturating_add(now_ns.saturating_sub(self.heard_ns))
     }
 
+    /// Whether the partition has to be asked for its time before this one is used.
+    pub(super) fn is_unsure(&self, now_ns: u64) -> bool {
+        self.heard == Hlc(0) || now_ns.saturating_sub(self.heard_ns) > HEARD_NS_MAX
+    }
+
     /// The partition has said its present stamp.
     pub(super) fn heard(&mut self, stamp: Hlc, now_ns: u64) {
         if stamp != Hlc(0) {
@@ -34,6 +44,12 @@ impl AnswerClock {
         if stamp.0 > self.at(now_ns) {
             self.heard(stamp, now_ns);
         }
+    }
+
+    /// A time of this machine, if the next stamp should follow it; else Hlc(0). A partition cuts the time of a write
+    /// down to the stamp of its commit, and applications would see it go back.
+    pub(super) fn plausible(&self, shown: Hlc, now_ns: u64) -> Hlc {
+        if shown.0 <= self.at(now_ns).saturating_add(BEHIND_MAX_NS) { shown } else { Hlc(0) }
     }
 
     /// Stamp of the next operation. `seen`: the highest one that this mount has seen anywhere.
@@ -66,5 +82,16 @@ mod tests {
         assert_eq!(far, Hlc(102 * second + AHEAD_MAX_NS), "not if a clock elsewhere is wrong");
         clock.heard(Hlc(101 * second), 8 * second);
         assert_eq!(clock.next(Hlc(0), 8 * second), Hlc(far.0 + 1), "the leader has another clock now");
+    }
+
+    #[test]
+    fn a_stamp_follows_the_time_of_a_write_unless_this_machine_has_a_wrong_clock() {
+        let mut clock = AnswerClock::default();
+        assert!(clock.is_unsure(0));
+        clock.heard(Hlc(1_000), 0);
+        assert!(!clock.is_unsure(HEARD_NS_MAX) && clock.is_unsure(HEARD_NS_MAX + 1));
+        let (near, far) = (Hlc(1_000 + BEHIND_MAX_NS), Hlc(1_001 + BEHIND_MAX_NS));
+        assert_eq!(clock.next(clock.plausible(far, 0), 0), Hlc(1_000));
+        assert!(clock.next(clock.plausible(near, 0), 0) > near);
     }
 }

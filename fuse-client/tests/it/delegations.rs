@@ -2,7 +2,7 @@
 
 use crate::{
     attributes::kill,
-    cluster::{Client, Cluster, ends, open_journal},
+    cluster::{Client, Cluster, Hold, ends, open_journal},
 };
 use fusefs_data_path::AnswerRecords;
 use fusefs_fuse_client::{
@@ -161,6 +161,46 @@ async fn answered_names_survive_the_client_and_are_answered_once() {
         assert_eq!(next.meta.take_counts().get("create"), None);
         assert_eq!(names(&b, DEEP).await, ["last", "second"]);
         assert_eq!(names(&next, DEEP).await, ["last", "second"]);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_in_a_directory_that_was_changed_long_ago_has_the_present_time() {
+    ends(async {
+        let cluster = Cluster::new();
+        let _journal = cluster.delegate();
+        let (a, b) = (cluster.client(), cluster.client());
+        let dir = b.mkdir("d").await.unwrap();
+        cluster.clock.advance_ms(3_600_000);
+        let before = b.create("f").await.unwrap().0.mtime;
+        // It counts as the first change of a row, and leaves no time.
+        assert_eq!(a.vfs.unlink(&a.rq(), dir, "absent".into()).await, Err(FsError::NotFound));
+        let made = a.create("d/f").await.unwrap().0;
+        assert_eq!(a.meta.take_counts().get("create"), None, "the partition has answered");
+        assert!(made.mtime >= before, "{made:?}");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_close_does_not_move_the_time_of_a_write_back() {
+    ends(async {
+        let (cluster, a, _b, _journal, dir) = delegates().await;
+        a.create("d/e/first").await.unwrap();
+        // The answer that sets the clock of this mount takes 5 ms.
+        a.meta.hold(Hold { replies: true, ..Hold::default() });
+        let slow = async {
+            tokio::time::sleep_until(tokio::time::Instant::now() + Duration::from_millis(1)).await;
+            cluster.clock.advance_ms(5);
+            a.meta.hold(Hold::default());
+        };
+        tokio::join!(fsyncdir(&a, dir), slow).0.unwrap();
+        let (attr, fh) = a.create("d/e/f").await.unwrap();
+        a.pwrite(attr.ino, fh, 0, b"bytes", 0).await.unwrap();
+        let open = a.walk("d/e/f").await.unwrap().mtime;
+        a.close(attr.ino, fh).await.unwrap();
+        assert_eq!(a.walk("d/e/f").await.unwrap().mtime, open);
     })
     .await;
 }

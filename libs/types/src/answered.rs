@@ -113,7 +113,7 @@ pub struct BatchAnswer {
     pub waits: bool,
     /// First place whose answer differs from what the application was told, 0 = none.
     pub differs: u64,
-    /// Stamp of the partition behind the batch.
+    /// Stamp of the partition behind the batch. A leader puts in its present one.
     pub stamp: Hlc,
     /// All inode numbers that are left, as in [`crate::ops::Delegated::numbers`].
     pub numbers: Vec<(u64, u64)>,

@@ -155,6 +155,11 @@ impl Replica {
         self.shared.last().0 > self.clock.wall_ns().saturating_add(fusefs_types::limits::CLOCK_SKEW_MAX_NS)
     }
 
+    /// Whether the partition has all the inline bytes that it should. It refuses none that a delegate has answered.
+    pub(crate) fn is_inline_full(&self) -> bool {
+        self.group.read(|m| m.partition().is_ok_and(|p| p.usage().inline_bytes >= limits::INLINE_BUDGET_BYTES))
+    }
+
     /// A stamp above everything this group and the sender have seen (PROTOCOL 3).
     pub(crate) fn stamp(&self, seen: Hlc) -> Hlc {
         let now = self.clock.wall_ns();

@@ -9,7 +9,7 @@ use crate::{
     replica::{Replica, machine::PartitionMachine},
 };
 use fusefs_types::{
-    FsError, Ino, PartitionId, SessionId,
+    FsError, Hlc, Ino, PartitionId, SessionId,
     answered::{AnsweredBatch, BatchAnswer},
     auth::Principal,
     ops::{DELEGATION_LEVEL, Envelope, Refusal},
@@ -84,8 +84,9 @@ impl Metanode {
         if answer.over.is_some() || answer.mark == u64::MAX {
             replica.delegation_over(delegation);
         }
-        let tight = self.room.is_short() || replica.ask_with_answer(delegation);
-        Ok(BatchAnswer { tight, ..answer })
+        let tight = self.room.is_short() || replica.is_inline_full() || replica.ask_with_answer(delegation);
+        // The delegate sets its clock by this. The last command may be long ago.
+        Ok(BatchAnswer { tight, stamp: replica.stamp(Hlc(0)).max(answer.stamp), ..answer })
     }
 
     /// Has the log take the batch as far as possible until `end`. What is applied leaves the batch.

@@ -197,9 +197,10 @@ impl Metanode {
             let room = error == FsError::NoSpace;
             return Err(if room { refuse(replica, caller, write, error).await } else { error.into() });
         }
-        if running.is_none() && matches!(write, Write::Delegate(_)) && replica.is_ahead() {
-            // The delegate's time would run away from the partition's, and each of its answers be wrong. After this
-            // error it asks for no directory here for a while.
+        if running.is_none() && matches!(write, Write::Delegate(_)) && (replica.is_ahead() || replica.is_inline_full())
+        {
+            // The delegate's time would run away from the partition's, and each of its answers be wrong; or it would
+            // bring more bytes. After this error it asks for no directory here for a while.
             return Err(refuse(replica, caller, write, FsError::NoSpace).await);
         }
         let is_mkdir = matches!(write, Write::Create(x) if x.node == NewNode::Directory);

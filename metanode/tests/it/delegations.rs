@@ -104,6 +104,17 @@ async fn called_back(stream: &mut EventStream) -> CallBack {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_delegate_of_an_idle_partition_hears_the_present_time() {
+    let world = world(1, 1).await;
+    let client = Client::new(&world, 1);
+    let (dir, given) = delegated(&client, "d").await;
+    pause(30_000).await;
+    let stamp = send(&client, dir, batch(&given, 1, Vec::new()), &[]).await.unwrap().stamp;
+    let next = client.create(Ino::ROOT, "f", NewNode::File).await.unwrap().change;
+    assert!(stamp < next && next.0 - stamp.0 < 1_000_000_000, "{stamp:?}, then {next:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn others_see_what_was_answered_as_soon_as_the_directory_is_returned() {
     let world = world(3, 1).await;
     let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
