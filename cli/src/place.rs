@@ -44,7 +44,10 @@ pub fn find(path: &Path) -> Result<Place> {
 pub fn find_settled(path: &Path) -> Result<Place> {
     let place = find(path)?;
     let dir = if path.is_dir() { path } else { path.parent().filter(|dir| dir.is_dir()).unwrap_or(Path::new(".")) };
-    let _ = File::open(dir).and_then(|dir| dir.sync_all()); // without it the answer may be 20 ms old
+    // Without it the answer may be 20 ms old. The mount tells a loss once, so no program would hear of it any more.
+    if let Ok(Err(error)) = File::open(dir).map(|dir| dir.sync_all()) {
+        eprintln!("warning: changes in {} may be lost (fsync: {error}); `fusefs status` says more", dir.display());
+    }
     Ok(place)
 }
 

@@ -125,7 +125,7 @@ impl Shared {
                 }
                 ChangeVerdict::Late(reply, order) => {
                     self.applied(&slot, order).await;
-                    return Some(self.lost.settle(write.route().ino).map(|()| reply));
+                    return Some(self.lost.operation(order).map(|()| reply));
                 }
                 ChangeVerdict::Behind(order) if !std::mem::replace(&mut is_behind, true) => {
                     self.applied(&slot, order).await

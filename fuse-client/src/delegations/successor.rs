@@ -171,7 +171,7 @@ impl EarlierRequests {
     }
 }
 
-/// What was answered and is lost. Applications are told once.
+/// What was answered and is lost. The next fsync and the next change of each inode fail, once.
 #[derive(Default)]
 pub(super) struct LostInodes {
     some: AtomicBool,
@@ -186,6 +186,8 @@ struct Lost {
     unchanged: HashSet<Ino>,
     /// Files that were never made: their bytes have no place to go, and stay in the journal.
     never_made: HashSet<Ino>,
+    /// Of the operations. A mount that has lost some begins no delegation any more, so these do not grow.
+    orders: HashSet<u64>,
 }
 
 impl LostInodes {
@@ -203,9 +205,16 @@ impl LostInodes {
         for op in ops {
             s.unsynced.extend(&op.touched);
             s.unchanged.extend(&op.touched);
+            s.orders.insert(op.order);
             s.never_made.extend(Some(op.op.makes).filter(|ino| *ino != Ino(0)));
         }
         self.some.store(true, Ordering::Release);
+    }
+
+    /// For the caller of the operation with this order, which is not pending any more.
+    pub(super) fn operation(&self, order: u64) -> FsResult<()> {
+        let lost = self.some() && self.state.lock().orders.contains(&order);
+        if lost { Err(FsError::DelegationLost) } else { Ok(()) }
     }
 
     /// For fsync and close.
@@ -225,5 +234,21 @@ impl LostInodes {
         }
         let lost = inos.iter().filter(|ino| s.unchanged.remove(*ino)).count();
         if lost > 0 { Err(FsError::DelegationLost) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fusefs_types::{Hlc, answered::AnsweredOp};
+
+    /// A call waits for its partition when the journal has stalled.
+    #[test]
+    fn the_caller_of_a_lost_operation_hears_of_it_also_after_an_fsync_has() {
+        let (lost, dir) = (LostInodes::default(), Ino(10));
+        let op = AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, body: AnsweredBody::Return(dir) };
+        lost.add(&[PendingOp { place: 1, op, record: None, bytes: 0, since_ms: 0, order: 7, touched: vec![dir] }]);
+        assert_eq!((lost.settle(dir), lost.settle(dir)), (Err(FsError::DelegationLost), Ok(())));
+        assert_eq!((lost.operation(7), lost.operation(6)), (Err(FsError::DelegationLost), Ok(())));
     }
 }
