@@ -29,6 +29,8 @@ pub(super) const HELD_MS: u64 = 1_000;
 /// When a directory is called back, those below it are returned, too, if they have been idle for so long: the caller is
 /// about to walk down.
 const IDLE_BELOW_MS: u64 = 1_000;
+/// Directories that one partition is asked for at a time. The questions share raft entries.
+const ASKING_MAX: usize = 64;
 /// Between two looks for idle directories.
 const LOOK_MS: u64 = 10_000;
 
@@ -149,9 +151,9 @@ pub(super) struct DelegationState {
     makers: VecDeque<u64>,
     /// Files whose names a flag keeps, as the partition has said while names were being read.
     kept: BTreeMap<Ino, Attr>,
-    /// The partition is being asked for this directory.
-    asking: Option<Ino>,
-    /// The delegation that was to take it has ended meanwhile.
+    /// The partition is being asked for these directories.
+    asking: BTreeSet<Ino>,
+    /// The delegation that was to take them has ended meanwhile.
     asked_in_vain: bool,
     /// Pending returns.
     returns: usize,
@@ -184,7 +186,7 @@ impl DelegationState {
 
     /// Begins anew: with the next delegation of an earlier process, or without any.
     fn restart(&mut self) {
-        self.asked_in_vain |= self.asking.is_some();
+        self.asked_in_vain |= !self.asking.is_empty();
         (self.number, self.next, self.bytes, self.stuck_ms) = (0, 1, 0, None);
         (self.shadow, self.ending, self.returns, self.renew, self.trusted_ns) = (None, false, 0, false, 0);
         self.dirs.clear();
@@ -227,7 +229,7 @@ impl DelegationState {
     /// Whether operations on this directory wait, because it comes or goes.
     pub(super) fn is_moving(&self, dir: Ino) -> bool {
         let moves = |dir: &DelegatedDir| dir.returning || dir.listing.is_some() || self.ending;
-        self.asking == Some(dir) || self.dirs.get(&dir).is_some_and(moves)
+        self.asking.contains(&dir) || self.dirs.get(&dir).is_some_and(moves)
     }
 
     /// Attributes of an inode in the shadow.
@@ -341,16 +343,18 @@ impl DelegationState {
     pub(super) fn begin_asking(&mut self, dir: Ino) -> Option<u64> {
         // It may have been removed here, and the partition would give what is about to go.
         let is_pending = self.last_order_of(dir) > 0;
-        if self.asking.is_some() || self.ending || self.recovering || is_pending {
+        // Questions that are under way together are for one delegation, which the mount has already.
+        let most = if self.number == 0 || self.asked_in_vain { 1 } else { ASKING_MAX };
+        if self.asking.len() >= most || self.ending || self.recovering || is_pending || !self.asking.insert(dir) {
             return None;
         }
-        (self.asking, self.asked_in_vain) = (Some(dir), false);
+        self.asked_in_vain = false;
         Some(self.number)
     }
 
     /// The partition has not given the directory.
-    pub(super) fn refused(&mut self) {
-        self.asking = None;
+    pub(super) fn refused(&mut self, dir: Ino) {
+        self.asking.remove(&dir);
         self.renew |= self.number != 0; // perhaps it has ended
     }
 
@@ -362,7 +366,7 @@ impl DelegationState {
         given: &Delegated,
         (sent, now): (Now, Now),
     ) -> bool {
-        self.asking = None;
+        self.asking.remove(&given.attr.ino);
         if self.asked_in_vain && self.number != given.delegation {
             return false; // it was given to a delegation that has ended, so it is free
         }
@@ -389,7 +393,7 @@ impl DelegationState {
             return;
         }
         // With the end of the delegation, a question for one more directory would be in vain.
-        if here.len() == self.dirs.len() && self.asking.is_none() {
+        if here.len() == self.dirs.len() && self.asking.is_empty() {
             return self.end();
         }
         for ino in here {
@@ -417,7 +421,7 @@ impl DelegationState {
     pub(super) fn called_back(&mut self, asked: &CallBack, now: Now, order: impl FnMut() -> u64) {
         if asked.delegation != self.number {
             // An earlier client process had it, and has left nothing. One that is being given is asked for again.
-            if self.is_over() && self.asking.is_none() {
+            if self.is_over() && self.asking.is_empty() {
                 (self.number, self.next, self.ending) = (asked.delegation, 1, true);
             }
             return;
@@ -428,7 +432,7 @@ impl DelegationState {
         let mut wanted: BTreeSet<Ino> = asked.dirs.iter().copied().collect();
         // This mount does not know that it has a directory if the answer to its question was lost. It returns that,
         // too: the leader would ask for ever.
-        for dir in wanted.iter().filter(|dir| self.asking != Some(**dir)) {
+        for dir in wanted.iter().filter(|dir| !self.asking.contains(*dir)) {
             self.dirs.entry(*dir).or_insert(DelegatedDir { used_ms: now.ms, ..DelegatedDir::default() });
         }
         // What is below a directory was mostly made later, and has a higher number.
@@ -716,6 +720,20 @@ mod tests {
         assert!(matches!(state.next_batch(WHO, (at(0), 0), |_| false), NextBatch::Due(b) if b.ops.len() == 1));
     }
 
+    #[test]
+    fn several_directories_are_asked_for_at_once_only_for_a_delegation_that_lives() {
+        let mut state = DelegationState::default();
+        assert_eq!((state.begin_asking(DIR), state.begin_asking(Ino(11))), (Some(0), None));
+        let mut state = delegate([]);
+        let asked = [11, 12, 11].map(|dir| state.begin_asking(Ino(dir)));
+        assert!(asked == [Some(5), Some(5), None] && state.is_moving(Ino(12)));
+        state.lose();
+        state.refused(Ino(11));
+        assert_eq!(state.begin_asking(DIR), None, "the other answer would count for the next delegation");
+        state.refused(Ino(12));
+        assert_eq!(state.begin_asking(DIR), Some(0));
+    }
+
     /// Two delegates may ask for what the other one has.
     #[test]
     fn a_delegation_ends_while_the_partition_is_asked_for_one_more_directory() {
@@ -726,7 +744,7 @@ mod tests {
         assert!(matches!(state.next_batch(WHO, (at(0), 0), |_| false), NextBatch::Due(batch) if batch.ends));
         answer(&mut state, 0, Some(DelegationEnd::GivenBack));
         assert!(state.is_over() && state.begin_asking(DIR).is_none(), "one question at a time");
-        state.refused();
+        state.refused(Ino(11));
         assert_eq!(state.begin_asking(DIR), Some(0));
     }
 

@@ -7,7 +7,7 @@
 //!   the delegation has ended and another session has made a change, one of the two is another one.
 //! - If it has ended and nothing was changed, the names are right, and the shadow is not trusted any more.
 
-use super::{Shared, Slot, delegation::DelegationState};
+use super::{Shared, Slot};
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FsError,
@@ -63,7 +63,7 @@ impl Shared {
                 if error == FsError::NoSpace {
                     self.policy.lock().pause(slot.partition, now.ms);
                 }
-                slot.with(DelegationState::refused).await;
+                slot.with(|state| state.refused(question.dir)).await;
             }
         }
         slot.work.notify_one();

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_data_path::{
     AnswerRecords, Replay,
-    journal::{FILE_BYTES_MIN, FILES_MIN, Journal, JournalSettings, create_files},
+    journal::{FILE_BYTES_MIN, FILES_MIN, Journal, JournalSettings, RecoveryMode, create_files},
     object::MemoryStore,
 };
 use fusefs_fuse_client::meta::{Holders, Meta, Partitions};
@@ -101,12 +101,18 @@ pub struct Cluster {
     pub journal: Mutex<Option<PathBuf>>,
     /// Clients from now on ask for delegations, if they have a journal.
     pub delegating: AtomicBool,
+    /// The machine of the next client has lost its power since the journal was written.
+    pub rebooted: AtomicBool,
     /// A planted bug: changes of names wait for no lease.
     pub ignores_leases: AtomicBool,
 }
 
 /// The journal in a directory, as a client process begins with it. A new one is made where there is none.
 pub fn open_journal(dir: &Path, mount: MountId, session: SessionId) -> Replay {
+    open_journal_as(dir, mount, session, RecoveryMode::SameBoot)
+}
+
+fn open_journal_as(dir: &Path, mount: MountId, session: SessionId, mode: RecoveryMode) -> Replay {
     let files = match create_files(dir, FILES_MIN, FILE_BYTES_MIN) {
         Ok(files) => {
             Journal::format(&files, mount, 1).unwrap();
@@ -119,7 +125,7 @@ pub fn open_journal(dir: &Path, mount: MountId, session: SessionId) -> Replay {
     };
     let journal = Journal::open(files).unwrap();
     journal.begin_incarnation(1).unwrap();
-    Replay::read(JournalSettings::new(journal), session).unwrap()
+    Replay::read(JournalSettings { mode, ..JournalSettings::new(journal) }, session).unwrap()
 }
 
 impl Cluster {
@@ -149,6 +155,7 @@ impl Cluster {
             handles: Mutex::default(),
             journal: Mutex::default(),
             delegating: AtomicBool::default(),
+            rebooted: AtomicBool::default(),
             ignores_leases: AtomicBool::default(),
         })
     }
@@ -208,7 +215,8 @@ impl Cluster {
         let (clock, store) = (self.clock.clone(), self.store.clone());
         let open = self.handles.lock().as_ref().map(|file| OpenTable::restore(file.try_clone().unwrap()).unwrap());
         let open = open.unwrap_or_default();
-        let mut journal = self.journal.lock().take().map(|dir| open_journal(&dir, settings.mount, session));
+        let mode = if self.rebooted.load(Ordering::Relaxed) { RecoveryMode::Prefix } else { RecoveryMode::SameBoot };
+        let mut journal = self.journal.lock().take().map(|dir| open_journal_as(&dir, settings.mount, session, mode));
         let delegating = journal.as_mut().filter(|_| self.delegating.load(Ordering::Relaxed));
         let answers: Arc<dyn Meta> = match delegating {
             Some(journal) => Arc::new(Delegations::new(DelegationParts {

@@ -14,6 +14,7 @@ use fusefs_types::{
     attr::inode_flags::IMMUTABLE,
     ops::{RenameMode, SetTime},
 };
+use futures::future::join_all;
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -248,6 +249,63 @@ async fn answered_names_survive_several_clients() {
     .await;
 }
 
+/// Change `n` of a row in which each one leaves other names than all before it.
+async fn change(client: &Client, n: usize) {
+    let (old, new) = (format!("{DEEP}/{:02}", n.saturating_sub(1)), format!("{DEEP}/{n:02}"));
+    match n % 4 {
+        2 => client.rename(&old, &new, RenameMode::Replace).await.unwrap(),
+        3 => client.unlink(&format!("{DEEP}/{:02}", n - 3)).await.unwrap(),
+        _ => drop(client.create(&new).await.unwrap()),
+    }
+}
+
+/// The client's machine loses its power. Of the bytes that it has written into its journal since the last fsync, those
+/// in `lost` (percent of them) have not reached the disk. Returns how many changes the volume has afterwards.
+async fn changes_after_a_power_cut(synced: usize, answered: usize, lost: std::ops::Range<usize>) -> usize {
+    let (cluster, a, b, journal, dir) = delegates().await;
+    let file = journal.path().join("journal.0");
+    let (mut states, mut durable) = (vec![Vec::new()], Vec::new());
+    for n in 0..answered {
+        if n == synced {
+            fsyncdir(&a, dir).await.unwrap();
+            a.meta.cut(true);
+            durable = std::fs::read(&file).unwrap();
+        }
+        change(&a, n).await;
+        states.push(names(&a, DEEP).await);
+    }
+    let mut bytes = std::fs::read(&file).unwrap();
+    let written: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != durable[*at]).collect();
+    for at in &written[written.len() * lost.start / 100..written.len() * lost.end / 100] {
+        bytes[*at] = durable[*at];
+    }
+    std::fs::write(&file, bytes).unwrap();
+    cluster.rebooted.store(true, Ordering::Relaxed);
+    let (next, _copy) = kill(&cluster, &a, &journal);
+    let found = names(&next, DEEP).await;
+    assert_eq!(names(&b, DEEP).await, found);
+    states.iter().position(|state| *state == found).unwrap_or_else(|| panic!("{lost:?}: no prefix leaves {found:?}"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_power_cut_takes_a_suffix_of_the_changes_that_were_not_synced() {
+    ends(async {
+        const SYNCED: usize = 10;
+        const ANSWERED: usize = 30;
+        let mut kept = Vec::new();
+        for from in (0..=100).step_by(4) {
+            kept.push(changes_after_a_power_cut(SYNCED, ANSWERED, from..100).await);
+            // A disk writes pages in any order. Perhaps the lost bytes are in no record of a change.
+            let around = changes_after_a_power_cut(SYNCED, ANSWERED, from..(from + 4).min(100)).await;
+            assert!(kept.last() <= Some(&around), "{from} %: {around}, {kept:?}");
+        }
+        println!("changes that are left when the journal is cut behind 0, 4 ... 100 %: {kept:?}");
+        assert!(kept.is_sorted() && kept.first() == Some(&SYNCED) && kept.last() == Some(&ANSWERED));
+        assert!(kept.iter().any(|n| (SYNCED + 1..ANSWERED).contains(n)), "no cut was in the middle");
+    })
+    .await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_batch_whose_answer_is_lost_counts_once() {
     ends(async {
@@ -421,6 +479,34 @@ async fn a_tree_that_another_mount_has_made_is_removed_in_few_calls() {
         assert!(!a.exists("d/e/old").await);
         cluster.clock.advance_ms(1001);
         assert_eq!(names(&b, DEEP).await, [""; 0]);
+    })
+    .await;
+}
+
+/// The mount has to have each of them for itself, or it does not know that it is empty.
+#[tokio::test(start_paused = true)]
+async fn threads_that_remove_old_directories_do_not_take_turns() {
+    ends(async {
+        let (cluster, a, b, _journal, _) = delegates().await;
+        let mut paths = Vec::new();
+        for n in 0..10 {
+            paths.push(old_directory(&b, &n.to_string(), u64::from(n == 9)).await);
+        }
+        cluster.clock.advance_ms(1001);
+        for path in &paths[..2] {
+            a.rmdir(path).await.unwrap();
+        }
+        a.rpcs();
+        a.meta.hold(Hold { replies: true, ..Hold::default() });
+        let meanwhile = async {
+            tokio::time::sleep_until(tokio::time::Instant::now() + Duration::from_millis(100)).await;
+            a.meta.hold(Hold::default());
+            a.meta.take_counts()["delegate"]
+        };
+        let (removed, asked) = tokio::join!(join_all(paths[2..].iter().map(|path| a.rmdir(path))), meanwhile);
+        assert_eq!((asked, &removed[..7], removed[7]), (8, &[Ok(()); 7][..], Err(FsError::NotEmpty)));
+        cluster.clock.advance_ms(1001);
+        assert_eq!((names(&b, DEEP).await, names(&b, "d/e/9").await), (vec!["9".into()], vec!["0".into()]));
     })
     .await;
 }
