@@ -200,8 +200,8 @@ impl Vfs {
         self.strip(rq, &attr).await?;
         let offset = if append.is_some() { attr.size } else { offset };
         check_size(offset, u64::from(len))?;
-        if append.is_none() && handle.appends() && attr.has_xattr {
-            self.drop_capability(rq, ino).await?;
+        if append.is_none() && handle.appends() && !self.inodes.lacks_capability(&attr) {
+            self.drop_capability(rq, &attr).await?;
         }
         let sync = self.settings.sync || flags & (libc::O_SYNC | libc::O_DSYNC) != 0;
         let cx = WriteContext {
@@ -274,9 +274,13 @@ impl Vfs {
 
     /// An appender's handle that does not append any more (F_SETFL) may bypass the kernel's page cache all the same,
     /// and with it what drops capabilities. A partition drops them when it appends.
-    async fn drop_capability(&self, rq: &Request, ino: Ino) -> FsResult<()> {
-        match self.removexattr(rq, ino, Bytes::from_static(CAPABILITY)).await {
-            Err(FsError::NoData) => Ok(()),
+    async fn drop_capability(&self, rq: &Request, attr: &Attr) -> FsResult<()> {
+        match self.removexattr(rq, attr.ino, Bytes::from_static(CAPABILITY)).await {
+            Err(FsError::NoData) if rq.resent => Ok(()), // the answer may be a stored one, about an older version
+            Err(FsError::NoData) => {
+                self.inodes.set_no_capability(attr);
+                Ok(())
+            }
             other => other,
         }
     }

@@ -25,14 +25,27 @@ struct CachedInode {
     foreign: bool,
     /// Version since which only this mount has changed the inode, as far as known.
     own_since: Hlc,
+    /// A version that has extended attributes, and none with capabilities; Hlc(0) = not known.
+    no_capability: Hlc,
     /// Directory and name by which the kernel was told of a file last.
     name: Option<(Ino, Name)>,
 }
 
 impl CachedInode {
     fn new(attr: &Attr, until: u64) -> CachedInode {
-        let (pages, shown, own_since) = (Hlc(0), Hlc(0), attr.change);
-        CachedInode { attr: *attr, until, stale: 0, pages, shown, seen: None, foreign: false, own_since, name: None }
+        let (pages, shown, no_capability, own_since) = (Hlc(0), Hlc(0), Hlc(0), attr.change);
+        CachedInode {
+            attr: *attr,
+            until,
+            stale: 0,
+            pages,
+            shown,
+            seen: None,
+            foreign: false,
+            own_since,
+            no_capability,
+            name: None,
+        }
     }
 
     /// Asked for or changed here within the validity.
@@ -148,6 +161,19 @@ impl InodeCache {
             && node.attr.change == read.change
         {
             node.attr.atime = node.attr.atime.max(read.atime);
+        }
+    }
+
+    /// Whether the file is known to have no capabilities in this version.
+    pub(crate) fn lacks_capability(&self, attr: &Attr) -> bool {
+        let is_known = |node: &CachedInode| node.no_capability == attr.change && attr.change != Hlc(0);
+        !attr.has_xattr || self.shard(attr.ino).lock().peek(&attr.ino).is_some_and(is_known)
+    }
+
+    /// The partition has found none, and was asked when this version was known.
+    pub(crate) fn set_no_capability(&self, attr: &Attr) {
+        if let Some(node) = self.shard(attr.ino).lock().peek_mut(&attr.ino) {
+            node.no_capability = attr.change;
         }
     }
 

@@ -36,7 +36,8 @@ impl Vfs {
         if self.acls.load(Ordering::Relaxed) { Ok(()) } else { Err(FsError::NotSupported) }
     }
 
-    /// getxattr(2). 0 RPCs on an inode without such an attribute, else 1. One name stands for a list of removed names.
+    /// getxattr(2). 0 RPCs on an inode without attributes, else 1. The kernel asks for capabilities before each write:
+    /// that there are none costs 1 RPC for each version of the file. One name stands for a list of removed names.
     pub async fn getxattr(&self, rq: &Request, ino: Ino, name: Bytes) -> FsResult<Bytes> {
         self.gate().await?;
         if let Some(from) = name.strip_prefix(TRASH_XATTR.as_bytes()) {
@@ -55,11 +56,21 @@ impl Vfs {
             return list.ok_or(FsError::NoData);
         }
         let hidden = name.starts_with(TRUSTED) && self.settings.users.root(rq.uid).is_some();
-        if hidden || !self.attr(ino).await?.0.has_xattr || self.loses_capability(ino, &name) {
+        if hidden {
+            return Err(absent(&name));
+        }
+        let (attr, _) = self.attr(ino).await?;
+        let is_capability = name == CAPABILITY;
+        if !attr.has_xattr || self.loses_capability(ino, &name) || is_capability && self.inodes.lacks_capability(&attr)
+        {
             return Err(absent(&name));
         }
         self.permit(rq, ino, READ).await?;
-        self.read_xattr(ino, name).await
+        let value = self.read_xattr(ino, name).await;
+        if is_capability && value == Err(FsError::NoData) {
+            self.inodes.set_no_capability(&attr);
+        }
+        value
     }
 
     async fn read_xattr(&self, ino: Ino, name: Bytes) -> FsResult<Bytes> {

@@ -142,6 +142,25 @@ async fn small_caches_forget_but_stay_right() {
     assert!(stats.inodes_evicted > 100 && stats.dentries_evicted > 100, "{stats:?}");
 }
 
+/// Linux asks before each write.
+#[tokio::test]
+async fn a_file_with_an_attribute_is_asked_for_capabilities_once_in_each_version() {
+    let cluster = Cluster::new();
+    let (a, b) = (cluster.client(), cluster.client());
+    let (attr, fh) = a.create("f").await.unwrap();
+    let (capability, value) = (Bytes::from_static(b"security.capability"), Bytes::from_static(b"value"));
+    a.vfs.setxattr(&a.rq(), attr.ino, "user.a".into(), value.clone(), Default::default()).await.unwrap();
+    a.rpcs();
+    for offset in 0..10 {
+        assert_eq!(a.vfs.getxattr(&a.rq(), attr.ino, capability.clone()).await, Err(FsError::NoData));
+        a.pwrite(attr.ino, fh, offset, b"x", 0).await.unwrap();
+    }
+    assert_eq!(a.meta.take_counts()["getxattr"], 1);
+    b.vfs.setxattr(&b.rq(), attr.ino, capability.clone(), value.clone(), Default::default()).await.unwrap();
+    cluster.clock.advance_ms(1001);
+    assert_eq!(a.vfs.getxattr(&a.rq(), attr.ino, capability).await, Ok(value));
+}
+
 #[tokio::test]
 async fn attributes_without_xattrs_answer_xattr_questions() {
     let cluster = Cluster::new();
