@@ -31,6 +31,8 @@ struct Blind {
     /// `after` of the next question. Not 0 if the session could not answer the last one: it was making files whose
     /// numbers it did not know yet.
     after: u64,
+    /// The next list does not count: it may have been on its way while the session opened files by itself.
+    doubts_list: bool,
 }
 
 /// A file that is being made. Its maker will have it open, and the leader learns its number only from the reply.
@@ -142,7 +144,7 @@ impl Holders {
                 }
                 None if self.faults.forgetful => {}
                 None => {
-                    let old = Blind { since, born: self.last, order: 0, no_list: false, after: 0 };
+                    let old = Blind { since, born: self.last, order: 0, no_list: false, after: 0, doubts_list: false };
                     // A session that is here already may hold more than that: see `lose`.
                     self.blind.entry(session).or_insert(old);
                 }
@@ -179,10 +181,10 @@ impl Holders {
     }
     /// From now on the session may hold anything, until it answers what it holds.
     fn lose(&mut self, session: SessionId, order: u64, no_list: bool) {
-        let lost = Blind { since: Hlc(0), born: Hlc(u64::MAX), order, no_list, after: 0 };
+        let lost = Blind { since: Hlc(0), born: Hlc(u64::MAX), order, no_list, after: 0, doubts_list: false };
         let blind = self.blind.entry(session).or_insert(lost);
         let order = order.max(blind.order);
-        *blind = Blind { order, no_list: no_list || blind.no_list, ..lost };
+        *blind = Blind { order, no_list: no_list || blind.no_list, doubts_list: blind.doubts_list, ..lost };
         self.denied.retain(|(_, id)| *id != session);
     }
     fn stirs(&mut self, session: SessionId) -> Option<u64> {
@@ -244,6 +246,14 @@ impl Holders {
             self.lose(session, order, false);
         }
     }
+    /// The leader takes a delegation from a silent session. Its client has opened files by itself, and may not have told
+    /// the last ones: it may hold anything. Returns the same as [`Opened::stir`].
+    pub fn unheard(&mut self, session: SessionId) -> Option<u64> {
+        let was_asked = self.blind.contains_key(&session);
+        self.lose(session, self.last_order(session), false);
+        self.blind.entry(session).and_modify(|blind| blind.doubts_list = was_asked);
+        self.stirs(session)
+    }
     /// The session ended.
     pub fn end(&mut self, session: SessionId) {
         self.drop_open(session);
@@ -262,7 +272,9 @@ impl Holders {
     }
     /// A session listed everything that it holds here.
     pub fn listed(&mut self, session: SessionId, inos: &[Ino], order: u64) {
-        if self.blind.get(&session).is_some_and(|b| order >= b.order) {
+        if let Some(blind) = self.blind.get_mut(&session).filter(|b| b.doubts_list) {
+            (blind.order, blind.doubts_list) = (blind.order.max(order.saturating_add(1)), false);
+        } else if self.blind.get(&session).is_some_and(|b| order >= b.order) {
             self.blind.remove(&session);
             self.denied.retain(|(_, id)| *id != session);
             self.awake.insert(session);
@@ -413,6 +425,17 @@ mod tests {
 
     const A: SessionId = SessionId(1);
     const B: SessionId = SessionId(2);
+
+    #[test]
+    fn a_list_that_may_be_older_than_the_silence_of_a_delegate_is_asked_for_again() {
+        let mut holders = Holders::default();
+        holders.lose(A, 0, false);
+        holders.unheard(A);
+        holders.listed(A, &[], 9);
+        assert_eq!(holders.judge(&orphan(7, 5)), OrphanVerdict::List);
+        holders.listed(A, &[Ino(7)], 10);
+        assert_eq!(holders.judge(&orphan(7, 5)), OrphanVerdict::Ask(vec![A]));
+    }
 
     fn orphan(ino: u64, born: u64) -> Nameless {
         Nameless { ino: Ino(ino), born: Hlc(born), since: Hlc(1000), maker: None }

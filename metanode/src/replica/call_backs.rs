@@ -42,7 +42,7 @@ struct TermMemory {
     term: u64,
     table: CallBacks,
     /// Delegations that this leader takes away. To the table they are doomed.
-    doomed: BTreeSet<u64>,
+    doomed: BTreeMap<u64, SessionId>,
     /// Delegations whose session had no event stream when it was to be asked.
     unasked: BTreeSet<u64>,
     /// By delegation and directory.
@@ -54,7 +54,7 @@ pub(super) struct Delegates(Mutex<TermMemory>);
 
 impl Delegates {
     pub(super) fn new(group: PartitionId) -> Delegates {
-        let (doomed, unasked, wanted) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+        let (doomed, unasked, wanted) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         Delegates(Mutex::new(TermMemory { term: 0, table: CallBacks::new(group), doomed, unasked, wanted }))
     }
 
@@ -123,7 +123,7 @@ impl Replica {
         let (ask, revoke) = s.table.wait(&lent, now_ms);
         s.want(&lent, now_ms);
         let questions = Questions { ask, revoke: !revoke.is_empty() };
-        s.doomed.extend(revoke);
+        s.doomed.extend(lent.iter().filter(|l| revoke.contains(&l.delegation)).map(|l| (l.delegation, l.session)));
         Ok(Some(questions))
     }
 
@@ -155,15 +155,21 @@ impl Replica {
         self.delegates.0.lock().over(delegation);
     }
 
-    /// Delegations to take away, and the term in which this leader has decided that.
-    pub(crate) fn doomed(&self) -> (u64, Vec<u64>) {
+    /// The term in which this leader has decided to take delegations away, and these with their sessions.
+    pub(crate) fn doomed(&self) -> (u64, BTreeMap<u64, SessionId>) {
         let s = self.delegates.0.lock();
-        (s.term, s.doomed.iter().copied().collect())
+        (s.term, s.doomed.clone())
     }
 
     /// Takes a delegation from a silent session. False: the outcome is not known.
-    pub(crate) async fn revoke(&self, delegation: u64, term: u64) -> bool {
-        if let Err(refusal) = self.internal(Internal::Revoke { delegation, term }, Hlc(0)).await {
+    pub(crate) async fn revoke(&self, delegation: u64, session: SessionId, term: u64) -> bool {
+        // First this, also for the next leader: then others may remove files that the session has opened by itself.
+        let stir = self.holders.lock().unheard(session);
+        let revoked = async {
+            self.stir(session, stir).await?;
+            self.internal(Internal::Revoke { delegation, term }, Hlc(0)).await
+        };
+        if let Err(refusal) = revoked.await {
             tracing::debug!(partition = %self.id, delegation, error = %refusal.error, "not revoked yet");
             return false;
         }

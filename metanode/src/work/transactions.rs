@@ -136,14 +136,14 @@ impl Metanode {
     fn revoke_silent(&self, replica: &Arc<Replica>, flight: &Arc<Flight>) -> bool {
         let (term, doomed) = replica.doomed();
         let found = !doomed.is_empty();
-        for delegation in doomed {
+        for (delegation, session) in doomed {
             let Some(landing) = flight.take((alone(delegation), 0, 7)) else { continue };
             let (mut stopping, replica) = (self.stopping(), replica.clone());
             tokio::spawn(async move {
                 tokio::select! {
                     biased;
                     _ = stopping.wait_for(|s| *s) => {}
-                    _ = replica.revoke(delegation, term) => drop(landing),
+                    _ = replica.revoke(delegation, session, term) => drop(landing),
                 }
             });
         }

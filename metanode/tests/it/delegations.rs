@@ -322,6 +322,30 @@ async fn a_file_that_a_batch_opens_and_removes_stays_until_it_is_closed() {
     }
 }
 
+/// It may have opened the file by itself before it fell silent. The next leader has only the log.
+#[tokio::test(start_paused = true)]
+async fn a_file_that_others_remove_from_the_directory_of_a_silent_delegate_waits_for_its_word() {
+    let world = world(1, 1).await;
+    let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
+    let (dir, given) = delegated(&a, "d").await;
+    send(&a, dir, batch(&given, 1, vec![made(&given, 0, dir, "f")]), &[]).await.unwrap();
+    pause(30_000).await; // now the log says that it holds nothing
+    b.write(Write::Unlink(Unlink { parent: dir, name: name("f"), directory: false })).await.unwrap();
+    pause(30_000).await;
+    assert_eq!(usage(&world, 1).await.orphans, 1);
+    let end = async |client: &Client<'_>| {
+        let end = Internal::EndSession { session: client.envelope(None).session, revoked: true };
+        world.order(0, NodeCall::Command(ONE, end)).await.unwrap();
+    };
+    end(&b).await;
+    world.stop(0).await;
+    world.start(0).await;
+    pause(30_000).await;
+    assert_eq!(usage(&world, 1).await.orphans, 1, "after a restart");
+    end(&a).await;
+    eventually("it is freed", || async { usage(&world, 1).await.orphans == 0 }).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_rename_from_another_partition_has_the_directory_returned() {
     let world = world(1, 2).await;
