@@ -85,7 +85,7 @@ impl Partition {
         session::fence(self, session, token);
         let Some(mut d) = self.t.delegations.get(&batch.delegation) else { return Ok(answer) };
         let is_closed = matches!(d.over, Some(DelegationEnd::GivenBack | DelegationEnd::Refused));
-        let gap = batch.first > d.mark.saturating_add(1) && !self.faults.no_places;
+        let gap = batch.first > d.mark.saturating_add(1) && !self.faults.takes_gaps;
         if is_closed || gap {
             return Ok(answer);
         }
@@ -105,6 +105,9 @@ impl Partition {
             d.numbers.extend(self.set_aside(DELEGATED_INOS - left));
         }
         self.t.delegations.put(&batch.delegation, &d);
+        if self.faults.forgets_mark {
+            self.t.delegations.put(&batch.delegation, &Delegation { mark: answer.mark, ..d.clone() });
+        }
         let Delegation { mark, over, numbers, .. } = d;
         Ok(BatchAnswer { mark, over, numbers, stamp: self.meta.last, ..answer })
     }
@@ -113,7 +116,7 @@ impl Partition {
         // Each may remove as much as if it came alone, like at the client. So the command ends when all together have.
         let (cuts, mut left) = (cx.cuts, cx.cuts);
         for (place, op) in (batch.first..).zip(&batch.ops) {
-            if place <= d.mark && !self.faults.no_places {
+            if place <= d.mark {
                 continue;
             }
             if left == 0 || cx.blobs.len() >= PUTS_MAX {

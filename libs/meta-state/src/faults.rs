@@ -40,8 +40,10 @@ pub struct Faults {
     pub no_guard: bool,
     /// A session gets a directory for itself although a transaction works in it.
     pub rash_grants: bool,
-    /// What a client has answered is executed whatever its place, also twice.
-    pub no_places: bool,
+    /// What a client has answered is executed also behind a gap.
+    pub takes_gaps: bool,
+    /// The record of a delegation keeps the mark that it had before a batch.
+    pub forgets_mark: bool,
     /// What stands behind a refused operation counts.
     pub past_refusals: bool,
     /// A revoked delegate changes directories that others have changed since, and removes such files.
@@ -71,7 +73,8 @@ impl Plant for Faults {
         late_packs: false,
         no_guard: false,
         rash_grants: false,
-        no_places: false,
+        takes_gaps: false,
+        forgets_mark: false,
         past_refusals: false,
         late_changes: false,
         told_order: false,

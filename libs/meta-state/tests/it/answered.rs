@@ -117,7 +117,8 @@ fn counts_once(faults: Faults) -> bool {
 #[test]
 fn an_operation_counts_once_however_often_it_is_sent() {
     assert!(counts_once(Faults::default()));
-    assert!(!counts_once(Faults { no_places: true, ..Faults::default() }));
+    assert!(!counts_once(Faults { forgets_mark: true, ..Faults::default() }));
+    assert!(!counts_once(Faults { takes_gaps: true, ..Faults::default() }));
 }
 
 /// Whether nothing counts behind an operation that the partition refuses.

@@ -606,8 +606,13 @@ fn a_grant_over_the_locks_of_a_transaction_is_noticed() {
 }
 
 #[test]
-fn operations_that_count_twice_or_behind_a_gap_are_noticed() {
-    is_noticed((Faults { no_places: true, ..Faults::default() }, None));
+fn operations_that_count_behind_a_gap_are_noticed() {
+    is_noticed((Faults { takes_gaps: true, ..Faults::default() }, None));
+}
+
+#[test]
+fn a_mark_that_is_not_kept_is_noticed() {
+    is_noticed((Faults { forgets_mark: true, ..Faults::default() }, None));
 }
 
 #[test]
