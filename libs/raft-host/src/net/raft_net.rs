@@ -118,7 +118,8 @@ impl GroupWires {
 
     /// Whether entries that are appended now would leave for some follower at once. Without followers nothing waits.
     pub(crate) fn has_room(&self) -> bool {
-        self.voters.any_other(self.key.replica.0, |id| self.traffic.is_free(id))
+        let last = self.log.ends(self.key).1.map_or(0, |id| id.index);
+        self.voters.any_other(self.key.replica.0, |id| self.traffic.is_free(id, last))
     }
 
     /// A checkpoint is on its way to a replica, or the log behind it is.
@@ -131,6 +132,7 @@ impl GroupWires {
     /// Forgets what replicas said that are no members any more.
     pub(crate) fn keep_only(&self, member: impl Fn(u64) -> bool) {
         self.acked.lock().retain(|id, _| member(*id));
+        self.traffic.keep_only(&member);
         self.stored.send_if_modified(|all| {
             all.retain(|id, _| member(*id));
             false
@@ -293,7 +295,7 @@ impl ReplicaWire {
         if self.links.silent() {
             return Err(unreachable(&super::NetError("this leader waits for its successor".into())));
         }
-        let _carrying = (!rpc.entries.is_empty()).then(|| self.links.traffic.begin(self.to.replica.0));
+        let _carrying = rpc.entries.last().map(|last| self.links.traffic.begin(self.to.replica.0, last.log_id.index));
         self.links.notices.told(self.to.replica.0, rpc.leader_commit);
         for entry in &mut rpc.entries {
             if let EntryPayload::Normal(batch) = &mut entry.payload {

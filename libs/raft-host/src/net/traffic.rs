@@ -3,7 +3,10 @@
 //! share one entry (`group/propose.rs`). This is about speed only: a wrong answer here makes an entry more or less.
 
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, sync::OnceLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::OnceLock,
+};
 
 /// The entries that a leader's followers have not answered yet.
 #[derive(Default)]
@@ -16,6 +19,8 @@ pub(crate) struct Traffic {
 #[derive(Default)]
 struct UnderWay {
     to: BTreeSet<u64>,
+    /// Index of the last entry that has left for each follower.
+    sent: BTreeMap<u64, u64>,
     /// openraft has got a batch that no append has begun to carry: it leaves for each follower that is free.
     next: bool,
 }
@@ -31,15 +36,22 @@ impl Traffic {
         self.under_way.lock().next = true;
     }
 
-    /// Whether entries that are appended now would leave for this follower at once.
-    pub(super) fn is_free(&self, follower: u64) -> bool {
+    /// Whether entries that are appended now, behind the index `last`, would leave for this follower at once. One that
+    /// lacks some gets these first, and a batch that just misses that append waits for a whole round trip.
+    pub(super) fn is_free(&self, follower: u64, last: u64) -> bool {
         let under_way = self.under_way.lock();
-        !under_way.next && !under_way.to.contains(&follower)
+        !under_way.next && !under_way.to.contains(&follower) && under_way.sent.get(&follower) >= Some(&last)
     }
 
-    /// Entries leave for a follower. They are under way until the result is dropped.
-    pub(super) fn begin(&self, follower: u64) -> Carrying<'_> {
+    /// Forgets replicas that are no members any more.
+    pub(super) fn keep_only(&self, member: impl Fn(u64) -> bool) {
+        self.under_way.lock().sent.retain(|id, _| member(*id));
+    }
+
+    /// Entries up to this index leave for a follower. They are under way until the result is dropped.
+    pub(super) fn begin(&self, follower: u64, upto: u64) -> Carrying<'_> {
         let mut under_way = self.under_way.lock();
+        under_way.sent.insert(follower, upto);
         under_way.next = false;
         under_way.to.insert(follower);
         Carrying { traffic: self, follower }
@@ -76,15 +88,17 @@ mod tests {
         traffic.when_free(move || {
             count.fetch_add(1, Relaxed);
         });
-        let free = || [2, 3].map(|follower| traffic.is_free(follower));
-        assert_eq!(free(), [true, true]);
-        traffic.expect();
-        assert_eq!(free(), [false, false], "the batch will go to both");
-        let (second, third) = (traffic.begin(2), traffic.begin(3));
-        assert_eq!(free(), [false, false]);
+        let free = |last| [2, 3].map(|follower| traffic.is_free(follower, last));
+        let (second, third) = (traffic.begin(2, 7), traffic.begin(3, 7));
+        assert_eq!(free(7), [false, false]);
         drop(second);
-        assert_eq!((free(), told.load(Relaxed)), ([true, false], 1));
+        assert_eq!((free(7), told.load(Relaxed)), ([true, false], 1));
+        traffic.expect();
+        assert_eq!(free(7), [false, false], "a batch is about to leave");
+        let second = traffic.begin(2, 8);
         drop(third);
-        assert_eq!((free(), told.load(Relaxed)), ([true, true], 2));
+        assert_eq!((free(8), told.load(Relaxed)), ([false, false], 2), "the third replica gets entry 8 first");
+        drop((second, traffic.begin(3, 8)));
+        assert_eq!(free(8), [true, true]);
     }
 }
