@@ -16,6 +16,10 @@ use tokio::{sync::oneshot, time::Instant};
 
 /// Segments kept beside twice the live data before the oldest one is rewritten.
 const SPARE_SEGMENTS: u64 = 2;
+/// One batch has copies of this part of a segment, 1 MiB of the usual 64, for each segment that there is too many.
+const SLICES: u64 = 64;
+/// To read back a short entry takes as long as so many bytes.
+const READ_BYTES: u64 = 1 << 10;
 /// The time of one sync is averaged over about so many.
 const SYNCS_AVERAGED: u32 = 8;
 /// Room for the records of one batch at first. A few short commands fit.
@@ -156,45 +160,64 @@ impl LogCore {
     }
 
     /// Queues copies of what is still live in the oldest segment when the log is mostly dead (stragglers of idle
-    /// groups must not pin disk space).
+    /// groups must not pin disk space). One slice for each batch: all groups wait for this lock, and for that batch.
     fn rewrite_oldest(&mut self, seed: u32, segment_bytes: u64) {
         let live: u64 = self.segments.all.values().map(|s| s.live).sum();
         let enough = SPARE_SEGMENTS + 2 * live.div_ceil(segment_bytes.max(1));
         let Some(oldest) = self.segments.first() else { return };
-        if self.segments.count() <= enough || oldest == self.segments.end.segment {
+        if self.segments.count() <= enough || oldest == self.segments.end.segment || self.closing {
             return;
         }
-        let keys: Vec<ReplicaKey> = self.groups.keys().copied().collect();
-        for key in keys {
-            let Some(group) = self.groups.get(&key).filter(|g| !g.damaged) else { continue };
-            let state_here = group.state_at.is_some_and(|(segment, _)| segment == oldest);
-            let mut entries = Vec::new();
-            for (i, slot) in group.slots.iter().enumerate() {
-                if slot.at().is_some_and(|(mark, _)| mark.segment == oldest) {
-                    let index = group.first + i as u64;
-                    entries.extend(group.collect(index, index + 1, usize::MAX, &self.segments));
-                }
-            }
-            let loaded: io::Result<Vec<_>> = entries.into_iter().map(|fetch| fetch.load(seed, key)).collect();
-            if state_here {
-                self.record_state(seed, key);
-            }
-            let entries = match loaded {
-                Ok(entries) => entries,
-                Err(e) => {
-                    // The host rebuilds a damaged replica, and then nothing of it is live here. Other errors may pass.
-                    self.groups.entry(key).or_default().damaged |= lost(&e);
-                    continue;
-                }
-            };
-            for entry in entries {
-                let index = entry.log_id.index;
-                let lsn = self.record(seed, RecordKind::Entry, key, Some(index), |out| codec::put_entry(out, &entry));
-                if let Some(slot) = self.groups.get_mut(&key).and_then(|g| g.slot_mut(index)) {
-                    slot.lsn = lsn;
-                }
+        let from = self.rewritten.take().filter(|(segment, ..)| *segment == oldest).map(|(_, key, index)| (key, index));
+        let keys = self.groups.keys().copied().filter(|key| from.is_none_or(|(first, _)| *key >= first));
+        // Slices grow while the log grows faster than they free it.
+        let mut room = segment_bytes / SLICES * (self.segments.count() - enough).min(SLICES);
+        for key in keys.collect::<Vec<ReplicaKey>>() {
+            let first = from.filter(|(of, _)| *of == key).map_or(0, |(_, index)| index);
+            if let Some(next) = self.rewrite(seed, (oldest, key, first), &mut room) {
+                self.rewritten = Some((oldest, key, next));
+                return;
             }
         }
+    }
+
+    /// Queues copies of what a replica has in a segment, from the index `first` on. Some: `room` is used up before this
+    /// index.
+    fn rewrite(&mut self, seed: u32, (segment, key, first): (u64, ReplicaKey, u64), room: &mut u64) -> Option<u64> {
+        let group = self.groups.get(&key).filter(|g| !g.damaged)?;
+        let state_here = group.state_at.is_some_and(|(at, _)| at == segment);
+        let (mut entries, mut next) = (Vec::new(), None);
+        let done = usize::try_from(first.saturating_sub(group.first)).unwrap_or(usize::MAX);
+        for (i, slot) in group.slots.iter().enumerate().skip(done) {
+            let Some((_, len)) = slot.at().filter(|(mark, _)| mark.segment == segment) else { continue };
+            let index = group.first + i as u64;
+            if *room == 0 {
+                next = Some(index);
+                break;
+            }
+            *room = room.saturating_sub(u64::from(len).max(READ_BYTES));
+            entries.extend(group.collect(index, index + 1, usize::MAX, &self.segments));
+        }
+        let loaded: io::Result<Vec<_>> = entries.into_iter().map(|fetch| fetch.load(seed, key)).collect();
+        if state_here {
+            self.record_state(seed, key);
+        }
+        let entries = match loaded {
+            Ok(entries) => entries,
+            Err(e) => {
+                // The host rebuilds a damaged replica, and then nothing of it is live here. Other errors may pass.
+                self.groups.entry(key).or_default().damaged |= lost(&e);
+                return None;
+            }
+        };
+        for entry in entries {
+            let index = entry.log_id.index;
+            let lsn = self.record(seed, RecordKind::Entry, key, Some(index), |out| codec::put_entry(out, &entry));
+            if let Some(slot) = self.groups.get_mut(&key).and_then(|g| g.slot_mut(index)) {
+                slot.lsn = lsn;
+            }
+        }
+        next
     }
 
     /// Oldest segments in which nothing is live, never the active one.

@@ -88,6 +88,8 @@ pub(crate) struct LogCore {
     synced: Option<Instant>,
     /// Damage found at start. [`Log::mend`] overwrites it when the host has noted what it means.
     repairs: Vec<salvage::Repair>,
+    /// Where the committer goes on copying what is live in the oldest segment: that segment, a replica, an index.
+    rewritten: Option<(u64, ReplicaKey, u64)>,
 }
 
 impl Log {
@@ -122,6 +124,7 @@ impl Log {
             last_sync: Duration::ZERO,
             synced: None,
             repairs,
+            rewritten: None,
         };
         let shared = Arc::new(LogShared {
             inner: Mutex::new(inner),

@@ -312,6 +312,29 @@ fn an_idle_group_does_not_pin_the_disk() {
 }
 
 #[test]
+fn entries_of_an_idle_group_are_copied_a_few_at_a_time() {
+    run(async {
+        const IDLE: u64 = 50;
+        let mut model = Model::new();
+        model.step(Op::Append { key: 1, count: IDLE, size: 10 }).await;
+        model.step(Op::Flush).await;
+        let (first, mut most) = (model.log.stats(), 0);
+        for _ in 0..400 {
+            let before = model.log.stats();
+            model.step(Op::Append { key: 0, count: 1, size: 1000 }).await;
+            model.step(Op::Purge { key: 0, back: 2 }).await;
+            model.step(Op::Flush).await;
+            most = most.max(model.log.stats().appends - before.appends);
+        }
+        let stats = model.log.stats();
+        assert!(stats.appends - first.appends >= 800 + IDLE && stats.segments <= 16, "they were not copied: {stats:?}");
+        assert!(most < IDLE / 4, "{most} records at once");
+        model.step(Op::Crash(3)).await;
+        assert_eq!(model.now[&1].2.len() as u64, IDLE);
+    });
+}
+
+#[test]
 fn a_failed_sync_stops_the_log_for_good() {
     run(async {
         let model = Model::new();
