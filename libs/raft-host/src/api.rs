@@ -220,6 +220,8 @@ pub struct Planted {
     pub breaks_promise: bool,
     /// A destroyed replica leaves no tombstone.
     pub forgets_tombstones: bool,
+    /// A follower acknowledges the frames of a leader of an older term.
+    pub takes_old_terms: bool,
 }
 
 impl Plant for Planted {
@@ -238,6 +240,7 @@ impl Plant for Planted {
         keeps_lease: false,
         breaks_promise: false,
         forgets_tombstones: false,
+        takes_old_terms: false,
     };
 }
 

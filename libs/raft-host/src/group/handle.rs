@@ -81,6 +81,7 @@ impl<M: Machine> GroupShared<M> {
         let upto = request.entries.last().map(|e| e.log_id.index).or(request.prev_log_id.map(|id| id.index));
         let committed = request.leader_commit.map(|id| id.index);
         let reply = match self.raft.append_entries(request).await {
+            Ok(AppendReply::HigherVote(_)) if self.settings.planted.takes_old_terms => AppendReply::Success,
             Ok(reply) => reply,
             Err(e) => return PeerAnswer::Refused(e.to_string()),
         };

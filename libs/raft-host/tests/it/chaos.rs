@@ -395,7 +395,8 @@ fn caught(planted: Planted) -> Option<u64> {
 fn planted_bugs_are_caught() {
     let resume = Planted { resume_leader: true, ..Planted::default() };
     let early = Planted { ack_before_sync: true, ..Planted::default() };
-    for planted in [resume, early] {
+    let old = Planted { takes_old_terms: true, ..Planted::default() };
+    for planted in [resume, early, old] {
         let seed = caught(planted);
         println!("{planted:?} caught by seed {seed:?}");
         assert!(seed.is_some(), "{planted:?} was not noticed");
