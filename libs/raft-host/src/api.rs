@@ -244,6 +244,9 @@ impl Plant for Planted {
     };
 }
 
+/// See [`HostSettings::replay`]: about the time of a million creates.
+const REPLAY_MAX: Duration = Duration::from_secs(5);
+
 /// Settings of a host.
 #[derive(Clone, Debug)]
 pub struct HostSettings {
@@ -255,8 +258,10 @@ pub struct HostSettings {
     pub timers: Timers,
     /// Bytes of a log segment.
     pub segment_bytes: u64,
-    /// A checkpoint is cut when this many log bytes would have to be replayed.
+    /// A checkpoint is cut when this many log bytes would have to be replayed; that of a large state perhaps later.
     pub checkpoint_bytes: u64,
+    /// Checkpoints are cut earlier while a restart would execute the commands of all groups for longer than this.
+    pub replay: Duration,
     /// Log entries of all groups whose places are kept in memory (32 bytes each) before checkpoints are cut earlier.
     pub index_entries: usize,
     /// Bytes per second that leave this node for replicas without a vote, all copies together; 0 = no limit.
@@ -276,6 +281,7 @@ impl HostSettings {
             timers: Timers::default(),
             segment_bytes: fusefs_types::limits::LOG_SEGMENT_BYTES,
             checkpoint_bytes: fusefs_types::limits::CHECKPOINT_LOG_BYTES,
+            replay: REPLAY_MAX,
             index_entries: fusefs_types::limits::LOG_INDEX_ENTRIES,
             move_bytes_per_s: 0,
             planted: ForTests::default(),

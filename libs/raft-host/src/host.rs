@@ -10,6 +10,7 @@ use crate::{
     hard_state::{HardState, ReplicaKey},
     log::Log,
     machine::{Cell, Sm},
+    naps::Naps,
     net::{
         PeerAnswer, PeerBody, PeerHandler, PeerNet, PeerReply, PeerRequest,
         notices::Notices,
@@ -20,12 +21,13 @@ use crate::{
     raft::{PeerNode, Raft},
     reach::{Reach, StrayCalls},
     retry::Retry,
-    roster,
+    roster, runtime,
     store::LogStore,
     superblock::Superblock,
 };
 use async_trait::async_trait;
 use fusefs_types::{Clock, DiskId, NodeId, PartitionId, ReplicaId, Rng, problems::Problems};
+use futures::StreamExt;
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::{Mutex, RwLock};
 use std::{
@@ -40,6 +42,8 @@ use tokio::{sync::watch, task::JoinHandle, time::Instant};
 
 /// Key of the fault that the node's clock is wrong.
 const CLOCK_FAULT: &str = "clock";
+/// Replicas that load their checkpoints at the same time, each on a thread.
+const STARTS_AT_ONCE: usize = 8;
 /// How long the groups have to stop in order.
 const STOP: Duration = Duration::from_secs(5);
 /// How long the log then has to write what is queued.
@@ -72,9 +76,12 @@ pub struct Host<M: Machine> {
     pace: Arc<Pace>,
     /// Bytes of the largest checkpoint here.
     pub(crate) largest: Arc<AtomicU64>,
+    /// The disk had little room at the last look ([`Host::room`]).
+    pub(crate) is_short: AtomicBool,
     /// When each peer was last heard of.
     pub(crate) seen: Mutex<BTreeMap<NodeId, Instant>>,
     pub(crate) reach: Reach,
+    pub(crate) naps: Arc<Naps>,
     problems: Problems,
     /// Replicas that do not run, and why.
     pub(crate) failed: RwLock<BTreeMap<PartitionId, (GroupSpec, String)>>,
@@ -152,6 +159,7 @@ impl<M: Machine> Host<M> {
         let host = Arc::new(Host {
             pace: Arc::new(Pace::new(settings.move_bytes_per_s)),
             largest: Arc::default(),
+            is_short: AtomicBool::new(false),
             settings,
             components,
             problems,
@@ -164,6 +172,7 @@ impl<M: Machine> Host<M> {
             addresses: Arc::new(Addresses::default()),
             seen: Mutex::new(BTreeMap::new()),
             reach: Reach::default(),
+            naps: Arc::default(),
             failed: RwLock::new(BTreeMap::new()),
             retries: Mutex::new(BTreeMap::new()),
             rebuilding: AtomicBool::new(false),
@@ -179,14 +188,7 @@ impl<M: Machine> Host<M> {
             host.log.replicas().into_iter().filter_map(|(key, state)| state.tombstone.then_some(key)).collect();
         let disk = Arc::clone(&host.components.disk);
         blocking(&host.components.disk, move || checkpoint::sweep(disk.as_ref(), &destroyed)).await??;
-        for (_, state) in host.log.replicas() {
-            let Some(spec) = state.spec.filter(|_| !state.tombstone) else { continue };
-            if state.lost {
-                host.must_be_rebuilt(spec);
-            } else if let Err(e) = host.start(spec.clone(), false).await {
-                host.not_started(spec, &e);
-            }
-        }
+        host.start_all().await;
         // The starts have found damaged checkpoints: what is lost is noted before peers can ask.
         host.judge_damage().await?;
         let weak = Arc::downgrade(&host);
@@ -199,6 +201,19 @@ impl<M: Machine> Host<M> {
         ];
         *host.tasks.lock() = tasks;
         Ok(host)
+    }
+
+    /// Starts the replicas that the log has.
+    async fn start_all(&self) {
+        let start = |(_, state): (ReplicaKey, HardState)| async move {
+            let Some(spec) = state.spec.filter(|_| !state.tombstone) else { return };
+            if state.lost {
+                self.must_be_rebuilt(spec);
+            } else if let Err(e) = self.start(spec.clone(), false).await {
+                self.not_started(spec, &e);
+            }
+        };
+        futures::stream::iter(self.log.replicas()).for_each_concurrent(STARTS_AT_ONCE, start).await;
     }
 
     /// What is wrong with this node, as far as it knows: the program that runs the host reports in the same list.
@@ -309,9 +324,9 @@ impl<M: Machine> Host<M> {
         });
         let config = raft_config(&self.settings)?;
         let sm = Sm(Arc::clone(&cell));
-        let raft = Raft::new(key.replica.0, config, Factory(Arc::clone(&links)), store, sm)
-            .await
-            .map_err(|e| HostError::Stopped(e.to_string()))?;
+        let asleep = watch::Sender::new(false);
+        let raft = Raft::new(key.replica.0, config, Factory(Arc::clone(&links)), store, sm);
+        let raft = runtime::resting(asleep.subscribe(), raft).await.map_err(|e| HostError::Stopped(e.to_string()))?;
         let joined = self.log.state(key).joined;
         let first = spec.members.first().is_some_and(|m| m.replica == spec.replica);
         let founds = if joined { planted.joiner_founds } else { first };
@@ -331,6 +346,8 @@ impl<M: Machine> Host<M> {
             settings: self.settings.clone(),
             fitness: Arc::clone(&self.fitness),
             largest: Arc::clone(&self.largest),
+            asleep,
+            naps: Arc::clone(&self.naps),
             seed: self.components.rng.next_u64(),
             unborn,
             joined,
@@ -396,6 +413,12 @@ impl<M: Machine> Host<M> {
     pub fn node_alive(&self, node: NodeId) -> bool {
         let dead = self.settings.timers.node_dead;
         node == self.settings.node || self.seen.lock().get(&node).is_none_or(|at| at.elapsed() < dead)
+    }
+
+    /// Whether a node has members of this node's groups, as of the last heartbeat.
+    #[must_use]
+    pub fn is_peer(&self, node: NodeId) -> bool {
+        self.seen.lock().contains_key(&node)
     }
 
     /// Where a node is reached, as told by [`Host::set_address`] or by the node itself.

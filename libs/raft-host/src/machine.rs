@@ -113,6 +113,8 @@ pub(crate) struct Cell<M: Machine> {
     pub failures: AtomicU64,
     /// Entries before this index are in the newest checkpoint that was begun. 0 = none was, or it failed.
     pub begun: AtomicU64,
+    /// A checkpoint is being written.
+    pub writing: AtomicBool,
     /// How long applying entries and writing checkpoints took, in nanoseconds.
     pub apply_ns: AtomicU64,
     pub checkpoint_ns: AtomicU64,
@@ -171,6 +173,7 @@ impl<M: Machine> Cell<M> {
             retry: Mutex::default(),
             failures: AtomicU64::new(0),
             begun: AtomicU64::new(0),
+            writing: AtomicBool::new(false),
             apply_ns: AtomicU64::new(0),
             checkpoint_ns: AtomicU64::new(0),
         });
@@ -381,6 +384,7 @@ impl<M: Machine> RaftStateMachine<Types> for Sm<M> {
         let snapshot_id = format!("{term:x}-{index:x}-{:x}", self.0.key.replica.0);
         let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id };
         self.0.begun.store(last_log_id.map_or(0, |id| id.index + 1), Ordering::Relaxed);
+        self.0.writing.store(true, Ordering::Relaxed);
         Builder { cell: Arc::clone(&self.0), meta, frozen: Mutex::new(Some(machine.freeze())) }
     }
 
@@ -412,6 +416,12 @@ pub(crate) struct Builder<M: Machine> {
     meta: SnapshotMeta,
     // The mutex only makes it Sync.
     frozen: Mutex<Option<Box<dyn Frozen>>>,
+}
+
+impl<M: Machine> Drop for Builder<M> {
+    fn drop(&mut self) {
+        self.cell.writing.store(false, Ordering::Relaxed);
+    }
 }
 
 impl<M: Machine> RaftSnapshotBuilder<Types> for Builder<M> {

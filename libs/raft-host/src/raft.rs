@@ -1,9 +1,8 @@
 //! openraft's types as this crate instantiates them. Nothing outside this crate names openraft.
 
-use crate::{api::ProposeError, disk::DiskFile};
+use crate::{api::ProposeError, disk::DiskFile, runtime::RestingRuntime};
 use bytes::Bytes;
 use fusefs_types::{NodeId, ReplicaId, cluster::Member};
-use openraft::TokioRuntime;
 use std::{any::Any, fmt, io, sync::Arc};
 
 openraft::declare_raft_types!(
@@ -16,7 +15,7 @@ openraft::declare_raft_types!(
         Node = PeerNode,
         Entry = openraft::Entry<Types>,
         SnapshotData = SnapshotFile,
-        AsyncRuntime = TokioRuntime,
+        AsyncRuntime = RestingRuntime,
 );
 
 pub(crate) type Raft = openraft::Raft<Types>;

@@ -120,7 +120,8 @@ impl<M: Machine> Host<M> {
         if let Err(e) = self.judge_damage().await {
             return tracing::warn!("damaged replicas are still in service: {e}");
         }
-        let members = self.groups().into_iter().filter(|g| !g.0.unborn.load(Ordering::Acquire));
+        // A replica that stops is woken.
+        let members = self.to_tend(false).into_iter().filter(|g| !g.0.unborn.load(Ordering::Acquire));
         for group in members.filter(|g| g.0.stopped().is_some()) {
             let mut retries = self.retries.lock();
             let retry = retries.entry(group.spec().group).or_default();

@@ -32,13 +32,16 @@ impl<M: Machine> Host<M> {
     pub async fn room(&self) -> Result<Option<DiskRoom>, HostError> {
         let disk = Arc::clone(&self.components.disk);
         let free = blocking(&self.components.disk, move || disk.free()).await??;
-        let needed = self.settings.reserve(self.note_largest());
+        let needed = self.settings.reserve(self.note_largest(false));
+        // Long logs go before growth is refused.
+        self.is_short.store(free.is_some_and(|free| free / 2 < needed), Ordering::Relaxed);
         Ok(free.map(|free| DiskRoom { free, needed }))
     }
 
-    /// Bytes of the largest checkpoint here. All replicas are told.
-    pub(crate) fn note_largest(&self) -> u64 {
-        let largest = self.groups().iter().map(|g| g.0.cell.checkpoint_bytes()).max().unwrap_or(0);
+    /// Bytes of the largest checkpoint here. All replicas are told. Only a look at `all` finds that it has become less.
+    pub(crate) fn note_largest(&self, all: bool) -> u64 {
+        let known = if all { 0 } else { self.largest.load(Ordering::Relaxed) };
+        let largest = self.to_tend(all).iter().map(|g| g.0.cell.checkpoint_bytes()).fold(known, u64::max);
         self.largest.store(largest, Ordering::Relaxed);
         largest
     }

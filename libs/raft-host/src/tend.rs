@@ -1,8 +1,16 @@
 //! What a host does for its groups again and again: it looks after elections, checkpoints and failed replicas. Groups
 //! that sleep (PROTOCOL 25) need that less often.
 
-use crate::{api::Machine, group::Group, host::Host};
-use std::{sync::Weak, time::Duration};
+use crate::{
+    api::Machine,
+    group::{Group, Share},
+    host::Host,
+    schedule::{self, Backlog},
+};
+use std::{
+    sync::{Weak, atomic::Ordering},
+    time::Duration,
+};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 /// Elections are looked after this often.
@@ -11,9 +19,12 @@ const ELECTION_TICK: Duration = Duration::from_millis(50);
 const CHECKPOINT_TICK: Duration = Duration::from_millis(500);
 /// Failed replicas are looked after this often.
 const FAILURE_TICK: Duration = Duration::from_millis(250);
-/// Groups that sleep have their turn with each tenth of these ticks. For elections that is half a second: a replica
-/// that misses its leader for so long is awake before it has to campaign.
+/// Groups that sleep have their turn with each tenth of these ticks. For elections that is half a second, and only for
+/// followers that miss their leaders: these are awake before they have to campaign.
 const ASLEEP_TICKS: u32 = 10;
+/// The replicas of a disk together keep as much log behind their checkpoints as one may have in front of its next: a
+/// restart reads all of it. None keeps more than if they were so many.
+const KEEPERS: u64 = 8;
 
 fn every(time: Duration) -> Interval {
     let mut tick = interval(time);
@@ -23,8 +34,8 @@ fn every(time: Duration) -> Interval {
 
 impl<M: Machine> Host<M> {
     /// Groups that are awake, or `all`.
-    fn to_tend(&self, all: bool) -> Vec<Group<M>> {
-        self.groups.read().values().filter(|group| all || !group.0.is_asleep()).cloned().collect()
+    pub(crate) fn to_tend(&self, all: bool) -> Vec<Group<M>> {
+        if all { self.groups() } else { self.naps.awake(&self.groups.read(), None) }
     }
 
     /// How many peers count as dead.
@@ -34,35 +45,52 @@ impl<M: Machine> Host<M> {
     }
 
     pub(crate) async fn elections(weak: Weak<Self>) {
-        let (mut tick, mut dead) = (every(ELECTION_TICK), 0);
+        let (mut tick, mut trouble) = (every(ELECTION_TICK), (0, false));
         for n in (0..ASLEEP_TICKS).cycle() {
             tick.tick().await;
             let Some(host) = weak.upgrade() else { return };
             let cut_off = if host.settings.planted.leads_deaf { Vec::new() } else { host.reach.cut_off() };
-            let before = std::mem::replace(&mut dead, host.dead_peers());
+            let is_unfit = !cut_off.is_empty() || !host.fitness.fit();
+            let before = std::mem::replace(&mut trouble, (host.dead_peers(), is_unfit));
             // What concerns nodes concerns all of their groups at once.
-            let all = n == 0 || dead != before || !cut_off.is_empty() || !host.fitness.fit();
-            for group in host.to_tend(all) {
+            let groups = if is_unfit || trouble != before {
+                host.groups()
+            } else {
+                host.naps.awake(&host.groups.read(), (n == 0).then_some(host.settings.timers.lease))
+            };
+            for group in groups {
                 group.tend_election(&|node| host.node_alive(node), &cut_off);
             }
         }
     }
 
     pub(crate) async fn checkpoints(weak: Weak<Self>) {
-        let mut tick = every(CHECKPOINT_TICK);
+        let (mut tick, mut is_behind) = (every(CHECKPOINT_TICK), false);
         for n in (0..ASLEEP_TICKS).cycle() {
             tick.tick().await;
             let Some(host) = weak.upgrade() else { return };
-            let (count, most) = (host.groups.read().len(), host.settings.index_entries);
-            let crowded = host.log.held() > most;
-            let groups = host.to_tend(crowded || n == 0);
-            host.keep_members(&groups).await;
-            host.note_largest();
-            let share = if crowded { most / count.max(1) } else { usize::MAX };
-            for group in groups {
-                group.0.tend_checkpoint(share).await;
-            }
+            is_behind = host.tend_checkpoints(n == 0 || is_behind).await;
         }
+    }
+
+    /// One round, also for groups that sleep if `all`. True: checkpoints are being written, and more may be wanted.
+    async fn tend_checkpoints(&self, all: bool) -> bool {
+        let (count, settings) = (self.groups.read().len().max(1), &self.settings);
+        let crowded = self.log.held() > settings.index_entries;
+        let share = Share {
+            entries: if crowded { settings.index_entries / count } else { usize::MAX },
+            kept: settings.checkpoint_bytes / KEEPERS.max(count as u64),
+            is_short: self.is_short.load(Ordering::Relaxed) || self.log.health().full,
+        };
+        let groups = self.to_tend(all || crowded);
+        self.keep_members(&groups).await;
+        let backlogs: Vec<Backlog> = groups.iter().map(|group| group.0.backlog(share)).collect();
+        self.note_largest(all);
+        let turns = schedule::turns(&backlogs, settings.checkpoint_bytes, settings.replay);
+        for (place, (group, backlog)) in groups.iter().zip(&backlogs).enumerate() {
+            group.0.tend_checkpoint(backlog, turns.contains(&place), share).await;
+        }
+        !turns.is_empty() || backlogs.iter().any(|backlog| backlog.is_writing)
     }
 
     pub(crate) async fn failures(weak: Weak<Self>) {

@@ -2,13 +2,14 @@
 
 use crate::{
     api::Machine,
+    group::WORD,
     host::Host,
     net::{PeerAnswer, PeerBody, PeerNet, PeerRequest, Sleeper},
 };
 use fusefs_types::{Clock, NodeId, PartitionId, ReplicaId, cluster::Member};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 use tokio::time::Instant;
@@ -23,6 +24,21 @@ pub const TOKEN_FAULT: &str = "token";
 const REPORT: Duration = Duration::from_secs(5);
 /// A peer that is there accepts a new connection within this time.
 const KNOCK: Duration = Duration::from_secs(2);
+
+/// With each so many heartbeats, five seconds, the host looks at the groups that sleep, too.
+const LOOK_AT_ALL: u64 = 25;
+
+/// What the heartbeats of a node remember while its groups sleep.
+#[derive(Default)]
+struct Beats {
+    /// What they say for each group that this node leads.
+    spoken: BTreeMap<PartitionId, Vec<(NodeId, Sleeper)>>,
+    peers: BTreeMap<NodeId, Member>,
+    /// Peers whose last answer is too old to count.
+    silent: BTreeSet<NodeId>,
+    /// Groups that were here with the last one.
+    groups: usize,
+}
 
 /// One heartbeat. None: there was no answer in time.
 async fn ask(net: &dyn PeerNet, to: &Member, sleepers: Vec<Sleeper>, limit: Duration) -> Option<PeerAnswer> {
@@ -44,6 +60,7 @@ impl<M: Machine> Host<M> {
                 self.problems().clear(key, &gone.to_string());
             }
             self.seen.lock().remove(&gone);
+            self.naps.forget(gone);
         }
         let deaf = !self.reach.cut_off().is_empty() && self.groups.read().values().any(|group| group.0.is_deaf());
         let text =
@@ -73,10 +90,13 @@ impl<M: Machine> Host<M> {
         let Some(every) = weak.upgrade().map(|h| h.settings.timers.node_heartbeat) else { return };
         let mut tick = tokio::time::interval(every);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut beats = Beats::default();
         for number in 1.. {
             tick.tick().await;
             let Some(host) = weak.upgrade() else { return };
-            let (peers, mut sleepers) = (host.peers(), host.sleepers(number));
+            let mut sleepers = host.sleepers(&mut beats, number);
+            let resolve = |(node, member)| (node, host.addresses.resolve(&member));
+            let peers: BTreeMap<NodeId, Member> = beats.peers.clone().into_iter().map(resolve).collect();
             host.look_at_clock(&peers.keys().copied().collect());
             host.look_at_wires(&peers);
             host.report_disk();
@@ -91,13 +111,27 @@ impl<M: Machine> Host<M> {
         }
     }
 
-    /// Groups for which heartbeat `number` speaks, by the node that gets it.
-    fn sleepers(&self, number: u64) -> BTreeMap<NodeId, Vec<Sleeper>> {
-        let mut all: BTreeMap<NodeId, Vec<Sleeper>> = BTreeMap::new();
-        for group in self.groups.read().values() {
-            group.0.heartbeat(number, |node, sleeper| all.entry(node).or_default().push(sleeper));
+    /// Groups for which heartbeat `number` speaks, by the node that gets it. Brings `beats` up to date. Costs no look at
+    /// groups that sleep, unless something has happened to a node.
+    fn sleepers(&self, beats: &mut Beats, number: u64) -> BTreeMap<NodeId, Vec<Sleeper>> {
+        let is_silent = |node: &NodeId| self.naps.answer_of(*node).is_none_or(|(last, _)| last + WORD < number);
+        let silent: BTreeSet<NodeId> = beats.peers.keys().copied().filter(is_silent).collect();
+        let is_unfit = !self.fitness.fit() || !self.reach.cut_off().is_empty();
+        let all = number.is_multiple_of(LOOK_AT_ALL) || is_unfit || silent != beats.silent;
+        beats.silent = silent;
+        self.naps.keep_leaders(&mut beats.spoken);
+        let (groups, other_members) = (self.groups.read().len(), self.naps.other_members.swap(false, Ordering::AcqRel));
+        if std::mem::replace(&mut beats.groups, groups) != groups || other_members || all {
+            beats.peers = self.peers();
         }
-        all
+        for group in self.to_tend(all) {
+            beats.spoken.insert(group.0.key.group, group.0.heartbeat(number));
+        }
+        let mut lists: BTreeMap<NodeId, Vec<Sleeper>> = BTreeMap::new();
+        for (node, sleeper) in beats.spoken.values().flatten() {
+            lists.entry(*node).or_default().push(*sleeper);
+        }
+        lists
     }
 
     async fn heartbeat(weak: Weak<Self>, to: Member, number: u64, sleepers: Vec<Sleeper>) {
@@ -123,23 +157,27 @@ impl<M: Machine> Host<M> {
             (unreached, awake) = (ms, places.into_iter().collect());
         }
         host.reach.answered(to.node, Duration::from_millis(u64::from(unreached)));
-        for (sleeper, place) in sleepers.iter().zip(0_u32..) {
+        for (sleeper, _) in sleepers.iter().zip(0_u32..).filter(|(_, place)| unknown || awake.contains(place)) {
             if let Some(group) = host.group(sleeper.group) {
-                group.0.answered(number, sleeper.to, !unknown && !awake.contains(&place), begun);
+                group.0.refused(number, sleeper.to);
             }
+        }
+        if host.is_peer(to.node) {
+            host.naps.answered(to.node, number, begun);
         }
     }
 
     /// Answers a heartbeat of another node.
     pub(crate) fn answer_heartbeat(&self, from: NodeId, sleepers: &[Sleeper]) -> PeerAnswer {
         let may_sleep = |told: &Sleeper| match self.group(told.group) {
-            Some(group) => group.spec().replica == told.to && group.0.may_sleep(told),
+            Some(group) => group.spec().replica == told.to && group.0.may_sleep(from, told),
             None => {
                 self.stray_calls.lock().note(told.to);
                 false
             }
         };
-        let awake = sleepers.iter().zip(0_u32..).filter(|(told, _)| !may_sleep(told)).map(|(_, place)| place).collect();
+        let awake = self.naps.hear(from, sleepers).into_iter().filter(|place| !may_sleep(&sleepers[*place]));
+        let awake = awake.filter_map(|place| u32::try_from(place).ok()).collect();
         let unreached = u32::try_from(self.reach.unreached(from).as_millis()).unwrap_or(u32::MAX);
         PeerAnswer::Time(self.clocks.own_ns(), unreached, awake)
     }

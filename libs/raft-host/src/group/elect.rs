@@ -90,6 +90,11 @@ impl Election {
         true
     }
 
+    /// The leader's node has spoken for the leader at that time, while this replica slept.
+    pub(crate) fn heard_at(&mut self, at: Option<Instant>) {
+        self.heard = self.heard.max(at);
+    }
+
     /// Decides to campaign, unless the leader was heard meanwhile. Also the only voter waits for that: a leader that is
     /// no member any more may still read under the lease that this replica has lent it.
     fn decide(&mut self, timers: &Timers) -> bool {
@@ -274,7 +279,10 @@ impl<M: Machine> GroupShared<M> {
     }
 
     fn misses_leader(&self) -> bool {
-        self.election.lock().misses_leader(&self.settings.timers)
+        let heard = self.sleep.naps.heard(self.key.group);
+        let mut election = self.election.lock();
+        election.heard_at(heard);
+        election.misses_leader(&self.settings.timers)
     }
 
     pub(crate) fn granted_vote(&self) {

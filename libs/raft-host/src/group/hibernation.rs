@@ -11,7 +11,7 @@ const IDLE: u64 = 10;
 /// Heartbeats without a question after a member has said no: five seconds.
 const REFUSED: u64 = 25;
 /// So many heartbeats later a member's word does not count any more. Some of them may be lost.
-const WORD: u64 = 3;
+pub(crate) const WORD: u64 = 3;
 
 /// Whether one replica takes its group for asleep.
 #[derive(Debug, Default)]

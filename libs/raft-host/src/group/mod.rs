@@ -8,24 +8,28 @@ mod propose;
 mod read;
 mod refill;
 mod resign;
+mod save;
 mod sleep;
 mod transfer;
 
 use crate::{
     api::{GroupSpec, GroupStats, GroupStatus, HostSettings, Machine, ProposeError},
-    disk::{Disk, blocking},
+    disk::Disk,
     fitness::Fitness,
     hard_state::ReplicaKey,
     log::Log,
     machine::Cell,
+    naps::Naps,
     net::raft_net::GroupWires,
     raft::{PeerNode, Raft},
 };
 use fusefs_types::cluster::Member;
+pub(crate) use hibernation::WORD;
 use openraft::{ServerState, metrics::RaftServerMetrics};
 use parking_lot::Mutex;
 use propose::Queue;
 use read::ReadQueue;
+pub(crate) use save::Share;
 use std::{
     sync::{
         Arc,
@@ -35,11 +39,6 @@ use std::{
 };
 use tokio::{sync::watch, time::Instant};
 
-/// While a checkpoint is copied to another replica, the log behind it may grow to so many times its usual length, if
-/// the disk has room.
-const COPY_LOG: u64 = 8;
-/// The copy of a large state takes long: the log may also grow to so many times its size.
-const COPY_SIZES: u64 = 2;
 /// A caller waits so long for a checkpoint, and looks for it this often.
 const CHECKPOINT_MAX: Duration = Duration::from_secs(60);
 const CHECKPOINT_LOOK: Duration = Duration::from_millis(10);
@@ -112,8 +111,7 @@ pub(crate) struct GroupShared<M: Machine> {
     /// Appends that are being answered: a leader sends them again while the disk hangs, and they must not pile up.
     appending: tokio::sync::Semaphore,
     receiving: tokio::sync::Mutex<Option<handle::Receiving>>,
-    /// Appended bytes at the last checkpoint, and the checkpoint whose log was last purged.
-    checkpoint_base: Mutex<(u64, u64)>,
+    saved: Mutex<save::Saved>,
     /// The log is too long to wait for a copy: the next checkpoint and its purge go first.
     outgrown: AtomicBool,
     counters: GroupCounters,
@@ -130,6 +128,9 @@ pub(crate) struct GroupParts<M: Machine> {
     pub settings: HostSettings,
     pub fitness: Arc<Fitness>,
     pub largest: Arc<AtomicU64>,
+    /// openraft's timers follow it.
+    pub asleep: watch::Sender<bool>,
+    pub naps: Arc<Naps>,
     pub seed: u64,
     pub unborn: bool,
     pub joined: bool,
@@ -157,6 +158,7 @@ impl<M: Machine> Group<M> {
         // A founder has voted for itself in the first term, and has never led.
         let may_have_promised = M::PROMISES && parts.log.vote(key).is_some_and(|v| v.committed || v.leader_id.term > 1);
         let promised = parts.links.clock.boot_ns().saturating_add(read::lease_ns(&parts.settings.timers));
+        let covered = parts.cell.checkpointed().map_or(0, |id| parts.log.appended_upto(key, id.index));
         let group = Group(Arc::new(GroupShared {
             key,
             joined: parts.joined,
@@ -174,7 +176,7 @@ impl<M: Machine> Group<M> {
             queue: Mutex::new(Queue::default()),
             reads: Mutex::new(ReadQueue::default()),
             election: Mutex::new(elect::Election::new(parts.seed, led)),
-            sleep: sleep::Sleep::default(),
+            sleep: sleep::Sleep::new(parts.asleep, parts.naps),
             settings: parts.settings,
             fitness: parts.fitness,
             largest: parts.largest,
@@ -190,7 +192,7 @@ impl<M: Machine> Group<M> {
             caught_up: AtomicBool::new(false),
             appending: tokio::sync::Semaphore::new(handle::APPENDS_MAX),
             receiving: tokio::sync::Mutex::new(None),
-            checkpoint_base: Mutex::new((0, 0)),
+            saved: Mutex::new(save::Saved { appended: covered, ..save::Saved::default() }),
             outgrown: AtomicBool::new(false),
             counters: GroupCounters::default(),
         }));
@@ -345,6 +347,7 @@ impl<M: Machine> GroupShared<M> {
 
     /// Has a quorum answered this leader lately? A leader cut off from its followers must not keep callers waiting.
     pub(crate) fn quorum_fresh(&self) -> bool {
+        self.hear_answers();
         let metrics = self.metrics.borrow();
         let limit = self.settings.timers.lease * 3;
         let now = Instant::now();
@@ -353,95 +356,6 @@ impl<M: Machine> GroupShared<M> {
         let configs = metrics.membership_config.membership().get_joint_config();
         let answered = configs.iter().all(|c| c.iter().filter(|id| fresh(id)).count() * 2 > c.len());
         answered || self.election.lock().changed_within(limit)
-    }
-
-    /// Cuts a checkpoint when enough log would have to be replayed, and purges what the last one covers. `share`: more
-    /// entries than this must not have their places in memory.
-    pub(crate) async fn tend_checkpoint(&self, share: usize) {
-        self.drop_first_entry().await;
-        let appended = self.log.appended_bytes(self.key);
-        let since = appended.saturating_sub(self.checkpoint_base.lock().0);
-        // Many small entries: the log is short in bytes, and the memory that knows where they are is not.
-        let pressed = self.log.held_by(self.key) > share;
-        // A newer checkpoint would have the copies of this one begin anew.
-        let copying = self.links.copying();
-        let crowded = copying && (pressed || self.log.health().full || !self.may_grow(since).await);
-        if copying && !crowded && !self.outgrown.load(Ordering::Relaxed) {
-            return;
-        }
-        let due = since >= self.settings.checkpoint_bytes || (pressed && since > 0);
-        let again = self.cell.retry.lock().take();
-        if (due || again) && self.cell.applied.borrow().any {
-            let _ = self.start_checkpoint().await;
-        }
-        // An eighth of a checkpoint's worth of log stays, so that a follower that lags a little needs no snapshot.
-        let purged = self.purge_covered(if pressed { 0 } else { self.settings.checkpoint_bytes / 8 }).await;
-        let unpurged = self.outgrown.load(Ordering::Relaxed) && !purged;
-        self.outgrown.store(copying && (crowded || unpurged), Ordering::Relaxed);
-    }
-
-    /// Whether the log behind a checkpoint that is copied, `since` bytes by now, may grow on.
-    async fn may_grow(&self, since: u64) -> bool {
-        let usual = self.settings.checkpoint_bytes;
-        if since < usual {
-            return true;
-        }
-        if since >= COPY_LOG.saturating_mul(usual).max(COPY_SIZES.saturating_mul(self.cell.checkpoint_bytes())) {
-            return false;
-        }
-        let disk = Arc::clone(&self.disk);
-        let free = blocking(&self.disk, move || disk.free()).await;
-        let needed = self.settings.reserve(self.largest.load(Ordering::Relaxed));
-        matches!(free, Ok(Ok(Some(free))) if free >= needed)
-    }
-
-    /// A replica that joins begins with a checkpoint, never with the first entry of the log: earlier versions may have
-    /// executed some commands otherwise, and a checkpoint has what they did. openraft sends one to a replica that needs
-    /// an entry which is gone.
-    ///
-    /// A leader of the earlier version does not do this. It offers its first entry again and again, and the new replica
-    /// waits until that leader's log is long enough for a checkpoint, or until another leader does this. The voters go
-    /// on meanwhile. It is rare: the masters begin no move of a partition that has such a member, so one went back.
-    async fn drop_first_entry(&self) {
-        let joining = {
-            let metrics = self.metrics.borrow();
-            let learners = metrics.membership_config.membership().learner_ids().count();
-            metrics.state == ServerState::Leader && learners > 0
-        };
-        if !joining || self.log.ends(self.key).0.is_some() {
-            return;
-        }
-        if self.cell.checkpointed().is_some() {
-            let _ = self.raft.trigger().purge_log(0).await;
-        } else if self.cell.applied.borrow().any && !self.cell.retry.lock().pending() {
-            let _ = self.start_checkpoint().await;
-        }
-    }
-
-    async fn start_checkpoint(&self) -> Result<(), ProposeError> {
-        if let Some(why) = self.stopped() {
-            return Err(ProposeError::Stopped(why));
-        }
-        self.checkpoint_base.lock().0 = self.log.appended_bytes(self.key);
-        self.counters.checkpoints.fetch_add(1, Ordering::Relaxed);
-        self.order_checkpoint().await
-    }
-
-    async fn order_checkpoint(&self) -> Result<(), ProposeError> {
-        self.raft.trigger().snapshot().await.map_err(|e| ProposeError::Stopped(e.to_string()))
-    }
-
-    /// Purges what the last checkpoint covers, except the last `keep` bytes of it. False: that was done before.
-    async fn purge_covered(&self, keep: u64) -> bool {
-        // As RaftCore knows it: it refuses to purge what it does not know to be covered.
-        let Some(covered) = self.raft.data_metrics().borrow().snapshot else { return false };
-        if std::mem::replace(&mut self.checkpoint_base.lock().1, covered.index) == covered.index {
-            return false;
-        }
-        if let Some(upto) = self.log.purge_point(self.key, covered.index, keep) {
-            let _ = self.raft.trigger().purge_log(upto).await;
-        }
-        true
     }
 }
 
@@ -469,6 +383,7 @@ async fn follow_status<M: Machine>(weak: std::sync::Weak<GroupShared<M>>, mut me
     drop(inner);
     loop {
         let Some(inner) = weak.upgrade() else { return };
+        inner.sleep.naps.other_members.store(true, Ordering::Release);
         let before = inner.status.borrow().clone();
         inner.refresh_status();
         let now = inner.status.borrow().clone();

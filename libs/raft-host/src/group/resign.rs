@@ -179,6 +179,7 @@ impl<M: Machine> GroupShared<M> {
     pub(super) fn fall_silent(&self) {
         tracing::info!("group {}: replica {} hands its leadership over", self.key.group, self.key.replica);
         self.links.fall_silent(SILENCE);
+        self.wake();
         self.refresh_status();
     }
 

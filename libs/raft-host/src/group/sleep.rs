@@ -1,22 +1,37 @@
 //! A group that has no work sleeps (PROTOCOL 25, `docs/design/0056-hibernation.md`): openraft's timers rest, and the
 //! heartbeats between the nodes speak for the leader. `hibernation.rs` decides; this is its edge.
 //!
-//! A lock rule: no caller of [`GroupShared::wake`] may hold the lock of openraft's metrics or of the election.
+//! A lock rule: no caller of [`GroupShared::wake`] or [`GroupShared::hear_answers`] may hold the lock of openraft's
+//! metrics, of the election or of the followers' answers.
 
 use super::{Group, GroupShared, hibernation::Hibernation};
-use crate::{api::Machine, codec::log_id, machine::AppliedTo, net::Sleeper};
+use crate::{api::Machine, codec::log_id, machine::AppliedTo, naps::Naps, net::Sleeper};
 use fusefs_types::{NodeId, ReplicaId};
 use openraft::ServerState;
 use parking_lot::Mutex;
 use std::sync::{Arc, atomic::Ordering};
-use tokio::{sync::watch, time::Instant};
+use tokio::sync::watch;
 
 /// Whether the group sleeps, and who waits for its end.
-#[derive(Default)]
 pub(super) struct Sleep {
-    state: Mutex<Hibernation>,
+    state: Mutex<SleepState>,
     /// As `state` says.
     asleep: watch::Sender<bool>,
+    /// Shared by all replicas of the node.
+    pub naps: Arc<Naps>,
+}
+
+impl Sleep {
+    pub(super) fn new(asleep: watch::Sender<bool>, naps: Arc<Naps>) -> Sleep {
+        Sleep { state: Mutex::default(), asleep, naps }
+    }
+}
+
+#[derive(Default)]
+struct SleepState {
+    hibernation: Hibernation,
+    /// From this number on, each heartbeat of this leader's node has asked these members.
+    asked: Option<(u64, Vec<(NodeId, ReplicaId)>)>,
 }
 
 impl<M: Machine> Group<M> {
@@ -41,29 +56,59 @@ impl<M: Machine> GroupShared<M> {
 
     /// Something needs the group, or it has another leader.
     pub(crate) fn wake(&self) {
-        self.hibernate(Hibernation::wake);
+        self.hibernate(|state| {
+            state.hibernation.wake();
+            state.asked = None;
+        });
     }
 
-    /// The one place where openraft's timers stop and go on.
-    fn hibernate<T>(&self, change: impl FnOnce(&mut Hibernation) -> T) -> T {
+    /// Takes what the members have said to heartbeats while this leader slept.
+    pub(super) fn hear_answers(&self) {
+        if self.is_asleep() {
+            self.hibernate(|_| ());
+        }
+    }
+
+    /// The one place where openraft's timers stop and go on. `change` finds all that the host has heard for the group.
+    fn hibernate<T>(&self, change: impl FnOnce(&mut SleepState) -> T) -> T {
         let mut state = self.sleep.state.lock();
-        let before = state.asleep();
+        self.take_agreements(&mut state);
+        let before = state.hibernation.asleep();
         let changed = change(&mut state);
-        let asleep = state.asleep();
+        let asleep = state.hibernation.asleep();
         if asleep != before {
+            if asleep {
+                self.sleep.naps.begin(self.key.group);
+            } else {
+                // In this order: a question whether the leader is missed finds the time in one of the two places.
+                self.election.lock().heard_at(self.sleep.naps.heard(self.key.group));
+                self.sleep.naps.end(self.key.group);
+            }
             self.raft.runtime_config().tick(!asleep);
             self.sleep.asleep.send_replace(asleep);
         }
         changed
     }
 
-    /// What heartbeat `number` of this node says for the group: `tell` gets it for each other member. Nothing while
-    /// this replica does not lead, or something needs the group.
-    pub(crate) fn heartbeat(&self, number: u64, mut tell: impl FnMut(NodeId, Sleeper)) {
+    fn take_agreements(&self, state: &mut SleepState) {
+        let Some((since, members)) = &state.asked else { return };
+        for (node, member) in members {
+            let Some((number, sent)) = self.sleep.naps.answer_of(*node).filter(|(n, _)| n >= since) else { continue };
+            if let Some((at, _)) = self.links.acked.lock().get_mut(&member.0) {
+                // The leader has its followers (`quorum_fresh`). A lease comes with openraft's own appends alone.
+                *at = sent.max(*at);
+            }
+            state.hibernation.answered(number, member.0, true);
+        }
+    }
+
+    /// What heartbeat `number` of this node says to the nodes of the other members. Nothing while this replica does not
+    /// lead, or something needs the group. While it sleeps, the next heartbeats say the same.
+    pub(crate) fn heartbeat(&self, number: u64) -> Vec<(NodeId, Sleeper)> {
         let (term, members) = {
             let metrics = self.metrics.borrow();
             if metrics.state != ServerState::Leader {
-                return;
+                return Vec::new();
             }
             (metrics.vote.leader_id.term, Arc::clone(&metrics.membership_config))
         };
@@ -76,31 +121,35 @@ impl<M: Machine> GroupShared<M> {
             && self.stopped().is_none();
         let done = applied.any && self.log.ends(self.key).1 == Some(log_id(term, applied.index));
         if !stays || !done || applied.term != term || self.read_lately() {
-            return self.wake();
+            self.wake();
+            return Vec::new();
         }
-        if self.hibernate(|state| state.beat(number, me, configs)) {
-            for (id, node) in members.nodes().filter(|(id, _)| **id != me) {
-                let (group, to) = (self.key.group, ReplicaId(*id));
-                tell(node.node, Sleeper { group, to, term, index: applied.index });
-            }
-        }
+        let others = || members.nodes().filter(|(id, _)| **id != me).map(|(id, node)| (node.node, ReplicaId(*id)));
+        let asks = self.hibernate(|state| {
+            let asks = state.hibernation.beat(number, me, configs);
+            let since = state.asked.take().map_or(number, |(since, _)| since);
+            state.asked = asks.then(|| (since, others().collect()));
+            asks
+        });
+        let (group, index) = (self.key.group, applied.index);
+        others().filter(|_| asks).map(|(node, to)| (node, Sleeper { group, to, term, index })).collect()
     }
 
-    /// A member's answer to heartbeat `number`, which left at `sent`.
-    pub(crate) fn answered(&self, number: u64, member: ReplicaId, agrees: bool, sent: Instant) {
-        if agrees && let Some((at, _)) = self.links.acked.lock().get_mut(&member.0) {
-            // The leader has its followers (`quorum_fresh`). A lease comes with openraft's own appends alone.
-            *at = sent.max(*at);
-        }
-        self.hibernate(|state| state.answered(number, member.0, agrees));
+    /// A member has said no to heartbeat `number`.
+    pub(crate) fn refused(&self, number: u64, member: ReplicaId) {
+        self.hibernate(|state| {
+            state.hibernation.answered(number, member.0, false);
+            state.asked = None;
+        });
     }
 
     /// Takes the word of the leader's node that the leader lives. False: this replica needs to hear from the leader.
-    pub(crate) fn may_sleep(&self, told: &Sleeper) -> bool {
+    pub(crate) fn may_sleep(&self, from: NodeId, told: &Sleeper) -> bool {
         self.hibernate(|state| {
             let may = self.has_all_of(told) && self.heard_leader();
             if may {
-                state.follow();
+                state.hibernation.follow();
+                self.sleep.naps.agree(from, *told);
                 // After a restart no append may come that would show it.
                 self.caught_up.store(true, Ordering::Relaxed);
             }

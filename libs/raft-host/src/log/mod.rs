@@ -312,19 +312,21 @@ impl Log {
         }
     }
 
-    /// Bytes of entries ever appended to a replica's log by this process, plus those found at start.
-    pub(crate) fn appended_bytes(&self, key: ReplicaKey) -> u64 {
-        self.shared.inner.lock().groups.get(&key).map_or(0, |g| g.appended_bytes)
+    /// Bytes of entries ever appended to a replica's log by this process, plus those found at start; and entries of it
+    /// whose places are in memory.
+    pub(crate) fn length(&self, key: ReplicaKey) -> (u64, usize) {
+        self.shared.inner.lock().groups.get(&key).map_or((0, 0), |g| (g.appended_bytes, g.slots.len()))
+    }
+
+    /// These bytes without those of the entries behind `index`.
+    pub(crate) fn appended_upto(&self, key: ReplicaKey, index: u64) -> u64 {
+        let inner = self.shared.inner.lock();
+        inner.groups.get(&key).map_or(0, |g| g.appended_bytes.saturating_sub(g.bytes_behind(index)))
     }
 
     /// Entries whose places are in memory.
     pub(crate) fn held(&self) -> usize {
         self.shared.inner.lock().groups.values().map(|g| g.slots.len()).sum()
-    }
-
-    /// Those of one replica.
-    pub(crate) fn held_by(&self, key: ReplicaKey) -> usize {
-        self.shared.inner.lock().groups.get(&key).map_or(0, |g| g.slots.len())
     }
 
     /// The largest index up to `upto` such that about `keep` bytes of entries up to `upto` remain after a purge.

@@ -193,6 +193,11 @@ impl GroupLog {
         }
     }
 
+    pub(crate) fn bytes_behind(&self, index: u64) -> u64 {
+        let covered = usize::try_from((index + 1).saturating_sub(self.first)).unwrap_or(usize::MAX);
+        self.slots.iter().skip(covered).map(|slot| u64::from(slot.size)).sum()
+    }
+
     pub(crate) fn purge_point(&self, upto: u64, keep: u64) -> Option<u64> {
         let mut kept = 0;
         let end = upto.min((self.first + self.slots.len() as u64).checked_sub(1)?);

@@ -26,6 +26,7 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     pub seed: u64,
     pub checkpoint_bytes: u64,
+    pub replay: Duration,
     pub index_entries: usize,
     pub move_bytes_per_s: u64,
     pub planted: Planted,
@@ -76,6 +77,7 @@ impl Cluster {
             nodes,
             seed,
             checkpoint_bytes: 1 << 20,
+            replay: Duration::MAX,
             index_entries: 1 << 20,
             move_bytes_per_s: 0,
             planted: Planted::default(),
@@ -89,6 +91,7 @@ impl Cluster {
         let mut settings = HostSettings::new(ClusterId(99), node.id);
         settings.segment_bytes = 256 << 10;
         settings.checkpoint_bytes = self.checkpoint_bytes;
+        settings.replay = self.replay;
         settings.index_entries = self.index_entries;
         settings.move_bytes_per_s = self.move_bytes_per_s;
         settings.planted = self.planted.into();

@@ -1,6 +1,7 @@
 //! Integration tests of the raft host.
 
 mod chaos;
+mod checkpoints;
 mod cluster;
 mod disks;
 mod found;

@@ -20,6 +20,9 @@ impl Machine for Journal {
         if payload == b"stop" {
             return Err(Stop("asked to".into()));
         }
+        if payload == b"slow" {
+            std::thread::park_timeout(std::time::Duration::from_millis(5));
+        }
         self.entries.push((at, payload.to_vec()));
         Ok(self.entries.len() as u64)
     }
