@@ -22,6 +22,7 @@ use crate::{
         Replica,
         blob::Medium,
         machine::{Label, PartitionMachine, ReplicaShared},
+        marks::AllMarks,
     },
     room::Room,
     settings::MetanodeSettings,
@@ -97,6 +98,8 @@ pub struct Metanode {
     pub(crate) rng: Arc<dyn Rng>,
     pub(crate) tokens: ClusterTokens,
     pub(crate) groups: RwLock<BTreeMap<PartitionId, Arc<Replica>>>,
+    /// Where to look first for the owner of a key, by the start of its range.
+    owners: RwLock<BTreeMap<(VolumeId, RangeKey), PartitionId>>,
     pub(crate) maps: Maps,
     pub(crate) health: PartitionHealth,
     /// Whether this node takes what makes its replicas larger.
@@ -129,6 +132,7 @@ pub struct Metanode {
     /// Serialises creating and destroying replicas.
     pub(crate) changing: tokio::sync::Mutex<()>,
     views: Views,
+    marks: Arc<AllMarks>,
     /// When it was opened, and whether its replicas have caught up since.
     pub(crate) opened: (Instant, AtomicBool),
     stopping: tokio::sync::watch::Sender<bool>,
@@ -152,12 +156,14 @@ impl Metanode {
         identity: NodeIdentity,
         components: MetanodeComponents,
     ) -> Result<Arc<Metanode>, HostError> {
-        let views: Views = Arc::default();
+        let (views, marks): (Views, Arc<AllMarks>) = Default::default();
         let make = {
             let (views, dir, bytes) = (views.clone(), components.blob_dir.clone(), settings.blob_segment_bytes);
-            let faults = settings.planted.state;
+            let (faults, marks) = (settings.planted.state, marks.clone());
             Arc::new(move |spec: &GroupSpec| {
-                let shared: Arc<ReplicaShared> = views.lock().entry((spec.group, spec.replica)).or_default().clone();
+                let volume = Label::decode(&spec.label).map(|label| marks.join(label.volume())).unwrap_or_default();
+                let new = || Arc::new(ReplicaShared::new(volume));
+                let shared = views.lock().entry((spec.group, spec.replica)).or_insert_with(new).clone();
                 PartitionMachine::new(spec, medium(dir.as_ref(), spec), bytes, shared).plant(faults)
             })
         };
@@ -184,6 +190,7 @@ impl Metanode {
             rng,
             tokens: components.tokens,
             groups: RwLock::default(),
+            owners: RwLock::default(),
             maps: Maps::stored(maps),
             health: PartitionHealth::default(),
             room: Room::default(),
@@ -204,6 +211,7 @@ impl Metanode {
             blob_dir: components.blob_dir,
             changing: tokio::sync::Mutex::new(()),
             views,
+            marks,
             opened: (Instant::now(), AtomicBool::new(false)),
             stopping: tokio::sync::watch::Sender::new(false),
         });
@@ -231,6 +239,7 @@ impl Metanode {
         let (clock, planted) = (self.clock.clone(), self.settings.planted);
         let replica = Arc::new(Replica::new(group, label.volume(), shared, clock, binary, planted));
         self.groups.write().insert(spec.group, replica.clone());
+        replica.shared.volume.level_changed();
         self.tasks.spawn(self.clone().drive(replica.clone()));
         self.tasks.spawn(self.clone().tell_unlocked(replica.clone()));
         self.tasks.spawn(self.clone().tend(replica));
@@ -238,11 +247,15 @@ impl Metanode {
 
     /// Drops a replica from service.
     pub(crate) fn abandon(&self, group: PartitionId, replica: ReplicaId) {
-        let mut groups = self.groups.write();
-        if groups.get(&group).is_some_and(|r| r.group.spec().replica == replica)
-            && let Some(gone) = groups.remove(&group)
-        {
+        let gone = {
+            let mut groups = self.groups.write();
+            let is_here = groups.get(&group).is_some_and(|r| r.group.spec().replica == replica);
+            is_here.then(|| groups.remove(&group)).flatten()
+        };
+        if let Some(gone) = gone {
             gone.stop.cancel();
+            gone.shared.volume.level_changed();
+            self.owners.write().retain(|_, owner| *owner != group);
         }
         self.views.lock().remove(&(group, replica));
     }
@@ -302,9 +315,22 @@ impl Metanode {
         self.groups.read().get(&group).cloned()
     }
 
-    /// Replica on this node that owns a key.
+    /// A replica of this volume.
+    pub(crate) fn one_of(&self, volume: VolumeId) -> Option<Arc<Replica>> {
+        self.groups.read().values().rev().find(|r| r.volume == volume).cloned()
+    }
+
+    /// Replica on this node that owns a key. Looks at all replicas for the first key of a range, and if none owns it.
     pub(crate) fn local(&self, volume: VolumeId, key: RangeKey) -> Option<Arc<Replica>> {
-        self.groups.read().values().find(|r| r.volume == volume && r.shared.owns(key)).cloned()
+        let before = self.owners.read().range(..=(volume, key)).next_back().map(|(_, group)| *group);
+        let known = before.and_then(|group| self.replica(group)).filter(|r| r.volume == volume && r.shared.owns(key));
+        known.or_else(|| {
+            let groups = self.groups.read();
+            let mut of_volume = groups.values().filter(|r| r.volume == volume);
+            let (replica, range) = of_volume.find_map(|r| Some((r, r.shared.range_of(key)?)))?;
+            self.owners.write().insert((volume, range.start), replica.id);
+            Some(replica.clone())
+        })
     }
 
     /// The same, or WrongRange with the newest map generation known here.
@@ -353,14 +379,13 @@ impl Metanode {
 
     /// Highest stamp that replies should carry: of the replicas of a volume.
     pub fn seen(&self, volume: VolumeId) -> Hlc {
-        let groups = self.groups.read();
-        groups.values().filter(|r| r.volume == volume).map(|r| r.shared.last()).max().unwrap_or_default()
+        self.marks.get(volume).map_or(Hlc(0), |marks| marks.seen())
     }
 
     /// Feature level that each partition of a volume here has at least, 0 = there is none.
     pub fn level(&self, volume: VolumeId) -> u32 {
-        let groups = self.groups.read();
-        groups.values().filter(|r| r.volume == volume).map(|r| r.shared.level()).min().unwrap_or_default()
+        let lowest = || self.groups.read().values().filter(|r| r.volume == volume).map(|r| r.shared.level()).min();
+        self.marks.get(volume).map_or(0, |marks| marks.level(|| lowest().unwrap_or_default()))
     }
 
     /// Generation of the newest partition map known here.

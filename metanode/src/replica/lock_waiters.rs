@@ -82,7 +82,7 @@ impl Replica {
         self.shared.lock_waiters.waiting.lock().queue.len(self.boot_ms())
     }
 
-    pub(super) fn boot_ms(&self) -> u64 {
+    pub(crate) fn boot_ms(&self) -> u64 {
         self.clock.boot_ns() / 1_000_000
     }
 }

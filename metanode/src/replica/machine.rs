@@ -4,6 +4,7 @@ use super::{
     blob::{BlobRead, BlobStore, FrozenBlobs, Medium},
     fences::Fenced,
     lock_waiters::LockWaiters,
+    marks::VolumeMarks,
 };
 use bytes::Bytes;
 use fusefs_meta_state::{Applied, CommandOutcome, Faults, InternalReply, Partition, PartitionConfig};
@@ -74,6 +75,7 @@ pub(crate) struct ReplicaShared {
     last: AtomicU64,
     /// Feature level of the group.
     level: AtomicU32,
+    pub(crate) volume: Arc<VolumeMarks>,
     /// Ranges owned.
     ranges: RwLock<RangeSet>,
     /// Wakes the driver: transactions may have something to send.
@@ -91,8 +93,14 @@ pub(crate) struct ReplicaShared {
 }
 
 impl ReplicaShared {
+    pub(crate) fn new(volume: Arc<VolumeMarks>) -> ReplicaShared {
+        ReplicaShared { volume, ..ReplicaShared::default() }
+    }
     pub(crate) fn owns(&self, key: RangeKey) -> bool {
         self.ranges.read().contains(key)
+    }
+    pub(crate) fn range_of(&self, key: RangeKey) -> Option<KeyRange> {
+        self.ranges.read().iter().copied().find(|range| range.contains(key))
     }
     pub(crate) fn last(&self) -> Hlc {
         Hlc(self.last.load(Ordering::Acquire))
@@ -124,16 +132,24 @@ impl ReplicaShared {
     pub(crate) fn tell_returned(&self) {
         self.returned.notify_waiters();
     }
-    fn sync(&self, partition: &Partition) {
+    fn note_last(&self, partition: &Partition) {
         self.last.store(partition.last().0, Ordering::Release);
+        self.volume.see(partition.last());
+    }
+    fn note_level(&self, partition: &Partition) {
         self.level.store(partition.level(), Ordering::Release);
+        self.volume.level_changed();
+    }
+    fn sync(&self, partition: &Partition) {
+        self.note_last(partition);
+        self.note_level(partition);
         *self.ranges.write() = partition.ranges().clone();
     }
     fn after(&self, partition: &Partition, command: &Command) {
-        self.last.store(partition.last().0, Ordering::Release);
+        self.note_last(partition);
         let Body::Internal(internal) = &command.body else { return };
         if matches!(internal, Internal::SetLevel { .. }) {
-            self.level.store(partition.level(), Ordering::Release);
+            self.note_level(partition);
         }
         if matches!(internal, Internal::GrantRange { .. }) {
             *self.ranges.write() = partition.ranges().clone();

@@ -6,6 +6,7 @@ mod fences;
 mod leases;
 mod lock_waiters;
 pub(crate) mod machine;
+pub(crate) mod marks;
 pub(crate) mod turns;
 
 use crate::settings::Planted;

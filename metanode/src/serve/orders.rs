@@ -98,7 +98,8 @@ impl Metanode {
         if own.is_none_or(|m| m.node != self.identity.node) {
             return Err(format!("it is meant for another node than {}", self.identity.node));
         }
-        for replica in self.all() {
+        // Those of one volume have passed this check against each other.
+        for replica in self.replica(spec.partition).into_iter().chain(self.one_of(spec.volume)) {
             let here = replica.group.spec();
             let Some(old) = Label::decode(&here.label) else { continue };
             if here.group == spec.partition && here.replica != spec.replica {
@@ -122,7 +123,7 @@ impl Metanode {
     /// Whether there is room for one more replica. The masters place a volume by themselves, and it begins empty: it is
     /// only counted. One that `joins` brings the state of its group, and a full node refuses that.
     fn check_room(&self, spec: &ReplicaSpec, joins: bool) -> Result<(), Refusal> {
-        let why = if self.all().len() >= limits::REPLICAS_PER_NODE_MAX {
+        let why = if self.groups.read().len() >= limits::REPLICAS_PER_NODE_MAX {
             "this node has as many as it may"
         } else if joins && self.room.is_short() {
             "this node is short of memory or disk"
@@ -157,11 +158,14 @@ impl Metanode {
         if here {
             return Ok(NodeReply::Ok);
         }
+        let is_known = spec.members.iter().all(|m| m.node == self.identity.node || self.host.is_peer(m.node));
         let spec =
             GroupSpec { group: spec.partition, replica: spec.replica, members: spec.members, label: label.encode() };
         let made = if joins { self.host.join_group(spec).await } else { self.host.create_group(spec).await };
         self.adopt(made.map_err(|e| host_error(&e))?);
-        self.meet();
+        if !is_known {
+            self.meet();
+        }
         Ok(NodeReply::Ok)
     }
 

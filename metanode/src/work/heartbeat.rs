@@ -17,6 +17,17 @@ const FAILED_CHARS_MAX: usize = 200;
 /// Orders that this metanode knows: those of moves, and secrets with limits ([`Heartbeat::orders`]).
 const ORDERS: u32 = 2;
 
+/// To count the bytes on the disk takes some system calls for each replica. So a node with more replicas than this
+/// does it only with each second heartbeat, with twice as many with each third, and so on.
+const REPLICAS_PER_BEAT: usize = 50;
+
+/// Bytes in the data directory, as counted so many heartbeats ago.
+#[derive(Default)]
+struct DiskUse {
+    bytes: u64,
+    beats: usize,
+}
+
 impl Metanode {
     /// Registers, then reports to the masters until shutdown; registers again when they do not know this node.
     ///
@@ -27,7 +38,7 @@ impl Metanode {
         let period = Duration::from_millis(self.settings.heartbeat_ms.max(10));
         let mut next = Instant::now();
         let (mut known, mut silent) = (false, false);
-        let mut addresses = 1;
+        let (mut addresses, mut disk) = (1, DiskUse::default());
         loop {
             tokio::select! {
                 biased;
@@ -36,7 +47,7 @@ impl Metanode {
             }
             next = Instant::now() + period;
             let call = if known {
-                MasterCall::Heartbeat(self.beat(addresses).await)
+                MasterCall::Heartbeat(self.beat(addresses, &mut disk).await)
             } else {
                 MasterCall::Register(node_record(&self.settings, self.identity.node, &addr))
             };
@@ -81,7 +92,7 @@ impl Metanode {
         self.meet();
     }
 
-    async fn beat(&self, addresses: u64) -> Heartbeat {
+    async fn beat(&self, addresses: u64, disk: &mut DiskUse) -> Heartbeat {
         let memory_used = self.measure();
         let mut replicas: Vec<ReplicaReport> = Vec::new();
         for replica in self.all() {
@@ -118,11 +129,14 @@ impl Metanode {
         }
         let dir = self.settings.data_dir.clone();
         let simulated = self.settings.data_dir.as_os_str().is_empty();
-        let disk_used = if simulated { 0 } else { disk_used(dir).await };
+        disk.beats += 1;
+        if !simulated && disk.beats > replicas.len() / REPLICAS_PER_BEAT {
+            *disk = DiskUse { bytes: disk_used(dir).await, beats: 0 };
+        }
         Heartbeat {
             node: self.identity.node,
             memory_used,
-            disk_used,
+            disk_used: disk.bytes,
             replicas,
             faults: self.problems.list(),
             addresses,
