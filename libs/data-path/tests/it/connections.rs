@@ -110,6 +110,17 @@ async fn many_requests_share_a_few_connections() {
     assert!(opened <= 4 * AT_ONCE as u64, "{opened} connections");
 }
 
+/// This one answers each GET with the whole object.
+#[tokio::test]
+async fn a_store_that_ignores_ranges_gives_what_was_asked_for() {
+    let (server, store) = Server::start(Timeouts { connect: LONG, attempt: LONG, silence: LONG }).await;
+    server.more.store(999, SeqCst);
+    for (range, length) in [(0..10, 10), (100..600, 500), (990..2_000, 10), (1_000..2_000, 0)] {
+        assert_eq!(store.get("k", Some(range.clone())).await.expect("get").len(), length, "{range:?}");
+        assert_eq!(store.get_parts("k", range.clone(), 64).await.expect("get").join().len(), length, "{range:?}");
+    }
+}
+
 /// Only the first request meets a dead connection; its retry, and all others, get new ones.
 async fn one_request_pays(timeouts: Timeouts, age: Duration) {
     let (server, store) = Server::start(timeouts).await;
