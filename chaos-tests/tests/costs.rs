@@ -25,6 +25,7 @@ use fusefs_types::{
 };
 use fusefs_wire::calls::CallCounts;
 use futures::{StreamExt, TryStreamExt, stream};
+use nix::sys::resource::{UsageWho, getrusage};
 use std::{
     collections::BTreeMap,
     sync::{
@@ -549,6 +550,38 @@ async fn a_create_is_one_rpc_and_one_commit_and_parallel_creates_share_fsyncs() 
     assert!(fsyncs < creates, "{fsyncs} fsyncs for {creates} creates: none were shared");
     assert_eq!(rig.objects()?, objects, "objects in the store");
     Arc::into_inner(rig).context("a task still runs")?.stop().await
+}
+
+/// How often the threads of this process have gone to sleep: each time one had to be woken.
+fn wake_ups() -> Result<u64> {
+    Ok(u64::try_from(getrusage(UsageWho::RUSAGE_SELF)?.voluntary_context_switches())?)
+}
+
+/// Mount and three metanodes together. Timers add to some of the creates, the more the busier the machine is: so the
+/// bounds are for the cheapest tenth.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_create_is_three_calls_and_wakes_few_threads() -> Result<()> {
+    const CREATES: usize = 200;
+    const WAKE_UPS_MAX: u64 = 40;
+    let _alone = ONE_AT_A_TIME.lock().await;
+    let rig = Rig::start(3, 3, 1 << 16).await?;
+    let dir = rig.mkdir(rig.root, "d").await?;
+    let (mut calls, mut woken) = (Vec::new(), Vec::new());
+    for n in 0..CREATES {
+        let before = (CallCounts::now(), wake_ups()?);
+        rig.create(dir, &n.to_string(), b"").await?;
+        calls.push(CallCounts::now().since(before.0).calls);
+        woken.push(wake_ups()? - before.1);
+    }
+    calls.sort_unstable();
+    woken.sort_unstable();
+    println!("a create, median: {} calls, {} threads woken", calls[CREATES / 2], woken[CREATES / 2]);
+    ensure!(
+        calls[CREATES / 2] > 0 && calls[CREATES / 10] <= 3,
+        "one of the mount, and one to each follower: {calls:?}"
+    );
+    ensure!(woken[CREATES / 10] <= WAKE_UPS_MAX, "{woken:?}");
+    rig.stop().await
 }
 
 /// Extracts small files. Returns the costs, and the number of files: none if a partition has changed its leader.

@@ -171,6 +171,7 @@ fn main_job_survives_the_loss_of_everything() -> Result<()> {
 fn losing_one_master_and_one_metanode_is_invisible() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 3, metanodes: 3 })?;
     stack.fusefs(&["volume", "create", "work"])?;
+    stack.delegations = true;
     let client = stack.mount("work", &[])?;
     let source = fusefs_chaos_tests::stack::scratch()?;
     source_tree(source.path(), 1_500)?;

@@ -81,7 +81,10 @@ fn pjdfstest(stack: &Stack) -> Result<()> {
 
 #[test]
 fn pjdfstest_passes() -> Result<()> {
-    pjdfstest(&stack("posix", 1, &[])?)
+    let mut stack = stack("posix", 0, &[])?;
+    stack.delegations = true; // as users have it; the next test is without them
+    stack.mount("posix", &[])?;
+    pjdfstest(&stack)
 }
 
 /// The partition of a file, as long as each has its first range of inodes.

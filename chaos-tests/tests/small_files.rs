@@ -1,7 +1,7 @@
 //! What many small files cost, and a file that is overwritten in small pieces (`docs/design/0042-writes-and-packs.md`).
 //! Servers and store are processes; the client is in this one, without a kernel. Times are printed, counts asserted.
 //!
-//! `FUSEFS_SMALL_FILES=1000000` and `FUSEFS_OVERWRITTEN_MIB=1024` are the long forms. They have the limits of a
+//! `FUSEFS_SMALL_FILES=10000000` and `FUSEFS_OVERWRITTEN_MIB=1024` are the long forms. They have the limits of a
 //! release, so `FUSEFS_BIN` may name one.
 
 use anyhow::{Context, Result, ensure};
@@ -20,7 +20,13 @@ use fusefs_fuse_client::{
 use fusefs_local_cluster::{Shape, SystemClock, SystemRng};
 use fusefs_meta_client::{Components, GrpcTransport, MetaClient};
 use fusefs_mount_host::point::MountSettings;
-use fusefs_types::{Ino, auth::ClusterToken, limits};
+use fusefs_types::{
+    Clock, Hlc, Ino, Name,
+    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
+    auth::ClusterToken,
+    limits,
+    ops::{Commit, CommitFile, Create, Delegate, NewNode, Piece, Write, WriteReply},
+};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::{
     ops::Range,
@@ -159,6 +165,26 @@ impl PackClient {
         Ok(self.vfs.read(&self.request(), ino, fh, offset, len as u32).await?)
     }
 
+    /// Makes small files in one directory with the commands of a mount that has a delegation and `--close journal`.
+    /// It keeps no shadow and no journal, so two cores make millions in minutes.
+    async fn make_in_batches(&self, dir: Ino, mut files: Range<u64>) -> Result<()> {
+        let answer = self.meta.write_internal(Write::Delegate(Delegate { dir, known: 0 })).await?;
+        let WriteReply::Delegated(given) = answer else { anyhow::bail!("{answer:?}") };
+        let (grant, mut mark, mut numbers) = (self.meta.grant(), given.mark, given.numbers);
+        let (session, token, partition) = (grant.session, grant.token, grant.map.partitions[0].id);
+        while !files.is_empty() {
+            let inos = numbers.iter().flat_map(|(next, end)| *next..*end).take(limits::ANSWERED_OPS_MAX / 2);
+            let ops: Vec<AnsweredOp> = inos.zip(&mut files).flat_map(|(ino, n)| small_file(dir, Ino(ino), n)).collect();
+            let (delegation, first, ends) = (given.delegation, mark + 1, files.is_empty());
+            mark += ops.len() as u64;
+            let batch = AnsweredBatch { session, token, delegation, first, ops, ends };
+            let answer = self.meta.send_answered(partition, &batch, &[]).await?;
+            ensure!(answer.mark == mark, "{answer:?}");
+            numbers = answer.numbers;
+        }
+        Ok(())
+    }
+
     /// Commits and uploads so far.
     fn costs(&self) -> (u64, u64) {
         let stats = self.vfs.data().write_stats();
@@ -169,6 +195,17 @@ impl PackClient {
 /// A block that no other number has.
 fn block(number: u64) -> Bytes {
     (number + 1).to_le_bytes().repeat(BLOCK as usize / 8).into()
+}
+
+/// The two operations that make file `n`.
+fn small_file(parent: Ino, ino: Ino, n: u64) -> [AnsweredOp; 2] {
+    let (name, node) = (Name::new(format!("file-{n:09}")).expect("a short name"), NewNode::File);
+    let create = Create { parent, name, node, mode: 0o644, masked: 0, uid: 0, gid: 0, exclusive: true };
+    let pieces = vec![Piece::Inline { offset: 0, bytes: block(n) }];
+    let file = CommitFile { ino, trunc_seq: 0, pieces, mtime: None, grow_to: BLOCK, kill_priv: false, set: None };
+    let told = Hlc(SystemClock.wall_ns());
+    let op = |makes, write| AnsweredOp { told, makes, print: 0, body: AnsweredBody::Write(write) };
+    [op(ino, Write::Create(create)), op(Ino(0), Write::Commit(Commit { files: vec![file] }))]
 }
 
 fn wanted(variable: &str) -> Result<Option<u64>> {
@@ -203,11 +240,35 @@ impl Filler<'_> {
             let (begun, some) = (Instant::now(), stream::iter(first..files.end.min(first + PER_DIRECTORY)));
             self.rig.runtime.block_on(some.map(make).buffer_unordered(PARALLEL).try_collect::<()>())?;
             self.took += begun.elapsed();
-            let [count, seconds] = self.rig.metrics(["raft_checkpoints_total", "raft_checkpoint_seconds_total"])?;
-            let [before, earlier, _] = self.checkpoints;
-            if count > before {
-                self.checkpoints = [count, seconds, (seconds - earlier) / (count - before)];
+            self.note_checkpoints()?;
+        }
+        Ok(())
+    }
+
+    /// The same in batches, no faster than the leader packs them: a mount would upload files that find no room.
+    fn fill_in_batches(&mut self, files: Range<u64>) -> Result<()> {
+        const INLINE_MAX: u64 = limits::INLINE_BUDGET_BYTES - 2 * PER_DIRECTORY * BLOCK;
+        let (begun, mut first) = (Instant::now(), files.start);
+        while first < files.end {
+            eventually(PACKED, || Ok(self.rig.metrics(["partition_inline_bytes"])?[0] <= INLINE_MAX as f64))?;
+            let (dir, end) = (first / PER_DIRECTORY, files.end.min((first + 1).next_multiple_of(PER_DIRECTORY)));
+            self.rig.runtime.block_on(self.client.make_in_batches(self.dirs[dir as usize], first..end))?;
+            self.note_checkpoints()?;
+            first = end;
+            if end.is_multiple_of(1_000_000) {
+                println!("{end} files after {:.0?}", self.took + begun.elapsed());
             }
+        }
+        self.took += begun.elapsed();
+        Ok(())
+    }
+
+    fn note_checkpoints(&mut self) -> Result<()> {
+        let [count, seconds] = self.rig.metrics(["raft_checkpoints_total", "raft_checkpoint_seconds_total"])?;
+        let [before, earlier, _] = self.checkpoints;
+        // A checkpoint counts when it begins, and its time when it has ended.
+        if seconds > earlier {
+            self.checkpoints = [count, seconds, (seconds - earlier) / (count - before).max(1.0)];
         }
         Ok(())
     }
@@ -273,7 +334,8 @@ fn small_files_go_into_few_objects_and_further_writes_stay_one_commit() -> Resul
     ensure!(rig.metrics(["packs_total"])? == [0.0], "packed below the limit");
     filler.fill(fit - 1..fit)?;
     print_times("while", filler.writes_while_packing(above)?);
-    filler.fill(fit..files)?;
+    filler.fill(fit..files.min(2 * fit))?;
+    filler.fill_in_batches(2 * fit..files)?;
     eventually(PACKED, || Ok(rig.metrics(["partition_inline_bytes"])?[0] <= above as f64)).context("not packed")?;
     print_times("after", filler.writes(timed_writes)?);
 
