@@ -29,7 +29,7 @@ pub(super) const HELD_MS: u64 = 1_000;
 /// When a directory is called back, those below it are returned, too, if they have been idle for so long: the caller is
 /// about to walk down.
 const IDLE_BELOW_MS: u64 = 1_000;
-/// Directories that one partition is asked for at a time. The questions share raft entries.
+/// Directories that a partition is asked for at a time. The questions share raft entries.
 const ASKING_MAX: usize = 64;
 /// Between two looks for idle directories.
 const LOOK_MS: u64 = 10_000;

@@ -246,8 +246,8 @@ impl Holders {
             self.lose(session, order, false);
         }
     }
-    /// The leader takes a delegation from a silent session. Its client has opened files by itself, and may not have told
-    /// the last ones: it may hold anything. Returns the same as [`Opened::stir`].
+    /// The leader takes a delegation from a silent session. Its client has opened files by itself, and may not have
+    /// told the last ones: it may hold anything. Returns the same as [`Opened::stir`].
     pub fn unheard(&mut self, session: SessionId) -> Option<u64> {
         let was_asked = self.blind.contains_key(&session);
         self.lose(session, self.last_order(session), false);

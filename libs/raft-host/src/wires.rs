@@ -111,8 +111,8 @@ impl<M: Machine> Host<M> {
         }
     }
 
-    /// Groups for which heartbeat `number` speaks, by the node that gets it. Brings `beats` up to date. Costs no look at
-    /// groups that sleep, unless something has happened to a node.
+    /// Groups for which heartbeat `number` speaks, by the node that gets it. Brings `beats` up to date. Costs no look
+    /// at groups that sleep, unless something has happened to a node.
     fn sleepers(&self, beats: &mut Beats, number: u64) -> BTreeMap<NodeId, Vec<Sleeper>> {
         let is_silent = |node: &NodeId| self.naps.answer_of(*node).is_none_or(|(last, _)| last + WORD < number);
         let silent: BTreeSet<NodeId> = beats.peers.keys().copied().filter(is_silent).collect();

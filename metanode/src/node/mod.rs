@@ -30,7 +30,7 @@ use crate::{
 use fusefs_data_path::object::ObjectStore;
 use fusefs_meta_client::{MasterClient, Transport};
 use fusefs_meta_state::LEVEL;
-use fusefs_raft_host::{GroupSpec, Host, HostError, HostSettings, Timers};
+use fusefs_raft_host::{GroupSpec, Host, HostError, HostSettings, MakeMachine, Timers};
 use fusefs_types::{
     Clock, ClusterId, FsError, FsResult, Hlc, NodeId, PartitionId, RangeKey, ReplicaId, Rng, SessionId, Token,
     VolumeId,
@@ -157,16 +157,7 @@ impl Metanode {
         components: MetanodeComponents,
     ) -> Result<Arc<Metanode>, HostError> {
         let (views, marks): (Views, Arc<AllMarks>) = Default::default();
-        let make = {
-            let (views, dir, bytes) = (views.clone(), components.blob_dir.clone(), settings.blob_segment_bytes);
-            let (faults, marks) = (settings.planted.state, marks.clone());
-            Arc::new(move |spec: &GroupSpec| {
-                let volume = Label::decode(&spec.label).map(|label| marks.join(label.volume())).unwrap_or_default();
-                let new = || Arc::new(ReplicaShared::new(volume));
-                let shared = views.lock().entry((spec.group, spec.replica)).or_insert_with(new).clone();
-                PartitionMachine::new(spec, medium(dir.as_ref(), spec), bytes, shared).plant(faults)
-            })
-        };
+        let make = machine_maker(&settings, components.blob_dir.clone(), views.clone(), marks.clone());
         let raft = host_settings(&settings, &identity, components.timers);
         let rng = components.raft.rng.clone();
         let host = Host::open(raft, components.raft, make).await?;
@@ -428,6 +419,22 @@ impl Metanode {
 /// Directory of a replica's inline bytes.
 pub(crate) fn blob_path(dir: &Path, group: PartitionId, replica: ReplicaId) -> PathBuf {
     dir.join(format!("{group}-{replica}"))
+}
+
+/// Makes the state machine of each replica that the host starts, and notes it in `views` and `marks`.
+fn machine_maker(
+    settings: &MetanodeSettings,
+    blob_dir: Option<PathBuf>,
+    views: Views,
+    marks: Arc<AllMarks>,
+) -> MakeMachine<PartitionMachine> {
+    let (bytes, faults) = (settings.blob_segment_bytes, settings.planted.state);
+    Arc::new(move |spec: &GroupSpec| {
+        let volume = Label::decode(&spec.label).map(|label| marks.join(label.volume())).unwrap_or_default();
+        let new = || Arc::new(ReplicaShared::new(volume));
+        let shared = views.lock().entry((spec.group, spec.replica)).or_insert_with(new).clone();
+        PartitionMachine::new(spec, medium(blob_dir.as_ref(), spec), bytes, shared).plant(faults)
+    })
 }
 
 fn medium(dir: Option<&PathBuf>, spec: &GroupSpec) -> Medium {

@@ -13,7 +13,7 @@ use std::{
 /// Shared by the replicas of one volume on this node.
 #[derive(Default)]
 pub(crate) struct VolumeMarks {
-    /// Highest stamp that one of them has applied.
+    /// Highest stamp that any of them has applied.
     seen: AtomicU64,
     /// Their lowest feature level. None: it has to be looked for.
     level: Mutex<Option<u32>>,
