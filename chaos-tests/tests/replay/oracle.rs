@@ -62,14 +62,25 @@ fn steps(plant: Plant) -> u64 {
     }
 }
 
+/// A lock that excludes nothing shows only if two jobs meet in it, and a busy machine may run them one after the other.
+/// So these have several runs.
+fn run_with(plant: Plant, base: &Path) -> Result<WorkReport> {
+    let mut runs_left = if matches!(plant.job(), "flock" | "fcntl") { 10 } else { 1 };
+    loop {
+        runs_left -= 1;
+        let mut plan = plan(&base.join(format!("{}-{runs_left}", plant.name())), seed(2))?;
+        (plan.plant, plan.steps, plan.only) = (Some(plant), Some(steps(plant)), vec![plant.job().into()]);
+        let report = Workload::start(&plan)?.join()?;
+        if report.bad() > 0 || runs_left == 0 {
+            return Ok(report);
+        }
+    }
+}
+
 pub fn every_planted_corruption_is_caught() -> Result<()> {
     let base = scratch()?;
     for plant in PLANTS {
-        let own = base.path().join(plant.name());
-        fs::create_dir(&own)?;
-        let mut plan = plan(&own, seed(2))?;
-        (plan.plant, plan.steps, plan.only) = (Some(*plant), Some(steps(*plant)), vec![plant.job().into()]);
-        let report = Workload::start(&plan)?.join()?;
+        let report = run_with(*plant, base.path())?;
         let first = report.problems.first();
         ensure!(report.bad() > 0, "{} was not caught in {:?}", plant.name(), report.steps);
         if let Some(p) = first {
