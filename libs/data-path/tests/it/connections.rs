@@ -78,11 +78,16 @@ impl Server {
             }
             sleep_until(Instant::now() + Duration::from_millis(self.pause_ms.load(SeqCst))).await;
             // The client may have gone.
-            let body = "x".repeat(1 + self.more.load(SeqCst) as usize);
+            let body = text(1 + self.more.load(SeqCst) as usize);
             let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
             let _ = socket.write_all(answer.as_bytes()).await;
         }
     }
+}
+
+/// The first bytes of what the server sends.
+fn text(length: usize) -> String {
+    "xabcdef".repeat(length.div_ceil(7))[..length].to_owned()
 }
 
 /// Whether the head of a request has come, and as many bytes behind it as it names.
@@ -116,8 +121,9 @@ async fn a_store_that_ignores_ranges_gives_what_was_asked_for() {
     let (server, store) = Server::start(Timeouts { connect: LONG, attempt: LONG, silence: LONG }).await;
     server.more.store(999, SeqCst);
     for (range, length) in [(0..10, 10), (100..600, 500), (990..2_000, 10), (1_000..2_000, 0)] {
-        assert_eq!(store.get("k", Some(range.clone())).await.expect("get").len(), length, "{range:?}");
-        assert_eq!(store.get_parts("k", range.clone(), 64).await.expect("get").join().len(), length, "{range:?}");
+        let wanted = text(1_000)[range.start as usize..][..length].to_owned();
+        assert_eq!(store.get("k", Some(range.clone())).await.expect("get"), wanted, "{range:?}");
+        assert_eq!(store.get_parts("k", range.clone(), 64).await.expect("get").join(), wanted, "{range:?}");
     }
 }
 
