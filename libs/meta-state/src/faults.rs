@@ -30,6 +30,8 @@ pub struct Faults {
     pub late_closes: bool,
     /// A session that rests opens files without a word in the log.
     pub no_stir: bool,
+    /// The leader proposes that a session rests which is not attached yet.
+    pub rests_unattached: bool,
     /// Bytes of an object that a file loses are counted as dead twice.
     pub released_twice: bool,
     /// Packs take the place of whatever lies where their bytes were read, if it has the same length.
@@ -68,6 +70,7 @@ impl Plant for Faults {
         forgetful: false,
         late_closes: false,
         no_stir: false,
+        rests_unattached: false,
         released_twice: false,
         blind_packs: false,
         late_packs: false,

@@ -372,10 +372,13 @@ impl Holders {
 
     /// Sessions that have opened nothing since the last call, and what they hold. The leader calls this now and then,
     /// and proposes the result as `Rest`.
-    pub fn rest(&mut self) -> Vec<Rest> {
+    pub fn rest(&mut self, p: &Partition) -> Vec<Rest> {
         if !self.learned {
             return Vec::new();
         }
+        // The log ignores a `Rest` of a session that is not attached, also the one that ends a rest. The list could
+        // then come behind that one and the attachment, and would count.
+        self.awake.retain(|id| p.session_token(*id).is_ok() || self.faults.rests_unattached);
         let active = std::mem::take(&mut self.active);
         let making: BTreeSet<SessionId> = self.creates.values().map(|b| b.session).collect();
         let held = |id: &SessionId| self.open.get(id).map_or(0, BTreeMap::len);

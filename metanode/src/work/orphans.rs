@@ -136,7 +136,7 @@ impl Metanode {
         rounds.rested = Some(now);
         let (sessions, unknown) = {
             let mut holders = replica.holders.lock();
-            (holders.rest(), holders.unlisted())
+            (replica.group.read(|m| Ok::<_, Refusal>(holders.rest(m.partition()?)))?, holders.unlisted())
         };
         self.ask_for_lists(replica, rounds, unknown);
         if sessions.is_empty() {

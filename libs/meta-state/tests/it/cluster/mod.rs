@@ -487,6 +487,23 @@ fn opens_without_a_word_in_the_log_are_caught() {
     is_caught_by(Faults { no_stir: true, ..Faults::default() }, 3000, holding_scripts());
 }
 
+/// About one random case in 5,000 has a list that is late enough. This is one.
+#[test]
+fn a_rest_before_the_attachment_is_caught() {
+    let make = |name| Step::Make { dir: 0, name, directory: false };
+    let unlink = |name| Step::Unlink { dir: 0, name, directory: false };
+    let (open, close) = (|file| Step::Open { file }, |file| Step::Close { file });
+    let scripts = [
+        vec![make(1), close(0), make(1), make(1), unlink(0)],
+        vec![unlink(0), close(0), Step::Sleep { turns: 14 }, open(2), open(1)],
+        vec![make(0), open(3), unlink(0), open(3), unlink(0)],
+    ];
+    let seed = 0x0693_7814_9db7_9004;
+    let found = run(seed, &scripts, Faults { rests_unattached: true, ..Faults::default() });
+    assert!(found.as_ref().is_err_and(|why| why.contains("rests without")), "{found:?}");
+    run(seed, &scripts, Faults::default()).unwrap();
+}
+
 /// Few names in few directories, which clients want to have for themselves.
 fn delegate_step() -> impl Strategy<Value = Step> {
     let (dir, name) = (0..8u8, 0..3u8);

@@ -17,7 +17,9 @@ impl Cluster {
         let term = node.term;
         let Judgement { free, mut ask, list, .. } = node.holders.look(&node.p, Ino(0), 1000);
         ask.extend(list.into_iter().map(|(session, _)| (session, Vec::new())));
-        let rests = if self.random(6) == 0 { self.nodes[i].holders.rest() } else { Vec::new() };
+        let is_time = self.random(6) == 0;
+        let node = &mut self.nodes[i];
+        let rests = if is_time { node.holders.rest(&node.p) } else { Vec::new() };
         if !rests.is_empty() {
             self.count("sessions rest");
             self.pool.push(Msg::Propose { to: i, command: Internal::Rest { sessions: rests } });
@@ -43,6 +45,7 @@ impl Cluster {
             Internal::Rest { sessions } => {
                 let mine = sessions.iter().filter(|r| r.number >> 32 == node.term);
                 mine.for_each(|r| node.holders.rested(r.session, r.number));
+                self.rests_are_true()?;
             }
             _ => {}
         }
@@ -168,6 +171,7 @@ impl Cluster {
     /// A client was told that it has a file open.
     pub(super) fn has_open(&mut self, n: usize, ino: Ino) -> Check {
         self.clients[n].open.insert(ino);
+        self.rests_are_true()?;
         self.open_files_exist()
     }
     pub(super) fn open_files_exist(&self) -> Check {
@@ -176,6 +180,22 @@ impl Cluster {
                 let told = !self.outcomes.is_unborn(*ino) && !c.lendings.untold.contains_key(ino);
                 if told && self.nodes[self.owner((*ino).into())].p.inode(*ino).is_err() {
                     return Err(format!("{ino:?} was freed although {:?} holds it open", c.session));
+                }
+            }
+        }
+        Ok(())
+    }
+    /// What the log says of a resting session names all that its client has open. Otherwise only a change of leader and
+    /// a removal are missing for an open file to be freed.
+    pub(super) fn rests_are_true(&self) -> Check {
+        for (i, node) in self.nodes.iter().enumerate() {
+            for earlier in node.p.earlier_sessions(Hlc(u64::MAX)) {
+                let client = self.clients.iter().find(|c| c.session == earlier.session);
+                let (Some(c), Some((listed, _))) = (client, earlier.held) else { continue };
+                let is_told = |ino: &&Ino| !self.outcomes.is_unborn(**ino) && !c.lendings.untold.contains_key(ino);
+                let mut here = c.open.iter().filter(is_told).filter(|ino| self.owner((**ino).into()) == i);
+                if let Some(ino) = here.find(|ino| !listed.contains(ino)) {
+                    return Err(format!("the log says that {:?} rests without {ino:?}, which it holds", c.session));
                 }
             }
         }
