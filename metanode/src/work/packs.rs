@@ -22,6 +22,7 @@ use fusefs_types::{
     ops::PartitionUsage,
     txn::{Internal, PackedExtent},
 };
+use parking_lot::Mutex;
 use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 use tokio::{task::JoinHandle, time::Instant};
 
@@ -108,6 +109,23 @@ impl Walks {
 pub(crate) struct Packing {
     task: Option<JoinHandle<()>>,
     walks: Walks,
+    /// The last small file that was packed.
+    stopped: Arc<Mutex<ExtentPlace>>,
+}
+
+/// One walk through all extents that begins where the last one has stopped. New files lie behind those that are packed
+/// already, and these may be millions.
+struct Circle {
+    start: ExtentPlace,
+    has_turned: bool,
+}
+
+impl Circle {
+    /// Where the walk goes on after a look that has ended before `next`, or with the last extent. None: it is complete.
+    fn after(&mut self, next: Option<ExtentPlace>) -> Option<ExtentPlace> {
+        let turns = next.is_none() && !std::mem::replace(&mut self.has_turned, true);
+        next.or(turns.then(ExtentPlace::default)).filter(|place| !self.has_turned || *place < self.start)
+    }
 }
 
 impl Metanode {
@@ -124,14 +142,14 @@ impl Metanode {
         let usage = replica.group.read(|m| m.partition().map(|p| p.usage()).unwrap_or_default());
         let Some(aim) = packing.walks.begin(&usage, &PackRules::of(&self.settings), now) else { return };
         let kind = usize::from(aim == Aim::Sparse);
-        let (node, replica) = (self.clone(), replica.clone());
+        let (node, replica, stopped) = (self.clone(), replica.clone(), packing.stopped.clone());
         packing.task = Some(self.tasks.spawn(async move {
             let mut stopping = node.stopping();
             let work = async {
                 let _turn = node.packing[kind].acquire().await; // it is never closed
                 node.shares_store(replica.volume).await?;
                 match aim {
-                    Aim::Inline(most) => node.pack_inline(&replica, until, most).await,
+                    Aim::Inline(most) => node.pack_inline(&replica, until, most, &stopped).await,
                     Aim::Sparse => node.pack_sparse(&replica, until).await,
                 }
             };
@@ -149,16 +167,25 @@ impl Metanode {
     }
 
     /// Packs inline bytes until there are clearly fewer than `most`.
-    async fn pack_inline(&self, replica: &Replica, until: Hlc, most: u64) -> FsResult<()> {
-        let objects = BTreeSet::new();
-        let (mut place, mut extents) = (Some(ExtentPlace::default()), Vec::new());
+    async fn pack_inline(
+        &self,
+        replica: &Replica,
+        until: Hlc,
+        most: u64,
+        stopped: &Mutex<ExtentPlace>,
+    ) -> FsResult<()> {
+        let (objects, start) = (BTreeSet::new(), *stopped.lock());
+        let (mut circle, mut place, mut extents) = (Circle { start, has_turned: false }, Some(start), Vec::new());
         while let Some(from) = place {
             let room = (limits::PACK_EXTENTS_MAX - extents.len(), limits::OBJECT_BYTES_MAX as u64 - bytes_of(&extents));
             let wanted = Wanted { until, objects: &objects, extents: room.0, bytes: room.1 };
             let found = look(replica, from, &wanted).await?;
             extents.extend(found.extents);
-            place = found.next;
-            if (found.is_full || place.is_none()) && !extents.is_empty() {
+            place = circle.after(found.next);
+            // Also where the walk turns: its last look may go beyond its start, and must not find these again.
+            let is_due = found.is_full || found.next.is_none() || place.is_none();
+            if let Some(last) = extents.last().filter(|_| is_due) {
+                *stopped.lock() = (last.ino, last.extent.offset);
                 self.write_pack(replica, std::mem::take(&mut extents)).await?;
                 let left = replica.group.read(|m| m.partition().map(|p| p.usage().inline_bytes))?;
                 if left <= most - most / 4 {
@@ -400,6 +427,23 @@ mod tests {
         let late = |s| usage(if s < 100 { 0 } else { 1001 }, 2 * WASTE_MIN, WASTE_MIN);
         assert_eq!(begun(Aim::Inline(1000), 125, late), [100, 110, 120]);
         assert_eq!(begun(Aim::Sparse, 200, late), [0, 10, 30, 70, 151]);
+    }
+
+    #[test]
+    fn a_walk_through_small_files_begins_where_the_last_has_stopped_and_goes_round_once() {
+        // Each look passes three of ten files.
+        let looks = |start: u64| {
+            let (start, mut all) = ((Ino(start), 0), Vec::new());
+            let (mut circle, mut place) = (Circle { start, has_turned: false }, Some(start));
+            while let Some((Ino(from), _)) = place {
+                all.push(from);
+                place = circle.after((from + 3 < 10).then_some((Ino(from + 3), 0)));
+            }
+            all
+        };
+        assert_eq!(looks(0), [0, 3, 6, 9]);
+        assert_eq!(looks(5), [5, 8, 0, 3]);
+        assert_eq!(looks(99), [99, 0, 3, 6, 9], "the files there were removed");
     }
 
     #[test]
