@@ -1,8 +1,8 @@
 //! What many small files cost, and a file that is overwritten in small pieces (`docs/design/0042-writes-and-packs.md`).
 //! Servers and store are processes; the client is in this one, without a kernel. Times are printed, counts asserted.
 //!
-//! `FUSEFS_SMALL_FILES=10000000` and `FUSEFS_OVERWRITTEN_MIB=1024` are the long forms. They have the limits of a
-//! release, so `FUSEFS_BIN` may name one.
+//! `FUSEFS_SMALL_FILES=10000000`, `FUSEFS_INODES=10000000` and `FUSEFS_OVERWRITTEN_MIB=1024` are the long forms. They
+//! have the limits of a release, so `FUSEFS_BIN` may name one.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -60,9 +60,13 @@ struct PackRig {
 impl PackRig {
     /// `is_long`: with the limits of a release.
     fn start(is_long: bool) -> Result<PackRig> {
+        PackRig::with_partitions(is_long, 1)
+    }
+
+    fn with_partitions(is_long: bool, partitions: u64) -> Result<PackRig> {
         let early = [("FUSEFS_PLANT", "packs-early"), ("FUSEFS_OBJECT_GRACE_MS", "500")];
         let stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, if is_long { &[] } else { &early })?;
-        stack.fusefs(&["volume", "create", VOLUME, "--partitions", "1"])?;
+        stack.fusefs(&["volume", "create", VOLUME, "--partitions", &partitions.to_string()])?;
         Ok(PackRig { stack, runtime: Runtime::new()? })
     }
 
@@ -89,14 +93,16 @@ impl PackRig {
         Ok(Arc::new(PackClient { meta, vfs, unique: AtomicU64::new(2) }))
     }
 
-    /// Metrics of the metanode, of one moment. Their names are without `fusefs_`.
+    /// Metrics of the metanode, of one moment, summed over its partitions. Their names are without `fusefs_`.
     fn metrics<const N: usize>(&self, names: [&str; N]) -> Result<[f64; N]> {
         let text = http_get(&self.stack.dir.metanode_addrs()[0], "/metrics")?;
         let mut values = [0.0; N];
         for (value, name) in values.iter_mut().zip(names) {
             let is_it = |line: &&str| line.split(['{', ' ']).next() == Some(&format!("fusefs_{name}"));
-            let line = text.lines().find(is_it).with_context(|| format!("no metric {name}"))?;
-            *value = line.rsplit(' ').next().unwrap_or_default().parse()?;
+            ensure!(text.lines().any(|line| is_it(&line)), "no metric {name}");
+            for line in text.lines().filter(is_it) {
+                *value += line.rsplit(' ').next().unwrap_or_default().parse::<f64>()?;
+            }
         }
         Ok(values)
     }
@@ -167,14 +173,17 @@ impl PackClient {
 
     /// Makes small files in one directory with the commands of a mount that has a delegation and `--close journal`.
     /// It keeps no shadow and no journal, so two cores make millions in minutes.
-    async fn make_in_batches(&self, dir: Ino, mut files: Range<u64>) -> Result<()> {
+    /// `ops`: 1 makes them empty, 2 gives them a block.
+    async fn make_in_batches(&self, dir: Ino, mut files: Range<u64>, ops: usize) -> Result<()> {
         let answer = self.meta.write_internal(Write::Delegate(Delegate { dir, known: 0 })).await?;
         let WriteReply::Delegated(given) = answer else { anyhow::bail!("{answer:?}") };
         let (grant, mut mark, mut numbers) = (self.meta.grant(), given.mark, given.numbers);
-        let (session, token, partition) = (grant.session, grant.token, grant.map.partitions[0].id);
+        let owner = grant.map.partitions.iter().find(|p| p.ranges.iter().any(|range| range.contains(dir.into())));
+        let (session, token, partition) = (grant.session, grant.token, owner.context("no partition")?.id);
         while !files.is_empty() {
-            let inos = numbers.iter().flat_map(|(next, end)| *next..*end).take(limits::ANSWERED_OPS_MAX / 2);
-            let ops: Vec<AnsweredOp> = inos.zip(&mut files).flat_map(|(ino, n)| small_file(dir, Ino(ino), n)).collect();
+            let inos = numbers.iter().flat_map(|(next, end)| *next..*end).take(limits::ANSWERED_OPS_MAX / ops);
+            let of_file = |(ino, n)| small_file(dir, Ino(ino), n).into_iter().take(ops);
+            let ops: Vec<AnsweredOp> = inos.zip(&mut files).flat_map(of_file).collect();
             let (delegation, first, ends) = (given.delegation, mark + 1, files.is_empty());
             mark += ops.len() as u64;
             let batch = AnsweredBatch { session, token, delegation, first, ops, ends };
@@ -252,7 +261,7 @@ impl Filler<'_> {
         while first < files.end {
             eventually(PACKED, || Ok(self.rig.metrics(["partition_inline_bytes"])?[0] <= INLINE_MAX as f64))?;
             let (dir, end) = (first / PER_DIRECTORY, files.end.min((first + 1).next_multiple_of(PER_DIRECTORY)));
-            self.rig.runtime.block_on(self.client.make_in_batches(self.dirs[dir as usize], first..end))?;
+            self.rig.runtime.block_on(self.client.make_in_batches(self.dirs[dir as usize], first..end, 2))?;
             self.note_checkpoints()?;
             first = end;
             if end.is_multiple_of(1_000_000) {
@@ -370,6 +379,40 @@ fn restart_and_read(rig: &mut PackRig, files: u64) -> Result<()> {
         }
         Ok(())
     })
+}
+
+#[test]
+fn files_in_many_partitions_are_found_after_a_restart() -> Result<()> {
+    /// The scheduler of checkpoints has nothing left to do if it has begun none for so long.
+    const CALM: Duration = Duration::from_secs(6);
+    let long = wanted("FUSEFS_INODES")?;
+    let (inodes, partitions) = long.map_or((8_000, 20), |inodes| (inodes, 300));
+    // Directories below the root go to partitions at random: with so many, hardly one stays empty.
+    let (dirs, mut rig) = (4 * partitions, PackRig::with_partitions(long.is_some(), partitions)?);
+    let (client, each, begun) = (rig.client()?, inodes.div_ceil(dirs), Instant::now());
+    for n in 0..dirs {
+        rig.runtime.block_on(async { client.make_in_batches(client.mkdir(n.to_string()).await?, 0..each, 1).await })?;
+    }
+    println!("{} files in {partitions} partitions after {:.0?}", dirs * each, begun.elapsed());
+    let mut last = (0.0, Instant::now());
+    eventually(PACKED, || {
+        let [count] = rig.metrics(["raft_checkpoints_total"])?;
+        last = if count == last.0 { last } else { (count, Instant::now()) };
+        Ok(long.is_none() || last.1.elapsed() >= CALM)
+    })?;
+    let [seconds, bytes] = rig.metrics(["raft_checkpoint_seconds_total", "raft_checkpoint_bytes"])?;
+    println!("{} checkpoints in {seconds:.1} s; the last ones have {:.0} MiB", last.0, bytes / 1048576.0);
+    for _ in 0..long.map_or(1, |_| 3) {
+        let reader = rig.client()?;
+        ensure!(rig.stack.servers.metanodes[0].kill(), "the metanode had ended");
+        let begun = Instant::now();
+        rig.stack.servers.metanodes[0].start()?;
+        let open = async |n: u64| reader.open(&[n.to_string(), format!("file-{:09}", each - 1)]).await.map(drop);
+        rig.runtime.block_on(stream::iter(0..dirs).map(open).buffer_unordered(PARALLEL).try_collect::<()>())?;
+        let (took, resident) = (begun.elapsed(), rig.memory()? / 1048576.0);
+        println!("from SIGKILL until a file of each directory is open: {took:.2?}; {resident:.0} MiB resident");
+    }
+    Ok(())
 }
 
 #[test]
