@@ -111,7 +111,8 @@ impl Room {
             | Write::CopyRange(_)
             | Write::Reserve(_)
             | Write::SetAtimes(_)
-            | Write::Delegate(_) => Err(FsError::NoSpace),
+            | Write::Delegate(_)
+            | Write::DelegateEmpty(_) => Err(FsError::NoSpace),
             Write::Rename(x) if matches!(x.mode, RenameMode::Whiteout { .. }) => Err(FsError::NoSpace),
             Write::Commit(c) if c.files.iter().flat_map(|f| &f.pieces).all(|p| matches!(p, Piece::Hole { .. })) => {
                 Ok(())

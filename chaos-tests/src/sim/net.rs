@@ -181,7 +181,7 @@ impl Net {
     fn note(&self, op: OpId, result: &Result<WriteReply, Refusal>) {
         let result = match result {
             // It says how the delegation stands when it is sent.
-            Ok(WriteReply::Delegated(_)) => return,
+            Ok(WriteReply::Delegated(_) | WriteReply::DelegatedEmpty(_)) => return,
             Ok(reply) => Ok(reply.clone()),
             // Stale may follow any answer, because the session has ended. An error that is no errno is no answer.
             Err(r) if r.error.code() < 1000 && r.error != FsError::Stale => Err(r.error),

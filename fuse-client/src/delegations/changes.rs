@@ -168,6 +168,9 @@ impl Shared {
         if let Some(dir) = self.missing(slot, state, names::directories(write), wanted, removed) {
             if let Some(known) = state.begin_asking(dir) {
                 self.spawn(self.clone().ask(slot.clone(), Delegate { dir, known }));
+                if removed == Some(dir) {
+                    self.ask_ahead(slot, state, write.route().ino);
+                }
             }
             return ChangeVerdict::Wait;
         }

@@ -4,6 +4,7 @@
 //! Nothing here asks or waits. One lock guards all of it, so places ascend in the journal, too. It is held for some
 //! microseconds, and while an operation goes into the journal.
 
+mod ahead;
 mod listing;
 
 use super::{names, policy::idle, stamps::AnswerClock};
@@ -29,8 +30,8 @@ pub(super) const HELD_MS: u64 = 1_000;
 /// When a directory is called back, those below it are returned, too, if they have been idle for so long: the caller is
 /// about to walk down.
 const IDLE_BELOW_MS: u64 = 1_000;
-/// Directories that a partition is asked for at a time. The questions share raft entries.
-const ASKING_MAX: usize = 64;
+/// Directories that a partition is asked for at a time, also ahead of need. The questions share raft entries.
+const ASKING_MAX: usize = 8 * (limits::DELEGATE_EMPTY_MAX + 1);
 /// Between two looks for idle directories.
 const LOOK_MS: u64 = 10_000;
 
@@ -54,6 +55,8 @@ struct DelegatedDir {
     listing: Option<u64>,
     /// The partition is being told that others may have it.
     returning: bool,
+    /// Cookie up to which its subdirectories were asked for ahead of need. None: rmdir has lacked none of them yet.
+    ahead: Option<u64>,
 }
 
 /// An operation that the partition has not applied yet, as far as known.

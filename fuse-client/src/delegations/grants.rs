@@ -7,14 +7,14 @@
 //!   the delegation has ended and another session has made a change, one of the two is another one.
 //! - If it has ended and nothing was changed, the names are right, and the shadow is not trusted any more.
 
-use super::{Shared, Slot};
+use super::{Shared, Slot, delegation::DelegationState};
 use bytes::Bytes;
 use fusefs_types::{
-    Attr, FsError,
+    Attr, FsError, Ino,
     acl::AclKind,
     answered::AnsweredBatch,
     limits::{DELEGATED_NAMES_MAX, READDIR_ENTRIES_MAX},
-    ops::{Delegate, Delegated, Read, ReadReply, Write, WriteReply},
+    ops::{DELEGATE_EMPTY_LEVEL, Delegate, DelegateEmpty, Delegated, Read, ReadReply, Write, WriteReply},
 };
 use std::sync::Arc;
 
@@ -66,6 +66,32 @@ impl Shared {
                 slot.with(|state| state.refused(question.dir)).await;
             }
         }
+        slot.work.notify_one();
+        self.changed.notify_waiters();
+    }
+
+    /// Asks for empty directories in one from which another is about to be removed. 1 RPC and 1 commit for up to 64.
+    pub(super) fn ask_ahead(self: &Arc<Self>, slot: &Arc<Slot>, state: &mut DelegationState, parent: Ino) {
+        let now_ms = self.now().ms;
+        if self.meta.level(parent) < DELEGATE_EMPTY_LEVEL || self.policy.lock().is_paused(parent, now_ms) {
+            return;
+        }
+        let is_here = |dir| self.partition_of(dir) == Some(slot.partition);
+        let is_wanted = |dir| is_here(dir) && self.policy.lock().wants_removed(dir, slot.partition, now_ms);
+        if let Some(question) = state.begin_asking_ahead(self.session, parent, is_wanted) {
+            self.spawn(self.clone().ask_for_empty(slot.clone(), question));
+        }
+    }
+
+    async fn ask_for_empty(self: Arc<Self>, slot: Arc<Slot>, question: DelegateEmpty) {
+        let asked = question.dirs.clone();
+        let given = match self.meta.write_internal(Write::DelegateEmpty(question)).await {
+            Ok(WriteReply::DelegatedEmpty(given)) => given,
+            _ => Vec::new(), // each is asked for when it is needed, and that question tells what is wrong
+        };
+        // A grant makes a version, which must not look like the change of another mount.
+        self.policy.lock().changed(&asked, None, self.now().ms);
+        slot.with(|state| state.given_empty(&asked, &given, self.now())).await;
         slot.work.notify_one();
         self.changed.notify_waiters();
     }

@@ -25,7 +25,8 @@ pub(super) fn may_be_answered(write: &Write) -> bool {
         | Write::SetAtimes(_)
         | Write::CopyRange(_)
         | Write::Reserve(_)
-        | Write::Delegate(_) => false,
+        | Write::Delegate(_)
+        | Write::DelegateEmpty(_) => false,
     }
 }
 
@@ -57,7 +58,9 @@ pub(super) fn numbers(write: &Write) -> Vec<Ino> {
         Write::Reserve(x) => vec![x.ino],
         Write::SetAtimes(x) => x.times.iter().map(|time| time.ino).collect(),
         Write::Recall(x) => vec![x.id.ino],
-        Write::Create(_) | Write::Unlink(_) | Write::Rename(_) | Write::Delegate(_) => Vec::new(),
+        Write::Create(_) | Write::Unlink(_) | Write::Rename(_) | Write::Delegate(_) | Write::DelegateEmpty(_) => {
+            Vec::new()
+        }
     }
 }
 

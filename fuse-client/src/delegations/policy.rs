@@ -8,6 +8,7 @@
 //!   more than the mount's own changes.
 //! - To list a directory costs requests. So the mount reads no more pages than it has made changes in a row. If there
 //!   are more, or it has to return the directory before it has answered much there, the next row must be longer.
+//! - With the second directory that it has to ask for only to remove it, it asks for the empty ones beside it, too.
 //! - It returns what has been idle for a minute, and the idlest directories when they take too much memory.
 //! - After a call back others work there, too. So neither that directory nor what is made beside or below it is asked
 //!   for during a pause, which grows each time.
@@ -203,6 +204,11 @@ impl Policy {
     pub(super) fn wants_removed(&self, dir: Ino, partition: PartitionId, now_ms: u64) -> bool {
         let may_pay = |dir: &KnownDir| !dir.waits(now_ms) && dir.row.needed == ROW_MIN;
         self.may_ask(partition, now_ms) && self.known.peek(&dir).is_none_or(may_pay)
+    }
+
+    /// Whether others have lately wanted this directory, or one that this mount has made in it.
+    pub(super) fn is_paused(&self, dir: Ino, now_ms: u64) -> bool {
+        self.known.peek(&dir).is_some_and(|dir| dir.waits(now_ms))
     }
 
     /// A partition has given a directory. Returns how many pages of names may be read, 0 = others change it, too.

@@ -483,6 +483,34 @@ async fn a_tree_that_another_mount_has_made_is_removed_in_few_calls() {
     .await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn many_old_empty_directories_are_removed_in_few_calls_and_no_name_is_lost() {
+    ends(async {
+        const DIRS: u64 = 200;
+        let (cluster, a, b, _journal, _) = delegates().await;
+        let mut paths = Vec::new();
+        for n in 0..DIRS {
+            paths.push(old_directory(&b, &n.to_string(), u64::from(n == 100)).await);
+        }
+        let (full, filled) = (paths.remove(100), paths.pop().unwrap());
+        cluster.clock.advance_ms(1001);
+        let filled_ino = b.walk(&filled).await.unwrap().ino;
+        a.rpcs();
+        for path in &paths {
+            a.rmdir(path).await.unwrap();
+        }
+        let counts = a.meta.take_counts();
+        println!("{} empty directories: {counts:?}", paths.len());
+        assert!(counts["delegateempty"] <= 4 && counts["delegate"] <= 7 && counts["unlink"] == 1, "{counts:?}");
+        // The mount has this one now, and has to return it.
+        b.vfs.mkdir(&b.rq(), filled_ino, "late".into(), 0o755).await.unwrap();
+        assert_eq!((a.rmdir(&filled).await, a.rmdir(&full).await), (Err(FsError::NotEmpty), Err(FsError::NotEmpty)));
+        cluster.clock.advance_ms(1001);
+        assert_eq!(names(&b, DEEP).await, ["100", "199"]);
+    })
+    .await;
+}
+
 /// The mount has to have each of them for itself, or it does not know that it is empty.
 #[tokio::test(start_paused = true)]
 async fn threads_that_remove_old_directories_do_not_take_turns() {
@@ -501,10 +529,11 @@ async fn threads_that_remove_old_directories_do_not_take_turns() {
         let meanwhile = async {
             tokio::time::sleep_until(tokio::time::Instant::now() + Duration::from_millis(100)).await;
             a.meta.hold(Hold::default());
-            a.meta.take_counts()["delegate"]
+            let counts = a.meta.take_counts();
+            (counts["delegate"], counts["delegateempty"])
         };
         let (removed, asked) = tokio::join!(join_all(paths[2..].iter().map(|path| a.rmdir(path))), meanwhile);
-        assert_eq!((asked, &removed[..7], removed[7]), (8, &[Ok(()); 7][..], Err(FsError::NotEmpty)));
+        assert_eq!((asked, &removed[..7], removed[7]), ((1, 1), &[Ok(()); 7][..], Err(FsError::NotEmpty)));
         cluster.clock.advance_ms(1001);
         assert_eq!((names(&b, DEEP).await, names(&b, "d/e/9").await), (vec!["9".into()], vec!["0".into()]));
     })

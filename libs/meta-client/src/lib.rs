@@ -38,4 +38,4 @@ pub use strict::{Strict, passes};
 pub use transport::{CallError, EventStream, MapStream, ServerEvents, Transport};
 
 /// Feature level of this binary, sent in every envelope: the newest one of commands that `meta-state` executes.
-pub const FEATURE_LEVEL: u32 = 8;
+pub const FEATURE_LEVEL: u32 = 9;

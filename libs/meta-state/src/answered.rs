@@ -45,7 +45,8 @@ fn is_for_clients(write: &Write) -> bool {
         | Write::SetAtimes(_)
         | Write::CopyRange(_)
         | Write::Reserve(_)
-        | Write::Delegate(_) => false,
+        | Write::Delegate(_)
+        | Write::DelegateEmpty(_) => false,
     }
 }
 

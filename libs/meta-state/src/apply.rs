@@ -15,14 +15,14 @@ use fusefs_types::{
     check::Mend,
     command::{Body, Command},
     envelope::Caller,
-    ops::{DELEGATION_LEVEL, RenameMode, SET_ON_COMMIT_LEVEL, Write, WriteReply},
+    ops::{DELEGATE_EMPTY_LEVEL, DELEGATION_LEVEL, RenameMode, SET_ON_COMMIT_LEVEL, Write, WriteReply},
     quota::{OWNER_QUOTA_LEVEL, QuotaStep},
     trash::TRASH_LEVEL,
     txn::{Internal, TxnPart, TxnStep},
 };
 
 /// Newest feature level this binary executes.
-pub const LEVEL: u32 = 8;
+pub const LEVEL: u32 = 9;
 
 /// Lowest feature level of a group at which its leader may propose this command. Below it, a replica may run a binary
 /// that does not know the command, and would stop. A command that comes with a later [`LEVEL`] has that level here.
@@ -61,6 +61,7 @@ pub fn level_of_write(write: &Write) -> u32 {
         Write::CopyRange(_) => COPY_LEVEL,
         Write::Reserve(_) => RESERVE_LEVEL,
         Write::Delegate(_) => DELEGATION_LEVEL,
+        Write::DelegateEmpty(_) => DELEGATE_EMPTY_LEVEL,
         _ => 1,
     }
 }

@@ -15,11 +15,12 @@ use crate::{
 };
 use fusefs_types::{
     FsError, FsResult, Ino, Name, SessionId,
+    acl::AclKind,
     answered::DelegationEnd,
     check::Mend,
     envelope::Caller,
-    limits::DELEGATED_INOS,
-    ops::{DELEGATION_LEVEL, Delegate, Delegated, Read, Write, WriteReply},
+    limits::{DELEGATE_EMPTY_MAX, DELEGATED_INOS},
+    ops::{DELEGATE_EMPTY_LEVEL, DELEGATION_LEVEL, Delegate, DelegateEmpty, Delegated, Read, Write, WriteReply},
     txn::TxnPart,
 };
 
@@ -60,7 +61,7 @@ pub(crate) fn give(p: &mut Partition, cx: &mut Cx, x: &Delegate) -> FsResult<Wri
         return Err(FsError::NotSupported);
     }
     let caller = cx.caller.clone().ok_or(FsError::Invalid)?;
-    let mut dir = free_dir(p, caller.session, x.dir)?;
+    let dir = free_dir(p, caller.session, x.dir)?;
     let newest = session::live(p, caller.session)?.delegation;
     let living = p.t.delegations.get(&newest).filter(|d| d.over.is_none());
     // Of one process two first questions can be on their way. Both get the same delegation: the process may have
@@ -71,25 +72,65 @@ pub(crate) fn give(p: &mut Partition, cx: &mut Cx, x: &Delegate) -> FsResult<Wri
         _ if x.known != 0 => return Err(FsError::DelegationLost),
         _ => begin(p, cx, &caller, newest)?,
     };
+    Ok(WriteReply::Delegated(join(p, (x.dir, dir), number, given)))
+}
+
+/// Gives those of some directories to the session's delegation that are empty and free. The others stay as they are.
+///
+/// Errors: NotSupported (below the feature level), Invalid (too many), DelegationLost (that delegation has ended).
+pub(crate) fn give_empty(p: &mut Partition, cx: &Cx, x: &DelegateEmpty) -> FsResult<WriteReply> {
+    if p.level() < DELEGATE_EMPTY_LEVEL {
+        return Err(FsError::NotSupported);
+    }
+    let caller = cx.caller.as_ref().filter(|_| x.dirs.len() <= DELEGATE_EMPTY_MAX).ok_or(FsError::Invalid)?;
+    let newest = session::live(p, caller.session)?.delegation;
+    let living = p.t.delegations.get(&newest).filter(|d| d.over.is_none() && x.known == newest);
+    let given = Delegation { numbers: Vec::new(), ..living.ok_or(FsError::DelegationLost)? };
+    let mut all = Vec::new();
+    for ino in &x.dirs {
+        // A revoked delegate may have answered changes there, which count while no other session changes it.
+        let end_of = |dir: &Inode| p.t.delegations.get(&dir.delegation).and_then(|d| d.over);
+        if let Ok(dir) = free_dir(p, caller.session, *ino)
+            && end_of(&dir) != Some(DelegationEnd::Revoked)
+            && (p.is_empty_dir(*ino) || p.faults.gives_full)
+            && dir.attr(*ino).flags & AclKind::Default.flag() == 0
+        {
+            all.push(join(p, (*ino, dir), newest, given.clone()));
+        }
+    }
+    Ok(WriteReply::DelegatedEmpty(all))
+}
+
+/// The directory becomes one of the delegation with this number.
+fn join(p: &mut Partition, (ino, mut dir): (Ino, Inode), number: u64, given: Delegation) -> Delegated {
     if dir.delegation != number {
         dir.delegation = number;
         dir.trunc_seq += 1; // lists of names that other clients keep are not complete any more
-        p.put_inode(x.dir, &dir);
+        p.put_inode(ino, &dir);
     }
-    Ok(answer(x.dir, &dir, given))
+    answer(ino, &dir, given)
 }
 
-fn answer(ino: Ino, dir: &Inode, given: Delegation) -> WriteReply {
+fn answer(ino: Ino, dir: &Inode, given: Delegation) -> Delegated {
     let Delegation { mark, level, numbers, .. } = given;
-    let (attr, depth, delegation) = (dir.attr(ino), dir.depth, dir.delegation);
-    WriteReply::Delegated(Delegated { attr, depth, delegation, mark, level, numbers })
+    Delegated { attr: dir.attr(ino), depth: dir.depth, delegation: dir.delegation, mark, level, numbers }
 }
 
 /// A mutation has come again, and this is its stored answer. One that gives a directory may not be true any more: when
 /// it was called back, the client has returned what it did not know to have, and others have made names there. Errors:
 /// DelegationLost.
 pub(crate) fn repeated(p: &Partition, stored: FsResult<WriteReply>) -> FsResult<WriteReply> {
-    let Ok(WriteReply::Delegated(Delegated { attr, delegation, .. })) = &stored else { return stored };
+    match stored {
+        Ok(WriteReply::Delegated(before)) => still_given(p, &before).map(WriteReply::Delegated),
+        Ok(WriteReply::DelegatedEmpty(mut all)) => {
+            all.retain(|before| still_given(p, before).is_ok());
+            Ok(WriteReply::DelegatedEmpty(all))
+        }
+        other => other,
+    }
+}
+
+fn still_given(p: &Partition, Delegated { attr, delegation, .. }: &Delegated) -> FsResult<Delegated> {
     let dir = p.any_dir(attr.ino)?;
     // Each grant makes a new version of the names.
     let is_same = dir.delegation == *delegation && dir.trunc_seq == attr.trunc_seq;
@@ -234,7 +275,8 @@ impl Partition {
             | Write::Tmpfile(_)
             | Write::SetAtimes(_)
             | Write::CopyRange(_)
-            | Write::Reserve(_) => Vec::new(),
+            | Write::Reserve(_)
+            | Write::DelegateEmpty(_) => Vec::new(),
         }
     }
     fn changed_by_part(&self, part: &TxnPart) -> Vec<Ino> {

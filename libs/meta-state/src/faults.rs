@@ -42,6 +42,8 @@ pub struct Faults {
     pub no_guard: bool,
     /// A session gets a directory for itself although a transaction works in it.
     pub rash_grants: bool,
+    /// A session that asks for empty directories gets those with names, too.
+    pub gives_full: bool,
     /// What a client has answered is executed also behind a gap.
     pub takes_gaps: bool,
     /// The record of a delegation keeps the mark that it had before a batch.
@@ -76,6 +78,7 @@ impl Plant for Faults {
         late_packs: false,
         no_guard: false,
         rash_grants: false,
+        gives_full: false,
         takes_gaps: false,
         forgets_mark: false,
         past_refusals: false,

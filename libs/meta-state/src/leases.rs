@@ -90,7 +90,8 @@ impl NameChange {
 }
 
 /// Directories whose names a mutation changes, or lets its session change from now on.
-fn directories(write: &Write) -> impl Iterator<Item = Ino> + use<> {
+fn directories(write: &Write) -> impl Iterator<Item = Ino> {
+    let many = if let Write::DelegateEmpty(x) = write { &x.dirs[..] } else { &[] };
     let (first, second) = match write {
         Write::Create(x) => (Some(x.parent), None),
         Write::Link(x) => (Some(x.parent), None),
@@ -107,9 +108,10 @@ fn directories(write: &Write) -> impl Iterator<Item = Ino> + use<> {
         | Write::Tmpfile(_)
         | Write::SetAtimes(_)
         | Write::CopyRange(_)
-        | Write::Reserve(_) => (None, None),
+        | Write::Reserve(_)
+        | Write::DelegateEmpty(_) => (None, None),
     };
-    first.into_iter().chain(second)
+    first.into_iter().chain(second).chain(many.iter().copied())
 }
 
 fn directory_of(part: &TxnPart) -> Option<Ino> {

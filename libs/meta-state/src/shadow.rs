@@ -244,7 +244,8 @@ impl Shadow {
             | Write::Reserve(_)
             | Write::Recall(_)
             | Write::SetAtimes(_)
-            | Write::Delegate(_) => false,
+            | Write::Delegate(_)
+            | Write::DelegateEmpty(_) => false,
         }
     }
     fn may_create(&self, x: &Create) -> bool {

@@ -86,6 +86,8 @@ pub const ANSWERED_OPENED_MAX: usize = 4096;
 pub const PENDING_OPS_MAX: usize = 64 << 10;
 /// Names of a directory that a mount gets for itself. One with more stays the partition's.
 pub const DELEGATED_NAMES_MAX: usize = 64 << 10;
+/// Directories in one question for empty ones. Its stored answer has about 150 bytes for each.
+pub const DELEGATE_EMPTY_MAX: usize = 64;
 /// Inode numbers that a delegation has for new inodes.
 pub const DELEGATED_INOS: u64 = 4096;
 /// It gets more when it has fewer than these.

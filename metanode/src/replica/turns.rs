@@ -68,7 +68,8 @@ pub(crate) fn bytes_in(write: &Write) -> usize {
         | Write::CopyRange(_)
         | Write::Reserve(_)
         | Write::Recall(_)
-        | Write::Delegate(_) => 0,
+        | Write::Delegate(_)
+        | Write::DelegateEmpty(_) => 0,
     };
     size_of::<Write>() + more
 }

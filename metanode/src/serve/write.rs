@@ -154,6 +154,11 @@ impl Metanode {
                     }
                 }
                 Ok(WriteReply::Delegated(given)) => return replica.lend(given),
+                // This answer does not renew the delegation, so the leader need not note that it has heard of it.
+                Ok(WriteReply::DelegatedEmpty(all)) => {
+                    replica.counters.delegated.fetch_add(all.len() as u64, Ordering::Relaxed);
+                    return Ok(WriteReply::DelegatedEmpty(all));
+                }
                 Err(r) if r.error == FsError::WrongRange => return Err(self.wrong_range(envelope.volume)),
                 Err(r) if r.error == FsError::FingerprintMismatch => {
                     return mismatch(&replica, &caller, &write).await;
@@ -197,8 +202,8 @@ impl Metanode {
             let room = error == FsError::NoSpace;
             return Err(if room { refuse(replica, caller, write, error).await } else { error.into() });
         }
-        if running.is_none() && matches!(write, Write::Delegate(_)) && (replica.is_ahead() || replica.is_inline_full())
-        {
+        let delegates = matches!(write, Write::Delegate(_) | Write::DelegateEmpty(_));
+        if running.is_none() && delegates && (replica.is_ahead() || replica.is_inline_full()) {
             // The delegate's time would run away from the partition's, and each of its answers be wrong; or it would
             // bring more bytes. After this error it asks for no directory here for a while.
             return Err(refuse(replica, caller, write, FsError::NoSpace).await);

@@ -7,7 +7,7 @@ use super::{
 use crate::metanode::v1 as pb;
 use fusefs_types::{
     FsError, FsResult, Ino, limits,
-    ops::{Delegate, Delegated},
+    ops::{Delegate, DelegateEmpty, Delegated},
 };
 
 /// Question for a directory to the wire.
@@ -42,6 +42,26 @@ pub fn from_delegated(x: pb::Delegated) -> FsResult<Delegated> {
         level: x.level,
         numbers: from_numbers(x.numbers)?,
     })
+}
+
+/// Question for empty directories to the wire.
+pub fn delegate_empty(x: &DelegateEmpty) -> pb::DelegateEmpty {
+    pb::DelegateEmpty { dirs: x.dirs.iter().map(|dir| dir.0).collect(), known: x.known }
+}
+
+/// Question for empty directories from the wire.
+pub fn from_delegate_empty(x: pb::DelegateEmpty) -> FsResult<DelegateEmpty> {
+    Ok(DelegateEmpty { dirs: list(x.dirs, limits::DELEGATE_EMPTY_MAX, |dir| Ok(Ino(dir)))?, known: x.known })
+}
+
+/// Answer to it to the wire.
+pub fn delegated_empty(all: &[Delegated]) -> pb::DelegatedEmpty {
+    pb::DelegatedEmpty { dirs: all.iter().map(delegated).collect() }
+}
+
+/// Answer to it from the wire.
+pub fn from_delegated_empty(x: pb::DelegatedEmpty) -> FsResult<Vec<Delegated>> {
+    list(x.dirs, limits::DELEGATE_EMPTY_MAX, from_delegated)
 }
 
 /// Inode numbers to the wire.

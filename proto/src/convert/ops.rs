@@ -252,6 +252,7 @@ pub fn write(w: &Write) -> pb::WriteOp {
         Write::Recall(x) => Op::Recall(trash::recall(x)),
         Write::SetAtimes(x) => Op::SetAtimes(set_atimes(x)),
         Write::Delegate(x) => Op::Delegate(delegation::delegate(x)),
+        Write::DelegateEmpty(x) => Op::DelegateEmpty(delegation::delegate_empty(x)),
     };
     pb::WriteOp { op: Some(op) }
 }
@@ -282,6 +283,7 @@ pub fn from_write(w: Option<pb::WriteOp>) -> FsResult<Write> {
         Op::Recall(x) => Write::Recall(trash::from_recall(x)?),
         Op::SetAtimes(x) => Write::SetAtimes(from_set_atimes(x)?),
         Op::Delegate(x) => Write::Delegate(delegation::from_delegate(x)),
+        Op::DelegateEmpty(x) => Write::DelegateEmpty(delegation::from_delegate_empty(x)?),
     })
 }
 
@@ -311,6 +313,7 @@ pub fn write_reply(r: &WriteReply) -> pb::WriteReply {
         WriteReply::Locked(a) => R::Locked(attr(a)),
         WriteReply::LockBlocked(by) => R::LockBlocked(lock::held(by)),
         WriteReply::Delegated(x) => R::Delegated(delegation::delegated(x)),
+        WriteReply::DelegatedEmpty(all) => R::DelegatedEmpty(delegation::delegated_empty(all)),
     };
     pb::WriteReply { reply: Some(reply) }
 }
@@ -336,6 +339,7 @@ pub fn from_write_reply(r: pb::WriteReply) -> FsResult<WriteReply> {
         R::Locked(a) => WriteReply::Locked(from_attr(a)?),
         R::LockBlocked(by) => WriteReply::LockBlocked(lock::from_held(by)?),
         R::Delegated(x) => WriteReply::Delegated(delegation::from_delegated(x)?),
+        R::DelegatedEmpty(x) => WriteReply::DelegatedEmpty(delegation::from_delegated_empty(x)?),
     })
 }
 

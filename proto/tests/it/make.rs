@@ -33,8 +33,11 @@ pub struct Make {
 }
 
 impl Make {
-    pub const WRITES: usize = 16;
-    pub const WRITE_REPLIES: usize = 13;
+    pub const WRITES: usize = 17;
+    pub const WRITE_REPLIES: usize = 14;
+    /// Kinds of both inside of other messages. These stay as they are, or the golden examples of those would change.
+    const INNER_WRITES: usize = 16;
+    const INNER_WRITE_REPLIES: usize = 13;
     pub const READS: usize = 17;
     pub const READ_REPLIES: usize = 16;
     pub const INTERNALS: usize = 30;
@@ -385,12 +388,13 @@ impl Make {
                 len: self.raw() >> 2,
             }),
             14 => Write::Delegate(Delegate { dir: self.ino(), known: self.u64() }),
-            _ => Write::Reserve(Reserve {
+            15 => Write::Reserve(Reserve {
                 ino: self.ino(),
                 offset: self.raw() >> 2,
                 len: self.raw() >> 2,
                 keep_size: self.bool(),
             }),
+            _ => Write::DelegateEmpty(DelegateEmpty { dirs: self.some(3, Make::ino), known: self.u64() }),
         }
     }
     fn numbers(&mut self) -> Vec<(u64, u64)> {
@@ -400,7 +404,7 @@ impl Make {
         let (told, makes, print) = (self.hlc(), self.ino(), self.u64());
         let body = match self.below(2) {
             0 => {
-                let v = self.below(Make::WRITES);
+                let v = self.below(Make::INNER_WRITES);
                 AnsweredBody::Write(self.write(v))
             }
             _ => AnsweredBody::Return(self.ino()),
@@ -408,7 +412,7 @@ impl Make {
         AnsweredOp { told, makes, print, body }
     }
     pub fn journaled_answer(&mut self) -> JournaledAnswer {
-        let reply = self.below(Make::WRITE_REPLIES);
+        let reply = self.below(Make::INNER_WRITE_REPLIES);
         JournaledAnswer {
             partition: self.partition(),
             delegation: self.u64(),
@@ -454,15 +458,19 @@ impl Make {
             8 => WriteReply::LockBlocked(self.held_lock()),
             9 => WriteReply::WhitedOut { ino: self.ino(), replaced: self.maybe(Make::ino), whiteout: self.ino() },
             10 => WriteReply::Copied { len: self.u64(), attr: self.attr() },
-            11 => WriteReply::Delegated(Delegated {
-                attr: self.attr(),
-                depth: self.u64() as u8,
-                delegation: self.u64(),
-                mark: self.u64(),
-                level: self.u32(),
-                numbers: self.numbers(),
-            }),
-            _ => WriteReply::Reserved { len: self.u64(), attr: self.attr() },
+            11 => WriteReply::Delegated(self.delegated()),
+            12 => WriteReply::Reserved { len: self.u64(), attr: self.attr() },
+            _ => WriteReply::DelegatedEmpty(self.some(3, Make::delegated)),
+        }
+    }
+    fn delegated(&mut self) -> Delegated {
+        Delegated {
+            attr: self.attr(),
+            depth: self.u64() as u8,
+            delegation: self.u64(),
+            mark: self.u64(),
+            level: self.u32(),
+            numbers: self.numbers(),
         }
     }
     pub fn read(&mut self, variant: usize) -> Read {
@@ -664,7 +672,7 @@ impl Make {
             2 => Internal::Fence { session, token },
             3 => Internal::EndSession { session, revoked: self.bool() },
             4 => {
-                let v = self.below(Make::WRITES);
+                let v = self.below(Make::INNER_WRITES);
                 Internal::TxnBegin { caller: self.caller(), write: self.write(v), spill_to: self.maybe(Make::key) }
             }
             5 => {

@@ -47,6 +47,7 @@ pub(crate) fn write(p: &mut Partition, cx: &mut Cx, write: &Write) -> FsResult<W
         Write::CopyRange(x) => copy::apply(p, cx, x),
         Write::Reserve(x) => reserve::apply(p, cx, x),
         Write::Delegate(x) => delegate::give(p, cx, x),
+        Write::DelegateEmpty(x) => delegate::give_empty(p, cx, x),
     }?;
     if write.creates_file()
         && let Some(caller) = &cx.caller

@@ -7,9 +7,9 @@ use fusefs_types::{
     ids::{Incarnation, MountId, OpId, Origin},
     lock::{HeldLock, LockOp, LockOwner, LockSpace, SetLock},
     ops::{
-        Append, Commit, CopyRange, Create, Delegate, Delegated, Link, NewNode, Piece, ReadTime, Recall, RemoveXattr,
-        Rename, RenameMode, Reserve, SetAtimes, SetAttr, SetTime, SetXattr, Tmpfile, Unlink, Write, WriteReply,
-        XattrMode,
+        Append, Commit, CopyRange, Create, Delegate, DelegateEmpty, Delegated, Link, NewNode, Piece, ReadTime, Recall,
+        RemoveXattr, Rename, RenameMode, Reserve, SetAtimes, SetAttr, SetTime, SetXattr, Tmpfile, Unlink, Write,
+        WriteReply, XattrMode,
     },
     trash::RemovedId,
     txn::{PartReply, TxnId, TxnPart},
@@ -238,6 +238,7 @@ wire! { struct Reserve { ino, offset, len, keep_size } }
 wire! { struct SetXattr { ino, name, value, mode } without kill_set_gid }
 wire! { struct RemoveXattr { ino, name } }
 wire! { struct Delegate { dir, known } }
+wire! { struct DelegateEmpty { dirs, known } }
 wire! { struct Delegated { attr, depth, delegation, mark, level, numbers } }
 wire! { struct Attr {
     ino, kind, mode, uid, gid, nlink, rdev, size, allocated, atime, mtime, ctime, btime, change, trunc_seq, flags,
@@ -268,7 +269,7 @@ wire! { enum WriteReply {
     0 Created { attr, existed, parent }, 1 Linked { attr, parent }, 2 Unlinked { ino, nlink, parent },
     3 Renamed { ino, replaced }, 4 Attr(a), 5 Committed(a), 6 Appended { offset, attr },
     7 Locked(a), 8 LockBlocked(by), 9 WhitedOut { ino, replaced, whiteout }, 15 Copied { len, attr },
-    16 Reserved { len, attr }, 50 Delegated(given),
+    16 Reserved { len, attr }, 50 Delegated(given), 51 DelegatedEmpty(all),
 } }
 wire! { enum TxnPart {
     0 Topology, 1 Remove { parent, name, child, kind }, 2 Insert { parent, name, child, kind, replace },
@@ -339,8 +340,9 @@ mod tests {
             Write::Recall(Recall { id: RemovedId::default(), uid: 0, to: None }),
             Write::SetAtimes(SetAtimes { times: Vec::new() }),
             Write::Delegate(Delegate { dir: ino, known: 0 }),
+            Write::DelegateEmpty(DelegateEmpty { dirs: vec![ino], known: 1 }),
         ];
-        for (write, tag) in writes.iter().zip((0u8..=10).chain([16, 17, 23, 35, 50])) {
+        for (write, tag) in writes.iter().zip((0u8..=10).chain([16, 17, 23, 35, 50, 51])) {
             let mut stored = Vec::new();
             write.put(&mut stored);
             assert_eq!(stored[0], tag, "{write:?}");

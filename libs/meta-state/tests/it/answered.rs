@@ -670,3 +670,41 @@ fn fsck_knows_that_a_delegate_may_make_new_inodes() {
     let CheckAnswer::Marks(marks) = r.p.check(&CheckQuestion::Marks) else { panic!("no marks") };
     assert!(marks.free.contains(&given.numbers[0]));
 }
+
+#[test]
+fn only_empty_and_free_directories_are_given_ahead_and_none_is_called_back() {
+    let (mut r, _, given) = lent(Faults::default());
+    let [empty, full, others, again] = ["empty", "full", "others", "again"].map(|name| r.mkdir(ROOT, name));
+    r.write(create(full, "f")).unwrap();
+    by(&mut r, OTHER, token(), Write::Delegate(Delegate { dir: others, known: 0 })).unwrap();
+    let dirs = vec![empty, full, others, again, Ino(999)];
+    let question = |known| Write::DelegateEmpty(DelegateEmpty { dirs: dirs.clone(), known });
+    assert_eq!(r.write(question(given.delegation)), Err(FsError::NotSupported));
+    r.internal(Internal::SetLevel { level: DELEGATE_EMPTY_LEVEL }).unwrap();
+    assert_eq!(r.write(question(0)), Err(FsError::DelegationLost));
+    assert_eq!(r.p.in_the_way(Asked::Write(&question(given.delegation))), []);
+
+    let command = Body::Client(r.caller(), question(given.delegation));
+    let ask = |r: &mut Rig| match r.apply(command.clone()) {
+        CommandOutcome::Client(Ok(WriteReply::DelegatedEmpty(all))) => all.iter().map(|x| x.attr.ino).collect(),
+        _ => Vec::new(),
+    };
+    assert_eq!(ask(&mut r), [empty, again]);
+    assert_eq!(by(&mut r, OTHER, token(), create(empty, "f")), Err(FsError::Conflict));
+    round_trip(&r.p);
+    send(&mut r, batch(&given, 1, vec![returned(again)])).unwrap();
+    assert_eq!(ask(&mut r), [empty], "a stored answer names only what is still given");
+}
+
+#[test]
+fn a_directory_of_a_revoked_delegate_is_not_given_ahead() {
+    let (mut r, d, given) = lent(Faults::default());
+    r.internal(Internal::SetLevel { level: DELEGATE_EMPTY_LEVEL }).unwrap();
+    r.internal(Internal::Revoke { delegation: given.delegation, term: 1 }).unwrap();
+    let reply = by(&mut r, OTHER, token(), Write::Delegate(Delegate { dir: ROOT, known: 0 }));
+    let Ok(WriteReply::Delegated(other)) = reply else { panic!("{reply:?}") };
+    let question = Write::DelegateEmpty(DelegateEmpty { dirs: vec![d], known: other.delegation });
+    assert_eq!(by(&mut r, OTHER, token(), question), Ok(WriteReply::DelegatedEmpty(Vec::new())));
+    let late = batch(&given, 1, vec![op(given.numbers[0].0, create(d, "late"))]);
+    assert_eq!(send(&mut r, late).unwrap().mark, 1);
+}

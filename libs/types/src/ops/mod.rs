@@ -69,6 +69,8 @@ macro_rules! operations {
                 35 SetAtimes { name: "setatimes", key: |x| x.times.first().map_or(Ino(0), |t| t.ino) }
                 /// have the names in a directory for oneself
                 50 Delegate { name: "delegate", key: |x| x.dir }
+                /// the same for several directories, as far as they are empty
+                51 DelegateEmpty { name: "delegateempty", key: |x| x.dirs.first().copied().unwrap_or(Ino(0)) }
             }
             Read {
                 /// Name in a directory. NotFound is a cacheable negative answer; it still carries the directory's

@@ -155,3 +155,18 @@ pub struct Delegate {
     /// and an earlier one of the session ends.
     pub known: u64,
 }
+
+/// Feature level of a partition from which on it takes [`DelegateEmpty`].
+pub const DELEGATE_EMPTY_LEVEL: u32 = 9;
+
+/// The session asks ahead of need for directories that it may soon remove. It gets those that are in this partition,
+/// have no name and no default access control list, and are free; the partition calls none back for it. Reply:
+/// [`DelegatedEmpty`](super::WriteReply::DelegatedEmpty). From feature level [`DELEGATE_EMPTY_LEVEL`] on. Errors:
+/// NotSupported, NoSpace, DelegationLost (as for [`Delegate`]).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DelegateEmpty {
+    /// Directories, at most [`DELEGATE_EMPTY_MAX`](crate::limits::DELEGATE_EMPTY_MAX).
+    pub dirs: Vec<Ino>,
+    /// Delegation that they join, never 0.
+    pub known: u64,
+}

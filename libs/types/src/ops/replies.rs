@@ -88,6 +88,8 @@ pub enum WriteReply {
     LockBlocked(HeldLock),
     /// delegate
     Delegated(Delegated),
+    /// delegateempty: those that were given, perhaps none. They come without inode numbers.
+    DelegatedEmpty(Vec<Delegated>),
 }
 
 impl WriteReply {
@@ -103,6 +105,7 @@ impl WriteReply {
             | WriteReply::Reserved { attr, .. }
             | WriteReply::Delegated(Delegated { attr, .. }) => vec![attr],
             WriteReply::Committed(all) => all.iter_mut().collect(),
+            WriteReply::DelegatedEmpty(all) => all.iter_mut().map(|given| &mut given.attr).collect(),
             WriteReply::Renamed { .. } | WriteReply::WhitedOut { .. } | WriteReply::LockBlocked(_) => Vec::new(),
         }
     }

@@ -478,7 +478,7 @@ impl Cluster {
         if matches!(result, Err(e) if e.code() >= 1000 || *e == FsError::Stale) {
             return Ok(());
         }
-        if matches!(result, Ok(WriteReply::Delegated(_))) {
+        if matches!(result, Ok(WriteReply::Delegated(_) | WriteReply::DelegatedEmpty(_))) {
             return Ok(()); // it tells how things are now
         }
         self.know(result);
@@ -722,7 +722,9 @@ impl Cluster {
                 self.learn_at_client(n, from, &write, &result);
                 self.born(n, &write, &result)?;
                 // The reference has no trees, and a refusal changes nothing.
-                if !matches!(write, Write::Commit(_) | Write::Delegate(_)) && result != Err(FsError::CrossDevice) {
+                if !matches!(write, Write::Commit(_) | Write::Delegate(_) | Write::DelegateEmpty(_))
+                    && result != Err(FsError::CrossDevice)
+                {
                     let result = self.outcomes.judged((session, op), result);
                     self.history.push(Event { from: begun, to: now, what: What::Write(write, result) });
                 }
@@ -1115,7 +1117,7 @@ impl Cluster {
     pub fn complete_history(&mut self) {
         for (session, op, from, write) in std::mem::take(&mut self.abandoned) {
             if let Some((to, result)) = self.truth.get(&(session, op))
-                && !matches!(write, Write::Commit(_) | Write::Delegate(_))
+                && !matches!(write, Write::Commit(_) | Write::Delegate(_) | Write::DelegateEmpty(_))
                 && *result != Err(FsError::CrossDevice)
             {
                 let result = self.outcomes.judged((session, op), result.clone());

@@ -582,6 +582,7 @@ fn delegations_begin_and_end_in_all_ways() {
     for what in [
         "an empty directory is lent",
         "a directory with names is lent",
+        "a directory is lent ahead of need",
         "a file of others is removed alone",
         "alone: Created",
         "alone: Unlinked",
@@ -620,6 +621,11 @@ fn changes_by_others_in_a_delegated_directory_are_noticed() {
 #[test]
 fn a_grant_over_the_locks_of_a_transaction_is_noticed() {
     is_noticed((Faults { rash_grants: true, ..Faults::default() }, None));
+}
+
+#[test]
+fn a_directory_with_names_that_is_given_as_empty_is_noticed() {
+    is_noticed((Faults { gives_full: true, ..Faults::default() }, None));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use fusefs_types::{
     Attr,
     answered::{AnsweredBatch, AnsweredBody, AnsweredOp, DelegationEnd},
     limits,
-    ops::{Delegate, Delegated, DirEntry, NLINK_UNKNOWN},
+    ops::{Delegate, DelegateEmpty, Delegated, DirEntry, NLINK_UNKNOWN},
 };
 
 /// Time that a tick takes.
@@ -361,12 +361,18 @@ impl Cluster {
         let lendings = &mut self.clients[n].lendings;
         lendings.listed = if let Ok(ReadReply::Entries { entries, .. }) = names { entries } else { Vec::new() };
         let known = lendings.by_partition.get(&at).map_or(0, |l| l.number);
+        if known != 0 && self.random(3) == 0 {
+            let is_lacking = |other: &Ino| *other != dir && self.finds(n, *other) && !self.has(n, *other);
+            let dirs = std::iter::once(dir).chain(self.dirs.iter().copied().filter(is_lacking)).collect();
+            return Some(Write::DelegateEmpty(DelegateEmpty { dirs, known }));
+        }
         Some(Write::Delegate(Delegate { dir, known }))
     }
     /// What a client takes from an answer of a partition.
     pub(super) fn learn_at_client(&mut self, n: usize, from: usize, write: &Write, result: &FsResult<WriteReply>) {
         match (write, result) {
             (Write::Delegate(x), Ok(WriteReply::Delegated(given))) => self.given(n, from, x.known, given),
+            (_, Ok(WriteReply::DelegatedEmpty(all))) => all.iter().for_each(|given| self.given_empty(n, from, given)),
             (_, Ok(WriteReply::Committed(attrs))) => {
                 let l = self.clients[n].lendings.by_partition.get_mut(&from);
                 if let Some(shadow) = l.and_then(|l| l.shadow.as_mut()) {
@@ -406,6 +412,13 @@ impl Cluster {
             shadow.adopt(&given.attr, given.depth, &Bytes::new());
         }
     }
+    fn given_empty(&mut self, n: usize, from: usize, given: &Delegated) {
+        let l = self.clients[n].lendings.by_partition.get_mut(&from).filter(|l| l.number == given.delegation);
+        if let Some(shadow) = l.and_then(|l| l.shadow.as_mut()) {
+            shadow.adopt(&given.attr, given.depth, &Bytes::new());
+            self.count("a directory is lent ahead of need");
+        }
+    }
     /// The partition says that the client's delegation has ended.
     pub(super) fn lost(&mut self, n: usize, from: usize) {
         if let Some(l) = self.clients[n].lendings.by_partition.get_mut(&from) {
@@ -419,7 +432,7 @@ impl Cluster {
         for l in c.lendings.by_partition.values_mut() {
             l.shadow = None;
         }
-        if matches!(&c.doing, Some(Doing::Write { write: Write::Delegate(_), .. })) {
+        if matches!(&c.doing, Some(Doing::Write { write: Write::Delegate(_) | Write::DelegateEmpty(_), .. })) {
             c.doing = None; // no application waits for that
         }
         if c.lendings.are_pending() {
@@ -446,8 +459,9 @@ impl Cluster {
         let Some(n) = self.clients.iter().position(|c| c.session == session) else { return };
         let c = &mut self.clients[n];
         let wanted = match &c.doing {
-            Some(Doing::Write { write: Write::Delegate(x), .. }) => Some(x.dir),
-            _ => None,
+            Some(Doing::Write { write: Write::Delegate(x), .. }) => vec![x.dir],
+            Some(Doing::Write { write: Write::DelegateEmpty(x), .. }) => x.dirs.clone(),
+            _ => Vec::new(),
         };
         if c.asleep_until > self.now {
             return;
@@ -456,11 +470,11 @@ impl Cluster {
             Some(number) if number == asked.delegation => {
                 let keeps = self.outcomes.bug == Some(Bug::KeepsReturned);
                 // One that is being given is asked for again.
-                for dir in asked.dirs.into_iter().filter(|dir| wanted != Some(*dir)) {
+                for dir in asked.dirs.into_iter().filter(|dir| !wanted.contains(dir)) {
                     self.give_back(n, dir, keeps);
                 }
             }
-            None if wanted.is_none() => {
+            None if wanted.is_empty() => {
                 // An earlier process had it. The client asks for no other one before that has ended.
                 let (number, journal) = (asked.delegation, VecDeque::new());
                 let left = Lending { number, shadow: None, first: 1, journal, proven_ms: 0 };
