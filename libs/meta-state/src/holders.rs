@@ -377,7 +377,7 @@ impl Holders {
             return Vec::new();
         }
         // The log ignores a `Rest` of a session that is not attached, also the one that ends a rest. The list could
-        // then come behind that one and the attachment, and would count.
+        // then come behind both the end and the attachment, and would count.
         self.awake.retain(|id| p.session_token(*id).is_ok() || self.faults.rests_unattached);
         let active = std::mem::take(&mut self.active);
         let making: BTreeSet<SessionId> = self.creates.values().map(|b| b.session).collect();
