@@ -339,13 +339,15 @@ fn updates(view: PodsView<'_>) -> Vec<Action> {
     let wanted: Vec<_> =
         view.known.live.iter().filter_map(|(name, seat)| Some((name, seat, view.pods.get(name)?))).collect();
     let calm = !view.settling && !wanted.iter().any(|(_, _, pod)| updating(pod) || failing(pod, view.image));
-    let outdated = wanted.into_iter().filter(|(name, _, pod)| {
-        !view.busy.contains(*name)
-            && !leaving(pod)
+    let outdated = wanted.into_iter().filter(|(.., pod)| {
+        !leaving(pod)
             && broken(pod).is_none()
             && image(pod).is_some_and(|i| i != view.image)
             && generation(pod) <= view.generation
     });
+    let (busy, outdated): (Vec<_>, Vec<_>) = outdated.partition(|(name, ..)| view.busy.contains(*name));
+    // Such a pod may be getting the image, which shows only later.
+    let calm = calm && !busy.iter().any(|(.., pod)| running(pod));
     let set = |name: &String, seat: &Seat, pod: &Pod| Action::SetImage {
         name: name.clone(),
         uid: uid(pod).to_owned(),
@@ -355,7 +357,7 @@ fn updates(view: PodsView<'_>) -> Vec<Action> {
         orphan_of: (!controlled(pod)).then(|| seat.node.clone()),
         labels: seat.labels(),
     };
-    let (running, idle): (Vec<_>, Vec<_>) = outdated.partition(|(_, _, pod)| running(pod));
+    let (running, idle): (Vec<_>, Vec<_>) = outdated.into_iter().partition(|(_, _, pod)| running(pod));
     let next =
         running.iter().filter(|(_, _, pod)| calm && ready(pod)).min_by_key(|(name, seat, _)| (&seat.node, *name));
     idle.iter().chain(next).map(|(name, seat, pod)| set(name, seat, pod)).collect()

@@ -256,6 +256,10 @@ fn images_change_one_after_another() {
     assert_eq!(kinds(&all([old; 3]).plan()), [("image", first.pod())]);
     assert_eq!(all([NEW; 3]).plan(), []);
     assert_eq!(Scene { settling: true, ..all([old; 3]) }.plan(), []);
+    // The change of one is under way, or failed a moment ago.
+    for seat in &seats {
+        assert_eq!(Scene { busy: BTreeSet::from([seat.pod()]), ..all([old; 3]) }.plan(), []);
+    }
     // Patched, not started again yet.
     let patching = all([NEW, old, old]).change(&first, |p| patched(p, 0));
     assert_eq!(patching.plan(), []);

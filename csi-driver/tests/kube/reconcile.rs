@@ -407,6 +407,31 @@ async fn images_change_one_pod_at_a_time() {
 }
 
 #[tokio::test]
+async fn no_second_image_changes_while_the_first_change_is_under_way() {
+    let rig = Rig::new().await;
+    let pods = rig.reconciler("image:1", RHYTHM);
+    rig.publish(&pods, "node-a", 1);
+    rig.publish(&pods, "node-b", 1);
+    rig.settled().await;
+    rig.truth.pods().iter().for_each(|name| run(&rig.served, name));
+    drop(pods);
+    // Each change hangs, while looks at the publications go on and wake the reconciler.
+    let asked = Arc::new(std::sync::Mutex::new(Vec::new()));
+    let noted = asked.clone();
+    rig.served.faults(move |method, path, _| {
+        if method != "PATCH" {
+            return Fault::None;
+        }
+        noted.lock().expect("paths").push(path.to_owned());
+        Fault::Slow(3_000_000)
+    });
+    let _pods = rig.reconciler("image:2", RHYTHM);
+    until(&rig.served, "three tries", || asked.lock().expect("paths").len() >= 3).await;
+    let asked = asked.lock().expect("paths");
+    assert!(asked.iter().all(|path| path.ends_with(&pod_of("node-a", 1))), "{asked:?}");
+}
+
+#[tokio::test]
 async fn a_new_leader_leaves_running_pods_alone_for_a_while() {
     let rig = Rig::new().await;
     let pods = rig.reconciler("image:1", RHYTHM);
