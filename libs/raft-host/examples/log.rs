@@ -2,7 +2,8 @@
 //!
 //! `cargo run --release -p fusefs-raft-host --example log -- [DIRECTORY] [SECONDS]` (default target/bench-log, 2 s per
 //! round). One appender per group, one entry of 200 bytes each at a time: it waits for its fdatasync, then appends the
-//! next. Rounds of the two logs alternate, so that both see the same machine.
+//! next. Rounds of the two logs alternate, so that both see the same machine. Each round of the log is done twice: in
+//! the new segments of a first start, and in one log that has run before until it has used a segment again.
 //!
 //! The bare log is what group commit costs at least: a queue of bytes, one committer thread that writes length, CRC and
 //! payload with one pwrite and one fdatasync into a file of 64 MiB that was zeroed before, and wraps; the same tasks
@@ -145,7 +146,7 @@ fn cpu() -> Result<Duration, Failure> {
 /// Runs `groups` appenders for `lasting`; adds what they did to `figures`.
 async fn round<F, A>(groups: u64, lasting: Duration, figures: &mut Figures, append: F) -> Result<(), Failure>
 where
-    F: Fn(u64, u64) -> A + Clone + Send + Sync + 'static,
+    F: Fn(u64) -> A + Clone + Send + Sync + 'static,
     A: Future<Output = Result<(), Failure>> + Send,
 {
     let (start, before) = (Instant::now(), cpu()?);
@@ -154,12 +155,12 @@ where
             let append = append.clone();
             tokio::spawn(async move {
                 let mut micros = Vec::with_capacity(1 << 16);
-                for index in 0.. {
+                loop {
                     let at = Instant::now();
                     if at - start >= lasting {
                         break;
                     }
-                    append(group, index).await?;
+                    append(group).await?;
                     micros.push(u32::try_from(at.elapsed().as_micros())?);
                 }
                 Ok::<_, Failure>(micros)
@@ -176,26 +177,66 @@ where
     Ok(())
 }
 
-async fn ours(dir: &Path, groups: u64, lasting: Duration, figures: &mut Figures) -> Result<(), Failure> {
-    let disk: Arc<dyn Disk> = RealDisk::open(dir)?;
-    let log = Arc::new(BenchLog::open(Arc::clone(&disk), LOG_SEGMENT_BYTES)?);
-    let payload = Bytes::from(vec![7; PAYLOAD]);
-    let appender = Arc::clone(&log);
-    round(groups, lasting, figures, move |group, index| {
-        let (log, payload) = (Arc::clone(&appender), payload.clone());
-        async move { Ok(log.append(group, index, payload).await?) }
-    })
-    .await?;
-    figures.syncs += log.stats().fsyncs;
-    log.close().await;
-    disk.release();
-    Ok(())
+/// A log, and the next index of each of its groups.
+struct Ours {
+    disk: Arc<dyn Disk>,
+    log: BenchLog,
+    next: Vec<Next>,
+}
+
+/// In a cache line of its own.
+#[derive(Default)]
+#[repr(align(64))]
+struct Next(AtomicU64);
+
+impl Ours {
+    fn open(dir: &Path, groups: u64) -> Result<Arc<Ours>, Failure> {
+        let disk: Arc<dyn Disk> = RealDisk::open(dir)?;
+        let log = BenchLog::open(Arc::clone(&disk), LOG_SEGMENT_BYTES)?;
+        Ok(Arc::new(Ours { disk, log, next: (0..=groups).map(|_| Next::default()).collect() }))
+    }
+
+    async fn append(&self, group: u64, payload: Bytes) -> Result<(), Failure> {
+        let index = self.next[group as usize].0.fetch_add(1, Relaxed);
+        Ok(self.log.append(group, index, payload).await?)
+    }
+
+    /// Goes on until segments are used again, with long entries to be quick.
+    async fn age(self: &Arc<Self>, groups: u64) -> Result<(), Failure> {
+        let payload = Bytes::from(vec![7; (LOG_SEGMENT_BYTES / 4096 / groups) as usize]);
+        while self.log.stats().recycled < 2 {
+            self.round(groups, Duration::from_millis(100), &mut Figures::default(), payload.clone()).await?;
+        }
+        Ok(())
+    }
+
+    async fn round(
+        self: &Arc<Self>,
+        groups: u64,
+        lasting: Duration,
+        figures: &mut Figures,
+        payload: Bytes,
+    ) -> Result<(), Failure> {
+        let (before, ours) = (self.log.stats().fsyncs, Arc::clone(self));
+        round(groups, lasting, figures, move |group| {
+            let (ours, payload) = (Arc::clone(&ours), payload.clone());
+            async move { ours.append(group, payload).await }
+        })
+        .await?;
+        figures.syncs += self.log.stats().fsyncs - before;
+        Ok(())
+    }
+
+    async fn close(&self) {
+        self.log.close().await;
+        self.disk.release();
+    }
 }
 
 async fn bare(dir: &Path, groups: u64, lasting: Duration, figures: &mut Figures) -> Result<(), Failure> {
     let (bare, committer) = Bare::open(&dir.join("bare"))?;
     let appender = Arc::clone(&bare);
-    round(groups, lasting, figures, move |_, _| {
+    round(groups, lasting, figures, move |_| {
         let bare = Arc::clone(&appender);
         async move { bare.append(&[7; PAYLOAD]).await }
     })
@@ -215,18 +256,24 @@ async fn main() -> Result<(), Failure> {
     std::fs::create_dir_all(dir)?;
     println!("{ROUNDS} rounds of {lasting:?} each in turn, {PAYLOAD} B entries, {}", dir.display());
     for groups in [1, 64] {
-        let (mut own, mut floor) = (Figures::default(), Figures::default());
+        let (mut first, mut later, mut floor) = (Figures::default(), Figures::default(), Figures::default());
+        let payload = Bytes::from_static(&[7; PAYLOAD]);
+        let old = Ours::open(&dir.join("old"), groups)?;
+        old.age(groups).await?;
         for _ in 0..ROUNDS {
-            ours(dir, groups, lasting, &mut own).await?;
+            let new = Ours::open(&dir.join("new"), groups)?;
+            new.round(groups, lasting, &mut first, payload.clone()).await?;
+            new.close().await;
+            old.round(groups, lasting, &mut later, payload.clone()).await?;
             bare(dir, groups, lasting, &mut floor).await?;
         }
-        own.print(&format!("{groups:>2} groups, log "));
-        floor.print(&format!("{groups:>2} groups, bare"));
-        println!(
-            "{groups:>2} groups: CPU per append {:.2} x bare (target 1.3), appends/s {:.2} x bare",
-            own.cpu_micros() / floor.cpu_micros(),
-            own.rate() / floor.rate(),
-        );
+        old.close().await;
+        floor.print(&format!("{groups:>2} groups, bare             "));
+        for (what, mut own) in [("new segments     ", first), ("recycled segments", later)] {
+            own.print(&format!("{groups:>2} groups, {what}"));
+            let (cpu, rate) = (own.cpu_micros() / floor.cpu_micros(), own.rate() / floor.rate());
+            println!("    CPU per append {cpu:.2} x bare (target 1.3), appends/s {rate:.2} x bare");
+        }
     }
     std::fs::remove_dir_all(dir)?;
     Ok(())

@@ -354,6 +354,8 @@ pub struct LogStats {
     pub sync_time: Duration,
     /// Segments on disk.
     pub segments: u64,
+    /// Segments that were made of the file of a dead one.
+    pub recycled: u64,
 }
 
 /// Counters of one group on this node.

@@ -13,6 +13,9 @@ use fusefs_types::{PartitionId, ReplicaId};
 use openraft::EntryPayload;
 use std::sync::Arc;
 
+/// A group purges its log after so many entries, and keeps a quarter of them.
+const PURGE_EVERY: u64 = 2048;
+
 /// One disk's log without raft around it.
 pub struct BenchLog(Log);
 
@@ -29,8 +32,8 @@ impl BenchLog {
         Ok(BenchLog(Log::open(disk, 1, segment_bytes, true)?))
     }
 
-    /// Appends one entry as raft does, waits until it is on the platter, then lets it leave memory. Indexes of one
-    /// group follow each other.
+    /// Appends one entry as raft does, waits until it is on the platter, then lets it leave memory, and purges now and
+    /// then. Indexes of one group follow each other.
     ///
     /// # Errors
     /// Stopped.
@@ -40,6 +43,9 @@ impl BenchLog {
         let lsn = self.0.append(key(group), vec![entry])?;
         self.0.flushed(lsn).await?;
         self.0.applied(key(group), index);
+        if index > 0 && index.is_multiple_of(PURGE_EVERY) {
+            self.0.update(key(group), |state| state.purged = Some(codec::log_id(1, index - PURGE_EVERY / 4)))?;
+        }
         Ok(())
     }
 

@@ -8,8 +8,9 @@ use super::{
 use crate::{
     api::SYNC_ENDS,
     codec,
-    disk::{full, lost, simulated_sync},
+    disk::{DiskFile, full, lost, simulated_sync},
     hard_state::{self, ReplicaKey},
+    raft::LogEntry,
 };
 use std::{io, ops::Deref, sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::Instant};
@@ -24,6 +25,8 @@ const READ_BYTES: u64 = 1 << 10;
 const SYNCS_AVERAGED: u32 = 8;
 /// Room for the records of one batch at first. A few short commands fit.
 const BATCH_ROOM: usize = 4 << 10;
+/// The buffer of a batch is used again unless it has grown beyond this.
+const BATCH_ROOM_KEPT: usize = 1 << 20;
 /// A full disk is tried again this often.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 
@@ -60,12 +63,40 @@ impl Pending {
         &mut self.buf
     }
 
-    /// The whole batch, for this place.
-    fn placed(&mut self, seed: u32, at: Mark) -> &[u8] {
+    /// Queues one record, which gets the sequence number `lsn`.
+    fn push(
+        &mut self,
+        lsn: u64,
+        kind: RecordKind,
+        key: ReplicaKey,
+        index: Option<u64>,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let batch = self.room();
+        let offset = batch.len();
+        let len = format::put_record(batch, kind, key, body);
+        self.records.push(Queued { key, index, is_state: kind == RecordKind::State, offset, len, lsn });
+    }
+
+    /// Writes the whole batch at this place, and so many zeroes behind it.
+    fn write(&mut self, seed: u32, file: &dyn DiskFile, at: Mark, zeroes: usize) -> io::Result<()> {
+        for record in &self.records {
+            format::seal(seed, &mut self.buf[record.offset..][..record.len as usize]);
+        }
         let batch = self.room();
         let header = format::batch_header(seed, at, at, &batch[format::BATCH_HEADER..]);
         batch[..format::BATCH_HEADER].copy_from_slice(&header);
-        batch
+        let len = batch.len();
+        batch.resize(len + zeroes, 0);
+        let written = file.write_at(at.offset, batch);
+        batch.truncate(len);
+        written
+    }
+
+    fn emptied(mut self) -> Pending {
+        self.buf.clear();
+        self.records.clear();
+        if self.buf.capacity() > BATCH_ROOM_KEPT { Pending::default() } else { self }
     }
 }
 
@@ -79,7 +110,6 @@ impl LogCore {
     /// Encodes one record into the next batch; returns its sequence number.
     pub(crate) fn record(
         &mut self,
-        seed: u32,
         kind: RecordKind,
         key: ReplicaKey,
         index: Option<u64>,
@@ -87,19 +117,39 @@ impl LogCore {
     ) -> u64 {
         let lsn = self.next_lsn;
         self.next_lsn += 1;
-        let batch = self.pending.room();
-        let offset = batch.len();
-        let len = format::put_record(seed, batch, kind, key, body);
-        self.pending.records.push(Queued { key, index, is_state: kind == RecordKind::State, offset, len, lsn });
+        self.pending.push(lsn, kind, key, index, body);
         self.stats.appends += 1;
         lsn
     }
 
+    /// Queues consecutive entries of a replica; returns the sequence number of the last one.
+    pub(crate) fn append(&mut self, key: ReplicaKey, entries: Vec<LogEntry>) -> Result<u64, LogStopped> {
+        let mut lsn = self.next_lsn;
+        let Some(first) = entries.first().map(|entry| entry.log_id.index) else { return Ok(lsn) };
+        let group = self.groups.entry(key).or_default();
+        for entry in entries {
+            if group.next_index().is_some_and(|next| next != entry.log_id.index) {
+                return Err(LogStopped(format!("entry {} does not continue the log", entry.log_id)));
+            }
+            lsn = self.next_lsn;
+            self.next_lsn += 1;
+            let index = Some(entry.log_id.index);
+            self.pending.push(lsn, RecordKind::Entry, key, index, |out| codec::put_entry(out, &entry));
+            let size = codec::entry_bytes(&entry);
+            self.stats.appends += 1;
+            self.cached_bytes += size;
+            group.push(entry, lsn, size);
+        }
+        group.forget_flushed(self.flushed_lsn);
+        group.unflushed.push_back((lsn, first));
+        Ok(lsn)
+    }
+
     /// Queues the hard state of a replica.
-    pub(crate) fn record_state(&mut self, seed: u32, key: ReplicaKey) -> u64 {
+    pub(crate) fn record_state(&mut self, key: ReplicaKey) -> u64 {
         let Some(group) = self.groups.get(&key) else { return 0 };
         let state = group.state.clone();
-        let lsn = self.record(seed, RecordKind::State, key, None, |out| hard_state::put_state(out, &state));
+        let lsn = self.record(RecordKind::State, key, None, |out| hard_state::put_state(out, &state));
         if let Some(group) = self.groups.get_mut(&key) {
             group.state_lsn = lsn;
         }
@@ -111,11 +161,12 @@ impl LogCore {
             return None;
         }
         self.busy = Some(Instant::now());
-        Some(Work { batch: std::mem::take(&mut self.pending), last_lsn: self.next_lsn - 1 })
+        let batch = std::mem::replace(&mut self.pending, std::mem::take(&mut self.unused));
+        Some(Work { batch, last_lsn: self.next_lsn - 1 })
     }
 
     /// Notes where the records of a durable batch are; returns the callers that may go on.
-    fn finish(&mut self, work: &Work, at: Mark) -> Vec<oneshot::Sender<()>> {
+    fn finish(&mut self, work: Work, at: Mark) -> Vec<oneshot::Sender<()>> {
         for q in &work.batch.records {
             self.place(q, Mark { segment: at.segment, offset: at.offset + q.offset as u64 });
         }
@@ -136,10 +187,10 @@ impl LogCore {
             *count += u64::from(took <= *end);
         }
         self.stats.segments = self.segments.count();
-        let (due, rest) = std::mem::take(&mut self.waiters).into_iter().partition(|(lsn, _)| *lsn <= work.last_lsn);
-        self.waiters = rest;
-        let due: Vec<(u64, oneshot::Sender<()>)> = due;
-        due.into_iter().map(|(_, tx)| tx).collect()
+        self.unused = work.batch.emptied();
+        let mut due = Vec::with_capacity(self.waiters.len());
+        due.extend(self.waiters.extract_if(.., |(lsn, _)| *lsn <= work.last_lsn).map(|(_, tx)| tx));
+        due
     }
 
     fn place(&mut self, q: &Queued, at: Mark) {
@@ -200,7 +251,7 @@ impl LogCore {
         }
         let loaded: io::Result<Vec<_>> = entries.into_iter().map(|fetch| fetch.load(seed, key)).collect();
         if state_here {
-            self.record_state(seed, key);
+            self.record_state(key);
         }
         let entries = match loaded {
             Ok(entries) => entries,
@@ -212,7 +263,7 @@ impl LogCore {
         };
         for entry in entries {
             let index = entry.log_id.index;
-            let lsn = self.record(seed, RecordKind::Entry, key, Some(index), |out| codec::put_entry(out, &entry));
+            let lsn = self.record(RecordKind::Entry, key, Some(index), |out| codec::put_entry(out, &entry));
             if let Some(slot) = self.groups.get_mut(&key).and_then(|g| g.slot_mut(index)) {
                 slot.lsn = lsn;
             }
@@ -235,34 +286,32 @@ impl LogShared {
         if !self.inner.lock().segments.fits(total) {
             self.roll(total)?;
         }
-        let (at, file, zero, zeroed) = {
-            let mut inner = self.inner.lock();
+        let (at, file, zeroed, zeroes) = {
+            let inner = self.inner.lock();
             let at = inner.segments.end;
             let Some(segment) = inner.segments.all.get(&at.segment) else {
                 return Err(io::Error::other("no active segment"));
             };
-            let (file, capacity) = (Arc::clone(&segment.file), segment.capacity);
-            let zeroed = inner.segments.zeroed;
-            let zero = segments::zero_target(zeroed, at.offset + total, capacity);
-            inner.segments.zeroed = zero.unwrap_or(zeroed);
-            (at, file, zero, zeroed)
+            let zeroed = segment.zero_target(inner.segments.zeroed, at.offset + total);
+            (at, Arc::clone(&segment.file), zeroed, zeroed.map_or(0, |target| target - (at.offset + total)))
         };
-        if let Some(target) = zero {
-            let from = zeroed.max(at.offset + total);
-            file.write_at(from, &vec![0; usize::try_from(target - from).unwrap_or(0)])?;
+        work.batch.write(self.seed, file.as_ref(), at, usize::try_from(zeroes).unwrap_or(0))?;
+        if let Some(zeroed) = zeroed {
+            self.inner.lock().segments.zeroed = zeroed;
         }
-        file.write_at(at.offset, work.batch.placed(self.seed, at))?;
         Ok(at)
     }
 
     pub(super) fn roll(&self, need: u64) -> io::Result<()> {
-        let (end, first) = {
-            let inner = self.inner.lock();
-            (inner.segments.end, inner.segments.first())
-        };
         let capacity = self.segment_bytes.max(format::SEGMENT_HEADER + need).next_multiple_of(8);
-        let (number, segment) = segments::create(self.disk.as_ref(), self.seed, end, first, capacity)?;
+        let (end, first, spare) = {
+            let mut inner = self.inner.lock();
+            let spare = inner.segments.spare.take_if(|spare| spare.capacity == capacity);
+            (inner.segments.end, inner.segments.first(), spare)
+        };
+        let (number, segment) = segments::create(self.disk.as_ref(), self.seed, (first, end), capacity, spare)?;
         let mut inner = self.inner.lock();
+        inner.stats.recycled += u64::from(segment.origin == segments::SegmentOrigin::Recycled);
         inner.segments.all.insert(number, segment);
         inner.segments.end = Mark { segment: number, offset: format::SEGMENT_HEADER };
         inner.segments.zeroed = format::SEGMENT_HEADER;
@@ -274,17 +323,16 @@ impl LogShared {
         file.ok_or_else(|| io::Error::other("no active segment"))?.sync()
     }
 
-    fn done(&self, work: &Work, at: Mark) -> io::Result<()> {
+    fn done(&self, work: Work, at: Mark) -> io::Result<()> {
         let (due, gone) = {
             let mut inner = self.inner.lock();
             let due = inner.finish(work, at);
-            inner.evict();
             (due, inner.reclaimable())
         };
         for tx in due {
             let _ = tx.send(());
         }
-        match if gone.is_empty() { Ok(()) } else { self.reclaim(&gone) } {
+        match self.reclaim(&gone) {
             // Tried again after the next batch.
             Err(e) if full(&e) => {}
             other => other?,
@@ -303,30 +351,36 @@ impl LogShared {
         }
     }
 
+    /// Removes these segments. The last one becomes the spare if there is none.
     fn reclaim(&self, gone: &[u64]) -> io::Result<()> {
-        let last_gone = gone[gone.len() - 1];
+        let Some((last, older)) = gone.split_last() else { return Ok(()) };
         let active = self.inner.lock().segments.end.segment;
-        segments::write_head(self.disk.as_ref(), self.seed, last_gone + 1, active)?;
-        for number in gone {
+        segments::write_head(self.disk.as_ref(), self.seed, last + 1, active)?;
+        for number in older {
             self.disk.remove(&segments::segment_name(*number))?;
         }
-        self.disk.sync_dir("log")?;
-        let mut inner = self.inner.lock();
-        for number in gone {
-            inner.segments.all.remove(number);
+        let spare = {
+            let mut inner = self.inner.lock();
+            let spare = inner.segments.forget(gone, self.segment_bytes.next_multiple_of(8));
+            inner.stats.segments = inner.segments.count();
+            spare
+        };
+        let name = segments::segment_name(*last);
+        match spare.filter(|_| self.disk.rename(&name, segments::SPARE).is_ok()) {
+            Some(spare) => self.inner.lock().segments.spare = Some(spare),
+            None => self.disk.remove(&name)?,
         }
-        inner.stats.segments = inner.segments.count();
-        Ok(())
+        self.disk.sync_dir("log")
     }
 
     /// The disk failed or the log is closed: no caller gets an OK any more (PROTOCOL 28: no retry).
     pub(super) fn stop(&self, why: String) {
-        self.failed.send_if_modified(|f| {
-            let first = f.is_none();
-            f.get_or_insert(why);
-            first
-        });
-        self.inner.lock().waiters.clear();
+        let mut inner = self.inner.lock();
+        if inner.stopped.is_none() {
+            inner.stopped = Some(why.clone());
+            self.failed.send_replace(Some(why));
+        }
+        inner.waiters.clear();
     }
 }
 
@@ -397,7 +451,7 @@ fn thread(shared: &LogShared) {
             }
         };
         shared.note_full(false);
-        let result = at.and_then(|at| shared.sync(at).and_then(|()| shared.done(&work, at)));
+        let result = at.and_then(|at| shared.sync(at).and_then(|()| shared.done(work, at)));
         if let Err(e) = result {
             tracing::error!("log disk failed: {e}; every group on it stops");
             return shared.stop(format!("log disk: {e}"));
@@ -431,7 +485,7 @@ async fn task(shared: Arc<LogShared>) {
         };
         shared.note_full(false);
         simulated_sync(shared.disk.as_ref()).await;
-        let result = at.and_then(|at| shared.sync(at).and_then(|()| shared.done(&work, at)));
+        let result = at.and_then(|at| shared.sync(at).and_then(|()| shared.done(work, at)));
         if let Err(e) = result {
             return shared.stop(format!("log disk: {e}"));
         }
@@ -477,9 +531,9 @@ mod tests {
             let mut inner = log.shared.inner.lock();
             inner.closing = true;
             let Next::Close(last) = next(&mut inner) else { panic!("there is nothing to write") };
-            let late = inner.record_state(0, key);
+            let late = inner.record_state(key);
             let end = inner.segments.end;
-            inner.finish(&last, end);
+            inner.finish(last, end);
             assert!((written..late).contains(&inner.flushed_lsn), "{written}, {late}: {}", inner.flushed_lsn);
         });
     }

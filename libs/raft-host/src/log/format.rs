@@ -115,31 +115,35 @@ pub(crate) fn check_batch_header(seed: u32, at: Mark, bytes: &[u8]) -> Option<Ba
     parse(&mut r).ok()
 }
 
+/// Whether these bytes begin with the header of a batch that has a right checksum, for whatever place.
+pub(crate) fn is_batch_header(seed: u32, bytes: &[u8]) -> bool {
+    let Some((head, sum)) = bytes.get(..BATCH_HEADER).map(|head| head.split_at(BATCH_HEADER - 4)) else { return false };
+    head[..4] == BATCH_MAGIC.to_le_bytes() && sum == crc(seed, &[head]).to_le_bytes()
+}
+
 /// Does the payload match its header?
 pub(crate) fn check_payload(seed: u32, head: &BatchHead, payload: &[u8]) -> bool {
     crc(seed, &[payload]) == head.crc
 }
 
-/// Appends one record; returns its length. `body` writes the body.
-pub(crate) fn put_record(
-    seed: u32,
-    out: &mut Vec<u8>,
-    kind: RecordKind,
-    key: ReplicaKey,
-    body: impl FnOnce(&mut Vec<u8>),
-) -> u32 {
+/// Appends one record without its checksum ([`seal`]); returns its length. `body` writes the body.
+pub(crate) fn put_record(out: &mut Vec<u8>, kind: RecordKind, key: ReplicaKey, body: impl FnOnce(&mut Vec<u8>)) -> u32 {
     let start = out.len();
-    out.put_u64_le(0);
-    out.put_u8(kind as u8);
-    out.put_u8(VERSION);
-    out.put_u64_le(key.group.0);
-    out.put_u64_le(key.replica.0);
+    let mut head = [0; RECORD_HEADER];
+    (head[8], head[9]) = (kind as u8, VERSION);
+    head[10..18].copy_from_slice(&key.group.0.to_le_bytes());
+    head[18..].copy_from_slice(&key.replica.0.to_le_bytes());
+    out.extend_from_slice(&head);
     body(out);
     let len = u32::try_from(out.len() - start).unwrap_or(u32::MAX);
-    let sum = crc(seed, &[&out[start + 8..]]);
     out[start..start + 4].copy_from_slice(&len.to_le_bytes());
-    out[start + 4..start + 8].copy_from_slice(&sum.to_le_bytes());
     len
+}
+
+/// Gives one whole record of [`put_record`] its checksum.
+pub(crate) fn seal(seed: u32, record: &mut [u8]) {
+    let sum = crc(seed, &[&record[8..]]);
+    record[4..8].copy_from_slice(&sum.to_le_bytes());
 }
 
 /// Whether these bytes begin with a whole record with a right checksum, of a known kind or not.
@@ -162,7 +166,8 @@ pub(crate) fn key_of(record: &[u8]) -> Option<ReplicaKey> {
 pub(crate) fn fill_gap(seed: u32, place: &mut [u8]) {
     let mut record = Vec::with_capacity(place.len());
     let nobody = ReplicaKey { group: PartitionId(0), replica: ReplicaId(0) };
-    put_record(seed, &mut record, RecordKind::Gap, nobody, |out| out.resize(place.len().max(RECORD_HEADER), 0));
+    put_record(&mut record, RecordKind::Gap, nobody, |out| out.resize(place.len().max(RECORD_HEADER), 0));
+    seal(seed, &mut record);
     place.copy_from_slice(&record[..place.len()]);
 }
 

@@ -1,7 +1,8 @@
 //! The segmented log: one per disk, shared by all groups of the node, one committer, one fdatasync per batch.
 //!
-//! Appending only encodes into memory and returns a sequence number; [`Log::flushed`] waits until that number is on the
+//! Appending only copies into memory and returns a sequence number; [`Log::flushed`] waits until that number is on the
 //! platter. Nothing is acknowledged to another node or a caller before that wait; see `store.rs` for who waits where.
+//! The committer computes all checksums, outside of the lock.
 
 mod commit;
 pub(crate) mod format;
@@ -14,14 +15,13 @@ mod tests;
 
 use crate::{
     api::{DiskHealth, HostError, LogStats},
-    codec,
     disk::{Disk, lost},
     hard_state::{HardState, ReplicaKey},
     raft::{LogEntry, LogId, Vote},
 };
 use commit::{Pending, Users};
 use format::RecordKind;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use segments::Segments;
 use slots::GroupLog;
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
@@ -30,8 +30,11 @@ use tokio::{
     time::Instant,
 };
 
-/// Entries kept in memory per disk; older ones are read back from their segment.
-const CACHE_BYTES_MAX: usize = 64 << 20;
+/// Applied entries that a replica keeps in memory for followers that lag; older ones are read back from their segment.
+const CACHE_BYTES_MAX: usize = 4 << 20;
+/// When the replicas of a disk keep more than this together, each keeps only its equal share of it. Idle replicas keep
+/// what they have, so all have at most twice as much.
+const CACHE_BYTES_SHARED: usize = 16 << 20;
 
 /// After so long without a sync nothing is known about the disk's speed.
 const SYNC_COUNTS: Duration = Duration::from_secs(5);
@@ -66,6 +69,10 @@ pub(crate) struct LogShared {
 pub(crate) struct LogCore {
     groups: BTreeMap<ReplicaKey, GroupLog>,
     pending: Pending,
+    /// The buffers of the last batch, empty, for the one after the next.
+    unused: Pending,
+    /// What [`LogShared::failed`] says, for those that have the lock anyway.
+    stopped: Option<String>,
     next_lsn: u64,
     flushed_lsn: u64,
     waiters: Vec<(u64, oneshot::Sender<()>)>,
@@ -74,8 +81,6 @@ pub(crate) struct LogCore {
     aborted: bool,
     segments: Segments,
     cached_bytes: usize,
-    /// (replica, index) in the order in which they were cached.
-    cache_order: std::collections::VecDeque<(ReplicaKey, u64)>,
     stats: LogStats,
     /// When the batch that is being written was taken.
     busy: Option<Instant>,
@@ -90,6 +95,12 @@ pub(crate) struct LogCore {
     repairs: Vec<salvage::Repair>,
     /// Where the committer goes on copying what is live in the oldest segment: that segment, a replica, an index.
     rewritten: Option<(u64, ReplicaKey, u64)>,
+}
+
+impl LogCore {
+    fn check(&self) -> Result<(), LogStopped> {
+        self.stopped.clone().map_or(Ok(()), |why| Err(LogStopped(why)))
+    }
 }
 
 impl Log {
@@ -109,6 +120,8 @@ impl Log {
         let inner = LogCore {
             groups,
             pending: Pending::default(),
+            unused: Pending::default(),
+            stopped: None,
             next_lsn: 1,
             flushed_lsn: 0,
             waiters: Vec::new(),
@@ -116,7 +129,6 @@ impl Log {
             aborted: false,
             segments,
             cached_bytes: 0,
-            cache_order: std::collections::VecDeque::new(),
             stats,
             busy: None,
             full: false,
@@ -176,11 +188,11 @@ impl Log {
         !self.shared.inner.lock().repairs.is_empty()
     }
 
-    fn check(&self) -> Result<(), LogStopped> {
-        match &*self.shared.failed.borrow() {
-            Some(why) => Err(LogStopped(why.clone())),
-            None => Ok(()),
-        }
+    /// The lock of a log that has not stopped.
+    fn running(&self) -> Result<MutexGuard<'_, LogCore>, LogStopped> {
+        let inner = self.shared.inner.lock();
+        inner.check()?;
+        Ok(inner)
     }
 
     fn wake(&self) {
@@ -190,39 +202,21 @@ impl Log {
 
     /// Appends consecutive entries; returns the sequence number to wait for.
     pub(crate) fn append(&self, key: ReplicaKey, entries: Vec<LogEntry>) -> Result<u64, LogStopped> {
-        self.check()?;
-        let mut inner = self.shared.inner.lock();
-        let mut lsn = inner.next_lsn;
-        let first = entries.first().map(|e| e.log_id.index);
-        for entry in entries {
-            let group = inner.groups.entry(key).or_default();
-            if group.next_index().is_some_and(|next| next != entry.log_id.index) {
-                return Err(LogStopped(format!("entry {} does not continue the log", entry.log_id)));
-            }
-            let index = entry.log_id.index;
-            lsn = inner
-                .record(self.shared.seed, RecordKind::Entry, key, Some(index), |out| codec::put_entry(out, &entry));
-            let size = codec::entry_bytes(&entry);
-            inner.cached_bytes += size;
-            inner.cache_order.push_back((key, index));
-            if let Some(group) = inner.groups.get_mut(&key) {
-                group.push(entry, lsn, size);
-            }
-        }
-        if let (Some(first), Some(group)) = (first, inner.groups.get_mut(&key)) {
-            group.unflushed.push_back((lsn, first));
-        }
-        inner.evict();
+        let mut inner = self.running()?;
+        // The committer takes all that waits, so the first record of a batch has woken it for all.
+        let is_first = inner.pending.bytes() == 0;
+        let appended = inner.append(key, entries);
         drop(inner);
-        self.wake();
-        Ok(lsn)
+        if is_first {
+            self.wake();
+        }
+        appended
     }
 
     /// Removes entries from `from` on.
     pub(crate) fn truncate(&self, key: ReplicaKey, from: u64) -> Result<u64, LogStopped> {
-        self.check()?;
-        let mut inner = self.shared.inner.lock();
-        let lsn = inner.record(self.shared.seed, RecordKind::Truncate, key, None, |out| out.extend(from.to_le_bytes()));
+        let mut inner = self.running()?;
+        let lsn = inner.record(RecordKind::Truncate, key, None, |out| out.extend(from.to_le_bytes()));
         inner.drop_slots(key, |group| group.cut_from(from));
         drop(inner);
         self.wake();
@@ -231,11 +225,10 @@ impl Log {
 
     /// Changes vote, purge point, spec or tombstone; purged and destroyed entries are dropped.
     pub(crate) fn update(&self, key: ReplicaKey, change: impl FnOnce(&mut HardState)) -> Result<u64, LogStopped> {
-        self.check()?;
-        let mut inner = self.shared.inner.lock();
+        let mut inner = self.running()?;
         let group = inner.groups.entry(key).or_default();
         change(&mut group.state);
-        let lsn = inner.record_state(self.shared.seed, key);
+        let lsn = inner.record_state(key);
         inner.drop_slots(key, GroupLog::cut_purged);
         drop(inner);
         self.wake();
@@ -249,14 +242,14 @@ impl Log {
             if inner.flushed_lsn >= lsn {
                 return Ok(());
             }
-            self.check()?;
+            inner.check()?;
             let (tx, rx) = oneshot::channel();
             inner.waiters.push((lsn, tx));
             rx
         };
         match rx.await {
             Ok(()) => Ok(()),
-            Err(_) => Err(self.check().err().unwrap_or_else(|| LogStopped("the log was closed".into()))),
+            Err(_) => Err(self.running().err().unwrap_or_else(|| LogStopped("the log was closed".into()))),
         }
     }
 
@@ -265,9 +258,7 @@ impl Log {
         let mut inner = self.shared.inner.lock();
         let flushed = inner.flushed_lsn;
         let Some(group) = inner.groups.get_mut(&key) else { return 0 };
-        while group.unflushed.front().is_some_and(|(lsn, _)| *lsn <= flushed) {
-            group.unflushed.pop_front();
-        }
+        group.forget_flushed(flushed);
         group.unflushed.iter().filter(|(_, first)| *first <= index).map(|(lsn, _)| *lsn).max().unwrap_or(0)
     }
 
@@ -307,9 +298,7 @@ impl Log {
 
     /// Entries up to here are applied: they may leave memory.
     pub(crate) fn applied(&self, key: ReplicaKey, index: u64) {
-        if let Some(group) = self.shared.inner.lock().groups.get_mut(&key) {
-            group.applied = group.applied.max(index);
-        }
+        self.shared.inner.lock().evict(key, index);
     }
 
     /// Bytes of entries ever appended to a replica's log by this process, plus those found at start; and entries of it

@@ -4,7 +4,7 @@
 use super::{
     format::{self, Mark},
     salvage::{BLOCK, Repair, Salvage, Salvaged},
-    segments::{self, LogSegment, Segments},
+    segments::{self, LogSegment, SegmentOrigin, Segments},
     slots::{EntrySlot, GroupLog},
 };
 use crate::{
@@ -74,7 +74,9 @@ pub(crate) fn recover(disk: &dyn Disk, seed: u32, fresh: bool) -> Result<Recover
             salvage.end_unknown(&data, stop);
         }
         salvage.close(&file, &data, if number == last { stop } else { data.len() as u64 });
-        out.segments.all.insert(number, LogSegment { file, capacity: data.len() as u64, live: 0, dead_lsn: 0 });
+        let segment =
+            LogSegment { file, origin: SegmentOrigin::Found, capacity: data.len() as u64, live: 0, dead_lsn: 0 };
+        out.segments.all.insert(number, segment);
         out.segments.end = Mark { segment: number, offset: stop };
     }
     out.segments.zeroed = out.segments.end.offset;
@@ -145,7 +147,7 @@ fn remove_leftovers(disk: &dyn Disk, first: u64, last: u64) -> io::Result<()> {
             disk.remove(&format!("log/{name}"))?;
         }
     }
-    Ok(())
+    disk.remove(segments::SPARE)
 }
 
 /// Turns what was found into the in-memory index. A replica that was `hit`, or that misses something, is damaged.

@@ -208,18 +208,22 @@ impl Salvage {
     fn hole(&mut self, segment: u64, data: &Bytes, from: usize, to: usize) -> Result<Vec<u8>, Bad> {
         let start = (from + BATCH_HEADER).min(to);
         let mut mended = data[start..to].to_vec();
-        let mut at = start;
+        let (mut at, mut all_intact) = (start, true);
         while to - at >= RECORD_HEADER {
             if let Some(next) = self.record(segment, data, at, to)? {
                 at = next;
                 continue;
             }
+            all_intact = false;
             let next = self.blame(&data[at..to]).map_or(to, |len| at + len);
             format::fill_gap(self.seed, &mut mended[at - start..next - start]);
             at = next;
         }
         mended.truncate(at - start);
         let place = Mark { segment, offset: from as u64 };
+        // Intact parts that make no batch: the disk has lost a write, and shows what a recycled file had before.
+        let is_foreign = format::check_batch_header(self.seed, place, &data[from..]).is_none();
+        self.unknown |= format::is_batch_header(self.seed, &data[from..]) && (is_foreign || all_intact);
         let mut batch = format::batch_header(self.seed, place, place, &mended).to_vec();
         batch.extend(mended);
         Ok(batch)

@@ -1,4 +1,8 @@
 //! Segment files and the `HEAD` file that says which of them must exist.
+//!
+//! One dead segment is kept as the spare, and becomes the next one: its blocks are written already, so it needs no
+//! zeroes ahead, and no sync in it changes file metadata. Its old batches stay behind the end of the log. None of them
+//! counts, because the header of a batch has the number of its segment, and numbers are not used twice.
 
 use super::format::{self, Mark};
 use crate::disk::{Disk, DiskFile, full};
@@ -7,17 +11,41 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 /// Zeroes are written this far ahead, so that most syncs change no file metadata.
 const ZERO_AHEAD: u64 = 1 << 20;
+/// In a recycled segment they only fill the last page: the kernel would read a page of which a part is written.
+const PAGE: u64 = 4096;
+/// Name of the spare. A start removes it.
+pub(crate) const SPARE: &str = "log/spare";
 const HEAD: &str = "log/HEAD";
 const HEAD_NEW: &str = "log/HEAD.new";
 const HEAD_BYTES: usize = 20;
 
+/// Where the file of a segment comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SegmentOrigin {
+    /// It was there at the start. It may have blocks that cannot be read, and is not used again.
+    Found,
+    New,
+    Recycled,
+}
+
 pub(crate) struct LogSegment {
     pub file: Arc<dyn DiskFile>,
+    pub origin: SegmentOrigin,
     pub capacity: u64,
     /// Bytes of live records.
     pub live: u64,
     /// The last record that made something here dead. Until it is durable a crash brings the dead back to life.
     pub dead_lsn: u64,
+}
+
+impl LogSegment {
+    /// How far zeroes must reach behind a batch that ends at `end`; `None` = `zeroed` is far enough. They take the
+    /// place of the next batch's header at least: a start sees by them that nothing is missing (`salvage.rs`).
+    pub(crate) fn zero_target(&self, zeroed: u64, end: u64) -> Option<u64> {
+        let least = (end.next_multiple_of(8) + format::BATCH_HEADER as u64).min(self.capacity);
+        let ahead = if self.origin == SegmentOrigin::Recycled { least } else { end + ZERO_AHEAD };
+        (zeroed < least).then(|| ahead.next_multiple_of(PAGE).min(self.capacity))
+    }
 }
 
 /// All segments; the last one is written to.
@@ -28,6 +56,8 @@ pub(crate) struct Segments {
     pub end: Mark,
     /// Zeroes were written up to here in the active segment.
     pub zeroed: u64,
+    /// The file [`SPARE`].
+    pub spare: Option<LogSegment>,
 }
 
 pub(crate) fn segment_name(number: u64) -> String {
@@ -90,43 +120,63 @@ impl Segments {
         }
     }
 
+    /// Takes dead segments away. Returns the last one if it can be the spare for segments of `capacity` bytes.
+    pub(crate) fn forget(&mut self, gone: &[u64], capacity: u64) -> Option<LogSegment> {
+        let mut last = None;
+        for number in gone {
+            last = self.all.remove(number);
+        }
+        // A reader that has looked an entry up before its purge may still have the file, and must find that entry.
+        let is_free = |s: &LogSegment| Arc::strong_count(&s.file) == 1;
+        last.filter(|s| {
+            self.spare.is_none() && s.origin != SegmentOrigin::Found && s.capacity == capacity && is_free(s)
+        })
+    }
+
     /// Room in the active segment?
     pub(crate) fn fits(&self, len: u64) -> bool {
         self.all.get(&self.end.segment).is_some_and(|s| self.end.offset + len <= s.capacity)
     }
 }
 
-/// Creates the segment after `end` with room for `need` bytes and makes it durable. Nothing is written to older ones.
+/// Makes the segment after `end` durable, of the spare or as a new file. Nothing is written to older ones, of which
+/// `first` is the oldest.
 pub(crate) fn create(
     disk: &dyn Disk,
     seed: u32,
-    end: Mark,
-    first: Option<u64>,
+    (first, end): (Option<u64>, Mark),
     capacity: u64,
+    spare: Option<LogSegment>,
 ) -> io::Result<(u64, LogSegment)> {
     let number = end.segment + 1;
     let name = segment_name(number);
-    let make = || {
-        let file = disk.create(&name)?;
-        file.allocate(capacity)?;
-        file.write_at(0, &format::segment_header(seed, number, end.offset))?;
+    let mut header = format::segment_header(seed, number, end.offset);
+    let (made, origin, made_as) = match spare {
+        Some(spare) => {
+            header.resize(usize::try_from(PAGE.min(capacity)).unwrap_or(header.len()), 0);
+            (Ok(spare.file), SegmentOrigin::Recycled, SPARE)
+        }
+        None => {
+            (disk.create(&name).and_then(|file| file.allocate(capacity).map(|()| file)), SegmentOrigin::New, &name[..])
+        }
+    };
+    let made = made.and_then(|file| {
+        file.write_at(0, &header)?;
         file.sync()?;
+        if origin == SegmentOrigin::Recycled {
+            disk.rename(SPARE, &name)?;
+        }
         disk.sync_dir("log")?;
         Ok(file)
-    };
-    let file = match make() {
-        // The new file must not keep what a full disk gave it. `HEAD` does not name it yet.
+    });
+    let file = match made {
+        // The file must not keep what a full disk gave it. `HEAD` does not name it yet.
         Err(e) if full(&e) => {
-            disk.remove(&name)?;
+            disk.remove(made_as)?;
             return Err(e);
         }
         other => other?,
     };
     write_head(disk, seed, first.unwrap_or(number), number)?;
-    Ok((number, LogSegment { file, capacity, live: 0, dead_lsn: 0 }))
-}
-
-/// How far zeroes must reach before a batch that ends at `end` is written; `None` = far enough.
-pub(crate) fn zero_target(zeroed: u64, end: u64, capacity: u64) -> Option<u64> {
-    if end <= zeroed { None } else { Some((end + ZERO_AHEAD).min(capacity)) }
+    Ok((number, LogSegment { file, origin, capacity, live: 0, dead_lsn: 0 }))
 }

@@ -1,7 +1,7 @@
 //! What is kept in memory about one replica's part of the log.
 
 use super::{
-    LogCore,
+    CACHE_BYTES_MAX, CACHE_BYTES_SHARED, LogCore,
     format::{self, Mark},
     segments::Segments,
 };
@@ -12,11 +12,7 @@ use crate::{
     raft::{LogEntry, LogId},
 };
 use bytes::Bytes;
-use std::{
-    collections::{BTreeMap, VecDeque},
-    io,
-    sync::Arc,
-};
+use std::{collections::VecDeque, io, sync::Arc};
 
 /// Room for so many slots is not given back.
 const SLOTS_KEPT: usize = 1024;
@@ -74,11 +70,11 @@ pub(crate) struct GroupLog {
     pub state_at: Option<(u64, u32)>,
     pub state_lsn: u64,
     pub slots: VecDeque<EntrySlot>,
-    /// Entries that are in memory, by index.
-    pub cache: BTreeMap<u64, LogEntry>,
+    /// The entries of the last slots.
+    pub cache: VecDeque<LogEntry>,
+    pub cached_bytes: usize,
     /// Index of `slots[0]`.
     pub first: u64,
-    pub applied: u64,
     pub appended_bytes: u64,
     /// (sequence number, first index) of appends that may not be durable yet.
     pub unflushed: VecDeque<(u64, u64)>,
@@ -132,7 +128,14 @@ impl GroupLog {
         }
         self.appended_bytes += size as u64;
         self.slots.push_back(EntrySlot::queued(entry.log_id.leader_id.term, lsn, size));
-        self.cache.insert(entry.log_id.index, entry);
+        self.cached_bytes += size;
+        self.cache.push_back(entry);
+    }
+
+    pub(crate) fn forget_flushed(&mut self, flushed: u64) {
+        while self.unflushed.front().is_some_and(|(lsn, _)| *lsn <= flushed) {
+            self.unflushed.pop_front();
+        }
     }
 
     /// Takes the entries from `from` on.
@@ -159,13 +162,28 @@ impl GroupLog {
 
     /// Gives back the memory of entries that are gone; returns how many bytes of the cache that were.
     fn trim(&mut self) -> usize {
-        let mut gone = self.cache.split_off(&(self.first + self.slots.len() as u64));
-        let kept = self.cache.split_off(&self.first);
-        gone.append(&mut std::mem::replace(&mut self.cache, kept));
-        if self.slots.capacity() > 4 * self.slots.len().max(SLOTS_KEPT) {
-            self.slots.shrink_to(2 * self.slots.len());
+        let place = |index: u64| self.cache.partition_point(|entry| entry.log_id.index < index);
+        let (from, to) = (place(self.first), place(self.first + self.slots.len() as u64));
+        let mut gone: usize = self.cache.drain(to..).map(|entry| codec::entry_bytes(&entry)).sum();
+        gone += self.cache.drain(..from).map(|entry| codec::entry_bytes(&entry)).sum::<usize>();
+        self.cached_bytes -= gone;
+        shrink(&mut self.slots);
+        shrink(&mut self.cache);
+        gone
+    }
+
+    /// Forgets the oldest entries that are `applied` and durable, while more than `most` bytes are in memory. Returns
+    /// their bytes.
+    fn evict(&mut self, applied: u64, most: usize) -> usize {
+        let before = self.cached_bytes;
+        while self.cached_bytes > most
+            && let Some(index) = self.cache.front().map(|entry| entry.log_id.index).filter(|index| *index <= applied)
+            && self.slot_mut(index).is_some_and(|slot| slot.segment != 0)
+        {
+            self.cached_bytes -= self.cache.pop_front().map_or(0, |entry| codec::entry_bytes(&entry));
         }
-        gone.values().map(codec::entry_bytes).sum()
+        shrink(&mut self.cache);
+        before - self.cached_bytes
     }
 
     pub(crate) fn collect(&self, lo: u64, hi: u64, max_bytes: usize, segments: &Segments) -> Vec<Fetch> {
@@ -184,7 +202,8 @@ impl GroupLog {
     }
 
     fn fetch(&self, index: u64, slot: &EntrySlot, segments: &Segments) -> Fetch {
-        if let Some(entry) = self.cache.get(&index) {
+        let place = self.cache.front().and_then(|oldest| index.checked_sub(oldest.log_id.index));
+        if let Some(entry) = place.and_then(|place| self.cache.get(usize::try_from(place).ok()?)) {
             return Fetch::Memory(entry.clone());
         }
         match slot.at().and_then(|(mark, len)| Some((segments.file(mark.segment)?, mark.offset, len))) {
@@ -223,27 +242,16 @@ impl LogCore {
         self.cached_bytes = self.cached_bytes.saturating_sub(group.trim());
     }
 
-    /// Forgets cached entries, oldest first, that are durable and applied.
-    pub(crate) fn evict(&mut self) {
-        for _ in 0..4 {
-            let Some((key, index)) = self.cache_order.front().copied() else { break };
-            if self.groups.get(&key).is_some_and(|g| g.cache.contains_key(&index)) {
-                break;
-            }
-            self.cache_order.pop_front();
-        }
-        let mut tries = 64;
-        while self.cached_bytes > super::CACHE_BYTES_MAX && tries > 0 {
-            tries -= 1;
-            let Some((key, index)) = self.cache_order.pop_front() else { return };
-            let Some(group) = self.groups.get_mut(&key) else { continue };
-            let durable = group.slot_mut(index).is_some_and(|slot| slot.segment != 0);
-            if durable && index <= group.applied {
-                let size = group.cache.remove(&index).map_or(0, |entry| codec::entry_bytes(&entry));
-                self.cached_bytes = self.cached_bytes.saturating_sub(size);
-            } else if group.cache.contains_key(&index) {
-                self.cache_order.push_back((key, index));
-            }
-        }
+    /// A replica has applied its entries up to `index`: those beyond its part of the cache leave memory.
+    pub(crate) fn evict(&mut self, key: ReplicaKey, index: u64) {
+        let sharers = if self.cached_bytes > CACHE_BYTES_SHARED { self.groups.len().max(1) } else { 1 };
+        let Some(group) = self.groups.get_mut(&key) else { return };
+        self.cached_bytes -= group.evict(index, CACHE_BYTES_MAX.min(CACHE_BYTES_SHARED / sharers));
+    }
+}
+
+fn shrink<T>(all: &mut VecDeque<T>) {
+    if all.capacity() > 4 * all.len().max(SLOTS_KEPT) {
+        all.shrink_to(2 * all.len());
     }
 }

@@ -294,6 +294,122 @@ fn a_missing_file_is_noticed() {
     });
 }
 
+/// A log whose active segment is made of a dead one. Old batches follow its end.
+async fn recycled() -> Model {
+    let mut model = Model::new();
+    for size in 100..200 {
+        model.step(Op::Append { key: 0, count: 1, size }).await;
+        model.step(Op::Purge { key: 0, back: 0 }).await;
+        model.step(Op::Flush).await;
+        if model.log.stats().recycled > 0 {
+            return model;
+        }
+    }
+    panic!("no segment is used again");
+}
+
+#[test]
+fn old_batches_in_a_recycled_segment_never_count() {
+    for seed in 0..32 {
+        run(async {
+            let mut model = recycled().await;
+            model.step(Op::Append { key: 1, count: 1 + seed % 3, size: 700 }).await;
+            model.step(Op::Pause(seed * 20)).await;
+            model.step(Op::Crash(seed)).await;
+            assert_eq!(model.log.damaged(), []);
+            assert!(!model.disk.list("log").unwrap().contains(&"spare".to_owned()));
+        });
+    }
+}
+
+/// Without the header of the next segment only the zeroes behind its last batch say where a segment ends.
+#[test]
+fn a_recycled_segment_ends_with_zeroes() {
+    for size in (3500..4500).step_by(24) {
+        run(async {
+            let mut model = recycled().await;
+            let recycled = model.log.shared.inner.lock().segments.end.segment;
+            while model.log.shared.inner.lock().segments.end.segment == recycled {
+                model.step(Op::Append { key: 1, count: 1, size }).await;
+                model.step(Op::Flush).await;
+            }
+            assert!(model.disk.flip(&super::segments::segment_name(recycled + 1), 9, 1));
+            model.step(Op::Kill).await;
+            assert_eq!(model.log.damaged(), [], "entries of {size} bytes");
+        });
+    }
+}
+
+#[test]
+fn a_lost_write_in_a_recycled_segment_is_damage() {
+    // The whole batch, and all of it but its header.
+    for kept in [0, super::format::BATCH_HEADER as u64] {
+        run(async {
+            let mut model = Model::new();
+            let end = |model: &Model| model.log.shared.inner.lock().segments.end;
+            // Batches of one length lie at the same places in all segments.
+            while model.log.stats().recycled == 0 {
+                model.step(Op::Vote { key: 0 }).await;
+                model.step(Op::Flush).await;
+            }
+            let from = end(&model);
+            let file = model.disk.open(&super::segments::segment_name(from.segment)).unwrap();
+            let batch = from.offset - super::format::SEGMENT_HEADER;
+            let lost = super::format::SEGMENT_HEADER + (5000 / batch) * batch + kept;
+            let mut old = vec![0; (batch - kept) as usize];
+            file.read_at(lost, &mut old).unwrap();
+            while end(&model).offset < lost + 2 * batch {
+                model.step(Op::Vote { key: 0 }).await;
+                model.step(Op::Flush).await;
+            }
+            file.write_at(lost, &old).unwrap();
+            model.log.abort();
+            assert!(open(&model.disk.kill(), false).unwrap().damaged().contains(&(key(0), false)));
+        });
+    }
+}
+
+#[test]
+fn a_segment_that_is_being_read_is_not_used_again() {
+    run(async {
+        let mut model = Model::new();
+        model.step(Op::Append { key: 0, count: 1, size: 1000 }).await;
+        model.step(Op::Flush).await;
+        let reading = {
+            let inner = model.log.shared.inner.lock();
+            let (at, len) = inner.groups[&key(0)].slots[0].at().unwrap();
+            super::slots::Fetch::File(inner.segments.file(at.segment).unwrap(), at.offset, len)
+        };
+        while model.log.stats().recycled < 2 {
+            model.step(Op::Append { key: 0, count: 1, size: 1000 }).await;
+            model.step(Op::Purge { key: 0, back: 0 }).await;
+            model.step(Op::Flush).await;
+        }
+        assert_eq!(reading.load(model.log.shared.seed, key(0)).unwrap().log_id.index, 0);
+    });
+}
+
+#[test]
+fn applied_entries_leave_memory_when_they_are_durable() {
+    run(async {
+        let log = Log::open(Arc::new(SimDisk::new(Duration::from_millis(1))), DISK, 32 << 20, true).unwrap();
+        let payload = |index: u64| Bytes::from(vec![index as u8; 1 << 20]);
+        let cached = || log.shared.inner.lock().cached_bytes >> 20;
+        let lsn = log.append(key(0), (0..10).map(|index| entry(1, index, payload(index))).collect()).unwrap();
+        log.applied(key(0), 2);
+        assert_eq!(cached(), 10, "they are nowhere else");
+        log.flushed(lsn).await.unwrap();
+        log.applied(key(0), 2);
+        assert_eq!(cached(), 7);
+        log.applied(key(0), 9);
+        assert_eq!(cached(), 3);
+        log.truncate(key(0), 5).unwrap();
+        log.append(key(0), vec![entry(2, 5, payload(50))]).unwrap();
+        let want: Vec<_> = (0..5).map(|index| (1, index, payload(index))).chain([(2, 5, payload(50))]).collect();
+        assert!(image(&log)[&0].2 == want && cached() == 1);
+    });
+}
+
 #[test]
 fn an_idle_group_does_not_pin_the_disk() {
     run(async {
