@@ -32,7 +32,7 @@ struct Nothing;
 
 impl Machine for Nothing {
     type Reply = ();
-    fn apply(&mut self, _: LogPos, _: &[u8]) -> Result<(), Stop> {
+    fn apply(&mut self, _: LogPos, _: &Bytes) -> Result<(), Stop> {
         Ok(())
     }
     fn freeze(&self) -> Box<dyn Frozen> {

@@ -35,7 +35,7 @@ pub trait Machine: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Stop`] stops this replica for good (until the process restarts); the command counts as not applied.
-    fn apply(&mut self, at: LogPos, payload: &[u8]) -> Result<Self::Reply, Stop>;
+    fn apply(&mut self, at: LogPos, payload: &Bytes) -> Result<Self::Reply, Stop>;
     /// An O(1) copy for readers while more commands are applied. None: they wait.
     fn view(&self) -> Option<Self>
     where

@@ -35,7 +35,7 @@ struct Nothing;
 
 impl Machine for Nothing {
     type Reply = ();
-    fn apply(&mut self, _: LogPos, _: &[u8]) -> Result<(), Stop> {
+    fn apply(&mut self, _: LogPos, _: &Bytes) -> Result<(), Stop> {
         Ok(())
     }
     fn freeze(&self) -> Box<dyn Frozen> {
@@ -375,7 +375,7 @@ struct Gated {
 
 impl Machine for Gated {
     type Reply = ();
-    fn apply(&mut self, _: LogPos, _: &[u8]) -> Result<(), Stop> {
+    fn apply(&mut self, _: LogPos, _: &Bytes) -> Result<(), Stop> {
         self.count += 1;
         if self.count == 590 {
             self.inside.wait();

@@ -354,7 +354,7 @@ impl Machine for PartitionMachine {
     type Reply = MachineReply;
     const PROMISES: bool = true; // for leases on names
 
-    fn apply(&mut self, at: LogPos, payload: &[u8]) -> Result<CommandOutcome, Stop> {
+    fn apply(&mut self, at: LogPos, payload: &Bytes) -> Result<CommandOutcome, Stop> {
         let state = self.state.as_mut().map_err(|e| e.clone())?;
         let command = decode_command(payload)?;
         let at = fusefs_meta_state::LogPos { term: at.term, index: at.index, n: at.n };
@@ -437,12 +437,12 @@ fn upgrade(index: u64) -> String {
 pub(crate) fn encode_command(command: &Command) -> Bytes {
     let bytes = fusefs_proto::convert::txn::encode_command(command);
     // A command that cannot be read back would stop every replica, again and again.
-    debug_assert_eq!(fusefs_proto::convert::txn::decode_command(&bytes).as_ref(), Ok(command));
+    debug_assert_eq!(fusefs_proto::convert::txn::decode_command(bytes.clone()).as_ref(), Ok(command));
     bytes
 }
 
-fn decode_command(payload: &[u8]) -> Result<Command, Stop> {
-    fusefs_proto::convert::txn::decode_command(payload)
+fn decode_command(payload: &Bytes) -> Result<Command, Stop> {
+    fusefs_proto::convert::txn::decode_command(payload.clone())
         .map_err(|e| Stop(format!("upgrade needed: this binary cannot decode a logged command ({e})")))
 }
 

@@ -442,6 +442,7 @@ pub fn encode_command(c: &Command) -> Bytes {
 ///
 /// Errors: [`FsError::Corrupt`] when the bytes are no message at all, [`FsError::UpgradeNeeded`] for a command that
 /// this binary does not know, otherwise the limit that it breaks. A replica that meets one of them in its log stops.
-pub fn decode_command(bytes: &[u8]) -> FsResult<Command> {
+/// Names and inline bytes of the command are parts of `bytes`, and no copies.
+pub fn decode_command(bytes: Bytes) -> FsResult<Command> {
     from_command(pb::Command::decode(bytes).map_err(|_| FsError::Corrupt)?)
 }

@@ -69,7 +69,7 @@ proptest! {
         for (client, v) in bodies.collect::<Vec<_>>() {
             let body = if client { Body::Client(m.caller(), m.write(v)) } else { Body::Internal(m.internal(v)) };
             let command = Command { stamp: m.hlc(), level: m.u32(), body };
-            prop_assert_eq!(txn::decode_command(&txn::encode_command(&command)), Ok(command));
+            prop_assert_eq!(txn::decode_command(txn::encode_command(&command)), Ok(command));
         }
     }
 
@@ -80,7 +80,7 @@ proptest! {
         let back = answered::from_request(wire(&answered::request(&envelope, partition, &batch, &opened)));
         prop_assert_eq!(back, Ok((envelope, partition, batch.clone(), opened)));
         let command = Command { stamp: m.hlc(), level: m.u32(), body: Body::Answered(batch) };
-        prop_assert_eq!(txn::decode_command(&txn::encode_command(&command)), Ok(command));
+        prop_assert_eq!(txn::decode_command(txn::encode_command(&command)), Ok(command));
         let reply = m.reply(Make::batch_answer);
         prop_assert_eq!(answered::from_response(wire(&answered::response(&reply))), Ok(reply));
         let record = m.journaled_answer();
@@ -147,7 +147,7 @@ fn every_kind_of_message_is_made() {
 
 /// Feeds bytes to every decoder of the metanode service; only panics matter.
 fn decode_all(bytes: &[u8]) {
-    let _ = txn::decode_command(bytes);
+    let _ = txn::decode_command(bytes.to_vec().into());
     let _ = pb::WriteRequest::decode(bytes).map(ops::from_write_request);
     let _ = pb::WriteResponse::decode(bytes).map(ops::from_write_response);
     let _ = pb::ReadRequest::decode(bytes).map(ops::from_read_request);
@@ -281,8 +281,8 @@ fn what_a_newer_binary_sends_asks_for_an_upgrade() {
     command.body = None;
     let mut bytes = command.encode_to_vec();
     bytes.extend_from_slice(&unknown);
-    assert_eq!(txn::decode_command(&bytes), Err(FsError::UpgradeNeeded));
-    assert_eq!(txn::decode_command(&[0xff; 9]), Err(FsError::Corrupt));
+    assert_eq!(txn::decode_command(bytes.into()), Err(FsError::UpgradeNeeded));
+    assert_eq!(txn::decode_command(vec![0xff; 9].into()), Err(FsError::Corrupt));
     assert_eq!(ops::from_write(None), Err(FsError::UpgradeNeeded));
 }
 

@@ -1,5 +1,6 @@
 //! A machine that keeps its commands, a clock and random numbers for the tests.
 
+use bytes::Bytes;
 use fusefs_raft_host::{Frozen, LogPos, Machine, Stop};
 use fusefs_types::{Clock, Rng};
 use std::{
@@ -16,11 +17,11 @@ pub struct Journal {
 impl Machine for Journal {
     type Reply = u64;
 
-    fn apply(&mut self, at: LogPos, payload: &[u8]) -> Result<u64, Stop> {
-        if payload == b"stop" {
+    fn apply(&mut self, at: LogPos, payload: &Bytes) -> Result<u64, Stop> {
+        if payload == "stop" {
             return Err(Stop("asked to".into()));
         }
-        if payload == b"slow" {
+        if payload == "slow" {
             std::thread::park_timeout(std::time::Duration::from_millis(5));
         }
         self.entries.push((at, payload.to_vec()));
