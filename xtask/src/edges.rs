@@ -63,7 +63,7 @@ const EDGES: &[(&str, &[&str])] = &[
 ];
 
 /// What the pure crates may use besides `types`: data structures and checksums, nothing that waits or looks outside.
-const PURE_ALLOWED: &[&str] = &["imbl", "bytes", "crc32c", "siphasher", "thiserror"];
+const PURE_ALLOWED: &[&str] = &["imbl", "bytes", "crc32c", "siphasher", "smallvec", "thiserror"];
 const PURE: &[&str] = &["libs/meta-state", "libs/cluster-state"];
 
 /// (library prefix, folders whose manifest may name it).

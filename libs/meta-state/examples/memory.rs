@@ -284,6 +284,22 @@ fn checkpoint_pause(d: &mut Driver) {
     );
 }
 
+/// Writes what 100,000 more files change, as the next checkpoint does.
+fn checkpoint_of_changes(d: &mut Driver) {
+    let (since, mut creates, mut out) = (d.index, Creates::default(), Counted(0));
+    for _ in 0..100 {
+        creates.run(d, "changes");
+    }
+    let (written, t) = timed(|| d.p.write_changes(since, &mut out));
+    written.expect("counting does not fail");
+    println!(
+        "checkpoint of the changes after {} creates: {} MiB encoded in {:?} CPU",
+        creates.count,
+        out.0 >> 20,
+        t.cpu
+    );
+}
+
 /// Counts bytes.
 struct Counted(u64);
 
@@ -322,6 +338,7 @@ fn main() -> Result<(), FsError> {
             took.as_micros() as f64 / d.index as f64
         );
         checkpoint_pause(&mut d);
+        checkpoint_of_changes(&mut d);
         d.longest = [Duration::ZERO; 2];
         let start = Instant::now();
         let frozen = d.p.freeze();

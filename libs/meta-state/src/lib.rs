@@ -13,6 +13,7 @@
 
 mod answered;
 pub mod apply;
+mod block;
 mod call_backs;
 pub mod codec;
 mod command;
@@ -48,4 +49,5 @@ pub use leases::{NameChange, NameLeases};
 pub use lock_queue::{LockQueue, PATIENCE_MS, PLACE_MS, WantedLock};
 pub use partition::{Meta, Partition, PartitionConfig, Tables};
 pub use shadow::{Shadow, ShadowAnswer};
+pub use snapshot::{CHANGES_LEVEL, Restoring};
 pub use txn::Work;

@@ -11,7 +11,7 @@ use crate::{
         quota::QUOTA_LEVEL,
         wire::Wire,
     },
-    store::Table,
+    store::{ChangedBlock, PackedTree, Table},
 };
 use fusefs_types::{
     FileKind, FsError, FsResult, Hlc, Ino, KeyRange, ObjectId, PartitionId, RangeKey, RangeSet, VolumeId,
@@ -123,13 +123,14 @@ macro_rules! tables {
             pub(crate) fn digest(&self) -> u128 {
                 0u128 $(.wrapping_add(self.$name.digest()))*
             }
-            /// Calls `f(tree, log index, records)` for every block, trees in ascending number.
-            pub(crate) fn blocks<E>(
-                &self,
-                f: &mut dyn FnMut(u8, u64, Vec<(&[u8], &[u8])>) -> Result<(), E>,
-            ) -> Result<(), E> {
-                $(for (at, records) in self.$name.blocks() { f(<$record as Record>::TREE, at, records)?; })*
-                Ok(())
+            /// All trees with their numbers.
+            pub(crate) fn trees(&self) -> Vec<(u8, &PackedTree)> {
+                vec![$((<$record as Record>::TREE, self.$name.tree()),)*]
+            }
+            /// Takes a block of a checkpoint's changes; an unknown tree needs an upgrade.
+            pub(crate) fn load_changed(&mut self, tree: u8, block: &ChangedBlock<'_>) -> FsResult<()> {
+                $(if tree == <$record as Record>::TREE { return self.$name.load_changed(block); })*
+                Err(FsError::UpgradeNeeded)
             }
             /// Takes a record of a snapshot; an unknown tree needs an upgrade.
             pub(crate) fn load(&mut self, tree: u8, key: &[u8], value: &[u8], at: u64) -> FsResult<()> {

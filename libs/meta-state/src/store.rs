@@ -2,7 +2,8 @@
 //! Cloning a tree is O(1); a changed block is copied only while a clone still holds it. Packing many records into one
 //! allocation is what keeps an empty file near 100 bytes (`examples/memory.rs`).
 
-use crate::record::Record;
+pub use crate::block::Key;
+use crate::{block::Block, record::Record};
 use fusefs_types::{FsError, FsResult};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::{cell::Cell, hash::Hasher, marker::PhantomData, ops::Bound, sync::Arc};
@@ -27,6 +28,8 @@ pub const BLOCK_BYTES: usize = 4096;
 const BLOCK_SMALL: usize = 1024;
 /// Most a merge may produce, so that the next insert does not split again.
 const BLOCK_MERGED: usize = 3072;
+/// About what a snapshot has of a block beside its records.
+const FRAME_BYTES: usize = 32;
 
 /// What a partition needs of an ordered map from bytes to bytes.
 pub trait Tree: Clone + Default {
@@ -43,117 +46,14 @@ pub trait Tree: Clone + Default {
         self.len() == 0
     }
     /// Records with a key at or above `from`, ascending.
-    fn scan(&self, from: Vec<u8>) -> impl Iterator<Item = (&[u8], &[u8])>;
+    fn scan(&self, from: Vec<u8>) -> impl Iterator<Item = (Key, &[u8])>;
     /// Last record with a key at or below `key`.
-    fn floor(&self, key: &[u8]) -> Option<(&[u8], &[u8])>;
+    fn floor(&self, key: &[u8]) -> Option<(Key, &[u8])>;
     /// Blocks in key order: (log index of the last change, records).
-    fn blocks(&self) -> impl Iterator<Item = (u64, Vec<(&[u8], &[u8])>)>;
-}
-
-/// One packed block: records `[key length u16][key][value]` in key order.
-#[derive(Clone, Default)]
-struct Block {
-    changed: u64,
-    offsets: Vec<u32>,
-    data: Vec<u8>,
-}
-
-impl Block {
-    fn entry(&self, i: usize) -> (&[u8], &[u8]) {
-        let start = self.offsets[i] as usize;
-        let end = self.offsets.get(i + 1).map_or(self.data.len(), |o| *o as usize);
-        let klen = u16::from_le_bytes([self.data[start], self.data[start + 1]]) as usize;
-        let body = &self.data[start + 2..end];
-        body.split_at(klen)
-    }
-    fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        let (mut lo, mut hi) = (0, self.offsets.len());
-        while lo < hi {
-            let mid = (lo + hi) / 2;
-            match self.entry(mid).0.cmp(key) {
-                std::cmp::Ordering::Less => lo = mid + 1,
-                std::cmp::Ordering::Greater => hi = mid,
-                std::cmp::Ordering::Equal => return Ok(mid),
-            }
-        }
-        Err(lo)
-    }
-    /// Replaces the bytes `[start, end)` by a gap of `len` bytes.
-    fn gap(&mut self, start: usize, end: usize, len: usize) {
-        let old = self.data.len();
-        let new = old - (end - start) + len;
-        if new > self.data.capacity() {
-            // Exact growth in small steps: doubling would waste a quarter of the memory target.
-            self.data.reserve_exact((new - old).next_multiple_of(256));
-        }
-        if new > old {
-            self.data.resize(new, 0);
-        }
-        self.data.copy_within(end..old, start + len);
-        self.data.truncate(new);
-    }
-    fn write(&mut self, start: usize, key: &[u8], value: &[u8]) {
-        self.data[start..start + 2].copy_from_slice(&(key.len() as u16).to_le_bytes());
-        self.data[start + 2..start + 2 + key.len()].copy_from_slice(key);
-        self.data[start + 2 + key.len()..start + 2 + key.len() + value.len()].copy_from_slice(value);
-    }
-    fn shift(&mut self, from: usize, delta: i64) {
-        for o in &mut self.offsets[from..] {
-            *o = (i64::from(*o) + delta) as u32;
-        }
-    }
-    fn insert(&mut self, i: usize, key: &[u8], value: &[u8]) {
-        let start = self.offsets.get(i).map_or(self.data.len(), |o| *o as usize);
-        let len = 2 + key.len() + value.len();
-        self.gap(start, start, len);
-        self.write(start, key, value);
-        if self.offsets.len() == self.offsets.capacity() {
-            self.offsets.reserve_exact(8);
-        }
-        self.offsets.insert(i, start as u32);
-        self.shift(i + 1, len as i64);
-    }
-    fn replace(&mut self, i: usize, key: &[u8], value: &[u8]) {
-        let start = self.offsets[i] as usize;
-        let end = self.offsets.get(i + 1).map_or(self.data.len(), |o| *o as usize);
-        let len = 2 + key.len() + value.len();
-        self.gap(start, end, len);
-        self.write(start, key, value);
-        self.shift(i + 1, len as i64 - (end - start) as i64);
-    }
-    fn remove(&mut self, i: usize) {
-        let start = self.offsets[i] as usize;
-        let end = self.offsets.get(i + 1).map_or(self.data.len(), |o| *o as usize);
-        self.gap(start, end, 0);
-        self.offsets.remove(i);
-        self.shift(i, -((end - start) as i64));
-    }
-    /// Moves the records from `at` on into a new block.
-    fn split_off(&mut self, at: usize) -> Block {
-        let start = self.offsets[at];
-        let data = self.data.split_off(start as usize);
-        let mut offsets = self.offsets.split_off(at);
-        for o in &mut offsets {
-            *o -= start;
-        }
-        self.data.shrink_to_fit();
-        self.offsets.shrink_to_fit();
-        Block { changed: self.changed, offsets, data }
-    }
-    fn append(&mut self, other: &Block) {
-        let base = self.data.len() as u32;
-        self.data.extend_from_slice(&other.data);
-        self.offsets.extend(other.offsets.iter().map(|o| o + base));
-        self.changed = self.changed.max(other.changed);
-    }
-    /// Where to split an oversized block whose record `last_insert` is new.
-    fn split_point(&self, last_insert: usize) -> usize {
-        if last_insert + 1 == self.offsets.len() {
-            return last_insert; // ascending inserts leave full blocks behind
-        }
-        let half = (self.data.len() / 2) as u32;
-        self.offsets.partition_point(|o| *o < half).clamp(1, self.offsets.len() - 1)
-    }
+    fn blocks(&self) -> impl Iterator<Item = (u64, Vec<(Key, &[u8])>)>;
+    /// Blocks in key order whose ranges have all keys that were put or removed behind the log index `since`. A block
+    /// that is split or merged hands its index on, so a key's block is never older than that key's last change.
+    fn changed(&self, since: u64) -> impl Iterator<Item = ChangedBlock<'_>>;
 }
 
 /// The tree: separator -> block; the first separator is the empty key, a block holds keys at or above its separator.
@@ -163,22 +63,64 @@ pub struct PackedTree {
     len: u64,
 }
 
+/// A block that has changed: the tree has these records in its range of keys, and no others.
+pub struct ChangedBlock<'a> {
+    /// Log index of its last change.
+    pub at: u64,
+    /// First key of the range.
+    pub from: &'a [u8],
+    /// First key behind it; None: it has no end.
+    pub to: Option<&'a [u8]>,
+    /// Ascending.
+    pub records: Vec<(Key, &'a [u8])>,
+}
+
 impl PackedTree {
-    fn split_large(&mut self, separator: &[u8], inserted: usize) {
-        let Some(block) = self.index.get_mut(separator) else { return };
-        if block.data.len() <= BLOCK_BYTES || block.offsets.len() < 2 {
-            return;
+    /// [`Tree::put`]; `see` gets the value that was there.
+    fn put_seeing(&mut self, key: &[u8], value: &[u8], at: u64, see: impl FnOnce(&[u8])) -> bool {
+        if self.index.is_empty() {
+            self.index.insert(Arc::from(&[][..]), Arc::new(Block::default()));
         }
+        // The empty separator exists, so every key has a predecessor.
+        let Some((_, block)) = self.index.get_prev_mut(key) else { return false };
         let block = Arc::make_mut(block);
-        let at = block.split_point(inserted);
-        let right = block.split_off(at);
-        let key: Arc<[u8]> = right.entry(0).0.into();
-        self.index.insert(key, Arc::new(right));
+        block.changed = block.changed.max(at);
+        let found = block.find(key);
+        match found {
+            Ok(i) => {
+                see(block.value(i));
+                block.replace(i, value);
+            }
+            Err(i) => block.insert(i, key, value),
+        }
+        self.len += u64::from(found.is_err());
+        if block.bytes() > BLOCK_BYTES && block.len() > 1 {
+            let (left, right) = block.split(found.unwrap_or_else(|i| i));
+            *block = left;
+            self.index.insert(right.entry(0).0[..].into(), Arc::new(right));
+        }
+        found.is_err()
+    }
+    /// [`Tree::remove`]; `see` gets the value that was there.
+    fn remove_seeing(&mut self, key: &[u8], at: u64, see: impl FnOnce(&[u8])) -> bool {
+        // Looked at first: get_prev_mut would copy shared blocks for nothing.
+        let Some(i) = self.index.get_prev(key).and_then(|(_, block)| block.find(key).ok()) else { return false };
+        let Some((separator, block)) = self.index.get_prev_mut(key) else { return false };
+        let block = Arc::make_mut(block);
+        see(block.value(i));
+        block.remove(i);
+        block.changed = block.changed.max(at);
+        self.len -= 1;
+        if block.bytes() < BLOCK_SMALL {
+            let separator = separator.clone();
+            self.merge_small(&separator);
+        }
+        true
     }
     /// Joins a small block with a neighbour, so that scattered removals do not leave a tree of crumbs.
     fn merge_small(&mut self, separator: &[u8]) {
         let Some(block) = self.index.get(separator) else { return };
-        let fits = |other: &Arc<Block>| block.data.len() + other.data.len() <= BLOCK_MERGED;
+        let fits = |other: &Arc<Block>| block.bytes_joined(other) <= BLOCK_MERGED;
         let after = (Bound::Excluded(separator), Bound::Unbounded);
         let before = (Bound::Unbounded, Bound::Excluded(separator));
         let next = self.index.range::<_, [u8]>(after).next().filter(|(_, b)| fits(b)).map(|(k, _)| k.clone());
@@ -187,7 +129,7 @@ impl PackedTree {
             None => self.index.range::<_, [u8]>(before).next_back().filter(|(_, b)| fits(b)).map(|(k, _)| k.clone()),
         };
         let Some(left) = left else {
-            if block.offsets.is_empty() && self.index.len() == 1 {
+            if block.len() == 0 && self.index.len() == 1 {
                 self.index.remove(separator);
             }
             return;
@@ -195,73 +137,43 @@ impl PackedTree {
         let right: Arc<[u8]> = next.unwrap_or_else(|| Arc::from(separator));
         let Some(moved) = self.index.remove(&right) else { return };
         if let Some(block) = self.index.get_mut(&left) {
-            Arc::make_mut(block).append(&moved);
+            *block = Arc::new(block.joined(&moved));
         }
+    }
+    /// About the bytes that a snapshot has of the blocks that have changed behind the log index `since`, and of all.
+    pub(crate) fn snapshot_bytes(&self, since: u64) -> (u64, u64) {
+        self.index.values().fold((0, 0), |(changed, all), block| {
+            let bytes = (FRAME_BYTES + block.bytes_with(0) + 4 * block.len()) as u64;
+            (changed + if block.changed > since { bytes } else { 0 }, all + bytes)
+        })
     }
 }
 
 impl Tree for PackedTree {
     fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let (_, block) = self.index.get_prev(key)?;
-        block.find(key).ok().map(|i| block.entry(i).1)
+        block.find(key).ok().map(|i| block.value(i))
     }
     fn put(&mut self, key: &[u8], value: &[u8], at: u64) -> bool {
-        if self.index.is_empty() {
-            self.index.insert(Arc::from(&[][..]), Arc::new(Block::default()));
-        }
-        // The empty separator exists, so every key has a predecessor.
-        let Some((separator, block)) = self.index.get_prev_mut(key) else { return false };
-        let separator = separator.clone();
-        let block = Arc::make_mut(block);
-        block.changed = block.changed.max(at);
-        let (place, new) = match block.find(key) {
-            Ok(i) => {
-                block.replace(i, key, value);
-                (i, false)
-            }
-            Err(i) => {
-                block.insert(i, key, value);
-                (i, true)
-            }
-        };
-        self.len += u64::from(new);
-        if block.data.len() > BLOCK_BYTES {
-            self.split_large(&separator, place);
-        }
-        new
+        self.put_seeing(key, value, at, |_| {})
     }
     fn remove(&mut self, key: &[u8], at: u64) -> bool {
-        let Some((_, block)) = self.index.get_prev(key) else { return false };
-        if block.find(key).is_err() {
-            return false; // looked at first: get_prev_mut would copy shared blocks for nothing
-        }
-        let Some((separator, block)) = self.index.get_prev_mut(key) else { return false };
-        let separator = separator.clone();
-        let block = Arc::make_mut(block);
-        if let Ok(i) = block.find(key) {
-            block.remove(i);
-            block.changed = at;
-            self.len -= 1;
-        }
-        if block.data.len() < BLOCK_SMALL {
-            self.merge_small(&separator);
-        }
-        true
+        self.remove_seeing(key, at, |_| {})
     }
     fn len(&self) -> u64 {
         self.len
     }
-    fn scan(&self, from: Vec<u8>) -> impl Iterator<Item = (&[u8], &[u8])> {
+    fn scan(&self, from: Vec<u8>) -> impl Iterator<Item = (Key, &[u8])> {
         let blocks = match self.index.get_prev(&from[..]) {
             Some((first, _)) => self.index.range::<_, [u8]>((Bound::Included(&first[..]), Bound::Unbounded)),
             None => self.index.range::<_, [u8]>((Bound::Unbounded, Bound::Unbounded)), // no block at all
         };
         blocks.flat_map(move |(_, block)| {
             let start = block.find(&from).unwrap_or_else(|i| i);
-            (start..block.offsets.len()).map(move |i| block.entry(i))
+            (start..block.len()).map(move |i| block.entry(i))
         })
     }
-    fn floor(&self, key: &[u8]) -> Option<(&[u8], &[u8])> {
+    fn floor(&self, key: &[u8]) -> Option<(Key, &[u8])> {
         // Removals may leave the first block empty or a block without keys at or below `key`: look further left then.
         for (_, block) in self.index.range::<_, [u8]>((Bound::Unbounded, Bound::Included(key))).rev() {
             let end = block.find(key).map_or_else(|i| i, |i| i + 1);
@@ -271,11 +183,16 @@ impl Tree for PackedTree {
         }
         None
     }
-    fn blocks(&self) -> impl Iterator<Item = (u64, Vec<(&[u8], &[u8])>)> {
-        self.index
-            .values()
-            .filter(|b| !b.offsets.is_empty())
-            .map(|b| (b.changed, (0..b.offsets.len()).map(|i| b.entry(i)).collect()))
+    fn blocks(&self) -> impl Iterator<Item = (u64, Vec<(Key, &[u8])>)> {
+        self.index.values().filter(|block| block.len() > 0).map(|block| (block.changed, block.entries()))
+    }
+    fn changed(&self, since: u64) -> impl Iterator<Item = ChangedBlock<'_>> {
+        // A tree without blocks does not know when its last record went.
+        let nothing = self.index.is_empty().then(|| ChangedBlock { at: since, from: &[], to: None, records: vec![] });
+        let ends = self.index.keys().skip(1).map(|separator| Some(&separator[..])).chain([None]);
+        let changed = self.index.iter().zip(ends).filter(move |((_, block), _)| block.changed > since);
+        let blocks = changed.map(|((from, b), to)| ChangedBlock { at: b.changed, from, to, records: b.entries() });
+        nothing.into_iter().chain(blocks)
     }
 }
 
@@ -345,10 +262,7 @@ impl<R: Record> Table<R> {
     pub fn remove(&mut self, key: &R::Key) -> bool {
         touch();
         let key = Self::key(key);
-        if let Some(old) = self.tree.get(&key) {
-            self.digest = self.digest.wrapping_sub(record_hash(R::TREE, &key, old));
-        }
-        self.tree.remove(&key, self.at)
+        self.remove_raw(&key, self.at)
     }
     /// Number of records.
     pub fn len(&self) -> u64 {
@@ -370,13 +284,17 @@ impl<R: Record> Table<R> {
     pub fn iter(&self) -> impl Iterator<Item = (R::Key, R)> {
         self.tree.scan(Vec::new()).filter_map(Self::both)
     }
+    /// All keys, ascending.
+    pub fn keys(&self) -> impl Iterator<Item = R::Key> {
+        self.tree.scan(Vec::new()).inspect(|_| touch()).filter_map(|(key, _)| R::decode_key(&key).ok())
+    }
     /// Records whose encoded key starts with `prefix`.
     pub fn prefix(&self, prefix: Vec<u8>) -> impl Iterator<Item = (R::Key, R)> {
         self.tree.scan(prefix.clone()).take_while(move |(k, _)| k.starts_with(&prefix)).filter_map(Self::both)
     }
-    fn both((k, v): (&[u8], &[u8])) -> Option<(R::Key, R)> {
+    fn both((k, v): (Key, &[u8])) -> Option<(R::Key, R)> {
         touch();
-        Some((R::decode_key(k).ok()?, R::decode(v).ok()?))
+        Some((R::decode_key(&k).ok()?, R::decode(v).ok()?))
     }
     /// Log index that the following changes are noted under.
     pub(crate) fn at(&mut self, index: u64) {
@@ -386,30 +304,52 @@ impl<R: Record> Table<R> {
     pub(crate) fn digest(&self) -> u128 {
         self.digest
     }
-    /// Blocks for a snapshot.
-    pub(crate) fn blocks(&self) -> impl Iterator<Item = (u64, Vec<(&[u8], &[u8])>)> {
-        self.tree.blocks()
+    /// The records as they are stored.
+    pub(crate) fn tree(&self) -> &PackedTree {
+        &self.tree
     }
-    /// Takes a record of a snapshot. It is checked by decoding it, and in its newest version by encoding it again (one
-    /// logical record has one encoding). Older versions stay as they are until they are written again.
-    pub(crate) fn load(&mut self, key: &[u8], value: &[u8], at: u64) -> FsResult<()> {
-        let (k, v) = (R::decode_key(key)?, R::decode(value)?);
-        let (mut k2, mut v2) = (Vec::with_capacity(key.len()), Vec::with_capacity(value.len()));
-        R::encode_key(&k, &mut k2);
-        v.encode(&mut v2);
-        let odd = v2 != value && v2.first() == value.first();
-        if k2 != key || odd || !self.put_raw(key, value, at, |_| {}) {
-            return Err(FsError::Corrupt);
+    /// Takes a block that has changed since the records here were written. Most of its records have not.
+    pub(crate) fn load_changed(&mut self, block: &ChangedBlock<'_>) -> FsResult<()> {
+        let keys = self.tree.scan(block.from.to_vec()).map(|(key, _)| key);
+        let here = keys.take_while(|key| block.to.is_none_or(|to| key[..] < *to));
+        let gone: Vec<Key> = here.filter(|key| block.records.binary_search_by(|(k, _)| k.cmp(key)).is_err()).collect();
+        for key in gone {
+            self.remove_raw(&key, block.at);
+        }
+        for (key, value) in &block.records {
+            if self.tree.get(key) != Some(value) {
+                Self::check(key, value)?;
+                self.put_raw(key, value, block.at, |_| {});
+            }
         }
         Ok(())
     }
+    /// Takes a record of a snapshot.
+    pub(crate) fn load(&mut self, key: &[u8], value: &[u8], at: u64) -> FsResult<()> {
+        Self::check(key, value)?;
+        if self.put_raw(key, value, at, |_| {}) { Ok(()) } else { Err(FsError::Corrupt) }
+    }
+    /// Decodes a record, and in its newest version encodes it again (one logical record has one encoding). Older
+    /// versions stay as they are until they are written again.
+    fn check(key: &[u8], value: &[u8]) -> FsResult<()> {
+        let (k, v) = (R::decode_key(key)?, R::decode(value)?);
+        let mut again = Vec::with_capacity(key.len() + value.len());
+        R::encode_key(&k, &mut again);
+        let key_len = again.len();
+        v.encode(&mut again);
+        let (k2, v2) = again.split_at(key_len);
+        let odd = v2 != value && v2.first() == value.first();
+        if k2 != key || odd { Err(FsError::Corrupt) } else { Ok(()) }
+    }
     /// Inserts or replaces; true when new. `see` gets what was there.
     fn put_raw(&mut self, key: &[u8], value: &[u8], at: u64, see: impl FnOnce(&[u8])) -> bool {
-        if let Some(old) = self.tree.get(key) {
+        self.digest = self.digest.wrapping_add(record_hash(R::TREE, key, value));
+        self.tree.put_seeing(key, value, at, |old| {
             self.digest = self.digest.wrapping_sub(record_hash(R::TREE, key, old));
             see(old);
-        }
-        self.digest = self.digest.wrapping_add(record_hash(R::TREE, key, value));
-        self.tree.put(key, value, at)
+        })
+    }
+    fn remove_raw(&mut self, key: &[u8], at: u64) -> bool {
+        self.tree.remove_seeing(key, at, |old| self.digest = self.digest.wrapping_sub(record_hash(R::TREE, key, old)))
     }
 }

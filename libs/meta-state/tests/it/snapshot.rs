@@ -1,7 +1,7 @@
 //! Streams: what is read is what was written, damage is an error, a frozen copy does not change.
 
 use crate::util::*;
-use fusefs_meta_state::Partition;
+use fusefs_meta_state::{Partition, Restoring};
 use fusefs_types::ops::*;
 
 pub fn round_trip(p: &Partition) -> Partition {
@@ -18,6 +18,15 @@ pub fn round_trip(p: &Partition) -> Partition {
     let third = Partition::read_from(&mut &again[..]).unwrap();
     assert_eq!(third.digest(), p.digest());
     back
+}
+
+/// Of a whole state and all changes behind it.
+pub fn restored(mut parts: &[u8]) -> std::io::Result<Partition> {
+    let mut restoring = Restoring::read_from(&mut parts)?;
+    while !parts.is_empty() {
+        restoring = restoring.read_changes(&mut parts)?;
+    }
+    Ok(restoring.finish())
 }
 
 pub fn sample() -> Rig {
@@ -51,6 +60,31 @@ fn round_trips_and_goes_on_equally() {
     }
     assert_eq!(r.p.digest(), twin.p.digest());
     twin.clean();
+}
+
+#[test]
+fn changes_bring_an_earlier_state_up_to_date() {
+    let mut r = sample();
+    let mut parts = vec![];
+    r.p.write_to(&mut parts).unwrap();
+    let (whole, mut sizes) = (parts.len(), vec![]);
+    for files in [1..1, 1..2, 2..40, 40..300] {
+        let (since, before) = (r.index, parts.len());
+        for i in files {
+            r.unlink(if i % 2 == 0 { ROOT } else { r.lookup(ROOT, "d").unwrap() }, &format!("f{i}")).unwrap();
+            r.file(ROOT, &format!("g{i}"));
+        }
+        r.p.write_changes(since, &mut parts).unwrap();
+        let back = restored(&parts).unwrap();
+        assert_eq!((back.digest(), back.usage()), (r.p.digest(), r.p.usage()));
+        let (written, guessed) = ((parts.len() - before) as u64, r.p.snapshot_bytes(since).0);
+        assert!(written.abs_diff(guessed) < 2048 + written / 20, "{written} bytes, and {guessed} were expected");
+        sizes.push(parts.len() - before);
+    }
+    assert!(sizes[0] < 2048 && sizes[1] < whole / 4, "{sizes:?} of {whole}");
+    parts.truncate(parts.len() - sizes[3]);
+    r.p.write_changes(r.index, &mut parts).unwrap();
+    assert!(restored(&parts).is_err(), "changes are missing");
 }
 
 #[test]
