@@ -80,16 +80,16 @@ impl Partition {
     pub fn apply(&mut self, at: LogPos, command: &Command) -> Applied {
         if command.level > LEVEL || self.meta.level > LEVEL {
             let outcome = CommandOutcome::UpgradeNeeded;
-            let (blobs, freed, unlocked) = (Vec::new(), Vec::new(), Vec::new());
-            return Applied { stamp: self.meta.last, outcome, blobs, freed, unlocked };
+            let (blobs, freed, unlocked, advanced) = Default::default();
+            return Applied { stamp: self.meta.last, outcome, blobs, freed, unlocked, advanced };
         }
+        self.t.at(at.index);
         if self.meta.last == Hlc(0) {
             self.date_root(command.stamp);
         }
         let before = crate::store::touched();
         let stamp = Hlc(command.stamp.0.max(self.meta.last.0.saturating_add(1)));
         self.meta.last = stamp;
-        self.t.at(at.index);
         let mut cx = Cx::new(stamp, at);
         cx.cuts = self.faults.cut_batch.unwrap_or(cx.cuts);
         let outcome = match &command.body {
@@ -100,9 +100,9 @@ impl Partition {
         debug_assert!(self.partial || self.acting == 0, "the next command would count as the delegate's");
         self.settle(&mut cx);
         self.largest = self.largest.max(crate::store::touched() - before);
-        let unlocked = cx.unlocked.into_iter().collect();
+        let (unlocked, advanced) = (cx.unlocked.into_iter().collect(), std::mem::take(&mut self.advanced));
         // Each answered operation of a batch had one of its own.
-        Applied { stamp: self.meta.last, outcome, blobs: cx.blobs, freed: cx.freed, unlocked }
+        Applied { stamp: self.meta.last, outcome, blobs: cx.blobs, freed: cx.freed, unlocked, advanced }
     }
     /// The root is born with the first command: a partition has no clock of its own.
     fn date_root(&mut self, stamp: Hlc) {

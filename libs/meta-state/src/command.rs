@@ -120,6 +120,8 @@ pub struct Applied {
     pub freed: Vec<BlobRef>,
     /// Inodes on which a lock went or shrank: clients that wait for one should try again.
     pub unlocked: Vec<Ino>,
+    /// Numbers of transactions that may need other steps now ([`crate::Partition::steps_of`]), some of them twice.
+    pub advanced: Vec<u64>,
 }
 
 /// Context of one command while it executes.

@@ -234,6 +234,8 @@ pub struct Partition {
     /// Delegation whose operations are being applied, 0 = none. Not replicated: commands begin and end without one.
     /// What a client knows always has the client's own.
     pub(crate) acting: u64,
+    /// Transactions whose records the command at hand has written. Not replicated: it hands them to its caller.
+    pub(crate) advanced: Vec<u64>,
 }
 
 impl Partition {
@@ -281,6 +283,7 @@ impl Partition {
             kept: KeptInodes::default(),
             partial: false,
             acting: 0,
+            advanced: Vec::new(),
         }
     }
     /// Numbers of a range that may be given to new inodes: 0 and the root are not.

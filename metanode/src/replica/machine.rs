@@ -20,7 +20,7 @@ use fusefs_types::{
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     sync::{
         Arc,
@@ -80,6 +80,9 @@ pub(crate) struct ReplicaShared {
     ranges: RwLock<RangeSet>,
     /// Wakes the driver: transactions may have something to send.
     pub(crate) txn_wake: Notify,
+    /// Transactions at which the driver has to look: their records have changed, or one of their steps has ended. It
+    /// takes all whenever it is woken.
+    pub(crate) txn_queue: Mutex<BTreeSet<u64>>,
     /// Clients of transactions that run, by transaction.
     waiters: Mutex<BTreeMap<TxnId, Vec<oneshot::Sender<FsResult<WriteReply>>>>>,
     /// Notified after every command that may have removed a transaction's lock.
@@ -162,6 +165,9 @@ impl ReplicaShared {
                 let _ = waiter.send(result.clone());
             }
         }
+        if !news.advanced.is_empty() {
+            self.txn_queue.lock().extend(news.advanced);
+        }
         if news.internal || news.returned {
             self.txn_wake.notify_one();
         }
@@ -184,6 +190,8 @@ struct News {
     internal: bool,
     /// Delegated directories may have been returned.
     returned: bool,
+    /// Transactions whose records have changed. Only internal commands do that.
+    advanced: Vec<u64>,
     /// Answers of finished transactions.
     answers: Vec<(TxnId, FsResult<WriteReply>)>,
     /// Inodes on which an application's lock went.
@@ -198,6 +206,7 @@ impl News {
             self.answers.push((*txn, result.clone()));
         }
         self.unlocked.extend(&applied.unlocked);
+        self.advanced.extend(&applied.advanced);
     }
     fn is_empty(&self) -> bool {
         !self.internal && !self.returned && self.unlocked.is_empty()

@@ -4,7 +4,7 @@
 
 use super::next_round;
 use crate::{node::Metanode, replica::Replica};
-use fusefs_meta_state::{Work, ops::quota::Stray};
+use fusefs_meta_state::{Partition, Work, ops::quota::Stray};
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, PartitionId, SessionId,
     ops::{Read, ReadReply},
@@ -35,6 +35,10 @@ impl Flight {
         let mut all = self.0.lock();
         let free = all.len() < IN_FLIGHT_MAX && all.insert(step);
         free.then(|| Landing(self.clone(), step))
+    }
+
+    fn is_full(&self) -> bool {
+        self.0.lock().len() >= IN_FLIGHT_MAX
     }
 }
 
@@ -73,14 +77,17 @@ fn name(work: &Work) -> Option<WorkName> {
 }
 
 impl Metanode {
-    /// Runs until the replica or the node stops. Woken by every internal command that is applied; the slow tick is for
-    /// a new leader and for steps that could not be delivered.
+    /// Runs until the replica or the node stops. Woken by every internal command that is applied, it looks at the
+    /// transactions that have changed. It looks at all when it begins to lead, and once in a tick for steps that could
+    /// not be delivered.
     pub(crate) async fn drive(self: Arc<Self>, replica: Arc<Replica>) {
         let mut stopping = self.stopping();
         let mut status = replica.group.watch();
         let flight = Arc::new(Flight::default());
         let tick = Duration::from_millis(self.settings.background_ms.max(10));
         let (mut told, mut undone) = (false, false);
+        // Transactions that wait for a look. In which term all had one, and when they get the next.
+        let (mut queue, mut looked, mut all_due) = (BTreeSet::new(), None, Instant::now());
         loop {
             tokio::select! {
                 biased;
@@ -88,47 +95,73 @@ impl Metanode {
                 () = replica.stop.cancelled() => break,
                 () = replica.shared.txn_wake.notified() => {}
                 changed = status.changed() => if changed.is_err() { break },
-                () = sleep_until(Instant::now() + tick), if undone => {}
+                () = sleep_until(all_due), if undone => {}
                 () = next_round(&replica, tick), if !undone => {}
             }
+            queue.extend(std::mem::take(&mut *replica.shared.txn_queue.lock()));
+            let (leads, term) = (replica.leads(), status.borrow().term);
+            if !leads {
+                (queue, looked) = (BTreeSet::new(), None);
+            } else if looked.replace(term) != Some(term) || all_due <= Instant::now() {
+                replica.group.read(|m| queue.extend(m.partition().into_iter().flat_map(Partition::running_txns)));
+                all_due = Instant::now() + tick;
+            }
             // Revocations first: transactions may fill the flight, and wait for these directories.
-            undone = replica.leads() && (self.revoke_silent(&replica, &flight) | self.launch(&replica, &flight));
+            undone = leads && (self.revoke_silent(&replica, &flight) | self.launch(&replica, &flight, &mut queue));
             self.note_not_returned(&replica, replica.not_returned().filter(|_| replica.leads()), &mut told);
         }
         // This node has the replica no longer, and would not hear of the return.
         self.note_not_returned(&replica, None, &mut told);
     }
 
-    /// Begins the work that is not under way. False: there is none.
-    fn launch(self: &Arc<Self>, replica: &Arc<Replica>, flight: &Arc<Flight>) -> bool {
-        let (work, seen) = replica.group.read(|m| m.partition().map(|p| (p.txn_work(), p.last()))).unwrap_or_default();
-        let mut found = false;
+    /// Begins the steps of the oldest transactions in the `queue` while the flight has room, and the work that belongs
+    /// to none. False: there is no work at all.
+    fn launch(self: &Arc<Self>, replica: &Arc<Replica>, flight: &Arc<Flight>, queue: &mut BTreeSet<u64>) -> bool {
+        while !flight.is_full()
+            && let Some(seq) = queue.pop_first()
+        {
+            let steps = replica.group.read(|m| m.partition().map(|p| (p.steps_of(seq), p.last())));
+            let (steps, seen) = steps.unwrap_or_default();
+            for step in steps {
+                if flight.is_full() {
+                    queue.insert(seq);
+                    break;
+                }
+                self.begin(replica, flight, step, seen);
+            }
+        }
+        let rest = replica.group.read(|m| m.partition().map(|p| (p.sorting_work(), p.last(), p.txn_counts().0)));
+        let (work, seen, running) = rest.unwrap_or_default();
+        let found = running > 0 || !work.is_empty();
         for item in work {
             if let Work::CallBack(wanted) = &item {
-                found = true;
                 // An error: this replica does not lead any more, and the next leader asks.
                 let _ = self.call_back(replica, |p| wanted.iter().filter_map(|lent| p.lent(lent.dir)).collect());
             }
-            let Some(step) = name(&item) else { continue };
-            found = true;
-            let Some(landing) = flight.take(step) else { continue };
-            let (node, replica) = (self.clone(), replica.clone());
-            tokio::spawn(async move {
-                let mut stopping = node.stopping();
-                tokio::select! {
-                    biased;
-                    _ = stopping.wait_for(|s| *s) => {}
-                    done = node.perform(&replica, item, seen) => {
-                        drop(landing);
-                        if done {
-                            // The answer may have arrived while the step still counted as under way.
-                            replica.shared.txn_wake.notify_one();
-                        }
-                    }
-                }
-            });
+            self.begin(replica, flight, item, seen);
         }
         found
+    }
+
+    /// Begins one piece of work unless it is under way, or too much else is.
+    fn begin(self: &Arc<Self>, replica: &Arc<Replica>, flight: &Arc<Flight>, work: Work, seen: Hlc) {
+        let Some(landing) = name(&work).and_then(|step| flight.take(step)) else { return };
+        let (node, replica, (txn, ..)) = (self.clone(), replica.clone(), landing.1);
+        tokio::spawn(async move {
+            let mut stopping = node.stopping();
+            tokio::select! {
+                biased;
+                _ = stopping.wait_for(|s| *s) => {}
+                done = node.perform(&replica, work, seen) => {
+                    drop(landing);
+                    if done {
+                        // The answer may have arrived while the step still counted as under way.
+                        replica.shared.txn_queue.lock().extend((txn.coordinator == replica.id).then_some(txn.seq));
+                        replica.shared.txn_wake.notify_one();
+                    }
+                }
+            }
+        });
     }
 
     /// Has the log end the delegations of silent clients. What fails is tried again with the next tick. False: there

@@ -60,7 +60,7 @@ pub(crate) fn begin(
         state: TxnState::Preparing,
         parts: parts.into_iter().map(|part| (part, PartState::Held)).collect(),
     };
-    p.t.txns.put(&seq, &record);
+    save(p, seq, &record);
     session::running(p, caller, print, seq);
     let txn = TxnId { coordinator: p.id, seq };
     match advance(p, cx, seq, record) {
@@ -76,9 +76,15 @@ fn at_once(p: &mut Partition, caller: &Caller, print: u64, result: FsResult<Writ
     Ok(InternalReply::Answer { op: None, result })
 }
 
+/// Writes the record of a transaction, and has the leader look at it.
+fn save(p: &mut Partition, seq: u64, r: &TxnRecord) {
+    p.t.txns.put(&seq, r);
+    p.advanced.push(seq);
+}
+
 /// Every transaction with a lower number is finished everywhere.
 pub(crate) fn floor(p: &Partition) -> u64 {
-    p.t.txns.iter().next().map_or(p.meta.next_txn, |(seq, _)| seq)
+    p.running_txns().next().unwrap_or(p.meta.next_txn)
 }
 
 /// Asks what can be asked, decides when everything is answered.
@@ -90,12 +96,12 @@ fn advance(p: &mut Partition, cx: &mut Cx, seq: u64, mut r: TxnRecord) -> Final 
     }
     let open = |state: &PartState| matches!(state, PartState::Held | PartState::Asked | PartState::Delegated);
     if r.parts.iter().any(|(_, state)| open(state)) {
-        p.t.txns.put(&seq, &r);
+        save(p, seq, &r);
         return None;
     }
     if !moved_directories(&r).is_empty() && !p.faults.no_ancestry {
         r.state = TxnState::Ancestry;
-        p.t.txns.put(&seq, &r);
+        save(p, seq, &r);
         return None;
     }
     commit(p, cx, seq, r)
@@ -285,7 +291,7 @@ fn keep_or_remove(p: &mut Partition, seq: u64, r: &TxnRecord) {
     if r.parts.iter().all(|(_, state)| state.is_closed()) {
         p.t.txns.remove(&seq);
     } else {
-        p.t.txns.put(&seq, r);
+        save(p, seq, r);
     }
 }
 
@@ -320,7 +326,7 @@ fn close(p: &mut Partition, cx: &mut Cx, seq: u64, mut r: TxnRecord) -> Final {
         commit_local(p, cx, txn, &TxnPart::Topology, state);
     }
     if r.parts.iter().any(|(_, state)| !state.is_closed()) {
-        p.t.txns.put(&seq, &r);
+        save(p, seq, &r);
         return None;
     }
     p.t.txns.remove(&seq);

@@ -50,17 +50,29 @@ impl Partition {
     /// What a leader must do for the running transactions, oldest first, for directories that come into another tree,
     /// and for inodes that no user or group has been charged with. Everything is idempotent.
     pub fn txn_work(&self) -> Vec<Work> {
-        let floor = coordinator::floor(self);
-        let mut out = Vec::new();
+        let mut out: Vec<Work> = self.running_txns().flat_map(|seq| self.steps_of(seq)).collect();
+        out.extend(self.sorting_work());
+        out
+    }
+    /// Numbers of the transactions that this partition coordinates, oldest first.
+    pub fn running_txns(&self) -> impl Iterator<Item = u64> {
+        self.t.txns.keys()
+    }
+    /// The part of [`Partition::txn_work`] for one transaction; nothing for one that has ended. Decodes one record.
+    pub fn steps_of(&self, seq: u64) -> Vec<Work> {
+        let Some(r) = self.t.txns.get(&seq) else { return Vec::new() };
         let mut messages = Vec::new();
-        for (seq, r) in self.t.txns.iter() {
-            coordinator::messages(self, seq, &r, floor, &mut messages);
-            out.extend(messages.drain(..).map(Work::SendTxn));
-            if r.state == TxnState::Ancestry {
-                let txn = TxnId { coordinator: self.id, seq };
-                out.push(Work::CheckAncestry { txn, moves: coordinator::moved_directories(&r) });
-            }
+        coordinator::messages(self, seq, &r, coordinator::floor(self), &mut messages);
+        let mut out: Vec<Work> = messages.into_iter().map(Work::SendTxn).collect();
+        if r.state == TxnState::Ancestry {
+            let txn = TxnId { coordinator: self.id, seq };
+            out.push(Work::CheckAncestry { txn, moves: coordinator::moved_directories(&r) });
         }
+        out
+    }
+    /// The part of [`Partition::txn_work`] that belongs to no transaction.
+    pub fn sorting_work(&self) -> Vec<Work> {
+        let mut out = Vec::new();
         let QuotaWork { here, strays, lent } = quota::work(self);
         out.extend(strays.into_iter().map(Work::Enlist));
         out.extend((here || self.uncounted().is_some()).then_some(Work::Sort));

@@ -1126,12 +1126,26 @@ impl Cluster {
         }
         self.history.sort_by_key(|e| (e.from, e.to));
     }
-    /// A second replica that applies the same logs has the same state.
+    /// A second replica that applies the same logs has the same state, and so has one that reads its checkpoints.
     pub fn replicas_agree(&self) -> Check {
         for (i, n) in self.nodes.iter().enumerate() {
             let mut copy = Partition::new(config(i)).map_err(|e| e.to_string())?;
+            let (mut parts, mut since) = (Vec::new(), 0);
+            copy.write_to(&mut parts).unwrap();
             for (at, command) in &n.log {
-                copy.apply(*at, command);
+                let before = steps(&copy);
+                let advanced = copy.apply(*at, command).advanced;
+                if let Some((txn, ..)) = steps(&copy).difference(&before).find(|(txn, ..)| !advanced.contains(txn)) {
+                    return Err(format!("partition {i}: the leader does not hear of a step of transaction {txn}"));
+                }
+                if at.index % 23 == 0 || at.index == n.log.len() as u64 {
+                    copy.write_changes(std::mem::replace(&mut since, at.index), &mut parts).unwrap();
+                }
+            }
+            if crate::snapshot::restored(&parts).map_err(|e| format!("partition {i}: its checkpoint: {e}"))?.digest()
+                != copy.digest()
+            {
+                return Err(format!("partition {i}: its checkpoint has another state"));
             }
             if copy.digest() != n.p.digest() {
                 return Err(format!("partition {i}: replicas differ"));
@@ -1214,4 +1228,14 @@ fn name(n: u8) -> Name {
 fn short(x: &impl std::fmt::Debug) -> String {
     let all = format!("{x:?}");
     all.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default().to_owned()
+}
+
+/// Transaction, part and kind of each step that a leader has to take.
+fn steps(p: &Partition) -> BTreeSet<(u64, u32, String)> {
+    let named = |work| match work {
+        Work::SendTxn(m) => Some((m.txn.seq, m.part, format!("{:?}", std::mem::discriminant(&m.step)))),
+        Work::CheckAncestry { txn, .. } => Some((txn.seq, 0, String::new())),
+        _ => None,
+    };
+    p.running_txns().flat_map(|seq| p.steps_of(seq)).filter_map(named).collect()
 }
