@@ -107,6 +107,14 @@ impl PackRig {
         Ok(values)
     }
 
+    fn print_checkpoints(&self) -> Result<()> {
+        let [count, seconds] = self.metrics(["raft_checkpoints_total", "raft_checkpoint_seconds_total"])?;
+        let bytes = self.metrics(["raft_checkpoint_written_bytes_total", "raft_checkpoint_bytes"])?;
+        let [written, last] = bytes.map(|bytes| bytes / 1048576.0);
+        println!("{count} checkpoints wrote {written:.0} MiB in {seconds:.1} s; their files have {last:.0} MiB");
+        Ok(())
+    }
+
     /// Memory of the metanode's process, in bytes.
     fn memory(&self) -> Result<f64> {
         Ok(resident(self.stack.servers.metanodes[0].pid().context("the metanode has ended")?) as f64)
@@ -353,6 +361,7 @@ fn small_files_go_into_few_objects_and_further_writes_stay_one_commit() -> Resul
     println!("{files} files of 4 KiB in {took:.1?}; the client has uploaded {uploads} of them for want of room");
     ensure!(long.is_some() || uploads == 0, "small files were uploaded");
     let [blobs, checkpoint] = rig.metrics(["blob_bytes", "raft_checkpoint_bytes"])?;
+    rig.print_checkpoints()?;
     let (objects, bucket) = rig.bucket()?;
     let [memory, blobs, each] = [rig.memory()? - empty, blobs, bucket as f64].map(|bytes| bytes / files as f64);
     println!("bytes per file: {memory:.0} in memory, {blobs:.0} in blobs, {each:.0} in the bucket ({objects} objects)");
@@ -400,8 +409,7 @@ fn files_in_many_partitions_are_found_after_a_restart() -> Result<()> {
         last = if count == last.0 { last } else { (count, Instant::now()) };
         Ok(long.is_none() || last.1.elapsed() >= CALM)
     })?;
-    let [seconds, bytes] = rig.metrics(["raft_checkpoint_seconds_total", "raft_checkpoint_bytes"])?;
-    println!("{} checkpoints in {seconds:.1} s; the last ones have {:.0} MiB", last.0, bytes / 1048576.0);
+    rig.print_checkpoints()?;
     for _ in 0..long.map_or(1, |_| 3) {
         let reader = rig.client()?;
         ensure!(rig.stack.servers.metanodes[0].kill(), "the metanode had ended");

@@ -53,7 +53,8 @@ pub trait Machine: Send + Sync + 'static {
     fn skip_lost(&mut self) {}
     /// An O(1) frozen copy that a background thread can write.
     fn freeze(&self) -> Box<dyn Frozen>;
-    /// Restores a state that [`Frozen::write_to`] wrote. On error the state may be anything; the replica stops.
+    /// Restores a state that [`Frozen::write_to`] wrote, with all [`Changes`] behind it. On error the state may be
+    /// anything; the replica stops.
     ///
     /// # Errors
     /// Damaged or unknown data.
@@ -67,6 +68,23 @@ pub trait Frozen: Send + 'static {
     /// # Errors
     /// Whatever `out` returns.
     fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()>;
+    /// Some: a checkpoint may have only what has changed since the last one. Binaries that do not know such
+    /// checkpoints stop at all that are written from now on.
+    fn changes(&self) -> Option<&dyn Changes> {
+        None
+    }
+}
+
+/// What has changed in a frozen state behind a log index, `since`. This process has written a checkpoint of the same
+/// machine at that index.
+pub trait Changes {
+    /// About how many bytes [`Changes::write_changes`] writes, and how many [`Frozen::write_to`] does. Blocking.
+    fn bytes(&self, since: u64) -> (u64, u64);
+    /// Writes the changes. [`Machine::restore`] gets them behind all that was written before, in one stream. Blocking.
+    ///
+    /// # Errors
+    /// Whatever `out` returns.
+    fn write_changes(&self, since: u64, out: &mut dyn io::Write) -> io::Result<()>;
 }
 
 /// One replica of one group, as persisted in the log.
@@ -377,6 +395,8 @@ pub struct GroupStats {
     pub checkpoints_failed: u64,
     /// How long writing checkpoints took.
     pub checkpoint_time: Duration,
+    /// Bytes that checkpoints have written.
+    pub checkpoint_written: u64,
     /// How long applying entries took.
     pub apply_time: Duration,
 }

@@ -43,8 +43,8 @@ mod tests;
 mod wires;
 
 pub use api::{
-    ChangeError, DiskHealth, DiskRoom, Frozen, GroupSpec, GroupStats, GroupStatus, HostError, HostSettings, LogPos,
-    LogStats, Machine, MakeMachine, Planted, ProposeError, SYNC_ENDS, Stop, Timers,
+    ChangeError, Changes, DiskHealth, DiskRoom, Frozen, GroupSpec, GroupStats, GroupStatus, HostError, HostSettings,
+    LogPos, LogStats, Machine, MakeMachine, Planted, ProposeError, SYNC_ENDS, Stop, Timers,
 };
 pub use audit::{Audit, AuditEntry, AuditedCall, is_by_hand};
 pub use disk::{Disk, DiskFile, PLANTED_DISKS, RealDisk};

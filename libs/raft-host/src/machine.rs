@@ -2,7 +2,7 @@
 
 use crate::{
     api::{Frozen, GroupSpec, HostError, LogPos, Machine, MakeMachine, ProposeError},
-    checkpoint,
+    checkpoint::{self, Tail, Written},
     disk::{Disk, blocking, full},
     hard_state::ReplicaKey,
     log::Log,
@@ -102,6 +102,11 @@ pub(crate) struct Cell<M: Machine> {
     pub applied: watch::Sender<AppliedTo>,
     last: Mutex<(Option<LogId>, StoredMembership)>,
     snapshot: Mutex<Option<(SnapshotMeta, SnapshotFile)>>,
+    /// The end of the last checkpoint that was written. An attempt takes it, so one that fails is followed by a whole
+    /// checkpoint (PROTOCOL 28).
+    tail: Mutex<Option<Tail>>,
+    /// About how many bytes of the newest checkpoint its later parts have replaced.
+    replaced: AtomicU64,
     disk: Arc<dyn Disk>,
     log: Log,
     /// Why the machine stopped.
@@ -118,6 +123,8 @@ pub(crate) struct Cell<M: Machine> {
     /// How long applying entries and writing checkpoints took, in nanoseconds.
     pub apply_ns: AtomicU64,
     pub checkpoint_ns: AtomicU64,
+    /// Bytes that checkpoints have written.
+    pub checkpoint_written: AtomicU64,
 }
 
 fn machine_error(e: impl std::error::Error + 'static + Send + Sync) -> StorageError {
@@ -166,6 +173,8 @@ impl<M: Machine> Cell<M> {
             applied: watch::Sender::new(AppliedTo::default()),
             last: Mutex::new(last.clone()),
             snapshot: Mutex::new(found),
+            tail: Mutex::default(),
+            replaced: AtomicU64::new(0),
             disk,
             log,
             stopped: watch::Sender::new(None),
@@ -176,6 +185,7 @@ impl<M: Machine> Cell<M> {
             writing: AtomicBool::new(false),
             apply_ns: AtomicU64::new(0),
             checkpoint_ns: AtomicU64::new(0),
+            checkpoint_written: AtomicU64::new(0),
         });
         cell.note_applied(last.0);
         Ok(cell)
@@ -310,6 +320,16 @@ impl<M: Machine> Cell<M> {
         self.snapshot.lock().as_ref().map_or(0, |(_, file)| file.len)
     }
 
+    /// Bytes of the state in it.
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.checkpoint_bytes().saturating_sub(self.replaced.load(Ordering::Relaxed))
+    }
+
+    /// The next checkpoint is a new file. A copy of the last one never ends if the disk has damaged it.
+    pub(crate) fn write_whole_next(&self) {
+        *self.tail.lock() = None;
+    }
+
     /// Index of the newest checkpoint.
     pub(crate) fn checkpointed(&self) -> Option<LogId> {
         self.snapshot.lock().as_ref().and_then(|(meta, _)| meta.last_log_id)
@@ -346,6 +366,8 @@ impl<M: Machine> Cell<M> {
         };
         drop(old); // takes long when it is large: not under the lock
         *self.snapshot.lock() = Some((meta.clone(), file));
+        self.replaced.store(0, Ordering::Relaxed);
+        self.write_whole_next();
         self.note_applied(meta.last_log_id);
         Ok(())
     }
@@ -385,7 +407,10 @@ impl<M: Machine> RaftStateMachine<Types> for Sm<M> {
         let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id };
         self.0.begun.store(last_log_id.map_or(0, |id| id.index + 1), Ordering::Relaxed);
         self.0.writing.store(true, Ordering::Relaxed);
-        Builder { cell: Arc::clone(&self.0), meta, frozen: Mutex::new(Some(machine.freeze())) }
+        // A state that was installed meanwhile does not know what has changed since this replica's own checkpoint.
+        let tail = self.0.tail.lock().take();
+        let tail = tail.filter(|tail| self.0.snapshot.lock().as_ref().is_some_and(|(_, file)| tail.ends(file)));
+        Builder { cell: Arc::clone(&self.0), meta, frozen: Mutex::new(Some(machine.freeze())), tail }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFile>, StorageError> {
@@ -405,6 +430,7 @@ impl<M: Machine> RaftStateMachine<Types> for Sm<M> {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
+        self.0.write_whole_next(); // openraft asks in order to copy it
         let current = self.0.snapshot.lock().clone();
         Ok(current.map(|(meta, file)| Snapshot { meta, snapshot: Box::new(file) }))
     }
@@ -416,6 +442,7 @@ pub(crate) struct Builder<M: Machine> {
     meta: SnapshotMeta,
     // The mutex only makes it Sync.
     frozen: Mutex<Option<Box<dyn Frozen>>>,
+    tail: Option<Tail>,
 }
 
 impl<M: Machine> Drop for Builder<M> {
@@ -430,13 +457,12 @@ impl<M: Machine> RaftSnapshotBuilder<Types> for Builder<M> {
             return Err(snapshot_error(&io::Error::other("a builder is used once")));
         };
         let (disk, key, meta) = (Arc::clone(&self.cell.disk), self.cell.key, self.meta.clone());
-        let begun = Instant::now();
-        let written = blocking(&self.cell.disk, move || checkpoint::write(disk.as_ref(), key, &meta, frozen.as_ref()))
-            .await
-            .and_then(|r| r);
+        let (begun, tail) = (Instant::now(), self.tail.take());
+        let write = move || checkpoint::write(disk.as_ref(), key, &meta, frozen.as_ref(), tail);
+        let written = blocking(&self.cell.disk, write).await.and_then(|r| r);
         self.cell.checkpoint_ns.fetch_add(begun.elapsed().as_nanos() as u64, Ordering::Relaxed);
-        let file = match written {
-            Ok(file) => file,
+        let Written { file, tail, bytes, replaced } = match written {
+            Ok(written) => written,
             // Something that the state needs is damaged here: the last checkpoint and the log have it.
             Err(e) if e.kind() == io::ErrorKind::InvalidData => {
                 self.cell.stop(&format!("cannot write a checkpoint: {e}"));
@@ -444,6 +470,7 @@ impl<M: Machine> RaftSnapshotBuilder<Types> for Builder<M> {
             }
             Err(e) => return Ok(self.cell.keep_checkpoint(&e)),
         };
+        self.cell.checkpoint_written.fetch_add(bytes, Ordering::Relaxed);
         if self.cell.log.state(key).tombstone {
             // Destroyed meanwhile, perhaps before this file had its name.
             checkpoint::remove_all(self.cell.disk.as_ref(), key).map_err(|e| snapshot_error(&e))?;
@@ -453,6 +480,8 @@ impl<M: Machine> RaftSnapshotBuilder<Types> for Builder<M> {
         let mut current = self.cell.snapshot.lock();
         if current.as_ref().is_none_or(|(old, _)| old.last_log_id <= meta.last_log_id) {
             *current = Some((meta.clone(), file.clone()));
+            *self.cell.tail.lock() = tail;
+            self.cell.replaced.store(replaced, Ordering::Relaxed);
         }
         Ok(Snapshot { meta, snapshot: Box::new(file) })
     }

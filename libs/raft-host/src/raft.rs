@@ -94,6 +94,9 @@ impl DiskFile for NoFile {
     fn allocate(&self, _: u64) -> io::Result<()> {
         Err(io::ErrorKind::NotFound.into())
     }
+    fn truncate(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::NotFound.into())
+    }
     fn len(&self) -> io::Result<u64> {
         Ok(0)
     }

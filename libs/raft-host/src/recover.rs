@@ -115,7 +115,7 @@ impl<M: Machine> Host<M> {
                 last_membership: StoredMembership::new(Some(last), alone),
                 snapshot_id: format!("{:x}-{:x}-{:x}", last.leader_id.term, last.index, to.replica.0),
             };
-            checkpoint::write(disk.as_ref(), to, &meta, state.as_ref())?;
+            checkpoint::write(disk.as_ref(), to, &meta, state.as_ref(), None)?;
             Ok(last)
         };
         let last = blocking(&self.components.disk, work).await??;

@@ -1,7 +1,7 @@
 //! Which replicas of a disk write a checkpoint now (`docs/design/0058-checkpoints.md`): decisions only.
 //!
-//! A checkpoint has the whole state, so it costs by its size. It saves the time that a restart would take to execute
-//! the commands behind the last one again. The host has measured that time when it executed them first.
+//! A checkpoint may have the whole state, so it is reckoned by the size of that. It saves the time that a restart would
+//! take to execute the commands behind the last one again. The host has measured that time when it executed them first.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -23,7 +23,7 @@ pub(crate) struct Backlog {
     pub log: u64,
     /// How long it took to execute them.
     pub replay: Duration,
-    /// Bytes of the last checkpoint.
+    /// Bytes of the state in the last checkpoint.
     pub state: u64,
     /// The places of its entries take too much memory.
     pub is_pressed: bool,

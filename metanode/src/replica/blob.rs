@@ -27,6 +27,8 @@ pub type BlobKey = (u64, u32);
 
 /// index u64, n u32, len u32 in front of the bytes; lets compaction walk a segment without an index of its own.
 const HEADER: u64 = 16;
+/// Its first two fields.
+const KEY_BYTES: usize = 12;
 
 /// Most bytes kept in memory because the disk is full; with more, the replica stops and is started again later.
 const OVERFLOW_BYTES_MAX: u64 = 256 << 20;
@@ -366,6 +368,24 @@ impl BlobStore {
         }
         Ok(())
     }
+
+    /// Takes a stream written by [`FrozenBlobs::write_changes`].
+    pub fn read_changes(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        let (mut count, mut header) = ([0; 8], [0; HEADER as usize]);
+        from.read_exact(&mut count)?;
+        let (mut keys, mut gone) = (self.index.keys().copied().peekable(), Vec::new());
+        for _ in 0..u64::from_le_bytes(count) {
+            from.read_exact(&mut header[..KEY_BYTES])?;
+            let (left, _) = parse_header(&header);
+            gone.extend(std::iter::from_fn(|| keys.next_if(|key| *key < left)));
+            if keys.next() != Some(left) {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "a blob of an earlier part is missing"));
+            }
+        }
+        gone.extend(keys);
+        gone.into_iter().for_each(|key| self.free(key));
+        self.read_from(from)
+    }
 }
 
 /// Frozen view of a store.
@@ -377,8 +397,32 @@ pub struct FrozenBlobs {
 impl FrozenBlobs {
     /// Count u64, then per blob: index u64, n u32, len u32, bytes, CRC32C. Little endian.
     pub fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        out.write_all(&(self.index.len() as u64).to_le_bytes())?;
-        for (key, place) in self.index.iter() {
+        self.write_from((0, 0), out)
+    }
+
+    /// What commands behind the log index `since` have changed; a put has the index of its command. Count u64, then
+    /// per older blob that is left: index u64, n u32. Then the newer ones, as in [`FrozenBlobs::write_to`].
+    pub fn write_changes(&self, since: u64, out: &mut dyn io::Write) -> io::Result<()> {
+        let newer = (since + 1, 0);
+        out.write_all(&(self.index.range(..newer).count() as u64).to_le_bytes())?;
+        for (key, _) in self.index.range(..newer) {
+            out.write_all(&key.0.to_le_bytes())?;
+            out.write_all(&key.1.to_le_bytes())?;
+        }
+        self.write_from(newer, out)
+    }
+
+    /// About how many bytes [`FrozenBlobs::write_changes`] writes, and how many [`FrozenBlobs::write_to`] does.
+    pub fn snapshot_bytes(&self, since: u64) -> (u64, u64) {
+        self.index.iter().fold((0, 0), |(changed, all), (key, place)| {
+            let bytes = HEADER + u64::from(place.len) + 4;
+            (changed + if key.0 > since { bytes } else { KEY_BYTES as u64 }, all + bytes)
+        })
+    }
+
+    fn write_from(&self, first: BlobKey, out: &mut dyn io::Write) -> io::Result<()> {
+        out.write_all(&(self.index.range(first..).count() as u64).to_le_bytes())?;
+        for (key, place) in self.index.range(first..) {
             let slot = self.slots.get(&place.segment).ok_or(io::ErrorKind::NotFound)?;
             let bytes = read_place(&slot.segment, place)?;
             out.write_all(&key.0.to_le_bytes())?;
@@ -454,6 +498,14 @@ mod tests {
         for i in 0..500 {
             assert_eq!(again.read((i, 1), 0, body(i).len() as u32).unwrap(), body(i));
         }
+        let mut changes = Vec::new();
+        store.freeze().write_changes(499, &mut changes).unwrap();
+        assert_eq!(store.freeze().snapshot_bytes(499).0 + 16, changes.len() as u64);
+        again.read_changes(&mut &changes[..]).unwrap();
+        assert!(again.index.keys().eq(store.index.keys()) && again.live_bytes() == store.live_bytes());
+        assert_eq!(again.read((1199, 0), 0, 100).unwrap(), &body(1199)[..100]);
+        again.free((5, 1));
+        assert!(again.read_changes(&mut &changes[..]).is_err());
         stream[40] ^= 1;
         assert!(again.read_from(&mut &stream[..]).is_err());
         for i in (0..500).step_by(5).chain(1000..1200) {

@@ -7,8 +7,10 @@ use super::{
     marks::VolumeMarks,
 };
 use bytes::Bytes;
-use fusefs_meta_state::{Applied, CommandOutcome, Faults, InternalReply, Partition, PartitionConfig};
-use fusefs_raft_host::{Frozen, GroupSpec, LogPos, Machine, Stop};
+use fusefs_meta_state::{
+    Applied, CHANGES_LEVEL, CommandOutcome, Faults, InternalReply, Partition, PartitionConfig, Restoring,
+};
+use fusefs_raft_host::{Changes, Frozen, GroupSpec, LogPos, Machine, Stop};
 use fusefs_types::{
     Extent, FsError, FsResult, Hlc, Ino, KeyRange, PartitionId, RangeKey, SessionId, Source, VolumeId,
     answered::AnsweredBody,
@@ -29,7 +31,9 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot};
 
-const SNAPSHOT_VERSION: u8 = 1;
+/// First byte of a whole state in a checkpoint, and of each list of changes behind it.
+const WHOLE: u8 = 1;
+const CHANGES: u8 = 2;
 /// Entries of clients that went away are dropped when there are this many.
 const WAITERS_SWEEP: usize = 1024;
 
@@ -420,22 +424,34 @@ impl Machine for PartitionMachine {
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         let state = self.state.as_mut().map_err(|e| io::Error::other(e.0.clone()))?;
-        let mut version = [0];
-        from.read_exact(&mut version)?;
-        if version[0] != SNAPSHOT_VERSION {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "upgrade needed: unknown snapshot version"));
-        }
-        let mut index = [0; 8];
-        from.read_exact(&mut index)?;
-        state.index = u64::from_le_bytes(index);
+        state.index = read_index(from, WHOLE)?.ok_or(io::ErrorKind::UnexpectedEof)?;
         state.blobs.clear();
         state.blobs.read_from(from)?;
-        state.partition = Partition::read_from(from)?;
+        let mut partition = Restoring::read_from(from)?;
+        while let Some(index) = read_index(from, CHANGES)? {
+            state.index = index;
+            state.blobs.read_changes(from)?;
+            partition = partition.read_changes(from)?;
+        }
+        state.partition = partition.finish();
         state.partition.plant(state.faults);
         self.shared.sync(&state.partition);
         self.shared.txn_wake.notify_one();
         Ok(())
     }
+}
+
+/// The log index with which a part of this `kind` begins. None: the stream has ended.
+fn read_index(from: &mut dyn io::Read, kind: u8) -> io::Result<Option<u64>> {
+    let (mut found, mut index) = ([0], [0; 8]);
+    if from.read(&mut found)? == 0 {
+        return Ok(None);
+    }
+    if found != [kind] {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "upgrade needed: unknown snapshot version"));
+    }
+    from.read_exact(&mut index)?;
+    Ok(Some(u64::from_le_bytes(index)))
 }
 
 fn upgrade(index: u64) -> String {
@@ -462,12 +478,31 @@ struct FrozenMachine {
 }
 
 impl Frozen for FrozenMachine {
-    /// Version byte, log index of the last command u64, blobs, partition.
+    /// [`WHOLE`], log index of the last command u64, blobs, partition.
     fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        out.write_all(&[SNAPSHOT_VERSION])?;
+        out.write_all(&[WHOLE])?;
         out.write_all(&self.index.to_le_bytes())?;
         self.blobs.write_to(out)?;
         self.partition.write_to(out)
+    }
+
+    fn changes(&self) -> Option<&dyn Changes> {
+        (self.partition.level() >= CHANGES_LEVEL).then_some(self)
+    }
+}
+
+impl Changes for FrozenMachine {
+    fn bytes(&self, since: u64) -> (u64, u64) {
+        let (blobs, trees) = (self.blobs.snapshot_bytes(since), self.partition.snapshot_bytes(since));
+        (blobs.0 + trees.0, blobs.1 + trees.1)
+    }
+
+    /// [`CHANGES`], log index of the last command u64, changes of blobs and partition.
+    fn write_changes(&self, since: u64, out: &mut dyn io::Write) -> io::Result<()> {
+        out.write_all(&[CHANGES])?;
+        out.write_all(&self.index.to_le_bytes())?;
+        self.blobs.write_changes(since, out)?;
+        self.partition.write_changes(since, out)
     }
 }
 

@@ -193,6 +193,9 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_raft_checkpoints_failed_total", OF, "Checkpoints that could not be written"), |r| {
         r.raft.checkpoints_failed
     }),
+    (Metric::counter("fusefs_raft_checkpoint_written_bytes_total", OF, "Bytes that checkpoints have written"), |r| {
+        r.raft.checkpoint_written
+    }),
     (Metric::gauge("fusefs_raft_checkpoint_bytes", OF, "Bytes of the last checkpoint"), |r| r.checkpoint_bytes),
     (Metric::counter("fusefs_replies_repeated_total", OF, "Repeated changes that got their stored reply"), |r| {
         r.repeated

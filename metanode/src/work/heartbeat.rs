@@ -111,7 +111,7 @@ impl Metanode {
                 // A new replica without room for its group's state never comes: the masters choose another metanode.
                 failed: short(status.stopped.or_else(|| replica.group.refused_copy()).unwrap_or_default()),
                 orphan_ms: if status.is_leader { self.orphan_age(&replica).as_millis() as u64 } else { 0 },
-                bytes: replica.group.checkpoint_bytes(),
+                bytes: replica.group.state_bytes(),
                 received,
                 expected,
                 level: replica.shared.level(),

@@ -135,6 +135,44 @@ async fn state_and_inline_bytes_survive_restarts_from_log_and_from_checkpoint() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_checkpoint_has_only_the_changes_once_all_binaries_read_them() {
+    const FILES: u8 = 100;
+    let world = World::new(1, 1).await;
+    let client = Client::new(&world, 1);
+    let mut files = Vec::new();
+    for n in 0..FILES {
+        let ino = client.create(Ino::ROOT, &format!("f{n}"), NewNode::File).await.unwrap().ino;
+        client.write(commit(ino, 0, &[n; 9_000])).await.unwrap();
+        files.push((ino, n));
+    }
+    let mut written = Vec::new();
+    for (round, (ino, byte)) in files.iter_mut().enumerate().take(7) {
+        if round == 2 {
+            let raise = Internal::SetLevel { level: fusefs_meta_state::CHANGES_LEVEL };
+            world.order(0, NodeCall::Command(PartitionId(1), raise)).await.unwrap();
+        }
+        if round == 5 {
+            world.stop(0).await;
+            world.start(0).await;
+        }
+        *byte += FILES;
+        client.write(commit(*ino, 0, &[*byte; 9_000])).await.unwrap();
+        let group = world.node(0).host().group(PartitionId(1)).unwrap();
+        let before = group.stats().checkpoint_written;
+        group.checkpoint().await.unwrap();
+        written.push(group.stats().checkpoint_written - before);
+    }
+    let is_whole: Vec<bool> = written.iter().map(|bytes| *bytes > 90_000).collect();
+    assert_eq!(is_whole, [true, true, true, false, false, true, false], "{written:?}");
+    world.stop(0).await;
+    world.start(0).await;
+    for (ino, byte) in files {
+        assert!(content(&client, ino).await == [byte; 9_000], "{ino:?}");
+    }
+    assert_eq!(world.fsck().await, Vec::<String>::new());
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_attach_serves_all_concurrent_requests_of_a_session() {
     let world = World::new(1, 1).await;
     let client = Client::new(&world, 1);

@@ -135,6 +135,11 @@ pub trait DiskFile: Send + Sync + 'static {
     /// # Errors
     /// What the disk says.
     fn allocate(&self, len: u64) -> io::Result<()>;
+    /// Gives back what lies behind `len`.
+    ///
+    /// # Errors
+    /// What the disk says.
+    fn truncate(&self, len: u64) -> io::Result<()>;
     /// Length in bytes.
     ///
     /// # Errors

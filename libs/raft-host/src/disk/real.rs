@@ -155,6 +155,10 @@ impl DiskFile for RealFile {
         self.0.set_len(len)
     }
 
+    fn truncate(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
+    }
+
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
     }

@@ -354,6 +354,12 @@ impl DiskFile for SimFile {
         Ok(())
     }
 
+    fn truncate(&self, len: u64) -> io::Result<()> {
+        let mut st = self.disk.check()?;
+        st.files.get_mut(&self.id).ok_or_else(gone)?.data.truncate(usize::try_from(len).unwrap_or(usize::MAX));
+        Ok(())
+    }
+
     fn len(&self) -> io::Result<u64> {
         let st = self.disk.check()?;
         Ok(st.files.get(&self.id).ok_or_else(gone)?.data.len() as u64)

@@ -208,7 +208,7 @@ impl<M: Machine> GroupShared<M> {
     ) -> io::Result<PeerAnswer> {
         let verifying = blocking(&self.disk, move || {
             file.sync()?;
-            checkpoint::verify(file)
+            checkpoint::verify(file, u64::MAX)
         });
         let (meta, key, snapshot) = match verifying.await? {
             Ok(found) => found,

@@ -207,6 +207,12 @@ impl<M: Machine> Group<M> {
         self.0.cell.checkpoint_bytes()
     }
 
+    /// The same without what later parts of it have replaced, if this run of the replica has written them.
+    #[must_use]
+    pub fn state_bytes(&self) -> u64 {
+        self.0.cell.state_bytes()
+    }
+
     /// Of a checkpoint that arrives here: the bytes that are here, and all of them. Zeroes: none arrives.
     #[must_use]
     pub fn incoming(&self) -> (u64, u64) {

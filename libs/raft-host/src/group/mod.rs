@@ -245,6 +245,7 @@ impl<M: Machine> Group<M> {
             checkpoints: c.checkpoints.load(Ordering::Relaxed),
             checkpoints_failed: cell.failures.load(Ordering::Relaxed),
             checkpoint_time: time(&cell.checkpoint_ns),
+            checkpoint_written: cell.checkpoint_written.load(Ordering::Relaxed),
             apply_time: time(&cell.apply_ns),
         }
     }

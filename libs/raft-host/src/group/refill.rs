@@ -34,6 +34,7 @@ impl<M: Machine> Group<M> {
             Ok(Ok(_)) => {}
             _ => return Err("no quorum without the lost member answers".into()),
         }
+        inner.cell.write_whole_next();
         self.checkpoint().await.map_err(text)?;
         let snapshot = inner.raft.get_snapshot().await.map_err(|e| e.to_string())?.ok_or("no checkpoint")?;
         let (vote, members) = {
