@@ -40,7 +40,7 @@ impl BenchLog {
     pub async fn append(&self, group: u64, index: u64, payload: Bytes) -> Result<(), HostError> {
         let batch = Batch { payloads: [payload].into(), waiters: None };
         let entry = LogEntry { log_id: codec::log_id(1, index), payload: EntryPayload::Normal(batch) };
-        let lsn = self.0.append(key(group), vec![entry])?;
+        let lsn = self.0.append(key(group), [entry])?;
         self.0.flushed(lsn).await?;
         self.0.applied(key(group), index);
         if index > 0 && index.is_multiple_of(PURGE_EVERY) {

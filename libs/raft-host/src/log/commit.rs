@@ -36,6 +36,8 @@ pub(crate) struct Queued {
     /// Entry index; `None` = state or truncation.
     index: Option<u64>,
     is_state: bool,
+    /// Its slot has the expected place.
+    is_placed: bool,
     /// Behind the beginning of the batch.
     offset: usize,
     len: u32,
@@ -47,6 +49,11 @@ pub(crate) struct Pending {
     /// The batch as it is written, without its header, whose place is free. Empty: there is no record.
     buf: Vec<u8>,
     records: Vec<Queued>,
+    /// Where the batch will be unless a segment is full by then. The slots of appended entries say so from the start:
+    /// the committer would wait for the cache lines of each group to tell them.
+    expected: Mark,
+    /// Bytes of these entries that the expected segment does not count as live yet ([`LogCore::book`]).
+    unbooked: u64,
 }
 
 impl Pending {
@@ -63,7 +70,18 @@ impl Pending {
         &mut self.buf
     }
 
-    /// Queues one record, which gets the sequence number `lsn`.
+    /// Queues an entry that is new in the log; returns its expected place and length.
+    fn push_entry(&mut self, lsn: u64, key: ReplicaKey, entry: &LogEntry) -> (Mark, u32) {
+        let batch = self.room();
+        let offset = batch.len();
+        let len = format::put_record(batch, RecordKind::Entry, key, |out| codec::put_entry(out, entry));
+        let index = Some(entry.log_id.index);
+        self.records.push(Queued { key, index, is_state: false, is_placed: true, offset, len, lsn });
+        self.unbooked += u64::from(len);
+        (self.expected.plus(offset), len)
+    }
+
+    /// Queues any other record, which gets the sequence number `lsn`.
     fn push(
         &mut self,
         lsn: u64,
@@ -75,7 +93,8 @@ impl Pending {
         let batch = self.room();
         let offset = batch.len();
         let len = format::put_record(batch, kind, key, body);
-        self.records.push(Queued { key, index, is_state: kind == RecordKind::State, offset, len, lsn });
+        let is_state = kind == RecordKind::State;
+        self.records.push(Queued { key, index, is_state, is_placed: false, offset, len, lsn });
     }
 
     /// Writes the whole batch at this place, and so many zeroes behind it.
@@ -123,9 +142,13 @@ impl LogCore {
     }
 
     /// Queues consecutive entries of a replica; returns the sequence number of the last one.
-    pub(crate) fn append(&mut self, key: ReplicaKey, entries: Vec<LogEntry>) -> Result<u64, LogStopped> {
-        let mut lsn = self.next_lsn;
-        let Some(first) = entries.first().map(|entry| entry.log_id.index) else { return Ok(lsn) };
+    pub(crate) fn append(
+        &mut self,
+        key: ReplicaKey,
+        entries: impl Iterator<Item = LogEntry>,
+    ) -> Result<u64, LogStopped> {
+        let (mut lsn, mut entries) = (self.next_lsn, entries.peekable());
+        let Some(first) = entries.peek().map(|entry| entry.log_id.index) else { return Ok(lsn) };
         let group = self.groups.entry(key).or_default();
         for entry in entries {
             if group.next_index().is_some_and(|next| next != entry.log_id.index) {
@@ -133,12 +156,11 @@ impl LogCore {
             }
             lsn = self.next_lsn;
             self.next_lsn += 1;
-            let index = Some(entry.log_id.index);
-            self.pending.push(lsn, RecordKind::Entry, key, index, |out| codec::put_entry(out, &entry));
+            let place = self.pending.push_entry(lsn, key, &entry);
             let size = codec::entry_bytes(&entry);
             self.stats.appends += 1;
             self.cached_bytes += size;
-            group.push(entry, lsn, size);
+            group.push(entry, lsn, size, place);
         }
         group.forget_flushed(self.flushed_lsn);
         group.unflushed.push_back((lsn, first));
@@ -156,22 +178,28 @@ impl LogCore {
         lsn
     }
 
+    /// Counts the entries that were appended as live. That must come before any of them dies.
+    pub(super) fn book(&mut self) {
+        self.segments.live(self.pending.expected.segment, std::mem::take(&mut self.pending.unbooked));
+    }
+
     fn take(&mut self) -> Option<Work> {
         if self.pending.records.is_empty() {
             return None;
         }
+        self.book();
         self.busy = Some(Instant::now());
         let batch = std::mem::replace(&mut self.pending, std::mem::take(&mut self.unused));
+        self.pending.expected = self.segments.end.behind(batch.bytes());
         Some(Work { batch, last_lsn: self.next_lsn - 1 })
     }
 
     /// Notes where the records of a durable batch are; returns the callers that may go on.
     fn finish(&mut self, work: Work, at: Mark) -> Vec<oneshot::Sender<()>> {
-        for q in &work.batch.records {
-            self.place(q, Mark { segment: at.segment, offset: at.offset + q.offset as u64 });
+        for q in work.batch.records.iter().filter(|q| !q.is_placed || at != work.batch.expected) {
+            self.place(q, at.plus(q.offset));
         }
-        let total = work.batch.buf.len() as u64;
-        self.segments.end = Mark { segment: at.segment, offset: (at.offset + total).next_multiple_of(8) };
+        self.segments.end = at.behind(work.batch.bytes());
         self.flushed_lsn = work.last_lsn;
         let took = self.busy.take().map_or(Duration::ZERO, |since| since.elapsed());
         self.synced = Some(Instant::now());
@@ -180,7 +208,7 @@ impl LogCore {
         let average = (self.sync * (SYNCS_AVERAGED - 1) + took) / SYNCS_AVERAGED;
         self.sync = average.min(took.max(self.last_sync));
         self.last_sync = took;
-        self.stats.bytes += total;
+        self.stats.bytes += work.batch.bytes() as u64;
         self.stats.fsyncs += 1;
         self.stats.sync_time += took;
         for ((_, end), count) in SYNC_ENDS.iter().zip(&mut self.stats.syncs) {
@@ -204,7 +232,7 @@ impl LogCore {
         } else {
             return self.segments.dead(at.segment, 0, lsn);
         };
-        self.segments.live(at.segment, q.len);
+        self.segments.live(at.segment, q.len.into());
         if let Some((segment, len)) = old {
             self.segments.dead(segment, len, lsn);
         }

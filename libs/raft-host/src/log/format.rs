@@ -25,6 +25,18 @@ pub(crate) struct Mark {
     pub offset: u64,
 }
 
+impl Mark {
+    /// So many bytes further.
+    pub(crate) fn plus(self, bytes: usize) -> Mark {
+        Mark { offset: self.offset + bytes as u64, ..self }
+    }
+
+    /// The place of the batch behind one of so many bytes that is here.
+    pub(crate) fn behind(self, bytes: usize) -> Mark {
+        Mark { offset: self.plus(bytes).offset.next_multiple_of(8), ..self }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum RecordKind {

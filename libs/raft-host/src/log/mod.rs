@@ -201,11 +201,15 @@ impl Log {
     }
 
     /// Appends consecutive entries; returns the sequence number to wait for.
-    pub(crate) fn append(&self, key: ReplicaKey, entries: Vec<LogEntry>) -> Result<u64, LogStopped> {
+    pub(crate) fn append(
+        &self,
+        key: ReplicaKey,
+        entries: impl IntoIterator<Item = LogEntry>,
+    ) -> Result<u64, LogStopped> {
         let mut inner = self.running()?;
         // The committer takes all that waits, so the first record of a batch has woken it for all.
         let is_first = inner.pending.bytes() == 0;
-        let appended = inner.append(key, entries);
+        let appended = inner.append(key, entries.into_iter());
         drop(inner);
         if is_first {
             self.wake();

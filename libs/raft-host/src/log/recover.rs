@@ -165,7 +165,7 @@ fn settle(
         live.retain(|_, (t, ..)| *t >= term);
         let mut group = GroupLog { state: f.state, state_at: f.state_at, ..GroupLog::default() };
         if let Some((segment, len)) = f.state_at {
-            segments.live(segment, len);
+            segments.live(segment, len.into());
         }
         group.first = live.keys().next().copied().unwrap_or(next);
         let whole = live.keys().copied().eq(group.first..group.first + live.len() as u64);
@@ -173,7 +173,7 @@ fn settle(
         group.damaged = !group.state.tombstone && (hit.contains(&key) || !whole || !joins);
         group.gap = !whole || !joins;
         for (term, at, len) in live.into_values().filter(|_| !group.gap) {
-            segments.live(at.segment, len);
+            segments.live(at.segment, len.into());
             group.appended_bytes += u64::from(len);
             group.slots.push_back(EntrySlot::found(term, at, len));
         }

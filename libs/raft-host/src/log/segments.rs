@@ -106,9 +106,9 @@ impl Segments {
         self.all.keys().next().copied()
     }
 
-    pub(crate) fn live(&mut self, number: u64, len: u32) {
+    pub(crate) fn live(&mut self, number: u64, len: u64) {
         if let Some(segment) = self.all.get_mut(&number) {
-            segment.live += u64::from(len);
+            segment.live += len;
         }
     }
 

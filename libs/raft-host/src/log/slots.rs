@@ -16,13 +16,15 @@ use std::{collections::VecDeque, io, sync::Arc};
 
 /// Room for so many slots is not given back.
 const SLOTS_KEPT: usize = 1024;
+/// A cache that is full loses this part of its bytes.
+const EVICTED_PART: usize = 16;
 
 /// One entry: 32 bytes, since a group keeps one for each entry that was not purged.
 pub(crate) struct EntrySlot {
     pub term: u64,
     /// Sequence number of the record that holds it now.
     pub lsn: u64,
-    /// Where that record is: segment and offset. Segment 0 = not written yet.
+    /// Where that record is, or is expected until it is durable: segment and offset. Segment 0 = not known yet.
     segment: u32,
     offset: u32,
     /// Bytes of the record.
@@ -48,7 +50,7 @@ impl EntrySlot {
         slot
     }
 
-    /// Segment, offset and length of the record, once written.
+    /// Segment, offset and length of the record. An entry that is not durable yet may get another place.
     pub(crate) fn at(&self) -> Option<(Mark, u32)> {
         let mark = Mark { segment: self.segment.into(), offset: self.offset.into() };
         (self.segment != 0).then_some((mark, self.len))
@@ -62,13 +64,10 @@ impl EntrySlot {
     }
 }
 
-/// One replica.
+/// One replica. What an append changes comes first, in two cache lines.
 #[derive(Default)]
+#[repr(C, align(64))]
 pub(crate) struct GroupLog {
-    pub state: HardState,
-    /// Where the last state record is: segment and length.
-    pub state_at: Option<(u64, u32)>,
-    pub state_lsn: u64,
     pub slots: VecDeque<EntrySlot>,
     /// The entries of the last slots.
     pub cache: VecDeque<LogEntry>,
@@ -78,6 +77,10 @@ pub(crate) struct GroupLog {
     pub appended_bytes: u64,
     /// (sequence number, first index) of appends that may not be durable yet.
     pub unflushed: VecDeque<(u64, u64)>,
+    pub state: HardState,
+    /// Where the last state record is: segment and length.
+    pub state_at: Option<(u64, u32)>,
+    pub state_lsn: u64,
     /// A record of this replica cannot be read, or may be missing.
     pub damaged: bool,
     /// One is missing for certain: nothing of the entries is kept.
@@ -122,12 +125,15 @@ impl GroupLog {
         self.slots.get_mut(i)
     }
 
-    pub(crate) fn push(&mut self, entry: LogEntry, lsn: u64, size: usize) {
+    /// An entry that is queued, with the place that its record is expected to get.
+    pub(crate) fn push(&mut self, entry: LogEntry, lsn: u64, size: usize, (at, len): (Mark, u32)) {
         if self.slots.is_empty() {
             self.first = entry.log_id.index;
         }
         self.appended_bytes += size as u64;
-        self.slots.push_back(EntrySlot::queued(entry.log_id.leader_id.term, lsn, size));
+        let mut slot = EntrySlot::queued(entry.log_id.leader_id.term, lsn, size);
+        slot.place(at, len);
+        self.slots.push_back(slot);
         self.cached_bytes += size;
         self.cache.push_back(entry);
     }
@@ -172,18 +178,25 @@ impl GroupLog {
         gone
     }
 
-    /// Forgets the oldest entries that are `applied` and durable, while more than `most` bytes are in memory. Returns
-    /// their bytes.
-    fn evict(&mut self, applied: u64, most: usize) -> usize {
-        let before = self.cached_bytes;
-        while self.cached_bytes > most
-            && let Some(index) = self.cache.front().map(|entry| entry.log_id.index).filter(|index| *index <= applied)
-            && self.slot_mut(index).is_some_and(|slot| slot.segment != 0)
-        {
-            self.cached_bytes -= self.cache.pop_front().map_or(0, |entry| codec::entry_bytes(&entry));
+    /// Once more than `most` bytes are in memory, forgets the oldest entries that are `applied` and in records up to
+    /// `flushed`. Returns their bytes. Many go at once: each alone would wait for its cache lines.
+    fn evict(&mut self, applied: u64, flushed: u64, most: usize) -> usize {
+        if self.cached_bytes <= most {
+            return 0;
         }
+        let surplus = self.cached_bytes - (most - most / EVICTED_PART);
+        let slots = self.slots.range(self.slots.len().saturating_sub(self.cache.len())..);
+        let (mut count, mut bytes) = (0, 0);
+        for (entry, slot) in self.cache.iter().zip(slots) {
+            if bytes >= surplus || entry.log_id.index > applied || slot.lsn > flushed {
+                break;
+            }
+            (count, bytes) = (count + 1, bytes + codec::entry_bytes(entry));
+        }
+        self.cache.drain(..count);
+        self.cached_bytes -= bytes;
         shrink(&mut self.cache);
-        before - self.cached_bytes
+        bytes
     }
 
     pub(crate) fn collect(&self, lo: u64, hi: u64, max_bytes: usize, segments: &Segments) -> Vec<Fetch> {
@@ -233,6 +246,7 @@ impl GroupLog {
 impl LogCore {
     /// Removes slots that `cut` takes, with their accounting. Call after the record that removes them was queued.
     pub(crate) fn drop_slots(&mut self, key: ReplicaKey, cut: impl FnOnce(&mut GroupLog) -> Vec<EntrySlot>) {
+        self.book();
         // The record that says so was queued just before.
         let lsn = self.next_lsn - 1;
         let Some(group) = self.groups.get_mut(&key) else { return };
@@ -246,7 +260,7 @@ impl LogCore {
     pub(crate) fn evict(&mut self, key: ReplicaKey, index: u64) {
         let sharers = if self.cached_bytes > CACHE_BYTES_SHARED { self.groups.len().max(1) } else { 1 };
         let Some(group) = self.groups.get_mut(&key) else { return };
-        self.cached_bytes -= group.evict(index, CACHE_BYTES_MAX.min(CACHE_BYTES_SHARED / sharers));
+        self.cached_bytes -= group.evict(index, self.flushed_lsn, CACHE_BYTES_MAX.min(CACHE_BYTES_SHARED / sharers));
     }
 }
 

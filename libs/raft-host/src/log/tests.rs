@@ -1,6 +1,6 @@
 //! The log on a simulated disk, compared with a model that remembers every prefix of history.
 
-use super::Log;
+use super::{Log, slots::Fetch};
 use crate::{
     api::{GroupSpec, HostError},
     codec,
@@ -59,6 +59,27 @@ fn image(log: &Log) -> State {
         all.insert(k.group.0, (state.vote.map(|v| v.leader_id.term), state.purged.map(|p| p.index), entries.collect()));
     }
     all
+}
+
+/// Durable entries are where their slots say, and each segment counts the bytes that slots and states have in it.
+fn assert_places(log: &Log) {
+    let inner = log.shared.inner.lock();
+    let mut live: BTreeMap<u64, u64> = inner.segments.all.keys().map(|number| (*number, 0)).collect();
+    for (key, group) in &inner.groups {
+        for (slot, index) in group.slots.iter().zip(group.first..).filter(|(slot, _)| slot.lsn <= inner.flushed_lsn) {
+            let (at, len) = slot.at().unwrap();
+            let found = Fetch::File(inner.segments.file(at.segment).unwrap(), at.offset, len);
+            assert_eq!(found.load(log.shared.seed, *key).unwrap().log_id, codec::log_id(slot.term, index));
+        }
+        let places = group.slots.iter().filter_map(|slot| slot.at()).map(|(at, len)| (at.segment, len));
+        for (segment, len) in places.chain(group.state_at) {
+            live.entry(segment).and_modify(|bytes| *bytes += u64::from(len));
+        }
+    }
+    // Entries that wait for the committer may not count yet.
+    if inner.pending.bytes() == 0 {
+        assert_eq!(live, inner.segments.all.iter().map(|(number, segment)| (*number, segment.live)).collect());
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -128,6 +149,7 @@ impl Model {
     }
 
     async fn step(&mut self, op: Op) {
+        assert_places(&self.log);
         match op {
             Op::Append { key: k, count, size } => {
                 let image = self.now.entry(k).or_default();
@@ -395,7 +417,7 @@ fn applied_entries_leave_memory_when_they_are_durable() {
         let log = Log::open(Arc::new(SimDisk::new(Duration::from_millis(1))), DISK, 32 << 20, true).unwrap();
         let payload = |index: u64| Bytes::from(vec![index as u8; 1 << 20]);
         let cached = || log.shared.inner.lock().cached_bytes >> 20;
-        let lsn = log.append(key(0), (0..10).map(|index| entry(1, index, payload(index))).collect()).unwrap();
+        let lsn = log.append(key(0), (0..10).map(|index| entry(1, index, payload(index)))).unwrap();
         log.applied(key(0), 2);
         assert_eq!(cached(), 10, "they are nowhere else");
         log.flushed(lsn).await.unwrap();
@@ -517,7 +539,7 @@ fn a_purge_by_a_later_leader_drops_an_older_tail() {
     run(async {
         let disk = SimDisk::new(Duration::from_micros(200));
         let log = open(&disk, true).unwrap();
-        let old = (0..=120).map(|index| entry(3, index, Bytes::new())).collect();
+        let old = (0..=120).map(|index| entry(3, index, Bytes::new()));
         log.append(key(0), old).unwrap();
         log.update(key(0), |s| s.purged = Some(codec::log_id(5, 100))).unwrap();
         let lsn = log.append(key(0), vec![entry(5, 101, Bytes::new())]).unwrap();
@@ -536,7 +558,7 @@ fn a_purge_by_a_later_leader_drops_an_older_tail() {
 fn a_purge_above_the_end_leaves_an_empty_log() {
     run(async {
         let log = open(&SimDisk::new(Duration::ZERO), true).unwrap();
-        log.append(key(0), (0..=120).map(|index| entry(3, index, Bytes::new())).collect()).unwrap();
+        log.append(key(0), (0..=120).map(|index| entry(3, index, Bytes::new()))).unwrap();
         log.update(key(0), |s| s.purged = Some(codec::log_id(5, 100))).unwrap();
         assert_eq!(log.ends(key(0)).1, Some(codec::log_id(5, 100)));
         assert!(log.append(key(0), vec![entry(5, 101, Bytes::new())]).is_ok(), "the leader's next entry");
