@@ -1,9 +1,12 @@
 //! When the replicas of a disk write checkpoints, and how much log stays behind them.
 
-use crate::cluster::{Cluster, member, pause, simulate};
+use crate::{
+    cluster::{Cluster, member, pause, simulate},
+    support::Journal,
+};
 use bytes::Bytes;
-use fusefs_raft_host::GroupSpec;
-use fusefs_types::{PartitionId, ReplicaId};
+use fusefs_raft_host::{Group, GroupSpec};
+use fusefs_types::{PartitionId, ReplicaId, cluster::MemberChange};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -77,5 +80,40 @@ fn a_follower_that_restarts_gets_the_log_that_it_has_missed_unless_that_is_long(
         assert!(sent < state / 2, "{sent} bytes were sent, and the state has {state}");
         let (sent, state) = catches_up(400).await;
         assert!(sent > state, "{sent} bytes were sent, and the state has {state}");
+    });
+}
+
+/// Bytes that a checkpoint writes after so many commands of 1 KiB.
+async fn written_after(group: &Group<Journal>, commands: usize) -> u64 {
+    for _ in 0..commands {
+        group.propose(Bytes::from(vec![b'x'; 1 << 10])).await.unwrap();
+    }
+    let before = group.stats().checkpoint_written;
+    group.checkpoint().await.unwrap();
+    group.stats().checkpoint_written - before
+}
+
+/// The file that a follower is sent may be damaged, and only a whole checkpoint ends that.
+#[test]
+fn a_checkpoint_adds_its_changes_to_the_last_one_unless_that_was_copied() {
+    const STATE: u64 = 200 << 10;
+    simulate(async {
+        let mut c = Cluster::empty(4, 4);
+        for i in 0..4 {
+            c.start(i).await;
+        }
+        for i in 0..3 {
+            c.create(i, 3).await;
+        }
+        let group = c.group(c.leader(3000).await);
+        assert!(written_after(&group, 200).await > STATE);
+        assert!(written_after(&group, 2).await < STATE / 10);
+        let (state, file) = (group.state_bytes(), group.checkpoint_bytes());
+        assert!((STATE..file).contains(&state), "the masters hear of {state} bytes, and the file has {file}");
+        c.change(MemberChange::AddLearner(c.join(3, 4).await)).await;
+        pause(3000).await;
+        assert_eq!(c.texts(3).len(), 202);
+        assert!(written_after(&group, 2).await > STATE);
+        assert!(written_after(&group, 2).await < STATE / 10);
     });
 }

@@ -1,7 +1,7 @@
 //! A machine that keeps its commands, a clock and random numbers for the tests.
 
 use bytes::Bytes;
-use fusefs_raft_host::{Frozen, LogPos, Machine, Stop};
+use fusefs_raft_host::{Changes, Frozen, LogPos, Machine, Stop};
 use fusefs_types::{Clock, Rng};
 use std::{
     io::{self, Read, Write},
@@ -12,6 +12,12 @@ use std::{
 #[derive(Clone, Default)]
 pub struct Journal {
     pub entries: Vec<(LogPos, Vec<u8>)>,
+}
+
+impl Journal {
+    fn behind(&self, index: u64) -> impl Iterator<Item = &(LogPos, Vec<u8>)> {
+        self.entries.iter().filter(move |(at, _)| at.index > index)
+    }
 }
 
 impl Machine for Journal {
@@ -49,7 +55,22 @@ impl Machine for Journal {
 
 impl Frozen for Journal {
     fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
-        for (at, payload) in &self.entries {
+        self.write_changes(0, out)
+    }
+
+    fn changes(&self) -> Option<&dyn Changes> {
+        Some(self)
+    }
+}
+
+impl Changes for Journal {
+    fn bytes(&self, since: u64) -> (u64, u64) {
+        let behind = |index| self.behind(index).map(|(_, payload)| 32 + payload.len() as u64).sum();
+        (behind(since), behind(0))
+    }
+
+    fn write_changes(&self, since: u64, out: &mut dyn Write) -> io::Result<()> {
+        for (at, payload) in self.behind(since) {
             for word in [at.term, at.index, u64::from(at.n), payload.len() as u64] {
                 out.write_all(&word.to_le_bytes())?;
             }
