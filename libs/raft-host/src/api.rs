@@ -383,6 +383,8 @@ pub struct GroupStats {
     pub proposals: u64,
     /// Raft entries that carried them.
     pub entries: u64,
+    /// Appends that left while the follower had not answered the one before.
+    pub pipelined: u64,
     /// Read barriers asked.
     pub reads: u64,
     /// ReadIndex rounds that answered them.

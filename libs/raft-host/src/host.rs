@@ -13,8 +13,9 @@ use crate::{
     naps::Naps,
     net::{
         PeerAnswer, PeerBody, PeerHandler, PeerNet, PeerReply, PeerRequest,
+        group_wires::{Addresses, GroupWires},
         notices::Notices,
-        raft_net::{Addresses, Factory, GroupWires},
+        raft_net::Factory,
         traffic::Traffic,
     },
     pace::Pace,
@@ -320,6 +321,7 @@ impl<M: Machine> Host<M> {
             stored: watch::Sender::default(),
             notices: Notices::default(),
             traffic: Traffic::default(),
+            appended: Arc::clone(&store.appended),
             ack_before_sync: planted.ack_before_sync.into(),
         });
         let config = raft_config(&self.settings)?;

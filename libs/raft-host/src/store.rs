@@ -2,9 +2,9 @@
 //!
 //! `append` returns before the entries are durable, so that a leader replicates while it syncs. They count only when
 //! they are: a follower's answer waits in [`crate::group`]'s handler, a leader's own copy counts only together with a
-//! follower's answer, which waits in [`crate::net::raft_net`] until the leader's disk or a quorum without it has them.
-//! A voter that may commit alone waits here. Votes wait here too, and the log is written in order, so a vote covers all
-//! entries before it.
+//! follower's answer, which waits in [`crate::net::group_wires`] until the leader's disk or a quorum without it has
+//! them. A voter that may commit alone waits here. Votes wait here too, and the log is written in order, so a vote
+//! covers all entries before it.
 
 use crate::{
     api::Planted,
@@ -25,6 +25,7 @@ use std::{
     ops::{Bound, RangeBounds},
     sync::Arc,
 };
+use tokio::sync::Notify;
 
 /// Entries of one append call are at most about this large, besides the first.
 const APPEND_BYTES_MAX: usize = 2 << 20;
@@ -34,6 +35,8 @@ const APPEND_BYTES_MAX: usize = 2 << 20;
 pub(crate) struct LogStore {
     pub log: Log,
     pub key: ReplicaKey,
+    /// Notified after each append.
+    pub appended: Arc<Notify>,
     voters: Voters,
     resume_leader: ForTests<bool>,
 }
@@ -89,7 +92,8 @@ impl LogStore {
     /// `voters` as the disk has them at the start: they count as long as no membership is known.
     pub(crate) fn new(log: Log, key: ReplicaKey, voters: usize) -> Self {
         let known = KnownVoters { configs: None, first: voters, only_first: ForTests::default() };
-        LogStore { log, key, voters: Voters(Arc::new(Mutex::new(known))), resume_leader: ForTests::default() }
+        let voters = Voters(Arc::new(Mutex::new(known)));
+        LogStore { log, key, appended: Arc::default(), voters, resume_leader: ForTests::default() }
     }
 
     /// The voters, as they are from now on.
@@ -180,6 +184,7 @@ impl RaftLogStorage<Types> for LogStore {
             }
         }
         let lsn = self.log.append(self.key, entries).map_err(|e| write_error(&e))?;
+        self.appended.notify_waiters();
         let result = if self.voters.alone() { self.log.flushed(lsn).await.map_err(io::Error::other) } else { Ok(()) };
         callback.log_io_completed(result);
         Ok(())

@@ -181,6 +181,9 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_raft_entries_total", OF, "Log entries that carried the proposed commands"), |r| {
         r.raft.entries
     }),
+    (Metric::counter("fusefs_raft_pipelined_total", OF, "Appends that left before the last one was answered"), |r| {
+        r.raft.pipelined
+    }),
     (Metric::counter("fusefs_raft_read_barriers_total", OF, "Reads that had to be linearizable"), |r| r.raft.reads),
     (Metric::counter("fusefs_raft_read_rounds_total", OF, "Rounds to the other replicas for these reads"), |r| {
         r.raft.read_rounds

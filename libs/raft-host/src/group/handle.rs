@@ -5,7 +5,7 @@ use crate::{
     api::Machine,
     checkpoint,
     disk::{DiskFile, blocking, full},
-    net::{PeerAnswer, PeerBody, SnapshotChunk},
+    net::{PeerAnswer, PeerBody, SnapshotChunk, traffic::APPENDS_IN_FLIGHT},
     raft::{AppendReply, AppendRequest, Vote, VoteRequest},
 };
 use openraft::Snapshot;
@@ -15,8 +15,8 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Appends of one group that wait at once, each of up to 2 MiB.
-pub(super) const APPENDS_MAX: usize = 8;
+/// Appends of one group that wait at once, each of up to 2 MiB: those of a pipeline, and the repetitions of 2 s.
+pub(super) const APPENDS_MAX: usize = APPENDS_IN_FLIGHT + 7;
 
 const MIB: u64 = 1 << 20;
 

@@ -9,7 +9,7 @@ use crate::{
     api::{ChangeError, GroupSpec, HostError, Machine, ProposeError},
     disk::blocking,
     hard_state::put_last,
-    net::raft_net::Addresses,
+    net::group_wires::Addresses,
     raft::{LogId, Membership, PeerNode, forwarded},
     roster,
 };

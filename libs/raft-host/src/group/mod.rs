@@ -20,7 +20,7 @@ use crate::{
     log::Log,
     machine::Cell,
     naps::Naps,
-    net::raft_net::GroupWires,
+    net::group_wires::GroupWires,
     raft::{PeerNode, Raft},
 };
 use fusefs_types::cluster::Member;
@@ -239,6 +239,7 @@ impl<M: Machine> Group<M> {
         GroupStats {
             proposals: c.proposals.load(Ordering::Relaxed),
             entries: c.entries.load(Ordering::Relaxed),
+            pipelined: self.0.links.traffic.pipelined(),
             reads: c.reads.load(Ordering::Relaxed),
             read_rounds: c.read_rounds.load(Ordering::Relaxed),
             lease_reads: c.lease_reads.load(Ordering::Relaxed),

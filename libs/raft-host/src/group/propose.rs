@@ -5,6 +5,7 @@ use super::{Group, GroupShared};
 use crate::{
     api::{Machine, ProposeError},
     machine::Proposers,
+    net::traffic::APPENDS_IN_FLIGHT,
     raft::{Batch, Waiters, WriteResult, forwarded},
 };
 use bytes::Bytes;
@@ -19,9 +20,11 @@ use std::{
 };
 use tokio::{sync::oneshot, task::coop::unconstrained};
 
-/// Entries of one group on their way at once: one that is being committed and applied, and one behind it. More would
-/// only make batches smaller.
+/// Entries of one group on their way at once: one that is being committed and applied, and one behind it. While
+/// followers are near, more would only make batches smaller.
 const BATCHES_IN_FLIGHT: usize = 2;
+/// With pipelines: one for each append, and one that is being applied.
+const PIPELINED_IN_FLIGHT: usize = APPENDS_IN_FLIGHT + 1;
 
 type ProposeSender<R> = oneshot::Sender<Result<R, ProposeError>>;
 
@@ -98,7 +101,11 @@ impl<M: Machine> GroupShared<M> {
     /// for ever.
     fn may_leave(&self, queue: &Queue<M::Reply>) -> bool {
         let full = queue.waiting.len() >= limits::PROPOSAL_BATCH_MAX || queue.bytes >= limits::PROPOSAL_BATCH_BYTES_MAX;
-        queue.in_flight == 0 || (queue.in_flight < BATCHES_IN_FLIGHT && (full || self.links.has_room()))
+        match queue.in_flight {
+            0 => true,
+            n if n < BATCHES_IN_FLIGHT => full || self.links.has_room(),
+            n => n < PIPELINED_IN_FLIGHT && self.links.has_room_far_away(),
+        }
     }
 
     /// Sends batches while there is something to send and room on the way.

@@ -2,6 +2,7 @@
 
 pub(crate) mod codec;
 mod door;
+pub(crate) mod group_wires;
 mod grpc;
 pub(crate) mod health;
 mod listen;
@@ -9,6 +10,7 @@ mod listen;
 mod mem;
 pub(crate) mod notices;
 mod peers;
+mod pipeline;
 pub(crate) mod raft_net;
 mod token_file;
 pub(crate) mod traffic;

@@ -5,8 +5,8 @@
 //! go out on their own only when no entries follow. Followers execute what was committed that much later. A new leader
 //! needs no news: it has the entries, and commits them with its first one.
 //!
-//! An append that asks anything is never held back: a heartbeat says nothing new, and for a read openraft makes a wire
-//! of its own, which has carried no entries (PROTOCOL 26).
+//! An append that asks anything is no such news: a heartbeat says nothing new, and for a read openraft makes a wire of
+//! its own, which has carried no entries (PROTOCOL 26).
 
 use crate::raft::{AppendRequest, LogId, Vote};
 use fusefs_types::cluster::Member;
@@ -27,16 +27,24 @@ pub(super) struct Carried {
 }
 
 impl Carried {
+    pub(super) fn new(vote: Vote, last: Option<LogId>, committed: Option<LogId>) -> Carried {
+        Carried { vote, last, committed }
+    }
+
     /// None: the append has no entries.
     pub(super) fn by(append: &AppendRequest) -> Option<Carried> {
         let last = append.entries.last().map(|entry| entry.log_id);
         last.map(|_| Carried { vote: append.vote, last, committed: append.leader_commit })
     }
 
+    /// Whether an append goes on right behind these entries.
+    pub(super) fn ends_before(&self, append: &AppendRequest) -> bool {
+        append.vote == self.vote && append.prev_log_id == self.last
+    }
+
     /// Whether an append says only that more is committed, to a replica that has stored everything before. Notes that.
     pub(super) fn takes_news(&mut self, append: &AppendRequest) -> bool {
-        let same = append.vote == self.vote && append.prev_log_id == self.last;
-        let news = same && append.entries.is_empty() && append.leader_commit > self.committed;
+        let news = self.ends_before(append) && append.entries.is_empty() && append.leader_commit > self.committed;
         if news {
             self.committed = append.leader_commit;
         }

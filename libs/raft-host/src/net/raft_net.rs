@@ -1,39 +1,30 @@
-//! openraft's network on top of [`PeerNet`].
-//!
-//! openraft counts the leader's copy at once (see `store.rs`), so a leader hears "stored up to i" from a follower only
-//! after its own disk holds i too, or a quorum of other disks does: this wait is what makes a commit mean "on a
-//! quorum's disks" while the leader's sync runs in parallel with replication. `docs/design/0022` argues why the
-//! leader's may be missing.
+//! openraft's network on top of [`super::PeerNet`].
 
 use super::{
-    PeerAnswer, PeerBody, PeerNet, PeerReply, PeerRequest, SnapshotChunk,
-    notices::{self, Carried, Notices},
-    traffic::Traffic,
+    PeerAnswer, PeerBody, SnapshotChunk,
+    group_wires::{GroupWires, Rpc, unreachable},
+    notices::{self, Carried},
+    pipeline::Pipeline,
 };
 use crate::{
-    disk::{Disk, blocking},
-    hard_state::ReplicaKey,
-    log::{Log, LogStopped},
-    pace::Pace,
+    disk::blocking,
     raft::{AppendReply, AppendRequest, PeerNode, SnapshotFile, SnapshotMeta, Types, Vote, VoteReply, VoteRequest},
-    store::Voters,
 };
 use bytes::Bytes;
-use fusefs_types::{Clock, NodeId, ReplicaId, cluster::Member, hooks::ForTests, limits};
+use fusefs_types::{ReplicaId, cluster::Member, limits};
 use openraft::{
-    AnyError, EntryPayload, OptionalSend, Snapshot,
-    error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable},
+    AnyError, OptionalSend, Snapshot,
+    error::{Fatal, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory},
     raft::SnapshotResponse,
 };
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeMap,
     future::Future,
     sync::{Arc, Weak},
     time::Duration,
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 
 /// An unreachable follower is tried again this often.
 const BACKOFF: Duration = Duration::from_millis(50);
@@ -43,131 +34,6 @@ const NEWS_TIMEOUT: Duration = Duration::from_millis(250);
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Failed chunks in one transfer before openraft gets an error. Its next transfer begins where the receiver is.
 const CHUNK_FAILURES_MAX: u32 = 20;
-/// A replica that has taken no part of a checkpoint for this long has most of the log behind it by now, or is gone.
-const COPY_PAUSE: Duration = Duration::from_secs(60);
-/// While it lacks more entries, each one that it takes counts as such a part.
-const FAR: u64 = 1000;
-
-/// Addresses learnt after a membership was written (a node that moved to another port).
-#[derive(Default)]
-pub(crate) struct Addresses(pub Mutex<BTreeMap<NodeId, String>>);
-
-impl Addresses {
-    pub(crate) fn resolve(&self, member: &Member) -> Member {
-        match self.0.lock().get(&member.node) {
-            Some(addr) => Member { addr: addr.clone(), ..member.clone() },
-            None => member.clone(),
-        }
-    }
-}
-
-/// What all links of one group share.
-pub(crate) struct GroupWires {
-    pub net: Arc<dyn PeerNet>,
-    pub addresses: Arc<Addresses>,
-    pub log: Log,
-    pub key: ReplicaKey,
-    pub disk: Arc<dyn Disk>,
-    /// When the last append that a replica accepted was sent to it: for patience, and on CLOCK_BOOTTIME for leases.
-    pub acked: Mutex<BTreeMap<u64, (Instant, u64)>>,
-    /// This leader sends no appends until then, so that another replica takes over.
-    pub silent_until: Mutex<Option<Instant>>,
-    /// Clocks.
-    pub clock: Arc<dyn Clock>,
-    /// The voters.
-    pub voters: Voters,
-    /// Shared by all groups of the node.
-    pub pace: Arc<Pace>,
-    /// When a replica last took a part of a checkpoint.
-    pub copies: Mutex<BTreeMap<u64, Instant>>,
-    /// Up to where the others have said that their disks hold this leader's log, by replica: term and index.
-    pub stored: watch::Sender<BTreeMap<u64, (u64, u64)>>,
-    /// What followers will be told of commits.
-    pub notices: Notices,
-    /// What they have not answered yet.
-    pub traffic: Traffic,
-    /// See [`crate::api::Planted`].
-    pub ack_before_sync: ForTests<bool>,
-}
-
-impl GroupWires {
-    /// The sequence number that must be durable before entries up to `upto` count as stored here; 0 = none.
-    pub(crate) fn gate(&self, upto: Option<u64>) -> u64 {
-        upto.filter(|_| !*self.ack_before_sync).map_or(0, |index| self.log.gate(self.key, index))
-    }
-
-    /// Notes that `replica` has this leader's log up to `index` on its disk, and waits until a quorum has; `gate` is
-    /// what this disk must hold for that.
-    async fn covered(&self, replica: u64, term: u64, index: u64, gate: u64) -> Result<(), LogStopped> {
-        let mut stored = self.stored.subscribe();
-        self.stored.send_modify(|all| {
-            let known = all.entry(replica).or_default();
-            *known = (term, index).max(*known);
-        });
-        // Entries that a replica reported in another term may have been overwritten since.
-        let elsewhere = |all: &BTreeMap<u64, (u64, u64)>| {
-            let has = |id| id != self.key.replica.0 && all.get(&id).is_some_and(|(t, i)| *t == term && *i >= index);
-            !self.log.lags() && self.voters.quorum(has)
-        };
-        tokio::select! {
-            biased;
-            done = self.log.flushed(gate) => done,
-            Ok(_) = stored.wait_for(elsewhere) => Ok(()),
-        }
-    }
-
-    /// Whether entries that are appended now would leave for some follower at once. Without followers nothing waits.
-    pub(crate) fn has_room(&self) -> bool {
-        let last = self.log.ends(self.key).1.map_or(0, |id| id.index);
-        self.voters.any_other(self.key.replica.0, |id| self.traffic.is_free(id, last))
-    }
-
-    /// A checkpoint is on its way to a replica, or the log behind it is.
-    pub(crate) fn copying(&self) -> bool {
-        let mut copies = self.copies.lock();
-        copies.retain(|_, at| at.elapsed() < COPY_PAUSE);
-        !copies.is_empty()
-    }
-
-    /// Forgets what replicas said that are no members any more.
-    pub(crate) fn keep_only(&self, member: impl Fn(u64) -> bool) {
-        self.acked.lock().retain(|id, _| member(*id));
-        self.traffic.keep_only(&member);
-        self.stored.send_if_modified(|all| {
-            all.retain(|id, _| member(*id));
-            false
-        });
-    }
-
-    /// No appends leave for `limit` at most.
-    pub(crate) fn fall_silent(&self, limit: Duration) {
-        *self.silent_until.lock() = Some(Instant::now() + limit);
-    }
-
-    pub(crate) fn silent(&self) -> bool {
-        self.silent_until.lock().is_some()
-    }
-
-    /// Ends the silence; true when there was one.
-    pub(crate) fn speak(&self) -> bool {
-        self.silent_until.lock().take().is_some()
-    }
-
-    /// Ends a silence that lasted too long; true when it did.
-    pub(crate) fn silence_over(&self) -> bool {
-        let mut until = self.silent_until.lock();
-        let over = until.is_some_and(|at| Instant::now() >= at);
-        if over {
-            *until = None;
-        }
-        over
-    }
-
-    pub(crate) async fn call(&self, to: &Member, body: PeerBody) -> Result<PeerReply, super::NetError> {
-        let request = PeerRequest { group: self.key.group, to: to.replica, body };
-        self.net.call(&self.addresses.resolve(to), request).await
-    }
-}
 
 /// Makes links; openraft asks for one per peer and ReadIndex round, so this copies two small values.
 #[derive(Clone)]
@@ -189,12 +55,8 @@ pub(crate) struct ReplicaWire {
     restores: bool,
     /// None also while an append is on its way.
     carried: Option<Carried>,
-}
-
-type Rpc<T> = Result<T, RPCError<u64, PeerNode, RaftError<u64>>>;
-
-fn unreachable<E: std::error::Error>(e: &E) -> RPCError<u64, PeerNode, RaftError<u64>> {
-    RPCError::Unreachable(Unreachable::new(&AnyError::error(e.to_string())))
+    /// There is one while it is ahead of openraft. The lock is never taken: openraft wants a wire that is `Sync`.
+    pipeline: Mutex<Option<Pipeline>>,
 }
 
 impl ReplicaWire {
@@ -204,19 +66,12 @@ impl ReplicaWire {
     }
 
     fn new(links: Arc<GroupWires>, to: Member) -> ReplicaWire {
-        ReplicaWire { links, to, restores: false, carried: None }
-    }
-
-    async fn call(&self, body: PeerBody) -> Result<PeerAnswer, super::NetError> {
-        match self.links.call(&self.to, body).await?.0 {
-            PeerAnswer::Refused(why) => Err(super::NetError(why)),
-            answer => Ok(answer),
-        }
+        ReplicaWire { links, to, restores: false, carried: None, pipeline: Mutex::new(None) }
     }
 
     async fn chunk(&self, chunk: SnapshotChunk) -> Result<PeerAnswer, super::NetError> {
         let body = if self.restores { PeerBody::Restore(chunk) } else { PeerBody::Snapshot(chunk) };
-        let Ok(result) = tokio::time::timeout(CHUNK_TIMEOUT, self.call(body)).await else {
+        let Ok(result) = tokio::time::timeout(CHUNK_TIMEOUT, self.links.ask(&self.to, body)).await else {
             return Err(super::NetError("snapshot chunk timed out".into()));
         };
         if result.is_ok() {
@@ -228,16 +83,6 @@ impl ReplicaWire {
     /// The receiver gets on with a checkpoint.
     fn gets_on(&self) {
         self.links.copies.lock().insert(self.to.replica.0, Instant::now());
-    }
-
-    /// The receiver has the log up to `index`. If a checkpoint came before that, it still needs what is behind.
-    fn gets_log(&self, index: u64) {
-        if let Some(at) = self.links.copies.lock().get_mut(&self.to.replica.0) {
-            let last = self.links.log.ends(self.links.key).1.map_or(0, |last| last.index);
-            if last.saturating_sub(index) > FAR {
-                *at = Instant::now();
-            }
-        }
     }
 
     /// Sends the file from where the receiver wants it; answers the receiver's vote.
@@ -290,40 +135,34 @@ impl ReplicaWire {
         }
     }
 
-    /// Sends an append. The answer comes when what it says is true of a quorum's disks.
-    async fn append(&self, mut rpc: AppendRequest) -> Rpc<AppendReply> {
-        if self.links.silent() {
-            return Err(unreachable(&super::NetError("this leader waits for its successor".into())));
+    /// Whether this append has only news of a commit. They then wait for entries that take them along.
+    fn keeps_news(&mut self, append: &AppendRequest) -> bool {
+        let is_news = self.carried.as_mut().is_some_and(|carried| carried.takes_news(append));
+        if is_news && self.links.notices.keep(&self.to, append.clone()) {
+            tokio::spawn(tell(Arc::downgrade(&self.links)));
         }
-        let _carrying = rpc.entries.last().map(|last| self.links.traffic.begin(self.to.replica.0, last.log_id.index));
-        self.links.notices.told(self.to.replica.0, rpc.leader_commit);
-        for entry in &mut rpc.entries {
-            if let EntryPayload::Normal(batch) = &mut entry.payload {
-                batch.waiters = None;
-            }
+        is_news
+    }
+
+    /// If openraft gives up this call, the pipeline ends with it.
+    async fn append_through(&mut self, mut pipeline: Pipeline, rpc: AppendRequest) -> Rpc<AppendReply> {
+        self.carried = None;
+        let (prev, last) = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
+        let (vote, leader_commit) = (rpc.vote, rpc.leader_commit);
+        let reply = pipeline.answer(rpc).await?;
+        let stored = match reply {
+            AppendReply::Success => last,
+            AppendReply::PartialSuccess(stored) if stored > prev => stored,
+            _ => return Ok(reply),
+        };
+        self.carried = Some(pipeline.carried(stored));
+        if pipeline.is_ahead_of(stored) {
+            *self.pipeline.get_mut() = Some(pipeline);
+        } else {
+            // openraft takes this commit for told, but the entries have left before it.
+            self.keeps_news(&AppendRequest { vote, prev_log_id: stored, entries: Vec::new(), leader_commit });
         }
-        let upto = rpc.entries.last().map(|e| e.log_id.index).or(rpc.prev_log_id.map(|id| id.index));
-        let (gate, term) = (self.links.gate(upto), rpc.vote.leader_id.term);
-        let sent = (Instant::now(), self.links.clock.boot_ns());
-        match self.call(PeerBody::Append(rpc)).await.map_err(|e| unreachable(&e))? {
-            PeerAnswer::Append(reply) => {
-                if !matches!(reply, AppendReply::HigherVote(_)) {
-                    self.links.acked.lock().insert(self.to.replica.0, sent);
-                }
-                let stored = match &reply {
-                    AppendReply::Success => upto,
-                    AppendReply::PartialSuccess(matching) => matching.map(|id| id.index),
-                    _ => None,
-                };
-                if let Some(index) = stored {
-                    self.gets_log(index);
-                    let covered = self.links.covered(self.to.replica.0, term, index, gate);
-                    covered.await.map_err(|e| unreachable(&e))?;
-                }
-                Ok(reply)
-            }
-            _ => Err(unreachable(&super::NetError("unexpected answer to an append".into()))),
-        }
+        Ok(reply)
     }
 }
 
@@ -334,10 +173,10 @@ async fn tell(links: Weak<GroupWires>) {
         let Some(links) = links.upgrade() else { return };
         let Some(due) = links.notices.due() else { return };
         for (to, append) in due {
-            let wire = ReplicaWire::new(Arc::clone(&links), to);
+            let links = Arc::clone(&links);
             // A task for each: a follower that does not answer must not keep the news from others.
             tokio::spawn(async move {
-                let _ = tokio::time::timeout(NEWS_TIMEOUT, wire.append(append)).await; // a heartbeat will say it, too
+                let _ = tokio::time::timeout(NEWS_TIMEOUT, links.append(&to, append)).await; // or a heartbeat will
             });
         }
     }
@@ -345,14 +184,23 @@ async fn tell(links: Weak<GroupWires>) {
 
 impl RaftNetwork<Types> for ReplicaWire {
     async fn append_entries(&mut self, rpc: AppendRequest, _option: RPCOption) -> Rpc<AppendReply> {
-        if !self.links.silent() && self.carried.as_mut().is_some_and(|carried| carried.takes_news(&rpc)) {
-            if self.links.notices.keep(&self.to, rpc) {
-                tokio::spawn(tell(Arc::downgrade(&self.links)));
+        if !self.links.silent() {
+            let has_before = self.carried.is_some_and(|carried| carried.ends_before(&rpc));
+            // Appends that are under way are heartbeats, too.
+            let beats = has_before && rpc.entries.is_empty() && self.pipeline.get_mut().is_some();
+            if self.keeps_news(&rpc) || beats {
+                return Ok(AppendReply::Success); // the replica has said before that it has these entries
             }
-            return Ok(AppendReply::Success); // the replica has said before that it has these entries
+            let begins = has_before && self.links.traffic.is_far(self.to.replica.0);
+            let begin = || begins.then(|| Pipeline::before(&self.links, &self.to, &rpc)).flatten();
+            let pipeline = self.pipeline.get_mut().take().or_else(begin);
+            if let Some(pipeline) = pipeline.filter(|pipeline| pipeline.reaches(&rpc)) {
+                return self.append_through(pipeline, rpc).await;
+            }
         }
+        *self.pipeline.get_mut() = None;
         let (before, carried) = (self.carried.take(), Carried::by(&rpc));
-        let reply = self.append(rpc).await?;
+        let reply = self.links.append(&self.to, rpc).await?;
         if matches!(reply, AppendReply::Success) {
             self.carried = carried.or(before);
         }
@@ -360,7 +208,7 @@ impl RaftNetwork<Types> for ReplicaWire {
     }
 
     async fn vote(&mut self, rpc: VoteRequest, _option: RPCOption) -> Rpc<VoteReply> {
-        match self.call(PeerBody::Vote(rpc)).await.map_err(|e| unreachable(&e))? {
+        match self.links.ask(&self.to, PeerBody::Vote(rpc)).await.map_err(|e| unreachable(&e))? {
             PeerAnswer::Vote(reply) => Ok(reply),
             _ => Err(unreachable(&super::NetError("unexpected answer to a vote".into()))),
         }
@@ -373,6 +221,7 @@ impl RaftNetwork<Types> for ReplicaWire {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
+        *self.pipeline.get_mut() = None;
         let sending = self.send_file(vote, &snapshot.meta, *snapshot.snapshot);
         tokio::select! {
             biased;

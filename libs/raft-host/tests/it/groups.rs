@@ -5,7 +5,6 @@ use bytes::Bytes;
 use fusefs_raft_host::{MemNetSettings, ProposeError};
 use fusefs_types::{ReplicaId, limits};
 use std::time::Duration;
-use tokio::time::Instant;
 
 #[test]
 fn a_single_voter_elects_itself_and_survives_a_restart() {
@@ -70,13 +69,15 @@ fn a_command_is_one_message_to_each_follower() {
     });
 }
 
-/// They lose no time by that: openraft sends a follower nothing before it has answered.
+/// They lose no time by that: a follower that is near gets nothing before it has answered.
 #[test]
 fn commands_that_no_follower_can_take_yet_share_an_entry() {
     simulate(async {
         const COMMANDS: u64 = 100;
         let c = Cluster::new(3, 8).await;
         let group = c.group(c.leader(3000).await);
+        let near = MemNetSettings { delay_min: Duration::ZERO, delay_max: Duration::ZERO, ..MemNetSettings::default() };
+        c.net.set(near);
         let before = group.stats().entries;
         let write = |_| {
             let group = group.clone();
@@ -92,38 +93,6 @@ fn commands_that_no_follower_can_take_yet_share_an_entry() {
         let entries = group.stats().entries - before;
         // Two for three commands. Each would have one of its own if it left at once.
         assert!(entries * 100 <= 3 * COMMANDS * 85, "{entries} entries for {} commands", 3 * COMMANDS);
-    });
-}
-
-/// openraft has one append under way to each follower. With any number of them a command would take as long as one
-/// that comes alone, so this prints what they could save at most. Time is simulated.
-#[test]
-fn a_command_waits_for_half_an_append_before_it_on_average() {
-    simulate(async {
-        const COMMANDS: u64 = 500;
-        let c = Cluster::new(3, 8).await;
-        let group = c.group(c.leader(3000).await);
-        let (delay_min, delay_max) = (Duration::from_millis(8), Duration::from_millis(12));
-        c.net.set(MemNetSettings { delay_min, delay_max, ..MemNetSettings::default() });
-        let mut alone = None;
-        for every_ms in [100, 20, 10, 5, 1] {
-            let (mut commands, before) = (Vec::new(), c.net.delivered());
-            for _ in 0..COMMANDS {
-                let (group, begun) = (group.clone(), Instant::now());
-                let command = async move { group.propose(Bytes::from_static(b"x")).await.map(|_| begun.elapsed()) };
-                commands.push(tokio::spawn(command));
-                pause(every_ms).await;
-            }
-            let times = futures::future::join_all(commands).await.into_iter().map(|done| done.unwrap().unwrap());
-            let mean = times.sum::<Duration>().as_secs_f64() / COMMANDS as f64;
-            let ratio = mean / *alone.get_or_insert(mean);
-            let messages = (c.net.delivered() - before) as f64 / COMMANDS as f64;
-            println!(
-                "a command each {every_ms} ms: {:.1} ms, {ratio:.2} of one alone; {messages:.2} messages",
-                mean * 1e3
-            );
-            assert!(ratio < 1.75);
-        }
     });
 }
 

@@ -8,6 +8,7 @@ mod found;
 mod groups;
 mod grpc;
 mod moves;
+mod pipeline;
 mod recover;
 mod resign;
 mod sleep;
