@@ -6,8 +6,8 @@ use crate::{
 };
 use bytes::Bytes;
 use fusefs_raft_host::{
-    CallServices, Door, Group, GroupSpec, GrpcNet, GrpcServer, GrpcSettings, Host, HostComponents, HostError,
-    HostSettings, PeerHandler, PeerService, RealDisk, TOKEN_FAULT, admit_peer, connections,
+    CallServices, Disk, Door, Group, GroupSpec, GrpcNet, GrpcServer, GrpcSettings, Host, HostComponents, HostError,
+    HostSettings, PeerHandler, PeerService, RealDisk, SimDisk, TOKEN_FAULT, admit_peer, connections,
 };
 use fusefs_types::{
     ClusterId, NodeId, ReplicaId,
@@ -34,29 +34,32 @@ async fn open(dir: &Path, i: usize) -> Result<Arc<Host<Journal>>, HostError> {
 }
 
 async fn open_at(dir: &Path, i: usize, address: String) -> Result<Arc<Host<Journal>>, HostError> {
+    open_on(RealDisk::open(dir.join(format!("n{i}")))?, i, address).await
+}
+
+async fn open_on(disk: Arc<dyn Disk>, i: usize, address: String) -> Result<Arc<Host<Journal>>, HostError> {
     let node = NodeId(i as u128 + 1);
     let tokens = ClusterTokens::from(Some(ClusterToken::new(TOKEN).unwrap()));
     let net = GrpcNet::new(GrpcSettings { cluster: CLUSTER, node, address, tokens, wires: Default::default() });
     let mut settings = HostSettings::new(CLUSTER, node);
     settings.segment_bytes = 4 << 20;
-    let components = HostComponents {
-        disk: RealDisk::open(dir.join(format!("n{i}")))?,
-        net,
-        clock: Arc::new(TestClock::new()),
-        rng: Arc::new(TestRng::new(i as u64)),
-    };
+    let components =
+        HostComponents { disk, net, clock: Arc::new(TestClock::new()), rng: Arc::new(TestRng::new(i as u64)) };
     Host::open(settings, components, Arc::new(|_| Journal::default())).await
 }
 
 /// A node as this version runs it. Those of [`start`] speak gRPC alone, like earlier ones.
 async fn start_without_http(dir: &Path, i: usize, listener: TcpListener) -> Running {
     let address = listener.local_addr().unwrap().to_string();
-    let host = open_at(dir, i, address).await.unwrap();
+    serve_without_http(open_at(dir, i, address).await.unwrap(), &listener)
+}
+
+fn serve_without_http(host: Arc<Host<Journal>>, listener: &TcpListener) -> Running {
     let services = CallServices::default();
     assert!(services.peers.set(PeerService::new(CLUSTER, host.clone())).is_ok());
     let routes = Routes::new(GrpcServer::service(CLUSTER, host.clone()));
     let tokens = ClusterTokens::from(Some(ClusterToken::new(TOKEN).unwrap()));
-    let incoming = connections(&listener, Wires::default()).unwrap();
+    let incoming = connections(listener, Wires::default()).unwrap();
     let serving = Door::new(tokens).serve(incoming, routes, services, std::future::pending());
     Running { host, server: tokio::spawn(async move { drop(serving.await) }) }
 }
@@ -332,5 +335,30 @@ async fn nodes_do_without_http_as_soon_as_both_can() {
     }
     for node in nodes {
         node.end().await;
+    }
+}
+
+/// The disks are simulated: a sync has to be slow.
+#[tokio::test]
+async fn appends_to_followers_with_slow_disks_share_a_connection() {
+    let (members, listeners) = members(3).await;
+    let mut nodes = Vec::new();
+    for (i, listener) in listeners.iter().enumerate() {
+        let disk = Arc::new(SimDisk::new(Duration::from_millis(10)));
+        nodes.push(serve_without_http(open_on(disk, i, members[i].addr.clone()).await.unwrap(), listener));
+    }
+    for (i, node) in nodes.iter().enumerate() {
+        create(node, i, &members).await;
+    }
+    let (_, group) = leader(&nodes).await;
+    let (mut commands, mut tick) = (Vec::new(), tokio::time::interval(Duration::from_millis(2)));
+    while group.stats().pipelined < 100 {
+        assert!(commands.len() < 10_000, "{:?}", group.stats());
+        let (group, command) = (group.clone(), Bytes::from(commands.len().to_string()));
+        commands.push(tokio::spawn(async move { group.propose(command).await }));
+        tick.tick().await;
+    }
+    for (n, command) in commands.into_iter().enumerate() {
+        assert_eq!(command.await.unwrap(), Ok(n as u64 + 1), "each is executed once, and in its order");
     }
 }
