@@ -347,6 +347,30 @@ async fn a_file_moves_to_another_partition_in_one_round_of_steps() {
     at_rest(&world).await;
 }
 
+/// A partition has 256 steps under way at most. Those that have found no room begin when others end.
+#[tokio::test(start_paused = true)]
+async fn more_transactions_than_steps_may_be_under_way_all_end() {
+    const ROUND: Duration = Duration::from_secs(1);
+    let world = World::apart().await;
+    let client = &Client::new(&world, 1);
+    let (one, two) = (client.directory_in(1, "one").await, client.directory_in(2, "two").await);
+    client.create(two, "first", NewNode::File).await.unwrap(); // introduces the session
+    let names: Vec<String> = (0..300).map(|n| format!("f{n}")).collect();
+    for name in &names {
+        client.create(one, name, NewNode::File).await.unwrap();
+    }
+    world.net.step_ms.store(ROUND.as_millis() as u64, Ordering::Relaxed);
+    let begun = Instant::now();
+    let moves = names.iter().map(|name| async move {
+        client.write(rename(one, name, two, name)).await.unwrap();
+        (begun.elapsed().as_millis() / ROUND.as_millis(), name)
+    });
+    let rounds = futures::future::join_all(moves).await;
+    let ended_in = |round| rounds.iter().filter(|(ended, _)| *ended == round).count();
+    assert_eq!([ended_in(1), ended_in(2)], [256, 44], "{rounds:?}");
+    at_rest(&world).await;
+}
+
 /// The ctime of a file elsewhere is noted while another partition refuses its new name.
 #[tokio::test(start_paused = true)]
 async fn a_refused_move_of_a_file_that_lives_elsewhere_leaves_nothing_locked() {
