@@ -22,7 +22,7 @@ fn common<'a>(a: &'a [u8], b: &[u8]) -> &'a [u8] {
 
 impl Block {
     /// Of these records, ascending, with a prefix that the key `also` has, too.
-    fn of(records: &[(Key, &[u8])], also: Option<&[u8]>, changed: u64) -> Block {
+    pub fn of(records: &[(Key, &[u8])], also: Option<&[u8]>, changed: u64) -> Block {
         let ends = records.first().into_iter().chain(records.last()).map(|(key, _)| &key[..]);
         let prefix = ends.chain(also).reduce(common).unwrap_or_default();
         let bytes: usize = records.iter().map(|(key, value)| 2 + key.len() - prefix.len() + value.len()).sum();
@@ -146,6 +146,17 @@ impl Block {
         let at = if last_put + 1 == self.len() { last_put } else { half };
         let entries = self.entries();
         (Block::of(&entries[..at], None, self.changed), Block::of(&entries[at..], None, self.changed))
+    }
+    /// Takes away the records at and above this key, as a block of their own.
+    pub fn split_off(&mut self, key: &[u8]) -> Block {
+        let (at, changed) = (self.find(key).unwrap_or_else(|i| i), self.changed);
+        if at == self.len() {
+            return Block { changed, ..Block::default() };
+        }
+        let entries = self.entries();
+        let (below, behind) = (Block::of(&entries[..at], None, changed), Block::of(&entries[at..], None, changed));
+        *self = below;
+        behind
     }
     /// With the records of the next block.
     pub fn joined(&self, next: &Block) -> Block {

@@ -11,7 +11,7 @@ use crate::{
         quota::QUOTA_LEVEL,
         wire::Wire,
     },
-    store::{ChangedBlock, PackedTree, Table},
+    store::{ChangedBlock, Key, PackedTree, Table},
 };
 use fusefs_types::{
     FileKind, FsError, FsResult, Hlc, Ino, KeyRange, ObjectId, PartitionId, RangeKey, RangeSet, VolumeId,
@@ -132,9 +132,9 @@ macro_rules! tables {
                 $(if tree == <$record as Record>::TREE { return self.$name.load_changed(block); })*
                 Err(FsError::UpgradeNeeded)
             }
-            /// Takes a record of a snapshot; an unknown tree needs an upgrade.
-            pub(crate) fn load(&mut self, tree: u8, key: &[u8], value: &[u8], at: u64) -> FsResult<()> {
-                $(if tree == <$record as Record>::TREE { return self.$name.load(key, value, at); })*
+            /// Takes a block of a snapshot; an unknown tree needs an upgrade.
+            pub(crate) fn load(&mut self, tree: u8, at: u64, records: Vec<(Key, &[u8])>) -> FsResult<()> {
+                $(if tree == <$record as Record>::TREE { return self.$name.load(at, records); })*
                 Err(FsError::UpgradeNeeded)
             }
             /// Calls `f(name of the table, home)` for every record.

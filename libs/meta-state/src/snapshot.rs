@@ -205,9 +205,15 @@ fn put_records(out: &mut Vec<u8>, records: &[(Key, &[u8])]) {
     }
 }
 
-fn get_record<'a>(g: &mut Get<'a>) -> FsResult<(&'a [u8], &'a [u8])> {
-    let (key_len, value_len) = (g.u16()? as usize, g.u32()? as usize);
-    Ok((g.take(key_len)?, g.take(value_len)?))
+/// Reads the rest of a frame.
+fn get_records(mut g: Get<'_>) -> FsResult<Vec<(Key, &[u8])>> {
+    let count = g.count(6)?;
+    let mut records = Vec::with_capacity(count);
+    for _ in 0..count {
+        let (key_len, value_len) = (g.u16()? as usize, g.u32()? as usize);
+        records.push((Key::from_slice(g.take(key_len)?), g.take(value_len)?));
+    }
+    g.end().map(|()| records)
 }
 
 fn get_key<'a>(g: &mut Get<'a>) -> FsResult<&'a [u8]> {
@@ -218,18 +224,11 @@ fn get_key<'a>(g: &mut Get<'a>) -> FsResult<&'a [u8]> {
 fn load_block(t: &mut Tables, payload: &[u8]) -> FsResult<()> {
     let mut g = Get(payload);
     let (tree, at) = (g.u8()?, g.u64()?);
-    for _ in 0..g.count(6)? {
-        let (key, value) = get_record(&mut g)?;
-        t.load(tree, key, value, at)?;
-    }
-    g.end()
+    t.load(tree, at, get_records(g)?)
 }
 
 fn load_range(t: &mut Tables, payload: &[u8]) -> FsResult<()> {
     let mut g = Get(payload);
     let (tree, at, from, ends, to) = (g.u8()?, g.u64()?, get_key(&mut g)?, g.bool()?, get_key(&mut g)?);
-    let records = (0..g.count(6)?).map(|_| get_record(&mut g).map(|(key, value)| (Key::from_slice(key), value)));
-    let records = records.collect::<FsResult<_>>()?;
-    g.end()?;
-    t.load_changed(tree, &ChangedBlock { at, from, to: ends.then_some(to), records })
+    t.load_changed(tree, &ChangedBlock { at, from, to: ends.then_some(to), records: get_records(g)? })
 }

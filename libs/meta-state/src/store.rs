@@ -75,7 +75,70 @@ pub struct ChangedBlock<'a> {
     pub records: Vec<(Key, &'a [u8])>,
 }
 
+impl ChangedBlock<'_> {
+    fn is_below_end(&self, key: &[u8]) -> bool {
+        self.to.is_none_or(|to| key < to)
+    }
+    /// Whether the range has room for a key, and the records are ascending and inside of it.
+    fn is_in_order(&self) -> bool {
+        let inside = |(key, _): &(Key, &[u8])| self.from <= &key[..] && self.is_below_end(key);
+        let ends = [self.records.first(), self.records.last()];
+        let ascending = self.records.is_sorted_by(|(a, _), (b, _)| a < b);
+        self.is_below_end(self.from) && ascending && ends.into_iter().flatten().all(inside)
+    }
+}
+
 impl PackedTree {
+    /// Makes `new` the block of its range. A tree that is read so has the blocks of the one that was written, and costs
+    /// a few descents for each block, not one for each record.
+    ///
+    /// # Errors
+    /// Corrupt: the range is empty, or a record is out of order or outside of it. Nothing has changed.
+    pub fn replace_range(&mut self, new: &ChangedBlock<'_>) -> FsResult<()> {
+        if !new.is_in_order() {
+            return Err(FsError::Corrupt);
+        }
+        let before = self.cut(new.from);
+        if let Some(to) = new.to {
+            self.cut(to);
+        }
+        let range = (Bound::Included(new.from), new.to.map_or(Bound::Unbounded, Bound::Excluded));
+        let inside: Vec<Arc<[u8]>> = self.index.range::<_, [u8]>(range).map(|(key, _)| key.clone()).collect();
+        for separator in inside {
+            self.len -= self.index.remove(&separator).map_or(0, |block| block.len() as u64);
+        }
+        self.len += new.records.len() as u64;
+        self.index.insert(new.from.into(), Arc::new(Block::of(&new.records, None, new.at)));
+        for separator in [&before, new.from].into_iter().chain(new.to) {
+            self.drop_if_empty(separator);
+        }
+        if self.len == 0 {
+            self.index.clear(); // most trees of most partitions are empty, and take no memory
+        }
+        Ok(())
+    }
+    /// Lets a block begin at this key. Returns the separator of the block that had it.
+    fn cut(&mut self, key: &[u8]) -> Arc<[u8]> {
+        if self.index.is_empty() {
+            self.index.insert(Arc::from(&[][..]), Arc::new(Block::default()));
+        }
+        let Some((separator, block)) = self.index.get_prev_mut(key) else { return key.into() };
+        let separator = separator.clone();
+        if *separator != *key {
+            let behind = Arc::make_mut(block).split_off(key);
+            self.index.insert(key.into(), Arc::new(behind));
+        }
+        separator
+    }
+    /// Gives the range of a block without records to the block before it, if there is one.
+    fn drop_if_empty(&mut self, separator: &[u8]) {
+        let empty = self.index.get(separator).filter(|block| block.len() == 0 && !separator.is_empty());
+        let Some(changed) = empty.map(|block| block.changed) else { return };
+        self.index.remove(separator);
+        if let Some((_, before)) = self.index.get_prev_mut(separator) {
+            Arc::make_mut(before).changed = before.changed.max(changed);
+        }
+    }
     /// [`Tree::put`]; `see` gets the value that was there.
     fn put_seeing(&mut self, key: &[u8], value: &[u8], at: u64, see: impl FnOnce(&[u8])) -> bool {
         if self.index.is_empty() {
@@ -308,35 +371,41 @@ impl<R: Record> Table<R> {
     pub(crate) fn tree(&self) -> &PackedTree {
         &self.tree
     }
-    /// Takes a block that has changed since the records here were written. Most of its records have not.
+    /// Takes a block that has changed since the records here were written. Most of its records have not: these are
+    /// neither decoded nor hashed again. Corrupt: a record is damaged, out of order or outside of the range.
     pub(crate) fn load_changed(&mut self, block: &ChangedBlock<'_>) -> FsResult<()> {
-        let keys = self.tree.scan(block.from.to_vec()).map(|(key, _)| key);
-        let here = keys.take_while(|key| block.to.is_none_or(|to| key[..] < *to));
-        let gone: Vec<Key> = here.filter(|key| block.records.binary_search_by(|(k, _)| k.cmp(key)).is_err()).collect();
-        for key in gone {
-            self.remove_raw(&key, block.at);
-        }
-        for (key, value) in &block.records {
-            if self.tree.get(key) != Some(value) {
-                Self::check(key, value)?;
-                self.put_raw(key, value, block.at, |_| {});
+        let hash = |(key, value): &(Key, &[u8])| record_hash(R::TREE, key, value);
+        let (mut digest, mut scratch) = (self.digest, Vec::new());
+        let mut here = self.tree.scan(block.from.to_vec()).take_while(|(key, _)| block.is_below_end(key)).peekable();
+        for record in &block.records {
+            while let Some(gone) = here.next_if(|old| old.0 <= record.0 && old != record) {
+                digest = digest.wrapping_sub(hash(&gone));
+            }
+            if here.next_if_eq(record).is_none() {
+                Self::check(&record.0, record.1, &mut scratch)?;
+                digest = digest.wrapping_add(hash(record));
             }
         }
-        Ok(())
+        let digest = here.fold(digest, |digest, gone| digest.wrapping_sub(hash(&gone)));
+        self.tree.replace_range(block).map(|()| self.digest = digest)
     }
-    /// Takes a record of a snapshot.
-    pub(crate) fn load(&mut self, key: &[u8], value: &[u8], at: u64) -> FsResult<()> {
-        Self::check(key, value)?;
-        if self.put_raw(key, value, at, |_| {}) { Ok(()) } else { Err(FsError::Corrupt) }
+    /// Takes the next block of a snapshot. Corrupt: a record is damaged, or not behind all before it.
+    pub(crate) fn load(&mut self, at: u64, records: Vec<(Key, &[u8])>) -> FsResult<()> {
+        let Some((first, _)) = records.first() else { return Ok(()) };
+        let from = if self.is_empty() { Key::new() } else { first.clone() };
+        if self.tree.scan(from.to_vec()).next().is_some() {
+            return Err(FsError::Corrupt);
+        }
+        self.load_changed(&ChangedBlock { at, from: &from, to: None, records })
     }
     /// Decodes a record, and in its newest version encodes it again (one logical record has one encoding). Older
     /// versions stay as they are until they are written again.
-    fn check(key: &[u8], value: &[u8]) -> FsResult<()> {
+    fn check(key: &[u8], value: &[u8], again: &mut Vec<u8>) -> FsResult<()> {
         let (k, v) = (R::decode_key(key)?, R::decode(value)?);
-        let mut again = Vec::with_capacity(key.len() + value.len());
-        R::encode_key(&k, &mut again);
+        again.clear();
+        R::encode_key(&k, again);
         let key_len = again.len();
-        v.encode(&mut again);
+        v.encode(again);
         let (k2, v2) = again.split_at(key_len);
         let odd = v2 != value && v2.first() == value.first();
         if k2 != key || odd { Err(FsError::Corrupt) } else { Ok(()) }

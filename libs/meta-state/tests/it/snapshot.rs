@@ -75,7 +75,7 @@ fn changes_bring_an_earlier_state_up_to_date() {
             r.file(ROOT, &format!("g{i}"));
         }
         r.p.write_changes(since, &mut parts).unwrap();
-        let back = restored(&parts).unwrap();
+        let back = round_trip(&restored(&parts).unwrap());
         assert_eq!((back.digest(), back.usage()), (r.p.digest(), r.p.usage()));
         let (written, guessed) = ((parts.len() - before) as u64, r.p.snapshot_bytes(since).0);
         assert!(written.abs_diff(guessed) < 2048 + written / 20, "{written} bytes, and {guessed} were expected");

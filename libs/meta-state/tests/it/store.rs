@@ -1,6 +1,6 @@
 //! The packed tree against `BTreeMap`, with clones that must not change.
 
-use fusefs_meta_state::store::{BLOCK_BYTES, PackedTree, Tree};
+use fusefs_meta_state::store::{BLOCK_BYTES, ChangedBlock, Key, PackedTree, Tree};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ fn with_changes(mut old: BTreeMap<Vec<u8>, Vec<u8>>, tree: &PackedTree, since: u
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn like_a_btree_map(ops in prop::collection::vec((0u8..10, 0u16..400, 0usize..700), 1..400)) {
+    fn like_a_btree_map(ops in prop::collection::vec((0u8..11, 0u16..400, 0usize..700), 1..400)) {
         let mut tree = PackedTree::default();
         let mut model = BTreeMap::new();
         let mut frozen = None;
@@ -44,6 +44,16 @@ proptest! {
                 }
                 6 | 7 => prop_assert_eq!(tree.remove(&key, i as u64), model.remove(&key).is_some()),
                 8 => frozen = Some((tree.clone(), model.clone(), i as u64)),
+                9 => {
+                    let to = (size < 400).then(|| key_of(size as u16)).filter(|to| *to > key);
+                    let inside = |other: &Vec<u8>| *other >= key && to.as_ref().is_none_or(|to| other < to);
+                    let keys = (0..400).step_by(1 + size).map(key_of).filter(inside);
+                    let new: BTreeMap<_, _> = keys.map(|key| (key, vec![9; 20])).collect();
+                    let records = new.iter().map(|(key, value)| (Key::from_slice(key), &value[..])).collect();
+                    tree.replace_range(&ChangedBlock { at: i as u64, from: &key, to: to.as_deref(), records }).unwrap();
+                    model.retain(|key, _| !inside(key));
+                    model.extend(new);
+                }
                 _ => {
                     prop_assert_eq!(tree.get(&key), model.get(&key).map(|v| &v[..]));
                     let floor = model.range(..=key.clone()).next_back().map(|(k, v)| (k.clone(), &v[..]));
@@ -55,9 +65,11 @@ proptest! {
             }
         }
         same(&tree, &model);
-        if let Some((old_tree, old, since)) = frozen {
+        if let Some((mut old_tree, old, since)) = frozen {
             same(&old_tree, &old);
             same(&tree, &with_changes(old, &tree, since));
+            tree.changed(since).try_for_each(|block| old_tree.replace_range(&block)).unwrap();
+            same(&old_tree, &model);
         }
     }
 }
@@ -96,6 +108,19 @@ fn changed_blocks_have_all_removals_and_little_else() {
         }
         assert!(tree.changed(at - 1).count() <= most, "at {at}: {}", tree.changed(at - 1).count());
         assert!(with_changes(old, &tree, at - 1) == model, "at {at}");
+    }
+}
+
+#[test]
+fn a_block_that_is_out_of_order_changes_nothing() {
+    let model = BTreeMap::from([(b"c".to_vec(), vec![1])]);
+    let mut tree = PackedTree::default();
+    tree.put(b"c", &[1], 1);
+    for (from, to, keys) in [("b", "e", "dc"), ("b", "e", "cc"), ("b", "e", "ac"), ("b", "e", "ce"), ("e", "b", "")] {
+        let records = keys.bytes().map(|key| (Key::from_slice(&[key]), &[2][..])).collect();
+        let block = ChangedBlock { at: 2, from: from.as_bytes(), to: Some(to.as_bytes()), records };
+        assert!(tree.replace_range(&block).is_err(), "{keys} from {from} to {to}");
+        same(&tree, &model);
     }
 }
 
