@@ -59,9 +59,11 @@ pub trait Tree: Clone + Default {
 /// The tree: separator -> block; the first separator is the empty key, a block holds keys at or above its separator.
 #[derive(Clone, Default)]
 pub struct PackedTree {
-    index: imbl::OrdMap<Arc<[u8]>, Arc<Block>>,
+    index: BlockIndex,
     len: u64,
 }
+
+type BlockIndex = imbl::OrdMap<Arc<[u8]>, Arc<Block>>;
 
 /// A block that has changed: the tree has these records in its range of keys, and no others.
 pub struct ChangedBlock<'a> {
@@ -89,8 +91,8 @@ impl ChangedBlock<'_> {
 }
 
 impl PackedTree {
-    /// Makes `new` the block of its range. A tree that is read so has the blocks of the one that was written, and costs
-    /// a few descents for each block, not one for each record.
+    /// Makes `new` the block of its range, in a few descents of the tree and not one for each record. Its log index
+    /// must not be below that of any change in the range.
     ///
     /// # Errors
     /// Corrupt: the range is empty, or a record is out of order or outside of it. Nothing has changed.
@@ -117,12 +119,16 @@ impl PackedTree {
         }
         Ok(())
     }
+    /// The block whose range has this key, with its separator. Never None: the first separator is the empty key.
+    fn block_of<'a>(index: &'a mut BlockIndex, key: &[u8]) -> Option<(&'a Arc<[u8]>, &'a mut Arc<Block>)> {
+        if index.is_empty() {
+            index.insert(Arc::from(&[][..]), Arc::new(Block::default()));
+        }
+        index.get_prev_mut(key)
+    }
     /// Lets a block begin at this key. Returns the separator of the block that had it.
     fn cut(&mut self, key: &[u8]) -> Arc<[u8]> {
-        if self.index.is_empty() {
-            self.index.insert(Arc::from(&[][..]), Arc::new(Block::default()));
-        }
-        let Some((separator, block)) = self.index.get_prev_mut(key) else { return key.into() };
+        let Some((separator, block)) = Self::block_of(&mut self.index, key) else { return key.into() };
         let separator = separator.clone();
         if *separator != *key {
             let behind = Arc::make_mut(block).split_off(key);
@@ -141,11 +147,7 @@ impl PackedTree {
     }
     /// [`Tree::put`]; `see` gets the value that was there.
     fn put_seeing(&mut self, key: &[u8], value: &[u8], at: u64, see: impl FnOnce(&[u8])) -> bool {
-        if self.index.is_empty() {
-            self.index.insert(Arc::from(&[][..]), Arc::new(Block::default()));
-        }
-        // The empty separator exists, so every key has a predecessor.
-        let Some((_, block)) = self.index.get_prev_mut(key) else { return false };
+        let Some((_, block)) = Self::block_of(&mut self.index, key) else { return false };
         let block = Arc::make_mut(block);
         block.changed = block.changed.max(at);
         let found = block.find(key);

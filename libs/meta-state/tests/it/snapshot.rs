@@ -114,6 +114,24 @@ fn digests_do_not_depend_on_history() {
     assert_eq!(c.p.digest(), d.p.digest());
 }
 
+/// Their checksums are right, and a block that comes twice would leave the digest right, too.
+#[test]
+fn blocks_that_come_twice_or_out_of_order_are_an_error() {
+    let mut bytes = vec![];
+    sample().p.write_to(&mut bytes).unwrap();
+    let (magic, mut rest) = bytes.split_at(8);
+    let mut frames = vec![magic];
+    while let Some(length) = rest.first_chunk() {
+        frames.push(rest.split_off(..8 + u32::from_le_bytes(*length) as usize).unwrap());
+    }
+    let read = |frames: &[&[u8]]| Partition::read_from(&mut &frames.concat()[..]).is_ok();
+    // Behind the magic and the header come the blocks of the inodes.
+    let (mut twice, mut swapped) = (frames.clone(), frames.clone());
+    twice.insert(3, frames[3]);
+    swapped.swap(3, 4);
+    assert_eq!([read(&frames), read(&twice), read(&swapped)], [true, false, false]);
+}
+
 #[test]
 fn every_damage_is_an_error() {
     let mut bytes = vec![];
