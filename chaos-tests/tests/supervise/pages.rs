@@ -7,24 +7,37 @@ use nix::{
     fcntl::{PosixFadviseAdvice, posix_fadvise},
     mount::{MntFlags, umount2},
     sys::signal::{Signal, kill},
-    unistd::Pid,
+    unistd::{Pid, gettid},
 };
 use std::{
     fs::{self, File},
     os::unix::fs::FileExt,
+    path::Path,
+    sync::OnceLock,
     time::{Duration, SystemTime},
 };
 
-/// Whether a thread of the process with this name waits in the kernel, where no signal ends it.
+/// Whether the thread with this directory in /proc waits in the kernel, where no signal ends it.
+fn is_stuck(thread: &Path) -> bool {
+    let stat = fs::read_to_string(thread.join("stat")).unwrap_or_default();
+    stat.rsplit(')').next().is_some_and(|rest| rest.trim().starts_with('D'))
+}
+
+/// Whether this thread of the test waits so inside of `pread`. Any thread may wait for the machine's disk for a moment.
+fn waits_for_a_page(thread: Pid) -> Result<bool> {
+    let thread = Path::new("/proc/self/task").join(thread.to_string());
+    let call = fs::read_to_string(thread.join("syscall"))?;
+    Ok(call.starts_with(&format!("{} ", nix::libc::SYS_pread64)) && is_stuck(&thread))
+}
+
+/// Whether a thread of a process with this name is stuck.
 fn hangs(name: &str) -> Result<bool> {
     for process in fs::read_dir("/proc")? {
         let process = process?.path();
         if !fs::read_to_string(process.join("comm")).is_ok_and(|comm| comm.trim() == name) {
             continue;
         }
-        let threads = fs::read_dir(process.join("task")).into_iter().flatten().flatten();
-        let stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
-        if stats.into_iter().any(|stat| stat.rsplit(')').next().is_some_and(|rest| rest.trim().starts_with('D'))) {
+        if fs::read_dir(process.join("task")).into_iter().flatten().flatten().any(|thread| is_stuck(&thread.path())) {
             return Ok(true);
         }
     }
@@ -48,14 +61,16 @@ fn a_client_that_is_killed_while_the_kernel_drops_pages_has_a_successor() -> Res
     let before = wait_complete(&stack.clients[0])?.client;
     let store = Pid::from_raw(i32::try_from(stack.s3.child.id())?);
     kill(store, Signal::SIGSTOP)?;
+    let thread = OnceLock::new();
     std::thread::scope(|s| -> Result<()> {
         let reader = s.spawn(|| -> Result<u8> {
+            thread.get_or_init(gettid);
             let mut byte = [0];
             file.read_exact_at(&mut byte, 0)?;
             Ok(byte[0])
         });
-        let own = fs::read_to_string("/proc/self/comm")?;
-        let reads = eventually(SOON, || hangs(own.trim())).context("the read does not wait for the store");
+        let reads =
+            eventually(SOON, || waits_for_a_page(*thread.wait())).context("the read does not wait for the store");
         let setter = s.spawn(|| file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(5)));
         let replaced = reads.and_then(|()| {
             let waits = || Ok(hangs("fusefs-pages")? || hangs("fusefs-client")?);
