@@ -30,11 +30,13 @@ fn waits_for_a_page(thread: Pid) -> Result<bool> {
     Ok(call.starts_with(&format!("{} ", nix::libc::SYS_pread64)) && is_stuck(&thread))
 }
 
-/// Whether a thread of a process with this name is stuck.
+/// Whether a thread of a process with this name is stuck. Suites that run beside this one have other mount namespaces.
 fn hangs(name: &str) -> Result<bool> {
+    let own = fs::read_link("/proc/self/ns/mnt")?;
     for process in fs::read_dir("/proc")? {
         let process = process?.path();
-        if !fs::read_to_string(process.join("comm")).is_ok_and(|comm| comm.trim() == name) {
+        let is_here = fs::read_link(process.join("ns/mnt")).is_ok_and(|namespace| namespace == own);
+        if !is_here || !fs::read_to_string(process.join("comm")).is_ok_and(|comm| comm.trim() == name) {
             continue;
         }
         if fs::read_dir(process.join("task")).into_iter().flatten().flatten().any(|thread| is_stuck(&thread.path())) {
