@@ -1,5 +1,5 @@
 //! Delegated directories that requests of other sessions wait for: what a partition's leader remembers in its term
-//! (`docs/design/0055-delegations.md`). It is not replicated, and says which delegates to ask for what, and which
+//! (`docs/internals/delegations.md`). It is not replicated, and says which delegates to ask for what, and which
 //! delegations to revoke. Pure: the simulated cluster runs the same code.
 //!
 //! - A delegate believes in its delegation for `SHADOW_TRUST_MS` after it has sent what was answered. So a delegation

@@ -1,5 +1,5 @@
-//! Leases on the names of directories (PROTOCOL 53 to 57, `docs/design/0057-leases.md`), as a partition's leader keeps
-//! them. Pure: time comes in as milliseconds of a clock that never goes back.
+//! Leases on the names of directories (PROTOCOL 53 to 57, `docs/internals/delegations.md`), as a partition's leader
+//! keeps them. Pure: time comes in as milliseconds of a clock that never goes back.
 //!
 //! A session with a lease answers lookups in the directory from its memory. So a command of another session that
 //! changes names there waits until the lease has run out. A lease is short, and is never called back: the mechanism is

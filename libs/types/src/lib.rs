@@ -1,7 +1,7 @@
 //! Vocabulary of fusefs: identifiers, operations, errors, limits and the traits behind which the outside world hides.
 //!
 //! This crate is the only one that everything else may depend on. It does no I/O, reads no clock and knows no
-//! protobuf; the rules in `docs/design/0001-boundaries.md` say what may depend on what.
+//! protobuf; the rules in `ARCHITECTURE.md` say what may depend on what.
 
 pub mod acl;
 pub mod answered;

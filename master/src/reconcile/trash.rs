@@ -1,4 +1,4 @@
-//! The trash (`docs/design/0051-trash.md`): partitions are told for how long they keep what is removed, and to keep
+//! The trash (`docs/internals/metadata.md`): partitions are told for how long they keep what is removed, and to keep
 //! less when their volume is nearly full.
 
 use crate::{core::Leading, memory::Memory};

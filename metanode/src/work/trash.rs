@@ -1,4 +1,4 @@
-//! The leader's part in the trash (`docs/design/0051-trash.md`): it says how much time has passed, and when this node
+//! The leader's part in the trash (`docs/internals/metadata.md`): it says how much time has passed, and when this node
 //! lacks room.
 
 use crate::{node::Metanode, replica::Replica};

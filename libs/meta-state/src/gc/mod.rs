@@ -1,4 +1,4 @@
-//! Orphans, covered extents, dead objects (`docs/design/0002-transactions.md`), packs and the trash.
+//! Orphans, covered extents, dead objects (`docs/internals/metadata.md`), packs and the trash.
 
 mod list;
 pub mod orphans;

@@ -1,4 +1,4 @@
-//! Sessions, fences, stored replies (`docs/design/0002-transactions.md`).
+//! Sessions, fences, stored replies (`docs/internals/metadata.md`).
 
 pub mod acks;
 mod leave;

@@ -1,4 +1,4 @@
-//! Operations over several partitions (`docs/design/0002-transactions.md`).
+//! Operations over several partitions (`docs/internals/metadata.md`).
 
 pub mod coordinator;
 mod derive;

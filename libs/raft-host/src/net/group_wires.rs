@@ -2,8 +2,8 @@
 //!
 //! openraft counts the leader's copy at once (see `store.rs`), so a leader hears "stored up to i" from a follower only
 //! after its own disk holds i too, or a quorum of other disks does: this wait is what makes a commit mean "on a
-//! quorum's disks" while the leader's sync runs in parallel with replication. `docs/design/0022` argues why the
-//! leader's may be missing.
+//! quorum's disks" while the leader's sync runs in parallel with replication. `docs/internals/replication.md` argues
+//! why the leader's may be missing.
 
 use super::{NetError, PeerAnswer, PeerBody, PeerNet, PeerReply, PeerRequest, notices::Notices, traffic::Traffic};
 use crate::{
