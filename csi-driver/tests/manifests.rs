@@ -500,13 +500,13 @@ fn each_alert_has_its_remedy_and_uses_metrics_that_exist() {
         serde_saphyr::from_multiple(&text("deploy/helm/fusefs/monitoring/alerts.yaml")).expect("YAML");
     let rules = files[0]["groups"][0]["rules"].as_array().expect("rules");
     let names: Vec<&str> = rules.iter().filter_map(|rule| rule["alert"].as_str()).collect();
-    let operations = text("docs/OPERATIONS.md");
-    let (_, remedies) = operations.split_once("\n## Alerts\n").expect("a section about alerts");
+    let runbooks = text("docs/troubleshooting.md");
+    let (_, remedies) = runbooks.split_once("\n## Alerts\n").expect("a section about alerts");
     let remedies = remedies.split("\n## ").next().unwrap_or_default();
     let headings: Vec<&str> = remedies.lines().filter_map(|line| line.strip_prefix("### ")).collect();
-    assert!(names.len() == rules.len() && names == headings, "{names:?}, docs/OPERATIONS.md has {headings:?}");
+    assert!(names.len() == rules.len() && names == headings, "{names:?}, docs/troubleshooting.md has {headings:?}");
     for (rule, name) in rules.iter().zip(names) {
-        assert_eq!(rule["annotations"]["runbook"], format!("docs/OPERATIONS.md#{}", name.to_lowercase()));
+        assert_eq!(rule["annotations"]["runbook"], format!("docs/troubleshooting.md#{}", name.to_lowercase()));
         assert!(["critical", "warning"].iter().any(|severity| rule["labels"]["severity"] == *severity), "{name}");
         assert_eq!(unknown_metrics(rule["expr"].as_str().expect("an expression")), [""; 0], "{name}");
     }

@@ -1,6 +1,6 @@
 //! Tests: docs/SETTINGS.md, docs/HTTP.md, docs/METRICS.md and the settings files of the Debian package are what the
-//! code says, and docs/OPERATIONS.md quotes messages as the code has them. `UPDATE_DOCS=1 cargo test -p fusefs-cli
-//! pages` writes the pages and files anew.
+//! code says, and docs/troubleshooting.md quotes messages as the code has them. `UPDATE_DOCS=1 cargo test -p fusefs-cli
+//! pages` regenerates the pages and files.
 
 use super::serve::{MASTER_ENV, METANODE_ENV, master_keys, metanode_keys};
 use crate::args::{Cli, CliCommand};
@@ -30,7 +30,7 @@ fn read(file: &str) -> String {
 
 /// Compares a page with what the code says, or writes it.
 fn check(page: &str, title: &str, text: &str) {
-    let text = format!("# {title}\n\n<!-- Written from the code by: {UPDATE} -->\n\n{text}");
+    let text = format!("# {title}\n\n<!-- Generated from the code by: {UPDATE} -->\n\n{text}");
     check_file(&format!("docs/{page}"), &text);
 }
 
@@ -41,7 +41,7 @@ fn check_file(file: &str, text: &str) {
     }
     let found = read(file);
     let differs = found.lines().zip(text.lines()).find(|(found, wanted)| found != wanted);
-    assert!(found == text, "{file} is not what the code says, for example {differs:#?}. Write it anew: {UPDATE}");
+    assert!(found == text, "{file} is not what the code says, for example {differs:#?}. Regenerate it: {UPDATE}");
 }
 
 /// All code of the product, each text of several lines in one.
@@ -123,14 +123,14 @@ fn given(server: &str) -> BTreeMap<String, (Vec<String>, Vec<String>)> {
 /// The settings of a server as a table.
 fn settings(server: &str, source: &str, name: &str, defaults: &Value, by_variable: &[&str]) -> String {
     let (all, mut given) = (fields(&read(source), name), given(server));
-    let mut out = "| key | flag | variable | default | |\n|---|---|---|---|---|\n".to_owned();
+    let mut out = "| key | flag | variable | default | description |\n|---|---|---|---|---|\n".to_owned();
     for Field { name, about, required } in &all {
         let (flags, mut variables) = given.remove(name).unwrap_or_default();
         if by_variable.contains(&name.as_str()) {
             variables.push(quoted(&format!("FUSEFS_{}", name.to_ascii_uppercase())));
         }
         let default = match &defaults[name] {
-            _ if *required => "must be given".to_owned(),
+            _ if *required => "required".to_owned(),
             Value::String(text) if !text.is_empty() => quoted(text),
             Value::Number(number) => quoted(&number.to_string()),
             Value::Bool(on) => quoted(&on.to_string()),
@@ -181,9 +181,10 @@ fn the_page_of_settings_is_what_the_code_says() {
     let master = to_value(MasterSettings::new("DIR")).unwrap();
     let metanode = to_value(MetanodeSettings::new("DIR")).unwrap();
     let text = format!(
-        "A flag wins over its variable, the variable over the settings file, and the file over the default.\n\
-         `--config` or `FUSEFS_CONFIG` names the settings file. It is TOML, and another key in it is an error:\n\
-         [examples](OPERATIONS.md#servers-as-services).\n\n\
+        "A flag overrides its environment variable, the variable overrides the settings file, and the file overrides \
+         the default.\n\
+         `--config` or `FUSEFS_CONFIG` names the settings file ([example](install.md#run-the-servers-as-services)). \
+         It is TOML;\nan unknown key is an error.\n\n\
          ## `fusefs master`\n\n{}\n## `fusefs metanode`\n\n{}\n## Variables of other commands\n\n{}",
         settings("master", "master/src/settings.rs", "MasterSettings", &master, MASTER_ENV),
         settings("metanode", "metanode/src/settings.rs", "MetanodeSettings", &metanode, METANODE_ENV),
@@ -197,8 +198,8 @@ fn the_page_of_settings_is_what_the_code_says() {
 fn check_settings_file<T: Serialize + DeserializeOwned>(server: &str, name: &str, default: &T, set: &T) {
     let (default, set) = (to_value(default).unwrap(), to_value(set).unwrap());
     let mut text = format!(
-        "# Settings of `fusefs {server}`. A line with # and no blank behind it shows a default.\n\
-         # Variables in /etc/default/fusefs win over this file: with them it can stay as the package brings it.\n"
+        "# Settings of `fusefs {server}`. Lines of the form #key = value show the defaults.\n\
+         # Variables in /etc/default/fusefs override this file. Use them, and upgrades can replace it without asking.\n"
     );
     for Field { name, about, .. } in fields(&read(&format!("{server}/src/settings.rs")), name) {
         let mark = if set[&name] == default[&name] { "#" } else { "" };
@@ -233,7 +234,7 @@ fn requests(file: &str, router: &str, bodies: &str) -> String {
     let source = read(file);
     let (_, router) = source.split_once(router).unwrap();
     let router = router.split("\n}\n").next().unwrap();
-    let mut out = "| request | body | |\n|---|---|---|\n".to_owned();
+    let mut out = "| request | body | description |\n|---|---|---|\n".to_owned();
     for route in router.split(".route(\"").skip(1) {
         let (path, handlers) = route.split_once('"').unwrap();
         let handlers = handlers.split(['.', ',']).filter_map(|h| h.trim().trim_end_matches(')').split_once('('));
@@ -265,22 +266,22 @@ fn the_page_of_http_is_what_the_code_says() {
     let parameters = fields(&read(http), "Wait");
     let parameters = parameters.iter().map(|p| format!("| {} | {} |\n", quoted(&p.name), p.about.join(" ")));
     let text = format!(
-        "A server has one port for everything, that of `--listen`. The default is `{}` for masters and `{}` for \
-         metanodes.\n\n\
+        "A server has a single port, set by `--listen`. The default is `{}` for masters and `{}` for metanodes.\n\n\
          ## Masters\n\n\
-         Any master answers. Requests need the cluster token or an [access token](OPERATIONS.md#access-tokens), \
-         unless the table says otherwise.\nIt is no argument of curl here, because other users of the machine see \
-         those:\n\n\
+         Any master serves any request. Unless the table says otherwise, requests authenticate with the cluster token \
+         or an\n[access token](security.md#access-tokens). Pass it to curl on standard input, because other users can \
+         see a command line:\n\n\
          ```\nsed 's/^/Authorization: Bearer /;q' /etc/fusefs/token | curl -H @- http://10.0.0.1:7000/v1/cluster\n\
          ```\n\n\
-         Bodies and answers are JSON. An error is `{{\"error\": NAME, \"message\": TEXT}}`, with a status that \
-         fits.\n\n\
-         {}\n| parameter | |\n|---|---|\n{}\n\
-         ## The page of the masters\n\n\
-         Browsers open `/ui` at any master ([what it shows](OPERATIONS.md#the-same-in-a-browser)). A login exchanges a \
-         token for a cookie that opens\nnothing else and ends after 12 hours. All that the page loads is here.\n\n\
+         Request and response bodies are JSON. An error is `{{\"error\": NAME, \"message\": TEXT}}`, with a matching \
+         HTTP status.\n\n\
+         {}\n| query parameter | description |\n|---|---|\n{}\n\
+         ## The masters' page\n\n\
+         Every master serves a [status page](operations.md#the-masters-page) at `/ui`. Logging in exchanges a token \
+         for a cookie that is\nvalid only for this page and expires after 12 hours. The page loads nothing but these \
+         routes.\n\n\
          {}\n\
-         ## Metanodes\n\nTokens are shown as to the masters.\n\n{}",
+         ## Metanodes\n\nAuthentication is the same as for masters.\n\n{}",
         MasterSettings::new("").listen,
         MetanodeSettings::new("").listen,
         requests(http, "pub fn router(", "master/src/http/json.rs"),
@@ -292,7 +293,7 @@ fn the_page_of_http_is_what_the_code_says() {
 }
 
 fn metrics(list: &[Metric]) -> String {
-    let mut out = "| metric | kind | |\n|---|---|---|\n".to_owned();
+    let mut out = "| metric | type | description |\n|---|---|---|\n".to_owned();
     for Metric { name, kind, labels, help } in list {
         let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
         out += &format!("| {} | {} | {help} |\n", quoted(&format!("{name}{labels}")), kind.name());
@@ -306,17 +307,21 @@ fn the_page_of_metrics_is_what_the_code_says() {
     let (driver, mut mounts) = (fusefs_csi_driver::metrics::METRICS, fusefs_mount_host::counts::metric_list());
     mounts.push(super::metrics::JOURNALS_LEFT);
     let text = format!(
-        "`GET /metrics` has them in the text format of Prometheus. Counters begin at 0 with the process.\n\n\
-         ## Masters\n\nWith a [token for that](OPERATIONS.md#access-tokens), or the cluster token.\n\n{}\n\
-         ## Metanodes\n\nWith the same tokens. While no master answers, a metanode goes on with the access tokens that \
-         they took before.\n\n{}\n\
-         ## CSI driver\n\nOn the port of `--metrics-port`, without a token. Where the cluster speaks TLS, the driver \
-         makes a certificate for itself:\n`curl --insecure`, or `insecure_skip_verify`.\n\n{}\n\
+        "`GET /metrics` returns the Prometheus text format. Counters start at 0 when the process starts.\n\
+         See [monitoring](operations.md#monitoring) for the scrape configuration and \
+         [alerts](troubleshooting.md#alerts) for the runbooks.\n\n\
+         ## Masters\n\nAuthenticate with an [access token](security.md#access-tokens) of the role `metrics`, or with \
+         the cluster token.\n\n{}\n\
+         ## Metanodes\n\nThe same tokens work. While no master is reachable, a metanode keeps accepting the access \
+         tokens that it has already verified.\n\n{}\n\
+         ## CSI driver\n\nServed on `--metrics-port`, without authentication. If the cluster uses TLS, the driver \
+         serves a self-signed certificate:\nuse `curl --insecure`, or `insecure_skip_verify` in Prometheus.\n\n{}\n\
          ## Mounts\n\n\
-         Each client process counts for itself. In Kubernetes the node plugin shows the mounts of its node beside its \
-         own metrics, some seconds old.\nElsewhere `fusefs metrics` prints those of its user, for example for the \
-         textfile collector of the node exporter. Mounts with `--no-keeper`\nhave none. An operation that never \
-         happened has no lines, and `mountpoint` is missing in Kubernetes, where a node mounts a volume once.\n\n{}",
+         Each client process has its own counters. In Kubernetes the node plugin exports those of the mounts on its \
+         node, a few seconds old.\nElsewhere `fusefs metrics` prints those of the calling user's mounts, for example \
+         for the node exporter's textfile collector.\nMounts with `--no-keeper` export nothing. An operation that has \
+         never occurred has no series. The `mountpoint` label is absent in\nKubernetes, where a node mounts a volume \
+         only once.\n\n{}",
         metrics(&master),
         metrics(&metanode),
         metrics(driver),
@@ -336,9 +341,9 @@ fn the_page_of_metrics_is_what_the_code_says() {
 }
 
 #[test]
-fn operations_quotes_messages_as_the_code_has_them() {
-    let (document, code) = (read("docs/OPERATIONS.md"), code());
-    let (_, section) = document.split_once("\n## What an error means\n").unwrap();
+fn troubleshooting_quotes_messages_as_the_code_has_them() {
+    let (document, code) = (read("docs/troubleshooting.md"), code());
+    let (_, section) = document.split_once("\n## Error messages\n").unwrap();
     let rows = section.split("\n## ").next().unwrap().lines();
     let messages: Vec<&str> = rows.filter_map(|row| row.strip_prefix("| `")?.split("` |").next()).collect();
     assert!(messages.len() > 10, "{messages:?}");

@@ -16,7 +16,7 @@ tests:
           - exp_labels: {severity: critical, job: masters}
             exp_annotations:
               summary: No master leads. Mounts go on, and no volume can be made, mounted or repaired.
-              runbook: docs/OPERATIONS.md#fusefsnoleadingmaster
+              runbook: docs/troubleshooting.md#fusefsnoleadingmaster
       - {alertname: FusefsNoLeadingMaster, eval_time: 30m, exp_alerts: *no_leader}
 
   - name: a repair that ends in time is no alert, and one that does not is, whichever master leads
@@ -32,7 +32,7 @@ tests:
           - exp_labels: {severity: warning, job: stuck}
             exp_annotations:
               summary: Replicas have been missing for longer than a repair takes, in 12 of the partitions.
-              runbook: docs/OPERATIONS.md#fusefsreplicamissing
+              runbook: docs/troubleshooting.md#fusefsreplicamissing
 
   - name: partitions without a majority
     interval: 1m
@@ -46,7 +46,7 @@ tests:
           - exp_labels: {severity: critical, job: masters}
             exp_annotations:
               summary: In 3 of the partitions files wait for replicas that are away.
-              runbook: docs/OPERATIONS.md#fusefspartitionstopped
+              runbook: docs/troubleshooting.md#fusefspartitionstopped
 
   - name: replicas that have differed are an alarm also after the master that knew it
     interval: 1m
@@ -60,7 +60,7 @@ tests:
           - exp_labels: {severity: critical, job: masters}
             exp_annotations:
               summary: Replicas have had different contents within the last day, in 1 of the partitions.
-              runbook: docs/OPERATIONS.md#fusefsreplicasdiffer
+              runbook: docs/troubleshooting.md#fusefsreplicasdiffer
 
   - name: only the leading master knows which metanodes are silent
     interval: 1m
@@ -79,7 +79,7 @@ tests:
           - exp_labels: {severity: warning, job: masters}
             exp_annotations:
               summary: The masters miss 1 of their metanodes.
-              runbook: docs/OPERATIONS.md#fusefsmetanodesilent
+              runbook: docs/troubleshooting.md#fusefsmetanodesilent
 
   - name: a disk that takes 0.2 s for a sync, beside one that takes 17 ms
     interval: 1m
@@ -95,7 +95,7 @@ tests:
           - exp_labels: {severity: warning, job: metanodes, instance: a}
             exp_annotations:
               summary: Metanode a needs more than 0.1 s to sync its log.
-              runbook: docs/OPERATIONS.md#fusefsslowsync
+              runbook: docs/troubleshooting.md#fusefsslowsync
 
   - name: a disk without room for the next checkpoints, and a metanode without a limit of its memory
     interval: 1m
@@ -115,14 +115,14 @@ tests:
           - exp_labels: {severity: warning, job: metanodes, instance: a}
             exp_annotations:
               summary: The disk of server a is nearly full.
-              runbook: docs/OPERATIONS.md#fusefsdisknearlyfull
+              runbook: docs/troubleshooting.md#fusefsdisknearlyfull
       - alertname: FusefsMemoryNearlyFull
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: warning, job: metanodes, instance: b}
             exp_annotations:
               summary: The memory of metanode b is nearly full.
-              runbook: docs/OPERATIONS.md#fusefsmemorynearlyfull
+              runbook: docs/troubleshooting.md#fusefsmemorynearlyfull
 
   - name: one of three replicas applies nothing any more
     interval: 1m
@@ -138,7 +138,7 @@ tests:
           - exp_labels: {severity: warning, job: metanodes, instance: c, volume: "1", partition: "4"}
             exp_annotations:
               summary: A replica of partition 4 on c is far behind the others.
-              runbook: docs/OPERATIONS.md#fusefsapplylag
+              runbook: docs/troubleshooting.md#fusefsapplylag
 
   - name: applications that wait for a moment, and later for longer
     interval: 15s
@@ -152,7 +152,7 @@ tests:
           - exp_labels: {severity: critical, job: masters}
             exp_annotations:
               summary: Applications wait for metadata.
-              runbook: docs/OPERATIONS.md#fusefsmountwaits
+              runbook: docs/troubleshooting.md#fusefsmountwaits
 
   - name: the first journal that a node plugin puts aside
     interval: 1m
@@ -167,7 +167,7 @@ tests:
           - exp_labels: {severity: warning, job: nodes, instance: a, reason: VolumeParked}
             exp_annotations:
               summary: What applications wrote on the machine of a is in its journal and in no volume.
-              runbook: docs/OPERATIONS.md#fusefsjournalleft
+              runbook: docs/troubleshooting.md#fusefsjournalleft
 
   - name: a full volume, one without inodes, and one without limits
     interval: 1m
@@ -185,11 +185,11 @@ tests:
           - exp_labels: {severity: warning, job: masters, volume: full}
             exp_annotations:
               summary: Volume full is nearly full.
-              runbook: docs/OPERATIONS.md#fusefsvolumenearlyfull
+              runbook: docs/troubleshooting.md#fusefsvolumenearlyfull
           - exp_labels: {severity: warning, job: masters, volume: small}
             exp_annotations:
               summary: Volume small is nearly full.
-              runbook: docs/OPERATIONS.md#fusefsvolumenearlyfull
+              runbook: docs/troubleshooting.md#fusefsvolumenearlyfull
 
   - name: a cloud that gives no newer keys, and one that failed to do so once
     interval: 1m
@@ -205,4 +205,4 @@ tests:
           - exp_labels: {severity: critical, job: masters}
             exp_annotations:
               summary: The keys of the object stores end soon, and the cloud gives no newer ones.
-              runbook: docs/OPERATIONS.md#fusefscredentialsend
+              runbook: docs/troubleshooting.md#fusefscredentialsend
