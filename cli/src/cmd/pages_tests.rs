@@ -30,7 +30,7 @@ fn read(file: &str) -> String {
 
 /// Compares a page with what the code says, or writes it.
 fn check(page: &str, title: &str, text: &str) {
-    let text = format!("# {title}\n\n<!-- Generated from the code by: {UPDATE} -->\n\n{text}");
+    let text = format!("# {title}\n\n<!-- Written from the code by: {UPDATE} -->\n\n{text}");
     check_file(&format!("docs/{page}"), &text);
 }
 
@@ -315,7 +315,7 @@ fn the_page_of_metrics_is_what_the_code_says() {
          ## Metanodes\n\nThe same tokens work. While no master is reachable, a metanode keeps accepting the access \
          tokens that it has already verified.\n\n{}\n\
          ## CSI driver\n\nServed on `--metrics-port`, without authentication. If the cluster uses TLS, the driver \
-         serves a self-signed certificate:\nuse `curl --insecure`, or `insecure_skip_verify` in Prometheus.\n\n{}\n\
+         generates its own certificate:\nuse `curl --insecure`, or `insecure_skip_verify` in Prometheus.\n\n{}\n\
          ## Mounts\n\n\
          Each client process has its own counters. In Kubernetes the node plugin exports those of the mounts on its \
          node, a few seconds old.\nElsewhere `fusefs metrics` prints those of the calling user's mounts, for example \
