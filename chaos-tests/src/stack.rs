@@ -316,6 +316,14 @@ impl MountedClient {
         eventually(CLIENT_WITHIN, || Ok(self.processes().client.is_some())).context("no client serves the mount")?;
         self.processes().client.context("the client has just ended")
     }
+    /// Sends a signal to these processes of a mount, all three of which must run: SIGSTOP freezes it, as a paused
+    /// machine or container does.
+    pub fn signal(processes: &Processes, signal: Signal) -> Result<()> {
+        for pid in [processes.supervisor, processes.keeper, processes.client] {
+            kill(Pid::from_raw(pid.context("a process of the mount is missing")? as i32), signal)?;
+        }
+        Ok(())
+    }
     /// Kills all processes of the mount, then detaches the dead mount. Returns whether it was served.
     pub fn kill(&mut self) -> bool {
         let served = self.supervised && self.kill_family();

@@ -14,11 +14,13 @@ use fusefs_chaos_tests::{
         now_ns,
     },
     shell::sh,
-    stack::{Stack, eventually, scratch},
+    stack::{MountedClient, Stack, eventually, scratch},
     tree::{Manifest, differences, manifest},
 };
 use fusefs_local_cluster::Shape;
+use fusefs_mount_host::control::Processes;
 use fusefs_types::limits::REVOKE_AFTER_MS;
+use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -518,11 +520,62 @@ fn what_was_answered_survives_its_leader_and_then_the_loss_of_everything() -> Re
     judge(&stack)
 }
 
+/// Stops the metanodes, has `work` change names that no partition hears of, freezes mount 0, and starts them again.
+/// Returns the frozen processes.
+fn freeze_with_pending_changes(stack: &mut Stack, work: impl FnOnce() -> Result<()>) -> Result<Processes> {
+    let frozen = stack.clients[0].processes();
+    for metanode in &mut stack.servers.metanodes {
+        ensure!(metanode.kill(), "a metanode was not running");
+    }
+    work()?;
+    MountedClient::signal(&frozen, Signal::SIGSTOP)?;
+    for metanode in &mut stack.servers.metanodes {
+        metanode.start()?;
+        metanode.wait_http("/readyz")?;
+    }
+    Ok(frozen)
+}
+
+/// The pause lasts until `fusefs status` reports the wait, which takes 15 s.
+#[test]
+fn a_frozen_mount_loses_nothing_while_another_one_waits_for_its_directory() -> Result<()> {
+    let mut stack = stack(1)?;
+    // While no metanode answers, the way to the directory must need no RPC.
+    stack.mount_supervised("home", &[DELEGATIONS, &["--attr-validity", "60000"]].concat(), &[])?;
+    let other = stack.mount_supervised("home", DELEGATIONS, &[])?;
+    let dir = own_directory(&stack, &stack.at(0).join("a/b"))?;
+    let there = stack.at(other).join(dir.strip_prefix(stack.at(0))?);
+    let mut application = None;
+    let frozen = freeze_with_pending_changes(&mut stack, || application.insert(Changes::start(&dir, 0)).hang())?;
+    let application = application.context("no application")?;
+    let pending = application.done.load(Relaxed);
+    ensure!(pending > 0, "nothing was acknowledged without a partition");
+
+    let unrelated = there.join("unrelated");
+    let waiter = std::thread::spawn(move || fs::create_dir(&unrelated).and_then(|()| fs::remove_dir(&unrelated)));
+    let reported = || Ok(stack.status()?.contains("has not returned directory"));
+    eventually(SOON, || Ok(waiter.is_finished() || reported()?))?;
+    let overtook = waiter.is_finished();
+    MountedClient::signal(&frozen, Signal::SIGCONT)?;
+    ensure!(!overtook, "the directory was taken from a mount with {pending} pending changes");
+
+    waiter.join().map_err(|_| anyhow::anyhow!("the other mount's application panicked"))??;
+    application.go_on(100)?;
+    ensure!(total(&stack, "fusefs_delegations_revoked_total")? == 0, "a delegation was revoked");
+    ensure!(stack.clients[0].kill(), "the mount was not there");
+    let answered = application.end()?;
+    stack.clients[0].start()?;
+    eventually(SOON, || compare(&there, answered).map(|()| true))?;
+    judge(&stack)
+}
+
 /// Two mounts die with changes of which no partition has heard. One of them loses its journal, too, as in a power cut.
 #[test]
 fn a_dead_mount_is_waited_for_once_and_what_was_synced_needs_no_journal() -> Result<()> {
     const SYNCED: u64 = 100;
-    let mut stack = stack(3)?;
+    let timeout = [("FUSEFS_DELEGATION_TIMEOUT_MS", &*REVOKE_AFTER_MS.to_string())];
+    let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 3 }, &timeout)?;
+    stack.fusefs(&["volume", "create", "home"])?;
     // While no metanode answers, the way to the directories must need no question.
     let options = [DELEGATIONS, &["--attr-validity", "60000"]].concat();
     for _ in 0..2 {
@@ -566,8 +619,10 @@ fn a_dead_mount_is_waited_for_once_and_what_was_synced_needs_no_journal() -> Res
         ensure!(*found == names_after(SYNCED), "{SYNCED} changes were synced: {found:?}");
         ensure!((REVOKE_AFTER_MS..4 * REVOKE_AFTER_MS).contains(waited_ms), "{waited_ms} ms");
     }
-    let (beside, waited_ms) = names_in_time(&there[0].with_file_name("beside"))?;
-    ensure!(beside.len() == 1 && waited_ms < REVOKE_AFTER_MS / 2, "{beside:?} after {waited_ms} ms");
+    let call_backs = total(&stack, "fusefs_call_backs_total")?;
+    let beside = names(&there[0].with_file_name("beside"))?;
+    ensure!(beside.len() == 1, "{beside:?}");
+    ensure!(total(&stack, "fusefs_call_backs_total")? == call_backs, "the dead mount was waited for again");
 
     // The first mount still has its journal.
     stack.clients[0].start()?;

@@ -55,6 +55,10 @@ pub struct MetanodeSettings {
     /// Milliseconds that the body of a dead object stays in the store (lease grace, PROTOCOL 32).
     #[serde(default = "default_object_grace_ms")]
     pub object_grace_ms: u64,
+    /// Milliseconds that other mounts wait for an unresponsive mount that holds a delegation, at least 10000. After
+    /// that it is revoked, and changes that the mount has acknowledged but not sent can be lost.
+    #[serde(default = "default_delegation_timeout_ms")]
+    pub delegation_timeout_ms: u64,
     /// Bytes of one log segment.
     #[serde(default = "default_log_segment_bytes")]
     pub log_segment_bytes: u64,
@@ -127,6 +131,9 @@ fn default_background_ms() -> u64 {
 fn default_object_grace_ms() -> u64 {
     limits::OBJECT_GRACE_MS
 }
+fn default_delegation_timeout_ms() -> u64 {
+    limits::DELEGATION_TIMEOUT_MS
+}
 fn default_log_segment_bytes() -> u64 {
     limits::LOG_SEGMENT_BYTES
 }
@@ -158,6 +165,7 @@ impl MetanodeSettings {
             heartbeat_ms: default_heartbeat_ms(),
             background_ms: default_background_ms(),
             object_grace_ms: default_object_grace_ms(),
+            delegation_timeout_ms: default_delegation_timeout_ms(),
             log_segment_bytes: default_log_segment_bytes(),
             checkpoint_bytes: default_checkpoint_bytes(),
             blob_segment_bytes: default_blob_segment_bytes(),

@@ -180,6 +180,8 @@ impl World {
             log_segment_bytes: 256 << 10,
             checkpoint_bytes: self.checkpoint_bytes,
             object_grace_ms: GRACE.as_millis() as u64,
+            // The shortest, so that a seed reaches a revocation.
+            delegation_timeout_ms: fusefs_types::limits::REVOKE_AFTER_MS,
             planted: packing_early(self.planted).into(),
             ..MetanodeSettings::new("")
         };

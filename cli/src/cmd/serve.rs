@@ -44,6 +44,7 @@ pub(super) const METANODE_ENV: &[&str] = &[
     "heartbeat_ms",
     "background_ms",
     "object_grace_ms",
+    "delegation_timeout_ms",
     "move_bytes_per_s",
     "metrics_token_file",
 ];

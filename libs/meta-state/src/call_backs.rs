@@ -2,8 +2,10 @@
 //! (`docs/internals/delegations.md`). It is not replicated, and says which delegates to ask for what, and which
 //! delegations to revoke. Pure: the simulated cluster runs the same code.
 //!
-//! - A delegate believes in its delegation for `SHADOW_TRUST_MS` after it has sent what was answered. So a delegation
-//!   is revoked no earlier than `REVOKE_AFTER_MS` after the leader has heard of it, and only if a request waits.
+//! - A silent delegate may hold acknowledged changes, and the leader cannot tell. So a delegation is revoked only if a
+//!   request waits, and no earlier than the delegation timeout after the leader has heard of it.
+//! - A delegate believes in its delegation for `SHADOW_TRUST_MS` after it has sent what was answered. So no timeout is
+//!   shorter than `REVOKE_AFTER_MS`.
 //! - A delegation of which the leader has heard nothing counts as heard of when the first request waits: it may have
 //!   begun a moment ago. So a delegate that is gone costs each leader that time once.
 //! - From the decision to revoke on, nothing of the delegate is accepted until the log has it. Else a batch in between
@@ -12,7 +14,7 @@
 use crate::delegate::Lent;
 use fusefs_types::{
     Ino, PartitionId, SessionId,
-    limits::{CALL_BACK_DIRS_MAX, CALL_BACK_EVERY_MS, CALL_BACKS_MAX, REVOKE_AFTER_MS},
+    limits::{CALL_BACK_DIRS_MAX, CALL_BACK_EVERY_MS, CALL_BACKS_MAX, DELEGATION_TIMEOUT_MS, REVOKE_AFTER_MS},
     stream::CallBack,
 };
 use std::collections::BTreeMap;
@@ -36,6 +38,8 @@ struct AskedFor {
 pub struct CallBacks {
     group: PartitionId,
     term: u64,
+    /// Silence after which a delegation is revoked.
+    timeout_ms: u64,
     /// By number of the delegation.
     heard: BTreeMap<u64, u64>,
     asked: BTreeMap<(u64, Ino), AskedFor>,
@@ -46,7 +50,12 @@ pub struct CallBacks {
 impl CallBacks {
     /// For the replicas of this group.
     pub fn new(group: PartitionId) -> CallBacks {
-        CallBacks { group, term: 0, heard: BTreeMap::new(), asked: BTreeMap::new(), doomed: BTreeMap::new() }
+        CallBacks::with_timeout(group, DELEGATION_TIMEOUT_MS)
+    }
+    /// The same with another delegation timeout, which is raised to `REVOKE_AFTER_MS` if it is shorter.
+    pub fn with_timeout(group: PartitionId, timeout_ms: u64) -> CallBacks {
+        let (heard, asked, doomed) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        CallBacks { group, term: 0, timeout_ms: timeout_ms.max(REVOKE_AFTER_MS), heard, asked, doomed }
     }
     /// Enters a term. Leaders of other terms may have heard of each delegate until now, and what was decided here in an
     /// earlier term is void.
@@ -105,7 +114,7 @@ impl CallBacks {
     /// Whether the delegate was silent for so long that others may have its directories.
     fn is_silent(&mut self, delegation: u64, now_ms: u64) -> bool {
         let last_ms = *self.heard.entry(delegation).or_insert(now_ms);
-        self.doomed.contains_key(&delegation) || now_ms >= last_ms.saturating_add(REVOKE_AFTER_MS)
+        self.doomed.contains_key(&delegation) || now_ms >= last_ms.saturating_add(self.timeout_ms)
     }
     /// The delegation is to be revoked. It is named again now and then: a proposal may be lost.
     fn doom(&mut self, delegation: u64, now_ms: u64) -> Option<u64> {
@@ -133,7 +142,7 @@ impl CallBacks {
             return;
         }
         self.asked.clear();
-        self.heard.retain(|_, ms| now_ms < ms.saturating_add(2 * REVOKE_AFTER_MS));
+        self.heard.retain(|_, ms| now_ms < ms.saturating_add(self.timeout_ms.saturating_mul(2)));
         if self.heard.len() > CALL_BACKS_MAX / 2 {
             self.heard.clear();
         }
@@ -152,7 +161,7 @@ mod tests {
     }
 
     fn leader() -> CallBacks {
-        let mut c = CallBacks::new(PartitionId(9));
+        let mut c = CallBacks::with_timeout(PartitionId(9), REVOKE_AFTER_MS);
         c.enter(1, 0);
         c
     }
@@ -201,6 +210,16 @@ mod tests {
         assert_eq!(c.wait(&d, end + REPEAT_MS), (vec![], vec![70]), "the proposal may have been lost");
         c.over(70);
         assert!(c.heard(70, end + REPEAT_MS), "what it had answered before may still count");
+    }
+
+    #[test]
+    fn a_silent_delegate_keeps_its_directories_for_ten_minutes_and_never_less_than_it_trusts_them() {
+        let group = PartitionId(9);
+        for (mut c, end) in [(CallBacks::new(group), 600_000), (CallBacks::with_timeout(group, 1), REVOKE_AFTER_MS)] {
+            let d = [lent(5, 70, A)];
+            assert!(c.heard(70, 0));
+            assert_eq!((0..=end).step_by(250).find(|ms| c.wait(&d, *ms).1 == [70]), Some(end));
+        }
     }
 
     #[test]

@@ -97,8 +97,11 @@ pub const DELEGATED_INOS_MIN: u64 = 2048;
 pub const SHADOW_TRUST_MS: u64 = 6_000;
 /// Pause after which it says that it lives, if it has nothing else to send.
 pub const DELEGATION_RENEW_MS: u64 = 2_000;
-/// For so long a leader has heard nothing of a delegation, before it gives the directories to others.
+/// Shortest silence after which a delegation may be revoked: the delegate no longer trusts its shadow.
 pub const REVOKE_AFTER_MS: u64 = 10_000;
+/// Default silence after which it is revoked. The delegate may hold acknowledged changes that a revocation puts at
+/// risk, so this outlasts a restart, a failover and kubelet's longest back-off.
+pub const DELEGATION_TIMEOUT_MS: u64 = 600_000;
 /// Pause before a delegate is asked for the same directory again.
 pub const CALL_BACK_EVERY_MS: u64 = 250;
 /// Directories in one such question; with more, it is for all.

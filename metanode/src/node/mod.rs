@@ -227,8 +227,7 @@ impl Metanode {
         let shared = self.views.lock().get(&(spec.group, spec.replica)).cloned();
         let Some(shared) = shared else { return };
         let binary = fusefs_meta_state::LEVEL + self.settings.planted.newer;
-        let (clock, planted) = (self.clock.clone(), self.settings.planted);
-        let replica = Arc::new(Replica::new(group, label.volume(), shared, clock, binary, planted));
+        let replica = Arc::new(Replica::new(group, label.volume(), shared, self.clock.clone(), binary, &self.settings));
         self.groups.write().insert(spec.group, replica.clone());
         replica.shared.volume.level_changed();
         self.tasks.spawn(self.clone().drive(replica.clone()));

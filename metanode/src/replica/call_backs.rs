@@ -25,8 +25,8 @@ use std::{
 
 /// A request that waits looks again within this time, and so does its client.
 const WANTED_MS: u64 = 2_000;
-/// A directory that was not returned for so long is a fault. A silent delegate would have lost it before.
-const NOT_RETURNED_MS: u64 = limits::REVOKE_AFTER_MS + 5_000;
+/// A directory that was not returned for so long is a fault: longer than a client restart or a failover takes.
+const NOT_RETURNED_MS: u64 = 15_000;
 
 /// A directory that others want.
 #[derive(Clone, Copy)]
@@ -53,9 +53,10 @@ struct TermMemory {
 pub(super) struct Delegates(Mutex<TermMemory>);
 
 impl Delegates {
-    pub(super) fn new(group: PartitionId) -> Delegates {
+    pub(super) fn new(group: PartitionId, timeout_ms: u64) -> Delegates {
+        let table = CallBacks::with_timeout(group, timeout_ms);
         let (doomed, unasked, wanted) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        Delegates(Mutex::new(TermMemory { term: 0, table: CallBacks::new(group), doomed, unasked, wanted }))
+        Delegates(Mutex::new(TermMemory { term: 0, table, doomed, unasked, wanted }))
     }
 
     /// Enters a term. The memory of a newer one stays: this request has looked who leads before that began.
@@ -212,8 +213,7 @@ impl Replica {
         }
     }
 
-    /// A directory for which others have waited for long although its delegate is there: the session, the directory,
-    /// and for how many seconds.
+    /// A directory for which others have waited for long: the session, the directory, and for how many seconds.
     pub(crate) fn not_returned(&self) -> Option<(SessionId, Ino, u64)> {
         let mut s = self.delegates.0.lock();
         if s.wanted.is_empty() {

@@ -9,7 +9,7 @@ pub(crate) mod machine;
 pub(crate) mod marks;
 pub(crate) mod turns;
 
-use crate::settings::Planted;
+use crate::settings::{MetanodeSettings, Planted};
 use call_backs::Delegates;
 use fusefs_meta_state::{CommandOutcome, Holders, InternalReply, NameLeases, level_of};
 use fusefs_raft_host::{Group, GroupStatus, ProposeError};
@@ -103,17 +103,17 @@ impl Replica {
         shared: Arc<ReplicaShared>,
         clock: Arc<dyn Clock>,
         binary: u32,
-        planted: ForTests<Planted>,
+        settings: &MetanodeSettings,
     ) -> Replica {
         Replica {
-            delegates: Delegates::new(group.spec().group),
+            delegates: Delegates::new(group.spec().group, settings.delegation_timeout_ms),
             id: group.spec().group,
             status: group.watch(),
             group,
             volume,
             shared,
             clock,
-            planted,
+            planted: settings.planted,
             hlc: Mutex::default(),
             binary,
             holders: Mutex::default(),
@@ -200,7 +200,7 @@ impl Replica {
 
     /// A client's mutation.
     pub(crate) async fn client(&self, caller: Caller, write: Write, seen: Hlc) -> Result<WriteReply, Refusal> {
-        let _turn = self.turns.take(caller.session, turns::bytes_in(&write)).await?;
+        let _turn = self.turns.take(caller.session, write.memory_bytes()).await?;
         match self.propose(Body::Client(caller, write), seen).await? {
             CommandOutcome::Client(result) => Ok(result?),
             CommandOutcome::Internal(_) | CommandOutcome::Answered(_) | CommandOutcome::UpgradeNeeded => {

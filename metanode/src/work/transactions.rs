@@ -183,7 +183,7 @@ impl Metanode {
         found
     }
 
-    /// Tells people of a client that is there, and keeps a directory for which others wait ([`Replica::not_returned`]).
+    /// Tells people of a client that keeps a directory for which others wait ([`Replica::not_returned`]).
     /// `told`: they know.
     fn note_not_returned(&self, replica: &Replica, kept: Option<(SessionId, Ino, u64)>, told: &mut bool) {
         if kept.is_none() && !*told {
@@ -193,7 +193,8 @@ impl Metanode {
         let text = kept.map(|(session, dir, seconds)| {
             format!(
                 "session {session} has not returned directory {dir} for {seconds} s, and others wait for it; restart \
-                 its client, or end the session with `fusefs session end`"
+                 its client, or, if its machine is gone, run `fusefs session end {session}`, which gives up the \
+                 changes that it has not sent"
             )
         });
         self.problems.note(NOT_RETURNED, &format!("partition {}", replica.id), text);

@@ -5,7 +5,7 @@ use crate::{
     transactions::raise_to,
     world::{Client, SPAN, World, addr, create, eventually, name},
 };
-use fusefs_metanode::EventStream;
+use fusefs_metanode::{EventStream, MetanodeSettings};
 use fusefs_types::{
     FsError, FsResult, Ino, PartitionId,
     answered::{AnsweredBatch, AnsweredBody, AnsweredOp, BatchAnswer, DelegationEnd},
@@ -159,6 +159,67 @@ async fn a_silent_delegate_is_waited_for_once_and_loses_only_what_others_have_ch
     assert_eq!(refused, (1, Some(DelegationEnd::Refused), Some(FsError::DelegationLost)));
     assert_eq!(b.lookup(others[1], "a").await, Ok(Some(Ino(given.numbers[0].0))));
     assert_eq!(b.lookup(others[1], "lost").await, Ok(None));
+}
+
+/// One node with the default delegation timeout.
+async fn patient_world() -> World {
+    let world = world(1, 1).await;
+    world.delegation_timeout_ms.store(MetanodeSettings::new("").delegation_timeout_ms, Ordering::Relaxed);
+    world.stop(0).await;
+    world.start(0).await;
+    world
+}
+
+/// Creates a file, and retries without a limit, as a mount does.
+async fn create_patiently(client: &Client<'_>, dir: Ino, text: &str) -> FsResult<WriteReply> {
+    let op = client.op();
+    loop {
+        match client.try_write(op, create(dir, text, NewNode::File)).await {
+            Err(r) if r.error.is_retryable() => pause(250).await,
+            other => return other.map_err(|r| r.error),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delegate_that_pauses_for_five_minutes_loses_nothing_and_no_name_is_created_twice() {
+    let world = patient_world().await;
+    let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
+    let (dir, given) = delegated(&a, "d").await;
+    let mut wanting = pin!(create_patiently(&b, dir, "lock"));
+    tokio::select! {
+        biased;
+        made = &mut wanting => panic!("the directory was taken from a delegate with pending changes: {made:?}"),
+        () = pause(300_000) => {}
+    }
+    assert!(world.node(0).problems().counts().contains_key(NOT_RETURNED));
+    let pending = vec![made(&given, 0, dir, "lock"), made(&given, 1, dir, "f"), returned(&given, dir)];
+    let answer = send(&a, dir, batch(&given, 1, pending), &[]).await.unwrap();
+    assert_eq!((answer.mark, answer.over, answer.refused), (3, None, None));
+    assert_eq!(wanting.await, Err(FsError::Exists));
+    assert_eq!(b.lookup(dir, "f").await, Ok(Some(Ino(given.numbers[0].0 + 1))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_silent_delegate_ends_with_its_session_or_after_ten_minutes() {
+    for (ended_after_s, waited_s) in [(30, 30), (3_600, 600)] {
+        let world = patient_world().await;
+        let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
+        let (dir, _) = delegated(&a, "d").await;
+        let begun = Instant::now();
+        let ending = async {
+            pause(ended_after_s * 1_000).await;
+            let end = Internal::EndSession { session: a.session, revoked: true };
+            world.order(0, NodeCall::Command(ONE, end)).await.unwrap();
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            made = create_patiently(&b, dir, "b") => assert!(made.is_ok(), "{made:?}"),
+            () = ending => {}
+        }
+        assert!(begun.elapsed().as_secs().abs_diff(waited_s) <= 1, "{:?} instead of {waited_s} s", begun.elapsed());
+    }
 }
 
 /// Others would wait for as long as it likes.

@@ -271,6 +271,8 @@ pub struct World {
     pub rng: Arc<SimRng>,
     /// Memory limit of nodes that start, in bytes; 0 = none.
     pub memory: AtomicU64,
+    /// Of the nodes that start next. At first the shortest one.
+    pub delegation_timeout_ms: AtomicU64,
     /// Bugs of nodes that start.
     pub planted: Mutex<Planted>,
     /// Data directory of the node that starts next; None = all in memory.
@@ -328,6 +330,7 @@ impl World {
             token,
             rng: SimRng::new(seed),
             memory: AtomicU64::new(0),
+            delegation_timeout_ms: AtomicU64::new(fusefs_types::limits::REVOKE_AFTER_MS),
             planted: Mutex::new(Planted { newer: 1, ..Planted::default() }),
             data: Mutex::default(),
             tokens: Mutex::default(),
@@ -383,6 +386,7 @@ impl World {
             masters: vec!["master:1".into()],
             object_grace_ms: 2_000,
             background_ms: 50,
+            delegation_timeout_ms: self.delegation_timeout_ms.load(Ordering::Relaxed),
             blob_segment_bytes: 64 << 10,
             memory: self.memory.load(Ordering::Relaxed),
             log_segment_bytes: 1 << 20,

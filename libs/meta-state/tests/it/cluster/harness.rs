@@ -341,7 +341,7 @@ impl Cluster {
             let mut holders = Holders::default();
             holders.plant(faults);
             holders.enter(1, Hlc(0));
-            let mut call_backs = CallBacks::new(p.id());
+            let mut call_backs = CallBacks::with_timeout(p.id(), fusefs_types::limits::REVOKE_AFTER_MS);
             call_backs.enter(1, 0);
             Node { p, holders, call_backs, term: 1, log: Vec::new(), waiters: BTreeMap::new() }
         });
