@@ -12,6 +12,7 @@ mod csi_pods;
 mod dev;
 mod doctor;
 mod fsck;
+mod groups;
 mod look;
 mod masters;
 #[cfg(all(test, target_os = "linux", feature = "csi"))]
@@ -25,6 +26,7 @@ mod store;
 mod tls;
 mod token;
 mod trash;
+mod volume;
 
 pub use bench::BenchArgs;
 pub use cluster::ClusterArgs;
@@ -54,6 +56,7 @@ pub use store::StoreCommand;
 pub use tls::TlsCommand;
 pub use token::TokenCommand;
 pub use trash::{TrashArgs, TrashCommand};
+pub use volume::VolumeCommand;
 
 use clap::{Args, Parser, Subcommand};
 use fusefs_types::{FsError, Mode, hooks::HOOKS, units};
@@ -65,16 +68,16 @@ const VERSION: &str =
 
 /// In `fusefs --help` and in the manual.
 const EXIT_CODES: &str = "Exit codes:
-  0   Done. Of `fusefs status`: there are no problems. Of `fusefs fsck`: the volume is clean. Of `fusefs doctor`: no
-      check failed, though some may warn.
-  1   Failed; one line on standard error says why.
-  2   `fusefs status`: the cluster answers, and has problems.
+  0   Success. `fusefs status`: no problems. `fusefs fsck`: the volume is clean.
+      `fusefs doctor`: no check failed, though some may warn.
+  1   Failure; one line on standard error says why.
+  2   `fusefs status`: the cluster is reachable but has problems.
   4   `fusefs fsck`: metadata or data is damaged, and not all of it was repaired.
-  64  The command cannot be executed as it was typed, or a setting is missing.";
+  64  Usage error: the command line is invalid, or a setting is missing.";
 
-/// fusefs: a distributed POSIX file system. Metadata in raft groups, data in any S3 store, mounted through FUSE.
+/// fusefs: a distributed POSIX file system with metadata in Raft groups and data in S3.
 ///
-/// First steps:  `fusefs dev ~/fusefs` runs and mounts a complete system on this machine.
+/// Volumes are mounted through FUSE, and any S3-compatible object store can hold their data.
 #[derive(Debug, Parser)]
 #[command(
     name = "fusefs",
@@ -85,7 +88,9 @@ const EXIT_CODES: &str = "Exit codes:
     arg_required_else_help = true
 )]
 pub struct Cli {
-    /// What to log: error, warn, info, debug, or a filter such as `fusefs_metanode=debug`.
+    /// Log filter.
+    ///
+    /// A level (error, warn, info, debug), or a filter such as `fusefs_metanode=debug`.
     #[arg(long, global = true, env = "FUSEFS_LOG", default_value = "warn,openraft=error", value_name = "FILTER")]
     pub log: String,
     /// Log as JSON lines.
@@ -99,107 +104,141 @@ pub struct Cli {
 /// Commands.
 #[derive(Debug, Subcommand)]
 pub enum CliCommand {
-    /// Run a complete fusefs on this machine and mount it, in the foreground. Ctrl-C unmounts.
+    /// Run a local cluster and mount it.
+    ///
+    /// Runs in the foreground. Ctrl-C unmounts.
     Dev(Box<DevArgs>),
-    /// Run a master; or list, add, remove and replace those that run.
+    /// Run a master, or list, add, remove and replace masters.
     Master(Box<MasterArgs>),
     /// Run a metanode.
     Metanode(MetanodeArgs),
     /// Mount a volume.
     Mount(Box<MountArgs>),
-    /// Unmount a fusefs mount point, also a dead one.
+    /// Unmount a volume, even if its client is dead.
     Umount(UmountArgs),
-    /// Replace the client of a mount by another version while applications use it.
+    /// Upgrade the client of a mount without unmounting.
     Upgrade(UpgradeArgs),
-    /// Journals of mounts: list, export, replay or discard what did not get into the object store.
+    /// List, export, replay or discard writes left in journals.
+    ///
+    /// A mount's journal holds the writes that have not reached the object store yet.
     #[command(subcommand)]
     Journal(JournalCommand),
-    /// Hold a mount's files so that its other processes may die (started by `fusefs mount`).
+    /// Hold a mount's file descriptors across process crashes.
+    ///
+    /// Started by `fusefs mount`.
     #[command(hide = true)]
     Keeper(KeeperArgs),
-    /// Hold duplicates of every mount of a node, so that the CSI node plugin and its fuse pods may die (a DaemonSet).
+    /// Hold the file descriptors of every mount on a node.
+    ///
+    /// Runs as a DaemonSet, so that mounts survive crashes of the CSI node plugin and its fuse pods.
     #[cfg(feature = "csi")]
     #[command(hide = true)]
     NodeKeeper(KeeperArgs),
-    /// Serve a mount that the CSI node plugin makes and hands over (the process of a fuse pod).
+    /// Serve a mount passed in by the CSI node plugin.
+    ///
+    /// This is the process of a fuse pod.
     #[cfg(feature = "csi")]
     #[command(hide = true)]
     FusePod(FusePodArgs),
-    /// Serve all mounts of the CSI node plugin on this node from one daemon.
+    /// Serve all CSI mounts of this node from one daemon.
     #[cfg(feature = "csi")]
     #[command(hide = true)]
     Mountd(MountdArgs),
-    /// Take a living mount over from its keeper (started by the keeper).
+    /// Take over a live mount (started by the keeper).
     #[command(hide = true)]
     Adopt(PartArgs),
     /// Serve a mount (started by `fusefs mount`).
     #[command(hide = true)]
     Client(PartArgs),
-    /// Run the CSI driver: volumes for orchestrators such as Kubernetes.
+    /// Run the CSI driver for Kubernetes and other orchestrators.
+    ///
+    /// The driver serves the Container Storage Interface 1.12 as csi.fusefs.io. StorageClass parameters: store, inodes,
+    /// partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, close. A volume ID is a volume name,
+    /// or VOLUME/DIRECTORY for a subdirectory.
     #[cfg(feature = "csi")]
     Csi(Box<CsiArgs>),
-    /// Object stores: add, list, show, probe, keys, remove, set-default.
+    /// Add, probe and remove object stores.
     #[command(subcommand)]
     Store(StoreCommand),
-    /// Volumes: create, list, show, expand, set, chown, delete.
+    /// Create, inspect, change and delete volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
-    /// Metanodes: list them, take the replicas from one, remove one for good.
+    /// List, drain, remove and replace metanodes.
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Partitions of volumes: where their replicas are, which one leads, and moves by hand.
+    /// Inspect, move and recover metadata partitions.
     #[command(subcommand)]
     Partition(PartitionCommand),
-    /// Sessions, one for each mount: list them, end that of a client which is gone for good.
+    /// List and end client sessions (one per mount).
     #[command(subcommand)]
     Session(SessionCommand),
-    /// Tokens for people and programs that are not to have the cluster token: create, list, revoke.
+    /// Create, list and revoke access tokens.
+    ///
+    /// Access tokens authenticate operators and programs that should not have the cluster token.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Clusters by name, so that commands need no addresses: add, use, list, remove.
+    /// Save cluster addresses under a name.
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Encrypt the connections of a cluster: make certificates for it, and renew them.
+    /// Create and renew the CA and TLS certificates.
     #[command(subcommand)]
     Tls(TlsCommand),
-    /// Is everything running, and is the data safe? One screen.
+    /// Show cluster health and data redundancy.
     Status(StatusArgs),
-    /// What is wrong with this machine, its mounts and the cluster, and what to do about it.
+    /// Diagnose this machine, its mounts and the cluster.
+    ///
+    /// Each problem comes with its remedy.
     Doctor(DoctorArgs),
-    /// What is a mount doing, and how fast? Or, without a mount point: who keeps the cluster busy?
+    /// Watch a mount's throughput and latency, or cluster load.
     Top(TopArgs),
-    /// Show each call that applications make in a mount: process, path, size, time and result.
+    /// Trace the file system calls of a mount.
+    ///
+    /// Shows the process, path, size, latency and result of each call.
     Trace(TraceArgs),
-    /// Print what a mount has counted until now, for scripts and in the text format of Prometheus.
+    /// Print the counters of one mount.
+    ///
+    /// The output is in the Prometheus text format, or JSON with --json.
     Stats(StatsArgs),
-    /// Say what a file or directory is: its partition, where its bytes are, and who has it open.
+    /// Show a file's partition, data location and open sessions.
+    ///
+    /// Also works for directories.
     Info(PathArgs),
-    /// Count files, directories and bytes below a directory. The metanodes count, and no access goes through the mount.
+    /// Count files, directories and bytes in a directory tree.
+    ///
+    /// The metanodes do the counting; the tree is not walked through the mount.
     Du(PathArgs),
-    /// Fetch files and directories into the mount's disk cache. What is there already is skipped.
+    /// Prefetch files and directories into the disk cache.
+    ///
+    /// Data that is already cached is skipped.
     Warm(WarmArgs),
-    /// Quotas of directories: limit what one may have with everything in it.
+    /// Manage directory, user and group quotas.
     #[command(subcommand)]
     Quota(QuotaCommand),
-    /// What was removed and is still kept: list it, restore it, or free it now.
+    /// List, restore or purge deleted files.
     #[command(subcommand)]
     Trash(TrashCommand),
-    /// Print what your mounts on this machine have counted, in the text format of Prometheus.
+    /// Print Prometheus metrics of your mounts on this machine.
     Metrics,
-    /// Check a volume's metadata and objects against each other, online, and repair what is safe.
+    /// Check a volume's consistency online, and repair it.
+    ///
+    /// Compares metadata and objects. With --repair, applies the repairs that are safe.
     Fsck(FsckArgs),
-    /// Measure a directory on fusefs (or any file system) beside a local one and other file systems.
+    /// Benchmark fusefs against local and other file systems.
     #[command(after_long_help = bench::HELP)]
     Bench(Box<BenchArgs>),
-    /// Print a shell completion script. It knows volumes, stores, contexts and mounts, too.
+    /// Print a shell completion script.
+    ///
+    /// It also completes volumes, stores, contexts and mount points.
     Completions {
         /// Shell.
         shell: clap_complete::Shell,
     },
-    /// Print what can follow on a command line (asked by the scripts of `fusefs completions`).
+    /// Print completions for a command line.
+    ///
+    /// Called by the scripts of `fusefs completions`.
     #[command(hide = true)]
     Complete {
-        /// The words without the program's name; the last one is being typed.
+        /// Words after the program name; the last is being typed.
         #[arg(last = true)]
         words: Vec<OsString>,
     },
@@ -214,44 +253,67 @@ pub enum CliCommand {
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct MasterArgs {
-    /// Settings as TOML; flags and environment win over it.
+    /// TOML settings file.
+    ///
+    /// Flags and environment variables override it.
     #[arg(long, env = "FUSEFS_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Address to listen on (gRPC, HTTP/JSON, raft: one port).
+    /// Address to listen on.
+    ///
+    /// One port serves gRPC, HTTP/JSON and Raft.
     #[arg(long, env = "FUSEFS_LISTEN", value_name = "HOST:PORT")]
     pub listen: Option<String>,
     /// Data directory.
     #[arg(long, env = "FUSEFS_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Address that others dial (default: that of --listen).
+    /// Address that others connect to.
+    ///
+    /// Default: the address of --listen.
     #[arg(long, env = "FUSEFS_ADVERTISE", value_name = "HOST:PORT")]
     pub advertise: Option<String>,
-    /// Masters: host:port,... At the first start of a cluster all of them, this one included, in the same order
-    /// everywhere. Later any that live.
+    /// Addresses of the masters.
+    ///
+    /// To bootstrap a cluster, list all masters, including this one, in the same order everywhere. Later, any live
+    /// masters are enough.
     #[arg(long, env = "FUSEFS_PEERS", value_delimiter = ',', value_name = "ADDR,...")]
     pub peers: Vec<String>,
-    /// File with the cluster token; required when --listen is not loopback.
+    /// Cluster token file.
+    ///
+    /// Required unless --listen is a loopback address.
     #[arg(long, env = "FUSEFS_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Plain text is wanted, also beside TLS; required off loopback without certificates.
+    /// Allow plaintext connections.
+    ///
+    /// They are accepted alongside TLS. Required on a non-loopback address without certificates.
     #[arg(long, env = "FUSEFS_INSECURE")]
     pub insecure: bool,
-    /// Directory of credential files for object stores: NAME.toml with access_key and secret_key.
+    /// Object store credentials.
+    ///
+    /// A directory of NAME.toml files, each with access_key and secret_key.
     #[arg(long, env = "FUSEFS_CREDENTIALS_DIR", value_name = "DIR")]
     pub credentials_dir: Option<PathBuf>,
-    /// This master's disk was lost: have its empty data directory refilled by the others' leader. Loses nothing; the
-    /// lost disk must never come back. The same as a file `rejoin` in the data directory.
+    /// Rebuild this master from the leader after disk loss.
+    ///
+    /// Start it with an empty data directory. No data is lost, but the old disk must never be used again. Equivalent to
+    /// a file named `rejoin` in the data directory.
     #[arg(long)]
     pub rejoin: bool,
-    /// A majority of the masters' disks is lost for good: take part with an empty data directory although no leader can
-    /// refill it. What only the lost disks held is lost. The same as a file `bootstrap` in the data directory.
+    /// Start empty after losing a majority of masters (unsafe).
+    ///
+    /// Use this when a majority of the masters' disks is permanently lost. The master takes part with an empty data
+    /// directory although no leader can rebuild it. State that only the lost disks held is lost. Equivalent to a file
+    /// named `bootstrap` in the data directory.
     #[arg(long, conflicts_with = "rejoin")]
     pub bootstrap: bool,
-    /// Be one more master of a cluster that exists: with an empty data directory, wait until `fusefs master add` or
-    /// `fusefs master replace` names this one. The same as a file `join` in the data directory.
+    /// Join an existing cluster as a new master.
+    ///
+    /// Start it with an empty data directory. It waits until `fusefs master add` or `fusefs master replace` names it.
+    /// Equivalent to a file named `join` in the data directory.
     #[arg(long, conflicts_with_all = ["rejoin", "bootstrap"])]
     pub join: bool,
-    /// End when standard input closes (used by `fusefs dev --processes`).
+    /// Exit when standard input closes.
+    ///
+    /// Used by `fusefs dev --processes`.
     #[arg(long, hide = true)]
     pub exit_with_parent: bool,
     /// What to do with the masters that run; without it this process becomes one.
@@ -262,34 +324,48 @@ pub struct MasterArgs {
 /// `fusefs metanode`.
 #[derive(Debug, Args)]
 pub struct MetanodeArgs {
-    /// Settings as TOML; flags and environment win over it.
+    /// TOML settings file.
+    ///
+    /// Flags and environment variables override it.
     #[arg(long, env = "FUSEFS_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Address to listen on (clients, raft, metrics: one port).
+    /// Address to listen on.
+    ///
+    /// One port serves clients, Raft and metrics.
     #[arg(long, env = "FUSEFS_LISTEN", value_name = "HOST:PORT")]
     pub listen: Option<String>,
     /// Data directory.
     #[arg(long, env = "FUSEFS_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Address that others dial (default: the one that it listens on).
+    /// Address that others connect to.
+    ///
+    /// Default: the address of --listen.
     #[arg(long, env = "FUSEFS_ADVERTISE", value_name = "HOST:PORT")]
     pub advertise: Option<String>,
-    /// Masters.
+    /// Addresses of the masters.
     #[arg(long, env = "FUSEFS_MASTER", value_delimiter = ',', value_name = "ADDR,...")]
     pub master: Vec<String>,
-    /// File with the cluster token; required when --listen is not loopback.
+    /// Cluster token file.
+    ///
+    /// Required unless --listen is a loopback address.
     #[arg(long, env = "FUSEFS_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Plain text is wanted, also beside TLS; required off loopback without certificates.
+    /// Allow plaintext connections.
+    ///
+    /// They are accepted alongside TLS. Required on a non-loopback address without certificates.
     #[arg(long, env = "FUSEFS_INSECURE")]
     pub insecure: bool,
-    /// Failure domain for placement (default: the host of --listen).
+    /// Failure domain for replica placement.
+    ///
+    /// Default: the host of --listen.
     #[arg(long, env = "FUSEFS_HOST", value_name = "NAME")]
     pub host: Option<String>,
-    /// Zone for placement.
+    /// Zone for replica placement.
     #[arg(long, env = "FUSEFS_ZONE", value_name = "NAME")]
     pub zone: Option<String>,
-    /// End when standard input closes (used by `fusefs dev --processes`).
+    /// Exit when standard input closes.
+    ///
+    /// Used by `fusefs dev --processes`.
     #[arg(long, hide = true)]
     pub exit_with_parent: bool,
 }
@@ -302,152 +378,18 @@ pub struct Output {
     pub json: bool,
 }
 
-/// `fusefs volume`.
-#[derive(Debug, Subcommand)]
-pub enum VolumeCommand {
-    /// Create a volume and wait until it is ready.
-    Create {
-        /// Name: a-z, 0-9 and -, 2 to 63 characters.
-        name: String,
-        /// Object store; may be left out when there is only one, or a default one (`fusefs store set-default`).
-        #[arg(long, default_value = "")]
-        store: String,
-        /// Capacity, e.g. 100GiB (units of 1024) or 100GB (units of 1000), at least 1MiB; 0 = unlimited.
-        #[arg(long, default_value = "0", value_parser = parse_size)]
-        capacity: u64,
-        /// Most inodes; 0 = unlimited.
-        #[arg(long, default_value_t = 0)]
-        inodes: u64,
-        /// Metadata partitions; 0 = 3.
-        #[arg(long, default_value_t = 0)]
-        partitions: u32,
-        /// Replicas of each partition; 0 = 3, or as many as there are metanodes.
-        #[arg(long, default_value_t = 0)]
-        replicas: u32,
-        /// Owner of the root directory: names of this machine or numbers. Without GROUP the user's own.
-        #[arg(long, default_value = "0:0", value_parser = parse_owner, value_name = "USER[:GROUP]")]
-        owner: (u32, u32),
-        /// Permission bits of the root directory, octal.
-        #[arg(long, default_value = "0755", value_parser = parse_mode)]
-        mode: Mode,
-        /// Keep what is removed for this time, so that `fusefs trash restore` gives it back; 0 = not at all.
-        #[arg(long, default_value = "0", value_parser = trash::keep, value_name = "TIME")]
-        trash: u64,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-    /// List volumes.
-    List {
-        /// Only volumes that no persistent volume of a Kubernetes cluster names, with the reason for each. Asks the API
-        /// server that KUBECONFIG names, or inside of a pod its own.
-        #[cfg(all(target_os = "linux", feature = "csi"))]
-        #[arg(long)]
-        orphans: bool,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Show a volume: state, redundancy, partitions, sessions, probe of its store.
-    Show {
-        /// Name.
-        name: String,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Raise a volume's capacity.
-    Expand {
-        /// Name.
-        name: String,
-        /// New capacity, e.g. 200GiB (units of 1024) or 200GB (units of 1000); 0 = unlimited.
-        #[arg(value_parser = parse_size)]
-        capacity: u64,
-        /// New inode limit, 0 = unlimited. Default: as it is.
-        #[arg(long)]
-        inodes: Option<u64>,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Change how many replicas each partition of a volume has, or for how long it keeps what is removed.
-    Set {
-        /// Name.
-        name: String,
-        /// Replicas of each partition. 3 survive the loss of one metanode, 5 that of two. The masters make or remove
-        /// them in the background.
-        #[arg(long, value_name = "N")]
-        replicas: Option<u32>,
-        /// Keep what is removed for this time, for example 24h. Also what was removed before. 0 = free all of it now.
-        #[arg(long, value_parser = trash::keep, value_name = "TIME")]
-        trash: Option<u64>,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Change owner and permissions of a volume's root directory, without a mount and without being root.
-    Chown {
-        /// Name.
-        name: String,
-        /// New owner: names of this machine or numbers. Without GROUP the user's own.
-        #[arg(value_parser = parse_owner, value_name = "USER[:GROUP]")]
-        owner: (u32, u32),
-        /// New permission bits, octal; default: as they are.
-        #[arg(long, value_parser = parse_mode)]
-        mode: Option<Mode>,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Delete a volume with everything in it. The masters remove its objects in the background.
-    Delete {
-        /// Name.
-        name: String,
-        /// Do not ask.
-        #[arg(long)]
-        yes: bool,
-        /// Even while it is mounted somewhere.
-        #[arg(long)]
-        force: bool,
-        /// Return when the last object is removed, and show how far that is (always so on a terminal). Ctrl-C ends only
-        /// the wait; the same command goes on with it.
-        #[arg(long)]
-        wait: bool,
-        /// Cluster.
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// Output.
-        #[command(flatten)]
-        output: Output,
-    },
-}
-
 /// `fusefs status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Go on until Ctrl-C: on a terminal show all of it every 2 s, elsewhere print the first line every 10 s.
+    /// Refresh until Ctrl-C.
+    ///
+    /// On a terminal, redraws everything every 2 s. Otherwise, prints the first line every 10 s.
     #[arg(long, conflicts_with = "json")]
     pub watch: bool,
-    /// Only this volume: who leads its partitions, how many clients have directories for themselves (delegations), and
-    /// how often others have asked for them (call backs).
+    /// Show one volume's partition leaders and delegations.
+    ///
+    /// A delegation gives one client exclusive use of a directory. It is recalled when another client accesses the
+    /// directory; the number of recalls is shown too.
     #[arg(long, value_name = "NAME", conflicts_with = "watch")]
     pub volume: Option<String>,
     /// Cluster.

@@ -17,18 +17,26 @@ const NO_CLUSTER: &str = "which cluster? Give --master HOST[:PORT] or set FUSEFS
 #[derive(Debug, Clone, Default, Args, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterArgs {
-    /// Master addresses, HOST[:PORT], separated by commas; any one that lives is enough. Default: those of the current
-    /// context (`fusefs context`).
+    /// Master addresses.
+    ///
+    /// HOST[:PORT], separated by commas. One live master is enough. Default: those of the current context (`fusefs
+    /// context`).
     #[arg(long, env = "FUSEFS_MASTER", value_delimiter = ',', value_parser = address::master, value_name = "ADDR,...")]
     pub master: Vec<String>,
-    /// File with the cluster token, or with a token of `fusefs token create`. Needed for clusters that do not run on
-    /// loopback only. With a `ca.crt` beside it, connections are encrypted.
+    /// Cluster or access token file.
+    ///
+    /// Required unless the cluster runs on loopback only. `fusefs token create` creates access tokens. If a `ca.crt` is
+    /// in the same directory, connections use TLS.
     #[arg(long, env = "FUSEFS_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Talk plain text with servers that speak no TLS, although there is a `ca.crt`.
+    /// Allow servers without TLS.
+    ///
+    /// Connects to them in plaintext even if there is a `ca.crt`.
     #[arg(long, env = "FUSEFS_INSECURE")]
     pub insecure: bool,
-    /// Cluster that was saved under this name with `fusefs context add`.
+    /// Saved cluster to use.
+    ///
+    /// Save one with `fusefs context add`.
     #[arg(long, env = "FUSEFS_CONTEXT", value_name = "NAME")]
     #[serde(skip)]
     pub context: Option<String>,

@@ -8,23 +8,31 @@ use std::path::PathBuf;
 /// `fusefs context`.
 #[derive(Debug, Subcommand)]
 pub enum ContextCommand {
-    /// Save how to reach a cluster. The first context becomes the current one.
+    /// Save a cluster's addresses and token path.
+    ///
+    /// The first context becomes the current one.
     Add {
         /// Name for the cluster.
         #[arg(value_parser = valid_name)]
         name: String,
-        /// Master addresses, HOST[:PORT], separated by commas.
+        /// Master addresses.
+        ///
+        /// HOST[:PORT], separated by commas.
         #[arg(long, env = "FUSEFS_MASTER", value_delimiter = ',', value_parser = address::master, required = true,
             value_name = "ADDR,...")]
         master: Vec<String>,
-        /// File with the cluster token. Only its path is saved.
+        /// Cluster token file.
+        ///
+        /// Only its path is saved.
         #[arg(long, env = "FUSEFS_TOKEN_FILE", value_name = "FILE")]
         token_file: Option<PathBuf>,
         /// Output.
         #[command(flatten)]
         output: Output,
     },
-    /// Use this context for commands that name no cluster.
+    /// Set the current context.
+    ///
+    /// Commands use it unless they name a cluster.
     Use {
         /// Name.
         name: String,
@@ -32,13 +40,13 @@ pub enum ContextCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// List the contexts of this user, and which one is current.
+    /// List your contexts and mark the current one.
     List {
         /// Output.
         #[command(flatten)]
         output: Output,
     },
-    /// Forget a context. The cluster is not touched.
+    /// Remove a context; the cluster is not affected.
     Remove {
         /// Name.
         name: String,

@@ -12,7 +12,7 @@ pub enum RuntimeArg {
     Process,
     /// Children of one unprivileged daemon, `fusefs mountd`; the driver mounts for them.
     Mountd,
-    /// A pod per volume, made by the controller (Kubernetes).
+    /// One pod per volume, created by the controller (Kubernetes).
     Pod,
 }
 
@@ -20,42 +20,57 @@ pub enum RuntimeArg {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Node service")]
 pub struct NodeArgs {
-    /// Name of this node in the cluster: the name that Kubernetes gives it. Default: the host name.
+    /// Kubernetes name of this node.
+    ///
+    /// Default: the host name.
     #[arg(long, env = "NODE_NAME", value_name = "NAME")]
     pub node_name: Option<String>,
-    /// Directory for records and journals, on a disk that survives reboots.
+    /// State directory.
+    ///
+    /// Holds records and journals. It must be on a disk that survives reboots.
     #[arg(long, default_value = "/var/lib/fusefs-csi", value_name = "DIR")]
     pub state_dir: PathBuf,
-    /// Most volumes on this node; 0 = with --runtime pod by its memory and its pods, else as many as the orchestrator
-    /// likes.
+    /// Volume limit of this node; 0 = automatic.
+    ///
+    /// With --runtime pod, 0 derives the limit from the node's memory and pod limit. With other runtimes, 0 means
+    /// unlimited.
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub max_volumes: u32,
     /// Topology of this node: KEY=VALUE,...
     #[arg(long, value_delimiter = ',', value_parser = segment, value_name = "KEY=VALUE")]
     pub topology: Vec<(String, String)>,
-    /// How long NodeUnstageVolume waits for the object store; then what is left stays in the journal.
+    /// Flush timeout of NodeUnstageVolume.
+    ///
+    /// Data that has not reached the object store by then stays in the journal.
     #[arg(long, default_value_t = 90, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub unstage_timeout: u64,
-    /// Which processes serve the mounts.
+    /// Mount runtime.
     #[arg(long, value_enum, default_value = "process")]
     pub runtime: RuntimeArg,
-    /// Directory of kubelet, at the same path as on the node; with --runtime pod.
+    /// Kubelet directory.
+    ///
+    /// For --runtime pod. It must have the same path as on the node.
     #[arg(long, default_value = "/var/lib/kubelet", value_name = "DIR")]
     pub kubelet_dir: PathBuf,
-    /// Socket of the node keeper (`fusefs node-keeper`), which holds copies of all mounts. For --runtime mountd and
-    /// pod.
+    /// Node keeper socket, for --runtime mountd and pod.
+    ///
+    /// The node keeper (`fusefs node-keeper`) holds the file descriptors of all mounts.
     #[arg(long, value_name = "PATH")]
     pub keeper_socket: Option<PathBuf>,
-    /// Directory that tells `fusefs mountd` what to serve. Default: hosts in the state directory.
+    /// Directory that tells `fusefs mountd` what to serve.
+    ///
+    /// Default: `hosts` in the state directory.
     #[arg(long, value_name = "DIR")]
     pub hosts_dir: Option<PathBuf>,
-    /// User and group of `fusefs mountd` and of the node keeper: their directories are given to them.
+    /// User of mountd and node keeper.
+    ///
+    /// This user and group own the directories of `fusefs mountd` and of the node keeper.
     #[arg(long, default_value = "65532:65532", value_parser = user, value_name = "UID:GID")]
     pub host_user: (u32, u32),
-    /// Size of each mount's journal in MiB. Default: that of `fusefs mount`.
+    /// Journal size per mount (default: as `fusefs mount`).
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=65536))]
     pub journal_mib: Option<u64>,
-    /// Seconds between two looks whether every promised mount is there.
+    /// Interval between mount health checks.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub repair_interval: u64,
 }

@@ -19,64 +19,91 @@ pub enum PullPolicyArg {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Fuse pods (Kubernetes, --runtime pod)")]
 pub struct CsiPodArgs {
-    /// Namespace for fuse pods. Nothing else should be in it, and only the driver should write to it.
+    /// Namespace for fuse pods.
+    ///
+    /// It should contain nothing else, and only the driver should write to it.
     #[arg(long, value_name = "NAMESPACE")]
     pub fuse_namespace: Option<String>,
-    /// Image of fuse pods: one with this program. Changing it changes running pods, one after another.
+    /// Image of fuse pods.
+    ///
+    /// It must contain this program. Changing it starts a rolling update of running pods.
     #[arg(long, value_name = "IMAGE")]
     pub fuse_image: Option<String>,
-    /// Number that grows whenever the image changes, such as the revision of a Helm release. Pods that a controller
-    /// with a higher number has changed keep their image.
+    /// Generation of the image.
+    ///
+    /// A number that increases whenever the image changes, such as the Helm release revision. Pods updated by a
+    /// controller with a higher generation keep their image.
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub fuse_generation: u64,
-    /// DaemonSet of the node plugins. Running fuse pods get a new image when it has rolled out, or after an hour:
-    /// plugin and fuse pod of a node should not be replaced together.
+    /// DaemonSet of the node plugins.
+    ///
+    /// Running fuse pods get a new image after it has rolled out, or after an hour, so that a node's plugin and fuse
+    /// pods are not replaced at the same time.
     #[arg(long, value_parser = object, value_name = "NAMESPACE/NAME")]
     pub node_plugins: Option<(String, String)>,
-    /// When the image is pulled.
+    /// Image pull policy.
     #[arg(long, value_enum, default_value = "IfNotPresent", value_name = "POLICY")]
     pub fuse_image_pull_policy: PullPolicyArg,
-    /// Secrets of that namespace for pulling the image.
+    /// Image pull secrets in the fuse pods' namespace.
     #[arg(long, value_delimiter = ',', value_name = "SECRET,...")]
     pub fuse_image_pull_secrets: Vec<String>,
-    /// Priority class of fuse pods. It must be below that of masters and metanodes. Empty: the cluster's default.
+    /// Priority class of fuse pods.
+    ///
+    /// It must be lower than that of masters and metanodes. Empty means the cluster's default.
     #[arg(long, default_value = "", value_name = "CLASS")]
     pub fuse_priority_class: String,
-    /// Most memory of a fuse pod whose volume has no limit of its own (StorageClass parameter `memory`).
+    /// Default memory limit.
+    ///
+    /// The StorageClass parameter `memory` overrides it.
     #[arg(long, value_parser = parse_size, default_value = "1GiB", value_name = "SIZE")]
     pub fuse_memory: u64,
-    /// Memory that a fuse pod requests: the scheduler counts it, and the node service derives --max-volumes from it.
+    /// Memory request.
+    ///
+    /// The scheduler counts it, and the node service derives --max-volumes from it.
     #[arg(long, value_parser = parse_size, default_value = "64MiB", value_name = "SIZE")]
     pub fuse_memory_request: u64,
-    /// Size of the disk cache of a fuse pod whose volume has none of its own (StorageClass parameter `diskCache`). It
-    /// lies on the node and ends with the pod. 0 = no cache.
+    /// Default disk cache size; 0 = none.
+    ///
+    /// The StorageClass parameter `diskCache` overrides it. The cache is stored on the node and deleted with the pod.
     #[arg(long, value_parser = pod_cache, default_value = "0", value_name = "SIZE")]
     pub fuse_disk_cache: u64,
-    /// Processor share that a fuse pod requests. There is no limit.
+    /// CPU request; there is no limit.
     #[arg(long, default_value = "10m", value_parser = cpu, value_name = "QUANTITY")]
     pub fuse_cpu_request: String,
-    /// Grace period of fuse pods. They end at once when asked to; this is for nodes that are very busy.
+    /// Termination grace period.
+    ///
+    /// Fuse pods normally exit immediately; this allows for overloaded nodes.
     #[arg(long, default_value_t = 600, value_name = "SECONDS",
         value_parser = clap::value_parser!(u32).range(1..=86400))]
     pub fuse_grace: u32,
-    /// Give each fuse pod a user namespace of its own (needs a cluster that has them).
+    /// Give each fuse pod its own user namespace.
+    ///
+    /// The cluster must support user namespaces.
     #[arg(long)]
     pub fuse_user_namespace: bool,
-    /// Service account of fuse pods. It needs no rights, and its token is never mounted. Default: the namespace's.
+    /// Service account of fuse pods.
+    ///
+    /// It needs no permissions, and its token is never mounted. Default: the namespace's default account.
     #[arg(long, value_name = "NAME")]
     pub fuse_service_account: Option<String>,
-    /// Without fuse pods: tell claims of missing replicas and look for forgotten volumes all the same. One controller
-    /// at a time does, chosen by a lease in this namespace.
+    /// Leader election namespace without fuse pods.
+    ///
+    /// The controller that holds the lease in this namespace reports missing replicas on claims and looks for orphaned
+    /// volumes.
     #[arg(long, conflicts_with = "fuse_namespace", value_name = "NAMESPACE")]
     pub lease_namespace: Option<String>,
-    /// Remove volumes that this driver made, that no client has ever written to, and whose claims have been gone for
-    /// the time below. Without it they are only told, in the log and by an event.
+    /// Delete orphaned volumes that were never written.
+    ///
+    /// Applies to volumes that this driver created and whose claims have been gone for --forgotten-after. By default,
+    /// they are only reported in the log and by an event.
     #[arg(long)]
     pub remove_forgotten: bool,
-    /// Hours until a volume whose claim is gone counts as forgotten.
+    /// Time until a volume is orphaned.
+    ///
+    /// Counted from when its claim is gone.
     #[arg(long, default_value_t = 24, value_name = "HOURS", value_parser = clap::value_parser!(u64).range(1..=8760))]
     pub forgotten_after: u64,
-    /// No service account of their own for fuse pods (the default).
+    /// Use no dedicated service account (default).
     #[arg(long, conflicts_with = "fuse_service_account")]
     pub fuse_service_account_none: bool,
 }
@@ -98,7 +125,7 @@ fn cpu(text: &str) -> Result<String, String> {
     let number = text.strip_suffix('m').unwrap_or(text);
     match number.parse::<f64>() {
         Ok(n) if n >= 0.0 && number.bytes().all(|b| b.is_ascii_digit() || b == b'.') => Ok(text.to_owned()),
-        _ => Err(format!("`{text}` is not a processor quantity; try 10m or 0.5")),
+        _ => Err(format!("`{text}` is not a CPU quantity; try 10m or 0.5")),
     }
 }
 

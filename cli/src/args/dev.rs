@@ -7,26 +7,32 @@ use std::path::PathBuf;
 /// `fusefs dev`.
 #[derive(Debug, Args)]
 pub struct DevArgs {
-    /// Directory to mount at; created if missing.
+    /// Mount point, created if missing.
     pub mountpoint: PathBuf,
-    /// Where masters, metanodes and (without --s3) file data live. The same directory brings everything back.
-    /// Default: ~/.local/share/fusefs/dev
+    /// Data directory (default: ~/.local/share/fusefs/dev).
+    ///
+    /// Holds the state of masters and metanodes and, without --s3, file data. Reuse the directory to restart the same
+    /// cluster.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Masters: an odd number, such as 1 or 3.
+    /// Number of masters; odd, such as 1 or 3.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=7))]
     pub masters: u32,
-    /// Metanodes; with 3 or more every partition has 3 replicas.
+    /// Number of metanodes.
+    ///
+    /// With 3 or more, every partition has 3 replicas.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
     pub metanodes: u32,
-    /// Run every role as a process of its own instead of in this one.
+    /// Run each server as a separate process.
     #[arg(long)]
     pub processes: bool,
-    /// Keep file data in this S3 bucket: http(s)://HOST[:PORT]/BUCKET[/PREFIX]. Credentials come from the standard AWS
-    /// chain (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, profiles).
+    /// Store file data in this S3 bucket.
+    ///
+    /// The URL is http(s)://HOST[:PORT]/BUCKET[/PREFIX]. Credentials come from the standard AWS chain
+    /// (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, profiles).
     #[arg(long, value_name = "URL")]
     pub s3: Option<String>,
-    /// Region of the bucket.
+    /// Bucket region.
     #[arg(long, default_value = "us-east-1", env = "AWS_REGION", value_name = "REGION")]
     pub s3_region: String,
     /// Volume to create and mount.

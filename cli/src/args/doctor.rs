@@ -6,11 +6,15 @@ use clap::Args;
 /// `fusefs doctor`.
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
-    /// Also check what an ordinary user needs for `fusefs mount --allow-other`.
+    /// Also check the prerequisites of `mount --allow-other`.
+    ///
+    /// These apply to users other than root.
     #[cfg(target_os = "linux")]
     #[arg(long)]
     pub allow_other: bool,
-    /// On a node of Kubernetes: the --state-dir of its node plugin (`fusefs csi`).
+    /// CSI state directory.
+    ///
+    /// On a Kubernetes node, the --state-dir of the node plugin (`fusefs csi`).
     #[cfg(all(target_os = "linux", feature = "csi"))]
     #[arg(long, default_value = "/var/lib/fusefs-csi", value_name = "DIR")]
     pub csi_state_dir: std::path::PathBuf,

@@ -8,16 +8,24 @@ use clap::Args;
 pub struct FsckArgs {
     /// Volume.
     pub volume: String,
-    /// Correct what is safe. Without this nothing is changed, and each problem comes with what would correct it.
+    /// Apply the repairs that are safe.
+    ///
+    /// By default nothing is changed, and each problem is listed with its remedy.
     #[arg(long)]
     pub repair: bool,
-    /// Also read every object and verify its checksums (slow, costs GETs).
+    /// Read every object and verify its checksums.
+    ///
+    /// This is slow and costs GET requests.
     #[arg(long)]
     pub read_data: bool,
-    /// With --read-data: read also what an interrupted check has read in the last days.
+    /// Start --read-data over instead of resuming.
+    ///
+    /// By default, objects that an interrupted check has read in the last few days are skipped.
     #[arg(long, requires = "read_data")]
     pub restart: bool,
-    /// Names and inodes that metanodes look at in a second; 0 = as many as they can.
+    /// Scan rate limit; 0 = unlimited.
+    ///
+    /// The number of names and inodes that metanodes scan per second.
     #[arg(long, default_value_t = 1_000_000, value_name = "N")]
     pub rate: u64,
     /// Cluster.

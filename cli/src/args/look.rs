@@ -8,9 +8,11 @@ use std::path::PathBuf;
 /// `fusefs top`.
 #[derive(Debug, Args)]
 pub struct TopArgs {
-    /// Mount point. Without one: the cluster, with its busiest partitions, sessions and metanodes.
+    /// Mount point; omit it to show the cluster.
+    ///
+    /// The cluster view lists the busiest partitions, sessions and metanodes.
     pub mountpoint: Option<PathBuf>,
-    /// Seconds from one look to the next.
+    /// Refresh interval.
     #[arg(long, default_value_t = 1, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub every: u64,
     /// Cluster.
@@ -32,13 +34,13 @@ pub struct TraceArgs {
     /// Only these calls.
     #[arg(long, value_delimiter = ',', value_name = "CALL,...", value_parser = PossibleValuesParser::new(CALLS))]
     pub op: Vec<String>,
-    /// Only calls that took longer, in milliseconds.
+    /// Only calls slower than this.
     #[arg(long, default_value_t = 0, value_name = "MS")]
     pub slower: u64,
-    /// Only calls that ended with an error.
+    /// Only calls that failed.
     #[arg(long)]
     pub failed: bool,
-    /// End after so many calls; 0 = go on until Ctrl-C.
+    /// Exit after N calls; 0 = run until Ctrl-C.
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub count: u64,
     /// Output.
@@ -59,7 +61,9 @@ pub struct StatsArgs {
 /// `fusefs warm`.
 #[derive(Debug, Args)]
 pub struct WarmArgs {
-    /// Files and directories in one mount that has a disk cache (`fusefs mount --cache-dir`).
+    /// Files and directories to prefetch.
+    ///
+    /// They must be in one mount that has a disk cache (`fusefs mount --cache-dir`).
     #[arg(required = true)]
     pub paths: Vec<PathBuf>,
     /// Output.

@@ -8,7 +8,7 @@ use fusefs_types::limits::MASTER_PORT;
 /// `fusefs master` with a command.
 #[derive(Debug, Subcommand)]
 pub enum MasterCommand {
-    /// List the masters: which one leads, and who is behind.
+    /// List the masters, with the leader and replication lag.
     List {
         /// Cluster.
         #[command(flatten)]
@@ -17,8 +17,10 @@ pub enum MasterCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Take in one more master, which runs with --join and an empty data directory. An odd number of masters is best:
-    /// 3 survive the loss of one, 5 that of two.
+    /// Add a master.
+    ///
+    /// Start it with --join and an empty data directory first. An odd number of masters is best: 3 tolerate the loss of
+    /// one, 5 the loss of two.
     Add {
         /// Address of the new master.
         #[arg(value_parser = address)]
@@ -30,9 +32,13 @@ pub enum MasterCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Remove a master for good, dead or alive. It ends, and must never come back with its old disk.
+    /// Remove a live or dead master permanently.
+    ///
+    /// The master exits, and must never be restarted with its old disk.
     Remove {
-        /// Master that goes: its address, or its id, as `fusefs master list` shows them.
+        /// Address or ID of the master to remove.
+        ///
+        /// `fusefs master list` shows both.
         #[arg(value_parser = master)]
         old: String,
         /// Cluster.
@@ -42,13 +48,18 @@ pub enum MasterCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Take another master in place of one that is lost, or is to go. The new one runs with --join and an empty data
-    /// directory.
+    /// Replace a failed or retiring master.
+    ///
+    /// Start the new master with --join and an empty data directory first.
     Replace {
-        /// Master that goes: its address, or its id, as `fusefs master list` shows them.
+        /// Address or ID of the master to remove.
+        ///
+        /// `fusefs master list` shows both.
         #[arg(value_parser = master)]
         old: String,
-        /// Address of the new one. Default: that of the old one, whose disk was lost.
+        /// Address of the new master (default: the old address).
+        ///
+        /// Omit it if the old master lost its disk and was restarted at the same address.
         #[arg(value_parser = address)]
         new: Option<String>,
         /// Cluster.

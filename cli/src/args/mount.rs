@@ -18,109 +18,146 @@ pub struct MountOptions {
     /// Mount read-only.
     #[arg(long)]
     pub read_only: bool,
-    /// Programs in the volume get no other user or group by their set-id bits. So it is without this option, too.
+    /// Ignore setuid and setgid bits (default).
     #[arg(long, overrides_with = "suid")]
     pub nosuid: bool,
-    /// Device files in the volume cannot be opened. So it is without this option, too.
+    /// Do not allow opening device files (default).
     #[arg(long, overrides_with = "dev")]
     pub nodev: bool,
-    /// Set-id bits of programs in the volume count. Only for mounts of root: each client of the volume can set them.
+    /// Honor setuid and setgid bits (root only).
+    ///
+    /// Any client of the volume can set these bits, so use this only if you trust all of them.
     #[arg(long, overrides_with = "nosuid")]
     pub suid: bool,
-    /// Device files in the volume can be opened. Only for mounts of root: each client of the volume can make them.
+    /// Allow opening device files (root only).
+    ///
+    /// Any client of the volume can create device files, so use this only if you trust all of them.
     #[arg(long, overrides_with = "nodev")]
     pub dev: bool,
-    /// Files in the volume cannot be executed.
+    /// Do not allow executing files.
     #[arg(long)]
     pub noexec: bool,
-    /// Reading changes no access times. Without this it does after a change of the file, and once a day.
+    /// Do not update access times.
+    ///
+    /// The default is relatime: a read updates the access time after the file has changed, and once a day.
     #[arg(long, conflicts_with = "strictatime")]
     pub noatime: bool,
-    /// Reading directories changes no access times.
+    /// Do not update access times of directories.
     #[arg(long)]
     pub nodiratime: bool,
-    /// Reading always changes access times. The kernel then reads a file anew each time that it is opened.
+    /// Update the access time on every read.
+    ///
+    /// The kernel then rereads a file each time it is opened.
     #[arg(long)]
     pub strictatime: bool,
-    /// Show inode numbers below 2^32, for programs that have no room for larger ones. Two files may then have the same:
-    /// with three partitions after one of them has made a billion.
+    /// Report 32-bit inode numbers.
+    ///
+    /// For programs that cannot handle larger ones. Numbers can then collide: with three partitions, after one of them
+    /// has created a billion inodes.
     #[arg(long)]
     pub inode32: bool,
-    /// Answer each write when it is committed, as if every file were opened with O_SYNC.
+    /// Make writes synchronous, as with O_SYNC.
+    ///
+    /// Each write returns only after it is committed.
     #[arg(long)]
     pub sync: bool,
-    /// Take users for another one, which is --uid and --gid, or else 65534: `root` has the rights of that user, and
-    /// with `all` whatever is made here belongs to it.
+    /// Map root, or all users, to --uid and --gid.
+    ///
+    /// The IDs default to 65534. With `root`, root has the permissions of that user. With `all`, everything created
+    /// through this mount belongs to that user.
     #[arg(long, value_enum, value_name = "WHO")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub squash: Option<SquashArg>,
-    /// Show all files as those of this user, by number. What is stored stays.
+    /// Report this numeric user ID as the owner of all files.
+    ///
+    /// The stored owner does not change.
     #[arg(long, value_name = "UID", required_if_eq("squash", "all"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uid: Option<u32>,
-    /// Show all files as those of this group, by number. What is stored stays.
+    /// Report this numeric group ID as the group of all files.
+    ///
+    /// The stored group does not change.
     #[arg(long, value_name = "GID", required_if_eq("squash", "all"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gid: Option<u32>,
-    /// Show all files without these permission bits, octal.
+    /// Hide these permission bits on all files, in octal.
     #[arg(long, value_name = "MODE", value_parser = super::parse_mode)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub umask: Option<u16>,
-    /// How long attributes and names may be served from cache, in milliseconds (other clients' changes show up at most
-    /// this much later).
+    /// Attribute and entry cache timeout.
+    ///
+    /// Changes by other clients become visible after at most this many milliseconds.
     #[arg(long, default_value_t = 1000, value_name = "MS")]
     pub attr_validity: u64,
-    /// Inodes kept in the client's cache. Default: 200000; this and the next two are less where the cgroup's memory
-    /// limit is small. What does not fit below the limit is refused.
+    /// Inode cache size (default: 200000).
+    ///
+    /// The defaults of --cache-inodes, --cache-mib and --write-buffer-mib are lower under a small cgroup memory limit.
+    /// Values that do not fit within the limit are rejected.
     #[arg(long, value_name = "COUNT")]
     #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
     pub cache_inodes: Option<u64>,
-    /// Memory for file data read from the store, in MiB. Default: 256.
+    /// Read cache size in memory (default: 256).
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(..=MIB_MAX))]
     #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
     pub cache_mib: Option<u64>,
-    /// Keep file data in this directory of a local disk, too: it is read again without the object store, also after a
-    /// restart. One mount uses a directory at a time.
+    /// Cache file data in this local directory.
+    ///
+    /// Cached data is read without the object store, also after a restart. Only one mount can use a directory at a
+    /// time.
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_dir: Option<PathBuf>,
-    /// Most room for that data, e.g. 10GiB, at least 64MiB. A sixth of the disk stays free in any case. Default: 10GiB.
+    /// Disk cache size (default: 10GiB).
+    ///
+    /// At least 64MiB. One sixth of the disk is always left free.
     #[arg(long, value_name = "SIZE", value_parser = cache_size, requires = "cache_dir")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_size: Option<u64>,
-    /// Memory for written data that is not yet in the store, in MiB; writers wait beyond it. Default: 128.
+    /// Write buffer size (default: 128).
+    ///
+    /// Holds data that is not yet in the object store. Writers block when it is full.
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(..=MIB_MAX))]
     #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
     pub write_buffer_mib: Option<u64>,
-    /// Threads that read requests from the kernel. Default: one for each CPU, from 2 to 4.
+    /// FUSE request threads (default: one per CPU, 2 to 4).
     #[arg(long, default_value_t = default_readers(), hide_default_value = true, value_name = "N")]
     pub threads: usize,
-    /// Give up on metadata and data requests after this many seconds with EIO; 0 waits for the cluster to come back.
+    /// Fail requests with EIO after this time.
+    ///
+    /// Applies to metadata and data requests. 0 waits indefinitely for the cluster to recover.
     #[arg(long, default_value_t = 0, value_name = "SECONDS")]
     pub io_timeout: u64,
-    /// How long close(2) waits for the object store before EIO (the data is kept and retried).
+    /// Time that close(2) waits for the object store.
+    ///
+    /// After it, close fails with EIO. The data is kept and the upload is retried.
     #[arg(long, default_value_t = 30, value_name = "SECONDS")]
     pub close_timeout: u64,
-    /// Let other users use the mount (default for root).
+    /// Allow access by other users (default for root).
     #[arg(long)]
     pub allow_other: bool,
-    /// Answer each change when the cluster has it on its disks. Without this, a mount with a journal answers at once in
-    /// directories that it changes alone: a crash of the machine may then lose the last changes, and fsync keeps them.
+    /// Disable write-behind of metadata operations.
+    ///
+    /// Each operation then returns only when it is durable in the cluster. By default, a mount with a journal gets a
+    /// delegation for directories that only it modifies, and acknowledges operations there immediately. A machine crash
+    /// can then lose the latest operations, unless they were fsynced.
     #[arg(long, overrides_with = "delegations")]
     #[serde(default = "as_mounted_earlier")]
     pub no_delegations: bool,
-    /// So it is without this option, too. Earlier versions needed it.
+    /// Enable delegations (default).
     #[arg(long, overrides_with = "no_delegations", hide = true)]
     pub delegations: bool,
-    /// Show at once what other mounts do to names: create, remove, rename. Each step of a path then costs a question to
-    /// the client, and a change by another mount may wait 0.3 s for this one.
+    /// Make other mounts' name changes visible immediately.
+    ///
+    /// Applies to create, remove and rename. Each path component then costs a FUSE request, and a change by another
+    /// mount can wait up to 0.3 s for this mount.
     #[arg(long)]
     pub exact_names: bool,
-    /// When close(2) returns: `commit` when the cluster has the file, `journal` when the mount's journal has it. With
-    /// `journal` a crash of the machine may lose files that were closed and not fsynced. Experimental.
+    /// When close(2) returns.
+    ///
+    /// With `journal` (experimental), a machine crash can lose files that were closed but not fsynced.
     #[arg(long, value_enum, default_value_t = CloseArg::Commit, value_name = "WHEN")]
     pub close: CloseArg,
-    /// The right to mount that the CSI controller gave this node (given by the CSI driver).
+    /// Attach generation (set by the CSI driver).
     #[arg(long, default_value_t = 0, value_name = "N", hide = true)]
     pub attach_generation: u64,
 }
@@ -166,9 +203,9 @@ pub fn cache_size(text: &str) -> Result<u64, String> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SquashArg {
-    /// Those of root.
+    /// Map root only.
     Root,
-    /// Those of all users.
+    /// Map all users.
     All,
 }
 
@@ -176,9 +213,9 @@ pub enum SquashArg {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CloseArg {
-    /// When the cluster has the file.
+    /// When the file is committed to the cluster.
     Commit,
-    /// When the mount's journal has it.
+    /// When the file is in the mount's journal.
     Journal,
 }
 
@@ -188,13 +225,14 @@ pub enum CloseArg {
 pub struct MountArgs {
     /// Volume name.
     pub volume: String,
-    /// Directory to mount at.
+    /// Mount point.
     pub mountpoint: PathBuf,
     /// Cluster.
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// File with a mount token, in place of the cluster token: it opens sessions of one volume for one attach
-    /// generation and nothing else (given by the CSI driver).
+    /// Mount token file (set by the CSI driver).
+    ///
+    /// Replaces the cluster token. It can only open sessions of one volume for one attach generation.
     #[arg(long, value_name = "FILE", hide = true)]
     pub mount_token_file: Option<PathBuf>,
     /// Mount options.
@@ -203,8 +241,10 @@ pub struct MountArgs {
     /// How the processes of the mount look after each other.
     #[command(flatten)]
     pub supervision: SupervisionArgs,
-    /// Succeed if the volume is mounted there already, with these restrictions (`mount -a` asks for each line of fstab
-    /// every time).
+    /// Succeed if the volume is already mounted there.
+    ///
+    /// The existing mount must have the requested restrictions. This is for `mount -a`, which runs every line of fstab
+    /// each time.
     #[arg(long)]
     #[serde(skip)]
     pub unless_mounted: bool,
@@ -212,14 +252,16 @@ pub struct MountArgs {
     #[command(flatten)]
     #[serde(skip)]
     pub output: Output,
-    /// Return to the shell once mounted and serve in the background; messages go to `mount.log` in the state directory.
+    /// Run in the background once mounted.
+    ///
+    /// Logs go to `mount.log` in the state directory.
     #[arg(long, short = 'b')]
     #[serde(skip)]
     pub background: bool,
-    /// End when standard input closes.
+    /// Exit when standard input closes.
     #[arg(long, hide = true)]
     pub exit_with_parent: bool,
-    /// Say on standard output, too, that it is mounted.
+    /// Also report a successful mount on standard output.
     #[arg(long, hide = true)]
     #[serde(skip)]
     pub announce: bool,
@@ -238,30 +280,43 @@ impl MountArgs {
 #[serde(default)]
 #[command(next_help_heading = "Crash-proof mount")]
 pub struct SupervisionArgs {
-    /// One process, no journal: simpler, but when it is killed its mount and unsynced writes are gone.
+    /// Run as one process, without journal or crash recovery.
+    ///
+    /// If the process is killed, the mount and all unsynced writes are lost.
     #[arg(long)]
     pub no_keeper: bool,
-    /// Directory of the journal, on a local disk that survives reboots. Default: /var/lib/fusefs/mounts/<mount point>
-    /// for root, $XDG_STATE_HOME/fusefs/mounts/<mount point> (~/.local/state) for others.
+    /// Directory for the journal.
+    ///
+    /// It must be on a local disk that survives reboots. Default: /var/lib/fusefs/mounts/<mount point> for root,
+    /// $XDG_STATE_HOME/fusefs/mounts/<mount point> (~/.local/state) for other users.
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
-    /// Size of the journal in MiB, allocated at the first mount. Writers wait for the object store beyond it.
+    /// Journal size.
+    ///
+    /// Allocated at the first mount. When it is full, writers wait for the object store.
     #[arg(long, default_value_t = 256, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=65536))]
     pub journal_mib: u64,
-    /// Remove journals that were put aside after this many days (their data is nowhere else; the log tells); 0 keeps
-    /// them for ever. Only days on which some mount of this user was served count.
+    /// Retention of parked journals; 0 = forever.
+    ///
+    /// A parked journal holds the only copy of its data; its deletion is logged. Only days on which this user had a
+    /// running mount count.
     #[arg(long, default_value_t = 30, value_name = "DAYS")]
     pub keep_parked: u32,
-    /// How requests survive the death of a client: `auto` lets the kernel send them again (Linux 6.9 and later),
-    /// `slots` keeps them in memory that the keeper holds (what `auto` does on older kernels).
+    /// Request recovery method.
+    ///
+    /// Selects how in-flight FUSE requests survive a client crash.
     #[arg(long, value_enum, default_value_t = RecoveryArg::Auto, value_name = "MODE")]
     pub recovery: RecoveryArg,
-    /// Do not replace a client that gives no sign of life for 5 s (waiting requests are no reason; a stopped or stuck
-    /// process is).
+    /// Do not restart an unresponsive client.
+    ///
+    /// By default, a client process that is stopped or stuck for 5 s is replaced. Requests that are merely waiting do
+    /// not count.
     #[arg(long)]
     pub no_watchdog: bool,
-    /// Leave the directory underneath writable. Otherwise (as root, where the file system can) it is made immutable, so
-    /// that applications cannot fill the local disk while the volume is not mounted; see chattr(1), flag i.
+    /// Leave the underlying directory writable.
+    ///
+    /// By default it is made immutable (as root, if its file system supports that), so that applications cannot fill
+    /// the local disk while the volume is not mounted. See chattr(1), flag i.
     #[arg(long)]
     pub no_protect: bool,
 }
@@ -270,9 +325,9 @@ pub struct SupervisionArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RecoveryArg {
-    /// By kernel version.
+    /// The kernel resends requests (Linux 6.9 and later); older kernels use slots.
     Auto,
-    /// In slots.
+    /// Requests are kept in shared memory that the keeper holds.
     Slots,
 }
 
@@ -292,10 +347,10 @@ impl Default for SupervisionArgs {
 pub struct UpgradeArgs {
     /// Mount point.
     pub mountpoint: PathBuf,
-    /// The new `fusefs` executable; default: the one that runs this command.
+    /// New executable (default: the one running this command).
     #[arg(long, value_name = "PATH")]
     pub binary: Option<PathBuf>,
-    /// How long the new client may take until it serves, in seconds; then the old version comes back.
+    /// Roll back unless the new client serves in time.
     #[arg(long, default_value_t = 30, value_name = "SECONDS")]
     pub timeout: u32,
     /// Output.
@@ -307,7 +362,9 @@ pub struct UpgradeArgs {
 /// mounted, or a `parked-*` directory in it.
 #[derive(Debug, Subcommand)]
 pub enum JournalCommand {
-    /// What is in journals: of one directory, or of every mount of this user on this machine.
+    /// List the contents of journals.
+    ///
+    /// Lists one directory, or all mounts of this user on this machine.
     List {
         /// Directory with the journal files.
         dir: Option<PathBuf>,
@@ -315,24 +372,25 @@ pub enum JournalCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Write the pending bytes of every file into a directory, for rescue by hand.
+    /// Export pending writes to a directory for manual recovery.
     Export {
         /// Directory with the journal files.
         dir: PathBuf,
-        /// Where to; made if missing.
+        /// Target directory, created if missing.
         target: PathBuf,
         /// Output.
         #[command(flatten)]
         output: Output,
     },
-    /// Write the pending bytes to the volume through a new session. Files that others changed meanwhile are overwritten
-    /// where the journal has bytes.
+    /// Replay pending writes to the volume.
+    ///
+    /// Uses a new session. The journal's byte ranges overwrite any changes that other clients have made to them since.
     Replay {
         /// Directory with the journal files.
         dir: PathBuf,
         /// Volume.
         volume: String,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
         /// Cluster.
@@ -342,11 +400,11 @@ pub enum JournalCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Forget what is pending.
+    /// Discard pending writes.
     Discard {
         /// Directory with the journal files.
         dir: PathBuf,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
         /// Output.
@@ -358,7 +416,7 @@ pub enum JournalCommand {
 /// `fusefs keeper`.
 #[derive(Debug, Args)]
 pub struct KeeperArgs {
-    /// Socket to listen at.
+    /// Socket to listen on.
     #[arg(long)]
     pub socket: PathBuf,
 }
@@ -367,7 +425,9 @@ pub struct KeeperArgs {
 #[cfg(feature = "csi")]
 #[derive(Debug, Args)]
 pub struct FusePodArgs {
-    /// Directory for the sockets of this mount's processes; the node plugin dials in there.
+    /// Directory for this mount's sockets.
+    ///
+    /// The node plugin connects to them.
     #[arg(long, value_name = "DIR")]
     pub runtime: PathBuf,
 }
@@ -376,7 +436,9 @@ pub struct FusePodArgs {
 #[cfg(feature = "csi")]
 #[derive(Debug, Args)]
 pub struct MountdArgs {
-    /// Directory that the node plugin fills: one directory per volume to be served.
+    /// Directory of the volumes to serve.
+    ///
+    /// The node plugin creates one subdirectory per volume.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/fusefs-csi/hosts")]
     pub hosts: PathBuf,
 }
@@ -387,10 +449,12 @@ pub struct PartArgs {
     /// Runtime directory of the mount.
     #[arg(long)]
     pub runtime: PathBuf,
-    /// End instead of answering with errors when this version cannot go on with the mount (client only).
+    /// Exit if this version cannot resume the mount.
+    ///
+    /// Client only. Otherwise, it would fail every request.
     #[arg(long)]
     pub candidate: bool,
-    /// Volume and mount point, for people who look at ps.
+    /// Volume and mount point, shown by ps.
     #[arg(last = true)]
     pub labels: Vec<String>,
 }
@@ -400,7 +464,9 @@ pub struct PartArgs {
 pub struct UmountArgs {
     /// Mount point.
     pub mountpoint: PathBuf,
-    /// Detach even while files are open; they keep working until closed.
+    /// Detach even if files are open.
+    ///
+    /// Open files keep working until they are closed.
     #[arg(long, short = 'l')]
     pub lazy: bool,
     /// Output.

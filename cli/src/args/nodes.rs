@@ -8,7 +8,7 @@ use fusefs_types::{PartitionId, limits::METANODE_PORT};
 /// `fusefs node`.
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// List metanodes: whether they live, and what they carry.
+    /// List metanodes with their state and load.
     List {
         /// Cluster.
         #[command(flatten)]
@@ -17,13 +17,17 @@ pub enum NodeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Take all replicas from a metanode, for example before work on its machine. It gets no new ones until
-    /// `fusefs node undrain`. The masters move the replicas in the background, and volumes stay in use.
+    /// Move all replicas off a metanode, e.g. for maintenance.
+    ///
+    /// It gets no new replicas until `fusefs node undrain`. The masters move the replicas in the background, and
+    /// volumes stay online.
     Drain {
-        /// Metanode: its address, or its id, as `fusefs node list` shows them.
+        /// Address or ID of the metanode (see `fusefs node list`).
         #[arg(value_parser = node)]
         node: String,
-        /// Return when it has no replica any more. Ctrl-C ends only the wait; the same command goes on with it.
+        /// Wait until the metanode has no replicas.
+        ///
+        /// Ctrl-C only stops waiting; repeat the command to resume.
         #[arg(long)]
         wait: bool,
         /// Cluster.
@@ -33,9 +37,11 @@ pub enum NodeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Let a metanode have replicas again. Those that it has lost do not come back by themselves.
+    /// Allow replicas on a drained metanode again.
+    ///
+    /// Replicas that were moved off it do not move back automatically.
     Undrain {
-        /// Metanode: its address, or its id.
+        /// Address or ID of the metanode.
         #[arg(value_parser = node)]
         node: String,
         /// Cluster.
@@ -45,12 +51,13 @@ pub enum NodeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Make a token for the CSI node plugin of a machine, and print it: it mounts what is published there, and opens
-    /// nothing else. In Kubernetes the plugin needs none.
+    /// Create and print a token for a CSI node plugin.
+    ///
+    /// The token can only mount volumes that are published to that node. It is not needed in Kubernetes.
     Token {
-        /// Name of the node, as its plugin has it (--node-name).
+        /// Node name, as in the plugin's --node-name.
         node: String,
-        /// How long it is good: a number with s, m, h or d.
+        /// Lifetime: a number with s, m, h or d.
         #[arg(long, default_value = "365d", value_parser = super::token::life, value_name = "TIME")]
         expires: u64,
         /// Cluster.
@@ -60,13 +67,17 @@ pub enum NodeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Remove a metanode for good. A living one is drained first. Replicas of a dead one are made anew elsewhere at
-    /// once, and it must never come back with its old disk: the masters refuse it.
+    /// Remove a metanode permanently.
+    ///
+    /// A live metanode is drained first. The replicas of a dead one are rebuilt elsewhere immediately. It must never be
+    /// restarted with its old disk: the masters reject it.
     Remove {
-        /// Metanode: its address, or its id, as `fusefs node list` shows them.
+        /// Address or ID of the metanode (see `fusefs node list`).
         #[arg(value_parser = node)]
         node: String,
-        /// Return when it is forgotten. Ctrl-C ends only the wait; the same command goes on with it.
+        /// Wait until the metanode is removed.
+        ///
+        /// Ctrl-C only stops waiting; repeat the command to resume.
         #[arg(long)]
         wait: bool,
         /// Cluster.
@@ -76,13 +87,16 @@ pub enum NodeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Let a metanode that has returned with an empty disk take the place of its old self. The old one is removed, and
-    /// its replicas are made anew at once.
+    /// Replace a metanode that was restarted with an empty disk.
+    ///
+    /// The old metanode at the same address is removed, and its replicas are rebuilt immediately.
     Replace {
-        /// Address of both.
+        /// Address shared by the old and the new metanode.
         #[arg(value_parser = node_address)]
         node: String,
-        /// Return when the old one is forgotten. Ctrl-C ends only the wait; the same command goes on with it.
+        /// Wait until the old metanode is removed.
+        ///
+        /// Ctrl-C only stops waiting; repeat the command to resume.
         #[arg(long)]
         wait: bool,
         /// Cluster.
@@ -99,7 +113,7 @@ pub enum NodeCommand {
 pub enum PartitionCommand {
     /// List partitions, with their replicas and moves.
     List {
-        /// Only those of this volume.
+        /// Only partitions of this volume.
         volume: Option<String>,
         /// Cluster.
         #[command(flatten)]
@@ -108,7 +122,7 @@ pub enum PartitionCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Show one partition: each replica, and how far a move is.
+    /// Show a partition's replicas and the progress of a move.
     Show {
         /// Partition, as `fusefs partition list` shows it.
         #[arg(value_parser = partition)]
@@ -120,18 +134,26 @@ pub enum PartitionCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Give a partition a new replica in place of one that it has. The volume stays in use.
+    /// Move a replica to another metanode.
+    ///
+    /// The volume stays online.
     Move {
         /// Partition, as `fusefs partition list` shows it.
         #[arg(value_parser = partition)]
         partition: PartitionId,
-        /// Metanode whose replica goes: its address, or its id. Default: the one whose replica is worst.
+        /// Source metanode, by address or ID.
+        ///
+        /// Default: the one with the least healthy replica.
         #[arg(long, value_name = "NODE", value_parser = node)]
         from: Option<String>,
-        /// Metanode that gets the new one. Default: the best place.
+        /// Target metanode, by address or ID.
+        ///
+        /// Default: chosen by the placement rules.
         #[arg(long, value_name = "NODE", value_parser = node)]
         to: Option<String>,
-        /// Return when the move is over. Ctrl-C ends only the wait.
+        /// Wait until the move has finished.
+        ///
+        /// Ctrl-C only stops waiting.
         #[arg(long)]
         wait: bool,
         /// Cluster.
@@ -141,12 +163,14 @@ pub enum PartitionCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Have another replica lead a partition.
+    /// Transfer leadership to another replica.
     TransferLeader {
         /// Partition, as `fusefs partition list` shows it.
         #[arg(value_parser = partition)]
         partition: PartitionId,
-        /// Metanode whose replica is to lead: its address, or its id. Default: any that is fit.
+        /// Metanode of the new leader, by address or ID.
+        ///
+        /// Default: any eligible replica.
         #[arg(long, value_name = "NODE", value_parser = node)]
         to: Option<String>,
         /// Cluster.
@@ -156,13 +180,14 @@ pub enum PartitionCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Start a partition's replica on one metanode anew from its disk, for example when it does not get on. The
-    /// metanode goes on meanwhile, and nothing is lost.
+    /// Restart one replica from its disk, e.g. if it is stuck.
+    ///
+    /// The metanode keeps running, and no data is lost.
     Restart {
         /// Partition, as `fusefs partition list` shows it.
         #[arg(value_parser = partition)]
         partition: PartitionId,
-        /// Metanode with the replica: its address, or its id.
+        /// Metanode of the replica, by address or ID.
         #[arg(long, value_name = "NODE", value_parser = node)]
         on: String,
         /// Cluster.
@@ -172,20 +197,26 @@ pub enum PartitionCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// UNSAFE: have a partition go on that has lost most of its replicas for good. One that is left goes on alone, and
-    /// what only the others had is lost. The masters then make new replicas. First try to bring a lost disk back: with
-    /// a majority nothing is lost. Shows how far each replica's log goes, and asks.
+    /// UNSAFE: recover a partition that has lost its quorum.
+    ///
+    /// Use this when a majority of its replicas is permanently lost. One surviving replica continues alone, and changes
+    /// that only the others had are lost. The masters then create new replicas. First try to bring back a lost disk:
+    /// with a majority, nothing is lost. The command shows the log position of each replica and asks for confirmation.
     Recover {
         /// Partition, as `fusefs partition list` shows it.
         #[arg(value_parser = partition)]
         partition: PartitionId,
-        /// Metanode whose replica goes on: its address, or its id. Default: the one with the longest log.
+        /// Metanode of the surviving replica, by address or ID.
+        ///
+        /// Default: the one with the longest log.
         #[arg(long, value_name = "NODE", value_parser = node)]
         on: Option<String>,
-        /// Do not ask, although files may be lost.
+        /// Do not ask for confirmation, although files may be lost.
         #[arg(long)]
         yes: bool,
-        /// Return when the partition goes on. Ctrl-C ends only the wait.
+        /// Wait until the partition is available.
+        ///
+        /// Ctrl-C only stops waiting.
         #[arg(long)]
         wait: bool,
         /// Cluster.

@@ -8,13 +8,19 @@ use nix::unistd::{Group, User};
 /// `fusefs quota`.
 #[derive(Debug, Subcommand)]
 pub enum QuotaCommand {
-    /// Limit what a directory may have with everything in it, or what a user or group may have in the volume. Returns
-    /// when all of it is counted. Ctrl-C ends only the wait.
+    /// Set the quota of a directory tree, user or group.
+    ///
+    /// User and group quotas apply to the whole volume. The command returns when existing usage has been counted.
+    /// Ctrl-C only stops waiting.
     Set {
-        /// Most bytes, e.g. 10GiB (units of 1024) or 10GB (units of 1000); 0 = unlimited. Default: as it is.
+        /// Byte limit, e.g. 10GiB; 0 = unlimited.
+        ///
+        /// GiB is in units of 1024, GB in units of 1000. Default: unchanged.
         #[arg(long, value_parser = parse_size, required_unless_present = "inodes")]
         bytes: Option<u64>,
-        /// Most files and directories, its own one included; 0 = unlimited. Default: as it is.
+        /// Limit of files and directories; 0 = unlimited.
+        ///
+        /// The directory itself counts. Default: unchanged.
         #[arg(long)]
         inodes: Option<u64>,
         /// User or group.
@@ -24,7 +30,7 @@ pub enum QuotaCommand {
         #[command(flatten)]
         at: PathArgs,
     },
-    /// Show the quota that counts for a file or directory, or that of a user or group.
+    /// Show the quota that applies to a path, user or group.
     Get {
         /// User or group.
         #[command(flatten)]
@@ -39,8 +45,9 @@ pub enum QuotaCommand {
         #[command(flatten)]
         at: PathArgs,
     },
-    /// Take the quota of a directory, user or group away. What is in the directory counts for the quota around it, if
-    /// there is one.
+    /// Remove the quota of a directory, user or group.
+    ///
+    /// The directory's contents then count toward the enclosing quota, if there is one.
     #[command(alias = "rm")]
     Remove {
         /// User or group.
@@ -55,10 +62,14 @@ pub enum QuotaCommand {
 /// Whose quota is meant, if not that of a directory.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct OwnerArgs {
-    /// What belongs to this user in the volume, by name or number. The path is any place in the volume then.
+    /// Select this user's quota, by name or ID.
+    ///
+    /// The path can then be anywhere in the volume.
     #[arg(long, value_parser = parse_user, conflicts_with = "group")]
     user: Option<u32>,
-    /// The same for a group.
+    /// Select this group's quota, by name or ID.
+    ///
+    /// The path can then be anywhere in the volume.
     #[arg(long, value_parser = parse_group)]
     group: Option<u32>,
 }

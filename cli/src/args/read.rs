@@ -2,7 +2,7 @@
 
 use super::{
     Cli, CliCommand, ClusterArgs, JournalCommand, MasterCommand, NodeCommand, PartitionCommand, SessionCommand,
-    StoreCommand, TokenCommand, VolumeCommand,
+    StoreCommand, TokenCommand, VolumeCommand, groups::with_grouped_help,
 };
 use crate::{misuse::Misuse, wires::speak};
 use anyhow::Result;
@@ -18,7 +18,7 @@ use std::{ffi::OsString, io::Write};
 /// # Errors
 /// [`Misuse`] with a sentence.
 pub fn read(args: &[OsString]) -> Result<Option<Cli>> {
-    let parsed = Cli::command().try_get_matches_from(args);
+    let parsed = with_grouped_help(Cli::command()).try_get_matches_from(args);
     let parsed = parsed.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let (mut cli, matches) = match parsed {
         Ok(parsed) => parsed,

@@ -7,9 +7,9 @@ use fusefs_types::SessionId;
 /// `fusefs session`.
 #[derive(Debug, Subcommand)]
 pub enum SessionCommand {
-    /// List the sessions of all volumes: which client, where, and whether it is alive.
+    /// List sessions with their client, location and state.
     List {
-        /// Only those of this volume.
+        /// Only sessions of this volume.
         #[arg(long, value_name = "NAME")]
         volume: Option<String>,
         /// Cluster.
@@ -19,17 +19,20 @@ pub enum SessionCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// End the session of a client that will not come back. Its locks and the deleted files that it has open are freed
-    /// at once, not after a day. What it wrote and had not sent stays in the journal on its machine, for
-    /// `fusefs journal replay`.
+    /// End the session of a client that is permanently gone.
+    ///
+    /// Its locks and open deleted files are released immediately instead of after a day. Writes that it had not sent
+    /// stay in the journal on its machine, for `fusefs journal replay`.
     End {
         /// Session, as `fusefs session list` shows it.
         #[arg(value_parser = session)]
         session: SessionId,
-        /// Also when the client is alive: its applications get ESTALE until the volume is mounted again.
+        /// End the session even if the client is alive.
+        ///
+        /// Its applications get ESTALE until the volume is remounted.
         #[arg(long)]
         force: bool,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
         /// Cluster.

@@ -7,10 +7,15 @@ use fusefs_types::cluster::StoreSts;
 /// Where mounts get keys that open only the objects of their volume.
 #[derive(Debug, Args)]
 pub struct VolumeKeysArgs {
-    /// Role whose keys each mount gets, narrowed to the objects of its volume. AWS needs one; MinIO does not.
+    /// Role for per-volume credentials.
+    ///
+    /// Each mount gets credentials of this role, restricted to the objects of its volume. AWS needs a role; MinIO does
+    /// not.
     #[arg(long, default_value = "", value_name = "ARN")]
     role: String,
-    /// Address of the service that makes these keys (AssumeRole); empty = the store's own, or that of AWS.
+    /// STS endpoint for AssumeRole.
+    ///
+    /// Empty means the store's own endpoint, or that of AWS.
     #[arg(long, default_value = "", value_name = "URL")]
     sts: String,
 }
@@ -26,17 +31,22 @@ impl VolumeKeysArgs {
 /// `fusefs store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
-    /// Add an object store; it is probed first and refused when unreachable or unsafe.
+    /// Add an object store.
+    ///
+    /// It is probed first, and rejected if it is unreachable or unsafe.
     Add {
-        /// Name for people.
+        /// Name of the store.
         name: String,
-        /// S3: http(s)://HOST[:PORT]/BUCKET[/PREFIX], or s3://BUCKET[/PREFIX] for AWS. Dir: an absolute path.
+        /// Bucket URL, or absolute path of a directory.
+        ///
+        /// A bucket URL is http(s)://HOST[:PORT]/BUCKET[/PREFIX], or s3://BUCKET[/PREFIX] for AWS.
         url: String,
         /// Region.
         #[arg(long, default_value = "us-east-1")]
         region: String,
-        /// Name of the credential that each master reads from its credentials directory; empty = the masters' standard
-        /// AWS chain.
+        /// Name of the credential on the masters.
+        ///
+        /// Each master reads it from its credentials directory. Empty means the masters' standard AWS credential chain.
         #[arg(long, default_value = "")]
         credential: String,
         /// Use virtual-hosted addressing instead of path style.
@@ -72,7 +82,9 @@ pub enum StoreCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Probe a store again: write, read back, range read, delete, conditional create.
+    /// Test a store again.
+    ///
+    /// The probe tests write, read, range read, delete and conditional create.
     Probe {
         /// Name.
         name: String,
@@ -83,15 +95,17 @@ pub enum StoreCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Have mounts get keys that open only the objects of their volume. They are tried first: a store that cannot give
-    /// them stays as it is. A store that gives them by itself, as MinIO does, needs no option.
+    /// Give mounts credentials restricted to their volume.
+    ///
+    /// The credentials are tested first; if the store cannot issue them, nothing changes. A store with built-in STS,
+    /// such as MinIO, needs no options.
     Keys {
         /// Name.
         name: String,
         /// Keys of mounts.
         #[command(flatten)]
         keys: VolumeKeysArgs,
-        /// Mounts get the keys of the whole store again.
+        /// Give mounts credentials for the whole store again.
         #[arg(long, conflicts_with_all = ["role", "sts"])]
         whole: bool,
         /// Cluster.
@@ -101,11 +115,15 @@ pub enum StoreCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Forget a store that no volume uses. Nothing in the bucket is deleted.
+    /// Remove a store that no volume uses.
+    ///
+    /// Nothing in the bucket is deleted.
     Remove {
         /// Name.
         name: String,
-        /// Also while objects that ended mounts have left may still be in it: the masters will not delete them.
+        /// Remove it even if leftover objects may remain.
+        ///
+        /// The masters will then not delete the objects that ended mounts have left.
         #[arg(long)]
         force: bool,
         /// Cluster.
@@ -115,7 +133,7 @@ pub enum StoreCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Use this store for new volumes that name none.
+    /// Set the default store for new volumes.
     SetDefault {
         /// Name.
         name: String,

@@ -6,19 +6,25 @@ use std::path::PathBuf;
 /// `fusefs tls`.
 #[derive(Debug, Subcommand)]
 pub enum TlsCommand {
-    /// Make an authority for a cluster, and a certificate for its servers.
+    /// Create a cluster CA and a server certificate.
     Init {
         /// Directory of the cluster token.
         #[arg(default_value = "/etc/fusefs")]
         dir: PathBuf,
     },
-    /// Make a new certificate for the servers. The one before is good for a year.
+    /// Renew the server certificate.
+    ///
+    /// A server certificate is valid for one year.
     Renew {
-        /// Directory of the cluster token, where `fusefs tls init` has made an authority.
+        /// Directory of the cluster token and the CA.
+        ///
+        /// `fusefs tls init` has created the CA there.
         #[arg(default_value = "/etc/fusefs")]
         dir: PathBuf,
-        /// Make a new authority instead. The servers keep their certificate until all machines have the new ca.crt, and
-        /// you give this command again without the option.
+        /// Rotate the CA instead.
+        ///
+        /// The servers keep their certificate for now. When all machines have the new ca.crt, run this command again
+        /// without --ca.
         #[arg(long)]
         ca: bool,
     },

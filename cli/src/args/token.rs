@@ -7,9 +7,9 @@ use fusefs_types::{auth::AccessRole, limits::ACCESS_TOKEN_S_MAX, units};
 /// What the holder of a token may do. Nodes have `fusefs node token`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum RoleArg {
-    /// Everything that people do, also making tokens.
+    /// All administrative commands, including creating tokens.
     Admin,
-    /// See everything, and keep the servers running. No file data, and nothing is made or deleted.
+    /// View everything and maintain servers; cannot access file data, create or delete.
     Operator,
     /// Mount one volume.
     Volume,
@@ -32,20 +32,24 @@ impl RoleArg {
 /// `fusefs token`.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a token and print it: it is shown only once. Its holder gives the file with it as --token-file.
+    /// Create an access token and print it once.
+    ///
+    /// Its holder saves it in a file and passes that as --token-file.
     Create {
-        /// Whom it is for: `fusefs token list` and the audit log show this name.
+        /// Name of the holder.
+        ///
+        /// Shown by `fusefs token list` and in the audit log.
         name: String,
-        /// What its holder may do.
+        /// Permissions.
         #[arg(long, value_enum)]
         role: RoleArg,
-        /// With --role volume: the volume.
+        /// Volume to allow, with --role volume.
         #[arg(long, value_name = "NAME", required_if_eq("role", "volume"))]
         volume: Option<String>,
-        /// With --role volume: for reading only.
+        /// Allow only read-only mounts, with --role volume.
         #[arg(long)]
         read_only: bool,
-        /// How long it is good: a number with s, m, h or d.
+        /// Lifetime: a number with s, m, h or d.
         #[arg(long, default_value = "90d", value_parser = life, value_name = "TIME")]
         expires: u64,
         /// Cluster.
@@ -55,7 +59,7 @@ pub enum TokenCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// List the tokens that have not expired: whom they are for, and what they open.
+    /// List unexpired tokens with their holders and roles.
     List {
         /// Cluster.
         #[command(flatten)]
@@ -64,7 +68,9 @@ pub enum TokenCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Take a token back. Mounts that were made with it go on until their sessions end (`fusefs session end`).
+    /// Revoke a token.
+    ///
+    /// Existing mounts that used it continue until their sessions end (`fusefs session end`).
     Revoke {
         /// Token, as `fusefs token list` shows it.
         #[arg(value_parser = token)]

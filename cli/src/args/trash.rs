@@ -8,15 +8,17 @@ use std::path::PathBuf;
 /// Where removed names are looked for, and from when.
 #[derive(Debug, Args)]
 pub struct TrashArgs {
-    /// Directory that they were in.
+    /// Directory that the files were deleted from.
     pub dir: PathBuf,
-    /// Look in all directories below it, too.
+    /// Include subdirectories.
     #[arg(long, short)]
     pub recursive: bool,
-    /// Only what was removed less than this ago: a number with s, m, h or d.
+    /// Only files deleted within this time, e.g. 30m or 2d.
+    ///
+    /// A number with s, m, h or d.
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub newer: Option<u64>,
-    /// Only what was removed longer ago than this.
+    /// Only files deleted longer ago than this.
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub older: Option<u64>,
 }
@@ -24,46 +26,50 @@ pub struct TrashArgs {
 /// `fusefs trash`.
 #[derive(Debug, Subcommand)]
 pub enum TrashCommand {
-    /// List what was removed from a directory and is still kept: your own files, and as root all.
+    /// List the deleted files of a directory.
+    ///
+    /// Users see their own files; root sees all.
     List {
         /// Place and time.
         #[command(flatten)]
         from: TrashArgs,
-        /// Only these names; `*` stands for any letters and `?` for one.
+        /// Only these names; `*` and `?` are wildcards.
         #[arg(value_name = "NAME")]
         names: Vec<String>,
         /// Output.
         #[command(flatten)]
         output: Output,
     },
-    /// Give removed files and directories their names again. A directory comes back with all that was removed from it.
-    /// Of several with one name it is the one that was removed last. No name that exists is replaced.
+    /// Restore deleted files and directories.
+    ///
+    /// A directory is restored with everything that was deleted from it. If several entries have the same name, the
+    /// most recently deleted one is restored. Existing names are never replaced.
     Restore {
         /// Place and time.
         #[command(flatten)]
         from: TrashArgs,
-        /// Names; `*` stands for any letters and `?` for one.
+        /// Names; `*` and `?` are wildcards.
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
-        /// Add this to a name that is taken.
+        /// Append this suffix if the name already exists.
         #[arg(long, value_name = "TEXT")]
         suffix: Option<String>,
-        /// Only say what would be done.
+        /// Show what would be done, and change nothing.
         #[arg(long)]
         dry_run: bool,
         /// Output.
         #[command(flatten)]
         output: Output,
     },
-    /// Free removed files and directories now. They cannot be restored any more.
+    /// Purge deleted files and directories permanently.
     Empty {
         /// Place and time.
         #[command(flatten)]
         from: TrashArgs,
-        /// Names; `*` stands for any letters and `?` for one.
+        /// Names; `*` and `?` are wildcards.
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
-        /// Only say what would be done.
+        /// Show what would be done, and change nothing.
         #[arg(long)]
         dry_run: bool,
         /// Output.

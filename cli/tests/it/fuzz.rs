@@ -44,10 +44,13 @@ struct Known {
 fn read_help(home: &Home, words: &[String], out: &mut Vec<Known>) {
     let help = home.fusefs(words.iter().map(String::as_str).chain(["--help"]));
     assert_eq!((help.code, help.stderr.as_str()), (0, ""), "{words:?} --help");
-    let (_, below) = help.stdout.split_once("\nCommands:\n").unwrap_or_default();
+    // The top level has several groups of commands, between the usage and the options.
+    let (begin, end) = if words.is_empty() { ("\nUsage: ", "\nOptions:\n") } else { ("\nCommands:\n", "\n\n") };
+    let (_, below) = help.stdout.split_once(begin).unwrap_or_default();
+    let below = below.split(end).next().unwrap_or_default();
     let name =
         |line: &str| line.strip_prefix("  ").filter(|l| !l.starts_with(' '))?.split(' ').next().map(str::to_owned);
-    let names: Vec<String> = below.lines().take_while(|l| !l.is_empty()).filter_map(name).collect();
+    let names: Vec<String> = below.lines().filter_map(name).collect();
     for next in names.iter().filter(|name| *name != "help") {
         read_help(home, &[words, std::slice::from_ref(next)].concat(), out);
     }

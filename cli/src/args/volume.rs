@@ -1,0 +1,169 @@
+//! Arguments of `fusefs volume`.
+
+use super::{ClusterArgs, Output, parse_mode, parse_owner, parse_size, trash};
+use clap::Subcommand;
+use fusefs_types::Mode;
+
+/// `fusefs volume`.
+#[derive(Debug, Subcommand)]
+pub enum VolumeCommand {
+    /// Create a volume and wait until it is ready.
+    Create {
+        /// Name: a-z, 0-9 and -, 2 to 63 characters.
+        name: String,
+        /// Object store.
+        ///
+        /// Optional if there is only one store, or a default store (`fusefs store set-default`).
+        #[arg(long, default_value = "")]
+        store: String,
+        /// Capacity, e.g. 100GiB; 0 = unlimited.
+        ///
+        /// At least 1MiB. GiB is in units of 1024, GB in units of 1000.
+        #[arg(long, default_value = "0", value_parser = parse_size)]
+        capacity: u64,
+        /// Inode limit; 0 = unlimited.
+        #[arg(long, default_value_t = 0)]
+        inodes: u64,
+        /// Metadata partitions; 0 = 3.
+        #[arg(long, default_value_t = 0)]
+        partitions: u32,
+        /// Replicas per partition; 0 = up to 3.
+        ///
+        /// 0 means 3, or the number of metanodes if there are fewer.
+        #[arg(long, default_value_t = 0)]
+        replicas: u32,
+        /// Owner of the root directory.
+        ///
+        /// Local names or numeric IDs. GROUP defaults to the user's primary group.
+        #[arg(long, default_value = "0:0", value_parser = parse_owner, value_name = "USER[:GROUP]")]
+        owner: (u32, u32),
+        /// Mode of the root directory, in octal.
+        #[arg(long, default_value = "0755", value_parser = parse_mode)]
+        mode: Mode,
+        /// Trash retention, e.g. 24h; 0 = no trash.
+        ///
+        /// Until it expires, `fusefs trash restore` can restore deleted files.
+        #[arg(long, default_value = "0", value_parser = trash::keep, value_name = "TIME")]
+        trash: u64,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Output.
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List volumes.
+    List {
+        /// List only volumes without a Kubernetes PersistentVolume.
+        ///
+        /// Shows the reason for each. Queries the API server in KUBECONFIG or, inside a pod, that of the pod's cluster.
+        #[cfg(all(target_os = "linux", feature = "csi"))]
+        #[arg(long)]
+        orphans: bool,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Output.
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Show a volume's state, redundancy, partitions and sessions.
+    ///
+    /// Includes the last probe of its object store.
+    Show {
+        /// Name.
+        name: String,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Output.
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Increase a volume's capacity.
+    Expand {
+        /// Name.
+        name: String,
+        /// New capacity, e.g. 200GiB; 0 = unlimited.
+        ///
+        /// GiB is in units of 1024, GB in units of 1000.
+        #[arg(value_parser = parse_size)]
+        capacity: u64,
+        /// New inode limit; 0 = unlimited (default: unchanged).
+        #[arg(long)]
+        inodes: Option<u64>,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Output.
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Change a volume's replica count or trash retention.
+    Set {
+        /// Name.
+        name: String,
+        /// Replicas per partition.
+        ///
+        /// 3 replicas tolerate the loss of one metanode, 5 the loss of two. The masters add or remove replicas in the
+        /// background.
+        #[arg(long, value_name = "N")]
+        replicas: Option<u32>,
+        /// Trash retention, e.g. 24h; 0 = purge the trash now.
+        ///
+        /// Also applies to files that are already in the trash.
+        #[arg(long, value_parser = trash::keep, value_name = "TIME")]
+        trash: Option<u64>,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Output.
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Change the owner and mode of a volume's root directory.
+    ///
+    /// Needs neither a mount nor root privileges.
+    Chown {
+        /// Name.
+        name: String,
+        /// New owner, as local names or numeric IDs.
+        ///
+        /// GROUP defaults to the user's primary group.
+        #[arg(value_parser = parse_owner, value_name = "USER[:GROUP]")]
+        owner: (u32, u32),
+        /// New mode, in octal (default: unchanged).
+        #[arg(long, value_parser = parse_mode)]
+        mode: Option<Mode>,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Output.
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Delete a volume and all its data.
+    ///
+    /// The masters delete its objects in the background.
+    Delete {
+        /// Name.
+        name: String,
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+        /// Delete the volume even if it is mounted.
+        #[arg(long)]
+        force: bool,
+        /// Wait until all objects are deleted, showing progress.
+        ///
+        /// Always enabled on a terminal. Ctrl-C only stops waiting; repeat the command to resume.
+        #[arg(long)]
+        wait: bool,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Output.
+        #[command(flatten)]
+        output: Output,
+    },
+}
