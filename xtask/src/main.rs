@@ -3,6 +3,7 @@
 
 mod dist;
 mod edges;
+mod links;
 mod measure;
 mod modules;
 mod ops;
@@ -15,7 +16,7 @@ use anyhow::{Result, bail};
 use std::path::{Path, PathBuf};
 
 const USAGE: &str = "usage:
-  cargo xtask tidy      check sizes, crates, modules, purity, op coverage, protocol rules and style
+  cargo xtask tidy      check sizes, crates, modules, purity, op coverage, protocol rules, style and links
   cargo xtask measure   print the tree's size, shape and words in figures
   cargo xtask ratchet   lower the numbers of xtask/ratchet.toml to the sizes in the tree
   cargo xtask dist [--target-dir DIR] [--binary FILE] [--target TRIPLE]
@@ -44,6 +45,7 @@ fn tidy() -> Result<()> {
     problems.extend(ops::check(&root)?);
     problems.extend(rules::check(&root)?);
     problems.extend(style::check(&root)?);
+    problems.extend(links::check(&root)?);
     problems.extend(measure::check(&root)?);
     if problems.is_empty() {
         println!("tidy: clean");
@@ -107,7 +109,7 @@ mod tests {
     /// CI would take it for a cluster that was tested.
     #[test]
     fn a_cluster_that_is_wanted_and_does_not_start_is_an_error() {
-        for (command, code) in [("exit 3", 1), ("true", 1), ("", 0)] {
+        for (command, code) in [("exit 3", 1), ("true", 1), ("", 1)] {
             let mut smoke = Command::new(super::root().join("scripts/kube-smoke"));
             smoke.env("FUSEFS_KUBE_CLUSTER_UP", command).env_remove("KUBECONFIG");
             smoke.env("FUSEFS_BINARY", "/bin/true").env("FUSEFS_KUBE_TEST", "/bin/true").env_remove("FUSEFS_KUBE_DOCS");

@@ -1,4 +1,4 @@
-//! How sources and documents read (docs/STYLE.md): no comment leaves open who acts, and no line is too wide.
+//! How sources and documents read (CONTRIBUTING.md): no comment leaves open who acts, and no line is too wide.
 
 use crate::source::is_product;
 use anyhow::Result;
@@ -71,13 +71,12 @@ fn is_wide_text(line: &str) -> bool {
     line.chars().count() > DOCUMENT_COLUMNS_MAX && words.contains(' ')
 }
 
-/// Problems of a document.
+/// Problems of a document. Rows of tables may have any width: Markdown cannot wrap them.
 fn judge_document(path: &str, text: &str) -> Vec<String> {
-    let wide = text.lines().zip(1_usize..).filter(|(line, _)| is_wide_text(line) && !text.contains(WRITTEN));
-    let problem = |number: usize| {
-        format!("{path}:{number}: wider than {DOCUMENT_COLUMNS_MAX} columns; a table that needs more becomes a list")
-    };
-    wide.map(|(_, number)| problem(number)).collect()
+    let is_row = |prose: &str| prose.trim_start().starts_with('|');
+    let lines = text.lines().zip(crate::links::prose(text)).zip(1_usize..);
+    let wide = lines.filter(|((line, prose), _)| is_wide_text(line) && !is_row(prose) && !text.contains(WRITTEN));
+    wide.map(|(_, number)| format!("{path}:{number}: wider than {DOCUMENT_COLUMNS_MAX} columns")).collect()
 }
 
 /// Problems in words.
@@ -127,10 +126,10 @@ mod tests {
     fn wide_lines_of_documents_are_named_unless_nothing_can_break_them() {
         let (fits, wide) = ("ä ".repeat(DOCUMENT_COLUMNS_MAX / 2), "ä ".repeat(DOCUMENT_COLUMNS_MAX / 2) + "b");
         let link = format!("[a](https://example.com/{})", "x".repeat(DOCUMENT_COLUMNS_MAX));
-        let text = format!("# A\n\n{fits}\n{wide}\n- {link}\n- See {link}\n\n| {wide} |\n\n```\n{wide}\n```\n");
+        let text = format!("# A\n\n{fits}\n{wide}\n- {link}\n- See {link}\n\n| {wide} |\n\n```\n| {wide}\n```\n");
         let problems = judge_document("docs/A.md", &text);
         let places: Vec<&str> = problems.iter().filter_map(|p| p.split(": ").next()).collect();
-        assert_eq!(places, ["docs/A.md:4", "docs/A.md:6", "docs/A.md:8", "docs/A.md:11"]);
+        assert_eq!(places, ["docs/A.md:4", "docs/A.md:6", "docs/A.md:11"]);
         assert_eq!(judge_document("docs/A.md", &format!("# A\n{WRITTEN}x -->\n\n{wide}\n")), [""; 0]);
     }
 }
