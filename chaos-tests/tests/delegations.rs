@@ -306,7 +306,7 @@ fn two_mounts_see_each_others_new_names_at_once_and_work_in_one_directory() -> R
         let sum = |what: &str| partitions().filter_map(|p| p["delegations"][what].as_u64()).sum::<u64>();
         Ok(sum("living") > 0
             && sum("call_backs") > 0
-            && stack.fusefs(&["status", "--volume", "home"])?.contains("call backs"))
+            && stack.fusefs(&["status", "--volume", "home"])?.contains("recalls"))
     })?;
 
     let shared = Path::new("turns/b/c");

@@ -506,7 +506,7 @@ fn stores_are_chosen_and_forgotten_and_sessions_ended_by_hand() -> Result<()> {
     let stores = stack.fusefs(&["store", "list"])?;
     ensure!(stores.lines().any(|l| l.starts_with("other ") && l.ends_with("(default)")), "{stores}");
     let said = stack.fusefs(&["store", "remove", "other"])?;
-    ensure!(said.contains("store other is forgotten"), "{said}");
+    ensure!(said.contains("store other is removed"), "{said}");
     let stores = stack.fusefs(&["store", "list"])?;
     ensure!(stores.contains("main") && !stores.contains("other"), "{stores}");
 

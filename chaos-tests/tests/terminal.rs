@@ -19,7 +19,7 @@ const SOON: Duration = Duration::from_secs(30);
 /// The shell is killed after so many seconds, whatever happens to the test, and tmux ends with it.
 const LIFE_S: &str = "300";
 /// The last line of `fusefs top`.
-const KEYS: &str = "o b c: order by operations, bytes, CPU   up, down: scroll   q: end";
+const KEYS: &str = "o b c: sort by operations, bytes, CPU   up, down: scroll   q: quit";
 /// The titles of its table about a mount.
 const TITLES: &str = "OPERATION PER S P50 MS P99 MS ERRORS";
 

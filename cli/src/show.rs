@@ -129,7 +129,7 @@ pub fn partition(p: &PartitionInfo, u: Option<&PartitionUsage>) -> Value {
 
 /// Whether a metanode lives, and what is meant to become of it.
 pub fn node_state(n: &NodeStatus) -> String {
-    let state = if n.alive { "up".to_owned() } else { format!("DOWN, silent for {}", lasting(n.silent_ms)) };
+    let state = if n.alive { "up".to_owned() } else { format!("DOWN, no heartbeat for {}", lasting(n.silent_ms)) };
     match n.duty {
         Some(Duty::Drained) if n.replicas == 0 => state + ", drained",
         Some(Duty::Drained) => state + ", being drained",
@@ -199,7 +199,7 @@ pub fn condition(s: &SessionStatus) -> String {
     match (s.ending, s.leased) {
         (true, _) => "ending".into(),
         (false, true) => "alive".into(),
-        (false, false) => format!("silent for {}", lasting(s.silent_ms)),
+        (false, false) => format!("unresponsive for {}", lasting(s.silent_ms)),
     }
 }
 

@@ -133,7 +133,7 @@ const CLIENT_PROBLEMS: &[MetricRow<u64>] = &[(
     Metric::gauge(
         "fusefs_client_problems",
         &["key"],
-        "Faults that clients report, and silent clients, by kind (leader only)",
+        "Faults that clients report, and unresponsive clients, by kind (leader only)",
     ),
     |count| *count,
 )];

@@ -340,19 +340,24 @@ fn waiting_text(standing: &Standing, order: JoinOrder) -> String {
     );
     match (order, &standing.refused, &standing.leader) {
         (JoinOrder::None, ..) => {
-            let wait =
-                if standing.leader.is_some() { String::new() } else { format!(" (no leader yet; silent: {silent})") };
+            let wait = if standing.leader.is_some() {
+                String::new()
+            } else {
+                format!(" (no leader yet; unreachable: {silent})")
+            };
             format!(
                 "{exists}{wait}: this master has forgotten what it promised, and voting now could lose what was \
-                 acknowledged. Start it with its old data directory; or, if that disk is lost for good, have it \
+                 acknowledged. Start it with its old data directory; or, if that disk is lost permanently, have it \
                  refilled from the leader: start it with --rejoin, or create the file `rejoin` in its data directory. \
                  If masters have come or gone, start it with --join, and use `fusefs master replace`"
             )
         }
-        (_, Some(why), _) => format!("{exists}; ordered to rejoin, but the leader did not refill it: {why}"),
+        (_, Some(why), _) => format!("{exists}; told to rejoin, but the leader did not refill it: {why}"),
         (_, None, Some(leader)) => format!("{exists}; it is being refilled from {leader}"),
         (_, None, None) => {
-            format!("{exists}; ordered to rejoin, it waits until a majority without it has a leader; silent: {silent}")
+            format!(
+                "{exists}; told to rejoin, it waits until a majority without it has a leader; unreachable: {silent}"
+            )
         }
     }
 }

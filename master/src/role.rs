@@ -76,7 +76,7 @@ impl RoleKeys {
         // In a task of its own: a slow provider must answer the next caller, when this one has given up.
         let (role, begin) = (self.clone(), self.clock.boot_ns());
         let told = tokio::spawn(async move { role.shared(begin, ask).await }).await;
-        told.unwrap_or_else(|e| Err(StoreError::Broken(format!("the question for keys ended: {e}"))))
+        told.unwrap_or_else(|e| Err(StoreError::Broken(format!("the request for keys ended: {e}"))))
     }
 
     /// For a caller that came at `begin`. It takes any answer to a later question.

@@ -31,7 +31,9 @@ impl NodeSuccession {
             }
             [] => (
                 FsError::Conflict,
-                format!("no metanode lives at {addr}: start one there with an empty data directory, and repeat this"),
+                format!(
+                    "no metanode is running at {addr}: start one there with an empty data directory, and repeat this"
+                ),
             ),
             _ => (
                 FsError::Unavailable,

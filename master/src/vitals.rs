@@ -22,7 +22,7 @@ pub(crate) async fn watch_vitals(core: Arc<Core>, host: Arc<Host<MasterMachine>>
         let lack = room.lack(short);
         short = lack.is_some();
         let text =
-            lack.map(|lack| format!("{lack}: this master waits when its log cannot grow; make room on the disk"));
+            lack.map(|lack| format!("{lack}: this master waits when its log cannot grow; free space on the disk"));
         core.problems.note(SPACE, "", text);
     }
 }

@@ -116,7 +116,7 @@ impl Faults<'_> {
 
     /// Waits until status misses a server that has ended; returns the seconds that it took.
     fn misses(&self, server: End) -> Result<f64> {
-        let how = if matches!(server, Master(_)) { "masters unreachable" } else { "has been silent" };
+        let how = if matches!(server, Master(_)) { "masters unreachable" } else { "has been unresponsive" };
         self.lasts(&[&self.addr(server)?, how], ALL, Duration::ZERO)
     }
 
@@ -148,7 +148,7 @@ impl Faults<'_> {
         let all = self.stack.clients[0].processes();
         let pids = [all.supervisor, all.keeper, all.client].into_iter().collect::<Option<Vec<u32>>>();
         let pids = pids.context("a process of the mount is missing")?;
-        Self::stopped(&pids, || self.says(&["client ", "no sign of life"], LEASE + NAMED))
+        Self::stopped(&pids, || self.says(&["client ", "unresponsive; its session"], LEASE + NAMED))
     }
 
     fn wrong_clock(&self, ms: i64, says: &str) -> Result<Seen> {

@@ -21,7 +21,7 @@ pub fn words(answer: &PendingAnswer) -> String {
     match journaled::decode(&answer.payload) {
         Ok(a) => match &a.op.body {
             AnsweredBody::Write(write) => write_words(write),
-            AnsweredBody::Return(dir) => format!("let others change directory {dir}"),
+            AnsweredBody::Return(dir) => format!("release the delegation of directory {dir}"),
         },
         Err(_) => format!("an operation on inode {} that this version cannot read", answer.ino),
     }

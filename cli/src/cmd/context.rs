@@ -55,7 +55,7 @@ pub fn run(command: ContextCommand) -> Result<()> {
             if output.json {
                 return json(&Done::ContextRemoved { context: name, removed: true });
             }
-            println!("context {name} is forgotten; the cluster is as it was");
+            println!("context {name} is removed; the cluster is not affected");
         }
     }
     Ok(())

@@ -47,7 +47,7 @@ pub fn node_keeper(a: &KeeperArgs) -> Result<()> {
 pub fn fuse_pod(a: &FusePodArgs, common: Vec<OsString>) -> Result<()> {
     sys::close_inherited();
     supervisor::host(&a.runtime, common)
-        .with_context(|| format!("serving what is handed over at {}", a.runtime.display()))
+        .with_context(|| format!("serving the mount passed in at {}", a.runtime.display()))
 }
 
 /// Mounts as `fusefs mount` would make them.

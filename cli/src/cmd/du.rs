@@ -150,7 +150,7 @@ impl TreeCount {
         }
         self.add(&page.dirs_elsewhere, &page.files_elsewhere)?;
         let known: usize = self.waiting.values().map(|w| w.dirs.len() + w.files.len()).sum();
-        ensure!(known <= WAITING_MAX, "there are too many directories side by side; count them one by one");
+        ensure!(known <= WAITING_MAX, "there are too many sibling directories; count them one by one");
         // Names of the same inode are counted once, so more can only come from a loop, or from a volume that grows.
         let most = self.inodes.saturating_mul(2).saturating_add(WAITING_MAX as u64);
         ensure!(self.sum.dirs <= most, "a directory contains itself; see: fusefs fsck");

@@ -251,7 +251,7 @@ async fn look_at_all(
     let (all, before) = (objects.len() as u64, objects.keys().filter(|id| known(&checked, id)).count() as u64);
     let mut progress = Progress::begin(("read", "objects"), before);
     if before > 0 {
-        let text = format!("going on behind {before} objects that an interrupted check has read (--restart: read all)");
+        let text = format!("resuming after {before} objects that an interrupted check has read (--restart: read all)");
         progress.say(&text);
     }
     let mut done = before;

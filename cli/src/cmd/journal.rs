@@ -67,7 +67,7 @@ pub fn run(command: JournalCommand) -> Result<()> {
                 tell(&dir, &pending);
             }
             if !yes {
-                ask_for("discard", "Forget this for ever?")?;
+                ask_for("discard", "Discard this permanently?")?;
             }
             drop(files);
             discard(lock(&dir)?).with_context(|| format!("discarding {}", dir.display()))?;
@@ -200,7 +200,7 @@ pub(super) fn value(dir: &Path, found: &JournalState) -> Value {
 fn tell(dir: &Path, s: &Summary) {
     println!("{}: mount {}, session {}", dir.display(), s.header.mount, s.header.session);
     if places::is_parked(dir) {
-        println!("  put aside; seen there on {} days (see: fusefs mount --keep-parked)", retention::days(dir));
+        println!("  parked; seen there on {} days (see: fusefs mount --keep-parked)", retention::days(dir));
     }
     if s.is_clean() {
         println!("  nothing is pending");
@@ -216,7 +216,7 @@ fn tell(dir: &Path, s: &Summary) {
         );
     }
     for a in s.answers.iter().take(OPERATIONS_SHOWN) {
-        println!("  answered, perhaps not in the volume: {}", answered::words(a));
+        println!("  write-behind, perhaps not in the volume: {}", answered::words(a));
     }
     if let Some(more) = s.answers.len().checked_sub(OPERATIONS_SHOWN).filter(|more| *more > 0) {
         println!("  and {more} more operations; `fusefs journal export` lists them all");

@@ -105,7 +105,7 @@ async fn replace(cluster: &ClusterClient, addr: &str, wait: bool, output: Output
         return json(&Done::NodeReplaced { node: found.new.to_string(), removed: wait || old.is_empty(), old });
     }
     if old.is_empty() {
-        println!("the masters know only the living metanode at {addr}: there is nothing to replace");
+        println!("the masters know only the live metanode at {addr}: there is nothing to replace");
     } else {
         println!("the old metanode at {addr} {}; its data directory must not be used again", removal_words(wait));
     }
@@ -113,7 +113,7 @@ async fn replace(cluster: &ClusterClient, addr: &str, wait: bool, output: Output
 }
 
 fn removal_words(waited: bool) -> &'static str {
-    if waited { "is removed" } else { "is removed as soon as its replicas are made anew" }
+    if waited { "is removed" } else { "is removed as soon as its replicas are rebuilt" }
 }
 
 fn is_named(n: &NodeStatus, name: &str) -> bool {
@@ -154,7 +154,7 @@ async fn follow(cluster: &ClusterClient, id: &str, gone: bool) -> Result<()> {
     let (mut progress, mut most) = (Progress::begin(("moved", "replicas"), 0), 0);
     loop {
         every.tick().await;
-        let info = info(cluster).await.context("it is decided, and how far it is cannot be seen")?;
+        let info = info(cluster).await.context("the change is committed, but its progress is unavailable")?;
         let Some(node) = info.nodes.iter().find(|n| n.record.id.to_string() == id) else { return Ok(()) };
         if node.replicas == 0 && !gone {
             return Ok(());
@@ -163,7 +163,7 @@ async fn follow(cluster: &ClusterClient, id: &str, gone: bool) -> Result<()> {
         progress.at(most - u64::from(node.replicas), most);
         idle = if info.moves.iter().any(|m| m.from == node.record.addr) { 0 } else { idle + 1 };
         if idle == IDLE_LOOKS {
-            progress.say("no replica is on its way from there now; `fusefs status` says what is in the way");
+            progress.say("no replica is moving off it now; `fusefs status` says what blocks the move");
         }
     }
 }
@@ -219,7 +219,7 @@ mod tests {
             assert_eq!(id_of(&info, name, alive).unwrap(), id(meant), "{name}");
         }
         let refused = id_of(&info, "c:1", false).unwrap_err().to_string();
-        assert!(refused.contains(&format!("{} (DOWN, silent for 0 s, being drained), ", id(4))), "{refused}");
+        assert!(refused.contains(&format!("{} (DOWN, no heartbeat for 0 s, being drained), ", id(4))), "{refused}");
         assert!(id_of(&info, "d:1", true).unwrap_err().to_string().contains("fusefs node list"));
     }
 }

@@ -51,7 +51,8 @@ pub async fn run(command: PartitionCommand) -> Result<()> {
             if output.json {
                 return json(&Done::Moved { partition: partition.0, moved: wait });
             }
-            let state = if wait { "has its new replica" } else { "gets a new replica; `fusefs status` shows how far" };
+            let state =
+                if wait { "has its new replica" } else { "gets a new replica; `fusefs status` shows the progress" };
             println!("partition {partition} {state}");
         }
         PartitionCommand::TransferLeader { partition, to, cluster, output } => {
@@ -68,7 +69,7 @@ pub async fn run(command: PartitionCommand) -> Result<()> {
             if output.json {
                 return json(&Done::ReplicaRestarted { partition: partition.0, restarted: true });
             }
-            println!("the replica of partition {partition} on {on} was started anew");
+            println!("the replica of partition {partition} on {on} was restarted");
         }
         PartitionCommand::Recover { partition, on, yes, wait, cluster, output } => {
             let found = recover(&ClusterClient::new(&cluster)?, partition, on.unwrap_or_default(), yes, wait).await?;
@@ -112,7 +113,7 @@ async fn recover(
     let mut every = tokio::time::interval(LOOK);
     loop {
         every.tick().await;
-        let now = find(cluster, partition).await.context("it is decided, and how far it is cannot be seen")?;
+        let now = find(cluster, partition).await.context("the change is committed, but its progress is unavailable")?;
         if now.members.iter().any(|r| r.leads && (now.moving.is_none() || !old(r))) {
             return Ok(found);
         }
@@ -161,7 +162,7 @@ async fn follow(cluster: &ClusterClient, partition: PartitionId) -> Result<()> {
     let mut progress = Progress::begin(("copied", "MiB"), 0);
     loop {
         every.tick().await;
-        let info = info(cluster).await.context("it is decided, and how far it is cannot be seen")?;
+        let info = info(cluster).await.context("the change is committed, but its progress is unavailable")?;
         let Some(moving) = info.moves.into_iter().find(|m| m.partition == partition) else { break };
         if moving.expected > 0 {
             progress.at(moving.received >> 20, moving.expected >> 20);
@@ -173,6 +174,6 @@ async fn follow(cluster: &ClusterClient, partition: PartitionId) -> Result<()> {
     }
     drop(progress);
     let came = last.to.is_empty() || find(cluster, partition).await?.members.iter().any(|r| r.addr == last.to);
-    ensure!(came, "the masters have given the move to {} up; see: fusefs partition show {partition}", last.to);
+    ensure!(came, "the masters have aborted the move to {}; see: fusefs partition show {partition}", last.to);
     Ok(())
 }

@@ -243,7 +243,7 @@ impl Trees<'_> {
     async fn set_owner(&mut self, owner: FileOwner, bytes: Option<u64>, inodes: Option<u64>) -> Result<OwnerQuota> {
         let known = self.owners(vec![owner]).await?.pop().context("unexpected answer")?.limit;
         let full = known.is_none() && self.limited().await?.len() >= QUOTAS_MAX;
-        ensure!(!full, "{QUOTAS_MAX} users and groups have a quota in this volume; take one away first");
+        ensure!(!full, "{QUOTAS_MAX} users and groups have a quota in this volume; remove one first");
         let before = known.unwrap_or_default();
         let limit = Amount { bytes: bytes.unwrap_or(before.bytes), inodes: inodes.unwrap_or(before.inodes) };
         self.order(Ino::ROOT, QuotaStep::Owner { owner, limit: Some(limit) }).await?;

@@ -13,7 +13,7 @@ pub(super) fn confirm(p: &PartitionStatus, on: &str, yes: bool) -> Result<()> {
     if yes {
         return Ok(());
     }
-    ask_for("recover", &format!("Have partition {} go on with {} alone?", p.id, chosen.addr))
+    ask_for("recover", &format!("Recover partition {} from {} alone?", p.id, chosen.addr))
 }
 
 /// The replica that goes on: that on the named metanode, or else the one with the longest log.
@@ -27,7 +27,7 @@ fn standing(p: &PartitionStatus, chosen: &ReplicaStatus) -> String {
     let mut text = format!("partition {} of volume {}:\n", p.id, p.volume);
     for r in &p.members {
         let log = if r.log == LogEnd::default() {
-            format!("cannot go on: {}", if r.trouble.is_empty() { "it does not run" } else { &r.trouble })
+            format!("cannot be used: {}", if r.trouble.is_empty() { "it does not run" } else { &r.trouble })
         } else {
             format!("its log ends with entry {} of term {}", r.log.index, r.log.term)
         };
@@ -51,10 +51,10 @@ fn standing(p: &PartitionStatus, chosen: &ReplicaStatus) -> String {
 
 /// What follows, for people.
 pub(super) fn next(p: &PartitionStatus, done: bool) -> String {
-    let state = if done { "goes on" } else { "is being recovered; `fusefs status` shows how far" };
+    let state = if done { "is recovered" } else { "is being recovered; `fusefs status` shows the progress" };
     format!(
-        "partition {} {state}. The masters make new replicas. Then let `fusefs fsck {} --repair` correct names that \
-         lead nowhere",
+        "partition {} {state}. The masters make new replicas. Then let `fusefs fsck {} --repair` correct dangling \
+         directory entries",
         p.id, p.volume
     )
 }
@@ -66,7 +66,7 @@ mod tests {
 
     fn replica(id: u64, index: u64) -> ReplicaStatus {
         let log = if index > 0 { LogEnd { term: 2, index } } else { LogEnd::default() };
-        let trouble = if index > 0 { String::new() } else { "its metanode is silent".into() };
+        let trouble = if index > 0 { String::new() } else { "its metanode is unresponsive".into() };
         let addr = format!("10.0.0.{id}:7001");
         ReplicaStatus { replica: ReplicaId(id), node: NodeId(id.into()), addr, log, trouble, ..Default::default() }
     }
@@ -85,7 +85,7 @@ mod tests {
         ] {
             let p = partition(executed, logs);
             let text = standing(&p, chosen(&p, "").unwrap());
-            assert!(text.contains(wanted) && text.contains("cannot go on: its metanode is silent"), "{text}");
+            assert!(text.contains(wanted) && text.contains("cannot be used: its metanode is unresponsive"), "{text}");
         }
     }
 

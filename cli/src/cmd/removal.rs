@@ -35,7 +35,9 @@ async fn follow(cluster: &ClusterClient, name: &str) -> Result<()> {
     let mut progress: Option<Progress> = None;
     loop {
         every.tick().await;
-        let info = info(cluster).await.context("the volume is deleted, and how far its objects are cannot be seen")?;
+        let info = info(cluster)
+            .await
+            .context("the volume is deleted, but the progress of deleting its objects is unavailable")?;
         let Some((objects, removed)) = removal(&info, name) else { return Ok(()) };
         let progress = progress.get_or_insert_with(|| Progress::begin(("removed", "objects"), removed));
         progress.at(removed, objects);

@@ -127,7 +127,7 @@ mod tests {
             ending: false,
         };
         let text = question("home", &dead);
-        for words in ["host pid 7 at /mnt (silent for 5 min)", "locks in volume home", "fusefs journal replay"] {
+        for words in ["host pid 7 at /mnt (unresponsive for 5 min)", "locks in volume home", "fusefs journal replay"] {
             assert!(text.contains(words), "{text}");
         }
         assert!(!text.contains("ESTALE"));

@@ -52,7 +52,7 @@ fn delegations(p: &PartitionStatus) -> String {
     let Some(leader) = leader(p) else { return "NO LEADER".into() };
     let d = p.delegations;
     format!(
-        "led by {leader}; {} delegations, {} directories awaited by others; so far {} call backs, {} revoked",
+        "led by {leader}; {} delegations, {} directories awaited by others; so far {} recalls, {} revoked",
         d.living, d.awaited, d.call_backs, d.revoked
     )
 }

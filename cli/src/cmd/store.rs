@@ -68,7 +68,7 @@ pub async fn run(command: StoreCommand) -> Result<()> {
             if output.json {
                 return json(&Done::StoreRemoved { store: name, removed: true });
             }
-            println!("store {name} is forgotten; nothing in it was deleted");
+            println!("store {name} is removed; nothing in it was deleted");
             println!("before another cluster can use the place, delete the object {MARKER} there");
         }
         StoreCommand::SetDefault { name, cluster, output } => {

@@ -9,12 +9,12 @@ pub fn run(command: TlsCommand) -> Result<()> {
     match command {
         TlsCommand::Init { dir } => {
             init(&dir)?;
-            println!("{} has an authority now, and a certificate for the servers.", dir.display());
+            println!("{} now has a CA and a server certificate.", dir.display());
             println!("{CA_FILE}, {CERTIFICATE_FILE} and {KEY_FILE} belong beside the cluster token of each server,");
             println!(
                 "and {CA_FILE} beside that of each client. {CA_KEY_FILE} stays here. New connections are encrypted"
             );
-            println!("from then on. To end plain text, start the servers again without --insecure, one by one.");
+            println!("from then on. To disable plaintext, restart the servers without --insecure, one by one.");
         }
         TlsCommand::Renew { dir, ca: false } => {
             renew(&dir)?;

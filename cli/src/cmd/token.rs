@@ -42,7 +42,7 @@ pub async fn run(command: TokenCommand) -> Result<()> {
             if output.json {
                 return json(&Done::TokenRevoked { token, revoked: true });
             }
-            println!("{token} opens nothing any more; what was mounted with it goes on: fusefs session list");
+            println!("{token} is revoked; existing mounts that used it continue: fusefs session list");
             Ok(())
         }
     }

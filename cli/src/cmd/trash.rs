@@ -96,7 +96,7 @@ impl Trash {
             let name = format!("{TRASH_XATTR}{id}");
             let len = rustix::fs::getxattr(from.dir.as_path(), name.as_str(), &mut value[..])
                 .map_err(|e| refused(e, &from.dir))?;
-            let (names, more) = read_page(&value[..len]).context("the mount answers something else")?;
+            let (names, more) = read_page(&value[..len]).context("the mount sent an unexpected reply")?;
             names.into_iter().filter(wanted).for_each(|n| all.0.entry(n.parent).or_default().push(n));
             next = more;
         }

@@ -137,7 +137,7 @@ async fn set(
         return json(&Done::VolumeSet { volume, replicas, trash_s });
     }
     if let Some(replicas) = replicas {
-        println!("each partition of {volume} is to have {replicas} replicas; `fusefs status` shows how far that is");
+        println!("each partition of {volume} is to have {replicas} replicas; `fusefs status` shows the progress");
     }
     match trash_s {
         Some(0) => println!("{volume} keeps nothing that is removed, and frees what it has kept"),
@@ -188,7 +188,7 @@ fn confirm(name: &str) -> Result<()> {
 
 /// Goes on only when the user at the terminal types `word`.
 pub fn ask_for(word: &str, question: &str) -> Result<()> {
-    ensure!(std::io::stdin().is_terminal(), "this needs --yes when nobody can be asked");
+    ensure!(std::io::stdin().is_terminal(), "this needs --yes when there is no terminal to confirm on");
     crate::out::tell(format_args!("{question} Type `{word}`: "));
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;

@@ -71,7 +71,7 @@ pub fn run(a: &WarmArgs) -> Result<()> {
     let found = find(&a.paths)?;
     ensure!(
         found.bytes <= room.capacity,
-        "{} in {} files do not fit into the disk cache of {}, which has room for {}: name fewer files, or mount with a \
+        "{} in {} files do not fit into the disk cache of {}, which can hold {}: name fewer files, or mount with a \
          larger --cache-size",
         bytes(found.bytes),
         found.files.len(),
@@ -86,7 +86,7 @@ pub fn run(a: &WarmArgs) -> Result<()> {
         println!("{files} files with {} are in the disk cache; {} were fetched", bytes(all), bytes(done.fetched));
     }
     ensure!(found.closed == 0, "{} files and directories could not be looked at", found.closed);
-    ensure!(done.failed == 0, "{} parts of files could not be read; the same command goes on with them", done.failed);
+    ensure!(done.failed == 0, "{} parts of files could not be read; repeat the command to retry them", done.failed);
     Ok(())
 }
 

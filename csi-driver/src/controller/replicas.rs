@@ -91,7 +91,7 @@ fn waits(wanted: u32, least: u32, alive: u32) -> String {
     let or_fewer = if least < wanted { format!(" (at least {least})") } else { String::new() };
     format!(
         "the volume is made as soon as there are enough metanodes: it is to have {wanted} replicas{or_fewer}, and \
-         {alive} metanode(s) are alive. `fusefs status` names those that are away; with the parameter minReplicas in \
+         {alive} metanode(s) are alive. `fusefs status` names those that are down; with the parameter minReplicas in \
          its StorageClass a volume makes do with fewer"
     )
 }

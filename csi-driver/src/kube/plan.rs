@@ -132,7 +132,7 @@ pub fn crowded(pod: &Pod) -> bool {
 /// Why this pod will not serve (again) soon: over, without room, or waiting in a back-off that a new pod does not have.
 pub fn broken(pod: &Pod) -> Option<String> {
     if crowded(pod) {
-        return Some("its node has no room for what it requests".into());
+        return Some("its node lacks the resources that it requests".into());
     }
     if matches!(phase(pod), "Failed" | "Succeeded") {
         let reason = pod.status.as_ref().and_then(|s| s.reason.as_deref()).unwrap_or("over");

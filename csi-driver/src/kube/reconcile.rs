@@ -389,7 +389,7 @@ fn complain(action: &Action, error: &ApiError, errors: u32) {
         ApiError::Refused(_) | ApiError::Exists(_) if errors.is_power_of_two() => {
             tracing::error!(
                 pod, ?action, %error, errors,
-                "the API server refuses a change of a fuse pod; look at its quota, roles and policies"
+                "the API server refuses a change of a fuse pod; check its quota, roles and policies"
             );
         }
         _ if errors.is_power_of_two() => {

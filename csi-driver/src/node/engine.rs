@@ -127,7 +127,7 @@ impl Events for LogEvents {
             }
             Event::Failed(volume, why) => tracing::warn!(%volume, why, "the volume could not be repaired yet"),
             Event::NearlyFull(volumes, most) => {
-                tracing::warn!(volumes, most, "this node has room for few more volumes");
+                tracing::warn!(volumes, most, "this node is close to its volume limit");
             }
         }
     }

@@ -129,7 +129,7 @@ impl Helpers {
                 let error = io::Error::from_raw_os_error(number);
                 Err(io::Error::new(error.kind(), format!("{what}: {error}")))
             }
-            HelperAnswer::Space(_) => Err(io::Error::other("the helper answered another question")),
+            HelperAnswer::Space(_) => Err(io::Error::other("the helper replied to a different request")),
         }
     }
 
@@ -200,7 +200,7 @@ pub fn answer(question: &str) {
     let answer = match serde_json::from_str(question) {
         Ok(Question::Look { path }) => look(&path),
         Ok(Question::Bind(b)) => bind(&b).map_or_else(|refused| refused, |()| HelperAnswer::Bound),
-        Err(_) => HelperAnswer::Errno { number: Errno::EINVAL as i32, what: "the question is not understood".into() },
+        Err(_) => HelperAnswer::Errno { number: Errno::EINVAL as i32, what: "the request is not understood".into() },
     };
     if let Ok(text) = serde_json::to_string(&answer) {
         println!("{ANSWER}{text}");

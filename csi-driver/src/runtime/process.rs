@@ -109,7 +109,7 @@ impl ProcessRuntime {
             return;
         }
         if let Err(error) = write(&file, &now) {
-            tracing::warn!(file = %file.display(), %error, "the mount cannot follow a new authority for TLS");
+            tracing::warn!(file = %file.display(), %error, "the mount cannot follow a rotation of the TLS CA");
         }
     }
 

@@ -183,7 +183,7 @@ impl ProcessConnections {
                 Ok(channel) => {
                     tries = 0;
                     if let Err(error) = self.attend(&channel, &path, keeper) {
-                        tracing::debug!(%error, socket = %path.display(), "keeper or supervisor went away");
+                        tracing::debug!(%error, socket = %path.display(), "keeper or supervisor disconnected");
                     }
                 }
                 Err(_) => tries = tries.saturating_add(1),

@@ -60,7 +60,7 @@ pub(crate) async fn write_left(
                 if places::elsewhere(&dir) {
                     let dir = dir.display();
                     eprintln!(
-                        "fusefs: {dir} is of a mount on another machine; if that is gone for good: rm {dir}/machine"
+                        "fusefs: {dir} is of a mount on another machine; if that is gone permanently: rm {dir}/machine"
                     );
                 }
                 [Some(dir.as_path()), own].into_iter().flatten().for_each(places::mark_shared);

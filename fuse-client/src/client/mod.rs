@@ -94,11 +94,11 @@ pub enum ProcessError {
     #[error("{0}: {1}")]
     Step(&'static str, #[source] io::Error),
     /// The journal cannot be written to the volume by itself; the supervisor parks it and starts another client.
-    #[error("the journal of session {0} cannot be written to the volume by itself; it is put aside")]
+    #[error("the journal of session {0} cannot be written to the volume automatically; it is parked")]
     Park(SessionId),
     /// A candidate of an upgrade: this version cannot go on with the mount, the previous one perhaps can. No request
     /// was answered.
-    #[error("this version cannot go on with the mount: {0}")]
+    #[error("this version cannot resume the mount: {0}")]
     Unable(String),
 }
 
@@ -458,7 +458,7 @@ impl ClientProcess {
     fn without_journal(&self, error: &JournalError) -> Result<(), String> {
         match self.files.pending() {
             0 => {
-                tracing::error!(%error, "the journal cannot be written; this mount goes on without it");
+                tracing::error!(%error, "the journal cannot be written; this mount continues without it");
                 Ok(())
             }
             bytes => {

@@ -41,7 +41,7 @@ async fn leave(processes: &Arc<ProcessConnections>, kept: Vec<u8>) {
     let (processes, fits) = (processes.clone(), kept.len() <= ITEM_BYTES_MAX);
     let left = tokio::task::spawn_blocking(move || fits && processes.leave(names::GRANT, kept)).await;
     if !left.unwrap_or(false) {
-        tracing::info!("the session's grant is not kept: a successor waits for the masters");
+        tracing::info!("the session's grant is not kept: a restarted client waits for the masters");
     }
 }
 

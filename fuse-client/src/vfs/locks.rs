@@ -577,7 +577,7 @@ impl Vfs {
         }
         let done = self.locks.release(ino, owner);
         if tokio::time::timeout(patience, done).await.is_err() {
-            tracing::warn!(%ino, "locks of a closed file are not released yet; that goes on in the background");
+            tracing::warn!(%ino, "locks of a closed file are not released yet; retrying in the background");
         }
     }
 

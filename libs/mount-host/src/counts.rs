@@ -77,7 +77,7 @@ const MOUNT: &[&str] = &["volume", "mountpoint"];
 const OPERATION_SECONDS: Metric = Metric::histogram(
     "fusefs_mount_operation_seconds",
     &["volume", "mountpoint", "operation"],
-    "How long the client took from the kernel's request to its answer",
+    "Latency of FUSE requests, from the kernel's request to the client's reply",
 );
 const OPERATION_ERRORS: Metric = Metric::counter(
     "fusefs_mount_operation_errors_total",
@@ -92,16 +92,16 @@ const MOUNT_ERRORS: Metric = Metric::counter(
 const STORE_SECONDS: Metric = Metric::histogram(
     "fusefs_mount_store_seconds",
     &["volume", "mountpoint", "request"],
-    "How long reads and writes of objects took, with their retries",
+    "Latency of object reads and writes, including retries",
 );
 const STORE_FAILURES: &str = "Reads and writes of objects that failed, after all retries";
-const METADATA_HITS: &str = "Questions for names and attributes that were answered from memory";
-const METADATA_MISSES: &str = "Questions for names and attributes that went to a metanode";
+const METADATA_HITS: &str = "Name and attribute lookups served from the cache";
+const METADATA_MISSES: &str = "Name and attribute lookups that went to a metanode";
 const DATA_HITS: &str = "Frames of objects that were in memory";
 const DATA_MISSES: &str = "Frames of objects that were not in memory";
 const DISK_HITS: &str = "Disk cache: frames that were read from it";
 const DISK_MISSES: &str = "Disk cache: frames that had to be read from the store";
-const DISK_EVICTED: &str = "Disk cache: bytes that went to make room";
+const DISK_EVICTED: &str = "Disk cache: bytes evicted";
 const DISK_SKIPPED: &str =
     "Disk cache: bytes that were not written, because its disk was too slow or could not be used";
 const PLAIN: &[MetricRow<MountCounts>] = &[
@@ -117,7 +117,7 @@ const PLAIN: &[MetricRow<MountCounts>] = &[
         Metric::counter(
             "fusefs_mount_takeovers_total",
             MOUNT,
-            "Client processes after the mount's first one; each goes on with the count",
+            "Restarts of the mount's client process; the count survives them",
         ),
         |c| c.takeovers,
     ),

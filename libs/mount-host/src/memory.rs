@@ -127,7 +127,7 @@ impl Budgets {
             delegations: DELEGATIONS.1,
         };
         Budgets::new(limit, wishes).unwrap_or_else(|error| {
-            tracing::warn!(%error, "this mount goes on with smaller caches");
+            tracing::warn!(%error, "this mount continues with smaller caches");
             Budgets::new(limit, &modest).unwrap_or(least)
         })
     }

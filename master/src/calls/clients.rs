@@ -72,7 +72,7 @@ impl Leading<'_> {
             Some(Unheard::Partition(p)) => format!("without a limit while the masters hear no leader of partition {p}"),
         };
         let text = format!(
-            "no sign of life; its session, with locks and open files, stays {stays}. If it is gone for good: fusefs \
+            "unresponsive; its session, with locks and open files, stays {stays}. If it is gone permanently: fusefs \
              session end {}",
             x.id
         );

@@ -128,7 +128,7 @@ impl Leading<'_> {
     fn silence_of(&self, s: &ClusterState, nodes: &[NodeStatus], silent: &NodeStatus) -> String {
         let (id, addr) = (silent.record.id, &silent.record.addr);
         let line = format!(
-            "metanode {addr} has been silent for {} s; {} replicas on it",
+            "metanode {addr} has been unresponsive for {} s; {} replicas on it",
             silent.silent_ms / 1000,
             silent.replicas
         );
@@ -156,13 +156,13 @@ impl Leading<'_> {
         // The plan counts from the moment at which the metanode was missed.
         let missed_ms = silent.silent_ms.saturating_sub(self.settings.node_silent_ms);
         let left = heal::patience_ms(self.settings.heal_grace_ms, replaced).map(|ms| ms.saturating_sub(missed_ms));
-        let anew = if replaced { "anew" } else { "anew elsewhere" };
+        let place = if replaced { "" } else { " on other metanodes" };
         match (silent.duty, left) {
-            (None, None) => format!("{line}; `{command}` makes them {anew}"),
+            (None, None) => format!("{line}; `{command}` rebuilds them{place}"),
             (None, Some(left @ 1..)) => {
-                format!("{line}; they are made {anew} in {}, or at once after `{command}`", lasting(left))
+                format!("{line}; they will be rebuilt{place} in {}, or at once after `{command}`", lasting(left))
             }
-            _ => format!("{line}; they are being made {anew}"),
+            _ => format!("{line}; they are being rebuilt{place}"),
         }
     }
 
@@ -201,7 +201,7 @@ fn heal_problems(look: &Look<'_>, out: &mut Vec<String>) {
             kept.map(|n| format!(", and copy the data directory of metanode {}, which has it for a day", n.addr));
         out.push(format!(
             "partition {p}: replica {replica} had another state than the others at log entry {index}, {ago} ago, and \
-             was made anew: report this{}",
+             was rebuilt: report this{}",
             copy.unwrap_or_default()
         ));
     }

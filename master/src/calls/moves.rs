@@ -98,8 +98,8 @@ impl Leading<'_> {
                 let (name, of) = (&v.spec.name, p.members.len());
                 if of == 1 && !lives(id) {
                     return Some(format!(
-                        "metanode {addr} is silent, and has the only replica of partition {} of volume {name}: start \
-                         it again, or delete the volume",
+                        "metanode {addr} is unresponsive, and has the only replica of partition {} of volume {name}: \
+                         start it again, or delete the volume",
                         p.id
                     ));
                 }
@@ -167,7 +167,7 @@ impl Leading<'_> {
             if !facts.led.contains_key(&p.id) {
                 return halt(
                     FsError::Unavailable,
-                    format!("no order could change the members of partition {} now; `fusefs status` says why", p.id),
+                    format!("no command could change the members of partition {} now; `fusefs status` says why", p.id),
                 );
             }
             if heal::running(s, &facts).len() >= self.settings.moves_max as usize {
@@ -256,10 +256,10 @@ fn check_target(s: &ClusterState, facts: &HealFacts, to: NodeId) -> HaltResult<(
     let addr = s.node(to).map_or("", |n| n.addr.as_str());
     let heard = facts.nodes.get(&to).filter(|n| n.silent_ms <= heal::SILENT_MS);
     match heard {
-        None => halt(FsError::Unavailable, format!("metanode {addr} is silent")),
+        None => halt(FsError::Unavailable, format!("metanode {addr} is unresponsive")),
         Some(n) if !n.moves => halt(FsError::UpgradeNeeded, format!("metanode {addr} must be upgraded first")),
         Some(n) if n.full => {
-            halt(FsError::NoSpace, format!("metanode {addr} has no room, or did not take a replica a few minutes ago"))
+            halt(FsError::NoSpace, format!("metanode {addr} is out of space, or rejected a replica a few minutes ago"))
         }
         Some(_) if heal::running(s, facts).iter().any(|m| m.to == to) => {
             halt(FsError::Conflict, format!("metanode {addr} is getting another replica; try again when that is done"))
@@ -299,7 +299,7 @@ fn partition_status(look: &Look<'_>, p: &Partition) -> PartitionStatus {
     }
 }
 
-const SILENT: &str = "its metanode is silent";
+const SILENT: &str = "its metanode is unresponsive";
 
 /// A move for people.
 pub(super) fn move_status(look: &Look<'_>, m: &Move) -> MoveStatus {
@@ -317,7 +317,7 @@ pub(super) fn move_status(look: &Look<'_>, m: &Move) -> MoveStatus {
         MoveReason::Asked => "asked for",
         MoveReason::Apart => "too close to another one",
         MoveReason::Balance => "for balance",
-        MoveReason::Recovery => "goes on alone",
+        MoveReason::Recovery => "continues alone",
     };
     MoveStatus {
         partition: m.partition,

@@ -38,7 +38,7 @@ impl Leading<'_> {
         let start = self.view(|s| heal::recover(s, partition, on, &left, self.now_ns()))?;
         self.commit(ClusterCommand::StartMove(start)).await?;
         self.memory.lock().trash.remove(&partition); // its log may have lost what it was told
-        tracing::warn!(%partition, replica = %start.old, "by order, a partition goes on with this replica alone");
+        tracing::warn!(%partition, replica = %start.old, "recovery: a partition continues with this replica alone");
         Ok(MasterReply::Ok)
     }
 

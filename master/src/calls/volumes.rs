@@ -202,7 +202,7 @@ impl Leading<'_> {
             }
         };
         if timeout(TELL_MAX, told).await.is_err() {
-            let text = "it is set, but not all partitions of the volume could be told yet; the masters go on trying";
+            let text = "it is set, but not all partitions of the volume could be told yet; the masters keep trying";
             return halt(FsError::Unavailable, text);
         }
         Ok(MasterReply::Ok)
@@ -245,7 +245,7 @@ impl Leading<'_> {
             let (ms, client) = open.filter_map(|x| Some((silence(x)?, x))).max_by_key(|(ms, _)| *ms)?;
             let (id, name) = (client.id, &client.client);
             Some(format!(
-                ". {name} has been silent for {}; if it is gone for good: fusefs session end {id}",
+                ". {name} has been unresponsive for {}; if it is gone permanently: fusefs session end {id}",
                 lasting(ms)
             ))
         });

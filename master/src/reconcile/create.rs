@@ -134,7 +134,7 @@ impl Leading<'_> {
             redundancy: placed.redundancy,
         };
         if self.commit(ClusterCommand::ReplaceVolume(replace)).await.is_ok() {
-            tracing::warn!(volume = v.spec.name, "a metanode did not answer; the volume is placed anew");
+            tracing::warn!(volume = v.spec.name, "a metanode did not answer; the volume is placed again");
             self.memory.lock().creating.remove(&v.id);
         }
     }

@@ -200,12 +200,12 @@ impl<'a> Comparison<'a> {
             ));
         };
         let remedy = if by_itself {
-            "The masters make it anew on another metanode".to_owned()
+            "The masters rebuild it on another metanode".to_owned()
         } else {
             // A new replica is a copy of the leader's.
             let leads = leader == Some(*replica);
             let before = if leads { format!("`fusefs partition transfer-leader {id}`, then ") } else { String::new() };
-            format!("To have it made anew: {before}`fusefs partition move {id} --from {addr}`")
+            format!("To rebuild it: {before}`fusefs partition move {id} --from {addr}`")
         };
         Some(format!(
             "replica {replica} ({addr}) has another state than the {} others at log entry {index}: copy its disk, and \
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(said(1, &[7, 7, 7]), "");
         let odd = said(1, &[7, 8, 7]);
         assert!(odd.starts_with("replica 2 (2:7001) has another state than the 2 others at log entry 9"), "{odd}");
-        assert!(odd.ends_with("made anew: `fusefs partition move 5 --from 2:7001`"), "{odd}");
+        assert!(odd.ends_with("To rebuild it: `fusefs partition move 5 --from 2:7001`"), "{odd}");
         assert!(said(2, &[7, 8, 7]).contains("`fusefs partition transfer-leader 5`, then"), "it would be copied");
         for unclear in [&[7, 8][..], &[7, 8, 9], &[7, 7, 8, 8], &[7, 7, 8, 9]] {
             assert!(said(1, unclear).contains("have different states"), "{unclear:?}");

@@ -17,7 +17,7 @@ impl Leading<'_> {
             return;
         }
         match self.have_hand_over(m.partition, m.from, m.to).await {
-            Ok(_) => tracing::info!(partition = %m.partition, from = %m.from, to = %m.to, "a leader handed over"),
+            Ok(_) => tracing::info!(partition = %m.partition, from = %m.from, to = %m.to, "leadership was transferred"),
             Err(refusal) => tracing::debug!(partition = %m.partition, error = %refusal.error, "a leader leads on"),
         }
     }

@@ -152,7 +152,7 @@ impl Leading<'_> {
                 FsError::Unavailable | FsError::TimedOut | FsError::Overloaded | FsError::Unauthenticated => {
                     return false;
                 }
-                FsError::NoSpace => "its metanode has no room".to_owned(),
+                FsError::NoSpace => "its metanode is out of space".to_owned(),
                 FsError::Exists => "its metanode has or had another replica of the partition".to_owned(),
                 error => format!("its metanode refuses it: {error}"),
             },
@@ -182,7 +182,7 @@ impl Leading<'_> {
     pub(super) async fn abandon_move(&self, m: &Move, why: &str) -> bool {
         let abandon = AbandonMove { partition: m.partition, old: m.old, new: m.new };
         if self.commit(ClusterCommand::AbandonMove(abandon)).await.is_ok() {
-            tracing::warn!(partition = %m.partition, new = %m.new, why, "a move was given up");
+            tracing::warn!(partition = %m.partition, new = %m.new, why, "a move was aborted");
             self.counters.lock().abandoned += 1;
             let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
             if m.new == ReplicaId(0) {
@@ -304,10 +304,10 @@ fn words(step: &Step) -> String {
         Step::Join => "its metanode is asked for a new replica".to_owned(),
         Step::Change(MemberChange::AddLearner(_)) => "it is being copied".to_owned(),
         Step::Change(_) => "its members are being changed".to_owned(),
-        Step::HandOver(_) => "its leader hands over".to_owned(),
+        Step::HandOver(_) => "its leadership is being transferred".to_owned(),
         Step::Wait(why) => (*why).to_owned(),
         Step::Finish => "it is done".to_owned(),
-        Step::Abandon(why) => format!("it is given up: {why}"),
+        Step::Abandon(why) => format!("it is aborted: {why}"),
         Step::Foreign => FOREIGN.to_owned(),
     }
 }

@@ -73,7 +73,7 @@ impl Leading<'_> {
             return None;
         }
         let other = self.neighbour(addr)?;
-        tracing::debug!(addr, other, "metanode unreachable; another one passes the order on");
+        tracing::debug!(addr, other, "metanode unreachable; another one relays the command");
         let envelope = Envelope { relay: addr.into(), ..self.own_envelope(volume) };
         self.send(&other, envelope, call.clone()).await
     }

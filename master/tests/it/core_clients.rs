@@ -88,7 +88,7 @@ async fn many_clients_with_one_fault_are_one_line() {
     seconds(21).await;
     let silent = lines(&rig).await;
     assert!(silent.len() == 1 && silent[0].starts_with("41 clients, first host-"), "{silent:?}");
-    assert!(silent[0].contains("no sign of life"), "what they said may be over: {silent:?}");
+    assert!(silent[0].contains("unresponsive; its session"), "what they said may be over: {silent:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -101,7 +101,10 @@ async fn a_silent_client_is_named_but_not_by_a_leader_that_has_just_begun() {
     assert_eq!(lines(&rig).await, [""; 0]);
     seconds(2).await;
     let text = lines(&rig).await.concat();
-    assert!(text.starts_with("client test: no sign of life") && text.contains(&g.session.to_string()), "{text}");
+    assert!(
+        text.starts_with("client test: unresponsive; its session") && text.contains(&g.session.to_string()),
+        "{text}"
+    );
     let leader = Some("127.0.0.1:7300".into());
     rig.log.set_leadership(Leadership { ready: true, leader, term: 2, ..Leadership::default() });
     assert_eq!(lines(&rig).await, [""; 0]);
@@ -152,7 +155,7 @@ async fn a_client_that_mounts_is_not_silent_however_long_its_master_has_led() {
     rig.until("the session's record", |rig| rig.view(|s| s.sessions().count() == 1)).await;
     assert!(!opening.is_finished());
     let MasterReply::Info(info) = core.call(envelope(None), MasterCall::Info, 0).await.unwrap() else { panic!() };
-    assert!(!info.problems.iter().any(|line| line.contains("no sign of life")), "{:?}", info.problems);
+    assert!(!info.problems.iter().any(|line| line.contains("unresponsive; its session")), "{:?}", info.problems);
     let MasterReply::Session(g) = opening.await.unwrap().unwrap() else { panic!() };
     let renewed = core.call(envelope(None), MasterCall::RenewSession(g.session, g.token, vec![]), 0).await;
     assert!(matches!(renewed, Ok(MasterReply::Lease(_))), "{renewed:?}");

@@ -127,7 +127,7 @@ async fn a_lost_metanode_is_replaced_after_the_grace_and_not_before() {
     seconds(GRACE_S - 5).await;
     assert_eq!((rig.view(places), rig.nodes.0.lock().sent.len()), (before, 0));
     let told = info(&rig).await.problems.join("\n");
-    assert!(told.contains("made anew elsewhere in") && told.contains("fusefs node remove a:7401"), "{told}");
+    assert!(told.contains("rebuilt on other metanodes in") && told.contains("fusefs node remove a:7401"), "{told}");
     whole_without(&rig, 3, &[1]).await;
     let MasterReply::Volume(v) = rig.ok(MasterCall::GetVolume("vol".into())).await else { panic!() };
     assert_eq!((v.replicas, v.redundancy.as_str()), (3, "3 replicas on 3 hosts: survives 1 node"));
@@ -383,7 +383,7 @@ async fn replicas_that_differ_are_not_taken_from_a_drained_metanode() {
     rig.ok(MasterCall::DrainNode(addr(&rig, old), true)).await;
     seconds(20).await;
     let told = notices(&info(&rig).await);
-    assert!(rig.nodes.0.lock().sent.is_empty() && told.contains("so none is taken away"), "{told}");
+    assert!(rig.nodes.0.lock().sent.is_empty() && told.contains("so none is removed"), "{told}");
     rig.nodes.0.lock().nodes.values_mut().for_each(|n| n.differs = false);
     whole_without(&rig, 3, &[old]).await;
 }
@@ -400,7 +400,7 @@ async fn a_replica_that_differs_from_all_others_is_made_anew_and_its_data_is_kep
     assert!(matches!(first, Some((_, NodeCall::HandOver(..)))), "the new one would be a copy of it: {first:?}");
     seconds(20).await;
     let told = info(&rig).await.problems.join("\n");
-    let copy = format!("was made anew: report this, and copy the data directory of metanode {}", addr(&rig, leader));
+    let copy = format!("was rebuilt: report this, and copy the data directory of metanode {}", addr(&rig, leader));
     assert!(told.contains(&copy) && !told.contains("has another state"), "{told}");
     assert!(rig.core.metrics().lines().any(|line| line == "fusefs_partitions_differing 1"));
 
@@ -414,7 +414,7 @@ async fn a_replica_that_differs_from_all_others_is_made_anew_and_its_data_is_kep
     seconds(GRACE_S * 2).await;
     assert_ne!(rig.nodes.0.lock().groups[&id].leader, spoilt, "it stays, but does not lead");
     let told = info(&rig).await.problems.join("\n");
-    assert!(told.contains("To have it made anew: `fusefs partition move") && told.contains(&copy), "{told}");
+    assert!(told.contains("To rebuild it: `fusefs partition move") && told.contains(&copy), "{told}");
     assert_eq!((rig.view(places).remove(0), rig.nodes.0.lock().destroyed.len()), (after, 0));
 
     differs(0);
@@ -452,7 +452,7 @@ async fn replicas_that_were_away_are_compared_before_one_is_taken_away() {
         rig.ok(MasterCall::DrainNode("b:7402".into(), true)).await;
         seconds(20).await;
         let told = notices(&info(&rig).await);
-        assert!(rig.nodes.0.lock().sent.is_empty() && told.contains("so none is taken away"), "{all}: {told}");
+        assert!(rig.nodes.0.lock().sent.is_empty() && told.contains("so none is removed"), "{all}: {told}");
         rig.nodes.0.lock().nodes.values_mut().for_each(|n| n.differs = false);
         whole_without(&rig, 3, &[2]).await;
     }
@@ -516,7 +516,7 @@ async fn a_new_metanode_at_the_old_address_ends_the_wait_for_the_old_one() {
     seconds(10).await;
     assert_eq!(succession().await, Ok(NodeSuccession { new: NodeId(9), old: vec![NodeId(1)] }));
     let told = info(&rig).await.problems.join("\n");
-    let left = told.split_once("a new metanode has its address; they are made anew in ").expect(&told).1;
+    let left = told.split_once("a new metanode has its address; they will be rebuilt in ").expect(&told).1;
     let left = left.split_once(" s, or at once after `fusefs node replace a:7401`").expect(&told).0;
     seconds(left.parse::<u64>().unwrap() - 1).await;
     assert!(rig.nodes.0.lock().sent.is_empty(), "earlier than status has said: {told}");

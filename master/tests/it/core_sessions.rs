@@ -84,7 +84,7 @@ async fn a_dead_clients_session_is_ended_by_hand_and_a_living_one_only_by_force(
     assert!(r.error == FsError::InUse && r.message.contains("is alive (test)"), "{r:?}");
     let delete = || MasterCall::DeleteVolume("vol".into(), false);
     let r = rig.refused(delete()).await;
-    assert!(!r.message.contains("silent"), "{r:?}");
+    assert!(!r.message.contains("unresponsive"), "{r:?}");
 
     pass(Duration::from_secs(21)).await;
     let r = rig.refused(delete()).await;
@@ -278,7 +278,7 @@ impl Attached {
     /// What status says about its client.
     async fn line(&self) -> String {
         let MasterReply::Info(info) = self.rig.ok(MasterCall::Info).await else { panic!() };
-        info.problems.into_iter().find(|line| line.contains("no sign of life")).unwrap_or_default()
+        info.problems.into_iter().find(|line| line.contains("unresponsive; its session")).unwrap_or_default()
     }
 }
 

@@ -41,7 +41,7 @@ impl Partitions for Leaders {
     async fn usage(&self, volume: VolumeId) -> Result<Vec<PartitionUsage>, String> {
         let map = match self.0.call(MasterCall::GetMap(volume)).await {
             Ok(MasterReply::Map(map)) => map,
-            Ok(_) => return Err("the masters answered something else than was asked".into()),
+            Ok(_) => return Err("the masters sent an unexpected reply".into()),
             Err(error) => return Err(error.to_string()),
         };
         let usage: Option<Vec<PartitionUsage>> = self.0.partition_usage(&map).await.into_iter().collect();

@@ -72,11 +72,16 @@ fn judge(known: &[(&str, ClockOffset)]) -> Option<Finding> {
     if wrong.len() * 2 <= known.len() {
         let side = if ahead > 0 { "ahead of" } else { "behind" };
         let text = format!("the clock there is {by} {side} this one and those of the other masters");
-        return Some(Finding::warn(CLOCK, addr, text, "switch time synchronisation on there, or look why it fails"));
+        return Some(Finding::warn(
+            CLOCK,
+            addr,
+            text,
+            "enable time synchronisation (NTP) there, or check why it fails",
+        ));
     }
     let side = if ahead > 0 { "behind" } else { "ahead of" };
     let text = format!("{by} {side} the masters");
-    let remedy = "switch time synchronisation on (timedatectl set-ntp true), or look why it fails";
+    let remedy = "enable time synchronisation (timedatectl set-ntp true), or check why it fails";
     Some(match ahead.abs() >= REFUSED_NS {
         true => Finding::fail(CLOCK, "", format!("{text}; object stores refuse requests of this machine"), remedy),
         false => Finding::warn(CLOCK, "", text, remedy),

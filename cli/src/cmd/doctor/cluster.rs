@@ -32,14 +32,14 @@ const PROBLEMS_MAX: usize = 32;
 
 /// Faults by their keys: whether applications wait because of them, and what to do. Most texts of faults say more.
 const FAULTS: &[(&[&str], bool, &str)] = &[
-    (&["edge", "edge-metanode", "masters"], false, "requests take another way; look at firewall and routes there"),
-    (&["clock"], false, "switch time synchronisation on there"),
-    (&["silent"], false, "start that machine or its mount again, or end the session"),
-    (&["store"], true, "look at the object store; what it refuses says: fusefs store probe NAME"),
+    (&["edge", "edge-metanode", "masters"], false, "requests are relayed; check the firewall and routes there"),
+    (&["clock"], false, "enable time synchronisation (NTP) there"),
+    (&["silent"], false, "restart that machine or its mount, or end the session"),
+    (&["store"], true, "check the object store; to see which requests fail: fusefs store probe NAME"),
     (&["token", "node-token"], true, "give all servers the same token file, and restart those with another one"),
     (&["tls-files"], false, "fusefs tls renew; then give that server ca.crt, tls.crt and tls.key, all three"),
     (&["token-late", "token-file"], false, "put the new token file there before the token changes again"),
-    (&["waits"], true, "applications go on by themselves as soon as what the line names is back"),
+    (&["waits"], true, "applications resume automatically when the named component is back"),
     (&["not-returned"], true, "restart the client that has the session, or end it: fusefs session end ID"),
 ];
 
@@ -47,7 +47,7 @@ const FAULTS: &[(&[&str], bool, &str)] = &[
 pub async fn checks(args: &ClusterArgs) -> Vec<Finding> {
     if args.master.is_empty() {
         let remedy = "give --master HOST, or save it: fusefs context add NAME --master HOST";
-        return vec![Finding::warn(CLUSTER, "", "no cluster is named; only this machine was looked at", remedy)];
+        return vec![Finding::warn(CLUSTER, "", "no cluster is named; only this machine was checked", remedy)];
     }
     let (finding, cluster, info) = enter(args).await;
     let mut found = vec![of_plugin(args.token_file.as_deref()).unwrap_or(finding)];
@@ -237,8 +237,8 @@ mod tests {
             text(&problems(&info(&[("edge", "cannot reach b"), ("store", "no answer")], &["partition 3: no leader"])));
         for line in [
             "FAIL  cluster  partition 3: no leader\n",
-            "warn  cluster  client a: cannot reach b (for 8 s)\n      requests take another way",
-            "FAIL  cluster  client a: no answer (for 8 s)\n      look at the object store",
+            "warn  cluster  client a: cannot reach b (for 8 s)\n      requests are relayed",
+            "FAIL  cluster  client a: no answer (for 8 s)\n      check the object store",
         ] {
             assert!(said.contains(line), "{said}");
         }

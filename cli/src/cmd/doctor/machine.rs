@@ -108,7 +108,7 @@ fn state(dir: &Path) -> Finding {
             let inodes = (s.files() > 0).then(|| s.files_available()); // some file systems have no number
             room(name, s.blocks_available().saturating_mul(s.fragment_size()), inodes)
         }
-        Err(e) => Finding::fail(STATE, name, e.to_string(), "look at its disk"),
+        Err(e) => Finding::fail(STATE, name, e.to_string(), "check its disk"),
     }
 }
 
@@ -119,7 +119,7 @@ fn room(dir: String, free: u64, inodes: Option<u64>) -> Finding {
     }
     if free < journal {
         let text = format!("{} are free, and the journal of a new mount takes {}", bytes(free), bytes(journal));
-        return Finding::fail(STATE, dir, text, "make room, or mount with another --state-dir");
+        return Finding::fail(STATE, dir, text, "free disk space, or mount with another --state-dir");
     }
     Finding::ok(STATE, dir, format!("{} are free", bytes(free)))
 }

@@ -77,5 +77,5 @@ async fn each<T, F: Future>(all: impl IntoIterator<Item = T>, ask: impl Fn(T) ->
 /// Says how many things of a kind were left out.
 fn more(check: &'static str, all: usize, shown: usize) -> Option<Finding> {
     let text = format!("{} more were left out", all.saturating_sub(shown));
-    (all > shown).then(|| Finding::warn(check, "", text, "mend the first ones, and look again"))
+    (all > shown).then(|| Finding::warn(check, "", text, "fix the first ones, then run this command again"))
 }

@@ -100,14 +100,15 @@ fn judge(line: &MountLine, answer: RootAnswer, known: Option<&local::Mount>) -> 
         RootAnswer::Poisoned => Finding::fail(MOUNT, point, "its session has ended: each access gets ESTALE", again),
         RootAnswer::Silent => {
             let text = format!("no answer within {} s. {waits}", CHECK_MAX.as_secs());
-            let remedy = "its applications wait, and go on when servers and object store answer; see: fusefs status";
+            let remedy =
+                "its applications wait, and resume when the servers and the object store respond; see: fusefs status";
             Finding::fail(MOUNT, point, text.trim_end(), remedy)
         }
         RootAnswer::Alive | RootAnswer::Unknown if waits.is_empty() => {
             Finding::ok(MOUNT, point, format!("volume {}", line.source.trim_start_matches("fusefs#")))
         }
         RootAnswer::Alive | RootAnswer::Unknown => {
-            Finding::warn(MOUNT, point, waits, "it goes on by itself when this is over; see: fusefs status")
+            Finding::warn(MOUNT, point, waits, "it resumes automatically when this is resolved; see: fusefs status")
         }
     }
 }

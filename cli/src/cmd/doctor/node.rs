@@ -47,7 +47,8 @@ fn keeper(socket: &Path, held: io::Result<usize>) -> Finding {
     match held {
         Ok(mounts) => Finding::ok(KEEPER, "", format!("it has copies of {mounts} mounts")),
         Err(e) => {
-            let text = format!("it does not answer at {}: {e}; mounts go on with fewer copies", socket.display());
+            let text =
+                format!("it does not answer at {}: {e}; mounts continue with less crash protection", socket.display());
             Finding::warn(KEEPER, "", text, "is the pod of fusefs-keeper on this node running?")
         }
     }

@@ -39,10 +39,10 @@ pub async fn look(servers: &[KnownServer]) -> Vec<Finding> {
 
 fn judge(server: &KnownServer, answer: &Result<PortAnswer, String>) -> Finding {
     let (check, addr) = (server.check, &server.addr);
-    let network = "look at firewall and routes between";
+    let network = "check the firewall and routes between";
     match (answer, server.lives) {
         (Ok(PortAnswer { status: 200, .. }), Some(false)) => {
-            let remedy = format!("{network} the servers, and at its log");
+            let remedy = format!("{network} the servers, and check its log");
             Finding::fail(check, addr, "it answers here, but the masters do not hear of it", remedy)
         }
         (Ok(PortAnswer { status: 200, round_trip, .. }), _) => {
@@ -54,7 +54,7 @@ fn judge(server: &KnownServer, answer: &Result<PortAnswer, String>) -> Finding {
         }
         (Err(why), Some(true)) => {
             let remedy = format!("{network} this machine and it; until then other servers pass requests on");
-            Finding::warn(check, addr, format!("it lives, but cannot be reached from here: {why}"), remedy)
+            Finding::warn(check, addr, format!("it is up, but cannot be reached from here: {why}"), remedy)
         }
         (Err(why), _) => Finding::fail(check, addr, why, "start it, or correct its address"),
     }
@@ -77,7 +77,7 @@ mod tests {
             (false, None, answer(200, "ok"), "ok  master a:1  round trip 2.0ms"),
             (false, Some(false), answer(200, "ok"), "FAIL  master a:1  it answers here, but"),
             (false, Some(true), answer(503, "stuck: x"), "FAIL  master a:1  503 stuck: x"),
-            (false, Some(true), refused(), "warn  master a:1  it lives, but cannot be reached from here: Connection"),
+            (false, Some(true), refused(), "warn  master a:1  it is up, but cannot be reached from here: Connection"),
             (false, Some(false), refused(), "FAIL  master a:1  Connection refused"),
             (false, None, refused(), "FAIL  master a:1  Connection refused"),
         ] {

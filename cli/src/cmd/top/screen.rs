@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The last line: what can be typed.
-const KEYS: &str = "o b c: order by operations, bytes, CPU   up, down: scroll   q: end";
+const KEYS: &str = "o b c: sort by operations, bytes, CPU   up, down: scroll   q: quit";
 
 /// What a key does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -350,7 +350,7 @@ impl Runtime for PodRuntime {
         let Some(held) = adopted.map_err(|e| Fault::unavailable(format!("taking over {}: {e}", spec.name)))? else {
             return Ok(());
         };
-        tracing::info!(volume = spec.volume, "took over a living mount");
+        tracing::info!(volume = spec.volume, "took over a live mount");
         self.start_thread(spec, held, false).await.map(drop)
     }
 

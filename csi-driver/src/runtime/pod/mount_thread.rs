@@ -325,7 +325,7 @@ impl MountThread {
             return Ok(None);
         }
         let (parked, fresh) = HeldMount::park(&state, self.journal_bytes).map_err(io::Error::other)?;
-        tracing::warn!(volume = self.volume, parked = %parked.display(), "a journal of an ended session was put aside");
+        tracing::warn!(volume = self.volume, parked = %parked.display(), "a journal of an ended session was parked");
         {
             let sizes = &mut self.sizes.lock().1;
             sizes.forget();

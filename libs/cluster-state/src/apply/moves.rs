@@ -89,7 +89,7 @@ impl ClusterState {
     fn check_move(&self, p: &Partition, c: &StartMove) -> Result<(), Reject> {
         let (goes, comes) = (c.old != ReplicaId(0), c.to != NodeId(0));
         if !goes && !comes {
-            return reject(FsError::Invalid, "a move takes a replica away, or brings one");
+            return reject(FsError::Invalid, "a move removes a replica, or adds one");
         }
         if goes && !p.members.iter().any(|(replica, _)| *replica == c.old) {
             return reject(FsError::NotFound, format!("partition {} has no replica {}", p.id, c.old));

@@ -27,8 +27,8 @@ use fusefs_types::{NodeId, ReplicaId, VolumeId, cluster::VolumeState};
 use std::collections::{BTreeMap, BTreeSet};
 use survey::{Need, Survey};
 
-const CUT: &str = "half of the metanodes or more are silent, so no replica moves: this looks like a cut network. \
-                   `fusefs node remove` takes out those that will not return";
+const CUT: &str = "half of the metanodes or more are unresponsive, so no replica moves: this looks like a network \
+                   partition. `fusefs node remove` removes those that will not return";
 
 /// What the leading master should do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

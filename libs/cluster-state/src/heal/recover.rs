@@ -37,8 +37,8 @@ pub fn recover(
     let running: Vec<(LogEnd, ReplicaId, NodeId)> = running.collect();
     if left.led || running.len() * 2 > all.len() {
         let text = format!(
-            "partition {partition} goes on without a recovery: most of its replicas run. `fusefs partition show \
-             {partition}` says how they are"
+            "partition {partition} needs no recovery: most of its replicas run. `fusefs partition show {partition}` \
+             says how they are"
         );
         return reject(FsError::Conflict, text);
     }

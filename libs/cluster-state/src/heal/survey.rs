@@ -210,7 +210,7 @@ impl<'a> Survey<'a> {
         let lone = self.lone(p) == Some(n.old);
         if n.old != ReplicaId(0) && !lone && self.facts.differ.contains(&p.id) {
             return Err(format!(
-                "the replicas of partition {} differ, so none is taken away; when it is known which one is wrong, \
+                "the replicas of partition {} differ, so none is removed; when it is known which one is wrong, \
                  `fusefs partition move` does it",
                 p.id
             ));

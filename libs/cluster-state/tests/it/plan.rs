@@ -80,7 +80,7 @@ fn nothing_moves_while_the_network_may_be_cut() {
     let mut s = cluster(6, 1, 3);
     let facts = silent(&s, &[1, 4, 5], GRACE_MS);
     let cut = plan(&s, &facts, 4);
-    assert!(cut.start.is_empty() && cut.waits[&VOLUME].contains("cut network"), "{cut:?}");
+    assert!(cut.start.is_empty() && cut.waits[&VOLUME].contains("network partition"), "{cut:?}");
     drain(&mut s, 4, Duty::Leaving);
     assert_eq!(begins(&s, &facts), [(1, 1, 6, MoveReason::Lost)], "it is known why that one is silent");
 }

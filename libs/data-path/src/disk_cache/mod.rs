@@ -153,7 +153,7 @@ impl Shared {
         let mut trouble = self.trouble.lock();
         if !text.is_empty() && *trouble != text {
             let dir = self.settings.dir.display();
-            tracing::warn!(%dir, reason = text, "the disk cache takes nothing now; the mount goes on with the store");
+            tracing::warn!(%dir, reason = text, "the disk cache accepts no data; the mount continues with the store");
         }
         *trouble = text;
     }

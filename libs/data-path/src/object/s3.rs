@@ -128,7 +128,7 @@ pub(crate) fn http_client(plain: bool, authorities: &str) -> SharedHttpClient {
     match tls::TlsContext::builder().with_trust_store(trusted).build() {
         Ok(context) => builder.tls_context(context).build_https(),
         Err(error) => {
-            tracing::warn!(%error, "the certificates of the object store's authority are left out");
+            tracing::warn!(%error, "the object store's CA certificates are left out");
             builder.build_https()
         }
     }

@@ -53,7 +53,7 @@ fn look(keep: u32) {
             let pending = places::open(&dir).ok().and_then(|files| inspect(&files).ok());
             let bytes = pending.map_or(0, |s| s.files.iter().map(|f| f.bytes).sum::<u64>());
             eprintln!(
-                "fusefs: removing {}, which was put aside {days} days ago with {bytes} bytes that are not in a volume \
+                "fusefs: removing {}, which was parked {days} days ago with {bytes} bytes that are not in a volume \
                  (--keep-parked)",
                 dir.display()
             );

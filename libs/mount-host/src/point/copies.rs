@@ -125,7 +125,7 @@ impl Watch {
     /// Ends the kernel connection, even while processes use it.
     pub fn cut(&self) {
         if let Err(error) = abort(&self.device) {
-            tracing::warn!(%error, "the kernel connection cannot be ended; it goes on until its last user ends");
+            tracing::warn!(%error, "the kernel connection cannot be ended; it stays open until its last user ends");
         }
     }
 

@@ -61,7 +61,7 @@ impl Supervisor {
             return Message::Error("a mount is being served".into());
         }
         if self.store.fd(names::FUSE).is_none() || self.store.get(names::SPEC).is_none() {
-            return Message::Error("the mount was not handed over whole".into());
+            return Message::Error("the mount was not transferred completely".into());
         }
         // A client of a killed mount host may have said since the last mount's end that it is there. It would keep the
         // journal from the new client, and its record, which goes now, would not come again.

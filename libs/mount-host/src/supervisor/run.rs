@@ -271,7 +271,7 @@ impl Supervisor {
             match record.phase {
                 Phase::Starting => {}
                 Phase::Serving => self.upgrade_done(record.phase),
-                Phase::Poisoned => self.upgrade_failed("the new client cannot go on with this mount"),
+                Phase::Poisoned => self.upgrade_failed("the new client cannot resume this mount"),
             }
             return;
         }
@@ -356,7 +356,7 @@ impl Supervisor {
 
     /// A client that lives already.
     pub fn adopt_client(&mut self, process: WatchedProcess, phase: Phase) {
-        tracing::warn!(pid = process.pid, "took over a living mount");
+        tracing::warn!(pid = process.pid, "took over a live mount");
         self.client = Some(WatchedClient { process, phase });
     }
 
@@ -384,7 +384,7 @@ impl Supervisor {
         if code == Some(EXIT_PARK) {
             if self.upgrade.is_some() {
                 // The new client has the files open that are to be parked. The restarted old one asks again.
-                return self.upgrade_failed("the journal has to be put aside first");
+                return self.upgrade_failed("the journal has to be parked first");
             }
             match &mut self.role {
                 SupervisorRole::OwnMount(own) => {
@@ -393,7 +393,7 @@ impl Supervisor {
                 }
                 SupervisorRole::Host(host) => {
                     host.mount.park = true;
-                    self.outcome = Some(Err(SuperviseError::Client("a journal to be put aside".into())));
+                    self.outcome = Some(Err(SuperviseError::Client("a journal to be parked".into())));
                 }
             }
             return;

@@ -89,7 +89,7 @@ function servers(data) {
   const duty = { drained: ", being drained", leaving: ", being removed" };
   const state = (n) => {
     const done = n.duty === "drained" && !n.replicas;
-    return (n.alive ? "up" : "DOWN, silent for " + lasting(n.silent_ms)) + (done ? ", drained" : duty[n.duty] || "");
+    return (n.alive ? "up" : "DOWN, no heartbeat for " + lasting(n.silent_ms)) + (done ? ", drained" : duty[n.duty] || "");
   };
   const row = (n) => [
     n.addr,
@@ -107,7 +107,7 @@ function servers(data) {
 
 function mounts(data) {
   const waits = (f) => (f.subject && f.subject + ": ") + f.text + " (for " + lasting(f.for_ms) + ")";
-  const calm = (m) => (m.ending ? "ending" : m.leased ? "works" : "silent for " + lasting(m.silent_ms));
+  const calm = (m) => (m.ending ? "ending" : m.leased ? "works" : "unresponsive for " + lasting(m.silent_ms));
   const row = (m) => [m.client, m.volume, m.faults.length ? [m.faults.map(waits).join("; "), "odd"] : calm(m)];
   table("mounts", data.mounts.map(row));
   const none = data.history ? "No volume is mounted." : "The leading master runs an earlier version, which does not tell.";
