@@ -97,11 +97,27 @@ impl Metric {
         let own = self.labels.iter().copied().zip(labels.iter().map(AsRef::as_ref));
         let mut before = '{';
         for (label, text) in own.chain(end.map(|end| ("le", end))).filter(|(_, text)| !text.is_empty()) {
-            let _ = write!(out, "{before}{label}={text:?}");
+            let _ = write!(out, "{before}{label}=");
+            push_quoted(out, text);
             before = ',';
         }
         let _ = writeln!(out, "{} {value}", if before == ',' { "}" } else { "" });
     }
+}
+
+/// Appends a label value. The text format has only these three escapes, and parsers reject or misread
+/// any other, such as the `\t` and `\u{301}` of Rust's `{:?}`.
+fn push_quoted(out: &mut String, text: &str) {
+    out.push('"');
+    for c in text.chars() {
+        match c {
+            '\\' => out.push_str("\\\\"),
+            '"' => out.push_str("\\\""),
+            '\n' => out.push_str("\\n"),
+            _ => out.push(c),
+        }
+    }
+    out.push('"');
 }
 
 /// Writes each metric of a table, with one line for each of `from`: the values of its labels, and what the row reads.
@@ -145,6 +161,23 @@ c 5
 d_total 2.5
 "#;
         assert_eq!(out, wanted);
+    }
+
+    #[test]
+    fn label_values_escape_only_backslash_quote_and_newline() {
+        const UP: Metric = Metric::gauge("up", &["mountpoint"], "Up");
+        for (mountpoint, written) in [
+            ("/mnt/a\tb", "/mnt/a\tb"),
+            ("/mnt/cafe\u{301}", "/mnt/cafe\u{301}"),
+            ("/mnt/\"a\"", r#"/mnt/\"a\""#),
+            (r"/mnt/a\n", r"/mnt/a\\n"),
+            ("/mnt/a\nb", r"/mnt/a\nb"),
+            ("/mnt/\te\u{301}\"\\\n", "/mnt/\te\u{301}\\\"\\\\\\n"),
+        ] {
+            let mut out = String::new();
+            UP.line(&mut out, &[mountpoint], 1);
+            assert_eq!(out, format!("up{{mountpoint=\"{written}\"}} 1\n"));
+        }
     }
 
     #[test]
