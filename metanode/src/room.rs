@@ -10,7 +10,7 @@ use crate::problems::Problems;
 pub use fusefs_types::problems::MEMORY;
 use fusefs_types::{
     FsError, FsResult,
-    ops::{Piece, RenameMode, Write},
+    ops::{StateGrowth, Write},
 };
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -100,32 +100,11 @@ impl Room {
         if level == 0 && !disk_full {
             return Ok(());
         }
-        match write {
-            Write::Append(x) if x.answered && !disk_full && level > 1 => Err(FsError::Overloaded),
-            Write::Append(x) if x.answered && !disk_full => Ok(()),
-            Write::Create(_)
-            | Write::Tmpfile(_)
-            | Write::Link(_)
-            | Write::SetXattr(_)
-            | Write::Append(_)
-            | Write::CopyRange(_)
-            | Write::Reserve(_)
-            | Write::SetAtimes(_)
-            | Write::Delegate(_)
-            | Write::DelegateEmpty(_) => Err(FsError::NoSpace),
-            Write::Rename(x) if matches!(x.mode, RenameMode::Whiteout { .. }) => Err(FsError::NoSpace),
-            Write::Commit(c) if c.files.iter().flat_map(|f| &f.pieces).all(|p| matches!(p, Piece::Hole { .. })) => {
-                Ok(())
-            }
-            Write::Commit(_) if disk_full => Err(FsError::NoSpace),
-            Write::Commit(_) if level > 1 => Err(FsError::Overloaded),
-            Write::Commit(_)
-            | Write::Unlink(_)
-            | Write::Rename(_)
-            | Write::SetAttr(_)
-            | Write::RemoveXattr(_)
-            | Write::SetLock(_)
-            | Write::Recall(_) => Ok(()),
+        match write.growth() {
+            StateGrowth::Refusable => Err(FsError::NoSpace),
+            StateGrowth::Acknowledged if disk_full => Err(FsError::NoSpace),
+            StateGrowth::Acknowledged if level > 1 => Err(FsError::Overloaded),
+            StateGrowth::Acknowledged | StateGrowth::Negligible => Ok(()),
         }
     }
 }
@@ -135,7 +114,7 @@ mod tests {
     use super::*;
     use fusefs_types::{
         Clock, Ino, Name,
-        ops::{Append, Rename, SetAttr},
+        ops::{Append, Rename, RenameMode, SetAttr},
     };
     use std::sync::Arc;
 

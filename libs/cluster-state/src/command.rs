@@ -343,23 +343,56 @@ impl ClusterCommand {
     }
     /// Level of the state from which on the masters may log it. `SetLevel` has the first one: the leading master logs
     /// it when all of them know it.
+    // A wildcard would give a new command the first level, and older masters would stop at it during an upgrade.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub fn level(&self) -> u32 {
         match self {
             ClusterCommand::SetTrash(_) => level::TRASH,
             ClusterCommand::SetSts(_) => level::VOLUME_KEYS,
             ClusterCommand::AddToken(_) | ClusterCommand::RevokeToken(_) => level::ACCESS_AND_RECOVERY,
             ClusterCommand::SetZone(_) => level::ZONES,
-            ClusterCommand::StartMove(c) if c.why.spreads() => level::ZONES,
-            ClusterCommand::StartMove(c) if c.why == MoveReason::Recovery => level::ACCESS_AND_RECOVERY,
+            ClusterCommand::StartMove(c) => match c.why {
+                MoveReason::Recovery => level::ACCESS_AND_RECOVERY,
+                MoveReason::Apart | MoveReason::Balance => level::ZONES,
+                MoveReason::Lost | MoveReason::Drain | MoveReason::Raise | MoveReason::Lower | MoveReason::Asked => {
+                    level::MOVES
+                }
+            },
             ClusterCommand::DeleteDetached(_)
-            | ClusterCommand::StartMove(_)
             | ClusterCommand::FinishMove(_)
             | ClusterCommand::AbandonMove(_)
             | ClusterCommand::SetDuty(_)
             | ClusterCommand::RemoveNode(_)
             | ClusterCommand::UpdateNode(_)
             | ClusterCommand::SetReplicas(_) => level::MOVES,
-            _ => level::FIRST,
+            ClusterCommand::ReserveStore
+            | ClusterCommand::Init(_)
+            | ClusterCommand::RegisterNode(_)
+            | ClusterCommand::AddStore(_)
+            | ClusterCommand::SetProbe(_)
+            | ClusterCommand::CreateVolume(_)
+            | ClusterCommand::ReplaceVolume(_)
+            | ClusterCommand::VolumeReady(_)
+            | ClusterCommand::ExpandVolume(_)
+            | ClusterCommand::DeleteVolume(_)
+            | ClusterCommand::VolumeGone(_)
+            | ClusterCommand::ReplicasDestroyed(_)
+            | ClusterCommand::RaiseNumbers(_)
+            | ClusterCommand::GrantRange(_)
+            | ClusterCommand::RangeDelivered(_)
+            | ClusterCommand::OpenSession(_)
+            | ClusterCommand::AttachSession(_)
+            | ClusterCommand::Fence(_)
+            | ClusterCommand::EndSession(_)
+            | ClusterCommand::SessionEnded(_)
+            | ClusterCommand::SweepDone(_)
+            | ClusterCommand::BumpAttach(_)
+            | ClusterCommand::AddMounter(_)
+            | ClusterCommand::Publish(_)
+            | ClusterCommand::Unpublish(_)
+            | ClusterCommand::RemoveStore(_)
+            | ClusterCommand::SetDefaultStore(_)
+            | ClusterCommand::SetLevel(_) => level::FIRST,
         }
     }
 }

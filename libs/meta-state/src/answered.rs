@@ -20,35 +20,12 @@ use fusefs_types::{
     envelope::Caller,
     ids::OpId,
     limits::{DELEGATED_INOS, DELEGATED_INOS_MIN},
-    ops::{DELEGATION_LEVEL, RenameMode, Write},
+    ops::{DELEGATION_LEVEL, Write, WriteBehind},
 };
 
 /// With so many puts into the blob file a command ends: their names have 16 bits, and one more operation may bring
 /// thousands.
 const PUTS_MAX: usize = 1 << 15;
-
-/// Whether a client may answer it alone. The others need what only the partition knows.
-fn is_for_clients(write: &Write) -> bool {
-    match write {
-        Write::Create(_)
-        | Write::Link(_)
-        | Write::Unlink(_)
-        | Write::Rename(_)
-        | Write::SetAttr(_)
-        | Write::Commit(_)
-        | Write::Append(_)
-        | Write::SetXattr(_)
-        | Write::RemoveXattr(_) => true,
-        Write::SetLock(_)
-        | Write::Tmpfile(_)
-        | Write::Recall(_)
-        | Write::SetAtimes(_)
-        | Write::CopyRange(_)
-        | Write::Reserve(_)
-        | Write::Delegate(_)
-        | Write::DelegateEmpty(_) => false,
-    }
-}
 
 impl Partition {
     /// How the delegation of a batch stands, before the batch is applied: all that a delegate hears that only says that
@@ -147,7 +124,7 @@ impl Partition {
     /// Applies one operation. False: the application was told something else.
     fn answered_op(&mut self, cx: &mut Cx, number: u64, d: &mut Delegation, op: &AnsweredOp) -> FsResult<bool> {
         let write = match &op.body {
-            AnsweredBody::Write(write) if is_for_clients(write) => write,
+            AnsweredBody::Write(write) if write.write_behind() != WriteBehind::Refused => write,
             AnsweredBody::Write(_) => return Err(FsError::Invalid),
             AnsweredBody::Return(dir) => {
                 self.take_back(*dir, number);
@@ -190,11 +167,7 @@ impl Partition {
     /// DelegationLost: it would take the last name from a file that others have changed since. They have seen the file,
     /// and nothing else may have their bytes.
     fn spares_news(&self, write: &Write, told: Hlc) -> FsResult<()> {
-        let gone = match write {
-            Write::Unlink(x) => self.find(x.parent, &x.name),
-            Write::Rename(x) if x.mode != RenameMode::Exchange => self.find(x.new_parent, &x.new_name),
-            _ => None,
-        };
+        let gone = write.effect().unlinked_name().and_then(|(parent, name)| self.find(parent, name));
         // What the delegate has done to the file itself has an earlier time.
         let is_news = |file: &Inode| !file.is_dir() && file.nlink == 1 && file.change > told;
         let news = gone.and_then(|(_, entry)| self.t.inodes.get(&entry.ino)).filter(is_news);

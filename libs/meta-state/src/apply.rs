@@ -2,10 +2,7 @@
 
 use crate::{
     command::{Applied, CommandOutcome, Cx, InternalReply, LogPos},
-    delegate, fsck, gc,
-    ops::{
-        self, acl::ACL_LEVEL, atimes::ATIMES_LEVEL, copy::COPY_LEVEL, rename::EXCHANGE_LEVEL, reserve::RESERVE_LEVEL,
-    },
+    delegate, fsck, gc, ops,
     partition::Partition,
     record::{quota::QUOTA_LEVEL, wire::fingerprint},
     session, txn,
@@ -15,63 +12,90 @@ use fusefs_types::{
     check::Mend,
     command::{Body, Command},
     envelope::Caller,
-    ops::{DELEGATE_EMPTY_LEVEL, DELEGATION_LEVEL, RenameMode, SET_ON_COMMIT_LEVEL, Write, WriteReply},
+    ops::{ACL_LEVEL, DELEGATION_LEVEL, EXCHANGE_LEVEL, FEATURE_LEVEL, Write, WriteReply},
     quota::{OWNER_QUOTA_LEVEL, QuotaStep},
     trash::TRASH_LEVEL,
     txn::{Internal, TxnPart, TxnStep},
 };
 
 /// Newest feature level this binary executes.
-pub const LEVEL: u32 = 9;
+pub const LEVEL: u32 = FEATURE_LEVEL;
 
 /// Lowest feature level of a group at which its leader may propose this command. Below it, a replica may run a binary
 /// that does not know the command, and would stop. A command that comes with a later [`LEVEL`] has that level here.
 pub fn level_of(body: &Body) -> u32 {
     match body {
-        Body::Answered(_) | Body::Internal(Internal::Revoke { .. }) => DELEGATION_LEVEL,
-        Body::Internal(Internal::Quota(QuotaStep::Owner { .. })) => OWNER_QUOTA_LEVEL,
-        Body::Internal(Internal::Quota(_)) => QUOTA_LEVEL,
-        Body::Internal(Internal::SetTrash { .. } | Internal::AgeTrash { .. } | Internal::ShrinkTrash { .. }) => {
-            TRASH_LEVEL
-        }
-        Body::Internal(Internal::BeginPack | Internal::Pack { .. }) => 4,
-        Body::Internal(Internal::Mend(Mend::FenceNames { .. })) => 3,
-        Body::Internal(Internal::Mend(_)) => 2,
-        Body::Internal(Internal::Txn(message)) => match &message.step {
+        Body::Client(_, write) => write.level(),
+        Body::Internal(internal) => level_of_internal(internal),
+        Body::Answered(_) => DELEGATION_LEVEL,
+    }
+}
+
+/// The same for a client's mutation: [`Write::level`].
+pub fn level_of_write(write: &Write) -> u32 {
+    write.level()
+}
+
+// A wildcard would give a new command the first level, and older replicas would stop at it during an upgrade.
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+fn level_of_internal(internal: &Internal) -> u32 {
+    match internal {
+        Internal::Revoke { .. } => DELEGATION_LEVEL,
+        Internal::Quota(step) => match step {
+            QuotaStep::Owner { .. } => OWNER_QUOTA_LEVEL,
+            QuotaStep::Limit { .. } | QuotaStep::Top { .. } | QuotaStep::Unsort { .. } | QuotaStep::Sort { .. } => {
+                QUOTA_LEVEL
+            }
+        },
+        Internal::SetTrash { .. } | Internal::AgeTrash { .. } | Internal::ShrinkTrash { .. } => TRASH_LEVEL,
+        Internal::BeginPack | Internal::Pack { .. } => 4,
+        Internal::Mend(Mend::FenceNames { .. }) => 3,
+        Internal::Mend(Mend::DropName { .. } | Mend::SetLinks { .. } | Mend::AddName { .. }) => 2,
+        Internal::Txn(message) => match &message.step {
             TxnStep::Enlist(..) => QUOTA_LEVEL,
             // An earlier version would pass over the number, and decide something else.
             TxnStep::Prepare(_) | TxnStep::Execute(_) if message.project != 0 => QUOTA_LEVEL,
             TxnStep::Prepare(part) | TxnStep::Execute(part) | TxnStep::Commit(part) => level_of_part(part),
             TxnStep::Abort(_) => 1,
         },
-        Body::Client(_, write) | Body::Internal(Internal::TxnBegin { write, .. }) => level_of_write(write),
-        Body::Internal(_) => 1,
+        Internal::TxnBegin { write, .. } => write.level(),
+        Internal::TermStart
+        | Internal::GiveRoot(_)
+        | Internal::Attach { .. }
+        | Internal::Fence { .. }
+        | Internal::EndSession { .. }
+        | Internal::TxnPrepared { .. }
+        | Internal::TxnAncestry { .. }
+        | Internal::TxnFinished { .. }
+        | Internal::Pin { .. }
+        | Internal::FreeOrphans { .. }
+        | Internal::FreeUnheld { .. }
+        | Internal::Rest { .. }
+        | Internal::Acknowledge { .. }
+        | Internal::ClearCovers { .. }
+        | Internal::ObjectsDeleted { .. }
+        | Internal::OutboxDone { .. }
+        | Internal::GrantRange { .. }
+        | Internal::Credit { .. }
+        | Internal::SetLevel { .. }
+        | Internal::Digest { .. } => 1,
     }
 }
 
-/// The same for a client's mutation. An exchange of names over partitions is not held back: below its level each
-/// replica refuses it when it applies the command, whatever its version.
-pub fn level_of_write(write: &Write) -> u32 {
-    match write {
-        Write::Recall(_) => TRASH_LEVEL,
-        Write::Rename(x) if matches!(x.mode, RenameMode::Whiteout { .. }) => EXCHANGE_LEVEL,
-        Write::SetAttr(x) if x.flags.is_some() => ACL_LEVEL,
-        Write::Commit(x) if x.files.iter().any(|f| f.set.is_some()) => SET_ON_COMMIT_LEVEL,
-        Write::SetAtimes(_) => ATIMES_LEVEL,
-        Write::CopyRange(_) => COPY_LEVEL,
-        Write::Reserve(_) => RESERVE_LEVEL,
-        Write::Delegate(_) => DELEGATION_LEVEL,
-        Write::DelegateEmpty(_) => DELEGATE_EMPTY_LEVEL,
-        _ => 1,
-    }
-}
-
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn level_of_part(part: &TxnPart) -> u32 {
     match part {
         TxnPart::Discard { .. } | TxnPart::Recall { .. } => TRASH_LEVEL,
         TxnPart::Exchange { .. } | TxnPart::Whiteout { .. } => EXCHANGE_LEVEL,
         TxnPart::MakeDirectory { default_acl, .. } if !default_acl.is_empty() => ACL_LEVEL,
-        _ => 1,
+        TxnPart::Topology
+        | TxnPart::Remove { .. }
+        | TxnPart::Insert { .. }
+        | TxnPart::MakeDirectory { .. }
+        | TxnPart::AddLink { .. }
+        | TxnPart::DropLink { .. }
+        | TxnPart::RemoveDirectory { .. }
+        | TxnPart::Moved { .. } => 1,
     }
 }
 

@@ -259,25 +259,9 @@ impl Partition {
         std::iter::once(parent).chain(child).collect()
     }
     fn changed_by(&self, write: &Write) -> Vec<Ino> {
-        match write {
-            Write::Create(x) => vec![x.parent],
-            Write::Link(x) => vec![x.parent],
-            Write::Unlink(x) => self.both(x.parent, &x.name),
-            Write::Rename(x) => [self.both(x.parent, &x.name), self.both(x.new_parent, &x.new_name)].concat(),
-            Write::SetAttr(x) => vec![x.ino],
-            Write::SetXattr(x) => vec![x.ino],
-            Write::RemoveXattr(x) => vec![x.ino],
-            Write::Recall(x) => x.to.iter().map(|(parent, _)| *parent).collect(),
-            Write::Delegate(x) => vec![x.dir],
-            Write::Commit(_)
-            | Write::Append(_)
-            | Write::SetLock(_)
-            | Write::Tmpfile(_)
-            | Write::SetAtimes(_)
-            | Write::CopyRange(_)
-            | Write::Reserve(_)
-            | Write::DelegateEmpty(_) => Vec::new(),
-        }
+        let effect = write.effect();
+        let children = effect.displaced_names().filter_map(|(parent, name)| self.find(parent, name));
+        effect.recalled_inodes().chain(children.map(|(_, entry)| entry.ino)).collect()
     }
     fn changed_by_part(&self, part: &TxnPart) -> Vec<Ino> {
         match part {

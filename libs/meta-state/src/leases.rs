@@ -12,7 +12,6 @@ use fusefs_types::{
     check::Mend,
     command::Body,
     limits::{LEASED_DIRS_MAX, NAME_LEASE_PAUSE_MS},
-    ops::Write,
     txn::{Internal, TxnPart, TxnStep},
 };
 use std::collections::BTreeMap;
@@ -65,7 +64,7 @@ impl NameChange {
     pub fn of(body: &Body) -> Option<NameChange> {
         let (session, mut dirs): (SessionId, Vec<Ino>) = match body {
             Body::Client(caller, write) | Body::Internal(Internal::TxnBegin { caller, write, .. }) => {
-                (caller.session, directories(write).collect())
+                (caller.session, write.effect().leased_directories().collect())
             }
             // Others may have leases there: a delegate that was revoked still sends what it had answered.
             Body::Answered(batch) => {
@@ -73,7 +72,7 @@ impl NameChange {
                     AnsweredBody::Write(write) => Some(write),
                     AnsweredBody::Return(_) => None,
                 });
-                (batch.session, writes.flat_map(directories).collect())
+                (batch.session, writes.flat_map(|write| write.effect().leased_directories()).collect())
             }
             Body::Internal(Internal::Txn(message)) => match &message.step {
                 TxnStep::Prepare(part) | TxnStep::Execute(part) => (message.session, vec![directory_of(part)?]),
@@ -87,31 +86,6 @@ impl NameChange {
         dirs.dedup();
         (!dirs.is_empty()).then_some(NameChange { session, dirs })
     }
-}
-
-/// Directories whose names a mutation changes, or lets its session change from now on.
-fn directories(write: &Write) -> impl Iterator<Item = Ino> {
-    let many = if let Write::DelegateEmpty(x) = write { &x.dirs[..] } else { &[] };
-    let (first, second) = match write {
-        Write::Create(x) => (Some(x.parent), None),
-        Write::Link(x) => (Some(x.parent), None),
-        Write::Unlink(x) => (Some(x.parent), None),
-        Write::Rename(x) => (Some(x.parent), Some(x.new_parent)),
-        Write::Recall(x) => (x.to.as_ref().map(|(parent, _)| *parent), None),
-        Write::Delegate(x) => (Some(x.dir), None),
-        Write::SetAttr(_)
-        | Write::SetXattr(_)
-        | Write::RemoveXattr(_)
-        | Write::Commit(_)
-        | Write::Append(_)
-        | Write::SetLock(_)
-        | Write::Tmpfile(_)
-        | Write::SetAtimes(_)
-        | Write::CopyRange(_)
-        | Write::Reserve(_)
-        | Write::DelegateEmpty(_) => (None, None),
-    };
-    first.into_iter().chain(second).chain(many.iter().copied())
 }
 
 fn directory_of(part: &TxnPart) -> Option<Ino> {

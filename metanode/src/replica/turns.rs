@@ -6,7 +6,7 @@ use fusefs_types::{
     FsError, SessionId,
     answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
     limits,
-    ops::{CommitFile, Create, NewNode, Piece, Refusal, Write},
+    ops::Refusal,
 };
 use parking_lot::Mutex;
 use std::{
@@ -47,37 +47,10 @@ struct WaitingCommands {
     bytes: usize,
 }
 
-/// Memory that a command takes while it waits. Names are short and do not count.
-pub(crate) fn bytes_in(write: &Write) -> usize {
-    let inline = |piece: &Piece| if let Piece::Inline { bytes, .. } = piece { bytes.len() } else { 0 };
-    let in_pieces = |pieces: &[Piece]| size_of_val(pieces) + pieces.iter().map(inline).sum::<usize>();
-    let more: usize = match write {
-        Write::Commit(x) => x.files.iter().map(|f| size_of::<CommitFile>() + in_pieces(&f.pieces)).sum(),
-        Write::Append(x) => in_pieces(&x.pieces),
-        Write::SetXattr(x) => x.value.len(),
-        Write::SetAtimes(x) => size_of_val(&x.times[..]),
-        Write::Create(Create { node: NewNode::Symlink(target), .. }) => target.len(),
-        Write::Create(_)
-        | Write::Link(_)
-        | Write::Unlink(_)
-        | Write::Rename(_)
-        | Write::SetAttr(_)
-        | Write::RemoveXattr(_)
-        | Write::SetLock(_)
-        | Write::Tmpfile(_)
-        | Write::CopyRange(_)
-        | Write::Reserve(_)
-        | Write::Recall(_)
-        | Write::Delegate(_)
-        | Write::DelegateEmpty(_) => 0,
-    };
-    size_of::<Write>() + more
-}
-
-/// The same for operations that a client has answered by itself.
+/// Memory that a batch of write-behind operations takes while it waits.
 pub(crate) fn bytes_in_batch(batch: &AnsweredBatch) -> usize {
     let bytes_of = |op: &AnsweredOp| match &op.body {
-        AnsweredBody::Write(write) => bytes_in(write),
+        AnsweredBody::Write(write) => write.memory_bytes(),
         AnsweredBody::Return(_) => size_of::<AnsweredOp>(),
     };
     batch.ops.iter().map(bytes_of).sum()
@@ -110,8 +83,8 @@ impl Line {
 }
 
 impl Turns {
-    /// Waits for a turn for a command of so many bytes ([`bytes_in`]). Overloaded: too much of this session waits
-    /// already.
+    /// Waits for a turn for a command of so many bytes (`Write::memory_bytes`). Overloaded: too much of this session
+    /// waits already.
     pub(crate) async fn take(&self, session: SessionId, bytes: usize) -> Result<Turn, Refusal> {
         let turn = {
             let mut line = self.0.lock();
@@ -161,7 +134,7 @@ mod tests {
     use super::*;
     use fusefs_types::{
         Ino,
-        ops::{Append, Commit},
+        ops::{Append, Commit, CommitFile, Piece, Write},
     };
     use futures::FutureExt;
 
@@ -232,7 +205,7 @@ mod tests {
         let file =
             CommitFile { ino: Ino(2), trunc_seq: 0, pieces, mtime: None, grow_to: 0, kill_priv: false, set: None };
         let commit = Write::Commit(Commit { files: vec![file.clone(), file] });
-        assert!((10_000..11_000).contains(&bytes_in(&append)), "{}", bytes_in(&append));
-        assert!((20_000..22_000).contains(&bytes_in(&commit)), "{}", bytes_in(&commit));
+        assert!((10_000..11_000).contains(&append.memory_bytes()), "{}", append.memory_bytes());
+        assert!((20_000..22_000).contains(&commit.memory_bytes()), "{}", commit.memory_bytes());
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     loads::data_in,
     node::Metanode,
-    replica::{Replica, ReplicaCounters, turns::bytes_in},
+    replica::{Replica, ReplicaCounters},
 };
 use bytes::Bytes;
 use fusefs_meta_state::{Asked, InternalReply, WantedLock, WritePlan, level_of_write, session::Admission};
@@ -225,7 +225,7 @@ impl Metanode {
         ReplicaCounters::add(&replica.counters.transactions);
         let begin = Internal::TxnBegin { caller: caller.clone(), write: write.clone(), spill_to };
         let begun = {
-            let _turn = replica.turns.take(caller.session, bytes_in(write)).await?;
+            let _turn = replica.turns.take(caller.session, write.memory_bytes()).await?;
             replica.internal(begin, envelope.hlc).await?
         };
         match begun {

@@ -96,7 +96,6 @@ async fn damage_across_partitions_is_found_and_corrected() {
 
 #[tokio::test(start_paused = true)]
 async fn corrections_wait_until_all_replicas_know_them() {
-    assert_eq!(fusefs_meta_state::LEVEL, fusefs_meta_client::FEATURE_LEVEL, "clients and partitions name one level");
     let world = World::new(3, 2).await;
     let client = Client::new(&world, 1);
     let file = client.create(Ino::ROOT, "file", NewNode::File).await.unwrap().ino;

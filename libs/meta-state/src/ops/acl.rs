@@ -18,9 +18,6 @@ use fusefs_types::{
     ops::SetXattr,
 };
 
-/// Feature level from which on a group has access control lists, and flags of chattr(1).
-pub(crate) const ACL_LEVEL: u32 = 5;
-
 fn key(ino: Ino, kind: AclKind) -> XattrKey {
     XattrKey { ino, name: Bytes::from_static(kind.name().as_bytes()) }
 }

@@ -12,9 +12,6 @@ use fusefs_types::{
     ops::{SetAtimes, WriteReply},
 };
 
-/// Feature level from which on a group has this command.
-pub(crate) const ATIMES_LEVEL: u32 = 5;
-
 pub(super) fn apply(p: &mut Partition, cx: &Cx, x: &SetAtimes) -> FsResult<WriteReply> {
     if x.times.len() > limits::ATIMES_MAX {
         return Err(FsError::Invalid);

@@ -18,9 +18,6 @@ use fusefs_types::{
     ops::{CopyRange, WriteReply},
 };
 
-/// Feature level from which on a group has this command.
-pub(crate) const COPY_LEVEL: u32 = 5;
-
 /// References to an inline put, in bytes: with more it is not shared again. One command adds less than what is left up
 /// to `u32::MAX`.
 const INLINE_SHARED_MAX: u32 = 1 << 31;

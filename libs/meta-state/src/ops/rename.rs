@@ -20,11 +20,8 @@ use crate::{
 };
 use fusefs_types::{
     FileKind, FsError, FsResult, Ino, limits,
-    ops::{Rename, RenameMode, WriteReply},
+    ops::{EXCHANGE_LEVEL, Rename, RenameMode, WriteReply},
 };
-
-/// Feature level from which on a group exchanges names over partitions, and leaves whiteouts.
-pub(crate) const EXCHANGE_LEVEL: u32 = 4;
 
 /// A rename that passed the checks.
 enum RenameVerdict {

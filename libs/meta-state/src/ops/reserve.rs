@@ -15,9 +15,6 @@ use fusefs_types::{
     ops::{Reserve, WriteReply},
 };
 
-/// Feature level from which on a group has this command.
-pub(crate) const RESERVE_LEVEL: u32 = 8;
-
 /// Bytes of a partition beyond which nothing is reserved. Zeroes cost their caller nothing, and the sum over all
 /// partitions of a volume has to fit into 64 bits.
 const ALLOCATED_BYTES_MAX: u64 = (1 << 63) / limits::PARTITIONS_MAX as u64;

@@ -7,7 +7,7 @@
 //! - NotPermitted for inodes that are immutable or only grow.
 //! - ctime and version change, mtime does not.
 
-use super::acl::{self, ACL_LEVEL};
+use super::acl;
 use crate::{
     Cx, Partition,
     codec::Put,
@@ -18,7 +18,7 @@ use fusefs_types::{
     FsError, FsResult, Ino,
     acl::{Acl, AclKind},
     limits,
-    ops::{RemoveXattr, SetXattr, WriteReply, XattrMode},
+    ops::{ACL_LEVEL, RemoveXattr, SetXattr, WriteReply, XattrMode},
 };
 
 /// Names of attributes that cost a command about as much as a record that it removes.

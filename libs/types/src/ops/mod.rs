@@ -8,6 +8,7 @@
 mod attrs;
 mod data;
 mod names;
+mod properties;
 mod replies;
 
 pub use crate::{
@@ -18,6 +19,7 @@ pub use crate::{
 pub use attrs::*;
 pub use data::*;
 pub use names::*;
+pub use properties::*;
 pub use replies::*;
 
 use crate::{Hlc, Ino, Name, RangeKey, quota::FileOwner};
@@ -32,6 +34,8 @@ use bytes::Bytes;
 ///   the partition;
 /// - `creates_file`: when it makes a file that its caller then has open. Missing = never;
 /// - `fields` of a `Read`. A `Write` has a struct of its own name, with its contract.
+///
+/// The other properties of a `Write`, its feature level among them, are in `properties.rs`.
 #[macro_export]
 macro_rules! operations {
     ($make:ident) => {
