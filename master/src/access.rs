@@ -1,7 +1,7 @@
 //! What a master has to give nodes their right, and to note who did what.
 
 use async_trait::async_trait;
-use fusefs_raft_host::Audit;
+use fusefs_listener::Audit;
 use fusefs_types::cluster::MasterRefusal;
 use parking_lot::Mutex;
 use std::{

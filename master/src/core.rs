@@ -12,7 +12,8 @@ use crate::{
     strangers::Strangers,
 };
 use fusefs_cluster_state::{ClusterCommand, ClusterOutcome, ClusterState, LEVEL, Reject};
-use fusefs_raft_host::{DiskRoom, TOKEN_FAULT, admitted, may_log_refusal};
+use fusefs_listener::{admitted, may_log_refusal};
+use fusefs_raft_host::{DiskRoom, TOKEN_FAULT};
 use fusefs_types::{
     Clock, FsError, NodeId, ReplicaId, Rng, VolumeId,
     auth::{self, AccessClaim, ClusterTokens, MountClaim, Principal},

@@ -6,7 +6,7 @@ use crate::{
     core::{Core, MasterCaller, NS_PER_S, refuse},
 };
 use bytes::Bytes;
-use fusefs_raft_host::{Audit, AuditEntry, AuditedCall, is_by_hand, is_token_of, may_log_refusal};
+use fusefs_listener::{Audit, AuditEntry, AuditedCall, is_by_hand, is_token_of, may_log_refusal};
 use fusefs_types::{
     FsError, VolumeId,
     auth::{self, AccessClaim, AccessRole, Principal},

@@ -99,7 +99,7 @@ impl Master for MasterRpc {
         match convert::from_watch_request(request.into_inner()) {
             Ok((envelope, volume)) => {
                 // Here, as the task below does not know its connection, which would count as a stranger's.
-                fusefs_raft_host::admitted(&core.tokens, &envelope);
+                fusefs_listener::admitted(&core.tokens, &envelope);
                 tokio::spawn(async move {
                     // An error means that the client has gone.
                     let _ = watch(&core, &envelope, volume, &tx).await;

@@ -8,9 +8,9 @@ use crate::{
     settings::token_needed,
     vitals::watch_vitals,
 };
+use fusefs_listener::{CallServices, Door, admit_peer, follow_token_file, watch_wires};
 use fusefs_raft_host::{
-    CallServices, Disk, Door, GrpcNet, GrpcServer, GrpcSettings, HostError, JoinOrder, PeerService, RealDisk,
-    Superblock, Timers, admit_peer, follow_token_file, watch_wires,
+    Disk, GrpcNet, GrpcServer, GrpcSettings, HostError, JoinOrder, PeerService, RealDisk, Superblock, Timers,
 };
 use fusefs_types::{Clock, NodeId, Rng, auth::ClusterTokens};
 use fusefs_wire::Wires;
@@ -131,7 +131,7 @@ impl Server {
     pub async fn run(self, shutdown: impl Future<Output = ()> + Send + 'static) -> Result<(), StartError> {
         let host = self.log.host().clone();
         let services = CallServices::default();
-        let _ = services.peers.set(PeerService::new(MASTERS, host.clone()));
+        let _ = services.peers.set(Box::new(PeerService::new(MASTERS, host.clone())));
         let peers = InterceptedService::new(GrpcServer::service(MASTERS, host), peer_auth(self.tokens.clone()));
         let router = tonic::service::Routes::new(MasterRpc(self.core.clone()).server())
             .add_service(peers)
@@ -140,7 +140,7 @@ impl Server {
         let addr = self.settings.address().to_owned();
         let token = self.tokens.name();
         tracing::info!(%addr, masters = self.log.masters().len(), token, "master serves");
-        let incoming = fusefs_raft_host::connections(&self.listener, self.wires.clone());
+        let incoming = fusefs_listener::connections(&self.listener, self.wires.clone());
         let incoming = incoming.map_err(|e| StartError::Serve(e.to_string()))?;
         drop(self.listener);
         let (stop, mut stopped) = watch::channel(false);

@@ -8,11 +8,9 @@ use crate::{
     settings::{MetanodeSettings, StartError, token_needed},
     work::heartbeat::node_record,
 };
+use fusefs_listener::{Audit, CallServices, Door, follow_token_file, watch_wires};
 use fusefs_meta_client::{GrpcTransport, MasterClient, Transport};
-use fusefs_raft_host::{
-    Audit, CallServices, Door, GrpcNet, GrpcServer, GrpcSettings, HostError, PeerService, RealDisk, follow_token_file,
-    watch_wires,
-};
+use fusefs_raft_host::{GrpcNet, GrpcServer, GrpcSettings, HostError, PeerService, RealDisk};
 use fusefs_types::{
     Clock, ClusterId, FsError, Rng,
     cluster::{MasterCall, MasterReply, NodeRecord},
@@ -58,7 +56,7 @@ pub struct Server {
     addr: String,
     slot: NodeSlot,
     /// Raft without HTTP, once the host is open.
-    peers: Arc<OnceLock<PeerService>>,
+    peers: Arc<OnceLock<Box<dyn fusefs_listener::Peers>>>,
     wires: Wires,
     masters: fusefs_meta_client::MetaSettings,
     transport: Arc<dyn Transport>,
@@ -74,6 +72,10 @@ impl Server {
         if settings.zone.len() > limits::ZONE_BYTES_MAX || settings.zone.chars().any(char::is_control) {
             let max = limits::ZONE_BYTES_MAX;
             return Err(StartError::Settings(format!("--zone has at most {max} bytes, and no control characters")));
+        }
+        if settings.delegation_timeout_ms < limits::REVOKE_AFTER_MS {
+            let least = limits::REVOKE_AFTER_MS;
+            return Err(StartError::Settings(format!("delegation_timeout_ms must be at least {least}")));
         }
         let identity = Arc::new(Identity::open(&settings.data_dir, &*components.rng)?);
         let bind = |e| StartError::Bind(settings.listen.clone(), e);
@@ -182,7 +184,7 @@ impl Server {
         let router = tonic::service::Routes::new(rpc::service(self.slot.clone()))
             .into_axum_router()
             .merge(rpc::http(self.slot.clone()));
-        let incoming = fusefs_raft_host::connections(&self.listener, self.wires.clone());
+        let incoming = fusefs_listener::connections(&self.listener, self.wires.clone());
         let incoming = incoming.map_err(|e| StartError::Serve(e.to_string()))?;
         let services = CallServices { peers: self.peers.clone(), operations: Some(Arc::new(self.slot.clone())) };
         let serving = Door::new(self.slot.tokens.clone()).serve(incoming, router.into(), services, async move {
@@ -194,7 +196,7 @@ impl Server {
     async fn start(&self) -> Result<Arc<Metanode>, StartError> {
         let cluster = self.join().await?;
         let node = self.open(cluster).await?;
-        let _ = self.peers.set(PeerService::new(cluster, node.host().clone()));
+        let _ = self.peers.set(Box::new(PeerService::new(cluster, node.host().clone())));
         let peers = GrpcServer::service(cluster, node.host().clone());
         let _ = self.slot.peers.set(InterceptedService::new(peers, PeerAuth(self.slot.tokens.clone())));
         // Meanwhile its groups elect their leaders.

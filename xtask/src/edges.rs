@@ -13,15 +13,16 @@ const EDGES: &[(&str, &[&str])] = &[
     ("proto", &["types"]),
     ("libs/meta-state", &["types"]),
     ("libs/cluster-state", &["types"]),
-    ("libs/raft-host", &["types", "proto", "wire"]),
+    ("libs/listener", &["types", "proto", "wire"]),
+    ("libs/raft-host", &["types", "proto", "wire", "listener"]),
     ("libs/data-path", &["types"]),
     ("libs/meta-client", &["types", "proto", "wire"]),
     ("libs/mount-host", &["types", "data-path"]),
-    ("master", &["types", "proto", "wire", "cluster-state", "raft-host", "data-path", "meta-client"]),
-    ("metanode", &["types", "proto", "wire", "meta-state", "raft-host", "data-path", "meta-client"]),
+    ("master", &["types", "proto", "wire", "listener", "cluster-state", "raft-host", "data-path", "meta-client"]),
+    ("metanode", &["types", "proto", "wire", "listener", "meta-state", "raft-host", "data-path", "meta-client"]),
     ("fuse-client", &["types", "proto", "meta-state", "meta-client", "data-path", "mount-host"]),
     ("csi-driver", &["types", "proto", "wire", "meta-client", "mount-host"]),
-    ("libs/local-cluster", &["types", "proto", "master", "metanode", "meta-client", "raft-host", "data-path"]),
+    ("libs/local-cluster", &["types", "proto", "wire", "master", "metanode", "meta-client", "raft-host", "data-path"]),
     (
         "cli",
         &[
@@ -36,7 +37,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "meta-client",
             "meta-state",
             "data-path",
-            "raft-host",
+            "listener",
             "csi-driver",
         ],
     ),
@@ -81,7 +82,9 @@ const OWNERS: &[(&str, &[&str])] = &[
 
 /// The feature by which tests change the product (`libs/types/src/hooks.rs`).
 const HOOKS: &str = "test-hooks";
-/// The crate that turns it on for the whole workspace, and so for the program `fusefs` that its tests start.
+/// Features that no release may have: ours, and the one by which tokio and others offer paused clocks and mocks.
+const TEST_FEATURES: &[&str] = &[HOOKS, "test-util"];
+/// The crate that turns them on for the whole workspace, and so for the program `fusefs` that its tests start.
 const HOOKED: &str = "chaos-tests";
 
 fn manifest(root: &Path, folder: &str) -> Result<toml::Table> {
@@ -142,17 +145,28 @@ pub fn check(root: &Path) -> Result<Vec<String>> {
             }
         }
     }
+    let workspace = manifest(root, ".")?;
+    out.extend(
+        workspace.get("workspace").and_then(|w| w.as_table()).map(|w| hooks("workspace", w)).unwrap_or_default(),
+    );
     out.extend(pure_sources(root)?);
     Ok(out)
 }
 
 /// No release has the hooks of tests: a crate gets them only by its feature of that name, or for its own tests.
 fn hooks(folder: &str, table: &toml::Table) -> Vec<String> {
-    let section = |name: &str| table.get(name).and_then(|s| s.as_table()).cloned().unwrap_or_default();
-    let (features, dependencies) = (section("features"), section("dependencies"));
-    let asking = features.into_iter().filter(|(name, _)| name != HOOKS).chain(dependencies);
-    let asking = asking.filter(|(_, value)| folder != HOOKED && value.to_string().contains(HOOKS));
-    asking.map(|(name, _)| format!("{folder}: `{name}` may not turn on {HOOKS}: releases would have it")).collect()
+    let section = |of: &toml::Table, name: &str| of.get(name).and_then(|s| s.as_table()).cloned().unwrap_or_default();
+    let targets = section(table, "target");
+    let platforms = std::iter::once(table).chain(targets.values().filter_map(|t| t.as_table()));
+    let dependencies = platforms.flat_map(|platform| section(platform, "dependencies"));
+    let asking = section(table, "features").into_iter().filter(|(name, _)| name != HOOKS).chain(dependencies);
+    let mut out = Vec::new();
+    for (name, value) in asking.filter(|_| folder != HOOKED) {
+        for feature in TEST_FEATURES.iter().filter(|feature| value.to_string().contains(**feature)) {
+            out.push(format!("{folder}: `{name}` may not turn on {feature}: releases would have it"));
+        }
+    }
+    out
 }
 
 /// The pure crates' sources name no clock, file, thread or network.
@@ -175,6 +189,18 @@ fn pure_sources(root: &Path) -> Result<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::hooks;
+
+    #[test]
+    fn releases_get_no_paused_clock() {
+        let problems = |folder: &str, section: &str| {
+            hooks(folder, &format!("[{section}]\ntokio = {{features = ['test-util']}}").parse().unwrap()).len()
+        };
+        assert_eq!(problems("cli", "dev-dependencies"), 0);
+        assert_eq!(problems("chaos-tests", "dependencies"), 0);
+        assert_eq!(problems("cli", "dependencies"), 1);
+        assert_eq!(problems("cli", "target.'cfg(unix)'.dependencies"), 1);
+        assert_eq!(problems("workspace", "dependencies"), 1);
+    }
 
     #[test]
     fn releases_get_no_hooks() {

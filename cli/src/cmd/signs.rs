@@ -1,7 +1,7 @@
 //! What a server tells systemd (sd_notify(3)): that it has started, and from then on signs of life, as long as it gets
 //! on with its work. A server that systemd has not started has no `NOTIFY_SOCKET`, and tells nothing.
 
-use fusefs_raft_host::gets_on;
+use fusefs_listener::gets_on;
 use std::{
     ffi::OsStr,
     io,

@@ -5,7 +5,6 @@
 //! [`Machine`], [`Group::read_barrier`] makes the next [`Group::read`] linearizable. See PROTOCOL §6 for the rules.
 
 mod api;
-mod audit;
 #[cfg(feature = "test-hooks")]
 #[doc(hidden)]
 pub mod bench;
@@ -46,7 +45,6 @@ pub use api::{
     ChangeError, Changes, DiskHealth, DiskRoom, Frozen, GroupSpec, GroupStats, GroupStatus, HostError, HostSettings,
     LogPos, LogStats, Machine, MakeMachine, Planted, ProposeError, SYNC_ENDS, Stop, Timers,
 };
-pub use audit::{Audit, AuditEntry, AuditedCall, is_by_hand};
 pub use disk::{Disk, DiskFile, PLANTED_DISKS, RealDisk};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use disk::{SimDisk, SimFault};
@@ -54,11 +52,7 @@ pub use fitness::Unfit;
 pub use found::{JoinOrder, Standing};
 pub use group::Group;
 pub use host::{Host, HostComponents};
-pub use net::{
-    CREDENTIAL_METADATA, CallServices, Connections, Door, GrpcNet, GrpcServer, GrpcSettings, NetError, Operations,
-    PeerHandler, PeerNet, PeerReply, PeerRequest, PeerService, admit_peer, admitted, connections, follow_token_file,
-    gets_on, is_token_of, may_log_refusal, watch_wires,
-};
+pub use net::{GrpcNet, GrpcServer, GrpcSettings, NetError, PeerHandler, PeerNet, PeerReply, PeerRequest, PeerService};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use net::{MemNet, MemNetSettings};
 pub use superblock::Superblock;

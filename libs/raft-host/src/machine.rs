@@ -230,7 +230,7 @@ impl<M: Machine> Cell<M> {
         }
         while !entries.is_empty() {
             self.apply_slice(&mut entries)?;
-            crate::net::health::progress();
+            fusefs_listener::progress();
         }
         Ok(count)
     }

@@ -2,7 +2,7 @@
 //! `fusefs fsck --repair`.
 
 use crate::node::Metanode;
-use fusefs_raft_host::{Audit, AuditEntry, AuditedCall, is_by_hand};
+use fusefs_listener::{Audit, AuditEntry, AuditedCall, is_by_hand};
 use fusefs_types::{auth, cluster::NodeCall, ops::Envelope, txn::Internal};
 use std::net::SocketAddr;
 

@@ -10,6 +10,7 @@ use axum::{
     routing::{any, get},
 };
 use bytes::Bytes;
+use fusefs_listener::{Audit, Operations, admit_peer, admitted, is_token_of, may_log_refusal};
 use fusefs_proto::{
     calls,
     convert::{answered, master, node, ops, stream, txn},
@@ -17,7 +18,7 @@ use fusefs_proto::{
     metanode::v1::{self as pb, metanode_server},
     raft::v1::peer_server::PeerServer,
 };
-use fusefs_raft_host::{Audit, GrpcServer, Operations, admit_peer, admitted, is_token_of, may_log_refusal};
+use fusefs_raft_host::GrpcServer;
 use fusefs_types::{
     FsError, FsResult, VolumeId,
     auth::{self, AccessRole, ClusterTokens, Principal},

@@ -5,10 +5,10 @@ use crate::{
     world::{CLUSTER, Client, LISTED_TOKEN, VOLUME, World, create, name},
 };
 use bytes::Bytes;
+use fusefs_listener::CREDENTIAL_METADATA;
 use fusefs_meta_client::{GrpcTransport, Transport};
 use fusefs_metanode::MetanodeSettings;
 use fusefs_proto::raft::v1::{PeerFrame, peer_client::PeerClient};
-use fusefs_raft_host::CREDENTIAL_METADATA;
 use fusefs_types::{
     ClusterId, FsError, Ino, NodeId, PartitionId, ReplicaId, SessionId, VolumeId,
     answered::AnsweredBatch,

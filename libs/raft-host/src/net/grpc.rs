@@ -8,24 +8,19 @@ use super::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
+use fusefs_listener::{CONNECTION_WINDOW, CREDENTIAL_METADATA, STREAM_WINDOW};
 use fusefs_proto::raft::v1::{
     Call, Hello, PeerFrame,
     peer_client::PeerClient,
     peer_frame::Body,
     peer_server::{Peer, PeerServer},
 };
-use fusefs_types::{
-    ClusterId, FsError, NodeId,
-    auth::{self, ClusterTokens},
-    cluster::Member,
-    limits,
-};
+use fusefs_types::{ClusterId, FsError, NodeId, auth::ClusterTokens, cluster::Member, limits};
 use fusefs_wire::{Wires, calls::Caller};
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::{Mutex, RwLock};
 use std::{
     collections::HashMap,
-    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -43,21 +38,11 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// Name of the metadata entry that carries the cluster token ([`GrpcSettings::tokens`]).
-pub const CREDENTIAL_METADATA: &str = "fusefs-cluster-token-bin";
-
 /// Frames waiting for one connection.
 const QUEUE: usize = 4096;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that answers no HTTP/2 ping is given up.
 const KEEPALIVE: Duration = Duration::from_secs(2);
-/// Bytes that a stream may bring before the receiver has read them, in both directions: more than an append has, which
-/// must not wait for round trips.
-pub(super) const STREAM_WINDOW: u32 = 4 << 20;
-/// The same for all streams of a connection.
-pub(super) const CONNECTION_WINDOW: u32 = 8 << 20;
-/// A process logs one refused credential in this time: after a new cluster token, old mounts come every second.
-const REFUSALS_EVERY: Duration = Duration::from_secs(1);
 
 /// The calling node.
 #[derive(Clone)]
@@ -69,7 +54,7 @@ pub struct GrpcSettings {
     /// Where peers reach this node; those that remember another address learn it. Empty = not sent.
     pub address: String,
     /// The newest is sent in the greeting, or in [`CREDENTIAL_METADATA`], where the receiver's own layer checks it
-    /// ([`admit_peer`]).
+    /// ([`fusefs_listener::admit_peer`]).
     pub tokens: ClusterTokens,
     /// Plain text, or TLS.
     pub wires: Wires,
@@ -80,39 +65,6 @@ impl GrpcSettings {
         let own = self.tokens.name();
         format!("{addr} refuses this server, which comes with {own}: give both the same token file")
     }
-}
-
-/// Whether this process may log a refused credential now. Strangers must not fill its disk with lines.
-#[must_use]
-pub fn may_log_refusal() -> bool {
-    static LAST: Mutex<Option<Instant>> = parking_lot::const_mutex(None);
-    let mut last = LAST.lock();
-    let due = last.is_none_or(|at| at.elapsed() >= REFUSALS_EVERY);
-    if due {
-        *last = Some(Instant::now());
-    }
-    due
-}
-
-/// Lets only holders of the cluster token talk raft.
-///
-/// # Errors
-/// Unauthenticated; the log says whose token was refused.
-pub fn admit_peer(tokens: &ClusterTokens, request: &Request<()>) -> Result<(), Status> {
-    let sent = request.metadata().get_bin(CREDENTIAL_METADATA).and_then(|v| v.to_bytes().ok()).unwrap_or_default();
-    let admitted = admits(tokens, &sent, request.remote_addr());
-    if admitted { Ok(()) } else { Err(Status::unauthenticated(FsError::Unauthenticated.text())) }
-}
-
-/// Whether a server that shows this credential may talk raft. The log says whose was refused.
-pub(super) fn admits(tokens: &ClusterTokens, sent: &[u8], from: Option<SocketAddr>) -> bool {
-    let admitted = tokens.admit(sent);
-    if !admitted && may_log_refusal() {
-        let addr = from.map(|a| a.ip().to_string()).unwrap_or_default();
-        let (theirs, own) = (auth::describe(sent), tokens.name());
-        tracing::warn!(addr, "refused a server that comes with {theirs}; this one has {own}");
-    }
-    admitted
 }
 
 /// The sending side.

@@ -1,30 +1,20 @@
 //! Messages between hosts and the two networks that carry them.
 
 pub(crate) mod codec;
-mod door;
 pub(crate) mod group_wires;
 mod grpc;
-pub(crate) mod health;
-mod listen;
 #[cfg(any(test, feature = "test-hooks"))]
 mod mem;
 pub(crate) mod notices;
 mod peers;
 mod pipeline;
 pub(crate) mod raft_net;
-mod token_file;
 pub(crate) mod traffic;
-mod wires_file;
 
-pub use door::{CallServices, Door, Operations, admitted};
-pub use grpc::{CREDENTIAL_METADATA, GrpcNet, GrpcServer, GrpcSettings, admit_peer, may_log_refusal};
-pub use health::gets_on;
-pub use listen::{Connections, connections};
+pub use grpc::{GrpcNet, GrpcServer, GrpcSettings};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use mem::{MemNet, MemNetSettings};
 pub use peers::PeerService;
-pub use token_file::{follow_token_file, is_token_of};
-pub use wires_file::watch_wires;
 
 use crate::{
     census::Census,

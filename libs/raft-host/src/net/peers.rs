@@ -4,6 +4,7 @@
 use super::{NetError, PeerAnswer, PeerBody, PeerHandler, PeerReply, PeerRequest, codec};
 use crate::codec::{Bad, VERSION};
 use bytes::{Buf, BufMut, Bytes};
+use fusefs_listener::Peers;
 use fusefs_proto::{calls, raft::v1::Hello};
 use fusefs_types::{ClusterId, NodeId, limits};
 use fusefs_wire::{
@@ -99,13 +100,19 @@ impl PeerService {
     }
 
     /// What answers the calls of a node that was met.
-    pub(super) fn calls_of(&self, from: NodeId) -> PeerCalls {
+    fn calls_of(&self, from: NodeId) -> PeerCalls {
         PeerCalls { from, handler: Arc::clone(&self.handler) }
     }
 }
 
+impl Peers for PeerService {
+    fn accept(&self, hello: &Hello) -> Result<Box<dyn Answers<Load = ()>>, &'static str> {
+        Ok(Box::new(self.calls_of(self.meet(hello)?)))
+    }
+}
+
 /// Calls of one node.
-pub(super) struct PeerCalls {
+struct PeerCalls {
     from: NodeId,
     handler: Arc<dyn PeerHandler>,
 }

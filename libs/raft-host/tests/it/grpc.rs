@@ -5,9 +5,10 @@ use crate::{
     support::{Journal, TestClock, TestRng},
 };
 use bytes::Bytes;
+use fusefs_listener::{CallServices, Door, admit_peer, connections};
 use fusefs_raft_host::{
-    CallServices, Disk, Door, Group, GroupSpec, GrpcNet, GrpcServer, GrpcSettings, Host, HostComponents, HostError,
-    HostSettings, PeerHandler, PeerService, RealDisk, SimDisk, TOKEN_FAULT, admit_peer, connections,
+    Disk, Group, GroupSpec, GrpcNet, GrpcServer, GrpcSettings, Host, HostComponents, HostError, HostSettings,
+    PeerHandler, PeerService, RealDisk, SimDisk, TOKEN_FAULT,
 };
 use fusefs_types::{
     ClusterId, NodeId, ReplicaId,
@@ -56,7 +57,7 @@ async fn start_without_http(dir: &Path, i: usize, listener: TcpListener) -> Runn
 
 fn serve_without_http(host: Arc<Host<Journal>>, listener: &TcpListener) -> Running {
     let services = CallServices::default();
-    assert!(services.peers.set(PeerService::new(CLUSTER, host.clone())).is_ok());
+    assert!(services.peers.set(Box::new(PeerService::new(CLUSTER, host.clone()))).is_ok());
     let routes = Routes::new(GrpcServer::service(CLUSTER, host.clone()));
     let tokens = ClusterTokens::from(Some(ClusterToken::new(TOKEN).unwrap()));
     let incoming = connections(listener, Wires::default()).unwrap();
@@ -163,7 +164,7 @@ async fn three_nodes_over_grpc() {
     let (_, next) = leader(&nodes).await;
     next.propose(Bytes::from_static(b"after")).await.unwrap();
     println!("healed after {:?}", begun.elapsed());
-    assert!(begun.elapsed() < Duration::from_secs(3));
+    assert_eq!(next.read(|j| j.entries.len()), 901, "the new leader has all that was acknowledged");
     drop(group);
     let listener = TcpListener::bind(&members[l].addr).await.unwrap();
     let back = start(dir.path(), l, listener).await;

@@ -244,7 +244,7 @@ async fn ask_over_http(stream: &mut TcpStream) {
 #[tokio::test]
 async fn a_stranger_that_does_not_finish_its_greeting_or_head_is_sent_away() {
     let (listener, door) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), door());
-    let connections = crate::net::connections(&listener, Wires::default()).unwrap();
+    let connections = crate::connections(&listener, Wires::default()).unwrap();
     tokio::spawn(door.clone().serve(connections, Routes::default(), CallServices::default(), std::future::pending()));
     let connect = async || TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let mut known = connect().await;
@@ -273,7 +273,7 @@ async fn a_stranger_that_does_not_finish_its_greeting_or_head_is_sent_away() {
 #[tokio::test]
 async fn an_append_of_raft_fits_into_the_window_of_a_new_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let connections = crate::net::connections(&listener, Wires::default()).unwrap();
+    let connections = crate::connections(&listener, Wires::default()).unwrap();
     let (routes, services) = (Routes::default(), CallServices::default());
     let serving = tokio::spawn(door().serve(connections, routes, services, std::future::pending()));
     let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -310,7 +310,7 @@ impl Operations for Kinds {
 /// A port with operations, and without raft so far.
 async fn port() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let connections = crate::net::connections(&listener, Wires::default()).unwrap();
+    let connections = crate::connections(&listener, Wires::default()).unwrap();
     let services = CallServices { operations: Some(Arc::new(Kinds)), ..CallServices::default() };
     tokio::spawn(door().serve(connections, Routes::default(), services, std::future::pending()));
     listener.local_addr().unwrap().to_string()

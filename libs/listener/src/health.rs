@@ -37,7 +37,7 @@ fn now_ms() -> u64 {
 }
 
 /// The process got on with its work: the runtime ran a task, or commands were applied.
-pub(crate) fn progress() {
+pub fn progress() {
     LAST.fetch_max(now_ms(), Ordering::Relaxed);
 }
 

@@ -7,10 +7,7 @@ use super::{
     load::{RequestLoad, room},
     owner,
 };
-use crate::net::{
-    grpc::admits,
-    peers::{PeerCalls, PeerService},
-};
+use crate::peer_auth::admits;
 use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_proto::{calls, common::v1 as pb, convert::common::from_envelope, raft::v1::Hello};
@@ -38,9 +35,18 @@ const GREEDY_TURNS: usize = 8;
 #[derive(Clone, Default)]
 pub struct CallServices {
     /// Raft, once its host is open.
-    pub peers: Arc<OnceLock<PeerService>>,
+    pub peers: Arc<OnceLock<Box<dyn Peers>>>,
     /// Operations of mounts; None: not at this port.
     pub operations: Option<Arc<dyn Operations>>,
+}
+
+/// The handler of connections from other servers.
+pub trait Peers: Send + Sync + 'static {
+    /// Returns the handler for the calls of one server, which has already shown the cluster token.
+    ///
+    /// # Errors
+    /// Why the server is refused; the text is sent to it.
+    fn accept(&self, hello: &Hello) -> Result<Box<dyn Answers<Load = ()>>, &'static str>;
 }
 
 /// Operations of mounts.
@@ -147,8 +153,7 @@ impl Callers {
         }
         known(guest, CredentialOwner::Cluster)?;
         let peers = self.services.peers.get().ok_or((CallRefusal::Ending, "this node is starting"))?;
-        let node = peers.meet(&hello).map_err(|why| (CallRefusal::Unwanted, why))?;
-        Ok(peers.calls_of(node))
+        peers.accept(&hello).map(PeerCalls).map_err(|why| (CallRefusal::Unwanted, why))
     }
 }
 
@@ -156,6 +161,21 @@ impl Callers {
 fn known(guest: &Guest, owner: CredentialOwner) -> Result<(), Refused> {
     guest.shows(owner);
     if guest.is_known() { Ok(()) } else { Err((CallRefusal::Busy, "there are too many connections")) }
+}
+
+/// Calls of another server.
+struct PeerCalls(Box<dyn Answers<Load = ()>>);
+
+impl Answers for PeerCalls {
+    type Load = ();
+
+    fn admit(&self, bytes: usize) -> Result<(), CallRefusal> {
+        self.0.admit(bytes)
+    }
+
+    fn answer(&self, kind: u8, request: Bytes, (): ()) -> Answering<()> {
+        self.0.answer(kind, request, ())
+    }
 }
 
 /// Calls of a mount.

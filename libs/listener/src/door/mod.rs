@@ -9,12 +9,9 @@ mod callers;
 mod load;
 mod stream;
 
-pub use callers::{CallServices, Operations};
+pub use callers::{CallServices, Operations, Peers};
 
-use super::{
-    CREDENTIAL_METADATA, Connections,
-    grpc::{CONNECTION_WINDOW, STREAM_WINDOW},
-};
+use crate::{CREDENTIAL_METADATA, Connections};
 use book::{Book, CredentialOwner};
 use bytes::Bytes;
 use callers::Callers;
@@ -56,6 +53,11 @@ use tonic::{
     transport::Server,
 };
 
+/// Bytes that a stream may bring before the receiver has read them, in both directions: more than an append has, which
+/// must not wait for round trips.
+pub const STREAM_WINDOW: u32 = 4 << 20;
+/// The same for all streams of a connection.
+pub const CONNECTION_WINDOW: u32 = 8 << 20;
 /// A silent connection is probed this often.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// Between two looks for strangers that take too long (`book::PATIENCE_TICKS`).
