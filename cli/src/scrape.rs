@@ -2,14 +2,12 @@
 
 use crate::wires::spoken;
 use anyhow::{Context, Result, bail, ensure};
+use fusefs_wire::{HttpError, HttpGet, http_get};
 use std::{collections::BTreeMap, time::Duration};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    time::timeout,
-};
+use tokio::time::timeout;
 
 /// Longest answer: a metanode with all the replicas that it may have.
-const ANSWER_BYTES_MAX: u64 = 256 << 20;
+const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// How long a server may take.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
@@ -38,16 +36,16 @@ pub async fn metrics(addr: &str, token: &[u8]) -> Result<Vec<Sample>> {
 }
 
 async fn get(addr: &str, path: &str, token: &[u8]) -> Result<String> {
-    let mut stream = spoken().connect(addr, ANSWER_MAX).await.with_context(|| format!("connecting to {addr}"))?;
-    let bearer = format!("authorization: Bearer {}", String::from_utf8_lossy(token));
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {addr}\r\n{bearer}\r\nconnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut bytes = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).await?;
-    let text = String::from_utf8_lossy(&bytes);
-    let Some((head, body)) = text.split_once("\r\n\r\n") else { bail!("{addr} answers with something else") };
-    ensure!(head.starts_with("HTTP/1.1 200 "), "{addr} answers: {}", head.lines().next().unwrap_or_default());
-    Ok(body.to_owned())
+    let stream = spoken().connect(addr, ANSWER_MAX).await.with_context(|| format!("connecting to {addr}"))?;
+    let get = HttpGet { host: addr, path, bearer: Some(token), body_bytes_max: ANSWER_BYTES_MAX, time_max: ANSWER_MAX };
+    let response = match http_get(stream, get).await {
+        Ok(response) => response,
+        Err(HttpError::NotHttp) => bail!("{addr} answers with something else"),
+        Err(HttpError::TimedOut(_)) => bail!("{addr} does not answer"),
+        Err(e) => return Err(e).with_context(|| format!("reading {path} of {addr}")),
+    };
+    ensure!(response.status() == 200, "{addr} answers: HTTP/1.1 {}", response.status());
+    Ok(String::from_utf8_lossy(response.body()).into_owned())
 }
 
 /// Lines of another form are skipped.
@@ -55,13 +53,34 @@ pub fn parse(text: &str) -> Vec<Sample> {
     text.lines().filter(|line| !line.starts_with('#')).filter_map(sample).collect()
 }
 
-/// Values of our labels have neither quotes nor commas.
 fn sample(line: &str) -> Option<Sample> {
     let (series, value) = line.rsplit_once(' ')?;
-    let (name, labels) = series.split_once('{').unwrap_or((series, ""));
-    let labels = labels.trim_end_matches('}').split(',').filter_map(|label| label.split_once('='));
-    let labels = labels.map(|(name, value)| (name.to_owned(), value.trim_matches('"').to_owned())).collect();
+    let (name, mut rest) = series.split_once('{').unwrap_or((series, "}"));
+    let mut labels = BTreeMap::new();
+    while rest != "}" {
+        let (label, quoted) = rest.split_once("=\"")?;
+        let (text, after) = label_value(quoted)?;
+        labels.insert(label.to_owned(), text);
+        rest = after.strip_prefix(',').unwrap_or(after);
+    }
     Some(Sample { name: name.to_owned(), labels, value: value.parse().ok()? })
+}
+
+/// Unescapes a label value up to its closing quote, and returns what follows the quote. The Prometheus text format has
+/// three escapes. Any other is kept as written, because older servers wrote Rust's escapes.
+fn label_value(quoted: &str) -> Option<(String, &str)> {
+    let (mut value, mut chars) = (String::new(), quoted.chars());
+    loop {
+        match chars.next()? {
+            '"' => return Some((value, chars.as_str())),
+            '\\' => match chars.next()? {
+                'n' => value.push('\n'),
+                escaped @ ('\\' | '"') => value.push(escaped),
+                other => value.extend(['\\', other]),
+            },
+            plain => value.push(plain),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -75,5 +94,21 @@ mod tests {
         assert_eq!(found.len(), 2);
         assert_eq!((found[0].name.as_str(), found[0].label("of"), found[0].label("at")), ("a", "1", "x y"));
         assert_eq!((found[1].name.as_str(), found[1].label("of"), found[1].value), ("b_total", "", 2.5));
+    }
+
+    #[test]
+    fn label_values_are_unescaped_as_prometheus_specifies() {
+        for (written, value) in [
+            (r#"a\\b\"c\nd"#, "a\\b\"c\nd"),
+            (r"\\n\\", r"\n\"),
+            ("tab\te\u{301}", "tab\te\u{301}"),
+            ("a,b={c} d}", "a,b={c} d}"),
+            (r"\t\u{301}", r"\t\u{301}"),
+            ("", ""),
+        ] {
+            let found = parse(&format!("m{{at=\"{written}\",next=\"1\"}} 2\n"));
+            assert_eq!((found[0].label("at"), found[0].label("next"), found[0].value), (value, "1", 2.0));
+        }
+        assert_eq!(parse("m{at=\"open} 1\nm{at=\"x\\ 1\nm{at=\"x\" 1\n"), []);
     }
 }

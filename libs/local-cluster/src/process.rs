@@ -3,11 +3,11 @@
 
 use crate::dir::ClusterDir;
 use anyhow::{Context, Result, bail};
+use fusefs_wire::{HttpGet, http_get};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::{
     fs::File,
-    io::{Read, Write},
     net::{SocketAddr, TcpStream},
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
@@ -159,15 +159,18 @@ impl Drop for Child {
 
 /// GET over plain HTTP/1.1; true for a 200.
 pub fn http_ok(addr: SocketAddr, path: &str) -> bool {
-    let ask = || -> std::io::Result<bool> {
-        let mut s = TcpStream::connect_timeout(&addr, Duration::from_millis(500))?;
-        s.set_read_timeout(Some(Duration::from_secs(2)))?;
-        write!(s, "GET {path} HTTP/1.1\r\nHost: fusefs\r\nConnection: close\r\n\r\n")?;
-        let mut head = [0; 12];
-        s.read_exact(&mut head)?;
-        Ok(&head[9..12] == b"200")
+    let Ok(stream) = TcpStream::connect_timeout(&addr, Duration::from_millis(500)) else { return false };
+    let get = HttpGet { host: "fusefs", path, bearer: None, body_bytes_max: 1 << 20, time_max: Duration::from_secs(2) };
+    let probe = move || -> Result<bool> {
+        stream.set_nonblocking(true)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async { Ok(http_get(tokio::net::TcpStream::from_std(stream)?, get).await?.status() == 200) })
     };
-    ask().unwrap_or(false)
+    // The caller may be inside a runtime, where `block_on` panics.
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, probe);
+        thread.is_ok_and(|thread| matches!(thread.join(), Ok(Ok(true))))
+    })
 }
 
 /// Masters and metanodes as processes.

@@ -24,16 +24,12 @@ use fusefs_types::{
     stream::ClientEvent,
     txn::{PartReply, TxnMessage},
 };
-use fusefs_wire::Wires;
+use fusefs_wire::{HttpGet, Wires, http_get};
 use futures::StreamExt;
 use parking_lot::RwLock;
 use prost::Message;
 use std::{collections::BTreeMap, error::Error, time::Duration};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-    sync::mpsc,
-};
+use tokio::{net::TcpStream, sync::mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
     Code, Status,
@@ -42,6 +38,8 @@ use tonic::{
 
 /// A server on the same network accepts within this time or not at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Upper bound of a health probe. Callers apply their own, shorter limit.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that is silent for so long is probed.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// It is given up when the probe gets no answer for so long.
@@ -133,20 +131,18 @@ impl GrpcTransport {
 }
 
 /// Asks for `/healthz`: the server has a thread that answers only that, however busy it is.
-async fn shows_itself(addr: &str) -> std::io::Result<bool> {
+async fn shows_itself(addr: &str) -> bool {
     // A name service that is away says nothing about the way to the server.
     let Ok(Ok(addresses)) = tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::lookup_host(addr)).await else {
-        return Ok(true);
+        return true;
     };
-    let mut stream = match TcpStream::connect(&addresses.collect::<Vec<_>>()[..]).await {
+    let stream = match TcpStream::connect(&addresses.collect::<Vec<_>>()[..]).await {
         Ok(stream) => stream,
         // Nor does a fault of this machine, such as too many open files.
-        Err(e) => return Ok(!nobody_there(&e)),
+        Err(e) => return !nobody_there(&e),
     };
-    stream.write_all(format!("GET /healthz HTTP/1.1\r\nhost: {addr}\r\nconnection: close\r\n\r\n").as_bytes()).await?;
-    let mut status = [0; 12];
-    stream.read_exact(&mut status).await?;
-    Ok(&status == b"HTTP/1.1 200")
+    let get = HttpGet { host: addr, path: "/healthz", bearer: None, body_bytes_max: 4096, time_max: HEALTH_TIMEOUT };
+    http_get(stream, get).await.is_ok_and(|response| response.status() == 200)
 }
 
 fn connect(addr: &str, wires: &Wires) -> Result<Clients, CallError> {
@@ -307,7 +303,7 @@ impl Transport for GrpcTransport {
     }
 
     async fn reaches(&self, addr: &str) -> bool {
-        shows_itself(addr).await.unwrap_or(false)
+        shows_itself(addr).await
     }
 
     async fn events(&self, addr: &str, envelope: Envelope) -> Result<EventStream, CallError> {

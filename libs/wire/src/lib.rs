@@ -1,6 +1,6 @@
 //! How processes of one cluster reach each other: plain text, or TLS as soon as its files lie beside the cluster token.
 //! This crate makes and accepts connections, and makes certificates. What travels on them is not its business:
-//! [`calls`] carries what others ask and answer.
+//! [`calls`] carries what others ask and answer, and [`http_get`] is the HTTP client for probes and metrics.
 //!
 //! | file | who has it | what it is for |
 //! |---|---|---|
@@ -15,12 +15,14 @@ mod authority;
 pub mod calls;
 mod dial;
 mod files;
+mod http;
 mod losses;
 mod stream;
 
 pub use accept::Opening;
 pub use authority::{AuthorityError, init, renew, replace_authority};
 pub use dial::Connector;
+pub use http::{HttpError, HttpGet, http_get};
 pub use losses::Losses;
 pub use stream::WireStream;
 

@@ -2,15 +2,19 @@
 //! for them.
 
 use super::CHECK_MAX;
-use std::{net::SocketAddr, ops::RangeInclusive, time::Duration};
+use fusefs_wire::{HttpError, HttpGet, http_get};
+use std::{
+    net::SocketAddr,
+    time::{Duration, UNIX_EPOCH},
+};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncRead, AsyncWrite},
     net::{TcpStream, lookup_host},
     time::{Instant, timeout},
 };
 
-/// No more of an answer is read: what matters is in its first lines.
-const ANSWER_BYTES_MAX: u64 = 4096;
+/// Our servers answer these probes with a few lines.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// An answer over HTTP.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,54 +31,45 @@ pub struct PortAnswer {
 
 /// Asks a server. The error says in words why there is no answer.
 pub async fn ask(addr: &str, path: &str) -> Result<PortAnswer, String> {
-    let late = |_| Err(format!("no answer within {} s", CHECK_MAX.as_secs()));
-    timeout(CHECK_MAX, answer(addr, path)).await.unwrap_or_else(late)
+    timeout(CHECK_MAX, answer(addr, path)).await.unwrap_or_else(|_| Err(late()))
+}
+
+fn late() -> String {
+    format!("no answer within {} s", CHECK_MAX.as_secs())
 }
 
 async fn answer(addr: &str, path: &str) -> Result<PortAnswer, String> {
     let words = |e: std::io::Error| e.to_string();
     let places: Vec<SocketAddr> = lookup_host(addr).await.map_err(words)?.collect();
     let begun = Instant::now();
-    let mut stream = TcpStream::connect(&places[..]).await.map_err(words)?;
-    let round_trip = begun.elapsed();
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {addr}\r\nconnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.map_err(words)?;
-    let mut bytes = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).await.map_err(words)?;
-    let parsed = parse(&String::from_utf8_lossy(&bytes), round_trip);
-    parsed.ok_or_else(|| "what listens there is no server of fusefs".into())
+    let stream = TcpStream::connect(&places[..]).await.map_err(words)?;
+    get(stream, addr, path, begun.elapsed()).await
 }
 
-fn parse(text: &str, round_trip: Duration) -> Option<PortAnswer> {
-    let (head, body) = text.split_once("\r\n\r\n")?;
-    let status = head.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok()?;
-    let mut fields = head.lines().filter_map(|line| line.split_once(':'));
-    let date = fields.find(|(name, _)| name.eq_ignore_ascii_case("date"));
-    let date_s = date.and_then(|(_, value)| seconds(value.trim()));
-    Some(PortAnswer { status, date_s, text: body.lines().next().unwrap_or_default().to_owned(), round_trip })
+async fn get<S>(stream: S, host: &str, path: &str, round_trip: Duration) -> Result<PortAnswer, String>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let get = HttpGet { host, path, bearer: None, body_bytes_max: ANSWER_BYTES_MAX, time_max: CHECK_MAX };
+    let response = http_get(stream, get).await.map_err(|e| match e {
+        HttpError::NotHttp | HttpError::TooLong(_) => "what listens there is no server of fusefs".into(),
+        HttpError::TimedOut(_) => late(),
+        HttpError::InvalidRequest | HttpError::Io(_) => e.to_string(),
+    })?;
+    let date_s = response.headers().get("date").and_then(|date| seconds(date.to_str().ok()?));
+    let text = String::from_utf8_lossy(response.body()).lines().next().unwrap_or_default().to_owned();
+    Ok(PortAnswer { status: response.status().as_u16(), date_s, text, round_trip })
 }
 
 /// Seconds since 1970 of a date such as `Sun, 06 Nov 1994 08:49:37 GMT`.
 fn seconds(date: &str) -> Option<u64> {
-    const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    /// Days from 1 March of the year 0 to 1 January 1970.
-    const DAYS_TO_1970: u64 = 719_468;
-    let words: Vec<&str> = date.split([' ', ':']).collect();
-    let [_, day, month, year, hour, minute, second, "GMT"] = words[..] else { return None };
-    let number =
-        |text: &str, span: RangeInclusive<u64>| text.parse::<u64>().ok().filter(|number| span.contains(number));
-    let (day, year) = (number(day, 1..=31)?, number(year, 1970..=9999)?);
-    let (hour, minute, second) = (number(hour, 0..=23)?, number(minute, 0..=59)?, number(second, 0..=60)?);
-    let month = MONTHS.iter().position(|name| *name == month)? as u64;
-    // Years that begin in March have the day of a leap year at their end.
-    let (year, month) = (year - u64::from(month < 2), (month + 10) % 12);
-    let days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1;
-    Some((days - DAYS_TO_1970) * 86_400 + hour * 3600 + minute * 60 + second)
+    Some(httpdate::parse_http_date(date).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     #[test]
     fn dates_are_seconds_since_1970() {
@@ -94,17 +89,27 @@ mod tests {
         }
     }
 
-    #[test]
-    fn an_answer_has_status_date_and_first_line() {
+    /// What is made of a server that sends `text`.
+    async fn parse(text: &str, round_trip: Duration) -> Option<PortAnswer> {
+        let (client, mut server) = duplex(1024);
+        let serve = async move {
+            assert!(server.read(&mut [0; 1024]).await.unwrap() > 0);
+            server.write_all(text.as_bytes()).await.unwrap();
+        };
+        tokio::join!(get(client, "node:1", "/healthz", round_trip), serve).0.ok()
+    }
+
+    #[tokio::test]
+    async fn an_answer_has_status_date_and_first_line() {
         let round_trip = Duration::from_millis(1);
         let text =
             "HTTP/1.1 503 Service Unavailable\r\nDate: Thu, 01 Jan 1970 00:00:09 GMT\r\n\r\nstuck: no progress\nx";
         let wanted = PortAnswer { status: 503, date_s: Some(9), text: "stuck: no progress".into(), round_trip };
-        assert_eq!(parse(text, round_trip), Some(wanted));
-        let bare = parse("HTTP/1.1 200 OK\r\n\r\n", round_trip).unwrap();
+        assert_eq!(parse(text, round_trip).await, Some(wanted));
+        let bare = parse("HTTP/1.1 200 OK\r\n\r\n", round_trip).await.unwrap();
         assert_eq!((bare.status, bare.date_s, bare.text.as_str()), (200, None, ""));
         for odd in ["", "SSH-2.0-OpenSSH_9.2\r\n", "HTTP/1.1 \r\n\r\n", "HTTP/1.1 2ä\r\n\r\n"] {
-            assert_eq!(parse(odd, round_trip), None, "{odd}");
+            assert_eq!(parse(odd, round_trip).await, None, "{odd}");
         }
     }
 }
