@@ -22,7 +22,9 @@ pub use source::CredentialSource;
 
 use crate::{FsError, SessionId, VolumeId, ops::Envelope};
 use bytes::Bytes;
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
 
 /// Shortest cluster token that is accepted, in bytes.
 pub const TOKEN_BYTES_MIN: usize = 16;
@@ -127,15 +129,12 @@ pub fn refusal(server: &str, credential: &[u8]) -> String {
 
 /// Compares without telling by its duration where the difference is (the length is no secret).
 pub fn same_bytes(a: &[u8], b: &[u8]) -> bool {
-    if a.len() != b.len() {
-        return false;
-    }
-    let difference = a.iter().zip(b).fold(0u8, |acc, (x, y)| acc | std::hint::black_box(x ^ y));
-    std::hint::black_box(difference) == 0
+    a.ct_eq(b).into()
 }
 
 /// HMAC-SHA256 (RFC 2104).
 pub fn hmac_sha256(key: &[u8], message: &[u8]) -> [u8; 32] {
+    // `new_from_slice` would pad the key too, but returns a `Result` for which there is no safe fallback.
     const BLOCK: usize = 64;
     let mut block = [0u8; BLOCK];
     if key.len() > BLOCK {
@@ -143,17 +142,12 @@ pub fn hmac_sha256(key: &[u8], message: &[u8]) -> [u8; 32] {
     } else {
         block[..key.len()].copy_from_slice(key);
     }
-    let inner = Sha256::new().chain_update(block.map(|b| b ^ 0x36)).chain_update(message).finalize();
-    Sha256::new().chain_update(block.map(|b| b ^ 0x5c)).chain_update(inner).finalize().into()
+    Hmac::<Sha256>::new(&block.into()).chain_update(message).finalize().into_bytes().into()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|b| format!("{b:02x}")).collect()
-    }
 
     // RFC 4231, test cases 1, 2 and 6.
     #[test]
@@ -172,7 +166,16 @@ mod tests {
             ),
         ];
         for (key, message, want) in cases {
-            assert_eq!(hex(&hmac_sha256(key, message)), want);
+            assert_eq!(hex::encode(hmac_sha256(key, message)), want);
+        }
+    }
+
+    #[test]
+    fn keys_around_the_block_size_are_padded_as_the_library_does() {
+        for length in [0, 1, 63, 64, 65, TOKEN_BYTES_MAX] {
+            let key = vec![0xa5; length];
+            let want = Hmac::<Sha256>::new_from_slice(&key).unwrap().chain_update(b"message").finalize().into_bytes();
+            assert_eq!(hmac_sha256(&key, b"message")[..], want[..], "{length}");
         }
     }
 

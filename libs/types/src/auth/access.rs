@@ -8,11 +8,7 @@
 //! A browser that shows the masters' page has the same words in a cookie, signed with another key: as a token they are
 //! worth nothing.
 
-use super::{
-    ACCESS_PREFIX, ClusterToken, hmac_sha256,
-    mount::{hex, unhex},
-    same_bytes,
-};
+use super::{ACCESS_PREFIX, ClusterToken, hmac_sha256, mount::unhex, same_bytes};
 use crate::{FsError, VolumeId};
 use bytes::Bytes;
 
@@ -96,9 +92,9 @@ impl ClusterToken {
     fn sign(&self, claim: &AccessClaim, label: &[u8]) -> Bytes {
         let AccessClaim { id, role, volume, read_only, node, expires_s } = claim;
         let right = if *read_only { "ro" } else { "rw" };
-        let (role, node) = (role.name(), hex(node.as_bytes()));
+        let (role, node) = (role.name(), hex::encode(node));
         let said = format!("{ACCESS_PREFIX}{role}.{id:016x}.{expires_s}.{}.{right}.{node}", volume.0);
-        let mac = hex(&self.access_mac(&said, label));
+        let mac = hex::encode(self.access_mac(&said, label));
         format!("{said}.{mac}").into()
     }
 
@@ -106,7 +102,7 @@ impl ClusterToken {
         let refused = FsError::Unauthenticated;
         let text = std::str::from_utf8(credential).ok().filter(|t| t.starts_with(ACCESS_PREFIX)).ok_or(refused)?;
         let (said, mac) = text.rsplit_once('.').ok_or(refused)?;
-        if !same_bytes(hex(&self.access_mac(said, label)).as_bytes(), mac.as_bytes()) {
+        if !same_bytes(hex::encode(self.access_mac(said, label)).as_bytes(), mac.as_bytes()) {
             return Err(refused);
         }
         read(said).filter(|claim| claim.expires_s > now_s).ok_or(refused)

@@ -31,8 +31,8 @@ impl ClusterToken {
     /// The token for `claim`.
     pub fn mount_token(&self, claim: &MountClaim) -> Bytes {
         let MountClaim { volume, generation, node, expires_s } = claim;
-        let said = format!("{MOUNT_PREFIX}{}.{generation}.{expires_s}.{}", volume.0, hex(node.as_bytes()));
-        let mac = hex(&self.mount_mac(&said));
+        let said = format!("{MOUNT_PREFIX}{}.{generation}.{expires_s}.{}", volume.0, hex::encode(node));
+        let mac = hex::encode(self.mount_mac(&said));
         format!("{said}.{mac}").into()
     }
 
@@ -41,7 +41,7 @@ impl ClusterToken {
         let refused = FsError::Unauthenticated;
         let text = std::str::from_utf8(credential).ok().filter(|t| t.starts_with(MOUNT_PREFIX)).ok_or(refused)?;
         let (said, mac) = text.rsplit_once('.').ok_or(refused)?;
-        if !same_bytes(hex(&self.mount_mac(said)).as_bytes(), mac.as_bytes()) {
+        if !same_bytes(hex::encode(self.mount_mac(said)).as_bytes(), mac.as_bytes()) {
             return Err(refused);
         }
         // A holder of the cluster token wrote this: it can be read, unless it is of another version.
@@ -66,17 +66,11 @@ pub fn mount_expiry(credential: &[u8]) -> Option<u64> {
     words.split('.').nth(2)?.parse().ok()
 }
 
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |text, b| text + &format!("{b:02x}"))
-}
-
 pub(super) fn unhex(text: &str) -> Option<String> {
-    if text.len() > 2 * NODE_BYTES_MAX || !text.len().is_multiple_of(2) || !text.is_ascii() {
+    if text.len() > 2 * NODE_BYTES_MAX {
         return None;
     }
-    let byte = |n: usize| u8::from_str_radix(text.get(n..n + 2)?, 16).ok();
-    let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
-    String::from_utf8(bytes?).ok()
+    String::from_utf8(hex::decode(text).ok()?).ok()
 }
 
 #[cfg(test)]

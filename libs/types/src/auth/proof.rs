@@ -15,23 +15,15 @@ const TEXT_MAX: usize = 2 * (16 + 8 + TOKEN_BYTES_MAX);
 /// What the head of a request with this envelope says.
 pub fn proof(envelope: &Envelope) -> String {
     let (session, volume) = (envelope.session.0.to_be_bytes(), envelope.volume.0.to_be_bytes());
-    let mut text = String::with_capacity(2 * (session.len() + volume.len() + envelope.credential.len()));
-    for byte in session.iter().chain(&volume).chain(envelope.credential.iter()) {
-        for half in [byte >> 4, byte & 15] {
-            text.extend(char::from_digit(half.into(), 16));
-        }
-    }
-    text
+    hex::encode([&session[..], &volume[..], &envelope.credential[..]].concat())
 }
 
 /// An envelope with session, volume and credential as a head names them. None: the text is not of [`proof`].
 pub fn read_proof(text: &[u8]) -> Option<Envelope> {
-    if text.len() > TEXT_MAX || !text.len().is_multiple_of(2) {
+    if text.len() > TEXT_MAX {
         return None;
     }
-    let digit = |at: usize| char::from(*text.get(at)?).to_digit(16);
-    let byte = |at: usize| u8::try_from(digit(at)? * 16 + digit(at + 1)?).ok();
-    let bytes = (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>()?;
+    let bytes = hex::decode(text).ok()?;
     let (session, rest) = bytes.split_first_chunk::<16>()?;
     let (volume, credential) = rest.split_first_chunk::<8>()?;
     Some(Envelope {
