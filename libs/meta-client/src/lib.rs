@@ -22,6 +22,7 @@ mod sender;
 mod session;
 mod settings;
 mod state;
+#[cfg(feature = "test-hooks")]
 mod strict;
 mod task;
 mod tell;
@@ -31,11 +32,10 @@ mod waits;
 pub use client::{Components, MetaClient, RECOUNT_EVERY};
 pub use counters::RpcCounters;
 pub use events::Holders;
+pub use fusefs_types::ops::FEATURE_LEVEL;
 pub use grpc::GrpcTransport;
 pub use master::MasterClient;
 pub use settings::MetaSettings;
+#[cfg(feature = "test-hooks")]
 pub use strict::{Strict, passes};
 pub use transport::{CallError, EventStream, MapStream, ServerEvents, Transport};
-
-/// Feature level of this binary, sent in every envelope: the newest one of commands that `meta-state` executes.
-pub const FEATURE_LEVEL: u32 = 9;
