@@ -374,7 +374,7 @@ pub struct MetanodeArgs {
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct Output {
     /// Print JSON for scripts.
-    #[arg(long)]
+    #[arg(long, help_heading = None)]
     pub json: bool,
 }
 

@@ -21,23 +21,24 @@ pub struct ClusterArgs {
     ///
     /// HOST[:PORT], separated by commas. One live master is enough. Default: those of the current context (`fusefs
     /// context`).
-    #[arg(long, env = "FUSEFS_MASTER", value_delimiter = ',', value_parser = address::master, value_name = "ADDR,...")]
+    #[arg(long, env = "FUSEFS_MASTER", value_delimiter = ',', value_parser = address::master, value_name = "ADDR,...",
+        help_heading = "Cluster")]
     pub master: Vec<String>,
     /// Cluster or access token file.
     ///
     /// Required unless the cluster runs on loopback only. `fusefs token create` creates access tokens. If a `ca.crt` is
     /// in the same directory, connections use TLS.
-    #[arg(long, env = "FUSEFS_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, env = "FUSEFS_TOKEN_FILE", value_name = "FILE", help_heading = "Cluster")]
     pub token_file: Option<PathBuf>,
     /// Allow servers without TLS.
     ///
     /// Connects to them in plaintext even if there is a `ca.crt`.
-    #[arg(long, env = "FUSEFS_INSECURE")]
+    #[arg(long, env = "FUSEFS_INSECURE", help_heading = "Cluster")]
     pub insecure: bool,
     /// Saved cluster to use.
     ///
     /// Save one with `fusefs context add`.
-    #[arg(long, env = "FUSEFS_CONTEXT", value_name = "NAME")]
+    #[arg(long, env = "FUSEFS_CONTEXT", value_name = "NAME", help_heading = "Cluster")]
     #[serde(skip)]
     pub context: Option<String>,
 }

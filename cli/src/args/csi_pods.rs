@@ -42,7 +42,9 @@ pub struct CsiPodArgs {
     #[arg(long, value_parser = object, value_name = "NAMESPACE/NAME")]
     pub node_plugins: Option<(String, String)>,
     /// Image pull policy.
-    #[arg(long, value_enum, default_value = "IfNotPresent", value_name = "POLICY")]
+    ///
+    /// Always, IfNotPresent or Never.
+    #[arg(long, value_enum, default_value = "IfNotPresent", value_name = "POLICY", hide_possible_values = true)]
     pub fuse_image_pull_policy: PullPolicyArg,
     /// Image pull secrets in the fuse pods' namespace.
     #[arg(long, value_delimiter = ',', value_name = "SECRET,...")]

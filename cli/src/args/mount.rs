@@ -61,7 +61,7 @@ pub struct MountOptions {
     /// Each write returns only after it is committed.
     #[arg(long)]
     pub sync: bool,
-    /// Map root, or all users, to --uid and --gid.
+    /// Map these users to --uid and --gid.
     ///
     /// The IDs default to 65534. With `root`, root has the permissions of that user. With `all`, everything created
     /// through this mount belongs to that user.
@@ -245,7 +245,7 @@ pub struct MountArgs {
     ///
     /// The existing mount must have the requested restrictions. This is for `mount -a`, which runs every line of fstab
     /// each time.
-    #[arg(long)]
+    #[arg(long, help_heading = None)]
     #[serde(skip)]
     pub unless_mounted: bool,
     /// Output.
@@ -255,7 +255,7 @@ pub struct MountArgs {
     /// Run in the background once mounted.
     ///
     /// Logs go to `mount.log` in the state directory.
-    #[arg(long, short = 'b')]
+    #[arg(long, short = 'b', help_heading = None)]
     #[serde(skip)]
     pub background: bool,
     /// Exit when standard input closes.
