@@ -7,10 +7,11 @@ use fusefs_chaos_tests::{
     stack::{MountedClient, eventually, is_mounted, program},
     tree::{Manifest, TreeNode, differences, manifest},
 };
-use fusefs_data_path::journal::Journal;
+use fusefs_data_path::journal::{Journal, inspect};
 use fusefs_local_cluster::{Child, ClusterDir, ProcessCluster, Shape};
 use fusefs_mount_host::{dirs::places, point::Unmounter};
 use nix::fcntl::{Flock, FlockArg};
+use serde_json::Value;
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
@@ -20,6 +21,10 @@ use std::{
 /// Where the files were when the archive was made: the record of the store has its path.
 const PLACE: &str = "/var/tmp/fusefs-formats";
 const SOON: Duration = Duration::from_secs(30);
+/// Archives from before checkpoints had parts. All others have parts, packs, a trash, quotas and delegated changes.
+const PLAIN: [&str; 2] = ["formats-1.tar.xz", "formats-2.tar.xz"];
+/// The archive of release 12efeeca.
+const RELEASED: &str = "formats-3.tar.xz";
 
 #[test]
 fn what_earlier_versions_have_written_is_read() -> Result<()> {
@@ -28,7 +33,9 @@ fn what_earlier_versions_have_written_is_read() -> Result<()> {
     let mut archives: Vec<PathBuf> = found.flatten().map(|e| e.path()).collect();
     archives.retain(|a| a.file_name().is_some_and(|n| n.as_encoded_bytes().starts_with(b"formats-")));
     archives.sort();
-    ensure!(!archives.is_empty(), "no archive in {}", fixtures.display());
+    for name in PLAIN.into_iter().chain([RELEASED]) {
+        ensure!(archives.contains(&fixtures.join(name)), "no {name} in {}", fixtures.display());
+    }
     archives.iter().try_for_each(|archive| read(archive).with_context(|| archive.display().to_string()))
 }
 
@@ -37,6 +44,10 @@ fn read(archive: &Path) -> Result<()> {
     let dir = ClusterDir::open(&Path::new(PLACE).join("cluster"), Shape { masters: 1, metanodes: 1 })?;
     let (program, objects, dead) = (program()?, dir.objects_dir(), noted("dead")?);
     ensure!(dead.lines().all(|o| objects.join(o).exists()), "the archive lacks objects of the deleted file");
+    let is_plain = PLAIN.iter().any(|name| archive.ends_with(name));
+    if !is_plain {
+        check_contents(&dir)?;
+    }
     let grace = ("FUSEFS_OBJECT_GRACE_MS".to_owned(), "1000".to_owned());
     let mut servers = ProcessCluster::new(&dir, &program, &[grace])?;
     servers.start()?;
@@ -44,6 +55,10 @@ fn read(archive: &Path) -> Result<()> {
     Journal::open(places::open(&Path::new(PLACE).join("state"))?)?.begin_incarnation(1)?;
     let mut client = mount(&dir, &program)?;
     compare(&client.mountpoint).with_context(|| format!("the mount says: {}", client.child.log_tail()))?;
+    if !is_plain {
+        let compared = compare_features(&client.mountpoint, &dir, &program);
+        compared.with_context(|| format!("the mount says: {}", client.child.log_tail()))?;
+    }
     client.stop()?;
     eventually(SOON, || Ok(dead.lines().all(|o| !objects.join(o).exists()))).context("objects of the deleted file")?;
     let (masters, token) = (dir.master_addrs().join(","), dir.token_file().display().to_string());
@@ -58,15 +73,84 @@ fn noted(name: &str) -> Result<String> {
 
 /// Compares what is mounted with what applications saw before the archive was made.
 fn compare(at: &Path) -> Result<()> {
-    let want: Manifest = noted("manifest")?.lines().map(entry).collect::<Result<_>>()?;
     let mut have = manifest(at)?;
     have.retain(|path, _| !path.starts_with("journal"));
-    let changed = differences(&want, &have);
-    ensure!(changed.is_empty(), "{changed:#?}");
+    compare_files("manifest", &have)?;
     let xattrs = sh(at, "getfattr", &["--dump", "--encoding=hex", "inline", "dirs"])?;
     ensure!(xattrs == noted("xattrs")?, "other extended attributes: {xattrs}");
     let sums = format!("{PLACE}/journal.sha256");
     sh(&at.join("journal"), "sha256sum", &["--check", "--quiet", &sums]).context("files with bytes in the journal")?;
+    Ok(())
+}
+
+/// Compares files with a manifest of the archive.
+fn compare_files(name: &str, have: &Manifest) -> Result<()> {
+    let want: Manifest = noted(name)?.lines().map(entry).collect::<Result<_>>()?;
+    ensure!(!want.is_empty(), "{name} names no file");
+    let changed = differences(&want, have);
+    ensure!(changed.is_empty(), "{name}: {changed:#?}");
+    Ok(())
+}
+
+/// Checks what no mount shows, before a server changes it: the checkpoints, and the delegated changes in the journal.
+fn check_contents(dir: &ClusterDir) -> Result<()> {
+    ensure!(most_parts(&dir.master_dir(0))? > 0, "the master has no checkpoint");
+    // A crash may have cut the last part short, so only the third proves that the second counts.
+    ensure!(most_parts(&dir.metanode_dir(0))? >= 3, "the metanode has no checkpoint with parts");
+    let answers = inspect(&places::open(&Path::new(PLACE).join("state"))?)?.answers;
+    let records: Vec<String> = answers.iter().map(|answer| answer.number.to_string()).collect();
+    let pending = noted("delegated.records")?;
+    ensure!(!records.is_empty() && pending.lines().eq(&records), "delegated changes {records:?}, and not {pending}");
+    Ok(())
+}
+
+/// The most parts that a checkpoint of a server has. Each part begins with the magic number.
+fn most_parts(server: &Path) -> Result<usize> {
+    let (dir, mut most) = (server.join("raft/ckpt"), 0);
+    for file in fs::read_dir(&dir).with_context(|| format!("listing {}", dir.display()))? {
+        let path = file?.path();
+        if path.extension().is_some_and(|extension| extension == "ck") {
+            most = most.max(fs::read(path)?.windows(8).filter(|bytes| bytes == b"FUSEFSC1").count());
+        }
+    }
+    Ok(most)
+}
+
+/// Compares delegated changes, packs, quotas and the trash with the archive's notes, and restores what is in the trash.
+fn compare_features(at: &Path, dir: &ClusterDir, program: &Path) -> Result<()> {
+    compare_files("delegated.manifest", &manifest(&at.join("journal/delegated"))?)?;
+    let master = format!("FUSEFS_MASTER={}", dir.master_addrs().join(","));
+    let (token, program) = (format!("FUSEFS_TOKEN_FILE={}", dir.token_file().display()), program.display().to_string());
+    let ask = |line: &str| -> Result<Value> {
+        let args: Vec<&str> =
+            [&*master, &token, &program].into_iter().chain(line.split(' ')).chain(["--json"]).collect();
+        serde_json::from_str(&sh(at, "env", &args)?).with_context(|| format!("the output of `fusefs {line}`"))
+    };
+    let packed = manifest(&at.join("packed"))?;
+    ensure!(packed.len() > 1, "the archive has no packed files");
+    for name in packed.keys() {
+        let info = ask(&format!("info packed/{}", name.display()))?;
+        ensure!(info["size"].as_u64() > Some(0) && info["data"]["packed_bytes"] == info["size"], "not packed: {info}");
+    }
+    compare_rows("quotas.json", &ask("quota list .")?)?;
+    compare_rows("trash.json", &ask("trash list --recursive removed")?)?;
+    ask("trash restore removed *")?;
+    let mut restored = manifest(&at.join("removed"))?;
+    // A directory gets the time at which its names come back.
+    restored.iter_mut().filter(|(_, node)| node.nlink == 0).for_each(|(_, node)| node.mtime = (0, 0));
+    compare_files("trash.manifest", &restored)
+}
+
+/// Compares a list that a command prints with the one in the archive. Rows may have more keys by now.
+fn compare_rows(name: &str, have: &Value) -> Result<()> {
+    let want: Vec<serde_json::Map<String, Value>> = serde_json::from_str(&noted(name)?)?;
+    ensure!(!want.is_empty(), "{name} has no row");
+    let rows = have.as_array().with_context(|| format!("no list: {have}"))?;
+    ensure!(rows.len() == want.len(), "{name} has {} rows, and now they are {have:#}", want.len());
+    for row in &want {
+        let is_there = rows.iter().any(|now| row.iter().all(|(key, value)| now.get(key) == Some(value)));
+        ensure!(is_there, "{name} has {row:?}, and now the rows are {have:#}");
+    }
     Ok(())
 }
 
