@@ -46,6 +46,8 @@ mod proofs;
 #[cfg(target_os = "linux")]
 mod quota;
 mod recovery;
+#[cfg(all(test, target_os = "linux", feature = "csi"))]
+mod released_tests;
 mod removal;
 mod serve;
 mod session;
