@@ -553,8 +553,7 @@ fn a_frozen_mount_loses_nothing_while_another_one_waits_for_its_directory() -> R
 
     let unrelated = there.join("unrelated");
     let waiter = std::thread::spawn(move || fs::create_dir(&unrelated).and_then(|()| fs::remove_dir(&unrelated)));
-    let reported = || Ok(stack.status()?.contains("has not returned directory"));
-    eventually(SOON, || Ok(waiter.is_finished() || reported()?))?;
+    eventually(SOON, || Ok(waiter.is_finished() || stack.status()?.contains("has not returned directory")))?;
     let overtook = waiter.is_finished();
     MountedClient::signal(&frozen, Signal::SIGCONT)?;
     ensure!(!overtook, "the directory was taken from a mount with {pending} pending changes");
