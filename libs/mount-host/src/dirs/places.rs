@@ -183,7 +183,7 @@ pub(super) fn connect(dirs: &paths::Dirs, claim: &Claim) -> io::Result<()> {
 /// Runtime directory of the mount that has, or had, a state directory.
 fn runtime_of(state: &Path) -> Option<PathBuf> {
     let noted = read_path(&state.join(paths::LOCK));
-    // Versions before design note 0025 wrote nothing; their two directories have the same name.
+    // Older versions wrote nothing; their two directories have the same name.
     let same_name = || paths::state_root().ok().filter(|root| state.parent() == Some(root)).and(state.file_name());
     noted.or_else(|| {
         let name = same_name()?;

@@ -824,7 +824,7 @@ impl Cluster {
                 })
             }
             Step::Commit { file: f, block } => self.commit(n, file(self, *f), *block),
-            // Link counts of directories are not promised while a subdirectory comes or goes (0002).
+            // Link counts of directories are not promised while a subdirectory comes or goes.
             Step::Nlink { .. } if !self.knows_files(n) => return Ok(()),
             Step::Lookup { .. } | Step::Nlink { .. } | Step::Open { .. } => {
                 self.clients[n].doing = Some(Doing::Read { from: self.now, read: step });
