@@ -8,10 +8,13 @@ pub mod kube;
 #[cfg(target_os = "linux")]
 pub mod limited;
 pub mod minio;
+pub mod needs;
 #[cfg(target_os = "linux")]
 pub mod remount;
 #[cfg(target_os = "linux")]
 pub mod replay;
+#[cfg(target_os = "linux")]
+pub mod runner;
 pub mod s3double;
 pub mod secrets;
 pub mod shell;

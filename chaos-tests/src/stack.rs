@@ -262,7 +262,6 @@ impl Stack {
     /// Starts the servers and clients again with cold caches.
     pub fn restart_everything(&mut self) -> Result<()> {
         self.servers.start()?;
-        drop_caches();
         self.clients.iter_mut().try_for_each(MountedClient::start)
     }
 }

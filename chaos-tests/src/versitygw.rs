@@ -64,11 +64,6 @@ impl S3Server {
     }
 }
 
-/// Whether a missing binary may be skipped: not in CI.
-pub fn may_skip() -> bool {
-    std::env::var_os("CI").is_none()
-}
-
 /// The binary: $FUSEFS_VERSITYGW, PATH, $HOME/go/bin.
 pub fn find() -> Option<PathBuf> {
     if let Some(path) = std::env::var_os("FUSEFS_VERSITYGW") {

@@ -11,7 +11,7 @@ use fusefs_chaos_tests::{
 use fusefs_local_cluster::Shape;
 use nix::{
     sys::signal::{Signal, kill},
-    unistd::{Pid, Uid},
+    unistd::Pid,
 };
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use std::{
@@ -27,20 +27,16 @@ const USER: u32 = 1_999_996;
 const OTHER: u32 = 1_999_997;
 const SOON: Duration = Duration::from_secs(20);
 
-/// A volume that is mounted twice, at places that ordinary users reach. None without root; in CI that is an error.
-fn stack() -> Result<Option<Stack>> {
-    if !Uid::effective().is_root() {
-        ensure!(std::env::var_os("CI").is_none(), "other users need root");
-        println!("SKIPPED: other users need root");
-        return Ok(None);
-    }
+/// A volume that is mounted twice, at places that ordinary users reach.
+fn stack() -> Result<Stack> {
+    fusefs_chaos_tests::needs::root("other users")?;
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
     fs::set_permissions(stack.tmp(), Permissions::from_mode(0o711))?;
     stack.fusefs(&["volume", "create", "acls"])?;
     for _ in 0..2 {
         stack.mount_supervised("acls", &["--no-protect"], &[])?;
     }
-    Ok(Some(stack))
+    Ok(stack)
 }
 
 /// Runs a script as root.
@@ -63,7 +59,7 @@ fn kill_client(stack: &Stack, mount: usize) -> Result<()> {
 
 #[test]
 fn access_control_lists_hold_on_every_mount_and_new_files_get_them() -> Result<()> {
-    let Some(stack) = stack()? else { return Ok(()) };
+    let stack = stack()?;
     let (here, there) = (stack.at(0), stack.at(1));
     root(here, &format!("mkdir -m 750 shared; setfacl -m u:{USER}:rwx shared; setfacl -d -m u:{USER}:rwx shared"))?;
     kill_client(&stack, 0)?;
@@ -104,7 +100,7 @@ const ORIGINAL: &str = "mkdir -p original/d; cd original; echo one >f; ln f d/ha
 #[test]
 fn tar_and_rsync_bring_back_all_that_they_have_put_on_a_volume() -> Result<()> {
     const TAR: &str = "tar --xattrs --xattrs-include='*' --acls --sparse --numeric-owner --format=posix";
-    let Some(stack) = stack()? else { return Ok(()) };
+    let stack = stack()?;
     root(stack.tmp(), ORIGINAL)?;
     let original = stack.tmp().join("original");
     let attributes = |dir: &Path| root(dir, "find . | sort | xargs getfattr -h -d -e hex -m '^(user|trusted|system)'");
@@ -128,7 +124,7 @@ fn tar_and_rsync_bring_back_all_that_they_have_put_on_a_volume() -> Result<()> {
 
 #[test]
 fn flags_of_chattr_hold_on_every_mount() -> Result<()> {
-    let Some(stack) = stack()? else { return Ok(()) };
+    let stack = stack()?;
     let (here, there) = (stack.at(0), stack.at(1));
     root(here, "echo one >fixed; echo one >log; mkdir dir; touch dir/f; chattr +i fixed dir; chattr +a log")?;
     kill_client(&stack, 0)?;

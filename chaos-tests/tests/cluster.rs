@@ -1,6 +1,6 @@
-//! Tests on whole clusters. Those of one file: `cargo test -p fusefs-chaos-tests --test cluster wires::`.
+//! Tests on whole clusters. Those of one file: `scripts/test wires::`.
 //!
-//! Not all files at once: `wires` starts this executable again in another network, which ends the tests beside it.
+//! Each test needs a process of its own: `wires` starts this executable again in another network.
 
 mod acls;
 mod costs;
@@ -8,6 +8,7 @@ mod csi_sanity;
 mod delegations;
 mod disk_cache;
 mod disks;
+mod documents;
 mod flags;
 mod formats;
 mod heal;

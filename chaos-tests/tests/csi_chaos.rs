@@ -1,6 +1,6 @@
 //! Kills every part of the CSI driver while pods work and volumes come and go. Every test prints its seed.
 //!
-//! One test: `cargo test -p fusefs-chaos-tests --test csi_chaos NAME`; the same numbers: `FUSEFS_CSI_SEED=n`; more
+//! One test: `scripts/test --full NAME`; the same numbers: `FUSEFS_CSI_SEED=n`; more
 //! kills: `FUSEFS_CSI_KILLS=n`; logs of a failure: `FUSEFS_CHAOS_LOGS=DIR`. Needs root (mount namespaces).
 
 #[cfg(target_os = "linux")]

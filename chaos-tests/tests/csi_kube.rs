@@ -1,7 +1,7 @@
 //! The CSI driver on a real Kubernetes cluster: volumes, verified I/O in pods, and kills of every part under them.
 //!
 //! `scripts/kube-smoke` runs it; `chaos-tests/src/kube/mod.rs` describes the environment. Without a cluster it says
-//! what is missing and passes.
+//! what is missing and fails.
 
 // The processes of a real cluster run in real time, and no event tells what they do.
 #![allow(clippy::disallowed_methods)]

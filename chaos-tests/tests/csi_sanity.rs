@@ -5,10 +5,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use fusefs_chaos_tests::{
-    stack::{Stack, eventually},
-    versitygw,
-};
+use fusefs_chaos_tests::stack::{Stack, eventually};
 use fusefs_local_cluster::{Child, Shape};
 use fusefs_proto::csi::{
     ControllerGetCapabilitiesRequest, ControllerPublishVolumeRequest, GetPluginCapabilitiesRequest, VolumeCapability,
@@ -451,14 +448,9 @@ async fn every_spec_passes_with_mounts_that_are_handed_over() -> Result<()> {
 }
 
 async fn passes(handed_over: bool) -> Result<()> {
-    let missing = match (find(), nix::unistd::geteuid().is_root()) {
-        (Some(_), true) => return both_passes(handed_over).await,
-        (None, _) => format!("csi-sanity is not installed: {INSTALL}"),
-        (_, false) => "mounting in a driver needs root".to_owned(),
-    };
-    ensure!(versitygw::may_skip(), "{missing}");
-    println!("skipped: {missing}");
-    Ok(())
+    fusefs_chaos_tests::needs::root("a node plugin")?;
+    ensure!(find().is_some(), "csi-sanity is not installed: {INSTALL}");
+    both_passes(handed_over).await
 }
 
 /// Publishes a volume with these attributes, again and again until the answer has the `wanted` code.
@@ -485,10 +477,7 @@ fn publish(rig: &Rig, id: &str, attributes: &[(&str, &str)], wanted: Code) -> Re
 
 #[test]
 fn a_directory_that_is_a_volume_gets_the_quota_of_its_attributes() -> Result<()> {
-    if !nix::unistd::geteuid().is_root() {
-        ensure!(versitygw::may_skip(), "a node plugin needs root");
-        return Ok(());
-    }
+    fusefs_chaos_tests::needs::root("a node plugin")?;
     let mut rig = Rig::start(false)?;
     rig.stack.fusefs(&["volume", "create", "home"])?;
     let client = rig.stack.mount("home", &[])?;

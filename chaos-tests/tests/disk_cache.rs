@@ -64,20 +64,9 @@ fn stack(cache: &Path, size: &str) -> Result<Stack> {
     Ok(stack)
 }
 
-fn is_root() -> Result<bool> {
-    let root = nix::unistd::Uid::effective().is_root();
-    ensure!(root || std::env::var_os("CI").is_none(), "mounting small file systems needs root");
-    if !root {
-        println!("SKIPPED: mounting small file systems needs root");
-    }
-    Ok(root)
-}
-
 #[test]
 fn clients_that_are_killed_while_they_fill_their_disk_cache_read_no_wrong_byte() -> Result<()> {
-    if !is_root()? {
-        return Ok(());
-    }
+    fusefs_chaos_tests::needs::root("small file systems")?;
     let disk = Disk::new("size=400m")?;
     let cache = disk.0.path().join("cache");
     let stack = stack(&cache, "256MiB")?;
@@ -107,9 +96,7 @@ fn clients_that_are_killed_while_they_fill_their_disk_cache_read_no_wrong_byte()
 /// The oldest go first, and some of the files that are wanted are the oldest.
 #[test]
 fn warmed_files_are_all_there_although_something_had_to_go_for_them() -> Result<()> {
-    if !is_root()? {
-        return Ok(());
-    }
+    fusefs_chaos_tests::needs::root("small file systems")?;
     let disk = Disk::new("size=400m")?;
     let stack = stack(&disk.0.path().join("cache"), "64MiB")?;
     fs::write(stack.at(0).join("other"), vec![1_u8; 30 << 20])?;
@@ -129,9 +116,7 @@ fn warmed_files_are_all_there_although_something_had_to_go_for_them() -> Result<
 
 #[test]
 fn a_disk_cache_leaves_a_part_of_its_disk_free() -> Result<()> {
-    if !is_root()? {
-        return Ok(());
-    }
+    fusefs_chaos_tests::needs::root("small file systems")?;
     let disk = Disk::new("size=36m")?;
     let stack = stack(&disk.0.path().join("cache"), "256MiB")?;
     for _ in 0..3 {
@@ -152,9 +137,7 @@ fn a_disk_cache_leaves_a_part_of_its_disk_free() -> Result<()> {
 /// Others take all of the disk: its blocks, and then its inodes, of which a look at the free space tells nothing.
 #[test]
 fn a_disk_that_others_fill_costs_readers_no_error_and_is_used_again_later() -> Result<()> {
-    if !is_root()? {
-        return Ok(());
-    }
+    fusefs_chaos_tests::needs::root("small file systems")?;
     let disk = Disk::new("size=36m,nr_inodes=200")?;
     let (cache, others) = (disk.0.path().join("cache"), disk.0.path().join("others"));
     let stack = stack(&cache, "256MiB")?;

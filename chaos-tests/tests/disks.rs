@@ -32,16 +32,6 @@ impl Drop for Small {
 }
 
 impl Small {
-    /// Whether they can be made here. In CI they must be.
-    pub fn can_be_made() -> Result<bool> {
-        let is_root = nix::unistd::Uid::effective().is_root();
-        ensure!(is_root || std::env::var_os("CI").is_none(), "mounting small file systems needs root");
-        if !is_root {
-            println!("SKIPPED: mounting small file systems needs root");
-        }
-        Ok(is_root)
-    }
-
     /// Whether this directory is one of them.
     pub fn has(&self, dir: &Path) -> bool {
         self.0.iter().any(|own| own == dir)
@@ -93,9 +83,7 @@ fn replicas_run(stack: &Stack) -> Result<bool> {
 
 #[test]
 fn full_disks_refuse_growth_and_heal() -> Result<()> {
-    if !Small::can_be_made()? {
-        return Ok(());
-    }
+    fusefs_chaos_tests::needs::root("small file systems")?;
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;
     stack.fusefs(&["volume", "create", "vol"])?;
     for node in &mut stack.servers.metanodes {
@@ -144,9 +132,7 @@ fn full_disks_refuse_growth_and_heal() -> Result<()> {
 
 #[test]
 fn a_master_with_a_full_disk_is_named_until_there_is_room_again() -> Result<()> {
-    if !Small::can_be_made()? {
-        return Ok(());
-    }
+    fusefs_chaos_tests::needs::root("small file systems")?;
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
     let (mut small, dir, addr) = (Small::default(), stack.dir.master_dir(0), stack.dir.master_addrs().remove(0));
     small.move_server(&mut stack.servers.masters[0], &dir)?;

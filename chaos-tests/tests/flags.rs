@@ -5,7 +5,6 @@
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::stack::{Stack, eventually};
 use fusefs_local_cluster::Shape;
-use nix::unistd::Uid;
 use std::{
     fs::{self, Permissions},
     io,
@@ -22,17 +21,13 @@ const OTHER: u32 = 1_999_999;
 const NOBODY: u32 = 65_534;
 const SOON: Duration = Duration::from_secs(20);
 
-/// A cluster with a volume, whose mount points ordinary users reach. None without root; in CI that is an error.
-fn stack() -> Result<Option<Stack>> {
-    if !Uid::effective().is_root() {
-        ensure!(std::env::var_os("CI").is_none(), "other users need root");
-        println!("SKIPPED: other users need root");
-        return Ok(None);
-    }
+/// A cluster with a volume, whose mount points ordinary users reach.
+fn stack() -> Result<Stack> {
+    fusefs_chaos_tests::needs::root("other users")?;
     let stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
     fs::set_permissions(stack.tmp(), Permissions::from_mode(0o711))?;
     stack.fusefs(&["volume", "create", VOLUME])?;
-    Ok(Some(stack))
+    Ok(stack)
 }
 
 /// Ends with its test, also with one that fails: nothing must look for files in a mount without servers.
@@ -81,7 +76,7 @@ fn errno<T>(result: io::Result<T>) -> Option<i32> {
 
 #[test]
 fn set_id_programs_and_devices_count_only_when_root_asks_for_them() -> Result<()> {
-    let Some(stack) = stack()? else { return Ok(()) };
+    let stack = stack()?;
     for (options, known, device) in [(&[][..], USER, false), (&["--suid", "--dev"][..], 0, true)] {
         let point = mount(&stack, "m", options)?;
         let (id, null) = (point.join("id"), point.join("null"));
@@ -102,7 +97,7 @@ fn set_id_programs_and_devices_count_only_when_root_asks_for_them() -> Result<()
 
 #[test]
 fn squashed_root_has_the_rights_of_an_ordinary_user() -> Result<()> {
-    let Some(stack) = stack()? else { return Ok(()) };
+    let stack = stack()?;
     let usual = mount(&stack, "usual", &[])?;
     fs::write(usual.join("secret"), "s")?;
     fs::set_permissions(usual.join("secret"), Permissions::from_mode(0o600))?;
@@ -127,7 +122,7 @@ fn squashed_root_has_the_rights_of_an_ordinary_user() -> Result<()> {
 
 #[test]
 fn a_mount_for_one_user_shows_all_files_as_theirs() -> Result<()> {
-    let Some(stack) = stack()? else { return Ok(()) };
+    let stack = stack()?;
     let usual = mount(&stack, "usual", &[])?;
     fs::write(usual.join("of-root"), "r")?;
     fs::set_permissions(usual.join("of-root"), Permissions::from_mode(0o644))?;

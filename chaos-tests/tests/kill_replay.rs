@@ -1,6 +1,6 @@
 //! Kills processes of a mount while applications work, which must not notice. Every test prints its seed.
 //!
-//! One test: `cargo test -p fusefs-chaos-tests --test kill_replay NAME`; the same numbers: `FUSEFS_REPLAY_SEED=n`.
+//! One test: `scripts/test --full NAME`; the same numbers: `FUSEFS_REPLAY_SEED=n`.
 //! `FUSEFS_REPLAY_KILLS=10000` makes that many kills in each of the two long tests.
 
 #[cfg(target_os = "linux")]

@@ -165,8 +165,9 @@ async fn two_clients_lock_each_other_out_and_wake_each_other() -> Result<()> {
         clients.iter().map(|c| (c.rpcs("setlock"), c.rpcs("getlock"))).unzip();
     println!("{counted} rounds in {elapsed:?}; attempts {attempts:?}, questions of waiters {polls:?}");
 
-    // The event must wake the waiter, which else would sleep for 200 ms or longer, twenty times.
-    let since = Instant::now();
+    // The event must wake the waiter, which else would poll at least once in each round.
+    let polled = || clients.iter().map(|c| c.rpcs("getlock")).sum::<u64>();
+    let (since, before) = (Instant::now(), polled());
     for round in 0..20u64 {
         let (holder, waiter) = (&clients[(round % 2) as usize], clients[((round + 1) % 2) as usize].clone());
         holder.lock(ino, 11, LockOp::Write, true, false).await?;
@@ -181,7 +182,7 @@ async fn two_clients_lock_each_other_out_and_wake_each_other() -> Result<()> {
         waiter.lock(ino, 12, LockOp::Unlock, true, false).await?;
     }
     println!("20 hand-overs in {:?}", since.elapsed());
-    ensure!(since.elapsed() < Duration::from_secs(3), "waiters are not told: {:?}", since.elapsed());
+    ensure!(polled() - before < 15, "waiters are not told: {} polls in 20 rounds", polled() - before);
 
     // The end of a session ends its locks.
     a.lock(ino, 11, LockOp::Write, true, false).await?;

@@ -16,7 +16,7 @@ use nix::{
         stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat},
         time::TimeSpec,
     },
-    unistd::{Pid, Uid, Whence, lseek},
+    unistd::{Pid, Whence, lseek},
 };
 use std::{
     collections::BTreeSet,
@@ -255,11 +255,7 @@ pub fn replace_client(stack: &Stack, i: usize) -> Result<()> {
 
 #[test]
 fn files_are_found_by_number_and_removed_directories_go_on_after_a_kill() -> Result<()> {
-    if !Uid::effective().is_root() {
-        ensure!(std::env::var_os("CI").is_none(), "handles of files need root");
-        println!("SKIPPED: handles of files need root");
-        return Ok(());
-    }
+    fusefs_chaos_tests::needs::root("handles of files")?;
     let mut stack = Stack::start(ONE)?;
     stack.fusefs(&["volume", "create", "numbers"])?;
     stack.mount_supervised("numbers", &[], &[])?;

@@ -190,7 +190,7 @@ fn a_browser_shows_how_the_cluster_is_and_asks_no_other_server() -> Result<()> {
     ensure!(place == json!(["BUTTON", 150]), "{place}");
 
     ensure!(stack.servers.metanodes[0].kill(), "it was not running");
-    browser.shows(&["DOWN, silent for", &format!("metanode {} has been silent for", nodes[0])])?;
+    browser.shows(&["DOWN, no heartbeat for", &format!("metanode {} has been unresponsive for", nodes[0])])?;
     browser.look("away", 1440, "light")?;
     browser.shows(&["being made or moved", "work/", "lost"])?;
     browser.look("repair", 1440, "light")?;
@@ -219,9 +219,7 @@ fn a_browser_shows_how_the_cluster_is_and_asks_no_other_server() -> Result<()> {
 
 #[test]
 fn a_browser_shows_whose_disk_is_full_until_there_is_room_again() -> Result<()> {
-    if !Small::can_be_made()? {
-        return Ok(());
-    }
+    fusefs_chaos_tests::needs::root("small file systems")?;
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;
     let (mut small, data) = (Small::default(), stack.dir.metanode_dir(0));
     small.move_server(&mut stack.servers.metanodes[0], &data)?;

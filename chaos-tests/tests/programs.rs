@@ -26,10 +26,7 @@ const SOON: Duration = Duration::from_secs(120);
 
 /// Runs a test with the seconds that it has, on a volume that is mounted twice. The volume must be sound afterwards.
 fn on_volume(test: impl FnOnce(&Stack, u64) -> Result<()>) -> Result<()> {
-    let Ok(seconds) = std::env::var("FUSEFS_PROGRAM_SECONDS") else {
-        println!("SKIPPED: FUSEFS_PROGRAM_SECONDS is not set");
-        return Ok(());
-    };
+    let seconds = std::env::var("FUSEFS_PROGRAM_SECONDS").unwrap_or_else(|_| "120".into());
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
     fs::set_permissions(stack.tmp(), Permissions::from_mode(0o755))?;
     stack.fusefs(&["volume", "create", "programs"])?;

@@ -193,11 +193,7 @@ fn sigkill(pid: u32) -> Result<()> {
 fn mount_tokens_are_renewed(runtime: Runtime) -> Result<()> {
     const LIFE_S: &str = "20";
     const PLUGIN_LIVES: Duration = Duration::from_secs(8);
-    if !nix::unistd::geteuid().is_root() {
-        ensure!(std::env::var_os("CI").is_none(), "mount namespaces need root");
-        println!("SKIPPED: mount namespaces need root");
-        return Ok(());
-    }
+    fusefs_chaos_tests::needs::root("mount namespaces")?;
     let rig = Rig::start_with(1, runtime, &[("FUSEFS_MOUNT_TOKEN_S", LIFE_S)])?;
     let volume = rig.create(VOLUME, Mode::SingleNodeMultiWriter)?;
     let staged = rig.stage(&volume, 0)?;

@@ -73,11 +73,7 @@ async fn the_double_in_a_directory_passes_the_suite_and_restarts() {
 #[tokio::test]
 async fn versitygw_passes_the_suite() {
     let dir = tempfile::tempdir().expect("tempdir");
-    let server = match versitygw::start(dir.path()) {
-        Ok(s) => s,
-        Err(e) if versitygw::may_skip() => return eprintln!("skipped: {e}"),
-        Err(e) => panic!("{e}"),
-    };
+    let server = versitygw::start(dir.path()).expect("start");
     suite(&server.record(), &server.credentials(), 3).await;
     refusals(&server.record(), &server.credentials()).await;
 }

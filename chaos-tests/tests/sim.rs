@@ -1,5 +1,5 @@
-//! The seeded cluster simulation (see `fusefs_chaos_tests::sim`). Replay: `FUSEFS_SIM_SEED=n cargo test -p
-//! fusefs-chaos-tests --test sim`; more seeds: `FUSEFS_SIM_SEEDS=2000`; what happened inside: `RUST_LOG=debug`.
+//! The seeded cluster simulation (see `fusefs_chaos_tests::sim`). Replay: `FUSEFS_SIM_SEED=n scripts/test
+//! --full sim`; more seeds: `FUSEFS_SIM_SEEDS=2000`; what happened inside: `RUST_LOG=debug`.
 
 use fusefs_chaos_tests::sim::{
     FAULTS, GRAY, MOVES, Planted, SICKNESSES, Sabotage, SimOutcome, SimPlan, SimWork, Situation, WIRES,
@@ -65,7 +65,7 @@ fn sim_two_hundred_seeds_are_linearizable_and_clean() {
     let (first, count) = one.map_or((1, number("FUSEFS_SIM_SEEDS").unwrap_or(200)), |seed| (seed, 1));
     let (counts, failed) = seeds(first, count, |seed| run(SimPlan::mixed(seed)));
     if let Some((seed, why)) = failed {
-        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim");
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_two");
     }
     println!("{count} seeds\n{counts}");
     if one.is_some() || count < 50 {
@@ -138,9 +138,7 @@ fn sim_masters_that_lose_their_disks_forget_nothing() {
     let (first, count) = one.map_or((1, number("FUSEFS_SIM_SEEDS").unwrap_or(200).div_ceil(5)), |seed| (seed, 1));
     let (counts, failed) = seeds(first, count, |seed| run_masters(seed, false));
     if let Some((seed, why)) = failed {
-        panic!(
-            "seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim masters"
-        );
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_masters_that_lose");
     }
     println!("{count} seeds\n{counts}");
     let faults = ["masters' disks lost", "orders to refill a master", "masters replaced"];
@@ -156,7 +154,7 @@ fn sim_no_cut_wire_stops_what_could_go_on() {
     let (first, count) = one.map_or((1, number("FUSEFS_SIM_SEEDS").unwrap_or(200).div_ceil(2)), |seed| (seed, 1));
     let (counts, failed) = seeds(first, count, |seed| run_wires(SimPlan::new(seed)));
     if let Some((seed, why)) = failed {
-        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim wire");
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_no_cut");
     }
     println!("{count} seeds\n{counts}");
     for wire in
@@ -201,7 +199,7 @@ fn sim_after_a_fence_nothing_is_acknowledged_and_open_files_stay_before() {
     let (first, count) = some(10);
     let (counts, failed) = seeds(first, count, |seed| run_fences(SimPlan::new(seed)));
     if let Some((seed, why)) = failed {
-        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim fence");
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_after_a_fence");
     }
     println!("{count} seeds\n{counts}");
     for needed in [
@@ -220,7 +218,7 @@ fn sim_masters_that_nobody_reaches_end_no_living_session() {
     let (first, count) = some(50);
     let (counts, failed) = seeds(first, count, |seed| run_sessions(seed, Sabotage::Nothing));
     if let Some((seed, why)) = failed {
-        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim living");
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full no_living");
     }
     println!("{count} seeds\n{counts}");
     assert!(counts.get("renewals") > 0);
@@ -232,7 +230,7 @@ fn sim_replicas_that_move_lose_nothing_and_leave_nothing() {
     let (first, count) = some_of(3, 2);
     let (counts, failed) = seeds(first, count, |seed| run_moves(seed, Planted::default()));
     if let Some((seed, why)) = failed {
-        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim move");
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_replicas");
     }
     println!("{count} seeds\n{counts}");
     let rare = ["masters deposed", "orders on their way for long", "orders that came again"];
@@ -354,7 +352,7 @@ fn sim_lookups_under_leases_are_linearizable() {
     let (first, count) = one.map_or((1, number("FUSEFS_SIM_SEEDS").unwrap_or(200).div_ceil(8)), |seed| (seed, 1));
     let (counts, failed) = seeds(first, count, |seed| run(plan(seed)));
     if let Some((seed, why)) = failed {
-        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} cargo test -p fusefs-chaos-tests --test sim leases");
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_lookups");
     }
     println!("{count} seeds\n{counts}");
     if one.is_some() {

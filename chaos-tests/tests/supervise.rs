@@ -448,11 +448,7 @@ fn the_directory_underneath_refuses_writes_while_the_mount_is_gone() -> Result<(
         let _ = fusefs_mount_host::point::set_immutable(&probe, false);
         known
     };
-    if !known {
-        ensure!(std::env::var_os("CI").is_none(), "this file system has no immutable flag, so nothing was tested");
-        println!("this file system has no immutable flag; nothing to see");
-        return Ok(());
-    }
+    ensure!(known, "the scratch file system has no immutable flag; set FUSEFS_TEST_DIR to one that has");
     stack.clients[0].kill();
     ensure!(!is_mounted(stack.at(0)));
     let refused = fs::write(stack.at(0).join("f"), b"on the local disk");
@@ -488,13 +484,8 @@ fn a_mount_that_cannot_start_says_why_and_leaves_nothing() -> Result<()> {
 #[test]
 fn an_ordinary_user_mounts_through_fusermount3() -> Result<()> {
     use std::os::unix::fs::PermissionsExt;
-    if fs::metadata("/dev/fuse")?.permissions().mode() & 0o006 != 0o006 {
-        ensure!(std::env::var_os("CI").is_none(), "/dev/fuse is closed to ordinary users, so nothing was tested");
-        println!(
-            "/dev/fuse is closed to ordinary users on this machine (chmod 666 /dev/fuse is usual); nothing to see"
-        );
-        return Ok(());
-    }
+    let is_open = fs::metadata("/dev/fuse")?.permissions().mode() & 0o006 == 0o006;
+    ensure!(is_open, "/dev/fuse is closed to ordinary users; run this test through scripts/test");
     let mut stack = Stack::start(ONE)?;
     stack.fusefs(&["volume", "create", "user"])?;
     // A new volume belongs to root.

@@ -7,7 +7,6 @@ use fusefs_chaos_tests::{
     replay::now_ns,
     secrets::renew_certificate,
     stack::{Stack, eventually, scratch},
-    versitygw,
 };
 use fusefs_local_cluster::{ClusterDir, Shape};
 use std::{
@@ -122,11 +121,7 @@ impl Overheard {
 
 #[test]
 fn an_eavesdropper_gets_neither_token_nor_key_nor_data() -> Result<()> {
-    if !Capture::is_possible() {
-        ensure!(versitygw::may_skip(), capture::MISSING);
-        println!("SKIPPED: {}", capture::MISSING);
-        return Ok(());
-    }
+    ensure!(Capture::is_possible(), capture::MISSING);
     let plain = Overheard::listen(false)?;
     for (secret, masters, metanodes) in [
         ("the cluster token", EACH, EACH),

@@ -23,16 +23,6 @@ use std::{
 const ONE: Shape = Shape { masters: 1, metanodes: 1 };
 const SOON: Duration = Duration::from_secs(20);
 
-/// A machine with these users. Without root it prints that none can be made and returns None; in CI that is an error.
-fn machine(names: &[&str]) -> Result<Option<UserMachine>> {
-    if Uid::effective().is_root() {
-        return UserMachine::new(names).map(Some);
-    }
-    ensure!(std::env::var_os("CI").is_none(), "making users needs root");
-    println!("SKIPPED: making users needs root");
-    Ok(None)
-}
-
 /// Starts `fusefs dev` and waits until it serves.
 fn dev(machine: &UserMachine, user: &User<'_>, args: &[&str]) -> Result<Running> {
     let mut dev = user.start(machine.program()?, &[&["dev", "m"], args].concat(), &[])?;
@@ -49,7 +39,7 @@ fn stop(dev: Running) -> Result<String> {
 
 #[test]
 fn whoever_runs_dev_works_in_it() -> Result<()> {
-    let Some(machine) = machine(&["ann"])? else { return Ok(()) };
+    let machine = UserMachine::new(&["ann"])?;
     let (ann, program) = (machine.user(0), machine.program()?.display().to_string());
     for (data, args) in [("a", &[][..]), ("b", &["--processes"])] {
         let args = [&["--data-dir", data], args].concat();
@@ -103,8 +93,8 @@ struct Shared {
 }
 
 impl Shared {
-    fn start(names: &[&str], volume: &[&str]) -> Result<Option<Shared>> {
-        let Some(machine) = machine(names)? else { return Ok(None) };
+    fn start(names: &[&str], volume: &[&str]) -> Result<Shared> {
+        let machine = UserMachine::new(names)?;
         let stack = Stack::start(ONE)?;
         let owner = machine.user(0).uid.to_string();
         stack.fusefs(&[&["volume", "create", "team", "--owner", &owner], volume].concat())?;
@@ -116,7 +106,7 @@ impl Shared {
             chown(&token, Some(Uid::from_raw(user.uid)), Some(Gid::from_raw(user.uid)))?;
         }
         let program = machine.program()?;
-        Ok(Some(Shared { machine, stack, program }))
+        Ok(Shared { machine, stack, program })
     }
     /// `fusefs` with the cluster's address, for a user's shell.
     fn fusefs(&self) -> String {
@@ -130,7 +120,7 @@ impl Shared {
 
 #[test]
 fn two_users_have_a_mount_each_and_permissions_between_them() -> Result<()> {
-    let Some(world) = Shared::start(&["ann", "bob"], &["--mode", "1777"])? else { return Ok(()) };
+    let world = Shared::start(&["ann", "bob"], &["--mode", "1777"])?;
     let (ann, bob, machine) = (world.machine.user(0), world.machine.user(1), &world.machine);
     let shown = world.stack.fusefs(&["volume", "show", "team"])?;
     ensure!(shown.contains(&format!("{0}:{0}, mode 1777", ann.uid)), "{shown}");
@@ -164,7 +154,7 @@ fn two_users_have_a_mount_each_and_permissions_between_them() -> Result<()> {
 
 #[test]
 fn a_user_mounts_one_volume_with_its_token_and_may_do_nothing_else() -> Result<()> {
-    let Some(world) = Shared::start(&["ann"], &[])? else { return Ok(()) };
+    let world = Shared::start(&["ann"], &[])?;
     let ann = world.machine.user(0);
     world.stack.fusefs(&["volume", "create", "other", "--owner", &ann.uid.to_string()])?;
     let token = world.stack.fusefs(&["token", "create", "ann", "--role", "volume", "--volume", "team"])?;
@@ -219,7 +209,7 @@ const JOB: &str = "set -e; exec 3<>m/held; mkdir src; cp -r /etc/init.d src; seq
 
 #[test]
 fn a_users_mount_survives_kills_an_upgrade_and_the_logout() -> Result<()> {
-    let Some(world) = Shared::start(&["ann"], &[])? else { return Ok(()) };
+    let world = Shared::start(&["ann"], &[])?;
     let ann = world.machine.user(0);
     ann.sh(&world.mount("team", "m", ""))?;
     let job = ann.start("sh", &["-c", JOB], &[])?;
@@ -256,18 +246,14 @@ fn a_users_mount_survives_kills_an_upgrade_and_the_logout() -> Result<()> {
 fn kills_are_pauses_for_ordinary_users() -> Result<()> {
     const TEST: &str = "a_hundred_kills_are_pauses_when_the_kernel_resends";
     const KILLS: &str = "15";
-    let Some(machine) = machine(&["ann"])? else { return Ok(()) };
+    let machine = UserMachine::new(&["ann"])?;
     let deps = std::env::current_exe()?.parent().context("a directory")?.to_owned();
     let suites = fs::read_dir(&deps)?.flatten().filter(|e| {
         let name = e.file_name().to_string_lossy().into_owned();
         name.starts_with("kill_replay-") && !name.contains('.')
     });
     let newest = suites.max_by_key(|e| e.metadata().and_then(|m| m.modified()).ok());
-    let Some(suite) = newest else {
-        ensure!(std::env::var_os("CI").is_none(), "kill_replay is not built");
-        println!("SKIPPED: build it with: cargo test -p fusefs-chaos-tests --no-run");
-        return Ok(());
-    };
+    let suite = newest.context("kill_replay is not built; run this test through scripts/test")?;
     let (ann, bin) = (machine.user(0), machine.tmp().join("bin"));
     let (server, program) = (machine.tmp().join("versitygw"), machine.program()?);
     let home = ann.home.display().to_string();

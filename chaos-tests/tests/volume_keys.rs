@@ -10,7 +10,6 @@ use fusefs_chaos_tests::{
     s3double::{self, S3Double},
     secrets::give_keys,
     stack::{Stack, eventually, scratch},
-    versitygw,
 };
 use fusefs_data_path::{PutMode, StoreError, object};
 use fusefs_local_cluster::Shape;
@@ -133,11 +132,7 @@ fn keys_of_volumes_are_renewed_under_load_and_open_no_other_volume() -> Result<(
 #[test]
 fn keys_of_minio_are_renewed_under_load_and_open_no_other_volume() -> Result<()> {
     let (tmp, runtime) = (scratch()?, tokio::runtime::Runtime::new()?);
-    let Some(server) = minio::start(tmp.path())? else {
-        ensure!(versitygw::may_skip(), minio::MISSING);
-        println!("SKIPPED: {}", minio::MISSING);
-        return Ok(());
-    };
+    let server = minio::start(tmp.path())?.context(minio::MISSING)?;
     let (stack, keys) = with_volume_keys(&server.endpoint, minio::BUCKET, (minio::USER, minio::SECRET))?;
     let user = |change: usize| if change == 0 { minio::USER.to_owned() } else { format!("user{change}") };
     let replace_user = |change: usize| {

@@ -9,7 +9,7 @@
 mod long;
 
 use crate::disks::Small;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::{
         mounted::metric,
@@ -355,7 +355,7 @@ impl Faults<'_> {
 
     fn a_node_stops(&mut self) -> Result<Seen> {
         let node = self.busiest()?;
-        let words = [&*self.addr(Metanode(node))?, "has been silent"];
+        let words = [&*self.addr(Metanode(node))?, "has been unresponsive"];
         Self::stopped(&[self.pid(Metanode(node))?], || self.lasts(&words, ALL, Duration::ZERO))
     }
 
@@ -471,13 +471,7 @@ fn with_applications(stack: &mut Stack, gate: &TcpGate, wires: Wires, planted: [
 
 #[test]
 fn cut_wires_are_pauses_and_are_named() -> Result<()> {
-    let Some(network) = Network::enter()? else {
-        if std::env::var_os("CI").is_some() {
-            bail!("a network of its own needs root");
-        }
-        println!("SKIPPED: a network of its own needs root");
-        return Ok(());
-    };
+    let network = Network::enter()?.context("a network of its own needs root")?;
     let mut gate = None;
     let shape = Shape { masters: MASTERS, metanodes: METANODES };
     let (disks, clocks) = (scratch()?, scratch()?);

@@ -1,4 +1,4 @@
-//! Runtime `process` with real mounts. `FUSEFS_BINARY` names the binary `fusefs`; skipped without it, or without root.
+//! Runtime `process` with real mounts. `FUSEFS_BINARY` names the binary `fusefs`. Needs root.
 
 mod common;
 
@@ -47,13 +47,8 @@ fn helper_process() {
 
 #[test]
 fn real_mounts_survive_the_plugin_and_come_back_after_total_loss() {
-    match std::env::var_os("FUSEFS_BINARY") {
-        Some(_) => in_namespace("inner"),
-        None => {
-            assert!(std::env::var_os("CI").is_none(), "FUSEFS_BINARY is not set");
-            eprintln!("skipped: FUSEFS_BINARY is not set");
-        }
-    }
+    assert!(std::env::var_os("FUSEFS_BINARY").is_some(), "FUSEFS_BINARY is not set; run this through scripts/test");
+    in_namespace("inner");
 }
 
 /// A complete cluster with the volume `vol-a`.

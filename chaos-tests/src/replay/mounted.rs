@@ -100,7 +100,6 @@ impl Mounted {
     /// Unmounts and mounts again, with cold caches.
     pub fn again(&mut self) -> Result<()> {
         self.stop()?;
-        crate::stack::drop_caches();
         self.start()
     }
     /// Last lines of the log of all its processes.

@@ -23,26 +23,11 @@ const STANDSTILL: Duration = Duration::from_secs(150);
 
 /// Entry point of the test.
 pub fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if arguments.iter().any(|a| a == "--list") {
-        println!("csi_kube: test");
-        return ExitCode::SUCCESS;
-    }
-    let settings = KubeSettings::from_env().and_then(|s| deploy::helm().map(|_| s));
-    let settings = match settings {
-        Ok(settings) => settings,
-        Err(reason) => {
-            println!("SKIPPED csi_kube: {reason}");
-            return ExitCode::SUCCESS;
-        }
-    };
-    match run(settings) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(e) => {
-            println!("csi_kube FAILED: {e:#}");
-            ExitCode::FAILURE
-        }
-    }
+    let test = libtest_mimic::Trial::test("csi_kube", || {
+        let settings = KubeSettings::from_env().and_then(|s| deploy::helm().map(|_| s))?;
+        run(settings).map_err(|e| format!("{e:#}").into())
+    });
+    libtest_mimic::run(&libtest_mimic::Arguments::from_args(), vec![test]).exit_code()
 }
 
 fn run(settings: KubeSettings) -> Result<()> {

@@ -147,10 +147,7 @@ pub fn upgrades_under_load_are_pauses() -> Result<()> {
 
 /// Another application sees a part of the volume through a bind mount in its own mount namespace.
 pub fn an_application_in_a_private_mount_namespace_notices_nothing() -> Result<()> {
-    if !nix::unistd::geteuid().is_root() {
-        println!("SKIPPED: mount namespaces need root");
-        return Ok(());
-    }
+    fusefs_chaos_tests::needs::root("mount namespaces")?;
     let seed = seed(109);
     println!("seed {seed}");
     let mut world = World::start(&Wish::default())?;

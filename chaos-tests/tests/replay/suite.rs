@@ -1,4 +1,4 @@
-//! A test runner like the standard one, whose executable is also the workload process.
+//! The tests of `kill_replay`, whose executable is also the workload process.
 
 mod controls;
 mod fence;
@@ -10,21 +10,13 @@ mod secrets;
 mod shared;
 mod world;
 
-use anyhow::Result;
 use fusefs_chaos_tests::{
-    replay::{cli, now_ns},
-    wires::Network,
+    named_tests,
+    runner::{self, NamedTest},
 };
 use std::process::ExitCode;
 
-type Test = (&'static str, fn() -> Result<()>);
-
-/// Names are those of the functions.
-macro_rules! tests {
-    ($($module:ident :: $name:ident,)*) => { &[$((stringify!($name), $module::$name as fn() -> Result<()>),)*] };
-}
-
-const TESTS: &[Test] = tests! {
+const TESTS: &[NamedTest] = named_tests! {
     oracle::the_workload_is_clean_on_a_local_disk,
     oracle::the_workload_is_clean_in_memory,
     oracle::every_planted_corruption_is_caught,
@@ -65,50 +57,5 @@ fn seed(default: u64) -> u64 {
 }
 
 pub fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    if words.first().is_some_and(|w| cli::COMMANDS.contains(&w.as_str())) {
-        return cli::main(&words).map_or_else(
-            |e| {
-                eprintln!("{e:#}");
-                ExitCode::from(2)
-            },
-            |code| ExitCode::from(code as u8),
-        );
-    }
-    if words.iter().any(|w| w == "--list") {
-        TESTS.iter().for_each(|(name, _)| println!("{name}: test"));
-        return ExitCode::SUCCESS;
-    }
-    if let Err(e) = Network::enter() {
-        println!("no network of the test's own: {e:#}");
-        return ExitCode::FAILURE;
-    }
-    let filters: Vec<_> = words.iter().filter(|w| !w.starts_with('-')).collect();
-    let wanted = |name: &str| filters.is_empty() || filters.iter().any(|f| name.contains(f.as_str()));
-    let (mut failed, mut times) = (Vec::new(), Vec::new());
-    for (name, test) in TESTS.iter().filter(|(name, _)| wanted(name)) {
-        println!("\ntest {name}");
-        let start = now_ns();
-        // A panic in a helper is a failure of this test, not of the others.
-        let result = std::panic::catch_unwind(test).unwrap_or_else(|_| Err(anyhow::anyhow!("a panic")));
-        let seconds = (now_ns() - start) as f64 / 1e9;
-        times.push((*name, seconds));
-        match result {
-            Ok(()) => println!("test {name} ... ok ({seconds:.1} s)"),
-            Err(e) => {
-                println!("test {name} ... FAILED ({seconds:.1} s)\n{e:#}\nreplay: kill_replay {name}");
-                failed.push(*name);
-            }
-        }
-    }
-    println!();
-    times.iter().for_each(|(name, seconds)| println!("{seconds:>8.1} s  {name}"));
-    println!(
-        "test result: {}. {} passed; {} failed",
-        if failed.is_empty() { "ok" } else { "FAILED" },
-        times.len() - failed.len(),
-        failed.len()
-    );
-    failed.iter().for_each(|name| println!("    {name}"));
-    if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    runner::main(TESTS)
 }

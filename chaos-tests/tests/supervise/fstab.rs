@@ -59,11 +59,7 @@ fn restrictions_in_fstab_hold_and_mounting_all_again_succeeds() -> Result<()> {
 fn a_mount_point_is_usable_after_every_end_of_a_mount() -> Result<()> {
     let mut all = Remounts::start(&["deleted", "kept"])?;
     let point = all.point("m")?;
-    if !set_immutable(&point, true).unwrap_or(false) {
-        ensure!(std::env::var_os("CI").is_none(), "this file system has no immutable flag, so nothing was tested");
-        println!("this file system has no immutable flag; nothing to see");
-        return Ok(());
-    }
+    ensure!(set_immutable(&point, true)?, "the scratch file system has no immutable flag; set FUSEFS_TEST_DIR");
     set_immutable(&point, false)?;
     let result = usable_after_every_end(&all, &point);
     let _ = set_immutable(&point, false); // so that a failed test can be removed

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, Hold};
 use crate::kmount::Kept;
-use crate::mounted::usable;
+use crate::mounted::needs_fuse;
 use crate::resume::{Process, until};
 use async_trait::async_trait;
 use fusefs_fuse_client::fuse::kernel::{InitOptions, KernelLock, Locks};
@@ -31,9 +31,7 @@ fn kill(mut child: Child) -> std::process::ExitStatus {
 
 #[test]
 fn a_killed_application_ends_while_the_cluster_is_away() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     for slots in [false, true] {
         let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
         let mut kept = Kept::mount(dir.path(), slots).unwrap();
@@ -71,9 +69,7 @@ fn a_killed_application_ends_while_the_cluster_is_away() {
 /// for the end of an application: only time decides.
 #[test]
 fn numbers_of_foreign_processes_mean_nothing() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
     let mut kept = Kept::mount(dir.path(), false).unwrap();
     let hour = Duration::from_secs(3600);
@@ -104,9 +100,7 @@ extern "C" fn nothing(_: libc::c_int) {}
 #[test]
 #[allow(unsafe_code)]
 fn a_handled_signal_ends_a_question_only_after_a_patience() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let action = nix::sys::signal::SigAction::new(
         nix::sys::signal::SigHandler::Handler(nothing),
         nix::sys::signal::SaFlags::empty(),
@@ -181,9 +175,7 @@ impl Locks for OneOwner {
 
 #[test]
 fn locks_are_asked_for_waited_for_and_given_back() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
     let mut kept = Kept::mount_with(dir.path(), false, InitOptions { locks: true, callers: false }).unwrap();
     let locks = Arc::new(OneOwner::default());

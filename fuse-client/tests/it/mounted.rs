@@ -1,5 +1,5 @@
 //! Real mounts, with the partition of `cluster.rs` behind them, on our own transport in both recovery modes and on
-//! fuser. Skipped, and said so, where /dev/fuse cannot be opened or this is not root.
+//! fuser. Needs /dev/fuse and root.
 
 use crate::cluster::{Client, Cluster};
 use crate::kmount::Kept;
@@ -18,14 +18,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-pub fn usable() -> bool {
+pub fn needs_fuse() {
     let device = std::fs::OpenOptions::new().read(true).write(true).open("/dev/fuse");
-    let ok = device.is_ok() && nix::unistd::geteuid().is_root();
-    if !ok {
-        assert!(std::env::var_os("CI").is_none(), "/dev/fuse cannot be opened here, so nothing would be tested");
-        println!("skipped: /dev/fuse cannot be opened here, or this is not root");
-    }
-    ok
+    assert!(
+        device.is_ok() && nix::unistd::geteuid().is_root(),
+        "needs /dev/fuse and root; run it through scripts/test"
+    );
 }
 
 /// What speaks with the kernel.
@@ -129,9 +127,8 @@ impl Rig {
 
 #[test]
 fn the_kernel_gets_a_file_system() {
-    if usable() {
-        TRANSPORTS.iter().for_each(|t| the_kernel_gets_a_file_system_on(*t));
-    }
+    needs_fuse();
+    TRANSPORTS.iter().for_each(|t| the_kernel_gets_a_file_system_on(*t));
 }
 
 fn the_kernel_gets_a_file_system_on(transport: Transport) {
@@ -176,9 +173,7 @@ fn the_kernel_gets_a_file_system_on(transport: Transport) {
 /// The kernel asks for a mebibyte at a time. With its usual read-ahead it would ask 64 times.
 #[test]
 fn a_file_is_read_in_requests_of_a_mebibyte() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let mut rig = Rig::new(Transport::Resend);
     let data = vec![7; 8 << 20];
     let inside = rig.runtime.enter();
@@ -196,9 +191,7 @@ fn a_file_is_read_in_requests_of_a_mebibyte() {
 #[test]
 fn the_negotiated_extras_work() {
     use std::os::unix::process::CommandExt;
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let mut rig = Rig::new(Transport::Resend);
     let at = |name: &str| rig.path().join(name);
     std::fs::set_permissions(rig.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
@@ -223,9 +216,7 @@ fn the_negotiated_extras_work() {
 #[test]
 fn the_kernels_gaps_are_filled() {
     use std::os::unix::process::CommandExt;
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let mut rig = Rig::new(Transport::Resend);
     let at = |name: &str| rig.path().join(name);
     std::fs::set_permissions(rig.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
@@ -280,9 +271,7 @@ fn store_mapped(f: &std::fs::File, then: impl FnOnce()) {
 /// The stored byte is in no file yet when its lock goes: only the kernel has it.
 #[test]
 fn a_store_into_a_mapping_under_a_lock_is_read_on_another_mount_under_the_next() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let inside = runtime.enter();
     let cluster = Cluster::new();
@@ -328,9 +317,7 @@ fn a_store_into_a_mapping_under_a_lock_is_read_on_another_mount_under_the_next()
 /// Opens a file, locks it and closes it, several times; the kernel may give each the same lock owner.
 #[test]
 fn a_lock_of_an_open_file_goes_with_it() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let inside = runtime.enter();
     let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
@@ -368,9 +355,7 @@ fn a_lock_of_an_open_file_goes_with_it() {
 
 #[test]
 fn random_operations_through_the_kernel_do_what_a_local_directory_does() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let (seeds, mut endings) = (sequences(30), Endings::default());
     for seed in seeds.iter().copied() {
         let transport = TRANSPORTS[(seed - 1) as usize % TRANSPORTS.len()];
@@ -412,9 +397,8 @@ fn random_operations_through_the_kernel_do_what_a_local_directory_does() {
 
 #[test]
 fn two_mounts_are_close_to_open_consistent() {
-    if usable() {
-        TRANSPORTS.iter().for_each(|t| two_mounts_are_close_to_open_consistent_on(*t));
-    }
+    needs_fuse();
+    TRANSPORTS.iter().for_each(|t| two_mounts_are_close_to_open_consistent_on(*t));
 }
 
 fn two_mounts_are_close_to_open_consistent_on(transport: Transport) {
@@ -491,9 +475,8 @@ fn sizes_and_names_are_those_of_the_open(a: &Path, b: &Path) {
 
 #[test]
 fn large_directories_and_direct_io_pass_the_kernel() {
-    if usable() {
-        TRANSPORTS.iter().for_each(|t| large_directories_and_direct_io_pass_the_kernel_on(*t));
-    }
+    needs_fuse();
+    TRANSPORTS.iter().for_each(|t| large_directories_and_direct_io_pass_the_kernel_on(*t));
 }
 
 fn large_directories_and_direct_io_pass_the_kernel_on(transport: Transport) {
@@ -527,9 +510,7 @@ fn large_directories_and_direct_io_pass_the_kernel_on(transport: Transport) {
 
 #[test]
 fn wrong_mount_points_are_refused_with_a_reason() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let rig = Rig::new(Transport::Fuser);
     let again = |path: &Path| {
         let fs = passthrough::Passthrough::new("/nonexistent");
@@ -554,9 +535,7 @@ fn wrong_mount_points_are_refused_with_a_reason() {
 
 #[test]
 fn the_passthrough_shows_its_directory() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let (base, point) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let fs = passthrough::Passthrough::new(base.path());
     let mut mounted = mount_filesystem(&MountSettings::new(point.path(), "floor"), fs).unwrap();
@@ -577,9 +556,7 @@ fn the_passthrough_shows_its_directory() {
 
 #[test]
 fn a_dead_mount_is_detached_before_mounting() {
-    if !usable() || !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    needs_fuse();
     let dir = tempfile::tempdir().unwrap();
     // A connection whose device is closed at once is dead.
     let device = std::fs::OpenOptions::new().read(true).write(true).open("/dev/fuse").unwrap();

@@ -3,7 +3,7 @@
 
 use crate::cluster::Cluster;
 use crate::kmount::Kept;
-use crate::mounted::usable;
+use crate::mounted::needs_fuse;
 use crate::resume::{Process, until};
 use crate::rng::{Random, seeds};
 use std::collections::BTreeMap;
@@ -154,9 +154,7 @@ fn at_work(slots: bool, seed: u64, deaths: u64, dedupe: bool) -> io::Result<()> 
 
 #[test]
 fn a_client_that_dies_again_and_again_is_not_noticed() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     for seed in seeds(2) {
         for slots in [false, true] {
             let seen = at_work(slots, seed, DEATHS, true);
@@ -168,9 +166,7 @@ fn a_client_that_dies_again_and_again_is_not_noticed() {
 /// The negative control: half of what was left unanswered had been done.
 #[test]
 fn successors_that_do_not_know_what_was_done_are_noticed() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     for slots in [false, true] {
         let seen = at_work(slots, 1, 20 * DEATHS, false);
         println!("slots {slots}: {seen:?}");

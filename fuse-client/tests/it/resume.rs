@@ -3,7 +3,7 @@
 
 use crate::cluster::{Client, Cluster, Hold};
 use crate::kmount::{DEADLINE, Kept, unmount};
-use crate::mounted::usable;
+use crate::mounted::needs_fuse;
 use fusefs_fuse_client::fuse::kernel::{
     InitOptions, InitRecord, Notification, Recovery, ServeSettings, Serving, handshake_in_slots, poison, serve,
 };
@@ -214,9 +214,7 @@ fn verify(root: &Path, written: &File) {
 
 #[test]
 fn requests_of_a_dead_process_are_finished_by_the_next() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     for slots in [false, true] {
         for (name, result) in killed_once(slots, true) {
             assert!(result.is_ok(), "slots {slots}, {name}: {result:?}");
@@ -227,9 +225,7 @@ fn requests_of_a_dead_process_are_finished_by_the_next() {
 /// The negative control: requests that were executed and not answered are executed again under other names.
 #[test]
 fn without_the_stored_replies_applications_see_ghosts() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     for slots in [false, true] {
         let ghosts: Vec<_> = killed_once(slots, false).into_iter().filter(|(_, r)| r.is_err()).map(|r| r.0).collect();
         for name in ["create", "mkdir", "unlink", "rmdir"] {
@@ -241,9 +237,7 @@ fn without_the_stored_replies_applications_see_ghosts() {
 /// INIT was read, and its reader died before or after it kept the record.
 #[test]
 fn an_unanswered_init_is_answered_by_the_next() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     for slots in [false, true] {
         let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
         let device = File::options().read(true).write(true).open("/dev/fuse").unwrap();
@@ -282,9 +276,7 @@ fn an_unanswered_init_is_answered_by_the_next() {
 /// Readers that end while the connection lives are a fault of this process, not an unmount: nothing may be closed.
 #[test]
 fn readers_that_fail_are_told_from_an_unmount() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
     let mut kept = Kept::mount(dir.path(), false).unwrap();
     let runtime = runtime();
@@ -307,9 +299,7 @@ fn readers_that_fail_are_told_from_an_unmount() {
 
 #[test]
 fn a_mount_that_cannot_go_on_answers_estale_and_unmounts() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     for slots in [false, true] {
         // Poisoned while it serves.
         let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
@@ -349,9 +339,7 @@ fn a_mount_that_cannot_go_on_answers_estale_and_unmounts() {
 
 #[test]
 fn notifications_reach_the_kernel() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
     let mut kept = Kept::mount(dir.path(), false).unwrap();
     // The kernel keeps everything for an hour.

@@ -3,7 +3,7 @@
 
 use crate::cluster::{Client, Cluster};
 use crate::kmount::{DEADLINE, Kept};
-use crate::mounted::usable;
+use crate::mounted::needs_fuse;
 use crate::resume::{Process, until};
 use bytes::Bytes;
 use fusefs_fuse_client::fuse::kernel::Notification;
@@ -97,9 +97,7 @@ impl Drop for Mapped {
 /// The kernel has the new bytes in its page, drops it, and reads it again before the write is answered.
 #[test]
 fn a_page_that_is_dropped_during_a_write_comes_back_with_its_bytes() {
-    if !usable() {
-        return;
-    }
+    needs_fuse();
     for slots in [false, true] {
         let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
         let mut kept = Kept::mount(dir.path(), slots).unwrap();

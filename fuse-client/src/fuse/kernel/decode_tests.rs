@@ -266,17 +266,18 @@ fn the_corpus_is_harmless() {
     assert!(seen >= 50, "the corpus has every opcode: {seen}");
 }
 
-/// Writes the samples into the corpus: `FUSEFS_WRITE_CORPUS=1 cargo test -p fusefs-fuse-client corpus`.
+/// The corpus has all samples. `FUSEFS_WRITE_CORPUS=1 scripts/test corpus` writes them.
 #[test]
 fn the_corpus_can_be_written_anew() {
-    if std::env::var_os("FUSEFS_WRITE_CORPUS").is_none() {
-        return;
-    }
     let groups = b().u32(0o755).u32(0).name("n").with_extensions(MKDIR, &groups_of(&[100]));
     let forgets = b().u32(2).u32(0).u64(5).u64(1).u64(6).u64(2).message(BATCH_FORGET);
     let all = samples().into_iter().map(|s| s.0).chain([groups, forgets]);
     for (i, bytes) in all.enumerate() {
-        std::fs::write(corpus().join(format!("sample-{i:02}.bin")), bytes).unwrap();
+        let file = corpus().join(format!("sample-{i:02}.bin"));
+        if std::env::var_os("FUSEFS_WRITE_CORPUS").is_some() {
+            std::fs::write(&file, &bytes).unwrap();
+        }
+        assert!(std::fs::read(&file).is_ok_and(|kept| kept == bytes), "{} is not this sample", file.display());
     }
 }
 

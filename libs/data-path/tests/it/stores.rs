@@ -85,10 +85,7 @@ async fn a_put_whose_half_written_body_was_removed_may_be_tried_again() {
 #[tokio::test]
 async fn s3_from_environment() {
     let var = |name: &str| std::env::var(name).unwrap_or_default();
-    if var("FUSEFS_TEST_S3_ENDPOINT").is_empty() {
-        eprintln!("skipped: set FUSEFS_TEST_S3_ENDPOINT, FUSEFS_TEST_S3_BUCKET and the AWS_* credentials to enable");
-        return;
-    }
+    assert!(!var("FUSEFS_TEST_S3_ENDPOINT").is_empty(), "no S3 server is named; scripts/test starts one");
     let mut r = record(StoreKind::S3, &var("FUSEFS_TEST_S3_ENDPOINT"));
     r.bucket = var("FUSEFS_TEST_S3_BUCKET");
     r.path_style = true;

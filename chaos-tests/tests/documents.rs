@@ -1,0 +1,29 @@
+//! The commands of the manual, run as they are written there.
+
+#![cfg(target_os = "linux")]
+
+use anyhow::{Result, ensure};
+use fusefs_chaos_tests::{needs, stack::program};
+use std::{path::Path, process::Command};
+
+fn passes(script: &str, prepare: impl FnOnce(&mut Command) -> &mut Command) -> Result<()> {
+    needs::root(script)?;
+    let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(script));
+    let status = prepare(&mut command).status()?;
+    ensure!(status.success(), "{script}: {status}");
+    Ok(())
+}
+
+#[test]
+fn the_commands_of_the_manual_work() -> Result<()> {
+    let program = program()?;
+    passes("scripts/check-docs", |command| command.env("FUSEFS_BIN", program))
+}
+
+/// Needs a mirror of Debian.
+#[test]
+fn the_package_is_installed_upgraded_and_removed_under_load() -> Result<()> {
+    let program = program()?;
+    let xtask = std::env::current_exe()?.with_file_name("../xtask");
+    passes("scripts/check-package", |command| command.arg("--binary").arg(program).env("FUSEFS_XTASK", xtask))
+}
