@@ -192,7 +192,7 @@ fn a_browser_shows_how_the_cluster_is_and_asks_no_other_server() -> Result<()> {
     ensure!(stack.servers.metanodes[0].kill(), "it was not running");
     browser.shows(&["DOWN, no heartbeat for", &format!("metanode {} has been unresponsive for", nodes[0])])?;
     browser.look("away", 1440, "light")?;
-    browser.shows(&["being made or moved", "work/", "lost"])?;
+    browser.shows(&["being rebuilt or moved", "work/", "lost"])?;
     browser.look("repair", 1440, "light")?;
 
     let wrong = json!({"name": "fusefs_page", "value": "wrong", "url": pages[0], "path": "/ui"});

@@ -364,7 +364,7 @@ impl Faults<'_> {
         let away = away.map_or(AWAY, Duration::from_secs);
         let pids = (0..MASTERS).map(|m| self.pid(Master(m))).collect::<Result<Vec<_>>>()?;
         Self::stopped(&pids, || {
-            let named = self.lasts(&["no master answers; the mount goes on"], ALL, away)?;
+            let named = self.lasts(&["no master answers; the mount continues"], ALL, away)?;
             let [small, large] = [SMALL, LARGE].map(|who| self.work.longest_ms(who));
             println!("\n{} s without masters: longest round {small} ms, with large files {large} ms", away.as_secs());
             self.kill_the_client()?;
@@ -389,7 +389,7 @@ impl Faults<'_> {
         let hits = dead.iter().filter(|m| self.stack.servers.masters[**m].kill()).count() as u64;
         // Every day it is the next fault that outlasts a lease.
         let away = if is_long_form() { AWAY } else { Duration::ZERO };
-        let lasted = self.lasts(&["no master answers; the mount goes on"], ALL, away).and_then(|named| {
+        let lasted = self.lasts(&["no master answers; the mount continues"], ALL, away).and_then(|named| {
             self.says(&[ERROR, "no quorum: only 1 of 3", &first, &second], NAMED)?;
             Ok(named)
         });

@@ -117,16 +117,16 @@ pub struct MasterSettings {
     /// Milliseconds between two rounds of background work without a wake-up.
     #[serde(default = "default_background_ms")]
     pub background_ms: u64,
-    /// A metanode that was silent for longer counts as dead (3 heartbeats).
+    /// A metanode without a heartbeat for longer counts as down (3 heartbeats).
     #[serde(default = "default_node_silent_ms")]
     pub node_silent_ms: u64,
-    /// A volume being created is placed anew when a node has not answered for this long.
+    /// A volume being created is placed again when a node has not answered for this long.
     #[serde(default = "default_replace_after_ms")]
     pub replace_after_ms: u64,
     /// A partition with fewer free inode numbers than this gets another range.
     #[serde(default = "default_range_low_water")]
     pub range_low_water: u64,
-    /// Milliseconds that a metanode may be silent before its replicas are made anew elsewhere; 0 = only when it is
+    /// Milliseconds that a metanode may be down before its replicas are rebuilt elsewhere; 0 = only when it is
     /// drained or removed.
     #[serde(default = "default_heal_grace_ms")]
     pub heal_grace_ms: u64,

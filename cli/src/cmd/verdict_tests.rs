@@ -66,10 +66,10 @@ fn what_happens_is_said_with_the_time_left() {
     info.moves = vec![one(0)];
     let begin = "Data is safe, with fewer replicas than it should have in a; ";
     let says = |info: &ClusterInfo, text: &str| assert_eq!(sentence(info), format!("{begin}{text}"));
-    says(&info, "1 replica is being made or moved, for a time that is not known yet, and 19 more will follow.");
+    says(&info, "1 replica is being rebuilt or moved, for a time that is not known yet, and 19 more will follow.");
     info.moves = vec![one(0), one(240), one(10)];
     info.nodes[0].replicas = 3;
-    says(&info, "3 replicas are being made or moved, for about 4 min.");
+    says(&info, "3 replicas are being rebuilt or moved, for about 4 min.");
     let mut info = cluster(&[("a", 3, 0)]);
     info.removals = vec![VolumeRemoval { volume: info.volumes[0].id, name: "b".into(), objects: 9, removed: 1 }];
     let removes = "Data is safe: all replicas are up; the objects of deleted volumes are being removed (1).";

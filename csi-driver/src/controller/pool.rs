@@ -58,7 +58,7 @@ impl Promises {
         // An earlier call for this volume may have had no answer, and may have asked for more.
         let before = notes.get(volume).map(|p| p.bytes);
         if before.is_none() && notes.len() >= PROMISES_MAX {
-            return Err(Fault::aborted("too many volumes are being made; try again"));
+            return Err(Fault::aborted("too many volumes are being created; try again"));
         }
         notes.insert(volume.to_owned(), Promise { bytes: bytes.max(before.unwrap_or(0)), until: None });
         Ok(Noted { shared: self.shared.clone(), volume: volume.to_owned() })

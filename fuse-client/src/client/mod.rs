@@ -521,7 +521,7 @@ impl ClientProcess {
             // Also when the session is gone: the version before finds that out by itself.
             return Err(ProcessError::Unable(reason.into()));
         }
-        eprintln!("fusefs: this mount cannot go on, every access gets an error until it is unmounted: {reason}");
+        eprintln!("fusefs: this mount cannot continue, every access gets an error until it is unmounted: {reason}");
         let (device, recovery) = (self.device()?, self.recovery(&init)?);
         self.tell(Phase::Poisoned)?;
         let poisoning = tokio::task::spawn_blocking(move || poison(device, &init, recovery));

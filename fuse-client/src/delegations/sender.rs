@@ -152,7 +152,7 @@ impl Shared {
             self.policy.lock().pause(partition, self.now().ms);
         }
         if let Some(problems) = &self.problems {
-            let text = "operations wait for one over several partitions; start the metanodes that are away";
+            let text = "operations wait for a cross-partition transaction; start the metanodes that are down";
             let subject = format!("changes in partition {partition}");
             problems.note(OPERATIONS_WAIT, &subject, (stuck_ms >= STUCK_MS).then(|| text.into()));
         }

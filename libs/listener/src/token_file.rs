@@ -43,7 +43,7 @@ pub async fn follow_token_file(file: PathBuf, tokens: ClusterTokens, problems: P
             }
             Err(why) => {
                 let (file, name) = (file.display(), tokens.name());
-                let text = format!("cannot use the token file {file}, and goes on with {name}. Correct it: {why}");
+                let text = format!("cannot use the token file {file}, and continues with {name}. Correct it: {why}");
                 problems.set(FILE_FAULT, "", text);
             }
         }

@@ -66,7 +66,7 @@ impl Detour {
         }
         if let Some(problems) = &self.problems {
             // The text is also true when the metanodes reach no master any more.
-            let text = "reaches no master itself; look at the network to the masters";
+            let text = "reaches no master itself; check the network to the masters";
             problems.note(MASTERS, "", this_way.then(|| text.into()));
         }
     }

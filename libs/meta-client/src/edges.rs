@@ -30,7 +30,7 @@ pub(crate) const AGAIN: Duration = Duration::from_secs(1);
 /// A metanode that cannot be reached for so long is a fault of the mount. A second earlier the masters know whether it
 /// is dead.
 const REPORT: Duration = Duration::from_secs(4);
-const CUT_TEXT: &str = "cannot reach this metanode; others pass its requests on. Look at the network between the two";
+const CUT_TEXT: &str = "cannot reach this metanode; others relay its requests. Check the network between the two";
 
 /// What a look found.
 #[derive(Clone, Copy)]

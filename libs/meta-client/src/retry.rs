@@ -80,14 +80,14 @@ impl Next {
         let (what, remedy) = match self {
             Next::Elsewhere => (
                 "no metanode that leads the partition answers",
-                "start its metanodes, or look at the network from this client to them",
+                "start its metanodes, or check the network from this client to them",
             ),
             Next::Later(_, FsError::Overloaded) => {
                 ("the partition's leader has too much to do", "see the load of its node")
             }
             Next::Later(_, FsError::Conflict) => (
                 "an operation over several partitions is not finished, or a client does not return a directory",
-                "start the metanodes that are away; see `fusefs status` for that client",
+                "start the metanodes that are down; see `fusefs status` for that client",
             ),
             Next::Later(_, FsError::ClockSkew) => ("the clocks of metanodes differ", "set them right"),
             Next::Later(_, FsError::Unauthenticated) => (
@@ -96,7 +96,7 @@ impl Next {
             ),
             Next::Later(..) => (
                 "the partition's leader misses a majority of its metanodes, or a master that knows this client",
-                "start those that are away",
+                "start those that are down",
             ),
             Next::Refresh if owned => ("the partition has moved and no master tells where to", "start the masters"),
             Next::Refresh => ("no master tells who owns an inode", "start the masters"),

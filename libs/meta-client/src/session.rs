@@ -73,7 +73,7 @@ pub(crate) async fn keep(inner: Arc<SessionState>, lease_ms: u64, mut opener: Op
             }
             Err(e) => {
                 if !inner.lease.masters_away() {
-                    tracing::warn!("the masters cannot be asked; the mount goes on with its metanodes: {}", e.message);
+                    tracing::warn!("the masters are unreachable; the mount continues with metanodes: {}", e.message);
                 }
                 let refused = e.error == FsError::Unauthenticated;
                 inner.without_masters(third, refused).await;
@@ -148,10 +148,10 @@ impl SessionState {
 
     fn note_away(&self, refused: bool) {
         let follows = match self.lease.valid() {
-            true => "the mount goes on with its metanodes",
+            true => "the mount continues with its metanodes",
             false => "no metanode says that this mount's session lives, so applications wait",
         };
-        let away = format!("no master answers; {follows}. Start the masters, or look at the network to them");
+        let away = format!("no master answers; {follows}. Start the masters, or check the network to them");
         let other =
             format!("the masters have another cluster token; {follows}. Put it into the token file of the mount");
         self.problems.note(MASTERS_AWAY, "", (!refused).then_some(away));

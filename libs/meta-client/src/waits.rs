@@ -85,7 +85,7 @@ impl LongWait {
         if !waiters.logged && self.since.elapsed() >= LONG {
             waiters.logged = true;
             let seconds = waiters.since.elapsed().as_secs();
-            tracing::warn!(%partition, "operations have waited for {seconds} s: {}; they go on waiting", why.what);
+            tracing::warn!(%partition, "operations have waited for {seconds} s: {}; they keep waiting", why.what);
         }
     }
 }

@@ -291,7 +291,7 @@ impl<M: Machine> Host<M> {
         let _changing = self.changing.lock().await;
         if let Some(found) = self.group(group).filter(|g| g.0.unborn.load(Ordering::Acquire)) {
             self.groups.write().remove(&group);
-            found.0.stop("its refill begins anew").await;
+            found.0.stop("its refill restarts").await;
         }
     }
 

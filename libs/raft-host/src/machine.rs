@@ -342,7 +342,7 @@ impl<M: Machine> Cell<M> {
         self.failures.fetch_add(1, Ordering::Relaxed);
         let subject = format!("partition {}", self.key.group);
         tracing::warn!("{subject}: cannot write a checkpoint: {e}; trying again");
-        let todo = if full(e) { "make room on the disk of its data directory" } else { "check the disk" };
+        let todo = if full(e) { "free space on the disk of its data directory" } else { "check the disk" };
         self.problems.set(CHECKPOINT, subject, format!("cannot write a checkpoint: {e}; {todo}"));
         let current = self.snapshot.lock().clone();
         let (meta, file) = current.unwrap_or_else(|| (SnapshotMeta::default(), SnapshotFile::none()));

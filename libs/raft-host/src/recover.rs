@@ -79,13 +79,13 @@ impl<M: Machine> Host<M> {
             return Err(HostError::Invalid(format!("group {group} has a leader, or enough replicas to elect one")));
         }
         // If anything fails from here on, the host finds a stopped replica and starts it again.
-        running.0.stop("its group goes on with it alone").await;
+        running.0.stop("its group continues with it alone").await;
         if running.log_end() != end {
             return Err(late());
         }
         self.succeed(&running, to).await?;
         let spec = self.log.state(to).spec.ok_or_else(|| HostError::Stopped("the new replica is gone".into()))?;
-        tracing::warn!("group {group}: replica {old} goes on as {new}, without the others");
+        tracing::warn!("group {group}: replica {old} continues as {new}, without the others");
         // From here on the new one counts. If anything fails, the host starts the new one again.
         let started = match self.bury(running.0.key).await {
             Ok(()) => self.start(spec.clone(), false).await,

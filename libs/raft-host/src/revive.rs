@@ -171,7 +171,7 @@ impl<M: Machine> Host<M> {
             return Err(HostError::Damaged(REBUILDING.into()));
         }
         if let Some(running) = running {
-            running.0.stop("it is started anew").await;
+            running.0.stop("it is restarted").await;
         }
         self.start_again(self.recorded(spec)).await;
         let why = match self.group(group) {

@@ -60,7 +60,7 @@ impl<M: Machine> Host<M> {
         let text = if let Some(why) = self.disk_failure().filter(|_| !self.is_closed()) {
             Some(format!("its disk has failed ({why}): replace the disk, or restart the server if the disk is well"))
         } else if health.full && health.waiting >= HUNG {
-            Some("the disk of its data directory is full, its replicas wait: make room".into())
+            Some("the disk of its data directory is full, its replicas wait: free space".into())
         } else if health.waiting >= HUNG {
             let text = "the disk of its data directory does not answer, its replicas wait: check the disk";
             Some(text.into())

@@ -303,7 +303,7 @@ fn a_copy_that_would_fill_the_disk_does_not_begin() {
         // Beside the copy there must be room for a checkpoint that is half as large again, and for 64 MiB of log.
         disk.fault(SimFault::FullAfter(100 << 20));
         let answer = begin(20 << 20).await;
-        assert!(matches!(&answer, PeerAnswer::Refused(why) if why.contains("no room")), "{answer:?}");
+        assert!(matches!(&answer, PeerAnswer::Refused(why) if why.contains("no space")), "{answer:?}");
         assert!(group.refused_copy().is_some(), "the masters do not hear of it");
         let answer = begin(10 << 20).await;
         assert!(matches!(answer, PeerAnswer::SnapshotNext(0)), "{answer:?}");

@@ -65,7 +65,7 @@ impl Losses {
         let percent = self.percent.max(1);
         self.lasts.then(|| {
             format!(
-                "the network loses packets: {percent} % are sent again, and answers come late. Look at the cables, \
+                "the network loses packets: {percent} % are sent again, and answers come late. Check the cables, \
                  switches and firewalls between this machine and the others"
             )
         })

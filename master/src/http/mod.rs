@@ -210,7 +210,7 @@ async fn add_master(
     of_masters(&core, &headers, &wait, MasterCall::ChangeMasters(master, String::new())).await
 }
 
-/// Removes a master for good, by address or id.
+/// Removes a master permanently, by address or id.
 async fn remove_master(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -453,7 +453,7 @@ async fn hand_over(
     order(&core, &headers, &wait, MasterCall::HandOver(partition, wait.to.clone())).await
 }
 
-/// Starts a replica anew from its disk.
+/// Restarts a replica from its disk.
 async fn restart_replica(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -464,7 +464,7 @@ async fn restart_replica(
     order(&core, &headers, &wait, MasterCall::RestartReplica(partition, wait.on.clone())).await
 }
 
-/// Unsafe, and only with `force`: a partition that has lost most of its replicas for good goes on with one of them.
+/// Unsafe, and only with `force`: a partition that has permanently lost its majority continues with one replica.
 async fn recover_partition(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -483,7 +483,7 @@ async fn nodes(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Q
     Ok(Json(info(&core, &headers, &wait).await?.nodes.iter().map(json::node).collect()))
 }
 
-/// Removes the silent metanodes at this address, where a new one lives. The new one stays.
+/// Removes the unresponsive metanodes at this address, where a new one lives. The new one stays.
 async fn replace_node(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -547,7 +547,7 @@ async fn sessions(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait)
     Ok(Json(Value::Array(all)))
 }
 
-/// Ends the session of a client that is gone for good.
+/// Ends the session of a client that is gone permanently.
 async fn end_session(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,

@@ -76,7 +76,7 @@ impl Metanode {
             // Its log may not name the replica itself yet.
             let mut old = own.iter().map(|m| m.replica).chain([replica]);
             if old.all(|old| p.members.iter().all(|now| old < now.replica)) {
-                tracing::warn!(partition = %p.id, %replica, "the partition goes on without this replica and its peers");
+                tracing::warn!(partition = %p.id, %replica, "the partition runs without this replica and its peers");
                 self.abandon(p.id, replica);
             }
         }

@@ -174,7 +174,7 @@ impl Replica {
             tracing::debug!(partition = %self.id, delegation, error = %refusal.error, "not revoked yet");
             return false;
         }
-        tracing::info!(partition = %self.id, delegation, "took directories from a silent client: others wait for them");
+        tracing::info!(partition = %self.id, delegation, "revoked the delegation of an unresponsive client");
         ReplicaCounters::add(&self.counters.revokes);
         let mut s = self.delegates.0.lock();
         // In another term the command had no effect.

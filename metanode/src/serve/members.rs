@@ -52,7 +52,7 @@ impl Metanode {
         change: MemberChange,
     ) -> Result<NodeReply, Refusal> {
         let replica = self.member_of(group)?;
-        tracing::info!(%group, ?change, "the masters order other members");
+        tracing::info!(%group, ?change, "the masters change the membership");
         match replica.group.change_members(at, change).await {
             Ok(()) => Ok(NodeReply::Ok),
             Err(ChangeError::Group(e)) => Err(refusal(&e)),
@@ -104,11 +104,11 @@ impl Metanode {
         {
             return Err(FsError::Unavailable.into());
         }
-        tracing::warn!(%group, %old, %new, "the masters order a replica to go on without the others");
+        tracing::warn!(%group, %old, %new, "the masters tell a replica to continue alone");
         let alone = match self.host.recover_group(group, old, new, end).await {
             Ok(alone) => alone,
             Err(HostError::Invalid(why)) => {
-                tracing::warn!(%group, why, "the replica does not go on alone");
+                tracing::warn!(%group, why, "the replica cannot continue alone");
                 return Err(FsError::Conflict.into());
             }
             Err(e) => return Err(host_error(&e)),

@@ -120,7 +120,7 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_written_bytes_total", OF, "File data in changes that clients asked for"), |r| {
         count(&r.replica.counters.written_bytes)
     }),
-    (Metric::counter("fusefs_reads_total", OF, "Questions of clients"), |r| count(&r.replica.counters.reads)),
+    (Metric::counter("fusefs_reads_total", OF, "Read RPCs of clients"), |r| count(&r.replica.counters.reads)),
     (Metric::counter("fusefs_proposals_total", OF, "Commands proposed to the raft group"), |r| {
         count(&r.replica.counters.proposals)
     }),
@@ -163,10 +163,10 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_delegated_total", OF, "Directories that a client got for itself"), |r| {
         count(&r.replica.counters.delegated)
     }),
-    (Metric::counter("fusefs_call_backs_total", OF, "Questions to clients for such directories"), |r| {
+    (Metric::counter("fusefs_call_backs_total", OF, "Recalls of delegated directories"), |r| {
         count(&r.replica.counters.call_backs)
     }),
-    (Metric::counter("fusefs_delegations_revoked_total", OF, "Silent clients that lost such directories"), |r| {
+    (Metric::counter("fusefs_delegations_revoked_total", OF, "Delegations revoked from unresponsive clients"), |r| {
         count(&r.replica.counters.revokes)
     }),
     (Metric::counter("fusefs_return_wait_ms_total", OF, "How long requests have waited for such directories"), |r| {

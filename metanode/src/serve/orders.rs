@@ -235,6 +235,6 @@ pub(super) fn host_error(e: &HostError) -> Refusal {
         HostError::Damaged(_) => FsError::Corrupt,
         HostError::Io(_) | HostError::Stopped(_) => FsError::Io,
     };
-    tracing::warn!(error = %e, "the host refused an order of the master");
+    tracing::warn!(error = %e, "the host refused a command from the master");
     error.into()
 }

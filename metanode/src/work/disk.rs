@@ -35,7 +35,7 @@ impl Metanode {
         let lack = room.lack(self.room.disk_full());
         self.room.note_disk(lack.is_some());
         let text =
-            |lack| format!("{lack}: new files and data are refused (ENOSPC); delete files or make room on the disk");
+            |lack| format!("{lack}: new files and data are refused (ENOSPC); delete files or free space on the disk");
         self.problems.note(problems::SPACE, "", lack.map(text));
     }
 

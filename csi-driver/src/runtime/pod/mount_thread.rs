@@ -317,7 +317,7 @@ impl MountThread {
         let Some(state) = self.state_dir() else { return Ok(None) };
         let aside = places::parked_in(&state).len();
         if aside >= PARKED_MAX {
-            let text = "journals of this volume were put aside on this node already; replay or discard them, see";
+            let text = "journals of this volume were parked on this node already; replay or discard them, see";
             return Ok(Some(format!("{aside} {text}: fusefs journal list {}", state.display())));
         }
         if self.has_session() {

@@ -29,7 +29,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: In {{ $value }} of the partitions files wait for replicas that are away.
+          summary: In {{ $value }} of the partitions files wait for replicas that are down.
           runbook: docs/troubleshooting.md#fusefspartitionstopped
       - alert: FusefsReplicaMissing
         expr: max by (job) (fusefs_partitions_degraded) > 0 or max by (job) (fusefs_partitions_short_of_replicas) > 0
@@ -100,7 +100,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: An object store is away, slow or refuses requests. Reads, fsync and close wait for it.
+          summary: An object store is unreachable, slow or refuses requests. Reads, fsync and close wait for it.
           runbook: docs/troubleshooting.md#fusefsstoreerrors
       - alert: FusefsObjectsStay
         expr: fusefs_problems{key="objects"} > 0

@@ -135,7 +135,7 @@ impl Callers {
             return Err((CallRefusal::Unwanted, "this server has no operations for mounts"));
         };
         let envelope = calls::read::<pb::Envelope>(greeting).and_then(|envelope| from_envelope(Some(envelope)));
-        let envelope = envelope.map_err(|_| (CallRefusal::Unreadable, "the greeting cannot be read"))?;
+        let envelope = envelope.map_err(|_| (CallRefusal::Unreadable, "the handshake cannot be read"))?;
         let owner = owner(&guest.door.tokens, &envelope)
             .filter(|owner| matches!(owner, CredentialOwner::Cluster | CredentialOwner::Session(_)))
             .ok_or((CallRefusal::Stranger, FsError::Unauthenticated.text()))?;
@@ -147,7 +147,7 @@ impl Callers {
     /// What answers another server that speaks raft.
     fn peer(&self, guest: &Guest, greeting: Bytes, from: Option<SocketAddr>) -> Result<PeerCalls, Refused> {
         let hello = calls::read::<Hello>(greeting);
-        let hello = hello.map_err(|_| (CallRefusal::Unreadable, "the greeting cannot be read"))?;
+        let hello = hello.map_err(|_| (CallRefusal::Unreadable, "the handshake cannot be read"))?;
         if !admits(&guest.door.tokens, &hello.credential, from) {
             return Err((CallRefusal::Stranger, FsError::Unauthenticated.text()));
         }

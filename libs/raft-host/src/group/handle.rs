@@ -191,7 +191,7 @@ impl<M: Machine> GroupShared<M> {
         let needed = total.saturating_add(self.settings.reserve(largest));
         let why = free.filter(|free| *free < needed).map(|free| {
             let (free, needed) = (free / MIB, needed.div_ceil(MIB));
-            format!("its disk has no room for the group's state: {free} MiB are free, {needed} MiB must be")
+            format!("its disk has no space for the group's state: {free} MiB are free, {needed} MiB must be")
         });
         let before = std::mem::replace(&mut *self.refused.lock(), why.clone().map(|why| (Instant::now(), why)));
         if let (None, Some(why)) = (before, &why) {

@@ -263,7 +263,7 @@ impl Present {
         // openraft lets no replica campaign that has no vote. If this one stopped with the only copy of the change, its
         // log would be the longest, and the others might not be enough to elect a leader without its vote.
         if !next.contains(&now.leader) {
-            return Err(ChangeError::NotYet("the leader is none of the next voters: it has to hand over first".into()));
+            return Err(ChangeError::NotYet("the leader is not a next voter: transfer leadership first".into()));
         }
         let votes = |replica: ReplicaId| now.voters.iter().any(|config| config.contains(&replica));
         let near =

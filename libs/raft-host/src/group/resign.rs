@@ -45,7 +45,7 @@ impl<M: Machine> Group<M> {
         inner.tend_lease();
         if inner.links.silence_over() {
             tracing::info!(
-                "group {}: no word of a successor, replica {} speaks again",
+                "group {}: no new leader was elected, replica {} resumes",
                 inner.key.group,
                 inner.key.replica
             );

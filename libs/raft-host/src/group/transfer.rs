@@ -187,7 +187,7 @@ impl<M: Machine> GroupShared<M> {
             self.voted_away(term + 1);
         }
         self.keep_promise().await;
-        tracing::info!("group {}: replica {} hands over to {}", self.key.group, self.key.replica, to.replica);
+        tracing::info!("group {}: replica {} transfers leadership to {}", self.key.group, self.key.replica, to.replica);
         let ordered = self.links.call(to, PeerBody::Lead(Lead { term, last }));
         match tokio::time::timeout(self.settings.timers.lease / 2, ordered).await {
             Ok(Ok(PeerReply(PeerAnswer::Refused(_)))) => return false,

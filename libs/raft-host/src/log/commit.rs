@@ -373,8 +373,8 @@ impl LogShared {
     fn note_full(&self, is_full: bool) {
         let before = std::mem::replace(&mut self.inner.lock().full, is_full);
         match (before, is_full) {
-            (false, true) => tracing::warn!("the disk of the log is full; waiting for room"),
-            (true, false) => tracing::info!("the disk of the log has room again"),
+            (false, true) => tracing::warn!("the disk of the log is full; waiting for space"),
+            (true, false) => tracing::info!("the disk of the log has space again"),
             _ => {}
         }
     }

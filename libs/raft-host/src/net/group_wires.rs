@@ -197,7 +197,7 @@ impl GroupWires {
     /// Sends an append. The answer comes when what it says is true of a quorum's disks.
     pub(super) async fn append(&self, to: &Member, mut rpc: AppendRequest) -> Rpc<AppendReply> {
         if self.silent() {
-            return Err(unreachable(&NetError("this leader waits for its successor".into())));
+            return Err(unreachable(&NetError("this leader is stepping down".into())));
         }
         let carrying = rpc.entries.last().map(|last| self.traffic.begin(to.replica.0, last.log_id.index));
         self.notices.told(to.replica.0, rpc.leader_commit);

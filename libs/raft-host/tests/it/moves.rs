@@ -476,7 +476,7 @@ fn voters_that_would_stop_the_group_are_refused() {
         let leads = c.leader(0).await as u64 + 1;
         let others: Vec<u64> = (1..=3).filter(|id| *id != leads).collect();
         let answer = order(&others[..]).await;
-        assert!(matches!(&answer, Err(ChangeError::NotYet(why)) if why.contains("hand over")), "{answer:?}");
+        assert!(matches!(&answer, Err(ChangeError::NotYet(why)) if why.contains("transfer leadership")), "{answer:?}");
         let follower = (c.leader(0).await + 1) % 3;
         assert!(matches!(c.group(follower).membership().await, Err(e) if e.to_string().contains("leader")));
         c.change(MemberChange::Settle).await;

@@ -102,5 +102,5 @@ fn happens(info: &ClusterInfo) -> String {
         0 => String::new(),
         n => format!(", and {n} more will follow"),
     };
-    format!("; {moving} being made or moved, {left}{follow}")
+    format!("; {moving} being rebuilt or moved, {left}{follow}")
 }

@@ -97,7 +97,7 @@ impl Answerer {
                     return Ok((Answerer { input, output }, Greeting { kind, payload }));
                 }
                 None if input.fill().await? => {}
-                _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "there is no greeting")),
+                _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "there is no handshake")),
             }
         }
     }
