@@ -15,17 +15,44 @@ at_exit() {
   trap 'eval "$exits"' EXIT
 }
 
-# Wall time by step, and the room on the disk after it. The outermost script prints the table when it ends.
+# The outermost script ends with a report: wall time and free disk space by step, and what this machine could not run.
 print_times() {
   [ -z "${FUSEFS_TIMES:-}" ] || return 0
-  FUSEFS_TIMES=$(mktemp); export FUSEFS_TIMES
-  at_exit 'say times; cat "$FUSEFS_TIMES"; printf "%-28s %5d s\n" total "$SECONDS"; rm -f "$FUSEFS_TIMES"'
+  FUSEFS_TIMES=$(mktemp) FUSEFS_NOT_RUN=$(mktemp); export FUSEFS_TIMES FUSEFS_NOT_RUN
+  at_exit report
 }
-timed() { # timed NAME COMMAND ...
+report() {
+  say times; cat "$FUSEFS_TIMES"; printf '%-28s %5d s\n' total "$SECONDS"
+  if [ -s "$FUSEFS_NOT_RUN" ]; then say "not run on this machine"; cat "$FUSEFS_NOT_RUN"; fi
+  rm -f "$FUSEFS_TIMES" "$FUSEFS_NOT_RUN"
+}
+note_time() { # note_time NAME START [REMARK]
+  local free; free=$(df -Pk . | awk 'NR == 2 { print int($4 / 1048576) }')
+  printf '%-28s %5d s  %4d GiB free  %s\n' "$1" $((SECONDS - $2)) "$free" "${3:-}" >>"$FUSEFS_TIMES"
+}
+timed() { # timed NAME COMMAND ...: a failure ends the script
   local name=$1 start=$SECONDS; shift
   say "$name"
   "$@"
-  printf '%-28s %5d s  %4d GiB free\n' "$name" $((SECONDS - start)) "$(df -Pk . | awk 'NR == 2 { print int($4 / 1048576) }')" >>"$FUSEFS_TIMES"
+  note_time "$name" "$start"
+}
+
+# step NAME COMMAND ...: the same in a subshell, and the script continues after a failure. End it with `steps_passed`.
+failed_steps=""
+step() {
+  local name=$1 start=$SECONDS status; shift
+  say "$name"
+  # Not `(...) || status=$?`: bash would ignore errors inside the subshell.
+  set +e; (set -e; "$@"); status=$?; set -e
+  if [ "$status" = 0 ]; then note_time "$name" "$start"; else note_time "$name" "$start" FAILED; failed_steps="$failed_steps, $name"; fi
+}
+steps_passed() { [ -z "$failed_steps" ] || die "failed: ${failed_steps#, }"; }
+
+# cannot_run WHAT WHY: the only way to leave a check out. CI may lack a Kubernetes cluster and the advisory database,
+# and nothing else.
+cannot_run() {
+  case "${CI:-}:$1" in true:Kubernetes|true:advisories) ;; true:*) die "$1 cannot run here: $2";; esac
+  printf '%-28s %s\n' "$1" "$2" >>"${FUSEFS_NOT_RUN:-/dev/stdout}"
 }
 
 apt_need() { # apt_need COMMAND PACKAGE ...
@@ -74,23 +101,20 @@ need_go() {
   export PATH="$tools/go/bin:$PATH" GOTOOLCHAIN=local GOFLAGS=-modcacherw
 }
 
-need_helm() { # sets HELM; installs it below target/tools when it is missing
-  HELM=$(command -v helm || true)
-  [ -n "$HELM" ] && return 0
-  HELM="$PWD/target/tools/bin/helm"
-  [ -x "$HELM" ] && return 0
-  need_go || die "helm is missing: install it (https://helm.sh), or Go so that this script can"
-  say "installing helm"
-  GOBIN="$PWD/target/tools/bin" go install helm.sh/helm/v3/cmd/helm@v3.22.0
+. scripts/tools.sh
+
+need_helm() { # sets HELM
+  need_tools helm
+  HELM="$FUSEFS_TOOLS/bin/helm"
 }
 
-# Sets PROMTOOL. In CI it comes from Debian's package, and only this file of it: the package would start a server.
+# Sets PROMTOOL. It comes from Debian's package, and only this file of it: the package would start a server.
 need_promtool() {
   PROMTOOL=$(command -v promtool || true)
   [ -n "$PROMTOOL" ] && return 0
   PROMTOOL="$PWD/target/tools/bin/promtool"
   [ -x "$PROMTOOL" ] && return 0
-  [ "${CI:-}" = true ] && have apt-get || return 1
+  have apt-get || return 1
   say "fetching promtool"
   local dir; dir=$(mktemp -d)
   (as_root apt-get update -qq && cd "$dir" && apt-get download -qq prometheus && dpkg-deb --extract prometheus_*.deb . &&
@@ -120,4 +144,9 @@ mount_debian() { # mount_debian DIRECTORY: what a machine has mounted. Call it i
   ln -s /proc/self/fd "$1/dev/fd"; ln -s /proc/self/fd/0 "$1/dev/stdin"
   ln -s /proc/self/fd/1 "$1/dev/stdout"; ln -s /proc/self/fd/2 "$1/dev/stderr"
   mkdir "$1/dev/shm" "$1/dev/pts"; mount -t tmpfs -o mode=1777 tmpfs "$1/dev/shm"; mount -t devpts devpts "$1/dev/pts"
+}
+
+has_no_hooks() { # has_no_hooks PROGRAM: a program for users has nothing by which tests change it
+  [ -x "$1" ] || die "$1 was not built"
+  if grep -qE 'FUSEFS_(PLANT|DIE|STATS|CSI_KILL)' "$1"; then die "$1 was built with test hooks"; fi
 }

@@ -1,0 +1,62 @@
+# The pinned tools of tests and checks, installed below target/tools, and the one build that all tests share. Sourced by lib.sh.
+export FUSEFS_TOOLS="$PWD/target/tools"
+
+# Prints the version of a tool and how to build it. A third word names a prebuilt conda-forge package, which is
+# preferred where micromamba is installed.
+tool_source() {
+  case "$1" in
+    cargo-nextest) echo "cargo 0.9.132 cargo-nextest=0.9.132";;
+    cargo-deny)    echo "cargo 0.19.0 cargo-deny=0.19.0";;
+    pjdfstest)     echo "cargo 0.2.2";;
+    fsx)           echo "cargo 0.3.2";;
+    versitygw)     echo "go github.com/versity/versitygw/cmd/versitygw@v1.8.0";;
+    csi-sanity)    echo "go github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.5.0";;
+    helm)          echo "go helm.sh/helm/v3/cmd/helm@v3.22.0";;
+    minio)         echo "go github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c minio-server=2025.01.20.14.49.07";;
+    mc)            echo "go github.com/minio/mc@v0.0.0-20250313080218-cf909e1063a9 minio-client=2025.08.13.08.35.41";;
+    *) die "no such tool: $1";;
+  esac
+}
+
+conda_install() { # conda_install NAME PACKAGE: into $FUSEFS_TOOLS/conda/NAME
+  have micromamba || return 1
+  rm -rf "$FUSEFS_TOOLS/conda/$1"
+  micromamba create --quiet --yes --prefix "$FUSEFS_TOOLS/conda/$1" --override-channels --channel conda-forge "$2" >/dev/null
+}
+
+# need_tools NAME ...: installs those that are missing or have another version, and puts them first in PATH.
+need_tools() {
+  local name source builder version package
+  mkdir -p "$FUSEFS_TOOLS/bin" "$FUSEFS_TOOLS/versions"
+  case "$PATH" in "$FUSEFS_TOOLS/bin:"*) ;; *) PATH="$FUSEFS_TOOLS/bin:$PATH";; esac
+  for name in "$@"; do
+    source=$(tool_source "$name")
+    if [ -x "$FUSEFS_TOOLS/bin/$name" ] && grep -qsxF "$source" "$FUSEFS_TOOLS/versions/$name"; then continue; fi
+    say "installing $name"
+    read -r builder version package <<<"$source"
+    rm -f "$FUSEFS_TOOLS/bin/$name"
+    if [ -n "$package" ] && conda_install "$name" "$package"; then
+      ln -s "../conda/$name/bin/$name" "$FUSEFS_TOOLS/bin/$name"
+    elif [ "$builder" = go ]; then
+      need_go || die "$name is built with Go, which is not installed and cannot be fetched"
+      GOBIN="$FUSEFS_TOOLS/bin" go install "$version"
+    else
+      # Without optimisation: they build in half the time, and they wait for the file system or for tests.
+      cargo install --quiet --force --locked --debug "$name" --version "$version" --root "$FUSEFS_TOOLS" --target-dir "$FUSEFS_TOOLS/build"
+    fi
+    echo "$source" >"$FUSEFS_TOOLS/versions/$name"
+  done
+  rm -rf "$FUSEFS_TOOLS/build"
+}
+
+# With these arguments nextest uses what build_tests has built, and does not call cargo.
+BUILT=(--binaries-metadata target/test-binaries.json --cargo-metadata target/test-workspace.json)
+
+# Always the whole workspace: cargo resolves features per selection of packages, so another one would compile again.
+build_tests() {
+  need_rust
+  need_tools cargo-nextest
+  cargo build --quiet --workspace --bins --tests
+  cargo-nextest nextest list --cargo-quiet --workspace --tests --list-type binaries-only --message-format json >target/test-binaries.json
+  cargo metadata --quiet --format-version 1 --all-features --filter-platform "$(rustc --print host-tuple)" >target/test-workspace.json
+}
