@@ -568,6 +568,50 @@ fn a_frozen_mount_loses_nothing_while_another_one_waits_for_its_directory() -> R
     judge(&stack)
 }
 
+/// Mount `i` changes a directory of mount 0, and gets it without a revocation.
+fn changes_without_revocation(stack: &Stack, i: usize, dir: &Path) -> Result<()> {
+    let name = stack.at(i).join(dir.strip_prefix(stack.at(0))?).join("second");
+    let waiter = std::thread::spawn(move || fs::create_dir(name));
+    eventually(SOON, || Ok(waiter.is_finished())).context("the directory is not returned")?;
+    waiter.join().map_err(|_| anyhow::anyhow!("the application panicked"))??;
+    ensure!(total(stack, "fusefs_delegations_revoked_total")? == 0, "the delegation was revoked, not returned");
+    Ok(())
+}
+
+#[test]
+fn an_unmount_returns_its_directories_even_if_its_session_stays_open() -> Result<()> {
+    let mut stack = stack(1)?;
+    stack.mount_supervised("home", DELEGATIONS, &[])?;
+    let dir = own_directory(&stack, &stack.at(0).join("a/b"))?;
+    ensure!(stack.servers.masters[0].kill(), "the master was not running");
+    stack.clients[0].stop()?;
+    stack.servers.masters[0].start()?;
+    stack.servers.masters[0].wait_http("/readyz")?;
+    let sessions = json(&stack, &["session", "list"])?;
+    ensure!(sessions.as_array().is_some_and(|all| all.len() == 1), "the session was closed: {sessions}");
+    let other = stack.mount("home", &[])?;
+    changes_without_revocation(&stack, other, &dir)
+}
+
+#[test]
+fn a_restarted_client_whose_journal_has_failed_returns_the_directories_of_the_last_one() -> Result<()> {
+    let mut stack = stack(1)?;
+    stack.mount_supervised("home", DELEGATIONS, &[("FUSEFS_PLANT", "journal-header")])?;
+    let other = stack.mount("home", &[])?;
+    let dir = own_directory(&stack, &stack.at(0).join("a/b"))?;
+    // With anything left in the journal, the next client would refuse to serve.
+    let open = |n: u32| File::open(stack.state_dir(0).join(format!("journal.{n}"))).ok();
+    let journal: Vec<File> = (0..).map_while(open).collect();
+    eventually(SOON, || Ok(fusefs_data_path::journal::inspect(&journal)?.is_clean()))?;
+    drop(journal);
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(stack.clients[0].client()? as i32), Signal::SIGKILL)?;
+    let log = stack.clients[0].child.log();
+    eventually(SOON, || Ok(fs::read_to_string(log)?.contains("this mount continues without it")))?;
+    changes_without_revocation(&stack, other, &dir)?;
+    ensure!(dir.join("first").exists(), "the first mount does not serve");
+    Ok(())
+}
+
 /// Two mounts die with changes of which no partition has heard. One of them loses its journal, too, as in a power cut.
 #[test]
 fn a_dead_mount_is_waited_for_once_and_what_was_synced_needs_no_journal() -> Result<()> {

@@ -244,8 +244,12 @@ fn metadata(
 ) -> Arc<dyn Meta> {
     let asks = may_be_delegate(&settings.mount);
     let records = journal.map(AnswerRecords::of).filter(|records| asks || records.left() > 0);
-    let Some(records) = records else { return meta.clone() };
     let grant = meta.grant();
+    // A restarted client whose journal has failed still has to return the directories of the client before it.
+    let may_inherit = asks && grant.token.incarnation.0 > 1;
+    if records.is_none() && !may_inherit {
+        return meta.clone();
+    }
     Arc::new(Delegations::new(DelegationParts {
         meta: meta.clone(),
         records,

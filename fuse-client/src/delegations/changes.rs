@@ -135,14 +135,10 @@ impl Shared {
                     slot.work.notify_one();
                     changed.await;
                 }
-                ChangeVerdict::DiskBusy => self.records.disk_moves().await,
+                ChangeVerdict::DiskBusy => self.records.as_ref()?.disk_moves().await,
                 ChangeVerdict::DiskFailed => {
                     tracing::warn!("the journal has failed: this mount answers no change of names by itself any more");
-                    self.policy.lock().stop();
-                    for slot in self.all() {
-                        slot.with(DelegationState::end).await;
-                        slot.work.notify_one();
-                    }
+                    self.end_all().await;
                     return None;
                 }
             }
@@ -250,7 +246,7 @@ impl Shared {
         let NewAnswer { id, write, op, reply, touched, is_linked } = new;
         let place = state.next_place();
         let payload = encode((slot.partition, state.number, place), id, &op, reply);
-        let record = self.records.append(write.route().ino, &payload)?;
+        let record = self.records.as_ref().ok_or(AnswerRefusal::Broken)?.append(write.route().ino, &payload)?;
         self.needed.lock().add(id, record);
         match (write, reply) {
             (Write::Create(x), WriteReply::Created { attr, .. }) if attr.kind == FileKind::Directory => {

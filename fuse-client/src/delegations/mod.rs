@@ -69,11 +69,12 @@ const QUICK: Duration = Duration::from_millis(2);
 const DISK_PAUSE: Duration = Duration::from_millis(10);
 
 /// What [`Delegations`] are made of.
-pub struct DelegationParts {
+pub struct DelegationParts<R = AnswerRecords> {
     /// Metadata of the volume.
     pub meta: Arc<dyn Partitions>,
     /// The mount's journal. What earlier client processes have left in it is told to the partitions first.
-    pub records: AnswerRecords,
+    /// An `Option` that is None: the mount has none, asks for nothing, and returns what is called back.
+    pub records: R,
     /// Clocks.
     pub clock: Arc<dyn Clock>,
     /// The mount's session.
@@ -105,7 +106,8 @@ pub struct Delegations {
 /// What calls and tasks share.
 struct Shared {
     meta: Arc<dyn Partitions>,
-    records: AnswerRecords,
+    /// None: the journal has failed, and this client only returns what earlier ones held.
+    records: Option<AnswerRecords>,
     clock: Arc<dyn Clock>,
     session: SessionId,
     token: Token,
@@ -221,21 +223,12 @@ impl Slot {
 
 impl Delegations {
     /// Starts them. Until the partitions have heard of what earlier client processes have answered, calls wait.
-    pub fn new(parts: DelegationParts) -> Delegations {
-        let DelegationParts {
-            meta,
-            mut records,
-            clock,
-            session,
-            token,
-            volume,
-            hash_key,
-            open,
-            asks,
-            memory,
-            problems,
-        } = parts;
-        let found = records.recovered();
+    pub fn new(parts: DelegationParts<impl Into<Option<AnswerRecords>>>) -> Delegations {
+        let DelegationParts { meta, records, clock, session, token, volume, hash_key, open, asks, memory, problems } =
+            parts;
+        let mut records: Option<AnswerRecords> = records.into();
+        let found = records.as_mut().map(AnswerRecords::recovered).unwrap_or_default();
+        let asks = asks && records.is_some();
         let (left, earlier) = successor::sort(&found);
         let mut needed = NeededRecords::default();
         let ops = left.values().flatten().flat_map(|(_, ops)| ops);
@@ -402,7 +395,22 @@ impl Shared {
     /// Nothing can ask for the answer of this request again.
     fn release(&self, request: records::RequestKey) {
         let done = self.needed.lock().acknowledged(request);
-        self.records.release(&done);
+        self.release_records(&done);
+    }
+
+    fn release_records(&self, numbers: &[u64]) {
+        if let Some(records) = &self.records {
+            records.release(numbers);
+        }
+    }
+
+    /// Ends all delegations behind what is pending, and asks for no more.
+    async fn end_all(&self) {
+        self.policy.lock().stop();
+        for slot in self.all() {
+            slot.with(DelegationState::end).await;
+            slot.work.notify_one();
+        }
     }
 }
 
@@ -419,6 +427,18 @@ impl Meta for Delegations {
     }
     async fn settle(&self, ino: Option<Ino>, why: Settle) -> FsResult<()> {
         self.shared.settle(ino, why).await
+    }
+    async fn return_delegations(&self) {
+        self.shared.end_all().await;
+        for slot in self.shared.all() {
+            loop {
+                let changed = self.shared.changed.notified();
+                if slot.with(|state| state.is_over()).await {
+                    break;
+                }
+                changed.await;
+            }
+        }
     }
     async fn answers(&self, ino: Ino) -> bool {
         self.shared.answers(ino).await

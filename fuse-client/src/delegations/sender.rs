@@ -140,7 +140,7 @@ impl Shared {
     fn conclude(&self, partition: PartitionId, outcome: Outcome) {
         let Outcome { applied, lost, differs, tight, stuck_ms } = outcome;
         let done = self.needed.lock().applied(&applied);
-        self.records.release(&done);
+        self.release_records(&done);
         if !differs.is_empty() {
             tracing::error!(%partition, "the partition has other results than this client has told applications");
             self.forget(&differs);

@@ -390,6 +390,8 @@ impl Vfs {
             if !matches!(tokio::time::timeout_at(until, self.meta.settle(None, Settle::Sync)).await, Ok(Ok(()))) {
                 end.unflushed = end.unflushed.max(1); // only the journal has them
             }
+            // The session may outlive the mount, and other mounts would wait for its directories.
+            let _ = tokio::time::timeout(LAST_CHANGES, self.meta.return_delegations()).await;
         }
         end
     }
