@@ -262,6 +262,28 @@ fn a_journal_whose_header_is_refused_stops_only_a_mount_that_needs_it() -> Resul
     ends_cleanly(&stack, 0)
 }
 
+#[test]
+fn a_client_that_is_killed_after_the_unmount_is_replaced_by_one_that_ends_the_mount() -> Result<()> {
+    for recovery in ["auto", "slots"] {
+        let mut stack = stack("late", &["--recovery", recovery], &[])?;
+        fs::write(stack.at(0).join("f"), "bytes")?;
+        let client = wait_complete(&stack.clients[0])?.client;
+        kill(Pid::from_raw(client.context("no client")? as i32), Signal::SIGSTOP)?;
+        fusefs_mount_host::point::Unmounter::new(stack.at(0)).detach()?;
+        sigkill(client)?;
+        let (child, mut ended) = (&mut stack.clients[0].child, None);
+        eventually(SOON, || {
+            ended = child.exited();
+            Ok(ended.is_some())
+        })?;
+        ensure!(ended.is_some_and(|status| status.success()), "{recovery}: {ended:?}: {}", child.log_tail());
+        ensure!(!stack.state_dir(0).join("journal.0").exists(), "{recovery}: the journal is left");
+        let is_closed = || Ok(stack.fusefs(&["session", "list", "--json"])?.trim() == "[]");
+        eventually(SOON, is_closed).with_context(|| format!("{recovery}: the session is left"))?;
+    }
+    Ok(())
+}
+
 /// Unmounts with `fusefs umount`, which must leave no process, no socket and no journal.
 fn ends_cleanly(stack: &Stack, i: usize) -> Result<()> {
     let client = &stack.clients[i];

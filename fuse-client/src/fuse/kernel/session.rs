@@ -131,7 +131,11 @@ pub fn serve(
     // Before the first read: what this process reads must not be asked for again.
     if by_resend && server.link.write(&resend()).is_err() {
         // Newer kernels take this only after the answer to INIT. So an earlier process died before it gave that.
-        server.link.write(&server.negotiated.reply(INIT_UNIQUE))?;
+        let answered = server.link.write(&server.negotiated.reply(INIT_UNIQUE));
+        // Or it died after the unmount. Then the readers end at once, and this process flushes the journal.
+        if !connection_gone(server.link.device.as_fd()) {
+            answered?;
+        }
     }
     if resumed {
         server.serve_again()?;
