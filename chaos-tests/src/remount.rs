@@ -37,8 +37,13 @@ pub struct Remounts {
 impl Remounts {
     /// Starts one server of each kind and creates these volumes.
     pub fn start(volumes: &[&str]) -> Result<Remounts> {
+        Remounts::start_with(volumes, &[])
+    }
+
+    /// The same with environment variables for every server.
+    pub fn start_with(volumes: &[&str], env: &[(&str, &str)]) -> Result<Remounts> {
         let mut gate = None;
-        let stack = Stack::start_behind(Shape { masters: 1, metanodes: 1 }, &[], |endpoint| {
+        let stack = Stack::start_behind(Shape { masters: 1, metanodes: 1 }, env, |endpoint| {
             let started = TcpGate::start(endpoint.strip_prefix("http://").context("an http endpoint")?)?;
             let front = format!("http://{}", started.addr);
             gate = Some(started);

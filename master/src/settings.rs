@@ -137,7 +137,7 @@ pub struct MasterSettings {
     /// from metanodes that have clearly more than others; 0 = never.
     #[serde(default = "default_balance_after_ms")]
     pub balance_after_ms: u64,
-    /// Leaders hand over so that no metanode leads clearly more than others.
+    /// Transfer leadership so that no metanode leads clearly more partitions than others.
     #[serde(default = "default_balance_leaders")]
     pub balance_leaders: bool,
     /// Milliseconds that all masters must have run a new version before they use what earlier ones do not know. Until

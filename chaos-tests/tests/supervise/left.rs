@@ -118,7 +118,8 @@ fn a_failed_mount_leaves_the_journal_alone() -> Result<()> {
 /// Two mounts of one volume: what the living one wrote after the death of the other is newer.
 #[test]
 fn a_dead_mounts_bytes_never_replace_what_another_mount_wrote_since() -> Result<()> {
-    let mut all = Remounts::start(&["two"])?;
+    // The living mount has to outwait the dead one's delegation.
+    let mut all = Remounts::start_with(&["two"], &[("FUSEFS_DELEGATION_TIMEOUT_MS", "10000")])?;
     let (a, b, c) = (all.point("a")?, all.point("b")?, all.point("c")?);
     all.mount("two", &a, &[])?;
     all.mount("two", &b, &[])?;

@@ -16,7 +16,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p fusefs-cli pages";
+const UPDATE: &str = "UPDATE_DOCS=1 scripts/test pages";
 /// Folders with the code of the product.
 const PRODUCT: &[&str] = &["libs", "master", "metanode", "fuse-client", "csi-driver", "cli"];
 

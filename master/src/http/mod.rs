@@ -516,7 +516,7 @@ async fn undrain_node(
     order(&core, &headers, &wait, MasterCall::DrainNode(node, false)).await
 }
 
-/// Drains a metanode, and forgets it when it has no replicas any more. An id that is not known counts as removed.
+/// Drains a metanode, and forgets it when it has no replicas left. An unknown id counts as removed.
 async fn remove_node(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,

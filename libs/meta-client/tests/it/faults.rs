@@ -74,7 +74,7 @@ async fn masters_that_are_away_are_a_fault_of_the_mount_that_they_never_hear_of(
     let client = connect(&fake).await;
     let away = |text: &str| own(&client, "masters-away").is_some_and(|t| t.contains(text));
     down(&fake, &MASTERS);
-    until("the fault", Duration::from_secs(15), || away("goes on with its metanodes")).await;
+    until("the fault", Duration::from_secs(15), || away("continues with its metanodes")).await;
     until("the end of the lease", Duration::from_secs(25), || away("applications wait")).await;
     down(&fake, &[]);
     until("the end of the fault", Duration::from_secs(8), || own(&client, "masters-away").is_none()).await;
