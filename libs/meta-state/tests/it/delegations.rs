@@ -248,7 +248,9 @@ impl Pair {
     /// Others change a file that they can find, and the client does not hear of it.
     fn others_change(&mut self, ino: Ino, x: u8) {
         let Ok(inode) = self.r.p.inode(ino) else { return };
-        if inode.is_dir() || self.knows(ino) {
+        // Nor do they find a file of the client's that it has changed and removed, while both are pending.
+        let is_pending = |op: &AnsweredOp| matches!(&op.body, AnsweredBody::Write(w) if w.inodes().contains(&ino));
+        if inode.is_dir() || self.knows(ino) || self.pending.iter().any(is_pending) {
             return;
         }
         self.objects += 1;
