@@ -195,6 +195,38 @@ fn the_supervisor_may_die_in_the_middle_of_an_upgrade() -> Result<()> {
     ends_cleanly(&stack, 0)
 }
 
+/// A stopped keeper holds open the moment between the death of a supervisor and the start of the next.
+#[test]
+fn upgrade_and_umount_wait_for_a_supervisor_that_is_being_restarted() -> Result<()> {
+    let stack = stack("between", &[], &[])?;
+    let point = stack.at(0).to_str().context("path")?;
+    // The death of the keeper's parent would continue a stopped keeper, so the parent goes first.
+    let parent = wait_complete(&stack.clients[0])?.supervisor;
+    sigkill(parent)?;
+    eventually(SOON, || Ok(stack.clients[0].processes().supervisor.is_some_and(|pid| Some(pid) != parent)))?;
+    for (command, key, wanted) in [("upgrade", "mountpoint", point.into()), ("umount", "flushed", true.into())] {
+        let before = wait_complete(&stack.clients[0])?;
+        let keeper = Pid::from_raw(before.keeper.context("keeper")? as i32);
+        let runtime = dirs::find(stack.at(0)).pop().context("no runtime directory")?;
+        kill(keeper, Signal::SIGSTOP)?;
+        eventually(SOON, || Ok(fs::read_to_string(format!("/proc/{keeper}/status"))?.contains("State:\tT")))?;
+        sigkill(before.supervisor)?;
+        eventually(SOON, || Ok(Channel::connect(&dirs::supervisor_socket(&runtime)).is_err()))?;
+        let said = std::thread::scope(|scope| {
+            let running = scope.spawn(|| stack.fusefs(&[command, "--json", point]));
+            let _ = nix::poll::poll(&mut [], 1_000_u16); // how long the mount has no supervisor
+            let waited = !running.is_finished();
+            kill(keeper, Signal::SIGCONT)?;
+            let said = running.join().map_err(|_| anyhow::anyhow!("a panic"))??;
+            ensure!(waited, "{command} did not wait: {said}");
+            Ok(said)
+        })?;
+        let wanted: serde_json::Value = wanted;
+        ensure!(serde_json::from_str::<serde_json::Value>(&said)?[key] == wanted, "{said}");
+    }
+    Ok(())
+}
+
 #[test]
 fn a_stopped_keeper_does_not_stop_a_new_client() -> Result<()> {
     let stack = stack("stoppedkeeper", &[], &[])?;
@@ -252,8 +284,10 @@ fn a_journal_whose_header_is_refused_stops_only_a_mount_that_needs_it() -> Resul
     ensure!(wait_complete(&stack.clients[0])?.client == said, "the client was started again");
     drop(file);
     let point = stack.at(0).to_str().context("path")?.to_owned();
-    // It may fail, because data is left.
-    stack.fusefs_raw(&["umount", &point])?;
+    let out = stack.fusefs_raw(&["umount", "--json", &point])?;
+    let (report, error) = (serde_json::from_slice::<serde_json::Value>(&out.stdout)?, String::from_utf8(out.stderr)?);
+    ensure!(!out.status.success() && report["flushed"] == false, "data is left, yet: {report}");
+    ensure!(error.contains(&format!("journal list {}", stack.state_dir(0).display())), "{error}");
     ensure!(!is_mounted(stack.at(0)), "still mounted");
     eventually(SOON, || Ok(stack.clients[0].processes() == Processes::default()))?;
     stack.clients[0].start()?;

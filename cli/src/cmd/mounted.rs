@@ -40,6 +40,14 @@ pub fn umount(a: &UmountArgs) -> Result<()> {
     let Some(mount) = before else { return told(a, (true, false, Vec::new()), "") };
     match mount.wait(FLUSH_TIMEOUT + END) {
         Unmounted::Ended => told(a, (true, true, Vec::new()), ""),
+        Unmounted::Unflushed(journal) => {
+            told(a, (true, false, Vec::new()), "")?;
+            bail!(
+                "unmounted, but some changes are not in the volume; they are kept in the journal, see: fusefs journal \
+                 list {}",
+                journal.display()
+            )
+        }
         Unmounted::Copied { flushed } => {
             let holders = copies::holders(&device);
             let names: Vec<String> = holders.iter().map(ToString::to_string).collect();

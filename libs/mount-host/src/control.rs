@@ -24,6 +24,34 @@ const LOOK_MS: u16 = 200;
 /// committed.
 const COPY_FLUSH: Duration = Duration::from_secs(10);
 
+/// How long a command waits for the keeper to restart a supervisor.
+const RESTART_MS: u64 = 10_000;
+/// Between two attempts to connect to it.
+const RECONNECT_MS: u16 = 10;
+
+/// Connects to the supervisor. If it has died and the keeper lives, waits for the one that the keeper starts.
+fn supervisor(runtime: &Path) -> io::Result<Channel> {
+    let deadline = now_ms() + RESTART_MS;
+    // One connection for the whole wait: a stopped keeper accepts none, and its backlog would fill.
+    let keeper = Channel::connect(&dirs::keeper_socket(runtime));
+    loop {
+        let found = Channel::connect(&dirs::supervisor_socket(runtime));
+        let Ok(keeper) = &keeper else { return found };
+        if found.is_ok() || now_ms() >= deadline {
+            return found;
+        }
+        if has_closed(keeper, RECONNECT_MS) {
+            return Channel::connect(&dirs::supervisor_socket(runtime));
+        }
+    }
+}
+
+/// Whether the other end closes within `ms`.
+fn has_closed(channel: &Channel, ms: u16) -> bool {
+    let flags = sys::readiness(channel.as_fd(), PollFlags::POLLIN, ms);
+    flags.is_some_and(|f| f.intersects(PollFlags::POLLHUP | PollFlags::POLLERR))
+}
+
 /// Process ids of one mount; None = not running at this moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Processes {
@@ -55,7 +83,7 @@ pub fn processes(runtime: &Path) -> Processes {
 /// serves again (or still).
 pub fn request_upgrade(runtime: &Path, binary: &Path, timeout: Duration) -> io::Result<()> {
     let exe = sys::executable(binary)?;
-    let channel = Channel::connect(&dirs::supervisor_socket(runtime))?;
+    let channel = supervisor(runtime)?;
     let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
     channel.send(&Message::Upgrade { timeout_ms }, &[exe.as_fd()])?;
     match channel.receive()? {
@@ -68,16 +96,21 @@ pub fn request_upgrade(runtime: &Path, binary: &Path, timeout: Duration) -> io::
 
 /// A mount as it was before its unmount.
 pub struct Unmounting {
+    runtime: PathBuf,
     supervisor: Channel,
+    /// Tells this mount from a later one with the same runtime directory.
+    id: Option<Vec<u8>>,
     fuse: Option<OwnedFd>,
     state: Option<PathBuf>,
 }
 
 /// What became of a mount after its regular unmount.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unmounted {
     /// Everything is in the object store, and its processes are gone.
     Ended,
+    /// Its processes are gone, and the journal in this directory has changes that the volume lacks.
+    Unflushed(PathBuf),
     /// There is a copy of the mount, which its processes go on serving; see [`crate::point::copies`].
     Copied {
         /// Whether everything that was written before is in the object store.
@@ -90,23 +123,29 @@ pub enum Unmounted {
 impl Unmounting {
     /// Of the mount with this runtime directory; None when no supervisor answers.
     pub fn begin(runtime: &Path) -> Option<Unmounting> {
-        let supervisor = Channel::connect(&dirs::supervisor_socket(runtime)).ok()?;
+        let supervisor = supervisor(runtime).ok()?;
         let item = |name| supervisor.get(name).ok().flatten();
         let state = item(names::DIRS).map(|i| PathBuf::from(OsStr::from_bytes(&i.bytes)));
         let fuse = item(names::FUSE).and_then(|i| i.fd);
-        Some(Unmounting { supervisor, fuse, state })
+        let id = item(names::MOUNT).map(|i| i.bytes);
+        Some(Unmounting { runtime: runtime.to_owned(), supervisor, id, fuse, state })
     }
 
     /// Waits for the end, at most `limit`. A connection that lives on after a regular unmount has other users. Then
     /// this only waits until the journal is empty: that takes some seconds, unless the store is away or the others go
     /// on writing.
-    pub fn wait(&self, limit: Duration) -> Unmounted {
+    pub fn wait(mut self, limit: Duration) -> Unmounted {
         let start = now_ms();
         let within = |limit: Duration| u128::from(now_ms() - start) < limit.as_millis();
         while within(limit) {
-            let flags = sys::readiness(self.supervisor.as_fd(), PollFlags::POLLIN, LOOK_MS);
-            if flags.is_some_and(|f| f.intersects(PollFlags::POLLHUP | PollFlags::POLLERR)) {
-                return Unmounted::Ended;
+            if has_closed(&self.supervisor, LOOK_MS) {
+                match Unmounting::begin(&self.runtime).filter(|next| next.id.is_none() || next.id == self.id) {
+                    Some(next) => self.supervisor = next.supervisor,
+                    None => {
+                        let left = self.state.filter(|state| !journal::is_empty(state));
+                        return left.map_or(Unmounted::Ended, Unmounted::Unflushed);
+                    }
+                }
             }
             if self.fuse.as_ref().is_some_and(|fd| !sys::connection_gone(fd.as_fd())) {
                 let flushed = self.state.as_deref().is_none_or(journal::is_empty);
