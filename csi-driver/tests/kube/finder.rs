@@ -39,6 +39,13 @@ async fn pods_of_this_node_are_found_and_stay_known() {
     served.faults(|_, _, _| Fault::Cut);
     served.cut_watches();
     until(&served, "cut", || served.watching() == 0).await;
+    // The finder notices the cut later than the server.
+    let notices = async {
+        while finder.find_pod("vol-2").await == Ok(None) {
+            pause(5).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), notices).await.expect("the finder notices the cut");
     let known = finder.find_pod("vol-1").await.expect("known").expect("a pod");
     assert_eq!((known.uid, known.running), ("uid-2".to_owned(), true));
     let fault = finder.find_pod("vol-2").await.expect_err("nobody can say");
