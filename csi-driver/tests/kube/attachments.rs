@@ -1,6 +1,9 @@
 //! What is attached to a node.
 
-use crate::double::{Double, Fault, Served};
+use crate::{
+    double::{Double, Fault, Served},
+    watches::NEVER,
+};
 use fusefs_csi_driver::{
     kube::{ApiError, Attachments},
     node::attachments,
@@ -43,7 +46,7 @@ async fn attached_volumes_of_a_node() {
     ] {
         attach(&served, name, attacher, node, volume, attached);
     }
-    let attachments = Attachments::new(served.client()).patience(Duration::from_millis(500));
+    let attachments = Attachments::new(served.client()).patience(NEVER);
     let all = attachments.of_node("node-a").await.expect("listed");
     assert_eq!(all.iter().map(|a| a.volume.as_str()).collect::<Vec<_>>(), ["home/users/jane doe", "vol-1"]);
     assert_eq!(all[1].context["fusefs.io/attach"], "7");
@@ -65,6 +68,7 @@ async fn attached_volumes_of_a_node() {
     served.faults(|_, path, _| if path.ends_with("pv-1") { Fault::Cut } else { Fault::None });
     assert!(matches!(attachments.of_node("node-a").await, Err(ApiError::Unavailable(_))));
     assert!(attachments::Attachments::of_node(&attachments, "node-a").await.is_err());
+    let attachments = attachments.patience(Duration::from_millis(500));
     served.faults(|_, path, _| if path.ends_with("attachments") { Fault::Slow(5000) } else { Fault::None });
     assert!(matches!(attachments.of_node("node-a").await, Err(ApiError::Unavailable(_))));
 }

@@ -3,7 +3,7 @@
 use crate::{
     double::{Double, Fault, Served, pause},
     masters::{pod_of, seat},
-    watches::{PACE, put, until},
+    watches::{NEVER, PACE, put, until},
 };
 use fusefs_csi_driver::{
     kube::{KubePodFinder, KubePods, most_pods},
@@ -13,7 +13,7 @@ use serde_json::json;
 use std::{sync::Arc, time::Duration};
 
 fn finder(served: &Served) -> KubePodFinder {
-    let pods = KubePods::new(served.client(), "fuse").of_node("node-a").patience(Duration::from_millis(500));
+    let pods = KubePods::new(served.client(), "fuse").of_node("node-a").patience(NEVER);
     KubePodFinder::start(Arc::new(pods), "node-a", PACE)
 }
 

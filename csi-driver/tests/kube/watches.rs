@@ -18,6 +18,9 @@ pub const PACE: Pace = Pace {
     relist: Duration::from_secs(600),
 };
 
+/// A timeout for API calls that a busy machine does not reach. Tests count calls, and a call that timed out is repeated.
+pub const NEVER: Duration = Duration::from_secs(60);
+
 /// Waits until something is so; asks again whenever the API server's objects change, and now and then.
 pub async fn until(double: &Double, what: &str, so: impl FnMut() -> bool) {
     until_within(double, what, Duration::from_secs(20), so).await;
@@ -41,7 +44,7 @@ pub fn put(double: &Double, node: &str, volume: u64) {
 }
 
 fn cache(served: &Served) -> (Arc<KubePods>, PodCache) {
-    let pods = Arc::new(KubePods::new(served.client(), "fuse").patience(Duration::from_millis(500)));
+    let pods = Arc::new(KubePods::new(served.client(), "fuse").patience(NEVER));
     (pods.clone(), PodCache::follow(pods, PACE))
 }
 
