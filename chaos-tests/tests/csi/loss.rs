@@ -113,6 +113,11 @@ impl<'a> Place<'a> {
     fn lose(&self, loss: Loss) -> Result<usize> {
         let node = &self.rig.nodes[0];
         let mut killed = 0;
+        // The plugin first: it would mount a volume again as soon as its processes are dead.
+        if loss.plugin {
+            node.plugin.kill().context("the plugin did not run")?;
+            killed += 1;
+        }
         if loss.mounts {
             // mountd first, so that it starts no mount host again.
             let hosts = node.handed.as_ref().map_or_else(|| Ok(Default::default()), |h| h.kill_mountd(true))?;
@@ -123,10 +128,6 @@ impl<'a> Place<'a> {
         }
         if let Some(handed) = node.handed.as_ref().filter(|_| loss.keeper) {
             handed.keeper.kill().context("the keeper did not run")?;
-            killed += 1;
-        }
-        if loss.plugin {
-            node.plugin.kill().context("the plugin did not run")?;
             killed += 1;
         }
         if loss.records {
