@@ -18,7 +18,7 @@ pub const PACE: Pace = Pace {
     relist: Duration::from_secs(600),
 };
 
-/// A timeout for API calls that a busy machine does not reach. Tests count calls, and a call that timed out is repeated.
+/// A timeout that a busy machine does not reach. Tests count API calls, and a call that timed out is repeated.
 pub const NEVER: Duration = Duration::from_secs(60);
 
 /// Waits until something is so; asks again whenever the API server's objects change, and now and then.
