@@ -21,6 +21,7 @@ mod masters;
 mod mount;
 mod odd;
 mod page;
+mod pauses;
 mod programs;
 mod quotas;
 mod recover;

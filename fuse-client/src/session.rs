@@ -7,7 +7,7 @@ use crate::{
     vfs::{AtimePolicy, VfsParts, handle::OpenTable},
 };
 use fusefs_data_path::{
-    AnswerRecords, CacheOwner, ObjectStore, Replay, StoreError,
+    AnswerRecords, CacheOwner, Deadline, ObjectStore, Replay, StoreError,
     journal::{JournalError, JournalSettings},
 };
 use fusefs_meta_client::{Components, MetaClient, MetaSettings};
@@ -332,6 +332,6 @@ pub(crate) async fn names_written(
     settings: &ClientSettings,
     settled: impl Future<Output = fusefs_types::FsResult<()>>,
 ) -> Result<bool, ClientError> {
-    let settled = tokio::time::timeout(settings.flush_timeout, settled).await;
-    settled.map(|written| written.is_ok()).map_err(|_| ClientError::Unwritten(1))
+    let settled = Deadline::after(settings.flush_timeout).wait(settled).await;
+    settled.map(|written| written.is_ok()).ok_or(ClientError::Unwritten(1))
 }

@@ -7,6 +7,7 @@ use super::{
     Shared, Slot,
     delegation::{DelegationState, HELD_MS, NextBatch, Outcome, PendingOp, SentBatch},
 };
+use fusefs_data_path::Deadline;
 use fusefs_types::{FsError, Ino, PartitionId, answered::AnsweredBody, problems::OPERATIONS_WAIT, stream::CallBack};
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -85,10 +86,11 @@ impl Shared {
     /// Sends a batch until there is an answer. If the partition goes on refusing it, the delegation ends without it:
     /// then no late copy of the batch can count, and what is not applied is surely lost.
     async fn deliver(&self, slot: &Slot, mut sent: SentBatch) {
-        let (mut refused, mut gives_up) = (None, false);
+        let (mut refused, mut gives_up): (Option<Deadline>, bool) = (None, false);
         let outcome = loop {
             sent.at = self.now(); // an answer shows that the leader has heard of this mount since then
-            let error = match self.meta.send_answered(slot.partition, &sent.batch, &sent.opened).await {
+            let sending = self.meta.send_answered(slot.partition, &sent.batch, &sent.opened);
+            let error = match refused.as_ref().unwrap_or(&Deadline::never()).count(sending).await {
                 Ok(answer) => {
                     let now = self.now();
                     break self.settled(slot, |state| state.answered(&sent, &answer, now)).await;
@@ -97,8 +99,8 @@ impl Shared {
             };
             let is_over = matches!(error, FsError::DelegationLost | FsError::Stale | FsError::Fenced);
             // Unavailable is no refusal: the partition may have taken them.
-            let since = *refused.get_or_insert_with(Instant::now);
-            let lasts = error != FsError::Unavailable && since.elapsed() >= REFUSED_MAX;
+            let patience = refused.get_or_insert_with(|| Deadline::after(REFUSED_MAX));
+            let lasts = error != FsError::Unavailable && patience.is_over();
             if is_over || (lasts && gives_up) {
                 tracing::debug!(partition = %slot.partition, %error, "the delegation is over");
                 break self.settled(slot, |state| Outcome { lost: state.lose(), ..Outcome::default() }).await;

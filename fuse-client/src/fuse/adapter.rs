@@ -8,6 +8,7 @@ use super::convert::{Root, bytes, errno, file_type, head, no_inode, set_time};
 use super::flags;
 use crate::vfs::{Change, Lookup, OpenAnswer, Request, Vfs};
 use bytes::Bytes;
+use fusefs_data_path::Deadline;
 use fusefs_types::{FsError, FsResult, ops::XattrMode};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo,
@@ -58,10 +59,7 @@ impl Adapter {
         let (vfs, limit) = (self.vfs.clone(), self.io_timeout);
         let work = op(vfs.clone(), head.clone());
         let mut whole = Box::pin(async move {
-            let result = match limit {
-                None => work.await,
-                Some(limit) => tokio::time::timeout(limit, work).await.unwrap_or(Err(FsError::Io)),
-            };
+            let result = Deadline::after(limit).wait(work).await.unwrap_or(Err(FsError::Io));
             reply(result);
             vfs.replied(&head);
         });

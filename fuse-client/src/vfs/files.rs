@@ -5,7 +5,7 @@ use super::handle::Handle;
 use super::{OpenAnswer, Request, Vfs, check_size, unexpected, xattrs::CAPABILITY};
 use crate::meta::Settle;
 use bytes::Bytes;
-use fusefs_data_path::{DirtyAttr, ExtentMap, FileBytes, FirstExtents, WriteContext};
+use fusefs_data_path::{Deadline, DirtyAttr, ExtentMap, FileBytes, FirstExtents, WriteContext};
 use fusefs_types::{
     Attr, FsError, FsResult, Ino, Mode,
     ids::OpId,
@@ -13,7 +13,6 @@ use fusefs_types::{
     ops::{Read, ReadReply, SetAttr, Write, WriteReply},
     users::{READ, WRITE},
 };
-use tokio::time::Instant;
 
 /// Rights that an open needs.
 fn rights(flags: i32) -> Mode {
@@ -291,24 +290,24 @@ impl Vfs {
     /// background, unless the process may have locks here: their next owner must find what it has written.
     /// Then the fcntl locks of the closing process on the inode go (`rq.lock.owner`).
     pub async fn flush(&self, rq: &Request, ino: Ino) -> FsResult<()> {
-        let since = Instant::now();
+        let deadline = Deadline::after(self.close_timeout);
         let giving = self.locks.closes(ino, rq.lock.owner);
         let quick = self.settings.quick_close && giving.is_none();
-        let flushed = self.close_bytes(ino, quick, since + self.close_timeout).await;
-        self.unlock_after_flush(rq, ino, since, flushed.is_ok()).await;
+        let flushed = self.close_bytes(ino, quick, &deadline).await;
+        self.unlock_after_flush(rq, ino, &deadline, flushed.is_ok()).await;
         drop(giving);
         flushed
     }
 
     /// What close(2) does for the bytes of a file. `quick`: it waits for no partition.
-    async fn close_bytes(&self, ino: Ino, quick: bool, deadline: Instant) -> FsResult<()> {
+    async fn close_bytes(&self, ino: Ino, quick: bool, deadline: &Deadline) -> FsResult<()> {
         if quick && !self.takes_over(ino).await {
-            self.data.close(ino).await?;
+            deadline.count(self.data.close(ino)).await?;
         } else {
-            self.data.flush(ino).await?;
+            deadline.count(self.data.flush(ino)).await?;
         }
         let settled = self.meta.settle(Some(ino), if quick { Settle::QuickClose } else { Settle::Close });
-        tokio::time::timeout_at(deadline, settled).await.unwrap_or(Err(FsError::Io))
+        deadline.wait(settled).await.unwrap_or(Err(FsError::Io))
     }
 
     /// Whether this mount answers the commit of a file's bytes by itself. That is worth a moment: another mount that

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{Meta, meta::Holders};
 use async_trait::async_trait;
-use fusefs_data_path::DataPath;
+use fusefs_data_path::{DataPath, Deadline};
 use fusefs_types::{
     Attr, FsError, FsResult, Ino, SessionId,
     lock::{HeldLock, LOCK_END, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, LockTurn, SetLock},
@@ -537,12 +537,12 @@ impl Vfs {
         }
     }
 
-    /// FLUSH: a process closed a descriptor of the inode, so all its fcntl locks on it go, after the flush of the data,
-    /// which began at `since`. 0 RPCs unless it may hold some. Waits at most until the close timeout is over; then it
+    /// FLUSH: a process closed a descriptor of the inode, so all its fcntl locks on it go, after the flush of the data.
+    /// 0 RPCs unless it may hold some. Waits at most until the deadline of the close is over; then it
     /// goes on in the background. When the flush failed the locks stay until the data is committed, and the close does
     /// not wait for it.
-    pub(super) async fn unlock_after_flush(&self, rq: &Request, ino: Ino, since: Instant, flushed: bool) {
-        let left = self.locks.patience.saturating_sub(since.elapsed());
+    pub(super) async fn unlock_after_flush(&self, rq: &Request, ino: Ino, close: &Deadline, flushed: bool) {
+        let left = close.left().unwrap_or(self.locks.patience);
         self.locks.handles.lock().flushed(ino, rq.lock.owner);
         let owner = LockOwner { space: LockSpace::Posix, id: rq.lock.owner };
         self.release_locks(ino, owner, if flushed { left } else { Duration::ZERO }).await;

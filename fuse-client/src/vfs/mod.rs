@@ -46,7 +46,7 @@ use crate::{
 };
 use dcache::{DentryCache, KnownName};
 use dirs::Listings;
-use fusefs_data_path::{DataParts, DataPath, DataSettings, ObjectStore, Replay, Shutdown, writer::Unlimited};
+use fusefs_data_path::{DataParts, DataPath, DataSettings, Deadline, ObjectStore, Replay, Shutdown, writer::Unlimited};
 use fusefs_types::{
     Clock, FsError, FsResult, Hlc, Ino, Name, SessionId,
     ids::{Incarnation, MountId, OpId, Origin},
@@ -382,12 +382,12 @@ impl Vfs {
     /// The end of a mount: commits everything, waiting at most `patience`, and tells what was read. Returns what is
     /// left.
     pub async fn shutdown(&self, patience: Duration) -> Shutdown {
-        let until = tokio::time::Instant::now() + patience;
-        let mut end = self.data.shutdown(patience).await;
+        let deadline = Deadline::after(patience);
+        let mut end = deadline.count(self.data.shutdown(patience)).await;
         if !end.fenced {
             let _ = tokio::time::timeout(LAST_ATIMES, self.atimes.tell()).await; // without it they stay as they were
-            let until = until.max(tokio::time::Instant::now() + LAST_CHANGES);
-            if !matches!(tokio::time::timeout_at(until, self.meta.settle(None, Settle::Sync)).await, Ok(Ok(()))) {
+            let deadline = Deadline::after(deadline.left().map(|left| left.max(LAST_CHANGES)));
+            if deadline.wait(self.meta.settle(None, Settle::Sync)).await != Some(Ok(())) {
                 end.unflushed = end.unflushed.max(1); // only the journal has them
             }
             // The session may outlive the mount, and other mounts would wait for its directories.
@@ -413,10 +413,8 @@ impl Vfs {
         if self.meta.lease_valid() {
             return Ok(());
         }
-        let renewed = match self.settings.soft {
-            None => self.meta.wait_lease().await,
-            Some(limit) => tokio::time::timeout(limit, self.meta.wait_lease()).await.unwrap_or(Err(FsError::Io)),
-        };
+        let renewed =
+            Deadline::after(self.settings.soft).wait(self.meta.wait_lease()).await.unwrap_or(Err(FsError::Io));
         if renewed == Err(FsError::Stale) {
             // The session has ended: what is dirty can never be committed.
             self.data.fence();

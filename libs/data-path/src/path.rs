@@ -1,12 +1,12 @@
 //! Everything a mount needs for file data.
 
 use crate::{
+    Deadline,
     disk_cache::DiskCache,
     journal::{Journal, ReplayStats},
     memory::Room,
     metadata::FileMetadata,
     object::{ObjectStore, Reporting},
-    pace::until,
     reader::{Blocks, DataReader, FileBytes, FirstExtents, ReadStats},
     settings::DataSettings,
     writer::{Credits, DirtyAttr, Replay, Unlimited, WriteContext, WriteLog, WriteStats, WriterParts},
@@ -244,7 +244,7 @@ impl DataPath {
         cx: WriteContext,
     ) -> FsResult<Attr> {
         let deadline = self.log.io_deadline();
-        let barrier = self.barrier(ino).await?;
+        let barrier = deadline.count(self.barrier(ino)).await?;
         let this = self.clone();
         // A caller that goes away (an interrupted request, its time is up) must not leave a commit of unknown outcome
         // behind: the next client would send it again, behind writes that came after it.
@@ -253,7 +253,7 @@ impl DataPath {
             drop(barrier);
             done
         });
-        until(deadline, commit).await.and_then(Result::ok).unwrap_or(Err(FsError::Io))
+        deadline.wait(commit).await.and_then(Result::ok).unwrap_or(Err(FsError::Io))
     }
     /// An explicit utimens follows: bytes written so far are committed without an mtime (PROTOCOL 37).
     pub async fn set_explicit_mtime(&self, ino: Ino) {
@@ -302,7 +302,7 @@ impl DataPath {
     }
     /// Commits everything, waiting at most `patience`, and returns what is left. Drop the data path afterwards.
     pub async fn shutdown(&self, patience: Duration) -> Shutdown {
-        let _ = tokio::time::timeout(patience, self.log.sync_all()).await; // what is left is counted below
+        let _ = Deadline::after(patience).wait(self.log.sync_all()).await; // what is left is counted below
         if let Some(disk) = self.disk_cache() {
             let _ = tokio::time::timeout(LAST_FRAMES, disk.end()).await; // the next mount can do without them
         }

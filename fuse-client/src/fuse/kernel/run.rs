@@ -4,6 +4,7 @@
 use super::reply::KernelReply;
 use super::server::KernelServer;
 use crate::vfs::Request;
+use fusefs_data_path::Deadline;
 use fusefs_types::FsResult;
 use std::future::Future;
 use std::pin::Pin;
@@ -117,19 +118,14 @@ impl KernelServer {
     where
         F: Future<Output = FsResult<T>>,
     {
-        let limit = async {
-            match self.io_timeout {
-                // A lock may be held as long as its owner likes.
-                Some(limit) if class != Class::Lock => sleep_until(Instant::now() + limit).await,
-                _ => std::future::pending().await,
-            }
-        };
+        // A lock may be held as long as its owner likes.
+        let limit = Deadline::after(self.io_timeout.filter(|_| class != Class::Lock));
         tokio::select! {
             biased;
             result = work.as_mut() => Waited::Done(result),
             () = self.poisoned.cancelled() => Waited::Gone(libc::ESTALE),
             () = self.given_up(rq, class) => Waited::Gone(libc::EINTR),
-            () = limit => Waited::Gone(libc::EIO),
+            _ = limit.wait(std::future::pending::<()>()) => Waited::Gone(libc::EIO),
         }
     }
 

@@ -28,6 +28,7 @@ pub use blocks::ReadStats;
 pub use first::FirstExtents;
 
 use crate::{
+    Deadline,
     disk_cache::DiskCache,
     layout::{self, Damage},
     memory::{COPIES, Room},
@@ -228,12 +229,12 @@ impl DataReader {
 
     /// Bytes of a file with uncommitted ones on top. Short at the end of the file. `over` was taken before the call.
     pub async fn read(self: &Arc<Self>, ino: Ino, offset: u64, len: usize, over: &Overlay) -> FsResult<FileBytes> {
-        let deadline = self.settings.io_timeout.map(|t| Instant::now() + t);
+        let deadline = &Deadline::after(self.settings.io_timeout);
         if let Some(b) = covered(offset, len, over) {
             return Ok(b);
         }
         // What arrives for a part of the answer is held until the last part is there.
-        let Some(_room) = pace::until(deadline, self.waiting.take(len as u64)).await else {
+        let Some(_room) = deadline.wait(self.waiting.take(len as u64)).await else {
             return Err(FsError::Io);
         };
         let mut before: Option<Broken> = None;
@@ -282,14 +283,7 @@ impl DataReader {
     }
 
     /// Extents of the range from cache or cluster.
-    async fn plan(
-        &self,
-        ino: Ino,
-        offset: u64,
-        len: usize,
-        over: &Overlay,
-        deadline: Option<Instant>,
-    ) -> FsResult<ReadPlan> {
+    async fn plan(&self, ino: Ino, offset: u64, len: usize, over: &Overlay, deadline: &Deadline) -> FsResult<ReadPlan> {
         let mut parts = Vec::new();
         let mut at = offset;
         loop {
@@ -307,7 +301,7 @@ impl DataReader {
         }
     }
 
-    async fn fetch_map(&self, ino: Ino, offset: u64, len: u64, deadline: Option<Instant>) -> FsResult<MapView> {
+    async fn fetch_map(&self, ino: Ino, offset: u64, len: u64, deadline: &Deadline) -> FsResult<MapView> {
         // From an aligned start, so that neighbours share a window; a long answer may end before it gets to `offset`.
         for start in [offset - offset % maps::WINDOW_FIRST, offset] {
             if start < offset && self.maps.falls_short(ino, start, offset) {
@@ -332,7 +326,7 @@ impl DataReader {
         &self,
         plan: &ReadPlan,
         over: &Overlay,
-        deadline: Option<Instant>,
+        deadline: &Deadline,
     ) -> Result<Vec<Vec<Bytes>>, Trouble> {
         let all = plan.parts.iter().map(|part| async move {
             if part.0.codec != 0 {
@@ -341,7 +335,7 @@ impl DataReader {
             let Some((id, range)) = object_frames(part, over) else { return Ok(Vec::new()) };
             let mut tries = 0;
             loop {
-                let error = match pace::until(deadline, self.blocks.frames(id, range.clone())).await {
+                let error = match deadline.wait(self.blocks.frames(id, range.clone())).await {
                     None => return Err(Trouble::Fs(FsError::Io)),
                     Some(Ok(f)) => return Ok(f),
                     Some(Err(FetchError::Store(e))) => e,
@@ -350,11 +344,10 @@ impl DataReader {
                     Some(Err(FetchError::Corrupt(d))) => return Err(Trouble::broken(id, Flaw::Damaged(d))),
                 };
                 tracing::warn!(object = %id.key(), %error, "read failed");
-                let next = Instant::now() + pace::PACE.backoff(tries, id.counter ^ self.salt);
-                if !error.is_transient() || deadline.is_some_and(|d| next >= d) {
+                let pause = pace::PACE.backoff(tries, id.counter ^ self.salt);
+                if !error.is_transient() || !deadline.back_off(pause).await {
                     return Err(Trouble::Fs(FsError::Io));
                 }
-                tokio::time::sleep_until(next).await;
                 tries += 1;
             }
         });
@@ -380,7 +373,7 @@ impl DataReader {
 
     /// Best effort: errors are met again, and reported, by the read that needs the bytes.
     async fn fetch_ahead(&self, ino: Ino, FetchAhead { range, whole_objects }: FetchAhead) {
-        let deadline = Some(Instant::now() + Duration::from_secs(30));
+        let deadline = &Deadline::after(Duration::from_secs(30));
         let part_frames = (self.settings.fetch_bytes.max(layout::FRAME) / layout::FRAME) as u32;
         let run = if whole_objects { OBJECT_FRAMES } else { part_frames.min(OBJECT_FRAMES) };
         let mut at = range.start;
@@ -429,7 +422,7 @@ impl DataReader {
 
     async fn warm_extents(&self, ino: Ino, mut range: Range<u64>, fetched: &mut u64) -> FsResult<()> {
         while !range.is_empty() {
-            let deadline = Some(Instant::now() + WARM_MAP_MAX);
+            let deadline = &Deadline::after(WARM_MAP_MAX);
             let view = self.fetch_map(ino, range.start, range.end - range.start, deadline).await?;
             for (id, frames) in view.parts.iter().filter_map(|part| object_frames(part, &Overlay::default())) {
                 *fetched += self.blocks.warm(id, &frames).await.map_err(|_| FsError::Io)?;

@@ -3,7 +3,7 @@
 use super::{
     CommitListener, WriteContext, WriteLog, backlog::Backlog, files::Visit, segments::Segments, upload::Uploader,
 };
-use crate::{metadata::FileMetadata, object::StoreError, pace};
+use crate::{Deadline, metadata::FileMetadata, object::StoreError, pace};
 use bytes::Bytes;
 use fusefs_types::{
     Attr, Extent, FsError, FsResult, Ino, Source,
@@ -12,7 +12,6 @@ use fusefs_types::{
     ops::{Append, CommitFile, Piece},
 };
 use std::sync::Arc;
-use tokio::time::Instant;
 
 impl WriteLog {
     /// Buffers an append that [`WriteLog::try_write`] did not take, as soon as there is room. `end`: where the file
@@ -34,7 +33,7 @@ impl WriteLog {
             if self.goes_aside(ino, data.len(), &cx) {
                 return Ok(false);
             }
-            self.wait_room(ino, data.len() as u64, deadline).await?;
+            self.wait_room(ino, data.len() as u64, &deadline).await?;
         }
     }
 
@@ -49,7 +48,7 @@ impl WriteLog {
             return Err(FsError::Stale);
         }
         let mut begun = self.appender.begin(self.files.visit(ino), ino, data.len() as u64)?;
-        let done = self.appender.append(ino, &data, op, self.committer.inline_max(), deadline).await;
+        let done = self.appender.append(ino, &data, op, self.committer.inline_max(), &deadline).await;
         if matches!(done, Err(FsError::Stale | FsError::Fenced)) {
             self.fence();
         }
@@ -159,7 +158,7 @@ impl Appender {
         data: &Bytes,
         op: OpId,
         inline_max: u64,
-        deadline: Option<Instant>,
+        deadline: &Deadline,
     ) -> FsResult<(u64, Attr)> {
         let len = data.len() as u64;
         // Both shapes go under one operation, so a repetition may choose the other one.
@@ -196,7 +195,7 @@ impl Appender {
     }
 
     /// Stores one object of an append. A permanent failure is the append's answer: nothing was acknowledged.
-    async fn store(&self, home: Ino, data: Bytes, deadline: Option<Instant>) -> FsResult<(Source, u64)> {
+    async fn store(&self, home: Ino, data: Bytes, deadline: &Deadline) -> FsResult<(Source, u64)> {
         let len = data.len() as u64;
         let mut segments = Segments::default();
         segments.write(0, &data);

@@ -7,14 +7,14 @@ use super::{
     file::{File, FileQueue, Goal},
     files::Visit,
 };
-use crate::pace::until;
+use crate::Deadline;
 use fusefs_types::{FsError, FsResult, Ino};
 use std::{
     pin::pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::Instant;
+use tokio::time::timeout;
 
 /// Memory of a file with uncommitted bytes beside these: its queue, and the tasks that upload and commit it. A program
 /// that waits in each close has few such files. Without that it may make thousands of tiny ones in a second.
@@ -127,25 +127,24 @@ impl WriteLog {
     async fn reach_all(&self, goals: &[(&Arc<File>, Goal)], removal: bool) -> FsResult<()> {
         let mut all = pin!(futures::future::join_all(goals.iter().map(|(file, goal)| self.reach_closed(file, goal))));
         let end = self.io_deadline();
-        let mut patience = removal.then(|| self.close_deadline());
-        let mut least = u64::MAX;
+        let fresh = || if removal { self.close_deadline() } else { Deadline::never() };
+        let (mut least, mut patience) = (u64::MAX, fresh());
         loop {
             let left: u64 = goals.iter().map(|(file, goal)| file.state.read().steps_to(goal.done_to)).sum();
             if left < least {
-                (least, patience) = (left, patience.map(|_| self.close_deadline()));
+                (least, patience) = (left, fresh());
             }
-            let (stop, now) = (patience.into_iter().chain(end).min(), Instant::now());
-            if stop.is_some_and(|stop| stop <= now) {
+            if patience.is_over() || end.is_over() {
                 return Err(FsError::Io);
             }
-            if let Some(done) = until(stop.map(|stop| stop.min(now + LOOK)), all.as_mut()).await {
+            if let Some(Some(Ok(done))) = end.wait(patience.wait(timeout(LOOK, all.as_mut()))).await {
                 return done.into_iter().collect();
             }
         }
     }
 
     async fn reach_closed(&self, file: &File, goal: &Goal) -> FsResult<()> {
-        match self.reach(file, goal, None).await {
+        match self.reach(file, goal, &Deadline::never()).await {
             Err(FsError::NotFound) => Ok(()), // the file is gone, and its bytes with it
             other => other,
         }

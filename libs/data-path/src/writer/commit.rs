@@ -9,7 +9,7 @@ use super::{
     journaled::Records,
     upload::Uploader,
 };
-use crate::{metadata::FileMetadata, pace};
+use crate::{Deadline, metadata::FileMetadata, pace};
 use fusefs_types::{
     Attr, Extent, FsError, FsResult, Hlc, Ino, ObjectId, Source, limits,
     ops::{CommitFile, Piece},
@@ -320,7 +320,7 @@ impl Committer {
 
     /// Attributes of a file, for an operation that an earlier client process has done. Waits as long as it takes.
     pub async fn attributes(&self, ino: Ino) -> FsResult<Attr> {
-        pace::meta(None, || self.metadata.extents(ino, 0, 0)).await.map(|map| map.attr)
+        pace::meta(&Deadline::never(), || self.metadata.extents(ino, 0, 0)).await.map(|map| map.attr)
     }
 
     /// Commits pieces that waited in no queue. The caller holds the file, so that nothing else of it is on its way.
@@ -339,7 +339,7 @@ impl Committer {
             place: None,
         };
         self.records.intent(queue, &mut sending).await;
-        let done = pace::meta(None, || self.metadata.commit(sending.number, sending.file.clone())).await;
+        let done = pace::meta(&Deadline::never(), || self.metadata.commit(sending.number, sending.file.clone())).await;
         self.listener.committed(queue.ino, done.as_ref().ok());
         self.answered(queue, &sending, done.as_ref().map(|a| a.change).map_err(|e| *e));
         done

@@ -5,8 +5,8 @@ use super::{
     file::{File, FileQueue, Goal, Stamp, Status, recording},
 };
 use crate::{
+    Deadline,
     journal::{RecordKind, RecordPlace},
-    pace::until,
 };
 use bytes::Bytes;
 use fusefs_types::{FsError, FsResult, Ino, limits, ops::SetOnCommit};
@@ -43,7 +43,7 @@ impl WriteLog {
         self.records.leave_reader().await;
         while !data.is_empty() {
             let part = data.split_to(data.len().min(self.records.part_max()));
-            match self.buffer_in_time(ino, offset, &part, &cx, deadline).await {
+            match self.buffer_in_time(ino, offset, &part, &cx, &deadline).await {
                 Ok(()) => taken += part.len(),
                 // The application learns how many bytes were taken: these will be committed.
                 Err(_) if taken > 0 && !self.backlog.is_fenced() => break,
@@ -52,7 +52,7 @@ impl WriteLog {
             offset += part.len() as u64;
         }
         if self.records.is_synchronous() {
-            self.drain_ino(ino, deadline).await?;
+            self.drain_ino(ino, &deadline).await?;
         }
         Ok(taken)
     }
@@ -73,12 +73,12 @@ impl WriteLog {
     /// Waits until everything written so far is committed. It waits out transient failures (at most `io_timeout`); a
     /// permanent one fails this and every later call until a retry succeeds.
     pub async fn fsync(&self, ino: Ino) -> FsResult<()> {
-        self.drain_ino(ino, self.io_deadline()).await
+        self.drain_ino(ino, &self.io_deadline()).await
     }
 
     /// As [`WriteLog::fsync`], but waits at most `close_timeout`, then `Io`; the data stays and is retried.
     pub async fn flush(&self, ino: Ino) -> FsResult<()> {
-        self.drain_ino(ino, Some(self.close_deadline())).await
+        self.drain_ino(ino, &self.close_deadline()).await
     }
 
     /// Drains the queue and holds back later writes until [`WriteLog::release`]. `cancel_from`: a truncation to that
@@ -99,7 +99,7 @@ impl WriteLog {
                     break;
                 }
             }
-            if until(deadline, changed).await.is_none() {
+            if deadline.wait(changed).await.is_none() {
                 return Err(FsError::Io);
             }
         }
@@ -107,7 +107,7 @@ impl WriteLog {
         if let Some(size) = cancel_from {
             self.park_beyond(file, size);
         }
-        self.drain_to(file, deadline, FileQueue::parked_from).await?;
+        self.drain_to(file, &deadline, FileQueue::parked_from).await?;
         held.keep();
         Ok(())
     }
@@ -157,7 +157,7 @@ impl WriteLog {
         };
         loop {
             let changed = file.changed.notified();
-            if !file.state.lock().drop_mtimes(below) || until(deadline, changed).await.is_none() {
+            if !file.state.lock().drop_mtimes(below) || deadline.wait(changed).await.is_none() {
                 break;
             }
         }
@@ -200,7 +200,7 @@ impl WriteLog {
         let done = if waits {
             self.avoid_busy(&file);
             self.records.leave_reader().await;
-            self.drain_to(&file, self.io_deadline(), FileQueue::set_to).await
+            self.drain_to(&file, &self.io_deadline(), FileQueue::set_to).await
         } else {
             Ok(())
         };
@@ -216,7 +216,7 @@ impl WriteLog {
 
     /// Commits everything of every file; the first error wins.
     pub async fn sync_all(&self) -> FsResult<()> {
-        let deadline = self.io_deadline();
+        let deadline = &self.io_deadline();
         self.records.leave_reader().await;
         let all = self.files.all().into_iter().map(|f| async move {
             let done = self.drain(&f, deadline).await;
@@ -332,7 +332,7 @@ impl WriteLog {
         offset: u64,
         part: &Bytes,
         cx: &WriteContext,
-        deadline: Option<Instant>,
+        deadline: &Deadline,
     ) -> FsResult<()> {
         loop {
             if let Some(done) = self.buffer(ino, offset, part, cx, false) {
@@ -343,8 +343,8 @@ impl WriteLog {
     }
 
     /// Waits for room or for a barrier to go.
-    pub(super) async fn wait_room(&self, ino: Ino, len: u64, deadline: Option<Instant>) -> FsResult<()> {
-        let patience = Instant::now() + FULL_AND_FAILING;
+    pub(super) async fn wait_room(&self, ino: Ino, len: u64, deadline: &Deadline) -> FsResult<()> {
+        let patience = Deadline::after(FULL_AND_FAILING);
         let mut told = false;
         loop {
             let room = self.backlog.room();
@@ -367,14 +367,15 @@ impl WriteLog {
                 self.records.want_room(!std::mem::replace(&mut told, true));
             }
             let failing = full && self.backlog.is_failing();
-            if failing && Instant::now() >= patience {
+            if failing && patience.is_over() {
                 return Err(FsError::Io);
             }
-            let wake = if failing { Some(patience.min(deadline.unwrap_or(patience))) } else { deadline };
-            let waited = until(wake, async {
+            let woken = async {
                 tokio::select! { biased; () = room => {}, () = changed => {} }
-            });
-            if waited.await.is_none() && deadline.is_some_and(|d| d <= Instant::now()) {
+            };
+            let patiently =
+                async { if failing { _ = patience.wait(woken).await } else { patience.count(woken).await } };
+            if deadline.wait(patiently).await.is_none() {
                 return Err(FsError::Io);
             }
         }
@@ -392,17 +393,12 @@ impl WriteLog {
     }
 
     /// Closes the open batch, asks for retries now and waits until all of it is committed.
-    pub(super) async fn drain(&self, file: &Arc<File>, deadline: Option<Instant>) -> FsResult<()> {
+    pub(super) async fn drain(&self, file: &Arc<File>, deadline: &Deadline) -> FsResult<()> {
         self.drain_to(file, deadline, |st| st.next_seq).await
     }
 
     /// As [`WriteLog::drain`] for the batches below a number.
-    async fn drain_to(
-        &self,
-        file: &Arc<File>,
-        deadline: Option<Instant>,
-        target: fn(&FileQueue) -> u64,
-    ) -> FsResult<()> {
+    async fn drain_to(&self, file: &Arc<File>, deadline: &Deadline, target: fn(&FileQueue) -> u64) -> FsResult<()> {
         let goal = {
             let mut st = file.state.lock();
             self.committer.seal(file, &mut st);
@@ -413,7 +409,7 @@ impl WriteLog {
     }
 
     /// Waits until the queue of a file is as far as that.
-    pub(super) async fn reach(&self, file: &File, goal: &Goal, deadline: Option<Instant>) -> FsResult<()> {
+    pub(super) async fn reach(&self, file: &File, goal: &Goal, deadline: &Deadline) -> FsResult<()> {
         file.kick.notify_waiters();
         loop {
             let changed = file.changed.notified();
@@ -434,7 +430,7 @@ impl WriteLog {
                     return Err(error);
                 }
             }
-            if until(deadline, changed).await.is_none() {
+            if deadline.wait(changed).await.is_none() {
                 return Err(FsError::Io);
             }
         }
@@ -448,7 +444,7 @@ impl WriteLog {
         }
     }
 
-    async fn drain_ino(&self, ino: Ino, deadline: Option<Instant>) -> FsResult<()> {
+    async fn drain_ino(&self, ino: Ino, deadline: &Deadline) -> FsResult<()> {
         let Some(file) = self.files.peek(ino) else {
             return if self.backlog.is_fenced() { Err(FsError::Stale) } else { Ok(()) };
         };

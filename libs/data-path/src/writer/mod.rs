@@ -64,6 +64,7 @@ pub use api::{CommitListener, Credits, DirtyAttr, Overlay, Unlimited, WriteConte
 pub use replay::Replay;
 
 use crate::{
+    Deadline,
     journal::{Journal, ReplayStats},
     memory::Room,
     metadata::FileMetadata,
@@ -193,13 +194,12 @@ impl WriteLog {
         self.records.journal()
     }
     /// When an operation that begins now must have come to its end.
-    pub fn io_deadline(&self) -> Option<Instant> {
-        self.io_timeout.map(|t| Instant::now() + t)
+    pub fn io_deadline(&self) -> Deadline {
+        Deadline::after(self.io_timeout)
     }
     /// The same for close(2), and for what waits in the place of closes.
-    fn close_deadline(&self) -> Instant {
-        let close = Instant::now() + self.close_timeout;
-        self.io_deadline().map_or(close, |io| io.min(close))
+    fn close_deadline(&self) -> Deadline {
+        Deadline::after(self.io_timeout.map_or(self.close_timeout, |io| io.min(self.close_timeout)))
     }
     /// Counters.
     pub fn stats(&self) -> &WriteStats {
@@ -255,8 +255,8 @@ impl WriteLog {
     async fn leave_journal(self: Arc<Self>) {
         self.records.broken().await;
         self.backlog.wake_writers(); // commits that wait for room in the journal go on without it
-        let files = self.files.all();
-        let drained = futures::future::join_all(files.iter().map(|f| self.drain(f, None))).await;
+        let (files, never) = (self.files.all(), Deadline::never());
+        let drained = futures::future::join_all(files.iter().map(|f| self.drain(f, &never))).await;
         if self.backlog.is_fenced() {
             return; // what is in the journal stays there, for `fusefs journal`
         }

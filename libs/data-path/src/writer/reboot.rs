@@ -5,7 +5,7 @@
 //! the journal knows: the newest that a writer had seen, or that a commit of the journal made.
 
 use super::Replay;
-use crate::{metadata::FileMetadata, pace};
+use crate::{Deadline, metadata::FileMetadata, pace};
 use fusefs_types::{FsError, Hlc, Ino};
 
 impl Replay {
@@ -17,15 +17,15 @@ impl Replay {
         let recovered = &mut self.recovered;
         let numbers: Vec<u64> = recovered.pending.values().flat_map(|p| p.intents.iter().map(|i| i.number)).collect();
         metadata.resume_commits(&numbers);
-        let mut left = Vec::new();
+        let (mut left, never) = (Vec::new(), Deadline::never());
         let pending = std::mem::take(&mut recovered.pending);
         for (ino, mut p) in pending {
             let mut known = p.known;
             for intent in std::mem::take(&mut p.intents) {
                 let (number, file) = (intent.number, &intent.file);
                 let answer = match intent.append {
-                    true => pace::meta(None, || metadata.commit_appended(number, file.clone())).await,
-                    false => pace::meta(None, || metadata.commit(number, file.clone())).await,
+                    true => pace::meta(&never, || metadata.commit_appended(number, file.clone())).await,
+                    false => pace::meta(&never, || metadata.commit(number, file.clone())).await,
                 };
                 match answer {
                     Ok(attr) => known = known.max(attr.change),
@@ -38,7 +38,7 @@ impl Replay {
             if p.writes.is_empty() && p.sets.is_empty() {
                 continue;
             }
-            match pace::meta(None, || metadata.extents(ino, 0, 0)).await {
+            match pace::meta(&never, || metadata.extents(ino, 0, 0)).await {
                 Ok(map) if known != Hlc(0) && map.attr.change == known => _ = recovered.pending.insert(ino, p),
                 Ok(_) => {
                     tracing::warn!(%ino, "the file changed since: its uncommitted bytes stay in the journal");

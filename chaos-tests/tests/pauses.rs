@@ -1,0 +1,62 @@
+//! Calls that wait on a real mount: a freeze is no error, and a kill ends the wait.
+
+#![cfg(target_os = "linux")]
+
+use anyhow::{Context, Result, anyhow, ensure};
+use fusefs_chaos_tests::{
+    replay::nemesis::pause,
+    stack::{MountedClient, Stack, eventually},
+};
+use fusefs_local_cluster::Shape;
+use nix::sys::signal::Signal;
+use std::{
+    fs::{self, File},
+    io::Write,
+    time::Duration,
+};
+
+const SOON: Duration = Duration::from_secs(30);
+/// Too many bytes to travel inline.
+const OBJECT: &[u8] = &[7; 1 << 20];
+
+fn stack() -> Result<Stack> {
+    let stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
+    stack.fusefs(&["volume", "create", "home"])?;
+    Ok(stack)
+}
+
+/// Whether a process or thread is in the system call with this number.
+fn is_in(task: impl std::fmt::Display, call: libc::c_long) -> Result<bool> {
+    Ok(fs::read_to_string(format!("/proc/{task}/syscall"))?.starts_with(&format!("{call} ")))
+}
+
+#[test]
+fn a_close_outlasts_a_freeze_that_is_longer_than_its_timeouts() -> Result<()> {
+    const TIMEOUT: u64 = 8;
+    let (mut stack, timeout) = (stack()?, TIMEOUT.to_string());
+    stack.mount_supervised("home", &["--no-protect", "--close-timeout", &timeout, "--io-timeout", &timeout], &[])?;
+    let mut file = File::create(stack.at(0).join("f"))?;
+    let frozen = stack.clients[0].processes();
+    stack.s3.child.signal(Signal::SIGSTOP)?;
+    file.write_all(OBJECT)?;
+    let (tell, thread) = std::sync::mpsc::channel();
+    let closing = std::thread::spawn(move || {
+        tell.send(nix::unistd::gettid())?;
+        nix::unistd::close(file).context("close")
+    });
+    let thread = thread.recv()?;
+    eventually(SOON, || is_in(thread, libc::SYS_close))?;
+    pause(Duration::from_millis(200)); // the client reads the request
+
+    MountedClient::signal(&frozen, Signal::SIGSTOP)?;
+    pause(Duration::from_secs(TIMEOUT + 1));
+    let was_waiting = !closing.is_finished();
+    MountedClient::signal(&frozen, Signal::SIGCONT)?;
+    pause(Duration::from_millis(200)); // the client's timers come before the store's reply
+    stack.s3.child.signal(Signal::SIGCONT)?;
+    closing.join().map_err(|_| anyhow!("a panic"))??;
+    ensure!(was_waiting, "the close had ended before the freeze");
+    let other = stack.mount("home", &[])?;
+    ensure!(fs::read(stack.at(other).join("f"))? == OBJECT);
+    Ok(())
+}
