@@ -8,10 +8,14 @@ use fusefs_chaos_tests::{
     stack::{MountedClient, Stack, eventually},
 };
 use fusefs_local_cluster::Shape;
-use nix::sys::signal::Signal;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use std::{
     fs::{self, File},
     io::Write,
+    process::Command,
     time::Duration,
 };
 
@@ -23,6 +27,10 @@ fn stack() -> Result<Stack> {
     let stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
     stack.fusefs(&["volume", "create", "home"])?;
     Ok(stack)
+}
+
+fn signal_store(stack: &Stack, signal: Signal) -> Result<()> {
+    Ok(kill(Pid::from_raw(stack.s3.child.id().try_into()?), signal)?)
 }
 
 /// Whether a process or thread is in the system call with this number.
@@ -37,7 +45,7 @@ fn a_close_outlasts_a_freeze_that_is_longer_than_its_timeouts() -> Result<()> {
     stack.mount_supervised("home", &["--no-protect", "--close-timeout", &timeout, "--io-timeout", &timeout], &[])?;
     let mut file = File::create(stack.at(0).join("f"))?;
     let frozen = stack.clients[0].processes();
-    stack.s3.child.signal(Signal::SIGSTOP)?;
+    signal_store(&stack, Signal::SIGSTOP)?;
     file.write_all(OBJECT)?;
     let (tell, thread) = std::sync::mpsc::channel();
     let closing = std::thread::spawn(move || {
@@ -53,10 +61,30 @@ fn a_close_outlasts_a_freeze_that_is_longer_than_its_timeouts() -> Result<()> {
     let was_waiting = !closing.is_finished();
     MountedClient::signal(&frozen, Signal::SIGCONT)?;
     pause(Duration::from_millis(200)); // the client's timers come before the store's reply
-    stack.s3.child.signal(Signal::SIGCONT)?;
+    signal_store(&stack, Signal::SIGCONT)?;
     closing.join().map_err(|_| anyhow!("a panic"))??;
     ensure!(was_waiting, "the close had ended before the freeze");
     let other = stack.mount("home", &[])?;
     ensure!(fs::read(stack.at(other).join("f"))? == OBJECT);
+    Ok(())
+}
+
+/// Linux sends no INTERRUPT for direct I/O.
+#[test]
+fn sigkill_ends_a_direct_reader_while_the_store_hangs() -> Result<()> {
+    let mut stack = stack()?;
+    let (writer, other) = (stack.mount("home", &[])?, stack.mount_supervised("home", &["--no-protect"], &[])?);
+    fs::write(stack.at(writer).join("f"), OBJECT)?;
+    let path = stack.at(other).join("f");
+    signal_store(&stack, Signal::SIGSTOP)?;
+    let from = format!("if={}", path.display());
+    let mut reader = Command::new("dd").args([&from, "of=/dev/null", "iflag=direct", "bs=1M"]).spawn()?;
+    let status = format!("/proc/{}/status", reader.id());
+    eventually(SOON, || Ok(is_in(reader.id(), libc::SYS_read)? && fs::read_to_string(&status)?.contains("State:\tD")))?;
+    reader.kill()?;
+    let ended = eventually(SOON, || Ok(reader.try_wait()?.is_some()));
+    signal_store(&stack, Signal::SIGCONT)?;
+    ended.context("the killed reader is still there")?;
+    ensure!(fs::read(path)? == OBJECT);
     Ok(())
 }

@@ -16,6 +16,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// How often an interrupted wait looks whether its application is being killed.
 const KILL_LOOK: Duration = Duration::from_millis(200);
+/// How often a query looks for that without an interrupt.
+const UNANNOUNCED_KILL_LOOK: Duration = Duration::from_secs(1);
 
 /// What an interrupt may do to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,8 +133,13 @@ impl KernelServer {
 
     /// Returns when the application should not wait any longer.
     async fn given_up(&self, rq: &Request, class: Class) {
-        rq.interrupt.wait().await;
-        let (since, pid) = (Instant::now(), if self.foreign_pids { 0 } else { rq.pid });
+        let pid = if self.foreign_pids { 0 } else { rq.pid };
+        tokio::select! {
+            biased;
+            () = rq.interrupt.wait() => {}
+            () = killed(pid), if pid != 0 && class == Class::Query => return,
+        }
+        let since = Instant::now();
         let patience = match class {
             Class::Lock => return std::future::pending().await,
             Class::Query => Some(self.interrupt_patience),
@@ -157,6 +164,17 @@ impl KernelServer {
     pub(crate) fn poison(&self) {
         self.is_poisoned.store(true, Ordering::Release);
         self.poisoned.cancel();
+    }
+}
+
+/// Returns when SIGKILL is pending for a thread. Linux sends no interrupt for direct I/O, and the thread cannot end
+/// before the reply. A thread that is gone does not count: others may wait for the asynchronous I/O that it began.
+async fn killed(tid: u32) {
+    loop {
+        sleep_until(Instant::now() + UNANNOUNCED_KILL_LOOK).await;
+        if std::fs::read_to_string(format!("/proc/{tid}/status")).is_ok_and(|status| pending_kill(&status)) {
+            return;
+        }
     }
 }
 
