@@ -149,6 +149,9 @@ impl Vfs {
         if rq.resent && self.data.has_answered(rq.unique) {
             return self.getattr(rq, ino).await;
         }
+        if let Some(done) = self.change_ghost(ino, &change) {
+            return Ok(done);
+        }
         self.permit_change(rq, ino, &change).await?;
         // The owner that is only shown stays so: cp -p and tar set it.
         let users = self.settings.users;
@@ -164,7 +167,10 @@ impl Vfs {
         let Some(size) = change.size else {
             return match self.set_on_commit(rq, ino, &change).await {
                 Some(done) => Ok(done),
-                None => self.setattr_now(rq, ino, change).await,
+                None => match self.setattr_now(rq, ino, change).await {
+                    Err(FsError::NotFound) => self.change_open_ghost(ino, &change).ok_or(FsError::NotFound),
+                    done => done,
+                },
             };
         };
         super::check_size(0, size)?;

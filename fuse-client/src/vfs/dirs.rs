@@ -212,6 +212,7 @@ impl Vfs {
     pub async fn opendir(&self, rq: &Request, ino: Ino, flags: i32) -> FsResult<OpenAnswer> {
         self.gate().await?;
         self.permit(rq, ino, READ).await?;
+        self.ghosts.opened(ino);
         let fh = Handle { flags, kind: HandleKind::Directory, number: (rq.unique >> 1) as u32 }.pack();
         Ok(OpenAnswer { fh, keep_cache: false, direct_io: false })
     }
@@ -219,6 +220,7 @@ impl Vfs {
     /// Closes a directory stream. 0 RPCs.
     pub fn releasedir(&self, ino: Ino, fh: u64) {
         self.listings.remove((ino, fh));
+        self.ghosts.closed(ino);
     }
 
     /// Entries behind `offset`: 1 RPC per `READDIR_ENTRIES_MAX` names, 0 while the stream's page lasts. Reading from

@@ -6,12 +6,13 @@
 //! in the table of open handles.
 
 use super::{
-    Vfs,
+    Change, Vfs,
     handle::{OpenTable, RemovedDir},
 };
-use fusefs_types::{Attr, FileKind, FsError, FsResult, Hlc, Ino, Time};
+use fusefs_types::{Attr, FileKind, FsError, FsResult, Hlc, Ino, Time, ops::SetTime};
 use lru::LruCache;
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -23,11 +24,13 @@ pub(super) struct Ghosts {
     /// Spares requests the lock while there are none.
     some: AtomicBool,
     gone: Mutex<LruCache<Ino, Attr>>,
+    /// Handles of the directories that were opened through this client process, removed or not.
+    handles: Mutex<HashMap<Ino, u32>>,
 }
 
 impl Default for Ghosts {
     fn default() -> Ghosts {
-        Ghosts { some: AtomicBool::new(false), gone: Mutex::new(LruCache::unbounded()) }
+        Ghosts { some: AtomicBool::new(false), gone: Mutex::new(LruCache::unbounded()), handles: Mutex::default() }
     }
 }
 
@@ -63,6 +66,17 @@ impl Ghosts {
         open.take_removed().into_iter().for_each(|dir| _ = ghosts.put(remembered(dir, now)));
         ghosts
     }
+    /// A directory was opened.
+    pub(super) fn opened(&self, ino: Ino) {
+        *self.handles.lock().entry(ino).or_default() += 1;
+    }
+    /// One of its handles was closed.
+    pub(super) fn closed(&self, ino: Ino) {
+        let mut handles = self.handles.lock();
+        if let Some(count @ 2..) = handles.remove(&ino) {
+            handles.insert(ino, count - 1);
+        }
+    }
     /// Returns the one that had to make room.
     fn put(&self, attr: Attr) -> Option<Ino> {
         let mut gone = self.gone.lock();
@@ -94,7 +108,9 @@ impl Ghosts {
 impl Vfs {
     /// The inode was removed: if it is a directory, processes here may still use it.
     pub(super) fn leave_ghost(&self, ino: Ino) {
-        if let Some(attr) = self.inodes.newest(ino).filter(|a| a.kind == FileKind::Directory) {
+        // What is left may have been changed here since.
+        let is_news = |attr: &Attr| self.ghosts.get(ino).is_none_or(|gone| attr.change > gone.change);
+        if let Some(attr) = self.inodes.newest(ino).filter(|a| a.kind == FileKind::Directory && is_news(a)) {
             self.open.keep_removed(RemovedDir { ino, mode: attr.mode, uid: attr.uid, gid: attr.gid });
             if let Some(other) = self.ghosts.put(attr) {
                 self.open.forget_removed(other);
@@ -124,6 +140,34 @@ impl Vfs {
         }
         self.leave_ghost(ino);
         self.ghosts.get(ino).ok_or(error)
+    }
+
+    /// The cluster does not know an inode that was to be changed. Only an open directory is left then: any other call
+    /// came by a name, which may be another directory's by now.
+    pub(super) fn change_open_ghost(&self, ino: Ino, change: &Change) -> Option<(Attr, Duration)> {
+        let is_open = self.ghosts.handles.lock().contains_key(&ino);
+        if is_open {
+            self.leave_ghost(ino);
+        }
+        self.change_ghost(ino, change)
+    }
+
+    /// Sets mode, owner and times of a removed directory, on this mount only. None: it is no removed directory.
+    pub(super) fn change_ghost(&self, ino: Ino, change: &Change) -> Option<(Attr, Duration)> {
+        let old = self.ghosts.get(ino)?;
+        let now = Time::from(Hlc(self.clock.wall_ns()));
+        let time = |set: Option<SetTime>, old: Time| match set {
+            None => old,
+            Some(SetTime::Now) => now,
+            Some(SetTime::At(time)) => time,
+        };
+        let mode = change.mode.map_or(old.mode, |mode| mode & 0o7777);
+        let (uid, gid) = (change.uid.unwrap_or(old.uid), change.gid.unwrap_or(old.gid));
+        let (atime, mtime) = (time(change.atime, old.atime), time(change.mtime, old.mtime));
+        self.ghosts.put(Attr { mode, uid, gid, atime, mtime, ctime: now, ..old });
+        self.open.forget_removed(ino);
+        self.open.keep_removed(RemovedDir { ino, mode, uid, gid });
+        self.ghost_attr(ino)
     }
 
     /// Attributes of what is left, and their validity.
