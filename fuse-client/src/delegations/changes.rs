@@ -67,11 +67,7 @@ impl Shared {
         if let Some(reply) = id.and_then(|id| self.earlier.answer(id)) {
             return reply;
         }
-        if id.is_some() {
-            // Not for what the client does by itself: no application would hear of it.
-            let inos = [names::directories(&write), names::numbers(&write)].concat();
-            self.lost.change(&inos, names::writes_bytes(&write))?;
-        }
+        self.refuse_if_lost(id, &write)?;
         if let Some(id) = id
             && names::may_be_answered(&write)
             && !self.earlier.is_again(id)
@@ -80,6 +76,14 @@ impl Shared {
             return done;
         }
         self.send(id, write).await
+    }
+
+    /// Fails a change that builds on a lost one. Not what the client does by itself: no application would hear of it.
+    fn refuse_if_lost(&self, id: Option<OpId>, write: &Write) -> FsResult<()> {
+        if id.is_none() || !self.lost.some() {
+            return Ok(());
+        }
+        self.lost.change(&[names::directories(write), names::numbers(write)].concat(), names::writes_bytes(write))
     }
 
     /// Waits until the partitions of a change know what earlier client processes have answered. A change of names may
@@ -321,6 +325,7 @@ impl Shared {
         if names::removes(&write) {
             self.wait_for_makers().await;
         }
+        self.refuse_if_lost(id, &write)?; // what it has waited for may be lost now
         under_way.sent = true;
         let sent = (!id.is_some_and(|id| self.earlier.is_again(id))).then(|| self.now());
         let mut result = match id {

@@ -392,6 +392,21 @@ async fn bytes_of_a_file_that_was_never_made_fail_each_fsync() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_commit_that_waits_for_a_lost_create_keeps_its_bytes() {
+    ends(async {
+        let (_cluster, a, _b, _journal, _) = delegates().await;
+        let (attr, fh) = a.create("d/e/f").await.unwrap();
+        a.pwrite(attr.ino, fh, 0, &[7; 100_000], 0).await.unwrap();
+        a.meta.spoilt.store(true, Ordering::Relaxed);
+        for _ in 0..3 {
+            assert_eq!(a.vfs.fsync(&a.rq(), attr.ino).await, Err(FsError::Io));
+        }
+        assert_eq!(a.vfs.data().dirty_attr(attr.ino).map(|dirty| dirty.size), Some(100_000));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_file_that_is_removed_while_it_is_open_stays_until_its_last_close() {
     ends(async {
         let (cluster, a, _b, _journal, dir) = delegates().await;
