@@ -3,14 +3,17 @@
 #![cfg(target_os = "linux")]
 
 use anyhow::{Context, Result, ensure};
-use fusefs_chaos_tests::stack::Stack;
+use fusefs_chaos_tests::stack::{MountedClient, Stack, eventually};
 use fusefs_local_cluster::Shape;
+use nix::sys::signal::Signal;
 use std::{
     fs::{self, File, Permissions},
     os::unix::fs::{MetadataExt, PermissionsExt, fchown},
     path::PathBuf,
     time::{Duration, UNIX_EPOCH},
 };
+
+const SOON: Duration = Duration::from_secs(60);
 
 /// A cluster, and two mounts of one volume.
 fn two_mounts() -> Result<(Stack, PathBuf, PathBuf)> {
@@ -37,5 +40,37 @@ fn a_removed_open_directory_takes_mode_owner_and_times() -> Result<()> {
         let seen = (left.mode() & 0o7777, left.uid(), left.gid(), left.mtime(), left.nlink());
         ensure!(seen == (0o710, 5, 6, 77, 0), "{name}: {seen:?}");
     }
+    Ok(())
+}
+
+#[test]
+fn a_rename_under_a_lock_is_committed_by_the_unlock() -> Result<()> {
+    let (mut stack, a, b) = two_mounts()?;
+    let (lock, processes) = (File::create(a.join("lock"))?, stack.clients[0].processes());
+    // In their first moments partitions give no delegation.
+    let mut dir = 0;
+    eventually(SOON, || {
+        dir += 1;
+        let path = a.join(format!("a/b/{dir}"));
+        fs::create_dir_all(&path)?;
+        fs::write(path.join("n"), "0")?;
+        let info = stack.fusefs(&["info", "--json", &path.display().to_string()])?;
+        Ok(serde_json::from_str::<serde_json::Value>(&info)?["holders"][0]["leased"] == true)
+    })?;
+    let (n, new) = (format!("a/b/{dir}/n"), format!("a/b/{dir}/new"));
+    lock.lock()?;
+    fs::write(a.join(&new), "1")?;
+    fs::rename(a.join(new), a.join(&n))?;
+    lock.unlock()?;
+    MountedClient::signal(&processes, Signal::SIGSTOP)?;
+
+    // The machine is lost with its journal.
+    let sessions = stack.fusefs(&["session", "list", "--json"])?;
+    MountedClient::signal(&processes, Signal::SIGKILL)?;
+    stack.clients[0].kill();
+    let sessions: Vec<serde_json::Value> = serde_json::from_str(&sessions)?;
+    let of_a = sessions.iter().find(|session| session.to_string().contains("mnt0")).context("the session")?;
+    stack.fusefs(&["session", "end", of_a["session"].as_str().context("its id")?, "--force", "--yes"])?;
+    ensure!(fs::read_to_string(b.join(n))? == "1", "the update under the lock is lost");
     Ok(())
 }

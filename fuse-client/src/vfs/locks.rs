@@ -11,7 +11,10 @@ use super::{
     lock_waits::{Bells, GivingUp, WaitProof, question, unless_interrupted},
     unexpected,
 };
-use crate::{Meta, meta::Holders};
+use crate::{
+    Meta,
+    meta::{Holders, Settle},
+};
 use async_trait::async_trait;
 use fusefs_data_path::{DataPath, Deadline};
 use fusefs_types::{
@@ -358,9 +361,11 @@ impl Locks {
         });
     }
 
-    /// PROTOCOL 38: the next owner of the lock must see what was written under it.
+    /// PROTOCOL 38: the next owner of the lock must see what was written under it, and every change of names.
     async fn commit(&self, ino: Ino) -> FsResult<()> {
-        self.data.fsync(ino).await
+        self.data.fsync(ino).await?;
+        let _ = self.meta.settle(None, Settle::Sync).await; // a loss is reported at the inodes that it concerns
+        Ok(())
     }
 }
 
