@@ -3,13 +3,17 @@
 #![cfg(target_os = "linux")]
 
 use anyhow::{Context, Result, ensure};
-use fusefs_chaos_tests::stack::{MountedClient, Stack, eventually};
+use fusefs_chaos_tests::{
+    shell::sh,
+    stack::{MountedClient, Stack, eventually},
+};
 use fusefs_local_cluster::Shape;
 use nix::sys::signal::Signal;
 use std::{
     fs::{self, File, Permissions},
     os::unix::fs::{MetadataExt, PermissionsExt, fchown},
     path::PathBuf,
+    process::Command,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -72,5 +76,39 @@ fn a_rename_under_a_lock_is_committed_by_the_unlock() -> Result<()> {
     let of_a = sessions.iter().find(|session| session.to_string().contains("mnt0")).context("the session")?;
     stack.fusefs(&["session", "end", of_a["session"].as_str().context("its id")?, "--force", "--yes"])?;
     ensure!(fs::read_to_string(b.join(n))? == "1", "the update under the lock is lost");
+    Ok(())
+}
+
+#[test]
+fn a_name_that_another_mount_has_made_is_found_at_once() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    for round in 0..5 {
+        let dir = format!("d{round}");
+        fs::create_dir(a.join(&dir))?;
+        // From the second round on, A has missed the name, too, and holds a lease.
+        for _ in 0..round {
+            ensure!(!a.join(&dir).join("f").try_exists()?);
+        }
+        File::create(b.join(&dir).join("f"))?;
+        ensure!(a.join(&dir).join("f").try_exists()?, "round {round}");
+    }
+    Ok(())
+}
+
+#[test]
+fn sqlite_rolls_back_what_a_program_on_another_mount_left_unfinished() -> Result<()> {
+    const FILL: &str = "CREATE TABLE t(state, pad); \
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 700) \
+        INSERT INTO t SELECT 'old', zeroblob(500) FROM n";
+    const COUNT: &str = "SELECT count(*) FROM t WHERE state = 'old'";
+    let (_stack, a, b) = two_mounts()?;
+    sh(&a, "sqlite3", &["db", FILL])?;
+    ensure!(sh(&b, "sqlite3", &["db", COUNT])?.trim() == "700");
+    // The small cache makes SQLite write uncommitted pages to the database.
+    let update = ["db", "PRAGMA cache_size = 40", "BEGIN", "UPDATE t SET state = 'new'", ".system kill -9 $PPID"];
+    let status = Command::new("sqlite3").args(update).current_dir(&a).status()?;
+    ensure!(status.code().is_none() && a.join("db-journal").try_exists()?, "no transaction was cut short: {status}");
+    let old = sh(&b, "sqlite3", &["db", ".timeout 20000", "INSERT INTO t VALUES ('more', '')", COUNT])?;
+    ensure!(old.trim() == "700", "only {} of 700 rows are as they were committed", old.trim());
     Ok(())
 }

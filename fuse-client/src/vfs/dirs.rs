@@ -120,9 +120,9 @@ impl DirPage {
 }
 
 impl Vfs {
-    /// Looks a name up. 0 RPCs while the name and its attributes are valid, or absent from a directory that is known
-    /// completely; else 1 (2 when the inode lives in another partition than its name). With exact names, a name is
-    /// valid while a lease on its directory holds.
+    /// Looks a name up. 0 RPCs while the name and its attributes are valid, or it is absent under a lease or a
+    /// delegation; else 1 (2 when the inode lives in another partition than its name). With exact names, a name is
+    /// valid while a lease on its directory holds. The kernel keeps no absent name: it could not be told in time.
     pub async fn lookup(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
         let removed = RemovedId::of_hidden_name(&name);
         match (self.lookup_and_hold(rq, parent, name).await?, removed) {
@@ -137,10 +137,11 @@ impl Vfs {
         self.permit(rq, parent, SEARCH).await?;
         let name = Name::new(name)?;
         let now = self.now();
-        match self.known_name(parent, &name, now) {
-            Some(KnownName::Absent(until)) => {
+        let known = self.known_name(parent, &name, now);
+        match known {
+            Some(KnownName::Absent(_)) | None if self.is_surely_absent(parent, &name, now) => {
                 self.hit();
-                return Ok(Lookup::Absent(left(until.min(self.negative_until(now)), now)));
+                return Ok(Lookup::Absent(Duration::ZERO));
             }
             Some(KnownName::Is(ino, _, until)) => match self.attr(ino).await {
                 // Another file has the name by now, or none has.
@@ -157,19 +158,26 @@ impl Vfs {
                 Err(FsError::NotFound | FsError::Stale) => self.names.drop_name(parent, &name),
                 Err(e) => return Err(e),
             },
-            None => {}
+            Some(KnownName::Absent(_)) | None => {}
         }
-        self.lookup_remote(parent, &name).await
+        // A lease delays the changes of other mounts, so a single miss takes none.
+        let lease = self.settings.exact_names || matches!(known, Some(KnownName::Absent(_)));
+        self.lookup_remote(parent, &name, lease).await
+    }
+
+    /// Whether a lease says that there is no such name (PROTOCOL 53).
+    fn is_surely_absent(&self, parent: Ino, name: &Name, now: u64) -> bool {
+        matches!(self.names.get_leased(parent, name, now), Some(KnownName::Absent(_)))
     }
 
     /// Asks for the name, then for the attributes if another partition has them. An inode that was removed between the
     /// two questions may have been replaced: then this asks for the name again.
-    async fn lookup_remote(&self, parent: Ino, name: &Name) -> FsResult<Lookup> {
+    async fn lookup_remote(&self, parent: Ino, name: &Name, lease: bool) -> FsResult<Lookup> {
         for _ in 0..LOOKUPS_MAX {
             self.miss();
             let sent = self.now();
-            let ticket = self.settings.exact_names.then(|| self.names.ticket(parent));
-            let question = Read::Lookup { parent, name: name.clone(), lease: ticket.is_some() };
+            let ticket = lease.then(|| self.names.ticket(parent));
+            let question = Read::Lookup { parent, name: name.clone(), lease };
             let ReadReply::Entry { entry, attr, parent: dir, lease_ms } = self.meta.read(question).await? else {
                 return Err(unexpected("lookup"));
             };
@@ -179,7 +187,7 @@ impl Vfs {
                 self.names.lease(ticket, &dir, sent.saturating_add(u64::from(lease_ms) * 1_000_000));
             }
             self.learn_attr(&dir, sent);
-            let Some((ino, _)) = entry else { return Ok(Lookup::Absent(left(until, self.now()))) };
+            let Some((ino, _)) = entry else { return Ok(Lookup::Absent(Duration::ZERO)) };
             if let Some(attr) = attr {
                 return Ok(Lookup::Found(self.entry(&attr, sent, Some((parent, name)))));
             }

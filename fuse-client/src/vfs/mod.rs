@@ -82,7 +82,8 @@ pub struct VfsSettings {
     pub attr_validity: Duration,
     /// Names may lag this long.
     pub entry_validity: Duration,
-    /// Absent names may lag this long.
+    /// Absence is believed only under a lease or a delegation. A name that was absent within this time is likely to be
+    /// so again, and its lookup asks for a lease.
     pub negative_validity: Duration,
     /// Names do not lag at all, whatever their validities: the kernel keeps none, and this process answers from memory
     /// only under a lease (PROTOCOL 53).

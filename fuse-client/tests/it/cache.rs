@@ -1,6 +1,6 @@
 //! What is answered from memory, what it costs otherwise, and when memory stops being an answer.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, LEASE_MS};
 use bytes::Bytes;
 use fusefs_data_path::ObjectStore;
 use fusefs_fuse_client::vfs::Change;
@@ -8,7 +8,8 @@ use fusefs_types::{FsError, Ino, cluster::VolumeSpace, limits, ops::RenameMode};
 use std::time::Duration;
 
 #[tokio::test]
-async fn a_create_in_a_directory_made_or_listed_here_is_one_rpc() {
+async fn creates_in_a_directory_made_or_listed_here_need_one_lookup_per_lease() {
+    const STEP_MS: u64 = 20;
     let cluster = Cluster::new();
     let (a, b) = (cluster.client(), cluster.client());
     a.mkdir("made").await.unwrap();
@@ -19,8 +20,10 @@ async fn a_create_in_a_directory_made_or_listed_here_is_one_rpc() {
         for i in 0..20 {
             a.create(&format!("{dir}/f{i}")).await.unwrap();
             let counts = a.meta.take_counts();
-            assert_eq!(counts.into_iter().collect::<Vec<_>>(), [("create", 1)], "{dir}/f{i}");
-            cluster.clock.advance_ms(20);
+            let renews = (i * STEP_MS).is_multiple_of(LEASE_MS);
+            let expected: &[_] = if renews { &[("create", 1), ("lookup", 1)] } else { &[("create", 1)] };
+            assert_eq!(counts.into_iter().collect::<Vec<_>>(), expected, "{dir}/f{i}");
+            cluster.clock.advance_ms(STEP_MS);
         }
     }
 }
@@ -36,7 +39,9 @@ async fn own_creates_keep_a_directory_complete_for_as_long_as_they_go_on() {
         a.vfs.create(&a.rq(), dir, Bytes::from(format!("f{i}")), 0o644, libc::O_RDWR | libc::O_EXCL).await.unwrap();
         cluster.clock.advance_ms(500);
         assert!(a.look(dir, &format!("f{}", i + 1)).await.unwrap().is_none());
-        assert_eq!(a.rpcs(), 1, "25 s of creates, absent names never asked for");
+        assert_eq!(a.rpcs(), 2, "the create, and the lookup that takes a lease");
+        assert!(a.look(dir, &format!("other{i}")).await.unwrap().is_none());
+        assert_eq!(a.rpcs(), 0, "after 25 s of creates, too, the lease covers all absent names");
     }
 }
 
@@ -54,7 +59,7 @@ async fn renames_unlinks_and_links_keep_it_complete_too() {
     a.walk("d").await.unwrap();
     a.meta.take_counts();
     assert!(!a.exists("d/f").await && a.exists("d/g").await);
-    one("only the renamed inode's attributes");
+    assert_eq!(a.rpcs(), 2, "a new lease, and the renamed inode's attributes");
     a.link("d/g", "d/h").await.unwrap();
     one("link");
     a.unlink("d/g").await.unwrap();
@@ -69,18 +74,19 @@ async fn cached_stat_and_absent_names_cost_nothing_until_they_expire() {
     let a = cluster.client();
     a.put("f", b"hello").await.unwrap();
     a.walk("f").await.unwrap();
-    assert!(!a.exists("none").await);
+    // The second miss takes a lease.
+    assert!(!a.exists("none").await && !a.exists("none").await);
     a.meta.take_counts();
     for _ in 0..10 {
         assert_eq!(a.walk("f").await.unwrap().size, 5);
         assert!(!a.exists("none").await);
     }
     assert_eq!(a.rpcs(), 0);
+    cluster.clock.advance_ms(LEASE_MS);
+    assert!(!a.exists("none").await);
+    assert_eq!(a.rpcs(), 1, "the lease has expired");
     cluster.clock.advance_ms(1001);
     a.walk("f").await.unwrap();
-    assert!(a.rpcs() >= 1, "expired");
-    cluster.clock.advance_ms(1001);
-    assert!(!a.exists("none").await);
     assert!(a.rpcs() >= 1, "expired");
 }
 
@@ -94,6 +100,8 @@ async fn expired_completeness_is_revalidated_by_the_lookup_itself() {
     a.meta.take_counts();
     assert!(a.look(dir, "x").await.unwrap().is_none());
     assert_eq!(a.rpcs(), 1);
+    assert!(a.look(dir, "w").await.unwrap().is_none());
+    assert_eq!(a.rpcs(), 1, "takes a lease");
     assert!(a.look(dir, "y").await.unwrap().is_none());
     assert_eq!(a.rpcs(), 0, "the version was right, all other names are still absent");
     b.create("d/z").await.unwrap();
@@ -279,10 +287,11 @@ async fn open_read_close_of_a_small_file_is_one_rpc() {
 }
 
 #[tokio::test]
-async fn create_write_close_is_two_rpcs() {
+async fn create_write_close_is_two_rpcs_under_a_lease() {
     let cluster = Cluster::new();
     let a = cluster.client();
     a.mkdir("d").await.unwrap();
+    assert!(!a.exists("d/other").await);
     a.meta.take_counts();
     a.put("d/f", &[7; 1024]).await.unwrap();
     let counts: Vec<_> = a.meta.take_counts().into_iter().collect();
@@ -336,6 +345,7 @@ async fn a_complete_listing_voids_what_was_believed_before() {
     cluster.clock.advance_ms(1001);
     a.unlink("d/x").await.unwrap();
     b.list("d").await.unwrap();
+    assert!(b.look(dir, "takes a lease").await.unwrap().is_none());
     b.meta.take_counts();
     assert!(b.look(dir, "x").await.unwrap().is_none(), "the listing did not have it");
     assert_eq!(b.rpcs(), 0);

@@ -64,8 +64,9 @@ async fn changes_in_a_new_directory_are_one_command() {
         assert_eq!(names(&a, "d/e/sub").await, ["f", "moved"]);
         fsyncdir(&a, dir).await.unwrap();
         let counts = a.meta.take_counts();
-        assert_eq!((counts["delegate"], counts["answered"]), (1, 1), "{counts:?}");
-        for alone in ["create", "symlink", "rename", "link", "unlink", "setattr", "lookup", "readdir", "readlink"] {
+        // Only the first name is looked up before the grant.
+        assert_eq!((counts["lookup"], counts["delegate"], counts["answered"]), (1, 1, 1), "{counts:?}");
+        for alone in ["create", "symlink", "rename", "link", "unlink", "setattr", "readdir", "readlink"] {
             assert_eq!(counts.get(alone), None, "{counts:?}");
         }
         assert_eq!(names(&b, "d/e/sub").await, ["f", "moved"]);

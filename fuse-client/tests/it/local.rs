@@ -327,6 +327,8 @@ async fn a_large_directory_is_listed_once_each_whatever_changes_around() {
     names.sort();
     names.dedup();
     assert_eq!(names.len(), 3000);
+    assert!(!b.exists("d/first").await);
+    assert_eq!(b.rpcs(), 1, "takes a lease");
     assert!(!b.exists("d/none").await && b.exists("d/f2999").await);
     assert_eq!(b.rpcs(), 0, "listed completely, attributes included");
     a.unlink("d/f7").await.unwrap();
