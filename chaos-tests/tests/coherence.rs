@@ -112,3 +112,28 @@ fn sqlite_rolls_back_what_a_program_on_another_mount_left_unfinished() -> Result
     ensure!(old.trim() == "700", "only {} of 700 rows are as they were committed", old.trim());
     Ok(())
 }
+
+#[test]
+fn the_next_holder_of_a_lock_sees_names_and_attributes_as_the_last_one_left_them() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    let locks = [File::create(a.join("lock"))?, File::open(b.join("lock"))?];
+    for round in 0..3 {
+        for name in ["removed", "grown", "open"] {
+            fs::write(b.join(name), "old")?;
+        }
+        let open = File::open(b.join("open"))?;
+        let seen = || -> Result<_> {
+            Ok((b.join("removed").try_exists()?, fs::metadata(b.join("grown"))?.len(), open.metadata()?.len()))
+        };
+        ensure!(seen()? == (true, 3, 3));
+        locks[0].lock()?;
+        fs::remove_file(a.join("removed"))?;
+        ["grown", "open"].iter().try_for_each(|name| fs::write(a.join(name), "longer"))?;
+        locks[0].unlock()?;
+        locks[1].lock()?;
+        let under_lock = seen()?;
+        ensure!(under_lock == (false, 6, 6), "round {round}: {under_lock:?}");
+        locks[1].unlock()?;
+    }
+    Ok(())
+}

@@ -56,7 +56,7 @@ impl Vfs {
     pub(super) async fn attr(&self, ino: Ino) -> FsResult<(Attr, u64)> {
         // The overlay must be read before the base: a commit that ends in between puts its result into the cache first.
         let untold = self.untold(ino);
-        if let Some((attr, until)) = self.inodes.get(ino, self.now()) {
+        if let Some((attr, until)) = self.known_attr(ino, self.now()) {
             self.hit();
             return Ok((overlay(attr, untold), until));
         }
@@ -126,7 +126,7 @@ impl Vfs {
         EntryAnswer {
             attr: shown,
             attr_ttl: left(self.attr_until(sent), now),
-            entry_ttl: left(self.entry_until(sent), now),
+            entry_ttl: self.handovers.name_ttl(self.entry_until(sent), now),
         }
     }
 

@@ -152,7 +152,7 @@ impl Vfs {
                     return Ok(Lookup::Found(EntryAnswer {
                         attr,
                         attr_ttl: left(attr_until, now),
-                        entry_ttl: left(until.min(self.entry_until(now)), now),
+                        entry_ttl: self.handovers.name_ttl(until.min(self.entry_until(now)), now),
                     }));
                 }
                 Err(FsError::NotFound | FsError::Stale) => self.names.drop_name(parent, &name),
@@ -199,7 +199,7 @@ impl Vfs {
                     return Ok(Lookup::Found(EntryAnswer {
                         attr,
                         attr_ttl: left(attr_until, now),
-                        entry_ttl: left(until, now),
+                        entry_ttl: self.handovers.name_ttl(until, now),
                     }));
                 }
                 Err(FsError::NotFound) => {}
@@ -375,8 +375,12 @@ impl Vfs {
         let now = self.now();
         let Some(KnownName::Is(ino, _, until)) = self.known_name(dir, &e.name, now) else { return None };
         let untold = self.untold(ino);
-        let (attr, attr_until) = self.inodes.get(ino, now).filter(|_| ino == e.ino)?;
-        Some(EntryAnswer { attr: overlay(attr, untold), attr_ttl: left(attr_until, now), entry_ttl: left(until, now) })
+        let (attr, attr_until) = self.known_attr(ino, now).filter(|_| ino == e.ino)?;
+        Some(EntryAnswer {
+            attr: overlay(attr, untold),
+            attr_ttl: left(attr_until, now),
+            entry_ttl: self.handovers.name_ttl(until, now),
+        })
     }
 
     /// Directory changes are durable when their partition has answered them. 0 RPCs; with a delegation 1 if some are

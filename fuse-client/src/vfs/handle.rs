@@ -395,6 +395,10 @@ impl OpenTable {
             _ => Ok(s.open.keys().copied().collect()),
         }
     }
+    /// The inodes that are open or being opened, as far as they are known.
+    pub(super) fn inodes(&self) -> Vec<Ino> {
+        self.state.lock().open.keys().copied().collect()
+    }
     /// Inodes whose last handle went since the last call, and that are not open now.
     pub fn take_closed(&self) -> Vec<Ino> {
         let mut s = self.state.lock();

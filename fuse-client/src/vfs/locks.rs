@@ -279,7 +279,7 @@ impl Locks {
                 if lost {
                     owner.set(false);
                 }
-                let granted = matches!(result, Ok(WriteReply::Locked(_))) && x.op != LockOp::Unlock;
+                let granted = matches!(result, Ok(WriteReply::Locked { .. })) && x.op != LockOp::Unlock;
                 // An owner that had locks before keeps what it got until it closes: taking a range back could take
                 // more than this attempt gave.
                 if answer.send(result).is_err() && granted && fresh {
@@ -476,16 +476,17 @@ impl Vfs {
                 }
             });
         }
-        let attr = result?;
+        let (attr, quiet) = result?;
         if lock.op != LockOp::Unlock {
+            self.take_over_lock(ino, quiet).await;
             self.granted(&attr, sent).await;
         }
         Ok(())
     }
 
     /// Attempts until the lock is granted, it is refused and the application does not want to wait, or an interrupt
-    /// comes.
-    async fn lock_loop(&self, rq: &Request, x: &SetLock) -> FsResult<Attr> {
+    /// comes. Returns the inode, and for how long no other session has given up a lock on it.
+    async fn lock_loop(&self, rq: &Request, x: &SetLock) -> FsResult<(Attr, Duration)> {
         let waiting = self.locks.bells.wait(x.ino, x.owner);
         let (mut pause, mut poll, mut proof) = (POLL_FIRST, false, WaitProof::new());
         loop {
@@ -495,8 +496,12 @@ impl Vfs {
             turn.as_mut().enable();
             if !poll || self.is_turn(rq, x, &waiting.bell, &mut proof).await? {
                 match self.lock_attempt(rq, x).await? {
-                    WriteReply::Locked(attr) => return Ok(attr),
+                    WriteReply::Locked { attr, quiet_ms } => return Ok((attr, Duration::from_millis(quiet_ms.into()))),
                     WriteReply::LockBlocked(_) if !x.wait => return Err(FsError::WouldBlock),
+                    // The kernel's names can expire during the wait.
+                    WriteReply::LockBlocked(by) if by.session != self.locks.session => {
+                        self.handovers.stop_kernel_caching(self.now())
+                    }
                     WriteReply::LockBlocked(_) => {}
                     _ => return Err(unexpected("setlock")),
                 }

@@ -16,6 +16,7 @@ mod files;
 mod ghosts;
 pub mod handle;
 mod handle_file;
+mod handover;
 mod icache;
 pub mod lock_circles;
 mod lock_handles;
@@ -48,7 +49,7 @@ use dcache::{DentryCache, KnownName};
 use dirs::Listings;
 use fusefs_data_path::{DataParts, DataPath, DataSettings, Deadline, ObjectStore, Replay, Shutdown, writer::Unlimited};
 use fusefs_types::{
-    Clock, FsError, FsResult, Hlc, Ino, Name, SessionId,
+    Attr, Clock, FsError, FsResult, Hlc, Ino, Name, SessionId,
     ids::{Incarnation, MountId, OpId, Origin},
     limits,
     ops::{Read, ReadReply, Write, WriteReply},
@@ -193,6 +194,7 @@ pub struct Vfs {
     listings: Listings,
     ghosts: ghosts::Ghosts,
     locks: Arc<locks::Locks>,
+    handovers: handover::Handovers,
     strays: stray::Strays,
     second_tries: Arc<second_try::SecondTries>,
     quotas: Quotas,
@@ -257,8 +259,11 @@ impl Vfs {
         let telling = tokio::spawn(atimes.clone().keep_telling());
         let names = Arc::new(DentryCache::new(settings.dentries));
         meta.on_loss(forget_lost(inodes.clone(), names.clone(), &data));
+        let kernel_until =
+            if settings.resumed { clock.boot_ns().saturating_add(ns(settings.entry_validity)) } else { 0 };
         Vfs {
             names,
+            handovers: handover::Handovers::new(kernel_until),
             quotas: Quotas::new(meta.clone(), data.clone(), clock.clone(), uncommitted),
             settings,
             meta,
@@ -476,7 +481,16 @@ impl Vfs {
 
     /// What is known about a name without asking.
     fn known_name(&self, dir: Ino, name: &Name, now: u64) -> Option<KnownName> {
-        if self.settings.exact_names { self.names.get_leased(dir, name, now) } else { self.names.get(dir, name, now) }
+        if self.settings.exact_names {
+            self.names.get_leased(dir, name, now)
+        } else {
+            self.names.get(dir, name, self.handovers.name_horizon(now))
+        }
+    }
+
+    /// Attributes that may be used now, and until when.
+    fn known_attr(&self, ino: Ino, now: u64) -> Option<(Attr, u64)> {
+        self.inodes.get(ino, self.handovers.attr_horizon(now))
     }
 
     fn attr_until(&self, sent: u64) -> u64 {

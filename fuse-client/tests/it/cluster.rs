@@ -15,8 +15,8 @@ use fusefs_fuse_client::{
     vfs::{VfsParts, handle::OpenTable},
 };
 use fusefs_meta_state::{
-    Asked, CommandOutcome, Lent, LockQueue, LogPos, NameChange, NameLeases, Partition, PartitionConfig, WantedLock,
-    record::BlobKey, txn::Work,
+    Asked, CommandOutcome, Lent, LockQueue, LockReleases, LogPos, NameChange, NameLeases, Partition, PartitionConfig,
+    WantedLock, record::BlobKey, txn::Work,
 };
 use fusefs_types::{
     Clock, FsError, FsResult, Hlc, Ino, KeyRange, PartitionId, SessionId, Source, Token, VolumeId,
@@ -82,6 +82,7 @@ struct State {
     blobs: BTreeMap<BlobKey, Bytes>,
     queue: LockQueue,
     leases: NameLeases,
+    releases: LockReleases,
     begun: tokio::time::Instant,
 }
 
@@ -144,6 +145,7 @@ impl Cluster {
                 blobs: BTreeMap::new(),
                 queue: LockQueue::default(),
                 leases: NameLeases::default(),
+                releases: LockReleases::default(),
                 begun: tokio::time::Instant::now(),
             }),
             holders: Mutex::default(),
@@ -541,7 +543,13 @@ impl Meta for FakeMeta {
         {
             return Ok(WriteReply::LockBlocked(wanted.as_held()));
         }
-        let outcome = loop {
+        let now_ms = || self.cluster.clock.boot_ns() / 1_000_000;
+        if let Write::SetLock(x) = &write
+            && x.op != LockOp::Write
+        {
+            self.cluster.state.lock().releases.note(x.ino, self.session, now_ms());
+        }
+        let mut outcome = loop {
             let outcome = self.cluster.apply(Body::Client(caller.clone(), write.clone()));
             let waits = matches!(outcome, CommandOutcome::Client(Err(FsError::Conflict)))
                 && self.cluster.call_back(|p| p.in_the_way(Asked::Write(&write)));
@@ -554,6 +562,9 @@ impl Meta for FakeMeta {
             && !matches!(outcome, CommandOutcome::Client(Ok(WriteReply::LockBlocked(_))))
         {
             self.cluster.state.lock().queue.leave(wanted);
+        }
+        if let CommandOutcome::Client(Ok(WriteReply::Locked { attr, quiet_ms })) = &mut outcome {
+            *quiet_ms = self.cluster.state.lock().releases.quiet_ms(attr.ino, self.session, now_ms());
         }
         self.cluster.settle();
         self.pass(|h| h.replies).await;

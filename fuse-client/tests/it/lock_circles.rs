@@ -55,7 +55,7 @@ impl Part {
         let caller = Caller { session: w.session, token: TOKEN, op: op_id, acks: vec![] };
         let x = SetLock { ino: w.ino, owner: w.owner, start: w.start, end: w.end, op, pid: 1, wait };
         let outcome = self.apply(Body::Client(caller, Write::SetLock(x)));
-        matches!(outcome, CommandOutcome::Client(Ok(WriteReply::Locked(_))))
+        matches!(outcome, CommandOutcome::Client(Ok(WriteReply::Locked { .. })))
     }
     fn attempt(&mut self, w: &WantedLock, now_ms: u64) -> bool {
         self.queue.enter(self.term);

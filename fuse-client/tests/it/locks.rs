@@ -525,6 +525,36 @@ async fn what_was_written_under_a_lock_is_read_under_the_next() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_lock_that_comes_from_another_mount_costs_the_caches() {
+    let cluster = Cluster::new();
+    let (a, b) = two(&cluster);
+    b.vfs.set_kernel_caches(Arc::new(Caches::default()));
+    let ino = a.put("lock", b"").await.unwrap();
+    a.put("f", b"").await.unwrap();
+    cluster.clock.advance_ms(5_000);
+    // How long the lock took, and whether the name costs an RPC and may be kept by the kernel afterwards.
+    let turn = async |client: &Client| {
+        client.look(Ino::ROOT, "f").await.unwrap();
+        let begun = Instant::now();
+        client.setlk(ino, all(P, LockOp::Write), true).await.unwrap();
+        let waited = begun.elapsed();
+        cluster.clock.advance_ms(waited.as_millis() as u64);
+        client.rpcs();
+        let is_kept = !client.look(Ino::ROOT, "f").await.unwrap().unwrap().entry_ttl.is_zero();
+        let rpcs = client.rpcs();
+        client.setlk(ino, all(P, LockOp::Unlock), true).await.unwrap();
+        (waited.as_secs(), rpcs, is_kept)
+    };
+    assert_eq!([turn(&b).await, turn(&b).await], [(0, 0, true); 2], "alone");
+    turn(&a).await;
+    assert_eq!(turn(&b).await, (1, 1, false), "the kernel's names have to expire");
+    turn(&a).await;
+    assert_eq!(turn(&b).await, (0, 1, false), "it has none");
+    cluster.clock.advance_ms(30_001);
+    assert_eq!(turn(&b).await, (0, 0, true), "alone again");
+}
+
 /// A kernel with bytes that a process has stored into a mapping. They come when it must drop its pages.
 struct Mapping {
     client: Arc<Client>,
@@ -607,6 +637,8 @@ async fn a_grant_after_a_resume_waits_for_the_way_to_the_kernels_pages() {
     let cluster = Cluster::new();
     let b = cluster.client();
     let ino = b.put("f", b"x").await.unwrap();
+    // A new leader assumes that every lock was just released, and that grant would wait for the kernel's names.
+    cluster.clock.advance_ms(2000);
     let session = Arc::new(cluster.client()).session();
     let a = Arc::new(cluster.client_of(session, 2, |s| s.resumed = true));
     let (again, _) = a.setlkw(ino, all(P, LockOp::Write), true);

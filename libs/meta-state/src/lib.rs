@@ -4,9 +4,9 @@
 //! clients ask, `session` exactly-once and fences, `txn` operations over several partitions, `gc` orphans and dead
 //! objects, `fsck` finds records that do not fit together, `tree` counts files, `delegate` is about directories that a
 //! client has for itself, and `answered` about what it has done there. Only [`Holders`], [`LockQueue`],
-//! [`NameLeases`] and [`CallBacks`] are not replicated: what a leader knows about open files, about calls that wait for
-//! locks, about names that clients believe, and about requests that wait for a client's directories. [`Shadow`] is what
-//! such a client has of a partition.
+//! [`LockReleases`], [`NameLeases`] and [`CallBacks`] are not replicated: what a leader knows about open files, about
+//! calls that wait for locks or gave them up, about names that clients believe, and about requests that wait for a
+//! client's directories. [`Shadow`] is what such a client has of a partition.
 //!
 //! No module needs one that needs it. From the ground up: `codec`, `record`, `store`, `partition`, `command`, `locks`,
 //! then `session`, `delegate`, `ops`, `txn`, `gc`, `fsck` and `answered`, and `apply` and `shadow` on top.
@@ -24,6 +24,7 @@ pub mod gc;
 mod holders;
 mod leases;
 mod lock_queue;
+mod lock_releases;
 mod locks;
 pub mod ops;
 pub mod partition;
@@ -47,6 +48,7 @@ pub use fsck::{FsckReport, fsck_volume};
 pub use holders::{Holders, Judgement, Opened};
 pub use leases::{NameChange, NameLeases};
 pub use lock_queue::{LockQueue, PATIENCE_MS, PLACE_MS, WantedLock};
+pub use lock_releases::LockReleases;
 pub use partition::{Meta, Partition, PartitionConfig, Tables};
 pub use shadow::{Shadow, ShadowAnswer};
 pub use snapshot::{CHANGES_LEVEL, Restoring};

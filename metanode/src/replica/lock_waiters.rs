@@ -5,8 +5,8 @@
 use super::Replica;
 use fusefs_meta_state::{LockQueue, Partition, WantedLock};
 use fusefs_types::{
-    FsError, Ino,
-    ops::{Refusal, WriteReply},
+    FsError, Ino, SessionId,
+    ops::{LockOp, Refusal, Write, WriteReply},
 };
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -75,6 +75,22 @@ impl Replica {
             Err(refusal) if refusal.error.is_retryable() || refusal.error == FsError::FingerprintMismatch => {}
             Err(_) => waiters.leave(wanted),
         }
+    }
+
+    /// To be called before a mutation is proposed: the next grant must know of a release.
+    pub(crate) fn note_release(&self, session: SessionId, write: &Write) {
+        // A shared lock may be a downgrade.
+        if let Write::SetLock(x) = write
+            && x.op != LockOp::Write
+        {
+            let mut releases = self.lock_releases.lock();
+            releases.note(x.ino, session, self.boot_ms());
+        }
+    }
+
+    /// For how long no other session has given up a lock on the inode; 0 if this replica does not lead any more.
+    pub(crate) fn locks_quiet_ms(&self, session: SessionId, ino: Ino) -> u32 {
+        if self.leads() { self.lock_releases.lock().quiet_ms(ino, session, self.boot_ms()) } else { 0 }
     }
 
     /// Calls that wait for locks.

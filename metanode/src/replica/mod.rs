@@ -11,7 +11,7 @@ pub(crate) mod turns;
 
 use crate::settings::{MetanodeSettings, Planted};
 use call_backs::Delegates;
-use fusefs_meta_state::{CommandOutcome, Holders, InternalReply, NameLeases, level_of};
+use fusefs_meta_state::{CommandOutcome, Holders, InternalReply, LockReleases, NameLeases, level_of};
 use fusefs_raft_host::{Group, GroupStatus, ProposeError};
 use fusefs_types::{
     Clock, FsError, Hlc, HlcClock, PartitionId, SessionId, VolumeId,
@@ -83,6 +83,8 @@ pub(crate) struct Replica {
     delegates: Delegates,
     /// Names that sessions believe.
     leases: Mutex<NameLeases>,
+    /// When sessions gave up locks.
+    lock_releases: Mutex<LockReleases>,
     /// One attach per session at a time; the session's other requests wait for it.
     pub(crate) attaching: Mutex<BTreeMap<SessionId, Arc<tokio::sync::Mutex<()>>>>,
     /// When the last name of the oldest orphan went, in ns since the epoch; 0 = there is none. As of the last walk.
@@ -118,6 +120,7 @@ impl Replica {
             binary,
             holders: Mutex::default(),
             leases: Mutex::default(),
+            lock_releases: Mutex::default(),
             attaching: Mutex::default(),
             oldest_orphan: AtomicU64::new(0),
             slow_wake: Notify::new(),
@@ -144,6 +147,7 @@ impl Replica {
             return Err(Refusal { backoff_ms: 20, ..FsError::Unavailable.into() });
         }
         self.holders.lock().enter(status.term, self.shared.last());
+        self.lock_releases.lock().enter(status.term, || self.boot_ms());
         Ok(status.term)
     }
 

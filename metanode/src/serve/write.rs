@@ -136,6 +136,7 @@ impl Metanode {
             let unlocked = replica.shared.unlocked();
             // Anew for every attempt: another term may have begun during an attach, with an empty table.
             let mut create = CreateInFlight::of(&replica, &envelope, session, &write).await?;
+            replica.note_release(session, &write);
             let result = self.attempt(&replica, &envelope, &caller, &write, end).await;
             create.settle(&result);
             match result {
@@ -152,6 +153,9 @@ impl Metanode {
                         let _ = tokio::time::timeout(Duration::from_millis(5), unlocked).await;
                         self.jitter(2).await;
                     }
+                }
+                Ok(WriteReply::Locked { attr, .. }) => {
+                    return Ok(WriteReply::Locked { attr, quiet_ms: replica.locks_quiet_ms(session, attr.ino) });
                 }
                 Ok(WriteReply::Delegated(given)) => return replica.lend(given),
                 // This answer does not renew the delegation, so the leader need not note that it has heard of it.

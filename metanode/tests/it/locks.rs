@@ -23,7 +23,7 @@ fn whole(ino: Ino, op: LockOp, wait: bool) -> Write {
 
 fn granted(reply: Result<WriteReply, impl std::fmt::Debug>) -> bool {
     match reply {
-        Ok(WriteReply::Locked(_)) => true,
+        Ok(WriteReply::Locked { .. }) => true,
         Ok(WriteReply::LockBlocked(_)) => false,
         other => panic!("{other:?}"),
     }
@@ -58,6 +58,23 @@ async fn told(stream: &mut EventStream) -> Option<Vec<LockTurn>> {
 
 fn turn(ino: Ino) -> Option<Vec<LockTurn>> {
     Some(vec![LockTurn { ino, owner: Some(OWNER) }])
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_grant_says_how_long_ago_another_session_gave_up_a_lock() {
+    let world = World::new(1, 1).await;
+    let (a, b) = (Client::new(&world, 100), Client::new(&world, 101));
+    let ino = a.create(Ino::ROOT, "f", NewNode::File).await.unwrap().ino;
+    tokio::time::sleep_until(Instant::now() + Duration::from_secs(5)).await;
+    let mut quiet = Vec::new();
+    for client in [&a, &a, &b] {
+        match client.write(whole(ino, LockOp::Write, false)).await {
+            Ok(WriteReply::Locked { quiet_ms, .. }) => quiet.push(quiet_ms / 1_000),
+            other => panic!("{other:?}"),
+        }
+        assert!(lock(client, ino, LockOp::Unlock, false).await);
+    }
+    assert!(matches!(quiet[..], [(4..), (4..), 0]), "{quiet:?} s");
 }
 
 #[tokio::test(start_paused = true)]

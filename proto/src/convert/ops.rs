@@ -310,12 +310,13 @@ pub fn write_reply(r: &WriteReply) -> pb::WriteReply {
         WriteReply::Appended { offset, attr } => R::Appended(pb::Appended { offset: *offset, attr: some(attr) }),
         WriteReply::Copied { len, attr } => R::Copied(pb::Copied { len: *len, attr: some(attr) }),
         WriteReply::Reserved { len, attr } => R::Reserved(pb::Reserved { len: *len, attr: some(attr) }),
-        WriteReply::Locked(a) => R::Locked(attr(a)),
+        WriteReply::Locked { attr: a, .. } => R::Locked(attr(a)),
         WriteReply::LockBlocked(by) => R::LockBlocked(lock::held(by)),
         WriteReply::Delegated(x) => R::Delegated(delegation::delegated(x)),
         WriteReply::DelegatedEmpty(all) => R::DelegatedEmpty(delegation::delegated_empty(all)),
     };
-    pb::WriteReply { reply: Some(reply) }
+    let locks_quiet_ms = if let WriteReply::Locked { quiet_ms, .. } = r { *quiet_ms } else { 0 };
+    pb::WriteReply { reply: Some(reply), locks_quiet_ms }
 }
 
 /// Answer of a mutation from the wire.
@@ -336,7 +337,7 @@ pub fn from_write_reply(r: pb::WriteReply) -> FsResult<WriteReply> {
         R::Appended(a) => WriteReply::Appended { offset: a.offset, attr: need_attr(a.attr)? },
         R::Copied(c) => WriteReply::Copied { len: c.len, attr: need_attr(c.attr)? },
         R::Reserved(r) => WriteReply::Reserved { len: r.len, attr: need_attr(r.attr)? },
-        R::Locked(a) => WriteReply::Locked(from_attr(a)?),
+        R::Locked(a) => WriteReply::Locked { attr: from_attr(a)?, quiet_ms: r.locks_quiet_ms },
         R::LockBlocked(by) => WriteReply::LockBlocked(lock::from_held(by)?),
         R::Delegated(x) => WriteReply::Delegated(delegation::from_delegated(x)?),
         R::DelegatedEmpty(x) => WriteReply::DelegatedEmpty(delegation::from_delegated_empty(x)?),

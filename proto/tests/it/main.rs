@@ -37,7 +37,10 @@ proptest! {
             prop_assert_eq!(back, Ok((envelope, write)));
         }
         for variant in 0..Make::WRITE_REPLIES {
-            let reply = m.reply(|m| m.write_reply(variant));
+            let mut reply = m.reply(|m| m.write_reply(variant));
+            if let Ok(fusefs_types::ops::WriteReply::Locked { quiet_ms, .. }) = &mut reply.result {
+                *quiet_ms = m.u32();
+            }
             prop_assert_eq!(ops::from_write_response(wire(&ops::write_response(&reply))), Ok(reply));
         }
     }

@@ -454,7 +454,7 @@ impl Make {
             4 => WriteReply::Attr(self.attr()),
             5 => WriteReply::Committed(self.some(3, Make::attr)),
             6 => WriteReply::Appended { offset: self.u64(), attr: self.attr() },
-            7 => WriteReply::Locked(self.attr()),
+            7 => WriteReply::Locked { attr: self.attr(), quiet_ms: 0 },
             8 => WriteReply::LockBlocked(self.held_lock()),
             9 => WriteReply::WhitedOut { ino: self.ino(), replaced: self.maybe(Make::ino), whiteout: self.ino() },
             10 => WriteReply::Copied { len: self.u64(), attr: self.attr() },

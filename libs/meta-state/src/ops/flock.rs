@@ -113,7 +113,7 @@ pub(super) fn set(p: &mut Partition, cx: &mut Cx, x: &SetLock) -> FsResult<Write
         return Ok(WriteReply::LockBlocked(holder));
     }
     replace(p, cx, session, x, write)?;
-    Ok(WriteReply::Locked(inode.attr(x.ino)))
+    Ok(WriteReply::Locked { attr: inode.attr(x.ino), quiet_ms: 0 })
 }
 
 /// The locks `before` with the range set to `write` (None: to nothing), in offset order, neighbours joined.

@@ -268,8 +268,8 @@ fusefs_types::operations!(wire_writes);
 wire! { enum WriteReply {
     0 Created { attr, existed, parent }, 1 Linked { attr, parent }, 2 Unlinked { ino, nlink, parent },
     3 Renamed { ino, replaced }, 4 Attr(a), 5 Committed(a), 6 Appended { offset, attr },
-    7 Locked(a), 8 LockBlocked(by), 9 WhitedOut { ino, replaced, whiteout }, 15 Copied { len, attr },
-    16 Reserved { len, attr }, 50 Delegated(given), 51 DelegatedEmpty(all),
+    7 Locked { attr } without quiet_ms, 8 LockBlocked(by), 9 WhitedOut { ino, replaced, whiteout },
+    15 Copied { len, attr }, 16 Reserved { len, attr }, 50 Delegated(given), 51 DelegatedEmpty(all),
 } }
 wire! { enum TxnPart {
     0 Topology, 1 Remove { parent, name, child, kind }, 2 Insert { parent, name, child, kind, replace },

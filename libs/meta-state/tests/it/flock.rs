@@ -45,7 +45,7 @@ impl Rig {
     /// Ok: granted. Err: the holder in the way.
     fn lock_by(&mut self, session: SessionId, x: SetLock) -> Result<(), HeldLock> {
         match self.by(session, Write::SetLock(x)) {
-            Ok(WriteReply::Locked(_)) => Ok(()),
+            Ok(WriteReply::Locked { .. }) => Ok(()),
             Ok(WriteReply::LockBlocked(by)) => Err(by),
             other => panic!("{other:?}"),
         }
@@ -215,7 +215,10 @@ fn locks_survive_a_takeover_and_older_processes_are_fenced() {
     r.lock(whole(f, flock(1), LockOp::Write)).unwrap();
     let newer = Caller { token: Token { attach: 0, incarnation: Incarnation(2) }, ..r.caller() };
     let again = Write::SetLock(whole(f, flock(1), LockOp::Write));
-    assert!(matches!(r.apply(Body::Client(newer, again.clone())), CommandOutcome::Client(Ok(WriteReply::Locked(_)))));
+    assert!(matches!(
+        r.apply(Body::Client(newer, again.clone())),
+        CommandOutcome::Client(Ok(WriteReply::Locked { .. }))
+    ));
     assert_eq!(err(r.write(again)), FsError::Fenced, "an unlock on its way from the old process would be, too");
     assert!(r.lock_by(OTHER, whole(f, flock(1), LockOp::Read)).is_err());
 }

@@ -29,7 +29,7 @@ impl Line {
     }
     fn set(&mut self, w: &WantedLock, op: LockOp, wait: bool) -> bool {
         let x = SetLock { ino: w.ino, owner: w.owner, start: w.start, end: w.end, op, pid: 1, wait };
-        matches!(self.r.write(Write::SetLock(x)), Ok(WriteReply::Locked(_)))
+        matches!(self.r.write(Write::SetLock(x)), Ok(WriteReply::Locked { .. }))
     }
     /// A waiting attempt, as a leader serves it. None: an earlier call comes first.
     fn attempt(&mut self, w: &WantedLock) -> Option<bool> {

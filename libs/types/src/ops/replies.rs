@@ -82,8 +82,14 @@ pub enum WriteReply {
         /// Inode afterwards.
         attr: Attr,
     },
-    /// setlock: granted or removed. The attributes carry `change`: what a client cached of another version is void.
-    Locked(Attr),
+    /// setlock: granted or removed.
+    Locked {
+        /// The inode. What a client cached of another version is void.
+        attr: Attr,
+        /// For this long no other session has given up a lock on the inode; 0 = not known. The leader adds it to each
+        /// reply, and it is not stored.
+        quiet_ms: u32,
+    },
     /// setlock: not granted, this lock is in the way.
     LockBlocked(HeldLock),
     /// delegate
@@ -99,7 +105,7 @@ impl WriteReply {
             WriteReply::Created { attr, parent, .. } | WriteReply::Linked { attr, parent } => vec![attr, parent],
             WriteReply::Unlinked { parent, .. } => vec![parent],
             WriteReply::Attr(attr)
-            | WriteReply::Locked(attr)
+            | WriteReply::Locked { attr, .. }
             | WriteReply::Appended { attr, .. }
             | WriteReply::Copied { attr, .. }
             | WriteReply::Reserved { attr, .. }

@@ -1,0 +1,96 @@
+//! A lock that comes from another mount shows all that its previous holder did (PROTOCOL 38).
+//!
+//! The client discards what it cached before the release. It cannot make the kernel do that for names: invalidating one
+//! needs the directory's lock, and detaches mounts below it on older kernels. So the grant waits until the kernel's
+//! names have expired, and the kernel gets no more to keep while locks go back and forth. Only the first handover waits.
+
+use super::{Vfs, left, ns};
+use fusefs_types::Ino;
+use std::{
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep_until};
+
+/// The kernel keeps no names for this long after a handover.
+const UNCACHED: Duration = Duration::from_secs(30);
+/// The kernel rounds a validity up to its timer ticks, which are up to 10 ms long.
+const KERNEL_TICKS: Duration = Duration::from_millis(25);
+/// A grant does not wait for names with a longer validity than this.
+const VALIDITY_MAX: Duration = Duration::from_secs(2);
+
+/// Times are CLOCK_BOOTTIME nanoseconds.
+#[derive(Default)]
+pub(super) struct Handovers {
+    /// Cached names that expire by this time were read before a release.
+    names_void: AtomicU64,
+    /// The same for attributes.
+    attrs_void: AtomicU64,
+    /// The kernel gets no name to keep before this time.
+    uncached_until: AtomicU64,
+    /// All names that the kernel keeps expire by this time.
+    kernel_until: AtomicU64,
+}
+
+impl Handovers {
+    /// `kernel_until`: when the names expire that an earlier client process gave to the kernel.
+    pub(super) fn new(kernel_until: u64) -> Handovers {
+        Handovers { kernel_until: AtomicU64::new(kernel_until), ..Handovers::default() }
+    }
+
+    /// The time that a cached name must outlast to be used now.
+    pub(super) fn name_horizon(&self, now: u64) -> u64 {
+        now.max(self.names_void.load(SeqCst))
+    }
+
+    /// The same for attributes.
+    pub(super) fn attr_horizon(&self, now: u64) -> u64 {
+        now.max(self.attrs_void.load(SeqCst))
+    }
+
+    /// A lock has come from another mount, or is about to.
+    pub(super) fn stop_kernel_caching(&self, now: u64) {
+        self.uncached_until.fetch_max(now.saturating_add(ns(UNCACHED)), SeqCst);
+    }
+
+    /// How long the kernel may keep a name that is valid until then.
+    pub(super) fn name_ttl(&self, until: u64, now: u64) -> Duration {
+        let is_uncached = || now < self.uncached_until.load(SeqCst);
+        if is_uncached() {
+            return Duration::ZERO;
+        }
+        // A concurrent handover either waits for this name or is seen by the second check.
+        self.kernel_until.fetch_max(until, SeqCst);
+        if is_uncached() { Duration::ZERO } else { left(until, now) }
+    }
+}
+
+impl Vfs {
+    /// A lock on `locked` was granted, and no other session had given up one there for `quiet`. Returns when no cache
+    /// has anything from before that. 0 RPCs, and nothing at all if that is longer ago than the validities.
+    pub(super) async fn take_over_lock(&self, locked: Ino, quiet: Duration) {
+        let (handovers, settings) = (&self.handovers, &self.settings);
+        if quiet >= settings.attr_validity.max(settings.entry_validity).saturating_add(KERNEL_TICKS) {
+            return;
+        }
+        let now = self.now();
+        let released = now.saturating_sub(ns(quiet));
+        handovers.names_void.fetch_max(self.entry_until(released), SeqCst);
+        handovers.attrs_void.fetch_max(self.attr_until(released), SeqCst);
+        handovers.stop_kernel_caching(now);
+        let Some(kernel) = self.locks.kernel().await else { return };
+        // A lookup brings new attributes, but an open file needs none.
+        for ino in self.open.inodes() {
+            if ino != locked && (settings.resumed || self.inodes.get(ino, now).is_some()) {
+                kernel.inval_attr(ino).await;
+            }
+        }
+        if settings.entry_validity <= VALIDITY_MAX {
+            let expired = handovers.kernel_until.load(SeqCst).min(self.entry_until(released));
+            let wait = left(expired.saturating_add(ns(KERNEL_TICKS)), self.now());
+            if !wait.is_zero() {
+                sleep_until(Instant::now() + wait).await;
+            }
+        }
+    }
+}
