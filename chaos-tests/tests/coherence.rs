@@ -137,3 +137,34 @@ fn the_next_holder_of_a_lock_sees_names_and_attributes_as_the_last_one_left_them
     }
     Ok(())
 }
+
+#[test]
+fn a_lock_file_that_its_holder_removes_loses_no_count() -> Result<()> {
+    const COUNTS: u32 = 50;
+    let (_stack, a, b) = two_mounts()?;
+    fs::write(a.join("count"), "0")?;
+    let count = |mount: &PathBuf| -> Result<u32> {
+        let (path, mut done, mut in_vain) = (mount.join("lock"), 0, 0);
+        while done < COUNTS {
+            let lock = File::options().write(true).create(true).truncate(false).open(&path).context("open")?;
+            lock.lock()?;
+            if fs::metadata(&path).ok().map(|named| named.ino()) != Some(lock.metadata()?.ino()) {
+                in_vain += 1;
+                continue;
+            }
+            let n: u32 = fs::read_to_string(mount.join("count"))?.parse().context("two holders at once")?;
+            fs::write(mount.join("count"), (n + 1).to_string())?;
+            fs::remove_file(&path).context("two holders at once")?;
+            done += 1;
+        }
+        Ok(in_vain)
+    };
+    let in_vain = std::thread::scope(|scope| {
+        let threads = [&a, &b, &a, &b].map(|mount| scope.spawn(move || count(mount)));
+        threads.into_iter().map(|thread| thread.join().ok().context("a panic")?).sum::<Result<u32>>()
+    })?;
+    ensure!(in_vain > 0, "no thread ever locked a removed file");
+    let counted = fs::read_to_string(a.join("count"))?;
+    ensure!(counted == (4 * COUNTS).to_string(), "{counted}");
+    Ok(())
+}

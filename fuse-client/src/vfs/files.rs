@@ -15,7 +15,7 @@ use fusefs_types::{
 };
 
 /// Rights that an open needs.
-fn rights(flags: i32) -> Mode {
+pub(super) fn rights(flags: i32) -> Mode {
     match flags & libc::O_ACCMODE {
         libc::O_RDONLY => READ,
         libc::O_WRONLY => WRITE,
@@ -73,9 +73,8 @@ impl Vfs {
         let opening = self.opening(rq, ino);
         self.miss();
         let sent = self.now();
-        let (only_reads, second_try) = (!write && flags & libc::O_TRUNC == 0, self.second_tries.end(rq.pid));
-        let held = second_try.as_ref().and_then(|second| second.held.as_ref());
-        let is_held = only_reads && held.is_some_and(|held| held.ino == ino);
+        let second_try = self.second_tries.end(rq.pid);
+        let is_held = second_try.as_ref().is_some_and(|second| second.holds(ino, flags));
         let name = if is_held { None } else { self.way_to(rq, ino) };
         let mut first = (rights(flags) & READ != 0).then(|| self.data.first_extents(ino));
         let beyond = first.as_ref().map(FirstExtents::known);
@@ -92,8 +91,8 @@ impl Vfs {
         };
         drop(first); // what is learnt below voids only answers that are still on their way
         let arrived = if is_held && reply.is_ok() { reply } else { self.arrived(rq, reply, ino, name) };
-        if only_reads && second_try.is_none() && matches!(arrived, Err(FsError::Stale)) {
-            self.second_tries.begin(rq);
+        if second_try.is_none() && matches!(arrived, Err(FsError::Stale)) {
+            self.second_tries.begin(rq, flags);
         }
         let attr = arrived?;
         let shown = self.learn_attr(&attr, sent);

@@ -1,12 +1,13 @@
 //! Operations that change names: create, mknod, mkdir, symlink, link, unlink, rmdir, rename. Each is one mutation, so
 //! one RPC (PROTOCOL 15); directory replies keep the caches right.
 
-use super::files::Opening;
+use super::files::{Opening, rights};
 use super::{EntryAnswer, OpenAnswer, Request, Vfs, dcache::KnownName, handle::Handle, trash::meant, unexpected};
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Ino, Name,
     ops::{Create, Link, NewNode, Read, ReadReply, Rename, RenameMode, Tmpfile, Unlink, Write, WriteReply},
+    users::MountUsers,
 };
 
 /// Flags of renameat2(2), as Linux sends them.
@@ -14,11 +15,22 @@ const RENAME_NOREPLACE: u32 = 1;
 const RENAME_EXCHANGE: u32 = 2;
 const RENAME_WHITEOUT: u32 = 4;
 
+/// How often a create finds a file that is gone before it can be opened.
+const CREATES_MAX: usize = 8;
+
+/// The outcome of one attempt to create a file.
+enum Creation {
+    Made(EntryAnswer, OpenAnswer),
+    /// Another mount was faster.
+    Found(Attr),
+}
+
 impl Vfs {
     /// open(O_CREAT) of a name that the kernel believes absent. 1 RPC.
     ///
-    /// When the name exists after all and O_EXCL was not given: [`FsError::Stale`]. The caller looks the name up again
-    /// (Linux does that by itself on ESTALE) and opens it like any file, permission check and O_TRUNC included.
+    /// When the name exists after all and O_EXCL was not given, the file is opened with 1 more RPC, unless that needs
+    /// the kernel's permission check or a truncation. Then [`FsError::Stale`]: the caller looks the name up again (Linux
+    /// does that once by itself) and opens it like any file.
     pub async fn create(
         &self,
         rq: &Request,
@@ -29,10 +41,43 @@ impl Vfs {
     ) -> FsResult<(EntryAnswer, OpenAnswer)> {
         self.gate_change().await?;
         self.permit_names(rq, parent).await?;
-        let exclusive = flags & libc::O_EXCL != 0;
         let name = Name::new(name)?;
+        let is_first_try = self.second_tries.end(rq.pid).is_none();
+        for _ in 0..CREATES_MAX {
+            let found = match self.create_once(rq, parent, &name, mode, flags).await? {
+                Creation::Made(entry, opened) => return Ok((entry, opened)),
+                Creation::Found(attr) if self.needs_no_kernel_check(rq, &attr, flags) => attr,
+                Creation::Found(_) => break,
+            };
+            self.inodes.set_name(found.ino, Some((parent, name.clone())));
+            match self.open(rq, found.ino, flags).await {
+                Ok(opened) => {
+                    // With no validity: the kernel asks for name and attributes before it uses them again.
+                    let attr = self.inodes.newest(found.ino).unwrap_or(found);
+                    return Ok((self.entry(&attr, 0, Some((parent, &name))), opened));
+                }
+                Err(FsError::Stale) => drop(self.second_tries.end(rq.pid)),
+                Err(e) => return Err(e),
+            }
+        }
+        if is_first_try {
+            self.second_tries.begin(rq, flags);
+        }
+        Err(FsError::Stale)
+    }
+
+    /// Whether a create may open this file, which it has found. The kernel takes the file for a new one, so it neither
+    /// checks permissions nor truncates. The owner's rights depend on no group, ACL or sticky directory.
+    fn needs_no_kernel_check(&self, rq: &Request, found: &Attr, flags: i32) -> bool {
+        let is_plain = self.settings.users == MountUsers::default();
+        let is_allowed = found.uid == rq.uid && (found.mode >> 6) & rights(flags) == rights(flags);
+        found.kind == FileKind::Regular && is_plain && is_allowed && (flags & libc::O_TRUNC == 0 || found.size == 0)
+    }
+
+    async fn create_once(&self, rq: &Request, parent: Ino, name: &Name, mode: u16, flags: i32) -> FsResult<Creation> {
+        let exclusive = flags & libc::O_EXCL != 0;
         let creating = self.open.creating();
-        let made = self.make(rq, parent, &name, NewNode::File, mode, exclusive).await;
+        let made = self.make(rq, parent, name, NewNode::File, mode, exclusive).await;
         let opening = match &made {
             Ok((attr, _, false)) => Some(self.opening(rq, attr.ino)),
             _ => None,
@@ -47,14 +92,13 @@ impl Vfs {
         let (attr, sent, existed) = made?;
         if existed {
             self.open.not_open(attr.ino);
-            self.learn_attr(&attr, sent);
-            return Err(FsError::Stale);
+            return Ok(Creation::Found(self.learn_attr(&attr, sent)));
         }
-        let entry = self.entry(&attr, sent, Some((parent, &name)));
+        let entry = self.entry(&attr, sent, Some((parent, name)));
         self.inodes.set_pages(attr.ino, attr.change);
         let opened = self.opened(rq, attr.ino, flags, true, true);
         opening.into_iter().for_each(Opening::keep);
-        Ok((entry, opened))
+        Ok(Creation::Made(entry, opened))
     }
 
     /// open(O_TMPFILE): a file without a name. 1 RPC, and 1 in the background for the last close if it still has none.

@@ -1,9 +1,9 @@
-//! The second try of an open for reading, whose first one came by a name that another mount has given to another file.
+//! The second try of an open, whose first one came by a name that another mount has given to another file.
 //!
 //! After ESTALE Linux looks the name up and opens once more, and the application gets a second ESTALE. A file that
 //! other mounts replace all the time may be gone again between these two requests. So the client opens the file at its
 //! partition already during that lookup, which it can repeat, and holds it until the kernel's OPEN. The application
-//! then reads the file that had the name at some moment of its call, as on a local file system.
+//! then gets the file that had the name at some moment of its call, as on a local file system.
 //!
 //! No OPEN may follow, and a later call of the thread must not get what was held for this one. So the kernel may not
 //! keep the answer to such a lookup, and each further lookup has the partition check the name again.
@@ -61,8 +61,19 @@ impl Drop for HeldFile {
 /// From an ESTALE to the next OPEN of the thread.
 pub(super) struct SecondTry {
     /// What its last lookup has found.
-    pub(super) held: Option<HeldFile>,
+    held: Option<HeldFile>,
+    /// Access mode of the first try.
+    access: i32,
+    /// A lookup has found no file.
+    missed: bool,
     _expiry: AbortOnDropHandle<()>,
+}
+
+impl SecondTry {
+    /// Whether an open with these flags is this second try, of the file that is held for it.
+    pub(super) fn holds(&self, ino: Ino, flags: i32) -> bool {
+        self.access == flags & libc::O_ACCMODE && self.held.as_ref().is_some_and(|held| held.ino == ino)
+    }
 }
 
 /// Second tries by thread.
@@ -81,7 +92,7 @@ impl SecondTries {
 
     /// The client answers the first open of this thread with ESTALE.
     /// Threads that the kernel cannot number get no second try: one of them would take what is held for another.
-    pub(super) fn begin(self: &Arc<Self>, rq: &Request) {
+    pub(super) fn begin(self: &Arc<Self>, rq: &Request, flags: i32) {
         let (thread, mut threads) = (rq.pid, self.threads.lock());
         if thread == 0 || rq.is_by_descriptor() || threads.len() >= SECOND_TRIES_MAX {
             return;
@@ -91,7 +102,9 @@ impl SecondTries {
             sleep_until(Instant::now() + SECOND_TRY_MAX).await;
             drop(tries.upgrade().and_then(|tries| tries.end(thread)));
         });
-        threads.insert(thread, SecondTry { held: None, _expiry: AbortOnDropHandle::new(expiry) });
+        let access = flags & libc::O_ACCMODE;
+        threads
+            .insert(thread, SecondTry { held: None, access, missed: false, _expiry: AbortOnDropHandle::new(expiry) });
         self.some.store(true, Ordering::Release);
     }
 
@@ -110,6 +123,17 @@ impl SecondTries {
         self.some.load(Ordering::Acquire) && self.threads.lock().contains_key(&thread)
     }
 
+    /// A lookup has found no file. After the first of Linux's two, the other may still find a new one.
+    fn miss(&self, thread: u32) {
+        let is_last = |second: &mut SecondTry| {
+            second.held = None;
+            std::mem::replace(&mut second.missed, true)
+        };
+        if self.has(thread) && self.threads.lock().get_mut(&thread).is_some_and(is_last) {
+            drop(self.end(thread)); // no OPEN follows
+        }
+    }
+
     fn hold(&self, thread: u32, file: HeldFile) {
         if let Some(second) = self.threads.lock().get_mut(&thread) {
             second.held = Some(file);
@@ -123,7 +147,7 @@ impl Vfs {
         for _ in 0..HOLDS_MAX {
             let found = self.lookup_here(rq, parent, name.clone()).await?;
             let Lookup::Found(mut entry) = found else {
-                drop(self.second_tries.end(rq.pid)); // no OPEN follows
+                self.second_tries.miss(rq.pid);
                 return Ok(found);
             };
             let ino = entry.attr.ino;

@@ -91,6 +91,24 @@ async fn a_reader_opens_a_file_that_is_replaced_again_during_its_second_try() {
 }
 
 #[tokio::test]
+async fn a_create_opens_the_file_that_it_finds_only_where_the_kernel_has_nothing_to_check() {
+    let cluster = Cluster::new();
+    let (a, b) = (cluster.client(), cluster.client());
+    let ino = a.put("f", b"bytes").await.unwrap();
+    let create = async |uid, flags| {
+        let mut rq = b.rq();
+        rq.uid = uid;
+        b.vfs.create(&rq, Ino::ROOT, "f".into(), 0o600, libc::O_CREAT | flags).await
+    };
+    let (entry, opened) = create(0, libc::O_RDWR).await.unwrap();
+    assert_eq!((entry.attr.ino, b.pread(ino, opened.fh, 0, 10).await.unwrap()), (ino, "bytes".into()));
+    assert_eq!(create(5, libc::O_RDONLY).await.err(), Some(FsError::Stale), "not its owner");
+    assert_eq!(create(0, libc::O_RDWR | libc::O_TRUNC).await.err(), Some(FsError::Stale));
+    a.set("f", Change { mode: Some(0o400), ..Change::default() }).await.unwrap();
+    assert_eq!(create(0, libc::O_WRONLY).await.err(), Some(FsError::Stale));
+}
+
+#[tokio::test]
 async fn exchanged_names_and_whiteouts_are_what_both_clients_see() {
     let cluster = Cluster::new();
     let (a, b) = (cluster.client(), cluster.client());
