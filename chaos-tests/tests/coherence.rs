@@ -168,3 +168,21 @@ fn a_lock_file_that_its_holder_removes_loses_no_count() -> Result<()> {
     ensure!(counted == (4 * COUNTS).to_string(), "{counted}");
     Ok(())
 }
+
+#[test]
+fn only_one_mount_claims_a_job_by_rename() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    ["new", "cur"].iter().try_for_each(|dir| fs::create_dir(a.join(dir)))?;
+    for (job, to) in [("new/i", "cur/i"), ("new/j", "new/j.taken")] {
+        fs::write(a.join(job), "job")?;
+        fs::metadata(b.join(job))?;
+        fs::rename(a.join(job), a.join(to))?;
+        let second = fs::rename(b.join(job), b.join(to)).map_err(|error| error.kind());
+        ensure!(second == Err(std::io::ErrorKind::NotFound), "{job} to {to}: {second:?}");
+    }
+    // Other calls do not notice the kernel's retry.
+    fs::metadata(b.join("cur/i"))?;
+    fs::rename(a.join("cur/i"), a.join("done"))?;
+    ensure!(fs::read_to_string(b.join("done"))? == "job");
+    Ok(())
+}

@@ -136,7 +136,9 @@ impl Vfs {
         if attr.kind == FileKind::Directory && attr.nlink > 0 && name.is_some() {
             self.has_name(attr);
         }
-        let name = name.filter(|_| attr.kind == FileKind::Regular).map(|(dir, name)| (dir, name.clone()));
+        let name = name
+            .filter(|_| attr.kind == FileKind::Regular)
+            .map(|(dir, name)| (dir, name.clone(), self.entry_until(self.now())));
         if self.inodes.told(attr, name) && attr.kind == FileKind::Regular && self.open.has_handle(attr.ino) {
             self.locks.drop_pages(attr.ino);
         }

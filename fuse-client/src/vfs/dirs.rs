@@ -147,6 +147,7 @@ impl Vfs {
                 // Another file has the name by now, or none has.
                 Ok((attr, _)) if attr.nlink == 0 => self.names.drop_name(parent, &name),
                 Ok((attr, attr_until)) => {
+                    self.refuse_if_moved(rq, &attr, parent, &name)?;
                     let now = self.now();
                     self.told(&attr, Some((parent, &name)));
                     return Ok(Lookup::Found(EntryAnswer {
@@ -162,7 +163,7 @@ impl Vfs {
         }
         // A lease delays the changes of other mounts, so a single miss takes none.
         let lease = self.settings.exact_names || matches!(known, Some(KnownName::Absent(_)));
-        self.lookup_remote(parent, &name, lease).await
+        self.lookup_remote(rq, parent, &name, lease).await
     }
 
     /// Whether a lease says that there is no such name (PROTOCOL 53).
@@ -172,7 +173,7 @@ impl Vfs {
 
     /// Asks for the name, then for the attributes if another partition has them. An inode that was removed between the
     /// two questions may have been replaced: then this asks for the name again.
-    async fn lookup_remote(&self, parent: Ino, name: &Name, lease: bool) -> FsResult<Lookup> {
+    async fn lookup_remote(&self, rq: &Request, parent: Ino, name: &Name, lease: bool) -> FsResult<Lookup> {
         for _ in 0..LOOKUPS_MAX {
             self.miss();
             let sent = self.now();
@@ -189,11 +190,13 @@ impl Vfs {
             self.learn_attr(&dir, sent);
             let Some((ino, _)) = entry else { return Ok(Lookup::Absent(Duration::ZERO)) };
             if let Some(attr) = attr {
+                self.refuse_if_moved(rq, &attr, parent, name)?;
                 return Ok(Lookup::Found(self.entry(&attr, sent, Some((parent, name)))));
             }
             match self.attr(ino).await {
                 Ok((attr, _)) if attr.nlink == 0 => self.expire(ino),
                 Ok((attr, attr_until)) => {
+                    self.refuse_if_moved(rq, &attr, parent, name)?;
                     let now = self.now();
                     self.told(&attr, Some((parent, name)));
                     return Ok(Lookup::Found(EntryAnswer {
@@ -354,6 +357,7 @@ impl Vfs {
         if let Some(entry) = item.entry.filter(|e| !e.entry_ttl.is_zero() || !e.attr_ttl.is_zero())
             && let Ok(name) = Name::new(item.name.clone())
         {
+            self.has_moved(&entry.attr, page.dir.ino, &name);
             self.told(&entry.attr, Some((page.dir.ino, &name)));
         }
     }

@@ -29,6 +29,8 @@ struct CachedInode {
     no_capability: Hlc,
     /// Directory and name by which the kernel was told of a file last.
     name: Option<(Ino, Name)>,
+    /// The kernel trusts that name no longer than this.
+    named_until: u64,
 }
 
 impl CachedInode {
@@ -45,6 +47,7 @@ impl CachedInode {
             own_since,
             no_capability,
             name: None,
+            named_until: 0,
         }
     }
 
@@ -197,14 +200,15 @@ impl InodeCache {
         }
     }
 
-    /// The kernel is told these attributes, and perhaps a name. True when it would keep old pages: others have changed
-    /// the file since it was told last, and size and mtime are as they were.
-    pub(crate) fn told(&self, attr: &Attr, name: Option<(Ino, Name)>) -> bool {
+    /// The kernel is told these attributes, and perhaps a name with the end of its validity.
+    /// True when it would keep old pages: others have changed the file since
+    /// it was told last, and size and mtime are as they were.
+    pub(crate) fn told(&self, attr: &Attr, name: Option<(Ino, Name, u64)>) -> bool {
         let mut shard = self.shard(attr.ino).lock();
         let Some(node) = shard.peek_mut(&attr.ino) else { return false };
         node.shown = node.shown.max(attr.change);
-        if name.is_some() {
-            node.name = name;
+        if let Some((dir, name, until)) = name {
+            (node.name, node.named_until) = (Some((dir, name)), until);
         }
         let before = node.seen.replace((attr.size, attr.mtime));
         std::mem::take(&mut node.foreign) && before == node.seen
@@ -218,6 +222,13 @@ impl InodeCache {
     /// Name by which the kernel was told of the inode last.
     pub(crate) fn name(&self, ino: Ino) -> Option<(Ino, Name)> {
         self.shard(ino).lock().peek(&ino)?.name.clone()
+    }
+
+    /// Forgets and returns that name, if it is another one than this and the kernel may still trust it.
+    pub(crate) fn take_other_name(&self, ino: Ino, found: (Ino, &Name), now: u64) -> Option<(Ino, Name)> {
+        let mut shard = self.shard(ino).lock();
+        let node = shard.peek_mut(&ino).filter(|node| now < node.named_until)?;
+        node.name.take_if(|(dir, name)| (*dir, &*name) != found)
     }
 
     /// Sets or forgets it.

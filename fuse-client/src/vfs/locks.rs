@@ -18,7 +18,7 @@ use crate::{
 use async_trait::async_trait;
 use fusefs_data_path::{DataPath, Deadline};
 use fusefs_types::{
-    Attr, FsError, FsResult, Ino, SessionId,
+    Attr, FsError, FsResult, Ino, Name, SessionId,
     lock::{HeldLock, LOCK_END, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, LockTurn, SetLock},
     ops::{Read, ReadReply, Write, WriteReply},
 };
@@ -77,6 +77,8 @@ pub trait KernelCaches: Send + Sync + 'static {
     async fn inval_inode(&self, ino: Ino);
     /// As [`KernelCaches::inval_inode`] for the attributes only; takes no lock that a request may wait for.
     async fn inval_attr(&self, ino: Ino);
+    /// Ends the validity of a name, if that can be done. Waits for the directory's lock, which a request may hold.
+    async fn expire_name(&self, _dir: Ino, _name: Name) {}
 }
 
 /// One owner on one inode.
@@ -124,6 +126,8 @@ pub(super) struct Locks {
     handles: Mutex<HandleOwners>,
     pub(super) bells: Bells,
     kernel: watch::Sender<Option<Arc<dyn KernelCaches>>>,
+    /// Names expire one at a time: each may block a thread.
+    expiring: tokio::sync::Mutex<()>,
     resumed: bool,
 }
 
@@ -156,6 +160,7 @@ impl Locks {
             handles: Mutex::new(handles),
             bells: Bells::default(),
             kernel: watch::Sender::new(None),
+            expiring: tokio::sync::Mutex::default(),
             resumed,
         })
     }
@@ -359,6 +364,19 @@ impl Locks {
                 kernel.inval_inode(ino).await;
             }
         });
+    }
+
+    /// Has the kernel look a name up again, in a task of its own. After `validity` it does that anyway. False: there is
+    /// no way to the kernel.
+    pub(super) fn expire_name(self: &Arc<Self>, dir: Ino, name: Name, validity: Duration) -> bool {
+        let Some(kernel) = self.kernel.borrow().clone() else { return false };
+        let locks = self.clone();
+        self.runtime.spawn(async move {
+            if let Ok(_turn) = tokio::time::timeout(validity, locks.expiring.lock()).await {
+                kernel.expire_name(dir, name).await;
+            }
+        });
+        true
     }
 
     /// PROTOCOL 38: the next owner of the lock must see what was written under it, and every change of names.

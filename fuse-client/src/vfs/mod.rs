@@ -22,6 +22,7 @@ pub mod lock_circles;
 mod lock_handles;
 mod lock_waits;
 mod locks;
+mod moved;
 mod names;
 mod quota;
 pub mod request;

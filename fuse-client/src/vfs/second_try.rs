@@ -119,7 +119,7 @@ impl SecondTries {
         ended
     }
 
-    fn has(&self, thread: u32) -> bool {
+    pub(super) fn has(&self, thread: u32) -> bool {
         self.some.load(Ordering::Acquire) && self.threads.lock().contains_key(&thread)
     }
 

@@ -30,8 +30,8 @@ use std::{
 const WORD: &str = "page-dropper";
 /// Bytes of the number that a question and its answer have.
 const NUMBER: usize = 8;
-/// Most bytes of a message for the kernel.
-const MESSAGE_MAX: usize = 64;
+/// Most bytes of a message for the kernel, with a name.
+const MESSAGE_MAX: usize = 64 + 256;
 /// Messages that the kernel has at a time. The others wait in the socket.
 const THREADS_MAX: usize = 256;
 /// Each thread needs little more than a message.

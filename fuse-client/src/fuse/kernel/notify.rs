@@ -110,6 +110,12 @@ impl Notifier {
             Notification::InvalEntry { parent, name, expire_only } => {
                 let flags = if *expire_only { abi::notify::EXPIRE_ONLY } else { 0 };
                 out.u64(self.root.node(*parent)).u32(name.len() as u32).u32(flags);
+                if let Some(dropper) = &self.dropper
+                    && let Some(sent) =
+                        dropper.send(&[out.finish(abi::notify::INVAL_ENTRY, 0, name.len() + 1), name, &[0]].concat())
+                {
+                    return sent;
+                }
                 (abi::notify::INVAL_ENTRY, name)
             }
             Notification::Store { ino, offset, data } => {

@@ -4,7 +4,7 @@ use super::locks::{KernelLock, Locks};
 use super::notify::{Notification, Notifier};
 use crate::vfs::{KernelCaches, Request, Vfs, VfsLock};
 use async_trait::async_trait;
-use fusefs_types::{FsError, FsResult, Ino, lock::LockOp};
+use fusefs_types::{FsError, FsResult, Ino, Name, lock::LockOp};
 
 /// Offset and length of "the whole file" in an invalidation.
 const WHOLE: (i64, i64) = (0, 0);
@@ -57,6 +57,17 @@ impl KernelCaches for Notifier {
     }
     async fn inval_attr(&self, ino: Ino) {
         inval(self, ino, NO_PAGES).await;
+    }
+    async fn expire_name(&self, parent: Ino, name: Name) {
+        // Without a dropper, a client that is killed while it waits for the directory's lock would never exit.
+        if self.dropper.is_none() {
+            return;
+        }
+        let (this, n) =
+            (self.clone(), Notification::InvalEntry { parent, name: name.bytes().clone(), expire_only: true });
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || this.send(&n)).await {
+            tracing::debug!(%parent, %error, "a name stays in the kernel until it expires");
+        }
     }
 }
 
