@@ -38,3 +38,4 @@ mod trash;
 mod users;
 mod volume_keys;
 mod wires;
+mod write_behind;

@@ -57,9 +57,9 @@ fn a_rename_under_a_lock_is_committed_by_the_unlock() -> Result<()> {
         dir += 1;
         let path = a.join(format!("a/b/{dir}"));
         fs::create_dir_all(&path)?;
+        crate::delegations::burst(&path)?;
         fs::write(path.join("n"), "0")?;
-        let info = stack.fusefs(&["info", "--json", &path.display().to_string()])?;
-        Ok(serde_json::from_str::<serde_json::Value>(&info)?["holders"][0]["leased"] == true)
+        crate::delegations::is_delegated(&stack, &path)
     })?;
     let (n, new) = (format!("a/b/{dir}/n"), format!("a/b/{dir}/new"));
     lock.lock()?;

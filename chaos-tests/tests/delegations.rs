@@ -55,6 +55,16 @@ fn json(stack: &Stack, args: &[&str]) -> Result<Value> {
     serde_json::from_str(&text).with_context(|| text.clone())
 }
 
+/// So many changes in a row that the mount asks for the directory. They leave no name.
+pub(crate) fn burst(dir: &Path) -> io::Result<()> {
+    (0..16).try_for_each(|_| symlink("x", dir.join("burst")).and_then(|()| fs::remove_file(dir.join("burst"))))
+}
+
+/// Whether the partition says that a mount has this directory for itself.
+pub(crate) fn is_delegated(stack: &Stack, dir: &Path) -> Result<bool> {
+    Ok(json(stack, &["info", &dir.display().to_string()])?["holders"][0]["leased"] == true)
+}
+
 /// Makes directories in `parent` until the mount has one for itself. In their first moments partitions give none.
 fn own_directory(stack: &Stack, parent: &Path) -> Result<PathBuf> {
     fs::create_dir_all(parent)?;
@@ -63,21 +73,21 @@ fn own_directory(stack: &Stack, parent: &Path) -> Result<PathBuf> {
         found = parent.join(format!("own{tries}"));
         tries += 1;
         fs::create_dir(&found)?;
+        burst(&found)?;
         File::create_new(found.join("first"))?;
         File::open(&found)?.sync_all()?; // now its partition knows it
-        let info = json(stack, &["info", &found.display().to_string()])?;
-        Ok(info["holders"][0]["leased"] == true)
+        is_delegated(stack, &found)
     })?;
     Ok(found)
 }
 
 /// Sum of a counter over the metanodes.
-fn total(stack: &Stack, name: &str) -> Result<u64> {
+pub(crate) fn total(stack: &Stack, name: &str) -> Result<u64> {
     stack.dir.metanode_addrs().iter().map(|addr| metric(addr, name)).sum()
 }
 
 /// Partitions have had the results that applications were told, and the volume is sound.
-fn judge(stack: &Stack) -> Result<()> {
+pub(crate) fn judge(stack: &Stack) -> Result<()> {
     let otherwise = stack.answered_otherwise();
     ensure!(otherwise.is_empty(), "{otherwise:#?}");
     eventually(SOON, || stack.fusefs(&["fsck", "home"]).map(|_| true))
@@ -545,10 +555,11 @@ fn a_frozen_mount_loses_nothing_while_another_one_waits_for_its_directory() -> R
     let other = stack.mount_supervised("home", DELEGATIONS, &[])?;
     let dir = own_directory(&stack, &stack.at(0).join("a/b"))?;
     let there = stack.at(other).join(dir.strip_prefix(stack.at(0))?);
-    let mut application = None;
-    let frozen = freeze_with_pending_changes(&mut stack, || application.insert(Changes::start(&dir, 0)).hang())?;
-    let application = application.context("no application")?;
-    let pending = application.done.load(Relaxed);
+    let application = Changes::start(&dir, 0);
+    application.go_on(100)?;
+    let before = application.done.load(Relaxed);
+    let frozen = freeze_with_pending_changes(&mut stack, || application.hang())?;
+    let pending = application.done.load(Relaxed) - before;
     ensure!(pending > 0, "nothing was acknowledged without a partition");
 
     let unrelated = there.join("unrelated");
@@ -630,9 +641,9 @@ fn a_dead_mount_is_waited_for_once_and_what_was_synced_needs_no_journal() -> Res
         let dir = own_directory(&stack, &stack.at(n).join(format!("m{n}/b")))?;
         fs::create_dir(dir.with_file_name("beside"))?;
         File::create_new(dir.with_file_name("beside").join("f"))?;
-        (0..SYNCED).try_for_each(|n| change(&dir, n))?;
         dirs.push(dir);
     }
+    (0..SYNCED).try_for_each(|n| dirs.iter().try_for_each(|dir| change(dir, n)))?;
     dirs.iter().try_for_each(|dir| File::open(dir)?.sync_all())?;
 
     for metanode in &mut stack.servers.metanodes {
@@ -660,8 +671,9 @@ fn a_dead_mount_is_waited_for_once_and_what_was_synced_needs_no_journal() -> Res
     for (found, waited_ms) in &looks {
         println!("another mount waited for {waited_ms} ms");
         ensure!(*found == names_after(SYNCED), "{SYNCED} changes were synced: {found:?}");
-        ensure!((REVOKE_AFTER_MS..4 * REVOKE_AFTER_MS).contains(waited_ms), "{waited_ms} ms");
+        ensure!(*waited_ms < 4 * REVOKE_AFTER_MS, "{waited_ms} ms");
     }
+    ensure!(total(&stack, "fusefs_delegations_revoked_total")? == 2, "the two delegations were not revoked");
     let call_backs = total(&stack, "fusefs_call_backs_total")?;
     let beside = names(&there[0].with_file_name("beside"))?;
     ensure!(beside.len() == 1, "{beside:?}");

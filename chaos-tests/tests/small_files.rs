@@ -221,7 +221,7 @@ fn small_file(parent: Ino, ino: Ino, n: u64) -> [AnsweredOp; 2] {
     let pieces = vec![Piece::Inline { offset: 0, bytes: block(n) }];
     let file = CommitFile { ino, trunc_seq: 0, pieces, mtime: None, grow_to: BLOCK, kill_priv: false, set: None };
     let told = Hlc(SystemClock.wall_ns());
-    let op = |makes, write| AnsweredOp { told, makes, print: 0, body: AnsweredBody::Write(write) };
+    let op = |makes, write| AnsweredOp { told, makes, print: 0, found: Vec::new(), body: AnsweredBody::Write(write) };
     [op(ino, Write::Create(create)), op(Ino(0), Write::Commit(Commit { files: vec![file] }))]
 }
 

@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn each_change_of_a_batch_counts() {
-        let op = |body| AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, body };
+        let op = |body| AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, found: Vec::new(), body };
         let append = |len| op(AnsweredBody::Write(Write::Append(Append::new(Ino(2), Vec::new(), len))));
         let ops = vec![append(100), op(AnsweredBody::Return(Ino(1))), append(20)];
         let (session, token) = (SessionId(1), Token::default());

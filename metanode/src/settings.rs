@@ -56,7 +56,7 @@ pub struct MetanodeSettings {
     #[serde(default = "default_object_grace_ms")]
     pub object_grace_ms: u64,
     /// Milliseconds that other mounts wait for an unresponsive mount that holds a delegation, at least 10000. After
-    /// that it is revoked, and changes that the mount has acknowledged but not sent can be lost.
+    /// that it is revoked, and changes that the mount has acknowledged but not sent may conflict with newer ones.
     #[serde(default = "default_delegation_timeout_ms")]
     pub delegation_timeout_ms: u64,
     /// Bytes of one log segment.

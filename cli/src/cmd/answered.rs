@@ -3,7 +3,7 @@
 use fusefs_data_path::journal::PendingAnswer;
 use fusefs_proto::convert::journaled;
 use fusefs_types::{
-    answered::AnsweredBody,
+    answered::{AnsweredBody, LOSS_REPORTED},
     ops::{Commit, NewNode, Piece, Write},
 };
 use std::{
@@ -21,6 +21,9 @@ pub fn words(answer: &PendingAnswer) -> String {
     match journaled::decode(&answer.payload) {
         Ok(a) => match &a.op.body {
             AnsweredBody::Write(write) => write_words(write),
+            AnsweredBody::Return(ino) if a.place == LOSS_REPORTED => {
+                format!("note that an application got the error for lost changes of inode {ino}")
+            }
             AnsweredBody::Return(dir) => format!("release the delegation of directory {dir}"),
         },
         Err(_) => format!("an operation on inode {} that this version cannot read", answer.ino),
@@ -89,7 +92,7 @@ mod tests {
     fn operations_are_named_in_words_that_steer_no_terminal() {
         let unlink = Unlink { parent: Ino(5), name: Name::new("a\x1b[31m").unwrap(), directory: false };
         let body = AnsweredBody::Write(Write::Unlink(unlink));
-        let op = AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, body };
+        let op = AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, found: Vec::new(), body };
         let (partition, op_id) = (PartitionId(1), Default::default());
         let record = JournaledAnswer { partition, delegation: 2, place: 3, op_id, op, reply: None };
         let answer = |payload: Vec<u8>| PendingAnswer { number: 7, ino: Ino(5), payload: payload.into() };

@@ -11,7 +11,7 @@ use super::{
     records::{encode, request_of},
 };
 use fusefs_data_path::AnswerRefusal;
-use fusefs_meta_state::ShadowAnswer;
+use fusefs_meta_state::{Shadow, ShadowAnswer};
 use fusefs_types::{
     FileKind, FsError, FsResult, Hlc, Ino, Name, PartitionId,
     answered::AnsweredOp,
@@ -21,6 +21,7 @@ use fusefs_types::{
 };
 use std::{
     collections::BTreeMap,
+    ops::ControlFlow::{self, Break, Continue},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -50,14 +51,19 @@ enum ChangeVerdict {
     DiskFailed,
 }
 
-/// An operation in the shadow that has no record yet.
+/// An operation that the shadow has executed, and that has no record yet.
 struct NewAnswer<'a> {
     id: OpId,
     write: &'a Write,
     op: AnsweredOp,
-    reply: &'a WriteReply,
+    reply: WriteReply,
     touched: Vec<Ino>,
     is_linked: bool,
+    /// The shadow behind it.
+    after: Shadow,
+    delegation: u64,
+    place: u64,
+    now: Now,
 }
 
 impl Shared {
@@ -79,11 +85,12 @@ impl Shared {
     }
 
     /// Fails a change that builds on a lost one. Not what the client does by itself: no application would hear of it.
-    fn refuse_if_lost(&self, id: Option<OpId>, write: &Write) -> FsResult<()> {
+    fn refuse_if_lost(self: &Arc<Self>, id: Option<OpId>, write: &Write) -> FsResult<()> {
         if id.is_none() || !self.lost.some() {
             return Ok(());
         }
-        self.lost.change(&[names::directories(write), names::numbers(write)].concat(), names::writes_bytes(write))
+        let inos = [names::directories(write), names::numbers(write)].concat();
+        self.lost.change(&inos, names::writes_bytes(write)).inspect_err(|_| self.note_reports())
     }
 
     /// Waits until the partitions of a change know what earlier client processes have answered. A change of names may
@@ -120,7 +127,11 @@ impl Shared {
             wanted.retain(|dir| self.may_be_given(*dir, partition));
             let slot = if wanted.is_empty() { self.known(partition)? } else { self.slot(partition) };
             let changed = self.changed.notified();
-            match slot.with(|state| self.decide(&slot, state, (id, write), &wanted)).await {
+            let answer = || match slot.at_once(|state| self.decide(&slot, state, (id, write), &wanted)) {
+                Break(verdict) => verdict,
+                Continue(new) => self.record(&slot, new),
+            };
+            match slot.in_turn(answer).await {
                 ChangeVerdict::Told(result) => {
                     if let Ok(reply) = &result {
                         self.note_directory(DirectoryPlace::of(write), reply, false);
@@ -149,13 +160,14 @@ impl Shared {
         }
     }
 
-    fn decide(
+    /// Who answers a change. `Continue`: the shadow, once the journal has it.
+    fn decide<'a>(
         self: &Arc<Self>,
         slot: &Arc<Slot>,
         state: &mut DelegationState,
-        (id, write): (OpId, &Write),
+        (id, write): (OpId, &'a Write),
         wanted: &[Ino],
-    ) -> ChangeVerdict {
+    ) -> ControlFlow<ChangeVerdict, NewAnswer<'a>> {
         let removed = match write {
             Write::Unlink(Unlink { parent, name, directory: true }) => state.subdirectory(self.session, *parent, name),
             _ => None,
@@ -163,7 +175,7 @@ impl Shared {
         let removed = removed.flatten();
         let named = [names::directories(write), names::numbers(write), removed.into_iter().collect()].concat();
         if named.iter().any(|ino| state.is_moving(*ino)) {
-            return ChangeVerdict::Wait;
+            return Break(ChangeVerdict::Wait);
         }
         if let Some(dir) = self.missing(slot, state, names::directories(write), wanted, removed) {
             if let Some(known) = state.begin_asking(dir) {
@@ -172,46 +184,36 @@ impl Shared {
                     self.ask_ahead(slot, state, write.route().ino);
                 }
             }
-            return ChangeVerdict::Wait;
+            return Break(ChangeVerdict::Wait);
         }
         if state.attr(self.session, write.route().ino).is_none() {
-            return ChangeVerdict::Elsewhere;
+            return Break(ChangeVerdict::Elsewhere);
         }
         let (now, in_doubt) = (self.now(), slot.in_doubt.load(Ordering::Acquire));
         // What another partition does not take must not stop this one.
         if in_doubt || !state.may_answer(now) || (self.is_full() && state.load().0 > 0) {
-            return ChangeVerdict::Wait;
+            return Break(ChangeVerdict::Wait);
         }
         let shown = state.clock.plausible(names::time_shown(write), now.boot_ns);
         let told = state.clock.next(Hlc(self.seen.load(Ordering::Relaxed)).max(shown), now.boot_ns);
         let Some(answer) = state.shadow.as_ref().and_then(|shadow| shadow.answer(told, write)) else {
             let is_create = matches!(write, Write::Create(_));
-            return if is_create { ChangeVerdict::Behind(state.last_order()) } else { ChangeVerdict::Elsewhere };
+            return Break(if is_create { ChangeVerdict::Behind(state.last_order()) } else { ChangeVerdict::Elsewhere });
         };
         let ShadowAnswer { after, result, op, is_linked } = answer;
         let (reply, op) = match (result, op) {
             (Ok(reply), Some(op)) => (reply, op),
-            (Err(error), _) if error.code() >= FsError::NotLeader.code() => return ChangeVerdict::Elsewhere,
-            (result, _) => return ChangeVerdict::Told(result), // it changes nothing, so the partition need not know
+            (Err(error), _) if error.code() >= FsError::NotLeader.code() => return Break(ChangeVerdict::Elsewhere),
+            (result, _) => return Break(ChangeVerdict::Told(result)), // it changes nothing, so the partition need not know
         };
         let touched = names::touched(write, &reply);
         // In this order: a change whose outcome is not known leaves the table behind the doubt.
         if slot.is_under_way(&touched) || slot.in_doubt.load(Ordering::Acquire) {
-            return ChangeVerdict::Wait;
+            return Break(ChangeVerdict::Wait);
         }
-        match self.record(slot, state, NewAnswer { id, write, op, reply: &reply, touched, is_linked }, now) {
-            Ok(()) => {
-                state.shadow = Some(after);
-                self.seen.fetch_max(told.0, Ordering::Relaxed); // the clock of another partition may be behind
-                match state.is_trusted(self.now()) {
-                    true => ChangeVerdict::Told(Ok(reply)),
-                    false => ChangeVerdict::Late(reply, state.last_order()),
-                }
-            }
-            Err(AnswerRefusal::Busy) => ChangeVerdict::DiskBusy,
-            Err(AnswerRefusal::Full) => ChangeVerdict::Elsewhere,
-            Err(AnswerRefusal::Broken) => ChangeVerdict::DiskFailed,
-        }
+        state.begin_record();
+        let (delegation, place) = (state.number, state.next_place());
+        Continue(NewAnswer { id, write, op, reply, touched, is_linked, after, delegation, place, now })
     }
 
     /// Whether a partition can give this directory.
@@ -238,21 +240,43 @@ impl Shared {
         is_wanted.then_some(removed)
     }
 
-    /// Puts an operation into the journal, and behind those that the partition has yet to hear of. An error: it has not
-    /// happened.
-    fn record(
+    /// Puts an operation into the journal. The caller has the turn but not the state: a stalled disk stops no reader.
+    fn record(&self, slot: &Slot, new: NewAnswer<'_>) -> ChangeVerdict {
+        let payload = encode((slot.partition, new.delegation, new.place), new.id, &new.op, &new.reply);
+        let records = self.records.as_ref().ok_or(AnswerRefusal::Broken);
+        let appended = records.and_then(|records| records.append(new.write.route().ino, &payload));
+        slot.at_once(|state| {
+            let verdict = match appended {
+                Ok(record) if state.number == new.delegation => {
+                    return self.accept(slot, state, new, (record, payload.len()));
+                }
+                // The partition has ended the delegation meanwhile.
+                Ok(record) => {
+                    self.release_records(&[record]);
+                    ChangeVerdict::Elsewhere
+                }
+                Err(AnswerRefusal::Busy) => ChangeVerdict::DiskBusy,
+                Err(AnswerRefusal::Full) => ChangeVerdict::Elsewhere,
+                Err(AnswerRefusal::Broken) => ChangeVerdict::DiskFailed,
+            };
+            state.end_record(None);
+            verdict
+        })
+    }
+
+    /// Puts an operation that is in the journal behind those that the partition has yet to hear of.
+    fn accept(
         &self,
         slot: &Slot,
         state: &mut DelegationState,
         new: NewAnswer<'_>,
-        now: Now,
-    ) -> Result<(), AnswerRefusal> {
-        let NewAnswer { id, write, op, reply, touched, is_linked } = new;
-        let place = state.next_place();
-        let payload = encode((slot.partition, state.number, place), id, &op, reply);
-        let record = self.records.as_ref().ok_or(AnswerRefusal::Broken)?.append(write.route().ino, &payload)?;
+        (record, bytes): (u64, usize),
+    ) -> ChangeVerdict {
+        let NewAnswer { id, write, op, reply, touched, is_linked, after, place, now, .. } = new;
+        state.end_record(Some(after));
+        self.seen.fetch_max(op.told.0, Ordering::Relaxed); // the clock of another partition may be behind
         self.needed.lock().add(id, record);
-        match (write, reply) {
+        match (write, &reply) {
             (Write::Create(x), WriteReply::Created { attr, .. }) if attr.kind == FileKind::Directory => {
                 state.born(attr.ino, x.parent, now);
             }
@@ -265,7 +289,7 @@ impl Shared {
             }
             _ => {}
         }
-        let (bytes, order) = (payload.len(), self.next_order());
+        let order = self.next_order();
         state.push(PendingOp { place, op, record: Some((id, record)), bytes, since_ms: now.ms, order, touched });
         if is_linked {
             state.linked(order);
@@ -273,7 +297,10 @@ impl Shared {
         if state.is_news() {
             slot.work.notify_one();
         }
-        Ok(())
+        match state.is_trusted(self.now()) {
+            true => ChangeVerdict::Told(Ok(reply)),
+            false => ChangeVerdict::Late(reply, order),
+        }
     }
 
     /// Whether as much is pending as a mount may have.
@@ -356,7 +383,7 @@ impl Shared {
         let newest = reply.attrs_mut().into_iter().map(|attr| attr.change.0).max();
         self.seen.fetch_max(newest.unwrap_or(0), Ordering::Relaxed);
         for attr in reply.attrs_mut() {
-            self.heed(attr).await; // the shadow may not know the file yet, and just read its name
+            self.heed(attr); // the shadow may not know the file yet, and just read its name
         }
         // The partition may soon be asked for this directory, and then its time has to be known.
         if let Some(attr) = made

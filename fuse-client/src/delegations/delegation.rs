@@ -1,13 +1,16 @@
 //! The delegation of this mount in one partition: what the client knows of its directories, and what it has answered
 //! and the partition has not applied yet.
 //!
-//! Nothing here asks or waits. One lock guards all of it, so places ascend in the journal, too. It is held for some
-//! microseconds, and while an operation goes into the journal.
+//! Nothing here asks or waits. One lock guards all of it, and is held for some microseconds.
 
 mod ahead;
 mod listing;
 
-use super::{names, policy::idle, stamps::AnswerClock};
+use super::{
+    names,
+    policy::{IDLE_MS, idle},
+    stamps::AnswerClock,
+};
 use fusefs_meta_state::{PartitionConfig, Shadow};
 use fusefs_types::{
     Attr, Ino, SessionId, Token,
@@ -128,6 +131,10 @@ pub(super) struct Outcome {
     pub lost: Vec<PendingOp>,
     /// Inodes of which applications were told something else than the partition has.
     pub differs: Vec<Ino>,
+    /// Late operations that met a change of another session.
+    pub conflicts: u32,
+    /// Inodes that these may have left otherwise than applications were told.
+    pub merged: Vec<Ino>,
     /// Ask for nothing for a time.
     pub tight: bool,
     /// For how long a transaction has been in the way of the next operation.
@@ -177,6 +184,10 @@ pub(super) struct DelegationState {
     /// Since when the next operation waits for a transaction.
     stuck_ms: Option<u64>,
     looked_ms: u64,
+    /// The last change or grant.
+    used_ms: u64,
+    /// An operation is going into the journal. What the shadow has to heed meanwhile, its successor has to as well.
+    recording: Option<BTreeMap<Ino, Attr>>,
 }
 
 impl DelegationState {
@@ -269,8 +280,23 @@ impl DelegationState {
         self.next
     }
 
+    /// An operation begins to go into the journal, without this state's lock.
+    pub(super) fn begin_record(&mut self) {
+        self.recording = Some(BTreeMap::new());
+    }
+
+    /// It has ended. `after`: the shadow behind the operation, None = the journal has not taken it.
+    pub(super) fn end_record(&mut self, after: Option<Shadow>) {
+        let heeded = self.recording.take().unwrap_or_default();
+        if let (Some(shadow), Some(after)) = (&mut self.shadow, after) {
+            *shadow = after;
+            heeded.values().for_each(|attr| shadow.heed(attr));
+        }
+    }
+
     /// Takes an answered operation. Its directories have been used.
     pub(super) fn push(&mut self, op: PendingOp) {
+        self.used_ms = op.since_ms;
         for ino in op.write().map(names::directories).unwrap_or_default() {
             if let Some(dir) = self.dirs.get_mut(&ino) {
                 (dir.used_ms, dir.answered) = (op.since_ms, dir.answered.saturating_add(1));
@@ -304,6 +330,7 @@ impl DelegationState {
 
     /// A directory was made here: it is delegated from birth.
     pub(super) fn born(&mut self, dir: Ino, parent: Ino, now: Now) {
+        self.used_ms = now.ms;
         self.dirs.insert(dir, DelegatedDir { parent, used_ms: now.ms, ..DelegatedDir::default() });
     }
 
@@ -389,7 +416,7 @@ impl DelegationState {
     }
 
     /// Returns these directories, as far as they are delegated, with what is pending.
-    pub(super) fn give_back(&mut self, dirs: &[Ino], now: Now, mut order: impl FnMut() -> u64) {
+    pub(super) fn give_back(&mut self, dirs: &[Ino], now: Now, order: impl FnMut() -> u64) {
         let is_here = |dir: &&Ino| self.dirs.get(*dir).is_some_and(|dir| !dir.returning);
         let here: BTreeSet<Ino> = dirs.iter().filter(is_here).copied().collect();
         if self.ending || here.is_empty() {
@@ -399,7 +426,24 @@ impl DelegationState {
         if here.len() == self.dirs.len() && self.asking.is_empty() {
             return self.end();
         }
-        for ino in here {
+        self.return_each(here, now, order);
+    }
+
+    /// Returns all directories if nothing has changed for `idle_ms`: then a pause of this mount delays no other one.
+    pub(super) fn rest(&mut self, idle_ms: u64, now: Now, order: impl FnMut() -> u64) {
+        let quiet_ms = now.ms.saturating_sub(self.used_ms);
+        if self.ending || quiet_ms < idle_ms || !self.pending.is_empty() || !self.asking.is_empty() || self.lists() {
+            return;
+        }
+        // An end wastes the reserved inode numbers, and `inode32` has few. So the next burst continues the delegation.
+        if quiet_ms >= IDLE_MS || self.dirs.len() > limits::ANSWERED_OPS_MAX {
+            return self.end();
+        }
+        self.return_each(self.dirs.keys().copied().collect(), now, order);
+    }
+
+    fn return_each(&mut self, dirs: BTreeSet<Ino>, now: Now, mut order: impl FnMut() -> u64) {
+        for ino in dirs {
             if let Some(dir) = self.dirs.get_mut(&ino) {
                 dir.returning = true;
             }
@@ -407,7 +451,7 @@ impl DelegationState {
                 shadow.forget(ino);
             }
             let body = AnsweredBody::Return(ino);
-            let op = AnsweredOp { told: self.clock.last(), makes: Ino(0), print: 0, body };
+            let op = AnsweredOp { told: self.clock.last(), makes: Ino(0), print: 0, found: Vec::new(), body };
             let (place, since_ms, order) = (self.next, now.ms, order());
             self.enter(PendingOp { place, op, record: None, bytes: 0, since_ms, order, touched: vec![ino] });
             self.returns += 1;
@@ -481,7 +525,7 @@ impl DelegationState {
                 0 => NextBatch::Nothing,
                 // Waits for no question: it may be about a directory of a delegate that waits for this one.
                 _ if self.ending || self.renew => NextBatch::Due(batch(self.next, Vec::new(), self.ending)),
-                _ if self.dirs.is_empty() => NextBatch::Nothing,
+                _ if self.dirs.is_empty() => NextBatch::At(now.ms.saturating_add(LOOK_MS)),
                 _ if now.ms < renewal_ms => NextBatch::At(renewal_ms),
                 _ => NextBatch::Due(batch(self.next, Vec::new(), false)),
             };
@@ -534,13 +578,16 @@ impl DelegationState {
 
     /// The partition has answered a batch.
     pub(super) fn answered(&mut self, sent: &SentBatch, answer: &BatchAnswer, now: Now) -> Outcome {
-        let mut out = Outcome { tight: answer.tight, ..Outcome::default() };
+        let mut out = Outcome { tight: answer.tight, conflicts: answer.conflicts, ..Outcome::default() };
         (self.sent_ms, self.heard_ms) = (None, self.heard_ms.max(sent.at.ms));
         self.trusted_ns = self.trusted_ns.max(trust_from(sent.at));
         self.clock.heard(answer.stamp, now.boot_ns);
         if answer.differs != 0 {
             let wrong = self.pending.iter().filter(|op| op.place >= answer.differs);
             out.differs = wrong.flat_map(|op| op.touched.iter().copied()).collect();
+        }
+        if answer.conflicts != 0 {
+            out.merged = self.pending.iter().flat_map(|op| op.touched.iter().copied()).collect();
         }
         let before = self.pending.len();
         while self.pending.front().is_some_and(|op| op.place <= answer.mark)
@@ -626,7 +673,13 @@ mod tests {
 
     /// An operation whose place, order and record are the same number.
     fn pending(number: u64, write: Write) -> PendingOp {
-        let op = AnsweredOp { told: Hlc(number), makes: Ino(0), print: 0, body: AnsweredBody::Write(write) };
+        let op = AnsweredOp {
+            told: Hlc(number),
+            makes: Ino(0),
+            print: 0,
+            found: Vec::new(),
+            body: AnsweredBody::Write(write),
+        };
         let record = Some((OpId { number, ..OpId::default() }, number));
         PendingOp { place: number, op, record, bytes: 10, since_ms: 0, order: number, touched: vec![DIR] }
     }

@@ -12,17 +12,19 @@
 //! | `delegation` | shadow and pending operations of one partition, as a value behind a lock |
 //! | `sender` | a task for each partition: batches, renewals, call backs |
 //! | `policy` | when a directory is asked for and returned |
-//! | `successor` | what earlier client processes have left, and what is lost |
+//! | `successor`, `lost` | what earlier client processes have left; what a partition has refused |
 //! | `records`, `stamps`, `opened`, `names` | the journal's records; times; open files; inodes that a call is about |
 //!
 //! # Locks
 //!
-//! First the state of one delegation (`Slot::with`), then one of the small ones. No task has two states, or waits with
-//! a lock. A thread may wait for the journal's disk with a state, so others only try it, and wait in the runtime.
+//! First the turn of one delegation, then its state, then one of the small ones. No task has two states, or waits with
+//! a lock. The turn orders all that changes the shadow or takes a place. A thread may wait for the journal's disk with
+//! it, so others only try it, and wait in the runtime. Questions, batches and renewals need only the state.
 
 mod changes;
 mod delegation;
 mod grants;
+mod lost;
 mod names;
 mod opened;
 mod policy;
@@ -46,8 +48,10 @@ use fusefs_types::{
     problems::Problems,
     stream::CallBack,
 };
+use lost::LostInodes;
 use opened::OpenedFiles;
 use parking_lot::{Mutex, RwLock};
+pub use policy::Pace;
 use policy::Policy;
 use records::{NeededRecords, request_of};
 use std::{
@@ -58,12 +62,12 @@ use std::{
     },
     time::Duration,
 };
+use successor::EarlierRequests;
 pub use successor::unproven;
-use successor::{EarlierRequests, LostInodes};
 use tokio::{runtime::Handle, sync::Notify, time::Instant};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// A thread that waits longer than this for a state waits for the journal's disk.
+/// A thread that waits longer than this for a turn waits for the journal's disk.
 const QUICK: Duration = Duration::from_millis(2);
 /// Then it tries again after this time.
 const DISK_PAUSE: Duration = Duration::from_millis(10);
@@ -116,6 +120,7 @@ struct Shared {
     problems: Option<Problems>,
     shadow_bytes_max: u64,
     pending_bytes_max: u64,
+    idle_ms: u64,
     begun: Instant,
     runtime: Handle,
     stop: CancellationToken,
@@ -149,6 +154,7 @@ struct PendingLoad {
 /// The delegation of one partition, shared by calls and its task.
 struct Slot {
     partition: PartitionId,
+    turn: Mutex<()>,
     state: Mutex<DelegationState>,
     load: Arc<PendingLoad>,
     /// The task has something to do.
@@ -174,6 +180,7 @@ impl Slot {
         Slot {
             partition,
             oldest_maker: AtomicU64::new(state.oldest_maker()),
+            turn: Mutex::default(),
             state: Mutex::new(state),
             load,
             work: Notify::new(),
@@ -185,21 +192,29 @@ impl Slot {
         }
     }
 
-    /// Does something with the state. A thread that reads the kernel's requests may make the first poll: it never waits
-    /// for the journal's disk.
+    /// Does something with the state, while no operation goes into the journal.
     async fn with<T>(&self, work: impl FnOnce(&mut DelegationState) -> T) -> T {
+        self.in_turn(|| self.at_once(work)).await
+    }
+
+    /// Does something in this delegation's turn. A thread that reads the kernel's requests may make the first poll: it
+    /// never waits for the journal's disk.
+    async fn in_turn<T>(&self, work: impl FnOnce() -> T) -> T {
         loop {
             {
-                let state = self.state.try_lock_for(QUICK);
-                if let Some(mut state) = state {
-                    return self.change(&mut state, work);
+                let turn = self.turn.try_lock_for(QUICK);
+                if turn.is_some() {
+                    return work();
                 }
             }
             tokio::time::sleep_until(Instant::now() + DISK_PAUSE).await;
         }
     }
 
-    fn change<T>(&self, state: &mut DelegationState, work: impl FnOnce(&mut DelegationState) -> T) -> T {
+    /// Does something with the state, also while an operation goes into the journal. It must take no place, and what it
+    /// changes in the shadow may be undone.
+    fn at_once<T>(&self, work: impl FnOnce(&mut DelegationState) -> T) -> T {
+        let state = &mut *self.state.lock();
         let before = state.load();
         let done = work(state);
         let after = state.load();
@@ -224,6 +239,11 @@ impl Slot {
 impl Delegations {
     /// Starts them. Until the partitions have heard of what earlier client processes have answered, calls wait.
     pub fn new(parts: DelegationParts<impl Into<Option<AnswerRecords>>>) -> Delegations {
+        Delegations::with_pace(parts, Pace::default())
+    }
+
+    /// The same at another pace.
+    pub fn with_pace(parts: DelegationParts<impl Into<Option<AnswerRecords>>>, pace: Pace) -> Delegations {
         let DelegationParts { meta, records, clock, session, token, volume, hash_key, open, asks, memory, problems } =
             parts;
         let mut records: Option<AnswerRecords> = records.into();
@@ -245,16 +265,17 @@ impl Delegations {
             problems,
             shadow_bytes_max: memory / 3 * 2,
             pending_bytes_max: memory / 3,
+            idle_ms: pace.idle_ms,
             begun: Instant::now(),
             runtime: Handle::current(),
             stop: stop.clone(),
             slots: RwLock::default(),
             owners: RwLock::default(),
-            policy: Mutex::new(Policy::new(asks)),
+            policy: Mutex::new(Policy::new(asks, pace.burst)),
             needed: Mutex::new(needed),
             opened: OpenedFiles::default(),
             earlier,
-            lost: LostInodes::default(),
+            lost: LostInodes::new(&found),
             forget: OnceLock::new(),
             order: AtomicU64::new(found.iter().map(|(record, _)| *record).max().unwrap_or(0)),
             seen: AtomicU64::new(0),
@@ -356,14 +377,14 @@ impl Shared {
         slot.urge(order);
         loop {
             let changed = self.changed.notified();
-            if slot.with(|state| state.is_applied(order)).await {
+            if slot.at_once(|state| state.is_applied(order)) {
                 return;
             }
             changed.await;
         }
     }
 
-    async fn settle(&self, ino: Option<Ino>, why: Settle) -> FsResult<()> {
+    async fn settle(self: &Arc<Self>, ino: Option<Ino>, why: Settle) -> FsResult<()> {
         if why == Settle::Cut {
             self.wait_for_makers().await;
             return Ok(());
@@ -371,7 +392,7 @@ impl Shared {
         let Some(ino) = ino else {
             let all = self.all();
             let settle = all.iter().map(|slot| async move {
-                let order = slot.with(|state| state.last_order()).await;
+                let order = slot.at_once(|state| state.last_order());
                 self.applied(slot, order).await;
             });
             futures::future::join_all(settle).await;
@@ -384,12 +405,12 @@ impl Shared {
                 Settle::Close => state.last_bytes_of(ino),
                 Settle::QuickClose | Settle::Cut => 0,
             };
-            let order = slot.with(last).await;
+            let order = slot.at_once(last);
             if order > 0 {
                 self.applied(&slot, order).await;
             }
         }
-        self.lost.settle(ino)
+        self.lost.settle(ino).inspect_err(|_| self.note_reports())
     }
 
     /// Nothing can ask for the answer of this request again.
@@ -441,7 +462,7 @@ impl Meta for Delegations {
         }
     }
     async fn answers(&self, ino: Ino) -> bool {
-        self.shared.answers(ino).await
+        self.shared.answers(ino)
     }
     fn tell_closes(&self) {
         self.shared.meta.tell_closes();

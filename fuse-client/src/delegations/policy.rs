@@ -1,6 +1,7 @@
 //! When this mount asks for a directory, and when it returns one. Pure: time comes in as milliseconds since the mount
 //! began.
 //!
+//! - It asks only during a burst of changes, and returns everything when the burst is over ([`Pace`]).
 //! - A directory that the mount has made is asked for when the first name comes: then the grant proves that there never
 //!   was another one, and nothing has to be listed.
 //! - One that has names is asked for with the second change within a second, or with the first one if the mount has
@@ -26,7 +27,7 @@ const PAUSE_MS: u64 = 10_000;
 /// Longest one.
 const PAUSE_MS_MAX: u64 = 320_000;
 /// A directory without a change for so long is returned.
-const IDLE_MS: u64 = 60_000;
+pub(super) const IDLE_MS: u64 = 60_000;
 /// Changes with less time between them are a row.
 const ROW_MS: u64 = 1_000;
 /// Shortest row with which a directory is asked for that has names.
@@ -41,6 +42,21 @@ const ANSWERED_MIN: u32 = 4;
 const KNOWN_MAX: usize = 4096;
 /// Directories that it has listed, and whose parents it remembers.
 const LISTED_MAX: usize = 64;
+
+/// When a mount holds delegations. Others wait for a delegate that pauses, so it holds them only while they pay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pace {
+    /// Changes of names in a row, in any directories, that go to their partitions before the mount asks for one.
+    pub burst: u32,
+    /// The mount returns its directories in a partition when it has changed nothing there for so long.
+    pub idle_ms: u64,
+}
+
+impl Default for Pace {
+    fn default() -> Pace {
+        Pace { burst: 16, idle_ms: limits::DELEGATION_RENEW_MS }
+    }
+}
 
 /// Not before a call back is over.
 #[derive(Clone, Copy, Debug, Default)]
@@ -120,6 +136,8 @@ impl KnownDir {
 pub(super) struct Policy {
     /// False: this mount has only to bring to an end what an earlier client process has answered.
     asks: bool,
+    /// Changes in all directories. `needed` is [`Pace::burst`].
+    burst: ChangeRow,
     known: LruCache<Ino, KnownDir>,
     /// Directories that were listed, and their parents.
     listed: LruCache<Ino, Ino>,
@@ -132,8 +150,9 @@ fn cache<T>(entries: usize) -> LruCache<Ino, T> {
 }
 
 impl Policy {
-    pub(super) fn new(asks: bool) -> Policy {
-        Policy { asks, known: cache(KNOWN_MAX), listed: cache(LISTED_MAX), pauses: BTreeMap::new() }
+    pub(super) fn new(asks: bool, burst: u32) -> Policy {
+        let burst = ChangeRow { needed: burst, ..ChangeRow::default() };
+        Policy { asks, burst, known: cache(KNOWN_MAX), listed: cache(LISTED_MAX), pauses: BTreeMap::new() }
     }
 
     /// From now on this mount asks for nothing: the journal has failed, or a partition does not take what was answered.
@@ -166,7 +185,8 @@ impl Policy {
 
     /// This mount is about to change names in these directories.
     pub(super) fn changes(&mut self, dirs: &[Ino], now_ms: u64) {
-        if self.asks {
+        if self.asks && !dirs.is_empty() {
+            self.burst.grow(now_ms);
             dirs.iter().for_each(|dir| self.dir(*dir).row.grow(now_ms));
         }
     }
@@ -183,7 +203,9 @@ impl Policy {
     }
 
     fn may_ask(&self, partition: PartitionId, now_ms: u64) -> bool {
-        self.asks && now_ms >= self.pauses.get(&partition).copied().unwrap_or(0)
+        let ChangeRow { length, needed, .. } = self.burst;
+        let is_burst = needed == 0 || (length > needed && self.burst.goes_on(now_ms));
+        self.asks && is_burst && now_ms >= self.pauses.get(&partition).copied().unwrap_or(0)
     }
 
     fn is_worth_it(&self, ino: Ino, write: &Write, now_ms: u64) -> bool {
@@ -366,7 +388,7 @@ mod tests {
 
     #[test]
     fn a_mount_asks_for_what_it_has_made_and_not_filled() {
-        let mut policy = Policy::new(true);
+        let mut policy = Policy::new(true, 0);
         assert!(!asked(&policy, 10, 0), "it does not know this one");
         policy.made(Ino(10), Ino::ROOT, &name("a"), true);
         policy.made(Ino(11), Ino(10), &name("b"), true);
@@ -381,7 +403,7 @@ mod tests {
 
     #[test]
     fn a_directory_with_names_is_asked_for_with_the_second_change_within_a_second() {
-        let mut policy = Policy::new(true);
+        let mut policy = Policy::new(true, 0);
         assert!(!removes(&mut policy, 10, 0) && !removes(&mut policy, 10, 1_000), "now and then");
         assert!(removes(&mut policy, 10, 1_999));
         assert_eq!(policy.given(&given(10, 5), 2_000), ROW_MIN);
@@ -399,7 +421,7 @@ mod tests {
 
     #[test]
     fn a_directory_that_others_change_is_left_to_all() {
-        let mut policy = Policy::new(true);
+        let mut policy = Policy::new(true, 0);
         removes(&mut policy, 10, 0);
         policy.changed(&[Ino(10)], Some(&attr(10, 7)), 10);
         assert!(removes(&mut policy, 10, 20));
@@ -413,7 +435,7 @@ mod tests {
 
     #[test]
     fn a_directory_that_did_not_pay_needs_a_longer_row() {
-        let mut policy = Policy::new(true);
+        let mut policy = Policy::new(true, 0);
         let mut rows = Vec::new();
         for now_ms in [0, 100_000, 200_000, 300_000] {
             let length = (1..).find(|n| removes(&mut policy, 10, now_ms + n)).unwrap();
@@ -429,7 +451,7 @@ mod tests {
 
     #[test]
     fn two_writers_in_turns_cost_one_return_in_ever_longer_pauses() {
-        let mut policy = Policy::new(true);
+        let mut policy = Policy::new(true, 0);
         policy.made(Ino(10), Ino::ROOT, &name("shared"), true);
         let (mut now_ms, mut ino, mut pauses) = (0, 10, Vec::new());
         for _ in 0..8 {
@@ -455,7 +477,7 @@ mod tests {
 
     #[test]
     fn a_partition_without_room_is_left_alone_for_a_time() {
-        let mut policy = Policy::new(true);
+        let mut policy = Policy::new(true, 0);
         policy.made(Ino(10), Ino::ROOT, &name("a"), true);
         policy.pause(P, 0);
         assert!(!asked(&policy, 10, 9_999) && asked(&policy, 10, 10_000));
@@ -474,7 +496,7 @@ mod tests {
 
     #[test]
     fn a_directory_is_found_by_the_name_that_it_has_now() {
-        let mut policy = Policy::new(true);
+        let mut policy = Policy::new(true, 0);
         policy.made(Ino(10), Ino::ROOT, &name("a"), false);
         policy.renamed(Ino(10), Ino(7), &name("b"));
         assert_eq!(policy.find(Ino::ROOT, &name("a")), None);

@@ -69,7 +69,7 @@ impl Shared {
         let Some(slot) = slot else { return self.ask_partition(read).await };
         loop {
             let changed = self.changed.notified();
-            match slot.with(|state| self.look(&slot, state, &read)).await {
+            match slot.at_once(|state| self.look(&slot, state, &read)) {
                 QuestionVerdict::Told(result) => return result,
                 QuestionVerdict::Behind(order) => {
                     if order > 0 {
@@ -106,15 +106,14 @@ impl Shared {
     }
 
     /// Whether a commit of a few bytes to this file would be answered here now.
-    pub(super) async fn answers(&self, ino: Ino) -> bool {
+    pub(super) fn answers(&self, ino: Ino) -> bool {
         let Some(slot) = self.known_of(ino) else { return false };
         let now = self.now();
-        slot.with(|state| {
+        slot.at_once(|state| {
             // Only of files that it knows whole does the shadow know which attributes there are.
             let is_whole = |shadow: &Shadow| shadow.read(self.session, &Read::ListXattr { ino }).is_some();
             state.shadow.as_ref().is_some_and(is_whole) && state.may_answer(now)
         })
-        .await
     }
 
     /// Asks the partition. Its answer may have attributes of inodes that are newer here.
@@ -123,21 +122,21 @@ impl Shared {
             Read::Open { ino, .. } => self.opened.asked(*ino),
             Read::GetAttrs { ino, also } => {
                 let (ino, also) = (*ino, std::mem::take(also));
-                let also = self.unknown(also).await;
+                let also = self.unknown(also);
                 read = if also.is_empty() { Read::GetAttr { ino } } else { Read::GetAttrs { ino, also } };
             }
             _ => {}
         }
         let mut reply = self.meta.read(read).await?;
         match &reply {
-            ReadReply::Extents { attr, .. } => self.heed(attr).await,
+            ReadReply::Extents { attr, .. } => self.heed(attr),
             ReadReply::Entries { dir, .. } => self.policy.lock().listed(dir),
             _ => {}
         }
         for attr in attrs_mut(&mut reply) {
-            self.heed(attr).await;
+            self.heed(attr);
             self.seen.fetch_max(attr.change.0, Ordering::Relaxed);
-            self.renew(attr).await;
+            self.renew(attr);
         }
         Ok(reply)
     }
@@ -145,30 +144,28 @@ impl Shared {
     /// Takes note that a file keeps its names, because another session has set a flag, or that it has several. The
     /// kernel asks for a file before it removes a name, unless it did so within the validity of attributes. So this is
     /// noticed in time.
-    pub(super) async fn heed(&self, attr: &Attr) {
+    pub(super) fn heed(&self, attr: &Attr) {
         let is_special = attr.kind != FileKind::Directory && (attr.flags & KEEP_NAMES != 0 || attr.nlink > 1);
         if is_special && let Some(slot) = self.known_of(attr.ino) {
-            slot.with(|state| state.heed(attr)).await;
+            slot.at_once(|state| state.heed(attr));
         }
     }
 
     /// Those of these inodes that the shadows do not know.
-    async fn unknown(&self, mut inos: Vec<Ino>) -> Vec<Ino> {
+    fn unknown(&self, mut inos: Vec<Ino>) -> Vec<Ino> {
         for slot in self.all() {
-            inos = slot
-                .with(|state| {
-                    let is_known = |ino: Ino| state.last_order_of(ino) > 0 || state.attr(self.session, ino).is_some();
-                    inos.into_iter().filter(|ino| !is_known(*ino)).collect()
-                })
-                .await;
+            inos = slot.at_once(|state| {
+                let is_known = |ino: Ino| state.last_order_of(ino) > 0 || state.attr(self.session, ino).is_some();
+                inos.into_iter().filter(|ino| !is_known(*ino)).collect()
+            });
         }
         inos
     }
 
     /// Puts the attributes of the shadow in the place of older ones.
-    async fn renew(&self, attr: &mut Attr) {
+    fn renew(&self, attr: &mut Attr) {
         if let Some(slot) = self.known_of(attr.ino)
-            && let Some(own) = slot.with(|state| state.attr(self.session, attr.ino)).await
+            && let Some(own) = slot.at_once(|state| state.attr(self.session, attr.ino))
             && own.change > attr.change
         {
             *attr = own;

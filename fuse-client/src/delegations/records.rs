@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use fusefs_proto::convert::journaled;
 use fusefs_types::{
-    FsResult, PartitionId,
-    answered::{AnsweredOp, JournaledAnswer},
+    FsResult, Hlc, Ino, PartitionId,
+    answered::{AnsweredBody, AnsweredOp, JournaledAnswer, LOSS_REPORTED},
     ids::{OpId, Origin},
     ops::WriteReply,
 };
@@ -48,6 +48,30 @@ pub(super) fn encode(
 pub(super) fn decode(record: u64, payload: &Bytes) -> FsResult<EarlierAnswer> {
     let JournaledAnswer { partition, delegation, place, op_id: id, op, reply } = journaled::decode(payload)?;
     Ok(EarlierAnswer { record, partition, delegation, place, id, op, reply, bytes: payload.len() })
+}
+
+/// The call that has failed because operations on its inode are lost. The numbers are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum LossReport {
+    /// fsync or close.
+    Sync = 1,
+    /// A change.
+    Change = 2,
+}
+
+/// Payload of the record which says that a loss was reported: see [`LOSS_REPORTED`].
+pub(super) fn encode_report(ino: Ino, report: LossReport) -> Vec<u8> {
+    let (print, body) = (report as u64, AnsweredBody::Return(ino));
+    let op = AnsweredOp { told: Hlc(0), makes: Ino(0), print, found: Vec::new(), body };
+    let (partition, op_id) = (PartitionId(0), OpId::default());
+    journaled::encode(&JournaledAnswer { partition, delegation: 0, place: LOSS_REPORTED, op_id, op, reply: None })
+}
+
+/// Inverse of [`encode_report`]. None: it is another record.
+pub(super) fn decode_report(payload: &Bytes) -> Option<(Ino, LossReport)> {
+    let op = journaled::decode(payload).ok().filter(|answer| answer.place == LOSS_REPORTED)?.op;
+    let report = [LossReport::Sync, LossReport::Change].into_iter().find(|report| *report as u64 == op.print)?;
+    if let AnsweredBody::Return(ino) = op.body { Some((ino, report)) } else { None }
 }
 
 /// Records that are still needed.

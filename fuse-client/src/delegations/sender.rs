@@ -4,7 +4,7 @@
 //! batch again is harmless, because the partition counts the operations.
 
 use super::{
-    Shared, Slot,
+    QUICK, Shared, Slot,
     delegation::{DelegationState, HELD_MS, NextBatch, Outcome, PendingOp, SentBatch},
 };
 use fusefs_data_path::Deadline;
@@ -21,17 +21,21 @@ const AGAIN: Duration = Duration::from_secs(1);
 const REFUSED_MAX: Duration = Duration::from_secs(30);
 /// An operation that a transaction is in the way of for so long is a fault of the mount.
 const STUCK_MS: u64 = 5_000;
+/// Pause of the task while it does not get its turn.
+const STALL_LOOK_MS: u64 = 10;
 /// Questions for directories that wait for one task, at most. Their leader repeats them.
 const ASKED_MAX: usize = 1024;
 /// Key of the fault: operations that applications were told are lost. The subject is the partition.
 const OPERATIONS_LOST: &str = "operations-lost";
+/// Key of the fault: late operations got conflict names or were left out. The subject is the partition.
+const CONFLICTS: &str = "conflicts";
 
 impl Shared {
     /// The task.
     pub(super) async fn serve(self: Arc<Self>, slot: Arc<Slot>) {
         loop {
             let (work, changed) = (slot.work.notified(), self.changed.notified());
-            match self.next_batch(&slot).await {
+            match self.next_batch(&slot) {
                 Ok(sent) => self.deliver(&slot, sent).await,
                 Err(NextBatch::Held(order)) => {
                     let others = self.all().into_iter().filter(|other| other.partition != slot.partition);
@@ -47,8 +51,10 @@ impl Shared {
     }
 
     /// What is to be sent now. An error: nothing is.
-    async fn next_batch(&self, slot: &Slot) -> Result<SentBatch, NextBatch> {
-        let asked = std::mem::take(&mut *slot.asked.lock());
+    fn next_batch(&self, slot: &Slot) -> Result<SentBatch, NextBatch> {
+        // Without the turn the journal's disk stalls. Batches and renewals go on, returns and the end wait.
+        let turn = slot.turn.try_lock_for(QUICK);
+        let asked = if turn.is_some() { std::mem::take(&mut *slot.asked.lock()) } else { Vec::new() };
         let now = self.now();
         for dir in asked.iter().flat_map(|asked| &asked.dirs) {
             self.policy.lock().called_back(*dir, now.ms);
@@ -56,17 +62,22 @@ impl Shared {
         let memory: u64 = self.all().iter().map(|slot| slot.memory.load(Ordering::Relaxed)).sum();
         let others = self.all();
         let waits = |order| others.iter().any(|o| o.partition != slot.partition && o.makes_before(order));
-        slot.with(|state| {
-            asked.iter().for_each(|asked| state.called_back(asked, now, || self.next_order()));
-            if slot.in_doubt.swap(false, Ordering::AcqRel) {
-                state.end();
-            }
-            let crowded = memory > self.shadow_bytes_max;
-            for dir in state.tidy(crowded, now, || self.next_order()).into_iter().filter(|_| crowded) {
-                self.policy.lock().refused(dir, now.ms); // or the next change would read all its names again
+        slot.at_once(|state| {
+            if turn.is_some() {
+                asked.iter().for_each(|asked| state.called_back(asked, now, || self.next_order()));
+                if slot.in_doubt.swap(false, Ordering::AcqRel) {
+                    state.end();
+                }
+                state.rest(self.idle_ms, now, || self.next_order());
+                let crowded = memory > self.shadow_bytes_max;
+                for dir in state.tidy(crowded, now, || self.next_order()).into_iter().filter(|_| crowded) {
+                    self.policy.lock().refused(dir, now.ms); // or the next change would read all its names again
+                }
             }
             let urgent = slot.urgent.load(Ordering::Acquire);
             match state.next_batch((self.session, self.token), (now, urgent), waits) {
+                NextBatch::Due(batch) if turn.is_none() && batch.ends => Err(NextBatch::At(now.ms + STALL_LOOK_MS)),
+                NextBatch::At(_) | NextBatch::Nothing if turn.is_none() => Err(NextBatch::At(now.ms + STALL_LOOK_MS)),
                 NextBatch::Due(mut batch) => {
                     let (opened, more) = self.opened.take(slot.partition);
                     if more {
@@ -80,7 +91,6 @@ impl Shared {
                 other => Err(other),
             }
         })
-        .await
     }
 
     /// Sends a batch until there is an answer. If the partition goes on refusing it, the delegation ends without it:
@@ -93,7 +103,7 @@ impl Shared {
             let error = match refused.as_ref().unwrap_or(&Deadline::never()).count(sending).await {
                 Ok(answer) => {
                     let now = self.now();
-                    break self.settled(slot, |state| state.answered(&sent, &answer, now)).await;
+                    break self.settled(slot, |state| state.answered(&sent, &answer, now));
                 }
                 Err(error) => error,
             };
@@ -103,7 +113,7 @@ impl Shared {
             let lasts = error != FsError::Unavailable && patience.is_over();
             if is_over || (lasts && gives_up) {
                 tracing::debug!(partition = %slot.partition, %error, "the delegation is over");
-                break self.settled(slot, |state| Outcome { lost: state.lose(), ..Outcome::default() }).await;
+                break self.settled(slot, |state| Outcome { lost: state.lose(), ..Outcome::default() });
             }
             tracing::warn!(partition = %slot.partition, %error, "answered operations are sent again");
             if error == FsError::Unavailable {
@@ -123,16 +133,14 @@ impl Shared {
 
     /// Changes the state by an answer. Notes what is lost before any call can see that nothing is pending any more, and
     /// when earlier client processes have nothing left.
-    async fn settled(&self, slot: &Slot, change: impl FnOnce(&mut DelegationState) -> Outcome) -> Outcome {
-        let (outcome, recovered) = slot
-            .with(|state| {
-                let before = state.is_recovering();
-                let outcome = change(state);
-                self.lost.add(&outcome.lost);
-                self.earlier.lost(outcome.lost.iter().filter_map(|op| op.record).map(|(id, _)| id));
-                (outcome, before && !state.is_recovering())
-            })
-            .await;
+    fn settled(&self, slot: &Slot, change: impl FnOnce(&mut DelegationState) -> Outcome) -> Outcome {
+        let (outcome, recovered) = slot.at_once(|state| {
+            let before = state.is_recovering();
+            let outcome = change(state);
+            self.lost.add(&outcome.lost);
+            self.earlier.lost(outcome.lost.iter().filter_map(|op| op.record).map(|(id, _)| id));
+            (outcome, before && !state.is_recovering())
+        });
         if recovered {
             self.recovering.fetch_sub(1, Ordering::AcqRel);
         }
@@ -140,12 +148,16 @@ impl Shared {
     }
 
     fn conclude(&self, partition: PartitionId, outcome: Outcome) {
-        let Outcome { applied, lost, differs, tight, stuck_ms } = outcome;
+        let Outcome { applied, lost, differs, conflicts, merged, tight, stuck_ms } = outcome;
         let done = self.needed.lock().applied(&applied);
         self.release_records(&done);
         if !differs.is_empty() {
             tracing::error!(%partition, "the partition has other results than this client has told applications");
             self.forget(&differs);
+        }
+        if conflicts > 0 {
+            self.report_conflicts(partition, conflicts);
+            self.forget(&merged);
         }
         if !lost.is_empty() {
             self.lose(partition, &lost);
@@ -181,6 +193,15 @@ impl Shared {
         self.policy.lock().stop();
         let touched: Vec<Ino> = ops.iter().flat_map(|op| op.touched.iter().copied()).collect();
         self.forget(&touched);
+    }
+
+    fn report_conflicts(&self, partition: PartitionId, count: u32) {
+        tracing::warn!(%partition, count, "changes of this mount came after its delegation was revoked, and met others");
+        if let Some(problems) = &self.problems {
+            let text = "changes from before a long pause met those of other mounts, which were kept; this mount's \
+                        versions are named *.conflict-NUMBER";
+            problems.set(CONFLICTS, format!("partition {partition}"), text.to_owned());
+        }
     }
 
     fn forget(&self, inos: &[Ino]) {

@@ -13,8 +13,8 @@ use crate::meta::Meta;
 use bytes::Bytes;
 use fusefs_data_path::AnswerRecords;
 use fusefs_types::{
-    FsError, FsResult, Ino, PartitionId,
-    answered::AnsweredBody,
+    FsError, FsResult, PartitionId,
+    answered::{AnsweredBody, LOSS_REPORTED},
     ids::OpId,
     ops::{Read, ReadReply, WriteReply},
 };
@@ -34,6 +34,7 @@ pub(super) fn sort(found: &[(u64, Bytes)]) -> (BTreeMap<PartitionId, EarlierDele
     let mut replies = HashMap::new();
     for (record, payload) in found {
         let answer = match decode(*record, payload) {
+            Ok(answer) if answer.place == LOSS_REPORTED => continue,
             Ok(answer) => answer,
             Err(error) => {
                 tracing::error!(record, %error, "an answered operation in the journal cannot be read");
@@ -64,7 +65,9 @@ pub(super) fn sort(found: &[(u64, Bytes)]) -> (BTreeMap<PartitionId, EarlierDele
 pub async fn unproven(meta: &dyn Meta, mut records: AnswerRecords) -> usize {
     let found = records.recovered();
     let delegations: Vec<VecDeque<PendingOp>> = sort(&found).0.into_values().flatten().map(|(_, ops)| ops).collect();
-    let mut count = found.len();
+    let is_operation =
+        |(record, payload): &&(u64, Bytes)| !decode(*record, payload).is_ok_and(|a| a.place == LOSS_REPORTED);
+    let mut count = found.iter().filter(is_operation).count();
     for mut ops in delegations {
         while let Some(last) = ops.back()
             && !has_left_trace(meta, last).await
@@ -168,87 +171,5 @@ impl EarlierRequests {
                 self.some.store(!s.again.is_empty() || !s.replies.is_empty(), Ordering::Release);
             }
         }
-    }
-}
-
-/// What was answered and is lost. The next fsync and the next change of each inode fail, once.
-#[derive(Default)]
-pub(super) struct LostInodes {
-    some: AtomicBool,
-    state: Mutex<Lost>,
-}
-
-#[derive(Default)]
-struct Lost {
-    /// Whose next fsync or close fails.
-    unsynced: HashSet<Ino>,
-    /// Whose next change fails.
-    unchanged: HashSet<Ino>,
-    /// Files that were never made: their bytes have no place to go, and stay in the journal.
-    never_made: HashSet<Ino>,
-    /// Of the operations. A mount that has lost some begins no delegation any more, so these do not grow.
-    orders: HashSet<u64>,
-}
-
-impl LostInodes {
-    /// Whether anything was lost since this process began.
-    pub(super) fn some(&self) -> bool {
-        self.some.load(Ordering::Acquire)
-    }
-
-    /// These operations are lost.
-    pub(super) fn add(&self, ops: &[PendingOp]) {
-        if ops.is_empty() {
-            return;
-        }
-        let mut s = self.state.lock();
-        for op in ops {
-            s.unsynced.extend(&op.touched);
-            s.unchanged.extend(&op.touched);
-            s.orders.insert(op.order);
-            s.never_made.extend(Some(op.op.makes).filter(|ino| *ino != Ino(0)));
-        }
-        self.some.store(true, Ordering::Release);
-    }
-
-    /// For the caller of the operation with this order, which is not pending any more.
-    pub(super) fn operation(&self, order: u64) -> FsResult<()> {
-        let lost = self.some() && self.state.lock().orders.contains(&order);
-        if lost { Err(FsError::DelegationLost) } else { Ok(()) }
-    }
-
-    /// For fsync and close.
-    pub(super) fn settle(&self, ino: Ino) -> FsResult<()> {
-        let lost = self.some() && self.state.lock().unsynced.remove(&ino);
-        if lost { Err(FsError::DelegationLost) } else { Ok(()) }
-    }
-
-    /// For a change of these inodes, perhaps with bytes.
-    pub(super) fn change(&self, inos: &[Ino], writes_bytes: bool) -> FsResult<()> {
-        if !self.some() {
-            return Ok(());
-        }
-        let mut s = self.state.lock();
-        if writes_bytes && inos.iter().any(|ino| s.never_made.contains(ino)) {
-            return Err(FsError::Io); // "no such file" would drop the bytes
-        }
-        let lost = inos.iter().filter(|ino| s.unchanged.remove(*ino)).count();
-        if lost > 0 { Err(FsError::DelegationLost) } else { Ok(()) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use fusefs_types::{Hlc, answered::AnsweredOp};
-
-    /// A call waits for its partition when the journal has stalled.
-    #[test]
-    fn the_caller_of_a_lost_operation_hears_of_it_also_after_an_fsync_has() {
-        let (lost, dir) = (LostInodes::default(), Ino(10));
-        let op = AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, body: AnsweredBody::Return(dir) };
-        lost.add(&[PendingOp { place: 1, op, record: None, bytes: 0, since_ms: 0, order: 7, touched: vec![dir] }]);
-        assert_eq!((lost.settle(dir), lost.settle(dir)), (Err(FsError::DelegationLost), Ok(())));
-        assert_eq!((lost.operation(7), lost.operation(6)), (Err(FsError::DelegationLost), Ok(())));
     }
 }

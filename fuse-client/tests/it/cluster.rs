@@ -11,7 +11,7 @@ use fusefs_data_path::{
 use fusefs_fuse_client::meta::{Holders, Meta, Partitions};
 use fusefs_fuse_client::{
     Vfs, VfsSettings,
-    delegations::{DelegationParts, Delegations},
+    delegations::{DelegationParts, Delegations, Pace},
     vfs::{VfsParts, handle::OpenTable},
 };
 use fusefs_meta_state::{
@@ -102,6 +102,8 @@ pub struct Cluster {
     pub journal: Mutex<Option<PathBuf>>,
     /// Clients from now on ask for delegations, if they have a journal.
     pub delegating: AtomicBool,
+    /// Their pace. At first the earliest delegation and the longest hold, so that a few calls show the rules.
+    pub pace: Mutex<Pace>,
     /// The machine of the next client has lost its power since the journal was written.
     pub rebooted: AtomicBool,
     /// A planted bug: changes of names wait for no lease.
@@ -157,6 +159,7 @@ impl Cluster {
             handles: Mutex::default(),
             journal: Mutex::default(),
             delegating: AtomicBool::default(),
+            pace: Mutex::new(Pace { burst: 0, idle_ms: 60_000 }),
             rebooted: AtomicBool::default(),
             ignores_leases: AtomicBool::default(),
         })
@@ -221,19 +224,22 @@ impl Cluster {
         let mut journal = self.journal.lock().take().map(|dir| open_journal_as(&dir, settings.mount, session, mode));
         let delegating = journal.as_mut().filter(|_| self.delegating.load(Ordering::Relaxed));
         let answers: Arc<dyn Meta> = match delegating {
-            Some(journal) => Arc::new(Delegations::new(DelegationParts {
-                meta: meta.clone(),
-                records: AnswerRecords::of(journal),
-                clock: clock.clone(),
-                session,
-                token,
-                volume: VOLUME,
-                hash_key: HASH_KEY,
-                open: open.open_files(0).unwrap(),
-                asks: true,
-                memory: 96 << 20,
-                problems: None,
-            })),
+            Some(journal) => Arc::new(Delegations::with_pace(
+                DelegationParts {
+                    meta: meta.clone(),
+                    records: AnswerRecords::of(journal),
+                    clock: clock.clone(),
+                    session,
+                    token,
+                    volume: VOLUME,
+                    hash_key: HASH_KEY,
+                    open: open.open_files(0).unwrap(),
+                    asks: true,
+                    memory: 96 << 20,
+                    problems: None,
+                },
+                *self.pace.lock(),
+            )),
             None => meta.clone(),
         };
         let parts = VfsParts { settings, meta: answers, store, data, clock, session, incarnation, open, journal };
@@ -307,6 +313,17 @@ impl Cluster {
         ahead.advance_ms(self.clock.boot_ns() / 1_000_000 + ms);
         let level = fusefs_meta_state::LEVEL;
         self.state.lock().apply(&ahead, Body::Internal(Internal::SetLevel { level }));
+    }
+
+    /// The leader revokes all delegations.
+    pub fn revoke(&self) {
+        let living: Vec<u64> = self.state.lock().p.living_delegations().collect();
+        living.into_iter().for_each(|delegation| self.internal(Internal::Revoke { delegation, term: 1 }));
+    }
+
+    /// Whether a session has this directory for itself.
+    pub fn is_delegated(&self, dir: Ino) -> bool {
+        self.state.lock().p.lent(dir).is_some()
     }
 
     /// The master ends a session.

@@ -6,7 +6,7 @@ use crate::{
 };
 use fusefs_data_path::AnswerRecords;
 use fusefs_fuse_client::{
-    delegations::unproven,
+    delegations::{Pace, unproven},
     vfs::{Change, Request},
 };
 use fusefs_types::{
@@ -337,6 +337,88 @@ async fn what_the_partition_refuses_is_an_error_once_and_kept() {
         assert_eq!(names(&a, DEEP).await, ["g"]);
         let end = a.vfs.shutdown(Duration::from_secs(1)).await;
         assert!(end.unflushed > 0 && !end.fenced, "only the journal has the lost name");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_is_reported_once_however_often_the_client_restarts() {
+    ends(async {
+        let (cluster, a, _b, journal, dir) = delegates().await;
+        a.create("d/e/f").await.unwrap();
+        a.meta.spoilt.store(true, Ordering::Relaxed);
+        assert_eq!(fsyncdir(&a, dir).await, Err(FsError::DelegationLost));
+        idle(1_000).await;
+        let (mut a, mut journal) = kill(&cluster, &a, &journal);
+        assert_eq!(a.create("d/e/g").await.err(), Some(FsError::DelegationLost), "no change has heard of it yet");
+        for n in 0..3 {
+            idle(1_000).await;
+            (a, journal) = kill(&cluster, &a, &journal);
+            a.create(&format!("d/e/{n}")).await.unwrap();
+            fsyncdir(&a, dir).await.unwrap();
+        }
+        assert!(a.vfs.shutdown(Duration::from_secs(1)).await.unflushed > 0, "the journal still has the lost name");
+    })
+    .await;
+}
+
+async fn idle(ms: u64) {
+    tokio::time::sleep_until(tokio::time::Instant::now() + Duration::from_millis(ms)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_burst_is_delegated_and_only_while_it_lasts() {
+    ends(async {
+        let cluster = Cluster::new();
+        *cluster.pace.lock() = Pace::default();
+        let _journal = cluster.delegate();
+        let a = cluster.client();
+        a.mkdir("d").await.unwrap();
+        let dir = a.mkdir(DEEP).await.unwrap();
+        for _ in 0..20 {
+            idle(1_000).await;
+            a.put("d/e/new", b"state").await.unwrap();
+            a.rename("d/e/new", "d/e/state", RenameMode::Replace).await.unwrap();
+        }
+        assert_eq!(a.meta.take_counts().get("delegate"), None);
+        let mut numbers = Vec::new();
+        for burst in 0..2 {
+            idle(1_000).await;
+            for n in 0..50 {
+                numbers.push(a.create(&format!("{DEEP}/{burst}-{n}")).await.unwrap().0.ino.0);
+            }
+            assert_eq!(a.meta.take_counts()["create"], 16);
+            assert!(cluster.is_delegated(dir));
+            idle(2_100).await;
+            assert!(!cluster.is_delegated(dir));
+        }
+        assert_eq!(numbers[99], numbers[49] + 34, "the second burst uses the numbers that the first one left");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_revocation_both_mounts_keep_their_files() {
+    ends(async {
+        let (cluster, a, b, _journal, dir) = delegates().await;
+        a.put("d/e/first", b"").await.unwrap();
+        a.meta.cut(true);
+        let (attr, fh) = a.create("d/e/log").await.unwrap();
+        a.pwrite(attr.ino, fh, 0, &[7; 100_000], 0).await.unwrap();
+        a.mkdir("d/e/sub").await.unwrap();
+        cluster.clock.advance_ms(600_000);
+        cluster.revoke();
+        b.put("d/e/log", b"of b").await.unwrap();
+        a.meta.cut(false);
+        a.vfs.fsync(&a.rq(), attr.ino).await.unwrap();
+        fsyncdir(&a, dir).await.unwrap();
+        cluster.clock.advance_ms(1001);
+        let own = format!("log.conflict-{}", attr.ino.0);
+        for client in [&a, &b] {
+            assert_eq!(names(client, DEEP).await, ["first", "log", &own, "sub"]);
+            assert_eq!(client.get("d/e/log").await.unwrap(), b"of b");
+            assert_eq!(client.get(&format!("{DEEP}/{own}")).await.unwrap(), [7; 100_000]);
+        }
     })
     .await;
 }

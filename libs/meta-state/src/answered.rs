@@ -6,12 +6,14 @@
 //! - The client has executed the same code at the same feature level. So what it has answered is not refused, least of
 //!   all for want of room. If it is, everything behind it is lost, too: `mv new old` after a refused `cp old backup`
 //!   would destroy the only copy.
-//! - A revoked delegate may send what it had answered before. That counts like a new operation, as long as no other
-//!   session has changed the directories, or a file that is to be removed.
+//! - A revoked delegate may send what it had answered before, and `crate::merge` applies that. Below [`MERGE_LEVEL`] it
+//!   counts only as long as no other session has changed the directories, or a file that is to be removed.
 
 use crate::{
-    Cx, Partition, WritePlan, ops,
-    record::{Delegation, Inode, wire::answer_print},
+    Cx, Partition, WritePlan,
+    merge::Merged,
+    ops,
+    record::{Delegation, wire::answer_print},
     session,
 };
 use fusefs_types::{
@@ -20,12 +22,22 @@ use fusefs_types::{
     envelope::Caller,
     ids::OpId,
     limits::{DELEGATED_INOS, DELEGATED_INOS_MIN},
-    ops::{DELEGATION_LEVEL, Write, WriteBehind},
+    ops::{DELEGATION_LEVEL, MERGE_LEVEL, Write, WriteBehind, WriteReply},
 };
 
 /// With so many puts into the blob file a command ends: their names have 16 bits, and one more operation may bring
 /// thousands.
 const PUTS_MAX: usize = 1 << 15;
+
+/// What became of an operation.
+enum Applied {
+    /// What the application was told.
+    AsTold,
+    /// Something else, although the delegation lives.
+    Differs,
+    /// It came late, and met a change of another session.
+    Conflict,
+}
 
 impl Partition {
     /// How the delegation of a batch stands, before the batch is applied: all that a delegate hears that only says that
@@ -73,7 +85,8 @@ impl Partition {
         cx.caller = Some(Caller { session, token, op: OpId::default(), acks: Vec::new() });
         let level = self.level();
         self.meta.level = level.min(d.level);
-        self.apply_answered(cx, batch, &mut d, &mut answer);
+        let merges = level >= MERGE_LEVEL && d.over.is_some() && !self.faults.late_changes;
+        self.apply_answered(cx, (batch, merges), &mut d, &mut answer);
         self.meta.level = level;
         if batch.ends && !answer.waits && answer.refused.is_none() {
             d = d.ended(DelegationEnd::GivenBack);
@@ -89,8 +102,14 @@ impl Partition {
         let Delegation { mark, over, numbers, .. } = d;
         Ok(BatchAnswer { mark, over, numbers, stamp: self.meta.last, ..answer })
     }
-    /// Applies operations until one has to wait or is refused.
-    fn apply_answered(&mut self, cx: &mut Cx, batch: &AnsweredBatch, d: &mut Delegation, answer: &mut BatchAnswer) {
+    /// Applies or merges operations until one has to wait or is refused.
+    fn apply_answered(
+        &mut self,
+        cx: &mut Cx,
+        (batch, merges): (&AnsweredBatch, bool),
+        d: &mut Delegation,
+        answer: &mut BatchAnswer,
+    ) {
         // Each may remove as much as if it came alone, like at the client. So the command ends when all together have.
         let (cuts, mut left) = (cx.cuts, cx.cuts);
         for (place, op) in (batch.first..).zip(&batch.ops) {
@@ -102,11 +121,12 @@ impl Partition {
                 return;
             }
             cx.cuts = cuts;
-            let done = self.answered_op(cx, batch.delegation, d, op);
+            let done = self.answered_op(cx, (batch.delegation, merges), d, op);
             left = left.saturating_sub(cuts.saturating_sub(cx.cuts));
             match done {
-                Ok(same) if same || answer.differs != 0 => {}
-                Ok(_) => answer.differs = place,
+                Ok(Applied::Differs) if answer.differs == 0 => answer.differs = place,
+                Ok(Applied::AsTold | Applied::Differs) => {}
+                Ok(Applied::Conflict) => answer.conflicts += 1,
                 Err(FsError::Conflict | FsError::Overloaded) => {
                     answer.waits = true;
                     return;
@@ -121,21 +141,23 @@ impl Partition {
             d.mark = d.mark.max(place);
         }
     }
-    /// Applies one operation. False: the application was told something else.
-    fn answered_op(&mut self, cx: &mut Cx, number: u64, d: &mut Delegation, op: &AnsweredOp) -> FsResult<bool> {
+    /// Applies one operation.
+    fn answered_op(
+        &mut self,
+        cx: &mut Cx,
+        (number, merges): (u64, bool),
+        d: &mut Delegation,
+        op: &AnsweredOp,
+    ) -> FsResult<Applied> {
         let write = match &op.body {
             AnsweredBody::Write(write) if write.write_behind() != WriteBehind::Refused => write,
             AnsweredBody::Write(_) => return Err(FsError::Invalid),
             AnsweredBody::Return(dir) => {
                 self.take_back(*dir, number);
-                return Ok(true);
+                return Ok(Applied::AsTold);
             }
         };
         self.meta.last = Hlc(self.meta.last.0.saturating_add(1));
-        let late = d.over.is_some();
-        if late {
-            self.spares_news(write, op.told)?;
-        }
         (cx.now, cx.stamp) = (self.meta.last, op.told.min(self.meta.last));
         if self.faults.told_order {
             cx.now = cx.stamp;
@@ -149,29 +171,51 @@ impl Partition {
             None => return Err(FsError::Invalid),
         };
         let free = std::mem::replace(&mut self.meta.free, own);
-        self.acting = number;
-        let result = ops::write(self, cx, write);
-        // No client answers alone what other partitions have a part in. It would wait for ever.
-        let elsewhere = result == Err(FsError::Conflict) && self.plan(write) == WritePlan::Transaction;
+        (self.acting, self.merging) = (number, merges);
+        let merged = if merges { self.merge(cx, op, write) } else { None };
+        self.merging = false;
+        let result = match merged {
+            Some(merged) => merged.map(|how| if how == Merged::Whole { Applied::AsTold } else { Applied::Conflict }),
+            None => self.execute_whole(cx, op, write, d.over.is_some()),
+        };
         self.acting = 0;
         self.meta.free = free;
-        let reply = if elsewhere { Err(FsError::Invalid) } else { result }?;
+        let applied = result?;
         if let Some(range) = range {
             d.numbers[range].0 = op.makes.0 + 1;
             d.numbers.retain(|(next, end)| next < end);
         }
         self.meta.operations += 1;
-        Ok(late || op.print == 0 || op.print == answer_print(&reply))
+        Ok(applied)
+    }
+    /// Executes an operation as the client has, or not at all. `late`: its delegation is revoked.
+    fn execute_whole(&mut self, cx: &mut Cx, op: &AnsweredOp, write: &Write, late: bool) -> FsResult<Applied> {
+        if late {
+            self.spares_news(write, op.told)?;
+        }
+        let reply = self.execute_answered(cx, write)?;
+        let same = late || op.print == 0 || op.print == answer_print(&reply);
+        Ok(if same { Applied::AsTold } else { Applied::Differs })
+    }
+    /// Executes a mutation for the delegation that acts.
+    pub(crate) fn execute_answered(&mut self, cx: &mut Cx, write: &Write) -> FsResult<WriteReply> {
+        let result = ops::write(self, cx, write);
+        // No client answers alone what other partitions have a part in. It would wait for ever.
+        let elsewhere = result == Err(FsError::Conflict) && self.plan(write) == WritePlan::Transaction;
+        if elsewhere { Err(FsError::Invalid) } else { result }
     }
     /// Whether an operation that a revoked delegate had answered at the time `told` takes nothing from others.
     /// DelegationLost: it would take the last name from a file that others have changed since. They have seen the file,
     /// and nothing else may have their bytes.
     fn spares_news(&self, write: &Write, told: Hlc) -> FsResult<()> {
         let gone = write.effect().unlinked_name().and_then(|(parent, name)| self.find(parent, name));
+        let is_news = gone.is_some_and(|(_, entry)| self.is_news(entry.ino, told));
+        if is_news && !self.faults.late_changes { Err(FsError::DelegationLost) } else { Ok(()) }
+    }
+    /// Whether this is a file with one name that others have changed since the time `told`.
+    pub(crate) fn is_news(&self, ino: Ino, told: Hlc) -> bool {
         // What the delegate has done to the file itself has an earlier time.
-        let is_news = |file: &Inode| !file.is_dir() && file.nlink == 1 && file.change > told;
-        let news = gone.and_then(|(_, entry)| self.t.inodes.get(&entry.ino)).filter(is_news);
-        if news.is_some() && !self.faults.late_changes { Err(FsError::DelegationLost) } else { Ok(()) }
+        self.t.inodes.get(&ino).is_some_and(|file| !file.is_dir() && file.nlink == 1 && file.change > told)
     }
     /// Its delegate returns a directory. It may have removed it since, or never have heard that it got it.
     fn take_back(&mut self, dir: Ino, number: u64) {

@@ -6,8 +6,9 @@
 //!   request waits, and no earlier than the delegation timeout after the leader has heard of it.
 //! - A delegate believes in its delegation for `SHADOW_TRUST_MS` after it has sent what was answered. So no timeout is
 //!   shorter than `REVOKE_AFTER_MS`.
-//! - A delegation of which the leader has heard nothing counts as heard of when the first request waits: it may have
-//!   begun a moment ago. So a delegate that is gone costs each leader that time once.
+//! - A delegation of which the leader has heard nothing counts as heard of when the leader first notices it: it may
+//!   have begun a moment ago.
+//! - Time in which the leader did not run, or had no quorum, is no silence of the delegate.
 //! - From the decision to revoke on, nothing of the delegate is accepted until the log has it. Else a batch in between
 //!   would be answered, and the delegate would believe on.
 
@@ -77,6 +78,15 @@ impl CallBacks {
         let last = self.heard.entry(delegation).or_insert(now_ms);
         *last = now_ms.max(*last);
         true
+    }
+    /// These delegations live. The silence of those that the leader has not heard of counts from now on.
+    pub fn notice(&mut self, living: &[u64], now_ms: u64) {
+        self.make_room(now_ms);
+        living.iter().for_each(|delegation| _ = self.heard.entry(*delegation).or_insert(now_ms));
+    }
+    /// The leader could hear no delegate during the last `deaf_ms`.
+    pub fn excuse(&mut self, deaf_ms: u64, now_ms: u64) {
+        self.heard.values_mut().for_each(|ms| *ms = ms.saturating_add(deaf_ms).min(now_ms).max(*ms));
     }
     /// A request waits for these directories. Returns whom to ask for what now, and which delegations to revoke. A
     /// request that goes on waiting calls this again and again.
@@ -229,6 +239,16 @@ mod tests {
         assert_eq!(asked(&mut c, &d, late), [5]);
         assert_eq!(asked(&mut c, &d, late + REVOKE_AFTER_MS - 1), [5]);
         assert_eq!(c.wait(&d, late + REVOKE_AFTER_MS).1, [70]);
+    }
+
+    #[test]
+    fn silence_counts_from_the_first_notice_and_not_while_the_leader_is_deaf() {
+        let (mut c, d, pause) = (leader(), [lent(5, 70, A)], 100 * REVOKE_AFTER_MS);
+        c.notice(&[70], 0);
+        c.notice(&[70], 4_000);
+        c.excuse(pause, 4_000 + pause);
+        assert_eq!(asked(&mut c, &d, pause + REVOKE_AFTER_MS - 1), [5]);
+        assert_eq!(c.wait(&d, pause + REVOKE_AFTER_MS).1, [70]);
     }
 
     #[test]

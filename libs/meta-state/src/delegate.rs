@@ -5,8 +5,8 @@
 //!   record that is over, or none.
 //! - While it lives, no other command changes such a directory, not even one of the same session, and no other session
 //!   hears of the names in it: Conflict, and the leader calls the directory back.
-//! - A dead number stays in a directory until another command changes that. So what a revoked delegate had answered
-//!   still counts where nothing has changed since.
+//! - A dead number stays in a directory until another command changes that. So late operations that cannot be merged
+//!   (`crate::merge`) still count where nothing has changed since.
 
 use crate::{
     Cx, Partition, locks,
@@ -196,6 +196,7 @@ impl Partition {
         let refused = match self.acting {
             _ if !inode.is_dir() || self.faults.no_guard => None,
             0 => self.delegation_of(&inode).map(|_| FsError::Conflict),
+            _ if self.merging => self.delegation_of(&inode).map(|_| FsError::Conflict),
             own if own == inode.delegation || self.faults.late_changes => None,
             _ => Some(FsError::DelegationLost),
         };
@@ -230,7 +231,11 @@ impl Partition {
     }
     /// Number of delegations that live.
     pub fn delegations(&self) -> usize {
-        self.t.delegations.iter().filter(|(_, d)| d.over.is_none()).count()
+        self.living_delegations().count()
+    }
+    /// Their numbers.
+    pub fn living_delegations(&self) -> impl Iterator<Item = u64> {
+        self.t.delegations.iter().filter(|(_, d)| d.over.is_none()).map(|(number, _)| number)
     }
     /// Delegated directories that must be returned before this can be done. Questions of the delegate itself do not
     /// wait for them.

@@ -26,6 +26,7 @@ mod leases;
 mod lock_queue;
 mod lock_releases;
 mod locks;
+mod merge;
 pub mod ops;
 pub mod partition;
 pub mod record;

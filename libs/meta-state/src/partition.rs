@@ -234,6 +234,8 @@ pub struct Partition {
     /// Delegation whose operations are being applied, 0 = none. Not replicated: commands begin and end without one.
     /// What a client knows always has the client's own.
     pub(crate) acting: u64,
+    /// That delegation is revoked, and the operation at hand is being merged (`crate::merge`). Not replicated.
+    pub(crate) merging: bool,
     /// Transactions whose records the command at hand has written. Not replicated: it hands them to its caller.
     pub(crate) advanced: Vec<u64>,
 }
@@ -283,6 +285,7 @@ impl Partition {
             kept: KeptInodes::default(),
             partial: false,
             acting: 0,
+            merging: false,
             advanced: Vec::new(),
         }
     }

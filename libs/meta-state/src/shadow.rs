@@ -149,7 +149,8 @@ impl Shadow {
             Ok(reply) if !is_dense(&reply) => None,
             Ok(reply) if after.partition.t.digest() != self.partition.t.digest() => {
                 let (makes, print) = (made_by(&reply), answer_print(&reply));
-                let op = AnsweredOp { told, makes, print, body: AnsweredBody::Write(write.clone()) };
+                let found = self.partition.found_by(write);
+                let op = AnsweredOp { told, makes, print, found, body: AnsweredBody::Write(write.clone()) };
                 Some(ShadowAnswer { after, result: Ok(reply), op: Some(op), is_linked })
             }
             result => Some(ShadowAnswer { after: self.clone(), result, op: None, is_linked }),

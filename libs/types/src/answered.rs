@@ -34,6 +34,10 @@ pub struct AnsweredOp {
     pub makes: Ino,
     /// Hash of the answer that the application got, which the partition compares with its own; 0 = not compared.
     pub print: u64,
+    /// What it depends on, for a merge after a revocation: the inodes of the names that it removes or replaces (0 =
+    /// absent); the mode, owner, group, access and modification time before a setattr; a hash of the extended
+    /// attribute's value (0 = absent). Empty for other operations, and from older clients.
+    pub found: Vec<u64>,
     /// What.
     pub body: AnsweredBody,
 }
@@ -59,6 +63,10 @@ impl AnsweredOp {
     }
 }
 
+/// The place of a [`JournaledAnswer`] that is no operation, but notes that an application got the error for lost ones.
+/// Its body returns the inode, and its `print` says which call has failed: 1 = fsync or close, 2 = a change.
+pub const LOSS_REPORTED: u64 = 0;
+
 /// An answered operation as it is in the client's journal, for the next client process: that tells the partition of it,
 /// and answers the kernel if it asks again.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,8 +91,8 @@ pub struct JournaledAnswer {
 pub enum DelegationEnd {
     /// By its delegate.
     GivenBack = 1,
-    /// By the leader, because the delegate did not answer. What it had answered before still counts in directories that
-    /// no other session has changed since.
+    /// By the leader, because the delegate did not answer. What it had answered before is merged with what others
+    /// have done since.
     Revoked = 2,
     /// The partition refused an operation. Nothing behind that counts.
     Refused = 3,
@@ -120,4 +128,6 @@ pub struct BatchAnswer {
     /// Return everything, and ask for no delegation for 10 s: the node is short of room, or others wait for a directory
     /// and the session had no event stream on which to hear of it.
     pub tight: bool,
+    /// Late operations that met a change of another session: they got a conflict name, or were left out.
+    pub conflicts: u32,
 }

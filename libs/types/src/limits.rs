@@ -88,6 +88,8 @@ pub const PENDING_OPS_MAX: usize = 64 << 10;
 pub const DELEGATED_NAMES_MAX: usize = 64 << 10;
 /// Directories in one question for empty ones. Its stored answer has about 150 bytes for each.
 pub const DELEGATE_EMPTY_MAX: usize = 64;
+/// Values that say what a write-behind operation found.
+pub const ANSWERED_FOUND_MAX: usize = 8;
 /// Inode numbers that a delegation has for new inodes.
 pub const DELEGATED_INOS: u64 = 4096;
 /// It gets more when it has fewer than these.

@@ -27,6 +27,10 @@ use std::{
 const WANTED_MS: u64 = 2_000;
 /// A directory that was not returned for so long is a fault: longer than a client restart or a failover takes.
 const NOT_RETURNED_MS: u64 = 15_000;
+/// While delegations live, the leader checks this often that it can hear them.
+pub(crate) const ATTEND_EVERY_MS: u64 = 250;
+/// A longer gap between two checks is a pause of this process.
+const PAUSE_MS: u64 = 2_000;
 
 /// A directory that others want.
 #[derive(Clone, Copy)]
@@ -41,6 +45,8 @@ struct Wanted {
 struct TermMemory {
     term: u64,
     table: CallBacks,
+    /// When the leader last checked that it can hear delegates.
+    attended_ms: u64,
     /// Delegations that this leader takes away. To the table they are doomed.
     doomed: BTreeMap<u64, SessionId>,
     /// Delegations whose session had no event stream when it was to be asked.
@@ -56,7 +62,7 @@ impl Delegates {
     pub(super) fn new(group: PartitionId, timeout_ms: u64) -> Delegates {
         let table = CallBacks::with_timeout(group, timeout_ms);
         let (doomed, unasked, wanted) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        Delegates(Mutex::new(TermMemory { term: 0, table, doomed, unasked, wanted }))
+        Delegates(Mutex::new(TermMemory { term: 0, table, attended_ms: 0, doomed, unasked, wanted }))
     }
 
     /// Enters a term. The memory of a newer one stays: this request has looked who leads before that began.
@@ -64,7 +70,7 @@ impl Delegates {
         let mut s = self.0.lock();
         if term > s.term {
             s.table.enter(term, now_ms);
-            s.term = term;
+            (s.term, s.attended_ms) = (term, now_ms);
             s.doomed.clear();
             s.unasked.clear();
             s.wanted.clear();
@@ -74,6 +80,14 @@ impl Delegates {
 }
 
 impl TermMemory {
+    /// Counts the time since the last check as silence of the delegates, unless the leader could not hear them.
+    fn attend(&mut self, has_quorum: bool, now_ms: u64) {
+        let gap_ms = now_ms.saturating_sub(std::mem::replace(&mut self.attended_ms, now_ms));
+        if !has_quorum || gap_ms > PAUSE_MS {
+            self.table.excuse(gap_ms, now_ms);
+        }
+    }
+
     /// Notes that requests wait for these directories.
     fn want(&mut self, lent: &[Lent], now_ms: u64) {
         if self.wanted.len() + lent.len() > limits::CALL_BACKS_MAX {
@@ -107,6 +121,19 @@ pub(crate) struct Questions {
 }
 
 impl Replica {
+    /// Counts the silence of all delegates, whether or not a request waits. True: there are some, and this is due again
+    /// after [`ATTEND_EVERY_MS`].
+    pub(crate) fn attend_delegates(&self) -> bool {
+        let Ok(term) = self.lead() else { return false };
+        let mut s = self.delegates.enter(term, self.boot_ms());
+        let living = self.group.read(|m| m.partition().map(|p| p.living_delegations().collect::<Vec<u64>>()));
+        let Some(living) = living.ok().filter(|living| !living.is_empty()) else { return false };
+        let now_ms = self.boot_ms();
+        s.attend(self.group.read_leased(|_| ()).is_some(), now_ms);
+        s.table.notice(&living, now_ms);
+        true
+    }
+
     /// A request waits for the delegated directories that `in_the_way` finds. None: there are none.
     pub(crate) fn want(&self, in_the_way: impl Fn(&Partition) -> Vec<Lent>) -> Result<Option<Questions>, Refusal> {
         let look = || self.group.read(|m| m.partition().map(&in_the_way));
@@ -121,6 +148,9 @@ impl Replica {
             return Ok(None);
         }
         let now_ms = self.boot_ms();
+        if now_ms.saturating_sub(s.attended_ms) > PAUSE_MS {
+            s.attend(false, now_ms); // after a pause this request may run before the next check
+        }
         let (ask, revoke) = s.table.wait(&lent, now_ms);
         s.want(&lent, now_ms);
         let questions = Questions { ask, revoke: !revoke.is_empty() };

@@ -10,6 +10,7 @@ pub(crate) mod marks;
 pub(crate) mod turns;
 
 use crate::settings::{MetanodeSettings, Planted};
+pub(crate) use call_backs::ATTEND_EVERY_MS;
 use call_backs::Delegates;
 use fusefs_meta_state::{CommandOutcome, Holders, InternalReply, LockReleases, NameLeases, level_of};
 use fusefs_raft_host::{Group, GroupStatus, ProposeError};

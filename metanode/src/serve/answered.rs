@@ -8,9 +8,10 @@ use crate::{
     node::Metanode,
     replica::{Replica, machine::PartitionMachine},
 };
+use fusefs_meta_state::{Asked, Partition};
 use fusefs_types::{
     FsError, Hlc, Ino, PartitionId, SessionId,
-    answered::{AnsweredBatch, BatchAnswer},
+    answered::{AnsweredBatch, AnsweredBody, BatchAnswer},
     auth::Principal,
     ops::{DELEGATION_LEVEL, Envelope, Refusal},
 };
@@ -81,6 +82,10 @@ impl Metanode {
             let place = answer.differs;
             tracing::error!(%partition, %session, delegation, place, "this client has answered otherwise than we do");
         }
+        if answer.conflicts != 0 {
+            let conflicts = answer.conflicts;
+            tracing::warn!(%partition, %session, conflicts, "late changes of a revoked delegate met those of others");
+        }
         if answer.over.is_some() || answer.mark == u64::MAX {
             replica.delegation_over(delegation);
         }
@@ -98,7 +103,7 @@ impl Metanode {
         opened: &[Ino],
         end: Instant,
     ) -> Result<BatchAnswer, Refusal> {
-        let (mut differs, mut held_in) = (0, None);
+        let (mut differs, mut conflicts, mut held_in) = (0, 0u32, None);
         loop {
             let unlocked = replica.shared.unlocked();
             let term = replica.lead()?;
@@ -115,8 +120,9 @@ impl Metanode {
             if differs == 0 {
                 differs = answer.differs;
             }
+            conflicts = conflicts.saturating_add(answer.conflicts);
             if !answer.waits || Instant::now() >= end {
-                return Ok(BatchAnswer { differs, ..answer });
+                return Ok(BatchAnswer { differs, conflicts, ..answer });
             }
             let next = answer.mark.saturating_add(1);
             let applied = usize::try_from(next.saturating_sub(batch.first)).unwrap_or(usize::MAX);
@@ -124,11 +130,23 @@ impl Metanode {
             batch.first = next;
             // One command does not take all of a batch that removes much.
             if applied == 0 {
+                self.recall_for(replica, batch)?;
                 // No turn is held meanwhile: the transaction may wait for other batches.
                 let _ = timeout_at(end.min(Instant::now() + LOCK_LOOK_EVERY), unlocked).await;
                 self.jitter(2).await;
             }
         }
+    }
+
+    /// Recalls what other delegates have of the directories that the first operation needs. Only a late one meets any.
+    fn recall_for(&self, replica: &Replica, batch: &AnsweredBatch) -> Result<(), Refusal> {
+        let Some(AnsweredBody::Write(write)) = batch.ops.first().map(|op| &op.body) else { return Ok(()) };
+        let in_the_way = |p: &Partition| {
+            let mut lent = p.in_the_way(Asked::Write(write));
+            lent.retain(|lent| lent.delegation != batch.delegation);
+            lent
+        };
+        self.call_back(replica, in_the_way).map(drop)
     }
 }
 

@@ -3,7 +3,10 @@
 //! silent clients, when others wait for their directories.
 
 use super::next_round;
-use crate::{node::Metanode, replica::Replica};
+use crate::{
+    node::Metanode,
+    replica::{ATTEND_EVERY_MS, Replica},
+};
 use fusefs_meta_state::{Partition, Work, ops::quota::Stray};
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, PartitionId, SessionId,
@@ -88,6 +91,8 @@ impl Metanode {
         let (mut told, mut undone) = (false, false);
         // Transactions that wait for a look. In which term all had one, and when they get the next.
         let (mut queue, mut looked, mut all_due) = (BTreeSet::new(), None, Instant::now());
+        // Whether delegations lived at the last check, and when the next one is due.
+        let (mut attends, mut attend_due) = (false, Instant::now());
         loop {
             tokio::select! {
                 biased;
@@ -95,6 +100,7 @@ impl Metanode {
                 () = replica.stop.cancelled() => break,
                 () = replica.shared.txn_wake.notified() => {}
                 changed = status.changed() => if changed.is_err() { break },
+                () = sleep_until(attend_due), if attends => {}
                 () = sleep_until(all_due), if undone => {}
                 () = next_round(&replica, tick), if !undone => {}
             }
@@ -105,6 +111,10 @@ impl Metanode {
             } else if looked.replace(term) != Some(term) || all_due <= Instant::now() {
                 replica.group.read(|m| queue.extend(m.partition().into_iter().flat_map(Partition::running_txns)));
                 all_due = Instant::now() + tick;
+            }
+            if !attends || attend_due <= Instant::now() {
+                attends = replica.attend_delegates();
+                attend_due = Instant::now() + Duration::from_millis(ATTEND_EVERY_MS);
             }
             // Revocations first: transactions may fill the flight, and wait for these directories.
             undone = leads && (self.revoke_silent(&replica, &flight) | self.launch(&replica, &flight, &mut queue));

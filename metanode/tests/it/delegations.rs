@@ -68,7 +68,13 @@ fn batch(given: &Delegated, first: u64, ops: Vec<AnsweredOp>) -> AnsweredBatch {
 }
 
 fn op(given: &Delegated, makes: u64, write: Write) -> AnsweredOp {
-    AnsweredOp { told: given.attr.change, makes: Ino(makes), print: 0, body: AnsweredBody::Write(write) }
+    AnsweredOp {
+        told: given.attr.change,
+        makes: Ino(makes),
+        print: 0,
+        found: Vec::new(),
+        body: AnsweredBody::Write(write),
+    }
 }
 
 /// Makes a file with the nth number of the delegation.
@@ -77,7 +83,7 @@ fn made(given: &Delegated, n: u64, dir: Ino, text: &str) -> AnsweredOp {
 }
 
 fn returned(given: &Delegated, dir: Ino) -> AnsweredOp {
-    AnsweredOp { told: given.attr.change, makes: Ino(0), print: 0, body: AnsweredBody::Return(dir) }
+    AnsweredOp { told: given.attr.change, makes: Ino(0), print: 0, found: Vec::new(), body: AnsweredBody::Return(dir) }
 }
 
 /// Sends a batch to the partition of the directory until that answers.
@@ -159,6 +165,36 @@ async fn a_silent_delegate_is_waited_for_once_and_loses_only_what_others_have_ch
     assert_eq!(refused, (1, Some(DelegationEnd::Refused), Some(FsError::DelegationLost)));
     assert_eq!(b.lookup(others[1], "a").await, Ok(Some(Ino(given.numbers[0].0))));
     assert_eq!(b.lookup(others[1], "lost").await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_counts_the_silence_of_a_delegate_before_any_request_waits() {
+    let world = world(1, 1).await;
+    let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
+    let (dir, _) = delegated(&a, "d").await;
+    world.stop(0).await;
+    world.start(0).await;
+    pause(REVOKE_AFTER_MS + 5_000).await;
+    let begun = Instant::now();
+    b.create(dir, "b", NewNode::File).await.unwrap();
+    assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_batch_recalls_the_directory_from_its_next_delegate() {
+    let world = World::new(1, 1).await;
+    raise_to(&world, fusefs_types::ops::MERGE_LEVEL).await;
+    let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
+    let (dir, given) = delegated(&a, "d").await;
+    let next = ask(&b, dir, 0).await.unwrap();
+    let mut stream = world.node(0).open_stream(&b.envelope(None)).ok().unwrap();
+    let returning = async {
+        assert_eq!(called_back(&mut stream).await.dirs, [dir]);
+        send(&b, dir, batch(&next, 1, vec![made(&next, 0, dir, "f"), returned(&next, dir)]), &[]).await.unwrap();
+    };
+    let (answer, ()) = tokio::join!(send(&a, dir, batch(&given, 1, vec![made(&given, 0, dir, "f")]), &[]), returning);
+    assert_eq!(answer.map(|answer| (answer.mark, answer.conflicts)), Ok((1, 1)));
+    assert_eq!(b.lookup(dir, "f").await, Ok(Some(Ino(next.numbers[0].0))));
 }
 
 /// One node with the default delegation timeout.

@@ -20,7 +20,7 @@ pub fn op(o: &AnsweredOp) -> pb::AnsweredOp {
         AnsweredBody::Write(write) => B::Write(ops::write(write)),
         AnsweredBody::Return(dir) => B::Returned(dir.0),
     };
-    pb::AnsweredOp { told: o.told.0, makes: o.makes.0, print: o.print, body: Some(body) }
+    pb::AnsweredOp { told: o.told.0, makes: o.makes.0, print: o.print, found: o.found.clone(), body: Some(body) }
 }
 
 /// Operation from the wire.
@@ -30,7 +30,8 @@ pub fn from_op(o: pb::AnsweredOp) -> FsResult<AnsweredOp> {
         B::Write(write) => AnsweredBody::Write(ops::from_write(Some(write))?),
         B::Returned(dir) => AnsweredBody::Return(Ino(dir)),
     };
-    Ok(AnsweredOp { told: Hlc(o.told), makes: Ino(o.makes), print: o.print, body })
+    let found = list(o.found, limits::ANSWERED_FOUND_MAX, Ok)?;
+    Ok(AnsweredOp { told: Hlc(o.told), makes: Ino(o.makes), print: o.print, found, body })
 }
 
 /// Batch to the wire.
@@ -71,6 +72,7 @@ fn answer(a: &BatchAnswer) -> pb::BatchAnswer {
         stamp: a.stamp.0,
         numbers: numbers(&a.numbers),
         tight: a.tight,
+        conflicts: a.conflicts,
     }
 }
 
@@ -85,6 +87,7 @@ fn from_answer(a: pb::BatchAnswer) -> FsResult<BatchAnswer> {
         stamp: Hlc(a.stamp),
         numbers: from_numbers(a.numbers)?,
         tight: a.tight,
+        conflicts: a.conflicts,
     })
 }
 

@@ -248,7 +248,7 @@ fn limits_answer_with_their_errno() {
 fn a_batch_has_no_more_operations_and_pieces_than_a_command_may_bring() {
     let op = |pieces| {
         let body = AnsweredBody::Write(commit(vec![Piece::Hole { offset: 0, len: 1 }; pieces]));
-        AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, body }
+        AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, found: Vec::new(), body }
     };
     let taken = |count, pieces| {
         let (session, token, ops) = (Default::default(), Default::default(), vec![op(pieces); count]);

@@ -409,7 +409,7 @@ impl Make {
             }
             _ => AnsweredBody::Return(self.ino()),
         };
-        AnsweredOp { told, makes, print, body }
+        AnsweredOp { told, makes, print, found: self.some(5, Make::u64), body }
     }
     pub fn journaled_answer(&mut self) -> JournaledAnswer {
         let reply = self.below(Make::INNER_WRITE_REPLIES);
@@ -443,6 +443,7 @@ impl Make {
             stamp: self.hlc(),
             numbers: self.numbers(),
             tight: self.bool(),
+            conflicts: self.u32(),
         }
     }
     pub fn write_reply(&mut self, variant: usize) -> WriteReply {

@@ -23,7 +23,7 @@ impl DelegationState {
     }
 
     /// Whether names are being read.
-    fn lists(&self) -> bool {
+    pub(super) fn lists(&self) -> bool {
         self.dirs.values().any(|dir| dir.listing.is_some())
     }
 
@@ -112,6 +112,9 @@ impl DelegationState {
     /// A partition has told these attributes: see [`fusefs_meta_state::Shadow::heed`].
     pub(in crate::delegations) fn heed(&mut self, attr: &Attr) {
         if let Some(shadow) = &mut self.shadow {
+            if let Some(heeded) = self.recording.as_mut().filter(|_| shadow.knows(attr.ino)) {
+                heeded.insert(attr.ino, *attr);
+            }
             shadow.heed(attr);
         }
         if attr.flags & KEEP_NAMES != 0 && self.lists() {

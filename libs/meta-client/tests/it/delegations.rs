@@ -14,7 +14,8 @@ const ONE: PartitionId = PartitionId(1);
 
 /// One operation.
 fn batch(first: u64, told: u64) -> AnsweredBatch {
-    let op = AnsweredOp { told: Hlc(told), makes: Ino(0), print: 0, body: AnsweredBody::Return(Ino(2)) };
+    let op =
+        AnsweredOp { told: Hlc(told), makes: Ino(0), print: 0, found: Vec::new(), body: AnsweredBody::Return(Ino(2)) };
     let token = Token { attach: 0, incarnation: Incarnation(1) };
     AnsweredBatch { session: SessionId(77), token, delegation: 9, first, ops: vec![op], ends: false }
 }

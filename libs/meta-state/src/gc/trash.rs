@@ -91,7 +91,7 @@ impl Partition {
     pub(crate) fn is_kept(&self, ino: Ino) -> bool {
         !self.t.removed.is_empty() && self.removed_of(ino).any(|(_, removed)| !removed.given_up)
     }
-    fn removed_of(&self, ino: Ino) -> impl Iterator<Item = (RemovedId, Removed)> {
+    pub(crate) fn removed_of(&self, ino: Ino) -> impl Iterator<Item = (RemovedId, Removed)> {
         self.t.removed.range(&RemovedId { ino, removed: Hlc(0) }).take_while(move |(id, _)| id.ino == ino)
     }
     /// The inode, if it has no name and is in the trash, or was until it was given up.

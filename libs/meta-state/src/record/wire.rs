@@ -54,7 +54,7 @@ pub fn answer_print(reply: &WriteReply) -> u64 {
     hash(&bytes).max(1)
 }
 
-fn hash(bytes: &[u8]) -> u64 {
+pub(crate) fn hash(bytes: &[u8]) -> u64 {
     let mut h = SipHasher13::new();
     h.write(bytes);
     h.finish()

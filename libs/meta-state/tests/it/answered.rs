@@ -71,11 +71,11 @@ fn chmod(ino: Ino, mode: u16) -> Write {
 
 /// Answered a moment ago; `makes` = 0 for no inode.
 fn op(makes: u64, write: Write) -> AnsweredOp {
-    AnsweredOp { told: Hlc(u64::MAX), makes: Ino(makes), print: 0, body: AnsweredBody::Write(write) }
+    AnsweredOp { told: Hlc(u64::MAX), makes: Ino(makes), print: 0, found: Vec::new(), body: AnsweredBody::Write(write) }
 }
 
 fn returned(dir: Ino) -> AnsweredOp {
-    AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, body: AnsweredBody::Return(dir) }
+    AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, found: Vec::new(), body: AnsweredBody::Return(dir) }
 }
 
 fn batch(given: &Delegated, first: u64, ops: Vec<AnsweredOp>) -> AnsweredBatch {

@@ -273,7 +273,13 @@ impl Pair {
             return self.take(dir);
         }
         let told = self.now();
-        self.pending.push(AnsweredOp { told, makes: Ino(0), print: 0, body: AnsweredBody::Return(dir) });
+        self.pending.push(AnsweredOp {
+            told,
+            makes: Ino(0),
+            print: 0,
+            found: Vec::new(),
+            body: AnsweredBody::Return(dir),
+        });
         self.shadow.forget(dir);
         self.flush();
         assert!(!self.knows(dir));

@@ -9,6 +9,7 @@ mod delegations;
 mod flock;
 mod fuzz;
 mod lock_queue;
+mod merge;
 mod model;
 mod names;
 mod owners;

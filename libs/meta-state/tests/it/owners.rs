@@ -132,7 +132,13 @@ fn what_a_client_has_answered_at_an_earlier_level_counts_too() {
     let (uid, gid, node) = (11, 20, NewNode::File);
     let make = Create { parent: dir, name: name("f"), node, mode: 0o644, masked: 0, uid, gid, exclusive: true };
     let answered = [(f, Write::Create(make)), (Ino(0), Write::SetAttr(chown(f, 12, 20)))];
-    let op = |(makes, write)| AnsweredOp { told: r.stamp(), makes, print: 0, body: AnsweredBody::Write(write) };
+    let op = |(makes, write)| AnsweredOp {
+        told: r.stamp(),
+        makes,
+        print: 0,
+        found: Vec::new(),
+        body: AnsweredBody::Write(write),
+    };
     let (delegation, ops) = (given.delegation, Vec::from(answered.map(op)));
     let batch = AnsweredBatch { session: SESSION, token: token(), delegation, first: 1, ops, ends: false };
     let CommandOutcome::Answered(Ok(answer)) = r.apply(Body::Answered(batch)) else { panic!("refused") };

@@ -141,6 +141,9 @@ pub struct Recall {
 /// Feature level of a partition from which on it can give delegations.
 pub const DELEGATION_LEVEL: u32 = 7;
 
+/// Feature level of a partition from which on it merges the late operations of a revoked delegate by name.
+pub const MERGE_LEVEL: u32 = 10;
+
 /// The session wants to change the names in a directory alone, and to answer that by itself
 /// (`docs/internals/delegations.md`). Reply: [`Delegated`](super::Delegated). From feature level [`DELEGATION_LEVEL`]
 /// on. Errors: NotFound, NotDirectory, Conflict (another session has the directory), NotSupported and NoSpace (the

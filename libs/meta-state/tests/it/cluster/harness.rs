@@ -377,8 +377,11 @@ impl Cluster {
     }
     /// Raises all groups to the newest feature level, as the masters do when all metanodes know it.
     pub fn raise(&mut self) -> Check {
+        self.raise_to(LEVEL)
+    }
+    pub fn raise_to(&mut self, level: u32) -> Check {
         for i in 0..PARTS {
-            self.internal(i, Internal::SetLevel { level: LEVEL })?.map_err(|e| e.to_string())?;
+            self.internal(i, Internal::SetLevel { level })?.map_err(|e| e.to_string())?;
         }
         Ok(())
     }

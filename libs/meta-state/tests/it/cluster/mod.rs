@@ -554,7 +554,8 @@ fn run_delegating(
     (faults, bug): (Faults, Option<Bug>),
 ) -> Result<BTreeMap<String, u64>, String> {
     let mut c = cluster(seed, scripts, faults);
-    c.raise()?;
+    // The oracle knows one tree, which a merge with conflict names leaves. `crate::merge` tests those.
+    c.raise_to(fusefs_types::ops::MERGE_LEVEL - 1)?;
     c.delegate(bug)?;
     judge(c, faults)
 }

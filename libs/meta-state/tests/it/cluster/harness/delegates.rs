@@ -450,7 +450,7 @@ impl Cluster {
             if !keeps {
                 shadow.forget(dir);
             }
-            l.journal.push_back(AnsweredOp { told, makes: Ino(0), print: 0, body });
+            l.journal.push_back(AnsweredOp { told, makes: Ino(0), print: 0, found: Vec::new(), body });
             self.count("a directory is returned");
         }
     }

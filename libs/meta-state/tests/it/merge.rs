@@ -1,0 +1,263 @@
+//! Late operations of a revoked delegate, from a real shadow, against what another session has done since.
+
+use crate::util::*;
+use bytes::Bytes;
+use fusefs_meta_state::{CommandOutcome, Faults, Shadow};
+use fusefs_types::{
+    FileKind, FsError, Hlc, Ino, Time,
+    answered::{AnsweredBatch, AnsweredOp, BatchAnswer},
+    command::Body,
+    ops::*,
+    txn::Internal,
+};
+use proptest::prelude::*;
+use std::collections::BTreeMap;
+
+/// A partition, and a delegate of `dir` that has sent nothing.
+struct Paused {
+    r: Rig,
+    above: Ino,
+    dir: Ino,
+    given: Delegated,
+    shadow: Shadow,
+    pending: Vec<AnsweredOp>,
+}
+
+fn listing(r: &Rig, ino: Ino) -> Vec<DirEntry> {
+    match r.read(Read::ReadDir { ino, after: 0, limit: 1000, plus: true }) {
+        Ok(ReadReply::Entries { entries, .. }) => entries,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn names(r: &Rig, dir: Ino) -> BTreeMap<String, Ino> {
+    listing(r, dir).iter().map(|e| (String::from_utf8_lossy(e.name.as_bytes()).into_owned(), e.ino)).collect()
+}
+
+fn conflict(text: &str, ino: Ino) -> String {
+    format!("{text}.conflict-{}", ino.0)
+}
+
+fn create(parent: Ino, text: &str, node: NewNode) -> Write {
+    Write::Create(Create { parent, name: name(text), node, mode: 0o644, masked: 0, uid: 1, gid: 2, exclusive: false })
+}
+
+fn unlink(parent: Ino, text: &str, directory: bool) -> Write {
+    Write::Unlink(Unlink { parent, name: name(text), directory })
+}
+
+fn rename(parent: Ino, from: &str, to: &str, mode: RenameMode) -> Write {
+    Write::Rename(Rename { parent, name: name(from), new_parent: parent, new_name: name(to), mode })
+}
+
+fn set_xattr(ino: Ino, key: &'static str, value: &'static str) -> Write {
+    let (name, value, mode) = (key.into(), value.into(), XattrMode::Any);
+    Write::SetXattr(SetXattr { ino, name, value, mode, kill_set_gid: false })
+}
+
+impl Paused {
+    fn new(old_files: &[&str]) -> Paused {
+        let mut r = Rig::new();
+        r.internal(Internal::SetLevel { level: MERGE_LEVEL }).unwrap();
+        let top = r.mkdir(ROOT, "top");
+        let above = r.mkdir(top, "above");
+        let dir = r.mkdir(above, "dir");
+        old_files.iter().for_each(|text| _ = r.file(dir, text));
+        let Ok(WriteReply::Delegated(given)) = r.write(Write::Delegate(Delegate { dir, known: 0 })) else { panic!() };
+        let mut shadow = Shadow::new(config(), SESSION, &given);
+        shadow.list(dir, &listing(&r, dir));
+        assert!(shadow.adopt(&given.attr, given.depth, &Bytes::new()));
+        Paused { r, above, dir, given, shadow, pending: Vec::new() }
+    }
+
+    /// The delegate acknowledges a change. Returns the inode that it makes.
+    fn answer(&mut self, write: Write) -> Option<Ino> {
+        self.r.clock += 10;
+        let answer = self.shadow.answer(Hlc(self.r.clock), &write)?;
+        self.shadow = answer.after;
+        let op = answer.op?;
+        self.pending.push(op.clone());
+        Some(op.makes)
+    }
+
+    fn make(&mut self, parent: Ino, text: &str) -> Ino {
+        self.answer(create(parent, text, NewNode::File)).unwrap()
+    }
+
+    fn revoke(&mut self) {
+        self.r.clock += 1_000;
+        self.r.internal(Internal::Revoke { delegation: self.given.delegation, term: 1 }).unwrap();
+    }
+
+    fn send(&mut self) -> BatchAnswer {
+        let (delegation, ops) = (self.given.delegation, self.pending.clone());
+        let batch = AnsweredBatch { session: SESSION, token: token(), delegation, first: 1, ops, ends: false };
+        let CommandOutcome::Answered(Ok(answer)) = self.r.apply(Body::Answered(batch)) else { panic!("no answer") };
+        self.r.clean();
+        answer
+    }
+
+    /// Sends everything, which must be taken. Returns the number of conflicts.
+    fn merge(&mut self) -> u32 {
+        let answer = self.send();
+        assert_eq!((answer.mark, answer.refused), (self.pending.len() as u64, None));
+        answer.conflicts
+    }
+}
+
+#[test]
+fn a_lock_that_both_have_made_is_removed_only_by_its_maker() {
+    let mut p = Paused::new(&[]);
+    p.answer(create(p.dir, "lock", NewNode::Directory)).unwrap();
+    p.answer(unlink(p.dir, "lock", true)).unwrap();
+    let second = p.answer(create(p.dir, "lock", NewNode::Directory)).unwrap();
+    let inside = p.make(second, "pid");
+    p.revoke();
+    let theirs = p.r.mkdir(p.dir, "lock");
+    assert_eq!(p.merge(), 2);
+    assert_eq!(names(&p.r, p.dir), [("lock".into(), theirs), (conflict("lock", second), second)].into());
+    assert_eq!(p.r.lookup(second, "pid"), Some(inside));
+}
+
+#[test]
+fn a_file_that_others_have_written_stays_beside_the_last_version_of_the_delegate() {
+    let mut p = Paused::new(&["state"]);
+    let (old, mut last) = (p.r.lookup(p.dir, "state").unwrap(), Ino(0));
+    for _ in 0..3 {
+        last = p.make(p.dir, "new");
+        p.answer(rename(p.dir, "new", "state", RenameMode::Replace)).unwrap();
+    }
+    p.revoke();
+    p.r.commit(old, 0, vec![inline(0, b"theirs")]).unwrap();
+    assert_eq!(p.merge(), 3);
+    assert_eq!(names(&p.r, p.dir), [("state".into(), old), (conflict("state", last), last)].into());
+}
+
+#[test]
+fn late_attributes_give_way_only_to_newer_values() {
+    let mut p = Paused::new(&[]);
+    let ino = p.make(p.dir, "f");
+    assert_eq!(p.merge(), 0);
+    let (mode, uid, mtime) = (Some(0o666), Some(77), Some(SetTime::At(Time(5))));
+    p.answer(Write::SetAttr(SetAttr { ino, mode, uid, mtime, ..SetAttr::default() })).unwrap();
+    p.answer(set_xattr(ino, "user.both", "late")).unwrap();
+    p.answer(set_xattr(ino, "user.one", "late")).unwrap();
+    p.revoke();
+    p.r.setattr(SetAttr { ino, mode: Some(0o600), ..SetAttr::default() }).unwrap();
+    p.r.write(set_xattr(ino, "user.both", "newer")).unwrap();
+    let written = p.r.write(Write::Append(Append::new(ino, vec![inline(0, b"x")], 1))).map(|_| p.r.attr(ino)).unwrap();
+    assert_eq!(p.merge(), 2);
+    let attr = p.r.attr(ino);
+    assert_eq!((attr.mode, attr.uid, attr.mtime), (0o600, 77, written.mtime));
+    let values = ["user.both", "user.one"].map(|key| p.r.read(Read::GetXattr { ino, name: key.into() }));
+    assert_eq!(values, ["newer", "late"].map(|value| Ok(ReadReply::Xattr(value.into()))));
+}
+
+#[test]
+fn a_removed_directory_returns_for_the_files_that_the_delegate_has_made_in_it() {
+    for keep_ms in [0, 60_000] {
+        let mut p = Paused::new(&[]);
+        p.r.internal(Internal::SetTrash { keep_ms, generation: 1 }).unwrap();
+        let (top, file) = (p.r.lookup(ROOT, "top").unwrap(), p.make(p.dir, "f"));
+        p.revoke();
+        p.r.rmdir(p.above, "dir").unwrap();
+        p.r.rmdir(top, "above").unwrap();
+        assert_eq!(p.merge(), 1);
+        assert_eq!(p.r.lookup(top, &conflict("removed", p.above)), Some(p.above));
+        assert_eq!(p.r.lookup(p.above, &conflict("removed", p.dir)), Some(p.dir));
+        assert_eq!(p.r.lookup(p.dir, "f"), Some(file));
+    }
+}
+
+#[test]
+fn a_late_operation_waits_for_the_next_delegate_of_its_directory() {
+    let mut p = Paused::new(&[]);
+    p.make(p.dir, "f");
+    p.revoke();
+    p.r.write(Write::Delegate(Delegate { dir: p.dir, known: 0 })).unwrap();
+    let answer = p.send();
+    assert_eq!((answer.mark, answer.waits), (0, true));
+    let delegation = p.r.p.lent(p.dir).unwrap().delegation;
+    p.r.internal(Internal::Revoke { delegation, term: 1 }).unwrap();
+    assert_eq!(p.merge(), 0);
+}
+
+#[test]
+fn a_removal_that_an_older_client_has_recorded_is_not_guessed_at() {
+    let mut p = Paused::new(&["a"]);
+    p.answer(unlink(p.dir, "a", false)).unwrap();
+    p.pending[0].found.clear();
+    p.revoke();
+    p.r.file(p.dir, "b");
+    assert_eq!(p.send().refused, Some(FsError::DelegationLost));
+}
+
+/// A kind of change and two names.
+type Step = (u8, usize, usize);
+
+const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+
+fn write_of(dir: Ino, (kind, x, y): Step) -> Write {
+    match kind {
+        0 | 1 => create(dir, NAMES[x], NewNode::File),
+        2 => create(dir, NAMES[x], NewNode::Directory),
+        3 | 4 => unlink(dir, NAMES[x], kind == 4),
+        5 | 6 => rename(dir, NAMES[x], NAMES[y], RenameMode::Replace),
+        7 => rename(dir, NAMES[x], NAMES[y], RenameMode::NoReplace),
+        _ => rename(dir, NAMES[x], NAMES[y], RenameMode::Exchange),
+    }
+}
+
+fn steps(names: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Step>> {
+    prop::collection::vec((0..9u8, names.clone(), names), 0..16)
+}
+
+/// Whether all that either side has made and not removed has a name afterwards, and the other side's is its own.
+fn keeps_both(own: &[Step], theirs: &[Step], faults: Faults) -> bool {
+    let mut p = Paused::new(&["a", "b", "d"]);
+    p.r.p.plant(faults);
+    let old: Vec<Ino> = names(&p.r, p.dir).into_values().collect();
+    own.iter().for_each(|step| _ = p.answer(write_of(p.dir, *step)));
+    let all = Read::ReadDir { ino: p.dir, after: 0, limit: 1000, plus: false };
+    let Some(Ok(ReadReply::Entries { entries, .. })) = p.shadow.read(SESSION, &all) else {
+        panic!("not in the shadow")
+    };
+    p.revoke();
+    theirs.iter().for_each(|step| _ = p.r.write(write_of(p.dir, *step)));
+    let before = names(&p.r, p.dir);
+    let refused = p.send().refused;
+    let after = names(&p.r, p.dir);
+    let is_named = |ino: Ino| after.values().any(|named| *named == ino);
+    // A file that both know and the delegate has kept is there, unless the others have removed it.
+    let is_gone = |ino: Ino| old.contains(&ino) && !before.values().any(|named| *named == ino);
+    refused.is_none()
+        && entries.iter().all(|entry| is_named(entry.ino) || is_gone(entry.ino))
+        && before.iter().all(|(text, ino)| old.contains(ino) || after.get(text) == Some(ino))
+}
+
+#[test]
+fn a_partition_that_does_not_merge_is_noticed() {
+    let (own, theirs) = ([(3, 0, 0)], [(3, 0, 0), (0, 0, 0)]);
+    assert!(keeps_both(&own, &theirs, Faults::default()));
+    assert!(!keeps_both(&own, &theirs, Faults { late_changes: true, ..Faults::default() }));
+}
+
+proptest! {
+    #[test]
+    fn a_merge_keeps_the_files_of_both_sides(own in steps(0..4), theirs in steps(0..4)) {
+        prop_assert!(keeps_both(&own, &theirs, Faults::default()));
+    }
+
+    #[test]
+    fn changes_of_other_names_merge_without_a_conflict(own in steps(0..3), theirs in steps(3..6)) {
+        let (mut p, mut in_order) = (Paused::new(&["a", "b", "d"]), Paused::new(&["a", "b", "d"]));
+        own.iter().for_each(|step| _ = p.answer(write_of(p.dir, *step)));
+        p.revoke();
+        theirs.iter().for_each(|step| _ = p.r.write(write_of(p.dir, *step)));
+        prop_assert_eq!(p.merge(), 0);
+        in_order.revoke();
+        own.iter().chain(&theirs).for_each(|step| _ = in_order.r.write(write_of(p.dir, *step)));
+        let kinds = |r: &Rig| listing(r, p.dir).into_iter().map(|e| (e.name, e.kind)).collect::<Vec<(_, FileKind)>>();
+        prop_assert_eq!(kinds(&p.r), kinds(&in_order.r));
+    }
+}
