@@ -9,14 +9,15 @@ use std::{
 /// (crate folder, fusefs crates it may use). Dev-dependencies are free.
 const EDGES: &[(&str, &[&str])] = &[
     ("libs/types", &[]),
+    ("libs/deadline", &[]),
     ("libs/wire", &[]),
     ("proto", &["types"]),
     ("libs/meta-state", &["types"]),
     ("libs/cluster-state", &["types"]),
     ("libs/listener", &["types", "proto", "wire"]),
     ("libs/raft-host", &["types", "proto", "wire", "listener"]),
-    ("libs/data-path", &["types"]),
-    ("libs/meta-client", &["types", "proto", "wire"]),
+    ("libs/data-path", &["types", "deadline"]),
+    ("libs/meta-client", &["types", "deadline", "proto", "wire"]),
     ("libs/mount-host", &["types", "data-path"]),
     ("master", &["types", "proto", "wire", "listener", "cluster-state", "raft-host", "data-path", "meta-client"]),
     ("metanode", &["types", "proto", "wire", "listener", "meta-state", "raft-host", "data-path", "meta-client"]),

@@ -54,7 +54,6 @@
 //! puts a journal aside that cannot be written to its volume. [`journal::inspect`] and [`journal::export`] read it
 //! there, and [`journal::discard`] empties it.
 
-mod deadline;
 pub mod disk_cache;
 pub mod journal;
 pub mod layout;
@@ -70,8 +69,8 @@ mod sums;
 pub mod testing;
 pub mod writer;
 
-pub use deadline::Deadline;
 pub use disk_cache::{CacheOwner, DiskCache, DiskCacheSettings};
+pub use fusefs_deadline::Deadline;
 pub use journal::{AnswerRecords, AnswerRefusal};
 pub use metadata::{ExtentMap, FileMetadata};
 pub use object::{ObjectStore, PutMode, StoreError};

@@ -7,6 +7,7 @@ use crate::{
     transport::CallError,
     waits::{WAITS, Why},
 };
+use fusefs_deadline::Deadline;
 use fusefs_types::{
     FsError, FsResult, Ino, PartitionId, RangeKey,
     answered::{AnsweredBatch, BatchAnswer},
@@ -15,7 +16,7 @@ use fusefs_types::{
     ids::{AckRange, OpId},
     ops::{Envelope, Read, ReadReply, Refusal, Reply, Write, WriteReply},
 };
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Pause after a metanode has refused this mount's credential, in ms: that lasts until people have done something.
@@ -106,10 +107,17 @@ impl Next {
 }
 
 impl SessionState {
-    /// THE retry loop: route, send, learn, again.
+    /// Runs an operation to its end, or until the mount's timeout is over.
     pub(crate) async fn run(&self, route: Route, ask: Ask<'_>) -> FsResult<OpReply> {
+        let deadline = Deadline::after(self.io_timeout);
+        let retries = pin!(self.retry(route, ask, &deadline));
+        deadline.count(retries).await
+    }
+
+    /// THE retry loop: route, send, learn, again.
+    async fn retry(&self, route: Route, ask: Ask<'_>, deadline: &Deadline) -> FsResult<OpReply> {
         let begin = Instant::now();
-        let end = self.io_timeout.map(|t| begin + t);
+        let end = || deadline.left().map(|left| Instant::now() + left);
         let (mut attempt, mut backoff, mut looked) = (0usize, Backoff::new(4, 250), false);
         let mut waiting = None;
         loop {
@@ -124,7 +132,7 @@ impl SessionState {
             let next = match partition {
                 Some(partition) => {
                     let Some(way) = self.way(partition, attempt) else { return Err(FsError::Io) };
-                    match self.attempt(partition, &way, &ask, routes.map.generation, end).await {
+                    match self.attempt(partition, &way, &ask, routes.map.generation, end()).await {
                         Ok(result) => return result,
                         Err(next) => next,
                     }
@@ -134,7 +142,7 @@ impl SessionState {
                 None => Next::Refresh,
             };
             attempt += 1;
-            if end.is_some_and(|e| Instant::now() >= e) {
+            if deadline.is_over() {
                 return Err(FsError::Unavailable);
             }
             if begin.elapsed() >= WAITS {
@@ -149,14 +157,14 @@ impl SessionState {
             match next {
                 // After a round over all members no member leads yet: wait for the election.
                 Next::Elsewhere if attempt % (members + 1) != 0 => {}
-                Next::Elsewhere => backoff.pause(&*self.rng, 0, end).await,
-                Next::Later(least, _) => backoff.pause(&*self.rng, least, end).await,
+                Next::Elsewhere => backoff.pause(&*self.rng, 0, end()).await,
+                Next::Later(least, _) => backoff.pause(&*self.rng, least, end()).await,
                 Next::Refresh => {
                     // Without an answer nothing is known about the key: an operation must not be refused for that.
                     let fresh = self.refresh(routes.map.generation).await;
                     looked |= fresh;
                     if !fresh || (self.cache.generation() == routes.map.generation && partition.is_some()) {
-                        backoff.pause(&*self.rng, 0, end).await;
+                        backoff.pause(&*self.rng, 0, end()).await;
                     }
                 }
             }

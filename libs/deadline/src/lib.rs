@@ -75,7 +75,7 @@ impl Deadline {
     }
 
     /// Sleeps before a retry. False, at once, if the time would be up by then.
-    pub(crate) async fn back_off(&self, pause: Duration) -> bool {
+    pub async fn back_off(&self, pause: Duration) -> bool {
         let fits = self.left().is_none_or(|left| pause < left);
         if fits {
             self.count(tokio::time::sleep_until(Instant::now() + pause)).await;
