@@ -580,7 +580,9 @@ impl DelegationState {
     pub(super) fn answered(&mut self, sent: &SentBatch, answer: &BatchAnswer, now: Now) -> Outcome {
         let mut out = Outcome { tight: answer.tight, conflicts: answer.conflicts, ..Outcome::default() };
         (self.sent_ms, self.heard_ms) = (None, self.heard_ms.max(sent.at.ms));
-        self.trusted_ns = self.trusted_ns.max(trust_from(sent.at));
+        if answer.over.is_none() {
+            self.trusted_ns = self.trusted_ns.max(trust_from(sent.at));
+        }
         self.clock.heard(answer.stamp, now.boot_ns);
         if answer.differs != 0 {
             let wrong = self.pending.iter().filter(|op| op.place >= answer.differs);

@@ -76,9 +76,12 @@ impl Shared {
             }
             let urgent = slot.urgent.load(Ordering::Acquire);
             match state.next_batch((self.session, self.token), (now, urgent), waits) {
-                NextBatch::Due(batch) if turn.is_none() && batch.ends => Err(NextBatch::At(now.ms + STALL_LOOK_MS)),
+                NextBatch::Due(batch) if turn.is_none() && batch.ends && batch.ops.is_empty() => {
+                    Err(NextBatch::At(now.ms + STALL_LOOK_MS))
+                }
                 NextBatch::At(_) | NextBatch::Nothing if turn.is_none() => Err(NextBatch::At(now.ms + STALL_LOOK_MS)),
                 NextBatch::Due(mut batch) => {
+                    batch.ends &= turn.is_some();
                     let (opened, more) = self.opened.take(slot.partition);
                     if more {
                         // The leader must know all open files before it hears of a removal or a return.

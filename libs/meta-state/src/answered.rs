@@ -56,8 +56,8 @@ impl Partition {
         }
         let stamp = self.meta.last;
         match self.t.delegations.get(&batch.delegation) {
-            Some(Delegation { session: delegate, mark, over, numbers, .. }) if delegate == batch.session => {
-                Ok(BatchAnswer { mark, over, numbers, stamp, ..BatchAnswer::default() })
+            Some(Delegation { session: delegate, mark, over, numbers, late, .. }) if delegate == batch.session => {
+                Ok(BatchAnswer { mark, over, numbers, stamp, conflicts: late.conflicts, ..BatchAnswer::default() })
             }
             // The session has had two others since, and none begins before all of the one before is applied.
             None if (1..session.delegation).contains(&batch.delegation) => {
@@ -99,8 +99,8 @@ impl Partition {
         if self.faults.forgets_mark {
             self.t.delegations.put(&batch.delegation, &Delegation { mark: answer.mark, ..d.clone() });
         }
-        let Delegation { mark, over, numbers, .. } = d;
-        Ok(BatchAnswer { mark, over, numbers, stamp: self.meta.last, ..answer })
+        let Delegation { mark, over, numbers, late, .. } = d;
+        Ok(BatchAnswer { mark, over, numbers, stamp: self.meta.last, conflicts: late.conflicts, ..answer })
     }
     /// Applies or merges operations until one has to wait or is refused.
     fn apply_answered(
@@ -126,7 +126,7 @@ impl Partition {
             match done {
                 Ok(Applied::Differs) if answer.differs == 0 => answer.differs = place,
                 Ok(Applied::AsTold | Applied::Differs) => {}
-                Ok(Applied::Conflict) => answer.conflicts += 1,
+                Ok(Applied::Conflict) => d.late.conflicts = d.late.conflicts.saturating_add(1),
                 Err(FsError::Conflict | FsError::Overloaded) => {
                     answer.waits = true;
                     return;
@@ -172,7 +172,8 @@ impl Partition {
         };
         let free = std::mem::replace(&mut self.meta.free, own);
         (self.acting, self.merging) = (number, merges);
-        let merged = if merges { self.merge(cx, op, write) } else { None };
+        let merged = if merges { self.merge(cx, op, write, d.late.spares) } else { None };
+        d.late.spares |= merged == Some(Ok(Merged::Missing));
         self.merging = false;
         let result = match merged {
             Some(merged) => merged.map(|how| if how == Merged::Whole { Applied::AsTold } else { Applied::Conflict }),

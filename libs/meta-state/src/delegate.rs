@@ -10,7 +10,7 @@
 
 use crate::{
     Cx, Partition, locks,
-    record::{Delegation, Inode, Session},
+    record::{Delegation, Inode, LateChanges, Session},
     session,
 };
 use fusefs_types::{
@@ -20,7 +20,10 @@ use fusefs_types::{
     check::Mend,
     envelope::Caller,
     limits::{DELEGATE_EMPTY_MAX, DELEGATED_INOS},
-    ops::{DELEGATE_EMPTY_LEVEL, DELEGATION_LEVEL, Delegate, DelegateEmpty, Delegated, Read, Write, WriteReply},
+    ops::{
+        DELEGATE_EMPTY_LEVEL, DELEGATION_LEVEL, Delegate, DelegateEmpty, Delegated, MERGE_LEVEL, Read, Write,
+        WriteReply,
+    },
     txn::TxnPart,
 };
 
@@ -163,7 +166,8 @@ fn begin(p: &mut Partition, cx: &Cx, caller: &Caller, before: u64) -> FsResult<(
     }
     let (number, level) = (cx.now.0, p.level());
     let Caller { session, token, .. } = *caller;
-    let given = Delegation { session, token, before, mark: 0, level, over: None, numbers };
+    let given =
+        Delegation { session, token, before, mark: 0, level, over: None, numbers, late: LateChanges::default() };
     p.t.delegations.put(&number, &given);
     let record = session::live(p, session)?;
     p.t.sessions.put(&session, &Session { delegation: number, ..record });
@@ -178,7 +182,10 @@ pub(crate) fn revoke(p: &mut Partition, cx: &Cx, delegation: u64, term: u64) -> 
     }
     let living = p.t.delegations.get(&delegation).filter(|d| d.over.is_none());
     // The next leader may have heard of the delegate since.
-    if let Some(d) = living.filter(|_| term == cx.at.term || p.faults.any_term) {
+    if let Some(mut d) = living.filter(|_| term == cx.at.term || p.faults.any_term) {
+        if p.level() >= MERGE_LEVEL {
+            d.late.revoked = cx.now;
+        }
         p.t.delegations.put(&delegation, &d.ended(DelegationEnd::Revoked));
     }
     Ok(())

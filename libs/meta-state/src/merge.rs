@@ -4,15 +4,17 @@
 //! - A name that others have taken stays theirs. The delegate's inode gets the name `NAME.conflict-INODE`, under which
 //!   its later operations find it.
 //! - A removal takes only the inode that it found, and no file that others have changed.
+//! - Once a name or data has been left out, no file is removed or replaced: it may be the only copy by now.
+//! - Data that would overwrite a file that others have changed is refused, and so stays in the client's journal.
 //! - An attribute that others have changed keeps their value.
 //! - A directory that others have removed returns under a conflict name if the delegate has put something into it.
 
-use crate::{Cx, Partition, locks, record::wire::hash, session::is_outcome};
+use crate::{Asked, Cx, Lent, Partition, locks, record::wire::hash, session::is_outcome};
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, Name,
-    answered::AnsweredOp,
+    answered::{AnsweredBody, AnsweredOp, DelegationEnd},
     limits::NAME_MAX,
-    ops::{Create, Link, Recall, Rename, RenameMode, SetAttr, Unlink, Write},
+    ops::{Commit, Create, Link, Piece, Recall, Rename, RenameMode, SetAttr, Unlink, Write},
 };
 
 /// Levels of removed directories that one operation restores.
@@ -23,14 +25,25 @@ const RESTORED_DEPTH_MAX: usize = 64;
 pub(crate) enum Merged {
     /// As the application was told.
     Whole,
-    /// Under a conflict name, in part, or not at all.
+    /// Under a conflict name, in part, or not at all. No data depends on the difference.
     Conflict,
+    /// Not at all, although it would have given data a place.
+    Missing,
 }
 
 impl Merged {
     fn of(is_whole: bool) -> Merged {
         if is_whole { Merged::Whole } else { Merged::Conflict }
     }
+}
+
+/// What decides whether a late operation may remove a file.
+#[derive(Clone, Copy)]
+struct Removal {
+    /// When the operation was acknowledged.
+    told: Hlc,
+    /// An earlier one was [`Merged::Missing`].
+    spares: bool,
 }
 
 /// The name of an inode whose own name another session has taken. A long name is cut between two characters.
@@ -61,26 +74,66 @@ impl Partition {
     }
 
     /// Applies a late operation. None: it does not say what it found, because an older client has recorded it.
+    /// `spares`: an earlier one was [`Merged::Missing`].
     ///
     /// # Errors
-    /// Conflict and Overloaded: try again. Any other: there is no place for a new name, and the operation is refused.
-    pub(crate) fn merge(&mut self, cx: &mut Cx, op: &AnsweredOp, write: &Write) -> Option<FsResult<Merged>> {
+    /// Conflict and Overloaded: try again. Any other: there is no place for a new name or for data, and the operation
+    /// is refused.
+    pub(crate) fn merge(
+        &mut self,
+        cx: &mut Cx,
+        op: &AnsweredOp,
+        write: &Write,
+        spares: bool,
+    ) -> Option<FsResult<Merged>> {
+        let removal = Removal { told: op.told, spares };
         let merged = match (write, &op.found[..]) {
             (Write::Create(x), _) => return Some(self.merge_create(cx, x, op.makes)),
             (Write::Link(x), _) => return Some(self.merge_link(cx, x)),
-            (Write::Unlink(x), &[ino]) => self.merge_unlink(cx, x, Ino(ino), op.told),
-            (Write::Rename(x), &[from, to]) => self.merge_rename(cx, x, (Ino(from), Ino(to)), op.told),
+            (Write::Unlink(x), &[ino]) => self.merge_unlink(cx, x, Ino(ino), removal),
+            (Write::Rename(x), &[from, to]) => self.merge_rename(cx, x, (Ino(from), Ino(to)), removal),
             (Write::SetAttr(x), [_, _, _, _, _]) => self.merge_attributes(cx, x, op),
             (Write::SetXattr(_) | Write::RemoveXattr(_), [_]) if self.found_by(write) != op.found => {
                 Ok(Merged::Conflict)
             }
-            (Write::SetXattr(_) | Write::RemoveXattr(_), [_]) | (Write::Commit(_) | Write::Append(_), _) => {
+            (Write::Commit(x), _) => self.merge_commit(cx, x, op.told),
+            (Write::SetXattr(_) | Write::RemoveXattr(_), [_]) | (Write::Append(_), _) => {
                 self.execute_answered(cx, write).map(|_| Merged::Whole)
             }
             _ => return None,
         };
-        // Others have removed or protected what it is about. To leave it out destroys nothing.
-        Some(merged.or_else(|error| if is_outcome(error) { Ok(Merged::Conflict) } else { Err(error) }))
+        // Others have removed or protected what it is about.
+        let places_data = matches!(write, Write::Rename(_) | Write::Commit(_) | Write::Append(_));
+        let left_out = if places_data { Merged::Missing } else { Merged::Conflict };
+        Some(merged.or_else(|error| if is_outcome(error) { Ok(left_out) } else { Err(error) }))
+    }
+
+    /// Delegated directories that must be returned before a late operation can be merged.
+    pub fn in_the_way_of_merge(&self, op: &AnsweredOp) -> Vec<Lent> {
+        let AnsweredBody::Write(write) = &op.body else { return Vec::new() };
+        // What it has found may have a conflict name by now, and a removed directory returns into its parent.
+        let found = op.found.iter().filter(|_| matches!(write, Write::Unlink(_) | Write::Rename(_)));
+        let above = |ino: &Ino| self.t.inodes.get(ino).filter(|i| i.is_dir() && i.nlink == 0).map(|dir| dir.parent);
+        let effect = write.effect();
+        let upward = |ino: Ino| std::iter::successors(above(&ino), above).take(RESTORED_DEPTH_MAX);
+        let more = found.map(|ino| Ino(*ino)).chain(effect.recalled_inodes().flat_map(upward));
+        let mut lent = self.in_the_way(Asked::Write(write));
+        lent.extend(more.filter_map(|dir| self.lent(dir)));
+        lent.sort_unstable_by_key(|lent| lent.dir);
+        lent.dedup();
+        lent
+    }
+
+    /// A late operation may restore directories that were made up to this stamp, so they are not freed. 0 = none.
+    pub(crate) fn restorable_until(&self) -> Hlc {
+        let revoked = self.t.delegations.iter().filter(|(_, d)| d.over == Some(DelegationEnd::Revoked));
+        revoked.map(|(_, d)| d.late.revoked).max().unwrap_or_default()
+    }
+
+    /// Whether a late operation may take a name from this inode.
+    fn may_remove(&self, ino: Ino, Removal { told, spares }: Removal) -> bool {
+        let is_dir = self.t.inodes.get(&ino).is_some_and(|inode| inode.is_dir());
+        is_dir || !(spares || self.is_news(ino, told))
     }
 
     /// The inode of a name, 0 = none.
@@ -114,45 +167,64 @@ impl Partition {
 
     fn merge_link(&mut self, cx: &mut Cx, x: &Link) -> FsResult<Merged> {
         if self.t.inodes.get(&x.ino).is_none_or(|inode| inode.nlink == 0) {
-            return Ok(Merged::Conflict);
+            return Ok(Merged::Missing);
         }
         let (name, merged) = self.free_name(cx, x.parent, &x.name, x.ino)?;
         self.execute_answered(cx, &Write::Link(Link { name, ..x.clone() }))?;
         Ok(merged)
     }
 
-    fn merge_unlink(&mut self, cx: &mut Cx, x: &Unlink, ino: Ino, told: Hlc) -> FsResult<Merged> {
+    fn merge_unlink(&mut self, cx: &mut Cx, x: &Unlink, ino: Ino, removal: Removal) -> FsResult<Merged> {
         let name = self.name_of(x.parent, &x.name, ino)?;
-        if self.is_news(ino, told) {
+        if !self.may_remove(ino, removal) {
             return Ok(Merged::Conflict);
         }
         self.execute_answered(cx, &Write::Unlink(Unlink { name, ..x.clone() }))?;
         Ok(Merged::Whole)
     }
 
-    fn merge_rename(&mut self, cx: &mut Cx, x: &Rename, (from, to): (Ino, Ino), told: Hlc) -> FsResult<Merged> {
+    fn merge_rename(&mut self, cx: &mut Cx, x: &Rename, (from, to): (Ino, Ino), removal: Removal) -> FsResult<Merged> {
         let name = self.name_of(x.parent, &x.name, from)?;
         if x.mode == RenameMode::Exchange {
             let new_name = self.name_of(x.new_parent, &x.new_name, to)?;
             self.execute_answered(cx, &Write::Rename(Rename { name, new_name, ..x.clone() }))?;
             return Ok(Merged::Whole);
         }
-        let is_expected = to != Ino(0) && self.named(x.new_parent, &x.new_name) == to && !self.is_news(to, told);
+        let is_expected = to != Ino(0) && self.named(x.new_parent, &x.new_name) == to && self.may_remove(to, removal);
         let (new_name, merged) = match is_expected {
             true => (x.new_name.clone(), Merged::Whole),
             false => self.free_name(cx, x.new_parent, &x.new_name, from)?,
         };
         if !is_expected && self.find(x.new_parent, &new_name).is_some() {
-            return Ok(Merged::Conflict);
+            return Ok(Merged::Missing);
         }
         self.execute_answered(cx, &Write::Rename(Rename { name, new_name, ..x.clone() }))?;
         // What it replaces may be the delegate's previous version under a conflict name. An error leaves that there.
         let previous = conflict_name(&x.new_name, to)?;
-        if to != Ino(0) && self.named(x.new_parent, &previous) == to && !self.is_news(to, told) {
-            let removal = Unlink { parent: x.new_parent, name: previous, directory: false };
-            let _ = self.execute_answered(cx, &Write::Unlink(removal));
+        if to != Ino(0) && self.named(x.new_parent, &previous) == to && self.may_remove(to, removal) {
+            let unlink = Unlink { parent: x.new_parent, name: previous, directory: false };
+            let _ = self.execute_answered(cx, &Write::Unlink(unlink));
         }
         Ok(merged)
+    }
+
+    fn merge_commit(&mut self, cx: &mut Cx, x: &Commit, told: Hlc) -> FsResult<Merged> {
+        let mut rest = x.clone();
+        for file in &mut rest.files {
+            let inode = self.inode(file.ino)?;
+            if inode.change <= told {
+                continue;
+            }
+            let start = |piece: &Piece| match piece {
+                Piece::Extent(extent) => extent.offset,
+                Piece::Inline { offset, .. } | Piece::Hole { offset, .. } => *offset,
+            };
+            if file.pieces.iter().any(|piece| start(piece) < inode.size) {
+                return Err(FsError::DelegationLost);
+            }
+            file.mtime = file.mtime.map(|mtime| mtime.max(inode.mtime));
+        }
+        self.execute_answered(cx, &Write::Commit(rest)).map(|_| Merged::Whole)
     }
 
     fn merge_attributes(&mut self, cx: &mut Cx, x: &SetAttr, op: &AnsweredOp) -> FsResult<Merged> {
@@ -188,7 +260,7 @@ impl Partition {
         locks::link_free(self, ino)?;
         self.restore(cx, dir.parent, depth - 1)?;
         let (parent, name) = (self.dir(dir.parent)?, conflict_name(&Name::new("removed")?, ino)?);
-        let kept = self.removed_of(ino).next();
+        let kept = self.removed_of(ino).find(|(_, removed)| !removed.given_up);
         if let Some((id, _)) = kept {
             let recall = Recall { id, uid: 0, to: Some((dir.parent, name)) };
             return self.execute_answered(cx, &Write::Recall(recall)).map(|_| true);
@@ -199,6 +271,7 @@ impl Partition {
             return Err(FsError::NotFound);
         }
         let key = self.free_cookie(dir.parent, &name)?;
+        self.drop_marks(ino);
         dir.nlink = 2;
         dir.touch(cx.stamp_after(dir.change));
         self.put_inode(ino, &dir);

@@ -129,7 +129,7 @@ impl Replica {
         let living = self.group.read(|m| m.partition().map(|p| p.living_delegations().collect::<Vec<u64>>()));
         let Some(living) = living.ok().filter(|living| !living.is_empty()) else { return false };
         let now_ms = self.boot_ms();
-        s.attend(self.group.read_leased(|_| ()).is_some(), now_ms);
+        s.attend(self.group.has_quorum(), now_ms);
         s.table.notice(&living, now_ms);
         true
     }

@@ -8,10 +8,10 @@ use crate::{
     node::Metanode,
     replica::{Replica, machine::PartitionMachine},
 };
-use fusefs_meta_state::{Asked, Partition};
+use fusefs_meta_state::Partition;
 use fusefs_types::{
     FsError, Hlc, Ino, PartitionId, SessionId,
-    answered::{AnsweredBatch, AnsweredBody, BatchAnswer},
+    answered::{AnsweredBatch, BatchAnswer},
     auth::Principal,
     ops::{DELEGATION_LEVEL, Envelope, Refusal},
 };
@@ -103,7 +103,7 @@ impl Metanode {
         opened: &[Ino],
         end: Instant,
     ) -> Result<BatchAnswer, Refusal> {
-        let (mut differs, mut conflicts, mut held_in) = (0, 0u32, None);
+        let (mut differs, mut held_in) = (0, None);
         loop {
             let unlocked = replica.shared.unlocked();
             let term = replica.lead()?;
@@ -120,9 +120,8 @@ impl Metanode {
             if differs == 0 {
                 differs = answer.differs;
             }
-            conflicts = conflicts.saturating_add(answer.conflicts);
             if !answer.waits || Instant::now() >= end {
-                return Ok(BatchAnswer { differs, conflicts, ..answer });
+                return Ok(BatchAnswer { differs, ..answer });
             }
             let next = answer.mark.saturating_add(1);
             let applied = usize::try_from(next.saturating_sub(batch.first)).unwrap_or(usize::MAX);
@@ -140,9 +139,9 @@ impl Metanode {
 
     /// Recalls what other delegates have of the directories that the first operation needs. Only a late one meets any.
     fn recall_for(&self, replica: &Replica, batch: &AnsweredBatch) -> Result<(), Refusal> {
-        let Some(AnsweredBody::Write(write)) = batch.ops.first().map(|op| &op.body) else { return Ok(()) };
+        let Some(op) = batch.ops.first() else { return Ok(()) };
         let in_the_way = |p: &Partition| {
-            let mut lent = p.in_the_way(Asked::Write(write));
+            let mut lent = p.in_the_way_of_merge(op);
             lent.retain(|lent| lent.delegation != batch.delegation);
             lent
         };

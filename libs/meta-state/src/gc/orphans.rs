@@ -86,16 +86,18 @@ impl Partition {
         self.t.resting.get(&session).is_some_and(|r| r.held.is_some())
     }
     /// Orphans from `from` on, and where to go on. Looks at `looks` at most, and leaves out those whose links a
-    /// transaction changes.
+    /// transaction changes, and directories that a revoked delegate may have put something into.
     pub fn nameless(&self, from: Ino, looks: usize) -> (Vec<Nameless>, Option<Ino>) {
-        let mut found = Vec::new();
+        let (mut found, restorable) = (Vec::new(), std::cell::LazyCell::new(|| self.restorable_until()));
         for (looked, (ino, orphan)) in self.t.orphans.range(&from).enumerate() {
             if looked >= looks {
                 return (found, Some(ino));
             }
-            if locks::link_free(self, ino).is_ok() {
-                let born = self.inode(ino).map_or(0, |inode| inode.btime.0.try_into().unwrap_or(0));
-                found.push(Nameless { ino, born: Hlc(born), since: orphan.since, maker: orphan.maker });
+            let inode = self.inode(ino).ok();
+            let born = Hlc(inode.as_ref().map_or(0, |inode| inode.btime.0.try_into().unwrap_or(0)));
+            let may_return = inode.is_some_and(|inode| inode.is_dir() && born < *restorable);
+            if locks::link_free(self, ino).is_ok() && !may_return {
+                found.push(Nameless { ino, born, since: orphan.since, maker: orphan.maker });
             }
         }
         (found, None)

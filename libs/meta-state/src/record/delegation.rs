@@ -3,7 +3,7 @@
 
 use super::{Record, RecordHome, wire::Wire};
 use crate::codec::{Get, Put};
-use fusefs_types::{FsError, FsResult, SessionId, Token, answered::DelegationEnd};
+use fusefs_types::{FsError, FsResult, Hlc, SessionId, Token, answered::DelegationEnd};
 
 const VERSION: u8 = 1;
 
@@ -25,6 +25,19 @@ pub struct Delegation {
     pub over: Option<DelegationEnd>,
     /// Numbers that only its new inodes get, `[next, end)`.
     pub numbers: Vec<(u64, u64)>,
+    /// Stored only if it is not the default, which takes feature level 10.
+    pub late: LateChanges,
+}
+
+/// How the merge of a revoked delegate's operations stands (`crate::merge`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LateChanges {
+    /// When the delegation was revoked, 0 = not yet.
+    pub revoked: Hlc,
+    /// Operations that met a change of another session.
+    pub conflicts: u32,
+    /// A name or data was left out. A later removal may have relied on it, so no file is removed any more.
+    pub spares: bool,
 }
 
 impl Delegation {
@@ -55,6 +68,9 @@ impl Record for Delegation {
         self.token.put(out);
         out.u64(self.before).u64(self.mark).u32(self.level).u8(self.over.map_or(0, |end| end as u8));
         self.numbers.put(out);
+        if self.late != LateChanges::default() {
+            out.u64(self.late.revoked.0).u32(self.late.conflicts).bool(self.late.spares);
+        }
     }
     fn decode(bytes: &[u8]) -> FsResult<Delegation> {
         let mut g = Get(bytes);
@@ -66,7 +82,11 @@ impl Record for Delegation {
             code => Some(DelegationEnd::from_code(code).ok_or(FsError::Corrupt)?),
         };
         let numbers = Wire::get(&mut g)?;
-        g.end().map(|()| Delegation { session, token, before, mark, level, over, numbers })
+        let late = match g.0.is_empty() {
+            true => LateChanges::default(),
+            false => LateChanges { revoked: Hlc(g.u64()?), conflicts: g.u32()?, spares: g.bool()? },
+        };
+        g.end().map(|()| Delegation { session, token, before, mark, level, over, numbers, late })
     }
 }
 
@@ -74,7 +94,7 @@ impl Record for Delegation {
 mod tests {
     use super::*;
     use crate::record::{Inode, Session};
-    use fusefs_types::{FileKind, Hlc, ids::Incarnation};
+    use fusefs_types::{FileKind, ids::Incarnation};
 
     fn stored<R: Record>(record: &R) -> Vec<u8> {
         let mut out = Vec::new();
@@ -86,10 +106,14 @@ mod tests {
     fn a_delegation_keeps_its_bytes() {
         let token = Token { attach: 2, incarnation: Incarnation(3) };
         let over = Some(DelegationEnd::Revoked);
-        let d = Delegation { session: SessionId(1), token, before: 4, mark: 5, level: 7, over, numbers: vec![(8, 9)] };
+        let (numbers, late) = (vec![(8, 9)], LateChanges::default());
+        let d = Delegation { session: SessionId(1), token, before: 4, mark: 5, level: 7, over, numbers, late };
         let mut wanted = vec![1u8];
         wanted.u128(1).u64(2).u32(3).u64(4).u64(5).u32(7).u8(2).u32(1).u64(8).u64(9);
         assert_eq!(stored(&d), wanted);
+        let merging = Delegation { late: LateChanges { revoked: Hlc(6), conflicts: 2, spares: true }, ..d.clone() };
+        assert_eq!(stored(&merging), [&wanted[..], &6u64.to_le_bytes(), &2u32.to_le_bytes(), &[1]].concat());
+        assert_eq!(Delegation::decode(&stored(&merging)), Ok(merging));
         assert_eq!(Delegation::decode(&wanted), Ok(d));
         wanted[1 + 16 + 12 + 20] = 4;
         assert_eq!(Delegation::decode(&wanted), Err(FsError::Corrupt), "no such end");

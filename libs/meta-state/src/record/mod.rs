@@ -27,7 +27,7 @@ use fusefs_types::{FsResult, RangeKey};
 
 pub use blob::{Blob, BlobKey};
 pub use cover::{Cover, Covered};
-pub use delegation::Delegation;
+pub use delegation::{Delegation, LateChanges};
 pub use dentry::{Dentry, DentryKey};
 pub use extent::{ExtentKey, StoredExtent};
 pub use flock::{FileLock, FileLockKey};

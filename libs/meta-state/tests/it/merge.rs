@@ -134,6 +134,50 @@ fn a_file_that_others_have_written_stays_beside_the_last_version_of_the_delegate
 }
 
 #[test]
+fn no_file_is_removed_once_its_replacement_is_gone() {
+    let mut p = Paused::new(&["new", "old", "other"]);
+    let (old, other) = (p.r.lookup(p.dir, "old").unwrap(), p.r.lookup(p.dir, "other").unwrap());
+    p.answer(rename(p.dir, "new", "published", RenameMode::Replace)).unwrap();
+    p.revoke();
+    p.r.write(unlink(p.dir, "new", false)).unwrap();
+    assert_eq!(p.merge(), 1);
+    // In another batch.
+    p.answer(unlink(p.dir, "old", false)).unwrap();
+    let last = p.make(p.dir, "tmp");
+    p.answer(rename(p.dir, "tmp", "other", RenameMode::Replace)).unwrap();
+    assert_eq!(p.merge(), 3);
+    let wanted = [("old".into(), old), ("other".into(), other), (conflict("other", last), last)];
+    assert_eq!(names(&p.r, p.dir), wanted.into());
+    assert_eq!(p.merge(), 3, "a batch whose reply was lost hears of the conflicts again");
+}
+
+#[test]
+fn late_data_does_not_overwrite_what_others_have_written() {
+    for (theirs, refused) in [(&b"theirs"[..], Some(FsError::DelegationLost)), (&b""[..], None)] {
+        let mut p = Paused::new(&[]);
+        let ino = p.make(p.dir, "f");
+        assert_eq!(p.merge(), 0);
+        let file = CommitFile {
+            ino,
+            trunc_seq: 0,
+            pieces: vec![inline(0, b"late")],
+            mtime: None,
+            grow_to: 0,
+            kill_priv: false,
+            set: None,
+        };
+        p.answer(Write::Commit(Commit { files: vec![file] })).unwrap();
+        p.revoke();
+        p.r.setattr(SetAttr { ino, mode: Some(0o600), ..SetAttr::default() }).unwrap();
+        if !theirs.is_empty() {
+            p.r.commit(ino, 0, vec![inline(0, theirs)]).unwrap();
+        }
+        assert_eq!(p.send().refused, refused);
+        assert_eq!(p.r.attr(ino).size, theirs.len().max(4) as u64);
+    }
+}
+
+#[test]
 fn late_attributes_give_way_only_to_newer_values() {
     let mut p = Paused::new(&[]);
     let ino = p.make(p.dir, "f");
@@ -162,6 +206,7 @@ fn a_removed_directory_returns_for_the_files_that_the_delegate_has_made_in_it() 
         p.revoke();
         p.r.rmdir(p.above, "dir").unwrap();
         p.r.rmdir(top, "above").unwrap();
+        assert_eq!(p.r.p.nameless(Ino(0), 10).0, [], "they are not freed");
         assert_eq!(p.merge(), 1);
         assert_eq!(p.r.lookup(top, &conflict("removed", p.above)), Some(p.above));
         assert_eq!(p.r.lookup(p.above, &conflict("removed", p.dir)), Some(p.dir));
@@ -180,6 +225,17 @@ fn a_late_operation_waits_for_the_next_delegate_of_its_directory() {
     let delegation = p.r.p.lent(p.dir).unwrap().delegation;
     p.r.internal(Internal::Revoke { delegation, term: 1 }).unwrap();
     assert_eq!(p.merge(), 0);
+}
+
+#[test]
+fn the_parent_of_a_removed_directory_is_recalled_for_a_late_create() {
+    let mut p = Paused::new(&[]);
+    p.make(p.dir, "f");
+    p.revoke();
+    p.r.rmdir(p.above, "dir").unwrap();
+    p.r.write(Write::Delegate(Delegate { dir: p.above, known: 0 })).unwrap();
+    assert!(p.send().waits);
+    assert_eq!(p.r.p.in_the_way_of_merge(&p.pending[0]), [p.r.p.lent(p.above).unwrap()]);
 }
 
 #[test]

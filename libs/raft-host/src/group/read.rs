@@ -63,6 +63,12 @@ impl<M: Machine> Group<M> {
         })
     }
 
+    /// Whether a quorum has lately answered this leader, also if it has given its lease up. Wakes the group.
+    pub fn has_quorum(&self) -> bool {
+        self.0.wake();
+        self.0.quorum_fresh()
+    }
+
     /// Promises that no leader of a later term is elected before the returned time (boot ns), at most 0.3 s from now,
     /// also if this process dies. Needs [`Machine::PROMISES`]. None: this replica has no lease now. No round trip; a
     /// hand-over waits for that time.
