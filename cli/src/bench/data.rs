@@ -1,7 +1,10 @@
 //! Rows about file data and whole trees, with one thread.
 #![allow(clippy::disallowed_methods)] // a benchmark is where the raw clock is read
 
-use super::row::{Laps, Row, Sample, Site};
+use super::{
+    includes,
+    row::{Laps, Row, Sample, Site},
+};
 use anyhow::{Context, Result, ensure};
 use std::{
     fs::{self, File, OpenOptions},
@@ -34,6 +37,8 @@ pub enum DataAction {
     Write,
     /// The same at the end of a file, with O_APPEND.
     Append,
+    /// Looks for headers along an include path, mostly in vain.
+    SearchHeaders,
     /// Unpacks an archive.
     Unpack,
     /// Looks at each file of what was unpacked.
@@ -64,6 +69,7 @@ pub const ROWS: &[Row<DataAction>] = &[
     row("read 4 KiB random warm", "ops/s", DataAction::ReadRandom(Cache::Warm)),
     row("100 B write", "ops/s", DataAction::Write),
     row("100 B append", "ops/s", DataAction::Append),
+    row("failing lookups", "ops/s", DataAction::SearchHeaders),
     row("untar", "files/s", DataAction::Unpack),
     row("find -printf %s cold", "files/s", DataAction::Walk),
     row("rm -rf", "files/s", DataAction::RemoveTree),
@@ -150,6 +156,10 @@ impl DataSite<'_> {
         self.dir.join("big")
     }
 
+    fn include(&self) -> PathBuf {
+        self.dir.join("include")
+    }
+
     fn tree(&self) -> PathBuf {
         self.dir.join("tree")
     }
@@ -212,6 +222,7 @@ impl Site for DataSite<'_> {
                     drop_caches();
                 }
             }
+            DataAction::SearchHeaders => includes::make(&self.include())?,
             DataAction::WriteBig | DataAction::Write | DataAction::Append | DataAction::Unpack => {}
         }
         Ok(())
@@ -225,6 +236,7 @@ impl Site for DataSite<'_> {
             DataAction::ReadRandom(_) => Ok(Sample::of(&[read_random(&self.big(), self.limit)?])),
             DataAction::Write => self.write_records(File::create(records)?),
             DataAction::Append => self.write_records(OpenOptions::new().append(true).create(true).open(records)?),
+            DataAction::SearchHeaders => Ok(Sample::of(&[includes::search(&self.include(), self.limit)?])),
             DataAction::Unpack => self.unpack(),
             DataAction::Walk => self.walk(),
             DataAction::RemoveTree => self.remove_tree(),
@@ -309,6 +321,7 @@ mod tests {
                 DataAction::WriteBig | DataAction::ReadBig(_) => 2,
                 DataAction::ReadRandom(_) => READS,
                 DataAction::Write | DataAction::Append => RECORDS,
+                DataAction::SearchHeaders => 16_000,
                 DataAction::Walk => 150 + 3, // with the directories
                 DataAction::Unpack | DataAction::RemoveTree => 150,
             };

@@ -5,6 +5,7 @@ pub mod cells;
 mod cpu;
 mod data;
 mod histogram;
+mod includes;
 mod names;
 mod peers;
 mod rounds;
