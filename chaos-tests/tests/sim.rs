@@ -2,10 +2,12 @@
 //! --full sim`; more seeds: `FUSEFS_SIM_SEEDS=2000`; what happened inside: `RUST_LOG=debug`.
 
 use fusefs_chaos_tests::sim::{
-    FAULTS, GRAY, MOVES, Planted, SICKNESSES, Sabotage, SimOutcome, SimPlan, SimWork, Situation, WIRES,
-    counts::SimCounts, run, run_fences, run_masters, run_moves, run_sessions, run_situation, run_wires,
+    FAULTS, GRAY, INTERRUPTIONS, MOVES, PACES, Planted, SICKNESSES, Sabotage, SimOutcome, SimPlan, SimWork, Situation,
+    WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_fences, run_masters, run_moves, run_pending, run_sessions,
+    run_situation, run_wires,
 };
 use fusefs_meta_state::Faults;
+use fusefs_metanode::MetanodeSettings;
 use std::sync::{
     Mutex,
     atomic::{AtomicU64, Ordering},
@@ -107,6 +109,8 @@ fn sim_a_seed_replays() {
         let runs = [(); 3].map(|()| run(SimPlan::mixed(seed)).unwrap().trace);
         assert_eq!([runs[0]; 3], runs, "seed {seed} has several histories");
     }
+    let pending = [(); 2].map(|()| run_pending(SimPlan::new(2)).unwrap().trace);
+    assert_eq!(pending[0], pending[1], "a seed of pending changes has several histories");
     let moves = std::thread::scope(|scope| {
         let runs = [(); 2].map(|()| scope.spawn(|| run_moves(6, Planted::default()).unwrap().trace));
         runs.map(|run| run.join().unwrap())
@@ -372,6 +376,35 @@ fn sim_lookups_under_leases_are_linearizable() {
         assert!(why.contains("not linearizable"), "{what}: seed {seed}: {why}");
         println!("leases, {what}: caught by seed {seed}");
     }
+}
+
+#[test]
+fn sim_pauses_with_pending_changes_lose_nothing_and_grant_nothing_twice() {
+    trace();
+    let (first, count) = some(1);
+    let delegation_timeout_ms = MetanodeSettings::new("").delegation_timeout_ms;
+    let play = |seed| run_pending(SimPlan { delegation_timeout_ms, ..SimPlan::new(seed) });
+    let (counts, failed) = seeds(first, count, play);
+    if let Some((seed, why)) = failed {
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_pauses_with");
+    }
+    println!("{count} seeds\n{counts}");
+    // These count only faults during which a change was pending and another client waited.
+    let faults = INTERRUPTIONS.map(|(fault, _)| fault).into_iter().chain(WAITS_FOR_PENDING.map(|(wait, _)| wait));
+    for needed in faults.chain(PACES) {
+        assert!(count < 24 || counts.get(needed) > 0, "in {count} seeds there were no {needed}");
+    }
+}
+
+/// A leader that waits only 10 s for a silent delegate gives its names to others.
+#[test]
+fn sim_pauses_beyond_a_short_delegation_timeout_are_caught() {
+    let play = |seed| run_pending(SimPlan { delegation_timeout_ms: 10_000, ..SimPlan::new(seed) });
+    let (seed, why) = seeds(1_000, 24, play).1.expect("a timeout of 10 s is not noticed within 24 seeds");
+    for what in ["contested succeeded twice", "and is lost"] {
+        assert!(why.contains(what), "seed {seed} failed, but not with {what:?}: {why}");
+    }
+    println!("a timeout of 10 s: caught by seed {seed}: {why}");
 }
 
 #[test]

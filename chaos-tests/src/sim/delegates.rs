@@ -80,9 +80,18 @@ fn journal(session: SessionId) -> Result<AnswerRecords, JournalError> {
 
 /// Opens the session of a mount with delegations.
 pub async fn mount(world: &World, n: usize) -> Result<(Arc<MetaClient>, Arc<dyn Meta>), String> {
+    mount_with(world, n, Delegations::new).await
+}
+
+/// The same with delegations that `start` makes.
+pub async fn mount_with(
+    world: &World,
+    n: usize,
+    start: impl FnOnce(DelegationParts) -> Delegations,
+) -> Result<(Arc<MetaClient>, Arc<dyn Meta>), String> {
     let (client, clock) = world.connect(n).await?;
     let grant = client.grant();
-    let meta = Arc::new(Delegations::new(DelegationParts {
+    let meta = Arc::new(start(DelegationParts {
         meta: client.clone(),
         records: journal(grant.session).map_err(|e| e.to_string())?,
         clock,

@@ -139,7 +139,7 @@ pub async fn history(world: &Arc<World>, plan: SimPlan) -> Result<u64, String> {
 }
 
 /// Judges the names and the cluster when the work is done; returns the hash of the history.
-async fn verdict(world: &World, book: &Book, mut workers: Vec<SimClient>) -> Result<u64, String> {
+pub async fn verdict(world: &World, book: &Book, mut workers: Vec<SimClient>) -> Result<u64, String> {
     for worker in &mut workers {
         in_time("the liveness phase", worker.last_words()).await?;
     }

@@ -24,6 +24,8 @@ mod moves;
 mod nemesis;
 mod net;
 mod nodes;
+mod paused;
+mod pending;
 mod sabotage;
 mod sessions;
 mod store;
@@ -37,6 +39,7 @@ use counts::SimCounts;
 pub use fusefs_metanode::Planted;
 pub use moves::{GRAY, MOVES, situations::Situation};
 pub use nemesis::FAULTS;
+pub use pending::{INTERRUPTIONS, PACES, WAITS_FOR_PENDING};
 pub use sabotage::Sabotage;
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -74,6 +77,8 @@ pub struct SimPlan {
     pub faults: u64,
     /// Whether a file of many extents is there, and many sessions were, before the first fault.
     pub grown: bool,
+    /// How long metanodes wait for a silent delegate.
+    pub delegation_timeout_ms: u64,
     /// Bugs planted in the metanodes.
     pub planted: Planted,
     /// Another planted bug: a node whose disk was lost votes again, without memory.
@@ -94,6 +99,8 @@ impl SimPlan {
             work: SimWork::Names,
             faults: 8,
             grown: false,
+            // The shortest, so that a seed reaches a revocation.
+            delegation_timeout_ms: fusefs_types::limits::REVOKE_AFTER_MS,
             planted: Planted::default(),
             amnesia: false,
             overdue: Duration::ZERO,
@@ -158,6 +165,14 @@ pub fn run_wires(plan: SimPlan) -> Result<SimOutcome, String> {
 /// What was wrong.
 pub fn run_fences(plan: SimPlan) -> Result<SimOutcome, String> {
     watched(fences::play(plan))
+}
+
+/// Plays one seed in which a delegate with pending changes, or its leader, is paused or partitioned.
+///
+/// # Errors
+/// What was wrong.
+pub fn run_pending(plan: SimPlan) -> Result<SimOutcome, String> {
+    watched(pending::play(plan))
 }
 
 /// Plays one seed of three masters that keep sessions while no call reaches the leading one.

@@ -7,6 +7,7 @@ use crate::sim::{
     lock,
     master::{Master, secret},
     nodes::{Live, Nodes, Who, who},
+    paused::PausedProcesses,
     sabotage::{self, Sabotage},
     volume::VOLUME,
 };
@@ -62,6 +63,8 @@ pub trait RealMasters: Send + Sync {
 pub struct Net {
     /// The metanodes that run.
     pub nodes: Nodes,
+    /// The processes that do not run for a time.
+    pub paused: PausedProcesses,
     state: Mutex<SimNetState>,
     rng: Arc<SimRng>,
     /// What happened how often.
@@ -85,6 +88,7 @@ impl Net {
     pub fn new(seed: u64, sabotage: Sabotage) -> Arc<Net> {
         Arc::new(Net {
             nodes: Nodes::default(),
+            paused: PausedProcesses::default(),
             state: Mutex::default(),
             rng: SimRng::new(seed),
             counts: SimCounts::default(),
@@ -134,6 +138,16 @@ impl Net {
         let state = lock(&self.state);
         let cut = state.cut.contains(&(from, to)) || state.cut.contains(&(to, from));
         cut || state.deaf.contains(&to) || state.mute.contains(&to)
+    }
+
+    fn either_is_paused(&self, one: Who, other: Who) -> bool {
+        self.paused.has(one) || self.paused.has(other)
+    }
+
+    /// Waits until both ends of a connection run.
+    async fn both_run(&self, one: Who, other: Who) {
+        self.paused.running(one).await;
+        self.paused.running(other).await;
     }
 
     /// The way of a request.
@@ -207,7 +221,7 @@ const KEEPALIVE_MS: u64 = 2_000;
 
 /// Returns when an open connection breaks.
 async fn broken((net, from, to): &(Arc<Net>, Who, Who)) {
-    while !net.parted(*from, *to) {
+    while !net.parted(*from, *to) && !net.either_is_paused(*from, *to) {
         pause_ms(KEEPALIVE_MS).await;
     }
 }
@@ -278,6 +292,7 @@ impl SimEndpoint {
         if self.life.is_cancelled() {
             return std::future::pending().await;
         }
+        self.net.paused.running(self.me).await;
         let to = who(addr);
         match self.net.there(self.me, to) {
             Leg::Lost => return self.lost("requests lost").await,
@@ -292,13 +307,18 @@ impl SimEndpoint {
             let (net, run) = (self.net.clone(), run.clone());
             tokio::spawn(async move {
                 pause_us(late).await;
+                net.paused.running(to).await;
                 if let Some(live) = net.nodes.live(node) {
                     let _ = run(live).await;
                 }
             });
         }
         // The receiver finishes what it began even if the caller gives up.
-        let served = tokio::spawn(run(live.clone()));
+        let (paused, serves) = (self.net.paused.clone(), run(live.clone()));
+        let served = tokio::spawn(async move {
+            paused.running(to).await;
+            serves.await
+        });
         let result = tokio::select! {
             biased;
             () = live.life.cancelled() => return Err(CallError::lost("the process died")),
@@ -310,6 +330,7 @@ impl SimEndpoint {
             }
             CallError::lost("the server failed")
         })?;
+        self.net.both_run(to, self.me).await;
         match self.net.back(to, self.me) {
             Leg::Lost => self.lost("replies lost").await,
             Leg::Arrives(us) => {
@@ -400,6 +421,7 @@ impl Transport for SimEndpoint {
         if self.life.is_cancelled() {
             return std::future::pending().await;
         }
+        self.net.paused.running(self.me).await;
         match self.net.leg(self.me, Who::Master) {
             Leg::Lost => return self.lost("requests lost").await,
             Leg::Arrives(us) => pause_us(us).await,
@@ -438,6 +460,7 @@ impl Transport for SimEndpoint {
 
     async fn reaches(&self, addr: &str) -> bool {
         let to = who(addr);
+        self.net.both_run(self.me, to).await;
         for way in [self.net.there(self.me, to), self.net.back(to, self.me)] {
             match way {
                 Leg::Lost => return std::future::pending().await,
@@ -453,6 +476,9 @@ impl Transport for SimEndpoint {
     async fn events(&self, addr: &str, envelope: Envelope) -> Result<EventStream, CallError> {
         self.vouch(&envelope);
         let refused = || CallError::unsent("connection refused");
+        if self.net.either_is_paused(self.me, who(addr)) {
+            return Err(refused());
+        }
         let (Who::Node(node), Leg::Arrives(us)) = (who(addr), self.net.there(self.me, who(addr))) else {
             return Err(refused());
         };
@@ -470,7 +496,11 @@ impl Transport for SimEndpoint {
                 biased;
                 () = life.cancelled() => None,
                 () = broken(&wire) => None,
-                event = receive.next() => event.map(|e| (e, (receive, life, wire))),
+                event = async {
+                    let event = receive.next().await;
+                    wire.0.both_run(wire.1, wire.2).await;
+                    event
+                } => event.map(|e| (e, (receive, life, wire))),
             }
         });
         Ok(EventStream { send, receive: receive.boxed() })

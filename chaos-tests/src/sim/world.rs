@@ -105,6 +105,7 @@ pub struct World {
     seed: u64,
     planted: Planted,
     checkpoint_bytes: u64,
+    delegation_timeout_ms: u64,
     machines: Mutex<BTreeMap<usize, SimNode>>,
     start: Instant,
     healed: Mutex<Option<Instant>>,
@@ -141,6 +142,7 @@ impl World {
             seed,
             planted,
             checkpoint_bytes: if plan.grown { GROWN_CHECKPOINT_BYTES } else { CHECKPOINT_BYTES },
+            delegation_timeout_ms: plan.delegation_timeout_ms,
             machines: Mutex::new((0..NODES).map(machine).collect()),
             start,
             healed: Mutex::new(None),
@@ -180,14 +182,14 @@ impl World {
             log_segment_bytes: 256 << 10,
             checkpoint_bytes: self.checkpoint_bytes,
             object_grace_ms: GRACE.as_millis() as u64,
-            // The shortest, so that a seed reaches a revocation.
-            delegation_timeout_ms: fusefs_types::limits::REVOKE_AFTER_MS,
+            delegation_timeout_ms: self.delegation_timeout_ms,
             planted: packing_early(self.planted).into(),
             ..MetanodeSettings::new("")
         };
         let transport = self.net.endpoint(Who::Node(node), life.clone());
         let masters = fusefs_meta_client::MetaSettings::new(settings.masters.clone(), Bytes::new());
         let inner = sabotage::raft(self.net.sabotage, self.raft.endpoint(id));
+        let inner: Arc<dyn PeerNet> = self.net.paused.gate(node, inner);
         let net: Arc<dyn PeerNet> = Arc::new(LifeGate { inner, life: life.clone() });
         let components = MetanodeComponents {
             raft: fusefs_raft_host::HostComponents { disk: Arc::new(disk), net, clock, rng: rng.clone() },
@@ -203,6 +205,7 @@ impl World {
             .await
             .map_err(|e| format!("node {node} does not open its disk again: {e}"))?;
         let inner: Arc<dyn PeerHandler> = core.host().clone();
+        let inner: Arc<dyn PeerHandler> = self.net.paused.gate(node, inner);
         let handler: Arc<dyn PeerHandler> = Arc::new(LifeGate { inner, life: life.clone() });
         self.raft.register(id, &handler);
         if let Some(machine) = lock(&self.machines).get_mut(&node) {
