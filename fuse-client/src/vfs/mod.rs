@@ -403,10 +403,10 @@ impl Vfs {
         end
     }
 
-    /// Commits everything that is dirty: before a clean unmount.
+    /// Commits everything that is dirty. A file that fails does not cut this short: sync(2) reports no error.
     pub async fn sync_all(&self) -> FsResult<()> {
-        self.data.sync_all().await?;
-        self.meta.settle(None, Settle::Sync).await
+        let data = self.data.sync_all().await;
+        data.and(self.meta.settle(None, Settle::Sync).await)
     }
 
     /// Waits until the partitions have applied what an earlier client process of this session has answered by itself.

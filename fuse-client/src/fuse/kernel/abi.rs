@@ -11,6 +11,8 @@ pub(crate) const MAJOR: u32 = 7;
 pub(crate) const MINOR: u32 = 45;
 /// Older kernels (before Linux 5.4) lack layouts that are taken for granted here.
 pub(crate) const MINOR_MIN: u32 = 31;
+/// The version that defines [`init::HAS_SYNCFS`].
+pub(crate) const MINOR_SYNCFS: u32 = 47;
 
 /// [`IO_BYTES`] in pages, as INIT wants it.
 pub(crate) const IO_PAGES: u16 = 256;
@@ -112,6 +114,8 @@ pub(crate) mod init {
     pub(crate) const PASSTHROUGH: u64 = 1 << 37;
     pub(crate) const HAS_RESEND: u64 = 1 << 39;
     pub(crate) const ALLOW_IDMAP: u64 = 1 << 40;
+    /// From [`super::MINOR_SYNCFS`] on, for a device that was opened with CAP_SYS_ADMIN.
+    pub(crate) const HAS_SYNCFS: u64 = 1 << 44;
 }
 
 /// Bits of `fuse_setattr_in.valid`.

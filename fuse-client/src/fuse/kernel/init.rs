@@ -135,7 +135,8 @@ fn negotiate(asked: &InitIn, options: InitOptions) -> InitAnswer {
         return InitAnswer::Refused;
     }
     let without = if options.callers { init::ALLOW_IDMAP } else { 0 };
-    let wanted = WANTED & !without | if options.locks { LOCKS } else { 0 };
+    let syncfs = if asked.minor >= abi::MINOR_SYNCFS { init::HAS_SYNCFS } else { 0 };
+    let wanted = WANTED & !without | syncfs | if options.locks { LOCKS } else { 0 };
     let flags = wanted & asked.flags;
     // The kernel asked when it mounted. Since then the mounting process has raised the read-ahead, and the kernel takes
     // the smaller one of that and of this answer: so the answer never lowers it below one request.
@@ -339,6 +340,19 @@ mod tests {
             u64::from(high) << 32 & init::ALLOW_IDMAP != 0
         };
         assert!(idmap(false) && !idmap(true));
+    }
+
+    #[test]
+    fn syncfs_is_requested_where_the_kernel_offers_it() {
+        let requested = |minor, flags| {
+            let answer = negotiate(&InitIn { minor, ..ask(flags) }, InitOptions::default());
+            let InitAnswer::Record(record) = answer else { panic!() };
+            let high = u32::from_ne_bytes(record.open().unwrap().reply[32..36].try_into().unwrap());
+            u64::from(high) << 32 & init::HAS_SYNCFS != 0
+        };
+        assert!(requested(47, u64::MAX));
+        assert!(!requested(47, !init::HAS_SYNCFS), "an unprivileged mount");
+        assert!(!requested(46, u64::MAX), "the bit is not defined in this version");
     }
 
     #[test]
