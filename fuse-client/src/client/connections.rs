@@ -18,6 +18,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 /// Between two tries to reach a keeper or supervisor that is being restarted.
@@ -40,12 +41,16 @@ const UNSUPERVISED: u32 = 1_000;
 /// Answers whether the process does its work: it may block.
 pub(crate) type Alive = Arc<dyn Fn() -> bool + Send + Sync>;
 
+/// Does what [`Message::Settle`] asks for, and blocks at most this long.
+pub(crate) type SettleWithin = Arc<dyn Fn(Duration) + Send + Sync>;
+
 /// The connections to keeper and supervisor.
 pub(crate) struct ProcessConnections {
     runtime: PathBuf,
     /// What this process wrote. Locked while it is being sent, so that an old value cannot overtake a new one.
     own: Mutex<BTreeMap<String, Vec<u8>>>,
     alive: Mutex<Option<Alive>>,
+    settle: Mutex<Option<SettleWithin>>,
     copies: Mutex<Option<ClientCopies>>,
     /// Which of the two answered last, as an index of `sockets`: it is asked first.
     answers: AtomicUsize,
@@ -58,6 +63,7 @@ impl ProcessConnections {
             runtime: runtime.into(),
             own: Mutex::default(),
             alive: Mutex::default(),
+            settle: Mutex::default(),
             copies: Mutex::default(),
             answers: AtomicUsize::new(0),
         });
@@ -76,6 +82,11 @@ impl ProcessConnections {
     /// What answers the supervisor's pings from now on.
     pub(crate) fn set_alive(&self, alive: Alive) {
         *self.alive.lock() = Some(alive);
+    }
+
+    /// What answers a mount host that is about to end.
+    pub(crate) fn set_settle(&self, settle: SettleWithin) {
+        *self.settle.lock() = Some(settle);
     }
 
     /// From now on this process may restart keeper and supervisor if both are gone.
@@ -229,11 +240,16 @@ impl ProcessConnections {
             channel.send(&Message::Hello, &[])?;
         }
         while let Some((message, _)) = channel.receive()? {
-            let alive = self.alive.lock().clone();
-            if let Message::Ping(n) = message
-                && alive.is_none_or(|alive| alive())
-            {
-                channel.send(&Message::Pong(n), &[])?;
+            let (alive, settle) = (self.alive.lock().clone(), self.settle.lock().clone());
+            match message {
+                Message::Ping(n) if alive.is_none_or(|alive| alive()) => channel.send(&Message::Pong(n), &[])?,
+                Message::Settle { timeout_ms } => {
+                    if let Some(settle) = settle {
+                        settle(Duration::from_millis(timeout_ms.into()));
+                    }
+                    channel.send(&Message::Settled, &[])?;
+                }
+                _ => {}
             }
         }
         Err(io::ErrorKind::UnexpectedEof.into())
@@ -249,7 +265,7 @@ fn pause() {
 mod tests {
     use super::*;
     use fusefs_mount_host::sys;
-    use std::{os::fd::AsFd, time::Duration};
+    use std::os::fd::AsFd;
     use tokio::time::Instant;
 
     /// A slow machine only makes the time longer.

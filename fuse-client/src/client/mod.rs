@@ -8,6 +8,7 @@ mod condition;
 mod connections;
 mod counts;
 pub mod journal;
+mod leave;
 pub(crate) mod left;
 mod restart;
 mod secrets;
@@ -272,6 +273,7 @@ impl ClientProcess {
         let notifier = serving.notifier().with_dropper().map_err(step("duplicating the kernel's connection"))?;
         vfs.set_kernel_caches(Arc::new(notifier));
         self.steps.reached(StartStep::Resend);
+        self.processes.set_settle(leave::settle_of(runtime.clone(), vfs));
         self.processes.set_alive(turn_of(runtime, vfs.data().journal().cloned()));
         stats::report(serving.shared_stats(), vfs.clone(), meta.clone());
         let counter = serving.counter(u64::from(incarnation.0.saturating_sub(1)));

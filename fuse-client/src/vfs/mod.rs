@@ -409,6 +409,13 @@ impl Vfs {
         data.and(self.meta.settle(None, Settle::Sync).await)
     }
 
+    /// Commits everything and returns the delegations, which do not wait for uploads. This process keeps serving, but
+    /// asks for no more delegations.
+    #[cfg(target_os = "linux")]
+    pub(crate) async fn settle_for_successor(&self) -> FsResult<()> {
+        tokio::join!(self.meta.return_delegations(), self.sync_all()).1
+    }
+
     /// Waits until the partitions have applied what an earlier client process of this session has answered by itself.
     #[cfg(target_os = "linux")]
     pub(crate) async fn settle_names(&self) -> FsResult<()> {

@@ -77,6 +77,13 @@ pub enum Message {
     Ping(u64),
     /// Yes.
     Pong(u64),
+    /// To the client: its mount host ends, so commit what is pending and return the delegations. Answer: `Settled`.
+    Settle {
+        /// How long the client may take.
+        timeout_ms: u32,
+    },
+    /// The client has done what it could of that.
+    Settled,
     /// Done.
     Ok,
     /// An item; its fd comes along if it has one.
@@ -105,12 +112,18 @@ impl Message {
                 text(&mut out, name.as_bytes())
             }
             Message::Watch { args } => list(&mut out, args.iter().map(Vec::as_slice)),
-            Message::Upgrade { timeout_ms } => out.extend(timeout_ms.to_le_bytes()),
+            Message::Upgrade { timeout_ms } | Message::Settle { timeout_ms } => out.extend(timeout_ms.to_le_bytes()),
             Message::Ping(n) | Message::Pong(n) => out.extend(n.to_le_bytes()),
             Message::Item { bytes } => blob(&mut out, bytes),
             Message::Names(names) => list(&mut out, names.iter().map(|n| n.as_bytes())),
             Message::Error(e) => text(&mut out, e.as_bytes()),
-            Message::List | Message::End | Message::Hello | Message::Ok | Message::Missing | Message::Begin => {}
+            Message::List
+            | Message::End
+            | Message::Hello
+            | Message::Ok
+            | Message::Missing
+            | Message::Begin
+            | Message::Settled => {}
         }
         out
     }
@@ -129,6 +142,8 @@ impl Message {
             Message::Ping(_) => 18,
             Message::Pong(_) => 19,
             Message::Begin => 20,
+            Message::Settle { .. } => 21,
+            Message::Settled => 22,
             Message::Ok => 64,
             Message::Item { .. } => 65,
             Message::Missing => 66,
@@ -156,6 +171,8 @@ impl Message {
             18 => Message::Ping(r.u64()?),
             19 => Message::Pong(r.u64()?),
             20 => Message::Begin,
+            21 => Message::Settle { timeout_ms: r.u32()? },
+            22 => Message::Settled,
             64 => Message::Ok,
             65 => Message::Item { bytes: r.blob()? },
             66 => Message::Missing,
@@ -258,6 +275,8 @@ mod tests {
             Message::Begin,
             Message::ListAfter { name: "-".into() },
             Message::Pong(u64::MAX),
+            Message::Settle { timeout_ms: 3_000 },
+            Message::Settled,
             Message::Ok,
             Message::Item { bytes: vec![9; ITEM_BYTES_MAX] },
             Message::Missing,
@@ -305,7 +324,7 @@ mod tests {
         }
 
         #[test]
-        fn flipped_bytes_never_panic(which in 0usize..15, at in any::<prop::sample::Index>(), to in any::<u8>()) {
+        fn flipped_bytes_never_panic(which in 0..all().len(), at in any::<prop::sample::Index>(), to in any::<u8>()) {
             let mut bytes = all()[which].encode();
             let i = at.index(bytes.len());
             bytes[i] = to;

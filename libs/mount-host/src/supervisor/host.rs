@@ -44,8 +44,8 @@ impl Supervisor {
 
     /// Whether this process has to end.
     pub(super) fn done(&mut self) -> bool {
-        let SupervisorRole::Host(host) = &self.role else { return self.outcome.is_some() };
-        if host.mount.leaving {
+        let SupervisorRole::Host(_) = &self.role else { return self.outcome.is_some() };
+        if self.may_leave() {
             self.outcome = Some(Ok(MountEnd { unflushed: 0, journal: None }));
             return true;
         }

@@ -7,6 +7,7 @@
 mod adopt;
 mod child;
 mod host;
+mod leave;
 mod plan;
 mod run;
 mod setup;

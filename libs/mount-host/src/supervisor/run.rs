@@ -67,7 +67,8 @@ impl Supervisor {
     fn wait(&self) -> io::Result<Vec<ReadySource>> {
         let upgrade = self.upgrade.as_ref();
         let timers = [Some(self.next_tick_ms), self.restart_at_ms, self.keeper_at_ms, upgrade.map(|u| u.deadline_ms)];
-        let next = timers.into_iter().flatten().min().unwrap_or(self.next_tick_ms);
+        let leave_ms = self.leaving.as_ref().map(|l| l.deadline_ms);
+        let next = timers.into_iter().flatten().chain(leave_ms).min().unwrap_or(self.next_tick_ms);
         let mut sources: Vec<(ReadySource, BorrowedFd<'_>)> =
             vec![(ReadySource::Listener, self.listener.as_fd()), (ReadySource::Signals, self.signals.as_fd())];
         sources.extend(self.stdin.as_ref().map(|f| (ReadySource::Stdin, f.as_fd())));
@@ -176,8 +177,8 @@ impl Supervisor {
     }
 
     fn told_to_end(&mut self) {
-        match &mut self.role {
-            SupervisorRole::Host(host) => host.mount.leaving = true,
+        match &self.role {
+            SupervisorRole::Host(_) => self.leave(),
             SupervisorRole::OwnMount(own) => {
                 let point = own.point.clone();
                 self.unmount(point);
@@ -240,6 +241,7 @@ impl Supervisor {
                 self.candidate_is_there(pid);
             }
             Message::Pong(_) => self.peers[i].pong_due = false,
+            Message::Settled => self.settled(id),
             Message::Begin if matches!(self.role, SupervisorRole::Host(_)) => {
                 let answer = self.begin();
                 self.tell(id, &answer);

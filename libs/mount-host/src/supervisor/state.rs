@@ -45,6 +45,13 @@ pub(super) struct Upgrade {
     pub committed: bool,
 }
 
+/// A mount host that was told to end: the next one continues with the mount.
+pub(super) struct Leaving {
+    /// The peer whose answer is due.
+    pub waits_for: Option<u64>,
+    pub deadline_ms: u64,
+}
+
 /// Whose mount a supervisor watches over.
 pub(super) enum SupervisorRole {
     /// The one that it has made, or taken over from the keeper.
@@ -73,8 +80,6 @@ pub(super) struct MountHost {
 pub(super) struct HandedMount {
     /// A mount was handed over and has not ended.
     pub begun: bool,
-    /// Told to end: the next mount host goes on with the mount.
-    pub leaving: bool,
     /// The client asked to park the journal.
     pub park: bool,
 }
@@ -116,6 +121,7 @@ pub(super) struct Supervisor {
     pub backoff_ms: u64,
     pub upgrade: Option<Upgrade>,
     pub unmounting: Option<Unmounting>,
+    pub leaving: Option<Leaving>,
     pub next_tick_ms: u64,
     pub next_look_ms: u64,
     pub missed: u32,
@@ -158,6 +164,7 @@ impl Supervisor {
             backoff_ms: BACKOFF_MS.0,
             upgrade: None,
             unmounting: None,
+            leaving: None,
             next_tick_ms: now_ms() + TICK_MS,
             next_look_ms: 0,
             missed: 0,
