@@ -35,6 +35,8 @@ RUN apt-get update \
  && groupadd --gid 65532 fusefs \
  && useradd --uid 65532 --gid 65532 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin fusefs \
  && ln -s /usr/local/bin/fusefs /sbin/mount.fusefs \
+ && ln -s /usr/local/bin/fusefs /sbin/umount.fuse.fusefs \
+ && ln -s umount.fuse.fusefs /sbin/umount.fuse \
  && find / -xdev -type f -perm /6000 -exec chmod a-s {} +
 COPY --from=build /out/fusefs /usr/local/bin/fusefs
 USER 65532:65532

@@ -28,7 +28,7 @@ use std::{ffi::OsString, process::ExitCode};
 
 /// The command line cannot be executed as it is (EX_USAGE of sysexits.h).
 const MISUSE: u8 = 64;
-/// What mount(8) expects of its helpers: a wrong command line, and a mount that failed.
+/// What mount(8) and umount(8) expect of their helpers: a wrong command line, and a failure.
 const HELPER_MISUSE: u8 = 1;
 const HELPER_FAILED: u8 = 32;
 
@@ -48,8 +48,17 @@ fn main() -> ExitCode {
         }
     }
     let args: Vec<OsString> = std::env::args_os().collect();
+    #[cfg(target_os = "linux")]
+    if cmd::is_umount_helper(&args) {
+        return exit_code(cmd::umount_helper(&args), true);
+    }
     let helper = cmd::is_mount_helper(&args);
-    let ended = execute(&args, helper).and_then(|code| {
+    exit_code(execute(&args, helper), helper)
+}
+
+/// Completes the output and reports an error.
+fn exit_code(ended: Result<ExitCode>, helper: bool) -> ExitCode {
+    let ended = ended.and_then(|code| {
         out::finish().context("the output is not complete")?;
         Ok(code)
     });

@@ -65,6 +65,8 @@ mod top;
 mod trace;
 #[cfg(target_os = "linux")]
 mod trash;
+#[cfg(target_os = "linux")]
+mod umount_helper;
 #[cfg(all(test, target_os = "linux"))]
 mod verdict_tests;
 mod volume;
@@ -82,6 +84,8 @@ use std::process::ExitCode;
 pub use helper::{from_mount_helper, is_mount_helper};
 #[cfg(target_os = "linux")]
 pub use mount_processes::keeper_process;
+#[cfg(target_os = "linux")]
+pub use umount_helper::{is_umount_helper, umount_helper};
 
 /// Executes the command line.
 pub fn run(cli: Cli) -> Result<ExitCode> {

@@ -33,21 +33,15 @@ pub fn umount(a: &UmountArgs) -> Result<()> {
         let text = format!("{} was not mounted any more; its directory is writable again", a.mountpoint.display());
         return told(a, (false, true, Vec::new()), &text);
     };
-    let before = dirs::find(&point).pop().filter(|_| !a.lazy).and_then(|runtime| Unmounting::begin(&runtime));
+    let before = if a.lazy { None } else { watch(&point) };
     let device = copies::device(&point).unwrap_or_default();
     unmount(&point, a.lazy)?;
     dirs::release_point(&point);
     let Some(mount) = before else { return told(a, (true, false, Vec::new()), "") };
-    match mount.wait(FLUSH_TIMEOUT + END) {
-        Unmounted::Ended => told(a, (true, true, Vec::new()), ""),
-        Unmounted::Unflushed(journal) => {
-            told(a, (true, false, Vec::new()), "")?;
-            bail!(
-                "unmounted, but some changes are not in the volume; they are kept in the journal, see: fusefs journal \
-                 list {}",
-                journal.display()
-            )
-        }
+    let end = wait(mount);
+    match end {
+        Unmounted::Ended => told(a, (true, true, Vec::new()), "")?,
+        Unmounted::Unflushed(_) => told(a, (true, false, Vec::new()), "")?,
         Unmounted::Copied { flushed } => {
             let holders = copies::holders(&device);
             let names: Vec<String> = holders.iter().map(ToString::to_string).collect();
@@ -57,8 +51,35 @@ pub fn umount(a: &UmountArgs) -> Result<()> {
             };
             let rest = if flushed { "" } else { "; what is not in the object store yet is in its journal" };
             let pids = holders.iter().map(|holder| holder.pid).collect();
-            told(a, (true, flushed, pids), &format!("unmounted here; {copy} and is served until then{rest}"))
+            told(a, (true, flushed, pids), &format!("unmounted here; {copy} and is served until then{rest}"))?;
         }
+        Unmounted::Writing => {}
+    }
+    check(&end)
+}
+
+/// The newest supervised mount of this user at a mount point; to be called before its unmount.
+#[cfg(target_os = "linux")]
+pub(super) fn watch(point: &Path) -> Option<Unmounting> {
+    Unmounting::begin(&dirs::find(point).pop()?)
+}
+
+/// Waits for the final flush of a mount that was unmounted.
+#[cfg(target_os = "linux")]
+pub(super) fn wait(mount: Unmounting) -> Unmounted {
+    mount.wait(FLUSH_TIMEOUT + END)
+}
+
+/// An error if the final flush has failed or is not finished.
+#[cfg(target_os = "linux")]
+pub(super) fn check(end: &Unmounted) -> Result<()> {
+    match end {
+        Unmounted::Ended | Unmounted::Copied { .. } => Ok(()),
+        Unmounted::Unflushed(journal) => bail!(
+            "unmounted, but some changes are not in the volume; they are kept in the journal, see: fusefs journal \
+             list {}",
+            journal.display()
+        ),
         Unmounted::Writing => bail!("unmounted, but the last data is still being written; see: fusefs journal list"),
     }
 }

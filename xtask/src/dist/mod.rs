@@ -111,8 +111,10 @@ fn fill(root: &Path, tree: &Path, program: &Path) -> Result<()> {
         fs::create_dir_all(tree.join(dir))?;
     }
     fs::copy(program, tree.join("usr/bin/fusefs"))?;
-    // mount(8) looks for it in /sbin, which is /usr/sbin.
-    symlink("../bin/fusefs", tree.join("usr/sbin/mount.fusefs"))?;
+    // mount(8) and umount(8) look for them in /sbin, which is /usr/sbin.
+    for helper in ["mount.fusefs", "umount.fuse.fusefs"] {
+        symlink("../bin/fusefs", tree.join("usr/sbin").join(helper))?;
+    }
     let unit = read(&root.join("deploy/package/server.service"))?;
     for (role, data) in SERVERS {
         let text = with_facts(&unit, &[("ROLE", (*role).to_owned()), ("DATA", (*data).to_owned())]);

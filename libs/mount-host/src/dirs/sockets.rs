@@ -5,7 +5,7 @@
 
 use super::paths;
 use crate::sys;
-use nix::unistd::geteuid;
+use nix::unistd::{User, geteuid};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -29,7 +29,15 @@ pub(super) fn runtime_root() -> PathBuf {
 fn roots() -> Vec<PathBuf> {
     // Mounts of earlier versions have their sockets there.
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|p| p.is_absolute());
-    for_new().into_iter().chain(runtime.map(|p| p.join("fusefs"))).collect()
+    for_new().into_iter().chain(runtime.map(|p| p.join("fusefs"))).chain(in_account_home()).collect()
+}
+
+/// The place in the home directory of the user's account, if `$HOME` is not set: umount(8) removes it for its helpers.
+fn in_account_home() -> Option<PathBuf> {
+    if std::env::var_os("HOME").is_some() {
+        return None;
+    }
+    Some(User::from_uid(geteuid()).ok()??.dir.join(".local/state/fusefs/run"))
 }
 
 /// The state directory; without a home, or when it takes no sockets, a directory in /tmp.
