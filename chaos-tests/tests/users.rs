@@ -3,6 +3,9 @@
 
 #![cfg(target_os = "linux")]
 
+#[path = "users/dev.rs"]
+mod dev;
+
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     stack::{Stack, eventually},

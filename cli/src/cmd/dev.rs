@@ -1,15 +1,30 @@
 //! `fusefs dev`: a complete system on this machine.
 
-use super::{mount, serve::shutdown, store::parse_url};
+#[cfg(target_os = "linux")]
+mod arguments;
+#[cfg(not(target_os = "linux"))]
+mod direct;
+#[cfg(target_os = "linux")]
+mod earlier;
+#[cfg(target_os = "linux")]
+mod messages;
+#[cfg(target_os = "linux")]
+mod processes;
+#[cfg(target_os = "linux")]
+mod supervised;
+
+use super::{mount, store::parse_url};
 use crate::{
     args::DevArgs,
-    cluster::{ClusterClient, components, credential},
+    cluster::{ClusterClient, credential},
     contexts::{Contexts, DEV, DevContext, SavedCluster},
     done::Done,
     show::json,
 };
 use anyhow::{Context, Result, bail, ensure};
-use fusefs_fuse_client::{DirectClient, root};
+#[cfg(not(target_os = "linux"))]
+use direct::DevMount;
+use fusefs_fuse_client::root;
 use fusefs_local_cluster::{ClusterDir, InprocCluster, ProcessCluster, Shape, Tuning};
 use fusefs_types::{
     RootDir,
@@ -21,6 +36,8 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
+#[cfg(target_os = "linux")]
+use supervised::DevMount;
 
 /// How long the first start may take until there is a volume.
 const READY: Duration = Duration::from_secs(60);
@@ -36,8 +53,11 @@ enum Servers {
 /// Runs until Ctrl-C or an unmount.
 pub async fn run(a: DevArgs) -> Result<()> {
     mount::check_memory(&a.options)?;
-    mount::check_close(&a.options, false)?;
-    prepare_mountpoint(&a.mountpoint)?;
+    mount::check_close(&a.options, cfg!(target_os = "linux"))?;
+    if !is_supervised(&a.mountpoint) {
+        prepare_mountpoint(&a.mountpoint)?;
+    }
+    #[cfg(not(target_os = "linux"))] // on Linux, `fusefs mount` checks it
     mount::check_cache(&a.options, &a.mountpoint)?;
     let data_dir = a.data_dir.clone().map_or_else(default_data_dir, Ok)?;
     ensure!(
@@ -47,18 +67,28 @@ pub async fn run(a: DevArgs) -> Result<()> {
     );
     let shape = Shape { masters: a.masters as usize, metanodes: a.metanodes as usize };
     let dir = ClusterDir::open(&data_dir, shape)?;
+    #[cfg(target_os = "linux")]
+    {
+        earlier::clear(&a, &dir).await?;
+        processes::wait_for_earlier(&dir).await;
+    }
     let mut servers = start(&dir, a.processes).await?;
     let result = match &mut servers {
         Servers::Inproc(cluster) => tokio::select! {
             biased;
-            r = session(&a, &dir) => r,
+            r = session(&a, &dir, None) => r,
             e = cluster.failed() => Err(e),
         },
-        Servers::Processes(_) => session(&a, &dir).await,
+        Servers::Processes(cluster) => session(&a, &dir, Some(cluster)).await,
     };
     match servers {
         Servers::Inproc(cluster) => cluster.stop().await,
         Servers::Processes(mut cluster) => tokio::task::spawn_blocking(move || cluster.stop()).await?,
+    }
+    #[cfg(target_os = "linux")]
+    if result.is_err() && earlier::waits(&a, &dir) {
+        let point = a.mountpoint.display();
+        eprintln!("fusefs: the mount waits for the same command; to detach it instead: fusefs umount --lazy {point}");
     }
     result
 }
@@ -73,22 +103,17 @@ async fn start(dir: &ClusterDir, processes: bool) -> Result<Servers> {
 }
 
 /// Store, volume, mount, until the end.
-async fn session(a: &DevArgs, dir: &ClusterDir) -> Result<()> {
-    let credential = credential(Some(&dir.token_file()))?;
-    let cluster = ClusterClient::at(dir.master_addrs(), credential.clone());
+async fn session(a: &DevArgs, dir: &ClusterDir, servers: Option<&mut ProcessCluster>) -> Result<()> {
+    let cluster = ClusterClient::at(dir.master_addrs(), credential(Some(&dir.token_file()))?);
     let volume = volume(a, dir, &cluster).await?;
-    let settings = mount::settings(&a.volume, &a.mountpoint, dir.master_addrs(), credential, &a.options);
-    let client = DirectClient::mount(&settings, components())
-        .await
-        .with_context(|| format!("mounting at {}", a.mountpoint.display()))?;
+    let mount = DevMount::start(a, dir).await?;
     let context = context(dir).await;
     if a.output.json {
         json(&ready(a, dir, volume.redundancy, context.is_some())?)?;
     } else {
         tell(a, dir, &volume, context.is_some());
     }
-    mount::note_unwritable(&client, a.options.read_only).await;
-    mount::serve(client, shutdown(false)).await?;
+    mount.serve(servers).await?;
     drop(context);
     if !a.output.json {
         println!("unmounted");
@@ -215,6 +240,17 @@ fn store(a: &DevArgs, dir: &ClusterDir) -> Result<StoreRecord> {
     };
     let name = if a.s3.is_some() { "s3" } else { "local" };
     Ok(StoreRecord { name: name.into(), region: a.s3_region.clone(), ..record })
+}
+
+/// Whether a mount with a supervisor lies there. It may be waiting for its cluster, and so would a look at it.
+#[cfg(target_os = "linux")]
+fn is_supervised(path: &Path) -> bool {
+    earlier::mounted_at(path).is_some_and(|point| !fusefs_mount_host::dirs::find(&point).is_empty())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_supervised(_: &Path) -> bool {
+    false
 }
 
 /// Detaches a dead mount there, or makes a missing directory; anything else is left to the mount itself.

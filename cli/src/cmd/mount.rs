@@ -121,7 +121,7 @@ pub fn check_close(o: &MountOptions, has_journal: bool) -> Result<()> {
     }
     if o.close == CloseArg::Journal && !has_journal {
         return Err(Misuse::error(
-            "--close journal needs a journal, and neither mounts with --no-keeper nor fusefs dev have one",
+            "--close journal needs a journal, and mounts with --no-keeper or on macOS have none",
         ));
     }
     Ok(())
@@ -272,8 +272,22 @@ pub async fn note_unwritable(client: &DirectClient, read_only: bool) {
 /// end when everything that was written is in the store.
 pub async fn serve(client: DirectClient, end: impl Future<Output = ()>) -> Result<()> {
     let unmounter = client.unmounter();
-    let copies = CopiesWatch::new(client.mountpoint().unwrap_or(Path::new("/")));
-    let (mut running, mut end) = (std::pin::pin!(client.run()), std::pin::pin!(end));
+    let point = client.mountpoint().unwrap_or(Path::new("/")).to_owned();
+    let ended = until_ended(client.run(), &point, unmounter, end).await?;
+    ensure!(ended.unflushed == 0, "{} bytes could not be written to the object store and are lost", ended.unflushed);
+    Ok(())
+}
+
+/// Waits for `running`, which returns when the mount at `point` has ended. Unmounts when `end` returns, and ends the
+/// copies that an unmount leaves.
+pub(super) async fn until_ended<T>(
+    running: impl Future<Output = T>,
+    point: &Path,
+    unmounter: Option<Unmounter>,
+    end: impl Future<Output = ()>,
+) -> Result<T> {
+    let copies = CopiesWatch::new(point);
+    let (mut running, mut end) = (std::pin::pin!(running), std::pin::pin!(end));
     let mut asked = false;
     let ended = tokio::select! {
         biased;
@@ -287,7 +301,7 @@ pub async fn serve(client: DirectClient, end: impl Future<Output = ()>) -> Resul
             None
         }
     };
-    let ended = match ended {
+    Ok(match ended {
         Some(ended) => ended,
         None => tokio::select! {
             biased;
@@ -298,9 +312,7 @@ pub async fn serve(client: DirectClient, end: impl Future<Output = ()>) -> Resul
                 running.await
             }
         },
-    };
-    ensure!(ended.unflushed == 0, "{} bytes could not be written to the object store and are lost", ended.unflushed);
-    Ok(())
+    })
 }
 
 #[cfg(target_os = "linux")]

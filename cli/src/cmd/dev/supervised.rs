@@ -1,0 +1,130 @@
+//! The mount of `fusefs dev` on Linux: that of `fusefs mount --background`, with its journal in the data directory. Its
+//! processes are outside this command's process group, and wait for the cluster when the command is killed.
+
+use super::{arguments, earlier, messages::MountMessages, processes};
+use crate::{
+    args::{Cli, DevArgs},
+    cmd::mount,
+    process::common_args,
+};
+use anyhow::{Context, Result, bail, ensure};
+use clap::Parser;
+use fusefs_local_cluster::{ClusterDir, ProcessCluster};
+use fusefs_mount_host::{
+    dirs::{
+        self,
+        places::{self, Occupant},
+    },
+    point::{self, Unmounter},
+};
+use std::{
+    future::pending,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+use tokio::{
+    signal::unix::{Signal, SignalKind, signal},
+    sync::Notify,
+};
+
+/// Between two looks at the mount. No event tells of its end: each of its processes may be replaced.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// A mount that serves requests.
+pub struct DevMount {
+    point: PathBuf,
+    state: PathBuf,
+    signals: Vec<Signal>,
+    messages: MountMessages,
+}
+
+impl DevMount {
+    /// Resumes the mount that the same command has left, or makes one.
+    pub async fn start(a: &DevArgs, dir: &ClusterDir) -> Result<DevMount> {
+        // From here on a signal must not end this process before the mount.
+        let signals = end_signals().context("handling signals")?;
+        let what = || format!("mounting at {}", a.mountpoint.display());
+        if earlier::resume(a, dir).await? {
+            eprintln!("resuming the mount at {}", a.mountpoint.display());
+        } else {
+            launch(a, dir, &point::prepare(&a.mountpoint).with_context(what)?).await?;
+        }
+        let point = earlier::mounted_at(&a.mountpoint).context("it was unmounted at once").with_context(what)?;
+        let state = arguments::state_dir(dir.root(), &a.volume);
+        Ok(DevMount { point, signals, messages: MountMessages::from_end(state.join("mount.log")), state })
+    }
+
+    /// Returns after Ctrl-C or an unmount, when the mount's processes have written everything and are gone.
+    pub async fn serve(self, servers: Option<&mut ProcessCluster>) -> Result<()> {
+        let DevMount { point, state, mut signals, messages } = self;
+        let signalled = Notify::new();
+        let end = async {
+            futures::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+            signalled.notify_one();
+        };
+        let keep_servers = async {
+            let Some(servers) = servers else { return pending().await };
+            signalled.notified().await;
+            processes::keep_running(servers).await
+        };
+        let watched = watch(&point, &state, messages);
+        tokio::select! {
+            biased;
+            ended = mount::until_ended(watched, &point, Some(Unmounter::new(&point)), end) => ended?,
+            never = keep_servers => match never {},
+        }
+        ensure!(
+            places::owner(&state).is_none(),
+            "the mount ended before it had written everything; the same command writes the rest from the journal in {}",
+            state.display()
+        );
+        Ok(())
+    }
+}
+
+/// Runs `fusefs mount --background`, and passes its messages on. Its last one is the error.
+async fn launch(a: &DevArgs, dir: &ClusterDir, point: &Path) -> Result<()> {
+    let own = Cli::try_parse().context("reading the command line")?;
+    let mut command = tokio::process::Command::new(std::env::current_exe()?);
+    command.arg("mount").args(common_args(&own.log, own.log_json)).args(arguments::command(a, dir, point)?);
+    command.env_remove("FUSEFS_INSECURE").stdin(Stdio::null()).process_group(0);
+    let out = command.output().await.context("starting the mount")?;
+    let said = String::from_utf8_lossy(&out.stderr);
+    let mut lines: Vec<&str> = said.lines().collect();
+    let why = if out.status.success() { None } else { Some(lines.pop()) };
+    lines.iter().for_each(|line| eprintln!("{line}"));
+    match why {
+        None => Ok(()),
+        Some(Some(why)) => bail!("{}", why.trim_start_matches("fusefs: ")),
+        Some(None) => bail!("mounting at {}: the mount process ended ({})", point.display(), out.status),
+    }
+}
+
+/// Shows the mount's messages until none of its processes is left.
+async fn watch(point: &Path, state: &Path, mut messages: MountMessages) {
+    let mut every = tokio::time::interval(LOOK);
+    every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        every.tick().await;
+        let (point, state) = (point.to_owned(), state.to_owned());
+        let ended = tokio::task::spawn_blocking(move || match places::occupant(&state) {
+            Ok(occupant) => matches!(occupant, Occupant::None(_)),
+            Err(_) => dirs::find(&point).is_empty(), // the data directory may have been removed
+        });
+        let ended = ended.await.unwrap_or(false);
+        messages.show();
+        if ended {
+            return;
+        }
+    }
+}
+
+/// The signals that unmount. A closed terminal does, too, or its mount would be left waiting; under nohup(1) it does
+/// not.
+fn end_signals() -> std::io::Result<Vec<Signal>> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let hangup = ignored.is_some_and(|mask| mask & 1 << (libc::SIGHUP - 1) == 0).then(SignalKind::hangup);
+    [SignalKind::terminate(), SignalKind::interrupt()].into_iter().chain(hangup).map(signal).collect()
+}
