@@ -1,6 +1,11 @@
 //! Decides what has to happen so that there is one good pod per publication. Pure functions.
 
-use super::{cache::PodsByName, names, pod::Seat};
+use super::{
+    cache::PodsByName,
+    exits::{self, LastRun},
+    names,
+    pod::Seat,
+};
 use crate::controller::{claim_of, disk_cache_of, memory_of};
 use fusefs_types::cluster::{Publication, VolumeRecord};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
@@ -138,8 +143,18 @@ pub fn broken(pod: &Pod) -> Option<String> {
         let reason = pod.status.as_ref().and_then(|s| s.reason.as_deref()).unwrap_or("over");
         return Some(format!("{} ({reason})", phase(pod)));
     }
+    // A new image has no back-off yet, whatever became of the containers with the old one.
+    let old_image = noted::<i32>(pod, names::RESTARTS).is_some_and(|before| restarts(pod) <= before);
+    if container(pod).is_some_and(exits::restart_is_delayed) && !old_image {
+        return Some("its container has exited again, and kubelet delays the restart".into());
+    }
     let waiting = container(pod).and_then(|c| c.state.as_ref()).and_then(|s| s.waiting.as_ref());
     waiting.and_then(|w| w.reason.clone()).filter(|r| r == "CrashLoopBackOff")
+}
+
+/// How the container of a broken pod ran. A pod that kubelet has evicted or refused counts as failed.
+fn last_run(pod: &Pod) -> LastRun {
+    container(pod).filter(|_| phase(pod) == "Running").map_or(LastRun::Failed, LastRun::of)
 }
 
 /// Image that it should run.
@@ -229,6 +244,8 @@ pub enum Action {
         uid: String,
         /// Why.
         why: String,
+        /// How its container ran, which decides whether the replacement may be delayed.
+        run: LastRun,
     },
     /// No publication needs the pod: delete it.
     Remove {
@@ -296,7 +313,7 @@ pub fn plan(view: PodsView<'_>) -> Vec<Action> {
     let mut actions = creations(view);
     for name in view.known.live.keys().filter(|name| !view.busy.contains(*name)) {
         let Some(pod) = view.pods.get(name).filter(|pod| !leaving(pod)) else { continue };
-        let replace = |why| Action::Replace { name: name.clone(), uid: uid(pod).to_owned(), why };
+        let replace = |why| Action::Replace { name: name.clone(), uid: uid(pod).to_owned(), why, run: last_run(pod) };
         actions.extend(broken(pod).map(replace));
     }
     for (name, pod) in view.pods.iter().filter(|(name, _)| !view.busy.contains(*name)) {

@@ -7,6 +7,7 @@ use super::{
     cache::{Pace, PodCache, PodsByName},
     counts::PodCounts,
     election::Election,
+    pacing::Replacements,
     plan::{self, Action, KnownPublications, PodStarts, PodsView},
     pod::PodSettings,
     world::{ActionOutcome, ReconcilerShared, World},
@@ -45,7 +46,8 @@ pub struct Rhythm {
     pub settle: Duration,
     /// Pauses after errors, also those of the watch.
     pub pace: Pace,
-    /// Between replacements of one pod: the first pause, which doubles, the longest one, and when they are forgotten.
+    /// Between replacements of a pod in a crash loop: the first pause, which doubles, the longest one, and when they
+    /// are forgotten.
     pub replace: (Duration, Duration, Duration),
     /// How long this process must have led before running pods get its image. A new version arrives with new node
     /// plugins, which must not be replaced together with fuse pods. Controllers of a version without a lease also set
@@ -165,7 +167,7 @@ struct Reconciler {
     needless: BTreeMap<String, u8>,
     acting: BTreeSet<String>,
     holds: BTreeMap<String, Hold>,
-    replaced: BTreeMap<String, Hold>,
+    replaced: Replacements,
     settling: Option<(String, Instant)>,
     /// Since when this process leads.
     leading: Option<Instant>,
@@ -187,7 +189,7 @@ impl Reconciler {
             needless: BTreeMap::new(),
             acting: BTreeSet::new(),
             holds: BTreeMap::new(),
-            replaced: BTreeMap::new(),
+            replaced: Replacements::new(rhythm.replace),
             settling: None,
             leading: None,
             running: FuturesUnordered::new(),
@@ -254,15 +256,12 @@ impl Reconciler {
             return;
         }
         self.holds.retain(|_, hold| hold.until > now || (hold.errors > 0 && hold.until + FORGET > now));
-        let forget = self.rhythm.replace.2;
-        self.replaced.retain(|_, hold| hold.until + forget > now);
+        self.replaced.expire(now);
         let held = self.holds.iter().filter(|(_, hold)| hold.until > now).map(|(name, _)| name);
         let busy = self.acting.iter().chain(held).cloned().collect();
         let done = self.holds.iter().filter(|(_, hold)| hold.until > now && hold.errors == 0).map(|(name, _)| name);
         let making = self.acting.iter().chain(done).cloned().collect();
         let orphans = self.needless.iter().filter(|(_, n)| **n >= LOOKS).map(|(uid, _)| uid.clone()).collect();
-        let calm = self.rhythm.replace.1;
-        let recent = |hold: &Hold| hold.until + calm > now;
         let fresh = since + self.rhythm.upgrade > now;
         let view = PodsView {
             known,
@@ -274,12 +273,11 @@ impl Reconciler {
             orphans: &orphans,
             image: &self.world.settings.image,
             generation: self.world.settings.generation,
-            settling: fresh || self.settling.is_some() || self.replaced.values().any(recent),
+            settling: fresh || self.settling.is_some() || self.replaced.any_recent(now),
         };
         for action in plan::plan(view) {
             let name = action.name();
-            let paced =
-                matches!(action, Action::Replace { .. }) && self.replaced.get(&name).is_some_and(|h| h.until > now);
+            let paced = matches!(action, Action::Replace { run, .. } if !self.replaced.allows(&name, run, now));
             if paced || self.acting.len() >= PARALLEL || !self.acting.insert(name) {
                 continue;
             }
@@ -294,7 +292,7 @@ impl Reconciler {
 
     /// When the loop has to wake up if nothing happens before.
     fn wake(&self, now: Instant) -> Instant {
-        let holds = self.holds.values().chain(self.replaced.values()).map(|h| h.until);
+        let holds = self.holds.values().map(|h| h.until).chain(self.replaced.ends_of_pauses());
         let upgrade = self.leading.map(|since| since + self.rhythm.upgrade);
         let times = holds.chain(self.look).chain(self.settling.as_ref().map(|(_, until)| *until)).chain(upgrade);
         // The first list of pods wakes the loop by itself, and a look that is due waits for it.
@@ -368,11 +366,7 @@ impl Reconciler {
             complain(&action, error, errors);
         }
         match action {
-            Action::Replace { .. } if result == Ok(ActionOutcome::Done) => {
-                let before = self.replaced.get(&name).map_or(0, |h| h.errors);
-                let pause = self.rhythm.replace.0.saturating_mul(1 << before.min(8)).min(self.rhythm.replace.1);
-                self.replaced.insert(name, Hold { until: now + pause, errors: before + 1, made: None });
-            }
+            Action::Replace { run, .. } if result == Ok(ActionOutcome::Done) => self.replaced.note(name, run, now),
             // Without an answer the image may have changed, or may change yet.
             Action::SetImage { .. } => self.settling = Some((name, now + settle.max(wait))),
             _ => {}

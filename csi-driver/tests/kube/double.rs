@@ -218,7 +218,9 @@ impl Double {
             let over = ["Failed", "Succeeded"].contains(&o["status"]["phase"].as_str().unwrap_or_default());
             let waiting = &o["status"]["containerStatuses"][0]["state"]["waiting"]["reason"];
             let unplaced = o["status"]["conditions"][0]["reason"] == "Unschedulable";
-            o["metadata"]["uid"] == *uid && (over || unplaced || waiting == "CrashLoopBackOff")
+            let container = &o["status"]["containerStatuses"][0];
+            let exited_again = container["state"]["terminated"].is_object() && container["restartCount"] != 0;
+            o["metadata"]["uid"] == *uid && (over || unplaced || exited_again || waiting == "CrashLoopBackOff")
         })
     }
 

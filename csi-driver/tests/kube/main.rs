@@ -10,6 +10,7 @@ mod election;
 mod events;
 mod finder;
 mod golden;
+mod kills;
 mod masters;
 mod reconcile;
 mod shortage;

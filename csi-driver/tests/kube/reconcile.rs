@@ -108,7 +108,8 @@ impl Rig {
         until(&self.served, "pods as published", || self.same()).await;
     }
 
-    fn uid(&self, name: &str) -> String {
+    /// Uid of the pod of that name; empty = there is none.
+    pub fn uid(&self, name: &str) -> String {
         let all = self.served.all("pods");
         all.get(name).map(|p| p["metadata"]["uid"].as_str().expect("a uid").to_owned()).unwrap_or_default()
     }
