@@ -24,6 +24,8 @@ mod heavy;
 mod nodes;
 #[path = "kube/secrets.rs"]
 mod secrets;
+#[path = "kube/series.rs"]
+mod series;
 #[path = "kube/servers.rs"]
 mod servers;
 #[path = "kube/smoke.rs"]

@@ -9,7 +9,7 @@ use std::time::Duration;
 const TASK_LOOK: Duration = Duration::from_secs(3);
 /// What each script begins with.
 const OPS: &str = include_str!("ops.sh");
-const WORKLOAD: &str = include_str!("workload.sh");
+const WORKLOAD: &str = concat!(include_str!("spool.sh"), include_str!("workload.sh"));
 const TASKS: &str = include_str!("tasks.sh");
 
 /// Where the volume of a pod comes from and how it is mounted.
@@ -118,6 +118,8 @@ pub struct Said {
     pub errors: Vec<String>,
     /// Longest operation.
     pub longest: (Duration, String),
+    /// Files that its peer had published, and that it has read.
+    pub names: u64,
     /// Loops of the container that runs now.
     pub loops: u64,
     /// Whether this is another container than that of the mark.
@@ -202,6 +204,7 @@ impl<'a> App<'a> {
             lines.iter().find_map(|l| l.strip_prefix("BEFORE ")).unwrap_or("ERROR the container ended without a word");
         said.errors.extend((0..silent).map(|_| words.to_owned()));
         for line in lines.iter().filter(|l| l.starts_with("LOOP") || l.starts_with("END")) {
+            said.names += number(line, "names");
             let took = Duration::from_micros(number(line, "max"));
             if took > said.longest.0 {
                 said.longest = (took, field(line, "op").unwrap_or_default().to_owned());

@@ -3,8 +3,8 @@
 set -u
 export LC_ALL=C
 S=/state D=/data/$ME E=/state/err PAD=abcdefghijklmnopqrstuvwxyz0123456789abcdefghijklmnopqrstuvwxyz
-n=0 ops=0 max=0 maxop=none synced=0 locks=0 shown=-1 total=0
-counters() { echo "$1 n=$n ops=$ops locks=$locks synced=$synced max=$max op=$maxop"; }
+n=0 ops=0 max=0 maxop=none synced=0 locks=0 names=0 shown=-1 total=0
+counters() { echo "$1 n=$n ops=$ops locks=$locks synced=$synced names=$names max=$max op=$maxop"; }
 op() { # op NAME COMMAND ...
   local name=$1 a=$EPOCHREALTIME b d rc=0; shift; ops=$((ops + 1))
   "$@" 2>$E || rc=$?
@@ -28,8 +28,8 @@ first_wrong() { # first_wrong FILE: its first line that is not as it was written
   done <"$1"
   echo "each as it should be"
 }
-# Once a second: what was done, and the longest operation since the last such line.
-tell() { if ((SECONDS != shown)); then shown=$SECONDS; counters LOOP; max=0 maxop=none; fi; }
+# Once a second: what was done, and the names verified and the longest operation since the last such line.
+tell() { if ((SECONDS != shown)); then shown=$SECONDS; counters LOOP; names=0 max=0 maxop=none; fi; }
 pause() { read -r -t "$1" -u 9 || :; } # without a process of its own
 # The signal may come while a function's output goes to a file of the volume.
 exec 8>&1 9<> <(:)

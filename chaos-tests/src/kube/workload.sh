@@ -1,5 +1,5 @@
-# The application of the tests, after ops.sh: works in its own directory of the volume, and verifies everything.
-# PEER: another one's name, or empty.
+# The application of the tests, after ops.sh and spool.sh: works in its own directory of the volume, and verifies
+# everything. PEER: another one's name, or empty; the two also work in one directory.
 keep_open() { exec 3>>"$D/held.$gen"; }
 hold() { line >&3; }
 create() { local rc=0; set -C; line >"$D/new.$n" || rc=1; set +C; return $rc; }
@@ -34,6 +34,7 @@ if [ -e /data/exclusive ] && [ "$(cat /data/exclusive)" != "${PEER:-}" ]; then r
 # A pod that was made anew under the same name has another /state, and finds the files of the one before.
 rm -f "$D/log.$gen" "$D/held.$gen" "$D"/new.* "$D"/moved.*
 op open keep_open
+[ -z "$PEER" ] || op spool join_spool
 echo "BEGIN gen=$gen verified=$total"
 while :; do
   n=$((n + 1))
@@ -43,6 +44,7 @@ while :; do
   op rename rename
   op read check
   op remove remove
+  if [ -n "$PEER" ] && ((n % 3 == 0)); then share; fi
   if ((n % 5 == 0)); then op fsync flush; op exclusive exclusive; fi
   if ((n % 10 == 0)); then op publish publish; [ -z "$PEER" ] || op peer peer; fi
   if ((n % 25 == 0)); then op verify whole "$D/log.$gen" $n; op verify-held whole "$D/held.$gen" $n; fi

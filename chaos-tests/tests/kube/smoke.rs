@@ -1,6 +1,9 @@
 //! Claim to verified I/O on two nodes, each kill once, total loss once, clean deletion.
 
-use super::suite::{PATIENCE, Run};
+use super::{
+    series,
+    suite::{PATIENCE, Run},
+};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::kube::{
     App, NodePart, Use,
@@ -35,6 +38,7 @@ pub fn kills<'a>(run: &mut Run<'a>, a: &App<'a>, b: &App<'a>) -> Result<()> {
     }
     if run.cluster.settings.runtime == "pod" {
         run.fault("deletion of the fuse pod", &apps, |r| delete_fuse_pods(r, &b.node))?;
+        series::run(run, a, b)?;
     } else {
         run.kill(&b.node, &[NodePart::Mountd], &apps)?;
     }

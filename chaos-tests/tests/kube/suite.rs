@@ -40,9 +40,10 @@ fn run(settings: KubeSettings) -> Result<()> {
     let agent = Agent::start(&cluster)?;
     let mut release = Release::install(&cluster, &agent)?;
     println!("installed after {:.0} s", began.elapsed().as_secs_f64());
-    let mut run = Run { cluster: &cluster, agent, table: Table::default(), began, failures: 0 };
+    let mut run = Run { cluster: &cluster, agent, table: Table::default(), began, failures: 0, names: 0 };
     let result = steps(&mut run, &mut release);
     println!("\n{}", run.table.markdown());
+    println!("{} published files were read on the other node", run.names);
     result?;
     if !cluster.settings.keep {
         deploy::sweep(&cluster, &run.agent)?;
@@ -91,6 +92,8 @@ pub struct Run<'a> {
     pub began: Instant,
     /// Steps that did not do what they should, whatever applications saw.
     pub failures: usize,
+    /// Files that one application has published and the other one has read.
+    pub names: u64,
 }
 
 impl<'a> Run<'a> {
@@ -143,6 +146,7 @@ impl<'a> Run<'a> {
         for (app, mark) in apps.iter().zip(marks) {
             app.progress(mark, LOOPS, PATIENCE).with_context(|| app.trouble(mark))?;
             let said = app.since(mark)?;
+            self.names += said.names;
             errors.append(&mut said.errors.iter().map(|e| format!("{}: {e}", app.name)).collect());
             if said.longest.0 > longest.0 {
                 longest = said.longest;
