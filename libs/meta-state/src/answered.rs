@@ -177,6 +177,7 @@ impl Partition {
         self.merging = false;
         let result = match merged {
             Some(merged) => merged.map(|how| if how == Merged::Whole { Applied::AsTold } else { Applied::Conflict }),
+            None if d.late.spares && write.effect().unlinked_name().is_some() => Err(FsError::DelegationLost),
             None => self.execute_whole(cx, op, write, d.over.is_some()),
         };
         self.acting = 0;

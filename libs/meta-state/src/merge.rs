@@ -97,7 +97,11 @@ impl Partition {
                 Ok(Merged::Conflict)
             }
             (Write::Commit(x), _) => self.merge_commit(cx, x, op.told),
-            (Write::SetXattr(_) | Write::RemoveXattr(_), [_]) | (Write::Append(_), _) => {
+            (Write::Append(x), _) => {
+                let is_gone = self.has_dropped(x.ino, x.trunc_seq, op.told);
+                self.execute_answered(cx, write).map(|_| if is_gone { Merged::Missing } else { Merged::Whole })
+            }
+            (Write::SetXattr(_) | Write::RemoveXattr(_), [_]) => {
                 self.execute_answered(cx, write).map(|_| Merged::Whole)
             }
             _ => return None,
@@ -224,7 +228,14 @@ impl Partition {
             }
             file.mtime = file.mtime.map(|mtime| mtime.max(inode.mtime));
         }
-        self.execute_answered(cx, &Write::Commit(rest)).map(|_| Merged::Whole)
+        let is_gone = x.files.iter().any(|file| self.has_dropped(file.ino, file.trunc_seq, told));
+        self.execute_answered(cx, &Write::Commit(rest)).map(|_| if is_gone { Merged::Missing } else { Merged::Whole })
+    }
+
+    /// Whether others have removed or truncated a file since data was written to it. Open handles still get the data.
+    fn has_dropped(&self, ino: Ino, trunc_seq: u64, told: Hlc) -> bool {
+        let file = self.t.inodes.get(&ino);
+        file.is_some_and(|file| file.change > told && (file.nlink == 0 || file.trunc_seq > trunc_seq))
     }
 
     fn merge_attributes(&mut self, cx: &mut Cx, x: &SetAttr, op: &AnsweredOp) -> FsResult<Merged> {

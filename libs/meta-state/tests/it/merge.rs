@@ -55,6 +55,12 @@ fn set_xattr(ino: Ino, key: &'static str, value: &'static str) -> Write {
     Write::SetXattr(SetXattr { ino, name, value, mode, kill_set_gid: false })
 }
 
+fn write_data(ino: Ino) -> Write {
+    let pieces = vec![inline(0, b"late")];
+    let file = CommitFile { ino, trunc_seq: 0, pieces, mtime: None, grow_to: 0, kill_priv: false, set: None };
+    Write::Commit(Commit { files: vec![file] })
+}
+
 impl Paused {
     fn new(old_files: &[&str]) -> Paused {
         let mut r = Rig::new();
@@ -152,21 +158,30 @@ fn no_file_is_removed_once_its_replacement_is_gone() {
 }
 
 #[test]
+fn the_source_of_a_copy_stays_if_others_have_removed_the_copy() {
+    for older_client in [false, true] {
+        let mut p = Paused::new(&["source"]);
+        let ino = p.make(p.dir, "copy");
+        assert_eq!(p.merge(), 0);
+        p.answer(write_data(ino)).unwrap();
+        p.answer(unlink(p.dir, "source", false)).unwrap();
+        if older_client {
+            p.pending[2].found.clear();
+        }
+        p.revoke();
+        p.r.write(unlink(p.dir, "copy", false)).unwrap();
+        assert_eq!(p.send().refused.is_some(), older_client);
+        assert!(p.r.lookup(p.dir, "source").is_some());
+    }
+}
+
+#[test]
 fn late_data_does_not_overwrite_what_others_have_written() {
     for (theirs, refused) in [(&b"theirs"[..], Some(FsError::DelegationLost)), (&b""[..], None)] {
         let mut p = Paused::new(&[]);
         let ino = p.make(p.dir, "f");
         assert_eq!(p.merge(), 0);
-        let file = CommitFile {
-            ino,
-            trunc_seq: 0,
-            pieces: vec![inline(0, b"late")],
-            mtime: None,
-            grow_to: 0,
-            kill_priv: false,
-            set: None,
-        };
-        p.answer(Write::Commit(Commit { files: vec![file] })).unwrap();
+        p.answer(write_data(ino)).unwrap();
         p.revoke();
         p.r.setattr(SetAttr { ino, mode: Some(0o600), ..SetAttr::default() }).unwrap();
         if !theirs.is_empty() {
