@@ -229,6 +229,18 @@ fn the_terminal_ends_dev_after_its_last_changes_are_written() -> Result<()> {
 }
 
 #[test]
+fn dev_mounts_without_a_journal_where_it_cannot_make_one() -> Result<()> {
+    as_user(|d| {
+        stop(d.dev(&["m"])?)?;
+        d.user.sh("rm -r data/mount-dev && touch data/mount-dev")?;
+        let mut dev = d.dev(&["m"])?;
+        dev.wait_for("this mount has no journal")?;
+        ensure!(d.user.sh("echo hello >m/f && cat m/f")? == "hello\n");
+        stop(dev).map(drop)
+    })
+}
+
+#[test]
 fn dev_prints_one_json_object_and_takes_options_that_need_a_journal() -> Result<()> {
     as_user(|d| {
         let mut dev = d.launch(&[], &["m", "--json", "--close", "journal", "--umask", "027"])?;

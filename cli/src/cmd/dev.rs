@@ -2,7 +2,6 @@
 
 #[cfg(target_os = "linux")]
 mod arguments;
-#[cfg(not(target_os = "linux"))]
 mod direct;
 #[cfg(target_os = "linux")]
 mod earlier;
@@ -22,8 +21,6 @@ use crate::{
     show::json,
 };
 use anyhow::{Context, Result, bail, ensure};
-#[cfg(not(target_os = "linux"))]
-use direct::DevMount;
 use fusefs_fuse_client::root;
 use fusefs_local_cluster::{ClusterDir, InprocCluster, ProcessCluster, Shape, Tuning};
 use fusefs_types::{
@@ -36,8 +33,6 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-#[cfg(target_os = "linux")]
-use supervised::DevMount;
 
 /// How long the first start may take until there is a volume.
 const READY: Duration = Duration::from_secs(60);
@@ -76,10 +71,10 @@ pub async fn run(a: DevArgs) -> Result<()> {
     let result = match &mut servers {
         Servers::Inproc(cluster) => tokio::select! {
             biased;
-            r = session(&a, &dir, None) => r,
+            r = session(&a, &dir) => r,
             e = cluster.failed() => Err(e),
         },
-        Servers::Processes(cluster) => session(&a, &dir, Some(cluster)).await,
+        Servers::Processes(_) => session(&a, &dir).await,
     };
     match servers {
         Servers::Inproc(cluster) => cluster.stop().await,
@@ -102,18 +97,43 @@ async fn start(dir: &ClusterDir, processes: bool) -> Result<Servers> {
     Ok(Servers::Processes(cluster))
 }
 
+/// Mounts the volume. The result serves it until Ctrl-C or an unmount.
+#[cfg(target_os = "linux")]
+async fn attach(a: &DevArgs, dir: &ClusterDir) -> Result<impl Future<Output = Result<()>> + use<>> {
+    use futures::future::Either;
+    let error = match supervised::DevMount::start(a, dir).await {
+        Ok(mount) => return Ok(Either::Left(mount.serve())),
+        Err(error) => error,
+    };
+    // A single process needs neither room for a journal nor /run, which root of a user namespace cannot write.
+    let has_journal = fusefs_mount_host::dirs::places::owner(&arguments::state_dir(dir.root(), &a.volume)).is_some();
+    let is_usable =
+        || mount::check_close(&a.options, false).and_then(|()| mount::check_cache(&a.options, &a.mountpoint));
+    if has_journal || earlier::mounted_at(&a.mountpoint).is_some() || is_usable().is_err() {
+        return Err(error);
+    }
+    let Ok(mount) = direct::DevMount::start(a, dir).await else { return Err(error) };
+    eprintln!("fusefs: this mount has no journal and does not survive a kill: {error:#}");
+    Ok(Either::Right(mount.serve()))
+}
+
+#[cfg(not(target_os = "linux"))]
+async fn attach(a: &DevArgs, dir: &ClusterDir) -> Result<impl Future<Output = Result<()>> + use<>> {
+    Ok(direct::DevMount::start(a, dir).await?.serve())
+}
+
 /// Store, volume, mount, until the end.
-async fn session(a: &DevArgs, dir: &ClusterDir, servers: Option<&mut ProcessCluster>) -> Result<()> {
+async fn session(a: &DevArgs, dir: &ClusterDir) -> Result<()> {
     let cluster = ClusterClient::at(dir.master_addrs(), credential(Some(&dir.token_file()))?);
     let volume = volume(a, dir, &cluster).await?;
-    let mount = DevMount::start(a, dir).await?;
+    let serving = attach(a, dir).await?;
     let context = context(dir).await;
     if a.output.json {
         json(&ready(a, dir, volume.redundancy, context.is_some())?)?;
     } else {
         tell(a, dir, &volume, context.is_some());
     }
-    mount.serve(servers).await?;
+    serving.await?;
     drop(context);
     if !a.output.json {
         println!("unmounted");

@@ -28,6 +28,8 @@ pub struct Child {
     args: Vec<String>,
     env: Vec<(String, String)>,
     group: Option<u32>,
+    /// In a process group of its own, so that a terminal's Ctrl-C reaches only its parent.
+    detached: bool,
     addr: Option<SocketAddr>,
     log: PathBuf,
     child: Option<StdChild>,
@@ -43,6 +45,7 @@ impl Child {
             args,
             env: Vec::new(),
             group: None,
+            detached: false,
             addr,
             log: log.into(),
             child: None,
@@ -76,6 +79,9 @@ impl Child {
         let mut command = Command::new(&self.program);
         if let Some(gid) = self.group {
             command.gid(gid);
+        }
+        if self.detached {
+            command.process_group(0);
         }
         let child = command
             .args(&self.args)
@@ -205,7 +211,7 @@ impl ProcessCluster {
             args.extend(peers);
             let name = format!("{role}-{i}");
             let mut child = Child::new(&name, program, args, Some(addr), &log.join(format!("{name}.log")))?;
-            child.env = extra.to_vec();
+            (child.env, child.detached) = (extra.to_vec(), true);
             Ok(child)
         };
         let masters_arg = masters.join(",");

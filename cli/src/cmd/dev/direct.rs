@@ -1,4 +1,4 @@
-//! The mount of `fusefs dev` on systems without a supervisor: a client in this process, without a journal.
+//! The mount of `fusefs dev` where no supervisor can run: a client in this process, without a journal.
 
 use crate::{
     args::DevArgs,
@@ -7,7 +7,7 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use fusefs_fuse_client::DirectClient;
-use fusefs_local_cluster::{ClusterDir, ProcessCluster};
+use fusefs_local_cluster::ClusterDir;
 
 /// A mount that serves requests.
 pub struct DevMount(DirectClient);
@@ -25,7 +25,7 @@ impl DevMount {
     }
 
     /// Serves until Ctrl-C or an unmount.
-    pub async fn serve(self, _servers: Option<&mut ProcessCluster>) -> Result<()> {
+    pub async fn serve(self) -> Result<()> {
         mount::serve(self.0, shutdown(false)).await
     }
 }

@@ -1,9 +1,7 @@
 //! The servers of `fusefs dev --processes`, around a mount that outlives them.
 
-use fusefs_local_cluster::{ClusterDir, ProcessCluster};
+use fusefs_local_cluster::ClusterDir;
 use std::{
-    collections::BTreeSet,
-    convert::Infallible,
     fs::{File, TryLockError},
     path::{Path, PathBuf},
     time::Duration,
@@ -29,22 +27,5 @@ pub async fn wait_for_earlier(dir: &ClusterDir) {
     let (deadline, mut every) = (Instant::now() + END, interval(LOOK));
     while locks.iter().any(|lock| is_locked(lock)) && Instant::now() < deadline {
         every.tick().await;
-    }
-}
-
-/// Restarts each server that ends, once, so that the mount can write its last changes. A terminal sends Ctrl-C to the
-/// servers, too.
-pub async fn keep_running(cluster: &mut ProcessCluster) -> Infallible {
-    let (mut restarted, mut every) = (BTreeSet::new(), interval(LOOK));
-    loop {
-        every.tick().await;
-        for (i, server) in cluster.all().enumerate() {
-            if server.exited().is_some()
-                && restarted.insert(i)
-                && let Err(error) = server.start()
-            {
-                tracing::warn!("{error:#}");
-            }
-        }
     }
 }

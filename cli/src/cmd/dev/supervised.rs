@@ -1,7 +1,7 @@
 //! The mount of `fusefs dev` on Linux: that of `fusefs mount --background`, with its journal in the data directory. Its
 //! processes are outside this command's process group, and wait for the cluster when the command is killed.
 
-use super::{arguments, earlier, messages::MountMessages, processes};
+use super::{arguments, earlier, messages::MountMessages};
 use crate::{
     args::{Cli, DevArgs},
     cmd::mount,
@@ -9,7 +9,7 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
-use fusefs_local_cluster::{ClusterDir, ProcessCluster};
+use fusefs_local_cluster::ClusterDir;
 use fusefs_mount_host::{
     dirs::{
         self,
@@ -18,15 +18,11 @@ use fusefs_mount_host::{
     point::{self, Unmounter},
 };
 use std::{
-    future::pending,
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
 };
-use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
-    sync::Notify,
-};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Between two looks at the mount. No event tells of its end: each of its processes may be replaced.
 const LOOK: Duration = Duration::from_millis(200);
@@ -56,24 +52,12 @@ impl DevMount {
     }
 
     /// Returns after Ctrl-C or an unmount, when the mount's processes have written everything and are gone.
-    pub async fn serve(self, servers: Option<&mut ProcessCluster>) -> Result<()> {
+    pub async fn serve(self) -> Result<()> {
         let DevMount { point, state, mut signals, messages } = self;
-        let signalled = Notify::new();
         let end = async {
             futures::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
-            signalled.notify_one();
         };
-        let keep_servers = async {
-            let Some(servers) = servers else { return pending().await };
-            signalled.notified().await;
-            processes::keep_running(servers).await
-        };
-        let watched = watch(&point, &state, messages);
-        tokio::select! {
-            biased;
-            ended = mount::until_ended(watched, &point, Some(Unmounter::new(&point)), end) => ended?,
-            never = keep_servers => match never {},
-        }
+        mount::until_ended(watch(&point, &state, messages), &point, Some(Unmounter::new(&point)), end).await?;
         ensure!(
             places::owner(&state).is_none(),
             "the mount ended before it had written everything; the same command writes the rest from the journal in {}",
