@@ -367,7 +367,7 @@ impl Drop for MountedClient {
 
 /// Whether mountinfo names `path` as a fuse mount. Never touches the mount itself.
 pub fn is_mounted(path: &Path) -> bool {
-    let text = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let text = std::fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
     text.lines().any(|l| l.split(' ').nth(4) == path.to_str() && l.contains(" - fuse"))
 }
 

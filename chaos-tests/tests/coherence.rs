@@ -62,6 +62,8 @@ fn a_rename_under_a_lock_is_committed_by_the_unlock() -> Result<()> {
         crate::delegations::is_delegated(&stack, &path)
     })?;
     let (n, new) = (format!("a/b/{dir}/n"), format!("a/b/{dir}/new"));
+    // Not while the mount is frozen: the command closes its inherited copy of the lock file.
+    let sessions = stack.fusefs(&["session", "list", "--json"])?;
     lock.lock()?;
     fs::write(a.join(&new), "1")?;
     fs::rename(a.join(new), a.join(&n))?;
@@ -69,7 +71,6 @@ fn a_rename_under_a_lock_is_committed_by_the_unlock() -> Result<()> {
     MountedClient::signal(&processes, Signal::SIGSTOP)?;
 
     // The machine is lost with its journal.
-    let sessions = stack.fusefs(&["session", "list", "--json"])?;
     MountedClient::signal(&processes, Signal::SIGKILL)?;
     stack.clients[0].kill();
     let sessions: Vec<serde_json::Value> = serde_json::from_str(&sessions)?;

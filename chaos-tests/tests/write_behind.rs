@@ -141,9 +141,10 @@ fn after_the_timeout_late_changes_merge_and_a_conflict_keeps_both_files() -> Res
     };
     let work = |dir: &Path| {
         // In a process of its own: a child of the test would close an inherited copy, and wait for the frozen mount.
-        let script = "exec >log; printf %50000s; echo >&2; read x; head -c 40M /dev/zero; sync /dev/fd/1";
-        let mut writer = Command::new("bash");
-        writer.args(["-ec", script]).current_dir(dir).stdin(Stdio::piped()).stderr(Stdio::piped());
+        let script = "open(my $f, '>', 'log') or die $!; syswrite($f, ' ' x 50000) or die $!; print STDERR '.';
+            <STDIN>; syswrite($f, ' ' x 2**20) or die $! for 1..40; $f->sync or die $!";
+        let mut writer = Command::new("perl");
+        writer.args(["-MIO::Handle", "-e", script]).current_dir(dir).stdin(Stdio::piped()).stderr(Stdio::piped());
         let mut writer = writer.spawn()?;
         writer.stderr.as_mut().ok_or(ErrorKind::BrokenPipe)?.read_exact(&mut [0])?;
         File::create_new(dir.join("of-a"))?;
