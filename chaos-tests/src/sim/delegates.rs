@@ -16,7 +16,7 @@ use fusefs_data_path::{
 };
 use fusefs_fuse_client::{
     Meta,
-    delegations::{DelegationParts, Delegations, Pace},
+    delegations::{DelegationPace, DelegationParts, Delegations},
     meta::Settle,
 };
 use fusefs_meta_client::MetaClient;
@@ -81,7 +81,7 @@ fn journal(session: SessionId) -> Result<AnswerRecords, JournalError> {
 /// Opens the session of a mount with delegations.
 pub async fn mount(world: &World, n: usize) -> Result<(Arc<MetaClient>, Arc<dyn Meta>), String> {
     // A seed has few operations, and all of them are to meet delegations.
-    mount_with(world, n, |parts| Delegations::with_pace(parts, Pace { burst: 0, idle_ms: 60_000 })).await
+    mount_with(world, n, |parts| Delegations::with_pace(parts, DelegationPace { burst: 0, idle_ms: 60_000 })).await
 }
 
 /// The same with delegations that `start` makes.

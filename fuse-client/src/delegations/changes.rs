@@ -204,7 +204,7 @@ impl Shared {
         let (reply, op) = match (result, op) {
             (Ok(reply), Some(op)) => (reply, op),
             (Err(error), _) if error.code() >= FsError::NotLeader.code() => return Break(ChangeVerdict::Elsewhere),
-            (result, _) => return Break(ChangeVerdict::Told(result)), // it changes nothing, so the partition need not know
+            (result, _) => return Break(ChangeVerdict::Told(result)), // it changes nothing
         };
         let touched = names::touched(write, &reply);
         // In this order: a change whose outcome is not known leaves the table behind the doubt.

@@ -4,6 +4,7 @@
 //! Nothing here asks or waits. One lock guards all of it, and is held for some microseconds.
 
 mod ahead;
+mod batches;
 mod listing;
 
 use super::{
@@ -13,8 +14,8 @@ use super::{
 };
 use fusefs_meta_state::{PartitionConfig, Shadow};
 use fusefs_types::{
-    Attr, Ino, SessionId, Token,
-    answered::{AnsweredBatch, AnsweredBody, AnsweredOp, BatchAnswer, DelegationEnd},
+    Attr, Ino, SessionId,
+    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
     ids::OpId,
     limits,
     ops::{Delegated, Read, ReadReply, Write},
@@ -505,140 +506,6 @@ impl DelegationState {
     }
 }
 
-/// Sending.
-impl DelegationState {
-    /// The next batch of this client. Everything up to the order `urgent` is waited for. `waits`: whether a removal
-    /// with this order has to wait for other partitions.
-    pub(super) fn next_batch(
-        &mut self,
-        (session, token): (SessionId, Token),
-        (now, urgent): (Now, u64),
-        waits: impl Fn(u64) -> bool,
-    ) -> NextBatch {
-        let batch = |first, ops, ends| {
-            let delegation = self.number;
-            AnsweredBatch { session, token, delegation, first, ops, ends }
-        };
-        let Some(front) = self.pending.front() else {
-            let renewal_ms = self.heard_ms.saturating_add(limits::DELEGATION_RENEW_MS);
-            return match self.number {
-                0 => NextBatch::Nothing,
-                // Waits for no question: it may be about a directory of a delegate that waits for this one.
-                _ if self.ending || self.renew => NextBatch::Due(batch(self.next, Vec::new(), self.ending)),
-                _ if self.dirs.is_empty() => NextBatch::At(now.ms.saturating_add(LOOK_MS)),
-                _ if now.ms < renewal_ms => NextBatch::At(renewal_ms),
-                _ => NextBatch::Due(batch(self.next, Vec::new(), false)),
-            };
-        };
-        let due_ms = front.since_ms.saturating_add(GATHER_MS);
-        let full = self.pending.len() >= limits::ANSWERED_OPS_MAX || self.bytes >= BATCH_BYTES_MAX;
-        let waited_for = self.ending || self.renew || self.returns > 0 || front.order <= urgent;
-        if !(full || waited_for || now.ms >= due_ms) {
-            return NextBatch::At(due_ms);
-        }
-        let (first, front_order) = (front.place, front.order);
-        let patient = self.held_ms.is_none_or(|since| now.ms < since.saturating_add(HELD_MS));
-        let (ops, held) = self.gather(first, patient, waits);
-        if ops.is_empty() {
-            self.held_ms.get_or_insert(now.ms);
-            return NextBatch::Held(front_order);
-        }
-        let ends = self.ending && ops.len() == self.pending.len();
-        let batch = batch(first, ops, ends);
-        if !held {
-            self.held_ms = None;
-        }
-        NextBatch::Due(batch)
-    }
-
-    /// Operations for one command, and whether one in them would have to wait for other partitions.
-    fn gather(&self, first: u64, patient: bool, waits: impl Fn(u64) -> bool) -> (Vec<AnsweredOp>, bool) {
-        let (mut ops, mut held, mut bytes, mut pieces) = (Vec::new(), false, 0, 0);
-        for (place, op) in (first..).zip(&self.pending) {
-            (bytes, pieces) = (bytes + op.bytes, pieces + op.op.pieces());
-            let full = bytes > BATCH_BYTES_MAX || pieces > limits::ANSWERED_PIECES_MAX;
-            if op.place != place || ops.len() == limits::ANSWERED_OPS_MAX || (full && !ops.is_empty()) {
-                break;
-            }
-            if op.removes() && waits(op.order) {
-                held = true;
-                if patient {
-                    break;
-                }
-            }
-            ops.push(op.op.clone());
-        }
-        (ops, held)
-    }
-
-    /// A batch goes out.
-    pub(super) fn sent(&mut self, now: Now) {
-        (self.sent_ms, self.renew) = (Some(now.ms), false);
-    }
-
-    /// The partition has answered a batch.
-    pub(super) fn answered(&mut self, sent: &SentBatch, answer: &BatchAnswer, now: Now) -> Outcome {
-        let mut out = Outcome { tight: answer.tight, conflicts: answer.conflicts, ..Outcome::default() };
-        (self.sent_ms, self.heard_ms) = (None, self.heard_ms.max(sent.at.ms));
-        if answer.over.is_none() {
-            self.trusted_ns = self.trusted_ns.max(trust_from(sent.at));
-        }
-        self.clock.heard(answer.stamp, now.boot_ns);
-        if answer.differs != 0 {
-            let wrong = self.pending.iter().filter(|op| op.place >= answer.differs);
-            out.differs = wrong.flat_map(|op| op.touched.iter().copied()).collect();
-        }
-        if answer.conflicts != 0 {
-            out.merged = self.pending.iter().flat_map(|op| op.touched.iter().copied()).collect();
-        }
-        let before = self.pending.len();
-        while self.pending.front().is_some_and(|op| op.place <= answer.mark)
-            && let Some(op) = self.pending.pop_front()
-        {
-            out.applied.extend(op.record.map(|(_, record)| record));
-            self.leave(&op);
-        }
-        let is_stuck = answer.waits && self.pending.len() == before;
-        self.stuck_ms = self.stuck_ms.or(Some(sent.at.ms)).filter(|_| is_stuck);
-        out.stuck_ms = self.stuck_ms.map_or(0, |since| now.ms.saturating_sub(since));
-        let gap = self.pending.front().is_some_and(|op| op.place != answer.mark.saturating_add(1));
-        let closed = matches!(answer.over, Some(DelegationEnd::GivenBack | DelegationEnd::Refused));
-        if gap || closed || answer.mark == u64::MAX {
-            out.lost = self.lose();
-        } else if answer.over.is_some() || answer.differs != 0 || answer.tight {
-            self.end();
-        } else if let Some(shadow) = &mut self.shadow {
-            shadow.numbers(&answer.numbers);
-        }
-        out
-    }
-
-    /// An operation is applied.
-    fn leave(&mut self, op: &PendingOp) {
-        self.bytes = self.bytes.saturating_sub(op.bytes);
-        if self.makers.front() == Some(&op.order) {
-            self.makers.pop_front();
-        }
-        for ino in &op.touched {
-            if self.touched.get(ino).is_some_and(|last| last.any == op.order) {
-                self.touched.remove(ino);
-            }
-        }
-        if let AnsweredBody::Return(dir) = op.op.body {
-            self.returns = self.returns.saturating_sub(1);
-            self.dirs.remove(&dir);
-        }
-    }
-
-    /// The delegation is over, and the partition takes nothing more. Returns the operations that are lost with it.
-    pub(super) fn lose(&mut self) -> Vec<PendingOp> {
-        self.sent_ms = None;
-        let lost = std::mem::take(&mut self.pending);
-        self.restart();
-        lost.into_iter().filter(|op| op.record.is_some()).collect()
-    }
-}
-
 /// Until when the shadow is true, if the leader has answered something that was sent at this time. It gives the
 /// directories to others later than that.
 fn trust_from(sent: Now) -> u64 {
@@ -651,7 +518,8 @@ mod tests {
     use bytes::Bytes;
     use fusefs_meta_state::record::Inode;
     use fusefs_types::{
-        FileKind, Hlc, Incarnation, Name, PartitionId, VolumeId,
+        FileKind, Hlc, Incarnation, Name, PartitionId, Token, VolumeId,
+        answered::{BatchAnswer, DelegationEnd},
         attr::inode_flags::IMMUTABLE,
         name::{cookie, name_hash},
         ops::{Create, DirEntry, NewNode, Unlink},

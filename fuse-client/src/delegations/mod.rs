@@ -51,7 +51,7 @@ use fusefs_types::{
 use lost::LostInodes;
 use opened::OpenedFiles;
 use parking_lot::{Mutex, RwLock};
-pub use policy::Pace;
+pub use policy::DelegationPace;
 use policy::Policy;
 use records::{NeededRecords, request_of};
 use std::{
@@ -239,11 +239,11 @@ impl Slot {
 impl Delegations {
     /// Starts them. Until the partitions have heard of what earlier client processes have answered, calls wait.
     pub fn new(parts: DelegationParts<impl Into<Option<AnswerRecords>>>) -> Delegations {
-        Delegations::with_pace(parts, Pace::default())
+        Delegations::with_pace(parts, DelegationPace::default())
     }
 
     /// The same at another pace.
-    pub fn with_pace(parts: DelegationParts<impl Into<Option<AnswerRecords>>>, pace: Pace) -> Delegations {
+    pub fn with_pace(parts: DelegationParts<impl Into<Option<AnswerRecords>>>, pace: DelegationPace) -> Delegations {
         let DelegationParts { meta, records, clock, session, token, volume, hash_key, open, asks, memory, problems } =
             parts;
         let mut records: Option<AnswerRecords> = records.into();

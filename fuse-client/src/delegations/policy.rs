@@ -1,7 +1,7 @@
 //! When this mount asks for a directory, and when it returns one. Pure: time comes in as milliseconds since the mount
 //! began.
 //!
-//! - It asks only during a burst of changes, and returns everything when the burst is over ([`Pace`]).
+//! - It asks only during a burst of changes, and returns everything when the burst is over ([`DelegationPace`]).
 //! - A directory that the mount has made is asked for when the first name comes: then the grant proves that there never
 //!   was another one, and nothing has to be listed.
 //! - One that has names is asked for with the second change within a second, or with the first one if the mount has
@@ -45,16 +45,16 @@ const LISTED_MAX: usize = 64;
 
 /// When a mount holds delegations. Others wait for a delegate that pauses, so it holds them only while they pay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pace {
+pub struct DelegationPace {
     /// Changes of names in a row, in any directories, that go to their partitions before the mount asks for one.
     pub burst: u32,
     /// The mount returns its directories in a partition when it has changed nothing there for so long.
     pub idle_ms: u64,
 }
 
-impl Default for Pace {
-    fn default() -> Pace {
-        Pace { burst: 16, idle_ms: limits::DELEGATION_RENEW_MS }
+impl Default for DelegationPace {
+    fn default() -> DelegationPace {
+        DelegationPace { burst: 16, idle_ms: limits::DELEGATION_RENEW_MS }
     }
 }
 
@@ -136,7 +136,7 @@ impl KnownDir {
 pub(super) struct Policy {
     /// False: this mount has only to bring to an end what an earlier client process has answered.
     asks: bool,
-    /// Changes in all directories. `needed` is [`Pace::burst`].
+    /// Changes in all directories. `needed` is [`DelegationPace::burst`].
     burst: ChangeRow,
     known: LruCache<Ino, KnownDir>,
     /// Directories that were listed, and their parents.

@@ -199,7 +199,7 @@ impl Shared {
     }
 
     fn report_conflicts(&self, partition: PartitionId, count: u32) {
-        tracing::warn!(%partition, count, "changes of this mount came after its delegation was revoked, and met others");
+        tracing::warn!(%partition, count, "late changes of this mount conflict with those of others");
         if let Some(problems) = &self.problems {
             let text = "changes from before a long pause met those of other mounts, which were kept; this mount's \
                         versions are named *.conflict-NUMBER";

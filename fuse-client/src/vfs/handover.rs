@@ -2,7 +2,7 @@
 //!
 //! The client discards what it cached before the release. It cannot make the kernel do that for names: invalidating one
 //! needs the directory's lock, and detaches mounts below it on older kernels. So the grant waits until the kernel's
-//! names have expired, and the kernel gets no more to keep while locks go back and forth. Only the first handover waits.
+//! names have expired, and the kernel gets no more to keep while locks go back and forth. Only the first one waits.
 
 use super::{Vfs, left, ns};
 use fusefs_types::Ino;

@@ -1,6 +1,6 @@
 //! Files that another mount has renamed while the kernel still trusts their old name.
 //!
-//! If the kernel learns the new name, too, it takes the two for hard links. A rename from one to the other then succeeds
+//! If the kernel learns the new name, too, it takes the two for hard links. A rename from one to the other succeeds
 //! without reaching the client, and two mounts both claim the same job. So the lookup that finds the new name fails
 //! once with ESTALE, and Linux resolves all paths of the call again.
 

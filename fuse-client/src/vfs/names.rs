@@ -29,7 +29,7 @@ impl Vfs {
     /// open(O_CREAT) of a name that the kernel believes absent. 1 RPC.
     ///
     /// When the name exists after all and O_EXCL was not given, the file is opened with 1 more RPC, unless that needs
-    /// the kernel's permission check or a truncation. Then [`FsError::Stale`]: the caller looks the name up again (Linux
+    /// the kernel's permission check or a truncation. Then [`FsError::Stale`]: the caller repeats the lookup (Linux
     /// does that once by itself) and opens it like any file.
     pub async fn create(
         &self,

@@ -11,7 +11,7 @@ use fusefs_data_path::{
 use fusefs_fuse_client::meta::{Holders, Meta, Partitions};
 use fusefs_fuse_client::{
     Vfs, VfsSettings,
-    delegations::{DelegationParts, Delegations, Pace},
+    delegations::{DelegationPace, DelegationParts, Delegations},
     vfs::{VfsParts, handle::OpenTable},
 };
 use fusefs_meta_state::{
@@ -103,7 +103,7 @@ pub struct Cluster {
     /// Clients from now on ask for delegations, if they have a journal.
     pub delegating: AtomicBool,
     /// Their pace. At first the earliest delegation and the longest hold, so that a few calls show the rules.
-    pub pace: Mutex<Pace>,
+    pub pace: Mutex<DelegationPace>,
     /// The machine of the next client has lost its power since the journal was written.
     pub rebooted: AtomicBool,
     /// A planted bug: changes of names wait for no lease.
@@ -159,7 +159,7 @@ impl Cluster {
             handles: Mutex::default(),
             journal: Mutex::default(),
             delegating: AtomicBool::default(),
-            pace: Mutex::new(Pace { burst: 0, idle_ms: 60_000 }),
+            pace: Mutex::new(DelegationPace { burst: 0, idle_ms: 60_000 }),
             rebooted: AtomicBool::default(),
             ignores_leases: AtomicBool::default(),
         })

@@ -6,7 +6,7 @@ use crate::{
 };
 use fusefs_data_path::AnswerRecords;
 use fusefs_fuse_client::{
-    delegations::{Pace, unproven},
+    delegations::{DelegationPace, unproven},
     vfs::{Change, Request},
 };
 use fusefs_types::{
@@ -370,7 +370,7 @@ async fn idle(ms: u64) {
 async fn only_a_burst_is_delegated_and_only_while_it_lasts() {
     ends(async {
         let cluster = Cluster::new();
-        *cluster.pace.lock() = Pace::default();
+        *cluster.pace.lock() = DelegationPace::default();
         let _journal = cluster.delegate();
         let a = cluster.client();
         a.mkdir("d").await.unwrap();

@@ -2,7 +2,7 @@
 //! in as milliseconds of a clock that never goes back.
 //!
 //! A client that gets a lock must not use what it cached before the previous holder let go. This table tells it that no
-//! other session has done so lately, which spares a mount that locks alone all invalidation. Whatever the table does not
+//! other session has done so lately, which spares a mount that locks alone all invalidation. What the table does not
 //! know counts as a recent release.
 
 use fusefs_types::{Ino, SessionId};

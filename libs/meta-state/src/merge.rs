@@ -17,7 +17,7 @@ use fusefs_types::{
     ops::{Commit, Create, Link, Piece, Recall, Rename, RenameMode, SetAttr, Unlink, Write},
 };
 
-/// Levels of removed directories that one operation restores.
+/// Levels of removed directories that an operation restores.
 const RESTORED_DEPTH_MAX: usize = 64;
 
 /// How a late operation was applied.
@@ -255,7 +255,7 @@ impl Partition {
         Ok(merged)
     }
 
-    /// Gives a removed directory a name in its last parent, and that one too if it is removed. False: it has a name.
+    /// Gives a removed directory a name in its last parent, which is restored too if removed. False: it has a name.
     ///
     /// # Errors
     /// Those of [`Partition::dir`]. NotFound, WrongRange: the directory is freed, or its parent is in another
