@@ -5,28 +5,28 @@
 //! request that asked has gone, and then takes back a lock that it was granted. Attempts of one owner on one inode go
 //! one after the other.
 
+mod listener;
+
 use super::{
     Request, Vfs,
     lock_handles::HandleOwners,
     lock_waits::{Bells, GivingUp, WaitProof, question, unless_interrupted},
     unexpected,
 };
-use crate::{
-    Meta,
-    meta::{Holders, Settle},
-};
+use crate::{Meta, meta::Settle};
 use async_trait::async_trait;
 use fusefs_data_path::{DataPath, Deadline};
 use fusefs_types::{
     Attr, FsError, FsResult, Ino, Name, SessionId,
-    lock::{HeldLock, LOCK_END, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, LockTurn, SetLock},
+    lock::{HeldLock, LOCK_END, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, SetLock},
     ops::{Read, ReadReply, Write, WriteReply},
 };
+pub(super) use listener::Listener;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashSet},
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -384,35 +384,6 @@ impl Locks {
         self.data.fsync(ino).await?;
         let _ = self.meta.settle(None, Settle::Sync).await; // a loss is reported at the inodes that it concerns
         Ok(())
-    }
-}
-
-/// Answers of this mount to the cluster: what it holds open. Passes events on to the requests that wait for locks.
-pub(super) struct Listener {
-    pub open: Arc<super::handle::OpenTable>,
-    /// Weak: the metadata client keeps this, and the locks keep the metadata client.
-    pub locks: Weak<Locks>,
-}
-
-impl Holders for Listener {
-    fn holds(&self, ino: Ino) -> bool {
-        self.open.holds(ino)
-    }
-    fn open_files(&self, after: u64) -> Result<Vec<Ino>, u64> {
-        self.open.open_files(after)
-    }
-    fn closed(&self) -> Vec<Ino> {
-        self.open.take_closed()
-    }
-    fn locks_freed(&self, turns: &[LockTurn]) {
-        if let Some(locks) = self.locks.upgrade() {
-            locks.bells.ring(turns);
-        }
-    }
-    fn broken(&self, _addr: &str) {
-        if let Some(locks) = self.locks.upgrade() {
-            locks.bells.doubt();
-        }
     }
 }
 
