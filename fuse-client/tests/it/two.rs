@@ -554,10 +554,10 @@ async fn a_create_that_meets_a_foreign_file_asks_for_a_new_lookup() {
     let cluster = Cluster::new();
     let (a, b) = (cluster.client(), cluster.client());
     let dir = a.mkdir("d").await.unwrap();
+    assert!(a.look(dir, "f").await.unwrap().is_none());
     b.put("d/f", b"theirs").await.unwrap();
-    assert!(a.look(dir, "f").await.unwrap().is_none(), "a believes it absent");
     let f = || Bytes::from_static(b"f");
-    let flags = libc::O_RDWR | libc::O_CREAT;
+    let flags = libc::O_RDWR | libc::O_CREAT | libc::O_TRUNC;
     assert_eq!(a.vfs.create(&a.rq(), dir, f(), 0o644, flags).await.map(|_| ()), Err(FsError::Stale));
     assert!(a.look(dir, "f").await.unwrap().is_some(), "the second look is right");
     assert_eq!(a.vfs.create(&a.rq(), dir, f(), 0o644, flags | libc::O_EXCL).await.map(|_| ()), Err(FsError::Exists));
