@@ -17,10 +17,10 @@ use crate::sim::{
 pub use faults::INTERRUPTIONS;
 use faults::Interruption;
 use fusefs_fuse_client::{delegations::Delegations, meta::Settle};
-use fusefs_types::{Ino, PartitionId, SessionId, ops::Read};
+use fusefs_types::{PartitionId, SessionId, ops::Read};
 use std::{cell::Cell, sync::Arc, time::Duration};
 use tokio::time::Instant;
-use workload::Workload;
+use workload::{NewestInode, WaitsSince, Workload};
 
 /// The client whose changes are pending.
 const DELEGATE: usize = 0;
@@ -90,7 +90,7 @@ async fn history(world: &Arc<World>, seed: u64) -> Result<u64, String> {
         tokio::select! {
             biased;
             () = fault.strike(world, leader, &rng) => {}
-            () = watch(world, newest, &waiting, &waited) => {}
+            () = watch(world, &newest, &waiting, &waited) => {}
         }
         count(world, &fault, eager, waited.get());
     };
@@ -117,15 +117,18 @@ async fn history(world: &Arc<World>, seed: u64) -> Result<u64, String> {
 
 /// Keeps in `longest` the longest wait of another client during which no replica had the inode that the delegate made
 /// last. Never returns.
-async fn watch(world: &World, newest: Ino, waiting: &[workload::WaitsSince], longest: &Cell<Duration>) {
-    let (partition, read) = (PartitionId(home(newest)), Read::GetAttr { ino: newest });
+async fn watch(world: &World, newest: &NewestInode, waiting: &[WaitsSince], longest: &Cell<Duration>) {
+    let mut last_applied = None;
     loop {
         pause_ms(LOOK_MS).await;
+        let Some(ino) = newest.get().filter(|ino| Some(*ino) != last_applied) else { continue };
+        let (partition, read) = (PartitionId(home(ino)), Read::GetAttr { ino });
         let mut replicas = world.net.nodes.all().into_iter().filter_map(|node| node.core.host().group(partition));
         let applied = replicas
             .any(|replica| replica.read(|m| m.partition().is_ok_and(|state| state.read(SessionId(0), &read).is_ok())));
         if applied {
-            return std::future::pending().await;
+            last_applied = Some(ino);
+            continue;
         }
         let waits = waiting.iter().filter_map(|since| since.get()).map(|since| since.elapsed());
         longest.set(waits.fold(longest.get(), Duration::max));

@@ -30,6 +30,9 @@ const QUICK_MS: u64 = 10;
 /// When a client sent the change that it waits for, if there is one.
 pub type WaitsSince = Rc<Cell<Option<Instant>>>;
 
+/// The last inode that a client created without a round trip and has not removed.
+pub type NewestInode = Rc<Cell<Option<Ino>>>;
+
 /// Makes two directories of one partition, deep enough for a delegate to acknowledge mkdir, with jobs in them.
 pub async fn make_directories(worker: &mut SimClient) -> Result<[Ino; 2], String> {
     let base = worker.base();
@@ -60,13 +63,14 @@ pub struct Workload {
     /// Names that it has made for itself.
     made: u64,
     waits_since: WaitsSince,
+    newest: NewestInode,
 }
 
 impl Workload {
     /// Work in these directories.
     pub fn new(worker: SimClient, dirs: &[Ino], seed: u64) -> Workload {
         let rng = SimRng::new(seed ^ (0x9e4e + worker.n as u64) << 20);
-        Workload { worker, dirs: dirs.to_vec(), rng, made: 0, waits_since: WaitsSince::default() }
+        Workload { worker, dirs: dirs.to_vec(), rng, made: 0, waits_since: Rc::default(), newest: Rc::default() }
     }
 
     /// Lets another task see whether this client waits.
@@ -74,9 +78,9 @@ impl Workload {
         self.waits_since.clone()
     }
 
-    /// Works until it has all its directories for itself, and takes [`CONTESTED`] without a round trip. Returns the
-    /// inode of that lock, of which the partition has not heard.
-    pub async fn burst(&mut self) -> Result<Ino, String> {
+    /// Works until it has all its directories for itself, and takes [`CONTESTED`] without a round trip. The newest
+    /// inode is then that lock, of which the partition has not heard.
+    pub async fn burst(&mut self) -> Result<NewestInode, String> {
         for dir in self.dirs.clone() {
             for _ in 0..BURST_MAX {
                 let began = Instant::now();
@@ -92,7 +96,12 @@ impl Workload {
         }
         let began = Instant::now();
         let ino = created(self.worker.write(self.lock(self.dirs[0], CONTESTED)).await)?;
-        if began.elapsed().is_zero() { Ok(ino) } else { Err("a burst of changes was not delegated".into()) }
+        self.newest.set(Some(ino));
+        if began.elapsed().is_zero() {
+            Ok(self.newest.clone())
+        } else {
+            Err("a burst of changes was not delegated".into())
+        }
     }
 
     /// Begins after `delay_ms`, and works until about `end`, or longer if it is held up.
@@ -112,8 +121,14 @@ impl Workload {
     }
 
     async fn write(&mut self, write: Write) {
-        self.waits_since.set(Some(Instant::now()));
-        let _ = self.worker.write(write).await; // it is in the history
+        let began = Instant::now();
+        self.waits_since.set(Some(began));
+        // The reply is in the history.
+        if let Ok(WriteReply::Created { attr, .. }) = self.worker.write(write).await
+            && began.elapsed().is_zero()
+        {
+            self.newest.set(Some(attr.ino));
+        }
         self.waits_since.set(None);
     }
 
@@ -148,7 +163,8 @@ impl Workload {
             6..=7 => self.publish(dir, other).await,
             8 => drop(self.make(dir).await),
             9 => {
-                let text = self.make(dir).await;
+                let (kept, text) = (self.newest.get(), self.make(dir).await);
+                self.newest.set(kept);
                 self.write(unlink(dir, &text, false)).await;
             }
             10 => drop(self.worker.lookup(dir, &lock).await?),
