@@ -164,7 +164,7 @@ fn the_same_command_resumes_the_mount_of_a_killed_dev_for_a_user() -> Result<()>
 }
 
 #[test]
-fn dev_replays_its_journal_when_every_process_was_killed() -> Result<()> {
+fn dev_and_a_copy_of_it_each_replay_their_journal_when_every_process_was_killed() -> Result<()> {
     as_user(|d| {
         let dev = d.dev(&["m"])?;
         let holder = d.holder()?;
@@ -173,6 +173,12 @@ fn dev_replays_its_journal_when_every_process_was_killed() -> Result<()> {
             all.iter().try_for_each(|pid| kill(*pid, signal))?;
         }
         dev.end()?;
+        d.user.sh("cp -a --sparse=always data copy")?;
+        let program = d.machine.program()?.display().to_string();
+        let mut copy = d.user.start(&program, &["dev", "n", "--data-dir", "copy"], &[])?;
+        copy.wait_for("Ctrl-C unmounts")?;
+        ensure!(d.user.sh("cat n/held")? == "one ", "the copy has not replayed its journal");
+        stop(copy)?;
         let dev = d.dev(&["m"])?;
         d.holds("one ")?;
         drop(holder);

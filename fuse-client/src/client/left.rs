@@ -53,6 +53,7 @@ pub(crate) async fn write_left(
         let place = dir.clone();
         let taken = tokio::task::spawn_blocking(move || take(&place)).await;
         match taken.unwrap_or_else(|e| Err(io::Error::other(e))) {
+            Ok(Some(_)) if !places::may_replay(&dir, own) => {}
             Ok(Some((claim, files))) => {
                 write(Left { dir, header, files, _claim: claim }, settings, components).await?;
             }

@@ -41,13 +41,14 @@ impl DevMount {
         // From here on a signal must not end this process before the mount.
         let signals = end_signals().context("handling signals")?;
         let what = || format!("mounting at {}", a.mountpoint.display());
+        let state = arguments::state_dir(dir.root(), &a.volume);
         if earlier::resume(a, dir).await? {
             eprintln!("resuming the mount at {}", a.mountpoint.display());
         } else {
+            places::mark_private(&state).with_context(|| format!("making {}", state.display()))?;
             launch(a, dir, &point::prepare(&a.mountpoint).with_context(what)?).await?;
         }
         let point = earlier::mounted_at(&a.mountpoint).context("it was unmounted at once").with_context(what)?;
-        let state = arguments::state_dir(dir.root(), &a.volume);
         Ok(DevMount { point, signals, messages: MountMessages::from_end(state.join("mount.log")), state })
     }
 

@@ -44,6 +44,8 @@ const PARKED: &str = "parked-";
 /// File beside a journal: another mount of its volume served on this machine while the journal was in use. What is in
 /// the journal may be older than what that mount wrote.
 const SHARED: &str = "shared";
+/// File in a state directory: see [`mark_private`].
+const PRIVATE: &str = "private";
 /// File beside a journal: the machine on which its mount is.
 const MACHINE: &str = "machine";
 const MACHINE_ID: &str = "/etc/machine-id";
@@ -307,6 +309,19 @@ pub fn is_shared(dir: &Path) -> bool {
 /// Removes that note.
 pub fn unmark_shared(state: &Path) {
     let _ = std::fs::remove_file(state.join(SHARED)); // mostly there is none
+}
+
+/// Makes a state directory whose journals no mount with another state directory replays. It is for a cluster that
+/// may be copied: the copy has the same identity, and would take the journal from the original.
+pub fn mark_private(state: &Path) -> io::Result<()> {
+    paths::make(state)?;
+    File::create(state.join(PRIVATE)).map(drop)
+}
+
+/// Whether the mount with the state directory `own` may replay the journal in `dir`.
+pub fn may_replay(dir: &Path, own: Option<&Path>) -> bool {
+    let state = dir.parent().filter(|_| is_parked(dir)).unwrap_or(dir);
+    !state.join(PRIVATE).exists() || own.is_some_and(|own| same(own, state))
 }
 
 /// Whose journal lies in a directory; None when its header cannot be read. Not for a directory whose journal this
