@@ -315,6 +315,14 @@ impl MountedClient {
         eventually(CLIENT_WITHIN, || Ok(self.processes().client.is_some())).context("no client serves the mount")?;
         self.processes().client.context("the client has just ended")
     }
+    /// The three processes of a supervised mount, once it serves. The mount is there before its client.
+    pub fn serving(&self) -> Result<Processes> {
+        std::fs::File::open(&self.mountpoint).context("the mount does not serve")?;
+        let is_whole = |p: Processes| p.supervisor.and(p.keeper).and(p.client).is_some();
+        eventually(CLIENT_WITHIN, || Ok(is_whole(self.processes())))
+            .context("a process of the mount does not start")?;
+        Ok(self.processes())
+    }
     /// Sends a signal to these processes of a mount, all three of which must run: SIGSTOP freezes it, as a paused
     /// machine or container does.
     pub fn signal(processes: &Processes, signal: Signal) -> Result<()> {

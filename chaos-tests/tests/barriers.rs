@@ -131,9 +131,9 @@ fn umount_returns_when_pending_changes_are_in_the_volume() -> Result<()> {
 fn umount_fails_and_names_the_journal_when_the_flush_fails() -> Result<()> {
     let _helper = with_helper()?;
     let mut stack = stack()?;
+    let processes = stack.clients[0].serving()?;
     let sessions: Value = serde_json::from_str(&stack.fusefs(&["session", "list", "--json"])?)?;
-    let session = sessions[0]["session"].as_str().context("no session")?;
-    let processes = stack.clients[0].processes();
+    let session = sessions[0]["session"].as_str().with_context(|| format!("no session in {sessions}"))?;
     pending_rename(&stack, stack.at(0))?;
     MountedClient::signal(&processes, Signal::SIGSTOP)?;
     ensure!(stack.servers.metanodes[0].kill(), "no metanode");

@@ -50,7 +50,7 @@ fn a_removed_open_directory_takes_mode_owner_and_times() -> Result<()> {
 #[test]
 fn a_rename_under_a_lock_is_committed_by_the_unlock() -> Result<()> {
     let (mut stack, a, b) = two_mounts()?;
-    let (lock, processes) = (File::create(a.join("lock"))?, stack.clients[0].processes());
+    let (lock, processes) = (File::create(a.join("lock"))?, stack.clients[0].serving()?);
     // In their first moments partitions give no delegation.
     let mut dir = 0;
     eventually(SOON, || {

@@ -44,7 +44,7 @@ fn a_close_outlasts_a_freeze_that_is_longer_than_its_timeouts() -> Result<()> {
     let (mut stack, timeout) = (stack()?, TIMEOUT.to_string());
     stack.mount_supervised("home", &["--no-protect", "--close-timeout", &timeout, "--io-timeout", &timeout], &[])?;
     let mut file = File::create(stack.at(0).join("f"))?;
-    let frozen = stack.clients[0].processes();
+    let frozen = stack.clients[0].serving()?;
     signal_store(&stack, Signal::SIGSTOP)?;
     file.write_all(OBJECT)?;
     let (tell, thread) = std::sync::mpsc::channel();

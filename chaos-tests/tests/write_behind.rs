@@ -74,7 +74,7 @@ fn pause<T: Send + 'static>(
     prepare: fn(&Path) -> io::Result<()>,
     work: fn(&Path) -> io::Result<T>,
 ) -> Result<Paused<T>> {
-    let processes = stack.clients[0].processes();
+    let processes = stack.clients[0].serving()?;
     for attempt in 0..10 {
         let [here, there] = [0, 1].map(|n| stack.at(n).join(format!("a/b/{attempt}")));
         fs::create_dir_all(&here)?;
