@@ -77,7 +77,8 @@ fn own_directory(stack: &Stack, parent: &Path) -> Result<PathBuf> {
         File::create_new(found.join("first"))?;
         File::open(&found)?.sync_all()?; // now its partition knows it
         is_delegated(stack, &found)
-    })?;
+    })
+    .with_context(|| format!("none of {tries} directories was delegated"))?;
     Ok(found)
 }
 
@@ -310,13 +311,14 @@ fn two_mounts_see_each_others_new_names_at_once_and_work_in_one_directory() -> R
     }
     let asked = total(&stack, "fusefs_call_backs_total")? - before;
     ensure!(asked >= ROUNDS, "the mounts were asked for their directories {asked} times in {ROUNDS} rounds");
+    // The recalls may have ended every delegation.
+    own_directory(&stack, &at[0].join("again/b"))?;
     eventually(SOON, || {
         let status = json(&stack, &["status", "--volume", "home"])?;
         let partitions = || status["partitions"].as_array().into_iter().flatten();
         let sum = |what: &str| partitions().filter_map(|p| p["delegations"][what].as_u64()).sum::<u64>();
-        Ok(sum("living") > 0
-            && sum("call_backs") > 0
-            && stack.fusefs(&["status", "--volume", "home"])?.contains("recalls"))
+        ensure!(sum("living") > 0 && sum("call_backs") > 0, "{}", status["partitions"]);
+        Ok(stack.fusefs(&["status", "--volume", "home"])?.contains("recalls"))
     })?;
 
     let shared = Path::new("turns/b/c");
