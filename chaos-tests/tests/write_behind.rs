@@ -30,6 +30,7 @@ use std::{
 };
 
 const SOON: Duration = Duration::from_secs(60);
+const RECALLS: &str = "fusefs_call_backs_total";
 const REVOKED: &str = "fusefs_delegations_revoked_total";
 
 /// One metanode, and a volume. `timeout_ms`: of delegations, None = the default.
@@ -182,9 +183,32 @@ fn a_pause_of_the_metanode_is_no_silence_of_the_delegate() -> Result<()> {
     let other = thread::spawn(move || fs::create_dir(there.join("lock")).map_err(|e| e.kind()));
     fusefs_chaos_tests::replay::nemesis::pause(Duration::from_millis(REVOKE_AFTER_MS + 2_000));
     signal_metanode(&stack, Signal::SIGCONT)?;
-    eventually(SOON, || Ok(other.is_finished() || total(&stack, "fusefs_call_backs_total")? > 0))?;
+    eventually(SOON, || Ok(other.is_finished() || total(&stack, RECALLS)? > 0))?;
     MountedClient::signal(&processes, Signal::SIGCONT)?;
     ensure!(joined(other)? == Err(ErrorKind::AlreadyExists) && total(&stack, REVOKED)? == 0);
+    judge(&stack)
+}
+
+/// No batch waits in the metanode's socket here, so the request of the other mount is the first that it hears.
+#[test]
+fn a_pause_of_the_metanode_revokes_no_delegate_that_was_never_recalled() -> Result<()> {
+    let stack = two_mounts(cluster(Some(REVOKE_AFTER_MS))?)?;
+    let [here, there] = [0, 1].map(|n| stack.at(n).join("a/b/c"));
+    let processes = stack.clients[0].serving()?;
+    fs::create_dir_all(&here)?;
+    eventually(SOON, || burst(&here).map_err(Into::into).and_then(|()| is_delegated(&stack, &here)))?;
+    burst(&here)?;
+    File::open(&here)?.sync_all()?;
+    MountedClient::signal(&processes, Signal::SIGSTOP)?;
+    signal_metanode(&stack, Signal::SIGSTOP)?;
+    let other = thread::spawn(move || fs::create_dir(there.join("d")));
+    fusefs_chaos_tests::replay::nemesis::pause(Duration::from_millis(REVOKE_AFTER_MS + 2_000));
+    signal_metanode(&stack, Signal::SIGCONT)?;
+    eventually(SOON, || Ok(other.is_finished() || total(&stack, RECALLS)? > 0))?;
+    MountedClient::signal(&processes, Signal::SIGCONT)?;
+    joined(other)??;
+    ensure!(total(&stack, REVOKED)? == 0, "the metanode took its own pause for the delegate's silence");
+    ensure!(total(&stack, RECALLS)? > 0, "the frozen mount held no directory");
     judge(&stack)
 }
 
@@ -220,7 +244,7 @@ fn a_mount_that_dies_between_bursts_is_not_waited_for() -> Result<()> {
     eventually(SOON / 2, || Ok(!is_delegated(&stack, &here)?)).context("an idle mount keeps its directory")?;
     ensure!(stack.clients[0].kill(), "the mount was not there");
     joined(thread::spawn(move || fs::create_dir(there.join("d"))))??;
-    ensure!(total(&stack, "fusefs_call_backs_total")? == 0, "the dead mount was asked");
+    ensure!(total(&stack, RECALLS)? == 0, "the dead mount was asked");
     Ok(())
 }
 
@@ -261,6 +285,7 @@ fn a_stalled_journal_disk_holds_up_changes_and_no_reader() -> Result<()> {
     fs::create_dir_all(here.join("busy"))?;
     fs::create_dir(here.join("quiet"))?;
     fs::write(there.join("quiet/f"), "unrelated")?;
+    eventually(SOON, || Ok(here.join("quiet/f").try_exists()?))?;
     let (busy, stop) = (here.join("busy"), std::sync::mpsc::channel::<()>());
     let writer = thread::spawn(move || -> io::Result<u64> {
         let mut made = 0;
