@@ -142,9 +142,7 @@ fn the_same_command_resumes(d: &Developer<'_>, args: &[&str]) -> Result<()> {
     let dev = d.dev(args)?;
     // Once more, and the client dies while there is no cluster.
     kill_command(dev)?;
-    for client in d.find(" client ") {
-        kill(client, Signal::SIGKILL)?;
-    }
+    kill(d.one(" client ")?, Signal::SIGKILL)?;
     let dev = d.dev(args)?;
     d.release(holder)?;
     stop(dev)?;
