@@ -185,6 +185,12 @@ impl PackedTree {
     /// Joins a small block with a neighbour, so that scattered removals do not leave a tree of crumbs.
     fn merge_small(&mut self, separator: &[u8]) {
         let Some(block) = self.index.get(separator) else { return };
+        if self.index.len() == 1 {
+            if block.len() == 0 {
+                self.index.remove(separator);
+            }
+            return;
+        }
         let fits = |other: &Arc<Block>| block.bytes_joined(other) <= BLOCK_MERGED;
         let after = (Bound::Excluded(separator), Bound::Unbounded);
         let before = (Bound::Unbounded, Bound::Excluded(separator));
@@ -193,12 +199,7 @@ impl PackedTree {
             Some(_) => Some(Arc::from(separator)),
             None => self.index.range::<_, [u8]>(before).next_back().filter(|(_, b)| fits(b)).map(|(k, _)| k.clone()),
         };
-        let Some(left) = left else {
-            if block.len() == 0 && self.index.len() == 1 {
-                self.index.remove(separator);
-            }
-            return;
-        };
+        let Some(left) = left else { return };
         let right: Arc<[u8]> = next.unwrap_or_else(|| Arc::from(separator));
         let Some(moved) = self.index.remove(&right) else { return };
         if let Some(block) = self.index.get_mut(&left) {
@@ -229,24 +230,23 @@ impl Tree for PackedTree {
         self.len
     }
     fn scan(&self, from: Vec<u8>) -> impl Iterator<Item = (Key, &[u8])> {
-        let blocks = match self.index.get_prev(&from[..]) {
-            Some((first, _)) => self.index.range::<_, [u8]>((Bound::Included(&first[..]), Bound::Unbounded)),
-            None => self.index.range::<_, [u8]>((Bound::Unbounded, Bound::Unbounded)), // no block at all
-        };
-        blocks.flat_map(move |(_, block)| {
-            let start = block.find(&from).unwrap_or_else(|i| i);
-            (start..block.len()).map(move |i| block.entry(i))
-        })
+        // Most scans end in their first block, and a cursor of the index allocates.
+        let first = self.index.get_prev(&from[..]);
+        let start = first.map_or(0, |(_, block)| block.find(&from).unwrap_or_else(|i| i));
+        let behind = first.filter(|_| self.index.len() > 1).map(|(separator, _)| Bound::Excluded(&separator[..]));
+        let later = behind.into_iter().flat_map(|behind| self.index.range::<_, [u8]>((behind, Bound::Unbounded)));
+        let blocks = first.map(|(_, block)| (block, start)).into_iter().chain(later.map(|(_, block)| (block, 0)));
+        blocks.flat_map(|(block, start)| (start..block.len()).map(move |i| block.entry(i)))
     }
     fn floor(&self, key: &[u8]) -> Option<(Key, &[u8])> {
-        // Removals may leave the first block empty or a block without keys at or below `key`: look further left then.
-        for (_, block) in self.index.range::<_, [u8]>((Bound::Unbounded, Bound::Included(key))).rev() {
-            let end = block.find(key).map_or_else(|i| i, |i| i + 1);
-            if end > 0 {
-                return Some(block.entry(end - 1));
-            }
+        let (separator, block) = self.index.get_prev(key)?;
+        if let Some(i) = block.find(key).map_or_else(|i| i.checked_sub(1), Some) {
+            return Some(block.entry(i));
         }
-        None
+        // Removals may leave the first block empty or a block without keys at or below `key`: look further left then.
+        let left = Some(&separator[..]).filter(|separator| !separator.is_empty())?;
+        let mut blocks = self.index.range::<_, [u8]>((Bound::Unbounded, Bound::Excluded(left))).rev();
+        blocks.find_map(|(_, block)| Some(block.entry(block.len().checked_sub(1)?)))
     }
     fn blocks(&self) -> impl Iterator<Item = (u64, Vec<(Key, &[u8])>)> {
         self.index.values().filter(|block| block.len() > 0).map(|block| (block.changed, block.entries()))
