@@ -149,7 +149,7 @@ impl Stack {
         self._tmp.path().join("s3").join(BUCKET)
     }
 
-    /// Objects of volumes in the bucket: without marker files, and without those of a store's probe. The store may
+    /// Objects of volumes in the bucket: without the marker, restore points and those of a store's probe. The store may
     /// execute the probe's racing creates after the deletion that cleans up behind them.
     pub fn objects(&self) -> Result<Vec<String>> {
         objects_in(&self.bucket_dir())
@@ -283,7 +283,8 @@ pub fn objects_in(root: &Path) -> Result<Vec<String>> {
                 stack.push(path);
             } else {
                 let name = path.strip_prefix(root)?.display().to_string();
-                let own = name.contains("marker") || name.starts_with("fusefs-probe/");
+                let own =
+                    name.contains("marker") || name.starts_with("fusefs-probe/") || name.starts_with("fusefs-meta/");
                 if !own && !name.starts_with('.') {
                     out.push(name);
                 }

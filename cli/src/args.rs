@@ -1,5 +1,6 @@
 //! Command line of `fusefs`: parsed here, resolved once in `resolve.rs`, executed in `cmd/`.
 
+mod backup;
 mod bench;
 mod cluster;
 mod context;
@@ -28,6 +29,7 @@ mod token;
 mod trash;
 mod volume;
 
+pub use backup::{BackupCommand, BackupSourceArgs, RestoreArgs, SnapshotCommand};
 pub use bench::BenchArgs;
 pub use cluster::ClusterArgs;
 pub use context::ContextCommand;
@@ -73,6 +75,7 @@ const EXIT_CODES: &str = "Exit codes:
   1   Failure; one line on standard error says why.
   2   `fusefs status`: the cluster is reachable but has problems.
   4   `fusefs fsck`: metadata or data is damaged, and not all of it was repaired.
+      `fusefs backup verify`: a restore point is damaged.
   64  Usage error: the command line is invalid, or a setting is missing.";
 
 /// fusefs: a distributed POSIX file system with metadata in Raft groups and data in S3.
@@ -163,6 +166,12 @@ pub enum CliCommand {
     /// Create, inspect, change and delete volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Take, list and delete snapshots of volumes.
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
+    /// List, verify and restore the backups in an object store.
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// List, drain, remove and replace metanodes.
     #[command(subcommand)]
     Node(NodeCommand),

@@ -65,6 +65,19 @@ pub enum Done {
         /// For how many seconds it keeps what is removed.
         #[serde(skip_serializing_if = "Option::is_none")]
         trash_s: Option<u64>,
+        /// Seconds between its backups; 0 = off.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        backup_s: Option<u64>,
+        /// For how many seconds backups are kept.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        backup_keep_s: Option<u64>,
+    },
+    /// `snapshot delete`.
+    SnapshotDeleted {
+        /// Name.
+        snapshot: String,
+        /// True.
+        deleted: bool,
     },
     /// `node drain`, `node undrain`.
     Drained {

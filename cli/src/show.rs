@@ -3,6 +3,7 @@
 use crate::{contexts::SavedCluster, table::Table};
 use anyhow::Result;
 use fusefs_types::{
+    backup::{BackupSchedule, BackupState},
     cluster::{
         ClusterInfo, Duty, Fault, MasterMember, MoveStatus, NodeFault, NodeStatus, PartitionInfo, PartitionStatus,
         ProbeCheck, ReplicaStatus, SessionStatus, StoreKind, StoreRecord, VolumeRecord, VolumeRemoval, VolumeState,
@@ -90,7 +91,29 @@ pub fn volume(v: &VolumeRecord) -> Value {
         "owner": format!("{}:{}", root.uid, root.gid), "mode": format!("{:04o}", root.mode),
         "labels": v.labels.iter().cloned().collect::<std::collections::BTreeMap<_, _>>(),
         "trash_s": kept_seconds(&v.labels).unwrap_or(0),
+        "backup": {
+            "every_ms": v.backup.schedule.every_ms, "keep_ms": v.backup.schedule.keep_ms, "age_ms": v.backup.age_ms,
+            "unsaved_ms": v.backup.unsaved_ms, "held_bytes": v.backup.held_bytes,
+        },
     })
+}
+
+/// How often a volume is backed up.
+pub fn schedule(s: BackupSchedule) -> String {
+    if s.every_ms == 0 {
+        "off".into()
+    } else {
+        format!("every {}, kept for {}", lasting(s.every_ms), lasting(s.keep_ms))
+    }
+}
+
+/// The age of a volume's newest restore point, and the deleted data that its points hold.
+pub fn backup(b: &BackupState) -> String {
+    match b.age_ms {
+        None if b.schedule.every_ms == 0 => "no backup".into(),
+        None => "no backup yet".into(),
+        Some(ms) => format!("restore point {} old, {} held", lasting(ms), bytes(b.held_bytes)),
+    }
 }
 
 fn usage(u: &PartitionUsage) -> Value {

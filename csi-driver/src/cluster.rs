@@ -6,6 +6,7 @@ use bytes::Bytes;
 use fusefs_meta_client::MasterClient;
 use fusefs_types::{
     FsError, VolumeId,
+    backup::{VolumeBackups, source_of},
     cluster::{AccessMode, MasterCall, MasterRefusal, MasterReply, Publication, PublishSpec, VolumeRecord, VolumeSpec},
 };
 use std::sync::Arc;
@@ -71,7 +72,33 @@ impl Masters {
 
     /// Creates a volume and waits until it is ready.
     pub async fn create(&self, spec: VolumeSpec) -> MasterResult<VolumeRecord> {
-        self.volume(MasterCall::CreateVolume(spec)).await
+        let call = if source_of(&spec.labels).is_some() { MasterCall::CloneVolume } else { MasterCall::CreateVolume };
+        self.volume(call(spec)).await
+    }
+
+    async fn points(&self, call: MasterCall) -> MasterResult<Vec<VolumeBackups>> {
+        match self.0.call(call).await? {
+            MasterReply::Backups(volumes) => Ok(volumes),
+            _ => unexpected(),
+        }
+    }
+
+    /// The restore points of all volumes.
+    pub async fn backups(&self) -> MasterResult<Vec<VolumeBackups>> {
+        self.points(MasterCall::ListBackups).await
+    }
+
+    /// Takes a snapshot, waits until it is in the object store, and returns the points of its volume.
+    pub async fn create_snapshot(&self, volume: &VolumeName, name: &VolumeName) -> MasterResult<Vec<VolumeBackups>> {
+        self.points(MasterCall::CreateSnapshot(volume.as_str().to_owned(), name.as_str().to_owned(), false)).await
+    }
+
+    /// Deletes a snapshot. One that does not exist counts as deleted.
+    pub async fn delete_snapshot(&self, name: &VolumeName) -> MasterResult<()> {
+        match self.done(MasterCall::DeleteSnapshot(name.as_str().to_owned())).await {
+            Err(r) if r.error == FsError::NotFound => Ok(()),
+            other => other,
+        }
     }
 
     /// Deletes a volume. One that does not exist counts as deleted.

@@ -80,6 +80,16 @@ impl From<LogError> for Halt {
     }
 }
 
+impl Halt {
+    /// What background work reports of it.
+    pub(crate) fn into_text(self) -> String {
+        match self {
+            Halt::Refused(refusal) => refusal.message,
+            Halt::Again => "no quorum of masters".into(),
+        }
+    }
+}
+
 /// A refusal as a step's result.
 pub(crate) fn halt<T>(error: FsError, message: impl Into<String>) -> HaltResult<T> {
     Err(Halt::Refused(refuse(error, message)))
@@ -130,6 +140,8 @@ pub struct Core {
     pub(crate) strangers: Strangers,
     /// One store or volume at a time is being added, so that a retry meets the first try.
     pub(crate) adding: tokio::sync::Mutex<()>,
+    /// One restore at a time.
+    pub(crate) restoring: tokio::sync::Mutex<()>,
     /// One master at a time comes or goes.
     pub(crate) changing_masters: tokio::sync::Mutex<()>,
     /// Sessions that are being opened, and have no record yet: volume and attach generation of each.
@@ -166,6 +178,7 @@ impl Core {
             problems,
             strangers: Strangers::default(),
             adding: tokio::sync::Mutex::new(()),
+            restoring: tokio::sync::Mutex::new(()),
             changing_masters: tokio::sync::Mutex::new(()),
             opening: Mutex::default(),
             access: Access::default(),
@@ -354,7 +367,13 @@ impl Core {
     }
 
     fn waiting_text(&self, call: &MasterCall) -> String {
-        if let MasterCall::CreateVolume(spec) = call {
+        if let MasterCall::CreateSnapshot(volume, name, _) = call {
+            let memory = self.memory.lock();
+            let why = self.view(|s| memory.backup.obstacle(s, s.live_volume(volume)?.id).map(str::to_owned));
+            let why = why.unwrap_or_else(|| "its metadata is being uploaded".into());
+            return format!("snapshot {name} is still being made: {why}; the same command continues to wait for it");
+        }
+        if let MasterCall::CreateVolume(spec) | MasterCall::CloneVolume(spec) = call {
             let id = self.view(|s| s.live_volume(&spec.name).map(|v| v.id));
             let memory = self.memory.lock();
             if let Some((_, why)) = id.and_then(|id| memory.creating.get(&id)) {

@@ -3,6 +3,7 @@
 
 mod access;
 mod calls;
+pub mod catalogs;
 mod clients;
 pub mod core;
 mod entrance;

@@ -1,8 +1,10 @@
 //! Memory of the leading master: heartbeats, leases, usage, the leaders of partitions. Nothing of it is replicated; a
 //! new leader starts with an empty one and grants every session a full lease (PROTOCOL 12).
 
+mod backup;
 mod deafness;
 
+pub(crate) use backup::BackupJob;
 pub(crate) use deafness::Unheard;
 
 use crate::{clients::Clients, healing::HealMemory, history::History};
@@ -58,6 +60,10 @@ pub struct LeaderReport {
     pub bytes: u64,
     /// Feature level of the group; 0 = its metanode does not say.
     pub level: u32,
+    /// Digest of what users can see.
+    pub content: u64,
+    /// Bytes of dead objects that are still in the store.
+    pub dead_bytes: u64,
 }
 
 /// Who knows newer levels, and since when.
@@ -125,6 +131,8 @@ pub struct Memory {
     pub trash: BTreeMap<PartitionId, u64>,
     /// The last hour.
     pub history: History,
+    /// Restore points.
+    pub backup: backup::BackupMemory,
 }
 
 /// How often each metanode was named, counted once for all of them: there may be many, and thousands of partitions.
@@ -244,6 +252,8 @@ impl Memory {
             orphan_ms: r.orphan_ms,
             bytes: r.bytes,
             level: r.level,
+            content: r.content,
+            dead_bytes: r.dead_bytes,
         };
         self.leaders.insert(r.partition, report);
         moved

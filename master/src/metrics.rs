@@ -8,6 +8,7 @@ use fusefs_cluster_state::{ClusterState, record::Volume};
 use fusefs_raft_host::DiskRoom;
 use fusefs_types::{
     FsError,
+    backup::BackupState,
     cluster::{VolumeSpace, VolumeState},
     metrics::{Metric, MetricRow, write_table},
     ops::PartitionUsage,
@@ -83,6 +84,7 @@ const OF: &[&str] = &["volume"];
 struct VolumeFigures {
     usage: PartitionUsage,
     space: VolumeSpace,
+    backup: BackupState,
 }
 
 const VOLUME: &[MetricRow<VolumeFigures>] = &[
@@ -111,7 +113,27 @@ const VOLUME: &[MetricRow<VolumeFigures>] = &[
     (Metric::gauge("fusefs_volume_inodes_max", OF, "Inodes that it may have, 0 = unlimited (leader only)"), |v| {
         v.space.inodes
     }),
+    (Metric::gauge("fusefs_backup_interval_seconds", OF, "Time between its backups, 0 = off (leader only)"), |v| {
+        v.backup.schedule.every_ms / 1000
+    }),
+    (
+        Metric::gauge("fusefs_backup_unsaved_seconds", OF, "Age of its oldest change without a backup (leader only)"),
+        |v| v.backup.unsaved_ms / 1000,
+    ),
+    (
+        Metric::gauge(
+            "fusefs_backup_held_bytes",
+            OF,
+            "Bytes of deleted data that are still in the store (leader only)",
+        ),
+        |v| v.backup.held_bytes,
+    ),
 ];
+
+const POINT_AGE: &[MetricRow<u64>] = &[(
+    Metric::gauge("fusefs_backup_age_seconds", OF, "Age of its newest restore point, if it has one (leader only)"),
+    |ms| *ms / 1000,
+)];
 
 const DISK: &[MetricRow<DiskRoom>] = &[
     (Metric::gauge("fusefs_disk_free_bytes", &[], "Free space on the disk of the data directory"), |room| room.free),
@@ -159,7 +181,9 @@ const CALLS: &[MetricRow<u64>] =
 pub fn metric_list() -> Vec<Metric> {
     let machine = DISK.iter().map(|row| row.0).chain(CLOCK.iter().map(|row| row.0));
     let master = MASTER.iter().map(|row| row.0).chain(machine).chain(VOLUME.iter().map(|row| row.0));
-    master.chain([PROBLEMS, CLIENT_PROBLEMS, MOVES, STORE_KEYS, CALLS].concat().into_iter().map(|row| row.0)).collect()
+    master
+        .chain([POINT_AGE, PROBLEMS, CLIENT_PROBLEMS, MOVES, STORE_KEYS, CALLS].concat().into_iter().map(|row| row.0))
+        .collect()
 }
 
 /// Partitions of ready volumes with fewer replicas than they should have. If no number was asked for, a small cluster
@@ -227,14 +251,16 @@ fn figures(core: &Core) -> MasterFigures {
 /// A volume that is being deleted does not count: another one may have its name.
 fn volumes(core: &Core) -> Vec<(Vec<String>, VolumeFigures)> {
     let memory = core.memory.lock();
-    let figures = |v: &Volume| {
+    let now = (core.clock.boot_ns(), core.now_ns());
+    let figures = |s: &ClusterState, v: &Volume| {
         let usage = memory.usage(&v.partitions);
         let (used, used_inodes) = (usage.space(), usage.live_inodes());
-        VolumeFigures { usage, space: VolumeSpace { capacity: v.capacity, inodes: v.inodes, used, used_inodes } }
+        let space = VolumeSpace { capacity: v.capacity, inodes: v.inodes, used, used_inodes };
+        VolumeFigures { usage, space, backup: memory.backup_state(s, v, core.settings.backup(), now) }
     };
     core.view(|s| {
         let volumes = s.volumes().filter(|v| v.state != VolumeState::Deleting);
-        volumes.map(|v| (vec![v.spec.name.clone()], figures(v))).collect()
+        volumes.map(|v| (vec![v.spec.name.clone()], figures(s, v))).collect()
     })
 }
 
@@ -256,7 +282,10 @@ fn text(core: &Core) -> String {
     write_table(&mut out, CLOCK, &[(Vec::new(), clock_offset_s)]);
     let status = core.leadership();
     if status.ready {
-        write_table(&mut out, VOLUME, &volumes(core));
+        let volumes = volumes(core);
+        write_table(&mut out, VOLUME, &volumes);
+        let ages: Vec<_> = volumes.into_iter().filter_map(|(labels, v)| Some((labels, v.backup.age_ms?))).collect();
+        write_table(&mut out, POINT_AGE, &ages);
     }
     let own: Vec<_> = core.problems.counts().into_iter().map(|(key, n)| (vec![key.to_owned()], n)).collect();
     write_table(&mut out, PROBLEMS, &own);

@@ -114,6 +114,12 @@ pub struct MasterSettings {
     /// Milliseconds between the end of a session and the second look.
     #[serde(default = "default_second_sweep_ms")]
     pub second_sweep_ms: u64,
+    /// Milliseconds between two backups of a volume that changes, unless the volume has its own setting; 0 = none.
+    #[serde(default = "default_backup_ms")]
+    pub backup_ms: u64,
+    /// Milliseconds for which backups are kept, unless the volume has its own setting.
+    #[serde(default = "default_backup_keep_ms")]
+    pub backup_keep_ms: u64,
     /// Milliseconds between two rounds of background work without a wake-up.
     #[serde(default = "default_background_ms")]
     pub background_ms: u64,
@@ -160,6 +166,12 @@ fn default_mount_token_s() -> u64 {
 }
 fn default_sweep_grace_ms() -> u64 {
     3600 * 1000
+}
+fn default_backup_ms() -> u64 {
+    60_000
+}
+fn default_backup_keep_ms() -> u64 {
+    24 * 3600 * 1000
 }
 fn default_second_sweep_ms() -> u64 {
     24 * 3600 * 1000
@@ -224,6 +236,8 @@ impl MasterSettings {
             mount_token_s: default_mount_token_s(),
             sweep_grace_ms: default_sweep_grace_ms(),
             second_sweep_ms: default_second_sweep_ms(),
+            backup_ms: default_backup_ms(),
+            backup_keep_ms: default_backup_keep_ms(),
             background_ms: default_background_ms(),
             node_silent_ms: default_node_silent_ms(),
             replace_after_ms: default_replace_after_ms(),
@@ -234,6 +248,11 @@ impl MasterSettings {
             balance_leaders: default_balance_leaders(),
             level_after_ms: default_level_after_ms(),
         }
+    }
+
+    /// The backup schedule of volumes that have none of their own.
+    pub fn backup(&self) -> fusefs_types::backup::BackupSchedule {
+        fusefs_types::backup::BackupSchedule { every_ms: self.backup_ms, keep_ms: self.backup_keep_ms }
     }
 
     /// The order for an empty data directory.

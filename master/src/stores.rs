@@ -239,6 +239,24 @@ impl Stores {
     }
 }
 
+/// A store with its credentials, for catalogs and images.
+pub(crate) struct WholeStore {
+    pub record: StoreRecord,
+    pub credentials: StoreCredentials,
+    /// Everything below its prefix.
+    pub objects: Arc<dyn ObjectStore>,
+}
+
+impl Stores {
+    /// Opens everything below a store's prefix.
+    pub(crate) async fn open_whole(&self, record: StoreRecord) -> Result<WholeStore, MasterRefusal> {
+        let credentials = self.credentials(&record).await?;
+        let objects = object::open_whole(&record, &credentials);
+        let objects = objects.map_err(|e| refuse(format!("store {}: {e}", record.name)))?;
+        Ok(WholeStore { record, credentials, objects })
+    }
+}
+
 /// A refusal of a store whose probe failed.
 pub fn unusable(store: &StoreRecord, checks: &[ProbeCheck]) -> Option<MasterRefusal> {
     let reasons = probe::verdict(checks).err()?;

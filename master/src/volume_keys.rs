@@ -46,7 +46,9 @@ impl VolumeKeys {
         sts: StoreSts,
         reads: bool,
     ) -> Result<StoreCredentials, StoreError> {
-        let keys = self.keys_for((part.id, part.prefix.clone(), reads, sts.clone(), own.access_key.clone()));
+        // Restored volumes keep the number that their store had, so two buckets may share one.
+        let place = format!("{}/{}/{}", part.endpoint, part.bucket, part.prefix);
+        let keys = self.keys_for((part.id, place, reads, sts.clone(), own.access_key.clone()));
         let turns = self.turns.lock().entry(part.id).or_insert_with(|| Arc::new(Semaphore::new(AT_ONCE))).clone();
         let part = part.clone();
         let asked = keys.get(async move {

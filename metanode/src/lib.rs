@@ -7,6 +7,7 @@
 
 mod events;
 mod identity;
+mod image;
 mod known;
 mod loads;
 mod node;
@@ -20,6 +21,7 @@ mod settings;
 mod work;
 
 pub use identity::{Identity, IdentityError};
+pub use image::read_image;
 pub use node::{Metanode, MetanodeComponents, NodeIdentity};
 pub use replica::machine::PartitionMachine;
 pub use serve::metrics::metric_list;

@@ -62,6 +62,7 @@ impl Master {
             MasterCall::Register(_) => Ok(MasterReply::Registered(CLUSTER)),
             MasterCall::Heartbeat(_) => Ok(MasterReply::Ok),
             MasterCall::GetMap(_) => Ok(MasterReply::Map(self.map())),
+            MasterCall::PermitDeletion(_) => Ok(MasterReply::Permit(Default::default())),
             MasterCall::StoreAccess(_) => Ok(MasterReply::StoreAccess(store(), StoreCredentials::default())),
             MasterCall::OpenSession(request) => {
                 let mut state = lock(&self.0);

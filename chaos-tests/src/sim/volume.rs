@@ -36,6 +36,7 @@ pub fn volume() -> VolumeRecord {
         inodes: 0,
         replicas: NODES as u32,
         missing: 0,
+        backup: Default::default(),
         hash_key: [9; 16],
         redundancy: String::new(),
         labels: Vec::new(),

@@ -72,6 +72,8 @@ impl CliCommand {
             CliCommand::Info(a) | CliCommand::Du(a) => Some(&mut a.cluster),
             CliCommand::Quota(c) => Some(&mut c.at().cluster),
             CliCommand::Fsck(a) => Some(&mut a.cluster),
+            CliCommand::Snapshot(c) => Some(c.cluster()),
+            CliCommand::Backup(c) => c.cluster(),
             CliCommand::Journal(JournalCommand::Replay { cluster, .. }) => Some(cluster),
             CliCommand::Store(
                 StoreCommand::Add { cluster, .. }

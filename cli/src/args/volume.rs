@@ -1,6 +1,6 @@
 //! Arguments of `fusefs volume`.
 
-use super::{ClusterArgs, Output, parse_mode, parse_owner, parse_size, trash};
+use super::{ClusterArgs, Output, backup, parse_mode, parse_owner, parse_size, trash};
 use clap::Subcommand;
 use fusefs_types::Mode;
 
@@ -11,6 +11,13 @@ pub enum VolumeCommand {
     Create {
         /// Name: a-z, 0-9 and -, 2 to 63 characters.
         name: String,
+        /// Clone SNAPSHOT, VOLUME or VOLUME@POINT.
+        ///
+        /// The clone shares the source's objects and copies none. It has the source's store, partitions and root
+        /// directory, and by default its limits. `fusefs backup list` shows the points. If a snapshot and a volume have
+        /// the same name, use @SNAPSHOT or VOLUME@now.
+        #[arg(long, value_name = "SOURCE", conflicts_with_all = ["partitions", "owner", "mode"])]
+        from: Option<String>,
         /// Object store.
         ///
         /// Optional if there is only one store, or a default store (`fusefs store set-default`).
@@ -99,7 +106,7 @@ pub enum VolumeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Change a volume's replica count or trash retention.
+    /// Change a volume's replica count, trash or backup.
     Set {
         /// Name.
         name: String,
@@ -114,6 +121,14 @@ pub enum VolumeCommand {
         /// Also applies to files that are already in the trash.
         #[arg(long, value_parser = trash::keep, value_name = "TIME")]
         trash: Option<u64>,
+        /// Backup interval, e.g. 1m; off drops all backups.
+        #[arg(long, value_parser = backup::interval, value_name = "TIME")]
+        backup: Option<u64>,
+        /// How long backups are kept, e.g. 24h.
+        ///
+        /// Deleted data stays in the object store for as long.
+        #[arg(long, value_parser = backup::retention, value_name = "TIME")]
+        backup_keep: Option<u64>,
         /// Cluster.
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -144,7 +159,7 @@ pub enum VolumeCommand {
     },
     /// Delete a volume and all its data.
     ///
-    /// The masters delete its objects in the background.
+    /// Its backups go with it; snapshots and clones stay. The masters delete its objects in the background.
     Delete {
         /// Name.
         name: String,

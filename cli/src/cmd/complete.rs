@@ -83,6 +83,8 @@ const NAMED: &[(&str, &str, NameKind)] = &[
     ("journal replay", "volume", NameKind::Volumes),
     ("session list", "volume", NameKind::Volumes),
     ("token create", "volume", NameKind::Volumes),
+    ("snapshot create", "volume", NameKind::Volumes),
+    ("snapshot list", "volume", NameKind::Volumes),
     ("volume show", "name", NameKind::Volumes),
     ("volume expand", "name", NameKind::Volumes),
     ("volume set", "name", NameKind::Volumes),

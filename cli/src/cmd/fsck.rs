@@ -2,9 +2,10 @@
 
 mod leaders;
 mod names;
+mod paths;
 mod repair;
 
-pub(super) use {leaders::VolumeLeaders, repair::Correction};
+pub(super) use {leaders::VolumeLeaders, paths::HurtFile, repair::Correction};
 
 use super::checked::Checked;
 use crate::{
@@ -21,6 +22,7 @@ use fusefs_data_path::{
 };
 use fusefs_types::{
     Incarnation, ObjectId, PartitionId, SessionId,
+    backup::BackedVolume,
     cluster::{MasterCall, MasterReply, NodeCall, NodeReply, VolumeRecord},
     limits,
 };
@@ -49,6 +51,8 @@ pub(super) struct FsckFindings {
     pub corrections: Vec<Correction>,
     pub objects: usize,
     pub bodies: Bodies,
+    /// Files whose objects are missing or damaged.
+    pub files: Vec<HurtFile>,
     pub unreferenced: Vec<String>,
 }
 
@@ -64,6 +68,7 @@ impl FsckFindings {
         j!({
             "problems": problems, "objects": self.objects, "missing": self.bodies.missing,
             "unreferenced": self.unreferenced, "damaged": self.bodies.damaged, "unchecked": self.bodies.unchecked,
+            "files": self.files.iter().map(HurtFile::value).collect::<Vec<_>>(),
             "repairs": self.corrections.iter().map(Correction::value).collect::<Vec<_>>(),
         })
     }
@@ -101,7 +106,7 @@ pub async fn run(a: FsckArgs) -> Result<ExitCode> {
     let MasterReply::StoreAccess(store, credentials) = cluster.call(MasterCall::StoreAccess(volume.id)).await? else {
         bail!("unexpected answer")
     };
-    let alone = store.is_part_of(volume.id);
+    let alone = store.part().is_some();
     let store = fusefs_data_path::object::open(&store, &credentials)?;
     let now = components().clock.wall_ns() / 1_000_000_000;
     let mut checked = if a.read_data { Checked::open(&volume, a.restart, now) } else { Checked::default() };
@@ -168,7 +173,10 @@ async fn check(
     let MasterReply::Volumes(volumes) = cluster.call(MasterCall::ListVolumes).await? else {
         bail!("unexpected answer")
     };
-    let here = |v: &&VolumeRecord| v.id == volume.id || (!alone && v.store == volume.store && !v.has_own_prefix());
+    let (family, is_known) = family_of(cluster, volume, alone).await;
+    let here = |v: &&VolumeRecord| {
+        v.id == volume.id || family.contains(&v.name) || (!alone && v.store == volume.store && !v.has_own_prefix())
+    };
     for v in volumes.iter().filter(here) {
         let mut leaders = VolumeLeaders::of(cluster, v.id).await?;
         for partition in leaders.partitions() {
@@ -191,10 +199,46 @@ async fn check(
             _ => bail!("unexpected answer"),
         }
     };
-    let bodies = look_at_all(&*store, &ours, &keys, checked, in_use).await;
-    let unreferenced =
-        keys.keys().filter(|k| ObjectId::parse(k).is_some_and(|id| !all.contains(&id))).cloned().collect();
-    Ok(FsckFindings { problems, corrections: Vec::new(), objects: ours.len(), bodies, unreferenced })
+    let mut bodies = look_at_all(&*store, &ours, &keys, checked, in_use).await;
+    let files = name_files(cluster, volume, &ours, &mut bodies).await;
+    let is_unreferenced = |k: &&String| is_known && ObjectId::parse(k).is_some_and(|id| !all.contains(&id));
+    let unreferenced = keys.keys().filter(is_unreferenced).cloned().collect();
+    Ok(FsckFindings { problems, corrections: Vec::new(), objects: ours.len(), bodies, files, unreferenced })
+}
+
+/// Names of the volumes that share objects with this one. False: a deleted volume's snapshots may have objects beside
+/// its own, and no partition knows these.
+async fn family_of(cluster: &ClusterClient, volume: &VolumeRecord, alone: bool) -> (Vec<String>, bool) {
+    // Masters of earlier versions have no restore points.
+    let all = cluster.call(MasterCall::ListBackups).await.and_then(super::points::expect_backups).unwrap_or_default();
+    let family = all.iter().find(|v| v.name == volume.name && v.state == BackedVolume::Live).map(|v| v.family);
+    let (live, others): (Vec<_>, Vec<_>) = all.iter().partition(|v| v.state == BackedVolume::Live);
+    let names = live.into_iter().filter(|v| Some(v.family) == family).map(|v| v.name.clone()).collect();
+    (names, others.into_iter().all(|v| Some(v.family) != family && (alone || v.store != volume.store)))
+}
+
+/// The files that use the objects that are missing or damaged.
+async fn name_files(
+    cluster: &ClusterClient,
+    volume: &VolumeRecord,
+    homes: &BTreeMap<ObjectId, PartitionId>,
+    bodies: &mut Bodies,
+) -> Vec<HurtFile> {
+    let mut lost: BTreeMap<PartitionId, Vec<ObjectId>> = BTreeMap::new();
+    let keys = bodies.missing.iter().chain(&bodies.damaged).filter_map(|line| line.split(':').next());
+    for (id, partition) in keys.filter_map(|key| homes.get_key_value(&ObjectId::parse(key)?)) {
+        lost.entry(*partition).or_default().push(*id);
+    }
+    if lost.is_empty() {
+        return Vec::new();
+    }
+    let found = async { paths::hurt_files(&mut VolumeLeaders::of(cluster, volume.id).await?, &lost).await };
+    let (files, why) = match found.await {
+        Ok((files, is_cut)) => (files, is_cut.then(|| "there are too many to list them all".to_owned())),
+        Err(e) => (Vec::new(), Some(format!("{e:#}"))),
+    };
+    bodies.unchecked.extend(why.map(|why| format!("paths of the files that use these objects: {why}")));
+    files
 }
 
 /// The largest id below `id`.
@@ -336,6 +380,10 @@ fn print(volume: &str, r: &FsckFindings) {
     }
     section("object(s) missing although files use them: ALARM", &r.bodies.missing);
     section("damaged object(s): ALARM", &r.bodies.damaged);
+    if !r.files.is_empty() {
+        println!("{} file name(s) with missing or damaged data", r.files.len());
+        r.files.iter().for_each(|file| println!("  {}", file.line()));
+    }
     section("not checked; run it again", &r.bodies.unchecked);
     section(
         "object(s) in the store that no metadata names (uploads under way, or waiting to be swept; they only cost \
@@ -455,6 +503,7 @@ mod tests {
             inodes: 0,
             replicas: 1,
             missing: 0,
+            backup: Default::default(),
             hash_key: [0; 16],
             redundancy: String::new(),
             labels: Vec::new(),

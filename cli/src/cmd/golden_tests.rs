@@ -3,12 +3,15 @@
 //! come, and none may go or change its type. `status.txt` and `bench.txt` are what people see of the same values.
 
 use super::{
+    backup::{self, PointVerdict},
     doctor::finding::{self, Finding},
     du,
-    fsck::{Bodies, Correction, FsckFindings},
+    fsck::{Bodies, Correction, FsckFindings, HurtFile},
     info,
     journal::{self, JournalState},
-    quota, session, stats, status, store, token,
+    quota, session,
+    snapshot::SnapshotRow,
+    stats, status, store, token,
     top::{
         self,
         loads::{ClusterLoads, LoadNames},
@@ -36,6 +39,7 @@ use fusefs_types::{
     ClusterId, FileKind, Incarnation, Ino, KeyRange, MountId, NodeId, PartitionId, ReplicaId, SessionId, StoreId,
     Token, VolumeId,
     auth::{AccessClaim, AccessRole},
+    backup::{BackupSchedule, BackupState, PointStatus, VolumeBackups},
     cluster::*,
     ops::PartitionUsage,
     quota::{Amount, FileOwner, OwnerQuota, TreeQuota},
@@ -87,7 +91,41 @@ fn sample_volume() -> VolumeRecord {
         redundancy: "3 replicas: survives 1 node".into(),
         labels: vec![("team".into(), "a".into())],
         usage: USAGE,
+        backup: BackupState {
+            schedule: BackupSchedule { every_ms: 60_000, keep_ms: 86_400_000 },
+            age_ms: Some(42_000),
+            unsaved_ms: 3000,
+            held_bytes: 5 << 20,
+        },
     }
+}
+
+/// What commands about restore points print.
+fn of_backups() -> Vec<(&'static str, Value)> {
+    let (volume, name) = (|| "home".to_owned(), || "before-upgrade".to_owned());
+    let point = PointStatus {
+        number: 17,
+        at_ns: 1_700_000_000_000_000_000,
+        volume: volume(),
+        snapshots: vec![name()],
+        is_backup: true,
+        capacity: 1 << 30,
+        bytes: 4096,
+    };
+    let backups =
+        VolumeBackups { name: volume(), held_bytes: 5 << 20, points: vec![point.clone()], ..Default::default() };
+    let row = SnapshotRow { name: name(), volume: volume(), point: Some(point) }.value();
+    let problems = vec!["the image KEY is missing".into()];
+    let verdict = PointVerdict { volume: volume(), point: Some(17), problems, before: Some(16) };
+    let deleted = serde_json::to_value(Done::SnapshotDeleted { snapshot: name(), deleted: true }).unwrap();
+    vec![
+        ("backup list", vec![backup::value(&backups)].into()),
+        ("backup restore", vec![backup::value(&backups)].into()),
+        ("backup verify", vec![verdict.value()].into()),
+        ("snapshot create", row.clone()),
+        ("snapshot list", vec![row].into()),
+        ("snapshot delete", deleted),
+    ]
 }
 
 fn sample_session() -> SessionStatus {
@@ -296,7 +334,16 @@ fn of_moves() -> Vec<(&'static str, Value)> {
         ("partition transfer-leader", done(Done::LeaderTransferred { partition, transferred: true })),
         ("partition restart", done(Done::ReplicaRestarted { partition, restarted: true })),
         ("partition recover", done(Done::Recovered { partition, recovered: false })),
-        ("volume set", done(Done::VolumeSet { volume: "home".into(), replicas: Some(5), trash_s: Some(86_400) })),
+        (
+            "volume set",
+            done(Done::VolumeSet {
+                volume: "home".into(),
+                replicas: Some(5),
+                trash_s: Some(86_400),
+                backup_s: Some(60),
+                backup_keep_s: Some(86_400),
+            }),
+        ),
     ]
 }
 
@@ -469,7 +516,8 @@ fn of_clusters() -> Vec<(&'static str, Value)> {
         error: None,
     };
     let (corrections, unreferenced) = (vec![correction], vec!["k3".into()]);
-    let found = FsckFindings { problems: vec![], corrections, objects: 2, bodies, unreferenced };
+    let files = vec![HurtFile { path: Some("/dir/file".into()), ino: Ino(70), objects: vec!["k1".into()] }];
+    let found = FsckFindings { problems: vec![], corrections, objects: 2, bodies, files, unreferenced };
     let whole = volume::whole(&sample_volume(), (&sample_map(), &[Some(USAGE)]), &[sample_session()], Some(&stores));
     let [owner, mode] = ["1000:1000", "0755"].map(str::to_owned);
     let session = sample_session();
@@ -536,7 +584,7 @@ fn compare(path: &Path, value: &Value) {
 #[test]
 fn golden_samples_show_what_each_command_prints_for_scripts() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let of_places = of_looks().into_iter().chain(of_quotas()).chain(of_trash());
+    let of_places = of_looks().into_iter().chain(of_quotas()).chain(of_trash()).chain(of_backups());
     let samples: BTreeMap<&str, Value> =
         here().into_iter().chain(of_moves()).chain(of_tokens()).chain(of_places).chain(of_clusters()).collect();
     let mut all = Vec::new();

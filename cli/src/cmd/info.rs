@@ -388,6 +388,7 @@ pub(super) mod tests {
             inodes: 0,
             replicas: 1,
             missing: 0,
+            backup: Default::default(),
             hash_key: [0; 16],
             redundancy: String::new(),
             labels: Vec::new(),

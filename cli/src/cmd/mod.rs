@@ -2,6 +2,7 @@
 
 #[cfg(target_os = "linux")]
 mod answered;
+mod backup;
 mod bench;
 mod checked;
 mod complete;
@@ -41,6 +42,7 @@ mod orphans;
 #[cfg(all(test, target_os = "linux", feature = "csi"))]
 mod pages_tests;
 mod partition;
+mod points;
 #[cfg(all(target_os = "linux", feature = "csi"))]
 mod proofs;
 #[cfg(target_os = "linux")]
@@ -53,6 +55,7 @@ mod serve;
 mod session;
 #[cfg(target_os = "linux")]
 mod signs;
+mod snapshot;
 #[cfg(target_os = "linux")]
 mod stats;
 mod status;
@@ -153,6 +156,8 @@ async fn run_async(command: CliCommand) -> Result<ExitCode> {
         CliCommand::Csi(a) => csi::run(*a).await.map(done),
         CliCommand::Store(c) => store::run(c).await.map(done),
         CliCommand::Volume(c) => volume::run(c).await.map(done),
+        CliCommand::Snapshot(c) => snapshot::run(c).await.map(done),
+        CliCommand::Backup(c) => backup::run(c).await,
         CliCommand::Node(c) => node::run(c).await.map(done),
         CliCommand::Partition(c) => partition::run(c).await.map(done),
         CliCommand::Session(c) => session::run(c).await.map(done),

@@ -25,6 +25,8 @@ pub(super) const MASTER_ENV: &[&str] = &[
     "mount_token_s",
     "sweep_grace_ms",
     "second_sweep_ms",
+    "backup_ms",
+    "backup_keep_ms",
     "background_ms",
     "node_silent_ms",
     "heal_grace_ms",

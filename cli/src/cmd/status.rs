@@ -138,7 +138,8 @@ fn metanodes(info: &ClusterInfo) -> Table {
 fn volumes(info: &ClusterInfo) -> Table {
     let mut volumes = Table::list();
     for v in &info.volumes {
-        volumes.row([&v.name, &format!("{}; {}; {}", show::state(v.state), show::used(&v.usage), v.redundancy)]);
+        let (state, used, backup) = (show::state(v.state), show::used(&v.usage), show::backup(&v.backup));
+        volumes.row([&v.name, &format!("{state}; {used}; {}; {backup}", v.redundancy)]);
     }
     volumes
 }

@@ -82,7 +82,7 @@ pub async fn run(command: StoreCommand) -> Result<()> {
     Ok(())
 }
 
-async fn add(cluster: &ClusterClient, record: StoreRecord, sts: Option<StoreSts>) -> Result<StoreRecord> {
+pub(super) async fn add(cluster: &ClusterClient, record: StoreRecord, sts: Option<StoreSts>) -> Result<StoreRecord> {
     let MasterReply::Store(store) = cluster.call(MasterCall::AddStore(record)).await? else {
         bail!("unexpected answer")
     };

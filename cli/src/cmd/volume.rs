@@ -17,6 +17,7 @@ use fusefs_fuse_client::{
 use fusefs_meta_client::MetaClient;
 use fusefs_types::{
     Attr, Incarnation, Mode, MountId, RootDir, SessionId, Token,
+    backup::{BackedVolume, FROM_LABEL, VolumeBackups, source_of},
     cluster::{MasterCall, MasterReply, SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeSpec},
     ops::PartitionUsage,
     problems::lasting,
@@ -30,6 +31,7 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
     match command {
         VolumeCommand::Create {
             name,
+            from,
             store,
             capacity,
             inodes,
@@ -43,6 +45,7 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
         } => {
             let mut labels = Vec::from_iter((trash > 0).then(|| (TRASH_LABEL.to_owned(), trash.to_string())));
             RootDir { uid: owner.0, gid: owner.1, mode }.add_to(&mut labels);
+            labels.extend(from.map(|source| (FROM_LABEL.to_owned(), source)));
             create(VolumeSpec { name, store, capacity, inodes, partitions, replicas, labels }, &cluster, output)
                 .await?;
         }
@@ -50,16 +53,7 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
         VolumeCommand::List { orphans: true, cluster, output } => {
             return super::orphans::list(&ClusterClient::new(&cluster)?, output.json).await;
         }
-        VolumeCommand::List { cluster, output, .. } => {
-            let MasterReply::Volumes(volumes) = ClusterClient::new(&cluster)?.call(MasterCall::ListVolumes).await?
-            else {
-                bail!("unexpected answer")
-            };
-            if output.json {
-                return json(&volumes.iter().map(show::volume).collect::<Vec<_>>());
-            }
-            print_list(&volumes);
-        }
+        VolumeCommand::List { cluster, output, .. } => list(&ClusterClient::new(&cluster)?, output).await?,
         VolumeCommand::Show { name, cluster, output } => {
             return show_one(&name, &ClusterClient::new(&cluster)?, output.json).await;
         }
@@ -75,8 +69,8 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
             }
             println!("volume {} holds {} now", volume.name, show::capacity(volume.capacity));
         }
-        VolumeCommand::Set { name, replicas, trash, cluster, output } => {
-            set(name, (replicas, trash), &cluster, output).await?;
+        VolumeCommand::Set { name, replicas, trash, backup, backup_keep, cluster, output } => {
+            set(name, (replicas, trash), (backup, backup_keep), &cluster, output).await?;
         }
         VolumeCommand::Chown { name, owner, mode, cluster, output } => {
             let root = chown(&name, owner, mode, cluster).await?;
@@ -96,8 +90,26 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
     Ok(())
 }
 
+async fn list(cluster: &ClusterClient, output: Output) -> Result<()> {
+    let MasterReply::Volumes(volumes) = cluster.call(MasterCall::ListVolumes).await? else {
+        bail!("unexpected answer")
+    };
+    if output.json {
+        return json(&volumes.iter().map(show::volume).collect::<Vec<_>>());
+    }
+    print_list(&volumes);
+    Ok(())
+}
+
 async fn create(spec: VolumeSpec, cluster: &ClusterArgs, output: Output) -> Result<()> {
-    let volume = expect_volume(ClusterClient::new(cluster)?.call(MasterCall::CreateVolume(spec)).await?)?;
+    let (client, name) = (ClusterClient::new(cluster)?, spec.name.clone());
+    let volume = expect_volume(match source_of(&spec.labels) {
+        None => client.call(MasterCall::CreateVolume(spec)).await?,
+        Some(_) => {
+            let loads = |v: &VolumeBackups| v.name == name && v.state == BackedVolume::Loading;
+            super::points::await_call(&client, MasterCall::CloneVolume(spec), loads).await?
+        }
+    })?;
     if output.json {
         return json(&show::volume(&volume));
     }
@@ -120,11 +132,13 @@ async fn delete(name: String, (force, wait): (bool, bool), cluster: &ClusterArgs
 async fn set(
     volume: String,
     (replicas, trash_s): (Option<u32>, Option<u64>),
+    (backup_s, backup_keep_s): (Option<u64>, Option<u64>),
     cluster: &ClusterArgs,
     output: Output,
 ) -> Result<()> {
-    if replicas.is_none() && trash_s.is_none() {
-        return Err(Misuse::error("nothing to set; give --replicas or --trash"));
+    let sets_backup = backup_s.or(backup_keep_s).is_some();
+    if replicas.is_none() && trash_s.is_none() && !sets_backup {
+        return Err(Misuse::error("nothing to set; give --replicas or --trash, --backup or --backup-keep"));
     }
     let cluster = ClusterClient::new(cluster)?;
     if let Some(replicas) = replicas {
@@ -133,8 +147,15 @@ async fn set(
     if let Some(seconds) = trash_s {
         cluster.call(MasterCall::SetTrash(volume.clone(), seconds)).await?;
     }
+    if sets_backup {
+        cluster.call(MasterCall::SetBackup(volume.clone(), backup_s, backup_keep_s)).await?;
+    }
     if output.json {
-        return json(&Done::VolumeSet { volume, replicas, trash_s });
+        return json(&Done::VolumeSet { volume, replicas, trash_s, backup_s, backup_keep_s });
+    }
+    if sets_backup {
+        let now = expect_volume(cluster.call(MasterCall::GetVolume(volume.clone())).await?)?;
+        println!("backup of {volume}: {}", show::schedule(now.backup.schedule));
     }
     if let Some(replicas) = replicas {
         println!("each partition of {volume} is to have {replicas} replicas; `fusefs status` shows the progress");
@@ -243,6 +264,7 @@ async fn show_one(name: &str, cluster: &ClusterClient, as_json: bool) -> Result<
         show::used(&volume.usage),
         show::trash(&volume)
     );
+    println!("backup:      {}; {}", show::schedule(volume.backup.schedule), show::backup(&volume.backup));
     let root = volume.root();
     println!("made for:    {}:{}, mode {:04o} (owner of the root directory)", root.uid, root.gid, root.mode);
     let (stored, live) = (volume.usage.stored_bytes, volume.usage.live_bytes);

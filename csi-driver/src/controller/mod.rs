@@ -9,13 +9,13 @@ mod pool;
 mod publish;
 mod quotas;
 mod replicas;
+mod snapshot;
+mod source;
 mod volume;
 
 use crate::{
-    CsiResult,
     answer::answer,
     cluster::{Cluster, Masters},
-    fault::Fault,
     inflight::Inflight,
 };
 use async_trait::async_trait;
@@ -104,6 +104,10 @@ impl Controller {
             Type::ExpandVolume,
             Type::ModifyVolume,
             Type::SingleNodeMultiWriter,
+            Type::CreateDeleteSnapshot,
+            Type::ListSnapshots,
+            Type::GetSnapshot,
+            Type::CloneVolume,
         ]
         .into_iter()
         .chain(pool)
@@ -112,10 +116,6 @@ impl Controller {
         })
         .collect()
     }
-}
-
-async fn not_offered<T>(rpc: &'static str, what: &str) -> RpcResult<T> {
-    answer(rpc, "", async { CsiResult::Err(Fault::unimplemented(format!("{what} not supported by fusefs"))) }).await
 }
 
 #[tonic::async_trait]
@@ -187,20 +187,24 @@ impl csi::controller_server::Controller for Controller {
         answer("ControllerGetVolume", &r.volume_id, self.get(&r)).await
     }
 
-    async fn create_snapshot(&self, _: Request<CreateSnapshotRequest>) -> RpcResult<CreateSnapshotResponse> {
-        not_offered("CreateSnapshot", "snapshots are").await
+    async fn create_snapshot(&self, r: Request<CreateSnapshotRequest>) -> RpcResult<CreateSnapshotResponse> {
+        let r = r.into_inner();
+        answer("CreateSnapshot", &r.name, self.take_snapshot(&r)).await
     }
 
-    async fn delete_snapshot(&self, _: Request<DeleteSnapshotRequest>) -> RpcResult<DeleteSnapshotResponse> {
-        not_offered("DeleteSnapshot", "snapshots are").await
+    async fn delete_snapshot(&self, r: Request<DeleteSnapshotRequest>) -> RpcResult<DeleteSnapshotResponse> {
+        let r = r.into_inner();
+        answer("DeleteSnapshot", &r.snapshot_id, self.drop_snapshot(&r)).await
     }
 
-    async fn list_snapshots(&self, _: Request<ListSnapshotsRequest>) -> RpcResult<ListSnapshotsResponse> {
-        not_offered("ListSnapshots", "snapshots are").await
+    async fn list_snapshots(&self, r: Request<ListSnapshotsRequest>) -> RpcResult<ListSnapshotsResponse> {
+        let r = r.into_inner();
+        answer("ListSnapshots", "", self.page_of_snapshots(&r)).await
     }
 
-    async fn get_snapshot(&self, _: Request<GetSnapshotRequest>) -> RpcResult<GetSnapshotResponse> {
-        not_offered("GetSnapshot", "snapshots are").await
+    async fn get_snapshot(&self, r: Request<GetSnapshotRequest>) -> RpcResult<GetSnapshotResponse> {
+        let r = r.into_inner();
+        answer("GetSnapshot", &r.snapshot_id, self.find_snapshot(&r)).await
     }
 
     async fn controller_modify_volume(

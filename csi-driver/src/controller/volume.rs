@@ -3,6 +3,7 @@
 use super::{
     Controller,
     replicas::{Redundancy, promised},
+    source::source_label,
 };
 use crate::{
     CsiResult,
@@ -16,6 +17,7 @@ use crate::{
 use fusefs_proto::csi::{validate_volume_capabilities_response::Confirmed, *};
 use fusefs_types::{
     FsError,
+    backup::FROM_LABEL,
     cluster::{VolumeRecord, VolumeSpec},
     limits,
     trash::TRASH_LABEL,
@@ -94,9 +96,7 @@ impl Controller {
         let range = CapacityRange::parse(r.capacity_range.as_ref())?;
         let parameters = Parameters::parse(&r.parameters, &r.mutable_parameters)?;
         map_size("secrets", &r.secrets)?;
-        if r.volume_content_source.is_some() {
-            return Err(Fault::invalid("volumes made from snapshots or other volumes are not supported by fusefs"));
-        }
+        let source = source_label(r.volume_content_source.as_ref())?;
         let _busy = self.inflight.enter(name.as_str())?;
         step("controller.create.entered");
         let found = match self.masters.find(&name).await? {
@@ -110,7 +110,11 @@ impl Controller {
         };
         step("controller.create.made");
         same(&found, &r.name, range, &parameters)?;
-        Ok(CreateVolumeResponse { volume: Some(shown(found.name.clone(), &found)) })
+        if label(&found, FROM_LABEL) != source.as_deref() {
+            return Err(Fault::exists("a volume of that name exists with another source"));
+        }
+        let content_source = r.volume_content_source.clone();
+        Ok(CreateVolumeResponse { volume: Some(Volume { content_source, ..shown(found.name.clone(), &found) }) })
     }
 
     /// Memory limit in bytes of a new volume's fuse pods; None = there are no fuse pods.
@@ -133,7 +137,10 @@ impl Controller {
         range: CapacityRange,
         parameters: Parameters,
     ) -> CsiResult<VolumeRecord> {
-        let capacity = range.choose();
+        let capacity = match &r.volume_content_source {
+            Some(source) => self.capacity_from(source, range).await?,
+            None => range.choose(),
+        };
         if (1..limits::CAPACITY_MIN).contains(&capacity) {
             return Err(Fault::out_of_range(format!("a volume has at least {}", units::exact(limits::CAPACITY_MIN))));
         }
@@ -148,6 +155,7 @@ impl Controller {
         labels.extend(parameters.disk_cache.map(|bytes| (LABEL_DISK_CACHE.to_owned(), bytes.to_string())));
         labels.extend((parameters.trash > 0).then(|| (TRASH_LABEL.to_owned(), parameters.trash.to_string())));
         labels.extend(installation.map(|id| (LABEL_INSTALLATION.to_owned(), id)));
+        labels.extend(source_label(r.volume_content_source.as_ref())?.map(|source| (FROM_LABEL.to_owned(), source)));
         labels.extend(redundancy.label());
         labels.extend(parameters.claim);
         parameters.root.add_to(&mut labels);

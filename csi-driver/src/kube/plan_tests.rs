@@ -344,6 +344,7 @@ fn publications_become_seats() {
         inodes: 0,
         replicas: 1,
         missing: 0,
+        backup: Default::default(),
         hash_key: [0; 16],
         redundancy: String::new(),
         labels: vec![("csi.fusefs.io/memory".into(), "536870912".into())],

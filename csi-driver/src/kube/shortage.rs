@@ -362,6 +362,7 @@ mod tests {
             inodes: 0,
             replicas,
             missing,
+            backup: Default::default(),
             hash_key: [0; 16],
             redundancy: "words of the masters".into(),
             labels: vec![("csi.fusefs.io/parameters".into(), parameters.into())],

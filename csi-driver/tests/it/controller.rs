@@ -38,7 +38,7 @@ async fn wrong_requests_are_refused_before_anybody_is_asked() {
     let params = |p: HashMap<String, String>| CreateVolumeRequest { parameters: p, ..request("pvc-1") };
     let source = VolumeContentSource {
         r#type: Some(volume_content_source::Type::Volume(volume_content_source::VolumeSource {
-            volume_id: "pvc-0".into(),
+            volume_id: "pvc-0/dir".into(),
         })),
     };
     let big = map(&[("k", &"v".repeat(5000))]);
@@ -57,7 +57,7 @@ async fn wrong_requests_are_refused_before_anybody_is_asked() {
         ("a long map", params(big.clone()), Code::InvalidArgument),
         ("long secrets", CreateVolumeRequest { secrets: big, ..request("pvc-1") }, Code::InvalidArgument),
         (
-            "a source",
+            "a directory as the source",
             CreateVolumeRequest { volume_content_source: Some(source), ..request("pvc-1") },
             Code::InvalidArgument,
         ),

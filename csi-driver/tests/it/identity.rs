@@ -50,21 +50,13 @@ async fn offered(rig: &Rig) -> Vec<Type> {
 async fn what_is_not_offered_is_unimplemented() {
     let rig = Rig::new().await;
     let offered_without_pool = offered(&rig).await;
-    for absent in [
-        Type::CreateDeleteSnapshot,
-        Type::ListSnapshots,
-        Type::CloneVolume,
-        Type::GetSnapshot,
-        Type::GetCapacity,
-        Type::VolumeCondition,
-    ] {
+    for present in [Type::CreateDeleteSnapshot, Type::ListSnapshots, Type::CloneVolume, Type::GetSnapshot] {
+        assert!(offered_without_pool.contains(&present), "{present:?}");
+    }
+    for absent in [Type::GetCapacity, Type::VolumeCondition] {
         assert!(!offered_without_pool.contains(&absent), "{absent:?}");
     }
     let mut c = rig.controller.clone();
-    assert_eq!(code(c.create_snapshot(CreateSnapshotRequest::default()).await), Code::Unimplemented);
-    assert_eq!(code(c.delete_snapshot(DeleteSnapshotRequest::default()).await), Code::Unimplemented);
-    assert_eq!(code(c.list_snapshots(ListSnapshotsRequest::default()).await), Code::Unimplemented);
-    assert_eq!(code(c.get_snapshot(GetSnapshotRequest::default()).await), Code::Unimplemented);
     assert_eq!(code(c.get_capacity(GetCapacityRequest::default()).await), Code::Unimplemented);
     assert_eq!(rig.fake.calls.load(Ordering::Relaxed), 0);
     let pool = Rig::with(ControllerSettings { capacity_pool: Some(1), ..ControllerSettings::default() }).await;

@@ -81,6 +81,7 @@ impl World {
             inodes: 0,
             replicas: 3,
             missing: 0,
+            backup: Default::default(),
             hash_key: [0; 16],
             redundancy: String::new(),
             labels: labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect(),

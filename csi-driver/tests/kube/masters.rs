@@ -118,6 +118,7 @@ fn volume(number: u64) -> VolumeRecord {
         inodes: 0,
         replicas: 1,
         missing: 0,
+        backup: Default::default(),
         hash_key: [0; 16],
         redundancy: String::new(),
         labels: vec![],

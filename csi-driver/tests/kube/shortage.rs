@@ -59,6 +59,7 @@ impl Cluster for Replicated {
             inodes: 0,
             replicas: 3,
             missing,
+            backup: Default::default(),
             hash_key: [0; 16],
             redundancy: format!("{} of 3 replicas up", 3 - missing),
             labels: vec![

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use fusefs_types::{
-    ClusterId, FsError, Incarnation, Ino, KeyRange, MountId, NodeId, PartitionId, RangeKey, ReplicaId, SessionId,
-    StoreId, Token, VolumeId,
+    ClusterId, FamilyId, FsError, Hlc, Incarnation, Ino, KeyRange, MountId, NodeId, PartitionId, RangeKey, ReplicaId,
+    SessionId, StoreId, Token, VolumeId,
     auth::{AccessClaim, AccessRole},
     cluster::{
         AccessMode, Duty, NodeRecord, ProbeCheck, Publication, PublishSpec, StoreKind, StoreRecord, StoreSts,
@@ -73,6 +73,7 @@ macro_rules! pack_newtype {
     )*};
 }
 pack_newtype!(ClusterId, NodeId, SessionId, MountId, VolumeId, PartitionId, ReplicaId, StoreId, Ino, Incarnation);
+pack_newtype!(FamilyId, Hlc);
 
 impl Pack for bool {
     fn put(&self, out: &mut Vec<u8>) {

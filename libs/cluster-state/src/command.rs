@@ -1,11 +1,14 @@
 //! Commands of the masters' raft group, and their outcomes. What is random, read from a clock or measured is in the
 //! command: the leading master puts it there, and `apply` decides with it.
 
+pub mod backup;
+
 use crate::codec::{self, MalformedPack, pack_enum, pack_struct};
 use crate::{
     level::{self, LEVEL},
     record::{AccessRecord, Grant, Move, MoveReason, SweepRound},
 };
+use backup::BackupCommand;
 use fusefs_types::{
     ClusterId, FsError, KeyRange, MountId, NodeId, PartitionId, ReplicaId, SessionId, StoreId, Token, VolumeId,
     cluster::{Duty, NodeRecord, ProbeCheck, Publication, PublishSpec, StoreRecord, StoreSts, VolumeSpec},
@@ -262,6 +265,8 @@ pub enum ClusterCommand {
     /// Where mounts of a store get keys for their volume alone; None = they get the store's own. It may come before the
     /// store, which then has it from the start.
     SetSts((StoreId, Option<StoreSts>)),
+    /// Restore points, clones and restores.
+    Backup(BackupCommand),
 }
 
 pack_struct!(RemoveStore { store, force });
@@ -320,6 +325,7 @@ pack_enum!(ClusterCommand {
     81 => RevokeToken(u64),
     94 => SetTrash((VolumeId, u64)),
     102 => SetSts((StoreId, Option<StoreSts>)),
+    110 => Backup(BackupCommand),
 });
 
 impl ClusterCommand {
@@ -347,6 +353,7 @@ impl ClusterCommand {
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub fn level(&self) -> u32 {
         match self {
+            ClusterCommand::Backup(_) => level::POINTS,
             ClusterCommand::SetTrash(_) => level::TRASH,
             ClusterCommand::SetSts(_) => level::VOLUME_KEYS,
             ClusterCommand::AddToken(_) | ClusterCommand::RevokeToken(_) => level::ACCESS_AND_RECOVERY,
@@ -414,7 +421,7 @@ pub enum ClusterOutcome {
     Token(Token),
     /// GrantRange.
     Range(KeyRange, u64),
-    /// BumpAttach.
+    /// BumpAttach; the number of a restore point that was begun.
     Generation(u64),
     /// Publish.
     Publication(Publication),

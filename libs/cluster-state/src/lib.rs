@@ -5,8 +5,10 @@
 //! a plan ([`placement`]); the leader proposes it, `apply` checks it.
 
 mod apply;
+mod backups;
 pub mod codec;
 pub mod command;
+pub mod family;
 pub mod heal;
 pub mod level;
 pub mod placement;
@@ -15,7 +17,10 @@ mod snapshot;
 pub mod valid;
 mod view;
 
+pub use apply::CloneShape;
+pub use backups::CloneOrigin;
 pub use command::{Applied, ClusterCommand, ClusterOutcome, Reject};
+pub use family::BranchId;
 pub use level::LEVEL;
 pub use snapshot::SnapshotError;
 pub use view::store_place;
@@ -65,6 +70,8 @@ pub struct ClusterState {
     prefixes_from: VolumeId,
     /// Where mounts of a store get keys for their volume alone. Those of other stores get the store's own.
     sts: BTreeMap<StoreId, StoreSts>,
+    /// Restore points. `snapshot.rs` leaves them out before [`level::POINTS`].
+    backups: backups::Backups,
 }
 
 pack_struct!(ClusterState {
@@ -92,6 +99,7 @@ pack_struct!(ClusterState {
     tokens,
     prefixes_from,
     sts,
+    backups,
 });
 
 impl Default for ClusterState {
@@ -128,6 +136,7 @@ impl ClusterState {
             tokens: BTreeMap::new(),
             prefixes_from: VolumeId(0),
             sts: BTreeMap::new(),
+            backups: backups::Backups::default(),
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Snapshot stream: magic `FFMS`, version byte, body length (u64), body, CRC32C of everything before it.
 
 use crate::{
-    ClusterState, codec, level,
+    ClusterState,
+    backups::Backups,
+    codec, level,
     record::{AccessRecord, Move, PublicationKey},
 };
 use fusefs_types::{
@@ -14,9 +16,11 @@ use std::{
 };
 
 const MAGIC: &[u8; 4] = b"FFMS";
+/// Version 8 has the restore points at its end. It is written from [`level::POINTS`] on.
+const VERSION: u8 = 8;
 /// Version 7 has at its end which volumes have a prefix of their own, and where mounts get keys for it. It is written
 /// from [`level::VOLUME_KEYS`] on: until then there may be masters that read only the others.
-const VERSION: u8 = 7;
+const VERSION_7: u8 = 7;
 /// Version 6 has the access tokens at its end. It is written from [`level::ACCESS_AND_RECOVERY`] on.
 const VERSION_6: u8 = 6;
 /// Version 5 has the zones of metanodes at its end. It is written from [`level::ZONES`] on.
@@ -67,8 +71,12 @@ impl ClusterState {
     /// Version and packed state.
     fn body(&self) -> (u8, Vec<u8>) {
         let mut body = codec::pack(self);
-        if self.level >= level::VOLUME_KEYS {
+        if self.level >= level::POINTS {
             return (VERSION, body);
+        }
+        body.truncate(body.len().saturating_sub(codec::pack(&Backups::default()).len()));
+        if self.level >= level::VOLUME_KEYS {
+            return (VERSION_7, body);
         }
         body.truncate(body.len().saturating_sub(before_volume_keys().len()));
         if self.level >= level::ACCESS_AND_RECOVERY {
@@ -109,7 +117,7 @@ impl ClusterState {
         if &head[..4] != MAGIC {
             return Err(SnapshotError::Damaged);
         }
-        if !matches!(head[4], VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4 | VERSION_5 | VERSION_6 | VERSION) {
+        if !(VERSION_1..=VERSION).contains(&head[4]) {
             return Err(SnapshotError::UpgradeNeeded(head[4]));
         }
         let length = u64::from_le_bytes([head[5], head[6], head[7], head[8], head[9], head[10], head[11], head[12]]);
@@ -141,8 +149,11 @@ impl ClusterState {
         if head[4] < VERSION_6 {
             body.extend_from_slice(&before_tokens());
         }
-        if head[4] < VERSION {
+        if head[4] < VERSION_7 {
             body.extend_from_slice(&before_volume_keys());
+        }
+        if head[4] < VERSION {
+            codec::Pack::put(&Backups::default(), &mut body);
         }
         let state: ClusterState = codec::unpack(&body).map_err(|_| SnapshotError::Damaged)?;
         match state.level {
@@ -160,8 +171,10 @@ impl ClusterState {
 
 /// The version follows from the level. At the first one it may also be an earlier one.
 fn version_at(known: u32) -> u8 {
-    if known >= level::VOLUME_KEYS {
+    if known >= level::POINTS {
         VERSION
+    } else if known >= level::VOLUME_KEYS {
+        VERSION_7
     } else if known >= level::ACCESS_AND_RECOVERY {
         VERSION_6
     } else if known >= level::ZONES {

@@ -34,14 +34,11 @@ impl ClusterState {
     }
     /// Whether the objects of a volume have a prefix of their own in this store. The volume may be gone.
     pub fn has_own_prefix(&self, volume: VolumeId, store: StoreId) -> bool {
-        // Other kinds have no keys that could be for one volume alone.
-        let keyed = self.stores.get(&store).is_some_and(|store| store.kind == StoreKind::S3);
-        keyed && self.prefixes_from != VolumeId(0) && volume >= self.prefixes_from
+        self.place_of(volume, store).part != VolumeId(0)
     }
     /// A store as a volume has it: with the prefix of the volume's objects. The volume may be gone.
     pub fn store_of(&self, volume: VolumeId, store: StoreId) -> Option<StoreRecord> {
-        let whole = self.stores.get(&store)?;
-        Some(if self.has_own_prefix(volume, store) { whole.part_of(volume) } else { whole.clone() })
+        Some(self.place_of(volume, store).within(self.stores.get(&store)?))
     }
     /// Where mounts of a store get keys for their volume alone; None = they get the store's own.
     pub fn sts(&self, store: StoreId) -> Option<&StoreSts> {
@@ -228,6 +225,7 @@ impl Volume {
             redundancy: self.redundancy.clone(),
             labels: self.spec.labels.clone(),
             usage,
+            backup: Default::default(), // only the leading master's memory tells
         }
     }
 }

@@ -29,6 +29,7 @@ mod locks;
 mod merge;
 pub mod ops;
 pub mod partition;
+mod reborn;
 pub mod record;
 pub mod session;
 mod shadow;

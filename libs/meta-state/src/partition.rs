@@ -394,6 +394,7 @@ impl Partition {
         for (number, d) in living {
             self.t.delegations.put(&number, &d.ended(DelegationEnd::Revoked));
         }
+        self.meta.packing = None; // a lost command may have finished the pack, and a restore point may need it
         let mut lost = LOST_MAX;
         for (next, end) in &mut self.meta.free {
             let here = end.saturating_sub(*next).min(lost);

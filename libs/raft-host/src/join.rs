@@ -39,15 +39,15 @@ impl<M: Machine> Host<M> {
         self.make_replica(spec, true).await
     }
 
-    async fn make_replica(&self, spec: GroupSpec, joins: bool) -> Result<Group<M>, HostError> {
-        let _changing = self.changing.lock().await;
+    /// The replica if it runs already; None if it may be created.
+    pub(crate) fn existing_replica(&self, spec: &GroupSpec) -> Result<Option<Group<M>>, HostError> {
         let unique: BTreeSet<ReplicaId> = spec.members.iter().map(|m| m.replica).collect();
         if !unique.contains(&spec.replica) || unique.len() != spec.members.len() || spec.label.len() > LABEL_BYTES_MAX {
             return Err(HostError::Invalid("the replica must be one of its distinct members".into()));
         }
         if let Some(group) = self.group(spec.group) {
             return if group.spec().replica == spec.replica {
-                Ok(group)
+                Ok(Some(group))
             } else {
                 Err(HostError::Invalid(format!("another replica of group {} is on this node", spec.group)))
             };
@@ -59,6 +59,15 @@ impl<M: Machine> Host<M> {
         if let Some((_, why)) = self.failed.read().get(&spec.group) {
             return Err(HostError::Damaged(why.clone()));
         }
+        Ok(None)
+    }
+
+    async fn make_replica(&self, spec: GroupSpec, joins: bool) -> Result<Group<M>, HostError> {
+        let _changing = self.changing.lock().await;
+        if let Some(group) = self.existing_replica(&spec)? {
+            return Ok(group);
+        }
+        let key = ReplicaKey { group: spec.group, replica: spec.replica };
         let keep = spec.clone();
         let lsn = self.log.update(key, move |s| {
             s.spec = Some(keep);

@@ -33,6 +33,7 @@ mod revive;
 mod roster;
 mod runtime;
 mod schedule;
+mod seed;
 mod sick;
 mod store;
 mod superblock;

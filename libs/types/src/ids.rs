@@ -57,6 +57,8 @@ id!(/// State of one mount in the cluster; 128-bit random. It outlives client re
     SessionId, u128, hex);
 id!(/// One kernel connection (one FUSE mount); 128-bit random.
     MountId, u128, hex);
+id!(/// A volume and all clones that descend from it; they share one catalog of restore points.
+    FamilyId, u64, hex);
 id!(/// Volume number, granted by the master.
     VolumeId, u64);
 id!(/// Partition number = raft group number. The master's own group is [`PartitionId::MASTER`].

@@ -36,6 +36,7 @@ pub mod units;
 pub mod users;
 
 pub use attr::{Attr, FileKind, Mode, Time};
+pub use cluster::backup;
 pub use env::{Clock, Rng};
 pub use error::{FsError, FsResult};
 pub use extent::{Extent, ObjectId, Source};

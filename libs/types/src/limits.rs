@@ -215,6 +215,8 @@ pub const CLI_TIMEOUT_MS: u64 = 15_000;
 pub const PARTITIONS_DEFAULT: u32 = 3;
 /// Most partitions of a volume.
 pub const PARTITIONS_MAX: u32 = 1024;
+/// Files that a partition names for the damaged objects of one request.
+pub const FILES_OF_OBJECTS_MAX: usize = 65_536;
 /// Default replicas of a partition.
 pub const REPLICAS_DEFAULT: u32 = 3;
 /// Inodes in one allocation range of a partition.

@@ -1,5 +1,6 @@
 //! The calls as the leader answers them.
 
+mod backups;
 mod clients;
 mod info;
 mod masters;
@@ -9,6 +10,7 @@ mod overview;
 mod publish;
 mod recover;
 pub(crate) mod replicas;
+mod restore;
 mod sessions;
 mod stores;
 mod tokens;
@@ -38,22 +40,16 @@ impl Leading<'_> {
             MasterCall::RemoveStore(name, force) => self.remove_store(name, *force, ask).await,
             MasterCall::SetDefaultStore(name) => self.set_default_store(name).await,
             MasterCall::SetStoreSts(name, sts) => self.set_store_sts(name, sts.as_ref()).await,
-            MasterCall::CreateVolume(spec) => self.create_volume(spec, ask).await,
+            MasterCall::CreateVolume(spec) | MasterCall::CloneVolume(spec) => self.create_volume(spec, ask).await,
             MasterCall::GetVolume(name) => self.get_volume(name).await,
             MasterCall::ListVolumes => self.seen_by(envelope, self.list_volumes().await?),
             MasterCall::ExpandVolume(name, capacity, inodes) => self.expand_volume(name, *capacity, *inodes).await,
             MasterCall::DeleteVolume(name, force) => self.delete_volume(name, *force, ask).await,
             MasterCall::GetMap(volume) => self.get_map(envelope, *volume).await,
             MasterCall::OpenSession(request) => self.open_session(envelope, request).await,
-            MasterCall::RenewSession(session, token, faults) => {
-                self.renew_session(envelope, *session, *token, faults).await
-            }
-            MasterCall::AttachSession(session, partition, token) => {
-                self.attach_session(*session, *partition, *token).await
-            }
-            MasterCall::CloseSession(session, token, leftovers) => {
-                self.close_session(*session, *token, *leftovers).await
-            }
+            MasterCall::RenewSession(id, token, faults) => self.renew_session(envelope, *id, *token, faults).await,
+            MasterCall::AttachSession(id, partition, token) => self.attach_session(*id, *partition, *token).await,
+            MasterCall::CloseSession(id, token, leftovers) => self.close_session(*id, *token, *leftovers).await,
             MasterCall::RevokeSession(session) => self.revoke_session(*session, ask).await,
             MasterCall::EndSession(session, force) => self.end_session(*session, *force, ask).await,
             MasterCall::SessionsOf(partition) => self.sessions_of(*partition).await,
@@ -82,6 +78,12 @@ impl Leading<'_> {
             MasterCall::RestartReplica(partition, on) => self.restart_replica(*partition, on).await,
             MasterCall::SetTrash(volume, seconds) => self.set_trash(volume, *seconds).await,
             MasterCall::Overview => self.overview().await,
+            MasterCall::CreateSnapshot(volume, name, now) => self.create_snapshot(volume, name, *now).await,
+            MasterCall::DeleteSnapshot(name) => self.delete_snapshot(name, ask).await,
+            MasterCall::ListBackups => self.list_backups().await,
+            MasterCall::SetBackup(volume, every, keep) => self.set_backup(volume, *every, *keep).await,
+            MasterCall::Restore(order) => Box::pin(self.restore(order)).await,
+            MasterCall::PermitDeletion(partition) => self.permit_deletion(*partition).await,
         }
     }
 

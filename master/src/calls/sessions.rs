@@ -48,6 +48,9 @@ impl Leading<'_> {
             }
             MasterCaller::Access(claim) => self.check_access(&claim, r).await?,
         };
+        if let Some(why) = self.view(|s| s.live_volume(&r.volume).map(|v| v.store)).and_then(|s| self.taken_over(s)) {
+            return halt(FsError::Stale, why);
+        }
         let resume = r.session.0 != 0;
         let counted = if resume { None } else { self.check_number(r)? };
         // The top bit of a session id marks objects that metanodes write.
@@ -175,7 +178,9 @@ impl Leading<'_> {
 
     /// Keys of a store for the client of a session, whose volume has this part of it.
     pub(super) async fn client_keys(&self, session: SessionId, part: &StoreRecord) -> HaltResult<StoreCredentials> {
-        let (sts, reads) = self.view(|s| (s.sts(part.id).cloned(), limits(s, session).read_only));
+        // By name: the part of a restored volume has the number that its store had in the old cluster.
+        let sts = |s: &ClusterState| s.sts(s.store_by_name(&part.name)?.id).cloned();
+        let (sts, reads) = self.view(|s| (sts(s), limits(s, session).read_only));
         Ok(self.stores.mount_credentials(part, sts, reads).await?)
     }
 

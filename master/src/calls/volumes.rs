@@ -7,12 +7,15 @@ use crate::{
     stores::unusable,
 };
 use fusefs_cluster_state::{
-    ClusterCommand, ClusterOutcome, ClusterState, command, heal, placement,
+    CloneOrigin, CloneShape, ClusterCommand, ClusterOutcome, ClusterState, command,
+    command::backup::BackupCommand,
+    heal, placement,
     record::{Session, Volume},
     valid,
 };
 use fusefs_types::{
     FsError, VolumeId,
+    backup::source_of,
     cluster::{MasterRefusal, MasterReply, PREFIX_LABEL, StoreRecord, VolumeRecord, VolumeSpec, VolumeState},
     limits,
     ops::Envelope,
@@ -53,6 +56,12 @@ impl Leading<'_> {
         check_capacity(spec.capacity)?;
         self.raise_if_new().await;
         self.check_store(&store).await?; // before the lock, so that volumes that are made together share a probe
+        let source = self.source_of(spec)?;
+        if let Some((CloneOrigin::Next(volume), _)) = source
+            && let Some(v) = self.view(|s| s.volume(volume).cloned())
+        {
+            self.prepare_point(&v, false).await?;
+        }
         let _one = self.adding.lock().await;
         let (_, spec, begun) = self.look_for(spec).await?;
         if let Some(id) = begun {
@@ -64,7 +73,8 @@ impl Leading<'_> {
                 return Err(Halt::Again);
             }
         }
-        let placed = placement::place(&self.candidates(), spec.partitions, spec.replicas);
+        let partitions = source.map_or(spec.partitions, |(_, shape)| shape.partitions as u32);
+        let placed = placement::place(&self.candidates(), partitions, spec.replicas);
         let placed = placed.map_err(|e| refuse(placement_code(&e), format!("volume {}: {e}", spec.name)))?;
         let mut hash_key = [0u8; 16];
         hash_key.copy_from_slice(&self.rng.next_u128().to_le_bytes());
@@ -75,10 +85,20 @@ impl Leading<'_> {
             hash_key,
             at_ns: self.now_ns(),
         };
-        match self.commit(ClusterCommand::CreateVolume(create)).await? {
+        let create = match source {
+            Some(_) => ClusterCommand::Backup(BackupCommand::Clone(create)),
+            None => ClusterCommand::CreateVolume(create),
+        };
+        match self.commit(create).await? {
             ClusterOutcome::Volume(id) => Ok(id),
             _ => halt(FsError::Io, "the masters' log answered something else than was asked"),
         }
+    }
+
+    /// What a clone starts from; None for a volume that starts empty.
+    fn source_of(&self, spec: &VolumeSpec) -> HaltResult<Option<(CloneOrigin, CloneShape)>> {
+        let Some(source) = source_of(&spec.labels) else { return Ok(None) };
+        Ok(self.view(|s| s.origin(source).map(|origin| Some((origin, s.clone_shape(origin)?))))?)
     }
 
     /// The store of a new volume, the wish with the store's name, and the volume if an earlier call has begun it.
@@ -86,6 +106,8 @@ impl Leading<'_> {
         self.barrier().await?;
         // The same request again means the same store, although another one may be the default now.
         let known = self.view(|s| s.live_volume(&spec.name).map(|v| v.spec.store.clone()));
+        let source = if known.is_none() { self.source_of(spec)? } else { None };
+        let known = known.or_else(|| self.view(|s| Some(s.store(source?.1.store)?.name.clone())));
         let asked = known.filter(|_| spec.store.is_empty()).unwrap_or_else(|| spec.store.clone());
         let store = self.view(|s| find_store(s, &asked))?;
         let spec = VolumeSpec { store: store.name.clone(), ..spec.clone() };
@@ -111,13 +133,26 @@ impl Leading<'_> {
         loop {
             match self.view(|s| s.volume(id).map(|v| v.state)) {
                 Some(VolumeState::Ready) => return self.volume_reply(id),
-                Some(VolumeState::Creating) if self.leads() => self.news().await,
+                Some(VolumeState::Creating) if self.leads() => {
+                    if let Some(why) = self.unloadable(id) {
+                        let is_restored = self.view(|s| s.branch_of(id).is_some_and(|(_, b)| b.is_being_restored()));
+                        let hint = if is_restored { "" } else { "; `fusefs volume delete` removes what was begun" };
+                        return halt(FsError::Io, format!("volume {name} cannot be loaded: {why}{hint}"));
+                    }
+                    self.news().await;
+                }
                 Some(VolumeState::Creating) => return Err(Halt::Again),
                 Some(VolumeState::Deleting) | None => {
                     return halt(FsError::NotFound, format!("volume {name} was deleted meanwhile"));
                 }
             }
         }
+    }
+
+    /// Why the image that a volume starts from cannot be loaded.
+    fn unloadable(&self, id: VolumeId) -> Option<String> {
+        let memory = self.memory.lock();
+        memory.creating.get(&id).filter(|_| memory.backup.unloadable.contains(&id)).map(|(_, why)| why.clone())
     }
 
     /// Waits until the state has changed, or for [`LOOK_AGAIN`].
@@ -147,7 +182,8 @@ impl Leading<'_> {
             let places = heal::places(s);
             let record = |v: &Volume| {
                 let (redundancy, missing) = look.weaker(v).unwrap_or_else(|| (heal::redundancy(s, &places, v), 0));
-                let mut record = VolumeRecord { redundancy, missing, ..v.record(memory.usage(&v.partitions)) };
+                let backup = memory.backup_state(s, v, self.settings.backup(), (now, self.now_ns()));
+                let mut record = VolumeRecord { redundancy, missing, backup, ..v.record(memory.usage(&v.partitions)) };
                 record.labels.retain(|(key, _)| key != PREFIX_LABEL); // that of a user would mean nothing
                 if s.has_own_prefix(v.id, v.store) {
                     record.labels.push((PREFIX_LABEL.into(), "own".into()));

@@ -166,6 +166,10 @@ pub(super) fn volume(v: &VolumeRecord) -> Value {
         "replicas": v.replicas, "redundancy": v.redundancy,
         "owner": format!("{}:{}", root.uid, root.gid), "mode": format!("{:04o}", root.mode),
         "labels": v.labels.iter().cloned().collect::<BTreeMap<_, _>>(),
+        "backup": {
+            "every_ms": v.backup.schedule.every_ms, "keep_ms": v.backup.schedule.keep_ms, "age_ms": v.backup.age_ms,
+            "unsaved_ms": v.backup.unsaved_ms, "held_bytes": v.backup.held_bytes,
+        },
         "usage": {
             "inodes": u.inodes, "bytes": u.bytes, "inline_bytes": u.inline_bytes, "transactions": u.transactions,
             "operations": u.operations, "orphans": u.orphans, "objects": u.objects, "object_bytes": u.stored_bytes,

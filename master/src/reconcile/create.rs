@@ -6,10 +6,22 @@ use crate::core::Leading;
 use fusefs_cluster_state::{ClusterCommand, command, placement, record::Volume};
 use fusefs_types::{
     FsError, PartitionId, ReplicaId, RootDir, VolumeId,
-    cluster::{Member, NodeCall, ReplicaSpec, StoreCredentials, StoreRecord, VolumeState},
+    backup::ReplicaSeed,
+    cluster::{Member, NodeCall, NodeReply, ReplicaSpec, StoreCredentials, StoreRecord, VolumeState},
     txn::Internal,
 };
 use futures::future::join_all;
+
+/// Why a replica of a new volume does not run yet; the gravest sorts last.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Unready {
+    /// Its metanode loads the image.
+    Loading,
+    /// The image cannot be loaded. Another metanode would fare no better.
+    Unloadable(String),
+    /// Its metanode is down or refuses it.
+    Refused(String),
+}
 
 impl Leading<'_> {
     pub(super) async fn create_pass(&self) {
@@ -25,15 +37,23 @@ impl Leading<'_> {
             Ok(c) => c,
             Err(r) => return self.stuck(v.id, r.message),
         };
-        let failures: Vec<String> =
-            join_all(v.partitions.iter().map(|p| self.create_partition(v, *p, &store, &credentials)))
-                .await
-                .into_iter()
-                .flatten()
-                .collect();
-        if !failures.is_empty() {
-            self.stuck(v.id, failures[0].clone());
-            return self.place_anew(v).await;
+        let seeds = match self.seeds(v, &credentials) {
+            Ok(seeds) => seeds,
+            Err(why) => return self.waits(v.id, why),
+        };
+        let is_seeded = !seeds.is_empty();
+        let mut seeds = seeds.into_iter();
+        let created = v.partitions.iter().map(|p| self.create_partition(v, (*p, seeds.next()), &store, &credentials));
+        let created: Vec<_> = created.collect();
+        match join_all(created).await.into_iter().flatten().max() {
+            Some(Unready::Refused(why)) => {
+                self.stuck(v.id, why);
+                return self.place_anew(v).await;
+            }
+            Some(Unready::Unloadable(why)) => return self.cannot_load(v, &why),
+            Some(Unready::Loading) if self.memory.lock().backup.unloadable.contains(&v.id) => return,
+            Some(Unready::Loading) => return self.waits(v.id, "its metadata is being loaded".into()),
+            None => {}
         }
         let missing: Vec<PartitionId> = {
             let memory = self.memory.lock();
@@ -45,7 +65,7 @@ impl Leading<'_> {
             self.memory.lock().creating.insert(v.id, (self.clock.boot_ns(), why));
             return;
         }
-        if let Err(why) = self.give_root(v).await {
+        if !is_seeded && let Err(why) = self.give_root(v).await {
             return self.stuck(v.id, why);
         }
         if let Err(why) = self.raise_volume(v.id).await {
@@ -69,14 +89,14 @@ impl Leading<'_> {
         given.map(drop).map_err(|r| format!("partition {partition} has not given the root to its owner: {}", r.error))
     }
 
-    /// Orders the replicas of a partition that are not reported yet. Returns failures in words.
+    /// Orders the replicas of a partition that are not reported yet. Returns what each one that does not run lacks.
     async fn create_partition(
         &self,
         v: &Volume,
-        partition: PartitionId,
+        (partition, seed): (PartitionId, Option<ReplicaSeed>),
         store: &StoreRecord,
         credentials: &StoreCredentials,
-    ) -> Vec<String> {
+    ) -> Vec<Unready> {
         let found = self.view(|s| s.partition(partition).map(|p| (s.members(p), p.ranges.clone())));
         let Some((members, ranges)) = found else { return Vec::new() };
         let orders = members.iter().filter(|m| !self.reported(m, partition)).map(|m| {
@@ -85,19 +105,24 @@ impl Leading<'_> {
                 replica: m.replica,
                 volume: v.id,
                 members: members.clone(),
-                ranges: ranges.clone(),
+                ranges: ranges.first().copied().into_iter().collect(), // replicas that join later name the same
                 hash_key: v.hash_key,
                 store: store.clone(),
                 credentials: credentials.clone(),
             };
+            let (is_seeded, call) = match seed.clone() {
+                Some(seed) => (true, NodeCall::SeedReplica(spec, Box::new(seed))),
+                None => (false, NodeCall::CreateReplica(spec)),
+            };
             async move {
-                match self.order(&m.addr, v.id, NodeCall::CreateReplica(spec)).await {
-                    Ok(_) => None,
-                    Err(r) if matches!(r.error, FsError::Unavailable | FsError::TimedOut) => {
-                        Some(format!("metanode {} does not answer", m.addr))
-                    }
-                    Err(r) => Some(format!("metanode {} refuses replica {}: {}", m.addr, m.replica, r.error)),
-                }
+                let why = match self.order(&m.addr, v.id, call).await {
+                    Ok(NodeReply::Ok) if is_seeded => return Some(Unready::Loading),
+                    Ok(NodeReply::Problems(why)) => return Some(Unready::Unloadable(why.join("; "))),
+                    Ok(_) => return None,
+                    Err(r) if matches!(r.error, FsError::Unavailable | FsError::TimedOut) => "does not answer".into(),
+                    Err(r) => format!("refuses replica {}: {}", m.replica, r.error),
+                };
+                Some(Unready::Refused(format!("metanode {} {why}", m.addr)))
             }
         });
         join_all(orders).await.into_iter().flatten().collect()
@@ -109,6 +134,11 @@ impl Leading<'_> {
         let memory = self.memory.lock();
         let seen = memory.nodes.get(&m.node);
         seen.is_some_and(|s| s.heartbeat.replicas.iter().any(|r| named(r.replica, r.partition)))
+    }
+
+    /// Notes what a volume waits for. The clock of `place_anew` does not run meanwhile.
+    pub(super) fn waits(&self, volume: VolumeId, why: String) {
+        self.memory.lock().creating.insert(volume, (self.clock.boot_ns(), why));
     }
 
     fn stuck(&self, volume: VolumeId, why: String) {

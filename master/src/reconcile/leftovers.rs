@@ -86,6 +86,9 @@ impl Leading<'_> {
         for p in partitions {
             self.referenced(p, s.id, &mut referenced).await?;
         }
+        if self.view(|state| state.is_spared(s.id) || state.session(s.id).is_none()) {
+            return Ok(0); // PROTOCOL 93; a session that has ended meanwhile may have lost that mark
+        }
         let keys: Vec<String> = found.iter().filter(|id| !referenced.contains(*id)).map(ObjectId::key).collect();
         for page in keys.chunks(super::remove::PAGE as usize) {
             store.delete(page).await.map_err(|e| format!("deleting objects: {e}"))?;

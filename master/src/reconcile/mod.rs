@@ -1,16 +1,21 @@
 //! The leader's background work: what the committed state asks for and is not done yet. Every step is idempotent and
 //! derived from the state, so a new leader simply continues. What a leader remembers besides may get lost.
 
+mod backup;
+mod catalog;
 mod create;
 mod digests;
 mod heal;
 mod leaders;
+mod ledger;
 mod leftovers;
 mod level;
 mod moves;
 mod orders;
+mod point;
 mod recover;
 mod remove;
+mod seed;
 mod sessions;
 mod sweep;
 mod trash;
@@ -34,7 +39,7 @@ fn elsewhere(e: FsError) -> bool {
 /// Kinds of work, each with its own loop, so that a slow sweep delays no creation.
 type Pass = for<'a> fn(&'a Leading<'a>) -> BoxFuture<'a, ()>;
 
-const PASSES: [Pass; 13] = [
+const PASSES: [Pass; 14] = [
     |l| Box::pin(l.lead_pass()),
     |l| Box::pin(l.create_pass()),
     |l| Box::pin(l.expiry_pass()),
@@ -48,6 +53,7 @@ const PASSES: [Pass; 13] = [
     |l| Box::pin(l.moves_pass()),
     |l| Box::pin(l.leaders_pass()),
     |l| Box::pin(l.trash_pass()),
+    |l| Box::pin(l.backup_pass()),
 ];
 
 impl Core {

@@ -4,7 +4,7 @@ use crate::core::Leading;
 use fusefs_cluster_state::{ClusterCommand, record::Volume};
 use fusefs_data_path::{ObjectStore, object::Kept};
 use fusefs_types::{
-    ObjectId, PartitionId, ReplicaId, VolumeId,
+    Hlc, ObjectId, PartitionId, ReplicaId, VolumeId,
     cluster::{NodeCall, NodeReply, VolumeState},
 };
 use futures::future::join_all;
@@ -47,14 +47,30 @@ impl Leading<'_> {
         if sessions > 0 {
             return Err(format!("{sessions} sessions are being ended"));
         }
+        // Its objects stay until the catalog has dropped its backups, and as long as its other points need them.
+        let points = self.view(|s| {
+            let (family, branch) = s.branch_of(v.id)?;
+            Some((family.id, !family.is_published(), !branch.points.is_empty()))
+        });
+        match points {
+            Some((_, true, true)) => {
+                let memory = self.memory.lock();
+                let why = self.view(|s| memory.backup.obstacle(s, v.id).map(str::to_owned));
+                return Err(why.unwrap_or_else(|| "its backups are being dropped".into()));
+            }
+            Some((_, false, true)) => return self.retire(v).await,
+            Some((family, ..)) => drop(self.open_checked(family).await?),
+            None => {}
+        }
         // A volume that was never ready has no objects, and perhaps not even partitions that could be asked.
         if v.served {
             let store = self.view(|s| s.store_of(v.id, v.store)).ok_or("its store is unknown")?;
             let store = self.stores.open(&store).await.map_err(|r| r.message)?;
             let mut kept = Vec::new();
             self.memory.lock().removed.remove(&v.id); // each try begins with the first object
-            for p in &v.partitions {
-                self.delete_objects(v.id, *p, &store, &mut kept).await?;
+            for (position, p) in v.partitions.iter().enumerate() {
+                let floor = self.view(|s| s.needs(v.id, position).floor);
+                self.delete_objects(v.id, (*p, floor), &store, &mut kept).await?;
             }
             if let Some((key, error)) = kept.first() {
                 let until = self.clock.boot_ns().saturating_add(LOCKED_NS);
@@ -71,23 +87,27 @@ impl Leading<'_> {
         Ok(())
     }
 
-    /// Deletes every object that can be deleted; `kept` gets some of the others.
+    /// Deletes every object that can be deleted, except those born up to `floor`, which are the source's of a clone.
+    /// `kept` gets some of the others.
     async fn delete_objects(
         &self,
         volume: VolumeId,
-        partition: PartitionId,
+        (partition, floor): (PartitionId, Hlc),
         store: &Arc<dyn ObjectStore>,
         kept: &mut Vec<Kept>,
     ) -> Result<(), String> {
         let mut after = None;
         loop {
-            let page = self.objects_of(partition, after).await?;
-            if page.is_empty() {
-                return Ok(());
-            }
-            let keys: Vec<String> = page.iter().map(ObjectId::key).collect();
-            let stay = store.delete_each(&keys).await.map_err(|e| format!("deleting objects: {e}"))?;
-            let gone = keys.len().saturating_sub(stay.len()) as u64;
+            let (page, keys): (Vec<ObjectId>, Vec<String>) = if floor == Hlc(0) {
+                self.objects_of(partition, after).await?.into_iter().map(|id| (id, id.key())).unzip()
+            } else {
+                let lives = self.lives_of(partition, after, PAGE).await?;
+                let own = lives.iter().filter(|o| o.birth > floor).map(|o| o.id.key());
+                (lives.iter().map(|o| o.id).collect(), own.collect())
+            };
+            let stay = if keys.is_empty() { Ok(Vec::new()) } else { store.delete_each(&keys).await };
+            let stay = stay.map_err(|e| format!("deleting objects: {e}"))?;
+            let gone = page.len().saturating_sub(stay.len()) as u64;
             *self.memory.lock().removed.entry(volume).or_default() += gone;
             kept.extend(stay);
             kept.truncate(KEPT_MAX);

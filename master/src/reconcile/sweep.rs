@@ -8,7 +8,7 @@ use fusefs_cluster_state::{
     record::{Sweep, SweepRound},
 };
 use fusefs_data_path::ObjectStore;
-use fusefs_types::{Incarnation, ObjectId, PartitionId, SessionId};
+use fusefs_types::{Incarnation, ObjectId, PartitionId, SessionId, VolumeId};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,6 +37,14 @@ impl Leading<'_> {
                 }
             }
         }
+    }
+
+    /// Runs the sweeps of a deleted volume without waiting: they end with its partitions.
+    pub(super) async fn sweep_now(&self, volume: VolumeId) -> Result<(), String> {
+        for sweep in self.view(|s| s.sweeps().filter(|x| x.volume == volume).cloned().collect::<Vec<_>>()) {
+            self.sweep(&sweep).await?;
+        }
+        Ok(())
     }
 
     /// Sweeps whose time has come. The wall clock may be wrong, so this master must have waited for a while itself.
@@ -79,6 +87,10 @@ impl Leading<'_> {
         let mut referenced = BTreeSet::new();
         for p in partitions {
             self.referenced(p, sweep.session, &mut referenced).await?;
+        }
+        // After the partitions were read: the volume may have been retired or recovered meanwhile (PROTOCOL 92, 93).
+        if self.view(|s| s.is_spared(sweep.session) || s.sweeps().all(|x| x.session != sweep.session)) {
+            return Ok(0);
         }
         let keys: Vec<String> = found.iter().filter(|id| !referenced.contains(*id)).map(ObjectId::key).collect();
         let mut locked = 0;

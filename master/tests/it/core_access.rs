@@ -73,6 +73,13 @@ const TABLE: &[(&str, &str)] = &[
     ("restart_replica", "ao"),
     ("set_trash", "a"),
     ("overview", "ao"),
+    ("create_snapshot", "a"),
+    ("delete_snapshot", "a"),
+    ("list_backups", "ao"),
+    ("set_backup", "a"),
+    ("clone_volume", "a"),
+    ("restore", "a"),
+    ("permit_deletion", ""),
 ];
 
 async fn cluster() -> Rig {

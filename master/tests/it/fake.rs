@@ -374,6 +374,7 @@ pub fn quick_settings() -> MasterSettings {
         sweep_grace_ms: 2_000,
         second_sweep_ms: 6_000,
         session_ttl_ms: 60_000,
+        backup_ms: 0, // these metanodes have no state to save
         ..MasterSettings::new("/nowhere")
     }
 }
@@ -525,6 +526,8 @@ pub fn heartbeats(nodes: &FakeNodes) -> Vec<Heartbeat> {
                 expected: missing(r).map_or(0, |_| mib(fake.raft.copy_beats)),
                 level: fake.levels.get(&r.partition).copied().unwrap_or(1),
                 log: LogEnd { term: 1, index: 100 - n.behind },
+                content: 0,
+                dead_bytes: 0,
             })
             .collect(),
         faults: n.faults.clone(),

@@ -6,7 +6,8 @@ mod partitions;
 mod parts;
 mod people;
 pub(crate) mod relay;
-mod stores;
+pub(crate) mod stores;
+pub(crate) mod transfers;
 
 use crate::{
     events::Events,
@@ -111,6 +112,8 @@ pub struct Metanode {
     pub(crate) packing: [tokio::sync::Semaphore; 2],
     /// Whether this node's replicas may delete objects of a volume.
     pub(crate) counted: Mutex<stores::Counted>,
+    /// Images that are being uploaded or loaded.
+    pub(crate) images: transfers::ImageTransfers,
     pub(crate) events: Events,
     /// Sessions that this node heard of since its last heartbeat.
     pub(crate) heard: Mutex<BTreeMap<SessionId, Token>>,
@@ -189,6 +192,7 @@ impl Metanode {
             only_store: components.store,
             packing: PACKING_MAX.map(tokio::sync::Semaphore::new),
             counted: Mutex::default(),
+            images: Default::default(),
             events: Events::default(),
             heard: Mutex::default(),
             loads: SessionLoads::default(),
@@ -400,9 +404,14 @@ impl Metanode {
         }
     }
 
+    /// Whether this node runs in the simulation, without a disk and without threads.
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.settings.data_dir.as_os_str().is_empty()
+    }
+
     /// Runs something long beside the runtime; in the simulation on it, so that a seed replays.
     pub(crate) async fn aside<T: Send + 'static>(&self, f: impl FnOnce() -> T + Send + 'static) -> FsResult<T> {
-        if self.settings.data_dir.as_os_str().is_empty() {
+        if self.is_simulated() {
             return Ok(f());
         }
         tokio::task::spawn_blocking(f).await.map_err(|_| FsError::Io)
@@ -436,6 +445,6 @@ fn machine_maker(
     })
 }
 
-fn medium(dir: Option<&PathBuf>, spec: &GroupSpec) -> Medium {
+pub(crate) fn medium(dir: Option<&PathBuf>, spec: &GroupSpec) -> Medium {
     dir.map_or(Medium::Memory, |d| Medium::Dir(blob_path(d, spec.group, spec.replica)))
 }

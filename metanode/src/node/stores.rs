@@ -20,7 +20,7 @@ pub(crate) type Counted = BTreeMap<VolumeId, (u64, bool)>;
 /// partition of a volume would ask.
 const UNHEARD_NS: u64 = 5_000_000_000;
 /// How long such a question may take. The partition's other background work waits meanwhile.
-const WORD_MAX: Duration = Duration::from_secs(1);
+pub(crate) const WORD_MAX: Duration = Duration::from_secs(1);
 
 /// Gets newer keys of a volume's store.
 struct MasterKeys {
@@ -83,7 +83,8 @@ impl Metanode {
         if record.kind == StoreKind::Memory {
             return Ok(());
         }
-        let owner = async { read_marker(&*open_prefix(&record.whole(volume), &secrets)?).await };
+        let whole = record.whole(record.part().unwrap_or(volume));
+        let owner = async { read_marker(&*open_prefix(&whole, &secrets)?).await };
         match owner.await {
             Ok(Some(owner)) if owner == self.identity.cluster => Ok(()),
             Ok(owner) => {

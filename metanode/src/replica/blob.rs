@@ -324,6 +324,14 @@ impl BlobStore {
         self.find(key, skip, len).ok_or(io::ErrorKind::NotFound)?.load()
     }
 
+    /// Frees all blobs but these, which ascend. False: one of them is missing.
+    pub(super) fn keep_only(&mut self, wanted: impl Iterator<Item = BlobKey>) -> bool {
+        let mut wanted = wanted.peekable();
+        let gone: Vec<BlobKey> = self.index.keys().copied().filter(|key| wanted.next_if_eq(key).is_none()).collect();
+        gone.into_iter().for_each(|key| self.free(key));
+        wanted.next().is_none()
+    }
+
     /// Forgets everything (before a restore).
     pub fn clear(&mut self) {
         self.index = imbl::OrdMap::new();
@@ -420,7 +428,13 @@ impl FrozenBlobs {
         })
     }
 
-    fn write_from(&self, first: BlobKey, out: &mut dyn io::Write) -> io::Result<()> {
+    /// As [`FrozenBlobs::snapshot_bytes`], for changes that do not list the older blobs.
+    pub(super) fn image_bytes(&self, since: u64) -> (u64, u64) {
+        let (changed, all) = self.snapshot_bytes(since);
+        (changed - (KEY_BYTES * self.index.range(..=(since, u32::MAX)).count()) as u64, all)
+    }
+
+    pub(super) fn write_from(&self, first: BlobKey, out: &mut dyn io::Write) -> io::Result<()> {
         out.write_all(&(self.index.range(first..).count() as u64).to_le_bytes())?;
         for (key, place) in self.index.range(first..) {
             let slot = self.slots.get(&place.segment).ok_or(io::ErrorKind::NotFound)?;

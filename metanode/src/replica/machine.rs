@@ -32,7 +32,7 @@ use std::{
 use tokio::sync::{Notify, oneshot};
 
 /// First byte of a whole state in a checkpoint, and of each list of changes behind it.
-const WHOLE: u8 = 1;
+pub(super) const WHOLE: u8 = 1;
 const CHANGES: u8 = 2;
 /// Entries of clients that went away are dropped when there are this many.
 const WAITERS_SWEEP: usize = 1024;
@@ -244,6 +244,8 @@ struct MachineState {
     blobs: BlobStore,
     /// Log index of the last command.
     index: u64,
+    /// Log index and digest of the checkpoint that was loaded last.
+    loaded: (u64, u64),
     /// Bugs planted by tests.
     faults: Faults,
 }
@@ -291,8 +293,13 @@ impl PartitionMachine {
     /// Log index of the last command and the digest after it: replicas that name the same index must agree.
     pub(crate) fn digest(&self) -> FsResult<(u64, u64)> {
         let state = self.state.as_ref().map_err(|_| FsError::Io)?;
-        let digest = state.partition.digest();
-        Ok((state.index, digest as u64 ^ (digest >> 64) as u64))
+        Ok((state.index, short_digest(&state.partition)))
+    }
+
+    /// Freezes the state for an image. Also returns [`MachineState::loaded`].
+    pub(super) fn capture(&self) -> FsResult<(FrozenMachine, (u64, u64))> {
+        let state = self.state.as_ref().map_err(|_| FsError::Io)?;
+        Ok((state.freeze(), state.loaded))
     }
 
     /// Answers a question; the bytes of inline extents are still to be read.
@@ -343,7 +350,11 @@ impl MachineState {
             .ok_or_else(|| Stop("upgrade needed: this binary does not know the replica's label".into()))?;
         let partition = Partition::new(label.config(spec.group)).map_err(|e| Stop(format!("replica label: {e}")))?;
         let blobs = BlobStore::open(blobs, segment_bytes).map_err(|e| Stop(format!("blob directory: {e}")))?;
-        Ok(MachineState { partition, blobs, index: 0, faults: Faults::default() })
+        Ok(MachineState { partition, blobs, index: 0, loaded: (0, 0), faults: Faults::default() })
+    }
+
+    fn freeze(&self) -> FrozenMachine {
+        FrozenMachine { index: self.index, partition: self.partition.freeze(), blobs: self.blobs.freeze() }
     }
 
     fn inline(&self, extents: &[Extent]) -> FsResult<Vec<(u32, BlobRead)>> {
@@ -415,9 +426,7 @@ impl Machine for PartitionMachine {
 
     fn freeze(&self) -> Box<dyn Frozen> {
         match &self.state {
-            Ok(s) => {
-                Box::new(FrozenMachine { index: s.index, partition: s.partition.freeze(), blobs: s.blobs.freeze() })
-            }
+            Ok(s) => Box::new(s.freeze()),
             Err(stop) => Box::new(FrozenFailure(stop.0.clone())),
         }
     }
@@ -434,6 +443,7 @@ impl Machine for PartitionMachine {
             partition = partition.read_changes(from)?;
         }
         state.partition = partition.finish();
+        state.loaded = (state.index, short_digest(&state.partition));
         state.partition.plant(state.faults);
         self.shared.sync(&state.partition);
         self.shared.txn_wake.notify_one();
@@ -441,8 +451,13 @@ impl Machine for PartitionMachine {
     }
 }
 
+pub(super) fn short_digest(partition: &Partition) -> u64 {
+    let digest = partition.digest();
+    digest as u64 ^ (digest >> 64) as u64
+}
+
 /// The log index with which a part of this `kind` begins. None: the stream has ended.
-fn read_index(from: &mut dyn io::Read, kind: u8) -> io::Result<Option<u64>> {
+pub(super) fn read_index(from: &mut dyn io::Read, kind: u8) -> io::Result<Option<u64>> {
     let (mut found, mut index) = ([0], [0; 8]);
     if from.read(&mut found)? == 0 {
         return Ok(None);
@@ -471,10 +486,10 @@ fn decode_command(payload: &Bytes) -> Result<Command, Stop> {
         .map_err(|e| Stop(format!("upgrade needed: this binary cannot decode a logged command ({e})")))
 }
 
-struct FrozenMachine {
-    index: u64,
-    partition: Partition,
-    blobs: FrozenBlobs,
+pub(super) struct FrozenMachine {
+    pub index: u64,
+    pub partition: Partition,
+    pub blobs: FrozenBlobs,
 }
 
 impl Frozen for FrozenMachine {

@@ -2,7 +2,9 @@
 
 pub(crate) mod blob;
 mod call_backs;
+pub(crate) mod capture;
 mod fences;
+mod hold;
 mod leases;
 mod lock_waiters;
 pub(crate) mod machine;
@@ -97,6 +99,7 @@ pub(crate) struct Replica {
     pub(crate) counters: ReplicaCounters,
     /// Of the sessions whose commands wait for the log.
     pub(crate) turns: turns::Turns,
+    gate: hold::ProposalGate,
 }
 
 impl Replica {
@@ -128,6 +131,7 @@ impl Replica {
             stop: CancellationToken::new(),
             counters: ReplicaCounters::default(),
             turns: turns::Turns::default(),
+            gate: hold::ProposalGate::default(),
         }
     }
 
@@ -194,6 +198,10 @@ impl Replica {
             return Err(FsError::UpgradeNeeded.into());
         }
         let mut changing = self.outwait_leases(&body, term).await?;
+        let _passed = self.gate.pass().await;
+        if self.lead()? != term {
+            return Err(FsError::Unavailable.into()); // what was prepared for the command belongs to the old term
+        }
         let command = Command { stamp: self.stamp(seen), level, body };
         ReplicaCounters::add(&self.counters.proposals);
         changing.iter_mut().for_each(|changing| changing.in_doubt = true); // the caller may go away

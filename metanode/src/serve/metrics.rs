@@ -226,7 +226,11 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
         r.usage.live_bytes
     }),
     (
-        Metric::gauge("fusefs_partition_dead_object_age_seconds", OF, "How long the oldest dead object has been dead"),
+        Metric::gauge(
+            "fusefs_partition_dead_object_age_seconds",
+            OF,
+            "Age of the oldest dead object, also if a restore point holds it",
+        ),
         |r| r.dead_object_age.as_secs(),
     ),
     (Metric::gauge("fusefs_partition_file_locks", OF, "File locks that applications hold"), |r| r.file_locks),

@@ -10,6 +10,7 @@ mod members;
 pub(crate) mod metrics;
 mod orders;
 mod peer;
+mod points;
 mod read;
 mod reply;
 pub(crate) mod rpc;

@@ -56,6 +56,10 @@ impl Metanode {
             NodeCall::CountTree(group, question) => self.count_tree(group, question).await,
             NodeCall::Holders(group, ino) => self.holders(group, ino).await,
             NodeCall::Loads => Ok(NodeReply::Loads(self.loads.list())),
+            NodeCall::Point(group, step) => self.point_step(group, step).await,
+            NodeCall::SeedReplica(spec, seed) => self.seed_replica(spec, *seed).await,
+            NodeCall::ObjectLives(group, after, limit) => self.object_lives(group, after, limit).await,
+            NodeCall::FilesOf(group, objects) => self.files_of(group, objects).await,
             NodeCall::Digest(group) => {
                 let replica = self.replica(group).ok_or(FsError::NotFound)?;
                 let (applied, digest) = replica.group.read(|m| m.digest())?;
@@ -80,6 +84,9 @@ impl Metanode {
         }
         let _changing = self.changing.lock().await;
         self.abandon(group, replica);
+        if self.replica(group).is_none() {
+            self.images.forget(group);
+        }
         // A volume without a replica here needs no connections to its store.
         let here: BTreeSet<VolumeId> = self.all().iter().map(|r| r.volume).collect();
         self.stores.lock().retain(|volume, _| here.contains(volume));
@@ -134,20 +141,27 @@ impl Metanode {
         Err(FsError::NoSpace.into())
     }
 
-    /// Makes a replica, unless it is here: one that founds its group with the others, or one that `joins` an old group.
-    pub(super) async fn take_replica(self: &Arc<Self>, spec: ReplicaSpec, joins: bool) -> Result<NodeReply, Refusal> {
+    /// Refuses a replica that this node must not have. True: it is here already.
+    pub(super) fn admit_replica(&self, spec: &ReplicaSpec, joins: bool) -> Result<bool, Refusal> {
         let label = Label::new(spec.volume, &spec.ranges, spec.hash_key);
-        // One at a time: two tries of the same order must not both take the replica into service.
-        let _changing = self.changing.lock().await;
-        if let Err(why) = self.check_spec(&spec, &label, joins) {
+        if let Err(why) = self.check_spec(spec, &label, joins) {
             tracing::error!(partition = %spec.partition, replica = %spec.replica, volume = %spec.volume, why,
                 "refused to create a replica: have the masters forgotten what they knew?");
             return Err(FsError::Exists.into());
         }
         let here = self.replica(spec.partition).is_some();
         if !here {
-            self.check_room(&spec, joins)?;
+            self.check_room(spec, joins)?;
         }
+        Ok(here)
+    }
+
+    /// Makes a replica, unless it is here: one that founds its group with the others, or one that `joins` an old group.
+    pub(super) async fn take_replica(self: &Arc<Self>, spec: ReplicaSpec, joins: bool) -> Result<NodeReply, Refusal> {
+        let label = Label::new(spec.volume, &spec.ranges, spec.hash_key);
+        // One at a time: two tries of the same order must not both take the replica into service.
+        let _changing = self.changing.lock().await;
+        let here = self.admit_replica(&spec, joins)?;
         match self.open_store(spec.volume, &spec.store, &spec.credentials) {
             Ok(store) => {
                 self.stores.lock().insert(spec.volume, store);

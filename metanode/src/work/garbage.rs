@@ -101,7 +101,7 @@ impl Metanode {
         for item in work {
             let result = match item {
                 Work::ClearCovers(inos) => clear(replica, Internal::ClearCovers { inos }).await,
-                Work::DeleteObjects(dead) => self.delete_dead(replica, dead, ages, removal).await,
+                Work::DeleteObjects(_) => self.delete_dead(replica, ages, removal).await,
                 Work::SendTxn(_) | Work::CheckAncestry { .. } | Work::Sort | Work::Enlist(_) | Work::CallBack(_) => {
                     Ok(())
                 }

@@ -93,12 +93,15 @@ impl Metanode {
     }
 
     async fn beat(&self, addresses: u64, disk: &mut DiskUse) -> Heartbeat {
+        self.images.drop_old_captures();
         let memory_used = self.measure();
         let mut replicas: Vec<ReplicaReport> = Vec::new();
         for replica in self.all() {
             let status = replica.group.status();
-            let (usage, inos_left) =
-                replica.group.read(|m| m.partition().map(|p| (p.usage(), p.inos_left())).unwrap_or_default());
+            let figures =
+                |p: &fusefs_meta_state::Partition| (p.usage(), p.inos_left(), p.content_digest(), p.dead_bytes());
+            let (usage, inos_left, content, dead_bytes) =
+                replica.group.read(|m| m.partition().map(figures).unwrap_or_default());
             let (received, expected) = replica.group.incoming();
             replicas.push(ReplicaReport {
                 partition: replica.id,
@@ -117,6 +120,8 @@ impl Metanode {
                 level: replica.shared.level(),
                 log: replica.group.log_end(),
                 delegations: if status.is_leader { replica.delegation_counts() } else { Default::default() },
+                content,
+                dead_bytes,
             });
         }
         for (spec, failed) in self.host.failed_groups() {

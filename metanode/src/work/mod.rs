@@ -8,6 +8,7 @@ pub(crate) mod heartbeat;
 mod maps;
 mod orphans;
 mod packs;
+mod permits;
 mod transactions;
 mod trash;
 

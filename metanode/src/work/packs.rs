@@ -139,7 +139,12 @@ impl Metanode {
         }
         // What is younger may still change, and would be packed for nothing.
         let Some(until) = ages.old(self.clock.boot_ns()) else { return };
-        let usage = replica.group.read(|m| m.partition().map(|p| p.usage()).unwrap_or_default());
+        // Dead objects that restore points hold are no waste that packing could free.
+        let living = |p: &fusefs_meta_state::Partition| PartitionUsage {
+            stored_bytes: p.usage().stored_bytes.saturating_sub(p.dead_bytes()),
+            ..p.usage()
+        };
+        let usage = replica.group.read(|m| m.partition().map(living).unwrap_or_default());
         let Some(aim) = packing.walks.begin(&usage, &PackRules::of(&self.settings), now) else { return };
         let kind = usize::from(aim == Aim::Sparse);
         let (node, replica, stopped) = (self.clone(), replica.clone(), packing.stopped.clone());

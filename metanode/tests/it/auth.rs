@@ -13,6 +13,7 @@ use fusefs_types::{
     ClusterId, FsError, Ino, NodeId, PartitionId, ReplicaId, SessionId, VolumeId,
     answered::AnsweredBatch,
     auth::{AccessClaim, AccessRole, ClusterToken, MountClaim},
+    backup::{ImageStore, PointStep, ReplicaSeed},
     check::{CheckQuestion, Mend},
     cluster::{LogEnd, MasterCall, MemberChange, MembersAt, NodeCall, ReplicaSpec},
     ops::{Envelope, NewNode, Read, Rename, RenameMode, Reply, Write},
@@ -141,6 +142,10 @@ const TABLE: &[(&str, &str)] = &[
     ("count tree", "c"),
     ("holders", "c"),
     ("loads", "cao"),
+    ("point", "c"),
+    ("seed replica", "c"),
+    ("object lives", "c"),
+    ("files of", "ca"),
 ];
 
 fn every_credential(session: SessionId) -> Vec<(char, Bytes)> {
@@ -186,6 +191,10 @@ fn row(order: &NodeCall) -> &'static str {
         NodeCall::CountTree(..) => "count tree",
         NodeCall::Holders(..) => "holders",
         NodeCall::Loads => "loads",
+        NodeCall::Point(..) => "point",
+        NodeCall::SeedReplica(..) => "seed replica",
+        NodeCall::ObjectLives(..) => "object lives",
+        NodeCall::FilesOf(..) => "files of",
     }
 }
 
@@ -193,6 +202,9 @@ fn every_order(spec: &ReplicaSpec) -> Vec<NodeCall> {
     let mut spec = ReplicaSpec { partition: NOWHERE, ..spec.clone() };
     spec.members[0].node = NodeId(1);
     let one = ReplicaId(1);
+    let at =
+        ImageStore { store: spec.store.clone(), credentials: spec.credentials.clone(), family: Default::default() };
+    let seed = ReplicaSeed { at, image: Default::default(), rebirth: Default::default() };
     vec![
         NodeCall::CreateReplica(spec.clone()),
         NodeCall::DestroyReplica(NOWHERE, one, NodeId(1)),
@@ -204,7 +216,7 @@ fn every_order(spec: &ReplicaSpec) -> Vec<NodeCall> {
         NodeCall::Fsck(NOWHERE),
         NodeCall::Check(NOWHERE, CheckQuestion::Marks),
         NodeCall::Digest(NOWHERE),
-        NodeCall::JoinReplica(spec),
+        NodeCall::JoinReplica(spec.clone()),
         NodeCall::Members(NOWHERE),
         NodeCall::ChangeMembers(NOWHERE, MembersAt::default(), MemberChange::Settle),
         NodeCall::HandOver(NOWHERE, one),
@@ -213,6 +225,10 @@ fn every_order(spec: &ReplicaSpec) -> Vec<NodeCall> {
         NodeCall::CountTree(NOWHERE, TreeQuestion { dirs: vec![Ino::ROOT], from: 0, files: vec![] }),
         NodeCall::Holders(NOWHERE, Ino::ROOT),
         NodeCall::Loads,
+        NodeCall::Point(NOWHERE, PointStep::Hold),
+        NodeCall::SeedReplica(spec, Box::new(seed)),
+        NodeCall::ObjectLives(NOWHERE, None, 1),
+        NodeCall::FilesOf(NOWHERE, vec![]),
     ]
 }
 

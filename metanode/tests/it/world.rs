@@ -209,6 +209,7 @@ impl Transport for Net {
                     None => Ok(MasterReply::Attached(*token)),
                 }
             }
+            MasterCall::PermitDeletion(_) => Ok(MasterReply::Permit(Default::default())),
             MasterCall::StoreAccess(_) => Ok(MasterReply::StoreAccess(store(), StoreCredentials::default())),
             MasterCall::ListSessions(_) => Ok(MasterReply::Sessions(self.sessions.lock().clone())),
             MasterCall::ListMasters => {

@@ -1,5 +1,6 @@
 //! Conversions of `fusefs.master.v1`: calls and answers. Their parts are in [`parts`].
 
+mod backup;
 mod long;
 mod masters;
 mod moves;
@@ -59,9 +60,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::ExpandVolume(name, capacity, inodes) => {
             Call::ExpandVolume(pb::ExpandVolume { name: name.clone(), capacity: *capacity, inodes: *inodes })
         }
-        MasterCall::DeleteVolume(name, force) => {
-            Call::DeleteVolume(pb::DeleteVolume { name: name.clone(), force: *force })
-        }
+        MasterCall::DeleteVolume(v, force) => Call::DeleteVolume(pb::DeleteVolume { name: v.clone(), force: *force }),
         MasterCall::GetMap(v) => Call::GetMap(v.0),
         MasterCall::OpenSession(r) => Call::OpenSession(session_request(r)),
         MasterCall::RenewSession(s, t, f) => Call::RenewSession(renew_session(*s, *t, f)),
@@ -87,9 +86,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::DrainNode(node, on) => Call::DrainNode(pb::DrainNode { node: node.clone(), on: *on }),
         MasterCall::RemoveNode(node) => Call::RemoveNode(node.clone()),
         MasterCall::ListPartitions(v) => Call::ListPartitions(v.0),
-        MasterCall::MoveReplica(p, from, to) => {
-            Call::MoveReplica(pb::MoveReplica { partition: p.0, from: from.clone(), to: to.clone() })
-        }
+        MasterCall::MoveReplica(p, from, to) => Call::MoveReplica(move_replica(*p, from, to)),
         MasterCall::HandOver(p, to) => Call::HandOver(pb::HandOver { partition: p.0, to: to.clone() }),
         MasterCall::SetReplicas(v, n) => Call::SetReplicas(pb::SetReplicas { volume: v.clone(), replicas: *n }),
         MasterCall::ListMasters => Call::ListMasters(pb::Empty {}),
@@ -106,6 +103,13 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::SetTrash(v, s) => Call::SetTrash(pb::SetTrash { volume: v.clone(), seconds: *s }),
         MasterCall::Overview => Call::Overview(pb::Empty {}),
         MasterCall::SetStoreSts(store, sts) => Call::SetStoreSts(set_store_sts(store, sts.clone())),
+        MasterCall::CreateSnapshot(v, name, now) => Call::CreateSnapshot(backup::create_snapshot(v, name, *now)),
+        MasterCall::DeleteSnapshot(name) => Call::DeleteSnapshot(name.clone()),
+        MasterCall::ListBackups => Call::ListBackups(pb::Empty {}),
+        MasterCall::SetBackup(v, every, keep) => Call::SetBackup(backup::set_backup(v, *every, *keep)),
+        MasterCall::CloneVolume(s) => Call::CloneVolume(volume_spec(s)),
+        MasterCall::Restore(order) => Call::Restore(backup::restore_order(order)),
+        MasterCall::PermitDeletion(p) => Call::PermitDeletion(p.0),
     }
 }
 
@@ -120,6 +124,10 @@ fn join_masters(members: &[Member]) -> pb::JoinMasters {
 fn set_store_sts(store: &str, sts: Option<StoreSts>) -> pb::SetStoreSts {
     let sts = sts.map(|sts| pb::StoreSts { endpoint: sts.endpoint, role: sts.role });
     pb::SetStoreSts { store: store.to_owned(), sts }
+}
+
+fn move_replica(partition: PartitionId, from: &str, to: &str) -> pb::MoveReplica {
+    pb::MoveReplica { partition: partition.0, from: from.to_owned(), to: to.to_owned() }
 }
 
 fn replica_on(partition: PartitionId, node: &str) -> pb::ReplicaOn {
@@ -180,6 +188,13 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
             let sts = s.sts.map(|sts| FsResult::Ok(StoreSts { endpoint: text(sts.endpoint)?, role: text(sts.role)? }));
             MasterCall::SetStoreSts(text(s.store)?, sts.transpose()?)
         }
+        Call::CreateSnapshot(s) => MasterCall::CreateSnapshot(text(s.volume)?, text(s.name)?, s.now),
+        Call::DeleteSnapshot(name) => MasterCall::DeleteSnapshot(text(name)?),
+        Call::ListBackups(_) => MasterCall::ListBackups,
+        Call::SetBackup(s) => MasterCall::SetBackup(text(s.volume)?, s.every_s, s.keep_s),
+        Call::CloneVolume(s) => MasterCall::CloneVolume(from_volume_spec(s)?),
+        Call::Restore(order) => MasterCall::Restore(backup::from_restore_order(order)?),
+        Call::PermitDeletion(p) => MasterCall::PermitDeletion(PartitionId(p)),
     })
 }
 
@@ -245,6 +260,10 @@ fn reply_to_wire(reply: &MasterReply) -> Reply {
         MasterReply::Token(t) => Reply::Token(t.clone()),
         MasterReply::Tokens(t) => Reply::Tokens(pb::AccessTokens { tokens: t.iter().map(access_status).collect() }),
         MasterReply::Overview(o) => Reply::Overview(overview(o)),
+        MasterReply::Backups(v) => {
+            Reply::Backups(pb::Backups { volumes: v.iter().map(backup::volume_backups).collect() })
+        }
+        MasterReply::Permit(p) => Reply::Permit(backup::permit(p)),
     }
 }
 
@@ -295,6 +314,8 @@ fn from_reply(reply: Reply) -> FsResult<MasterReply> {
         Reply::Token(t) => MasterReply::Token(t),
         Reply::Tokens(t) => MasterReply::Tokens(list(t.tokens, ACCESS_TOKENS_MAX, from_access_status)?),
         Reply::Overview(o) => MasterReply::Overview(from_overview(o)?),
+        Reply::Backups(b) => MasterReply::Backups(list(b.volumes, LIST_MAX, backup::from_volume_backups)?),
+        Reply::Permit(p) => MasterReply::Permit(backup::from_permit(p)?),
     })
 }
 

@@ -7,6 +7,7 @@ pub mod check;
 pub mod common;
 pub mod data;
 pub mod delegation;
+pub mod image;
 pub mod journaled;
 pub mod lock;
 pub mod look;

@@ -3,12 +3,12 @@
 use super::{
     check,
     common::{self, list, need},
-    look, ops, txn,
+    image, look, ops, txn,
 };
 use crate::metanode::v1 as pb;
 use bytes::Bytes;
 use fusefs_types::{
-    FsError, FsResult, Ino, NodeId, ObjectId, PartitionId, ReplicaId, VolumeId,
+    FsError, FsResult, Hlc, Ino, NodeId, ObjectId, PartitionId, ReplicaId, VolumeId,
     cluster::{GroupMembers, Learner, LogEnd, MemberChange, MembersAt, NodeCall, NodeReply, ReplicaSpec},
     limits,
     ops::{Envelope, Reply},
@@ -140,6 +140,12 @@ pub fn node_call(c: &NodeCall) -> pb::NodeCall {
         NodeCall::CountTree(p, question) => C::CountTree(look::count_tree(*p, question)),
         NodeCall::Holders(p, ino) => C::Holders(look::inode_name(*p, *ino)),
         NodeCall::Loads => C::Loads(pb::Empty {}),
+        NodeCall::Point(p, step) => C::Point(image::point_step(*p, step)),
+        NodeCall::SeedReplica(s, seed) => C::SeedReplica(image::seed(replica_spec(s), seed)),
+        NodeCall::ObjectLives(p, after, limit) => C::ObjectLives(list_objects(*p, after.as_ref(), *limit, false)),
+        NodeCall::FilesOf(p, objects) => {
+            C::FilesOf(pb::FilesOf { partition: p.0, objects: objects.iter().map(common::object_id).collect() })
+        }
     };
     pb::NodeCall { call: Some(call) }
 }
@@ -179,6 +185,17 @@ pub fn from_node_call(c: Option<pb::NodeCall>) -> FsResult<NodeCall> {
         }
         C::Holders(i) => NodeCall::Holders(PartitionId(i.partition), Ino(i.ino)),
         C::Loads(_) => NodeCall::Loads,
+        C::Point(p) => NodeCall::Point(PartitionId(p.partition), image::from_point_step(p.step)?),
+        C::SeedReplica(s) => {
+            let (spec, seed) = image::from_seed(s)?;
+            NodeCall::SeedReplica(from_replica_spec(spec)?, seed)
+        }
+        C::ObjectLives(l) => {
+            NodeCall::ObjectLives(PartitionId(l.partition), l.after.map(common::from_object_id), l.limit)
+        }
+        C::FilesOf(f) => {
+            NodeCall::FilesOf(PartitionId(f.partition), f.objects.into_iter().map(common::from_object_id).collect())
+        }
     })
 }
 
@@ -195,6 +212,10 @@ pub fn node_reply(r: &NodeReply) -> pb::NodeReply {
         NodeReply::Tree(page) => R::Tree(look::tree(page)),
         NodeReply::Sessions(all) => R::Sessions(look::sessions(all)),
         NodeReply::Loads(all) => R::Loads(look::loads(all)),
+        NodeReply::Held(stamp) => R::Held(stamp.0),
+        NodeReply::Image(i) => R::Image(image::image(i)),
+        NodeReply::Lives(all) => R::Lives(image::lives(all)),
+        NodeReply::Files(all) => R::Files(image::files(all)),
     };
     pb::NodeReply { reply: Some(reply) }
 }
@@ -212,6 +233,10 @@ pub fn from_node_reply(r: pb::NodeReply) -> FsResult<NodeReply> {
         R::Tree(page) => NodeReply::Tree(look::from_tree(page)?),
         R::Sessions(all) => NodeReply::Sessions(look::from_sessions(all)),
         R::Loads(all) => NodeReply::Loads(look::from_loads(all)),
+        R::Held(stamp) => NodeReply::Held(Hlc(stamp)),
+        R::Image(i) => NodeReply::Image(image::from_image(i)),
+        R::Lives(all) => NodeReply::Lives(image::from_lives(all)?),
+        R::Files(all) => NodeReply::Files(image::from_files(all)?),
     })
 }
 

@@ -1,5 +1,6 @@
 //! Values of every type on the wire: random ones by a seed, and full ones.
 
+mod backup;
 mod masters;
 
 use bytes::Bytes;
@@ -42,8 +43,8 @@ impl Make {
     pub const READ_REPLIES: usize = 16;
     pub const INTERNALS: usize = 30;
     pub const PARTS: usize = 12;
-    pub const NODE_CALLS: usize = 17;
-    pub const NODE_REPLIES: usize = 9;
+    pub const NODE_CALLS: usize = 21;
+    pub const NODE_REPLIES: usize = 13;
     pub const SERVER_EVENTS: usize = 6;
     pub const CLIENT_EVENTS: usize = 3;
 
@@ -890,7 +891,11 @@ impl Make {
                 NodeCall::CountTree(partition, TreeQuestion { dirs: self.inos(), from: self.u64(), files: self.inos() })
             }
             15 => NodeCall::Holders(partition, self.ino()),
-            _ => NodeCall::Loads,
+            16 => NodeCall::Loads,
+            17 => NodeCall::Point(partition, self.point_step()),
+            18 => NodeCall::SeedReplica(self.replica_spec(), Box::new(self.replica_seed())),
+            19 => NodeCall::ObjectLives(partition, self.maybe(Make::object), self.u32()),
+            _ => NodeCall::FilesOf(partition, self.some(4, Make::object)),
         }
     }
     pub fn node_reply(&mut self, variant: usize) -> NodeReply {
@@ -903,7 +908,11 @@ impl Make {
             5 => NodeReply::Digest(self.u64(), self.u64()),
             6 => NodeReply::Tree(self.tree_page()),
             7 => NodeReply::Sessions(self.some(4, Make::session)),
-            _ => NodeReply::Loads(self.some(4, Make::session_load)),
+            8 => NodeReply::Loads(self.some(4, Make::session_load)),
+            9 => NodeReply::Held(Hlc(self.u64())),
+            10 => NodeReply::Image(self.image()),
+            11 => NodeReply::Lives(self.some(4, Make::object_life)),
+            _ => NodeReply::Files(self.some(4, |m| (m.object(), m.ino()))),
         }
     }
     pub fn server_event(&mut self, variant: usize) -> ServerEvent {

@@ -38,7 +38,11 @@ impl CheckRate {
     }
 }
 
-async fn ask(leaders: &mut VolumeLeaders<'_>, partition: PartitionId, question: CheckQuestion) -> Result<CheckAnswer> {
+pub(super) async fn ask(
+    leaders: &mut VolumeLeaders<'_>,
+    partition: PartitionId,
+    question: CheckQuestion,
+) -> Result<CheckAnswer> {
     match leaders.ask(partition, &NodeCall::Check(partition, question)).await? {
         NodeReply::Checked(answer) => Ok(answer),
         _ => bail!("unexpected answer"),

@@ -1,12 +1,17 @@
 //! `apply`: one command, decided against the state. Each function checks everything first and changes afterwards, so
 //! that a rejection has changed nothing.
 
+mod clones;
 mod moves;
+mod points;
 mod publish;
+mod retire;
 mod session;
 mod store;
 mod tokens;
 mod volume;
+
+pub use clones::CloneShape;
 
 use crate::{ClusterState, command::*, valid};
 use fusefs_types::{ClusterId, FsError, cluster::NodeRecord};
@@ -74,6 +79,7 @@ impl ClusterState {
             ClusterCommand::RevokeToken(id) => self.revoke_token(*id),
             ClusterCommand::SetTrash((volume, seconds)) => self.set_trash(*volume, *seconds),
             ClusterCommand::SetSts((store, sts)) => self.set_sts(*store, sts.as_ref()),
+            ClusterCommand::Backup(command) => self.backup(command),
         }
     }
 

@@ -39,6 +39,8 @@ impl ClusterState {
             return reject(FsError::NotFound, format!("partition {} has no such replica", c.partition));
         };
         p.members.extend(came);
+        let volume = p.volume;
+        self.note_recovery(volume);
         if let Some(m) = recovery {
             self.doom_new(&m);
         }
@@ -236,6 +238,7 @@ impl ClusterState {
             return reject(FsError::Invalid, format!("a volume has 1 to {REPLICAS_MAX} replicas of each partition"));
         }
         self.wishes.insert(volume, replicas);
+        self.note_settings(volume);
         Ok(ClusterOutcome::Ok)
     }
 }

@@ -139,6 +139,7 @@ impl ClusterState {
             Some(s) if s.round == round && round == SweepRound::First => s.round = SweepRound::Second,
             Some(s) if s.round == round => {
                 self.sweeps.remove(&session);
+                self.prune_backups();
             }
             _ => {}
         }

@@ -57,6 +57,7 @@ impl ClusterState {
             let what = if v.state == VolumeState::Deleting { "is still being deleted from" } else { "uses" };
             return reject(FsError::InUse, format!("volume {} {what} the store {name}", v.spec.name));
         }
+        self.check_no_families(c, &name)?;
         let sweeps = self.sweeps.values().filter(|s| s.store == c.store).count();
         if sweeps > 0 && !c.force {
             return reject(
@@ -68,6 +69,8 @@ impl ClusterState {
             );
         }
         self.sweeps.retain(|_, s| s.store != c.store);
+        self.backups.families.retain(|_, family| family.store != c.store);
+        self.prune_backups();
         self.stores.remove(&c.store);
         self.sts.remove(&c.store);
         if self.default_store == c.store {

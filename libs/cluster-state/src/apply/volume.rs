@@ -2,7 +2,7 @@
 
 use crate::{ClusterState, command::*, record::*, valid};
 use fusefs_types::{
-    FsError, Ino, KeyRange, NodeId, PartitionId, ReplicaId, VolumeId,
+    FsError, Ino, KeyRange, NodeId, PartitionId, ReplicaId, StoreId, VolumeId,
     cluster::{VolumeSpec, VolumeState},
     limits,
     trash::{TRASH_LABEL, TRASH_SET_LABEL},
@@ -48,6 +48,11 @@ impl ClusterState {
             return Ok(ClusterOutcome::Volume(id));
         }
         self.check_placement(&c.placement)?;
+        Ok(ClusterOutcome::Volume(self.add_volume(c, store)))
+    }
+
+    /// Adds a volume whose parameters have been checked.
+    pub(super) fn add_volume(&mut self, c: &CreateVolume, store: StoreId) -> VolumeId {
         let id = VolumeId(self.next_volume);
         self.next_volume += 1;
         let mut volume = Volume {
@@ -68,7 +73,7 @@ impl ClusterState {
         };
         self.place(&mut volume, &c.placement, &c.redundancy);
         self.volumes.insert(id, volume);
-        Ok(ClusterOutcome::Volume(id))
+        id
     }
 
     /// Gives a volume new partitions, in place of those that it had. The numbers of ranges start again at 0: no file
@@ -93,7 +98,7 @@ impl ClusterState {
         }
     }
 
-    fn check_placement(&self, placement: &[Vec<NodeId>]) -> Result<(), Reject> {
+    pub(super) fn check_placement(&self, placement: &[Vec<NodeId>]) -> Result<(), Reject> {
         let replicas = placement.first().map_or(0, Vec::len);
         let whole = |nodes: &Vec<NodeId>| {
             nodes.len() == replicas
@@ -110,14 +115,20 @@ impl ClusterState {
     pub(super) fn replace_volume(&mut self, c: &ReplaceVolume) -> Applied {
         self.check_placement(&c.placement)?;
         let found = self.volumes.get(&c.volume);
-        let Some(v) = found.filter(|v| v.state == VolumeState::Creating && v.generation == c.generation) else {
+        if !found.is_some_and(|v| v.state == VolumeState::Creating && v.generation == c.generation) {
             return reject(FsError::Conflict, "the volume is not being created any more");
-        };
-        let mut volume = v.clone();
-        self.doom_partitions(&volume.partitions);
-        self.place(&mut volume, &c.placement, &c.redundancy);
-        self.volumes.insert(volume.id, volume);
+        }
+        self.place_again(c.volume, &c.placement, &c.redundancy);
         Ok(ClusterOutcome::Ok)
+    }
+
+    /// Replaces the partitions of a volume that is being created.
+    pub(super) fn place_again(&mut self, id: VolumeId, placement: &[Vec<NodeId>], redundancy: &str) {
+        let Some(mut volume) = self.volumes.get(&id).cloned() else { return };
+        self.doom_partitions(&volume.partitions);
+        self.place(&mut volume, placement, redundancy);
+        self.volumes.insert(id, volume);
+        self.shape_like_seed(id);
     }
 
     fn doom_partitions(&mut self, partitions: &[PartitionId]) {
@@ -137,6 +148,7 @@ impl ClusterState {
             Some(v) if v.state != VolumeState::Deleting => {
                 v.state = VolumeState::Ready;
                 v.served = true;
+                self.note_ready(volume);
                 Ok(ClusterOutcome::Ok)
             }
             _ => reject(FsError::NotFound, "the volume was deleted"),
@@ -163,6 +175,7 @@ impl ClusterState {
         }
         v.capacity = c.capacity;
         v.inodes = c.inodes;
+        self.note_settings(id);
         Ok(ClusterOutcome::Volume(id))
     }
 
@@ -173,6 +186,7 @@ impl ClusterState {
         v.spec.labels.retain(|(key, _)| key != TRASH_SET_LABEL);
         v.spec.labels.push((TRASH_SET_LABEL.to_owned(), seconds.to_string()));
         v.generation += 1; // partitions refuse an older order that comes late
+        self.note_settings(volume);
         Ok(ClusterOutcome::Ok)
     }
 
@@ -196,9 +210,17 @@ impl ClusterState {
         if let (Some(p), false) = (self.publications_of(id).next(), c.force) {
             return reject(FsError::InUse, format!("volume {} is attached to node {}", c.name, p.node));
         }
+        if !c.force && self.branch_of(id).is_some_and(|(_, branch)| branch.is_being_restored()) {
+            let text = format!("volume {} is being restored; a forced deletion also drops its backups", c.name);
+            return reject(FsError::InUse, text);
+        }
+        if self.is_being_cloned(id) {
+            return reject(FsError::InUse, format!("volume {} is being cloned; wait, or delete the clone", c.name));
+        }
         if let Some(v) = self.volumes.get_mut(&id) {
             v.state = VolumeState::Deleting;
         }
+        self.note_deletion(id);
         for session in open {
             self.end_session(&EndSession { session, token: None, leftovers: 0, at_ns: c.at_ns })?;
         }
@@ -216,7 +238,17 @@ impl ClusterState {
     }
 
     pub(super) fn volume_gone(&mut self, volume: VolumeId) -> Applied {
-        let Some(v) = self.volumes.get(&volume) else { return Ok(ClusterOutcome::Ok) };
+        if self.branch_of(volume).is_some_and(|(_, branch)| !branch.points.is_empty()) {
+            return reject(FsError::InUse, "the volume has restore points");
+        }
+        self.remove_volume(volume)?;
+        self.note_gone(volume);
+        Ok(ClusterOutcome::Ok)
+    }
+
+    /// Forgets a deleted volume whose sessions have ended. Its replicas are doomed.
+    pub(super) fn remove_volume(&mut self, volume: VolumeId) -> Result<(), Reject> {
+        let Some(v) = self.volumes.get(&volume) else { return Ok(()) };
         if v.state != VolumeState::Deleting || self.sessions.values().any(|s| s.volume == volume) {
             return reject(FsError::InUse, "the volume is not being deleted or its sessions have not ended");
         }
@@ -226,7 +258,7 @@ impl ClusterState {
         self.wishes.remove(&volume);
         self.attachments.retain(|(v, _), _| *v != volume);
         self.publications.retain(|(v, _), _| *v != volume);
-        Ok(ClusterOutcome::Ok)
+        Ok(())
     }
 
     pub(super) fn grant_range(&mut self, partition: PartitionId) -> Applied {
@@ -261,6 +293,10 @@ impl ClusterState {
 
 pub(crate) fn no_volume(name: &str) -> String {
     format!("no volume named {}; `fusefs volume list` shows them all", valid::clip(name))
+}
+
+pub(super) fn no_number(volume: VolumeId) -> Reject {
+    Reject { error: FsError::NotFound, message: format!("no volume number {volume}") }
 }
 
 fn bytes_text(n: u64) -> String {

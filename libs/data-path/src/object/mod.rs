@@ -211,6 +211,26 @@ pub fn open_renewed(
     Ok(layered(record, Arc::new(Renewed::new(open, keys, salt, source)?), salt))
 }
 
+/// Opens everything below a record's prefix, with retries: for the marker, catalogs and images.
+pub fn open_whole(record: &StoreRecord, credentials: &StoreCredentials) -> Result<Arc<dyn ObjectStore>, StoreError> {
+    let below = Prefixed::new(open_root(record, credentials, Timeouts::default())?, &record.prefix);
+    Ok(Arc::new(Retrying::new(Arc::new(below), RetryPolicy::default())))
+}
+
+/// All keys with a prefix, in byte order, with their sizes.
+pub async fn list_all(store: &dyn ObjectStore, prefix: &str) -> Result<Vec<(String, u64)>, StoreError> {
+    const PAGE: usize = 1000;
+    let mut all: Vec<(String, u64)> = Vec::new();
+    loop {
+        let page = store.list(prefix, all.last().map(|(key, _)| key.as_str()), PAGE).await?;
+        let is_last = page.len() < PAGE;
+        all.extend(page);
+        if is_last {
+            return Ok(all);
+        }
+    }
+}
+
 /// What stands between this process and the bare store.
 fn layered(record: &StoreRecord, root: Arc<dyn ObjectStore>, salt: u64) -> Arc<dyn ObjectStore> {
     let below = Arc::new(Prefixed::new(root, &join_prefix(&record.prefix, &record.id.to_string())));

@@ -177,6 +177,11 @@ pub(super) fn check(name: &str, required: bool, r: Result<String, StoreError>) -
 
 /// Owner named by the marker, None without one. `store` is rooted at the record's prefix ([`open_prefix`]).
 pub async fn read_marker(store: &dyn ObjectStore) -> Result<Option<ClusterId>, StoreError> {
+    Ok(read_ownership(store).await?.map(|(owner, _)| owner))
+}
+
+/// As [`read_marker`], with the marker's generation, which each restore raises.
+pub async fn read_ownership(store: &dyn ObjectStore) -> Result<Option<(ClusterId, u64)>, StoreError> {
     let body = match store.get(MARKER, None).await {
         Ok(b) => b,
         Err(StoreError::NotFound) => return Ok(None),
@@ -184,7 +189,15 @@ pub async fn read_marker(store: &dyn ObjectStore) -> Result<Option<ClusterId>, S
     };
     let text = std::str::from_utf8(&body).unwrap_or("");
     let id = text.lines().find_map(|l| l.strip_prefix("cluster ")).and_then(|h| h.parse().ok());
-    id.map(Some).ok_or_else(|| StoreError::Refused(format!("the object {MARKER} is not a fusefs marker")))
+    let generation = text.lines().find_map(|l| l.strip_prefix("generation ")).and_then(|n| n.parse().ok());
+    let found = id.map(|id| Some((id, generation.unwrap_or(0))));
+    found.ok_or_else(|| StoreError::Refused(format!("the object {MARKER} is not a fusefs marker")))
+}
+
+/// Takes the prefix from the cluster that owns it, for a restore.
+pub async fn take_marker(store: &dyn ObjectStore, cluster: ClusterId, generation: u64) -> Result<(), StoreError> {
+    let body = format!("fusefs marker 1\ncluster {cluster}\ngeneration {generation}\n");
+    store.put(MARKER, body.into(), PutMode::Any).await
 }
 
 /// Claims the prefix for this cluster, or refuses when another one owns it. Idempotent.
@@ -198,7 +211,9 @@ pub async fn claim_marker(store: &dyn ObjectStore, cluster: ClusterId) -> Result
     }
     match read_marker(store).await? {
         Some(owner) if owner == cluster => Ok(()),
-        Some(owner) => Err(StoreError::Denied(format!("the bucket prefix belongs to another cluster ({owner})"))),
+        Some(owner) => Err(StoreError::Denied(format!(
+            "the bucket prefix belongs to another cluster ({owner}); if that one is lost, see `fusefs backup restore`"
+        ))),
         None => Err(StoreError::Refused("the marker vanished after it was written".into())),
     }
 }

@@ -237,6 +237,7 @@ fn grant(map: VolumeMap) -> SessionGrant {
             inodes: 0,
             replicas: 3,
             missing: 0,
+            backup: Default::default(),
             hash_key: [0; 16],
             redundancy: String::new(),
             labels: vec![],

@@ -139,7 +139,9 @@ impl Partition {
         for id in std::mem::take(&mut cx.touched) {
             let Some(mut object) = self.t.objects.get(&id) else { continue };
             if object.live == 0 && object.dead.is_none() {
+                let before = object;
                 object.dead = Some(cx.now);
+                self.stored.change(Some(&before), Some(&object));
                 self.t.objects.put(&id, &object);
                 self.t.dead.put(&DeadKey { since: cx.now, id }, &Dead);
             }

@@ -72,6 +72,8 @@ pub struct Stored {
     pub size: u64,
     /// Bytes that extents reference.
     pub live: u64,
+    /// What the dead ones take in the store.
+    pub dead: u64,
 }
 
 impl Stored {
@@ -87,6 +89,7 @@ impl Stored {
             sum.wrapping_add(after.map_or(0, f)).wrapping_sub(before.map_or(0, f)) // `before` is in the sum
         };
         (self.size, self.live) = (new(self.size, |o| o.size), new(self.live, |o| o.live));
+        self.dead = new(self.dead, |o| if o.dead.is_some() { o.size } else { 0 });
     }
 }
 

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     ClusterId, FsError, NodeId, PartitionId, SessionId, StoreId, Token, VolumeId,
+    backup::{DeletePermit, RestoreOrder, VolumeBackups},
     problems::{Fault, NodeFault},
     publish::{Publication, PublishSpec},
     space::LeaseGrant,
@@ -200,6 +201,22 @@ master_calls! {
     SetStoreSts(String, Option<StoreSts>) { name: "set_store_sts", is: Slow }
     /// For how many seconds a volume keeps what is removed; 0 = it gives up what it has kept.
     SetTrash(String, u64) { name: "set_trash", is: Slow }
+    /// Takes a snapshot (volume, name), and waits until it is in the store. Unless the flag is set, mounts first get
+    /// some seconds to flush. Answer: Backups, with the volume alone.
+    CreateSnapshot(String, String, bool) { name: "create_snapshot", is: Slow Long }
+    /// Deletes a snapshot. Its clones are not affected.
+    DeleteSnapshot(String) { name: "delete_snapshot", is: Slow Removal }
+    /// Restore points of all volumes. Answer: Backups.
+    ListBackups { name: "list_backups", is: Long }
+    /// A volume's backup interval (0 = off) and retention, in seconds; None = unchanged.
+    SetBackup(String, Option<u64>, Option<u64>) { name: "set_backup" }
+    /// As CreateVolume, for a volume with [`crate::backup::FROM_LABEL`]. Masters without clones refuse this call; they
+    /// would ignore the label.
+    CloneVolume(VolumeSpec) { name: "clone_volume", is: Slow }
+    /// Takes a store over, and starts to restore its volumes. Answer: Backups.
+    Restore(RestoreOrder) { name: "restore", is: Slow Long }
+    /// A partition's leader asks which dead objects it may delete. Answer: Permit.
+    PermitDeletion(PartitionId) { name: "permit_deletion" }
 }
 
 /// Answer of cluster info.
@@ -272,6 +289,10 @@ pub enum MasterReply {
     Tokens(Vec<AccessStatus>),
     /// Overview.
     Overview(Overview),
+    /// CreateSnapshot, ListBackups, Restore.
+    Backups(Vec<VolumeBackups>),
+    /// PermitDeletion.
+    Permit(DeletePermit),
 }
 
 /// A refused master call: errno-shaped code and a sentence that says what to do.

@@ -7,7 +7,8 @@ use super::{
     volumes::Member,
 };
 use crate::{
-    Ino, KeyRange, NodeId, ObjectId, PartitionId, ReplicaId, SessionId, Token, VolumeId,
+    Hlc, Ino, KeyRange, NodeId, ObjectId, PartitionId, ReplicaId, SessionId, Token, VolumeId,
+    backup::{ObjectLife, PartitionImage, PointStep, ReplicaSeed},
     check::{CheckAnswer, CheckQuestion},
     problems::Fault,
     space::PartitionUsage,
@@ -65,6 +66,10 @@ pub struct ReplicaReport {
     pub log: LogEnd,
     /// Of a leader.
     pub delegations: DelegationCounts,
+    /// Digest of what users can see. A volume needs a backup when it differs from that of the newest restore point.
+    pub content: u64,
+    /// Bytes of dead objects that are still in the store.
+    pub dead_bytes: u64,
 }
 
 /// Metanode heartbeat, every second.
@@ -157,6 +162,15 @@ pub enum NodeCall {
     Holders(PartitionId, Ino),
     /// What sessions have had this metanode do since it started; those that were busy last.
     Loads,
+    /// A step of a restore point.
+    Point(PartitionId, PointStep),
+    /// Creates a replica of a new group from an image (idempotent). Reply: Image when the replica runs, Ok while it
+    /// loads, Problems if that failed.
+    SeedReplica(ReplicaSpec, Box<ReplicaSeed>),
+    /// As [`NodeCall::ListObjects`], with the stamps of each object. Reply: Lives.
+    ObjectLives(PartitionId, Option<ObjectId>, u32),
+    /// Which files use these objects. Reply: Files.
+    FilesOf(PartitionId, Vec<ObjectId>),
 }
 
 /// Answer to a [`NodeCall`].
@@ -180,6 +194,14 @@ pub enum NodeReply {
     Sessions(Vec<SessionId>),
     /// Loads.
     Loads(Vec<SessionLoad>),
+    /// Hold: the stamp of the last command.
+    Held(Hlc),
+    /// Upload, SeedReplica.
+    Image(PartitionImage),
+    /// ObjectLives: sorted; fewer than `limit` = end.
+    Lives(Vec<ObjectLife>),
+    /// FilesOf: at most [`crate::limits::FILES_OF_OBJECTS_MAX`].
+    Files(Vec<(ObjectId, Ino)>),
 }
 
 /// A replica to create.

@@ -34,6 +34,7 @@ impl MasterCall {
             | MasterCall::GetMap(_)
             | MasterCall::OwnFaults
             | MasterCall::ListPartitions(_)
+            | MasterCall::ListBackups
             | MasterCall::Overview => PEOPLE,
             // Metanodes make it with a token that they are shown, to learn whether the masters take that.
             MasterCall::ListMasters => METRICS_FOR,
@@ -57,6 +58,11 @@ impl MasterCall {
             | MasterCall::CreateVolume(_)
             | MasterCall::DeleteVolume(..)
             | MasterCall::SetTrash(..)
+            | MasterCall::CreateSnapshot(..)
+            | MasterCall::DeleteSnapshot(_)
+            | MasterCall::SetBackup(..)
+            | MasterCall::CloneVolume(_)
+            | MasterCall::Restore(_)
             | MasterCall::RecoverPartition(..)
             | MasterCall::ChangeMasters(..)
             | MasterCall::CreateToken(_)
@@ -75,6 +81,7 @@ impl MasterCall {
             | MasterCall::PublishVolume(_)
             | MasterCall::UnpublishVolume(..)
             | MasterCall::JoinMasters(_)
+            | MasterCall::PermitDeletion(_)
             | MasterCall::ProveNode(_) => SERVERS,
         }
     }
@@ -119,6 +126,7 @@ impl NodeCall {
         match self {
             NodeCall::ListObjects(..)
             | NodeCall::LivingObjects(..)
+            | NodeCall::FilesOf(..)
             | NodeCall::Fsck(_)
             | NodeCall::Check(..)
             | NodeCall::Command(_, Internal::Mend(_) | Internal::EndSession { .. }) => ADMIN,
@@ -134,6 +142,9 @@ impl NodeCall {
             | NodeCall::ChangeMembers(..)
             | NodeCall::HandOver(..)
             | NodeCall::RecoverReplica(..)
+            | NodeCall::Point(..)
+            | NodeCall::SeedReplica(..)
+            | NodeCall::ObjectLives(..)
             | NodeCall::RestartReplica(..) => SERVERS,
         }
     }

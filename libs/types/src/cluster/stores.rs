@@ -44,6 +44,8 @@ pub struct StoreRecord {
 
 /// How the last part of a volume's own prefix begins.
 const OWN_PART: &str = "fusefs-volume-";
+/// Directory below a store's prefix that holds catalogs and images.
+pub const META_DIR: &str = "fusefs-meta";
 
 /// Last part of the prefix of a volume that has one of its own.
 fn own_part(volume: VolumeId) -> String {
@@ -65,7 +67,12 @@ impl StoreRecord {
 
     /// Whether its prefix is in a place that belongs to volumes: a new store must not have such a one.
     pub fn is_in_volumes(&self) -> bool {
-        self.prefix.split('/').any(|part| part.starts_with(OWN_PART))
+        self.prefix.split('/').any(|part| part.starts_with(OWN_PART) || part == META_DIR)
+    }
+
+    /// The volume whose part of the store this record is. Clones and restored volumes use the part of their origin.
+    pub fn part(&self) -> Option<VolumeId> {
+        self.prefix.rsplit('/').next()?.strip_prefix(OWN_PART)?.parse().ok()
     }
 
     /// The whole store, of which a volume has this record: there is the marker of the cluster.

@@ -2,6 +2,7 @@
 
 use crate::{
     FsResult, KeyRange, NodeId, PartitionId, ReplicaId, RootDir, StoreId, VolumeId,
+    backup::BackupState,
     space::{PartitionUsage, VolumeSpace},
 };
 
@@ -87,6 +88,8 @@ pub struct VolumeRecord {
     pub labels: Vec<(String, String)>,
     /// Sum over partitions, from heartbeats (0 until the first).
     pub usage: PartitionUsage,
+    /// Its backup. Masters without restore points report the default.
+    pub backup: BackupState,
 }
 
 impl VolumeRecord {

@@ -12,7 +12,7 @@ use crate::{Hlc, Ino, Name, trash::TRASH_LEVEL};
 
 /// Newest feature level of partitions that this binary executes. Clients send it in every envelope. The masters' log
 /// has separate levels, in `cluster-state`.
-pub const FEATURE_LEVEL: u32 = 10;
+pub const FEATURE_LEVEL: u32 = 11;
 /// Feature level from which a partition exchanges names across partitions, and leaves whiteouts.
 pub const EXCHANGE_LEVEL: u32 = 4;
 /// Feature level from which a partition has access control lists and the flags of chattr(1).

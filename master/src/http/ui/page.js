@@ -66,6 +66,11 @@ function rest(all, shown, none) {
 
 const of = (used, all) => (all ? bytes(used) + " of " + bytes(all) : bytes(used));
 
+function backup(b) {
+  if (b.age_ms === null) return b.every_ms ? "none yet" : "off";
+  return lasting(b.age_ms) + " old, " + bytes(b.held_bytes) + " held";
+}
+
 function volumes(data) {
   const row = (v) => {
     const full = v.capacity ? v.used / v.capacity : 0;
@@ -78,6 +83,7 @@ function volumes(data) {
       v.capacity ? [Math.floor(full * 100) + "\u00a0%", full >= 0.9 && "odd"] : "",
       grown,
       [v.redundancy, (v.missing > 0 || v.replicas === 1) && "odd"],
+      backup(v.backup),
     ];
   };
   put(byId("growth"), data.before_ms ? "Last " + lasting(data.before_ms) : "Growth");

@@ -48,6 +48,10 @@ fn split(reply: Reply) -> Vec<Reply> {
             .into_iter()
             .map(|partitions| Reply::Partitions(pb::Partitions { partitions }))
             .collect(),
+        Reply::Backups(x) => cut(x.volumes, Message::encoded_len)
+            .into_iter()
+            .map(|volumes| Reply::Backups(pb::Backups { volumes }))
+            .collect(),
         Reply::Info(mut i) => {
             let mut parts: Vec<pb::ClusterInfo> = Vec::new();
             let part = pb::ClusterInfo::default;

@@ -71,6 +71,8 @@ fn replica_report(r: &ReplicaReport) -> pb::ReplicaReport {
         log_term: r.log.term,
         log_index: r.log.index,
         delegations: super::moves::delegations(r.delegations),
+        content: r.content,
+        dead_bytes: r.dead_bytes,
     }
 }
 
@@ -91,6 +93,8 @@ fn from_replica_report(r: pb::ReplicaReport) -> FsResult<ReplicaReport> {
         level: r.level,
         log: LogEnd { term: r.log_term, index: r.log_index },
         delegations: super::moves::from_delegations(r.delegations),
+        content: r.content,
+        dead_bytes: r.dead_bytes,
     })
 }
 
@@ -288,6 +292,7 @@ pub fn volume_record(v: &VolumeRecord) -> pb::VolumeRecord {
         labels: labels(&v.labels),
         usage: Some(usage(&v.usage)),
         missing: v.missing,
+        backup: super::backup::backup_state(&v.backup),
     }
 }
 
@@ -306,6 +311,7 @@ pub fn from_volume_record(v: pb::VolumeRecord) -> FsResult<VolumeRecord> {
         redundancy: text(v.redundancy)?,
         labels: from_labels(v.labels)?,
         usage: v.usage.map(from_usage).unwrap_or_default(),
+        backup: super::backup::from_backup_state(v.backup),
     })
 }
 

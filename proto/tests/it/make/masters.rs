@@ -16,9 +16,9 @@ use fusefs_types::{
 
 impl Make {
     pub const MASTER_CALLS: usize = MasterCall::NAMES.len();
-    pub const MASTER_REPLIES: usize = 23;
+    pub const MASTER_REPLIES: usize = 25;
 
-    fn volume(&mut self) -> VolumeId {
+    pub fn volume(&mut self) -> VolumeId {
         VolumeId(self.u64())
     }
     fn node(&mut self) -> NodeId {
@@ -54,6 +54,8 @@ impl Make {
             level: self.u32(),
             log: self.log_end(),
             delegations: Default::default(),
+            content: self.u64(),
+            dead_bytes: self.u64(),
         }
     }
     fn heartbeat(&mut self) -> Heartbeat {
@@ -69,7 +71,7 @@ impl Make {
             zone: self.text(),
         }
     }
-    fn volume_spec(&mut self) -> VolumeSpec {
+    pub(super) fn volume_spec(&mut self) -> VolumeSpec {
         VolumeSpec {
             name: self.text(),
             store: self.text(),
@@ -166,7 +168,8 @@ impl Make {
             43 => MasterCall::RestartReplica(self.partition(), self.text()),
             44 => MasterCall::Overview,
             45 => MasterCall::SetStoreSts(self.text(), self.maybe(|m| StoreSts { endpoint: m.text(), role: m.text() })),
-            _ => MasterCall::SetTrash(self.text(), self.u64()),
+            46 => MasterCall::SetTrash(self.text(), self.u64()),
+            later => self.backup_call(later - 47),
         }
     }
 
@@ -184,6 +187,7 @@ impl Make {
             redundancy: self.text(),
             labels: self.some(2, |m| (m.text(), m.text())),
             usage: self.usage(),
+            backup: self.backup_state(),
         }
     }
     pub fn volume_map(&mut self) -> VolumeMap {
@@ -196,7 +200,7 @@ impl Make {
         };
         VolumeMap { volume: self.volume(), generation: self.u64(), partitions: self.some(2, partition) }
     }
-    fn credentials(&mut self) -> StoreCredentials {
+    pub fn credentials(&mut self) -> StoreCredentials {
         StoreCredentials {
             access_key: self.text(),
             secret_key: self.text(),
@@ -359,7 +363,9 @@ impl Make {
             })),
             20 => MasterReply::Token(self.bytes(0, 100)),
             21 => MasterReply::Tokens(self.some(2, Make::access_status)),
-            _ => MasterReply::Overview(self.overview()),
+            22 => MasterReply::Overview(self.overview()),
+            23 => MasterReply::Backups(self.some(2, Make::volume_backups)),
+            _ => MasterReply::Permit(self.permit()),
         }
     }
 }

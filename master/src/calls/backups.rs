@@ -1,0 +1,194 @@
+//! Snapshots, backup settings and permits. The slow steps are the reconciler's; these calls start them and wait.
+
+use crate::{
+    core::{Ask, Halt, HaltResult, Leading, halt},
+    memory::{BackupJob, Memory},
+};
+use fusefs_cluster_state::{
+    ClusterCommand, ClusterState,
+    command::backup::BackupCommand,
+    family::{Branch, Family},
+    record::Volume,
+    valid,
+};
+use fusefs_types::{
+    FamilyId, FsError, PartitionId,
+    backup::{BackedVolume, POINTS_LEVEL, PointStep, SCHEDULE_S, VolumeBackups},
+    cluster::{MasterReply, NodeCall, VolumeRecord},
+    problems::lasting,
+};
+use futures::future::join_all;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// Time that mounts get to commit what applications have written, before a snapshot or clone is taken.
+const FLUSH: Duration = Duration::from_secs(5);
+/// How long a deletion waits for the catalog that lacks the snapshot.
+const PUBLISH_MAX: Duration = Duration::from_secs(10);
+/// A change that has waited so much longer than its backup interval is a problem, and so is work that fails as long.
+const OVERDUE_MS: u64 = 240_000;
+
+impl Leading<'_> {
+    pub(super) fn volume_named(&self, name: &str) -> HaltResult<Volume> {
+        match self.view(|s| s.ready_volume(name).cloned()) {
+            Some(v) => Ok(v),
+            None => halt(
+                FsError::NotFound,
+                format!("no volume named {}; `fusefs volume list` shows them all", valid::clip(name)),
+            ),
+        }
+    }
+
+    /// Refuses a volume that cannot have points yet. Unless `at_once`, waits for its mounts to flush.
+    pub(super) async fn prepare_point(&self, v: &Volume, at_once: bool) -> HaltResult<()> {
+        let is_old = |p: &&PartitionId| self.memory.lock().leaders.get(*p).is_some_and(|l| l.level < POINTS_LEVEL);
+        // A report may be older than the level, as it is for a new volume.
+        let wake = |p: PartitionId| async move { self.order_leader(p, &NodeCall::Point(p, PointStep::Wake)).await };
+        let asked: Vec<_> = v.partitions.iter().filter(is_old).copied().map(wake).collect();
+        if join_all(asked).await.iter().any(Result::is_err) {
+            let after = lasting(self.settings.level_after_ms);
+            let text = format!("this works when all metanodes of {} have run this version for {after}", v.spec.name);
+            return halt(FsError::UpgradeNeeded, text);
+        }
+        let is_written = self.view(|s| s.sessions().any(|x| x.volume == v.id && x.ending.is_none() && !x.read_only));
+        if is_written && !at_once {
+            sleep_until(Instant::now() + FLUSH).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn create_snapshot(&self, volume: &str, name: &str, at_once: bool) -> HaltResult<MasterReply> {
+        valid::name("snapshot", name)?;
+        self.barrier().await?;
+        self.raise_if_new().await;
+        let v = self.volume_named(volume)?;
+        self.prepare_point(&v, at_once || self.view(|s| s.snapshot(name).is_some())).await?;
+        self.commit(ClusterCommand::Backup(BackupCommand::WantSnapshot((v.id, name.to_owned())))).await?;
+        loop {
+            let status = self.view(|s| {
+                let ((family, branch), _) = s.snapshot(name)?;
+                s.family(family).and_then(|family| Some(family.status(family.branches.get(&branch)?)))
+            });
+            match status {
+                None => return halt(FsError::NotFound, format!("snapshot {name} or its volume was deleted meanwhile")),
+                Some(status) if !status.pending.iter().any(|n| n == name) => {
+                    return Ok(MasterReply::Backups(vec![status]));
+                }
+                Some(_) if self.leads() => self.news().await,
+                Some(_) => return Err(Halt::Again),
+            }
+        }
+    }
+
+    pub(super) async fn delete_snapshot(&self, name: &str, ask: &Ask) -> HaltResult<MasterReply> {
+        self.barrier().await?;
+        let Some(((family, _), _)) = self.view(|s| s.snapshot(name)) else {
+            let text = format!("no snapshot named {}; `fusefs snapshot list` shows them all", valid::clip(name));
+            return if ask.repeated { Ok(MasterReply::Ok) } else { halt(FsError::NotFound, text) };
+        };
+        self.commit(ClusterCommand::Backup(BackupCommand::DeleteSnapshot(name.to_owned()))).await?;
+        let sequence = self.view(|s| s.family(family).map_or(0, |family| family.sequence));
+        let published = async {
+            while self.leads() && self.view(|s| s.family(family).is_some_and(|family| family.published < sequence)) {
+                self.news().await;
+            }
+        };
+        let _ = timeout(PUBLISH_MAX, published).await; // the name is free; the masters keep trying
+        Ok(MasterReply::Ok)
+    }
+
+    pub(super) async fn set_backup(
+        &self,
+        name: &str,
+        every: Option<u64>,
+        keep: Option<u64>,
+    ) -> HaltResult<MasterReply> {
+        let (least, most) = SCHEDULE_S;
+        if every.filter(|s| *s != 0).into_iter().chain(keep).any(|s| !(least..=most).contains(&s)) {
+            return halt(FsError::Invalid, format!("backup interval and retention are {least} to {most} seconds"));
+        }
+        self.barrier().await?;
+        self.raise_if_new().await;
+        let times = (every.map(|s| s * 1000), keep.map(|s| s * 1000));
+        self.commit(ClusterCommand::Backup(BackupCommand::SetSchedule((self.volume_named(name)?.id, times)))).await?;
+        Ok(MasterReply::Ok)
+    }
+
+    pub(super) async fn list_backups(&self) -> HaltResult<MasterReply> {
+        self.barrier().await?;
+        Ok(MasterReply::Backups(self.backups_of(|_| true)))
+    }
+
+    /// The volumes of the families that match, in name order.
+    pub(super) fn backups_of(&self, wanted: impl Fn(FamilyId) -> bool) -> Vec<VolumeBackups> {
+        let memory = self.memory.lock();
+        let mut all: Vec<VolumeBackups> = self.view(|s| {
+            let families = s.families().filter(|family| wanted(family.id));
+            let branches = families.flat_map(|family| family.branches.iter().map(move |branch| (family, branch)));
+            branches.map(|(family, (number, branch))| status(s, &memory, family, (*number, branch))).collect()
+        });
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all
+    }
+
+    pub(super) async fn permit_deletion(&self, partition: PartitionId) -> HaltResult<MasterReply> {
+        self.barrier().await?;
+        let found = self.view(|s| {
+            let family = s.branch_of(s.partition(partition)?.volume).map(|(family, _)| (family.id, family.store));
+            Some((s.permit(partition)?, family))
+        });
+        let Some((permit, family)) = found else { return halt(FsError::NotFound, format!("no partition {partition}")) };
+        if let Some((family, store)) = family {
+            if let Some(why) = self.taken_over(store) {
+                return halt(FsError::Fenced, why);
+            }
+            let mut memory = self.memory.lock();
+            if !*memory.backup.checked.entry(family).or_default() {
+                self.kick.notify_waiters();
+                let failure = memory.backup.failed.get(&BackupJob::Check(family)).map(|failure| failure.why.clone());
+                return halt(FsError::Conflict, failure.unwrap_or_else(|| "the catalogs are being checked".into()));
+            }
+        }
+        Ok(MasterReply::Permit(permit))
+    }
+}
+
+fn status(s: &ClusterState, memory: &Memory, family: &Family, (number, branch): (u64, &Branch)) -> VolumeBackups {
+    let mut status = family.status(branch);
+    let failure = |job| memory.backup.failed.get(&job).map(|failure| failure.why.as_str());
+    let trouble = match status.state {
+        BackedVolume::Loading if branch.is_unplaced() => Some(UNPLACED),
+        BackedVolume::Loading if memory.backup.unloadable.contains(&branch.volume) => {
+            memory.creating.get(&branch.volume).map(|(_, why)| why.as_str())
+        }
+        BackedVolume::Live => memory.backup.obstacle(s, branch.volume),
+        _ => failure(BackupJob::Publish(family.id)).or_else(|| failure(BackupJob::Reap((family.id, number)))),
+    };
+    status.trouble = trouble.unwrap_or_default().to_owned();
+    let partitions = s.volume(branch.volume).into_iter().flat_map(|v| &v.partitions);
+    status.held_bytes += partitions.filter_map(|p| memory.leaders.get(p)).map(|leader| leader.dead_bytes).sum::<u64>();
+    status
+}
+
+const UNPLACED: &str = "its restore was interrupted; repeat `fusefs backup restore`";
+
+/// What status says about restore points.
+pub(super) fn problems(s: &ClusterState, memory: &Memory, volumes: &[VolumeRecord], now: u64, out: &mut Vec<String>) {
+    out.extend(s.stores().filter_map(|store| memory.backup.taken_over(s, store.id)));
+    for v in volumes.iter().filter(|v| v.backup.unsaved_ms >= v.backup.schedule.every_ms.saturating_add(OVERDUE_MS)) {
+        let why = memory.backup.obstacle(s, v.id).unwrap_or("its metadata is still being uploaded");
+        out.push(format!(
+            "volume {} has had changes without a backup for {}: {why}",
+            v.name,
+            lasting(v.backup.unsaved_ms)
+        ));
+    }
+    let unplaced = s.families().flat_map(|family| family.branches.values()).filter(|branch| branch.is_unplaced());
+    out.extend(unplaced.map(|branch| format!("volume {}: {UNPLACED}", branch.spec.name)));
+    for (job, failure) in &memory.backup.failed {
+        let is_lasting = now.saturating_sub(failure.since) / 1_000_000 >= OVERDUE_MS;
+        if is_lasting && matches!(job, BackupJob::Check(_) | BackupJob::Publish(_) | BackupJob::Reap(_)) {
+            out.push(format!("restore points cannot be updated, so deleted data stays in the store: {}", failure.why));
+        }
+    }
+}

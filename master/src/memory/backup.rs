@@ -1,0 +1,139 @@
+//! What the leading master remembers about restore points.
+
+use super::Memory;
+use fusefs_cluster_state::{BranchId, ClusterState, family::Family, record::Volume};
+use fusefs_types::{
+    ClusterId, FamilyId, StoreId, VolumeId,
+    backup::{BackupSchedule, BackupState, ChainId},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Longest pause before a job that has failed is tried again.
+const RETRY_MAX_S: u64 = 30;
+
+/// Background work for restore points. Different jobs run concurrently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BackupJob {
+    /// Compares a family with what its store has.
+    Check(FamilyId),
+    /// Writes its catalog.
+    Publish(FamilyId),
+    /// Advances its clock.
+    Age(FamilyId),
+    /// Makes a point.
+    Point(VolumeId),
+    /// Gives up the point with this number, which no job is making.
+    Abort(VolumeId, u64),
+    /// Deletes the objects of a retired volume that no point needs.
+    Reap(BranchId),
+}
+
+/// A job that has failed.
+#[derive(Clone, Debug)]
+pub struct JobFailure {
+    /// Why it did last.
+    pub why: String,
+    /// When it first did (boot ns).
+    pub since: u64,
+    /// When to try again (boot ns).
+    pub retry: u64,
+    count: u32,
+}
+
+/// How far the backup of a volume is.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BackupPace {
+    /// When the interval to its next backup began (boot ns).
+    pub begun: Option<u64>,
+    /// Since when it has differed from its newest published point (boot ns).
+    pub unsaved: Option<u64>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct BackupMemory {
+    /// By volume.
+    pub paces: BTreeMap<VolumeId, BackupPace>,
+    /// Jobs whose last attempt failed.
+    pub failed: BTreeMap<BackupJob, JobFailure>,
+    /// Families whose catalogs are known not to be ahead of the masters' state (true), or that wait for this check.
+    pub checked: BTreeMap<FamilyId, bool>,
+    /// Stores that another cluster has taken over.
+    pub foreign: BTreeMap<StoreId, ClusterId>,
+    /// The chains that each family used when its other chains were last deleted.
+    pub tidied: BTreeMap<FamilyId, BTreeSet<ChainId>>,
+    /// Volumes whose seed cannot be loaded.
+    pub unloadable: BTreeSet<VolumeId>,
+    /// The clock of each family when this master first read it, and when that was (boot ns).
+    clocks: BTreeMap<FamilyId, (u64, u64)>,
+}
+
+impl BackupMemory {
+    /// The time of a family.
+    pub fn clock_ms(&mut self, family: &Family, now: u64) -> u64 {
+        let (clock_ms, at) = *self.clocks.entry(family.id).or_insert((family.clock_ms, now));
+        clock_ms.saturating_add(now.saturating_sub(at) / 1_000_000)
+    }
+
+    /// Notes how a job has ended. Pauses double with each failure.
+    pub fn ended(&mut self, job: BackupJob, outcome: Result<(), String>, now: u64) {
+        let before = self.failed.remove(&job);
+        if let Err(why) = outcome {
+            let (since, count) = before.map_or((now, 0), |failure| (failure.since, failure.count.saturating_add(1)));
+            let retry = now.saturating_add((1_u64 << count.min(8)).min(RETRY_MAX_S) * 1_000_000_000);
+            self.failed.insert(job, JobFailure { why, since, retry, count });
+        }
+    }
+
+    /// Whether the pauses between the attempts of a job have reached their limit.
+    pub fn keeps_failing(&self, job: BackupJob) -> bool {
+        self.failed.get(&job).is_some_and(|failure| failure.count > RETRY_MAX_S.ilog2())
+    }
+
+    /// Why a volume gets no restore point into its store now.
+    pub fn obstacle(&self, s: &ClusterState, volume: VolumeId) -> Option<&str> {
+        let publish = s.branch_of(volume).map(|(family, _)| BackupJob::Publish(family.id));
+        let mut jobs = publish.into_iter().chain([BackupJob::Point(volume)]);
+        jobs.find_map(|job| self.failed.get(&job)).map(|failure| failure.why.as_str())
+    }
+
+    /// Why a store must not be used, if another cluster has restored its volumes.
+    pub fn taken_over(&self, s: &ClusterState, store: StoreId) -> Option<String> {
+        let (owner, name) = (self.foreign.get(&store)?, &s.store(store)?.name);
+        Some(format!("cluster {owner} has taken over store {name}; mount its volumes from that cluster"))
+    }
+
+    /// Forgets volumes, families and stores that are gone.
+    pub fn retain(&mut self, s: &ClusterState) {
+        self.paces.retain(|id, _| s.volume(*id).is_some());
+        self.unloadable.retain(|id| s.branch_of(*id).is_some_and(|(_, branch)| branch.seed.is_some()));
+        self.checked.retain(|id, _| s.family(*id).is_some());
+        self.tidied.retain(|id, _| s.family(*id).is_some());
+        self.clocks.retain(|id, _| s.family(*id).is_some());
+        self.foreign.retain(|id, _| s.store(*id).is_some());
+    }
+}
+
+impl Memory {
+    /// Whether a volume differs from the point with this number; None = a partition has not reported.
+    pub fn differs(&self, s: &ClusterState, v: &Volume, point: Option<u64>) -> Option<bool> {
+        let point = s.branch_of(v.id).and_then(|(family, _)| family.point(point?));
+        let Some(point) = point else { return Some(true) };
+        let reports = v.partitions.iter().map(|p| self.leaders.get(p));
+        let each: Vec<Option<bool>> = reports.zip(&point.images).map(|(l, i)| Some(l?.content != i.content)).collect();
+        if each.contains(&Some(true)) { Some(true) } else { each.iter().all(Option::is_some).then_some(false) }
+    }
+
+    /// A volume's backup. `now`: boot and wall clock.
+    pub fn backup_state(&self, s: &ClusterState, v: &Volume, default: BackupSchedule, now: (u64, u64)) -> BackupState {
+        let branch = s.branch_of(v.id);
+        let newest = branch.and_then(|(family, branch)| family.point(family.newest_stored(branch)?));
+        let unsaved = self.backup.paces.get(&v.id).and_then(|pace| pace.unsaved);
+        BackupState {
+            schedule: branch.map_or(default, |(_, branch)| branch.schedule(default)),
+            age_ms: newest.map(|point| now.1.saturating_sub(point.at_ns) / 1_000_000),
+            unsaved_ms: unsaved.map_or(0, |since| now.0.saturating_sub(since) / 1_000_000),
+            held_bytes: v.partitions.iter().filter_map(|p| self.leaders.get(p)).map(|l| l.dead_bytes).sum(),
+        }
+    }
+}

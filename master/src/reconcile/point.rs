@@ -1,0 +1,129 @@
+//! Makes one restore point: all partitions are held at one instant (PROTOCOL 87), and their leaders upload images.
+
+use crate::{core::Leading, memory::BackupJob, stores::WholeStore};
+use fusefs_cluster_state::{
+    command::backup::{BackupCommand, FinishPoint},
+    family::Family,
+    record::Volume,
+};
+use fusefs_types::{
+    FsError, Hlc, PartitionId, VolumeId,
+    backup::{ImageOrder, ImageStore, PartitionImage, PointStep},
+    cluster::{NodeCall, NodeReply},
+};
+use futures::future::{join_all, try_join_all};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// Attempts to hold all partitions at once.
+const HOLDS_MAX: u32 = 5;
+/// Pause after the first one that fails. It doubles.
+const HOLD_PAUSE: Duration = Duration::from_millis(250);
+
+impl Leading<'_> {
+    pub(super) async fn make_point(&self, volume: VolumeId) -> Result<(), String> {
+        let Some(v) = self.view(|s| s.volume(volume).cloned()) else { return Ok(()) };
+        self.all_partitions(&v, |_| PointStep::Wake).await?;
+        let point = self.begin_point(volume).await?;
+        let made = self.fill_point(&v, point).await;
+        if made.is_err() {
+            // If this fails too, the next attempt replaces the point.
+            let _ = self.log_backup(BackupCommand::Abort((volume, point))).await;
+            self.delete_partial_uploads(volume).await;
+        }
+        made
+    }
+
+    async fn fill_point(&self, v: &Volume, point: u64) -> Result<(), String> {
+        let family = self.view(|s| s.branch_of(v.id).map(|(family, _)| family.id)).ok_or("the volume is deleted")?;
+        let store = self.open_checked(family).await?;
+        let stamps = self.hold(v).await?;
+        let (held, at_ns, time) = (self.clock.boot_ns(), self.now_ns(), self.time_of(family));
+        let bytes = self.memory.lock().usage(&v.partitions).space();
+        // Parts that extend a living chain cannot be deleted, so attempts that keep failing begin new chains.
+        let may_extend = !self.memory.lock().backup.keeps_failing(BackupJob::Point(v.id));
+        let orders = self.view(|s| {
+            let (family, branch) = s.branch_of(v.id)?;
+            // A recovered partition has not executed all the commands of a diverged point.
+            let newest = branch.kept().next_back().map(|(_, newest)| newest).filter(|newest| !newest.diverged);
+            let previous = |p| newest.and_then(|newest| newest.images.iter().find(|i| i.partition == p)).copied();
+            let order = |(p, stamp): (&PartitionId, Hlc)| {
+                image_order(&store, family, (point, stamp), previous(*p).filter(|i| may_extend || i.stamp == stamp))
+            };
+            Some(v.partitions.iter().zip(stamps).map(order).collect::<Vec<_>>())
+        });
+        let orders = v.partitions.iter().zip(orders.ok_or("the volume is deleted")?);
+        let images = match try_join_all(orders.map(|(p, order)| self.upload(v.id, *p, order))).await {
+            Ok(images) => images,
+            Err(why) => return Err(self.check_marker(&store).await.err().unwrap_or(why)),
+        };
+        let finish = FinishPoint { volume: v.id, point, images, bytes, at_ns, time };
+        self.log_backup(BackupCommand::Finish(finish)).await?;
+        self.memory.lock().backup.paces.entry(v.id).or_default().begun = Some(held);
+        Ok(())
+    }
+
+    /// The stamps that all partitions had at one instant. Their leaders have captured that state.
+    async fn hold(&self, v: &Volume) -> Result<Vec<Hlc>, String> {
+        let mut why = String::new();
+        for attempt in 0..HOLDS_MAX {
+            if attempt > 0 {
+                sleep_until(Instant::now() + HOLD_PAUSE * (1 << (attempt - 1))).await;
+            }
+            let held = join_all(v.partitions.iter().map(|p| self.step(*p, PointStep::Hold))).await;
+            let stamp = |reply: &Result<NodeReply, String>| match reply {
+                Ok(NodeReply::Held(stamp)) => Some(*stamp),
+                _ => None,
+            };
+            let stamps: Option<Vec<Hlc>> = held.iter().map(stamp).collect();
+            // No partition has the stamp 0, so that only ends its hold.
+            let release = |at| PointStep::Release(stamps.iter().flatten().nth(at).copied().unwrap_or_default());
+            match (self.all_partitions(v, release).await, &stamps) {
+                (Ok(()), Some(stamps)) => return Ok(stamps.clone()),
+                (released, _) => why = held.into_iter().find_map(Result::err).or(released.err()).unwrap_or(why),
+            }
+        }
+        Err(why)
+    }
+
+    /// Has all partitions take a step, which depends on their position. Waits for all, also if one fails.
+    async fn all_partitions(&self, v: &Volume, step: impl Fn(usize) -> PointStep) -> Result<(), String> {
+        let steps = v.partitions.iter().enumerate().map(|(at, p)| self.step(*p, step(at)));
+        join_all(steps).await.into_iter().try_for_each(|reply| reply.map(drop))
+    }
+
+    async fn step(&self, partition: PartitionId, step: PointStep) -> Result<NodeReply, String> {
+        self.order_leader(partition, &NodeCall::Point(partition, step)).await.map_err(|r| match r.error {
+            FsError::Conflict | FsError::Overloaded => format!("partition {partition} commits too slowly to be held"),
+            FsError::UpgradeNeeded => format!("partition {partition} waits for the upgrade of its metanodes"),
+            error => format!("partition {partition} has no leader that responds: {error}"),
+        })
+    }
+
+    /// The image of a partition. One without a command since its last image keeps that.
+    async fn upload(
+        &self,
+        volume: VolumeId,
+        partition: PartitionId,
+        order: ImageOrder,
+    ) -> Result<PartitionImage, String> {
+        if let Some(previous) = order.previous.filter(|previous| previous.stamp == order.stamp) {
+            return Ok(previous);
+        }
+        let (point, step) = (order.point, PointStep::Upload(Box::new(order)));
+        while self.leads() && self.view(|s| s.branch_of(volume).is_some_and(|(_, b)| b.open == Some(point))) {
+            match self.step(partition, step.clone()).await? {
+                NodeReply::Ok => {} // the metanode has waited for a while
+                NodeReply::Image(image) => return Ok(image),
+                NodeReply::Problems(why) => return Err(format!("partition {partition}: {}", why.join("; "))),
+                _ => return Err(format!("partition {partition} answers something else than was asked")),
+            }
+        }
+        Err("the restore point was aborted".into())
+    }
+}
+
+fn image_order(store: &WholeStore, family: &Family, at: (u64, Hlc), previous: Option<PartitionImage>) -> ImageOrder {
+    let place = ImageStore { store: store.record.clone(), credentials: store.credentials.clone(), family: family.id };
+    ImageOrder { at: place, generation: family.generation, point: at.0, stamp: at.1, previous }
+}

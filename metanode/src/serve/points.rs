@@ -1,0 +1,139 @@
+//! The masters' commands for restore points, and for replicas that start from one.
+
+use crate::{
+    image,
+    node::{
+        Metanode, medium,
+        transfers::{TransferKind, TransferOutcome},
+    },
+    replica::{blob::BlobStore, capture::Capture, machine::Label},
+};
+use fusefs_data_path::object::{open_whole, read_marker};
+use fusefs_raft_host::GroupSpec;
+use fusefs_types::{
+    FsError, ObjectId, PartitionId,
+    backup::{ImageOrder, PartitionImage, PointStep, ReplicaSeed},
+    cluster::{LogEnd, NodeReply, ReplicaSpec},
+    ops::Refusal,
+};
+use std::sync::Arc;
+use tokio::{sync::watch, time::Instant};
+
+impl Metanode {
+    pub(super) async fn point_step(
+        self: &Arc<Self>,
+        group: PartitionId,
+        step: PointStep,
+    ) -> Result<NodeReply, Refusal> {
+        let replica = self.replica(group).ok_or(FsError::NotFound)?;
+        match step {
+            PointStep::Wake => replica.wake_for_point().await?,
+            PointStep::Hold => return replica.hold().await.map(NodeReply::Held),
+            PointStep::Release(stamp) => self.images.keep(group, replica.release(stamp).await?),
+            PointStep::Upload(order) => {
+                // The replica need not lead any more: what it has captured is committed.
+                let transfer = self.images.join((group, TransferKind::Upload(order.point)), |outcome| {
+                    let (node, capture) = (self.clone(), self.images.take(group, order.stamp)?);
+                    self.spawn_transfer(outcome, async move { node.upload_image(&order, capture).await });
+                    Some(())
+                });
+                return Ok(transfer.ok_or(FsError::NotFound)?.poll().await);
+            }
+        }
+        Ok(NodeReply::Ok)
+    }
+
+    fn spawn_transfer(
+        &self,
+        outcome: watch::Sender<TransferOutcome>,
+        work: impl Future<Output = Result<PartitionImage, String>> + Send + 'static,
+    ) {
+        let mut stopping = self.stopping();
+        self.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = stopping.wait_for(|s| *s) => {}
+                () = outcome.closed() => {}
+                result = work => drop(outcome.send_replace(Some((result, Instant::now())))),
+            }
+        });
+    }
+
+    async fn upload_image(&self, order: &ImageOrder, capture: Capture) -> Result<PartitionImage, String> {
+        let _turn = self.images.uploads.acquire().await; // it is never closed
+        let name = &order.at.store.name;
+        let store = open_whole(&order.at.store, &order.at.credentials).map_err(|e| format!("store {name}: {e}"))?;
+        // A directory or an address of this machine may be another one than that of the masters (PROTOCOL 89).
+        let owner = read_marker(&*store).await.map_err(|e| format!("store {name}: {e}"))?;
+        if owner != Some(self.identity.cluster) {
+            return Err(format!("as its leader sees store {name}, it is not this cluster's"));
+        }
+        image::upload(&*store, order, capture, (self.rng.next_u64(), self.is_simulated())).await
+    }
+
+    pub(super) async fn seed_replica(
+        self: &Arc<Self>,
+        spec: ReplicaSpec,
+        seed: ReplicaSeed,
+    ) -> Result<NodeReply, Refusal> {
+        let transfer = {
+            let _changing = self.changing.lock().await;
+            if self.admit_replica(&spec, false)? {
+                return Ok(NodeReply::Image(seed.image));
+            }
+            self.images.join((spec.partition, TransferKind::Seed(spec.replica)), |outcome| {
+                self.spawn_transfer(outcome, self.clone().load_replica(spec, seed));
+                Some(())
+            })
+        };
+        Ok(transfer.ok_or(FsError::Io)?.poll().await)
+    }
+
+    async fn load_replica(self: Arc<Self>, spec: ReplicaSpec, seed: ReplicaSeed) -> Result<PartitionImage, String> {
+        let _turn = self.images.downloads.acquire().await; // it is never closed
+        let ReplicaSeed { at, image, rebirth } = seed;
+        let label = Label::new(spec.volume, &spec.ranges, spec.hash_key).encode();
+        let group = GroupSpec { group: spec.partition, replica: spec.replica, members: spec.members.clone(), label };
+        let store = open_whole(&at.store, &at.credentials).map_err(|e| format!("store {}: {e}", at.store.name))?;
+        let blobs = BlobStore::open(medium(self.blob_dir.as_ref(), &group), self.settings.blob_segment_bytes);
+        let blobs = blobs.map_err(|e| format!("blob directory: {e}"))?;
+        let loaded = image::load(&*store, (at.family, image), blobs, self.is_simulated()).await?;
+        let reborn = self.aside(move || loaded.reborn(&rebirth)).await.map_err(|e| e.to_string())?;
+        let (state, index) =
+            reborn.map_err(|e| format!("the image {} does not fit: {e}", image.chain.dir(at.family)))?;
+        let at = LogEnd { term: image.term.saturating_add(1), index };
+        // On a task of its own: a replica that is half created must not be cancelled.
+        let node = self.clone();
+        let seeded = self.tasks.spawn(async move {
+            let _changing = node.changing.lock().await;
+            if node.replica(spec.partition).is_none() {
+                node.adopt(node.host.seed_group(group, at, state).await.map_err(|e| e.to_string())?);
+                node.meet();
+            }
+            Ok(image)
+        });
+        seeded.await.map_err(|e| e.to_string())?
+    }
+
+    /// As [`Metanode::objects`], with stamps.
+    pub(super) async fn object_lives(
+        &self,
+        group: PartitionId,
+        after: Option<ObjectId>,
+        limit: u32,
+    ) -> Result<NodeReply, Refusal> {
+        let replica = self.replica(group).ok_or(FsError::NotFound)?;
+        replica.barrier().await?;
+        let (p, limit) = (replica.group.read(|m| m.partition().map(|p| p.freeze()))?, limit.clamp(1, 65_536) as usize);
+        let lives = self.aside(move || p.objects(after, limit).into_iter().filter_map(|id| p.life_of(id)).collect());
+        Ok(NodeReply::Lives(lives.await?))
+    }
+
+    pub(super) async fn files_of(&self, group: PartitionId, objects: Vec<ObjectId>) -> Result<NodeReply, Refusal> {
+        let replica = self.replica(group).ok_or(FsError::NotFound)?;
+        let _turn = self.counting.acquire().await; // it is never closed
+        replica.barrier().await?;
+        let p = replica.group.read(|m| m.partition().map(|p| p.freeze()))?;
+        Ok(NodeReply::Files(self.aside(move || p.files_of(&objects.into_iter().collect())).await?))
+    }
+}
