@@ -220,6 +220,8 @@ csi:
       type: RollingUpdate
       rollingUpdate: {maxUnavailable: 1}
     terminationGracePeriodSeconds: 30
+  # Serve VolumeSnapshots: true, false, or auto = if the cluster has their CRDs. The chart installs neither these nor the snapshot controller.
+  snapshots: auto
   sidecars:
     provisioner:
       image: {repository: registry.k8s.io/sig-storage/csi-provisioner, tag: v6.3.0, digest: "", pullPolicy: IfNotPresent}
@@ -231,6 +233,10 @@ csi:
       resources: *sidecar
     resizer:
       image: {repository: registry.k8s.io/sig-storage/csi-resizer, tag: v2.2.0, digest: "", pullPolicy: IfNotPresent}
+      extraArgs: []
+      resources: *sidecar
+    snapshotter:
+      image: {repository: registry.k8s.io/sig-storage/csi-snapshotter, tag: v8.4.0, digest: "", pullPolicy: IfNotPresent}
       extraArgs: []
       resources: *sidecar
     registrar:

@@ -29,6 +29,7 @@ stores:
   - {name: other, url: "https://s3.example.com/b", existingSecret: other, sessionTokenField: token}
 csi:
   capacityPool: 100TiB
+  snapshots: true
   driver: {fsGroupPolicy: File, storageCapacity: true, seLinuxMount: true}
   controller: {extraArgs: ["--group-socket"], forgotten: {remove: true, afterHours: 72}}
   node:

@@ -152,6 +152,12 @@ groups:
         annotations:
           summary: Volume {{ $labels.volume }} is nearly full.
           runbook: docs/troubleshooting.md#fusefsvolumenearlyfull
+      - alert: FusefsBackupLate
+        expr: max by (job, volume) (fusefs_backup_unsaved_seconds - fusefs_backup_interval_seconds) >= 240
+        labels: {severity: warning}
+        annotations:
+          summary: Volume {{ $labels.volume }} has changes that no backup has saved.
+          runbook: docs/troubleshooting.md#fusefsbackuplate
       - alert: FusefsFault
         expr: fusefs_problems{key!~"space|memory|disk|objects"} > 0
         for: 30m

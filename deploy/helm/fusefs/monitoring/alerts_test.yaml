@@ -206,3 +206,20 @@ tests:
             exp_annotations:
               summary: The keys of the object stores end soon, and the cloud gives no newer ones.
               runbook: docs/troubleshooting.md#fusefscredentialsend
+
+  - name: a volume whose backups fail, and one that is backed up once an hour
+    interval: 1m
+    input_series:
+      - {series: 'fusefs_backup_unsaved_seconds{job="masters", instance="a", volume="stuck"}', values: '0+60x20'}
+      - {series: 'fusefs_backup_interval_seconds{job="masters", instance="a", volume="stuck"}', values: '60x20'}
+      - {series: 'fusefs_backup_unsaved_seconds{job="masters", instance="a", volume="hourly"}', values: '0+60x20'}
+      - {series: 'fusefs_backup_interval_seconds{job="masters", instance="a", volume="hourly"}', values: '3600x20'}
+    alert_rule_test:
+      - {alertname: FusefsBackupLate, eval_time: 4m, exp_alerts: []}
+      - alertname: FusefsBackupLate
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: masters, volume: stuck}
+            exp_annotations:
+              summary: Volume stuck has changes that no backup has saved.
+              runbook: docs/troubleshooting.md#fusefsbackuplate

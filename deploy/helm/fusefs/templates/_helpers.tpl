@@ -272,6 +272,12 @@ securityContext:
   {{- include "fusefs.unprivileged" . | nindent 2 }}
 {{- end }}
 
+{{/* Non-empty if the controller serves VolumeSnapshots. Its sidecar does not start without their CRDs. */}}
+{{- define "fusefs.snapshots" -}}
+{{- $mode := toString .Values.csi.snapshots }}
+{{- if and .Values.csi.sidecars.snapshotter (or (eq $mode "true") (and (eq $mode "auto") (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1"))) }}yes{{ end }}
+{{- end }}
+
 {{/* The pod of a Job that gives the masters a command. */}}
 {{- define "fusefs.commandPod" -}}
 serviceAccountName: {{ include "fusefs.fullname" . }}-server

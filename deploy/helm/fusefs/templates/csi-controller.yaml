@@ -140,6 +140,13 @@ spec:
           volumeMounts:
             - {name: csi, mountPath: /csi}
             {{- include "fusefs.apiMount" . | nindent 12 }}
+        {{- if include "fusefs.snapshots" . }}
+        - name: snapshotter
+          {{- include "fusefs.sidecar" (dict "root" $ "name" "snapshotter" "args" (concat (list "--timeout=120s") $elect)) | nindent 10 }}
+          volumeMounts:
+            - {name: csi, mountPath: /csi}
+            {{- include "fusefs.apiMount" . | nindent 12 }}
+        {{- end }}
         - name: livenessprobe
           {{- include "fusefs.sidecar" (dict "root" $ "name" "livenessprobe" "args" (list "--health-port=9808" "--probe-timeout=9s")) | nindent 10 }}
           volumeMounts:

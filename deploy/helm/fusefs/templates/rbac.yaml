@@ -44,6 +44,13 @@ rules:
   - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch]}
+  {{- if include "fusefs.snapshots" . }}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots, volumesnapshotclasses], verbs: [get, list, watch]}
+  # The provisioner holds a finalizer on the snapshot that it restores.
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [update]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, update, patch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -69,6 +76,9 @@ rules:
     resources: [leases]
     resourceNames: [csi-fusefs-io, external-attacher-leader-csi-fusefs-io, external-resizer-csi-fusefs-io]
     verbs: [get, update, patch]
+  {{- if include "fusefs.snapshots" . }}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [external-snapshotter-leader-csi-fusefs-io], verbs: [get, update, patch]}
+  {{- end }}
   {{- if eq .Values.runtime "pod" }}
   # Fuse pods get a new image after the node plugins.
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ $full }}-csi-node], verbs: [get]}
