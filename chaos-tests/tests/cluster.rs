@@ -3,6 +3,7 @@
 //! Each test needs a process of its own: `wires` starts this executable again in another network.
 
 mod acls;
+mod backup;
 mod barriers;
 mod coherence;
 mod costs;

@@ -59,11 +59,38 @@ fn read(archive: &Path) -> Result<()> {
         let compared = compare_features(&client.mountpoint, &dir, &program);
         compared.with_context(|| format!("the mount says: {}", client.child.log_tail()))?;
     }
+    let tree = manifest(&client.mountpoint)?;
     client.stop()?;
     eventually(SOON, || Ok(dead.lines().all(|o| !objects.join(o).exists()))).context("objects of the deleted file")?;
+    fusefs(&dir, &program, "fsck dev --read-data")?;
+    let early = fusefs(&dir, &program, "snapshot create dev early").err().context("a snapshot before the upgrade")?;
+    ensure!(format!("{early:#}").contains("have run this version for"), "{early:#}");
+    servers.kill_all();
+    restore_from_backup(&dir, &program, &tree).context("after a restore")
+}
+
+fn fusefs(dir: &ClusterDir, program: &Path, line: &str) -> Result<String> {
     let (masters, token) = (dir.master_addrs().join(","), dir.token_file().display().to_string());
-    let fsck = ["fsck", "dev", "--read-data", "--master", &masters, "--token-file", &token];
-    sh(Path::new(PLACE), &program.display().to_string(), &fsck).map(drop)
+    let args: Vec<&str> = line.split(' ').chain(["--master", &masters, "--token-file", &token]).collect();
+    sh(Path::new(PLACE), &program.display().to_string(), &args)
+}
+
+/// The upgraded cluster backs the volume up by itself. Then everything but the objects is erased, and restored.
+fn restore_from_backup(dir: &ClusterDir, program: &Path, tree: &Manifest) -> Result<()> {
+    let env = ["FUSEFS_LEVEL_AFTER_MS", "FUSEFS_BACKUP_MS"].map(|name| (name.to_owned(), "1000".to_owned()));
+    let mut servers = ProcessCluster::new(dir, program, &env)?;
+    servers.start()?;
+    eventually(SOON, || Ok(fusefs(dir, program, "backup list")?.contains("dev@"))).context("the first backup")?;
+    ensure!(servers.kill_all() == 2, "a server had ended before");
+    let erased = [dir.master_dir(0), dir.metanode_dir(0), Path::new(PLACE).join("state"), Path::new(PLACE).join("mnt")];
+    erased.iter().try_for_each(fs::remove_dir_all)?;
+    servers.start()?;
+    fusefs(dir, program, &format!("backup restore local {} --yes --force", dir.objects_dir().display()))?;
+    let mut client = mount(dir, program)?;
+    let changed = differences(tree, &manifest(&client.mountpoint)?);
+    ensure!(changed.is_empty(), "{changed:#?}");
+    client.stop()?;
+    fusefs(dir, program, "fsck dev --read-data").map(drop)
 }
 
 /// A text of the archive.

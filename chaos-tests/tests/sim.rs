@@ -3,8 +3,8 @@
 
 use fusefs_chaos_tests::sim::{
     FAULTS, GRAY, INTERRUPTIONS, MOVES, PACES, Planted, SICKNESSES, Sabotage, SimOutcome, SimPlan, SimWork, Situation,
-    WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_fences, run_masters, run_moves, run_pending, run_sessions,
-    run_situation, run_wires,
+    WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_fences, run_masters, run_moves, run_pending, run_points,
+    run_sessions, run_situation, run_wires,
 };
 use fusefs_meta_state::Faults;
 use fusefs_metanode::MetanodeSettings;
@@ -243,6 +243,20 @@ fn sim_replicas_that_move_lose_nothing_and_leave_nothing() {
         assert!(count < 100 || counts.get(needed) > 0, "in {count} seeds there were no {needed}");
     }
     assert!(counts.get("histories too hard to judge") * 20 <= count, "the search gives up too often");
+}
+
+#[test]
+fn sim_restore_points_survive_moves_and_deposed_masters() {
+    trace();
+    let (first, count) = some_of(1, 2);
+    let (counts, failed) = seeds(first, count, run_points);
+    if let Some((seed, why)) = failed {
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_restore_points");
+    }
+    println!("{count} seeds\n{counts}");
+    for needed in ["clones checked", "objects that points need", "images with changes loaded", "whole images loaded"] {
+        assert!(count < 4 || counts.get(needed) > 0, "in {count} seeds there were no {needed}");
+    }
 }
 
 /// An order to change members names the place in the log of those that it was made from. A group that does not look at

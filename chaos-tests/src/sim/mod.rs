@@ -188,7 +188,15 @@ pub fn run_sessions(seed: u64, sabotage: Sabotage) -> Result<SimOutcome, String>
 /// # Errors
 /// What was wrong.
 pub fn run_moves(seed: u64, planted: Planted) -> Result<SimOutcome, String> {
-    watched_for(MOVES_LIMIT, moves::play(seed, planted))
+    watched_for(MOVES_LIMIT, moves::play(seed, planted, false))
+}
+
+/// Plays one seed of moves while backups and snapshots are made.
+///
+/// # Errors
+/// What was wrong.
+pub fn run_points(seed: u64) -> Result<SimOutcome, String> {
+    watched_for(MOVES_LIMIT, moves::play(seed, Planted::default(), true))
 }
 
 /// Plays one seed of a situation in which a certain bug of moves does harm.

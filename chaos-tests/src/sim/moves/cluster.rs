@@ -17,6 +17,7 @@ use bytes::Bytes;
 use fusefs_cluster_state::{
     ClusterCommand, ClusterOutcome, ClusterState, LEVEL, command::CreateVolume, record::Partition,
 };
+use fusefs_data_path::object::MemoryStore;
 use fusefs_meta_client::{Components as ClientParts, MasterClient, MetaClient, MetaSettings};
 use fusefs_metanode::{Metanode, MetanodeComponents, MetanodeSettings, NodeIdentity, Planted};
 use fusefs_raft_host::{Disk, HostComponents, MemNet, MemNetSettings, PeerHandler, PeerNet, SimDisk, Timers};
@@ -26,7 +27,10 @@ use fusefs_types::{
     ops::{Envelope, Refusal},
 };
 use std::{
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 use tokio::time::Instant;
@@ -92,6 +96,8 @@ pub struct MoveCluster {
     pub store: Arc<SimStore>,
     /// The masters.
     pub masters: Arc<MasterPair>,
+    /// The store as the masters know it: for catalogs and images. Its name is unique in the process.
+    pub record: StoreRecord,
     machines: Mutex<Vec<Machine>>,
     planted: Planted,
     seed: u64,
@@ -128,7 +134,10 @@ impl MoveCluster {
             starts: 0,
         };
         let net = Net::new(seed ^ 0x0e8, Sabotage::Nothing);
+        static CLUSTERS: AtomicU64 = AtomicU64::new(0);
+        let endpoint = format!("moves-{:016x}", CLUSTERS.fetch_add(1, Ordering::Relaxed));
         let cluster = Arc::new(MoveCluster {
+            record: StoreRecord { endpoint, ..store() },
             masters: MasterPair::start(seed, &net),
             store: SimStore::new(seed, &net),
             net,
@@ -150,7 +159,7 @@ impl MoveCluster {
     async fn create_volume(&self) -> Result<(), String> {
         let commit = |command: ClusterCommand| self.masters.commit(&command).map_err(|r| r.message);
         let ClusterOutcome::Store(id) = commit(ClusterCommand::ReserveStore)? else { return Err("no store".into()) };
-        commit(ClusterCommand::AddStore(StoreRecord { id, ..store() }))?;
+        commit(ClusterCommand::AddStore(StoreRecord { id, ..self.record.clone() }))?;
         let spec = VolumeSpec {
             name: VOLUME.into(),
             store: store().name,
@@ -344,6 +353,8 @@ impl MoveCluster {
     pub fn end(&self) {
         (0..NODES).for_each(|n| self.kill(n, None));
         self.masters.end();
+        let images = MemoryStore::named(&self.record.endpoint);
+        images.keys().iter().for_each(|key| images.tamper(key, None));
     }
 }
 

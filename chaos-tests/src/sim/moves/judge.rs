@@ -37,7 +37,7 @@ pub async fn settle(cluster: &MoveCluster, within_ms: u64) -> Result<(), String>
 
 /// What is not in order with replicas now; None = nothing.
 async fn wrong(cluster: &MoveCluster) -> Option<String> {
-    let (partitions, on_paper) = cluster.masters.view(|s| (of_volume(s), wrong_on_paper(cluster, s)));
+    let (partitions, on_paper) = cluster.masters.view(|s| (of_volume(s, VOLUME), wrong_on_paper(cluster, s)));
     if on_paper.is_some() {
         return on_paper;
     }
@@ -68,8 +68,8 @@ async fn wrong(cluster: &MoveCluster) -> Option<String> {
     None
 }
 
-fn of_volume(s: &ClusterState) -> Vec<Partition> {
-    let volume = s.live_volume(VOLUME);
+fn of_volume(s: &ClusterState, name: &str) -> Vec<Partition> {
+    let volume = s.live_volume(name);
     volume.into_iter().flat_map(|v| &v.partitions).filter_map(|p| s.partition(*p).cloned()).collect()
 }
 
@@ -86,7 +86,7 @@ fn wrong_on_paper(cluster: &MoveCluster, s: &ClusterState) -> Option<String> {
     if let Some((replica, doomed)) = s.doomed().find(|(_, d)| runs(d.node)) {
         return Some(format!("replica {replica} is not destroyed yet: {doomed:?}"));
     }
-    for p in of_volume(s) {
+    for p in of_volume(s, VOLUME) {
         let good = |(_, node): &&(ReplicaId, NodeId)| runs(*node) && s.duty(*node).is_none();
         let (well, wish) = (p.members.iter().filter(good).count(), s.wish(volume) as usize);
         if (well, p.members.len()) != (wish, wish) {
@@ -108,12 +108,12 @@ async fn members(cluster: &MoveCluster, partition: PartitionId) -> Option<GroupM
 
 /// Waits until no partition has transactions, locks or orphans. Then all records must fit together, and all replicas
 /// must be equal.
-pub async fn agree(cluster: &MoveCluster) -> Result<(), String> {
+pub async fn agree(cluster: &MoveCluster, volume: &str) -> Result<(), String> {
     let mut last = String::new();
     for _ in 0..REST_LOOKS {
         pause_ms(LOOK_MS).await;
         // Anew each time: a replica that was unwell for the short grace may still be replaced.
-        let partitions = cluster.masters.view(of_volume);
+        let partitions = cluster.masters.view(|s| of_volume(s, volume));
         let (mut reports, mut busy): (Vec<FsckReport>, Vec<String>) = Default::default();
         for p in &partitions {
             let mut digests = BTreeSet::new();

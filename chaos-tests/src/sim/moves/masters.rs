@@ -151,6 +151,7 @@ impl MasterPair {
             advertise: MASTERS[n].into(),
             heal_grace_ms: GRACE_MS,
             level_after_ms: 1_000,
+            backup_ms: 0, // `points` sets an interval for its volume
             ..MasterSettings::new("/nowhere")
         };
         let (clock, rng) = (SimClock::new(Instant::now(), 0), SimRng::new(self.rng.below(u64::MAX)));

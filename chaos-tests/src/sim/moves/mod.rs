@@ -9,6 +9,7 @@ mod cluster;
 mod gray;
 mod judge;
 mod masters;
+mod points;
 pub mod situations;
 
 use crate::sim::{
@@ -66,11 +67,12 @@ pub const MOVES: [&str; 6] = [
     "volumes with one replica more",
 ];
 
-/// Plays one seed.
-pub async fn play(seed: u64, planted: Planted) -> Result<SimOutcome, String> {
+/// Plays one seed. `with_points`: backups and snapshots are made all the time, and are checked at the end.
+pub async fn play(seed: u64, planted: Planted, with_points: bool) -> Result<SimOutcome, String> {
     let cluster = MoveCluster::new(seed, planted).await?;
     let (begun, story) = (Instant::now(), Story { rng: SimRng::new(seed ^ 0x5707), cluster: cluster.clone() });
-    let result = story.history(seed).await;
+    let history = story.history(seed);
+    let result = if with_points { points::beside(&cluster, seed, history).await } else { history.await };
     cluster.end();
     cluster.net.counts.more("simulated seconds", begun.elapsed().as_secs());
     if let Some(first) = cluster.net.violations().into_iter().next() {
@@ -146,7 +148,7 @@ impl Story {
         for worker in &workers {
             worker.client.close(0).await.map_err(|e| format!("a session does not close: {}", e.message))?;
         }
-        judge::agree(cluster).await.map(|()| trace)
+        judge::agree(cluster, VOLUME).await.map(|()| trace)
     }
 
     /// Has replicas move, with other faults before and behind the beginning. `ended`: a session that is revoked.

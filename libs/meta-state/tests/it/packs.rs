@@ -6,7 +6,9 @@ use fusefs_meta_state::{
     gc::packs::{ExtentPlace, Wanted},
 };
 use fusefs_types::{
-    FsError, Ino, ObjectId, limits,
+    FsError, Ino, ObjectId, PartitionId,
+    backup::Rebirth,
+    limits,
     ops::{CopyRange, Read, ReadReply, Write, WriteReply},
     txn::{Internal, PackedExtent},
 };
@@ -220,6 +222,30 @@ fn a_pack_that_was_given_up_is_never_named_and_the_planted_bug_is_caught() {
     let r = follow(&steps, Faults::default()).unwrap();
     assert_eq!((r.p.usage().objects, r.p.usage().inline_bytes, r.deleted.len()), (1, 0, 1));
     assert!(follow(&steps, Faults { late_packs: true, ..Faults::default() }).is_err());
+}
+
+#[test]
+fn a_recovery_deletes_nothing_that_a_point_needs() {
+    let mut r = Rig::new();
+    let file = r.file(ROOT, "f");
+    r.commit(file, 0, vec![inline(0, &[7; 100])]).unwrap();
+    // The lost replicas have finished this pack, and a restore point has their state.
+    let finished = upload(&mut r, true).id;
+    r.p.skip_lost();
+    assert_eq!(r.p.life_of(finished), None);
+    upload(&mut r, true);
+    assert_eq!(r.p.dead_objects(None), []);
+}
+
+#[test]
+fn a_clone_never_gives_up_a_pack_of_its_source() {
+    let mut r = Rig::new();
+    let file = r.file(ROOT, "f");
+    r.commit(file, 0, vec![inline(0, &[7; 100])]).unwrap();
+    let unfinished = upload(&mut r, true).id;
+    let rebirth = Rebirth { partitions: vec![(r.p.id(), PartitionId(9))], ..Rebirth::default() };
+    assert_eq!(r.p.objects(None, 10), [unfinished]);
+    assert_eq!(r.p.freeze().reborn(&rebirth, 1000).unwrap().objects(None, 10), []);
 }
 
 #[test]

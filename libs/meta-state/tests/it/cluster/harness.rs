@@ -4,6 +4,7 @@
 mod checking;
 mod delegates;
 mod holding;
+mod points;
 mod trees;
 
 pub use delegates::Bug;

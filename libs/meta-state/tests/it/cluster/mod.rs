@@ -4,6 +4,7 @@
 
 mod check;
 mod harness;
+mod points;
 mod session;
 
 use fusefs_meta_state::Faults;
