@@ -16,8 +16,14 @@ use fusefs_types::{
     cluster::{LogEnd, NodeReply, ReplicaSpec},
     ops::Refusal,
 };
-use std::sync::Arc;
-use tokio::{sync::watch, time::Instant};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+
+/// How long a seed waits for other changes of this node's replicas before it answers that it is still loading.
+const BUSY_MAX: Duration = Duration::from_millis(500);
 
 impl Metanode {
     pub(super) async fn point_step(
@@ -77,7 +83,8 @@ impl Metanode {
         seed: ReplicaSeed,
     ) -> Result<NodeReply, Refusal> {
         let transfer = {
-            let _changing = self.changing.lock().await;
+            // Another seed may be writing a large checkpoint. The masters would take silence for a failure.
+            let Ok(_changing) = timeout(BUSY_MAX, self.changing.lock()).await else { return Ok(NodeReply::Ok) };
             if self.admit_replica(&spec, false)? {
                 return Ok(NodeReply::Image(seed.image));
             }
