@@ -68,9 +68,9 @@ async fn put_all(store: &dyn ObjectStore, part: &str, mut payloads: Receiver<(Ve
     let (mut n, mut bytes) = (0, 0);
     while let Some((payload, is_last)) = payloads.recv().await {
         let key = format!("{part}.{n}");
-        let put = store.put(&key, objects::seal(&key, &payload, is_last), PutMode::Any).await;
-        put.map_err(|error| format!("cannot write the image {key}: {error}"))?;
         (n, bytes) = (n + 1, bytes + payload.len() as u64);
+        let put = store.put(&key, objects::seal(&key, payload, is_last), PutMode::Any).await;
+        put.map_err(|error| format!("cannot write the image {key}: {error}"))?;
     }
     Ok(bytes)
 }

@@ -10,8 +10,8 @@ const MAGIC: &[u8; 4] = b"FFIM";
 const VERSION: u8 = 1;
 /// Magic number, version, and whether it is the last object of its part.
 const HEADER_BYTES: usize = 6;
-/// Most payload of one object.
-pub(super) const PAYLOAD_BYTES: usize = 4 << 20;
+/// Most payload of one object. An upload has three in memory.
+pub(super) const PAYLOAD_BYTES: usize = 2 << 20;
 
 /// Key of an object without its number. `before` is 0 for the first part of a chain.
 pub(super) fn part_key(dir: &str, part: u64, before: u64) -> String {
@@ -23,11 +23,11 @@ fn checksum(key: &str, body: &[u8]) -> [u8; 4] {
     crc32c::crc32c_append(crc32c::crc32c(key.as_bytes()), body).to_le_bytes()
 }
 
-pub(super) fn seal(key: &str, payload: &[u8], is_last: bool) -> Bytes {
+pub(super) fn seal(key: &str, payload: Vec<u8>, is_last: bool) -> Bytes {
     let mut body = Vec::with_capacity(HEADER_BYTES + payload.len() + 4);
     body.put_slice(MAGIC);
     body.put_slice(&[VERSION, u8::from(is_last)]);
-    body.put_slice(payload);
+    body.put_slice(&payload);
     let crc = checksum(key, &body);
     body.put_slice(&crc);
     body.into()

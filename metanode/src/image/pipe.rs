@@ -9,7 +9,7 @@ use tokio::sync::mpsc::{
 };
 
 /// Objects that wait between the two sides.
-const WAITING_MAX: usize = 2;
+const WAITING_MAX: usize = 1;
 /// The same in the simulation, where one side runs to its end before the other begins.
 const WAITING_INLINE_MAX: usize = 1 << 20;
 
