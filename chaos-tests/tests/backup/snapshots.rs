@@ -1,14 +1,15 @@
 //! Snapshots and clones on real mounts.
 
-use super::{ENV, ONE, SOON, ensure_tree, ensure_volume, fill, json, meta_files, refusal, run, start_far};
+use super::{ENV, ONE, SOON, ensure_tree, ensure_volume, fill, json, meta_files, refusal, run, start_far, write};
 use anyhow::{Result, ensure};
 use fusefs_chaos_tests::{
     replay::proxy::GateMode,
     stack::{Stack, eventually},
+    tree::manifest,
 };
 use fusefs_local_cluster::Shape;
 use nix::sys::signal::Signal;
-use std::time::Duration;
+use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 #[test]
 fn snapshots_and_clones_outlive_their_sources_and_leave_nothing() -> Result<()> {
@@ -74,6 +75,43 @@ fn a_snapshot_survives_a_pause_of_the_store_and_kills_of_all_servers() -> Result
 }
 
 #[test]
+fn a_point_after_a_restart_and_a_clone_that_grows_keep_the_small_files() -> Result<()> {
+    let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0")])?;
+    let settings = stack.tmp().join("metanode.toml");
+    fs::write(&settings, "checkpoint_bytes = 65536")?;
+    let mut metanode = stack.servers.metanodes.remove(0).env("FUSEFS_CONFIG", &settings.display().to_string());
+    metanode.kill();
+    metanode.start()?;
+    metanode.wait_http("/readyz")?;
+    stack.servers.metanodes.push(metanode);
+    run(&stack, "volume create work --partitions 1")?;
+    let small = |dir: &Path, count: usize| {
+        fs::create_dir(dir)?;
+        (0..count).try_for_each(|n| write(&dir.join(format!("{n:0>200}")), format!("{dir:?} {n}").as_bytes()))
+    };
+    let mount = stack.mount("work", &[])?;
+    for dir in ["first", "removed", "last"] {
+        small(&stack.at(mount).join(dir), 60)?;
+    }
+    run(&stack, "snapshot create work before --now")?;
+    fs::remove_dir_all(stack.at(mount).join("removed"))?;
+    // So much log that a checkpoint follows, which does not tell what was removed.
+    (0..200).try_for_each(|n| write(&stack.at(mount).join("log"), &[n; 4000]))?;
+    let tree = manifest(stack.at(mount))?;
+    stack.clients[mount].stop()?;
+    ensure!(stack.servers.kill_all() == 2, "a server had ended before");
+    stack.servers.start()?;
+    eventually(SOON, || run(&stack, "snapshot create work after --now").map(|_| true))?;
+    let chains: BTreeSet<_> = meta_files(&stack, "images")?.iter().map(|f| f.parent().map(Path::to_owned)).collect();
+    ensure!(chains.len() == 2, "a replica that has loaded a later checkpoint has extended the image");
+    run(&stack, "volume create copy --from after")?;
+    let copy = stack.mount("copy", &[])?;
+    small(&stack.at(copy).join("new"), 400)?;
+    fs::remove_dir_all(stack.at(copy).join("new"))?;
+    ensure_volume(&mut stack, "copy", &tree)
+}
+
+#[test]
 fn no_sweep_deletes_the_objects_of_a_deleted_volume_s_snapshot() -> Result<()> {
     let sweeps = [("FUSEFS_SWEEP_GRACE_MS", "1000"), ("FUSEFS_SECOND_SWEEP_MS", "3000")];
     let mut stack = Stack::start_with(ONE, &[ENV, &sweeps].concat())?;
@@ -102,7 +140,7 @@ fn a_snapshot_is_acknowledged_with_its_catalog_and_goes_only_where_the_marker_is
     let mount = stack.mount("work", &[])?;
     fill(stack.at(mount), "second")?;
     let images = meta_files(&stack, "images")?;
-    std::fs::remove_file(stack.bucket_dir().join("fusefs-marker"))?;
+    fs::remove_file(stack.bucket_dir().join("fusefs-marker"))?;
     let said = refusal(&stack, "snapshot create work second --now")?;
     ensure!(said.contains("fusefs-marker"), "{said}");
     ensure!(meta_files(&stack, "images")? == images, "an image was uploaded");

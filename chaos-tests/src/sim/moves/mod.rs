@@ -71,7 +71,7 @@ pub const MOVES: [&str; 6] = [
 pub async fn play(seed: u64, planted: Planted, with_points: bool) -> Result<SimOutcome, String> {
     let cluster = MoveCluster::new(seed, planted).await?;
     let (begun, story) = (Instant::now(), Story { rng: SimRng::new(seed ^ 0x5707), cluster: cluster.clone() });
-    let history = story.history(seed);
+    let history = story.history(seed, with_points);
     let result = if with_points { points::beside(&cluster, seed, history).await } else { history.await };
     cluster.end();
     cluster.net.counts.more("simulated seconds", begun.elapsed().as_secs());
@@ -102,7 +102,7 @@ struct Story {
 
 impl Story {
     /// Returns the hash of the history.
-    async fn history(&self, seed: u64) -> Result<u64, String> {
+    async fn history(&self, seed: u64, with_points: bool) -> Result<u64, String> {
         let (cluster, book) = (&self.cluster, Arc::<Book>::default());
         let mut workers = Vec::new();
         for n in 0..CLIENTS {
@@ -115,7 +115,7 @@ impl Story {
         let work = |w: SimClient| tokio::spawn(go_on(w, SimRng::new(self.rng.below(u64::MAX)), over.clone()));
         let running: Vec<_> = workers.into_iter().map(work).collect();
         let mut writing = None;
-        if seed.is_multiple_of(WRITER_ONE_IN) {
+        if with_points || seed.is_multiple_of(WRITER_ONE_IN) {
             let worker = SimClient::new(WRITER, cluster.mount(WRITER).await?, cluster, &book, seed);
             let files = FileClient::new(worker, &cluster.store, seed, false).await?;
             writing = Some(tokio::spawn(write_on(files, SimRng::new(seed ^ 0x3417e), over.clone())));
@@ -136,7 +136,9 @@ impl Story {
         }
         if let Some(writing) = writing {
             let mut files = writing.await.map_err(|e| e.to_string())??;
-            files.audit().await?;
+            if !with_points {
+                files.audit().await?; // it expects that no object stays
+            }
             workers.push(files.worker);
         }
         for worker in &mut workers {

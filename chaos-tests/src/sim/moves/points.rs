@@ -3,7 +3,7 @@
 
 use super::{
     cluster::{MoveCluster, REPLICAS, VOLUME},
-    judge,
+    gray, judge,
 };
 use crate::sim::{
     env::{SimRng, pause_ms},
@@ -42,6 +42,9 @@ pub async fn beside(
         trace = history => trace?,
         () = take_snapshots(cluster, seed, &mut made) => return Err("the snapshots have ended".into()),
     };
+    gray::cure(cluster); // a disk that was out of its machine may still be full
+    ask(cluster, MasterCall::CreateSnapshot(VOLUME.into(), "last".into(), true)).await?;
+    made.push("last".into());
     ask(cluster, MasterCall::SetBackup(VOLUME.into(), Some(0), None)).await?;
     for (n, snapshot) in made.iter().take(CLONES).enumerate() {
         let (name, labels) = (format!("clone-{n}"), vec![(FROM_LABEL.into(), snapshot.clone())]);
