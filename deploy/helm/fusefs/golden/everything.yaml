@@ -710,6 +710,11 @@ rules:
   - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots, volumesnapshotclasses], verbs: [get, list, watch]}
+  # The provisioner holds a finalizer on the snapshot that it restores.
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [update]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, update, patch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -802,6 +807,7 @@ rules:
     resources: [leases]
     resourceNames: [csi-fusefs-io, external-attacher-leader-csi-fusefs-io, external-resizer-csi-fusefs-io]
     verbs: [get, update, patch]
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [external-snapshotter-leader-csi-fusefs-io], verbs: [get, update, patch]}
   # Fuse pods get a new image after the node plugins.
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [fusefs-files-csi-node], verbs: [get]}
   - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
@@ -1392,6 +1398,28 @@ spec:
             - --v=2
             - "--timeout=60s"
             - "--handle-volume-inuse-error=false"
+            - "--leader-election"
+            - "--leader-election-namespace=fusefs"
+          resources:
+            limits:
+              memory: 256Mi
+            requests:
+              cpu: 10m
+              memory: 32Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: csi, mountPath: /csi}
+            - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+        - name: snapshotter
+          image: "registry.k8s.io/sig-storage/csi-snapshotter:v8.4.0"
+          imagePullPolicy: IfNotPresent
+          args:
+            - --csi-address=/csi/csi.sock
+            - --v=2
+            - "--timeout=120s"
             - "--leader-election"
             - "--leader-election-namespace=fusefs"
           resources:
@@ -2341,6 +2369,12 @@ spec:
           annotations:
             summary: Volume {{ $labels.volume }} is nearly full.
             runbook: docs/troubleshooting.md#fusefsvolumenearlyfull
+        - alert: FusefsBackupLate
+          expr: max by (job, volume) (fusefs_backup_unsaved_seconds - fusefs_backup_interval_seconds) >= 240
+          labels: {severity: warning}
+          annotations:
+            summary: Volume {{ $labels.volume }} has changes that no backup has saved.
+            runbook: docs/troubleshooting.md#fusefsbackuplate
         - alert: FusefsFault
           expr: fusefs_problems{key!~"space|memory|disk|objects"} > 0
           for: 30m
