@@ -17,6 +17,7 @@ use crate::{
         notices::Notices,
         raft_net::Factory,
         traffic::Traffic,
+        window::SendWindows,
     },
     pace::Pace,
     raft::{PeerNode, Raft},
@@ -75,6 +76,7 @@ pub struct Host<M: Machine> {
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) addresses: Arc<Addresses>,
     pace: Arc<Pace>,
+    windows: Arc<SendWindows>,
     /// Bytes of the largest checkpoint here.
     pub(crate) largest: Arc<AtomicU64>,
     /// The disk had little room at the last look ([`Host::room`]).
@@ -159,6 +161,7 @@ impl<M: Machine> Host<M> {
         let clocks = Arc::new(Clocks::new(Arc::clone(&components.clock)));
         let host = Arc::new(Host {
             pace: Arc::new(Pace::new(settings.move_bytes_per_s)),
+            windows: Arc::default(),
             largest: Arc::default(),
             is_short: AtomicBool::new(false),
             settings,
@@ -317,6 +320,8 @@ impl<M: Machine> Host<M> {
             clock: Arc::clone(&self.components.clock),
             voters: store.voters(),
             pace: Arc::clone(&self.pace),
+            windows: Arc::clone(&self.windows),
+            heartbeat: self.settings.timers.heartbeat,
             copies: Mutex::new(BTreeMap::new()),
             stored: watch::Sender::default(),
             notices: Notices::default(),

@@ -28,7 +28,7 @@ use std::{
 use tokio::sync::Notify;
 
 /// Entries of one append call are at most about this large, besides the first.
-const APPEND_BYTES_MAX: usize = 2 << 20;
+const APPEND_BYTES_MAX: usize = 512 << 10;
 
 /// Log of one replica.
 #[derive(Clone)]

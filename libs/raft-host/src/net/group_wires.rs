@@ -5,8 +5,12 @@
 //! quorum's disks" while the leader's sync runs in parallel with replication. `docs/internals/replication.md` argues
 //! why the leader's may be missing.
 
-use super::{NetError, PeerAnswer, PeerBody, PeerNet, PeerReply, PeerRequest, notices::Notices, traffic::Traffic};
+use super::{
+    NetError, PeerAnswer, PeerBody, PeerNet, PeerReply, PeerRequest, notices::Notices, traffic::Traffic,
+    window::SendWindows,
+};
 use crate::{
+    codec::entry_bytes,
     disk::Disk,
     hard_state::ReplicaKey,
     log::{Log, LogStopped},
@@ -67,6 +71,10 @@ pub(crate) struct GroupWires {
     pub voters: Voters,
     /// Shared by all groups of the node.
     pub pace: Arc<Pace>,
+    /// Also shared by them.
+    pub windows: Arc<SendWindows>,
+    /// How long openraft waits for the answer to an append.
+    pub heartbeat: Duration,
     /// When a replica last took a part of a checkpoint.
     pub copies: Mutex<BTreeMap<u64, Instant>>,
     /// Up to where the others have said that their disks hold this leader's log, by replica: term and index.
@@ -194,11 +202,25 @@ impl GroupWires {
         *known = (known.0.max(sent.0), known.1.max(sent.1));
     }
 
+    fn may_append(&self) -> Result<(), NetError> {
+        if self.silent() { Err(NetError("this leader is stepping down".into())) } else { Ok(()) }
+    }
+
+    /// Sends an append once the peer's window has room. The more is queued on the link, the longer it may take.
+    async fn transmit(&self, to: &Member, rpc: AppendRequest) -> Result<PeerAnswer, NetError> {
+        if rpc.entries.is_empty() {
+            return self.ask(to, PeerBody::Append(rpc)).await;
+        }
+        let share = self.windows.reserve(to.node, rpc.entries.iter().map(entry_bytes).sum()).await;
+        self.may_append()?;
+        let patience = self.heartbeat + share.transfer_time;
+        let answer = tokio::time::timeout(patience, self.ask(to, PeerBody::Append(rpc))).await;
+        answer.unwrap_or_else(|_| Err(NetError("an append timed out".into())))
+    }
+
     /// Sends an append. The answer comes when what it says is true of a quorum's disks.
     pub(super) async fn append(&self, to: &Member, mut rpc: AppendRequest) -> Rpc<AppendReply> {
-        if self.silent() {
-            return Err(unreachable(&NetError("this leader is stepping down".into())));
-        }
+        self.may_append().map_err(|e| unreachable(&e))?;
         let carrying = rpc.entries.last().map(|last| self.traffic.begin(to.replica.0, last.log_id.index));
         self.notices.told(to.replica.0, rpc.leader_commit);
         for entry in &mut rpc.entries {
@@ -209,7 +231,7 @@ impl GroupWires {
         let upto = rpc.entries.last().map(|e| e.log_id.index).or(rpc.prev_log_id.map(|id| id.index));
         let (gate, term) = (self.gate(upto), rpc.vote.leader_id.term);
         let sent = (Instant::now(), self.clock.boot_ns());
-        match self.ask(to, PeerBody::Append(rpc)).await.map_err(|e| unreachable(&e))? {
+        match self.transmit(to, rpc).await.map_err(|e| unreachable(&e))? {
             PeerAnswer::Append(reply) => {
                 if !matches!(reply, AppendReply::HigherVote(_)) {
                     self.note_acked(to.replica.0, sent);

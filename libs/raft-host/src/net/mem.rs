@@ -48,6 +48,8 @@ struct MemNetState {
     mute: BTreeSet<NodeId>,
     /// Nodes of the earlier version.
     outdated: BTreeSet<NodeId>,
+    /// Nodes behind a slow link: its bytes per second, and until when it is busy.
+    narrow: BTreeMap<NodeId, (u64, Instant)>,
     delivered: u64,
     sent_bytes: u64,
 }
@@ -88,6 +90,7 @@ impl MemNet {
             deaf: BTreeSet::new(),
             mute: BTreeSet::new(),
             outdated: BTreeSet::new(),
+            narrow: BTreeMap::new(),
             delivered: 0,
             sent_bytes: 0,
         })))
@@ -136,6 +139,19 @@ impl MemNet {
     /// groups.
     pub fn outdate(&self, node: NodeId) {
         self.0.lock().outdated.insert(node);
+    }
+
+    /// Requests to a node queue on one link of so many bytes per second, also those whose callers give up.
+    pub fn narrow(&self, node: NodeId, bytes_per_s: u64) {
+        self.0.lock().narrow.insert(node, (bytes_per_s.max(1), Instant::now()));
+    }
+
+    /// When a request of this size has passed the slow link to a node, if there is one.
+    fn queue(&self, node: NodeId, bytes: usize) -> Option<Instant> {
+        let mut st = self.0.lock();
+        let (bytes_per_s, busy) = st.narrow.get_mut(&node)?;
+        *busy = Instant::now().max(*busy) + Duration::from_micros(bytes as u64 * 1_000_000 / *bytes_per_s);
+        Some(*busy)
     }
 
     /// Ends all cuts.
@@ -246,7 +262,13 @@ impl PeerNet for MemEndpoint {
         }
         // The receiver finishes what it began even if the caller gives up.
         let (request, serving) = (copy()?, net);
-        let served = tokio::spawn(async move { serving.deliver(from, node, request).await });
+        let passed = serving.queue(node, bytes.len());
+        let served = tokio::spawn(async move {
+            if let Some(at) = passed {
+                tokio::time::sleep_until(at).await;
+            }
+            serving.deliver(from, node, request).await
+        });
         match served.await {
             Ok(Some(reply)) => Ok(reply),
             // Lost: the caller's own timeout decides when to give up.

@@ -6,10 +6,12 @@ mod grpc;
 #[cfg(any(test, feature = "test-hooks"))]
 mod mem;
 pub(crate) mod notices;
+mod overdue;
 mod peers;
 mod pipeline;
 pub(crate) mod raft_net;
 pub(crate) mod traffic;
+pub(crate) mod window;
 
 pub use grpc::{GrpcNet, GrpcServer, GrpcSettings};
 #[cfg(any(test, feature = "test-hooks"))]

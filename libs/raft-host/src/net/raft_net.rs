@@ -4,6 +4,7 @@ use super::{
     PeerAnswer, PeerBody, SnapshotChunk,
     group_wires::{GroupWires, Rpc, unreachable},
     notices::{self, Carried},
+    overdue::{AppendSpan, Overdue},
     pipeline::Pipeline,
 };
 use crate::{
@@ -30,7 +31,7 @@ use tokio::time::Instant;
 const BACKOFF: Duration = Duration::from_millis(50);
 /// A follower that does not take news of a commit in time hears them with the next heartbeat.
 const NEWS_TIMEOUT: Duration = Duration::from_millis(250);
-/// One snapshot chunk. Installing may take longer: then the sender asks again until the receiver is done.
+/// One snapshot chunk, besides its transfer. Installing may take longer: then the sender asks again until it is done.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Failed chunks in one transfer before openraft gets an error. Its next transfer begins where the receiver is.
 const CHUNK_FAILURES_MAX: u32 = 20;
@@ -57,6 +58,7 @@ pub(crate) struct ReplicaWire {
     carried: Option<Carried>,
     /// There is one while it is ahead of openraft. The lock is never taken: openraft wants a wire that is `Sync`.
     pipeline: Mutex<Option<Pipeline>>,
+    overdue: Overdue,
 }
 
 impl ReplicaWire {
@@ -66,12 +68,22 @@ impl ReplicaWire {
     }
 
     fn new(links: Arc<GroupWires>, to: Member) -> ReplicaWire {
-        ReplicaWire { links, to, restores: false, carried: None, pipeline: Mutex::new(None) }
+        ReplicaWire {
+            links,
+            to,
+            restores: false,
+            carried: None,
+            pipeline: Mutex::new(None),
+            overdue: Overdue::default(),
+        }
     }
 
     async fn chunk(&self, chunk: SnapshotChunk) -> Result<PeerAnswer, super::NetError> {
+        // It takes no room: the last one is answered only when the checkpoint is installed.
+        let share = self.links.windows.bypass(self.to.node, chunk.data.len());
+        let patience = CHUNK_TIMEOUT + share.transfer_time;
         let body = if self.restores { PeerBody::Restore(chunk) } else { PeerBody::Snapshot(chunk) };
-        let Ok(result) = tokio::time::timeout(CHUNK_TIMEOUT, self.links.ask(&self.to, body)).await else {
+        let Ok(result) = tokio::time::timeout(patience, self.links.ask(&self.to, body)).await else {
             return Err(super::NetError("snapshot chunk timed out".into()));
         };
         if result.is_ok() {
@@ -200,7 +212,16 @@ impl RaftNetwork<Types> for ReplicaWire {
         }
         *self.pipeline.get_mut() = None;
         let (before, carried) = (self.carried.take(), Carried::by(&rpc));
-        let reply = self.links.append(&self.to, rpc).await?;
+        let reply = match AppendSpan::of(&rpc) {
+            None => self.links.append(&self.to, rpc).await?,
+            Some(span) => {
+                if let Some(late) = self.overdue.answer(span).await {
+                    return Ok(late); // `carried` stays empty: the follower has not heard this call's commit index
+                }
+                let (links, to) = (Arc::clone(&self.links), self.to.clone());
+                self.overdue.watch(span, Box::pin(async move { links.append(&to, rpc).await })).await?
+            }
+        };
         if matches!(reply, AppendReply::Success) {
             self.carried = carried.or(before);
         }
@@ -221,7 +242,7 @@ impl RaftNetwork<Types> for ReplicaWire {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
-        *self.pipeline.get_mut() = None;
+        (*self.pipeline.get_mut(), self.overdue) = (None, Overdue::default());
         let sending = self.send_file(vote, &snapshot.meta, *snapshot.snapshot);
         tokio::select! {
             biased;

@@ -8,6 +8,7 @@ mod found;
 mod groups;
 mod grpc;
 mod moves;
+mod narrow;
 mod pipeline;
 mod recover;
 mod resign;

@@ -24,6 +24,8 @@ use tokio::time::{Instant, sleep_until};
 const GREETING_BYTES_MAX: usize = 4 << 10;
 /// A caller that has said nothing for so long is gone: callers ask every few seconds whether the server is there.
 const SILENT_MAX: Duration = Duration::from_secs(30);
+/// While a request is arriving, the caller is told this often that the server is there.
+const REASSURE: Duration = Duration::from_secs(1);
 /// Messages that are handled before the answers to the first of them leave. While they cannot, no request is read.
 const TOGETHER_MAX: usize = 16;
 /// Calls of a connection at a time. Those of a mount have a lower limit (`Answers::admit`).
@@ -141,7 +143,7 @@ struct ServedConnection<A: Answers> {
 impl<A: Answers> ServedConnection<A> {
     async fn run(&mut self, stop: impl Future<Output = ()> + Send) -> io::Result<()> {
         let (mut stop, mut heard, mut fetched) = (pin!(stop), Instant::now(), 0);
-        let mut look = pin!(sleep_until(heard + SILENT_MAX));
+        let (mut look, mut reassured) = (pin!(sleep_until(heard + SILENT_MAX)), heard);
         loop {
             if self.waits >= TOGETHER_MAX {
                 self.send()?;
@@ -164,6 +166,11 @@ impl<A: Answers> ServedConnection<A> {
                         return Ok(());
                     }
                     heard = Instant::now();
+                    // The caller's own probe is queued behind this request, which may take seconds on a slow link.
+                    if self.admitted.is_some() && heard >= reassured + REASSURE {
+                        reassured = heard;
+                        self.add(0, Message::answer(0, |_| ()));
+                    }
                 }
                 // Nothing else is ready: the answers leave.
                 sent = poll_fn(|cx| self.output.poll(cx)), if !self.output.is_empty() => {

@@ -246,6 +246,25 @@ async fn a_silent_server_is_given_up_and_a_slow_one_is_not() {
     assert_eq!(answer, Ok(Bytes::from_static(b"x")));
 }
 
+/// The request fits into the buffers of the link, so the caller's socket shows no progress.
+#[tokio::test(start_paused = true)]
+async fn a_request_that_trickles_in_for_long_keeps_its_connection() {
+    let ([(from, to), (mut sent, mut back)], [(mut answers, mut onward), far]) = (wire(LONGEST), wire(LONGEST));
+    tokio::spawn(serve(far, Echo::default(), pending()));
+    tokio::spawn(async move { tokio::io::copy(&mut answers, &mut back).await });
+    tokio::spawn(async move {
+        let mut some = [0; 4 << 10];
+        while let Ok(n @ 1..) = sent.read(&mut some).await {
+            onward.write_all(&some[..n]).await.unwrap();
+            sleep_until(Instant::now() + Duration::from_millis(50)).await;
+        }
+    });
+    let (caller, begun) = (Caller::between(from, to, hello(), LONGEST).await.unwrap(), Instant::now());
+    let answer = caller.call(request(ECHO, &vec![1; ADMITTED_MAX])).await;
+    assert_eq!(answer.map(|bytes| bytes.len()), Ok(ADMITTED_MAX));
+    assert!(begun.elapsed() > Duration::from_secs(10));
+}
+
 #[tokio::test]
 async fn a_server_that_stops_answers_what_it_has_begun() {
     let ([(from, to), far], echo) = (wire(1 << 10), Echo::default());
