@@ -18,6 +18,7 @@ pub mod room;
 mod serve;
 mod server;
 mod settings;
+mod staging;
 mod work;
 
 pub use identity::{Identity, IdentityError};

@@ -102,6 +102,8 @@ pub struct Planted {
     pub pack_above: Option<u64>,
     /// Dead bytes of a partition's objects that are worth looking for, instead of 64 MiB.
     pub waste_min: Option<u64>,
+    /// Instead of `limits::STAGED_PER_PARTITION_BYTES`.
+    pub staged_max: Option<u64>,
 }
 
 impl Plant for Planted {
@@ -116,6 +118,7 @@ impl Plant for Planted {
         ignores_leases: false,
         pack_above: None,
         waste_min: None,
+        staged_max: None,
     };
 }
 

@@ -359,7 +359,7 @@ impl SessionState {
                     self.lease.poke();
                 }
                 if let Ask::Write(_, op, _) = ask
-                    && error.code() < 1000
+                    && (error.code() < 1000 || error == FsError::UseObject)
                 {
                     self.acks.lock().stored(partition.id, *op);
                 }

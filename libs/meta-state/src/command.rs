@@ -12,7 +12,7 @@ use fusefs_types::{
 };
 use std::collections::BTreeSet;
 
-/// Position of a command in the log; `n` = place inside a batched entry (below 65,536).
+/// Position of a command in the log; `n` = place inside a batched entry (below 32,768).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct LogPos {
     /// Raft term.
@@ -28,7 +28,7 @@ pub struct LogPos {
 pub struct BlobPut {
     /// Name: (log index, n), as in `Source::Inline`.
     pub key: BlobKey,
-    /// What it consists of, in order. Together at most 32 KiB.
+    /// What it consists of, in order. Together at most 32 KiB, unless it is staged.
     pub parts: Vec<BlobPart>,
 }
 
@@ -149,6 +149,8 @@ pub struct Cx {
     pub(crate) touched_blobs: BTreeSet<BlobKey>,
     /// Stored records that the command may still remove on top of what it names (`limits::CUT_BATCH`).
     pub(crate) cuts: usize,
+    /// The mutation's inline bytes are staged.
+    pub(crate) stages: bool,
 }
 
 impl Cx {
@@ -165,6 +167,7 @@ impl Cx {
             touched: BTreeSet::new(),
             touched_blobs: BTreeSet::new(),
             cuts: limits::CUT_BATCH,
+            stages: false,
         }
     }
     /// Stamp for an inode whose last one is `change`. A client that answers by itself may not know that others have

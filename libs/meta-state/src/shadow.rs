@@ -230,6 +230,7 @@ impl Shadow {
     /// some things that are not known here for absent.
     fn is_alone(&self, write: &Write) -> bool {
         match write {
+            _ if write.is_staged() => false,
             Write::Create(x) => self.may_create(x) && self.partition.plan(write) == WritePlan::Local,
             Write::Link(x) => self.is_whole(x.ino) && self.has_name(x.parent, x.ino),
             Write::Unlink(_) => true,

@@ -21,6 +21,10 @@ impl ObjectId {
     pub fn key(&self) -> String {
         format!("{:02x}/{}.{}-{}", self.shard(), self.session, self.incarnation, self.counter)
     }
+    /// Whether the leader of a partition has written the object, and not a client.
+    pub fn is_pack(&self) -> bool {
+        self.session.0 >> 127 != 0
+    }
     /// The two hex digits.
     pub fn shard(&self) -> u8 {
         (self.counter.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8

@@ -38,6 +38,14 @@ pub const OBJECT_HEADER_BYTES: usize = 64;
 pub const DISK_CACHE_BYTES_MIN: u64 = 64 << 20;
 /// Inline bytes of one commit.
 pub const INLINE_COMMIT_BYTES_MAX: usize = 16 << 10;
+/// Inline bytes of one commit that is staged: it has more than [`INLINE_COMMIT_BYTES_MAX`], and is packed soon.
+pub const STAGED_COMMIT_BYTES_MAX: usize = COMMAND_BYTES_MAX - (64 << 10);
+/// Up to so many dirty bytes of a file, mounts stage them instead of uploading an object.
+pub const STAGE_UP_TO_BYTES: usize = 256 << 10;
+/// Staged bytes of one partition before commits must use objects.
+pub const STAGED_PER_PARTITION_BYTES: u64 = 256 << 20;
+/// Staged bytes in all replicas of a metanode before the partitions that it leads stage no more.
+pub const STAGED_PER_NODE_BYTES: u64 = 1 << 30;
 /// Unpacked inline bytes of one partition before commits must use objects.
 pub const INLINE_BUDGET_BYTES: u64 = 1 << 30;
 /// Inline bytes of a partition from which on its leader packs them into objects.

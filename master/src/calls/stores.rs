@@ -11,7 +11,7 @@ use fusefs_cluster_state::{
 use fusefs_types::{
     FsError, StoreId, VolumeId,
     auth::Principal,
-    cluster::{MasterReply, StoreKind, StoreRecord, StoreSts, VOLUME_KEYS_CHECK},
+    cluster::{MasterReply, StoreKind, StoreRecord, StoreSts, VOLUME_KEYS_CHECK, VolumeState},
     ops::Envelope,
 };
 
@@ -162,7 +162,9 @@ impl Leading<'_> {
                 return halt(FsError::Unauthenticated, text);
             }
         };
-        let store = self.view(|s| s.store_of(volume, s.volume(volume)?.store));
+        // A pack that is made after the objects of a deleted volume were listed would stay in the store.
+        let store =
+            self.view(|s| s.store_of(volume, s.volume(volume).filter(|v| v.state != VolumeState::Deleting)?.store));
         let Some(store) = store else { return halt(FsError::NotFound, format!("no volume number {volume}")) };
         let credentials = match client {
             Some(session) => self.client_keys(session, &store).await?,

@@ -27,6 +27,7 @@ use crate::{
     },
     room::Room,
     settings::MetanodeSettings,
+    staging::Staging,
 };
 use fusefs_data_path::object::ObjectStore;
 use fusefs_meta_client::{MasterClient, Transport};
@@ -51,7 +52,7 @@ use tokio_util::task::TaskTracker;
 
 /// Sessions that a node attaches ahead of need at the same time.
 const ATTACHING_MAX: usize = 8;
-/// Partitions of a node that pack at the same time: small files, and what is left of mostly dead objects. After an
+/// Partitions of a node that pack at the same time: bytes that it holds, and bytes from other objects. After an
 /// upgrade all begin at once.
 const PACKING_MAX: [usize; 2] = [4, 1];
 /// Trees that are counted at the same time: clients need the other cores.
@@ -105,6 +106,7 @@ pub struct Metanode {
     pub(crate) health: PartitionHealth,
     /// Whether this node takes what makes its replicas larger.
     pub(crate) room: Room,
+    pub(crate) staging: Staging,
     pub(crate) stores: Mutex<BTreeMap<VolumeId, Arc<dyn ObjectStore>>>,
     /// See [`MetanodeComponents::store`].
     only_store: Option<Arc<dyn ObjectStore>>,
@@ -172,6 +174,7 @@ impl Metanode {
             None => Default::default(),
         };
         let node = Arc::new(Metanode {
+            staging: Staging::new(settings.planted.staged_max),
             settings,
             identity,
             host,

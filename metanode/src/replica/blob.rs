@@ -152,6 +152,28 @@ impl BlobRead {
         whole.truncate(end as usize);
         Ok(whole.split_off(self.skip as usize))
     }
+
+    /// Loads many, and each blob once: overwrites may have cut a staged one into hundreds of extents.
+    pub(crate) fn load_all<K>(mut reads: Vec<(K, BlobRead)>) -> Vec<(K, io::Result<Vec<u8>>)> {
+        let blob_of = |read: &BlobRead| (read.place.segment, read.place.offset);
+        reads.sort_by_key(|(_, read)| blob_of(read));
+        let (mut reads, mut loaded) = (reads.into_iter().peekable(), Vec::new());
+        while let Some((key, first)) = reads.next() {
+            let same = std::iter::from_fn(|| reads.next_if(|(_, read)| blob_of(read) == blob_of(&first)));
+            let others: Vec<(K, BlobRead)> = same.collect();
+            if others.is_empty() {
+                loaded.push((key, first.load()));
+                continue;
+            }
+            let whole = read_place(&first.segment, &first.place).map_err(|error| error.kind());
+            let cut = |read: &BlobRead| {
+                let part = whole.as_ref().map_err(|kind| *kind)?.get(read.skip as usize..);
+                Ok(part.and_then(|rest| rest.get(..read.len as usize)).ok_or(io::ErrorKind::InvalidInput)?.to_vec())
+            };
+            loaded.extend(std::iter::once((key, first)).chain(others).map(|(key, read)| (key, cut(&read))));
+        }
+        loaded
+    }
 }
 
 /// Blob store of one replica. Owned by the state machine: `put` and `free` happen in `apply`, [`BlobStore::find`] under
@@ -167,6 +189,8 @@ pub struct BlobStore {
     /// Segment being emptied and how far.
     victim: Option<(u64, u64)>,
     bytes: u64,
+    /// Those of them that are staged.
+    staged: u64,
     /// Blobs that go to memory before the full disk is asked again.
     overflow: u32,
 }
@@ -188,6 +212,7 @@ impl BlobStore {
             current: 0,
             victim: None,
             bytes: 0,
+            staged: 0,
             overflow: 0,
         })
     }
@@ -204,6 +229,7 @@ impl BlobStore {
         let place = self.append(key, bytes, crc32c::crc32c(bytes))?;
         self.index.insert(key, place);
         self.bytes += bytes.len() as u64;
+        self.staged += staged_part(key, place);
         self.compact_step()
     }
 
@@ -253,6 +279,7 @@ impl BlobStore {
     pub fn free(&mut self, key: BlobKey) {
         let Some(place) = self.index.remove(&key) else { return };
         self.bytes = self.bytes.saturating_sub(u64::from(place.len));
+        self.staged = self.staged.saturating_sub(staged_part(key, place));
         self.unlive(place);
     }
 
@@ -337,12 +364,17 @@ impl BlobStore {
         self.index = imbl::OrdMap::new();
         self.slots.clear();
         self.victim = None;
-        self.bytes = 0;
+        (self.bytes, self.staged) = (0, 0);
     }
 
     /// Live bytes.
     pub fn live_bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Live bytes that are staged.
+    pub fn staged_bytes(&self) -> u64 {
+        self.staged
     }
 
     /// Segments on disk.
@@ -449,6 +481,10 @@ impl FrozenBlobs {
     }
 }
 
+fn staged_part((_, n): BlobKey, place: BlobPlace) -> u64 {
+    if n & fusefs_meta_state::record::BlobKey::STAGED == 0 { 0 } else { u64::from(place.len) }
+}
+
 fn is_full(e: &io::Error) -> bool {
     matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -502,6 +538,11 @@ mod tests {
         }
         assert_eq!(store.read((1, 1), 0, 1).unwrap_err().kind(), io::ErrorKind::NotFound);
         assert_eq!(store.read((1000, 0), 90, 1000).unwrap_err().kind(), io::ErrorKind::InvalidInput);
+        let parts =
+            [(1001, 7), (1000, 3), (1001, 0)].map(|(i, skip)| ((i, skip), store.find((i, 0), skip, 9).unwrap()));
+        let loaded = BlobRead::load_all(parts.into());
+        assert_eq!(loaded.len(), 3);
+        loaded.into_iter().for_each(|((i, skip), got)| assert_eq!(got.unwrap(), body(i)[skip as usize..][..9]));
         let used: u64 = store.slots.values().map(|s| s.end).sum();
         assert!(used < 2 * store.live_bytes() + 6 * 4096, "{used} used for {} live", store.live_bytes());
 

@@ -79,6 +79,8 @@ pub(crate) struct ReplicaShared {
     last: AtomicU64,
     /// Feature level of the group.
     level: AtomicU32,
+    /// Staged bytes.
+    staged: AtomicU64,
     pub(crate) volume: Arc<VolumeMarks>,
     /// Ranges owned.
     ranges: RwLock<RangeSet>,
@@ -114,6 +116,9 @@ impl ReplicaShared {
     }
     pub(crate) fn level(&self) -> u32 {
         self.level.load(Ordering::Acquire)
+    }
+    pub(crate) fn staged(&self) -> u64 {
+        self.staged.load(Ordering::Relaxed)
     }
     /// The reply of a running transaction, when it comes.
     pub(crate) fn wait(&self, txn: TxnId) -> oneshot::Receiver<FsResult<WriteReply>> {
@@ -332,13 +337,14 @@ impl ReadAnswer {
     /// The whole answer. Blocking, about 2 us per blob when the disk is not needed.
     pub(crate) fn load(mut self) -> FsResult<ReadReply> {
         if let ReadReply::Extents { inline, .. } = &mut self.reply {
-            for (i, blob) in self.blobs {
-                let bytes = blob.load().map_err(|error| {
+            for (i, loaded) in BlobRead::load_all(self.blobs) {
+                let bytes = loaded.map_err(|error| {
                     tracing::error!(%error, "inline bytes cannot be read");
                     if error.kind() == io::ErrorKind::InvalidData { FsError::Corrupt } else { FsError::Io }
                 })?;
                 inline.push((i, bytes.into()));
             }
+            inline.sort_by_key(|(i, _)| *i);
         }
         Ok(self.reply)
     }
@@ -393,6 +399,7 @@ impl Machine for PartitionMachine {
         for freed in &applied.freed {
             state.blobs.free((freed.key.index, freed.key.n));
         }
+        self.shared.staged.store(state.blobs.staged_bytes(), Ordering::Relaxed);
         self.shared.after(&state.partition, &command);
         self.news.add(&command, &applied);
         Ok(applied.outcome)
@@ -445,6 +452,7 @@ impl Machine for PartitionMachine {
         state.partition = partition.finish();
         state.loaded = (state.index, short_digest(&state.partition));
         state.partition.plant(state.faults);
+        self.shared.staged.store(state.blobs.staged_bytes(), Ordering::Relaxed);
         self.shared.sync(&state.partition);
         self.shared.txn_wake.notify_one();
         Ok(())

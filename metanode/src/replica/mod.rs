@@ -2,6 +2,7 @@
 
 pub(crate) mod blob;
 mod call_backs;
+mod candidates;
 pub(crate) mod capture;
 mod fences;
 mod hold;
@@ -52,6 +53,8 @@ pub(crate) struct ReplicaCounters {
     pub(crate) objects_deleted: AtomicU64,
     pub(crate) objects_kept: AtomicU64,
     pub(crate) packs: AtomicU64,
+    pub(crate) staging_refusals: AtomicU64,
+    pub(crate) defragmented_bytes: AtomicU64,
     pub(crate) lock_events: AtomicU64,
     pub(crate) delegated: AtomicU64,
     pub(crate) answered: AtomicU64,
@@ -100,6 +103,9 @@ pub(crate) struct Replica {
     /// Of the sessions whose commands wait for the log.
     pub(crate) turns: turns::Turns,
     gate: hold::ProposalGate,
+    pub(crate) candidates: Mutex<candidates::Candidates>,
+    /// Held while a pack is made: to begin one abandons the one before.
+    pub(crate) pack_turn: tokio::sync::Mutex<()>,
 }
 
 impl Replica {
@@ -132,6 +138,8 @@ impl Replica {
             counters: ReplicaCounters::default(),
             turns: turns::Turns::default(),
             gate: hold::ProposalGate::default(),
+            candidates: Mutex::default(),
+            pack_turn: tokio::sync::Mutex::default(),
         }
     }
 

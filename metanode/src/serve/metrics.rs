@@ -151,6 +151,12 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_packs_total", OF, "Objects into which bytes of many files were put"), |r| {
         count(&r.replica.counters.packs)
     }),
+    (Metric::counter("fusefs_staging_refusals_total", OF, "Staged commits whose clients had to upload instead"), |r| {
+        count(&r.replica.counters.staging_refusals)
+    }),
+    (Metric::counter("fusefs_defragmented_bytes_total", OF, "Bytes of fragmented files that were rewritten"), |r| {
+        count(&r.replica.counters.defragmented_bytes)
+    }),
     (Metric::counter("fusefs_lock_events_total", OF, "Messages to clients that a file lock is free"), |r| {
         count(&r.replica.counters.lock_events)
     }),
@@ -216,6 +222,9 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::gauge("fusefs_partition_bytes", OF, "Bytes allocated by files"), |r| r.usage.bytes),
     (Metric::gauge("fusefs_partition_inline_bytes", OF, "Bytes of small files that are kept with the metadata"), |r| {
         r.usage.inline_bytes
+    }),
+    (Metric::gauge("fusefs_partition_staged_bytes", OF, "Inline bytes that wait to be packed into objects"), |r| {
+        r.replica.shared.staged()
     }),
     (Metric::gauge("fusefs_partition_orphans", OF, "Deleted files that wait to be freed"), |r| r.usage.orphans),
     (Metric::gauge("fusefs_partition_objects", OF, "Objects in the object store"), |r| r.usage.objects),

@@ -58,6 +58,11 @@ impl Metanode {
                 self.ask_for_turn(&replica, &envelope, &read, &wanted, ask).await
             }
             Read::LockWaits { ref owners } => self.lock_waits(&replica, &envelope, session, &read, owners).await,
+            Read::Extents { .. } => {
+                let reply = self.answer(&replica, &envelope, session, &read).await?;
+                replica.candidates.lock().read(&reply, replica.boot_ms());
+                Ok(reply)
+            }
             _ => self.answer(&replica, &envelope, session, &read).await,
         }
     }

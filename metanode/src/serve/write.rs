@@ -4,6 +4,7 @@ use crate::{
     loads::data_in,
     node::Metanode,
     replica::{Replica, ReplicaCounters},
+    staging::StagedLoad,
 };
 use bytes::Bytes;
 use fusefs_meta_state::{Asked, InternalReply, WantedLock, WritePlan, level_of_write, session::Admission};
@@ -18,7 +19,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::Instant;
+use tokio::{sync::SemaphorePermit, time::Instant};
 
 /// Longest time a request is worked on here, whatever its deadline.
 const REQUEST_MAX: Duration = Duration::from_secs(10);
@@ -100,6 +101,25 @@ async fn refuse(replica: &Replica, caller: &Caller, write: &Write, why: FsError)
     }
 }
 
+/// Refuses a mutation that the partition's feature level lacks.
+async fn refuse_unknown(replica: &Replica, caller: &Caller, write: &Write) -> Refusal {
+    match write {
+        Write::Rename(_) => refuse(replica, caller, write, FsError::Invalid).await,
+        _ if write.is_staged() => refuse_staging(replica, caller, write).await,
+        _ => refuse(replica, caller, write, FsError::NotSupported).await,
+    }
+}
+
+/// Has the client upload the bytes instead. It commits them under a new operation, so the refusal is logged: a late
+/// copy of this request must not write them too. Only a synchronous append keeps its operation for the second try.
+async fn refuse_staging(replica: &Replica, caller: &Caller, write: &Write) -> Refusal {
+    ReplicaCounters::add(&replica.counters.staging_refusals);
+    match write {
+        Write::Append(x) if !x.answered => FsError::UseObject.into(),
+        _ => refuse(replica, caller, write, FsError::UseObject).await,
+    }
+}
+
 /// The log has another mutation under the same operation: was that the refusal of this one?
 async fn mismatch(replica: &Replica, caller: &Caller, write: &Write) -> Result<WriteReply, Refusal> {
     match (replica.client(caller.clone(), nothing(write), Hlc(0)).await, WantedLock::of(caller.session, write)) {
@@ -107,6 +127,7 @@ async fn mismatch(replica: &Replica, caller: &Caller, write: &Write) -> Result<W
         (_, Some(wanted)) => Ok(kept_back(&wanted)),
         // These are never refused for want of room. Since then the partition has learnt them.
         _ if matches!(write, Write::SetAttr(_) | Write::Recall(_)) => Err(FsError::NotSupported.into()),
+        _ if write.is_staged() => Err(FsError::UseObject.into()),
         _ => Err(FsError::NoSpace.into()),
     }
 }
@@ -181,8 +202,7 @@ impl Metanode {
         end: Instant,
     ) -> Result<WriteReply, Refusal> {
         if level_of_write(write) > replica.shared.level() {
-            let why = if matches!(write, Write::Rename(_)) { FsError::Invalid } else { FsError::NotSupported };
-            return Err(refuse(replica, caller, write, why).await);
+            return Err(refuse_unknown(replica, caller, write).await);
         }
         let (plan, running) = replica.group.read(|m| {
             let p = m.partition()?;
@@ -200,6 +220,7 @@ impl Metanode {
             let refusal = refuse(replica, caller, write, FsError::WouldBlock).await;
             return if refusal.error == FsError::WouldBlock { Ok(kept_back(wanted)) } else { Err(refusal) };
         }
+        let _staged = if running.is_none() { self.staging_turn(replica, caller, write).await? } else { None };
         if running.is_none()
             && let Err(error) = self.room.admit(write)
         {
@@ -217,7 +238,11 @@ impl Metanode {
         let spill_to = match plan {
             WritePlan::Local => {
                 let result = replica.client(caller.clone(), write.clone(), envelope.hlc).await;
+                if write.is_staged() && matches!(&result, Err(r) if r.error == FsError::UseObject) {
+                    return Err(refuse_staging(replica, caller, write).await); // `apply` stores no refusal
+                }
                 wanted.iter().for_each(|wanted| replica.lock_tried(wanted, &result));
+                result.iter().for_each(|reply| replica.candidates.lock().written(write, reply, replica.boot_ms()));
                 return result;
             }
             WritePlan::Transaction => None,
@@ -237,6 +262,26 @@ impl Metanode {
             InternalReply::Begun(txn) => self.await_reply(replica, caller, txn, end).await,
             _ => Err(FsError::Io.into()),
         }
+    }
+
+    /// Admits or refuses a mutation that is staged. Others need no turn.
+    async fn staging_turn(
+        &self,
+        replica: &Replica,
+        caller: &Caller,
+        write: &Write,
+    ) -> Result<Option<SemaphorePermit<'_>>, Refusal> {
+        if !write.is_staged() {
+            return Ok(None);
+        }
+        let inline = replica.group.read(|m| m.partition().map(|p| p.usage().inline_bytes))?;
+        let load = StagedLoad { staged: replica.shared.staged(), inline };
+        if !self.room.is_short()
+            && let Some(turn) = self.staging.admit(write.inline_bytes(), load).await
+        {
+            return Ok(Some(turn));
+        }
+        Err(refuse_staging(replica, caller, write).await)
     }
 
     /// Waits for the end of a running transaction.

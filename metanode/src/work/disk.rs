@@ -23,6 +23,7 @@ impl Metanode {
             if restarted {
                 self.readopt().await;
             } else {
+                self.staging.measure(self.groups.read().values().map(|replica| replica.shared.staged()).sum());
                 self.look_for_room().await;
             }
         }

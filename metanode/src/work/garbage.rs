@@ -1,7 +1,10 @@
 //! The leader's slow background work: orphans without a holder. Dead objects are in `bodies`, bytes that move into
 //! other objects in `packs`, and removed names that are still kept in `trash` (PROTOCOL 22, 32, 34, 86).
 
-use super::{ages::Ages, bodies::Removal, next_round, orphans::Rounds, packs::Packing, trash::TrashClock};
+use super::{
+    ages::Ages, bodies::Removal, defragment::Defragmenting, next_round, orphans::Rounds, packs::Packing,
+    staged::StagedPasses, trash::TrashClock,
+};
 use crate::{
     node::Metanode,
     replica::{Replica, ReplicaCounters},
@@ -27,6 +30,7 @@ impl Metanode {
         let mut rounds = Rounds::default();
         let mut ages = Ages::new(self.settings.object_grace_ms);
         let (mut removal, mut packing) = (Removal::default(), Packing::default());
+        let (mut staged, mut defragmenting) = (StagedPasses::default(), Defragmenting::default());
         let mut clock = TrashClock::default();
         loop {
             tokio::select! {
@@ -40,6 +44,7 @@ impl Metanode {
             ages.mark(self.clock.boot_ns(), replica.shared.last());
             let Ok(term) = replica.lead() else {
                 self.forget_dead(&replica);
+                staged.follow();
                 continue;
             };
             rounds.enter(term);
@@ -54,6 +59,8 @@ impl Metanode {
                 } => {}
             }
             self.pack(&replica, &ages, &mut packing);
+            self.pack_staged(&replica, &ages, &mut staged);
+            self.defragment(&replica, &mut defragmenting);
         }
     }
 

@@ -2,13 +2,16 @@
 
 mod ages;
 mod bodies;
+mod defragment;
 mod disk;
 mod garbage;
 pub(crate) mod heartbeat;
 mod maps;
 mod orphans;
+mod pack_sources;
 mod packs;
 mod permits;
+mod staged;
 mod transactions;
 mod trash;
 

@@ -4,27 +4,28 @@
 
 use super::ages::Ages;
 use crate::{
-    node::Metanode,
-    replica::{Replica, ReplicaCounters, blob::BlobRead, refusal},
+    node::{Metanode, stores::WORD_MAX},
+    replica::{Replica, ReplicaCounters, refusal},
     settings::MetanodeSettings,
 };
 use bytes::Bytes;
-use fusefs_data_path::{StoreError, layout, object::PutMode};
+use fusefs_data_path::{layout, object::PutMode};
 use fusefs_meta_state::{
     InternalReply,
     gc::packs::{ExtentPlace, Packable, Wanted},
     level_of,
 };
 use fusefs_types::{
-    Extent, FsError, FsResult, Hlc, ObjectId, ReplicaId, Source,
+    FsError, FsResult, Hlc, Ino, ObjectId, ReplicaId, Source,
+    cluster::MasterCall,
     command::Body,
     limits,
     ops::PartitionUsage,
     txn::{Internal, PackedExtent},
 };
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
-use tokio::{task::JoinHandle, time::Instant};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::{sync::SemaphorePermit, task::JoinHandle, time::Instant};
 
 /// Dead bytes that are worth looking for: so many,
 const WASTE_MIN: u64 = 64 << 20;
@@ -33,9 +34,9 @@ const WASTE_PART: u64 = 2;
 /// When the dead bytes have grown by this part of the living ones, the next walk through all objects comes soon.
 const GROWTH_PART: u64 = 4;
 /// Shortest pause between two walks: half the grace, after which more is old enough, but within these bounds.
-const PAUSE_MIN_MS: (u64, u64) = (1_000, 10_000);
+pub(super) const PAUSE_MIN_MS: (u64, u64) = (1_000, 10_000);
 /// Longest pause between two walks through all objects.
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Objects that are emptied in one walk over the extents.
 const EMPTIED: usize = 1024;
 /// Extents in these objects that are remembered; the walk goes on when they have moved.
@@ -64,9 +65,14 @@ impl PackRules {
         PackRules {
             inline_most: settings.planted.pack_above.unwrap_or(limits::PACK_ABOVE_BYTES),
             waste_min: settings.planted.waste_min.unwrap_or(WASTE_MIN),
-            pause_min: Duration::from_millis((settings.object_grace_ms / 2).clamp(PAUSE_MIN_MS.0, PAUSE_MIN_MS.1)),
+            pause_min: pause_min(settings),
         }
     }
+}
+
+/// See [`PAUSE_MIN_MS`].
+pub(super) fn pause_min(settings: &MetanodeSettings) -> Duration {
+    Duration::from_millis((settings.object_grace_ms / 2).clamp(PAUSE_MIN_MS.0, PAUSE_MIN_MS.1))
 }
 
 /// When walks begin. A partition may have much waste for good, in objects that are more than half alive. So the pause
@@ -146,18 +152,31 @@ impl Metanode {
         };
         let usage = replica.group.read(|m| m.partition().map(living).unwrap_or_default());
         let Some(aim) = packing.walks.begin(&usage, &PackRules::of(&self.settings), now) else { return };
-        let kind = usize::from(aim == Aim::Sparse);
-        let (node, replica, stopped) = (self.clone(), replica.clone(), packing.stopped.clone());
-        packing.task = Some(self.tasks.spawn(async move {
+        let (node, own, stopped) = (self.clone(), replica.clone(), packing.stopped.clone());
+        packing.task = Some(self.spawn_packing(replica, async move {
+            let _turn = node.packing_turn(aim == Aim::Sparse).await;
+            node.shares_store(own.volume).await?;
+            match aim {
+                Aim::Inline(most) => node.pack_inline(&own, until, most, &stopped).await,
+                Aim::Sparse => node.pack_sparse(&own, until).await,
+            }
+        }));
+    }
+
+    /// Waits until this node lets one more partition pack.
+    pub(super) async fn packing_turn(&self, reads_objects: bool) -> Option<SemaphorePermit<'_>> {
+        self.packing[usize::from(reads_objects)].acquire().await.ok() // it is never closed
+    }
+
+    /// Runs work that makes packs, until the replica or the node stops.
+    pub(super) fn spawn_packing(
+        self: &Arc<Self>,
+        replica: &Arc<Replica>,
+        work: impl Future<Output = FsResult<()>> + Send + 'static,
+    ) -> JoinHandle<()> {
+        let (node, replica) = (self.clone(), replica.clone());
+        self.tasks.spawn(async move {
             let mut stopping = node.stopping();
-            let work = async {
-                let _turn = node.packing[kind].acquire().await; // it is never closed
-                node.shares_store(replica.volume).await?;
-                match aim {
-                    Aim::Inline(most) => node.pack_inline(&replica, until, most, &stopped).await,
-                    Aim::Sparse => node.pack_sparse(&replica, until).await,
-                }
-            };
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|s| *s) => {}
@@ -168,7 +187,7 @@ impl Metanode {
                     }
                 }
             }
-        }));
+        })
     }
 
     /// Packs inline bytes until there are clearly fewer than `most`.
@@ -241,15 +260,11 @@ impl Metanode {
             Source::Object { id, skip, .. } => Some((id, skip)),
             _ => None,
         });
-        let mut pack: Vec<PackedExtent> = Vec::new();
+        let mut pack = OpenPack::after_check(self, replica);
         for x in extents {
-            let bytes = bytes_of(&pack) + x.extent.len;
-            if pack.len() == limits::PACK_EXTENTS_MAX || bytes > limits::OBJECT_BYTES_MAX as u64 {
-                self.write_pack(replica, std::mem::take(&mut pack)).await?;
-            }
-            pack.push(x);
+            pack.add(x).await?;
         }
-        if pack.is_empty() { Ok(()) } else { self.write_pack(replica, pack).await }
+        pack.finish().await
     }
 
     /// Makes one pack, and rests as long as that took: at most half of the time goes into packing.
@@ -259,10 +274,11 @@ impl Metanode {
         if extents.is_empty() {
             return Ok(());
         }
+        let turn = replica.pack_turn.lock().await;
         let InternalReply::Pack(object) = command(replica, Internal::BeginPack).await? else {
             return Err(FsError::Io);
         };
-        let upload = tokio::time::timeout(UPLOAD_MAX, self.upload_pack(replica, object, &extents, &plain));
+        let upload = tokio::time::timeout(UPLOAD_MAX, self.upload_pack(replica, object, &extents, plain));
         match upload.await.unwrap_or(Err(FsError::TimedOut)) {
             Ok(()) => {
                 command(replica, Internal::Pack { object, extents }).await?;
@@ -274,6 +290,7 @@ impl Metanode {
                 return Err(error);
             }
         }
+        drop(turn);
         replica.slow_wake.notify_one(); // there may be a dead object
         rest(begun).await;
         Ok(())
@@ -284,66 +301,105 @@ impl Metanode {
         replica: &Replica,
         object: ObjectId,
         extents: &[PackedExtent],
-        plain: &[Vec<u8>],
+        plain: Vec<Vec<u8>>,
     ) -> FsResult<()> {
         let home = replica.group.read(|m| m.partition().map(|p| p.pack_home()))?;
-        let body = layout::encode(&object, home, bytes_of(extents), plain.iter().map(|bytes| &bytes[..]));
-        let store = self.store(replica.volume).await?;
-        store.put(&object.key(), body, PutMode::Any).await.map_err(|error| {
-            tracing::warn!(partition = %replica.id, %error, "small files cannot be packed into the object store yet");
-            FsError::Unavailable
-        })?;
-        match extents.first().map(|x| x.extent.source) {
-            Some(Source::Object { .. }) => all_follow(replica).await,
-            _ => Ok(()), // each replica has these bytes until it knows the pack
-        }
+        let len = bytes_of(extents);
+        let body = self.aside(move || layout::encode(&object, home, len, plain.iter().map(|bytes| &bytes[..]))).await?;
+        self.put_pack(replica, object, body).await?;
+        // Each replica has inline bytes until it knows the pack.
+        let empties_objects = extents.iter().any(|x| matches!(x.extent.source, Source::Object { .. }));
+        if empties_objects { all_follow(replica).await } else { Ok(()) }
     }
 
-    /// The bytes of extents. Those that have changed since, or cannot be read, are left out.
-    async fn read_extents(
-        &self,
-        replica: &Replica,
-        extents: &[PackedExtent],
-    ) -> FsResult<(Vec<PackedExtent>, Vec<Vec<u8>>)> {
-        let blobs: Vec<Option<BlobRead>> =
-            replica.group.read(|m| extents.iter().map(|x| m.inline_read(&x.extent)).collect());
-        let blobs = self.aside(move || blobs.into_iter().map(|b| b?.load().ok()).collect::<Vec<_>>()).await?;
-        let mut body: Option<(ObjectId, u64, Vec<Bytes>)> = None;
-        let (mut kept, mut plain) = (Vec::with_capacity(extents.len()), Vec::with_capacity(extents.len()));
-        for (i, (x, blob)) in extents.iter().zip(blobs).enumerate() {
-            let bytes = match x.extent.source {
-                Source::Object { id, skip, .. } => {
-                    if body.as_ref().is_none_or(|(of, ..)| *of != id) {
-                        let run = frames_in(&extents[i..], id);
-                        let from = u64::from(run.start) * layout::FRAME;
-                        body = Some((id, from, self.frames(replica, id, run).await?));
-                    }
-                    body.as_ref().and_then(|(_, from, frames)| cut(frames, skip - from, &x.extent))
-                }
-                _ => blob,
-            };
-            if let Some(bytes) = bytes.filter(|bytes| bytes.len() as u64 == x.extent.len) {
-                kept.push(*x);
-                plain.push(bytes);
+    /// Stores a pack, and deletes it again if its volume is being deleted: the masters may have passed its name.
+    /// This runs in a task of its own, because the deletion also stops the replica.
+    async fn put_pack(&self, replica: &Replica, object: ObjectId, body: Bytes) -> FsResult<()> {
+        let (store, outside, mut stopping) = (self.store(replica.volume).await?, self.outside.clone(), self.stopping());
+        let (partition, volume, key) = (replica.id, replica.volume, object.key());
+        let put = async move {
+            store.put(&key, body, PutMode::Any).await.map_err(|error| {
+                tracing::warn!(%partition, %error, "small files cannot be packed into the object store yet");
+                FsError::Unavailable
+            })?;
+            let asked = tokio::time::timeout(WORD_MAX, outside.master(MasterCall::StoreAccess(volume))).await;
+            if matches!(asked, Ok(Err(refusal)) if refusal.error == FsError::NotFound) {
+                let _ = store.delete(&[key]).await; // nothing is left that could try again
+                return Err(FsError::NotFound);
             }
-        }
-        Ok((kept, plain))
+            Ok(())
+        };
+        let task = self.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = stopping.wait_for(|s| *s) => Err(FsError::Unavailable),
+                done = tokio::time::timeout(UPLOAD_MAX, put) => done.unwrap_or(Err(FsError::TimedOut)),
+            }
+        });
+        task.await.unwrap_or(Err(FsError::Io))
+    }
+}
+
+/// Collects extents in the order in which they are to lie, and makes a pack whenever one is full.
+pub(super) struct OpenPack<'a> {
+    node: &'a Metanode,
+    replica: &'a Replica,
+    extents: Vec<PackedExtent>,
+    bytes: u64,
+    /// This node was found to see the same store as the mounts.
+    is_checked: bool,
+}
+
+impl<'a> OpenPack<'a> {
+    /// Sends no request to the store unless there is something to pack.
+    pub(super) fn new(node: &'a Metanode, replica: &'a Replica) -> OpenPack<'a> {
+        OpenPack { node, replica, extents: Vec::new(), bytes: 0, is_checked: false }
     }
 
-    /// These frames of an object, verified; none if it is damaged or gone: it may have died by now, and `fusefs fsck`
-    /// names those that files use.
-    async fn frames(&self, replica: &Replica, id: ObjectId, run: Range<u32>) -> FsResult<Vec<Bytes>> {
-        let store = self.store(replica.volume).await?;
-        match store.get(&id.key(), Some(layout::byte_range(&run))).await {
-            Ok(body) => Ok(layout::decode_frames(&id, &run, &body).unwrap_or_default()),
-            Err(StoreError::NotFound) => Ok(Vec::new()),
-            Err(error) => {
-                let object = id.key();
-                tracing::warn!(partition = %replica.id, %error, object, "a mostly dead object cannot be read");
-                Err(FsError::Unavailable)
-            }
-        }
+    fn after_check(node: &'a Metanode, replica: &'a Replica) -> OpenPack<'a> {
+        OpenPack { is_checked: true, ..OpenPack::new(node, replica) }
     }
+
+    pub(super) async fn add(&mut self, x: PackedExtent) -> FsResult<()> {
+        if self.extents.len() == limits::PACK_EXTENTS_MAX || self.bytes + x.extent.len > limits::OBJECT_BYTES_MAX as u64
+        {
+            self.finish().await?;
+        }
+        self.bytes += x.extent.len;
+        self.extents.push(x);
+        Ok(())
+    }
+
+    /// Makes a pack of what is collected. Further extents begin the next one.
+    pub(super) async fn finish(&mut self) -> FsResult<()> {
+        if self.extents.is_empty() {
+            return Ok(());
+        }
+        if !self.is_checked {
+            self.node.shares_store(self.replica.volume).await?;
+            self.is_checked = true;
+        }
+        self.bytes = 0;
+        self.node.write_pack(self.replica, std::mem::take(&mut self.extents)).await
+    }
+}
+
+/// Some data extents of the files up to `last`, with the stamps at which they were laid. Moves `place` behind them.
+pub(super) async fn next_extents(
+    replica: &Replica,
+    place: &mut Option<ExtentPlace>,
+    last: Ino,
+) -> FsResult<Option<Vec<(PackedExtent, Hlc)>>> {
+    let (Some(from), begun) = (*place, Instant::now()) else { return Ok(None) };
+    let (found, next) = replica.group.read(|m| m.partition().map(|p| p.data_extents(from, last)))?;
+    *place = next;
+    // A timer would cost a millisecond for each small file.
+    if next.is_some() {
+        rest(begun).await
+    } else {
+        tokio::task::yield_now().await
+    }
+    Ok(Some(found))
 }
 
 async fn command(replica: &Replica, command: Internal) -> FsResult<InternalReply> {
@@ -364,7 +420,7 @@ async fn rest(begun: Instant) {
 
 /// Unavailable unless all replicas have what this one has, or will have it at once. One that is behind still names the
 /// objects that packs empty. Should the partition go on from it alone one day, it needs their bodies.
-async fn all_follow(replica: &Replica) -> FsResult<()> {
+pub(super) async fn all_follow(replica: &Replica) -> FsResult<()> {
     let now = replica.group.membership().await.map_err(|e| refusal(&e).error)?;
     let behind = replica.group.behind();
     let is_near = |r: &ReplicaId| behind.get(r).is_none_or(|entries| *entries <= limits::LEARNER_BEHIND_MAX);
@@ -376,36 +432,9 @@ fn bytes_of(extents: &[PackedExtent]) -> u64 {
     extents.iter().map(|x| x.extent.len).sum()
 }
 
-/// The frames that hold what the first extents of this list have in an object.
-fn frames_in(extents: &[PackedExtent], object: ObjectId) -> Range<u32> {
-    let parts = extents.iter().map_while(|x| match x.extent.source {
-        Source::Object { id, skip, .. } if id == object => Some(layout::frames_of(skip, x.extent.len)),
-        _ => None,
-    });
-    parts.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end)).unwrap_or_default()
-}
-
-/// The bytes of an extent that begins at plain byte `skip` of these frames; fewer if they end before.
-fn cut(frames: &[Bytes], skip: u64, extent: &Extent) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(extent.len as usize);
-    let mut at = skip;
-    while (bytes.len() as u64) < extent.len {
-        let frame = frames.get((at / layout::FRAME) as usize)?;
-        let rest = frame.get((at % layout::FRAME) as usize..)?;
-        let n = rest.len().min((extent.len - bytes.len() as u64) as usize);
-        if n == 0 {
-            return None;
-        }
-        bytes.extend_from_slice(&rest[..n]);
-        at += n as u64;
-    }
-    Some(bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use fusefs_types::{Incarnation, Ino, SessionId};
 
     const RULES: PackRules = PackRules { inline_most: 1000, waste_min: WASTE_MIN, pause_min: Duration::from_secs(10) };
 
@@ -460,27 +489,5 @@ mod tests {
         assert_eq!(aim(usage(0, WASTE_MIN - 1, 0)), None);
         assert_eq!(aim(usage(0, 3 * WASTE_MIN, 2 * WASTE_MIN)), None, "a third of it is dead");
         assert_eq!(aim(usage(0, 3 * WASTE_MIN, 2 * WASTE_MIN - 2)), Some(Aim::Sparse));
-    }
-
-    #[test]
-    fn only_frames_with_living_bytes_are_fetched() {
-        let id = |counter| ObjectId { session: SessionId(1), incarnation: Incarnation(1), counter };
-        let of = |counter, skip: u64, len| {
-            let source = Source::Object { id: id(counter), home: Ino::ROOT, skip };
-            PackedExtent { ino: Ino::ROOT, extent: Extent { offset: 0, len, codec: 0, source } }
-        };
-        let list = [of(1, 3 * layout::FRAME, 10), of(1, 5 * layout::FRAME - 1, 2), of(2, 0, 1), of(1, 0, 1)];
-        assert_eq!((frames_in(&list, id(1)), frames_in(&list[2..], id(2))), (3..6, 0..1));
-    }
-
-    #[test]
-    fn extents_are_cut_across_frames_and_never_short() {
-        let plain: Vec<u8> = (0..2 * layout::FRAME as usize + 100).map(|i| (i / 7) as u8).collect();
-        let frames: Vec<Bytes> = plain.chunks(layout::FRAME as usize).map(Bytes::copy_from_slice).collect();
-        let part = |skip: u64, len: u64| cut(&frames, skip, &Extent { offset: 9, len, codec: 0, source: Source::Zero });
-        for (skip, len) in [(0, 1), (layout::FRAME - 3, 10), (5, 2 * layout::FRAME + 95), (2 * layout::FRAME, 100)] {
-            assert_eq!(part(skip, len).as_deref(), plain.get(skip as usize..(skip + len) as usize));
-        }
-        assert_eq!((part(2 * layout::FRAME, 101), part(4 * layout::FRAME, 1)), (None, None));
     }
 }

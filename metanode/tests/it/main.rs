@@ -14,6 +14,7 @@ mod room;
 mod serve;
 mod server;
 mod small;
+mod staging;
 mod transactions;
 mod trash;
 mod wires;

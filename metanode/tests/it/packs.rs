@@ -24,7 +24,7 @@ const FILES: usize = 100;
 const NOTHING: ObjectId = ObjectId { session: SessionId(0), incarnation: Incarnation(0), counter: 0 };
 
 /// The bytes of an extent in an object.
-async fn stored(e: &Extent) -> Vec<u8> {
+pub async fn stored(e: &Extent) -> Vec<u8> {
     let Source::Object { id, skip, .. } = e.source else { panic!("{e:?}") };
     let bucket = object::open(&store(), &StoreCredentials::default()).unwrap();
     let body = bucket.get(&id.key(), None).await.unwrap();
@@ -33,7 +33,7 @@ async fn stored(e: &Extent) -> Vec<u8> {
 }
 
 /// The bytes of a file that consists of one extent, inline or in an object.
-async fn content(client: &Client<'_>, ino: Ino) -> Vec<u8> {
+pub async fn content(client: &Client<'_>, ino: Ino) -> Vec<u8> {
     let read = Read::Extents { ino, offset: 0, len: u64::MAX >> 1, data: true };
     let ReadReply::Extents { extents, inline, .. } = client.read(read).await.unwrap() else { panic!("not extents") };
     match (&extents[..], &inline[..]) {
@@ -47,7 +47,7 @@ async fn raise(world: &World, level: u32) {
     world.order(0, NodeCall::Command(PartitionId(1), Internal::SetLevel { level })).await.unwrap();
 }
 
-async fn sleep(secs: u64) {
+pub async fn sleep(secs: u64) {
     tokio::time::sleep_until(Instant::now() + Duration::from_secs(secs)).await;
 }
 

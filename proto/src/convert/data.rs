@@ -251,7 +251,7 @@ pub fn append(a: &Append) -> pb::Append {
 /// Append from the wire.
 pub fn from_append(a: pb::Append) -> FsResult<Append> {
     let pieces = list(a.pieces, limits::COMMIT_ITEMS_MAX, from_piece)?;
-    if inline_bytes(&pieces) > limits::INLINE_COMMIT_BYTES_MAX {
+    if inline_bytes(&pieces) > limits::STAGED_COMMIT_BYTES_MAX {
         return Err(FsError::Invalid);
     }
     let (len, mtime) = (from_size(a.len)?, a.mtime.map(Time));

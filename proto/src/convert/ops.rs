@@ -195,7 +195,7 @@ fn from_commit(c: pb::Commit) -> FsResult<Commit> {
     let files = list(c.files, limits::COMMIT_ITEMS_MAX, from_commit_file)?;
     let pieces: usize = files.iter().map(|f| f.pieces.len()).sum();
     let inline: usize = files.iter().map(|f| data::inline_bytes(&f.pieces)).sum();
-    if files.is_empty() || pieces > limits::COMMIT_ITEMS_MAX || inline > limits::INLINE_COMMIT_BYTES_MAX {
+    if files.is_empty() || pieces > limits::COMMIT_ITEMS_MAX || inline > limits::STAGED_COMMIT_BYTES_MAX {
         return Err(FsError::Invalid);
     }
     Ok(Commit { files })

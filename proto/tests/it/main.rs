@@ -232,7 +232,7 @@ fn limits_answer_with_their_errno() {
         (xattr(limits::XATTR_NAME_MAX + 1, 0), FsError::Range),
         (xattr(0, 0), FsError::Range),
         (xattr(1, limits::XATTR_VALUE_MAX + 1), FsError::TooBig),
-        (commit(vec![inline(limits::INLINE_COMMIT_BYTES_MAX + 1)]), FsError::Invalid),
+        (commit(vec![inline(limits::STAGED_COMMIT_BYTES_MAX + 1)]), FsError::Invalid),
         (commit(vec![zero(0, 1); limits::COMMIT_ITEMS_MAX + 1]), FsError::Invalid),
         (commit(vec![zero(0, 0)]), FsError::Invalid),
         (commit(vec![zero(limits::FILE_SIZE_MAX, 1)]), FsError::FileTooBig),

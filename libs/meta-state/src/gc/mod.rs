@@ -1,5 +1,6 @@
 //! Orphans, covered extents, dead objects (`docs/internals/metadata.md`), packs and the trash.
 
+pub mod fragments;
 mod list;
 pub mod orphans;
 pub mod packs;

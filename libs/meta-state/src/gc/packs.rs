@@ -7,10 +7,12 @@
 
 use crate::{
     Cx, Partition,
+    ops::extents::continues,
     record::{ExtentKey, Object, StoredExtent},
 };
 use fusefs_types::{
-    Extent, FsError, FsResult, Hlc, Ino, ObjectId, SessionId, Source, ids::Incarnation, limits, txn::PackedExtent,
+    Extent, FsError, FsResult, Hlc, Ino, ObjectId, SessionId, Source, ids::Incarnation, limits, ops::STAGING_LEVEL,
+    txn::PackedExtent,
 };
 use std::collections::BTreeSet;
 
@@ -28,7 +30,7 @@ const GAIN_MIN: u64 = 64 << 10;
 
 /// Whether the leader of a partition has written the object, with bytes of many files, and not a client.
 pub fn is_pack(id: ObjectId) -> bool {
-    id.session.0 & GROUP != 0
+    id.is_pack()
 }
 
 /// Where a walk over the extents of a partition is: file and offset.
@@ -89,7 +91,7 @@ pub(super) fn finish(p: &mut Partition, cx: &mut Cx, id: ObjectId, extents: &[Pa
         skip += extent.len;
         let key = ExtentKey { ino: *ino, offset: extent.offset };
         let Some(stored) = p.t.extents.get(&key).filter(|stored| is_same(p, stored, extent)) else { continue };
-        p.t.extents.put(&key, &StoredExtent { source, ..stored });
+        put_moved(p, key, StoredExtent { source, ..stored });
         p.release(cx, stored.source, stored.len);
         live += stored.len;
     }
@@ -98,6 +100,20 @@ pub(super) fn finish(p: &mut Partition, cx: &mut Cx, id: ObjectId, extents: &[Pa
     p.t.objects.put(&id, &object);
     cx.touched.insert(id); // it dies at once if nothing has moved
     Ok(())
+}
+
+/// Stores an extent that has moved into a pack. If it continues the one before it, both become one record. Not in a
+/// file with covers: the age of each record decides whether it is hidden.
+fn put_moved(p: &mut Partition, key: ExtentKey, moved: StoredExtent) {
+    let merges = p.level() >= STAGING_LEVEL && !p.t.covered.contains(&key.ino);
+    let before = key.offset.checked_sub(1).and_then(|offset| p.t.extents.floor(&ExtentKey { offset, ..key }));
+    match before.filter(|(k, e)| merges && k.ino == key.ino && continues(&e.at(k.offset), &moved.at(key.offset))) {
+        Some((first, before)) => {
+            p.t.extents.remove(&key);
+            p.t.extents.put(&first, &StoredExtent { len: before.len + moved.len, ..before });
+        }
+        None => _ = p.t.extents.put(&key, &moved),
+    }
 }
 
 /// Whether a stored extent names the bytes that were read for `extent`.
@@ -134,6 +150,23 @@ impl Partition {
             }
         }
         found
+    }
+
+    /// Visible extents with data from `from` on, up to the end of the file `last`, each with the stamp at which it was
+    /// laid; and where to go on, if there are more.
+    pub fn data_extents(&self, from: ExtentPlace, last: Ino) -> (Vec<(PackedExtent, Hlc)>, Option<ExtentPlace>) {
+        let stored = self.t.extents.range(&ExtentKey { ino: from.0, offset: from.1 });
+        let mut stored = stored.take_while(|(key, _)| key.ino <= last);
+        let found = stored.by_ref().take(LOOKS);
+        let found = found.filter(|(key, e)| e.source != Source::Zero && !self.is_covered(key.ino, key.offset));
+        let found = found.map(|(key, e)| (PackedExtent { ino: key.ino, extent: e.at(key.offset) }, e.birth)).collect();
+        (found, stored.next().map(|(key, _)| (key.ino, key.offset)))
+    }
+
+    /// Whether an extent lies in an object that copies of the file use too, or that was born up to `floor`.
+    pub fn is_shared(&self, extent: &Extent, floor: Hlc) -> bool {
+        let Source::Object { id, .. } = extent.source else { return false };
+        self.t.objects.get(&id).is_some_and(|object| object.live > object.size || object.birth <= floor)
     }
 
     /// Objects after `after` that are older than `until` and less than half alive, at most `limit`, and where to go on;

@@ -18,7 +18,7 @@ use super::setattr::{clip_to, kill_priv};
 use crate::{BlobPart, BlobPut, Cx, Partition, record::Inode};
 use fusefs_types::{
     Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, Source, Time, limits,
-    ops::{Commit, CommitFile, Piece, SetOnCommit, WriteReply},
+    ops::{Commit, CommitFile, Piece, STAGING_LEVEL, SetOnCommit, WriteReply},
 };
 
 pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Commit) -> FsResult<WriteReply> {
@@ -76,7 +76,9 @@ pub(super) fn check_pieces<'a>(
     if count > limits::COMMIT_ITEMS_MAX {
         return Err(FsError::Invalid);
     }
-    if inline > limits::INLINE_COMMIT_BYTES_MAX {
+    let most =
+        if p.level() >= STAGING_LEVEL { limits::STAGED_COMMIT_BYTES_MAX } else { limits::INLINE_COMMIT_BYTES_MAX };
+    if inline > most {
         return Err(FsError::TooBig);
     }
     // What a client has answered already is not refused for want of room.
@@ -152,7 +154,7 @@ pub(super) fn lay(p: &mut Partition, cx: &mut Cx, ino: Ino, inode: &mut Inode, p
     match (extent, piece) {
         (Some(e), _) => {
             p.lay_extent(cx, ino, inode, e);
-            if matches!(piece, Piece::Inline { .. }) {
+            if matches!(piece, Piece::Inline { .. }) && !cx.stages {
                 p.join_small(cx, ino, inode, (e.offset, e.end()), e.end() > inode.size);
             }
             inode.size = inode.size.max(e.end());
@@ -165,5 +167,5 @@ pub(super) fn lay(p: &mut Partition, cx: &mut Cx, ino: Ino, inode: &mut Inode, p
 /// Puts the first `len` bytes into the blob file.
 fn put_inline(p: &mut Partition, cx: &mut Cx, bytes: &bytes::Bytes, len: u64) -> Source {
     let bytes = bytes.slice(..(len as usize).min(bytes.len()));
-    p.put_blob(cx, bytes.len() as u32, |key| BlobPut { key, parts: vec![BlobPart::New(bytes)] })
+    p.put_blob(cx, bytes.len() as u32, cx.stages, |key| BlobPut { key, parts: vec![BlobPart::New(bytes)] })
 }

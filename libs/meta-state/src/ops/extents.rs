@@ -184,7 +184,7 @@ impl Partition {
 
 /// Whether `next` starts in file and source where `before` ends: then one record can hold both. Inline puts stay apart:
 /// each has its own name.
-fn continues(before: &Extent, next: &Extent) -> bool {
+pub(crate) fn continues(before: &Extent, next: &Extent) -> bool {
     if before.end() != next.offset || before.codec != next.codec {
         return false;
     }

@@ -5,7 +5,7 @@
 //! writes inline bytes or a hole into a chunk with more than JOIN_AFTER extents, those between two objects become one:
 //! the metanode copies the bytes within the blob file, and gaps become zeroes. An append that fills its chunk joins
 //! earlier. So a file has at most JOIN_AFTER extents and one more per chunk, besides those in objects, however small
-//! the writes were, at a few copies of each byte.
+//! the writes were, at a few copies of each byte. Staged bytes count as objects here: they soon are.
 
 use crate::{
     BlobPart, BlobPut, Cx, Partition,
@@ -47,7 +47,7 @@ impl Partition {
         let fixed = |e: &Extent| match e.source {
             Source::Object { .. } => true,
             Source::Zero => e.end() > end,
-            Source::Inline { .. } => false,
+            Source::Inline { .. } => BlobKey::is_staged(e.source),
         };
         for run in here.split(fixed) {
             let inline = run.iter().any(|e| matches!(e.source, Source::Inline { .. }));
@@ -73,13 +73,20 @@ impl Partition {
             at = e.end();
         }
         let len = last.end() - first.offset;
-        let source = self.put_blob(cx, len as u32, |key| BlobPut { key, parts });
+        let source = self.put_blob(cx, len as u32, false, |key| BlobPut { key, parts });
         self.lay_extent(cx, ino, inode, Extent { offset: first.offset, len, codec: 0, source });
     }
 
     /// Names and counts a new put.
-    pub(super) fn put_blob(&mut self, cx: &mut Cx, len: u32, put: impl FnOnce(BlobKey) -> BlobPut) -> Source {
-        let key = BlobKey { index: cx.at.index, n: cx.at.n << 16 | cx.blobs.len() as u32 };
+    pub(super) fn put_blob(
+        &mut self,
+        cx: &mut Cx,
+        len: u32,
+        staged: bool,
+        put: impl FnOnce(BlobKey) -> BlobPut,
+    ) -> Source {
+        let mark = if staged { BlobKey::STAGED } else { 0 };
+        let key = BlobKey { index: cx.at.index, n: mark | cx.at.n << 16 | cx.blobs.len() as u32 };
         self.new_blob(cx, key, len);
         cx.blobs.push(put(key));
         Source::Inline { index: key.index, n: key.n, skip: 0 }

@@ -30,6 +30,7 @@ use fusefs_types::{
 
 /// Executes a client's mutation. Errors change nothing; Conflict also means "not local: plan again".
 pub(crate) fn write(p: &mut Partition, cx: &mut Cx, write: &Write) -> FsResult<WriteReply> {
+    cx.stages = write.is_staged();
     let reply = match write {
         Write::Create(x) => create::apply(p, cx, x),
         Write::Link(x) => link::apply(p, cx, x),

@@ -11,7 +11,10 @@
 //! - Extents: slices of the asked range; the metanode adds the bytes of inline ones from the blob file.
 
 use super::{flock, owners, quota, xattr};
-use crate::{Partition, locks, record::DentryKey};
+use crate::{
+    Partition, locks,
+    record::{BlobKey, DentryKey},
+};
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Ino, Name, SessionId, Source, limits,
     ops::{DirEntry, Read, ReadReply},
@@ -27,9 +30,13 @@ struct ExtentRoom {
 }
 
 const FULL_ROOM: ExtentRoom = ExtentRoom { extents: limits::EXTENTS_REPLY_MAX, bytes: limits::INLINE_REPLY_BYTES_MAX };
-/// What every open of a changed file pays for, read or not.
-const OPEN_ROOM: ExtentRoom =
-    ExtentRoom { extents: limits::OPEN_EXTENTS_MAX, bytes: limits::INLINE_COMMIT_BYTES_MAX as u64 };
+
+/// What every open of a changed file pays for, read or not. Staged bytes go along only if they may be the whole file.
+fn open_room(size: u64) -> ExtentRoom {
+    let is_small = size <= limits::STAGE_UP_TO_BYTES as u64;
+    let bytes = if is_small { limits::STAGE_UP_TO_BYTES } else { limits::INLINE_COMMIT_BYTES_MAX };
+    ExtentRoom { extents: limits::OPEN_EXTENTS_MAX, bytes: bytes as u64 }
+}
 
 /// Conflict when the answer depends on a transaction that is not decided here.
 fn wait(blocked: bool) -> FsResult<()> {
@@ -62,7 +69,7 @@ impl Partition {
                 match beyond {
                     // Of an empty file there is nothing to tell.
                     Some(version) if inode.kind == FileKind::Regular && inode.size > 0 && inode.change != *version => {
-                        self.extents(*ino, (0, u64::MAX), true, OPEN_ROOM)
+                        self.extents(*ino, (0, u64::MAX), true, open_room(inode.size))
                     }
                     _ => Ok(ReadReply::Attr(attr)),
                 }
@@ -165,8 +172,8 @@ impl Partition {
         let (mut extents, mut left, mut end) = (Vec::new(), room.bytes, to);
         for e in found {
             let bytes = if data && matches!(e.source, Source::Inline { .. }) { e.len } else { 0 };
-            // The first extent always goes along: a put is small.
-            if extents.len() == room.extents || bytes > left && !extents.is_empty() {
+            // The first extent goes along unless it is staged: other puts are small. Any put fits into FULL_ROOM.
+            if extents.len() == room.extents || bytes > left && (!extents.is_empty() || BlobKey::is_staged(e.source)) {
                 end = e.offset;
                 break;
             }

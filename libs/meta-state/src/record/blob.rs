@@ -3,7 +3,7 @@
 
 use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
-use fusefs_types::FsResult;
+use fusefs_types::{FsResult, Source};
 
 const VERSION: u8 = 1;
 
@@ -12,8 +12,18 @@ const VERSION: u8 = 1;
 pub struct BlobKey {
     /// Log index of the command.
     pub index: u64,
-    /// Position of the command in its entry << 16 | item of the command.
+    /// Position of the command in its entry << 16 | item of the command, and [`BlobKey::STAGED`].
     pub n: u32,
+}
+
+impl BlobKey {
+    /// Set in `n` for the puts of a staged command.
+    pub const STAGED: u32 = 1 << 31;
+
+    /// Whether these bytes wait for a pack.
+    pub fn is_staged(source: Source) -> bool {
+        matches!(source, Source::Inline { n, .. } if n & BlobKey::STAGED != 0)
+    }
 }
 
 /// Its length and what is still referenced.

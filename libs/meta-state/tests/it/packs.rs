@@ -6,10 +6,10 @@ use fusefs_meta_state::{
     gc::packs::{ExtentPlace, Wanted},
 };
 use fusefs_types::{
-    FsError, Ino, ObjectId, PartitionId,
+    FsError, Hlc, Ino, ObjectId, PartitionId,
     backup::Rebirth,
     limits,
-    ops::{CopyRange, Read, ReadReply, Write, WriteReply},
+    ops::{CopyRange, Read, ReadReply, STAGING_LEVEL, Write, WriteReply},
     txn::{Internal, PackedExtent},
 };
 use proptest::prelude::*;
@@ -25,7 +25,7 @@ struct Upload {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Inline bytes.
+    /// Inline bytes; staged if they are more than 16 KiB.
     Small {
         file: usize,
         at: u32,
@@ -62,6 +62,7 @@ fn step() -> impl Strategy<Value = Step> {
     let at = 0..70_000u32;
     prop_oneof![
         8 => (0..FILES, 0..40u32, 1..300u16).prop_map(|(file, at, len)| Step::Small { file, at: at * 100, len }),
+        3 => (0..FILES, at.clone(), 16_385..60_000u16).prop_map(|(file, at, len)| Step::Small { file, at, len }),
         3 => (0..FILES, at.clone(), 1..90_000u32).prop_map(|(file, at, len)| Step::Large { file, at, len }),
         1 => (0..FILES, at.clone()).prop_map(|(file, size)| Step::Truncate { file, size }),
         3 => (0..FILES, at.clone(), at, 1..90_000u32).prop_map(|(to, at, skip, len)| Step::Copy { to, at, skip, len }),
@@ -108,6 +109,7 @@ fn delete_bodies(r: &mut Rig) {
 fn follow(steps: &[Step], faults: Faults) -> Result<Rig, String> {
     let mut r = Rig::new();
     r.p.plant(faults);
+    r.internal(Internal::SetLevel { level: STAGING_LEVEL }).unwrap();
     let files: Vec<Ino> = (0..FILES).map(|i| r.file(ROOT, &format!("f{i}"))).collect();
     let (mut want, mut uploads) = (vec![Vec::new(); FILES], Vec::new());
     for (i, step) in steps.iter().enumerate() {
@@ -310,5 +312,32 @@ fn commands_that_no_leader_sends_are_refused() {
     assert_eq!(r.p.dead_objects(None).len(), 1);
     assert_eq!(r.internal(Internal::Pack { object: id, extents }), Err(FsError::Conflict));
     assert_eq!(r.content(f), [1; 10]);
+    r.clean();
+}
+
+#[test]
+fn staging_needs_its_level_and_a_pack_merges_what_it_makes_adjacent() {
+    const PIECE: u64 = 20_000;
+    let mut r = Rig::new();
+    let ino = r.file(ROOT, "f");
+    let stage = |r: &mut Rig, n: u64| r.commit(ino, 0, vec![inline(n * PIECE, &[n as u8 + 1; PIECE as usize])]);
+    assert_eq!(err(stage(&mut r, 0)), FsError::TooBig);
+    r.internal(Internal::SetLevel { level: STAGING_LEVEL }).unwrap();
+    for n in [0, 1, 2, 4] {
+        stage(&mut r, n).unwrap();
+    }
+    let before = r.content(ino);
+    let Upload { id, extents } = upload(&mut r, true);
+    r.internal(Internal::Pack { object: id, extents }).unwrap();
+    let (left, _) = r.p.data_extents((ino, 0), ino);
+    let left: Vec<_> = left.iter().map(|(x, _)| (x.extent.offset, x.extent.len)).collect();
+    assert_eq!(left, [(0, 3 * PIECE), (4 * PIECE, PIECE)]);
+    assert!(r.content(ino) == before && r.p.usage().inline_bytes == 0);
+
+    let packed = r.p.data_extents((ino, 0), ino).0[0].0.extent;
+    assert!(!r.p.is_shared(&packed, Hlc(0)) && r.p.is_shared(&packed, r.stamp()));
+    let copy = CopyRange { ino: r.file(ROOT, "copy"), offset: 0, from: ino, skip: 0, len: PIECE };
+    r.write(Write::CopyRange(copy)).unwrap();
+    assert!(r.p.is_shared(&packed, Hlc(0)));
     r.clean();
 }

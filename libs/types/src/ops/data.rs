@@ -16,7 +16,7 @@ pub enum Piece {
     Inline {
         /// File offset.
         offset: u64,
-        /// The bytes, at most [`crate::limits::INLINE_COMMIT_BYTES_MAX`] over the whole commit.
+        /// The bytes, at most [`crate::limits::STAGED_COMMIT_BYTES_MAX`] over the whole commit.
         bytes: Bytes,
     },
     /// Punch a hole: `[offset, offset + len)` becomes unallocated.

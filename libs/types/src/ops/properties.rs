@@ -8,11 +8,11 @@ use super::{
     Append, Commit, CommitFile, Create, DELEGATE_EMPTY_LEVEL, DELEGATION_LEVEL, NewNode, Piece, Rename, RenameMode,
     SET_ON_COMMIT_LEVEL, Unlink, Write,
 };
-use crate::{Hlc, Ino, Name, trash::TRASH_LEVEL};
+use crate::{Hlc, Ino, Name, limits, trash::TRASH_LEVEL};
 
 /// Newest feature level of partitions that this binary executes. Clients send it in every envelope. The masters' log
 /// has separate levels, in `cluster-state`.
-pub const FEATURE_LEVEL: u32 = 11;
+pub const FEATURE_LEVEL: u32 = 12;
 /// Feature level from which a partition exchanges names across partitions, and leaves whiteouts.
 pub const EXCHANGE_LEVEL: u32 = 4;
 /// Feature level from which a partition has access control lists and the flags of chattr(1).
@@ -23,6 +23,8 @@ pub const ATIMES_LEVEL: u32 = 5;
 pub const COPY_LEVEL: u32 = 5;
 /// Feature level from which a partition accepts [`Write::Reserve`].
 pub const RESERVE_LEVEL: u32 = 8;
+/// Feature level from which a partition accepts [staged](Write::is_staged) data, and packs merge adjacent extents.
+pub const STAGING_LEVEL: u32 = 12;
 
 /// Whether a mutation grows a partition's state, which decides its fate on a metanode that is short of memory or disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +77,7 @@ impl Write {
     /// ignore, needs a new [`FEATURE_LEVEL`].
     pub fn level(&self) -> u32 {
         match self {
+            Write::Commit(_) | Write::Append(_) if self.is_staged() => STAGING_LEVEL,
             Write::Recall(_) => TRASH_LEVEL,
             Write::Rename(x) => match x.mode {
                 RenameMode::Whiteout { .. } => EXCHANGE_LEVEL,
@@ -100,6 +103,23 @@ impl Write {
             | Write::SetLock(_)
             | Write::Tmpfile(_) => 1,
         }
+    }
+
+    /// File data that it carries inline.
+    pub fn inline_bytes(&self) -> usize {
+        let inline = |piece: &Piece| if let Piece::Inline { bytes, .. } = piece { bytes.len() } else { 0 };
+        if let Write::Commit(x) = self {
+            x.files.iter().flat_map(|f| &f.pieces).map(inline).sum()
+        } else if let Write::Append(x) = self {
+            x.pieces.iter().map(inline).sum()
+        } else {
+            0
+        }
+    }
+
+    /// Whether it carries more data than a partition keeps inline for long. The leader soon packs it into an object.
+    pub fn is_staged(&self) -> bool {
+        self.inline_bytes() > limits::INLINE_COMMIT_BYTES_MAX
     }
 
     /// Whether it grows the partition's state.
@@ -162,6 +182,8 @@ impl Write {
         let is_inline = |piece: &Piece| matches!(piece, Piece::Inline { .. });
         let used_if = |used: bool| if used { WriteBehind::Used } else { WriteBehind::Accepted };
         match self {
+            // The leader must be able to refuse it: staged bytes are bounded.
+            Write::Commit(_) | Write::Append(_) if self.is_staged() => WriteBehind::Refused,
             Write::Create(_)
             | Write::Link(_)
             | Write::Unlink(_)
