@@ -46,6 +46,8 @@ pub trait Meta: Send + Sync + 'static {
     async fn settle(&self, _ino: Option<Ino>, _why: Settle) -> FsResult<()> {
         Ok(())
     }
+    /// Sends what is pending about a file now, without waiting: a commit that has to come behind it will follow.
+    fn hurry(&self, _ino: Ino) {}
     /// Returns all delegated directories, and asks for no more: the mount ends.
     async fn return_delegations(&self) {}
     /// Whether this mount would answer a commit of a few bytes to this file by itself now; no RPC.

@@ -3,7 +3,7 @@
 use super::{ENV, ONE, SOON, ensure_tree, ensure_volume, fill, json, meta_files, refusal, run, start_far, write};
 use anyhow::{Result, ensure};
 use fusefs_chaos_tests::{
-    replay::proxy::GateMode,
+    replay::{mounted::metric, proxy::GateMode},
     stack::{Stack, eventually},
     tree::manifest,
 };
@@ -17,6 +17,7 @@ fn snapshots_and_clones_outlive_their_sources_and_leave_nothing() -> Result<()> 
     run(&stack, "volume create work --partitions 2")?;
     let work = stack.mount("work", &[])?;
     let first = fill(stack.at(work), "first")?;
+    eventually(SOON, || Ok(metric(&stack.dir.metanode_addrs()[0], "fusefs_partition_staged_bytes")? == 0))?;
     run(&stack, "snapshot create work first --now")?;
     let held = stack.objects()?;
     run(&stack, "volume create copy --from first")?;

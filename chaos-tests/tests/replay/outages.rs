@@ -109,7 +109,7 @@ fn without_the_store(default_seed: u64, outage: Duration, options: &[&str]) -> R
 /// afterwards, although the client was killed meanwhile.
 pub fn past_the_close_timeout_each_close_fails_once_and_nothing_is_lost() -> Result<()> {
     const FILES: u64 = 6;
-    const SIZE: usize = 200_000;
+    const SIZE: usize = fusefs_types::limits::STAGE_UP_TO_BYTES + 1;
     let seed = seed(203);
     println!("seed {seed}");
     let mut world = World::start(&Wish { gate: true, options: &["--close-timeout", "2"], ..Wish::default() })?;

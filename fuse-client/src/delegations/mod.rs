@@ -449,6 +449,13 @@ impl Meta for Delegations {
     async fn settle(&self, ino: Option<Ino>, why: Settle) -> FsResult<()> {
         self.shared.settle(ino, why).await
     }
+    fn hurry(&self, ino: Ino) {
+        if let Some(slot) = self.shared.known_of(ino)
+            && let order @ 1.. = slot.at_once(|state| state.last_order_of(ino))
+        {
+            slot.urge(order);
+        }
+    }
     async fn return_delegations(&self) {
         self.shared.end_all().await;
         for slot in self.shared.all() {

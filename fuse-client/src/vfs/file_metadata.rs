@@ -4,11 +4,12 @@ use super::icache::InodeCache;
 use super::{ns, unexpected};
 use crate::Meta;
 use async_trait::async_trait;
-use fusefs_data_path::{ExtentMap, FileMetadata, metadata::appended};
+use fusefs_data_path::{ExtentMap, FileMetadata, ListedFile, metadata::appended};
 use fusefs_types::{
-    Attr, Clock, FsResult, Ino,
+    Attr, Clock, Extent, FileKind, FsResult, Ino,
     ids::{MountId, OpId, Origin},
-    ops::{Append, Commit, CommitFile, Read, ReadReply, Write, WriteReply},
+    limits,
+    ops::{Append, Commit, CommitFile, Read, ReadReply, STAGING_LEVEL, Write, WriteReply},
 };
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -116,5 +117,37 @@ impl FileMetadata for CachedMetadata {
             }
             _ => Err(unexpected("extents")),
         }
+    }
+
+    async fn locate(&self, ino: Ino, offset: u64, len: u64) -> FsResult<Vec<Extent>> {
+        match self.meta.read(Read::Extents { ino, offset, len, data: false }).await? {
+            ReadReply::Extents { extents, .. } => Ok(extents),
+            _ => Err(unexpected("extents")),
+        }
+    }
+
+    fn takes_staged(&self, ino: Ino) -> bool {
+        self.meta.level(ino) >= STAGING_LEVEL
+    }
+
+    fn directory_of(&self, ino: Ino) -> Option<Ino> {
+        self.inodes.name(ino).map(|(dir, _)| dir)
+    }
+
+    async fn files_in(&self, dir: Ino, most: usize) -> FsResult<Vec<ListedFile>> {
+        let (mut files, mut after, limit) = (Vec::new(), 0, limits::READDIR_ENTRIES_MAX as u32);
+        for _ in 0..most.div_ceil(limits::READDIR_ENTRIES_MAX) {
+            let page = self.meta.read(Read::ReadDir { ino: dir, after, limit, plus: true }).await?;
+            let ReadReply::Entries { entries, end, .. } = page else { return Err(unexpected("readdir")) };
+            after = entries.last().map_or(after, |entry| entry.cookie);
+            files.extend(entries.into_iter().filter_map(|entry| {
+                let attr = entry.attr.filter(|attr| attr.kind == FileKind::Regular)?;
+                Some(ListedFile { name: entry.name.bytes().clone(), ino: attr.ino, size: attr.size })
+            }));
+            if end {
+                break;
+            }
+        }
+        Ok(files)
     }
 }

@@ -62,7 +62,7 @@ impl Vfs {
     /// whether the name by which the kernel came still leads here. The kernel keeps its pages only if the file has not
     /// changed since they were read, and its attributes only if they are of this version. [`FsError::Stale`] when the
     /// name leads to another file by now, or is gone: the kernel looks it up again. An open for reading brings the
-    /// first extents with up to 16 KiB inline, unless they are known: reading a small file is 0 RPCs then.
+    /// first extents with up to 256 KiB inline, unless they are known: reading a small file is 0 RPCs then.
     pub async fn open(&self, rq: &Request, ino: Ino, flags: i32) -> FsResult<OpenAnswer> {
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         if write {
@@ -217,6 +217,10 @@ impl Vfs {
             (None, None) => self.data.write(ino, offset, data, cx).await.map(|n| n as u32)?, // at most `len`
         };
         rq.landed();
+        // The file outgrows what a delegate commits by itself, so its create can be replicated while it is written.
+        if (offset..offset + u64::from(len)).contains(&(INLINE_COMMIT_BYTES_MAX as u64)) {
+            self.meta.hurry(ino);
+        }
         if sync {
             self.data.fsync(ino).await?;
             self.meta.settle(Some(ino), Settle::Sync).await?;

@@ -4,7 +4,7 @@
 //! length and a CRC32C seeded by its frame id (object id, frame index) in front of its data, so a range read needs no
 //! header and a swapped, shifted or cut body is detected.
 
-use crate::sums::{BlockSums, append_block};
+use crate::sums::{BlockSums, append_block, crc_append};
 use bytes::{BufMut, Bytes, BytesMut};
 use fusefs_types::{Ino, ObjectId, SessionId, ids::Incarnation, limits};
 use std::ops::Range;
@@ -65,7 +65,7 @@ fn head_crc(id: &ObjectId, frame: u32, len: usize) -> u32 {
 }
 
 fn frame_crc(id: &ObjectId, frame: u32, data: &[u8]) -> u32 {
-    crc32c::crc32c_append(head_crc(id, frame, data.len()), data)
+    crc_append(head_crc(id, frame, data.len()), data)
 }
 
 /// Encoded bytes of an object with `plain` bytes.

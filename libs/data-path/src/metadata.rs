@@ -21,6 +21,17 @@ pub struct ExtentMap {
     pub end: u64,
 }
 
+/// A regular file in a directory.
+#[derive(Clone, Debug)]
+pub struct ListedFile {
+    /// Its name there.
+    pub name: Bytes,
+    /// Its inode.
+    pub ino: Ino,
+    /// Its size.
+    pub size: u64,
+}
+
 /// Metadata calls of the data path.
 ///
 /// `number` names a commit (`OpId { origin: Journal, number, step: 0 }`): the same number always comes with the same
@@ -52,6 +63,22 @@ pub trait FileMetadata: Send + Sync + 'static {
     async fn append(&self, op: OpId, append: Append) -> FsResult<(u64, Attr)>;
     /// Extents overlapping `[offset, offset + len)`.
     async fn extents(&self, ino: Ino, offset: u64, len: u64) -> FsResult<ExtentMap>;
+    /// The same extents without the bytes of inline ones.
+    async fn locate(&self, ino: Ino, offset: u64, len: u64) -> FsResult<Vec<Extent>> {
+        Ok(self.extents(ino, offset, len).await?.extents)
+    }
+    /// Whether the file's partition is known to take staged commits; no RPC.
+    fn takes_staged(&self, _ino: Ino) -> bool {
+        false
+    }
+    /// The directory through which the file was reached, if that is known; no RPC.
+    fn directory_of(&self, _ino: Ino) -> Option<Ino> {
+        None
+    }
+    /// The regular files among the first `most` names of a directory, in the order of its listing.
+    async fn files_in(&self, _dir: Ino, _most: usize) -> FsResult<Vec<ListedFile>> {
+        Ok(Vec::new())
+    }
 }
 
 /// Appended bytes, as a partition takes them. The pieces of their commit lie one behind the other, and begin where the

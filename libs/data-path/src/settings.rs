@@ -30,6 +30,8 @@ pub struct DataSettings {
     pub fetch_bytes: u64,
     /// Dirty data of up to this many bytes per commit goes inline; 0 turns that off.
     pub inline_bytes: usize,
+    /// Dirty data of up to this many bytes is staged in the partition instead of being uploaded; 0 turns that off.
+    pub staged_bytes: usize,
     /// Dirty data is sealed for commit at this age, so that it is committed before `limits::DIRTY_AGE_MAX_MS`.
     pub dirty_age: Duration,
     /// Longest wait of a FLUSH (close) before EIO; the data stays and is retried (PROTOCOL 39).
@@ -57,6 +59,7 @@ impl Default for DataSettings {
             readahead_bytes: 64 << 20,
             fetch_bytes: 1 << 20,
             inline_bytes: limits::INLINE_COMMIT_BYTES_MAX,
+            staged_bytes: limits::STAGE_UP_TO_BYTES,
             dirty_age: Duration::from_millis(limits::DIRTY_AGE_MAX_MS * 3 / 5),
             close_timeout: Duration::from_millis(limits::CLOSE_TIMEOUT_MS),
             io_timeout: None,

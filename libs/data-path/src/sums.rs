@@ -2,6 +2,7 @@
 //!
 //! A CRC is linear: that of two runs of bytes follows from those of both runs, without the bytes.
 
+use crc_fast::{CrcAlgorithm, Digest};
 use fusefs_types::limits;
 use std::sync::{Arc, LazyLock};
 
@@ -16,6 +17,18 @@ static SHIFTED: LazyLock<[[u32; 256]; 4]> = LazyLock::new(|| {
     };
     std::array::from_fn(|byte| std::array::from_fn(|value| of(byte, value)))
 });
+
+/// CRC32C of file data. On long inputs `crc-fast` is several times as fast as `crc32c`.
+pub(crate) fn crc(bytes: &[u8]) -> u32 {
+    crc_fast::crc32_iscsi(bytes)
+}
+
+/// CRC32C of what `crc` stands for and these bytes behind it.
+pub(crate) fn crc_append(crc: u32, bytes: &[u8]) -> u32 {
+    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!crc));
+    digest.update(bytes);
+    digest.finalize() as u32
+}
 
 /// CRC32C of what `crc` stands for and a whole block with the checksum `block` behind it.
 pub(crate) fn append_block(crc: u32, block: u32) -> u32 {
@@ -33,11 +46,11 @@ impl BlockSums {
         let (mut sums, mut all) = (Vec::with_capacity(bytes.len() / BLOCK), 0);
         for block in bytes.chunks(BLOCK) {
             if block.len() == BLOCK {
-                let sum = crc32c::crc32c(block);
+                let sum = crc(block);
                 sums.push(sum);
                 all = append_block(all, sum);
             } else {
-                all = crc32c::crc32c_append(all, block);
+                all = crc_append(all, block);
             }
         }
         (BlockSums(Some(sums.into())), all)
@@ -66,6 +79,7 @@ mod tests {
             assert_eq!((sums.at(1), sums.at(4 * BLOCK)), (None, None));
         }
         let seed = 0xdead_beef;
+        assert_eq!(crc_append(seed, &bytes), crc32c::crc32c_append(seed, &bytes));
         assert_eq!(append_block(seed, crc32c::crc32c(&bytes[..BLOCK])), crc32c::crc32c_append(seed, &bytes[..BLOCK]));
     }
 }

@@ -170,7 +170,7 @@ impl Journal {
         record: Record,
         payload: &[u8],
     ) -> Result<(u64, RecordPlace), AppendError> {
-        self.append_to(|| Some(self.ring()), class, record, payload, crc32c::crc32c(payload))
+        self.append_to(|| Some(self.ring()), class, record, payload, crate::sums::crc(payload))
     }
 
     /// As [`Journal::append`] for bytes of an application, whose CRC32C is known. `quickly`: the thread reads the
@@ -376,8 +376,11 @@ impl Journal {
         let full =
             ring.free.len() <= Class::Data as usize && ring.newest(Class::Data, total(ring.payload_max())).is_none();
         // While commits go on, they free the oldest segment without a copy.
-        let starved = ring.free.len() <= Class::Intent as usize
-            && ring.newest(Class::Intent, total(2 * fusefs_types::limits::INLINE_COMMIT_BYTES_MAX)).is_none();
+        let intent = total(
+            ring.payload_max()
+                .clamp(2 * fusefs_types::limits::INLINE_COMMIT_BYTES_MAX, fusefs_types::limits::COMMAND_BYTES_MAX),
+        );
+        let starved = ring.free.len() <= Class::Intent as usize && ring.newest(Class::Intent, intent).is_none();
         let full = full && (starved || 2 * oldest.live <= segment);
         let worth = ring.dead(1) >= segment || (full && ring.dead(0) >= segment / WORTH_A_COPY);
         (worth && ring.can_empty() && ring.order.len() > 1 && !ring.closed).then_some(oldest.seq)

@@ -79,7 +79,7 @@ fn is_private(authority: &str) -> bool {
 /// What the store compares with the bytes that arrive: their CRC32C, as `x-amz-checksum-crc32c` has it. TCP lets some
 /// damage through. The frames' checksums would show it only to readers, when the client has the bytes no more.
 pub(super) fn crc_header(body: &ObjectBody) -> String {
-    let sum = body.parts().iter().fold(0, |sum, part| crc32c::crc32c_append(sum, part));
+    let sum = body.parts().iter().fold(0, |sum, part| crate::sums::crc_append(sum, part));
     base64::encode(sum.to_be_bytes())
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     layout,
-    metadata::{ExtentMap, FileMetadata, appended},
+    metadata::{ExtentMap, FileMetadata, ListedFile, appended},
     object::{MemoryStore, ObjectStore, retry::mix},
 };
 use async_trait::async_trait;
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use fusefs_types::{
     Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, Mode, ObjectId, Source, Time,
     ids::{Incarnation, OpId, Origin},
+    limits,
     ops::{Append, CommitFile, Piece},
 };
 use parking_lot::Mutex;
@@ -53,6 +54,10 @@ struct Model {
     /// Objects that some commit named.
     known: BTreeSet<ObjectId>,
     incarnation: Option<Incarnation>,
+    /// The partition has the feature level for staged commits.
+    stages: bool,
+    /// All files are in this directory, under the decimal digits of their numbers. None = in no known one.
+    directory: Option<Ino>,
     clock: u64,
     random: u64,
     faults: MetadataFaults,
@@ -76,6 +81,14 @@ impl ModelMetadata {
         let metadata = ModelMetadata::default();
         metadata.model.lock().random = seed;
         Arc::new(metadata)
+    }
+    /// The partition takes staged commits from now on.
+    pub fn allow_staging(&self) {
+        self.model.lock().stages = true;
+    }
+    /// All files are in this directory from now on.
+    pub fn list_in(&self, dir: Ino) {
+        self.model.lock().directory = Some(dir);
     }
     /// A new client process works from now on. The partition refuses objects of other incarnations unless a commit
     /// named them before (PROTOCOL 33), and forgets what the old process had begun unless the new one resumes it.
@@ -348,8 +361,9 @@ impl Model {
     fn commit(&mut self, file: &CommitFile) -> FsResult<(u64, Attr)> {
         let inline: usize =
             file.pieces.iter().map(|p| if let Piece::Inline { bytes, .. } = p { bytes.len() } else { 0 }).sum();
-        assert!(inline <= fusefs_types::limits::INLINE_COMMIT_BYTES_MAX, "inline bytes over the limit");
-        assert!(file.pieces.len() <= fusefs_types::limits::COMMIT_ITEMS_MAX, "too many pieces");
+        let most = if self.stages { limits::STAGED_COMMIT_BYTES_MAX } else { limits::INLINE_COMMIT_BYTES_MAX };
+        assert!(inline <= most, "inline bytes over the limit");
+        assert!(file.pieces.len() <= limits::COMMIT_ITEMS_MAX, "too many pieces");
         let change = self.tick();
         let attr = self.files.get(&file.ino).ok_or(FsError::NotFound)?.0;
         self.may_refer(&file.pieces)?;
@@ -451,8 +465,23 @@ impl FileMetadata for ModelMetadata {
             }
             _ => None,
         });
-        let inline = inline.collect();
-        Ok(ExtentMap { attr: *attr, extents, inline, end })
+        let inline: Vec<(u32, Bytes)> = inline.collect();
+        let attr = *attr;
+        *m.counts.entry("inline_bytes_read").or_default() += inline.iter().map(|(_, b)| b.len() as u64).sum::<u64>();
+        Ok(ExtentMap { attr, extents, inline, end })
+    }
+    fn takes_staged(&self, _: Ino) -> bool {
+        self.model.lock().stages
+    }
+    fn directory_of(&self, _: Ino) -> Option<Ino> {
+        self.model.lock().directory
+    }
+    async fn files_in(&self, _: Ino, most: usize) -> FsResult<Vec<ListedFile>> {
+        let listed = |attr: &Attr| ListedFile { name: attr.ino.0.to_string().into(), ino: attr.ino, size: attr.size };
+        let mut files: Vec<ListedFile> = self.model.lock().files.values().map(|(attr, _)| listed(attr)).collect();
+        files.sort_by_key(|file| mix(file.ino.0)); // as the hashes of names are
+        files.truncate(most);
+        Ok(files)
     }
 }
 

@@ -48,7 +48,9 @@ impl WriteLog {
             return Err(FsError::Stale);
         }
         let mut begun = self.appender.begin(self.files.visit(ino), ino, data.len() as u64)?;
-        let done = self.appender.append(ino, &data, op, self.committer.inline_max(), &deadline).await;
+        let len = data.len() as u64;
+        let inline_max = if self.committer.stages(ino, len) { len } else { self.committer.inline_max() };
+        let done = self.appender.append(ino, &data, op, inline_max, &deadline).await;
         if matches!(done, Err(FsError::Stale | FsError::Fenced)) {
             self.fence();
         }

@@ -6,6 +6,7 @@ use super::{
     backlog::Backlog,
     file::{File, FileQueue, Sending, Status},
     files::Files,
+    inlining::{Inlining, is_staged},
     journaled::Records,
     upload::Uploader,
 };
@@ -14,15 +15,7 @@ use fusefs_types::{
     Attr, Extent, FsError, FsResult, Hlc, Ino, ObjectId, Source, limits,
     ops::{CommitFile, Piece},
 };
-use parking_lot::Mutex;
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
-use tokio::time::Instant;
-
-/// After "inline budget exhausted" everything goes into objects for this long.
-const INLINE_OFF: Duration = Duration::from_secs(10);
+use std::sync::{Arc, atomic::Ordering};
 
 enum CommitStep {
     Done,
@@ -40,10 +33,7 @@ pub(super) struct Committer {
     uploader: Arc<Uploader>,
     metadata: Arc<dyn FileMetadata>,
     listener: Arc<dyn CommitListener>,
-    /// Most inline bytes of one commit.
-    inline_bytes: usize,
-    /// The partition wants objects only until then.
-    inline_off_until: Mutex<Option<Instant>>,
+    inlining: Inlining,
     background: Background,
 }
 
@@ -56,30 +46,39 @@ impl Committer {
         uploader: Arc<Uploader>,
         metadata: Arc<dyn FileMetadata>,
         listener: Arc<dyn CommitListener>,
-        inline_bytes: usize,
+        inlining: Inlining,
         background: Background,
     ) -> Committer {
-        let inline_bytes = inline_bytes.min(limits::INLINE_COMMIT_BYTES_MAX);
-        let inline_off_until = Mutex::default();
-        Committer { files, backlog, records, uploader, metadata, listener, inline_bytes, inline_off_until, background }
+        Committer { files, backlog, records, uploader, metadata, listener, inlining, background }
     }
 
     /// Most bytes that go inline now.
     pub fn inline_max(&self) -> u64 {
-        let off = self.inline_off_until.lock().is_some_and(|t| t > Instant::now());
-        if off { 0 } else { self.inline_bytes as u64 }
+        self.inlining.inline_max()
+    }
+
+    /// Whether so many bytes of a file are staged now. Their intent would be a second copy in a journal that is short.
+    pub fn stages(&self, ino: Ino, bytes: u64) -> bool {
+        self.inlining.stages(bytes) && self.metadata.takes_staged(ino) && !self.records.is_short()
     }
 
     /// Closes the open batch of a file. Returns its number; the caller has to start it.
     pub fn close(&self, st: &mut FileQueue) -> Option<u64> {
-        let (seq, delta) = st.seal(self.inline_max())?;
+        self.close_inline_to(st, self.inline_max())
+    }
+
+    fn close_inline_to(&self, st: &mut FileQueue, inline_max: u64) -> Option<u64> {
+        let (seq, delta) = st.seal(inline_max)?;
         self.backlog.charge(delta);
         Some(seq)
     }
 
     /// Closes the open batch of a file and starts its way out.
     pub fn seal(self: &Arc<Self>, file: &Arc<File>, st: &mut FileQueue) {
-        if let Some(seq) = self.close(st) {
+        let Some(bytes) = st.open.as_ref().map(|open| open.segments.bytes()) else { return };
+        // The tail of a large write has to wait for the store in any case.
+        let stages = self.stages(file.ino, bytes) && st.sealed.iter().all(|s| s.status != Status::Uploading);
+        if let Some(seq) = self.close_inline_to(st, if stages { bytes } else { self.inline_max() }) {
             self.start(file, st, seq);
         }
     }
@@ -172,6 +171,7 @@ impl Committer {
                 }
                 FsError::UseObject if s.inline_bytes > 0 => {
                     self.refused(file, s, error);
+                    self.inlining.refused(s.inline_bytes);
                     self.use_objects(file, s.batches);
                     return tries;
                 }
@@ -276,12 +276,12 @@ impl Committer {
         file.changed.notify_waiters();
     }
 
-    /// The partition has no inline budget: uploads those of the first `n` batches that were to go inline.
+    /// The partition has no inline budget: uploads those of the first `n` batches that were to go inline, and all that
+    /// were to be staged.
     fn use_objects(self: &Arc<Self>, file: &Arc<File>, n: usize) {
-        *self.inline_off_until.lock() = Some(Instant::now() + INLINE_OFF);
         let mut st = file.state.lock();
         let mut again = Vec::new();
-        for s in st.sealed.iter_mut().take(n) {
+        for (_, s) in st.sealed.iter_mut().enumerate().filter(|(i, s)| *i < n || is_staged(s.data.bytes)) {
             s.committing = false;
             if s.status == Status::Inline {
                 s.status = Status::Uploading;

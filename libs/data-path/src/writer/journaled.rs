@@ -160,6 +160,11 @@ impl Records {
         self.journaled.as_ref().map_or(most, |j| j.payload_max.min(most))
     }
 
+    /// Whether the journal is running out of room.
+    pub fn is_short(&self) -> bool {
+        self.journaled.as_ref().is_some_and(|j| j.journal.is_short())
+    }
+
     /// Whether this very write is in the journal of an earlier client process.
     pub fn has_write(&self, offset: u64, data: &Bytes, cx: &WriteContext) -> bool {
         let Some(j) = self.journaled.as_ref().filter(|_| cx.resent && cx.unique != 0) else { return false };
@@ -259,7 +264,7 @@ impl Records {
         // Smaller writes are copied together, and their object has other blocks.
         let (sums, crc) = match data.len() > COPY_MAX {
             true => BlockSums::of(data),
-            false => (BlockSums::default(), crc32c::crc32c(data)),
+            false => (BlockSums::default(), crate::sums::crc(data)),
         };
         let record = j.append(record, data, crc, quickly)?;
         Some(Stamp { record: Some(record), sums, ..stamp })

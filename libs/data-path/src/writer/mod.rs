@@ -5,6 +5,7 @@
 //! | value | owns |
 //! |---|---|
 //! | `Committer` (`commit`) | the way out of closed batches, and the commits that are on their way |
+//! | `Inlining` (`inlining`) | how many bytes go inline or are staged, instead of being uploaded |
 //! | `Appender` (`append`) | appends that wait for the partition, and in no queue |
 //! | `Uploader` (`upload`) | the object store, the names of objects, the count of those that may have no reference |
 //! | `UploadWindow` (`window`) | how many large objects are on their way |
@@ -31,7 +32,7 @@
 //! |---|---|---|---|
 //! | write, append | 0 | 1, or 0 above 64 KiB; with a journal 1 more | 0 |
 //! | append with O_SYNC, or while others append, too | 0 | as fsync | as fsync |
-//! | fsync, up to 16 KiB dirty | 0 | with a journal 2, for the intent | 1 commit |
+//! | fsync, up to 256 KiB dirty | 0 | with a journal 2, for the intent | 1 commit |
 //! | fsync, more | 0 | 1, into frames: sent, then cached | 1 PUT for up to 4 MiB, 1 commit for all stored by then |
 //! | close | 0 | as fsync | as fsync, which it is with a time limit |
 //! | close that does not wait | 0 | as fsync | the same, in the background |
@@ -52,6 +53,7 @@ mod closed;
 mod commit;
 mod file;
 mod files;
+mod inlining;
 mod journaled;
 mod log;
 mod reboot;
@@ -79,6 +81,7 @@ use backlog::Backlog;
 use commit::Committer;
 use files::Files;
 use fusefs_types::{Clock, SessionId, Time, ids::Incarnation};
+use inlining::Inlining;
 use journaled::{Journaled, Records};
 use std::{
     sync::{Arc, atomic::AtomicBool},
@@ -158,7 +161,7 @@ impl WriteLog {
             uploader.clone(),
             metadata,
             listener,
-            settings.inline_bytes,
+            Inlining::new(&settings, records.part_max()),
             background.clone(),
         ));
         let log = Arc::new(WriteLog {

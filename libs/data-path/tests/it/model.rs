@@ -155,6 +155,9 @@ fn check(ops: &[Op], seed: u64, settings: DataSettings) -> [u64; 4] {
     let rt = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("runtime");
     let all = async {
         let rig = Rig::seeded(settings, seed);
+        if seed % 2 == 1 {
+            rig.metadata.allow_staging();
+        }
         let history = Arc::new(Mutex::new(History::default()));
         let seen = history.clone();
         rig.metadata.watch(rig.store.clone(), move |_, content| {
