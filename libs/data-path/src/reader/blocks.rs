@@ -8,7 +8,7 @@ use crate::{
     object::{ObjectBody, ObjectStore, Reporting, StoreError},
 };
 use bytes::Bytes;
-use fusefs_types::ObjectId;
+use fusefs_types::{ObjectId, limits};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -31,6 +31,8 @@ use tokio::{
 
 /// Charge of a cached frame besides its bytes: its places in the table and in the heap.
 const FRAME_COST: u64 = 192;
+/// Frames of a full object.
+pub(super) const OBJECT_FRAMES: u32 = (limits::OBJECT_BYTES_MAX / limits::FRAME_BYTES) as u32;
 /// Objects that are fetched for the disk cache alone at the same time. Fewer than there are permits: reads need some.
 const WARMED_AT_ONCE: usize = 16;
 
@@ -53,8 +55,8 @@ type Flight = Shared<BoxFuture<'static, Result<Run, FetchError>>>;
 type FrameKey = (ObjectId, u32);
 
 struct FrameCache {
-    /// Each frame owns its bytes and pins nothing else.
-    frames: LruCache<FrameKey, Bytes>,
+    /// Each frame owns its bytes and pins nothing else. With it is the count of [`Blocks::consume`].
+    frames: LruCache<FrameKey, (Bytes, u64)>,
     /// Memory charged for them.
     bytes: u64,
     flights: HashMap<FrameKey, Flight>,
@@ -133,7 +135,32 @@ impl Blocks {
     /// Frames from memory only.
     pub fn cached(&self, id: &ObjectId, frames: Range<u32>) -> Option<Vec<Bytes>> {
         let mut inner = self.inner.lock();
-        frames.map(|f| inner.frames.get(&(*id, f)).cloned()).collect()
+        frames.map(|f| inner.frames.get(&(*id, f)).map(|(b, _)| b.clone())).collect()
+    }
+
+    /// Whether one of these frames needs a request to the store that has not begun.
+    pub fn lacks(&self, id: ObjectId, frames: &Range<u32>) -> bool {
+        let inner = self.inner.lock();
+        let is_near = frames.clone().all(|f| inner.frames.contains(&(id, f)) || inner.flights.contains_key(&(id, f)));
+        drop(inner);
+        !is_near && self.disk.as_ref().is_none_or(|disk| !disk.missing(id, frames).is_empty())
+    }
+
+    /// Frames of the longest request that is not for a whole object.
+    pub fn run_max(&self) -> u32 {
+        self.run_max
+    }
+
+    /// Begins to fetch those of these frames that are not in memory.
+    pub fn begin(self: &Arc<Self>, id: ObjectId, frames: &Range<u32>) {
+        self.take_off(id, frames, self.run_max, &mut vec![None; frames.len()], &ReadStats::default());
+    }
+
+    /// Fetches an object of unknown length. That takes one request from its start: a later one might begin behind its
+    /// end. Errors are left to the reads that need its frames.
+    pub async fn fetch_whole(self: &Arc<Self>, id: ObjectId) {
+        let flight = self.launch_from(&mut self.inner.lock(), id, 0..OBJECT_FRAMES, false);
+        let _ = flight.await;
     }
 
     /// Frames of an object. Fewer than asked for when the object ends before.
@@ -150,7 +177,7 @@ impl Blocks {
     ) -> Result<Vec<Bytes>, FetchError> {
         let mut got: Vec<Option<Bytes>> = vec![None; frames.len()];
         let wanted = &frames;
-        let flights = self.take_off(id, wanted, run_max, &mut got).into_iter().map(|flight| async move {
+        let flights = self.take_off(id, wanted, run_max, &mut got, &self.stats).into_iter().map(|flight| async move {
             // Others may still be on their way, and until then a whole object would be held for one frame.
             let run = flight.await?;
             let landed = (run.0..).zip(&run.1).filter(|(frame, _)| wanted.contains(frame));
@@ -171,17 +198,18 @@ impl Blocks {
         frames: &Range<u32>,
         run_max: u32,
         got: &mut [Option<Bytes>],
+        stats: &ReadStats,
     ) -> Vec<Flight> {
         let mut flights: Vec<Flight> = Vec::new();
         let mut inner = self.inner.lock();
         let mut missing: Option<Range<u32>> = None;
         for (slot, f) in got.iter_mut().zip(frames.clone()) {
-            if let Some(b) = inner.frames.get(&(id, f)) {
+            if let Some((b, _)) = inner.frames.get(&(id, f)) {
                 *slot = Some(b.clone());
-                self.stats.hits.fetch_add(1, Ordering::Relaxed);
+                stats.hits.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
-            self.stats.misses.fetch_add(1, Ordering::Relaxed);
+            stats.misses.fetch_add(1, Ordering::Relaxed);
             if let Some(flight) = inner.flights.get(&(id, f)) {
                 if !flights.last().is_some_and(|l| l.ptr_eq(flight)) {
                     flights.push(flight.clone());
@@ -204,9 +232,19 @@ impl Blocks {
     }
 
     fn launch(self: &Arc<Self>, inner: &mut FrameCache, id: ObjectId, run: Range<u32>) -> Flight {
+        self.launch_from(inner, id, run, true)
+    }
+
+    fn launch_from(
+        self: &Arc<Self>,
+        inner: &mut FrameCache,
+        id: ObjectId,
+        run: Range<u32>,
+        tries_disk: bool,
+    ) -> Flight {
         let (this, frames) = (self.clone(), run.clone());
         let flight = async move {
-            let done = this.fetch(id, &frames).await;
+            let done = this.fetch(id, &frames, tries_disk).await;
             this.land(id, &frames, done)
         };
         let flight = flight.boxed().shared();
@@ -218,13 +256,13 @@ impl Blocks {
     }
 
     /// Frames from the disk, and from the store those behind them.
-    async fn fetch(&self, id: ObjectId, run: &Range<u32>) -> Result<Vec<Bytes>, FetchError> {
+    async fn fetch(&self, id: ObjectId, run: &Range<u32>, tries_disk: bool) -> Result<Vec<Bytes>, FetchError> {
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
         let _room = self.room_for(run).await;
         let mut found = match &self.disk {
-            Some(disk) => disk.read(id, run).await,
-            None => Vec::new(),
+            Some(disk) if tries_disk => disk.read(id, run).await,
+            _ => Vec::new(),
         };
         let rest = run.start + found.len() as u32..run.end;
         if !rest.is_empty() {
@@ -333,7 +371,7 @@ impl Blocks {
     fn shrink(&self, inner: &mut FrameCache) {
         let room = self.room();
         while inner.bytes > room {
-            let Some((_, b)) = inner.frames.pop_lru() else { break };
+            let Some((_, (b, _))) = inner.frames.pop_lru() else { break };
             inner.bytes -= cost(&b);
             self.stats.evicted.fetch_add(1, Ordering::Relaxed);
         }
@@ -380,6 +418,19 @@ impl Blocks {
         }
     }
 
+    /// These plain bytes of an object were read. A frame is demoted when all of it was, by however many files.
+    pub fn consume(&self, id: ObjectId, bytes: Range<u64>) {
+        let mut inner = self.inner.lock();
+        for f in layout::frames_of(bytes.start, bytes.end - bytes.start) {
+            let Some((frame, read)) = inner.frames.peek_mut(&(id, f)) else { continue };
+            let start = u64::from(f) * layout::FRAME;
+            *read += bytes.end.min(start + layout::FRAME).saturating_sub(bytes.start.max(start));
+            if *read >= frame.len() as u64 {
+                inner.frames.demote(&(id, f));
+            }
+        }
+    }
+
     /// Memory charged for cached frames, in bytes.
     pub fn cached_bytes(&self) -> u64 {
         self.inner.lock().bytes
@@ -389,7 +440,7 @@ impl Blocks {
     pub fn forget(&self, id: ObjectId, frames: Range<u32>) {
         let mut inner = self.inner.lock();
         for f in frames {
-            if let Some(b) = inner.frames.pop(&(id, f)) {
+            if let Some((b, _)) = inner.frames.pop(&(id, f)) {
                 inner.bytes -= cost(&b);
             }
         }
@@ -399,7 +450,7 @@ impl Blocks {
 impl FrameCache {
     fn put(&mut self, key: FrameKey, frame: Bytes) {
         self.bytes += cost(&frame);
-        if let Some(old) = self.frames.put(key, frame) {
+        if let Some((old, _)) = self.frames.put(key, (frame, 0)) {
             self.bytes -= cost(&old);
         }
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use fusefs_types::{Attr, Extent, Hlc, Ino};
 use lru::LruCache;
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, num::NonZeroUsize, sync::Arc};
 
 /// Charge of one extent.
 const EXTENT_COST: u64 = 96;
@@ -15,6 +15,13 @@ const FILE_COST: u64 = 512;
 pub(super) const WINDOW_FIRST: u64 = 4 << 20;
 /// Window of files without inline bytes.
 const WINDOW_PLAIN: u64 = 64 << 20;
+/// A file that changes while so many of its inline bytes are cached gets narrow windows. A database would otherwise
+/// fetch all its staged pages again for one read after each commit.
+const NARROW_ABOVE: u64 = 64 << 10;
+/// The first window of such a file after each change. Each further one is twice as wide.
+const WINDOW_NARROW: u64 = 16 << 10;
+/// Files with narrow windows.
+const NARROW_FILES: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
 /// An extent and its bytes when they came inline.
 pub(super) type MapPart = (Extent, Option<Bytes>);
@@ -55,6 +62,8 @@ struct Maps {
     /// How often a file was forgotten.
     turn: u64,
     pending: BTreeMap<Ino, MapFetches>,
+    /// Width of the next window of files that get narrow ones.
+    narrow: LruCache<Ino, u64>,
 }
 
 pub(super) struct MapCache {
@@ -64,7 +73,13 @@ pub(super) struct MapCache {
 
 impl MapCache {
     pub fn new(budget: u64) -> MapCache {
-        let maps = Maps { files: LruCache::unbounded(), cost: 0, turn: 0, pending: BTreeMap::new() };
+        let maps = Maps {
+            files: LruCache::unbounded(),
+            cost: 0,
+            turn: 0,
+            pending: BTreeMap::new(),
+            narrow: LruCache::new(NARROW_FILES),
+        };
         MapCache { maps: Mutex::new(maps), budget }
     }
 
@@ -101,6 +116,14 @@ impl MapCache {
         let maps = self.maps.lock();
         let begun = maps.files.peek(&ino).filter(|e| e.windows.contains_key(&0));
         begun.map_or(Hlc(0), |e| e.attr.change)
+    }
+
+    /// Width and alignment of the file's next window, if that is a narrow one.
+    pub fn next_narrow(&self, ino: Ino) -> Option<u64> {
+        let mut maps = self.maps.lock();
+        let width = maps.narrow.pop(&ino).filter(|width| *width < WINDOW_FIRST)?;
+        maps.narrow.put(ino, 2 * width);
+        Some(width)
     }
 
     /// Announces a fetch; returns how many bytes of the file to ask for, and the turn for [`MapCache::end`].
@@ -162,6 +185,9 @@ impl MapCache {
 impl Maps {
     fn remove(&mut self, ino: Ino) {
         if let Some(e) = self.files.pop(&ino) {
+            if e.inline && (e.cost > NARROW_ABOVE || self.narrow.contains(&ino)) {
+                self.narrow.put(ino, WINDOW_NARROW);
+            }
             self.cost -= e.cost;
         }
     }

@@ -16,11 +16,16 @@
 //! joins the parts of an answer, if there are several: 1 copy more. Small writes in a row are copied once more while
 //! their batch is open.
 
+mod ahead;
 mod answer;
 mod blocks;
 mod first;
 mod maps;
+mod pack_reads;
 mod streams;
+mod strides;
+mod sweep;
+mod sweeps;
 
 pub use answer::FileBytes;
 pub(crate) use blocks::Blocks;
@@ -31,30 +36,28 @@ use crate::{
     Deadline,
     disk_cache::DiskCache,
     layout::{self, Damage},
-    memory::{COPIES, Room},
+    memory::Room,
     metadata::{ExtentMap, FileMetadata},
     object::{ObjectBody, ObjectStore, Reporting},
     pace,
     settings::DataSettings,
     writer::{CommitListener, Overlay},
 };
+use ahead::Planners;
 use answer::Layers;
 use blocks::FetchError;
 use bytes::Bytes;
 use fusefs_types::{Attr, Extent, FsError, FsResult, Ino, ObjectId, SessionId, Source, limits};
 use maps::{MapCache, MapPart, MapView};
-use parking_lot::Mutex;
 use std::{
     ops::Range,
     sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
-use streams::{FetchAhead, FileRead, ReadAhead};
-use tokio::{runtime::Handle, sync::Semaphore, time::Instant};
+use streams::FileRead;
+use tokio::runtime::Handle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Frames of a full object.
-const OBJECT_FRAMES: u32 = (limits::OBJECT_BYTES_MAX / limits::FRAME_BYTES) as u32;
 /// Times a read starts over because the file's objects changed under it.
 const RESTARTS_MAX: u32 = 16;
 /// How long the extents of a file may take that is only fetched for the disk cache.
@@ -65,13 +68,9 @@ pub struct DataReader {
     metadata: Arc<dyn FileMetadata>,
     maps: MapCache,
     blocks: Arc<Blocks>,
-    streams: Mutex<ReadAhead>,
+    planners: Planners,
     /// Memory for the answers of reads that wait.
     waiting: Room,
-    /// Frames that read-ahead may have on their way. Memory and requests for as many are left to reads that wait.
-    ahead: Arc<Semaphore>,
-    /// What the smallest request counts there.
-    ahead_least: u32,
     settings: DataSettings,
     /// Makes this mount's waits differ from those of others that read the same object.
     salt: u64,
@@ -146,17 +145,13 @@ impl DataReader {
     ) -> Arc<DataReader> {
         let (runtime, cancel) = (Handle::current(), CancellationToken::new());
         let (budget, fetches) = (settings.cache_bytes, settings.fetches_max);
-        let ahead = settings.bodies_bytes / 2 / COPIES / layout::FRAME;
-        let ahead = ahead.clamp(u64::from(OBJECT_FRAMES), u64::from(u16::MAX)) as u32; // one object always may
         let disk = settings.disk.clone().and_then(|disk| DiskCache::open(disk, runtime.clone()));
         Arc::new(DataReader {
             metadata,
             maps: MapCache::new(settings.map_bytes),
             blocks: Blocks::new(store, reporting, disk, budget, fetches, settings.fetch_bytes, bodies, runtime.clone()),
-            streams: Mutex::new(ReadAhead::new(settings.readahead_bytes)),
+            planners: Planners::new(&settings),
             waiting: Room::new(settings.reads_bytes),
-            ahead: Arc::new(Semaphore::new(ahead as usize)),
-            ahead_least: ahead / (fetches / 2).clamp(1, ahead as usize) as u32,
             settings,
             salt: session.0 as u64,
             runtime,
@@ -184,13 +179,16 @@ impl DataReader {
 
     /// Bytes from memory, None when anything has to be fetched. Short at the end of the file.
     pub fn try_read(self: &Arc<Self>, ino: Ino, offset: u64, len: usize, over: &Overlay) -> Option<FileBytes> {
-        let (done, size) = self.memory_read(ino, offset, len, over)?;
-        self.note(ino, &FileRead { offset, len: done.len() as u64, size, waited: false });
+        let (done, plan) = self.memory_read(ino, offset, len, over)?;
+        let size = plan.as_ref().map(|plan| plan.size);
+        let read = FileRead { offset, len: done.len() as u64, size, waited: false, missed: false };
+        let is_crowded = self.follow(ino, &read, plan.as_ref());
+        plan.iter().for_each(|plan| self.consumed(plan, is_crowded));
         Some(done)
     }
 
-    /// The bytes, and the size of the file unless the uncommitted bytes were enough.
-    fn memory_read(&self, ino: Ino, offset: u64, len: usize, over: &Overlay) -> Option<(FileBytes, Option<u64>)> {
+    /// The bytes, and where they are unless the uncommitted bytes were enough.
+    fn memory_read(&self, ino: Ino, offset: u64, len: usize, over: &Overlay) -> Option<(FileBytes, Option<ReadPlan>)> {
         if let Some(b) = covered(offset, len, over) {
             return Some((b, None));
         }
@@ -208,19 +206,23 @@ impl DataReader {
             });
         }
         let done = assemble(&plan, &frames, over).ok()?;
-        self.consumed(&plan);
-        Some((done, Some(plan.size)))
+        Some((done, Some(plan)))
     }
 
     /// A file that is larger than the cache would drive each frame out just before it is read again. So its frames that
     /// were read whole, which the kernel has in its page cache, are the first to go, and a part of the file stays. (Not
     /// those of other files: what is new would always go first, and the cache would keep its oldest content for ever.)
-    fn consumed(&self, plan: &ReadPlan) {
-        if self.blocks.holds(plan.size) {
+    /// `is_crowded`: the same holds for the files of its directory together.
+    fn consumed(&self, plan: &ReadPlan, is_crowded: bool) {
+        if self.blocks.holds(plan.size) && !is_crowded {
             return;
         }
         for (x, _) in &plan.parts {
             if let Source::Object { id, skip, .. } = x.source {
+                if is_crowded {
+                    self.blocks.consume(id, skip..skip.saturating_add(x.len));
+                    continue;
+                }
                 let whole = skip.div_ceil(layout::FRAME) as u32..((skip + x.len) / layout::FRAME) as u32;
                 self.blocks.demote(id, whole);
             }
@@ -237,19 +239,22 @@ impl DataReader {
         let Some(_room) = deadline.wait(self.waiting.take(len as u64)).await else {
             return Err(FsError::Io);
         };
-        let mut before: Option<Broken> = None;
+        let (mut before, mut is_crowded): (Option<Broken>, bool) = (None, false);
         for _ in 0..RESTARTS_MAX {
             if before.is_some() {
                 self.maps.drop_file(ino);
             }
             let plan = self.plan(ino, offset, len, over, deadline).await?;
             if before.is_none() {
-                self.note(ino, &FileRead { offset, len: plan.len as u64, size: Some(plan.size), waited: true });
+                let mut frames = plan.parts.iter().filter_map(|part| object_frames(part, over));
+                let missed = frames.any(|(id, frames)| self.blocks.lacks(id, &frames));
+                let read = FileRead { offset, len: plan.len as u64, size: Some(plan.size), waited: true, missed };
+                is_crowded = self.follow(ino, &read, Some(&plan));
             }
             let broken = match self.fetch_all(&plan, over, deadline).await {
                 Ok(frames) => match assemble(&plan, &frames, over) {
                     Ok(b) => {
-                        self.consumed(&plan);
+                        self.consumed(&plan, is_crowded);
                         return Ok(b);
                     }
                     Err(object) => {
@@ -303,12 +308,13 @@ impl DataReader {
 
     async fn fetch_map(&self, ino: Ino, offset: u64, len: u64, deadline: &Deadline) -> FsResult<MapView> {
         // From an aligned start, so that neighbours share a window; a long answer may end before it gets to `offset`.
-        for start in [offset - offset % maps::WINDOW_FIRST, offset] {
+        let narrow = self.maps.next_narrow(ino);
+        for start in [offset - offset % narrow.unwrap_or(maps::WINDOW_FIRST), offset] {
             if start < offset && self.maps.falls_short(ino, start, offset) {
                 continue;
             }
             let (window, turn) = self.maps.begin(ino);
-            let window = window.max(len) + (offset - start);
+            let window = narrow.unwrap_or(window).max(len) + (offset - start);
             let mut guard = Fetching { maps: &self.maps, ino, offset: start, turn, answer: None };
             self.blocks.stats.maps.fetch_add(1, Ordering::Relaxed);
             let map = pace::meta(deadline, || self.metadata.extents(ino, start, window)).await?;
@@ -328,6 +334,11 @@ impl DataReader {
         over: &Overlay,
         deadline: &Deadline,
     ) -> Result<Vec<Vec<Bytes>>, Trouble> {
+        if plan.parts.len() > 1 {
+            // Parts that lie near each other in an object share a request, which they join below.
+            let wanted = plan.parts.iter().map(|(x, _)| x).filter(|x| x.codec == 0 && !hidden(x, over));
+            ahead::coalesce(wanted).into_iter().for_each(|(id, frames)| self.blocks.begin(id, &frames));
+        }
         let all = plan.parts.iter().map(|part| async move {
             if part.0.codec != 0 {
                 return Err(Trouble::Fs(FsError::UpgradeNeeded));
@@ -352,56 +363,6 @@ impl DataReader {
             }
         });
         futures::future::join_all(all).await.into_iter().collect()
-    }
-
-    /// Follows the reads of a file and fetches ahead in the background.
-    fn note(self: &Arc<Self>, ino: Ino, read: &FileRead) {
-        if self.settings.readahead_bytes == 0 || read.len == 0 {
-            return;
-        }
-        // What is fetched ahead must not drive out what was fetched ahead before it.
-        let memory = self.blocks.room() / 2;
-        let ahead = self.streams.lock().on_read(ino, read, memory, Instant::now());
-        let Some(ahead) = ahead else { return };
-        // The task must not keep the reader alive: it would never be dropped while a store hangs.
-        let (weak, cancel) = (Arc::downgrade(self), self.cancel.clone());
-        self.runtime.spawn(async move {
-            let Some(this) = weak.upgrade() else { return };
-            tokio::select! { biased; () = cancel.cancelled() => {}, () = this.fetch_ahead(ino, ahead) => {} }
-        });
-    }
-
-    /// Best effort: errors are met again, and reported, by the read that needs the bytes.
-    async fn fetch_ahead(&self, ino: Ino, FetchAhead { range, whole_objects }: FetchAhead) {
-        let deadline = &Deadline::after(Duration::from_secs(30));
-        let part_frames = (self.settings.fetch_bytes.max(layout::FRAME) / layout::FRAME) as u32;
-        let run = if whole_objects { OBJECT_FRAMES } else { part_frames.min(OBJECT_FRAMES) };
-        let mut at = range.start;
-        while at < range.end {
-            let view = match self.maps.view(ino, at, range.end - at) {
-                Some(v) => v,
-                None => match self.fetch_map(ino, at, range.end - at, deadline).await {
-                    Ok(v) => v,
-                    Err(_) => return,
-                },
-            };
-            for part in &view.parts {
-                let Some((id, frames)) = object_frames(part, &Overlay::default()) else { continue };
-                for from in frames.clone().step_by(run as usize) {
-                    let (blocks, to) = (self.blocks.clone(), frames.end.min(from + run));
-                    let turn = self.ahead.clone().acquire_many_owned((to - from).max(self.ahead_least));
-                    let Ok(permit) = turn.await else { return };
-                    self.runtime.spawn(async move {
-                        let _ = blocks.frames_by(id, from..to, run).await;
-                        drop(permit);
-                    });
-                }
-            }
-            if view.end <= at || view.end >= view.size {
-                return;
-            }
-            at = view.end;
-        }
     }
 }
 

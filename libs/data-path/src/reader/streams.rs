@@ -5,8 +5,14 @@
 //! after it had doubled last. So it ends where the store sends as much in a round trip as the application reads (the
 //! bandwidth-delay product). Long streams that are read at the same time share the memory for it.
 //!
+//! A stream that skips more than it reads fetches nothing ahead; `strides` may predict its records. A stream that
+//! begins after two long ones is taken to be as long. A file with scattered misses is fetched whole, once, when they
+//! have cost as much time as that does.
+//!
 //! Costs of a long sequential read: 1 GET per object, 0 copies here.
 
+use super::strides::{Stride, Strides};
+use crate::layout::FRAME;
 use fusefs_types::{Ino, limits};
 use lru::LruCache;
 use std::{num::NonZeroUsize, ops::Range, time::Duration};
@@ -33,6 +39,14 @@ const SERIOUS: u64 = 128 << 10;
 const OBJECT: u64 = limits::OBJECT_BYTES_MAX as u64;
 /// From this window on whole objects are fetched: one is read while the next one is on its way.
 const STEADY: u64 = 2 * OBJECT;
+/// A stream of at least this length is a run.
+const RUN_MIN: u64 = 1 << 20;
+/// The density of a stream is that of about so many of its last bytes.
+const DENSITY_SPAN: u64 = 16 << 20;
+/// A store sends about so much in the time of one round trip.
+const MISS_COST: u64 = 2 << 20;
+/// A file of up to [`WHOLE`] bytes is fetched at this read: the first two may be for its head and its tail.
+const WHOLE_AT_READ: u32 = 3;
 
 /// One read of an application.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +57,8 @@ pub(super) struct FileRead {
     pub size: Option<u64>,
     /// Not all of it was in memory.
     pub waited: bool,
+    /// Some of it had not even been asked for.
+    pub missed: bool,
 }
 
 impl FileRead {
@@ -61,6 +77,23 @@ pub(super) struct FetchAhead {
     pub range: Range<u64>,
     /// With one request per object, where the range has whole ones.
     pub whole_objects: bool,
+    pub pattern: Pattern,
+}
+
+/// Why something is fetched ahead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pattern {
+    Sequential,
+    /// The file is read in long runs at scattered places, and one has begun.
+    Run,
+    /// Only these records of the range are wanted.
+    Strided(Stride),
+}
+
+impl FetchAhead {
+    fn in_parts(range: Range<u64>, pattern: Pattern) -> FetchAhead {
+        FetchAhead { range, whole_objects: false, pattern }
+    }
 }
 
 /// Streams of all files.
@@ -111,16 +144,45 @@ struct Stream {
     window: u64,
     /// What `ahead` was when the window doubled last: a wait for bytes before it says nothing about the new window.
     judged: u64,
+    /// Bytes that it has read lately, and that it has skipped between them.
+    bytes: u64,
+    skipped: u64,
 }
 
 impl Stream {
+    fn weigh(&mut self, read: &FileRead) {
+        match read.offset.checked_sub(self.next) {
+            Some(gap) if gap >= FRAME => self.skipped += gap,
+            Some(gap) => self.bytes += gap,
+            None => self.skipped = self.skipped.saturating_sub(read.len), // it came out of order
+        }
+        self.bytes += read.len;
+        if self.bytes + self.skipped > DENSITY_SPAN {
+            (self.bytes, self.skipped) = (self.bytes / 2, self.skipped / 2);
+        }
+    }
+
+    fn is_sparse(&self) -> bool {
+        self.skipped > self.bytes
+    }
+
+    /// Its length, if it is a run.
+    fn run(&self) -> Option<u64> {
+        Some(self.next - self.begun).filter(|len| *len >= RUN_MIN && !self.is_sparse())
+    }
+
     /// The application has read on.
     fn advance(&mut self, read: &FileRead, most: u64) -> Option<FetchAhead> {
         let end = read.end();
+        self.weigh(read);
         if end <= self.next {
             return None;
         }
         self.next = end;
+        if self.is_sparse() {
+            self.window = 0;
+            return None;
+        }
         if read.is_end(self.ahead.max(end)) {
             return None; // the whole rest was asked for
         }
@@ -144,7 +206,7 @@ impl Stream {
             return None;
         }
         self.ahead = to;
-        Some(FetchAhead { range: from..to, whole_objects })
+        Some(FetchAhead { range: from..to, whole_objects, pattern: Pattern::Sequential })
     }
 }
 
@@ -152,11 +214,33 @@ impl Stream {
 #[derive(Clone, Debug, Default)]
 struct Streams {
     list: Vec<Stream>,
+    strides: Strides,
+    reads: u32,
+    misses: u32,
+    was_fetched_whole: bool,
 }
 
 impl Streams {
     /// Returns where the stream of this read began, and what to fetch ahead.
     fn on_read(&mut self, read: &FileRead, most: u64) -> (u64, Option<FetchAhead>) {
+        let (begun, ahead) = self.follow(read, most);
+        let strided = self.strides.on_read(read.offset..read.end(), most);
+        let strided = strided.map(|(range, stride)| FetchAhead::in_parts(range, Pattern::Strided(stride)));
+        (begun, self.whole(read, most).or(strided).or(ahead))
+    }
+
+    /// The whole file, if it is time for that.
+    fn whole(&mut self, read: &FileRead, most: u64) -> Option<FetchAhead> {
+        (self.reads, self.misses) = (self.reads.saturating_add(1), self.misses.saturating_add(u32::from(read.missed)));
+        let size = read.size.filter(|size| *size <= most && self.misses > 0 && !self.was_fetched_whole)?;
+        let is_asked_for = self.list.iter().any(|s| s.begun == 0 && s.ahead >= size);
+        let is_due =
+            if size <= WHOLE { self.reads >= WHOLE_AT_READ } else { u64::from(self.misses) * MISS_COST >= size };
+        self.was_fetched_whole = is_due;
+        (is_due && !is_asked_for).then(|| FetchAhead::in_parts(0..size, Pattern::Sequential))
+    }
+
+    fn follow(&mut self, read: &FileRead, most: u64) -> (u64, Option<FetchAhead>) {
         let hit = self.list.iter().position(|s| read.offset <= s.next + SLACK && read.end() + SLACK >= s.next);
         let Some(i) = hit else { return (read.offset, self.begin(read, most)) };
         let mut stream = self.list.remove(i);
@@ -173,11 +257,21 @@ impl Streams {
         }
         let whole = read.len >= SERIOUS && read.size.is_some_and(|size| size <= WHOLE);
         let first = if whole { WHOLE } else { FIRST };
-        let window = if read.offset == 0 { first.min(most) } else { 0 };
+        let run = match &self.list[..] {
+            [.., before, last] => before.run().zip(last.run()).map(|(a, b)| a.max(b)),
+            _ => None,
+        };
         let end = read.end();
-        let ahead = end + window;
-        self.list.push(Stream { begun: read.offset, next: end, ahead, window, judged: ahead });
-        (window > 0 && !read.is_end(end)).then_some(FetchAhead { range: end..ahead, whole_objects: false })
+        let (window, ahead, pattern) = match run {
+            _ if read.offset == 0 => (first.min(most), end + first.min(most), Pattern::Sequential),
+            // Without a window, little is fetched behind the expected end.
+            Some(run) if run <= STEADY => (0, end.max(read.offset + run.min(most)), Pattern::Run),
+            Some(_) => (STEADY.min(most), end + STEADY.min(most), Pattern::Run),
+            None => (0, end, Pattern::Sequential),
+        };
+        let (bytes, skipped) = (read.len, 0);
+        self.list.push(Stream { begun: read.offset, next: end, ahead, window, judged: ahead, bytes, skipped });
+        (ahead > end && !read.is_end(end)).then(|| FetchAhead::in_parts(end..ahead, pattern))
     }
 }
 
@@ -189,7 +283,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn read(offset: u64, len: u64, waited: bool) -> FileRead {
-        FileRead { offset, len, size: None, waited }
+        FileRead { offset, len, size: None, waited, missed: false }
     }
 
     #[test]

@@ -1,0 +1,253 @@
+//! Read-ahead: shows each read to the planners (`streams`, `sweeps`, `pack_reads`), and fetches what they ask for.
+//! Best effort: errors are met again, and reported, by the read that needs the bytes.
+
+use super::{
+    DataReader, ReadPlan,
+    blocks::OBJECT_FRAMES,
+    pack_reads::PackReads,
+    streams::{FetchAhead, FileRead, Pattern, ReadAhead},
+    sweep::{FilePart, Sweep},
+    sweeps::{self, SetKey, Sweeps},
+};
+use crate::{Deadline, layout, memory::COPIES, settings::DataSettings};
+use fusefs_types::{Extent, Ino, ObjectId, Source, limits};
+use parking_lot::Mutex;
+use std::{ops::Range, sync::Arc, time::Duration};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::Instant,
+};
+
+/// How long read-ahead waits for metadata.
+const METADATA_WAIT: Duration = Duration::from_secs(30);
+/// Larger files are left to their own read-ahead.
+const SIBLING_BYTES_MAX: u64 = 16 << 20;
+/// Parts of a sweep whose extents are asked for at a time.
+const LOCATED_AT_ONCE: usize = 32;
+/// Unwanted frames between two wanted ones that cost less than another request.
+const GAP_FRAMES: u32 = 2;
+
+/// Frames that may be on their way.
+struct FrameTurns {
+    frames: Arc<Semaphore>,
+    /// What the smallest request counts.
+    least: u32,
+}
+
+impl FrameTurns {
+    /// One object always may be on its way.
+    fn new(frames: u64, requests: usize) -> FrameTurns {
+        let frames = frames.clamp(u64::from(OBJECT_FRAMES), u64::from(u16::MAX)) as usize;
+        FrameTurns { frames: Arc::new(Semaphore::new(frames)), least: (frames / requests.clamp(1, frames)) as u32 }
+    }
+
+    async fn take(&self, frames: u32) -> Option<OwnedSemaphorePermit> {
+        self.frames.clone().acquire_many_owned(frames.max(self.least)).await.ok()
+    }
+}
+
+/// The planners of one mount, and the bounds of their requests.
+pub(super) struct Planners {
+    streams: Mutex<ReadAhead>,
+    sweeps: Mutex<Sweeps>,
+    packs: Mutex<PackReads>,
+    /// Of all read-ahead. Memory and requests for as much are left to reads that wait.
+    turns: FrameTurns,
+    /// The part of that for sweeps, which must not hold up the file that is being read.
+    sweep_turns: FrameTurns,
+}
+
+impl Planners {
+    pub fn new(settings: &DataSettings) -> Planners {
+        let (frames, requests) = (settings.bodies_bytes / 2 / COPIES / layout::FRAME, settings.fetches_max / 2);
+        Planners {
+            streams: Mutex::new(ReadAhead::new(settings.readahead_bytes)),
+            sweeps: Mutex::default(),
+            packs: Mutex::default(),
+            turns: FrameTurns::new(frames, requests),
+            sweep_turns: FrameTurns::new(frames * 3 / 4, requests * 3 / 4),
+        }
+    }
+}
+
+/// The frames of these extents as few ranges, in the order of their first use.
+pub(super) fn coalesce<'a>(extents: impl Iterator<Item = &'a Extent>) -> Vec<(ObjectId, Range<u32>)> {
+    let frames = extents.enumerate().filter_map(|(place, x)| match x.source {
+        Source::Object { id, skip, .. } => Some((id, layout::frames_of(skip, x.len), place)),
+        Source::Inline { .. } | Source::Zero => None,
+    });
+    let mut runs: Vec<_> = frames.collect();
+    runs.sort_unstable_by_key(|(id, frames, _)| (*id, frames.start));
+    runs.dedup_by(|next, run| {
+        let joins = next.0 == run.0 && next.1.start <= run.1.end.saturating_add(GAP_FRAMES);
+        if joins {
+            (run.1.end, run.2) = (run.1.end.max(next.1.end), run.2.min(next.2));
+        }
+        joins
+    });
+    runs.sort_unstable_by_key(|(.., place)| *place);
+    runs.into_iter().map(|(id, frames, _)| (id, frames)).collect()
+}
+
+impl DataReader {
+    /// Follows a read, and fetches ahead in the background. `plan`: None if uncommitted bytes were enough. Returns
+    /// whether the bytes of this read should be the first to leave the cache.
+    pub(super) fn follow(self: &Arc<Self>, ino: Ino, read: &FileRead, plan: Option<&ReadPlan>) -> bool {
+        if self.settings.readahead_bytes == 0 || read.len == 0 {
+            return false;
+        }
+        // What is fetched ahead must not drive out what was fetched ahead before it.
+        let (memory, now) = (self.blocks.room() / 2, Instant::now());
+        let ahead = self.planners.streams.lock().on_read(ino, read, memory, now);
+        let is_run = ahead.as_ref().is_some_and(|ahead| ahead.pattern == Pattern::Run);
+        if let Some(ahead) = ahead {
+            self.in_background(move |this| async move { this.fetch_ahead(ino, ahead).await });
+        }
+        let Some(plan) = plan else { return false };
+        let part = FilePart { ino, range: read.offset..read.offset + read.len };
+        let is_crowded = self.follow_sweep(&part, read.missed, now);
+        if read.missed {
+            self.watch_set(&part, plan.size, is_run, now);
+        }
+        // A sweep that needs the whole cache knows better which neighbors are unread.
+        if !is_crowded && memory >= 4 * limits::OBJECT_BYTES_MAX as u64 {
+            self.follow_packs(ino, plan, read.missed);
+        }
+        is_crowded
+    }
+
+    /// Bytes that sweeps may have fetched and unread.
+    fn sweep_memory(&self) -> u64 {
+        self.blocks.room() / 8 * 7
+    }
+
+    fn follow_sweep(self: &Arc<Self>, read: &FilePart, missed: bool, now: Instant) -> bool {
+        let step = {
+            let mut sweeps = self.planners.sweeps.lock();
+            sweeps.forget_old(now);
+            if sweeps.is_empty() {
+                return false;
+            }
+            let own = Some(SetKey::File(read.ino)).filter(|key| sweeps.has(*key));
+            let Some(key) = own.or_else(|| self.metadata.directory_of(read.ino).map(SetKey::Directory)) else {
+                return false;
+            };
+            sweeps.on_read(key, read, missed, self.sweep_memory(), now)
+        };
+        if !step.fetch.is_empty() {
+            self.in_background(move |this| async move { this.fetch_parts(step.fetch).await });
+        }
+        step.is_crowded
+    }
+
+    /// Counts a miss towards a sweep of the file's directory, or of the file itself if it is read in long runs.
+    fn watch_set(self: &Arc<Self>, read: &FilePart, size: u64, is_run: bool, now: Instant) {
+        let largest = SIBLING_BYTES_MAX.min(self.sweep_memory() / 4);
+        let key = if size <= largest {
+            self.metadata.directory_of(read.ino).map(SetKey::Directory)
+        } else {
+            is_run.then_some(SetKey::File(read.ino))
+        };
+        let Some(key) = key.filter(|key| self.planners.sweeps.lock().missed(*key, read, now)) else { return };
+        // Most small files are inline, unless this one shows that they are packed.
+        let inline = limits::INLINE_COMMIT_BYTES_MAX as u64;
+        let sizes = if size <= inline { 1 } else { inline + 1 }..=largest;
+        self.in_background(move |this| async move {
+            let sweep = match key {
+                SetKey::File(ino) => sweeps::of_pieces(ino, size),
+                SetKey::Directory(dir) => {
+                    let files =
+                        Deadline::after(METADATA_WAIT).wait(this.metadata.files_in(dir, sweeps::NAMES_MAX)).await;
+                    files.and_then(Result::ok).map(|files| sweeps::of_files(files, &sizes))
+                }
+            };
+            let sweep = sweep.unwrap_or_else(|| Sweep::new(Vec::new(), &[], 0));
+            let first = this.planners.sweeps.lock().begin(key, sweep, this.sweep_memory());
+            this.fetch_parts(first).await;
+        });
+    }
+
+    fn follow_packs(self: &Arc<Self>, ino: Ino, plan: &ReadPlan, missed: bool) {
+        for (x, _) in &plan.parts {
+            let Source::Object { id, skip, .. } = x.source else { continue };
+            let missed = missed && id.is_pack() && self.blocks.lacks(id, &layout::frames_of(skip, x.len));
+            if id.is_pack() && self.planners.packs.lock().on_read(id, ino, x.len, missed) {
+                self.in_background(move |this| async move {
+                    let _turn = this.planners.turns.take(OBJECT_FRAMES).await;
+                    this.blocks.fetch_whole(id).await;
+                });
+            }
+        }
+    }
+
+    /// The task must not keep the reader alive: it would never be dropped while a store hangs.
+    fn in_background<F: Future<Output = ()> + Send>(
+        self: &Arc<Self>,
+        work: impl FnOnce(Arc<Self>) -> F + Send + 'static,
+    ) {
+        let (weak, cancel) = (Arc::downgrade(self), self.cancel.clone());
+        self.runtime.spawn(async move {
+            let Some(this) = weak.upgrade() else { return };
+            tokio::select! { biased; () = cancel.cancelled() => {}, () = work(this) => {} }
+        });
+    }
+
+    async fn fetch_ahead(&self, ino: Ino, FetchAhead { range, whole_objects, pattern }: FetchAhead) {
+        let run = if whole_objects { OBJECT_FRAMES } else { self.blocks.run_max() };
+        let Pattern::Strided(stride) = pattern else { return self.fetch_range(ino, range, run).await };
+        for record in stride.records(range) {
+            self.fetch_range(ino, record, run).await;
+        }
+    }
+
+    /// Begins the requests for a range of a file, each of up to `run` frames.
+    async fn fetch_range(&self, ino: Ino, range: Range<u64>, run: u32) {
+        let (deadline, mut at) = (&Deadline::after(METADATA_WAIT), range.start);
+        while at < range.end.min(limits::FILE_SIZE_MAX) {
+            let view = match self.maps.view(ino, at, range.end - at) {
+                Some(v) => v,
+                None => match self.fetch_map(ino, at, range.end - at, deadline).await {
+                    Ok(v) => v,
+                    Err(_) => return,
+                },
+            };
+            self.fetch_frames(coalesce(view.parts.iter().map(|(x, _)| x)), run, None).await;
+            if view.end <= at || view.end >= view.size {
+                return;
+            }
+            at = view.end;
+        }
+    }
+
+    /// Begins the requests for the parts of a sweep. Their extents are not cached: each open brings them anyway.
+    async fn fetch_parts(&self, mut parts: Vec<FilePart>) {
+        parts.dedup_by(|next, part| {
+            let joins = next.ino == part.ino && next.range.start == part.range.end;
+            part.range.end = if joins { next.range.end } else { part.range.end };
+            joins
+        });
+        for some in parts.chunks(LOCATED_AT_ONCE) {
+            let asked = some.iter().map(|p| self.metadata.locate(p.ino, p.range.start, p.range.end - p.range.start));
+            let Some(found) = Deadline::after(METADATA_WAIT).wait(futures::future::join_all(asked)).await else {
+                return;
+            };
+            let frames = coalesce(found.iter().flatten().flatten());
+            let run = if some.len() > 1 { self.blocks.run_max() } else { OBJECT_FRAMES };
+            self.fetch_frames(frames, run, Some(&self.planners.sweep_turns)).await;
+        }
+    }
+
+    async fn fetch_frames(&self, frames: Vec<(ObjectId, Range<u32>)>, run: u32, part: Option<&FrameTurns>) {
+        for (id, frames) in frames {
+            for from in frames.clone().step_by(run as usize) {
+                let (blocks, to) = (self.blocks.clone(), frames.end.min(from.saturating_add(run)));
+                let inner = if let Some(part) = part { part.take(to - from).await } else { None };
+                let turns = (inner, self.planners.turns.take(to - from).await);
+                self.runtime.spawn(async move {
+                    let _ = blocks.frames_by(id, from..to, run).await;
+                    drop(turns);
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Decides which directories and large files get a [`Sweep`], and shares the memory among them. Pure.
+
+use super::sweep::{FilePart, Sweep};
+use crate::metadata::ListedFile;
+use fusefs_types::Ino;
+use lru::LruCache;
+use std::{ops::RangeInclusive, time::Duration};
+use tokio::time::Instant;
+
+/// Names of a directory that a sweep knows.
+pub(super) const NAMES_MAX: usize = 16 << 10;
+/// Sets that are watched or swept, and the parts of all sweeps together: about 60 bytes each.
+const SETS_MAX: usize = 64;
+const PARTS_MAX: usize = 2 * NAMES_MAX;
+/// A set that has not been read for so long is forgotten.
+const IDLE: Duration = Duration::from_secs(10);
+/// Misses in a set that begin its sweep: at first, and after many sweeps that did not pay. After one that did, one is
+/// enough, because a program that walks a tree does the same in the next directory.
+const MISSES_FIRST: usize = 2;
+const MISSES_MAX: usize = 64;
+/// So many misses of parts that were read before mean another pass over the set.
+const REREADS_MAX: u32 = 4;
+/// Windows, in times what was read. Most programs that read a directory read all of it; fewer do so with a large file.
+const FILES_BOLDNESS: u64 = 16;
+const PIECES_BOLDNESS: u64 = 4;
+/// Bytes of a piece of a large file.
+const PIECE: u64 = 1 << 20;
+
+/// A set of parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum SetKey {
+    Directory(Ino),
+    File(Ino),
+}
+
+enum SetStage {
+    /// The reads so far that needed the store.
+    Watched(Vec<FilePart>),
+    /// The same, while the parts are being listed.
+    Listing(Vec<FilePart>),
+    Swept {
+        sweep: Sweep,
+        rereads: u32,
+    },
+}
+
+/// What follows from a read.
+#[derive(Default)]
+pub(super) struct SweepStep {
+    pub fetch: Vec<FilePart>,
+    /// The read belongs to a set that is larger than the memory, so what it has read should make room.
+    pub is_crowded: bool,
+}
+
+/// The sets of one mount.
+pub(super) struct Sweeps {
+    sets: LruCache<SetKey, (Instant, SetStage)>,
+    misses_needed: usize,
+}
+
+impl Default for Sweeps {
+    fn default() -> Sweeps {
+        Sweeps { sets: LruCache::unbounded(), misses_needed: MISSES_FIRST }
+    }
+}
+
+/// A sweep over the files of a directory that have one of these sizes.
+pub(super) fn of_files(mut files: Vec<ListedFile>, sizes: &RangeInclusive<u64>) -> Sweep {
+    files.retain(|file| sizes.contains(&file.size));
+    let inos = |files: &[ListedFile]| files.iter().map(|file| file.ino).collect::<Vec<_>>();
+    let as_listed = inos(&files);
+    files.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    let parts = files.iter().map(|file| FilePart { ino: file.ino, range: 0..file.size }).collect();
+    Sweep::new(parts, &[as_listed, inos(&files)], FILES_BOLDNESS)
+}
+
+/// A sweep over the pieces of a file. None: it has too many.
+pub(super) fn of_pieces(ino: Ino, size: u64) -> Option<Sweep> {
+    let piece = |n: u64| FilePart { ino, range: n * PIECE..size.min((n + 1) * PIECE) };
+    let pieces = size.div_ceil(PIECE);
+    (pieces <= NAMES_MAX as u64).then(|| Sweep::new((0..pieces).map(piece).collect(), &[], PIECES_BOLDNESS))
+}
+
+impl Sweeps {
+    pub fn is_empty(&self) -> bool {
+        self.sets.is_empty()
+    }
+
+    pub fn has(&self, key: SetKey) -> bool {
+        self.sets.contains(&key)
+    }
+
+    /// Takes note of a read that needed the store. True: the caller is to list the set and call [`Sweeps::begin`].
+    pub fn missed(&mut self, key: SetKey, read: &FilePart, now: Instant) -> bool {
+        self.forget_old(now);
+        let (last, stage) = self.sets.get_or_insert_mut(key, || (now, SetStage::Watched(Vec::new())));
+        *last = now;
+        let SetStage::Watched(reads) = stage else { return false };
+        if matches!(key, SetKey::Directory(_)) && reads.iter().any(|known| known.ino == read.ino) {
+            return false;
+        }
+        reads.push(read.clone());
+        let begins = reads.len() >= self.misses_needed;
+        if begins {
+            *stage = SetStage::Listing(std::mem::take(reads));
+        }
+        begins
+    }
+
+    /// Begins the sweep of a set that was listed. Returns what to fetch.
+    pub fn begin(&mut self, key: SetKey, mut sweep: Sweep, memory: u64) -> Vec<FilePart> {
+        let free = self.memory_for(key, memory);
+        let Some((_, stage)) = self.sets.get_mut(&key) else { return Vec::new() };
+        let SetStage::Listing(reads) = stage else { return Vec::new() };
+        reads.iter().for_each(|read| _ = sweep.on_read(read));
+        let fetch = sweep.refill(free);
+        *stage = SetStage::Swept { sweep, rereads: 0 };
+        while self.sweeps().map(|(_, sweep)| sweep.parts()).sum::<usize>() > PARTS_MAX {
+            self.forget_oldest();
+        }
+        fetch
+    }
+
+    /// Takes note of any read in a set. `memory`: bytes that all sweeps together may have fetched and unread.
+    pub fn on_read(&mut self, key: SetKey, read: &FilePart, missed: bool, memory: u64, now: Instant) -> SweepStep {
+        self.forget_old(now);
+        let free = self.memory_for(key, memory);
+        let Some((last, stage)) = self.sets.get_mut(&key) else { return SweepStep::default() };
+        *last = now;
+        match stage {
+            SetStage::Listing(reads) if reads.len() < 2 * MISSES_MAX => reads.push(read.clone()),
+            SetStage::Listing(_) | SetStage::Watched(_) => {}
+            SetStage::Swept { rereads: REREADS_MAX.., .. } => *stage = SetStage::Watched(Vec::new()),
+            SetStage::Swept { sweep, rereads } => {
+                *rereads += u32::from(sweep.on_read(read) && missed);
+                if sweep.pays() == Some(true) {
+                    self.misses_needed = 1;
+                }
+                return SweepStep { fetch: sweep.refill(free), is_crowded: sweep.total() > memory };
+            }
+        }
+        SweepStep::default()
+    }
+
+    fn sweeps(&self) -> impl Iterator<Item = (&SetKey, &Sweep)> {
+        self.sets.iter().filter_map(|(key, (_, stage))| match stage {
+            SetStage::Swept { sweep, .. } => Some((key, sweep)),
+            SetStage::Watched(_) | SetStage::Listing(_) => None,
+        })
+    }
+
+    /// What the other sweeps leave of the memory.
+    fn memory_for(&self, own: SetKey, memory: u64) -> u64 {
+        memory.saturating_sub(self.sweeps().filter(|(key, _)| **key != own).map(|(_, sweep)| sweep.ahead()).sum())
+    }
+
+    /// Makes room for one more set, and ends the idle ones.
+    pub fn forget_old(&mut self, now: Instant) {
+        while self.sets.len() >= SETS_MAX || self.sets.peek_lru().is_some_and(|(_, (last, _))| now >= *last + IDLE) {
+            self.forget_oldest();
+        }
+        if self.sets.is_empty() {
+            self.misses_needed = MISSES_FIRST;
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        if let Some((_, (_, SetStage::Swept { sweep, .. }))) = self.sets.pop_lru()
+            && sweep.pays() == Some(false)
+        {
+            self.misses_needed = (2 * self.misses_needed).min(MISSES_MAX);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MEMORY: u64 = 192 << 20;
+
+    /// Reads the first files of a directory of a hundred. Returns how many files were fetched ahead.
+    fn visit(sweeps: &mut Sweeps, dir: u64, reads: u64, now: Instant) -> usize {
+        let (key, mut fetched) = (SetKey::Directory(Ino(dir)), Vec::new());
+        let file = |n: u64| FilePart { ino: Ino(dir * 1000 + n), range: 0..100_000 };
+        for read in (0..reads).map(file) {
+            let missed = !fetched.contains(&read);
+            fetched.extend(sweeps.on_read(key, &read, missed, MEMORY, now).fetch);
+            if missed && sweeps.missed(key, &read, now) {
+                fetched.extend(sweeps.begin(
+                    key,
+                    Sweep::new((0..100).map(file).collect(), &[], FILES_BOLDNESS),
+                    MEMORY,
+                ));
+            }
+        }
+        fetched.len()
+    }
+
+    #[test]
+    fn sweeps_that_go_unused_become_rare_and_one_that_pays_makes_the_next_begin_at_once() {
+        let (mut sweeps, now) = (Sweeps::default(), Instant::now());
+        assert_eq!(visit(&mut sweeps, 1, 1, now), 0);
+        let fetched: Vec<usize> = (2..300).map(|dir| visit(&mut sweeps, dir, 2, now)).collect();
+        assert!(fetched[0] > 0 && fetched[SETS_MAX + 1..].iter().all(|files| *files == 0), "{fetched:?}");
+
+        let later = now + IDLE;
+        assert_eq!(visit(&mut sweeps, 300, 100, later), 98);
+        assert_eq!(visit(&mut sweeps, 301, 100, later), 99);
+    }
+}

@@ -1,0 +1,151 @@
+//! What read patterns cost on a store that is 25 ms away, in requests, bytes and round trips. Time is simulated.
+
+use crate::rig::{F, Rig, body};
+use fusefs_data_path::{
+    DataSettings, WriteContext, layout,
+    object::{ObjectStore, PutMode},
+};
+use fusefs_types::{Extent, Incarnation, Ino, ObjectId, SessionId, Source};
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use tokio::time::{Instant, sleep_until};
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+const TRIP: Duration = Duration::from_millis(25);
+const FILES: u64 = 400;
+const SIZE: u64 = 110_000;
+
+/// A read: file, offset and length.
+type Access = (Ino, u64, u64);
+
+#[derive(Debug)]
+struct ReadCost {
+    trips: u64,
+    gets: u64,
+    bytes: u64,
+}
+
+/// Reads with a cold cache, and compares with `content`.
+async fn cost(r: &Rig, reads: impl Iterator<Item = Access>, content: impl Fn(Access) -> Vec<u8>) -> ReadCost {
+    r.forget();
+    r.faulty.set(|p| p.latency_min = TRIP);
+    let stats = r.path.read_stats();
+    let (begun, gets, bytes) = (Instant::now(), stats.gets.load(Relaxed), stats.get_bytes.load(Relaxed));
+    for (ino, offset, len) in reads {
+        assert!(r.path.read(ino, offset, len as usize).await.expect("read") == content((ino, offset, len)));
+        tokio::task::yield_now().await;
+    }
+    let trips = (begun.elapsed().as_millis() / TRIP.as_millis()) as u64;
+    sleep_until(Instant::now() + Duration::from_secs(60)).await; // what is still being fetched counts too
+    ReadCost { trips, gets: stats.gets.load(Relaxed) - gets, bytes: stats.get_bytes.load(Relaxed) - bytes }
+}
+
+async fn cost_in_one_file(size: u64, reads: impl Iterator<Item = (u64, u64)>) -> ReadCost {
+    let (r, all) = (Rig::new(DataSettings::default()), body(size as usize, 1));
+    r.write(0, all.clone()).await.expect("write");
+    r.path.fsync(F).await.expect("fsync");
+    cost(&r, reads.map(|(at, len)| (F, at, len)), |(_, at, len)| all[at as usize..][..len as usize].to_vec()).await
+}
+
+fn shuffled(count: u64) -> impl Iterator<Item = u64> {
+    let mut all: Vec<u64> = (0..count).collect();
+    all.sort_by_key(|n| crc32c::crc32c(&(n + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes()));
+    all.into_iter()
+}
+
+#[tokio::test(start_paused = true)]
+async fn strided_reads_fetch_their_records_ahead_and_little_else() {
+    for step in [MIB / 2, MIB, 2 * MIB] {
+        let cost = cost_in_one_file(128 * MIB, (0..64).map(|n| (n * step, 64 * KIB))).await;
+        assert!(cost.bytes <= 3 * 64 * 64 * KIB && cost.trips <= 16, "every {step} bytes: {cost:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn scattered_runs_take_less_than_a_round_trip_each() {
+    let reads = shuffled(48).flat_map(|piece| (0..8).map(move |n| (piece * 4 * MIB + n * MIB / 2, MIB / 2)));
+    let cost = cost_in_one_file(192 * MIB, reads).await;
+    assert!(cost.trips < 40 && cost.bytes < 200 * MIB, "{cost:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn scattered_pages_fetch_a_small_file_whole_and_of_a_large_one_only_their_frames() {
+    let pages = |size: u64| shuffled(size / (4 * KIB)).take(200).map(|page| (page * 4 * KIB, 4 * KIB));
+    let small = cost_in_one_file(2 * MIB, pages(2 * MIB)).await;
+    let middle = cost_in_one_file(16 * MIB, pages(16 * MIB)).await;
+    let large = cost_in_one_file(128 * MIB, pages(128 * MIB)).await;
+    assert!(small.trips <= 4 && middle.trips <= 12, "{small:?}, {middle:?}");
+    assert!(large.bytes <= 2 * 200 * layout::FRAME, "{large:?}");
+}
+
+fn file(n: u64) -> Ino {
+    Ino(1000 + n)
+}
+
+fn content((ino, ..): Access) -> Vec<u8> {
+    body(SIZE as usize, ino.0 as u8)
+}
+
+/// Files of one directory, each in an object of its own.
+async fn directory(settings: DataSettings) -> Rig {
+    let r = Rig::new(settings);
+    r.metadata.list_in(Ino::ROOT);
+    for ino in (0..FILES).map(file) {
+        r.metadata.create(ino);
+        r.path.write(ino, 0, content((ino, 0, 0)).into(), WriteContext::default()).await.expect("write");
+    }
+    r.path.sync_all().await.expect("sync");
+    r
+}
+
+/// The same files in packs of 38, and in no known directory.
+async fn packed() -> Rig {
+    let r = Rig::new(DataSettings::default());
+    for (counter, inos) in (0..).zip((0..FILES).map(file).collect::<Vec<_>>().chunks(38)) {
+        let id = ObjectId { session: SessionId(1 << 127), incarnation: Incarnation(1), counter };
+        let plain: Vec<u8> = inos.iter().flat_map(|ino| content((*ino, 0, 0))).collect();
+        let pack = layout::encode(&id, F, plain.len() as u64, [&plain[..]].into_iter());
+        r.store.put(&id.key(), pack, PutMode::Any).await.expect("put");
+        for (n, ino) in (0..).zip(inos) {
+            let source = Source::Object { id, home: F, skip: n * SIZE };
+            r.metadata.create(*ino);
+            r.metadata.set_size(*ino, SIZE).expect("size");
+            r.metadata.set_extents(*ino, vec![Extent { offset: 0, len: SIZE, codec: 0, source }]);
+        }
+    }
+    r
+}
+
+async fn cost_of_files(r: &Rig, order: impl Iterator<Item = u64>) -> ReadCost {
+    cost(r, order.map(|n| (file(n), 0, SIZE)), content).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn siblings_are_fetched_ahead_in_any_order_and_only_while_they_are_used() {
+    let r = directory(DataSettings::default()).await;
+    let (by_name, any) = (cost_of_files(&r, 0..FILES).await, cost_of_files(&r, shuffled(FILES)).await);
+    assert!(by_name.trips <= FILES / 8 && any.trips <= FILES / 4, "{by_name:?}, {any:?}");
+    assert_eq!((by_name.gets, any.gets), (FILES, FILES));
+    assert_eq!(cost_of_files(&r, 0..1).await.gets, 1);
+    let few = cost_of_files(&r, 0..3).await;
+    assert!(few.gets <= 3 * 17 + 1, "{few:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn siblings_that_exceed_the_cache_are_fetched_once() {
+    let r = directory(DataSettings { cache_bytes: 24 << 20, ..DataSettings::default() }).await;
+    for cost in [cost_of_files(&r, 0..FILES).await, cost_of_files(&r, shuffled(FILES)).await] {
+        assert!(cost.gets <= FILES * 11 / 10 && cost.trips <= FILES / 3, "{cost:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn neighbors_in_a_pack_share_their_requests() {
+    let r = packed().await;
+    let by_pack = cost_of_files(&r, 0..FILES).await;
+    assert!(by_pack.gets <= 3 * 11, "{by_pack:?}");
+    r.metadata.list_in(Ino::ROOT);
+    let by_directory = cost_of_files(&r, shuffled(FILES)).await;
+    assert!(by_directory.trips <= FILES / 8 && by_directory.bytes < 2 * FILES * SIZE, "{by_directory:?}");
+    assert_eq!(r.path.read_stats().corrupt.load(Relaxed), 0, "a request began behind the end of a pack");
+}
