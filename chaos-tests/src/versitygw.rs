@@ -55,6 +55,14 @@ impl S3Server {
     pub fn remove_user(&self, access_key: &str) -> anyhow::Result<()> {
         self.admin(&["delete-user", "--access", access_key])
     }
+    /// Kills the server, and starts it again at the same address over `dir`, without users besides root.
+    pub fn kill_and_restart(&mut self, dir: &Path) -> anyhow::Result<()> {
+        ensure!(self.child.try_wait()?.is_none(), "versitygw had ended before");
+        self.child.kill()?;
+        self.child.wait()?;
+        *self = start_at(&self.binary, dir, None, self.endpoint.trim_start_matches("http://").parse()?)?;
+        Ok(())
+    }
     fn admin(&self, words: &[&str]) -> anyhow::Result<()> {
         let own = ["admin", "--access", &self.access_key, "--secret", &self.secret_key];
         let out = Command::new(&self.binary).args(own).args(["--endpoint-url", &self.endpoint]).args(words).output()?;
@@ -99,9 +107,13 @@ fn start_as(dir: &Path, users: Option<&Path>) -> anyhow::Result<S3Server> {
     Err(last.unwrap_or_else(|| anyhow!("versitygw did not start")))
 }
 
-#[allow(clippy::disallowed_methods)] // a foreign process: no event tells that it listens
 fn try_start(binary: &Path, dir: &Path, users: Option<&Path>) -> anyhow::Result<S3Server> {
     let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    start_at(binary, dir, users, free)
+}
+
+#[allow(clippy::disallowed_methods)] // a foreign process: no event tells that it listens
+fn start_at(binary: &Path, dir: &Path, users: Option<&Path>, free: std::net::SocketAddr) -> anyhow::Result<S3Server> {
     let (access_key, secret_key) = ("rootkey".to_string(), "rootsecret".to_string());
     let child = Command::new(binary)
         .env("ROOT_ACCESS_KEY", &access_key)

@@ -27,7 +27,7 @@ const SOON: Duration = Duration::from_secs(60);
 const FILES: usize = 12;
 
 /// A cluster whose store is 25 ms away.
-fn start_far(shape: Shape, env: &[(&str, &str)]) -> Result<(Stack, TcpGate)> {
+pub fn start_far(shape: Shape, env: &[(&str, &str)]) -> Result<(Stack, TcpGate)> {
     let mut gate = None;
     let stack = Stack::start_behind(shape, env, |endpoint| {
         let started = gate.insert(TcpGate::start(endpoint.trim_start_matches("http://"))?);
@@ -65,14 +65,14 @@ fn ensure_tree(root: &Path, want: &Manifest) -> Result<()> {
 }
 
 /// Mounts a volume with cold caches, compares it, and checks it.
-fn ensure_volume(stack: &mut Stack, volume: &str, want: &Manifest) -> Result<()> {
+pub fn ensure_volume(stack: &mut Stack, volume: &str, want: &Manifest) -> Result<()> {
     let mount = stack.mount(volume, &[])?;
     ensure_tree(stack.at(mount), want).with_context(|| format!("volume {volume}"))?;
     stack.clients[mount].stop()?;
     run(stack, &format!("fsck {volume} --read-data")).map(drop)
 }
 
-fn run(stack: &Stack, line: &str) -> Result<String> {
+pub fn run(stack: &Stack, line: &str) -> Result<String> {
     stack.fusefs(&line.split(' ').collect::<Vec<_>>())
 }
 

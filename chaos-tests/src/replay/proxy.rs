@@ -113,6 +113,8 @@ struct GateState {
     ended: AtomicBool,
     refused: AtomicU64,
     held: AtomicU64,
+    /// GETs and PUTs of file data that have reached the gate.
+    data_requests: [AtomicU64; 2],
     /// Requests that came in [`GateMode::Half`].
     tossed: AtomicU64,
     /// Requests that have had their spoiled answer since the mode was set.
@@ -153,6 +155,7 @@ impl TcpGate {
             ended: AtomicBool::new(false),
             refused: AtomicU64::new(0),
             held: AtomicU64::new(0),
+            data_requests: Default::default(),
             tossed: AtomicU64::new(0),
             spoiled: Mutex::default(),
             late_max,
@@ -185,6 +188,10 @@ impl TcpGate {
     /// 503 answers and spoiled ones so far.
     pub fn refused(&self) -> u64 {
         self.state.refused.load(Ordering::SeqCst)
+    }
+    /// GETs and PUTs of file data so far, counted before any delay.
+    pub fn data_requests(&self) -> [u64; 2] {
+        self.state.data_requests.each_ref().map(|count| count.load(Ordering::SeqCst))
     }
     /// Pieces and requests held back so far.
     pub fn held(&self) -> u64 {
@@ -254,6 +261,17 @@ impl GateState {
             client.write_all(&buf[..n])?;
         }
     }
+    /// Counts the request that begins with these bytes, if its key is that of an object with file data.
+    fn count(&self, begin: &[u8]) {
+        let text = String::from_utf8_lossy(&begin[..begin.len().min(512)]);
+        let mut words = text.split([' ', '?']);
+        let kind = words.next().and_then(|method| ["GET", "PUT"].iter().position(|known| *known == method));
+        let path = words.next().unwrap_or_default();
+        let key = path.rmatch_indices('/').nth(1).map_or("", |(at, _)| &path[at + 1..]);
+        if let Some(kind) = kind.filter(|_| fusefs_types::ObjectId::parse(key).is_some()) {
+            self.data_requests[kind].fetch_add(1, Ordering::SeqCst);
+        }
+    }
     /// What happens to the answer to the request that begins with these bytes.
     fn spoil(&self, mode: GateMode, begin: &[u8]) -> Option<(Spoil, usize)> {
         let GateMode::Spoils(how) = mode else { return None };
@@ -268,6 +286,9 @@ impl GateState {
             let n = client.read(&mut buf)?;
             let begins = n > 0 && requests.is_between();
             requests.pass(&buf[..n]);
+            if begins {
+                self.count(&buf[..n]);
+            }
             let mut mode = self.mode.lock();
             if *mode == GateMode::Hold && n > 0 {
                 self.held.fetch_add(1, Ordering::SeqCst);

@@ -26,8 +26,9 @@ use trash::RemovedFile;
 const FILES: usize = 3;
 /// Longest pause between two steps.
 const PAUSE_MS: u64 = 300;
-/// Small writes have this length, and one of a few places: so one may take the place of bytes that are being packed.
+/// Inline writes have these lengths, and one of a few places: so one may take the place of bytes that are being packed.
 const SMALL: u64 = 700;
+const STAGED: u64 = 30 << 10;
 const PLACES: u64 = 3;
 const PLACE: u64 = 20 << 10;
 /// Least bytes of an object. Leaders compact none with fewer than 64 KiB of dead ones.
@@ -72,7 +73,7 @@ impl FileClient {
         let mut client = FileClient { worker, store, wire, rng, has_trash, files, removed, made: 0 };
         for n in 0..FILES {
             client.make(true).await?;
-            client.write_small(n).await?;
+            client.write_inline(n, SMALL).await?;
         }
         if has_trash {
             client.begin_trash().await?;
@@ -98,7 +99,8 @@ impl FileClient {
         // First, or the next change might hide what is wrong.
         self.check(file).await?.ok_or_else(|| format!("file {} is gone", file.ino))?;
         match self.rng.below(if self.has_trash { 12 } else { 10 }) {
-            0..=3 => self.write_small(n).await,
+            0..=2 => self.write_inline(n, SMALL).await,
+            3 => self.write_inline(n, STAGED).await,
             4..=6 => self.write_object(n).await,
             7 => self.punch(n).await,
             8 => self.truncate(n).await,
@@ -139,6 +141,9 @@ impl FileClient {
         let (pieces, grow_to) = (vec![piece], to as u64);
         let file = CommitFile { ino, trunc_seq, pieces, mtime: None, grow_to, kill_priv: false, set: None };
         let done = self.worker.change(&Write::Commit(Commit { files: vec![file] })).await;
+        if done == Err(FsError::UseObject) && bytes.len() as u64 == STAGED {
+            return Ok(()); // the next comparison shows that no copy of the request has changed the file
+        }
         done.map_err(|e| format!("a commit to file {ino}: {e:?}"))?;
         let known = &mut self.files[n].bytes;
         known.resize(known.len().max(to), 0);
@@ -146,8 +151,8 @@ impl FileClient {
         Ok(())
     }
 
-    async fn write_small(&mut self, n: usize) -> Result<(), String> {
-        let (offset, bytes) = (self.rng.below(PLACES) * PLACE, self.noise(SMALL));
+    async fn write_inline(&mut self, n: usize, len: u64) -> Result<(), String> {
+        let (offset, bytes) = (self.rng.below(PLACES) * PLACE, self.noise(len));
         self.commit(n, Piece::Inline { offset, bytes: bytes.clone() }, offset, &bytes).await
     }
 
