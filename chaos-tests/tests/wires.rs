@@ -50,8 +50,8 @@ const SMALL: Range<usize> = 0..4;
 /// Threads whose files go to the store.
 const LARGE: Range<usize> = 4..6;
 const ALL: Range<usize> = 0..6;
-/// How often a large file repeats the line that a small one consists of.
-const LINES: usize = 20_000;
+/// How often a large file repeats the line that a small one consists of: too much to be staged.
+const LINES: usize = 40_000;
 /// Pause after a round with a large file: the store is to be used, not to be busy.
 const PACE: Duration = Duration::from_millis(200);
 /// Before each line of standard error.
