@@ -33,7 +33,7 @@ const NEAR: GateMode = GateMode::Late(Duration::from_millis(25));
 const FAR: GateMode = GateMode::Late(Duration::from_millis(1500));
 const PAGE: usize = 4096;
 
-/// A volume of one partition with a mount, and what was written through it.
+/// A volume with a mount, and what was written through it.
 struct FarRig {
     stack: Stack,
     gate: TcpGate,
@@ -102,9 +102,13 @@ impl WrittenTree {
 impl FarRig {
     /// `grace_ms`: the age at which staged bytes are packed, and files count as idle.
     fn start(metanodes: usize, grace_ms: &str) -> Result<FarRig> {
+        FarRig::with_partitions(metanodes, grace_ms, 1)
+    }
+
+    fn with_partitions(metanodes: usize, grace_ms: &str, partitions: usize) -> Result<FarRig> {
         let env = [("FUSEFS_OBJECT_GRACE_MS", grace_ms), ("FUSEFS_BACKUP_MS", "0")];
         let (mut stack, gate) = start_far(Shape { masters: 1, metanodes }, &env)?;
-        run(&stack, "volume create work --partitions 1")?;
+        run(&stack, &format!("volume create work --partitions {partitions}"))?;
         let mount = stack.mount_supervised("work", &[], &[])?;
         let tree = WrittenTree { root: stack.at(mount).to_owned(), rng: Rng::new(40, 0), files: BTreeMap::new() };
         Ok(FarRig { stack, gate, tree })
@@ -169,16 +173,22 @@ fn a_file_with_thousands_of_extents_is_read_with_few_requests_once_it_was_idle()
 
 #[test]
 fn a_volume_that_is_deleted_while_a_pack_is_uploaded_leaves_no_object() -> Result<()> {
-    let mut rig = FarRig::start(1, "1000")?;
+    // The root's partition is emptied first, and goes on packing while the others are.
+    let mut rig = FarRig::with_partitions(1, "1000", 4)?;
+    for n in 0..16 {
+        fs::create_dir(rig.tree.root.join(n.to_string()))?;
+        rig.tree.create(format!("{n}/large"), 300_000)?;
+    }
     rig.gate.set(FAR);
-    (0..100).try_for_each(|_| rig.tree.add_file())?;
+    let before = rig.gate.data_requests()[1];
+    (0..300).try_for_each(|_| rig.tree.add_file())?;
     rig.stack.clients[0].stop()?;
-    eventually(SOON, || Ok(rig.gate.data_requests()[1] > 0))?;
+    eventually(SOON, || Ok(rig.gate.data_requests()[1] > before))?;
     run(&rig.stack, "volume delete work --yes")?;
     let has_replica = || Ok(http_get(&rig.stack.dir.metanode_addrs()[0], "/metrics")?.contains("partition=\""));
     eventually(SOON, || has_replica().map(|has: bool| !has))?;
     rig.settle()?;
-    eventually(SOON, || Ok(rig.stack.objects()?.is_empty()))
+    eventually(Duration::from_secs(20), || Ok(rig.stack.objects()?.is_empty()))
 }
 
 fn leader(stack: &Stack) -> Result<usize> {
