@@ -248,6 +248,49 @@ fn a_mount_that_dies_between_bursts_is_not_waited_for() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_dead_mount_is_not_waited_for_again_in_each_partition() -> Result<()> {
+    let timeout = REVOKE_AFTER_MS.to_string();
+    let stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_DELEGATION_TIMEOUT_MS", &timeout)])?;
+    stack.fusefs(&["volume", "create", "home", "--partitions", "6"])?;
+    let mut stack = two_mounts(stack)?;
+    let dirs: Vec<String> = (0..18).map(|n| format!("{n}/b/c")).collect();
+    dirs.iter().try_for_each(|dir| fs::create_dir_all(stack.at(0).join(dir)))?;
+    let bursts = || dirs.iter().try_for_each(|dir| burst(&stack.at(0).join(dir)));
+    eventually(SOON, || Ok(bursts().is_ok() && total(&stack, "fusefs_delegated_total")? >= dirs.len() as u64))?;
+    bursts()?;
+    ensure!(stack.clients[0].kill(), "the mount was not there");
+    replace_metanode(&mut stack)?;
+    fusefs_chaos_tests::replay::nemesis::pause(Duration::from_millis(REVOKE_AFTER_MS + 5_000));
+
+    dirs.iter().try_for_each(|dir| fs::read_dir(stack.at(1).join(dir)).map(|names| _ = names.count()))?;
+    let (revoked, waited_ms) = (total(&stack, REVOKED)?, total(&stack, "fusefs_return_wait_ms_total")?);
+    ensure!(revoked >= 3, "the dead mount held directories in only {revoked} partitions");
+    ensure!(waited_ms < REVOKE_AFTER_MS, "{revoked} revocations took {waited_ms} ms");
+    judge(&stack)
+}
+
+#[test]
+fn a_recursive_removal_has_the_next_directories_before_it_enters_them() -> Result<()> {
+    const REMOVED: usize = 8;
+    let mut stack = cluster(None)?;
+    stack.mount_supervised("home", &["--no-protect", "--no-delegations"], &[])?;
+    stack.mount_supervised("home", &["--no-protect"], &[])?;
+    for dir in (0..REMOVED + 3).map(|n| stack.at(0).join(format!("a/b/c/{n}"))) {
+        fs::create_dir_all(&dir)?;
+        (0..20).try_for_each(|n| symlink("x", dir.join(n.to_string())))?;
+    }
+    let listed = fs::read_dir(stack.at(1).join("a/b/c"))?.map(|entry| Ok(entry?.path()));
+    let dirs = listed.collect::<Result<Vec<PathBuf>>>()?;
+    dirs[..REMOVED].iter().try_for_each(fs::remove_dir_all)?;
+    // Those that were removed, and their parent.
+    eventually(SOON / 6, || Ok(total(&stack, "fusefs_delegated_total")? > REMOVED as u64 + 1))?;
+    let next = stack.at(0).join(dirs[REMOVED].strip_prefix(stack.at(1))?);
+    fs::remove_file(next.join("0"))?;
+    ensure!(fs::read_dir(&dirs[REMOVED])?.count() == 19, "the other mount's change is not seen");
+    judge(&stack)
+}
+
 /// A file system of its own, which can be frozen.
 struct Disk(String);
 
