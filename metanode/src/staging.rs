@@ -1,11 +1,18 @@
 //! Admission of staged commits (PROTOCOL 94). A commit that is not admitted is uploaded by its client instead.
 
-use fusefs_types::limits;
+mod bystanders;
+
+use bystanders::Bystanders;
+use fusefs_types::{SessionId, limits};
+use parking_lot::Mutex;
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::Instant,
+};
 
 /// Staged bytes that this node proposes at a time. All its groups share one log, so every metadata operation may have
 /// to wait for these.
@@ -28,18 +35,30 @@ pub(crate) struct Staging {
     on_node: AtomicU64,
     /// Most staged bytes of a partition.
     pub per_partition: u64,
+    bystanders: Mutex<Bystanders>,
 }
 
 impl Staging {
     /// `per_partition`: instead of the usual bound.
     pub(crate) fn new(per_partition: Option<u64>) -> Staging {
         let per_partition = per_partition.unwrap_or(limits::STAGED_PER_PARTITION_BYTES);
-        Staging { in_flight: Semaphore::new(IN_FLIGHT_BYTES), on_node: AtomicU64::new(0), per_partition }
+        let bystanders = Mutex::new(Bystanders::new(Instant::now()));
+        Staging { in_flight: Semaphore::new(IN_FLIGHT_BYTES), on_node: AtomicU64::new(0), per_partition, bystanders }
     }
 
     /// Takes a new total of all replicas.
     pub(crate) fn measure(&self, staged: u64) {
         self.on_node.store(staged, Ordering::Relaxed);
+    }
+
+    /// Whether other sessions can bear it if this one stages now.
+    pub(crate) fn is_bearable(&self, session: SessionId) -> bool {
+        self.bystanders.lock().allow(session, Instant::now())
+    }
+
+    /// Takes note of a mutation that was proposed at `begun`, and is applied now.
+    pub(crate) fn committed(&self, session: SessionId, begun: Instant) {
+        self.bystanders.lock().committed(session, begun, Instant::now());
     }
 
     /// The turn of a commit with so many bytes, to be held until it is applied. None: there is no room for it.

@@ -127,7 +127,7 @@ async fn mismatch(replica: &Replica, caller: &Caller, write: &Write) -> Result<W
         (_, Some(wanted)) => Ok(kept_back(&wanted)),
         // These are never refused for want of room. Since then the partition has learnt them.
         _ if matches!(write, Write::SetAttr(_) | Write::Recall(_)) => Err(FsError::NotSupported.into()),
-        _ if write.is_staged() => Err(FsError::UseObject.into()),
+        _ if write.inline_bytes() > 0 => Err(FsError::UseObject.into()),
         _ => Err(FsError::NoSpace.into()),
     }
 }
@@ -237,8 +237,10 @@ impl Metanode {
         let plan = if is_mkdir && hooks::planted(APART) { WritePlan::MaySpill { depth: 0 } } else { plan };
         let spill_to = match plan {
             WritePlan::Local => {
+                let begun = Instant::now();
                 let result = replica.client(caller.clone(), write.clone(), envelope.hlc).await;
-                if write.is_staged() && matches!(&result, Err(r) if r.error == FsError::UseObject) {
+                self.staging.committed(caller.session, begun);
+                if matches!(&result, Err(r) if r.error == FsError::UseObject) {
                     return Err(refuse_staging(replica, caller, write).await); // `apply` stores no refusal
                 }
                 wanted.iter().for_each(|wanted| replica.lock_tried(wanted, &result));
@@ -277,6 +279,7 @@ impl Metanode {
         let inline = replica.group.read(|m| m.partition().map(|p| p.usage().inline_bytes))?;
         let load = StagedLoad { staged: replica.shared.staged(), inline };
         if !self.room.is_short()
+            && self.staging.is_bearable(caller.session)
             && let Some(turn) = self.staging.admit(write.inline_bytes(), load).await
         {
             return Ok(Some(turn));

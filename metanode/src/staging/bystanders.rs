@@ -1,0 +1,113 @@
+//! Keeps staging from delaying the mutations of sessions that stage nothing, the *bystanders*. Pure.
+//!
+//! All groups of a node share one log, so staged bytes delay everybody; how much depends on the disk. This estimates
+//! the p99 of the bystanders' commit latency while nothing is staged, and suspends staging while more than one in 200
+//! of their commits takes twice as long beside it.
+
+use fusefs_types::SessionId;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::Instant;
+
+/// The estimate before the first commit, and the least one.
+const QUIET_P99_FIRST: Duration = Duration::from_micros(2_500);
+const QUIET_P99_MIN: Duration = Duration::from_millis(1);
+/// A slower commit raises the estimate by this part of it, and a faster one lowers it by a hundredth of that.
+const RISE_PART: u32 = 10;
+/// A disk may still be busy with staged bytes for so long after their commit.
+const AFTERMATH: Duration = Duration::from_millis(200);
+/// A session that has tried to stage within this time is no bystander. At most so many are remembered.
+const STAGER_FOR: Duration = Duration::from_secs(10);
+const STAGERS_MAX: usize = 1024;
+/// A delayed commit costs as much credit as so many others earn.
+const DELAY_COST: i64 = 200;
+/// The credit stays within so much of zero.
+const CREDIT_MAX: i64 = 2 * DELAY_COST;
+/// Time earns credit too, so that a few slow commits of a nearly idle mount do not suspend staging for minutes.
+const CREDIT_EVERY: Duration = Duration::from_millis(25);
+
+/// What one node has seen of the partitions that it leads.
+pub(super) struct Bystanders {
+    quiet_p99: Duration,
+    stagers: BTreeMap<SessionId, Instant>,
+    last_staged: Option<Instant>,
+    /// Staging is suspended while this is negative.
+    credit: i64,
+    credited: Instant,
+}
+
+impl Bystanders {
+    pub(super) fn new(now: Instant) -> Bystanders {
+        let stagers = BTreeMap::new();
+        Bystanders { quiet_p99: QUIET_P99_FIRST, stagers, last_staged: None, credit: CREDIT_MAX, credited: now }
+    }
+
+    /// Whether a session may stage now.
+    pub(super) fn allow(&mut self, session: SessionId, now: Instant) -> bool {
+        if self.stagers.len() >= STAGERS_MAX {
+            self.stagers.clear();
+        }
+        self.stagers.insert(session, now);
+        let earned = now.duration_since(self.credited).as_millis() / CREDIT_EVERY.as_millis();
+        if earned > 0 {
+            self.credited = now;
+            self.earn(earned.min(2 * CREDIT_MAX as u128) as i64);
+        }
+        if self.credit >= 0 {
+            self.last_staged = Some(now);
+        }
+        self.credit >= 0
+    }
+
+    /// A mutation of a session has taken from `begun` until `now`.
+    pub(super) fn committed(&mut self, session: SessionId, begun: Instant, now: Instant) {
+        if self.stagers.get(&session).is_some_and(|at| now < *at + STAGER_FOR) {
+            return;
+        }
+        let latency = now.duration_since(begun);
+        let is_quiet = self.last_staged.is_none_or(|at| begun >= at + AFTERMATH);
+        let step = self.quiet_p99 / RISE_PART;
+        if is_quiet && latency > self.quiet_p99 {
+            self.quiet_p99 += step;
+        } else if is_quiet {
+            self.quiet_p99 = (self.quiet_p99 - step / 100).max(QUIET_P99_MIN);
+        }
+        self.earn(if !is_quiet && latency > 2 * self.quiet_p99 { -DELAY_COST } else { 1 });
+    }
+
+    fn earn(&mut self, credit: i64) {
+        self.credit = (self.credit + credit).clamp(-CREDIT_MAX, CREDIT_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WRITER: SessionId = SessionId(1);
+    const OTHER: SessionId = SessionId(2);
+
+    /// Of 10,000 commits of a session, those beside which the writer may stage. `ms`: their latency alone and then.
+    fn staged_beside(session: SessionId, ms: [u64; 2]) -> usize {
+        let mut now = Instant::now();
+        let mut bystanders = Bystanders::new(now);
+        let beside = (0..10_000).filter(|_| {
+            let (stages, begun) = (bystanders.allow(WRITER, now), now);
+            now += Duration::from_millis(ms[usize::from(stages)]);
+            bystanders.committed(session, begun, now);
+            stages
+        });
+        beside.count()
+    }
+
+    #[test]
+    fn staging_delays_less_than_one_in_a_hundred_commits_of_others() {
+        assert!((1..100).contains(&staged_beside(OTHER, [2, 16])));
+    }
+
+    #[test]
+    fn staging_goes_on_where_it_does_no_harm() {
+        assert_eq!(staged_beside(OTHER, [2, 4]), 10_000);
+        assert_eq!(staged_beside(WRITER, [2, 16]), 10_000, "its own commits do not count");
+        assert!(staged_beside(OTHER, [20, 30]) > 9_000, "a slow disk is learned");
+    }
+}
