@@ -4,9 +4,11 @@ mod leaders;
 mod names;
 mod paths;
 mod repair;
+mod slices;
 
 pub(super) use {leaders::VolumeLeaders, paths::HurtFile, repair::Correction};
 
+use self::slices::ObjectSlices;
 use super::checked::Checked;
 use crate::{
     args::FsckArgs,
@@ -21,7 +23,7 @@ use fusefs_data_path::{
     object::StoreError,
 };
 use fusefs_types::{
-    Incarnation, ObjectId, PartitionId, SessionId,
+    Incarnation, ObjectId, PartitionId, SessionId, VolumeId,
     backup::BackedVolume,
     cluster::{MasterCall, MasterReply, NodeCall, NodeReply, VolumeRecord},
     limits,
@@ -34,16 +36,17 @@ use std::{
     time::Duration,
 };
 
-/// Objects asked of a partition at once.
-const PAGE: u32 = 4096;
-/// Keys asked of the store at once.
-const KEYS: usize = 1000;
+/// Objects that are compared at a time. Each takes about 200 bytes.
+const OBJECTS_AT_ONCE: usize = 1_000_000;
+/// Objects of each kind of finding that are kept.
+const FINDINGS_MAX: usize = 1_000_000;
 /// Exit code when something is wrong with the data.
 const DAMAGED: u8 = 4;
 /// How long a metanode may look at the records of a partition. It looks at all of them.
 const METADATA_MAX: Duration = Duration::from_secs(1800);
 /// After so many objects in a row without an answer, no more are asked for.
 const SILENT_MAX: usize = 20;
+const SILENT: &str = "in a row without an answer";
 
 #[derive(Default)]
 pub(super) struct FsckFindings {
@@ -91,6 +94,19 @@ pub(super) struct Bodies {
     pub unchecked: Vec<String>,
 }
 
+impl Bodies {
+    /// Adds those of another slice. False: the check should not go on.
+    fn add(&mut self, more: Bodies) -> bool {
+        let has_given_up = more.unchecked.last().is_some_and(|line| line.ends_with(SILENT));
+        self.missing.extend(more.missing);
+        self.damaged.extend(more.damaged);
+        self.unchecked.extend(more.unchecked);
+        let is_full = self.missing.len() + self.damaged.len() + self.unchecked.len() > FINDINGS_MAX;
+        self.unchecked.extend(is_full.then(|| "all other objects: there are too many findings".to_owned()));
+        !has_given_up && !is_full
+    }
+}
+
 /// What is wrong with one object.
 enum Flaw {
     Missing,
@@ -111,7 +127,7 @@ pub async fn run(a: FsckArgs) -> Result<ExitCode> {
     let now = components().clock.wall_ns() / 1_000_000_000;
     let mut checked = if a.read_data { Checked::open(&volume, a.restart, now) } else { Checked::default() };
     let compared = compare(&cluster, &volume, &a).await;
-    let objects = check(&cluster, &volume, (store, alone), a.read_data.then_some(&mut checked)).await;
+    let objects = check(&cluster, &volume, (store, alone), a.read_data.then_some(&mut checked), OBJECTS_AT_ONCE).await;
     let mut report = objects.unwrap_or_else(|e| FsckFindings::without_objects(&e));
     if report.bodies.unchecked.is_empty() {
         checked.forget();
@@ -162,48 +178,53 @@ async fn check(
     cluster: &ClusterClient,
     volume: &VolumeRecord,
     (store, alone): (Arc<dyn ObjectStore>, bool),
-    checked: Option<&mut Checked>,
+    mut checked: Option<&mut Checked>,
+    at_once: usize,
 ) -> Result<FsckFindings> {
-    // The store is listed first. An object that is committed after that is not in the list, and is asked for by its key
-    // below. One that is deleted after that is in the list, and at most counts as unreferenced.
-    let keys = list(&*store).await?;
-    let mut problems = Vec::new();
-    let mut ours = BTreeMap::new();
-    let mut all = BTreeSet::new();
     let MasterReply::Volumes(volumes) = cluster.call(MasterCall::ListVolumes).await? else {
         bail!("unexpected answer")
     };
     let (family, is_known) = family_of(cluster, volume, alone).await;
-    let here = |v: &&VolumeRecord| {
-        v.id == volume.id || family.contains(&v.name) || (!alone && v.store == volume.store && !v.has_own_prefix())
+    let shares = |v: &&VolumeRecord| {
+        v.id != volume.id && (family.contains(&v.name) || (!alone && v.store == volume.store && !v.has_own_prefix()))
     };
-    for v in volumes.iter().filter(here) {
-        let mut leaders = VolumeLeaders::of(cluster, v.id).await?;
-        for partition in leaders.partitions() {
-            let objects = objects(&mut leaders, partition).await?;
-            all.extend(objects.iter().copied());
-            if v.id == volume.id {
-                eprintln!("partition {partition}: {} objects", objects.len());
-                ours.extend(objects.into_iter().map(|id| (id, partition)));
-                let asked = leaders.ask_within(partition, &NodeCall::Fsck(partition), METADATA_MAX).await?;
-                let NodeReply::Problems(found) = asked else { bail!("unexpected answer") };
-                problems.extend(found.into_iter().map(|t| format!("partition {partition}: {t}")));
-            }
-        }
-    }
-    let MasterReply::Map(map) = cluster.call(MasterCall::GetMap(volume.id)).await? else { bail!("unexpected answer") };
+    let others: Vec<VolumeId> = volumes.iter().filter(shares).map(|v| v.id).collect();
+    let mut found = FsckFindings { problems: check_partitions(cluster, volume.id).await?, ..FsckFindings::default() };
     let in_use = async |partition: PartitionId, id: ObjectId| -> Result<bool> {
+        // The partition may be newer than the check.
         let call = NodeCall::LivingObjects(partition, before(&id), 1);
-        match cluster.ask_leader(&map, partition, call).await? {
+        match VolumeLeaders::of(cluster, volume.id).await?.ask(partition, &call).await? {
             NodeReply::Objects(found) => Ok(found.contains(&id)),
             _ => bail!("unexpected answer"),
         }
     };
-    let mut bodies = look_at_all(&*store, &ours, &keys, checked, in_use).await;
-    let files = name_files(cluster, volume, &ours, &mut bodies).await;
-    let is_unreferenced = |k: &&String| is_known && ObjectId::parse(k).is_some_and(|id| !all.contains(&id));
-    let unreferenced = keys.keys().filter(is_unreferenced).cloned().collect();
-    Ok(FsckFindings { problems, corrections: Vec::new(), objects: ours.len(), bodies, files, unreferenced })
+    let (mut slices, mut homes) = (ObjectSlices::new(at_once), BTreeMap::new());
+    while let Some(slice) = slices.next(cluster, &*store, volume.id, &others).await? {
+        let bodies = look_at_all(&*store, &slice.used, &slice.listed, checked.as_deref_mut(), &in_use).await;
+        let keys = bodies.missing.iter().chain(&bodies.damaged).filter_map(|line| line.split(':').next());
+        homes.extend(keys.filter_map(|key| slice.used.get_key_value(&ObjectId::parse(key)?)));
+        let room = if is_known { FINDINGS_MAX - found.unreferenced.len() } else { 0 };
+        found.unreferenced.extend(slice.unreferenced.iter().take(room).map(ObjectId::key));
+        found.objects += slice.used.len();
+        if !found.bodies.add(bodies) {
+            break;
+        }
+    }
+    found.unreferenced.sort();
+    found.files = name_files(cluster, volume, &homes, &mut found.bodies).await;
+    Ok(found)
+}
+
+/// What each partition finds wrong with its own records.
+async fn check_partitions(cluster: &ClusterClient, volume: VolumeId) -> Result<Vec<String>> {
+    let (mut leaders, mut problems) = (VolumeLeaders::of(cluster, volume).await?, Vec::new());
+    for partition in leaders.partitions() {
+        eprintln!("checking partition {partition}");
+        let asked = leaders.ask_within(partition, &NodeCall::Fsck(partition), METADATA_MAX).await?;
+        let NodeReply::Problems(found) = asked else { bail!("unexpected answer") };
+        problems.extend(found.into_iter().map(|t| format!("partition {partition}: {t}")));
+    }
+    Ok(problems)
 }
 
 /// Names of the volumes that share objects with this one. False: a deleted volume's snapshots may have objects beside
@@ -225,8 +246,7 @@ async fn name_files(
     bodies: &mut Bodies,
 ) -> Vec<HurtFile> {
     let mut lost: BTreeMap<PartitionId, Vec<ObjectId>> = BTreeMap::new();
-    let keys = bodies.missing.iter().chain(&bodies.damaged).filter_map(|line| line.split(':').next());
-    for (id, partition) in keys.filter_map(|key| homes.get_key_value(&ObjectId::parse(key)?)) {
+    for (id, partition) in homes {
         lost.entry(*partition).or_default().push(*id);
     }
     if lost.is_empty() {
@@ -254,39 +274,13 @@ fn before(id: &ObjectId) -> Option<ObjectId> {
     Some(ObjectId { session, incarnation: Incarnation(u32::MAX), counter: u64::MAX })
 }
 
-async fn list(store: &dyn ObjectStore) -> Result<BTreeMap<String, u64>> {
-    let mut keys = BTreeMap::new();
-    loop {
-        let after = keys.last_key_value().map(|(k, _): (&String, &u64)| k.clone());
-        let page = store.list("", after.as_deref(), KEYS).await?;
-        let done = page.len() < KEYS;
-        keys.extend(page);
-        if done {
-            return Ok(keys);
-        }
-    }
-}
-
-async fn objects(leaders: &mut VolumeLeaders<'_>, partition: PartitionId) -> Result<Vec<ObjectId>> {
-    let mut all: Vec<ObjectId> = Vec::new();
-    loop {
-        let call = NodeCall::ListObjects(partition, all.last().copied(), PAGE);
-        let NodeReply::Objects(page) = leaders.ask(partition, &call).await? else { bail!("unexpected answer") };
-        let done = page.len() < PAGE as usize;
-        all.extend(page);
-        if done {
-            return Ok(all);
-        }
-    }
-}
-
 /// Looks for the objects that are not in `listed`, or reads all of them but those that are `checked` already. `in_use`
 /// asks a partition whether an object still has bytes of a file: files are deleted meanwhile, and the metanodes delete
 /// their objects.
 async fn look_at_all(
     store: &dyn ObjectStore,
     objects: &BTreeMap<ObjectId, PartitionId>,
-    listed: &BTreeMap<String, u64>,
+    listed: &BTreeSet<ObjectId>,
     mut checked: Option<&mut Checked>,
     in_use: impl AsyncFn(PartitionId, ObjectId) -> Result<bool>,
 ) -> Bodies {
@@ -301,7 +295,7 @@ async fn look_at_all(
     let mut done = before;
     for (id, partition) in objects {
         let key = id.key();
-        if listed.contains_key(&key) && (!read_data || known(&checked, id)) {
+        if listed.contains(id) && (!read_data || known(&checked, id)) {
             continue;
         }
         if read_data {
@@ -327,7 +321,7 @@ async fn look_at_all(
             Some(Flaw::Unchecked(why)) => found.unchecked.push(format!("{key}: {why}")),
         }
         if silent == SILENT_MAX {
-            found.unchecked.push(format!("all after {key}: there were {SILENT_MAX} in a row without an answer"));
+            found.unchecked.push(format!("all after {key}: there were {SILENT_MAX} {SILENT}"));
             break;
         }
     }
@@ -396,179 +390,4 @@ fn print(volume: &str, r: &FsckFindings) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use bytes::Bytes;
-    use fusefs_data_path::object::{Kept, MemoryStore, PutMode};
-    use fusefs_meta_client::{CallError, Components, EventStream, MapStream, Transport};
-    use fusefs_types::{
-        FsError, Ino, KeyRange, NodeId, ReplicaId, StoreId, VolumeId,
-        answered::{AnsweredBatch, BatchAnswer},
-        cluster::{MasterRefusal, Member, PartitionInfo, VolumeMap, VolumeState},
-        ops::{Envelope, PartitionUsage, Read, ReadReply, Reply, ReplyHead, Write, WriteReply},
-        txn::{PartReply, TxnMessage},
-    };
-    use std::{
-        ops::Range,
-        sync::atomic::{AtomicU32, Ordering},
-    };
-
-    /// A store that answers everything with an error.
-    struct Away(StoreError);
-
-    #[async_trait::async_trait]
-    impl ObjectStore for Away {
-        async fn put(&self, _: &str, _: Bytes, _: PutMode) -> Result<(), StoreError> {
-            Err(self.0.clone())
-        }
-        async fn get(&self, _: &str, _: Option<Range<u64>>) -> Result<Bytes, StoreError> {
-            Err(self.0.clone())
-        }
-        async fn delete_each(&self, _: &[String]) -> Result<Vec<Kept>, StoreError> {
-            Err(self.0.clone())
-        }
-        async fn list(&self, _: &str, _: Option<&str>, _: usize) -> Result<Vec<(String, u64)>, StoreError> {
-            Err(self.0.clone())
-        }
-    }
-
-    /// A cluster with one partition. Its metanode answers each third question: before it is always starting.
-    #[derive(Default)]
-    struct Starting(AtomicU32);
-
-    #[async_trait::async_trait]
-    impl Transport for Starting {
-        async fn master(
-            &self,
-            _: &str,
-            _: Envelope,
-            call: &MasterCall,
-        ) -> Result<Result<MasterReply, MasterRefusal>, CallError> {
-            let member = Member { replica: ReplicaId(5), node: NodeId(1), addr: "metanode:1".into() };
-            let partition = PartitionInfo {
-                id: PartitionId(4),
-                volume: VolumeId(3),
-                ranges: vec![KeyRange::inos(1, 1 << 40)],
-                members: vec![member],
-                leader: Some(ReplicaId(5)),
-            };
-            Ok(Ok(match call {
-                MasterCall::ListVolumes => MasterReply::Volumes(vec![volume()]),
-                _ => MasterReply::Map(VolumeMap { volume: VolumeId(3), generation: 1, partitions: vec![partition] }),
-            }))
-        }
-        async fn node(&self, _: &str, _: Envelope, call: &NodeCall) -> Result<Reply<NodeReply>, CallError> {
-            let asked = self.0.fetch_add(1, Ordering::Relaxed) + 1;
-            let result = match call {
-                _ if !asked.is_multiple_of(3) => Err(FsError::Unavailable.into()),
-                NodeCall::Fsck(_) => Ok(NodeReply::Problems(vec!["a loop".into()])),
-                _ => Ok(NodeReply::Objects(Vec::new())),
-            };
-            Ok(Reply { head: ReplyHead::default(), result })
-        }
-        async fn write(&self, _: &str, _: Envelope, _: &Write) -> Result<Reply<WriteReply>, CallError> {
-            Err(CallError::unsent("not asked"))
-        }
-        async fn read(&self, _: &str, _: Envelope, _: PartitionId, _: &Read) -> Result<Reply<ReadReply>, CallError> {
-            Err(CallError::unsent("not asked"))
-        }
-        async fn answered(
-            &self,
-            _: &str,
-            _: Envelope,
-            _: PartitionId,
-            _: &AnsweredBatch,
-            _: &[Ino],
-        ) -> Result<Reply<BatchAnswer>, CallError> {
-            Err(CallError::unsent("not asked"))
-        }
-        async fn peer(&self, _: &str, _: Envelope, _: &TxnMessage) -> Result<Reply<PartReply>, CallError> {
-            Err(CallError::unsent("not asked"))
-        }
-        async fn events(&self, _: &str, _: Envelope) -> Result<EventStream, CallError> {
-            Err(CallError::unsent("not asked"))
-        }
-        async fn watch_map(&self, _: &str, _: Envelope, _: VolumeId) -> Result<MapStream, CallError> {
-            Err(CallError::unsent("not asked"))
-        }
-    }
-
-    fn volume() -> VolumeRecord {
-        VolumeRecord {
-            id: VolumeId(3),
-            name: "home".into(),
-            state: VolumeState::Ready,
-            store: StoreId(1),
-            capacity: 0,
-            inodes: 0,
-            replicas: 1,
-            missing: 0,
-            backup: Default::default(),
-            hash_key: [0; 16],
-            redundancy: String::new(),
-            labels: Vec::new(),
-            usage: PartitionUsage::default(),
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_check_waits_for_a_metanode_that_is_starting() {
-        let components = Components { transport: Arc::new(Starting::default()), ..components() };
-        let cluster = ClusterClient::over(components, vec!["master:1".into()], Bytes::new().into());
-        let found = check(&cluster, &volume(), (MemoryStore::new(), false), None).await.unwrap();
-        assert_eq!(found.problems, ["partition 4: a loop"]);
-    }
-
-    fn id(counter: u64) -> ObjectId {
-        ObjectId { session: SessionId(7), incarnation: Incarnation(1), counter }
-    }
-
-    fn ids(counters: std::ops::RangeInclusive<u64>) -> BTreeMap<ObjectId, PartitionId> {
-        counters.map(|n| (id(n), PartitionId(1))).collect()
-    }
-
-    #[tokio::test]
-    async fn files_that_are_deleted_meanwhile_are_no_alarm() {
-        let store = MemoryStore::new();
-        let good = layout::encode(&id(1), Ino(2), 4, [&b"data"[..]].into_iter());
-        for (counter, body) in [(1, good.clone()), (4, good.clone()), (5, good.slice(..70))] {
-            store.put(&id(counter).key(), body, PutMode::Any).await.unwrap();
-        }
-        // 2 and 3 are missing, 4 and 5 damaged; the files of 3 and 5 were deleted.
-        let in_use = async |_: PartitionId, id: ObjectId| -> Result<bool> { Ok(id.counter.is_multiple_of(2)) };
-        let found = look_at_all(&*store, &ids(1..=5), &BTreeMap::new(), Some(&mut Checked::default()), &in_use).await;
-        assert_eq!(found.missing, [id(2).key()]);
-        assert_eq!((found.damaged.len(), found.unchecked.len()), (1, 0), "{found:?}");
-        assert!(found.damaged[0].starts_with(&id(4).key()));
-        let found = look_at_all(&*store, &ids(1..=5), &BTreeMap::new(), None, &in_use).await;
-        assert_eq!(found, Bodies { missing: vec![id(2).key()], ..Bodies::default() });
-        let silent = async |_: PartitionId, _: ObjectId| -> Result<bool> { bail!("partition 1 does not answer") };
-        let found = look_at_all(&*store, &ids(2..=3), &BTreeMap::new(), None, &silent).await;
-        assert_eq!((found.missing.len(), found.unchecked.len()), (0, 2), "{found:?}");
-    }
-
-    #[tokio::test]
-    async fn a_store_that_refuses_or_is_silent_says_nothing_about_objects() {
-        let in_use = async |_: PartitionId, _: ObjectId| -> Result<bool> { Ok(true) };
-        for outage in [StoreError::Denied("403".into()), StoreError::TimedOut("6 s".into())] {
-            let store = Away(outage);
-            for read_data in [false, true] {
-                let mut checked = Checked::default();
-                let checked = read_data.then_some(&mut checked);
-                let found = look_at_all(&store, &ids(1..=100), &BTreeMap::new(), checked, &in_use).await;
-                assert_eq!((found.missing.len(), found.damaged.len()), (0, 0), "{found:?}");
-                assert_eq!(found.unchecked.len(), SILENT_MAX + 1, "it gives up");
-            }
-        }
-    }
-
-    #[test]
-    fn the_id_before_is_the_next_smaller_one() {
-        assert_eq!(before(&id(1)), Some(id(0)));
-        let last = before(&id(0)).unwrap();
-        assert_eq!((last.incarnation, last.counter), (Incarnation(0), u64::MAX));
-        let last = before(&ObjectId { incarnation: Incarnation(0), ..id(0) }).unwrap();
-        assert_eq!((last.session, last.incarnation, last.counter), (SessionId(6), Incarnation(u32::MAX), u64::MAX));
-        assert_eq!(before(&ObjectId { session: SessionId(0), incarnation: Incarnation(0), counter: 0 }), None);
-    }
-}
+mod tests;
