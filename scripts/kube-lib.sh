@@ -1,0 +1,61 @@
+# Shared by checks that install the chart on a Kubernetes cluster without fusefs. Sourced after lib.sh, not run.
+: "${KUBECONFIG:?}" "${FUSEFS_KUBE_IMAGE:?}" "${FUSEFS_KUBE_TOOLBOX:?}" "${FUSEFS_KUBE_S3_IMAGE:?}"
+if [ -n "${FUSEFS_HELM:-}" ]; then HELM=$FUSEFS_HELM; else need_helm; fi
+WAIT=--timeout=5m HELPERS=fusefs-check
+! kubectl get namespace fusefs >/dev/null 2>&1 || die "this cluster has a namespace fusefs, which the check would delete"
+
+fusefs() { kubectl -n fusefs exec fusefs-master-0 -- fusefs "$@" --master 127.0.0.1:7000; }
+eventually() { # eventually COMMAND...
+  local end=$((SECONDS + 300))
+  until "$@"; do [ "$SECONDS" -lt "$end" ] || die "not true within 5 minutes: $*"; sleep 2; done
+}
+
+start_s3() {
+  kubectl create namespace $HELPERS
+  kubectl -n $HELPERS apply -f - <<END
+{apiVersion: v1, kind: Service, metadata: {name: s3}, spec: {selector: {app: s3}, ports: [{port: 7070}]}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: s3, labels: {app: s3}}
+spec:
+  volumes: [{name: data, emptyDir: {}}]
+  initContainers:
+    - {name: bucket, image: "$FUSEFS_KUBE_TOOLBOX", command: [mkdir, /data/my-bucket], volumeMounts: [{name: data, mountPath: /data}]}
+  containers:
+    - name: s3
+      image: $FUSEFS_KUBE_S3_IMAGE
+      args: [--port, ":7070", posix, /data]
+      env: [{name: ROOT_ACCESS_KEY, value: KEY}, {name: ROOT_SECRET_KEY, value: SECRET}, {name: VGW_KEEP_ALIVE, value: "true"}]
+      volumeMounts: [{name: data, mountPath: /data}]
+END
+  kubectl -n $HELPERS wait pod/s3 --for=condition=Ready $WAIT
+  URL=http://$(kubectl -n $HELPERS get service s3 -o jsonpath='{.spec.clusterIP}'):7070/my-bucket/fusefs
+}
+
+chart() { # chart install|upgrade [HELM OPTION...]
+  "$HELM" "$1" fusefs deploy/helm/fusefs -n fusefs ${FUSEFS_KUBE_VALUES:+-f "$FUSEFS_KUBE_VALUES"} "${@:2}" -f - >/dev/null <<END
+image: {repository: ${FUSEFS_KUBE_IMAGE%:*}, tag: "${FUSEFS_KUBE_IMAGE##*:}"}
+tls: {insecureStores: true}
+storageClasses: [{name: fusefs, parameters: {owner: "65532:65532"}}]
+stores: [{name: main, url: "$URL", region: us-east-1, existingSecret: s3-main}]
+END
+  local part
+  for part in statefulset/fusefs-master statefulset/fusefs-metanode deployment/fusefs-csi-controller; do
+    kubectl -n fusefs rollout status $part $WAIT | tail -n 1
+  done
+}
+install() { # install [HELM OPTION...]
+  kubectl create namespace fusefs
+  kubectl -n fusefs create secret generic s3-main --from-literal=access_key=KEY --from-literal=secret_key=SECRET
+  chart install "$@"
+}
+
+claim() { # claim NAME [DATASOURCE]
+  kubectl apply -f - <<END
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: $1}
+spec: {storageClassName: fusefs, accessModes: [ReadWriteMany], resources: {requests: {storage: 2Gi}}${2:+, dataSource: $2}}
+END
+}
