@@ -15,6 +15,7 @@ mod documents;
 mod far_store;
 mod flags;
 mod formats;
+mod growth;
 mod heal;
 mod hostile;
 mod leases;

@@ -75,12 +75,17 @@ fn fusefs(dir: &ClusterDir, program: &Path, line: &str) -> Result<String> {
     sh(Path::new(PLACE), &program.display().to_string(), &args)
 }
 
-/// The upgraded cluster backs the volume up by itself. Then everything but the objects is erased, and restored.
+/// The upgraded cluster backs the volume up by itself, and gives it more partitions. Then everything but the objects is
+/// erased, and restored.
 fn restore_from_backup(dir: &ClusterDir, program: &Path, tree: &Manifest) -> Result<()> {
     let env = ["FUSEFS_LEVEL_AFTER_MS", "FUSEFS_BACKUP_MS"].map(|name| (name.to_owned(), "1000".to_owned()));
     let mut servers = ProcessCluster::new(dir, program, &env)?;
     servers.start()?;
     eventually(SOON, || Ok(fusefs(dir, program, "backup list")?.contains("dev@"))).context("the first backup")?;
+    fusefs(dir, program, "volume set dev --partitions 5")?;
+    let partitions = || Ok(serde_json::from_str::<Vec<Value>>(&fusefs(dir, program, "partition list dev --json")?)?);
+    eventually(SOON, || partitions().map(|all| all.len() == 5)).context("more partitions")?;
+    fusefs(dir, program, "fsck dev")?;
     ensure!(servers.kill_all() == 2, "a server had ended before");
     let erased = [dir.master_dir(0), dir.metanode_dir(0), Path::new(PLACE).join("state"), Path::new(PLACE).join("mnt")];
     erased.iter().try_for_each(fs::remove_dir_all)?;

@@ -109,6 +109,18 @@ fn pjdfstest_passes_where_no_directory_is_in_the_partition_of_its_parent() -> Re
     pjdfstest(&stack)
 }
 
+#[test]
+fn pjdfstest_passes_where_no_file_is_in_the_partition_of_its_name() -> Result<()> {
+    let mut stack = stack("apart", 0, &[("FUSEFS_PLANT", "files-apart")])?;
+    stack.delegations = true;
+    stack.mount("apart", &[])?;
+    for path in (0..100).map(|n| stack.at(0).join(n.to_string())) {
+        fs::write(&path, "")?;
+        ensure!(partition(&path)? != partition(stack.at(0))?, "{} is in the partition of its name", path.display());
+    }
+    pjdfstest(&stack)
+}
+
 /// All that fsx can do to a file.
 const FSX_CONFIG: &str = "[weights]
 read = 10\nwrite = 10\nmapread = 10\nmapwrite = 5\ntruncate = 3\nclose_open = 1\ninvalidate = 1\nfsync = 1

@@ -3,8 +3,8 @@
 
 use fusefs_chaos_tests::sim::{
     FAULTS, GRAY, INTERRUPTIONS, MOVES, PACES, Planted, SICKNESSES, Sabotage, SimOutcome, SimPlan, SimWork, Situation,
-    WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_fences, run_masters, run_moves, run_pending, run_points,
-    run_sessions, run_situation, run_wires,
+    WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_fences, run_growth, run_masters, run_moves, run_pending,
+    run_points, run_sessions, run_situation, run_wires,
 };
 use fusefs_meta_state::Faults;
 use fusefs_metanode::MetanodeSettings;
@@ -255,6 +255,20 @@ fn sim_restore_points_survive_moves_and_deposed_masters() {
     }
     println!("{count} seeds\n{counts}");
     for needed in ["clones checked", "objects that points need", "images with changes loaded", "whole images loaded"] {
+        assert!(count < 4 || counts.get(needed) > 0, "in {count} seeds there were no {needed}");
+    }
+}
+
+#[test]
+fn sim_volumes_gain_partitions_under_moves_and_restore_points() {
+    trace();
+    let (first, count) = some_of(1, 4);
+    let (counts, failed) = seeds(first, count, run_growth);
+    if let Some((seed, why)) = failed {
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_volumes_gain");
+    }
+    println!("{count} seeds\n{counts}");
+    for needed in ["partitions gained", "inodes in gained partitions", "clones checked"] {
         assert!(count < 4 || counts.get(needed) > 0, "in {count} seeds there were no {needed}");
     }
 }

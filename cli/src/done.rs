@@ -62,6 +62,9 @@ pub enum Done {
         /// Replicas that each partition is to have.
         #[serde(skip_serializing_if = "Option::is_none")]
         replicas: Option<u32>,
+        /// Partitions that it is to have.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        partitions: Option<u32>,
         /// For how many seconds it keeps what is removed.
         #[serde(skip_serializing_if = "Option::is_none")]
         trash_s: Option<u64>,

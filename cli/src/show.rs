@@ -267,6 +267,7 @@ pub fn info(i: &ClusterInfo) -> Value {
         "faults": i.faults.iter().map(node_fault).collect::<Vec<_>>(),
         "removals": i.removals.iter().map(removal).collect::<Vec<_>>(),
         "moves": i.moves.iter().map(move_status).collect::<Vec<_>>(),
+        "files_left": i.files_left(),
         "safe": i.problems.is_empty(),
     })
 }

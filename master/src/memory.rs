@@ -3,6 +3,7 @@
 
 mod backup;
 mod deafness;
+mod growth;
 
 pub(crate) use backup::BackupJob;
 pub(crate) use deafness::Unheard;
@@ -29,13 +30,14 @@ pub struct Seen {
     pub at: u64,
     /// The heartbeat, with its replicas in the order of their numbers.
     pub heartbeat: Heartbeat,
+    /// These numbers alone: a search through the reports would miss the CPU's cache at every step.
+    numbers: Vec<ReplicaId>,
 }
 
 impl Seen {
     /// What it says about a replica. There may be thousands in it, and the background work asks for each.
     pub fn report(&self, replica: ReplicaId) -> Option<&ReplicaReport> {
-        let replicas = &self.heartbeat.replicas;
-        replicas.binary_search_by_key(&replica, |r| r.replica).ok().and_then(|at| replicas.get(at))
+        self.numbers.binary_search(&replica).ok().and_then(|at| self.heartbeat.replicas.get(at))
     }
 }
 
@@ -64,6 +66,10 @@ pub struct LeaderReport {
     pub content: u64,
     /// Bytes of dead objects that are still in the store.
     pub dead_bytes: u64,
+    /// Memory that its state takes; 0 = its metanode does not say.
+    pub memory: u64,
+    /// When it last reported more operations than before (boot ns).
+    pub active: Option<u64>,
 }
 
 /// Who knows newer levels, and since when.
@@ -133,6 +139,8 @@ pub struct Memory {
     pub history: History,
     /// Restore points.
     pub backup: backup::BackupMemory,
+    /// Ratings, and partitions that are being added.
+    pub growth: growth::GrowthMemory,
 }
 
 /// How often each metanode was named, counted once for all of them: there may be many, and thousands of partitions.
@@ -177,16 +185,20 @@ impl Memory {
         let mut moved = false;
         h.replicas.sort_by_key(|r| r.replica);
         for r in &h.replicas {
-            moved |= self.report(h.node, r);
+            moved |= self.report(h.node, r, now);
             self.follow(r, now);
         }
-        let (node, seen) = (h.node, Seen { at: now, heartbeat: h });
+        let numbers = h.replicas.iter().map(|r| r.replica).collect();
+        let (node, seen) = (h.node, Seen { at: now, heartbeat: h, numbers });
         // A replica that is not reported as leader any more does not lead. If one on another metanode took over
         // already, that report stays.
         let leads = |l: &LeaderReport| seen.report(l.replica).is_some_and(|r| r.leader);
-        let before = self.leaders.len();
-        self.leaders.retain(|_, l| l.node != node || leads(l));
-        moved |= self.leaders.len() != before;
+        let led = self.nodes.get(&node).into_iter().flat_map(|last| &last.heartbeat.replicas).filter(|r| r.leader);
+        for r in led {
+            if self.leaders.get(&r.partition).is_some_and(|l| l.node == node && !leads(l)) {
+                moved |= self.leaders.remove(&r.partition).is_some();
+            }
+        }
         self.nodes.insert(node, seen);
         moved
     }
@@ -216,7 +228,7 @@ impl Memory {
         self.diverged.len() + self.heal.lone.keys().filter(|id| !self.diverged.contains_key(id)).count()
     }
 
-    /// Notes that a volume has become ready.
+    /// Notes that a volume, or a further partition of it, has become ready.
     pub fn is_ready(&mut self, volume: VolumeId, now: u64) {
         self.ready.retain(|_, at| now.saturating_sub(*at) < LISTED_WITHIN_NS);
         self.ready.insert(volume, now);
@@ -233,7 +245,7 @@ impl Memory {
         self.behind.get(&(partition, replica)).map_or(0, |(_, since)| now.saturating_sub(*since) / 1_000_000)
     }
 
-    fn report(&mut self, node: NodeId, r: &ReplicaReport) -> bool {
+    fn report(&mut self, node: NodeId, r: &ReplicaReport, now: u64) -> bool {
         if !r.leader {
             return false;
         }
@@ -254,6 +266,8 @@ impl Memory {
             level: r.level,
             content: r.content,
             dead_bytes: r.dead_bytes,
+            memory: r.memory,
+            active: known.and_then(|k| if r.usage.operations > k.usage.operations { Some(now) } else { k.active }),
         };
         self.leaders.insert(r.partition, report);
         moved
@@ -278,7 +292,9 @@ impl Memory {
     pub fn destroyed(&mut self, gone: &[ReplicaId]) {
         for seen in self.nodes.values_mut() {
             seen.heartbeat.replicas.retain(|r| !gone.contains(&r.replica));
+            seen.numbers.retain(|replica| !gone.contains(replica));
         }
+        self.leaders.retain(|_, leader| !gone.contains(&leader.replica));
         self.behind.retain(|(_, replica), _| !gone.contains(replica));
     }
 

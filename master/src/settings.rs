@@ -132,6 +132,9 @@ pub struct MasterSettings {
     /// A partition with fewer free inode numbers than this gets another range.
     #[serde(default = "default_range_low_water")]
     pub range_low_water: u64,
+    /// Bytes of memory from which a partition puts new directories into other partitions, and its volume gains some.
+    #[serde(default = "default_partition_bytes")]
+    pub partition_bytes: u64,
     /// Milliseconds that a metanode may be down before its replicas are rebuilt elsewhere; 0 = only when it is
     /// drained or removed.
     #[serde(default = "default_heal_grace_ms")]
@@ -184,6 +187,9 @@ fn default_node_silent_ms() -> u64 {
 }
 fn default_replace_after_ms() -> u64 {
     8000
+}
+fn default_partition_bytes() -> u64 {
+    256 << 20
 }
 fn default_range_low_water() -> u64 {
     limits::RANGE_INOS / 8
@@ -242,6 +248,7 @@ impl MasterSettings {
             node_silent_ms: default_node_silent_ms(),
             replace_after_ms: default_replace_after_ms(),
             range_low_water: default_range_low_water(),
+            partition_bytes: default_partition_bytes(),
             heal_grace_ms: default_heal_grace_ms(),
             moves_max: default_moves_max(),
             balance_after_ms: default_balance_after_ms(),

@@ -5,11 +5,13 @@
 //! built on `node`, which finds the replica that owns a key. `replica` is what a partition keeps here; `outside` calls
 //! other servers.
 
+mod advice;
 mod events;
 mod identity;
 mod image;
 mod known;
 mod loads;
+mod memory_limit;
 mod node;
 mod outside;
 pub mod problems;

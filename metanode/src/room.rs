@@ -10,22 +10,17 @@ use crate::problems::Problems;
 pub use fusefs_types::problems::MEMORY;
 use fusefs_types::{
     FsError, FsResult,
+    cluster::Fill,
     ops::{StateGrowth, Write},
 };
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
-/// Parts of the memory, in percent: from the first on nothing new is taken, from the second on commits wait.
-const FULL: u64 = 85;
-const OVERFULL: u64 = 95;
-/// Growth is taken again so many percent below.
-const SLACK: u64 = 3;
-
 /// How full the node is.
 #[derive(Default)]
 pub(crate) struct Room {
-    /// Memory: 0 = room, 1 = nothing new, 2 = commits wait, too.
-    level: AtomicU8,
+    /// By its memory: a [`Fill`].
+    fill: AtomicU8,
     /// Most bytes of state so far: the allocator keeps what was freed since for the next growth.
     peak: AtomicU64,
     /// The data directory has too little free space.
@@ -51,21 +46,24 @@ impl Room {
     pub(crate) fn measure(&self, resident: u64, state: u64, limit: u64, problems: &Problems) {
         let free = self.peak.fetch_max(state, Ordering::Relaxed).saturating_sub(state);
         let used = resident.saturating_sub(free).max(state);
-        let percent = used.saturating_mul(100).checked_div(limit).unwrap_or(0);
-        let before = self.level.load(Ordering::Relaxed);
-        let reached = |level: u8, mark: u64| percent >= mark - if before >= level { SLACK } else { 0 };
-        let level = u8::from(reached(1, FULL)) + u8::from(reached(2, OVERFULL));
-        self.level.store(level, Ordering::Relaxed);
+        let fill = self.fill().after(used, limit);
+        self.fill.store(fill as u8, Ordering::Relaxed);
         let text = || {
             format!(
-                "{} of {} MiB of memory are used: new files and appends are refused; remove files or raise the limit",
+                "{} of {} MiB of memory are used: its partitions refuse to grow; add metanodes, remove files or \
+                 raise the limit",
                 used >> 20,
                 limit >> 20
             )
         };
-        problems.note(MEMORY, "", (level > 0).then(text));
+        problems.note(MEMORY, "", (fill >= Fill::Full).then(text));
         let mut figures = self.figures.lock();
         (figures.memory, figures.memory_limit) = (used, limit);
+    }
+
+    /// How full its memory is.
+    pub(crate) fn fill(&self) -> Fill {
+        Fill::ALL.get(usize::from(self.fill.load(Ordering::Relaxed))).copied().unwrap_or_default()
     }
 
     /// Notes what is free on the disk, and what must be.
@@ -91,19 +89,20 @@ impl Room {
 
     /// Whether the state of one more partition would be too much.
     pub(crate) fn is_short(&self) -> bool {
-        self.level.load(Ordering::Relaxed) > 0 || self.disk_full()
+        self.fill() >= Fill::Full || self.disk_full()
     }
 
     /// Whether a mutation may be proposed. NoSpace: it would make the state grow. Overloaded: as a commit, it waits.
-    pub(crate) fn admit(&self, write: &Write) -> FsResult<()> {
-        let (level, disk_full) = (self.level.load(Ordering::Relaxed), self.disk_full());
-        if level == 0 && !disk_full {
+    /// `rated`: how full its partition is said to be. `spills`: it is a create, and only the name stays here.
+    pub(crate) fn admit(&self, write: &Write, rated: Fill, spills: bool) -> FsResult<()> {
+        let (fill, disk_full) = (self.fill().max(rated), self.disk_full());
+        if fill < if spills { Fill::Sealed } else { Fill::Full } && !disk_full {
             return Ok(());
         }
         match write.growth() {
             StateGrowth::Refusable => Err(FsError::NoSpace),
             StateGrowth::Acknowledged if disk_full => Err(FsError::NoSpace),
-            StateGrowth::Acknowledged if level > 1 => Err(FsError::Overloaded),
+            StateGrowth::Acknowledged if fill == Fill::Overfull => Err(FsError::Overloaded),
             StateGrowth::Acknowledged | StateGrowth::Negligible => Ok(()),
         }
     }
@@ -135,9 +134,9 @@ mod tests {
         let truncate = Write::SetAttr(SetAttr { ino: Ino(2), size: Some(0), ..SetAttr::default() });
         let step = |resident, state| {
             room.measure(resident, state, 1_000, &problems);
-            assert_eq!(room.admit(&truncate), Ok(()), "what frees passes");
-            assert_eq!(problems.list().len(), usize::from(room.admit(&append).is_err()));
-            room.admit(&append)
+            assert_eq!(room.admit(&truncate, Fill::Open, false), Ok(()), "what frees passes");
+            assert_eq!(problems.list().len(), usize::from(room.admit(&append, Fill::Open, false).is_err()));
+            room.admit(&append, Fill::Open, false)
         };
         assert_eq!(step(840, 600), Ok(()));
         assert_eq!(step(850, 610), Err(FsError::NoSpace));
@@ -145,21 +144,26 @@ mod tests {
         assert_eq!(step(850, 570), Ok(()), "the process keeps what was freed, and uses it again");
         assert_eq!(step(860, 610), Err(FsError::NoSpace));
         let answered = Write::Append(Append { answered: true, ..Append::new(Ino(2), vec![], 1) });
-        assert_eq!(room.admit(&answered), Ok(()), "its application was told that it is taken");
+        assert_eq!(room.admit(&answered, Fill::Open, false), Ok(()), "its application was told that it is taken");
         assert_eq!(step(700, 610), Ok(()));
         assert_eq!((room.figures().memory, room.figures().memory_limit), (700, 1_000));
         room.measure(5_000, 5_000, 0, &problems);
-        assert_eq!(room.admit(&append), Ok(()), "no limit");
+        assert_eq!(room.admit(&append, Fill::Open, false), Ok(()), "no limit");
+        assert_eq!(room.admit(&append, Fill::Full, false), Err(FsError::NoSpace), "a follower is full");
+        assert_eq!([Fill::Full, Fill::Sealed].map(|rated| room.admit(&append, rated, true).is_ok()), [true, false]);
         room.note_disk(true);
-        assert_eq!((room.admit(&append), room.admit(&truncate)), (Err(FsError::NoSpace), Ok(())));
+        assert_eq!(
+            (room.admit(&append, Fill::Open, false), room.admit(&truncate, Fill::Open, false)),
+            (Err(FsError::NoSpace), Ok(()))
+        );
         let (parent, name) = (Ino::ROOT, Name::new("n").unwrap());
         let rename = |mode| {
             Write::Rename(Rename { parent, name: name.clone(), new_parent: parent, new_name: name.clone(), mode })
         };
         let whiteout = RenameMode::Whiteout { uid: 0, gid: 0, no_replace: false };
-        let admitted = [RenameMode::Replace, whiteout].map(|mode| room.admit(&rename(mode)));
+        let admitted = [RenameMode::Replace, whiteout].map(|mode| room.admit(&rename(mode), Fill::Open, false));
         assert_eq!(admitted, [Ok(()), Err(FsError::NoSpace)], "a whiteout is a new file");
         room.note_disk(false);
-        assert_eq!(room.admit(&append), Ok(()));
+        assert_eq!(room.admit(&append, Fill::Open, false), Ok(()));
     }
 }

@@ -43,8 +43,9 @@ pub struct MetanodeSettings {
     /// Bytes of disk it may use, as reported to the master; 0 = not limited.
     #[serde(default)]
     pub capacity: u64,
-    /// Bytes of memory it may use, as reported to the master; 0 = not limited.
-    #[serde(default)]
+    /// Bytes of memory it may use; 0 = not limited. The default is not 0, but the limit of its cgroup, or else three
+    /// quarters of the machine's memory.
+    #[serde(default = "crate::memory_limit::detect")]
     pub memory: u64,
     /// Milliseconds between heartbeats to the master.
     #[serde(default = "default_heartbeat_ms")]
@@ -104,6 +105,10 @@ pub struct Planted {
     pub waste_min: Option<u64>,
     /// Instead of `limits::STAGED_PER_PARTITION_BYTES`.
     pub staged_max: Option<u64>,
+    /// No new inode but a directory's is in the partition of its name.
+    pub files_apart: bool,
+    /// The partition of such a file does not hear that its creator has it open.
+    pub opens_no_spilled: bool,
 }
 
 impl Plant for Planted {
@@ -119,6 +124,8 @@ impl Plant for Planted {
         pack_above: None,
         waste_min: None,
         staged_max: None,
+        files_apart: false,
+        opens_no_spilled: false,
     };
 }
 

@@ -199,6 +199,16 @@ pub fn run_points(seed: u64) -> Result<SimOutcome, String> {
     watched_for(MOVES_LIMIT, moves::play(seed, Planted::default(), true))
 }
 
+/// Plays one seed of moves while the volume gains partitions and every new file goes to another one than its name.
+/// Every second seed has restore points, too.
+///
+/// # Errors
+/// What was wrong.
+pub fn run_growth(seed: u64) -> Result<SimOutcome, String> {
+    let planted = Planted { files_apart: true, ..Planted::default() };
+    watched_for(MOVES_LIMIT, moves::play(seed, planted, seed.is_multiple_of(2)))
+}
+
 /// Plays one seed of a situation in which a certain bug of moves does harm.
 ///
 /// # Errors

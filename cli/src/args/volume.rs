@@ -106,7 +106,7 @@ pub enum VolumeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Change a volume's replica count, trash or backup.
+    /// Change a volume's replica count, partitions, trash or backup.
     Set {
         /// Name.
         name: String,
@@ -116,6 +116,11 @@ pub enum VolumeCommand {
         /// background.
         #[arg(long, value_name = "N")]
         replicas: Option<u32>,
+        /// Partitions to have at least, ahead of a load.
+        ///
+        /// A volume also gains partitions by itself as it grows, and never loses one.
+        #[arg(long, value_name = "N")]
+        partitions: Option<u32>,
         /// Trash retention, e.g. 24h; 0 = purge the trash now.
         ///
         /// Also applies to files that are already in the trash.

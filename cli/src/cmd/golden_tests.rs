@@ -338,6 +338,7 @@ fn of_moves() -> Vec<(&'static str, Value)> {
             "volume set",
             done(Done::VolumeSet {
                 volume: "home".into(),
+                partitions: None,
                 replicas: Some(5),
                 trash_s: Some(86_400),
                 backup_s: Some(60),

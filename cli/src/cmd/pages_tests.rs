@@ -120,6 +120,9 @@ fn given(server: &str) -> BTreeMap<String, (Vec<String>, Vec<String>)> {
     out
 }
 
+/// The setting whose default depends on the machine.
+const BY_MACHINE: &str = "memory";
+
 /// The settings of a server as a table.
 fn settings(server: &str, source: &str, name: &str, defaults: &Value, by_variable: &[&str]) -> String {
     let (all, mut given) = (fields(&read(source), name), given(server));
@@ -131,6 +134,7 @@ fn settings(server: &str, source: &str, name: &str, defaults: &Value, by_variabl
         }
         let default = match &defaults[name] {
             _ if *required => "required".to_owned(),
+            _ if name == BY_MACHINE => "detected".to_owned(),
             Value::String(text) if !text.is_empty() => quoted(text),
             Value::Number(number) => quoted(&number.to_string()),
             Value::Bool(on) => quoted(&on.to_string()),
@@ -209,7 +213,12 @@ fn check_settings_file<T: Serialize + DeserializeOwned>(server: &str, name: &str
     let file = format!("deploy/package/tree/etc/fusefs/{server}.toml");
     check_file(&file, &text);
     let read: T = crate::resolve::settings(Some(&root().join(file)), &[], toml::Table::new()).unwrap();
-    assert_eq!(to_value(read).unwrap(), set);
+    let mut read = to_value(read).unwrap();
+    if let Some(detected) = read.get_mut(BY_MACHINE) {
+        assert!(detected.as_u64() > Some(0) || !cfg!(target_os = "linux"), "{BY_MACHINE} is not detected");
+        *detected = 0.into();
+    }
+    assert_eq!(read, set);
     let shown = text.lines().map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line));
     let shown: toml::Table = shown.collect::<Vec<_>>().join("\n").parse().unwrap();
     assert_eq!(shown.len(), set.as_object().unwrap().len());

@@ -38,6 +38,7 @@ pub(super) const MASTER_ENV: &[&str] = &[
     "metrics_token_file",
     "node_account",
     "insecure_stores",
+    "partition_bytes",
 ];
 /// The same for a metanode.
 pub(super) const METANODE_ENV: &[&str] = &[
@@ -150,6 +151,8 @@ fn bugs() -> fusefs_metanode::Planted {
     bugs.state.no_fence = planted("no-fence");
     bugs.state.no_clip = planted("no-clip");
     bugs.refuse_ahead = planted("refuse-ahead");
+    bugs.files_apart = planted("files-apart");
+    bugs.opens_no_spilled = planted("opens-no-spilled");
     let early = planted("packs-early").then_some(1 << 20);
     (bugs.pack_above, bugs.waste_min) = (early, early);
     bugs

@@ -98,6 +98,7 @@ pub(super) fn text(info: &ClusterInfo) -> String {
     let mut out = format!("{}\ncluster {}\n", info.verdict().sentence, info.cluster);
     out += &format!("\nmasters\n{}{}", masters(info), lines(&of_masters));
     out += &format!("\nmetanodes\n{}", metanodes(info));
+    out += &info.room_text().map(|room| format!("  {room}\n")).unwrap_or_default();
     out += &format!("\nvolumes\n{}{}", volumes(info), lines(&others));
     for r in &info.removals {
         out += &format!("  {} is deleted: {} of {} objects are removed\n", plain(&r.name), r.removed, r.objects);

@@ -69,8 +69,8 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
             }
             println!("volume {} holds {} now", volume.name, show::capacity(volume.capacity));
         }
-        VolumeCommand::Set { name, replicas, trash, backup, backup_keep, cluster, output } => {
-            set(name, (replicas, trash), (backup, backup_keep), &cluster, output).await?;
+        VolumeCommand::Set { name, replicas, partitions, trash, backup, backup_keep, cluster, output } => {
+            set(name, (replicas, partitions, trash), (backup, backup_keep), &cluster, output).await?;
         }
         VolumeCommand::Chown { name, owner, mode, cluster, output } => {
             let root = chown(&name, owner, mode, cluster).await?;
@@ -131,18 +131,23 @@ async fn delete(name: String, (force, wait): (bool, bool), cluster: &ClusterArgs
 
 async fn set(
     volume: String,
-    (replicas, trash_s): (Option<u32>, Option<u64>),
+    (replicas, partitions, trash_s): (Option<u32>, Option<u32>, Option<u64>),
     (backup_s, backup_keep_s): (Option<u64>, Option<u64>),
     cluster: &ClusterArgs,
     output: Output,
 ) -> Result<()> {
     let sets_backup = backup_s.or(backup_keep_s).is_some();
-    if replicas.is_none() && trash_s.is_none() && !sets_backup {
-        return Err(Misuse::error("nothing to set; give --replicas or --trash, --backup or --backup-keep"));
+    if replicas.or(partitions).is_none() && trash_s.is_none() && !sets_backup {
+        return Err(Misuse::error(
+            "nothing to set; give --replicas or --trash, --partitions, --backup or --backup-keep",
+        ));
     }
     let cluster = ClusterClient::new(cluster)?;
     if let Some(replicas) = replicas {
         cluster.call(MasterCall::SetReplicas(volume.clone(), replicas)).await?;
+    }
+    if let Some(partitions) = partitions {
+        cluster.call(MasterCall::SetPartitions(volume.clone(), partitions)).await?;
     }
     if let Some(seconds) = trash_s {
         cluster.call(MasterCall::SetTrash(volume.clone(), seconds)).await?;
@@ -151,7 +156,7 @@ async fn set(
         cluster.call(MasterCall::SetBackup(volume.clone(), backup_s, backup_keep_s)).await?;
     }
     if output.json {
-        return json(&Done::VolumeSet { volume, replicas, trash_s, backup_s, backup_keep_s });
+        return json(&Done::VolumeSet { volume, replicas, partitions, trash_s, backup_s, backup_keep_s });
     }
     if sets_backup {
         let now = expect_volume(cluster.call(MasterCall::GetVolume(volume.clone())).await?)?;
@@ -159,6 +164,9 @@ async fn set(
     }
     if let Some(replicas) = replicas {
         println!("each partition of {volume} is to have {replicas} replicas; `fusefs status` shows the progress");
+    }
+    if let Some(partitions) = partitions {
+        println!("{volume} is to have {partitions} partitions; `fusefs volume show {volume}` lists those that it has");
     }
     match trash_s {
         Some(0) => println!("{volume} keeps nothing that is removed, and frees what it has kept"),

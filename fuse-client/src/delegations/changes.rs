@@ -116,6 +116,9 @@ impl Shared {
     async fn answer(self: &Arc<Self>, id: OpId, write: &Write) -> Option<FsResult<WriteReply>> {
         let partition = self.partition_of(write.route().ino)?;
         self.policy.lock().changes(&names::directories(write), self.now().ms);
+        if self.policy.lock().leaves(write, partition, self.now().ms) {
+            return None;
+        }
         let mut is_behind = false;
         loop {
             if !self.meta.lease_valid()

@@ -138,6 +138,8 @@ pub(super) struct Outcome {
     pub merged: Vec<Ino>,
     /// Ask for nothing for a time.
     pub tight: bool,
+    /// See [`fusefs_types::answered::BatchAnswer::closed`].
+    pub closed: bool,
     /// For how long a transaction has been in the way of the next operation.
     pub stuck_ms: u64,
 }

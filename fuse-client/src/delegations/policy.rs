@@ -143,6 +143,8 @@ pub(super) struct Policy {
     listed: LruCache<Ino, Ino>,
     /// Partitions that are not asked before this time.
     pauses: BTreeMap<PartitionId, u64>,
+    /// Partitions that make directories themselves until this time, because they put them elsewhere.
+    closed: BTreeMap<PartitionId, u64>,
 }
 
 fn cache<T>(entries: usize) -> LruCache<Ino, T> {
@@ -152,7 +154,14 @@ fn cache<T>(entries: usize) -> LruCache<Ino, T> {
 impl Policy {
     pub(super) fn new(asks: bool, burst: u32) -> Policy {
         let burst = ChangeRow { needed: burst, ..ChangeRow::default() };
-        Policy { asks, burst, known: cache(KNOWN_MAX), listed: cache(LISTED_MAX), pauses: BTreeMap::new() }
+        Policy {
+            asks,
+            burst,
+            known: cache(KNOWN_MAX),
+            listed: cache(LISTED_MAX),
+            pauses: BTreeMap::new(),
+            closed: BTreeMap::new(),
+        }
     }
 
     /// From now on this mount asks for nothing: the journal has failed, or a partition does not take what was answered.
@@ -304,6 +313,17 @@ impl Policy {
         if let Some(above) = parent.and_then(|parent| self.known.peek_mut(&parent)) {
             above.pause.extend(now_ms);
         }
+    }
+
+    /// A partition has said that it puts new directories into others.
+    pub(super) fn closed(&mut self, partition: PartitionId, now_ms: u64) {
+        self.closed.insert(partition, now_ms.saturating_add(IDLE_MS));
+    }
+
+    /// Whether a change is left to its partition for that reason.
+    pub(super) fn leaves(&self, write: &Write, partition: PartitionId, now_ms: u64) -> bool {
+        let makes_dir = matches!(write, Write::Create(x) if x.node == NewNode::Directory);
+        makes_dir && self.closed.get(&partition).is_some_and(|until_ms| now_ms < *until_ms)
     }
 
     /// A partition is short of room, or could not tell this mount which directories others want.

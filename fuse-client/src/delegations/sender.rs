@@ -151,7 +151,7 @@ impl Shared {
     }
 
     fn conclude(&self, partition: PartitionId, outcome: Outcome) {
-        let Outcome { applied, lost, differs, conflicts, merged, tight, stuck_ms } = outcome;
+        let Outcome { applied, lost, differs, conflicts, merged, tight, closed, stuck_ms } = outcome;
         let done = self.needed.lock().applied(&applied);
         self.release_records(&done);
         if !differs.is_empty() {
@@ -164,6 +164,9 @@ impl Shared {
         }
         if !lost.is_empty() {
             self.lose(partition, &lost);
+        }
+        if closed {
+            self.policy.lock().closed(partition, self.now().ms);
         }
         if tight {
             self.policy.lock().pause(partition, self.now().ms);

@@ -2,6 +2,7 @@
 //! command: the leading master puts it there, and `apply` decides with it.
 
 pub mod backup;
+pub mod growth;
 
 use crate::codec::{self, MalformedPack, pack_enum, pack_struct};
 use crate::{
@@ -13,6 +14,7 @@ use fusefs_types::{
     ClusterId, FsError, KeyRange, MountId, NodeId, PartitionId, ReplicaId, SessionId, StoreId, Token, VolumeId,
     cluster::{Duty, NodeRecord, ProbeCheck, Publication, PublishSpec, StoreRecord, StoreSts, VolumeSpec},
 };
+use growth::GrowthCommand;
 
 /// Version byte in front of every packed command.
 pub const COMMAND_VERSION: u8 = 1;
@@ -267,6 +269,8 @@ pub enum ClusterCommand {
     SetSts((StoreId, Option<StoreSts>)),
     /// Restore points, clones and restores.
     Backup(BackupCommand),
+    /// Partitions that a volume gains.
+    Growth(GrowthCommand),
 }
 
 pack_struct!(RemoveStore { store, force });
@@ -326,6 +330,7 @@ pack_enum!(ClusterCommand {
     94 => SetTrash((VolumeId, u64)),
     102 => SetSts((StoreId, Option<StoreSts>)),
     110 => Backup(BackupCommand),
+    120 => Growth(GrowthCommand),
 });
 
 impl ClusterCommand {
@@ -353,6 +358,7 @@ impl ClusterCommand {
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub fn level(&self) -> u32 {
         match self {
+            ClusterCommand::Growth(_) => level::GROWTH,
             ClusterCommand::Backup(_) => level::POINTS,
             ClusterCommand::SetTrash(_) => level::TRASH,
             ClusterCommand::SetSts(_) => level::VOLUME_KEYS,

@@ -9,6 +9,7 @@ mod backups;
 pub mod codec;
 pub mod command;
 pub mod family;
+pub mod growth;
 pub mod heal;
 pub mod level;
 pub mod placement;
@@ -72,6 +73,8 @@ pub struct ClusterState {
     sts: BTreeMap<StoreId, StoreSts>,
     /// Restore points. `snapshot.rs` leaves them out before [`level::POINTS`].
     backups: backups::Backups,
+    /// Partitions that volumes are to gain. `snapshot.rs` leaves them out before [`level::GROWTH`].
+    additions: record::Additions,
 }
 
 pack_struct!(ClusterState {
@@ -100,6 +103,7 @@ pack_struct!(ClusterState {
     prefixes_from,
     sts,
     backups,
+    additions,
 });
 
 impl Default for ClusterState {
@@ -137,6 +141,7 @@ impl ClusterState {
             prefixes_from: VolumeId(0),
             sts: BTreeMap::new(),
             backups: backups::Backups::default(),
+            additions: record::Additions::default(),
         }
     }
 }

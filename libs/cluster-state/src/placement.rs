@@ -160,13 +160,17 @@ pub fn replacement(candidates: &[Candidate], beside: &[NodeId]) -> Option<NodeId
 
 /// What a plan survives, in words that a person can act on. Partitions with fewer replicas than others are the measure.
 pub fn describe(candidates: &[Candidate], plan: &[Vec<NodeId>]) -> String {
-    let by_id: BTreeMap<NodeId, &Candidate> = candidates.iter().map(|c| (c.node, c)).collect();
-    let placed = |nodes: &Vec<NodeId>| nodes.iter().filter_map(|n| by_id.get(n)).map(|c| c.spot()).collect();
+    // They are usually in the order of their IDs, and this runs for each of thousands of volumes.
+    let by_id = |node: &NodeId| {
+        let found = candidates.binary_search_by_key(node, |c| c.node).ok().and_then(|at| candidates.get(at));
+        found.or_else(|| candidates.iter().find(|c| c.node == *node))
+    };
+    let placed = |nodes: &Vec<NodeId>| nodes.iter().filter_map(by_id).map(|c| c.spot()).collect();
     let spots: Vec<Vec<Spot<'_>>> = plan.iter().map(placed).collect();
     let replicas = plan.iter().map(Vec::len).min().unwrap_or(0);
     if replicas <= 1 {
         let nodes: BTreeSet<&NodeId> = plan.iter().filter(|nodes| nodes.len() == replicas).flatten().collect();
-        let names: Vec<&str> = nodes.iter().filter_map(|n| by_id.get(*n)).map(|c| c.addr.as_str()).take(3).collect();
+        let names: Vec<&str> = nodes.iter().filter_map(|n| by_id(n)).map(|c| c.addr.as_str()).take(3).collect();
         let any = if nodes.len() > 1 { "any of " } else { "" };
         let more = if nodes.len() > 3 { ", ..." } else { "" };
         return format!("1 replica: NO redundancy, losing {any}node {}{more} loses data", names.join(", "));

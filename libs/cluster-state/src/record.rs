@@ -7,7 +7,10 @@ use fusefs_types::{
     auth::AccessClaim,
     cluster::{VolumeSpec, VolumeState},
 };
-use std::{collections::BTreeSet, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 /// A volume and the steps of its life.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +64,15 @@ pub struct Partition {
     pub ranges: Vec<KeyRange>,
     /// Grants that its leader has not confirmed yet.
     pub undelivered: Vec<Grant>,
+}
+
+/// Partitions that volumes are to gain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Additions {
+    /// The one whose replicas are being made. It is not in its volume's map yet.
+    pub pending: BTreeMap<VolumeId, PartitionId>,
+    /// How many an operator wants the volume to have, until it has them.
+    pub wished: BTreeMap<VolumeId, u32>,
 }
 
 /// How far the end of a session is.
@@ -208,6 +220,7 @@ pack_struct!(Volume {
     created_ns,
     served,
 });
+pack_struct!(Additions { pending, wished });
 pack_struct!(Grant { range, generation });
 pack_struct!(Partition { id, volume, members, ranges, undelivered });
 pack_struct!(Ending { revoked, leftovers, pending });

@@ -4,7 +4,7 @@ use crate::{
     ClusterState,
     backups::Backups,
     codec, level,
-    record::{AccessRecord, Move, PublicationKey},
+    record::{AccessRecord, Additions, Move, PublicationKey},
 };
 use fusefs_types::{
     NodeId, PartitionId, StoreId, VolumeId,
@@ -16,8 +16,10 @@ use std::{
 };
 
 const MAGIC: &[u8; 4] = b"FFMS";
+/// Version 9 has at its end the partitions that volumes are to gain. It is written from [`level::GROWTH`] on.
+const VERSION: u8 = 9;
 /// Version 8 has the restore points at its end. It is written from [`level::POINTS`] on.
-const VERSION: u8 = 8;
+const VERSION_8: u8 = 8;
 /// Version 7 has at its end which volumes have a prefix of their own, and where mounts get keys for it. It is written
 /// from [`level::VOLUME_KEYS`] on: until then there may be masters that read only the others.
 const VERSION_7: u8 = 7;
@@ -71,8 +73,12 @@ impl ClusterState {
     /// Version and packed state.
     fn body(&self) -> (u8, Vec<u8>) {
         let mut body = codec::pack(self);
-        if self.level >= level::POINTS {
+        if self.level >= level::GROWTH {
             return (VERSION, body);
+        }
+        body.truncate(body.len().saturating_sub(codec::pack(&Additions::default()).len()));
+        if self.level >= level::POINTS {
+            return (VERSION_8, body);
         }
         body.truncate(body.len().saturating_sub(codec::pack(&Backups::default()).len()));
         if self.level >= level::VOLUME_KEYS {
@@ -152,8 +158,11 @@ impl ClusterState {
         if head[4] < VERSION_7 {
             body.extend_from_slice(&before_volume_keys());
         }
-        if head[4] < VERSION {
+        if head[4] < VERSION_8 {
             codec::Pack::put(&Backups::default(), &mut body);
+        }
+        if head[4] < VERSION {
+            codec::Pack::put(&Additions::default(), &mut body);
         }
         let state: ClusterState = codec::unpack(&body).map_err(|_| SnapshotError::Damaged)?;
         match state.level {
@@ -171,8 +180,10 @@ impl ClusterState {
 
 /// The version follows from the level. At the first one it may also be an earlier one.
 fn version_at(known: u32) -> u8 {
-    if known >= level::POINTS {
+    if known >= level::GROWTH {
         VERSION
+    } else if known >= level::POINTS {
+        VERSION_8
     } else if known >= level::VOLUME_KEYS {
         VERSION_7
     } else if known >= level::ACCESS_AND_RECOVERY {

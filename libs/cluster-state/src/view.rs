@@ -76,6 +76,10 @@ impl ClusterState {
     pub fn partitions(&self) -> impl Iterator<Item = &Partition> {
         self.partitions.values()
     }
+    /// Their number.
+    pub fn partition_count(&self) -> usize {
+        self.partitions.len()
+    }
     /// One partition.
     pub fn partition(&self, id: PartitionId) -> Option<&Partition> {
         self.partitions.get(&id)

@@ -6,7 +6,7 @@ pub mod inproc;
 pub mod process;
 pub mod system;
 
-pub use dir::{ClusterDir, Shape};
+pub use dir::{ClusterDir, Shape, free_ports};
 pub use inproc::{InprocCluster, Tuning};
 pub use process::{Child, ProcessCluster};
 pub use system::{SystemClock, SystemRng};

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 /// Replies left at a partition before it is told about them.
 const BATCH: u32 = 32;
 /// Replies left at a partition when a stuck operation makes it worth naming the numbers around it.
-const STUCK: u32 = 4096;
+const STUCK: u32 = fusefs_types::limits::REPLIES_BY_BYTES[1].1 as u32 / 2;
 /// Looks without a new reply after which a partition counts as idle; by then the newest numbers are settled.
 const IDLE_LOOKS: u8 = 4;
 /// Most ranges around stuck operations.

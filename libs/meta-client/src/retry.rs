@@ -162,7 +162,8 @@ impl SessionState {
                 Next::Refresh => {
                     // Without an answer nothing is known about the key: an operation must not be refused for that.
                     let fresh = self.refresh(routes.map.generation).await;
-                    looked |= fresh;
+                    // A newer map may answer a question that is older than this operation.
+                    looked |= fresh && self.cache.generation() == routes.map.generation;
                     if !fresh || (self.cache.generation() == routes.map.generation && partition.is_some()) {
                         backoff.pause(&*self.rng, 0, end()).await;
                     }

@@ -12,7 +12,7 @@ use fusefs_types::{
     check::Mend,
     command::{Body, Command},
     envelope::Caller,
-    ops::{ACL_LEVEL, DELEGATION_LEVEL, EXCHANGE_LEVEL, FEATURE_LEVEL, Write, WriteReply},
+    ops::{ACL_LEVEL, DELEGATION_LEVEL, EXCHANGE_LEVEL, FEATURE_LEVEL, GROWTH_LEVEL, NewNode, Write, WriteReply},
     quota::{OWNER_QUOTA_LEVEL, QuotaStep},
     trash::TRASH_LEVEL,
     txn::{Internal, TxnPart, TxnStep},
@@ -58,6 +58,7 @@ fn level_of_internal(internal: &Internal) -> u32 {
             TxnStep::Prepare(part) | TxnStep::Execute(part) | TxnStep::Commit(part) => level_of_part(part),
             TxnStep::Abort(_) => 1,
         },
+        Internal::TxnBegin { write: Write::Create(x), .. } if x.node != NewNode::Directory => GROWTH_LEVEL,
         Internal::TxnBegin { write, .. } => write.level(),
         Internal::TermStart
         | Internal::GiveRoot(_)
@@ -85,6 +86,7 @@ fn level_of_internal(internal: &Internal) -> u32 {
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn level_of_part(part: &TxnPart) -> u32 {
     match part {
+        TxnPart::MakeFile { .. } => GROWTH_LEVEL,
         TxnPart::Discard { .. } | TxnPart::Recall { .. } => TRASH_LEVEL,
         TxnPart::Exchange { .. } | TxnPart::Whiteout { .. } => EXCHANGE_LEVEL,
         TxnPart::MakeDirectory { default_acl, .. } if !default_acl.is_empty() => ACL_LEVEL,

@@ -284,6 +284,7 @@ impl Partition {
             TxnPart::RemoveDirectory { ino } | TxnPart::Moved { ino, .. } | TxnPart::Discard { ino, .. } => vec![*ino],
             TxnPart::Topology
             | TxnPart::MakeDirectory { .. }
+            | TxnPart::MakeFile { .. }
             | TxnPart::AddLink { .. }
             | TxnPart::DropLink { .. }
             | TxnPart::Recall { .. } => Vec::new(),

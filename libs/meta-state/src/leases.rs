@@ -96,6 +96,7 @@ fn directory_of(part: &TxnPart) -> Option<Ino> {
         | TxnPart::Whiteout { parent, .. } => Some(*parent),
         TxnPart::Topology
         | TxnPart::MakeDirectory { .. }
+        | TxnPart::MakeFile { .. }
         | TxnPart::RemoveDirectory { .. }
         | TxnPart::AddLink { .. }
         | TxnPart::DropLink { .. }

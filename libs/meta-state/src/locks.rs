@@ -88,7 +88,7 @@ fn keys(part: &TxnPart) -> Vec<(LockKey, LockMode)> {
                 (LockKey::Entries(*parent), LockMode::Shared),
             ]
         }
-        TxnPart::MakeDirectory { .. } => vec![],
+        TxnPart::MakeDirectory { .. } | TxnPart::MakeFile { .. } => vec![],
         TxnPart::AddLink { ino } | TxnPart::DropLink { ino } | TxnPart::Moved { ino, .. } => {
             vec![(LockKey::Link(*ino), LockMode::Exclusive)]
         }

@@ -24,6 +24,11 @@ const LOST_MAX: u64 = 1 << 32;
 /// The same for directories that get a quota.
 const LOST_TREES_MAX: u32 = 1 << 16;
 
+/// Memory of a record besides its key and value: its place in a block, and its part of the room that blocks have free.
+const RECORD_BYTES: u64 = 12;
+/// Memory of an inline put outside the tables, in the index of the blob file.
+const BLOB_INDEX_BYTES: u64 = 70;
+
 /// What a partition is born with. Identical on all replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionConfig {
@@ -122,6 +127,10 @@ macro_rules! tables {
             /// Sum of all record hashes.
             pub(crate) fn digest(&self) -> u128 {
                 0u128 $(.wrapping_add(self.$name.digest()))*
+            }
+            /// About how many bytes of memory all records take.
+            fn memory(&self) -> u64 {
+                0 $(+ self.$name.bytes() + RECORD_BYTES * self.$name.len())*
             }
             /// All trees with their numbers.
             pub(crate) fn trees(&self) -> Vec<(u8, &PackedTree)> {
@@ -345,13 +354,7 @@ impl Partition {
     }
     /// About how many bytes of memory the state takes, the index of its inline bytes included (`examples/memory.rs`).
     pub fn memory(&self) -> u64 {
-        let t = &self.t;
-        100 * t.inodes.len()
-            + 70 * (t.dentries.len() + t.extents.len() + t.objects.len() + t.flocks.len())
-            + 110 * t.blobs.len()
-            + 330 * (t.replies.len() + t.xattrs.len())
-            + 50 * (t.pins.len() + t.orphans.len() + t.dead.len() + t.owners.len())
-            + 120 * t.removed.len()
+        self.t.memory() + BLOB_INDEX_BYTES * self.t.blobs.len()
     }
     /// Order-free digest of all logical records and cursors (PROTOCOL 8). Equal states have equal digests.
     pub fn digest(&self) -> u128 {

@@ -274,19 +274,21 @@ pub(crate) fn record_hash(tree: u8, key: &[u8], value: &[u8]) -> u128 {
 pub struct Table<R> {
     tree: PackedTree,
     digest: u128,
+    /// Of all keys and values.
+    bytes: u64,
     at: u64,
     kind: PhantomData<fn() -> R>,
 }
 
 impl<R> Clone for Table<R> {
     fn clone(&self) -> Self {
-        Table { tree: self.tree.clone(), digest: self.digest, at: self.at, kind: PhantomData }
+        Table { tree: self.tree.clone(), digest: self.digest, bytes: self.bytes, at: self.at, kind: PhantomData }
     }
 }
 
 impl<R> Default for Table<R> {
     fn default() -> Self {
-        Table { tree: PackedTree::default(), digest: 0, at: 0, kind: PhantomData }
+        Table { tree: PackedTree::default(), digest: 0, bytes: 0, at: 0, kind: PhantomData }
     }
 }
 
@@ -369,6 +371,10 @@ impl<R: Record> Table<R> {
     pub(crate) fn digest(&self) -> u128 {
         self.digest
     }
+    /// Bytes of all keys and values.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
     /// The records as they are stored.
     pub(crate) fn tree(&self) -> &PackedTree {
         &self.tree
@@ -378,7 +384,9 @@ impl<R: Record> Table<R> {
     pub(crate) fn load_changed(&mut self, block: &ChangedBlock<'_>) -> FsResult<()> {
         let hash = |(key, value): &(Key, &[u8])| record_hash(R::TREE, key, value);
         let (mut digest, mut scratch) = (self.digest, Vec::new());
-        let mut here = self.tree.scan(block.from.to_vec()).take_while(|(key, _)| block.is_below_end(key)).peekable();
+        let (size, mut old_bytes) = (|(key, value): &(Key, &[u8])| (key.len() + value.len()) as u64, 0);
+        let here = self.tree.scan(block.from.to_vec()).take_while(|(key, _)| block.is_below_end(key));
+        let mut here = here.inspect(|old| old_bytes += size(old)).peekable();
         for record in &block.records {
             while let Some(gone) = here.next_if(|old| old.0 <= record.0 && old != record) {
                 digest = digest.wrapping_sub(hash(&gone));
@@ -389,7 +397,8 @@ impl<R: Record> Table<R> {
             }
         }
         let digest = here.fold(digest, |digest, gone| digest.wrapping_sub(hash(&gone)));
-        self.tree.replace_range(block).map(|()| self.digest = digest)
+        let bytes = self.bytes - old_bytes + block.records.iter().map(size).sum::<u64>();
+        self.tree.replace_range(block).map(|()| (self.digest, self.bytes) = (digest, bytes))
     }
     /// Takes the next block of a snapshot. Corrupt: a record is damaged, or not behind all before it.
     pub(crate) fn load(&mut self, at: u64, records: Vec<(Key, &[u8])>) -> FsResult<()> {
@@ -415,12 +424,17 @@ impl<R: Record> Table<R> {
     /// Inserts or replaces; true when new. `see` gets what was there.
     fn put_raw(&mut self, key: &[u8], value: &[u8], at: u64, see: impl FnOnce(&[u8])) -> bool {
         self.digest = self.digest.wrapping_add(record_hash(R::TREE, key, value));
+        self.bytes += (key.len() + value.len()) as u64;
         self.tree.put_seeing(key, value, at, |old| {
+            self.bytes -= (key.len() + old.len()) as u64;
             self.digest = self.digest.wrapping_sub(record_hash(R::TREE, key, old));
             see(old);
         })
     }
     fn remove_raw(&mut self, key: &[u8], at: u64) -> bool {
-        self.tree.remove_seeing(key, at, |old| self.digest = self.digest.wrapping_sub(record_hash(R::TREE, key, old)))
+        self.tree.remove_seeing(key, at, |old| {
+            self.bytes -= (key.len() + old.len()) as u64;
+            self.digest = self.digest.wrapping_sub(record_hash(R::TREE, key, old));
+        })
     }
 }

@@ -284,6 +284,9 @@ pub struct HostSettings {
     pub index_entries: usize,
     /// Bytes per second that leave this node for replicas without a vote, all copies together; 0 = no limit.
     pub move_bytes_per_s: u64,
+    /// How long `Host::open` waits for its replicas; None = until all run. Those that take longer are announced by
+    /// `Host::restarts`.
+    pub load_patience: Option<Duration>,
     /// For tests of the tests.
     #[doc(hidden)]
     pub planted: ForTests<Planted>,
@@ -302,6 +305,7 @@ impl HostSettings {
             replay: REPLAY_MAX,
             index_entries: fusefs_types::limits::LOG_INDEX_ENTRIES,
             move_bytes_per_s: 0,
+            load_patience: None,
             planted: ForTests::default(),
         }
     }

@@ -29,7 +29,6 @@ use crate::{
 };
 use async_trait::async_trait;
 use fusefs_types::{Clock, DiskId, NodeId, PartitionId, ReplicaId, Rng, problems::Problems};
-use futures::StreamExt;
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::{Mutex, RwLock};
 use std::{
@@ -44,8 +43,8 @@ use tokio::{sync::watch, task::JoinHandle, time::Instant};
 
 /// Key of the fault that the node's clock is wrong.
 const CLOCK_FAULT: &str = "clock";
-/// Replicas that load their checkpoints at the same time, each on a thread.
-const STARTS_AT_ONCE: usize = 8;
+/// Why a replica does not answer yet.
+pub(crate) const LOADING: &str = "it is being loaded";
 /// How long the groups have to stop in order.
 const STOP: Duration = Duration::from_secs(5);
 /// How long the log then has to write what is queued.
@@ -93,6 +92,8 @@ pub struct Host<M: Machine> {
     /// A replica is being rebuilt.
     pub(crate) rebuilding: AtomicBool,
     pub(crate) restarts: watch::Sender<u64>,
+    /// Replicas on the disk that do not run yet since the host was opened.
+    pub(crate) loading: RwLock<BTreeMap<PartitionId, GroupSpec>>,
     pub(crate) fitness: Arc<Fitness>,
     pub(crate) clocks: Arc<Clocks>,
     pub(crate) stray_calls: Mutex<StrayCalls>,
@@ -181,6 +182,7 @@ impl<M: Machine> Host<M> {
             retries: Mutex::new(BTreeMap::new()),
             rebuilding: AtomicBool::new(false),
             restarts: watch::Sender::new(0),
+            loading: RwLock::default(),
             stray_calls: Mutex::new(StrayCalls::none()),
             tasks: Mutex::new(Vec::new()),
             closed: AtomicBool::new(false),
@@ -192,32 +194,8 @@ impl<M: Machine> Host<M> {
             host.log.replicas().into_iter().filter_map(|(key, state)| state.tombstone.then_some(key)).collect();
         let disk = Arc::clone(&host.components.disk);
         blocking(&host.components.disk, move || checkpoint::sweep(disk.as_ref(), &destroyed)).await??;
-        host.start_all().await;
-        // The starts have found damaged checkpoints: what is lost is noted before peers can ask.
-        host.judge_damage().await?;
-        let weak = Arc::downgrade(&host);
-        let tasks = vec![
-            tokio::spawn(Host::elections(weak.clone())),
-            tokio::spawn(Host::heartbeats(weak.clone())),
-            tokio::spawn(Host::checkpoints(weak.clone())),
-            tokio::spawn(Host::failures(weak.clone())),
-            tokio::spawn(disk_failure(weak, host.log.failure())),
-        ];
-        *host.tasks.lock() = tasks;
+        host.load().await?;
         Ok(host)
-    }
-
-    /// Starts the replicas that the log has.
-    async fn start_all(&self) {
-        let start = |(_, state): (ReplicaKey, HardState)| async move {
-            let Some(spec) = state.spec.filter(|_| !state.tombstone) else { return };
-            if state.lost {
-                self.must_be_rebuilt(spec);
-            } else if let Err(e) = self.start(spec.clone(), false).await {
-                self.not_started(spec, &e);
-            }
-        };
-        futures::stream::iter(self.log.replicas()).for_each_concurrent(STARTS_AT_ONCE, start).await;
     }
 
     /// What is wrong with this node, as far as it knows: the program that runs the host reports in the same list.
@@ -369,6 +347,7 @@ impl<M: Machine> Host<M> {
     /// Stopped, Io.
     pub async fn destroy_group(&self, group: PartitionId, replica: ReplicaId) -> Result<(), HostError> {
         let _changing = self.changing.lock().await;
+        self.check_loaded(group)?;
         let key = ReplicaKey { group, replica };
         let found = self.group(group).filter(|g| g.spec().replica == replica);
         if let Some(found) = found {
@@ -474,7 +453,10 @@ impl<M: Machine> Host<M> {
             );
             return;
         }
-        self.components.disk.release();
+        // The thread that loads a replica cannot be stopped, and may still remove files.
+        if self.loading.read().is_empty() {
+            self.components.disk.release();
+        }
     }
 
     /// Stops at once, as a killed process would: nothing more is written or sent.
@@ -523,6 +505,7 @@ impl<M: Machine> PeerHandler for Host<M> {
         match &request.body {
             PeerBody::Ping => return PeerReply(PeerAnswer::Pong),
             PeerBody::Time(sleepers) => return PeerReply(self.answer_heartbeat(from, sleepers)),
+            _ if self.is_loading(request.group) => return PeerReply(PeerAnswer::Refused(LOADING.into())),
             PeerBody::Census => return PeerReply(self.told_census(request.group, request.to)),
             _ => {}
         }
@@ -555,7 +538,10 @@ impl<M: Machine> PeerHandler for Host<M> {
 }
 
 /// A failed disk stops every group on it (PROTOCOL 28).
-async fn disk_failure<M: Machine>(weak: Weak<Host<M>>, mut failed: tokio::sync::watch::Receiver<Option<String>>) {
+pub(crate) async fn disk_failure<M: Machine>(
+    weak: Weak<Host<M>>,
+    mut failed: tokio::sync::watch::Receiver<Option<String>>,
+) {
     let Ok(why) = failed.wait_for(Option::is_some).await.map(|why| why.clone().unwrap_or_default()) else { return };
     let Some(host) = weak.upgrade() else { return };
     for group in host.groups() {

@@ -45,6 +45,7 @@ impl<M: Machine> Host<M> {
         if !unique.contains(&spec.replica) || unique.len() != spec.members.len() || spec.label.len() > LABEL_BYTES_MAX {
             return Err(HostError::Invalid("the replica must be one of its distinct members".into()));
         }
+        self.check_loaded(spec.group)?;
         if let Some(group) = self.group(spec.group) {
             return if group.spec().replica == spec.replica {
                 Ok(Some(group))

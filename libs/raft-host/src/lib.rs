@@ -20,6 +20,7 @@ mod hard_state;
 mod host;
 mod join;
 mod leave;
+mod load;
 mod log;
 mod machine;
 mod naps;

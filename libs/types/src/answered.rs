@@ -128,6 +128,8 @@ pub struct BatchAnswer {
     /// Return everything, and ask for no delegation for 10 s: the node is short of room, or others wait for a directory
     /// and the session had no event stream on which to hear of it.
     pub tight: bool,
+    /// Leave mkdir to the partition: it puts new directories into another one.
+    pub closed: bool,
     /// All late operations of the delegation that met a change of another session.
     pub conflicts: u32,
 }

@@ -65,6 +65,10 @@ pub const COVERS_PER_FILE_MAX: usize = 1024;
 
 /// Stored replies of one session in one partition.
 pub const REPLIES_PER_SESSION_MAX: usize = 64 << 10;
+/// Bytes of stored replies in a partition, ascending, and the replies that a session may have from there on. It may
+/// always have some, so that none can stop the others. A mount of release 12efeeca with a request that waits
+/// acknowledges the later ones only when it has 4,096.
+pub const REPLIES_BY_BYTES: [(u64, usize); 2] = [(32 << 20, 8192), (64 << 20, 1024)];
 /// Intervals of acknowledged numbers kept per session and partition; a client that acknowledges everything up to its
 /// first operation in flight needs one per counter.
 pub const ACK_INTERVALS_MAX: usize = 1024;

@@ -32,6 +32,10 @@ pub const FILES_WAIT: &str = "its files wait";
 pub const EARLIER_VERSION: &str = "version";
 /// Key: operators want what the masters cannot do now, such as more replicas than there are metanodes.
 pub const WISH: &str = "wish";
+/// Key: the metanodes' memory is filling up, and more of them are needed.
+pub const LITTLE_ROOM: &str = "little-room";
+/// Key: a metanode keeps failing to pack inline data into objects. The subject is the partition.
+pub const NOT_PACKED: &str = "not-packed";
 /// Key of the last entry of a list that could not hold all faults.
 const MORE: &str = "more";
 
@@ -56,7 +60,7 @@ impl Fault {
     }
     /// Whether it is worth knowing and no problem: `fusefs status` shows it, and its exit code does not tell of it.
     pub fn is_notice(&self) -> bool {
-        [EARLIER_VERSION, WISH].contains(&self.key.as_str())
+        [EARLIER_VERSION, WISH, LITTLE_ROOM].contains(&self.key.as_str())
     }
     /// Cuts what came from outside to the limits of this module.
     pub fn cut(mut self) -> Fault {

@@ -7,7 +7,7 @@ use crate::{
     envelope::Caller,
     ids::{AckRange, PartitionId, SessionId},
     key::{KeyRange, RangeKey},
-    ops::Write,
+    ops::{NewNode, Write},
     quota::QuotaStep,
     trash::RemovedId,
 };
@@ -101,6 +101,23 @@ pub enum TxnPart {
         /// Default access control list of the parent, empty = none. From feature level 5 on.
         default_acl: Bytes,
     },
+    /// A new inode of another kind in the partition that owns `near`. From feature level 13 on.
+    MakeFile {
+        /// Any key of the chosen partition.
+        near: RangeKey,
+        /// What it is; no directory.
+        node: NewNode,
+        /// Bits; with a default access control list also those that the umask took.
+        mode: Mode,
+        /// Owner.
+        uid: u32,
+        /// Group.
+        gid: u32,
+        /// Project id.
+        project: u32,
+        /// Default access control list of the parent, empty = none.
+        default_acl: Bytes,
+    },
     /// One more name (link).
     AddLink {
         /// Inode.
@@ -154,7 +171,7 @@ impl TxnPart {
             | TxnPart::Insert { parent, .. }
             | TxnPart::Exchange { parent, .. }
             | TxnPart::Whiteout { parent, .. } => (*parent).into(),
-            TxnPart::MakeDirectory { near, .. } => *near,
+            TxnPart::MakeDirectory { near, .. } | TxnPart::MakeFile { near, .. } => *near,
             TxnPart::AddLink { ino }
             | TxnPart::DropLink { ino }
             | TxnPart::RemoveDirectory { ino }
@@ -279,9 +296,9 @@ pub enum Internal {
     TxnBegin {
         /// Who asked; the final reply is stored under its op id.
         caller: Caller,
-        /// The request (Create of a spilled directory, Link, Unlink, Rename).
+        /// The request (Create of a spilled inode, Link, Unlink, Rename).
         write: Write,
-        /// Partition choice of the leader for a spilled directory: recorded, so a retry keeps it.
+        /// Partition choice of the leader for a spilled inode: recorded, so a retry keeps it.
         spill_to: Option<RangeKey>,
     },
     /// Coordinator: a participant answered prepare or execute of part `part`.

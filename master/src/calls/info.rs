@@ -20,10 +20,10 @@ use fusefs_types::{
     FsError, NodeId, VolumeId,
     cluster::{
         ClusterInfo, Fault, MasterCall, MasterReply, NodeFault, NodeRecord, NodeStatus, ReplicaReport, StoreKind,
-        StoreRecord, VolumeRemoval, VolumeState,
+        StoreRecord, VolumeRemoval, VolumeState, WARNING_PERCENT,
     },
     ops::Envelope,
-    problems::{NO_QUORUM, WISH, lasting},
+    problems::{LITTLE_ROOM, NO_QUORUM, WISH, lasting},
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
@@ -37,6 +37,7 @@ impl Leading<'_> {
         let (faults, behind) = tokio::join!(self.masters_faults(), self.masters_behind());
         let mut info = self.cluster_info(faults);
         info.problems.extend(behind);
+        info.faults.extend(little_room(&info));
         Ok(MasterReply::Info(info))
     }
 
@@ -116,7 +117,8 @@ impl Leading<'_> {
             if !self.settings.insecure_stores {
                 problems.extend(s.stores().filter_map(|store| open_store(s, store)));
             }
-            faults.extend(memory.heal.wishes.iter().map(|(volume, why)| wish(s, *volume, why)));
+            let unmet = memory.heal.wishes.iter().chain(&memory.growth.unmet);
+            faults.extend(unmet.map(|(volume, why)| wish(s, *volume, why)));
             problems.extend(faults.iter().filter(|f| !f.fault.is_notice()).map(|f| f.fault.line(&f.who)));
             let removals =
                 s.volumes().filter(|v| v.state == VolumeState::Deleting).map(|v| removal(&memory, v)).collect();
@@ -220,6 +222,14 @@ fn wish(s: &ClusterState, volume: VolumeId, why: &str) -> NodeFault {
     let text = format!("cannot have what was asked for: {why}");
     let fault = Fault { key: WISH.into(), subject: String::new(), text, for_ms: 0 };
     NodeFault { who: format!("volume {name}"), fault }
+}
+
+/// Asks for more metanodes before the present ones are full.
+fn little_room(info: &ClusterInfo) -> Option<NodeFault> {
+    let percent = Some(info.memory_percent()).filter(|percent| *percent >= WARNING_PERCENT)?;
+    let text = format!("uses {percent} % of its metanodes' memory; add metanodes, and volumes grow onto them");
+    let fault = Fault { key: LITTLE_ROOM.into(), subject: String::new(), text, for_ms: 0 };
+    Some(NodeFault { who: "the cluster".into(), fault })
 }
 
 /// Says that others can read the way to an object store, or to the service that makes its keys.

@@ -76,6 +76,7 @@ impl Leading<'_> {
             MasterCall::RevokeToken(id) => self.revoke_token(*id).await,
             MasterCall::RecoverPartition(partition, on) => self.recover_partition(*partition, on).await,
             MasterCall::RestartReplica(partition, on) => self.restart_replica(*partition, on).await,
+            MasterCall::SetPartitions(volume, partitions) => self.set_partitions(volume, *partitions).await,
             MasterCall::SetTrash(volume, seconds) => self.set_trash(volume, *seconds).await,
             MasterCall::Overview => self.overview().await,
             MasterCall::CreateSnapshot(volume, name, now) => self.create_snapshot(volume, name, *now).await,

@@ -14,6 +14,8 @@ use fusefs_types::{
 
 /// No master ever gave out so large a number for a partition or a replica: no heartbeat raises ours to it.
 const NUMBER_SANE: u64 = 1 << 48;
+/// [`Heartbeat::orders`] of metanodes that understand advice about room.
+const ORDERS_WITH_ADVICE: u32 = 3;
 /// FNV-1a.
 const FNV_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0100_0000_01b3;
@@ -66,7 +68,14 @@ impl Leading<'_> {
         if moved {
             self.announce();
         }
-        Ok(self.moved_addresses(h.addresses).unwrap_or(MasterReply::Ok))
+        Ok(self.moved_addresses(h.addresses).or_else(|| self.advice(h)).unwrap_or(MasterReply::Ok))
+    }
+
+    /// How full the partitions of a metanode are, if it can be told.
+    fn advice(&self, h: &Heartbeat) -> Option<MasterReply> {
+        let memory = self.memory.lock();
+        let ratings = memory.growth.ratings.as_ref().filter(|_| h.orders >= ORDERS_WITH_ADVICE)?;
+        Some(MasterReply::Advice(self.view(|s| ratings.advice(s, h.replicas.iter().map(|r| r.partition)))))
     }
 
     /// A client that reaches metanodes but no master lives, too: its lease counts as renewed. A report from before a
@@ -83,14 +92,19 @@ impl Leading<'_> {
     /// The addresses of all metanodes, unless the asking one has them already: `known` is the digest of those that it
     /// has. Its raft groups remember the addresses of the time when they were made.
     fn moved_addresses(&self, known: u64) -> Option<MasterReply> {
-        let nodes: Vec<_> = (known != 0).then(|| self.view(|s| s.nodes().map(|n| (n.id, n.addr.clone())).collect()))?;
-        let digest = nodes.iter().fold(FNV_BASIS, |h: u64, (id, addr)| {
-            let bytes = id.0.to_be_bytes();
-            bytes.iter().chain(addr.as_bytes()).fold(h, |h, b| (h ^ u64::from(*b)).wrapping_mul(FNV_PRIME))
-        });
-        // 0 and 1 have meanings of their own ([`Heartbeat::addresses`]).
-        let digest = digest.max(2);
-        (digest != known).then_some(MasterReply::Addresses(nodes, digest))
+        if known == 0 {
+            return None;
+        }
+        self.view(|s| {
+            let digest = s.nodes().fold(FNV_BASIS, |h: u64, n| {
+                let bytes = n.id.0.to_be_bytes();
+                bytes.iter().chain(n.addr.as_bytes()).fold(h, |h, b| (h ^ u64::from(*b)).wrapping_mul(FNV_PRIME))
+            });
+            // 0 and 1 have meanings of their own ([`Heartbeat::addresses`]).
+            let digest = digest.max(2);
+            (digest != known)
+                .then(|| MasterReply::Addresses(s.nodes().map(|n| (n.id, n.addr.clone())).collect(), digest))
+        })
     }
 
     /// Numbers of partitions and replicas must not go back, even if the masters' state did: a number that a node has is

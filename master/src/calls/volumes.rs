@@ -8,7 +8,7 @@ use crate::{
 };
 use fusefs_cluster_state::{
     CloneOrigin, CloneShape, ClusterCommand, ClusterOutcome, ClusterState, command,
-    command::backup::BackupCommand,
+    command::{backup::BackupCommand, growth::GrowthCommand},
     heal, placement,
     record::{Session, Volume},
     valid,
@@ -223,13 +223,20 @@ impl Leading<'_> {
         }
     }
 
+    async fn ready_id(&self, name: &str) -> HaltResult<VolumeId> {
+        self.barrier().await?;
+        let text = || format!("no volume named {}; `fusefs volume list` shows them all", valid::clip(name));
+        self.view(|s| s.ready_volume(name).map(|v| v.id)).map_or_else(|| halt(FsError::NotFound, text()), Ok)
+    }
+
+    pub(super) async fn set_partitions(&self, name: &str, partitions: u32) -> HaltResult<MasterReply> {
+        let wish = GrowthCommand::Wish((self.ready_id(name).await?, partitions));
+        self.commit(ClusterCommand::Growth(wish)).await.map(|_| MasterReply::Ok)
+    }
+
     pub(super) async fn set_trash(&self, name: &str, seconds: u64) -> HaltResult<MasterReply> {
         check_trash(Some(seconds))?;
-        self.barrier().await?;
-        let Some(id) = self.view(|s| s.ready_volume(name).map(|v| v.id)) else {
-            let text = format!("no volume named {}; `fusefs volume list` shows them all", valid::clip(name));
-            return halt(FsError::NotFound, text);
-        };
+        let id = self.ready_id(name).await?;
         self.commit(ClusterCommand::SetTrash((id, seconds))).await?;
         self.kick.notify_waiters();
         let told = async {

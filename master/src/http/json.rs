@@ -295,6 +295,7 @@ pub(super) fn page(mut info: ClusterInfo, overview: Option<Overview>) -> Value {
     info.faults.clear();
     info.problems.truncate(ROWS_MAX);
     info.volumes.sort_by_key(|v| v.missing == 0);
+    let room = info.room_text().unwrap_or_default();
     info.volumes.truncate(ROWS_MAX);
     info.nodes.sort_by_key(|n| n.alive && n.duty.is_none());
     info.nodes.truncate(ROWS_MAX);
@@ -303,6 +304,7 @@ pub(super) fn page(mut info: ClusterInfo, overview: Option<Overview>) -> Value {
 
     let mut page = cluster(&info);
     page["summary"] = verdict.sentence.into();
+    page["room"] = room.into();
     page["condition"] = match verdict.condition {
         Condition::Well => "well",
         Condition::Weaker => "weaker",

@@ -118,7 +118,7 @@ impl Memory {
     /// Whether a volume differs from the point with this number; None = a partition has not reported.
     pub fn differs(&self, s: &ClusterState, v: &Volume, point: Option<u64>) -> Option<bool> {
         let point = s.branch_of(v.id).and_then(|(family, _)| family.point(point?));
-        let Some(point) = point else { return Some(true) };
+        let Some(point) = point.filter(|point| point.images.len() == v.partitions.len()) else { return Some(true) };
         let reports = v.partitions.iter().map(|p| self.leaders.get(p));
         let each: Vec<Option<bool>> = reports.zip(&point.images).map(|(l, i)| Some(l?.content != i.content)).collect();
         if each.contains(&Some(true)) { Some(true) } else { each.iter().all(Option::is_some).then_some(false) }

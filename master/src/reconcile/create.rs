@@ -14,7 +14,7 @@ use futures::future::join_all;
 
 /// Why a replica of a new volume does not run yet; the gravest sorts last.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Unready {
+pub(super) enum Unready {
     /// Its metanode loads the image.
     Loading,
     /// The image cannot be loaded. Another metanode would fare no better.
@@ -90,7 +90,7 @@ impl Leading<'_> {
     }
 
     /// Orders the replicas of a partition that are not reported yet. Returns what each one that does not run lacks.
-    async fn create_partition(
+    pub(super) async fn create_partition(
         &self,
         v: &Volume,
         (partition, seed): (PartitionId, Option<ReplicaSeed>),

@@ -107,6 +107,8 @@ impl Leading<'_> {
             nodes: memory.nodes.iter().map(node).collect(),
             unwell: memory.heal.unwell.iter().map(|(r, at)| (*r, now.saturating_sub(*at) / 1_000_000)).collect(),
             led: led.map(|(p, l)| (*p, (l.bytes, l.level))).collect(),
+            memory: memory.leaders.iter().filter(|(_, l)| l.memory > 0).map(|(p, l)| (*p, l.memory)).collect(),
+            relieves: self.settings.balance_after_ms > 0,
             foreign: foreign.keys().copied().collect(),
             differ: memory.diverged.keys().copied().collect(),
             lone: memory.heal.lone.iter().filter(|(_, l)| !l.replaced).map(|(p, l)| (*p, l.replica)).collect(),

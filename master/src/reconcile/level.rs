@@ -114,7 +114,8 @@ impl Leading<'_> {
             let mut missing = Vec::new();
             for volume in s.volumes().filter(|v| wanted(v)) {
                 let partitions: Vec<_> = volume.partitions.iter().filter_map(|p| s.partition(*p)).collect();
-                let members = partitions.iter().flat_map(|p| s.members_now(p));
+                let members =
+                    partitions.iter().copied().chain(s.pending_partition(volume.id)).flat_map(|p| s.members_now(p));
                 let level = members.map(|m| lasting.get(&m.node).copied().unwrap_or(0)).min().unwrap_or(0);
                 // Metanodes that do not say the level of their groups (0) are of an earlier version.
                 let has = |p: &PartitionId| memory.leaders.get(p).map(|l| l.level).filter(|level| *level > 0);
@@ -125,7 +126,7 @@ impl Leading<'_> {
         })
     }
 
-    async fn raise(&self, (partition, level): (PartitionId, u32)) -> Result<(), String> {
+    pub(super) async fn raise(&self, (partition, level): (PartitionId, u32)) -> Result<(), String> {
         let order = NodeCall::Command(partition, Internal::SetLevel { level });
         match self.order_leader(partition, &order).await {
             Ok(_) => {

@@ -5,6 +5,7 @@ mod backup;
 mod catalog;
 mod create;
 mod digests;
+mod growth;
 mod heal;
 mod leaders;
 mod ledger;
@@ -29,7 +30,11 @@ use fusefs_types::{
 };
 use futures::future::{BoxFuture, join, join_all};
 use std::{sync::Arc, time::Duration};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// Least rest between two rounds of a pass for each 1,000 partitions. Most passes look at all of them, and every commit
+/// would start the next round.
+const REST_PER_THOUSAND: Duration = Duration::from_millis(10);
 
 /// Whether another replica may answer what this one refused: it does not lead, is away, or is gone.
 fn elsewhere(e: FsError) -> bool {
@@ -39,7 +44,7 @@ fn elsewhere(e: FsError) -> bool {
 /// Kinds of work, each with its own loop, so that a slow sweep delays no creation.
 type Pass = for<'a> fn(&'a Leading<'a>) -> BoxFuture<'a, ()>;
 
-const PASSES: [Pass; 14] = [
+const PASSES: [Pass; 16] = [
     |l| Box::pin(l.lead_pass()),
     |l| Box::pin(l.create_pass()),
     |l| Box::pin(l.expiry_pass()),
@@ -54,6 +59,8 @@ const PASSES: [Pass; 14] = [
     |l| Box::pin(l.leaders_pass()),
     |l| Box::pin(l.trash_pass()),
     |l| Box::pin(l.backup_pass()),
+    |l| Box::pin(async { l.rating_pass() }),
+    |l| Box::pin(l.growth_pass()),
 ];
 
 impl Core {
@@ -63,6 +70,17 @@ impl Core {
         join(passes, self.stores.follow_role()).await;
     }
 
+    /// Runs each kind of background work once, one after the other (`examples/scale.rs`).
+    #[doc(hidden)]
+    pub async fn reconcile_once(&self, mut after_each: impl FnMut()) {
+        for pass in PASSES {
+            if let Some(leading) = self.leading(&self.leadership()) {
+                pass(&leading).await;
+            }
+            after_each();
+        }
+    }
+
     async fn repeat(&self, pass: Pass) {
         let rest = Duration::from_millis(self.settings.background_ms);
         loop {
@@ -70,7 +88,11 @@ impl Core {
             if let Some(leading) = self.leading(&self.leadership()) {
                 pass(&leading).await;
             }
-            let _ = timeout(rest, kicked).await;
+            let least = REST_PER_THOUSAND * self.view(|s| s.partition_count() / 1000) as u32;
+            if !least.is_zero() {
+                sleep_until(Instant::now() + least).await;
+            }
+            let _ = timeout(rest.saturating_sub(least), kicked).await;
         }
     }
 }

@@ -26,7 +26,7 @@ impl Leading<'_> {
         }
     }
 
-    async fn tell(&self, partition: PartitionId, command: Internal) -> bool {
+    pub(super) async fn tell(&self, partition: PartitionId, command: Internal) -> bool {
         let told = self.order_leader(partition, &NodeCall::Command(partition, command)).await;
         if let Err(r) = &told {
             tracing::debug!(%partition, error = %r.error, "the trash of this partition waits");

@@ -80,6 +80,7 @@ const TABLE: &[(&str, &str)] = &[
     ("clone_volume", "a"),
     ("restore", "a"),
     ("permit_deletion", ""),
+    ("set_partitions", "a"),
 ];
 
 async fn cluster() -> Rig {

@@ -82,6 +82,7 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
         MasterCall::RecoverPartition(PartitionId(1), String::new()),
         MasterCall::RestartReplica(PartitionId(1), "a:7401".into()),
         MasterCall::SetTrash("vol".into(), 0),
+        MasterCall::SetPartitions("vol".into(), 1_000),
         MasterCall::CreateSnapshot("vol".into(), "evil".into(), true),
         MasterCall::DeleteSnapshot("evil".into()),
         MasterCall::ListBackups,

@@ -127,6 +127,10 @@ pub struct Fake {
     pub trash: BTreeMap<PartitionId, (u64, u64)>,
     /// Bytes of each partition, and those of them in the trash.
     pub bytes: (u64, u64),
+    /// Memory that each replica of a partition takes.
+    pub memory: BTreeMap<PartitionId, u64>,
+    /// Memory that each metanode uses at least.
+    pub least_memory: u64,
 }
 
 #[derive(Default)]
@@ -495,7 +499,12 @@ pub fn heartbeats(nodes: &FakeNodes) -> Vec<Heartbeat> {
     let mib = |beats: u32| u64::from(beats) << 20;
     up.map(|(addr, n)| Heartbeat {
         node: NodeId(n.id),
-        memory_used: 0,
+        memory_used: n
+            .replicas
+            .values()
+            .filter_map(|r| fake.memory.get(&r.partition))
+            .sum::<u64>()
+            .max(fake.least_memory),
         disk_used: 0,
         addresses: 0,
         sessions: vec![],
@@ -528,6 +537,7 @@ pub fn heartbeats(nodes: &FakeNodes) -> Vec<Heartbeat> {
                 log: LogEnd { term: 1, index: 100 - n.behind },
                 content: 0,
                 dead_bytes: 0,
+                memory: fake.memory.get(&r.partition).copied().unwrap_or(0),
             })
             .collect(),
         faults: n.faults.clone(),

@@ -5,6 +5,7 @@ mod core_auth;
 mod core_clients;
 mod core_detach;
 mod core_faults;
+mod core_growth;
 mod core_level;
 mod core_lost;
 mod core_masters;

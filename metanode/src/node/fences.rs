@@ -2,13 +2,22 @@
 //! recovered without them. The masters know both.
 
 use super::Metanode;
-use crate::replica::Replica;
+use crate::replica::{
+    Replica,
+    machine::{Label, PartitionMachine},
+};
+use fusefs_raft_host::Group;
 use fusefs_types::{
     PartitionId, ReplicaId, SessionId, VolumeId,
-    cluster::{MasterCall, MasterReply},
+    cluster::{MasterCall, MasterReply, PartitionInfo},
 };
-use futures::{StreamExt, stream};
-use std::{collections::BTreeSet, time::Duration};
+use futures::{StreamExt, future::join_all, stream};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep_until};
 
 /// How long a metanode that starts waits for the masters. It serves without them: mounts go on while masters are away.
 const MASTERS_PATIENCE: Duration = Duration::from_secs(2);
@@ -24,6 +33,38 @@ impl Metanode {
         });
         if tokio::time::timeout(MASTERS_PATIENCE, asking).await.is_err() {
             tracing::warn!("no master says which sessions have ended: they are refused when one does");
+        }
+    }
+
+    /// Takes replicas into service that were loaded after the node began to serve. They first learn the same.
+    pub(crate) async fn adopt_late(self: &Arc<Self>, groups: Vec<Group<PartitionMachine>>) {
+        let volume_of =
+            |group: &Group<PartitionMachine>| Label::decode(&group.spec().label).map(|label| label.volume());
+        let ask = |volume| async move {
+            let calls = [MasterCall::ListSessions(volume), MasterCall::GetMap(volume)];
+            (Some(volume), join_all(calls.map(|call| self.master(call))).await)
+        };
+        let volumes: BTreeSet<VolumeId> = groups.iter().filter_map(volume_of).collect();
+        let asking = stream::iter(volumes).map(ask).buffered(QUESTIONS_MAX);
+        let answers: BTreeMap<_, _> = asking.take_until(sleep_until(Instant::now() + MASTERS_PATIENCE)).collect().await;
+        for group in groups {
+            let (id, mut ended, mut is_left_out) = (group.spec().group, Vec::new(), false);
+            for answer in answers.get(&volume_of(&group)).into_iter().flatten().flatten() {
+                match answer {
+                    MasterReply::Sessions(all) => {
+                        ended.extend(all.iter().filter(|s| s.ending && s.attached.contains(&id)).map(|s| s.session));
+                    }
+                    MasterReply::Map(map) => {
+                        is_left_out = map.partitions.iter().any(|p| p.id == id && is_outlived(&group, p))
+                    }
+                    _ => {}
+                }
+            }
+            if is_left_out {
+                self.abandon(id, group.spec().replica);
+            } else {
+                self.adopt_fenced(group, &ended);
+            }
         }
     }
 
@@ -68,16 +109,9 @@ impl Metanode {
     /// has answered.
     pub(crate) async fn drop_outlived(&self, volume: VolumeId) -> bool {
         let Ok(MasterReply::Map(map)) = self.master(MasterCall::GetMap(volume)).await else { return false };
-        for p in map.partitions.iter().filter(|p| !p.members.is_empty()) {
-            let Some(here) = self.replica(p.id) else { continue };
-            // Numbers only grow. Higher ones are here when a recovery is not in the map yet, or the masters' state went
-            // back.
-            let (own, replica) = (here.group.members(), here.group.spec().replica);
-            // Its log may not name the replica itself yet.
-            let mut old = own.iter().map(|m| m.replica).chain([replica]);
-            if old.all(|old| p.members.iter().all(|now| old < now.replica)) {
-                tracing::warn!(partition = %p.id, %replica, "the partition runs without this replica and its peers");
-                self.abandon(p.id, replica);
+        for p in &map.partitions {
+            if let Some(here) = self.replica(p.id).filter(|here| is_outlived(&here.group, p)) {
+                self.abandon(p.id, here.group.spec().replica);
             }
         }
         true
@@ -90,4 +124,17 @@ impl Metanode {
             new.fenced.take_over(&old.fenced);
         }
     }
+}
+
+/// Whether a partition was recovered without this replica and its peers. That is logged.
+fn is_outlived(group: &Group<PartitionMachine>, p: &PartitionInfo) -> bool {
+    // Numbers only grow. Higher ones are here when a recovery is not in the map yet, or the masters' state went back.
+    let (own, replica) = (group.members(), group.spec().replica);
+    // Its log may not name the replica itself yet.
+    let mut old = own.iter().map(|m| m.replica).chain([replica]);
+    let is_outlived = !p.members.is_empty() && old.all(|old| p.members.iter().all(|now| old < now.replica));
+    if is_outlived {
+        tracing::warn!(partition = %p.id, %replica, "the partition runs without this replica and its peers");
+    }
+    is_outlived
 }

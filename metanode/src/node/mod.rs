@@ -2,16 +2,18 @@
 //! elsewhere. Knows no gRPC, so that the simulation drives it.
 
 mod fences;
+mod packing;
 mod partitions;
 mod parts;
 mod people;
 pub(crate) mod relay;
+mod sessions;
 pub(crate) mod stores;
 pub(crate) mod transfers;
 
 use crate::{
+    advice::Advice,
     events::Events,
-    loads::SessionLoads,
     outside::{
         calls::{LOST_AFTER, Outside},
         health::PartitionHealth,
@@ -34,8 +36,7 @@ use fusefs_meta_client::{MasterClient, Transport};
 use fusefs_meta_state::LEVEL;
 use fusefs_raft_host::{GroupSpec, Host, HostError, HostSettings, MakeMachine, Timers};
 use fusefs_types::{
-    Clock, ClusterId, FsError, FsResult, Hlc, NodeId, PartitionId, RangeKey, ReplicaId, Rng, SessionId, Token,
-    VolumeId,
+    Clock, ClusterId, FsError, FsResult, Hlc, NodeId, PartitionId, RangeKey, ReplicaId, Rng, SessionId, VolumeId,
     auth::{ClusterTokens, Principal},
     cluster::{MasterCall, MasterRefusal, MasterReply},
     ops::{Envelope, Refusal},
@@ -50,13 +51,10 @@ use std::{
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-/// Sessions that a node attaches ahead of need at the same time.
-const ATTACHING_MAX: usize = 8;
-/// Partitions of a node that pack at the same time: bytes that it holds, and bytes from other objects. After an
-/// upgrade all begin at once.
-const PACKING_MAX: [usize; 2] = [4, 1];
 /// Trees that are counted at the same time: clients need the other cores.
 const COUNTING_MAX: usize = 1;
+/// How long a node that starts waits for all its replicas. Then it serves each as soon as it is loaded.
+const LOAD_PATIENCE: Duration = Duration::from_secs(1);
 /// How long background tasks have to end with the node.
 const TASKS_END: Duration = Duration::from_secs(5);
 
@@ -107,26 +105,15 @@ pub struct Metanode {
     /// Whether this node takes what makes its replicas larger.
     pub(crate) room: Room,
     pub(crate) staging: Staging,
-    pub(crate) stores: Mutex<BTreeMap<VolumeId, Arc<dyn ObjectStore>>>,
-    /// See [`MetanodeComponents::store`].
-    only_store: Option<Arc<dyn ObjectStore>>,
-    /// Turns of partitions that pack: see [`PACKING_MAX`].
-    pub(crate) packing: [tokio::sync::Semaphore; 2],
-    /// Whether this node's replicas may delete objects of a volume.
-    pub(crate) counted: Mutex<stores::Counted>,
+    pub(crate) advice: Advice,
+    pub(crate) stores: stores::VolumeStores,
+    pub(crate) packing: packing::NodePacking,
     /// Images that are being uploaded or loaded.
     pub(crate) images: transfers::ImageTransfers,
     pub(crate) events: Events,
-    /// Sessions that this node heard of since its last heartbeat.
-    pub(crate) heard: Mutex<BTreeMap<SessionId, Token>>,
-    /// What sessions have had this node do.
-    pub(crate) loads: SessionLoads,
-    /// Turns of sessions that are attached ahead of need.
-    pub(crate) ahead: tokio::sync::Semaphore,
+    pub(crate) sessions: sessions::NodeSessions,
     /// Turns of questions that count trees.
     pub(crate) counting: tokio::sync::Semaphore,
-    /// Until when sessions that a partition does not know read without a question to the masters: none answered.
-    pub(crate) unasked: Mutex<Option<Instant>>,
     /// Directories to which sessions are confined.
     parts: parts::Parts,
     people: people::People,
@@ -138,8 +125,8 @@ pub struct Metanode {
     pub(crate) changing: tokio::sync::Mutex<()>,
     views: Views,
     marks: Arc<AllMarks>,
-    /// When it was opened, and whether its replicas have caught up since.
-    pub(crate) opened: (Instant, AtomicBool),
+    /// When its replicas were loaded, and whether its replicas have caught up since.
+    pub(crate) opened: (Mutex<Instant>, AtomicBool),
     stopping: tokio::sync::watch::Sender<bool>,
 }
 
@@ -150,6 +137,7 @@ fn host_settings(settings: &MetanodeSettings, identity: &NodeIdentity, timers: T
     raft.segment_bytes = settings.log_segment_bytes;
     raft.checkpoint_bytes = settings.checkpoint_bytes;
     raft.move_bytes_per_s = settings.move_bytes_per_s;
+    raft.load_patience = (!settings.data_dir.as_os_str().is_empty()).then_some(LOAD_PATIENCE);
     raft
 }
 
@@ -191,17 +179,13 @@ impl Metanode {
             maps: Maps::stored(maps),
             health: PartitionHealth::default(),
             room: Room::default(),
-            stores: Mutex::default(),
-            only_store: components.store,
-            packing: PACKING_MAX.map(tokio::sync::Semaphore::new),
-            counted: Mutex::default(),
+            advice: Advice::default(),
+            stores: stores::VolumeStores::new(components.store),
+            packing: packing::NodePacking::default(),
             images: Default::default(),
             events: Events::default(),
-            heard: Mutex::default(),
-            loads: SessionLoads::default(),
-            ahead: tokio::sync::Semaphore::new(ATTACHING_MAX),
+            sessions: sessions::NodeSessions::default(),
             counting: tokio::sync::Semaphore::new(COUNTING_MAX),
-            unasked: Mutex::default(),
             parts: parts::Parts::default(),
             people: people::People::default(),
             problems,
@@ -210,10 +194,10 @@ impl Metanode {
             changing: tokio::sync::Mutex::new(()),
             views,
             marks,
-            opened: (Instant::now(), AtomicBool::new(false)),
+            opened: (Mutex::new(Instant::now()), AtomicBool::new(false)),
             stopping: tokio::sync::watch::Sender::new(false),
         });
-        for group in node.host.groups() {
+        for group in node.host.groups().into_iter().filter(|group| !node.host.is_loading(group.spec().group)) {
             node.adopt(group);
         }
         node.meet();
@@ -226,6 +210,11 @@ impl Metanode {
 
     /// Takes a group of the host into service and starts its background work.
     pub(crate) fn adopt(self: &Arc<Self>, group: fusefs_raft_host::Group<PartitionMachine>) {
+        self.adopt_fenced(group, &[]);
+    }
+
+    /// The same, and it refuses these sessions from the start.
+    fn adopt_fenced(self: &Arc<Self>, group: fusefs_raft_host::Group<PartitionMachine>, ended: &[SessionId]) {
         let spec = group.spec().clone();
         let Some(label) = Label::decode(&spec.label) else {
             tracing::error!(group = %spec.group, "replica with an unknown label: upgrade needed");
@@ -235,6 +224,7 @@ impl Metanode {
         let Some(shared) = shared else { return };
         let binary = fusefs_meta_state::LEVEL + self.settings.planted.newer;
         let replica = Arc::new(Replica::new(group, label.volume(), shared, self.clock.clone(), binary, &self.settings));
+        ended.iter().for_each(|session| replica.fence(*session));
         self.groups.write().insert(spec.group, replica.clone());
         replica.shared.volume.level_changed();
         self.tasks.spawn(self.clone().drive(replica.clone()));

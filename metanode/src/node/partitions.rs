@@ -6,7 +6,7 @@ use crate::{outside::maps::candidates, replica::Replica};
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, PartitionId, RangeKey, VolumeId,
     cluster::PartitionInfo,
-    ops::{Read, ReadReply, Refusal},
+    ops::{Envelope, Read, ReadReply, Refusal},
     txn::{PartReply, TxnMessage},
 };
 use std::{sync::Arc, time::Duration};
@@ -63,9 +63,20 @@ impl Metanode {
 
     /// Asks the owner of a key a question.
     pub(crate) async fn ask(self: &Arc<Self>, volume: VolumeId, read: &Read) -> FsResult<ReadReply> {
+        self.ask_as(volume, &Envelope::default(), read).await
+    }
+
+    /// The same with the session, token and order of `asker`.
+    pub(crate) async fn ask_as(
+        self: &Arc<Self>,
+        volume: VolumeId,
+        asker: &Envelope,
+        read: &Read,
+    ) -> FsResult<ReadReply> {
         let mut doors = Doors::new(volume, read.route());
+        let Envelope { session, token, order, .. } = *asker;
         for _ in 0..TRIES {
-            let envelope = self.envelope(volume, Hlc(0));
+            let envelope = Envelope { session, token, order, ..self.envelope(volume, Hlc(0)) };
             let result = match doors.next(self).await {
                 Some(Door::Local(_)) => self.read(envelope, PartitionId(0), read.clone()).await,
                 Some(Door::Remote(addr)) => {

@@ -11,16 +11,52 @@ use fusefs_types::{
     Clock, FsError, FsResult, ObjectId, VolumeId,
     cluster::{MasterCall, MasterReply, StoreCredentials, StoreKind, StoreRecord},
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
-
-/// By volume: when the masters were asked last whether this node's replicas count (boot ns), and whether they do.
-pub(crate) type Counted = BTreeMap<VolumeId, (u64, bool)>;
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 /// While a question is under way, and after one without an answer, the masters are not asked again for so long. Each
 /// partition of a volume would ask.
 const UNHEARD_NS: u64 = 5_000_000_000;
 /// How long such a question may take. The partition's other background work waits meanwhile.
 pub(crate) const WORD_MAX: Duration = Duration::from_secs(1);
+
+/// The stores of the volumes that have a replica here.
+pub(crate) struct VolumeStores {
+    open: Mutex<BTreeMap<VolumeId, Arc<dyn ObjectStore>>>,
+    /// See [`super::MetanodeComponents::store`].
+    only: Option<Arc<dyn ObjectStore>>,
+    /// When the masters were asked last whether this node's replicas may delete objects (boot ns), and their answer.
+    counted: Mutex<BTreeMap<VolumeId, (u64, bool)>>,
+}
+
+impl VolumeStores {
+    pub(crate) fn new(only: Option<Arc<dyn ObjectStore>>) -> VolumeStores {
+        VolumeStores { open: Mutex::default(), only, counted: Mutex::default() }
+    }
+
+    fn get(&self, volume: VolumeId) -> Option<Arc<dyn ObjectStore>> {
+        self.open.lock().get(&volume).cloned()
+    }
+
+    pub(crate) fn put(&self, volume: VolumeId, store: Arc<dyn ObjectStore>) {
+        self.open.lock().insert(volume, store);
+    }
+
+    /// The next use asks the masters for the store again.
+    pub(crate) fn close(&self, volume: VolumeId) {
+        self.open.lock().remove(&volume);
+    }
+
+    /// Forgets all other volumes.
+    pub(crate) fn keep(&self, volumes: &BTreeSet<VolumeId>) {
+        self.open.lock().retain(|volume, _| volumes.contains(volume));
+        self.counted.lock().retain(|volume, _| volumes.contains(volume));
+    }
+}
 
 /// Gets newer keys of a volume's store.
 struct MasterKeys {
@@ -47,7 +83,7 @@ impl Metanode {
         record: &StoreRecord,
         secrets: &StoreCredentials,
     ) -> Result<Arc<dyn ObjectStore>, StoreError> {
-        if let Some(store) = &self.only_store {
+        if let Some(store) = &self.stores.only {
             return Ok(store.clone());
         }
         let keys = StoreKeys::new(secrets.clone(), self.clock.wall_ns());
@@ -57,7 +93,7 @@ impl Metanode {
 
     /// Store of a volume; asks the master when it is not known (after a restart, or after the store refused us).
     pub(crate) async fn store(&self, volume: VolumeId) -> FsResult<Arc<dyn ObjectStore>> {
-        if let Some(store) = self.stores.lock().get(&volume).cloned() {
+        if let Some(store) = self.stores.get(volume) {
             return Ok(store);
         }
         match self.master(MasterCall::StoreAccess(volume)).await {
@@ -66,7 +102,7 @@ impl Metanode {
                     tracing::warn!(%volume, %error, "object store cannot be opened");
                     FsError::Io
                 })?;
-                self.stores.lock().insert(volume, store.clone());
+                self.stores.put(volume, store.clone());
                 Ok(store)
             }
             Ok(_) => Err(FsError::Io),
@@ -106,7 +142,7 @@ impl Metanode {
         let lasts_ns =
             |counted| if counted { self.settings.object_grace_ms.saturating_mul(500_000) } else { UNHEARD_NS };
         {
-            let mut all = self.counted.lock();
+            let mut all = self.stores.counted.lock();
             if let Some((at, counted)) = all.get(&volume).copied()
                 && now.saturating_sub(at) < lasts_ns(counted)
             {
@@ -117,7 +153,7 @@ impl Metanode {
         let counted = tokio::time::timeout(WORD_MAX, self.drop_outlived(volume)).await.unwrap_or(false);
         // The answer is as old as the question.
         let at = if counted { now } else { self.clock.boot_ns() };
-        self.counted.lock().insert(volume, (at, counted));
+        self.stores.counted.lock().insert(volume, (at, counted));
         counted
     }
 
@@ -137,7 +173,7 @@ impl Metanode {
         let deleted = store.delete_each(&keys).await;
         if deleted.as_ref().map_or(true, |kept| kept.len() == keys.len()) {
             // The store may have been added anew: ask again next time.
-            self.stores.lock().remove(&volume);
+            self.stores.close(volume);
         }
         match &deleted {
             Err(error) => tracing::warn!(%volume, %error, objects = keys.len(), "dead objects cannot be deleted yet"),

@@ -13,7 +13,7 @@ use fusefs_types::{
     FsError, Hlc, Ino, PartitionId, SessionId,
     answered::{AnsweredBatch, BatchAnswer},
     auth::Principal,
-    ops::{DELEGATION_LEVEL, Envelope, Refusal},
+    ops::{DELEGATION_LEVEL, Envelope, NewNode, Refusal},
 };
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -89,9 +89,10 @@ impl Metanode {
         if answer.over.is_some() || answer.mark == u64::MAX {
             replica.delegation_over(delegation);
         }
-        let tight = self.room.is_short() || replica.is_inline_full() || replica.ask_with_answer(delegation);
+        let tight = self.is_tight(&replica) || replica.ask_with_answer(delegation);
+        let closed = self.spills(&replica, &NewNode::Directory);
         // The delegate sets its clock by this. The last command may be long ago.
-        Ok(BatchAnswer { tight, stamp: replica.stamp(Hlc(0)).max(answer.stamp), ..answer })
+        Ok(BatchAnswer { tight, closed, stamp: replica.stamp(Hlc(0)).max(answer.stamp), ..answer })
     }
 
     /// Has the log take the batch as far as possible until `end`. What is applied leaves the batch.

@@ -11,14 +11,12 @@ use fusefs_types::{
     txn::Internal,
 };
 use std::{sync::Arc, time::Duration};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// At most so many partitions of a node attach a new session ahead of need: each costs it and the masters a commit.
 const ATTACH_AHEAD_MAX: usize = 16;
 /// How long the first question of a session that is not known here waits for the masters' word on the session.
 const MASTERS_PATIENCE: Duration = Duration::from_millis(500);
-/// How long such questions are answered without it when no master has answered.
-const UNASKED: Duration = Duration::from_secs(5);
 
 impl Metanode {
     /// Makes the partition accept a session: the masters record it first (PROTOCOL 11). One attach at a time per
@@ -47,36 +45,25 @@ impl Metanode {
         session: SessionId,
         token: Token,
     ) -> Result<(), Refusal> {
-        if self.settings.planted.attaches_late || !self.asks_masters() {
+        if self.settings.planted.attaches_late || !self.sessions.asks_masters() {
             return Ok(());
         }
         match timeout(MASTERS_PATIENCE, self.attach(replica, session, token)).await {
             Ok(Ok(())) => {
-                *self.unasked.lock() = None;
+                self.sessions.note_masters(true);
                 replica.holders.lock().attached(session);
                 Ok(())
             }
             Ok(Err(r)) if matches!(r.error, FsError::Stale | FsError::Fenced) => {
-                *self.unasked.lock() = None;
+                self.sessions.note_masters(true);
                 Err(FsError::Fenced.into())
             }
             Ok(Err(r)) if r.error == FsError::NotLeader => Err(r),
             Ok(Err(_)) | Err(_) => {
-                *self.unasked.lock() = Some(Instant::now() + UNASKED);
+                self.sessions.note_masters(false);
                 Ok(())
             }
         }
-    }
-
-    /// Whether a read asks the masters about its session. When none answered last, one read looks now and then whether
-    /// they are back, and the others do not wait for it.
-    fn asks_masters(&self) -> bool {
-        let (mut unasked, now) = (self.unasked.lock(), Instant::now());
-        let asks = unasked.is_none_or(|until| until <= now);
-        if asks && let Some(until) = &mut *unasked {
-            *until = now + UNASKED;
-        }
-        asks
     }
 
     async fn ask_attach(&self, replica: &Replica, session: SessionId, token: Token) -> FsResult<Token> {
@@ -95,8 +82,7 @@ impl Metanode {
         let mut stopping = self.stopping();
         let led = self.all().into_iter().filter(|r| r.volume == volume && r.lead().is_ok());
         let attaching = async {
-            // The semaphore is never closed. All clients may mount at once, after a power cut.
-            let _turn = self.ahead.acquire().await;
+            let _turn = self.sessions.attach_turn().await;
             for replica in led.take(ATTACH_AHEAD_MAX) {
                 if let Err(refusal) = self.attach(&replica, session, token).await {
                     tracing::debug!(%session, partition = %replica.id, error = %refusal.error,

@@ -337,8 +337,15 @@ impl Metanode {
         }
         let (since, caught_up) = &self.opened;
         if !caught_up.load(Ordering::Relaxed) {
+            let is_unadopted =
+                |group: &fusefs_raft_host::Group<_>| group.is_member() && self.replica(group.spec().group).is_none();
+            if !self.host.loading_groups().is_empty() {
+                *since.lock() = tokio::time::Instant::now();
+                return "its replicas are being loaded".into();
+            }
             let behind = |r: &Arc<Replica>| r.group.status().stopped.is_none() && !r.group.caught_up();
-            if since.elapsed() < CATCH_UP_MAX && self.all().iter().any(behind) {
+            let is_early = since.lock().elapsed() < CATCH_UP_MAX;
+            if is_early && (self.all().iter().any(behind) || self.host.groups().iter().any(is_unadopted)) {
                 return "its replicas are catching up".into();
             }
             caught_up.store(true, Ordering::Relaxed);

@@ -14,5 +14,6 @@ mod points;
 mod read;
 mod reply;
 pub(crate) mod rpc;
+mod spill;
 pub(crate) mod stream;
 mod write;

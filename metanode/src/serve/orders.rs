@@ -55,7 +55,7 @@ impl Metanode {
             NodeCall::RestartReplica(group, replica) => self.restart_replica(group, replica).await,
             NodeCall::CountTree(group, question) => self.count_tree(group, question).await,
             NodeCall::Holders(group, ino) => self.holders(group, ino).await,
-            NodeCall::Loads => Ok(NodeReply::Loads(self.loads.list())),
+            NodeCall::Loads => Ok(NodeReply::Loads(self.sessions.loads.list())),
             NodeCall::Point(group, step) => self.point_step(group, step).await,
             NodeCall::SeedReplica(spec, seed) => self.seed_replica(spec, *seed).await,
             NodeCall::ObjectLives(group, after, limit) => self.object_lives(group, after, limit).await,
@@ -89,8 +89,8 @@ impl Metanode {
         }
         // A volume without a replica here needs no connections to its store.
         let here: BTreeSet<VolumeId> = self.all().iter().map(|r| r.volume).collect();
-        self.stores.lock().retain(|volume, _| here.contains(volume));
-        self.counted.lock().retain(|volume, _| here.contains(volume));
+        self.stores.keep(&here);
+        self.packing.forget(group, &self.problems);
         self.host.destroy_group(group, replica).await.map_err(|e| host_error(&e))?;
         if let Some(dir) = &self.blob_dir {
             let _ = std::fs::remove_dir_all(blob_path(dir, group, replica));
@@ -134,6 +134,8 @@ impl Metanode {
             "this node has as many as it may"
         } else if joins && self.room.is_short() {
             "this node is short of memory or disk"
+        } else if joins && !self.host.loading_groups().is_empty() {
+            "this node does not know yet how much memory its replicas take"
         } else {
             return Ok(());
         };
@@ -163,9 +165,7 @@ impl Metanode {
         let _changing = self.changing.lock().await;
         let here = self.admit_replica(&spec, joins)?;
         match self.open_store(spec.volume, &spec.store, &spec.credentials) {
-            Ok(store) => {
-                self.stores.lock().insert(spec.volume, store);
-            }
+            Ok(store) => self.stores.put(spec.volume, store),
             // Only background work needs it, and that asks the master again.
             Err(error) => tracing::warn!(volume = %spec.volume, %error, "object store cannot be opened"),
         }

@@ -18,8 +18,6 @@ use tokio::time::Instant;
 
 /// How often this node looks whether it reaches the leader, while it passes a request on.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Sessions kept for the next heartbeat; what does not fit waits for the one after it.
-const HEARD_MAX: usize = 4096;
 
 /// The sender of a request.
 struct Asker {
@@ -55,7 +53,7 @@ impl Metanode {
         let copy = (!envelope.relay.is_empty()).then(|| (envelope.clone(), write.clone()));
         let written = data_in(&write);
         let (result, busy) = timed(self.write(envelope, write)).await;
-        self.loads.add(asker.session, Some(written), (&result, busy));
+        self.sessions.loads.add(asker.session, Some(written), (&result, busy));
         match copy {
             Some((mut envelope, write)) if self.goes_on(&result, &envelope, key) => {
                 let leader = std::mem::take(&mut envelope.relay);
@@ -78,7 +76,7 @@ impl Metanode {
         }
         let copy = (!envelope.relay.is_empty()).then(|| (envelope.clone(), read.clone()));
         let (result, busy) = timed(self.read(envelope, partition, read)).await;
-        self.loads.add(asker.session, None, (&result, busy));
+        self.sessions.loads.add(asker.session, None, (&result, busy));
         match copy {
             Some((mut envelope, read)) if self.goes_on(&result, &envelope, key) => {
                 let leader = std::mem::take(&mut envelope.relay);
@@ -100,7 +98,7 @@ impl Metanode {
         let (asker, work) = (Asker::of(&envelope), work_in(&batch));
         let copy = (!envelope.relay.is_empty()).then(|| (envelope.clone(), batch.clone(), opened.clone()));
         let (result, busy) = timed(self.answered(envelope, partition, batch, opened)).await;
-        self.loads.add_batch(asker.session, work, (&result, busy));
+        self.sessions.loads.add_batch(asker.session, work, (&result, busy));
         match copy {
             Some((mut envelope, batch, opened)) if is_led_by(&result, &envelope.relay) => {
                 let leader = std::mem::take(&mut envelope.relay);
@@ -185,10 +183,7 @@ impl Metanode {
         if fenced || !matches!(highest, Some(Ok(token)) if asker.token >= token) {
             return 0;
         }
-        let mut heard = self.heard.lock();
-        if heard.len() < HEARD_MAX || heard.contains_key(&asker.session) {
-            heard.insert(asker.session, asker.token);
-        }
+        self.sessions.hear(asker.session, asker.token);
         limits::LEASE_MS as u32
     }
 }

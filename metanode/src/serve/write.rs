@@ -9,10 +9,10 @@ use crate::{
 use bytes::Bytes;
 use fusefs_meta_state::{Asked, InternalReply, WantedLock, WritePlan, level_of_write, session::Admission};
 use fusefs_types::{
-    FsError, Hlc, Ino, RangeKey, SessionId,
+    FsError, Hlc, Ino, SessionId,
     auth::Principal,
-    hooks, limits,
-    ops::{Caller, Envelope, NewNode, Refusal, RemoveXattr, Write, WriteReply},
+    cluster::Fill,
+    ops::{Caller, Create, Envelope, NewNode, Refusal, RemoveXattr, Write, WriteReply},
     txn::{Internal, TxnId},
 };
 use std::{
@@ -25,8 +25,6 @@ use tokio::{sync::SemaphorePermit, time::Instant};
 const REQUEST_MAX: Duration = Duration::from_secs(10);
 /// How long conflicts are retried here before the client hears of one.
 const CONFLICT_BUDGET: Duration = Duration::from_millis(500);
-/// Planted by tests: no directory is in the partition of its parent, however deep it is.
-const APART: &str = "directories-apart";
 
 /// A create of a file while it is under way: the creator holds the new inode open without ever asking to open it.
 struct CreateInFlight<'a>(Option<(&'a Replica, u64)>);
@@ -57,7 +55,10 @@ impl<'a> CreateInFlight<'a> {
     }
     fn settle(&mut self, result: &Result<WriteReply, Refusal>) {
         let ino = match result {
-            Ok(WriteReply::Created { attr, .. }) => Some(attr.ino),
+            // Another partition keeps track of an inode that it has.
+            Ok(WriteReply::Created { attr, .. }) => {
+                Some(attr.ino).filter(|ino| self.0.is_some_and(|(replica, _)| replica.shared.owns((*ino).into())))
+            }
             _ => None,
         };
         self.end(ino, matches!(result, Err(r) if r.error == FsError::Unavailable));
@@ -188,7 +189,10 @@ impl Metanode {
                 Err(r) if r.error == FsError::FingerprintMismatch => {
                     return mismatch(&replica, &caller, &write).await;
                 }
-                other => return other,
+                other => {
+                    let Write::Create(x @ Create { node: NewNode::File, .. }) = &write else { return other };
+                    return self.open_spilled(&replica, (&envelope, session), x, other).await;
+                }
             }
         }
     }
@@ -221,38 +225,30 @@ impl Metanode {
             return if refusal.error == FsError::WouldBlock { Ok(kept_back(wanted)) } else { Err(refusal) };
         }
         let _staged = if running.is_none() { self.staging_turn(replica, caller, write).await? } else { None };
+        let spill_to = if running.is_none() { self.spill(replica, write, plan).await } else { None };
         if running.is_none()
-            && let Err(error) = self.room.admit(write)
+            && let Err(error) = self.room.admit(write, self.advice.fill(replica.id), spill_to.is_some())
         {
             let room = error == FsError::NoSpace;
             return Err(if room { refuse(replica, caller, write, error).await } else { error.into() });
         }
         let delegates = matches!(write, Write::Delegate(_) | Write::DelegateEmpty(_));
-        if running.is_none() && delegates && (replica.is_ahead() || replica.is_inline_full()) {
+        if running.is_none() && delegates && (replica.is_ahead() || self.is_tight(replica)) {
             // The delegate's time would run away from the partition's, and each of its answers be wrong; or it would
-            // bring more bytes. After this error it asks for no directory here for a while.
+            // bring more than there is room for. After this error it asks for no directory here for a while.
             return Err(refuse(replica, caller, write, FsError::NoSpace).await);
         }
-        let is_mkdir = matches!(write, Write::Create(x) if x.node == NewNode::Directory);
-        let plan = if is_mkdir && hooks::planted(APART) { WritePlan::MaySpill { depth: 0 } } else { plan };
-        let spill_to = match plan {
-            WritePlan::Local => {
-                let begun = Instant::now();
-                let result = replica.client(caller.clone(), write.clone(), envelope.hlc).await;
-                self.staging.committed(caller.session, begun);
-                if matches!(&result, Err(r) if r.error == FsError::UseObject) {
-                    return Err(refuse_staging(replica, caller, write).await); // `apply` stores no refusal
-                }
-                wanted.iter().for_each(|wanted| replica.lock_tried(wanted, &result));
-                result.iter().for_each(|reply| replica.candidates.lock().written(write, reply, replica.boot_ms()));
-                return result;
+        if spill_to.is_none() && plan != WritePlan::Transaction {
+            let begun = Instant::now();
+            let result = replica.client(caller.clone(), write.clone(), envelope.hlc).await;
+            self.staging.committed(caller.session, begun);
+            if matches!(&result, Err(r) if r.error == FsError::UseObject) {
+                return Err(refuse_staging(replica, caller, write).await); // `apply` stores no refusal
             }
-            WritePlan::Transaction => None,
-            WritePlan::MaySpill { depth } => match self.spill(replica, depth).await {
-                None => return replica.client(caller.clone(), write.clone(), envelope.hlc).await,
-                Some(key) => Some(key),
-            },
-        };
+            wanted.iter().for_each(|wanted| replica.lock_tried(wanted, &result));
+            result.iter().for_each(|reply| replica.candidates.lock().written(write, reply, replica.boot_ms()));
+            return result;
+        }
         ReplicaCounters::add(&replica.counters.transactions);
         let begin = Internal::TxnBegin { caller: caller.clone(), write: write.clone(), spill_to };
         let begun = {
@@ -264,6 +260,16 @@ impl Metanode {
             InternalReply::Begun(txn) => self.await_reply(replica, caller, txn, end).await,
             _ => Err(FsError::Io.into()),
         }
+    }
+
+    /// Whether a partition has no room for what delegates would bring, or puts new files elsewhere, which they cannot.
+    pub(super) fn is_tight(&self, replica: &Replica) -> bool {
+        self.is_short(replica) || replica.is_inline_full() || self.spills(replica, &NewNode::File)
+    }
+
+    /// Whether this node, or another one with a replica of the partition, refuses growth.
+    fn is_short(&self, replica: &Replica) -> bool {
+        self.room.is_short() || self.fill(replica) >= Fill::Full
     }
 
     /// Admits or refuses a mutation that is staged. Others need no turn.
@@ -278,7 +284,7 @@ impl Metanode {
         }
         let inline = replica.group.read(|m| m.partition().map(|p| p.usage().inline_bytes))?;
         let load = StagedLoad { staged: replica.shared.staged(), inline };
-        if !self.room.is_short()
+        if !self.is_short(replica)
             && self.staging.is_bearable(caller.session)
             && let Some(turn) = self.staging.admit(write.inline_bytes(), load).await
         {
@@ -307,30 +313,5 @@ impl Metanode {
             Ok(Ok(result)) => Ok(result?),
             Ok(Err(_)) | Err(_) => Err(FsError::Unavailable.into()),
         }
-    }
-
-    /// Where a new directory goes; None = here (PROTOCOL 21).
-    async fn spill(self: &Arc<Self>, replica: &Replica, depth: u8) -> Option<RangeKey> {
-        if depth > limits::SPILL_DEPTH_MAX {
-            return None;
-        }
-        if self.maps.get(replica.volume).is_none() {
-            let _ = self.refresh_map(replica.volume).await;
-        }
-        let map = self.maps.get(replica.volume)?;
-        let mut choices: Vec<_> =
-            map.partitions.iter().filter(|p| p.id != replica.id || !hooks::planted(APART)).collect();
-        // Once logged, the choice stays: a directory in a partition that is down would wait for it.
-        while !choices.is_empty() {
-            let chosen = choices.swap_remove((self.rng.next_u64() % choices.len() as u64) as usize);
-            if chosen.id == replica.id {
-                return None;
-            }
-            let Some(key) = chosen.ranges.last().map(|r| r.start) else { continue };
-            if self.reachable(chosen, key).await {
-                return Some(key);
-            }
-        }
-        None
     }
 }

@@ -1,6 +1,6 @@
 //! Keeps staging from delaying the mutations of sessions that stage nothing, the *bystanders*. Pure.
 //!
-//! All groups of a node share one log, so staged bytes delay everybody; how much depends on the disk. This estimates
+//! All groups of a node share one log, so staged bytes delay them all; how much depends on the disk. This estimates
 //! the p99 of the bystanders' commit latency while nothing is staged, and suspends staging while more than one in 200
 //! of their commits takes twice as long beside it.
 

@@ -86,7 +86,7 @@ impl DefragmentPass<'_> {
         self.replica.group.read(|m| m.partition().map(|p| window.retain(|e| !p.is_shared(e, floor))))?;
         let extents = to_rewrite(&window);
         // A turn for each window: a large file takes hours, and compaction must go on meanwhile.
-        let _turn = self.node.packing_turn(true).await;
+        let _turn = self.node.packing.turn(true).await;
         all_follow(self.replica).await?; // the pack would be refused after its upload
         for extent in &extents {
             self.pack.add(PackedExtent { ino, extent: *extent }).await?;

@@ -40,17 +40,22 @@ impl Metanode {
         self.problems.note(problems::SPACE, "", lack.map(text));
     }
 
-    /// Takes replicas into service that the host has started again.
+    /// Takes replicas into service that the host has loaded, or started again.
     async fn readopt(self: &Arc<Self>) {
         let _changing = self.changing.lock().await;
+        let mut loaded = Vec::new();
         for group in self.host.groups() {
             let old = self.replica(group.spec().group);
-            if group.is_member() && !old.as_ref().is_some_and(|old| old.group.same(&group)) {
-                if let Some(old) = old {
+            let runs = group.is_member() && !self.host.is_loading(group.spec().group);
+            match old {
+                Some(old) if runs && !old.group.same(&group) => {
                     old.stop.cancel();
+                    self.adopt(group);
                 }
-                self.adopt(group);
+                None if runs => loaded.push(group),
+                _ => {}
             }
         }
+        self.adopt_late(loaded).await;
     }
 }

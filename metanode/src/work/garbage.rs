@@ -45,6 +45,7 @@ impl Metanode {
             let Ok(term) = replica.lead() else {
                 self.forget_dead(&replica);
                 staged.follow();
+                self.packing.forget(replica.id, &self.problems);
                 continue;
             };
             rounds.enter(term);

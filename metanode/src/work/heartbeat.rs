@@ -14,12 +14,17 @@ use tokio::time::Instant;
 
 /// Longest reason of a stopped replica in a heartbeat.
 const FAILED_CHARS_MAX: usize = 200;
-/// Orders that this metanode knows: those of moves, and secrets with limits ([`Heartbeat::orders`]).
-const ORDERS: u32 = 2;
+/// Orders that this metanode knows: those of moves, secrets with limits, and advice ([`Heartbeat::orders`]).
+const ORDERS: u32 = 3;
 
 /// To count the bytes on the disk takes some system calls for each replica. So a node with more replicas than this
 /// does it only with each second heartbeat, with twice as many with each third, and so on.
 const REPLICAS_PER_BEAT: usize = 50;
+
+/// While its memory grows by this part of the limit per period, a node reports [`HURRY_TIMES`] as often. Otherwise a
+/// small one would pass several marks between two measurements.
+const HURRY_PART: u64 = 100;
+const HURRY_TIMES: u32 = 5;
 
 /// Bytes in the data directory, as counted so many heartbeats ago.
 #[derive(Default)]
@@ -36,7 +41,7 @@ impl Metanode {
     pub async fn report(self: Arc<Self>, addr: String) -> Result<(), StartError> {
         let mut stopping = self.stopping();
         let period = Duration::from_millis(self.settings.heartbeat_ms.max(10));
-        let mut next = Instant::now();
+        let (mut next, mut pause) = (Instant::now(), period);
         let (mut known, mut silent) = (false, false);
         let (mut addresses, mut disk) = (1, DiskUse::default());
         loop {
@@ -45,12 +50,17 @@ impl Metanode {
                 _ = stopping.wait_for(|s| *s) => return Ok(()),
                 () = tokio::time::sleep_until(next) => {}
             }
-            next = Instant::now() + period;
+            let (begun, before) = (Instant::now(), self.room.figures().memory);
             let call = if known {
                 MasterCall::Heartbeat(self.beat(addresses, &mut disk).await)
             } else {
                 MasterCall::Register(node_record(&self.settings, self.identity.node, &addr))
             };
+            let grown = self.room.figures().memory.saturating_sub(before);
+            let grown = if pause < period { grown.saturating_mul(HURRY_TIMES.into()) } else { grown };
+            let is_fast = self.settings.memory > 0 && grown > self.settings.memory / HURRY_PART;
+            pause = if is_fast { period / HURRY_TIMES } else { period };
+            next = begun + pause;
             let result = self.master(call).await;
             match &result {
                 Ok(MasterReply::Registered(cluster)) if *cluster != self.identity.cluster => {
@@ -68,7 +78,7 @@ impl Metanode {
                     self.moved(nodes);
                     addresses = *digest;
                 }
-                Ok(_) if silent => tracing::info!("the masters answer again"),
+                Ok(MasterReply::Advice(advice)) => self.advice.take(advice),
                 Err(e) if e.error == FsError::NotFound => known = false,
                 Err(e)
                     if matches!(e.error, FsError::Unauthenticated | FsError::WrongCluster)
@@ -79,6 +89,9 @@ impl Metanode {
                 }
                 Err(e) if !silent => tracing::warn!(error = %e.error, message = %e.message, "heartbeat refused"),
                 _ => {}
+            }
+            if silent && result.is_ok() {
+                tracing::info!("the masters answer again");
             }
             silent = result.is_err();
         }
@@ -98,9 +111,10 @@ impl Metanode {
         let mut replicas: Vec<ReplicaReport> = Vec::new();
         for replica in self.all() {
             let status = replica.group.status();
-            let figures =
-                |p: &fusefs_meta_state::Partition| (p.usage(), p.inos_left(), p.content_digest(), p.dead_bytes());
-            let (usage, inos_left, content, dead_bytes) =
+            let figures = |p: &fusefs_meta_state::Partition| {
+                (p.usage(), p.inos_left(), p.content_digest(), p.dead_bytes(), p.memory())
+            };
+            let (usage, inos_left, content, dead_bytes, memory) =
                 replica.group.read(|m| m.partition().map(figures).unwrap_or_default());
             let (received, expected) = replica.group.incoming();
             replicas.push(ReplicaReport {
@@ -122,9 +136,10 @@ impl Metanode {
                 delegations: if status.is_leader { replica.delegation_counts() } else { Default::default() },
                 content,
                 dead_bytes,
+                memory,
             });
         }
-        for (spec, failed) in self.host.failed_groups() {
+        for (spec, failed) in self.host.failed_groups().into_iter().chain(self.host.loading_groups()) {
             replicas.push(ReplicaReport {
                 partition: spec.group,
                 replica: spec.replica,
@@ -145,7 +160,7 @@ impl Metanode {
             replicas,
             faults: self.problems.list(),
             addresses,
-            sessions: std::mem::take(&mut *self.heard.lock()).into_iter().collect(),
+            sessions: self.sessions.take_heard(),
             orders: ORDERS,
             zone: self.settings.zone.clone(),
         }
@@ -158,9 +173,9 @@ impl Metanode {
         let all = self.all();
         let bytes = |p: &fusefs_meta_state::Partition| p.memory();
         let state: u64 = all.iter().map(|r| r.group.read(|m| m.partition().map(bytes).unwrap_or_default())).sum();
-        let used = memory_used(self.settings.data_dir.as_os_str().is_empty());
-        self.room.measure(used, state, self.settings.memory, &self.problems);
-        used
+        let resident = memory_used(self.settings.data_dir.as_os_str().is_empty());
+        self.room.measure(resident, state, self.settings.memory, &self.problems);
+        self.room.figures().memory
     }
 }
 

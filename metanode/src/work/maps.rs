@@ -86,7 +86,7 @@ impl Metanode {
 
     /// Volumes that have a replica here, also one that could not be opened.
     fn volumes(&self) -> BTreeSet<VolumeId> {
-        let failed = self.host.failed_groups();
+        let failed = [self.host.failed_groups(), self.host.loading_groups()].concat();
         let labels = failed.iter().filter_map(|(spec, _)| Label::decode(&spec.label));
         self.all().iter().map(|r| r.volume).chain(labels.map(|label| label.volume())).collect()
     }

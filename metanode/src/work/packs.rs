@@ -17,7 +17,7 @@ use fusefs_meta_state::{
 };
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, ObjectId, ReplicaId, Source,
-    cluster::MasterCall,
+    cluster::{Fill, MasterCall},
     command::Body,
     limits,
     ops::PartitionUsage,
@@ -25,8 +25,10 @@ use fusefs_types::{
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use tokio::{sync::SemaphorePermit, task::JoinHandle, time::Instant};
+use tokio::{task::JoinHandle, time::Instant};
 
+/// Inline bytes that a partition keeps once it is not open: a volume may have hundreds of these.
+const CLOSED_INLINE_BYTES: u64 = 16 << 20;
 /// Dead bytes that are worth looking for: so many,
 const WASTE_MIN: u64 = 64 << 20;
 /// and more than this part of the living ones.
@@ -61,9 +63,10 @@ struct PackRules {
 }
 
 impl PackRules {
-    fn of(settings: &MetanodeSettings) -> PackRules {
+    fn of(settings: &MetanodeSettings, fill: Fill) -> PackRules {
+        let inline_most = if fill == Fill::Open { limits::PACK_ABOVE_BYTES } else { CLOSED_INLINE_BYTES };
         PackRules {
-            inline_most: settings.planted.pack_above.unwrap_or(limits::PACK_ABOVE_BYTES),
+            inline_most: settings.planted.pack_above.unwrap_or(inline_most),
             waste_min: settings.planted.waste_min.unwrap_or(WASTE_MIN),
             pause_min: pause_min(settings),
         }
@@ -151,21 +154,18 @@ impl Metanode {
             ..p.usage()
         };
         let usage = replica.group.read(|m| m.partition().map(living).unwrap_or_default());
-        let Some(aim) = packing.walks.begin(&usage, &PackRules::of(&self.settings), now) else { return };
+        let Some(aim) = packing.walks.begin(&usage, &PackRules::of(&self.settings, self.fill(replica)), now) else {
+            return;
+        };
         let (node, own, stopped) = (self.clone(), replica.clone(), packing.stopped.clone());
         packing.task = Some(self.spawn_packing(replica, async move {
-            let _turn = node.packing_turn(aim == Aim::Sparse).await;
+            let _turn = node.packing.turn(aim == Aim::Sparse).await;
             node.shares_store(own.volume).await?;
             match aim {
                 Aim::Inline(most) => node.pack_inline(&own, until, most, &stopped).await,
                 Aim::Sparse => node.pack_sparse(&own, until).await,
             }
         }));
-    }
-
-    /// Waits until this node lets one more partition pack.
-    pub(super) async fn packing_turn(&self, reads_objects: bool) -> Option<SemaphorePermit<'_>> {
-        self.packing[usize::from(reads_objects)].acquire().await.ok() // it is never closed
     }
 
     /// Runs work that makes packs, until the replica or the node stops.

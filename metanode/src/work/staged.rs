@@ -66,6 +66,9 @@ impl Metanode {
             return;
         }
         let staged = replica.shared.staged();
+        if staged == 0 {
+            self.packing.forget(replica.id, &self.problems);
+        }
         let (until, pause) = if staged > self.staging.per_partition / HURRY_PART {
             (Hlc(u64::MAX), Duration::from_millis(PAUSE_MIN_MS.0))
         } else {
@@ -76,9 +79,10 @@ impl Metanode {
         let Some(scope) = passes.begin(staged, knows_files, pause, Instant::now()) else { return };
         let (node, own) = (self.clone(), replica.clone());
         passes.task = Some(self.spawn_packing(replica, async move {
-            let _turn = node.packing_turn(false).await;
+            let _turn = node.packing.turn(false).await;
             let known = own.candidates.lock().take_staged();
             let done = node.staged_pass(&own, scope, &known, until).await;
+            node.packing.ended(own.id, done, &node.problems);
             if done.is_err() {
                 own.candidates.lock().note_staged(known);
             }

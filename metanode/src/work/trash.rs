@@ -2,7 +2,7 @@
 //! lacks room.
 
 use crate::{node::Metanode, replica::Replica};
-use fusefs_types::{Hlc, limits, ops::Refusal, txn::Internal};
+use fusefs_types::{Hlc, cluster::Fill, limits, ops::Refusal, txn::Internal};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -55,7 +55,9 @@ impl Metanode {
         let (names, usage) = replica.group.read(|m| m.partition().map(|p| (p.names_in_trash(), p.usage())))?;
         let room = self.room.figures();
         let full = |used: u64, most: u64| most > 0 && used.saturating_mul(100) >= most.saturating_mul(FULL);
-        let short = full(room.memory, room.memory_limit) || full(usage.inline_bytes, limits::INLINE_BUDGET_BYTES);
+        let short = self.fill(replica) >= Fill::Full
+            || full(room.memory, room.memory_limit)
+            || full(usage.inline_bytes, limits::INLINE_BUDGET_BYTES);
         if !short || names == 0 {
             return Ok(());
         }

@@ -72,6 +72,7 @@ fn answer(a: &BatchAnswer) -> pb::BatchAnswer {
         stamp: a.stamp.0,
         numbers: numbers(&a.numbers),
         tight: a.tight,
+        closed: a.closed,
         conflicts: a.conflicts,
     }
 }
@@ -87,6 +88,7 @@ fn from_answer(a: pb::BatchAnswer) -> FsResult<BatchAnswer> {
         stamp: Hlc(a.stamp),
         numbers: from_numbers(a.numbers)?,
         tight: a.tight,
+        closed: a.closed,
         conflicts: a.conflicts,
     })
 }

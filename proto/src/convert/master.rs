@@ -7,6 +7,7 @@ mod moves;
 mod overview;
 mod parts;
 mod publish;
+mod room;
 mod tokens;
 pub use long::{ask, join, responses, whole};
 pub use masters::*;
@@ -100,6 +101,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::ProveNode(proof) => Call::ProveNode(proof.clone()),
         MasterCall::RecoverPartition(p, node) => Call::RecoverPartition(replica_on(*p, node)),
         MasterCall::RestartReplica(p, node) => Call::RestartReplica(replica_on(*p, node)),
+        MasterCall::SetPartitions(v, n) => Call::SetPartitions(pb::SetPartitions { volume: v.clone(), partitions: *n }),
         MasterCall::SetTrash(v, s) => Call::SetTrash(pb::SetTrash { volume: v.clone(), seconds: *s }),
         MasterCall::Overview => Call::Overview(pb::Empty {}),
         MasterCall::SetStoreSts(store, sts) => Call::SetStoreSts(set_store_sts(store, sts.clone())),
@@ -182,6 +184,7 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::ProveNode(proof) => MasterCall::ProveNode(text(proof)?),
         Call::RecoverPartition(r) => MasterCall::RecoverPartition(PartitionId(r.partition), text(r.node)?),
         Call::RestartReplica(r) => MasterCall::RestartReplica(PartitionId(r.partition), text(r.node)?),
+        Call::SetPartitions(s) => MasterCall::SetPartitions(text(s.volume)?, s.partitions),
         Call::SetTrash(s) => MasterCall::SetTrash(text(s.volume)?, s.seconds),
         Call::Overview(_) => MasterCall::Overview,
         Call::SetStoreSts(s) => {
@@ -219,6 +222,7 @@ fn reply_to_wire(reply: &MasterReply) -> Reply {
     match reply {
         MasterReply::Ok => Reply::Ok(pb::Empty {}),
         MasterReply::Addresses(nodes, digest) => Reply::Addresses(addresses(nodes, *digest)),
+        MasterReply::Advice(a) => Reply::Advice(room::advice(a)),
         MasterReply::Registered(c) => {
             Reply::Registered(id128(c.0).unwrap_or(crate::common::v1::Id128 { hi: 0, lo: 0 }))
         }
@@ -283,6 +287,7 @@ fn from_reply(reply: Reply) -> FsResult<MasterReply> {
             let (nodes, digest) = from_addresses(a)?;
             MasterReply::Addresses(nodes, digest)
         }
+        Reply::Advice(a) => MasterReply::Advice(room::from_advice(a)?),
         Reply::Registered(c) => MasterReply::Registered(cluster(Some(c))),
         Reply::Info(i) => MasterReply::Info(from_cluster_info(i)?),
         Reply::Store(s) => MasterReply::Store(from_store_record(s)?),

@@ -11,6 +11,7 @@ pub mod image;
 pub mod journaled;
 pub mod lock;
 pub mod look;
+mod make;
 pub mod master;
 pub mod node;
 pub mod ops;

@@ -4,7 +4,7 @@ use super::{
     answered, check,
     common::{self, from_inos, inos, need},
     data::{self, from_name},
-    ops, quota, trash,
+    make, ops, quota, trash,
 };
 use crate::metanode::v1 as pb;
 use bytes::Bytes;
@@ -73,6 +73,15 @@ pub fn part(p: &TxnPart) -> pb::Part {
                 default_acl: default_acl.clone(),
             })
         }
+        TxnPart::MakeFile { near, node, mode, uid, gid, project, default_acl } => P::MakeFile(pb::MakeFilePart {
+            near: Some(common::range_key(*near)),
+            node: make::node(node),
+            mode: u32::from(*mode),
+            uid: *uid,
+            gid: *gid,
+            project: *project,
+            default_acl: default_acl.clone(),
+        }),
         TxnPart::AddLink { ino } => P::AddLink(one(ino)),
         TxnPart::DropLink { ino } => P::DropLink(one(ino)),
         TxnPart::RemoveDirectory { ino } => P::RemoveDirectory(one(ino)),
@@ -123,16 +132,8 @@ pub fn from_part(p: pb::Part) -> FsResult<TxnPart> {
             uid: w.uid,
             gid: w.gid,
         },
-        P::MakeDirectory(m) => TxnPart::MakeDirectory {
-            near: common::from_range_key(m.near)?,
-            parent: Ino(m.parent),
-            mode: data::from_mode(m.mode)?,
-            uid: m.uid,
-            gid: m.gid,
-            depth: u8::try_from(m.depth).map_err(|_| FsError::Invalid)?,
-            project: m.project,
-            default_acl: data::from_xattr_value(m.default_acl)?,
-        },
+        P::MakeDirectory(m) => make::from_directory(m)?,
+        P::MakeFile(m) => make::from_file(m)?,
         P::AddLink(i) => TxnPart::AddLink { ino: Ino(i.ino) },
         P::DropLink(i) => TxnPart::DropLink { ino: Ino(i.ino) },
         P::RemoveDirectory(i) => TxnPart::RemoveDirectory { ino: Ino(i.ino) },

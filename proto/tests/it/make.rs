@@ -42,7 +42,7 @@ impl Make {
     pub const READS: usize = 17;
     pub const READ_REPLIES: usize = 16;
     pub const INTERNALS: usize = 30;
-    pub const PARTS: usize = 12;
+    pub const PARTS: usize = 13;
     pub const NODE_CALLS: usize = 21;
     pub const NODE_REPLIES: usize = 13;
     pub const SERVER_EVENTS: usize = 6;
@@ -444,6 +444,7 @@ impl Make {
             stamp: self.hlc(),
             numbers: self.numbers(),
             tight: self.bool(),
+            closed: self.bool(),
             conflicts: self.u32(),
         }
     }
@@ -648,7 +649,16 @@ impl Make {
                 TxnPart::Whiteout { parent, name, child: ino, kind, uid: self.u32(), gid: self.u32() }
             }
             10 => TxnPart::Discard { ino, parent, name: self.name(), directory: self.bool() },
-            _ => TxnPart::Recall { id: self.removed_id(), uid: self.u32(), parent },
+            11 => TxnPart::Recall { id: self.removed_id(), uid: self.u32(), parent },
+            _ => TxnPart::MakeFile {
+                near: self.key(),
+                node: if self.bool() { NewNode::File } else { NewNode::Symlink(self.name().bytes().clone()) },
+                mode: self.mode(),
+                uid: self.u32(),
+                gid: self.u32(),
+                project: self.u32(),
+                default_acl: self.bytes(0, 40),
+            },
         }
     }
     pub fn txn_message(&mut self, part: usize) -> TxnMessage {

@@ -7,6 +7,7 @@
 
 mod cluster;
 mod gray;
+mod growth;
 mod judge;
 mod masters;
 mod points;
@@ -67,11 +68,14 @@ pub const MOVES: [&str; 6] = [
     "volumes with one replica more",
 ];
 
-/// Plays one seed. `with_points`: backups and snapshots are made all the time, and are checked at the end.
+/// Plays one seed. `with_points`: backups and snapshots are made all the time, and are checked at the end. With
+/// [`Planted::files_apart`] the volume also gains partitions.
 pub async fn play(seed: u64, planted: Planted, with_points: bool) -> Result<SimOutcome, String> {
     let cluster = MoveCluster::new(seed, planted).await?;
     let (begun, story) = (Instant::now(), Story { rng: SimRng::new(seed ^ 0x5707), cluster: cluster.clone() });
-    let history = story.history(seed, with_points);
+    let history = Box::pin(story.history(seed, with_points)); // it is too large for several copies on the stack
+    let history =
+        async { if planted.files_apart { growth::beside(&cluster, seed, history).await } else { history.await } };
     let result = if with_points { points::beside(&cluster, seed, history).await } else { history.await };
     cluster.end();
     cluster.net.counts.more("simulated seconds", begun.elapsed().as_secs());

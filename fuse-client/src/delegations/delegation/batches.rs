@@ -82,7 +82,8 @@ impl DelegationState {
 
     /// The partition has answered a batch.
     pub(in crate::delegations) fn answered(&mut self, sent: &SentBatch, answer: &BatchAnswer, now: Now) -> Outcome {
-        let mut out = Outcome { tight: answer.tight, conflicts: answer.conflicts, ..Outcome::default() };
+        let mut out =
+            Outcome { tight: answer.tight, closed: answer.closed, conflicts: answer.conflicts, ..Outcome::default() };
         (self.sent_ms, self.heard_ms) = (None, self.heard_ms.max(sent.at.ms));
         if answer.over.is_none() {
             self.trusted_ns = self.trusted_ns.max(trust_from(sent.at));

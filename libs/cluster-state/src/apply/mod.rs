@@ -2,6 +2,7 @@
 //! that a rejection has changed nothing.
 
 mod clones;
+mod growth;
 mod moves;
 mod points;
 mod publish;
@@ -80,6 +81,7 @@ impl ClusterState {
             ClusterCommand::SetTrash((volume, seconds)) => self.set_trash(*volume, *seconds),
             ClusterCommand::SetSts((store, sts)) => self.set_sts(*store, sts.as_ref()),
             ClusterCommand::Backup(command) => self.backup(command),
+            ClusterCommand::Growth(command) => self.grow(command),
         }
     }
 

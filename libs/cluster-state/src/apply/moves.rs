@@ -50,7 +50,7 @@ impl ClusterState {
         Ok(ClusterOutcome::Move(started))
     }
 
-    fn number_replica(&mut self) -> ReplicaId {
+    pub(super) fn number_replica(&mut self) -> ReplicaId {
         self.next_replica += 1;
         ReplicaId(self.next_replica - 1)
     }
@@ -59,7 +59,8 @@ impl ClusterState {
         let Some(p) = self.partitions.get(&c.partition) else {
             return reject(FsError::NotFound, format!("no partition {}", c.partition));
         };
-        let ready = self.volumes.get(&p.volume).is_some_and(|v| v.state == VolumeState::Ready);
+        let ready =
+            self.volumes.get(&p.volume).is_some_and(|v| v.state == VolumeState::Ready) && !self.is_pending(p.id);
         if ready && c.why == MoveReason::Recovery {
             return self.start_recovery(c);
         }

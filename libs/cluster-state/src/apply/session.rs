@@ -72,6 +72,10 @@ impl ClusterState {
     }
 
     pub(super) fn attach_session(&mut self, c: &Attach) -> Applied {
+        // It may be given up, and then could never confirm the session's end.
+        if self.is_pending(c.partition) {
+            return reject(FsError::Unavailable, "the partition is not in its volume's map yet");
+        }
         let volume = self.partitions.get(&c.partition).map(|p| p.volume);
         if let Some(s) = self.sessions.get(&c.session).filter(|s| s.token.attach != c.token.attach) {
             self.check_attach(s.volume, c.token)?;

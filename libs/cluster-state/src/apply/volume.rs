@@ -17,7 +17,7 @@ pub fn ino_range(n: u64) -> KeyRange {
 }
 
 /// Most ranges of one volume: inode numbers stay below 2^63.
-const RANGES_MAX: u64 = (1 << 63) / limits::RANGE_INOS;
+pub(super) const RANGES_MAX: u64 = (1 << 63) / limits::RANGE_INOS;
 
 impl ClusterState {
     /// The volume of that name if it was asked for with the same parameters; a rejection if with others; None if the
@@ -131,7 +131,7 @@ impl ClusterState {
         self.shape_like_seed(id);
     }
 
-    fn doom_partitions(&mut self, partitions: &[PartitionId]) {
+    pub(super) fn doom_partitions(&mut self, partitions: &[PartitionId]) {
         for id in partitions {
             let Some(p) = self.partitions.remove(id) else { continue };
             for (replica, node) in p.members {
@@ -221,6 +221,7 @@ impl ClusterState {
             v.state = VolumeState::Deleting;
         }
         self.note_deletion(id);
+        self.stop_growth(id);
         for session in open {
             self.end_session(&EndSession { session, token: None, leftovers: 0, at_ns: c.at_ns })?;
         }

@@ -11,7 +11,10 @@ use crate::{
     placement::{self, Spot},
     record::{Move, MoveReason, Partition},
 };
-use fusefs_types::{NodeId, ReplicaId, cluster::VolumeState};
+use fusefs_types::{
+    NodeId, ReplicaId,
+    cluster::{TAKES_PERCENT, VolumeState},
+};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -103,9 +106,11 @@ impl<'a> Survey<'a> {
         given.max_by_key(|(key, _)| *key).map(|(_, spread)| spread)
     }
 
-    /// Whether a metanode can take a replica without bringing those of its partition closer together.
-    fn takes(&self, p: &Partition, old: ReplicaId, to: NodeId) -> bool {
-        let fits = self.state.node(to).is_some_and(|node| self.fits(p, node));
+    /// Whether a metanode can take a replica without getting short of memory, and without bringing those of its
+    /// partition closer together.
+    pub(super) fn takes(&self, p: &Partition, old: ReplicaId, to: NodeId) -> bool {
+        let stays_light = |node| self.percent_with(node, self.memory(p)) < TAKES_PERCENT;
+        let fits = self.state.node(to).is_some_and(|node| stays_light(node) && self.fits(p, node));
         fits && self.crowding(p, Some((old, to))) <= self.crowding(p, None)
     }
 

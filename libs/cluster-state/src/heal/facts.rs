@@ -31,6 +31,10 @@ pub struct HealFacts {
     /// By partition: bytes of its checkpoint and its feature level. Absent: partitions without a leader, and `foreign`
     /// ones.
     pub led: BTreeMap<PartitionId, (u64, u32)>,
+    /// Memory that the states of these take, if their leaders say it.
+    pub memory: BTreeMap<PartitionId, u64>,
+    /// Replicas may leave metanodes that are short of memory.
+    pub relieves: bool,
     /// Partitions whose groups have other members than the masters know. They are left alone.
     pub foreign: BTreeSet<PartitionId>,
     /// Partitions whose replicas differ. None of these is taken away before it is known which one is right.

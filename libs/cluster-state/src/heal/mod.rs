@@ -6,6 +6,7 @@ mod even;
 mod facts;
 mod lead;
 mod recover;
+mod relief;
 mod step;
 mod survey;
 
@@ -24,7 +25,10 @@ use crate::{
     record::{Move, MoveReason, Partition, Volume},
 };
 use fusefs_types::{NodeId, ReplicaId, VolumeId, cluster::VolumeState};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 use survey::{Need, Survey};
 
 const CUT: &str = "half of the metanodes or more are unresponsive, so no replica moves: this looks like a network \
@@ -52,7 +56,8 @@ pub fn plan(state: &ClusterState, now_ns: u64, facts: &HealFacts, settings: &Hea
     let survey = Survey::new(state, facts, settings.grace_ms);
     let ready = state.volumes().filter(|v| v.state == VolumeState::Ready);
     let mut needs: Vec<Need<'_>> = ready.flat_map(|v| survey.needs(v)).collect();
-    needs.sort_by_key(|n| (n.spare, n.why, n.partition.id));
+    // Large ones first: small ones would scatter over the room that they need.
+    needs.sort_by_key(|n| (n.spare, n.why, Reverse(survey.memory(n.partition)), n.partition.id));
     let cut = survey.looks_cut();
     let running = survey.awaited();
     let free = (settings.moves_max as usize).saturating_sub(running.len());
@@ -77,8 +82,12 @@ pub fn plan(state: &ClusterState, now_ns: u64, facts: &HealFacts, settings: &Hea
     }
     // Repairs come first, also those that cannot begin now.
     let idle = !cut && free > 0 && plan.start.is_empty() && plan.waits.is_empty();
-    if idle && let Some(s) = survey.spread() {
-        plan.start.push(StartMove { partition: s.partition.id, old: s.old, to: s.to, why: s.why, at_ns: now_ns });
+    if idle {
+        let relief = if repairs(state) { Vec::new() } else { survey.relief(settings.moves_max as usize) };
+        let spread = if relief.is_empty() { survey.spread() } else { None };
+        for s in relief.into_iter().chain(spread) {
+            plan.start.push(StartMove { partition: s.partition.id, old: s.old, to: s.to, why: s.why, at_ns: now_ns });
+        }
     }
     plan
 }

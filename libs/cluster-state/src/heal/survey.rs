@@ -8,7 +8,7 @@ use crate::{
 };
 use fusefs_types::{
     NodeId, PartitionId, ReplicaId,
-    cluster::{Duty, NodeRecord, VolumeState},
+    cluster::{Duty, NodeRecord, VolumeState, percent},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ const REPLACED_MS: u64 = 60_000;
 const STOPPED_MS: u64 = 60_000;
 /// A new replica fills the memory of its metanode up to so many tenths.
 const MEMORY_TENTHS: u64 = 8;
-/// A state takes up to so many bytes of memory for each byte of its checkpoint.
+/// Unless its leader says more, a state takes so many bytes of memory for each byte of its checkpoint.
 const MEMORY_PER_BYTE: u64 = 2;
 
 /// How long the masters wait for an unwell replica; None = for ever. `replaced`: its metanode is silent, and a living
@@ -233,11 +233,22 @@ impl<'a> Survey<'a> {
     /// Whether a metanode could take a new replica of a partition.
     pub fn fits(&self, p: &Partition, node: &NodeRecord) -> bool {
         let Some(facts) = self.heard(node.id).filter(|n| n.moves && !n.full) else { return false };
-        let Some((bytes, level)) = self.facts.led.get(&p.id) else { return false };
-        let needed = facts.memory_used.saturating_add(bytes.saturating_mul(MEMORY_PER_BYTE));
+        let Some((_, level)) = self.facts.led.get(&p.id) else { return false };
+        let needed = facts.memory_used.saturating_add(self.memory(p));
         let room = node.memory == 0 || needed <= node.memory / 10 * MEMORY_TENTHS;
         let had = p.members.iter().any(|(_, n)| *n == node.id) || self.doomed.contains(&(p.id, node.id));
         room && !had && node.feature_level >= *level && self.state.duty(node.id).is_none()
+    }
+
+    /// Memory that a replica of a partition takes.
+    pub fn memory(&self, p: &Partition) -> u64 {
+        let guessed = || self.facts.led.get(&p.id).map_or(0, |(bytes, _)| bytes.saturating_mul(MEMORY_PER_BYTE));
+        self.facts.memory.get(&p.id).copied().unwrap_or_else(guessed)
+    }
+
+    /// Percent of its memory that a metanode would use with so many bytes more.
+    pub fn percent_with(&self, node: &NodeRecord, bytes: u64) -> u64 {
+        percent(self.facts.nodes.get(&node.id).map_or(0, |n| n.memory_used).saturating_add(bytes), node.memory)
     }
 
     /// The best metanode for a new replica of a partition that loses `old`, except the busy ones.

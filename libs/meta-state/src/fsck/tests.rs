@@ -27,6 +27,14 @@ struct MadeUp {
     looks: u64,
 }
 
+fn empty_partition(n: u64) -> Partition {
+    let ranges = vec![KeyRange::inos(n * SPAN, (n + 1) * SPAN)];
+    let config = PartitionConfig { volume: VolumeId(1), partition: PartitionId(n + 1), ranges, hash_key: [3; 16] };
+    let mut p = Partition::new(config).unwrap();
+    (p.meta.free, p.meta.level) = (vec![(n * SPAN + 900, (n + 1) * SPAN)], LEVEL);
+    p
+}
+
 impl MadeUp {
     /// The root and these directories and files, over three partitions:
     /// ```text
@@ -35,15 +43,7 @@ impl MadeUp {
     /// /far (2011)
     /// ```
     fn new() -> MadeUp {
-        let part = |n: u64| {
-            let ranges = vec![KeyRange::inos(n * SPAN, (n + 1) * SPAN)];
-            let config =
-                PartitionConfig { volume: VolumeId(1), partition: PartitionId(n + 1), ranges, hash_key: [3; 16] };
-            let mut p = Partition::new(config).unwrap();
-            (p.meta.free, p.meta.level) = (vec![(n * SPAN + 900, (n + 1) * SPAN)], LEVEL);
-            p
-        };
-        let parts = (0..3).map(part).collect();
+        let parts = (0..3).map(empty_partition).collect();
         let mut v = MadeUp { parts, index: 1, unmapped: None, looks: limits::CHECK_LOOKS_MAX };
         v.inode(1, Directory, 4, 1);
         for (ino, links, directory, name) in [(10, 2, 1, "a"), (1010, 3, 1, "b"), (2010, 2, 1010, "c")] {
@@ -385,6 +385,33 @@ fn nothing_is_said_about_an_inode_that_changes_all_the_time() {
     let report = v.check(100, |v| v.change(1011, |i| i.change.0 += 1));
     assert_eq!((report.found.len(), report.unchecked), (1, 1), "{report:?}");
     assert!(matches!(report.found[0], Contradiction::NameOfNothing(_)));
+}
+
+/// One rename makes a file suspect. The next one takes its name to a partition that the check's map lacks.
+#[test]
+fn a_name_that_moves_to_a_new_partition_is_no_damage() {
+    let rename = |v: &mut MadeUp, from: u64, to: u64| {
+        v.unname(from, "file");
+        v.name(to, "file", 11, Regular);
+        v.change(11, |i| i.change.0 += 1);
+    };
+    for (first, second) in (0..40).flat_map(|second| (0..second).map(move |first| (first, second))) {
+        let (mut v, asked) = (MadeUp::new(), std::cell::Cell::new(0));
+        rename(&mut v, 10, 2010);
+        let report = v.check(100, |v| {
+            if asked.get() == first {
+                rename(v, 2010, 10);
+            } else if asked.get() == second {
+                v.parts.push(empty_partition(3));
+                v.inode(3010, Directory, 2, 1);
+                v.name(1, "new", 3010, Directory);
+                v.change(1, |i| (i.nlink, i.change.0) = (i.nlink + 1, i.change.0 + 1));
+                rename(v, 10, 3010);
+            }
+            asked.set(asked.get() + 1);
+        });
+        assert_eq!(report.found, [], "renames before the questions {first} and {second}");
+    }
 }
 
 /// Files that come and go while the check reads inodes and names at different times.

@@ -70,6 +70,8 @@ enum CheckStage {
     /// The inodes of the closer look, before and after their names.
     Before,
     After,
+    /// Whether the volume has gained a partition during the closer look, which would have missed the names there.
+    Confirm,
     Done,
 }
 
@@ -178,7 +180,7 @@ impl VolumeCheck {
     /// The next question of this stage; None = the stage is over.
     fn question(&self) -> Option<CheckStep> {
         let question = match self.stage {
-            CheckStage::Map => return Some(CheckStep::Map),
+            CheckStage::Map | CheckStage::Confirm => return Some(CheckStep::Map),
             CheckStage::Done => return Some(CheckStep::Done),
             CheckStage::Free | CheckStage::Ends => CheckQuestion::Marks,
             CheckStage::Names => {
@@ -234,6 +236,9 @@ impl VolumeCheck {
     }
     /// Takes the newest map. Each look begins with it: the numbers of new files may be in a new range.
     pub fn take_map(&mut self, map: &VolumeMap) {
+        if self.stage == CheckStage::Confirm {
+            return if map.partitions.len() == self.partitions.len() { self.judge() } else { self.look_again() };
+        }
         self.partitions = map.partitions.iter().map(|p| p.id).collect();
         self.ranges = map.partitions.iter().flat_map(|p| p.ranges.iter().map(|range| (*range, p.id))).collect();
         self.ranges.sort_unstable();
@@ -304,7 +309,7 @@ impl VolumeCheck {
     /// The present stage is over.
     fn go_on(&mut self) {
         match self.stage {
-            CheckStage::Map | CheckStage::Done => {}
+            CheckStage::Map | CheckStage::Confirm | CheckStage::Done => {}
             CheckStage::Free => {
                 let from = self.first.from;
                 self.enter(CheckStage::Inodes);
@@ -322,7 +327,7 @@ impl VolumeCheck {
                 None => self.end_first_look(),
             },
             CheckStage::Before => self.end_before(),
-            CheckStage::After => self.judge(),
+            CheckStage::After => self.enter(CheckStage::Confirm),
         }
     }
     /// Follows directories upwards while there are any, then goes on with inodes, or with names.
@@ -382,6 +387,14 @@ impl VolumeCheck {
         } else {
             self.enter(CheckStage::Ends);
         }
+    }
+    /// Repeats the closer look with a newer map.
+    fn look_again(&mut self) {
+        if let Some(closer) = &self.closer {
+            self.closer =
+                Some(CloserLook::new(closer.inodes().into_iter().map(|ino| (ino, true)).collect(), closer.circle));
+        }
+        self.enter(CheckStage::Map);
     }
     fn judge(&mut self) {
         let known = std::mem::take(&mut self.known);

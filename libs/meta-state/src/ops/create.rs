@@ -2,7 +2,7 @@
 //!
 //! - Parent: NotDirectory, NotFound when removed. Name taken: Exists; a non-exclusive create of a file finds an
 //!   existing regular file instead (IsDirectory for a directory, Exists for other kinds and for a file whose inode
-//!   another partition has: the client looks it up and opens it there).
+//!   another partition has: the leader then looks it up there).
 //! - Group: the parent's if the parent has set-gid, and a directory inherits the bit.
 //! - Access control lists: [`super::acl`]. The umask has been applied, and counts where the directory has no default
 //!   list.
@@ -53,9 +53,9 @@ pub(crate) fn whiteout(cx: &Cx, parent: &Inode, uid: u32, gid: u32) -> Inode {
     inode
 }
 
-/// The new inode; `default`: access control list of its directory.
-fn build(cx: &Cx, x: &Create, parent: &Inode, default: &Bytes) -> FsResult<Inode> {
-    let kind = match &x.node {
+/// A new inode, without what it gets from its directory.
+pub(crate) fn blank(cx: &Cx, node: &NewNode, mode: Mode, (uid, gid): (u32, u32)) -> FsResult<Inode> {
+    let kind = match node {
         NewNode::File => FileKind::Regular,
         NewNode::Directory => FileKind::Directory,
         NewNode::Symlink(target) if target.is_empty() => return Err(FsError::NotFound),
@@ -65,18 +65,26 @@ fn build(cx: &Cx, x: &Create, parent: &Inode, default: &Bytes) -> FsResult<Inode
         NewNode::Special(FileKind::Directory | FileKind::Symlink, _) => return Err(FsError::Invalid),
         NewNode::Special(kind, _) => *kind,
     };
-    let (mode, gid) = inherit(parent, kind == FileKind::Directory, x.mode, x.gid);
-    let mut inode = Inode::new(kind, mode, x.uid, gid, cx.stamp);
-    inode.project = parent.project;
-    match &x.node {
-        NewNode::Directory => (inode.parent, inode.depth) = (x.parent, parent.depth.saturating_add(1)),
+    let mut inode = Inode::new(kind, mode, uid, gid, cx.stamp);
+    match node {
         NewNode::Symlink(target) => {
             inode.mode = 0o777;
             inode.size = target.len() as u64;
             inode.target = target.clone();
         }
         NewNode::Special(FileKind::CharDevice | FileKind::BlockDevice, rdev) => inode.rdev = *rdev,
-        NewNode::File | NewNode::Special(..) => {}
+        NewNode::File | NewNode::Directory | NewNode::Special(..) => {}
+    }
+    Ok(inode)
+}
+
+/// The new inode; `default`: access control list of its directory.
+fn build(cx: &Cx, x: &Create, parent: &Inode, default: &Bytes) -> FsResult<Inode> {
+    let (mode, gid) = inherit(parent, x.node == NewNode::Directory, x.mode, x.gid);
+    let mut inode = blank(cx, &x.node, mode, (x.uid, gid))?;
+    inode.project = parent.project;
+    if inode.is_dir() {
+        (inode.parent, inode.depth) = (x.parent, parent.depth.saturating_add(1));
     }
     acl::inherit(default, &mut inode, x.masked)?;
     Ok(inode)

@@ -277,6 +277,7 @@ wire! { enum TxnPart {
     5 DropLink { ino }, 6 RemoveDirectory { ino }, 7 Moved { ino, parent },
     8 Exchange { parent, name, had, child, kind }, 9 Whiteout { parent, name, child, kind, uid, gid },
     22 Discard { ino, parent, name, directory }, 23 Recall { id, uid, parent },
+    24 MakeFile { near, node, mode, uid, gid, project, default_acl },
 } }
 
 use fusefs_types::PartitionId;

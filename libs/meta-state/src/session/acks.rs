@@ -41,7 +41,7 @@ pub(crate) fn take(p: &mut Partition, id: SessionId, session: &mut Session, acks
         }
     }
     // Replies in ranges that the client names only once must not fill the table.
-    if session.replies as usize > limits::REPLIES_PER_SESSION_MAX / 2 {
+    if session.replies as usize > super::replies_max(p) / 2 {
         for range in session.acked.clone() {
             drop_replies(p, id, session, &range, &mut left);
         }

@@ -11,7 +11,7 @@ use fusefs_types::{
     FsError, FsResult, Hlc, SessionId, Token,
     ids::{AckRange, OpId},
     limits,
-    ops::{Caller, WriteReply},
+    ops::{Caller, GROWTH_LEVEL, WriteReply},
     txn::Internal,
 };
 
@@ -59,10 +59,16 @@ pub fn check(p: &mut Partition, caller: &Caller, fingerprint: u64) -> FsResult<A
     if acks::contains(&session.acked, &caller.op) {
         return Err(FsError::TooOld);
     }
-    if session.replies as usize >= limits::REPLIES_PER_SESSION_MAX {
+    if session.replies as usize >= replies_max(p) {
         return Err(FsError::Overloaded);
     }
     Ok(Admission::Fresh)
+}
+
+/// Stored replies that a session may have now.
+fn replies_max(p: &Partition) -> usize {
+    let is_reached = |(bytes, _): &(u64, usize)| p.t.replies.bytes() >= *bytes && p.level() >= GROWTH_LEVEL;
+    limits::REPLIES_BY_BYTES.into_iter().rfind(is_reached).map_or(limits::REPLIES_PER_SESSION_MAX, |(_, most)| most)
 }
 
 /// [`check`] for a command that runs here alone: a stored reply answers a retry; a transaction that works on the same

@@ -2,7 +2,7 @@
 
 use crate::{
     Partition, locks,
-    ops::{acl, rename::may_span},
+    ops::{acl, create::inherit, rename::may_span},
     record::Dentry,
     txn::participant::dropped,
 };
@@ -34,30 +34,24 @@ pub(crate) fn parts(p: &Partition, write: &Write, spill_to: Option<RangeKey>) ->
 }
 
 fn create(p: &Partition, x: &Create, spill_to: Option<RangeKey>) -> FsResult<Derived> {
-    let (NewNode::Directory, Some(near)) = (&x.node, spill_to) else { return Err(FsError::Invalid) };
+    let near = spill_to.ok_or(FsError::Invalid)?;
     let parent = p.dir(x.parent)?;
-    let set_gid = parent.mode & 0o2000;
+    let is_directory = x.node == NewNode::Directory;
     let default_acl = acl::default_of(p, x.parent, &parent);
     let masked = if default_acl.is_empty() { 0 } else { x.masked & 0o777 };
-    Ok(Derived::Parts(vec![
-        TxnPart::Insert {
-            parent: x.parent,
-            name: x.name.clone(),
-            child: Ino(0),
-            kind: FileKind::Directory,
-            replace: false,
-        },
-        TxnPart::MakeDirectory {
-            near,
-            parent: x.parent,
-            mode: (x.mode & 0o7777) | masked | set_gid,
-            uid: x.uid,
-            gid: if set_gid != 0 { parent.gid } else { x.gid },
-            depth: parent.depth.saturating_add(1),
-            project: parent.project,
-            default_acl,
-        },
-    ]))
+    let (mode, gid) = inherit(&parent, is_directory, x.mode | masked, x.gid);
+    let (uid, project, depth) = (x.uid, parent.project, parent.depth.saturating_add(1));
+    // Another type than a directory's comes with the answer of the other part.
+    let (kind, make) = if is_directory {
+        (
+            FileKind::Directory,
+            TxnPart::MakeDirectory { near, parent: x.parent, mode, uid, gid, depth, project, default_acl },
+        )
+    } else {
+        (FileKind::Regular, TxnPart::MakeFile { near, node: x.node.clone(), mode, uid, gid, project, default_acl })
+    };
+    let insert = TxnPart::Insert { parent: x.parent, name: x.name.clone(), child: Ino(0), kind, replace: false };
+    Ok(Derived::Parts(vec![insert, make]))
 }
 
 fn link(x: &Link) -> Vec<TxnPart> {

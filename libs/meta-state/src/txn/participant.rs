@@ -2,11 +2,17 @@
 
 use crate::{
     Cx, Partition, locks,
-    ops::{acl, create::whiteout, quota},
+    ops::{
+        acl,
+        create::{blank, whiteout},
+        quota,
+    },
     record::{Inode, Participant, ParticipantKey},
 };
+use bytes::Bytes;
 use fusefs_types::{
     FileKind, FsError, FsResult, Ino, Name, PartitionId,
+    ops::NewNode,
     txn::{PartReply, TxnId, TxnMessage, TxnPart, TxnStep},
 };
 
@@ -134,10 +140,10 @@ fn validate(p: &mut Partition, cx: &mut Cx, part: &TxnPart) -> FsResult<PartRepl
         TxnPart::Insert { parent, name, child, kind, replace } => {
             reply.existing = insertable(p, *parent, name, *child, *kind, *replace)?;
         }
-        TxnPart::MakeDirectory { .. } => {
-            let dir = new_directory(cx, part)?;
+        TxnPart::MakeDirectory { .. } | TxnPart::MakeFile { .. } => {
+            let (inode, _) = new_inode(cx, part)?;
             // The number is taken now and lost if the transaction aborts; the inode appears with the commit.
-            reply.attr = Some(dir.attr(p.alloc_ino()?));
+            reply.attr = Some(inode.attr(p.alloc_ino()?));
         }
         TxnPart::AddLink { ino } => {
             let inode = p.inode(*ino)?;
@@ -286,7 +292,7 @@ pub(crate) fn commit(
             p.touch_dir(cx, *parent, -i32::from(*kind == FileKind::Directory))?;
             Some(inode.attr(ino))
         }
-        TxnPart::MakeDirectory { .. } => Some(make_directory(p, cx, part, prepared)?),
+        TxnPart::MakeDirectory { .. } | TxnPart::MakeFile { .. } => Some(make_inode(p, cx, part, prepared)?),
         TxnPart::AddLink { ino } => Some(p.add_link(cx, *ino)?),
         TxnPart::DropLink { ino } | TxnPart::RemoveDirectory { ino } => Some(p.drop_link(cx, *ino, None)?),
         TxnPart::Discard { ino, parent, name, .. } => Some(p.drop_link(cx, *ino, Some((*parent, name)))?),
@@ -297,22 +303,27 @@ pub(crate) fn commit(
     Ok(PartReply { done: true, existing: prepared.existing, attr })
 }
 
-/// The inode of a part that makes a directory.
-fn new_directory(cx: &Cx, part: &TxnPart) -> FsResult<Inode> {
-    let TxnPart::MakeDirectory { parent, mode, uid, gid, depth, project, default_acl, .. } = part else {
-        return Err(FsError::Corrupt);
+/// The inode of a part that makes one, and the default access control list of its directory.
+fn new_inode<'a>(cx: &Cx, part: &'a TxnPart) -> FsResult<(Inode, &'a Bytes)> {
+    let (mut inode, project, default_acl) = match part {
+        TxnPart::MakeDirectory { parent, mode, uid, gid, depth, project, default_acl, .. } => {
+            let mut dir = Inode::new(FileKind::Directory, *mode, *uid, *gid, cx.stamp);
+            (dir.parent, dir.depth) = (*parent, *depth);
+            (dir, project, default_acl)
+        }
+        TxnPart::MakeFile { node, mode, uid, gid, project, default_acl, .. } if *node != NewNode::Directory => {
+            (blank(cx, node, *mode, (*uid, *gid))?, project, default_acl)
+        }
+        _ => return Err(FsError::Corrupt),
     };
-    let mut dir = Inode::new(FileKind::Directory, *mode, *uid, *gid, cx.stamp);
-    (dir.parent, dir.depth, dir.project) = (*parent, *depth, *project);
-    acl::inherit(default_acl, &mut dir, 0)?;
-    Ok(dir)
+    inode.project = *project;
+    acl::inherit(default_acl, &mut inode, 0)?;
+    Ok((inode, default_acl))
 }
 
-fn make_directory(p: &mut Partition, cx: &Cx, part: &TxnPart, prepared: &PartReply) -> FsResult<fusefs_types::Attr> {
-    let (dir, ino) = (new_directory(cx, part)?, prepared.attr.ok_or(FsError::Corrupt)?.ino);
-    p.put_inode(ino, &dir);
-    if let TxnPart::MakeDirectory { default_acl, .. } = part {
-        acl::store_inherited(p, default_acl, ino, &dir);
-    }
-    Ok(dir.attr(ino))
+fn make_inode(p: &mut Partition, cx: &Cx, part: &TxnPart, prepared: &PartReply) -> FsResult<fusefs_types::Attr> {
+    let ((inode, default_acl), ino) = (new_inode(cx, part)?, prepared.attr.ok_or(FsError::Corrupt)?.ino);
+    p.put_inode(ino, &inode);
+    acl::store_inherited(p, default_acl, ino, &inode);
+    Ok(inode.attr(ino))
 }

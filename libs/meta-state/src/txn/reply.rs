@@ -15,12 +15,14 @@ fn attr(r: &TxnRecord, wanted: impl Fn(&TxnPart) -> bool) -> FsResult<Attr> {
     answer(r, wanted).and_then(|reply| reply.attr).ok_or(FsError::Io)
 }
 
-/// At the decision: the insert learns the number of a new directory and the type of an inode that it names, and the
+fn is_maker(part: &TxnPart) -> bool {
+    matches!(part, TxnPart::MakeDirectory { .. } | TxnPart::MakeFile { .. })
+}
+
+/// At the decision: the insert learns the number of a new inode and the type of an inode that it names, and the
 /// source's part of an exchange what the other name has.
 pub(crate) fn complete(r: &mut TxnRecord) {
-    let known = attr(r, |part| {
-        matches!(part, TxnPart::MakeDirectory { .. } | TxnPart::AddLink { .. } | TxnPart::Recall { .. })
-    });
+    let known = attr(r, |part| is_maker(part) || matches!(part, TxnPart::AddLink { .. } | TxnPart::Recall { .. }));
     let other = answer(r, |part| matches!(part, TxnPart::Exchange { had: Ino(0), .. })).and_then(|r| r.existing);
     for (part, _) in &mut r.parts {
         match (part, known, other) {
@@ -41,11 +43,9 @@ pub(crate) fn build(r: &TxnRecord) -> FsResult<WriteReply> {
     let insert = |part: &TxnPart| matches!(part, TxnPart::Insert { .. });
     let remove = |part: &TxnPart| matches!(part, TxnPart::Remove { .. });
     match &r.write {
-        Write::Create(_) => Ok(WriteReply::Created {
-            attr: attr(r, |part| matches!(part, TxnPart::MakeDirectory { .. }))?,
-            existed: false,
-            parent: attr(r, insert)?,
-        }),
+        Write::Create(_) => {
+            Ok(WriteReply::Created { attr: attr(r, is_maker)?, existed: false, parent: attr(r, insert)? })
+        }
         Write::Link(_) | Write::Recall(_) => Ok(WriteReply::Linked {
             attr: attr(r, |part| matches!(part, TxnPart::AddLink { .. } | TxnPart::Recall { .. }))?,
             parent: attr(r, insert)?,

@@ -7,6 +7,7 @@ mod disks;
 mod found;
 mod groups;
 mod grpc;
+mod load;
 mod moves;
 mod narrow;
 mod pipeline;

@@ -8,6 +8,9 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
+/// While it is set, a checkpoint with the command "large" does not finish loading.
+pub static LARGE_LOADS_WAIT: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
+
 /// Keeps every command in order: enough to see loss, repetition and order.
 #[derive(Clone, Default)]
 pub struct Journal {
@@ -48,6 +51,10 @@ impl Machine for Journal {
             let (term, index, n, len) = (word(0), word(1), word(2) as u32, word(3) as usize);
             self.entries.push((LogPos { term, index, n }, rest[32..32 + len].to_vec()));
             rest = &rest[32 + len..];
+        }
+        let is_large = self.entries.iter().any(|(_, payload)| payload == b"large");
+        while is_large && LARGE_LOADS_WAIT.load(Ordering::Relaxed) {
+            std::thread::park_timeout(std::time::Duration::from_millis(5));
         }
         Ok(())
     }

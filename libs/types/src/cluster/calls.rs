@@ -217,6 +217,8 @@ master_calls! {
     Restore(RestoreOrder) { name: "restore", is: Slow Long }
     /// A partition's leader asks which dead objects it may delete. Answer: Permit.
     PermitDeletion(PartitionId) { name: "permit_deletion" }
+    /// Partitions that a volume is to have at least. The masters add them in the background.
+    SetPartitions(String, u32) { name: "set_partitions" }
 }
 
 /// Answer of cluster info.
@@ -247,6 +249,8 @@ pub enum MasterReply {
     Ok,
     /// Heartbeat, when an address changed: the present addresses of all metanodes, and their digest.
     Addresses(Vec<(NodeId, String)>, u64),
+    /// Heartbeat, otherwise: how full the metanode's partitions are.
+    Advice(super::RoomAdvice),
     /// Register: the cluster.
     Registered(ClusterId),
     /// Info.

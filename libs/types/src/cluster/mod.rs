@@ -3,10 +3,12 @@
 
 pub mod backup;
 mod calls;
+mod estimate;
 mod members;
 mod nodes;
 mod overview;
 mod rights;
+mod room;
 mod sessions;
 mod stores;
 mod tokens;
@@ -23,6 +25,7 @@ pub use members::*;
 pub use nodes::*;
 pub use overview::*;
 pub use rights::*;
+pub use room::*;
 pub use sessions::*;
 pub use stores::*;
 pub use tokens::*;

@@ -70,6 +70,8 @@ pub struct ReplicaReport {
     pub content: u64,
     /// Bytes of dead objects that are still in the store.
     pub dead_bytes: u64,
+    /// About how much memory its state takes; 0 = its metanode does not say.
+    pub memory: u64,
 }
 
 /// Metanode heartbeat, every second.
@@ -77,7 +79,7 @@ pub struct ReplicaReport {
 pub struct Heartbeat {
     /// Node.
     pub node: NodeId,
-    /// Resident memory.
+    /// Resident memory, without what the allocator keeps for the next growth.
     pub memory_used: u64,
     /// Disk bytes used.
     pub disk_used: u64,
@@ -90,7 +92,8 @@ pub struct Heartbeat {
     /// Living sessions that this node's partitions heard of since the last heartbeat, with their tokens. They count as
     /// renewed, because their clients may not reach the masters.
     pub sessions: Vec<(SessionId, Token)>,
-    /// What this metanode knows: 0 = no orders of moves, 1 = these, 2 = also secrets of sessions with limits.
+    /// What this metanode knows: 0 = no orders of moves, 1 = these, 2 = also secrets of sessions with limits, 3 =
+    /// also [`super::RoomAdvice`].
     pub orders: u32,
     /// Zone that it is in; empty = none. The masters remember it.
     pub zone: String,

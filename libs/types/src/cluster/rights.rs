@@ -58,6 +58,7 @@ impl MasterCall {
             | MasterCall::CreateVolume(_)
             | MasterCall::DeleteVolume(..)
             | MasterCall::SetTrash(..)
+            | MasterCall::SetPartitions(..)
             | MasterCall::CreateSnapshot(..)
             | MasterCall::DeleteSnapshot(_)
             | MasterCall::SetBackup(..)

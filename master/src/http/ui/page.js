@@ -159,6 +159,7 @@ function hour(data) {
 
 function show(data) {
   put(byId("summary"), data.summary);
+  put(byId("room"), data.room);
   byId("answer").className = data.condition;
   title = (data.condition === "well" ? "" : "! ") + "fusefs: " + data.summary;
   put(byId("cluster"), "fusefs " + data.cluster);

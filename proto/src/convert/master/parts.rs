@@ -73,6 +73,7 @@ fn replica_report(r: &ReplicaReport) -> pb::ReplicaReport {
         delegations: super::moves::delegations(r.delegations),
         content: r.content,
         dead_bytes: r.dead_bytes,
+        memory: r.memory,
     }
 }
 
@@ -95,6 +96,7 @@ fn from_replica_report(r: pb::ReplicaReport) -> FsResult<ReplicaReport> {
         delegations: super::moves::from_delegations(r.delegations),
         content: r.content,
         dead_bytes: r.dead_bytes,
+        memory: r.memory,
     })
 }
 

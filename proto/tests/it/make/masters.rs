@@ -16,7 +16,7 @@ use fusefs_types::{
 
 impl Make {
     pub const MASTER_CALLS: usize = MasterCall::NAMES.len();
-    pub const MASTER_REPLIES: usize = 25;
+    pub const MASTER_REPLIES: usize = 26;
 
     pub fn volume(&mut self) -> VolumeId {
         VolumeId(self.u64())
@@ -56,6 +56,7 @@ impl Make {
             delegations: Default::default(),
             content: self.u64(),
             dead_bytes: self.u64(),
+            memory: self.u64(),
         }
     }
     fn heartbeat(&mut self) -> Heartbeat {
@@ -169,6 +170,7 @@ impl Make {
             44 => MasterCall::Overview,
             45 => MasterCall::SetStoreSts(self.text(), self.maybe(|m| StoreSts { endpoint: m.text(), role: m.text() })),
             46 => MasterCall::SetTrash(self.text(), self.u64()),
+            54.. => MasterCall::SetPartitions(self.text(), self.u32()),
             later => self.backup_call(later - 47),
         }
     }
@@ -365,7 +367,17 @@ impl Make {
             21 => MasterReply::Tokens(self.some(2, Make::access_status)),
             22 => MasterReply::Overview(self.overview()),
             23 => MasterReply::Backups(self.some(2, Make::volume_backups)),
-            _ => MasterReply::Permit(self.permit()),
+            24 => MasterReply::Permit(self.permit()),
+            _ => MasterReply::Advice(fusefs_types::cluster::RoomAdvice {
+                fills: self.some(3, |m| (m.partition(), fusefs_types::cluster::Fill::ALL[m.below(6)])),
+                targets: self.some(3, |m| fusefs_types::cluster::SpillTarget {
+                    volume: m.volume(),
+                    partition: m.partition(),
+                    key: m.key(),
+                    fill: fusefs_types::cluster::Fill::ALL[m.below(6)],
+                    level: m.u32(),
+                }),
+            }),
         }
     }
 }

@@ -498,6 +498,11 @@ impl Cluster {
             }
         }
     }
+    fn spills(&mut self, i: usize, write: &Write) -> bool {
+        let p = &self.nodes[i].p;
+        let is_new = matches!(write, Write::Create(x) if p.find(x.parent, &x.name).is_none());
+        is_new && p.level() >= fusefs_types::ops::GROWTH_LEVEL && self.random(3) == 0
+    }
     fn request(&mut self, i: usize, caller: Caller, write: Write) -> Check {
         let (session, op) = (caller.session, caller.op);
         let asked = write.clone();
@@ -506,8 +511,9 @@ impl Cluster {
                 let to = self.random(PARTS + 1);
                 (to < PARTS).then(|| config(to).ranges[0].start)
             }
-            WritePlan::Local => None,
-            WritePlan::Transaction => None,
+            // As a crowded partition does.
+            WritePlan::Local if self.spills(i, &write) => Some(config(self.random(PARTS)).ranges[0].start),
+            WritePlan::Local | WritePlan::Transaction => None,
         };
         let transaction = spill_to.is_some() || self.nodes[i].p.plan(&write) == WritePlan::Transaction;
         let result = if transaction {

@@ -76,6 +76,28 @@ fn the_reply_table_is_bounded() {
     send(&mut r, Caller { acks: acks(1, 10), ..caller(max + 1) }, create("a")).unwrap();
 }
 
+#[test]
+fn the_replies_of_all_sessions_are_bounded_in_bytes() {
+    let mut r = Rig::new();
+    r.internal(Internal::SetLevel { level: fusefs_meta_state::LEVEL }).unwrap();
+    let touch = Write::SetAttr(fusefs_types::ops::SetAttr { ino: ROOT, mode: Some(0o755), ..Default::default() });
+    // Sessions that never acknowledge; each sends until it has to wait.
+    let (mut stored, [(_, many), (bytes, few)]) = (Vec::new(), limits::REPLIES_BY_BYTES);
+    while stored.last() != Some(&few) {
+        let session = SessionId(100 + stored.len() as u128);
+        r.internal(Internal::Attach { session, token: token() }).unwrap();
+        stored
+            .push((1..).take_while(|n| send(&mut r, Caller { session, ..caller(*n) }, touch.clone()).is_ok()).count());
+        assert!(r.p.memory() < bytes * 3 / 2, "{stored:?}");
+    }
+    assert!(stored[0] == limits::REPLIES_PER_SESSION_MAX && stored.contains(&many), "{stored:?}");
+    let next = Caller { session: SessionId(100), ..caller(1 << 20) };
+    assert_eq!(err(send(&mut r, next.clone(), touch.clone())), FsError::Overloaded);
+    let acknowledges = Caller { acks: acks(1, 1 << 19), ..next };
+    let passes = (0..1000).any(|_| send(&mut r, acknowledges.clone(), touch.clone()).is_ok());
+    assert!(passes, "a session that acknowledges goes on");
+}
+
 fn gone() -> fusefs_types::ops::Unlink {
     fusefs_types::ops::Unlink { parent: ROOT, name: name("x"), directory: false }
 }

@@ -1,0 +1,18 @@
+//! What the leading master remembers about the growth of volumes.
+
+use fusefs_cluster_state::growth::Ratings;
+use fusefs_types::{PartitionId, VolumeId};
+use std::collections::BTreeMap;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct GrowthMemory {
+    /// None: this master has not heard of enough yet. Metanodes keep what the last one told them.
+    pub ratings: Option<Ratings>,
+    /// When they were made (boot ns).
+    pub rated: u64,
+    /// Since when this master has been making each pending partition (boot ns).
+    pub begun: BTreeMap<PartitionId, u64>,
+    /// Why volumes do not get the partitions that operators have asked for.
+    pub unmet: BTreeMap<VolumeId, String>,
+}
