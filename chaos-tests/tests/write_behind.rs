@@ -270,27 +270,6 @@ fn a_dead_mount_is_not_waited_for_again_in_each_partition() -> Result<()> {
     judge(&stack)
 }
 
-#[test]
-fn a_recursive_removal_has_the_next_directories_before_it_enters_them() -> Result<()> {
-    const REMOVED: usize = 8;
-    let mut stack = cluster(None)?;
-    stack.mount_supervised("home", &["--no-protect", "--no-delegations"], &[])?;
-    stack.mount_supervised("home", &["--no-protect"], &[])?;
-    for dir in (0..REMOVED + 3).map(|n| stack.at(0).join(format!("a/b/c/{n}"))) {
-        fs::create_dir_all(&dir)?;
-        (0..20).try_for_each(|n| symlink("x", dir.join(n.to_string())))?;
-    }
-    let listed = fs::read_dir(stack.at(1).join("a/b/c"))?.map(|entry| Ok(entry?.path()));
-    let dirs = listed.collect::<Result<Vec<PathBuf>>>()?;
-    dirs[..REMOVED].iter().try_for_each(fs::remove_dir_all)?;
-    // Those that were removed, and their parent.
-    eventually(SOON / 6, || Ok(total(&stack, "fusefs_delegated_total")? > REMOVED as u64 + 1))?;
-    let next = stack.at(0).join(dirs[REMOVED].strip_prefix(stack.at(1))?);
-    fs::remove_file(next.join("0"))?;
-    ensure!(fs::read_dir(&dirs[REMOVED])?.count() == 19, "the other mount's change is not seen");
-    judge(&stack)
-}
-
 /// A file system of its own, which can be frozen.
 struct Disk(String);
 

@@ -214,9 +214,6 @@ impl Shared {
         if slot.is_under_way(&touched) || slot.in_doubt.load(Ordering::Acquire) {
             return Break(ChangeVerdict::Wait);
         }
-        if let Some(removed) = removed {
-            self.ask_for_next(slot, state, write.route().ino, removed);
-        }
         state.begin_record();
         let (delegation, place) = (state.number, state.next_place());
         Continue(NewAnswer { id, write, op, reply, touched, is_linked, after, delegation, place, now })

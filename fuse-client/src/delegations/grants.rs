@@ -83,28 +83,6 @@ impl Shared {
         }
     }
 
-    /// Asks for the directories that a recursive removal enters after `removed`. Each costs what it would cost then.
-    pub(super) fn ask_for_next(
-        self: &Arc<Self>,
-        slot: &Arc<Slot>,
-        state: &mut DelegationState,
-        parent: Ino,
-        removed: Ino,
-    ) {
-        let now_ms = self.now().ms;
-        if self.policy.lock().is_paused(parent, now_ms) {
-            return;
-        }
-        for dir in state.next_to_remove(self.session, parent, removed) {
-            if self.partition_of(dir) == Some(slot.partition)
-                && self.policy.lock().wants_removed(dir, slot.partition, now_ms)
-                && let Some(known) = state.begin_asking(dir)
-            {
-                self.spawn(self.clone().ask(slot.clone(), Delegate { dir, known }));
-            }
-        }
-    }
-
     async fn ask_for_empty(self: Arc<Self>, slot: Arc<Slot>, question: DelegateEmpty) {
         let asked = question.dirs.clone();
         let given = match self.meta.write_internal(Write::DelegateEmpty(question)).await {

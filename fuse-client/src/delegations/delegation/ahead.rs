@@ -1,11 +1,8 @@
-//! Directories that the mount asks for before it needs them.
+//! Empty directories that the mount asks for before it needs them.
 //!
 //! rmdir is answered here only if the mount has the directory and its parent. A program that removes many empty
 //! directories would wait for a commit with each. So from the second one on the mount asks for others beside it, too.
 //! It goes through the names of the parent once, so a parent that is full of other things costs little.
-//!
-//! `rm -r` empties one subdirectory after the other, in the order of the listing. While it works in one, the mount asks
-//! for the next ones, so that it waits for neither a grant nor a listing.
 
 use super::{ASKING_MAX, DelegationState, Now};
 use bytes::Bytes;
@@ -17,24 +14,8 @@ use fusefs_types::{
 
 /// Names that are looked at for one question.
 const LOOKS: u32 = 4 * DELEGATE_EMPTY_MAX as u32;
-/// Subdirectories that a recursive removal has ahead of it, and the names among which they are looked for.
-const NEXT_DIRS: usize = 2;
-const NEXT_LOOKS: u32 = 16;
 
 impl DelegationState {
-    /// The subdirectories that a recursive removal enters after `removed`, as far as this mount lacks them. There are
-    /// none unless the mount has just emptied `removed`.
-    pub(in crate::delegations) fn next_to_remove(&self, session: SessionId, parent: Ino, removed: Ino) -> Vec<Ino> {
-        if self.answered_in(removed).is_none_or(|changes| changes == 0) {
-            return Vec::new();
-        }
-        let read = Read::ReadDir { ino: parent, after: 0, limit: NEXT_LOOKS, plus: false };
-        let page = self.shadow.as_ref().and_then(|shadow| shadow.read(session, &read));
-        let Some(Ok(ReadReply::Entries { entries, .. })) = page else { return Vec::new() };
-        let dirs = entries.iter().filter(|entry| entry.kind == FileKind::Directory && entry.ino != removed);
-        dirs.map(|entry| entry.ino).take(NEXT_DIRS).filter(|dir| !self.has(*dir)).collect()
-    }
-
     /// The partition is being asked for a directory in `parent` that is about to be removed. Returns the question for
     /// others there, if one is to be asked. Operations on these wait until [`DelegationState::given_empty`].
     pub(in crate::delegations) fn begin_asking_ahead(
