@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-/// 128 MiB, and the 32 MiB by which the resident code of a debug build exceeds that of a release.
+/// The resident code of a debug build takes 50 MiB of it; that of a release takes 25.
 const MEMORY: u64 = 160 << 20;
 const SOON: Duration = Duration::from_secs(120);
 /// A cluster that has no room for so long is full.
