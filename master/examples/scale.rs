@@ -3,7 +3,7 @@
 //! `cargo run --release -p fusefs-master --example scale -- [METANODES]` (default 1,000). There is one volume of 100
 //! partitions and 10 sessions for each metanode. Each session is attached to all partitions of its volume, and most
 //! partitions are closed. A round is one heartbeat of every metanode, one renewal of every session, and each kind of
-//! background work once, all on one thread. Backups are off.
+//! background work once, all on one thread. Every call is authenticated. Backups are off.
 
 #![allow(clippy::disallowed_methods)] // a measurement reads the clock
 
@@ -19,6 +19,7 @@ use fusefs_master::{
 };
 use fusefs_types::{
     Clock, ClusterId, FsError, Incarnation, MountId, NodeId, Rng, SessionId, Token, VolumeId,
+    auth::{ClusterToken, SessionLimits},
     cluster::*,
     ops::{Envelope, FEATURE_LEVEL, PartitionUsage, Refusal},
 };
@@ -127,7 +128,8 @@ async fn add_sessions(log: &Solo, volume: VolumeId, at_ns: u64) -> Result<()> {
     Ok(())
 }
 
-fn heartbeats(s: &ClusterState, round: u64) -> Vec<Heartbeat> {
+/// `addresses`: the digest of all addresses that the metanodes know.
+fn heartbeats(s: &ClusterState, round: u64, addresses: u64) -> Vec<Heartbeat> {
     let mut reports: BTreeMap<NodeId, Vec<ReplicaReport>> = BTreeMap::new();
     for p in s.partitions() {
         let memory = if p.id.0 % 20 == 0 { 10 << 20 } else { 260 << 20 };
@@ -149,24 +151,47 @@ fn heartbeats(s: &ClusterState, round: u64) -> Vec<Heartbeat> {
     }
     let heartbeat = |(node, replicas): (NodeId, Vec<ReplicaReport>)| {
         let (memory_used, (sessions, zone, faults)) = (replicas.iter().map(|r| r.memory).sum(), Default::default());
-        Heartbeat { node, memory_used, disk_used: 0, addresses: 0, sessions, orders: 3, zone, replicas, faults }
+        Heartbeat { node, memory_used, disk_used: 0, addresses, sessions, orders: 3, zone, replicas, faults }
     };
     reports.into_iter().map(heartbeat).collect()
 }
 
-async fn timed(core: &Core, calls: impl IntoIterator<Item = MasterCall>) -> Result<Duration> {
+async fn timed(core: &Core, calls: Vec<(Envelope, MasterCall)>) -> Result<Duration> {
     let begun = Instant::now();
-    for call in calls {
-        core.call(Envelope::default(), call, 0).await.map_err(|refusal| anyhow!(refusal.message))?;
+    for (envelope, call) in calls {
+        core.call(envelope, call, 0).await.map_err(|refusal| anyhow!(refusal.message))?;
     }
     Ok(begun.elapsed())
 }
 
+fn as_server(token: &ClusterToken, call: MasterCall) -> (Envelope, MasterCall) {
+    (Envelope { credential: token.credential(), ..Envelope::default() }, call)
+}
+
+fn renewals(s: &ClusterState, token: &ClusterToken) -> Vec<(Envelope, MasterCall)> {
+    let renewal = |(session, volume): (SessionId, VolumeId)| {
+        let credential = token.limited_secret(session, volume, &SessionLimits::default());
+        let envelope = Envelope { session, volume, token: TOKEN, credential, ..Envelope::default() };
+        (envelope, MasterCall::RenewSession(session, TOKEN, Vec::new()))
+    };
+    s.sessions().map(|x| (x.id, x.volume)).map(renewal).collect()
+}
+
+async fn address_digest(core: &Core, log: &Solo, token: &ClusterToken) -> Result<u64> {
+    let first = view(log, |s| heartbeats(s, 0, 1)).pop().context("no metanode")?;
+    let (envelope, call) = as_server(token, MasterCall::Heartbeat(first));
+    match core.call(envelope, call, 0).await {
+        Ok(MasterReply::Addresses(_, digest)) => Ok(digest),
+        other => bail!("no addresses: {other:?}"),
+    }
+}
+
 /// Prints a round, and returns how long it took.
-async fn round(core: &Core, log: &Solo, number: u64) -> Result<Duration> {
-    let beats = timed(core, view(log, |s| heartbeats(s, number)).into_iter().map(MasterCall::Heartbeat)).await?;
-    let renew = |s: &ClusterState| s.sessions().map(|x| MasterCall::RenewSession(x.id, TOKEN, Vec::new())).collect();
-    let renewals = timed(core, view::<Vec<_>>(log, renew)).await?;
+async fn round(core: &Core, log: &Solo, token: &ClusterToken, number: u64) -> Result<Duration> {
+    let addresses = address_digest(core, log, token).await?;
+    let beats = view(log, |s| heartbeats(s, number, addresses)).into_iter();
+    let beats = timed(core, beats.map(|beat| as_server(token, MasterCall::Heartbeat(beat))).collect()).await?;
+    let renewals = timed(core, view(log, |s| renewals(s, token))).await?;
     let (begun, mut ends) = (Instant::now(), vec![0]);
     core.reconcile_once(|| ends.push(begun.elapsed().as_millis())).await;
     let (passes, each) = (begun.elapsed(), ends.windows(2).map(|pair| pair[1] - pair[0]).collect::<Vec<_>>());
@@ -185,17 +210,19 @@ async fn main() -> Result<()> {
     for n in 0..nodes {
         add_sessions(&log, add_volume(&log, n, nodes).await?, outside.wall_ns()).await?;
     }
-    let core = Core::new(settings, Default::default(), log.clone(), outside.clone(), outside.clone(), outside.clone());
+    let token = ClusterToken::new(&[b'x'; 32])?;
+    let core =
+        Core::new(settings, vec![token.clone()].into(), log.clone(), outside.clone(), outside.clone(), outside.clone());
     let mut rounds = Vec::new();
     for number in 0..ROUNDS {
         outside.now_ns.fetch_add(ROUND_NS, Relaxed);
-        rounds.push(round(&core, &log, number).await?);
+        rounds.push(round(&core, &log, &token, number).await?);
     }
     rounds.sort();
     let (partitions, sessions) = view(&*log, |s| (s.partition_count(), s.sessions().count()));
     println!("{nodes} metanodes, {partitions} partitions, {sessions} sessions, {:?} orders sent", outside.orders);
     println!("a round: median {:.2?}, longest {:.2?}", rounds[rounds.len() / 2], rounds[rounds.len() - 1]);
-    println!("status: {:.2?}", timed(&core, [MasterCall::Info]).await?);
+    println!("status: {:.2?}", timed(&core, vec![as_server(&token, MasterCall::Info)]).await?);
     let status = std::fs::read_to_string("/proc/self/status").context("the peak memory is known only on Linux")?;
     status.lines().filter(|line| line.starts_with("VmHWM")).for_each(|line| println!("{line}"));
     Ok(())

@@ -136,6 +136,10 @@ impl Solo {
             addr: addr.into(),
         })
     }
+    /// Injects a bug, in builds with test hooks.
+    pub fn plant(&self, bug: fusefs_cluster_state::GrowthBugs) {
+        self.state.write().planted = bug.into();
+    }
     /// Changes who leads, as an election would.
     pub fn set_leadership(&self, status: Leadership) {
         self.status.send_replace(status);

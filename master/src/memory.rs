@@ -16,12 +16,14 @@ use fusefs_types::{
     cluster::{Heartbeat, ReplicaReport},
     ops::PartitionUsage,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Time after which every metanode that answers has sent a heartbeat with its new replicas.
 pub const LISTED_WITHIN_NS: u64 = 5_000_000_000;
 /// Least pause between two hand-overs that spread leaders, and between two looks for one.
 const HAND_OVER_EVERY_NS: u64 = 1_000_000_000;
+/// Metanodes that know as many orders understand secrets with limits ([`Heartbeat::orders`]).
+const KNOWS_LIMITS: u32 = 2;
 
 /// Last heartbeat of one metanode.
 #[derive(Clone, Debug)]
@@ -94,6 +96,8 @@ pub struct Memory {
     pub nodes: BTreeMap<NodeId, Seen>,
     /// The cluster token that each of them came with last.
     pub shown: BTreeMap<NodeId, ClusterToken>,
+    /// Those that do not understand secrets with limits. Each renewal of a session asks for them.
+    pub without_limits: BTreeSet<NodeId>,
     /// Last renewal of sessions (boot ns).
     pub renewed: BTreeMap<SessionId, u64>,
     /// Time since then in which this master could not have heard of them.
@@ -187,6 +191,11 @@ impl Memory {
         for r in &h.replicas {
             moved |= self.report(h.node, r, now);
             self.follow(r, now);
+        }
+        if h.orders < KNOWS_LIMITS {
+            self.without_limits.insert(h.node);
+        } else {
+            self.without_limits.remove(&h.node);
         }
         let numbers = h.replicas.iter().map(|r| r.replica).collect();
         let (node, seen) = (h.node, Seen { at: now, heartbeat: h, numbers });

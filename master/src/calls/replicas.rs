@@ -36,28 +36,26 @@ impl Look<'_> {
     /// None: the replica does what it should. Empty text: its metanode is silent.
     pub(crate) fn trouble(&self, p: &Partition, replica: ReplicaId, node: NodeId) -> Option<String> {
         let seen = self.memory.nodes.get(&node);
-        if self.memory.silent_ms(node, self.now) > self.silent_ms {
+        if self.now.saturating_sub(seen.map_or(self.memory.since, |seen| seen.at)) / 1_000_000 > self.silent_ms {
             return Some(String::new());
         }
         // A new leading master has not heard from every metanode yet.
         let seen: &Seen = seen?;
-        let addr = self.state.node(node).map_or("?", |n| n.addr.as_str());
+        let addr = || self.state.node(node).map_or("?", |n| n.addr.as_str());
         let Some(report) = seen.report(replica).filter(|r| r.partition == p.id) else {
             let missing = self.memory.must_be_listed(p.volume, self.now);
-            return missing.then(|| format!("replica {replica} on metanode {addr} is not there any more"));
+            return missing.then(|| format!("replica {replica} on metanode {} is not there any more", addr()));
         };
         if !report.failed.is_empty() {
-            return Some(format!("replica {replica} on metanode {addr} stopped: {}", report.failed));
+            return Some(format!("replica {replica} on metanode {} stopped: {}", addr(), report.failed));
         }
-        let stuck = self.memory.stuck_ms(p.id, replica, self.now);
-        let leader = self.memory.leaders.get(&p.id)?;
-        (stuck >= STUCK_MS).then(|| {
-            let behind = leader.applied.saturating_sub(report.applied);
-            format!(
-                "replica {replica} on metanode {addr} is {behind} log entries behind and has got no further for {} s",
-                stuck / 1000
-            )
-        })
+        let stuck = Some(self.memory.stuck_ms(p.id, replica, self.now)).filter(|ms| *ms >= STUCK_MS)?;
+        let behind = self.memory.leaders.get(&p.id)?.applied.saturating_sub(report.applied);
+        Some(format!(
+            "replica {replica} on metanode {} is {behind} log entries behind and has got no further for {} s",
+            addr(),
+            stuck / 1000
+        ))
     }
 
     fn members(&self, p: &Partition) -> Members {

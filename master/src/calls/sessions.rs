@@ -19,8 +19,6 @@ use fusefs_types::{
 use parking_lot::Mutex;
 
 pub(super) const WITHDRAWN: &str = "the volume is not attached to this node any more";
-/// Metanodes that know as many orders understand secrets with limits ([`fusefs_types::cluster::Heartbeat::orders`]).
-const KNOWS_LIMITS: u32 = 2;
 
 /// A session that is being opened: it counts until it has a record.
 struct OpeningSession<'a> {
@@ -189,8 +187,8 @@ impl Leading<'_> {
     pub(super) fn common_token(&self) -> Option<ClusterToken> {
         let (memory, now) = (self.memory.lock(), self.clock.boot_ns());
         let lives = |node| memory.silent_ms(node, now) <= self.settings.node_silent_ms;
-        let late = memory.nodes.keys().any(|node| memory.is_late(*node, &self.tokens) && lives(*node));
-        self.tokens.before().filter(|_| late).or_else(|| self.tokens.newest())
+        let is_needed = |old: &ClusterToken| memory.shown.iter().any(|(node, shown)| shown == old && lives(*node));
+        self.tokens.before().filter(is_needed).or_else(|| self.tokens.newest())
     }
 
     /// Whether a living metanode has yet to tell this leader which cluster token it knows. Until then sessions keep the
@@ -213,7 +211,7 @@ impl Leading<'_> {
     fn limits_are_known(&self) -> bool {
         let (memory, now) = (self.memory.lock(), self.clock.boot_ns());
         let lives = |node| memory.silent_ms(node, now) <= self.settings.node_silent_ms;
-        let earlier = memory.nodes.iter().any(|(node, seen)| seen.heartbeat.orders < KNOWS_LIMITS && lives(*node));
+        let earlier = memory.without_limits.iter().any(|node| lives(*node));
         !earlier && self.view(ClusterState::level) >= level::ACCESS_AND_RECOVERY
     }
 

@@ -2,7 +2,7 @@
 //! from the leaders of its partitions, and only their heartbeats tell of it. So a session's silence counts while these
 //! heartbeats arrive, and not otherwise (PROTOCOL 12).
 
-use super::Memory;
+use super::{Memory, Seen};
 use fusefs_cluster_state::{
     ClusterState,
     record::{Partition, Session},
@@ -40,16 +40,27 @@ pub(super) struct Deafness {
     sessions: BTreeMap<SessionId, DeafTime>,
 }
 
+/// The last heartbeats of the metanodes that are not silent.
+type HeardNodes<'a> = BTreeMap<NodeId, &'a Seen>;
+
+/// Whether most metanodes that have replicas are heard. Those whose replicas were rebuilt elsewhere may never return.
+fn hears_most(s: &ClusterState, heard: &HeardNodes<'_>) -> bool {
+    if s.nodes().all(|node| heard.contains_key(&node.id)) {
+        return s.partition_count() > 0;
+    }
+    let serving: BTreeSet<NodeId> = s.partitions().flat_map(|p| p.members.iter().map(|(_, node)| *node)).collect();
+    serving.iter().filter(|node| heard.contains_key(node)).count() * 2 > serving.len()
+}
+
 impl Memory {
     /// Notes for which sessions the time since the last look does not count. A metanode is heard for `silent_ms` after
     /// a heartbeat. A look that comes more than `late_ms` after the last one finds that this process stood still.
     pub(crate) fn note_deafness(&mut self, s: &ClusterState, now: u64, silent_ms: u64, late_ms: u64) {
         let looked = self.deafness.looked.max(self.since);
         let stood_still = now.saturating_sub(looked) / NS_PER_MS > late_ms;
-        let heard = |node: NodeId| self.nodes.contains_key(&node) && self.silent_ms(node, now) <= silent_ms;
-        // Metanodes whose replicas were made anew elsewhere may never come back.
-        let serving: BTreeSet<NodeId> = s.partitions().flat_map(|p| p.members.iter().map(|(_, node)| *node)).collect();
-        let hears_most = serving.iter().filter(|node| heard(**node)).count() * 2 > serving.len();
+        let fresh = self.nodes.iter().filter(|(node, _)| self.silent_ms(**node, now) <= silent_ms);
+        let heard: HeardNodes<'_> = fresh.map(|(node, seen)| (*node, seen)).collect();
+        let hears_most = hears_most(s, &heard);
         let unled: BTreeSet<PartitionId> =
             s.partitions().filter(|p| !self.hears_leader(p, &heard)).map(|p| p.id).collect();
         let unheard = |x: &Session| match x.attached.intersection(&unled).next() {
@@ -74,10 +85,12 @@ impl Memory {
 
     /// Whether the heartbeats of the partition's leader arrive. A deposed leader may still say that it leads, so most
     /// replicas have to report its term.
-    fn hears_leader(&self, p: &Partition, heard: &impl Fn(NodeId) -> bool) -> bool {
-        let Some(leader) = self.leaders.get(&p.id).filter(|leader| heard(leader.node)) else { return false };
-        let reports = p.members.iter().filter(|(_, node)| heard(*node)).filter_map(|(r, n)| self.report_of(*n, *r));
-        reports.filter(|report| report.term == leader.term).count() * 2 > p.members.len()
+    fn hears_leader(&self, p: &Partition, heard: &HeardNodes<'_>) -> bool {
+        let Some(leader) = self.leaders.get(&p.id).filter(|leader| heard.contains_key(&leader.node)) else {
+            return false;
+        };
+        let reports = p.members.iter().filter_map(|(replica, node)| heard.get(node)?.report(*replica));
+        reports.filter(|report| report.term == leader.term).nth(p.members.len() / 2).is_some()
     }
 
     fn deaf_time(&self, session: SessionId) -> Option<DeafTime> {

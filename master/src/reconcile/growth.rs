@@ -5,7 +5,7 @@ use crate::{
     memory::{LeaderReport, Memory},
 };
 use fusefs_cluster_state::{
-    ClusterCommand,
+    ClusterCommand, GrowthBugs,
     command::growth::{AddPartition, GrowthCommand, PartitionReady},
     growth::{PartitionLoad, RoomFacts, place_next},
     level,
@@ -149,7 +149,8 @@ impl Leading<'_> {
             self.raise((partition, level)).await?;
             return Err("its leader has not reported the volume's level".into());
         }
-        let Some(seconds) = kept_seconds(&v.spec.labels).filter(|_| level >= TRASH_LEVEL) else { return Ok(()) };
+        let is_told = level >= TRASH_LEVEL && self.view(|s| *s.planted != GrowthBugs::SkipsTrash);
+        let Some(seconds) = kept_seconds(&v.spec.labels).filter(|_| is_told) else { return Ok(()) };
         let keep = Internal::SetTrash { keep_ms: seconds.saturating_mul(1000), generation: v.generation };
         if self.tell(partition, keep).await { Ok(()) } else { Err("it has not taken the trash retention".into()) }
     }

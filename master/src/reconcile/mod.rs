@@ -113,14 +113,16 @@ impl Leading<'_> {
         gone.iter().for_each(|id| {
             memory.renewed.remove(id);
         });
-        let gone: Vec<_> =
-            self.view(|s| memory.leaders.keys().filter(|id| s.partition(**id).is_none()).copied().collect());
-        gone.iter().for_each(|id| {
-            memory.leaders.remove(id);
-        });
         self.view(|s| {
+            // Both are in the order of the IDs.
+            let mut known = s.partitions().map(|p| p.id).peekable();
+            memory.leaders.retain(|id, _| {
+                while known.next_if(|known| known < id).is_some() {}
+                known.peek() == Some(id)
+            });
             memory.nodes.retain(|id, _| s.node(*id).is_some());
             memory.shown.retain(|id, _| s.node(*id).is_some());
+            memory.without_limits.retain(|id| s.node(*id).is_some());
             memory.heal.foreign.retain(|id, _| s.partition(*id).is_some());
             memory.follow_only(|partition, replica| s.knows_replica(partition, replica));
         });
