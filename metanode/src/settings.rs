@@ -109,6 +109,8 @@ pub struct Planted {
     pub files_apart: bool,
     /// The partition of such a file does not hear that its creator has it open.
     pub opens_no_spilled: bool,
+    /// A full node refuses the commit steps of transactions.
+    pub commits_need_room: bool,
 }
 
 impl Plant for Planted {
@@ -126,6 +128,7 @@ impl Plant for Planted {
         staged_max: None,
         files_apart: false,
         opens_no_spilled: false,
+        commits_need_room: false,
     };
 }
 

@@ -18,7 +18,7 @@ mod snapshot;
 pub mod valid;
 mod view;
 
-pub use apply::CloneShape;
+pub use apply::{CloneShape, GrowthBugs};
 pub use backups::CloneOrigin;
 pub use command::{Applied, ClusterCommand, ClusterOutcome, Reject};
 pub use family::BranchId;
@@ -30,6 +30,7 @@ use codec::pack_struct;
 use fusefs_types::{
     ClusterId, NodeId, PartitionId, ReplicaId, SessionId, StoreId, VolumeId,
     cluster::{Duty, NodeRecord, Publication, StoreRecord, StoreSts},
+    hooks::ForTests,
 };
 use record::{AccessRecord, Doomed, Move, Partition, PublicationKey, Session, Sweep, Volume};
 use std::collections::BTreeMap;
@@ -75,6 +76,9 @@ pub struct ClusterState {
     backups: backups::Backups,
     /// Partitions that volumes are to gain. `snapshot.rs` leaves them out before [`level::GROWTH`].
     additions: record::Additions,
+    /// In no snapshot.
+    #[doc(hidden)]
+    pub planted: ForTests<GrowthBugs>,
 }
 
 pack_struct!(ClusterState {
@@ -104,6 +108,7 @@ pack_struct!(ClusterState {
     sts,
     backups,
     additions,
+    planted,
 });
 
 impl Default for ClusterState {
@@ -142,6 +147,7 @@ impl ClusterState {
             sts: BTreeMap::new(),
             backups: backups::Backups::default(),
             additions: record::Additions::default(),
+            planted: ForTests::default(),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::fake::*;
 use fusefs_cluster_state::{
-    ClusterCommand, ClusterState, LEVEL,
+    ClusterCommand, ClusterState, GrowthBugs, LEVEL,
     command::growth::{GrowthCommand, PartitionReady},
     record::Partition,
 };
@@ -104,6 +104,36 @@ async fn a_partition_that_does_not_come_up_is_placed_anew_with_another_range() {
     assert!(late(GrowthCommand::Ready(PartitionReady { partition: first.id, generation })).await.unwrap().is_err());
     late(GrowthCommand::Abandon(last.id)).await.unwrap().unwrap();
     assert_eq!(mapped(&rig).pop(), Some(last), "one in the map is never given up");
+}
+
+/// Adds two partitions, with a late command of a deposed master. The error names the rule that was broken.
+async fn grown_with(bug: GrowthBugs) -> Result<(), &'static str> {
+    let rig = cluster().await;
+    rig.ok(MasterCall::SetTrash("vol".into(), 60)).await;
+    seconds(30).await;
+    rig.log.plant(bug);
+    rig.ok(MasterCall::SetPartitions("vol".into(), 5)).await;
+    rig.nodes.0.lock().refuses_trash = true;
+    seconds(5).await;
+    if mapped(&rig).iter().any(|p| !rig.nodes.0.lock().trash.contains_key(&p.id)) {
+        return Err("in the map without the trash retention");
+    }
+    rig.nodes.0.lock().refuses_trash = false;
+    rig.until("five partitions", |r| mapped(r).len() == 5).await;
+    let all = mapped(&rig);
+    if all.iter().map(|p| p.ranges[0].start).collect::<BTreeSet<_>>().len() < all.len() {
+        return Err("a range has two owners");
+    }
+    rig.log.propose(ClusterCommand::Growth(GrowthCommand::Abandon(all[4].id))).await.unwrap().unwrap();
+    rig.view(|s| s.partition(all[4].id).map(drop)).ok_or("a partition in the map was destroyed")
+}
+
+#[tokio::test(start_paused = true)]
+async fn injected_bugs_of_growth_are_noticed() {
+    assert_eq!(grown_with(GrowthBugs::None).await, Ok(()));
+    assert_eq!(grown_with(GrowthBugs::SkipsTrash).await, Err("in the map without the trash retention"));
+    assert_eq!(grown_with(GrowthBugs::RangeTwice).await, Err("a range has two owners"));
+    assert_eq!(grown_with(GrowthBugs::AbandonsReady).await, Err("a partition in the map was destroyed"));
 }
 
 #[tokio::test(start_paused = true)]

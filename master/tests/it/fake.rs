@@ -113,6 +113,8 @@ pub struct Fake {
     /// Orders about the root: partition, owner. The first `refuse_roots` are refused.
     pub roots: Vec<(PartitionId, fusefs_types::RootDir)>,
     pub refuse_roots: usize,
+    /// Orders about the trash fail.
+    pub refuses_trash: bool,
     /// No partition has a leader.
     pub leaderless: bool,
     pub inos_left: u64,
@@ -264,6 +266,9 @@ impl Fake {
                 }
             }
             NodeCall::Command(p, Internal::SetLevel { level }) => _ = self.levels.insert(p, level),
+            NodeCall::Command(_, Internal::SetTrash { .. }) if self.refuses_trash => {
+                return Err(FsError::Overloaded.into());
+            }
             NodeCall::Command(p, Internal::SetTrash { keep_ms, .. }) => _ = self.trash.insert(p, (keep_ms, u64::MAX)),
             NodeCall::Command(p, Internal::ShrinkTrash { bytes, .. }) => self.trash.entry(p).or_default().1 = bytes,
             NodeCall::ListObjects(p, after, limit) => {

@@ -28,6 +28,10 @@ impl Metanode {
 
     pub(crate) async fn step(&self, replica: &Replica, message: &TxnMessage, seen: Hlc) -> Result<PartReply, Refusal> {
         ReplicaCounters::add(&replica.counters.messages);
+        if self.settings.planted.commits_need_room && matches!(message.step, TxnStep::Commit(_)) && self.room.is_short()
+        {
+            return Err(FsError::NoSpace.into());
+        }
         match replica.internal(Internal::Txn(message.clone()), seen).await {
             Ok(InternalReply::Part(reply)) => Ok(reply),
             Ok(_) => Ok(PartReply::default()),

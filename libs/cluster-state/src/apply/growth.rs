@@ -3,11 +3,41 @@
 use super::volume::{RANGES_MAX, ino_range, no_number};
 use crate::{
     ClusterState,
+    codec::{MalformedPack, Pack},
     command::growth::{AddPartition, GrowthCommand, PartitionReady},
     command::{Applied, ClusterOutcome, Reject, reject},
     record::{Partition, Volume},
 };
-use fusefs_types::{FsError, PartitionId, VolumeId, cluster::VolumeState, limits::PARTITIONS_MAX};
+use fusefs_types::{
+    FsError, PartitionId, VolumeId,
+    cluster::VolumeState,
+    hooks::{ForTests, Plant},
+    limits::PARTITIONS_MAX,
+};
+
+/// Bugs that tests inject, to see that their oracles notice them.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GrowthBugs {
+    None,
+    /// The next partition gets the same inode range.
+    RangeTwice,
+    /// A partition enters the map before it knows the trash retention.
+    SkipsTrash,
+    /// A partition in the map can be given up.
+    AbandonsReady,
+}
+
+impl Plant for GrowthBugs {
+    const NONE: &'static GrowthBugs = &GrowthBugs::None;
+}
+
+impl Pack for ForTests<GrowthBugs> {
+    fn put(&self, _: &mut Vec<u8>) {}
+    fn take(_: &mut &[u8]) -> Result<Self, MalformedPack> {
+        Ok(ForTests::default())
+    }
+}
 
 impl ClusterState {
     /// The partition that a volume is gaining. It is not in the volume's map.
@@ -50,7 +80,9 @@ impl ClusterState {
         self.check_placement(std::slice::from_ref(&c.nodes))?;
         let (id, ranges) = (PartitionId(self.next_partition), vec![ino_range(v.next_range)]);
         self.next_partition += 1;
-        self.volumes.entry(c.volume).and_modify(|v| v.next_range += 1);
+        if *self.planted != GrowthBugs::RangeTwice {
+            self.volumes.entry(c.volume).and_modify(|v| v.next_range += 1);
+        }
         let members = c.nodes.iter().map(|node| (self.number_replica(), *node)).collect();
         self.partitions.insert(id, Partition { id, volume: c.volume, members, ranges, undelivered: Vec::new() });
         self.additions.pending.insert(c.volume, id);
@@ -78,7 +110,7 @@ impl ClusterState {
     }
 
     fn abandon_partition(&mut self, partition: PartitionId) {
-        if self.is_pending(partition) {
+        if self.is_pending(partition) || *self.planted == GrowthBugs::AbandonsReady {
             self.additions.pending.retain(|_, pending| *pending != partition);
             self.doom_partitions(&[partition]);
         }

@@ -13,6 +13,7 @@ mod tokens;
 mod volume;
 
 pub use clones::CloneShape;
+pub use growth::GrowthBugs;
 
 use crate::{ClusterState, command::*, valid};
 use fusefs_types::{ClusterId, FsError, cluster::NodeRecord};

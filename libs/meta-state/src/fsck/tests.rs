@@ -25,6 +25,8 @@ struct MadeUp {
     unmapped: Option<PartitionId>,
     /// Records that a partition looks at for one answer.
     looks: u64,
+    /// Injected bug: the check always gets this map.
+    old_map: Option<VolumeMap>,
 }
 
 fn empty_partition(n: u64) -> Partition {
@@ -44,7 +46,7 @@ impl MadeUp {
     /// ```
     fn new() -> MadeUp {
         let parts = (0..3).map(empty_partition).collect();
-        let mut v = MadeUp { parts, index: 1, unmapped: None, looks: limits::CHECK_LOOKS_MAX };
+        let mut v = MadeUp { parts, index: 1, unmapped: None, looks: limits::CHECK_LOOKS_MAX, old_map: None };
         v.inode(1, Directory, 4, 1);
         for (ino, links, directory, name) in [(10, 2, 1, "a"), (1010, 3, 1, "b"), (2010, 2, 1010, "c")] {
             v.inode(ino, Directory, links, directory);
@@ -97,7 +99,7 @@ impl MadeUp {
         let mut check = VolumeCheck::with_room(room);
         for _ in 0..10_000 {
             match check.step() {
-                CheckStep::Map => check.take_map(&self.map()),
+                CheckStep::Map => check.take_map(&self.old_map.clone().unwrap_or_else(|| self.map())),
                 CheckStep::Pause => {}
                 CheckStep::Ask(partition, question) => {
                     between(self);
@@ -388,8 +390,8 @@ fn nothing_is_said_about_an_inode_that_changes_all_the_time() {
 }
 
 /// One rename makes a file suspect. The next one takes its name to a partition that the check's map lacks.
-#[test]
-fn a_name_that_moves_to_a_new_partition_is_no_damage() {
+fn found_while_a_name_moves_to_a_new_partition(keeps_map: bool) -> Vec<Contradiction> {
+    let mut found = Vec::new();
     let rename = |v: &mut MadeUp, from: u64, to: u64| {
         v.unname(from, "file");
         v.name(to, "file", 11, Regular);
@@ -397,6 +399,7 @@ fn a_name_that_moves_to_a_new_partition_is_no_damage() {
     };
     for (first, second) in (0..40).flat_map(|second| (0..second).map(move |first| (first, second))) {
         let (mut v, asked) = (MadeUp::new(), std::cell::Cell::new(0));
+        v.old_map = keeps_map.then(|| v.map());
         rename(&mut v, 10, 2010);
         let report = v.check(100, |v| {
             if asked.get() == first {
@@ -410,8 +413,15 @@ fn a_name_that_moves_to_a_new_partition_is_no_damage() {
             }
             asked.set(asked.get() + 1);
         });
-        assert_eq!(report.found, [], "renames before the questions {first} and {second}");
+        found.extend(report.found);
     }
+    found
+}
+
+#[test]
+fn a_name_that_moves_to_a_new_partition_is_no_damage() {
+    assert_eq!(found_while_a_name_moves_to_a_new_partition(false), []);
+    assert_ne!(found_while_a_name_moves_to_a_new_partition(true), [], "a check with an old map is not noticed");
 }
 
 /// Files that come and go while the check reads inodes and names at different times.
