@@ -1,10 +1,15 @@
 //! Volumes grow onto metanodes that join: real processes with little memory, filled with long symbolic links.
 
+use crate::backup::{run, start_far};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::stack::{Stack, eventually};
 use fusefs_local_cluster::{Child, Shape, free_ports};
 use fusefs_types::limits::RANGE_INOS;
-use nix::{errno::Errno, sys::signal::Signal};
+use nix::{
+    errno::Errno,
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -244,6 +249,79 @@ fn a_follower_with_less_memory_than_its_leader_stays_within_it() -> Result<()> {
         fs::remove_file(f.stack.at(0).join(TOP).join(n.to_string()))?;
     }
     eventually(SOON, || f.more()).with_context(|| f.stack.status().unwrap_or_default())
+}
+
+/// Two mounts write directories with a file each below a quota, until the volume has placed some in a partition that it has gained.
+struct FarGrowth {
+    stack: Stack,
+    /// By the mount that wrote each.
+    files: Vec<(usize, String)>,
+}
+
+impl FarGrowth {
+    fn contents(name: &str) -> Vec<u8> {
+        name.repeat(if name.ends_with("00/file") { 100_000 } else { 10 }).into_bytes()
+    }
+
+    /// Returns the inode range of the last file.
+    fn write_more(&mut self) -> Result<u64> {
+        let mut range = 0;
+        for mount in [0, 1].repeat(20) {
+            let dir = format!("top/{}", self.files.len());
+            fs::create_dir(self.stack.at(mount).join(&dir)).with_context(|| dir.clone())?;
+            let name = format!("{dir}/file");
+            let path = self.stack.at(mount).join(&name);
+            fs::write(&path, FarGrowth::contents(&name)).with_context(|| name.clone())?;
+            range = range.max(path.metadata()?.ino() / RANGE_INOS);
+            self.files.push((mount, name));
+        }
+        Ok(range)
+    }
+
+    /// Stops processes for so long, while the mounts write.
+    fn pause(&mut self, pids: &[u32], length: Duration) -> Result<()> {
+        let send = |signal| pids.iter().try_for_each(|pid| kill(Pid::from_raw(*pid as i32), signal));
+        send(Signal::SIGSTOP)?;
+        std::thread::scope(|threads| {
+            let resumes = threads.spawn(|| {
+                std::thread::park_timeout(length);
+                send(Signal::SIGCONT)
+            });
+            let written = self.write_more();
+            resumes.join().expect("no panic")?;
+            written.map(drop)
+        })
+    }
+}
+
+#[test]
+fn two_mounts_grow_a_volume_on_a_far_store_through_long_pauses() -> Result<()> {
+    let env = [("FUSEFS_PARTITION_BYTES", "16384"), ("FUSEFS_LEVEL_AFTER_MS", "1000")];
+    let (mut stack, _gate) = start_far(Shape { masters: 1, metanodes: 3 }, &env)?;
+    run(&stack, "volume create work --partitions 1")?;
+    eventually(SOON, || run(&stack, "volume set work --trash 1h").map(|_| true))?;
+    (0..2).try_for_each(|_| stack.mount_supervised("work", &["--no-protect"], &[]).map(drop))?;
+    let top = stack.at(0).join("top").display().to_string();
+    fs::create_dir(&top)?;
+    eventually(SOON, || run(&stack, &format!("quota set {top} --inodes 1000000")).map(|_| true))?;
+    let mut g = FarGrowth { stack, files: Vec::new() };
+    eventually(SOON, || Ok(g.write_more()? > 0))?;
+    // Longer than a session's lease, and than the time for which metanodes believe a rating.
+    let pids = |all: &[Child]| all.iter().filter_map(Child::pid).collect::<Vec<u32>>();
+    g.pause(&pids(&g.stack.servers.masters), Duration::from_secs(35))?;
+    g.pause(&pids(&g.stack.servers.metanodes), Duration::from_secs(35))?;
+    eventually(SOON, || Ok(g.write_more()? > 0))?;
+    for (mount, name) in &g.files {
+        ensure!(fs::read(g.stack.at(1 - mount).join(name))? == FarGrowth::contents(name), "{name} has wrong bytes");
+    }
+    let quota: Value = serde_json::from_str(&run(&g.stack, &format!("quota get {top} --json"))?)?;
+    ensure!(quota["used_inodes"] == 2 * g.files.len() + 1, "{} files: {quota}", g.files.len());
+    let is_spilled = |name: &&String| g.stack.at(0).join(name).metadata().is_ok_and(|file| file.ino() >= RANGE_INOS);
+    let spilled = g.files.iter().map(|(_, name)| name).rfind(is_spilled).context("no file has spilled")?;
+    fs::remove_file(g.stack.at(0).join(spilled))?;
+    run(&g.stack, &format!("trash restore {} file", g.stack.at(0).join(spilled.trim_end_matches("/file")).display()))?;
+    ensure!(fs::read(g.stack.at(0).join(spilled))? == FarGrowth::contents(spilled));
+    run(&g.stack, "fsck work").map(drop)
 }
 
 /// One mount creates a file whose inode is not in the partition of its name, and another one removes it. Returns

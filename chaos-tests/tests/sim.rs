@@ -268,7 +268,8 @@ fn sim_volumes_gain_partitions_under_moves_and_restore_points() {
         panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_volumes_gain");
     }
     println!("{count} seeds\n{counts}");
-    for needed in ["partitions gained", "inodes in gained partitions", "clones checked"] {
+    let beside = ["clones checked", "runs of fsck", "inodes under a quota", "volumes with a trash"];
+    for needed in ["partitions gained", "inodes in gained partitions"].into_iter().chain(beside) {
         assert!(count < 4 || counts.get(needed) > 0, "in {count} seeds there were no {needed}");
     }
 }

@@ -12,6 +12,7 @@ mod judge;
 mod masters;
 mod points;
 pub mod situations;
+mod tenant;
 
 use crate::sim::{
     SimOutcome,
@@ -31,6 +32,7 @@ use fusefs_types::{
 pub use gray::GRAY;
 use masters::GRACE_MS;
 use std::{sync::Arc, time::Duration};
+use tenant::Tenant;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +42,10 @@ const ENDED: usize = CLIENTS;
 /// and the one with file data. One seed in so many has it.
 const WRITER: usize = CLIENTS + 1;
 const WRITER_ONE_IN: u64 = 3;
+/// Client with a quota, in a volume that grows.
+const TENANT: usize = CLIENTS + 2;
+/// Retention of such a volume's trash.
+const TRASH_SECONDS: u64 = 3;
 /// Operations that a client makes at a time, and the longest rest after them.
 const OPERATIONS: u64 = 4;
 const REST_MS: u64 = 5_000;
@@ -73,7 +79,8 @@ pub const MOVES: [&str; 6] = [
 pub async fn play(seed: u64, planted: Planted, with_points: bool) -> Result<SimOutcome, String> {
     let cluster = MoveCluster::new(seed, planted).await?;
     let (begun, story) = (Instant::now(), Story { rng: SimRng::new(seed ^ 0x5707), cluster: cluster.clone() });
-    let history = Box::pin(story.history(seed, with_points)); // it is too large for several copies on the stack
+    // It is too large for several copies on the stack.
+    let history = Box::pin(story.history(seed, with_points, planted.files_apart));
     let history =
         async { if planted.files_apart { growth::beside(&cluster, seed, history).await } else { history.await } };
     let result = if with_points { points::beside(&cluster, seed, history).await } else { history.await };
@@ -106,7 +113,7 @@ struct Story {
 
 impl Story {
     /// Returns the hash of the history.
-    async fn history(&self, seed: u64, with_points: bool) -> Result<u64, String> {
+    async fn history(&self, seed: u64, with_points: bool, grows: bool) -> Result<u64, String> {
         let (cluster, book) = (&self.cluster, Arc::<Book>::default());
         let mut workers = Vec::new();
         for n in 0..CLIENTS {
@@ -124,15 +131,18 @@ impl Story {
             let files = FileClient::new(worker, &cluster.store, seed, false).await?;
             writing = Some(tokio::spawn(write_on(files, SimRng::new(seed ^ 0x3417e), over.clone())));
         }
-        for round in 0..if seed.is_multiple_of(LONG_ONE_IN) { ROUNDS } else { 1 } {
-            judge::settle(cluster, HEALED_MS).await?;
-            self.round((round == 0).then_some(ended.grant().session)).await?;
+        let mut renting = None;
+        if grows {
+            // The audit of file data expects that removed files are freed at once.
+            if writing.is_none() {
+                cluster.net.counts.add("volumes with a trash");
+                self.ask(MasterCall::SetTrash(VOLUME.into(), TRASH_SECONDS)).await?;
+            }
+            let worker = SimClient::new(TENANT, cluster.mount(TENANT).await?, cluster, &book, seed);
+            let tenant = Tenant::new(cluster, worker).await?;
+            renting = Some(tokio::spawn(tenant.run(SimRng::new(seed ^ 0x7e4a), over.clone())));
         }
-        self.heal().await?;
-        judge::settle(cluster, HEALED_MS).await?;
-        let again = cluster.masters.repeat_orders().await;
-        cluster.net.counts.more("orders that came again", again as u64);
-        judge::settle(cluster, AGAIN_MS).await.map_err(|why| format!("orders came again, and {why}"))?;
+        self.faults(seed, ended.grant().session).await?;
         over.cancel();
         let mut workers = Vec::new();
         for worker in running {
@@ -145,6 +155,11 @@ impl Story {
             }
             workers.push(files.worker);
         }
+        if let Some(renting) = renting {
+            let tenant = renting.await.map_err(|e| e.to_string())??;
+            tenant.audit(cluster).await?;
+            workers.push(tenant.worker);
+        }
         for worker in &mut workers {
             worker.last_words().await?;
         }
@@ -155,6 +170,20 @@ impl Story {
             worker.client.close(0).await.map_err(|e| format!("a session does not close: {}", e.message))?;
         }
         judge::agree(cluster, VOLUME).await.map(|()| trace)
+    }
+
+    /// All rounds of faults, until the cluster is in order again. `ended`: a session that is revoked.
+    async fn faults(&self, seed: u64, ended: SessionId) -> Result<(), String> {
+        let cluster = &self.cluster;
+        for round in 0..if seed.is_multiple_of(LONG_ONE_IN) { ROUNDS } else { 1 } {
+            judge::settle(cluster, HEALED_MS).await?;
+            self.round((round == 0).then_some(ended)).await?;
+        }
+        self.heal().await?;
+        judge::settle(cluster, HEALED_MS).await?;
+        let again = cluster.masters.repeat_orders().await;
+        cluster.net.counts.more("orders that came again", again as u64);
+        judge::settle(cluster, AGAIN_MS).await.map_err(|why| format!("orders came again, and {why}"))
     }
 
     /// Has replicas move, with other faults before and behind the beginning. `ended`: a session that is revoked.
