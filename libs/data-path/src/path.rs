@@ -300,9 +300,13 @@ impl DataPath {
     pub fn fence(&self) {
         self.log.fence();
     }
-    /// Commits everything, waiting at most `patience`, and returns what is left. Drop the data path afterwards.
+    /// Ends when no upload has got further for so long.
+    pub fn upload_deadline(&self, limit: Duration) -> Deadline {
+        self.log.upload_deadline(limit)
+    }
+    /// Commits everything, unless no upload gets further for `patience`. Returns what is left. Drop the data path then.
     pub async fn shutdown(&self, patience: Duration) -> Shutdown {
-        let _ = Deadline::after(patience).wait(self.log.sync_all()).await; // what is left is counted below
+        let _ = self.upload_deadline(patience).wait(self.log.sync_all()).await; // what is left is counted below
         if let Some(disk) = self.disk_cache() {
             let _ = tokio::time::timeout(LAST_FRAMES, disk.end()).await; // the next mount can do without them
         }

@@ -1,7 +1,14 @@
 //! Timeouts that count only the time in which this process runs.
 
 use parking_lot::Mutex;
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 use tokio::time::{Instant, timeout};
 
 /// A wait checks its deadline at least this often.
@@ -19,12 +26,48 @@ pub struct Deadline(Option<Mutex<Countdown>>);
 struct Countdown {
     left: Duration,
     checked: Instant,
+    renewal: Option<Renewal>,
+}
+
+/// Counts the steps of slow work, so that a [`Deadline`] can tell it from work that hangs. Clones share the count.
+#[derive(Clone, Debug, Default)]
+pub struct Headway(Arc<AtomicU64>);
+
+impl Headway {
+    /// The work has got further.
+    pub fn step(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn steps(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+#[derive(Debug)]
+struct Renewal {
+    headway: Headway,
+    seen: u64,
+    limit: Duration,
+    /// What is left of the time beyond which no step renews it.
+    in_all: Duration,
 }
 
 impl Deadline {
     /// Starts now. None: no limit.
     pub fn after(limit: impl Into<Option<Duration>>) -> Deadline {
-        Deadline(limit.into().map(|left| Mutex::new(Countdown { left, checked: Instant::now() })))
+        Deadline(limit.into().map(|left| Mutex::new(Countdown { left, checked: Instant::now(), renewal: None })))
+    }
+
+    /// Starts now, and anew whenever the work has got further.
+    pub fn since_step(limit: Duration, headway: &Headway) -> Deadline {
+        Deadline::since_step_within(limit, headway, Duration::MAX)
+    }
+
+    /// The same, but it ends after `in_all` in any case.
+    pub fn since_step_within(limit: Duration, headway: &Headway, in_all: Duration) -> Deadline {
+        let renewal = Some(Renewal { headway: headway.clone(), seen: headway.steps(), limit, in_all });
+        Deadline(Some(Mutex::new(Countdown { left: limit.min(in_all), checked: Instant::now(), renewal })))
     }
 
     /// No limit.
@@ -37,8 +80,13 @@ impl Deadline {
         let mut countdown = self.0.as_ref()?.lock();
         let now = Instant::now();
         let gap = now.saturating_duration_since(std::mem::replace(&mut countdown.checked, now));
-        if gap <= PAUSE {
-            countdown.left = countdown.left.saturating_sub(gap);
+        let ran = if gap <= PAUSE { gap } else { Duration::ZERO };
+        countdown.left = countdown.left.saturating_sub(ran);
+        if let Some(Renewal { headway, seen, limit, in_all }) = &mut countdown.renewal {
+            *in_all = in_all.saturating_sub(ran);
+            if std::mem::replace(seen, headway.steps()) != *seen {
+                countdown.left = (*limit).min(*in_all);
+            }
         }
         Some(countdown.left)
     }
@@ -99,6 +147,33 @@ mod tests {
         assert_eq!(tokio::join!(deadline.wait(pending::<()>()), deadline.wait(pending::<()>())), (None, None));
         assert_eq!(begun.elapsed(), LIMIT);
         assert_eq!(deadline.wait(async { 7 }).await, Some(7), "work that is ready counts");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_limit_counts_from_the_last_step() {
+        let (begun, headway) = (Instant::now(), Headway::default());
+        let work = async {
+            for step in 1..=5 {
+                tokio::time::sleep_until(begun + step * LIMIT / 2).await;
+                headway.step();
+            }
+            pending::<()>().await;
+        };
+        assert_eq!(Deadline::since_step(LIMIT, &headway).wait(work).await, None);
+        assert_eq!(begun.elapsed(), 5 * LIMIT / 2 + LIMIT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn steps_do_not_prolong_the_limit_for_all() {
+        let (begun, headway) = (Instant::now(), Headway::default());
+        let work = async {
+            for step in 1..=50 {
+                tokio::time::sleep_until(begun + step * LIMIT / 2).await;
+                headway.step();
+            }
+        };
+        assert_eq!(Deadline::since_step_within(LIMIT, &headway, 3 * LIMIT).wait(work).await, None);
+        assert_eq!(begun.elapsed(), 3 * LIMIT);
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,6 +6,10 @@ use super::{
     check_key,
     closing::ClosingStore,
     s3_body::{Signing, crc_header, sdk_body},
+    s3_errors::{StoreNames, chain},
+    s3_http::{TokioTimer, http_client},
+    s3_meter::UploadMeter,
+    sending::Sending,
 };
 use async_trait::async_trait;
 use aws_sdk_s3::{
@@ -14,23 +18,23 @@ use aws_sdk_s3::{
         BehaviorVersion, Credentials, Region, RequestChecksumCalculation, ResponseChecksumValidation,
         StalledStreamProtectionConfig,
     },
-    error::{ProvideErrorMetadata, SdkError},
     types::{Delete, ObjectIdentifier},
 };
-use aws_smithy_http_client::tls::{self, rustls_provider::CryptoMode};
-use aws_smithy_runtime_api::client::{http::SharedHttpClient, orchestrator::HttpResponse};
 use aws_smithy_types::{byte_stream::ByteStream, retry::RetryConfig, timeout::TimeoutConfig};
 use bytes::Bytes;
+use fusefs_deadline::{Deadline, Headway};
 use fusefs_types::{
     cluster::{StoreCredentials, StoreRecord},
     limits,
 };
 use parking_lot::RwLock;
 use std::{
-    error::Error,
     future::Future,
     ops::Range,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 use tokio::{sync::Mutex, time::Instant};
@@ -72,20 +76,22 @@ impl Line {
 /// One bucket.
 pub struct S3Store {
     line: RwLock<Arc<Line>>,
-    bucket: String,
-    access_key: String,
+    names: StoreNames,
     attempt: Duration,
     silence: Duration,
     /// Held by the write that is being sent twice. Uploads side by side share a slow wire, and all are late on it: only
     /// one at a time may add to that.
     twice: Mutex<()>,
-    /// Plain HTTP.
-    plain: bool,
+    /// Steps while uploads move over a slow link. Then a late one only waits for the others.
+    uploads: Headway,
+    endpoint: String,
     signing: Signing,
     /// See [`StoreCredentials::authorities`].
     authorities: String,
     /// What the store said when it refused to delete in bulk.
     no_bulk: OnceLock<String>,
+    /// The answer to an upload has named a version.
+    versions: AtomicBool,
 }
 
 /// How a read waits for its answer.
@@ -94,14 +100,16 @@ struct Wait<'a> {
     line: &'a Arc<Line>,
     /// All connections were new when it began.
     new: bool,
+    headway: Headway,
 }
 
 impl Wait<'_> {
     /// The next part of the answer. When nothing comes for `silence`, the store gives up all connections, and the read
     /// ends: its retry gets a new connection. A read that began on new ones waits on: then it is the store that is
-    /// slow. (How far a write has come is not known, so it always has the whole attempt.)
+    /// slow.
     async fn next<T>(&self, part: impl Future<Output = T>) -> Result<T, StoreError> {
         tokio::pin!(part);
+        self.headway.step();
         if let Ok(part) = tokio::time::timeout(self.store.silence, &mut part).await {
             return Ok(part);
         }
@@ -110,27 +118,6 @@ impl Wait<'_> {
             return Ok(part.await);
         }
         Err(StoreError::TimedOut(format!("nothing came for {} s", self.store.silence.as_secs())))
-    }
-}
-
-/// The HTTP client of the SDK: rustls with ring for `https`, plain TCP for `http` endpoints. It trusts `authorities`
-/// (PEM; the master has checked them) besides those that this machine trusts.
-pub(crate) fn http_client(plain: bool, authorities: &str) -> SharedHttpClient {
-    let builder = aws_smithy_http_client::Builder::new();
-    if plain {
-        return builder.build_http();
-    }
-    let builder = builder.tls_provider(tls::Provider::Rustls(CryptoMode::Ring));
-    if authorities.is_empty() {
-        return builder.build_https();
-    }
-    let trusted = tls::TrustStore::default().with_pem_certificate(authorities);
-    match tls::TlsContext::builder().with_trust_store(trusted).build() {
-        Ok(context) => builder.tls_context(context).build_https(),
-        Err(error) => {
-            tracing::warn!(%error, "the object store's CA certificates are left out");
-            builder.build_https()
-        }
     }
 }
 
@@ -161,13 +148,11 @@ impl S3Store {
             .credentials_provider(Credentials::new(&c.access_key, &c.secret_key, token, None, "fusefs"))
             .region(Region::new(region.to_string()))
             .force_path_style(r.path_style)
-            .http_client(http_client(plain, &c.authorities))
+            .http_client(http_client(&r.endpoint, &c.authorities))
             .interceptor(ClosingStore::default())
             .sleep_impl(aws_sdk_s3::config::SharedAsyncSleep::new(TokioTimer))
             .retry_config(RetryConfig::disabled())
-            .timeout_config(
-                TimeoutConfig::builder().connect_timeout(t.connect).operation_attempt_timeout(t.attempt).build(),
-            )
+            .timeout_config(TimeoutConfig::builder().connect_timeout(t.connect).build())
             .stalled_stream_protection(StalledStreamProtectionConfig::disabled())
             .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
             .response_checksum_validation(ResponseChecksumValidation::WhenRequired);
@@ -176,16 +161,26 @@ impl S3Store {
         }
         Ok(S3Store {
             line: RwLock::new(Line::new(Client::from_conf(config.build()))),
-            bucket: r.bucket.clone(),
-            access_key: c.access_key.clone(),
+            names: StoreNames { bucket: r.bucket.clone(), access_key: c.access_key.clone() },
             attempt: t.attempt,
             silence: t.silence,
             twice: Mutex::new(()),
-            plain,
+            uploads: Headway::default(),
+            endpoint: r.endpoint.clone(),
             signing: Signing::new(&r.endpoint),
             authorities: c.authorities.clone(),
             no_bulk: OnceLock::new(),
+            versions: AtomicBool::new(false),
         })
+    }
+
+    /// If the store refuses the region of the record: the one that it names, or else the usual one.
+    pub(super) async fn other_region(&self) -> Option<String> {
+        let line = self.line();
+        let call = line.client.list_objects_v2().bucket(&self.names.bucket).max_keys(1).send();
+        let refusal = Deadline::after(self.attempt).wait(call).await?.err()?;
+        let named = refusal.raw_response()?.headers().get("x-amz-bucket-region").map(String::from);
+        named.or_else(|| matches!(self.names.explain(refusal), StoreError::Config(_)).then(|| "us-east-1".into()))
     }
 
     fn line(&self) -> Arc<Line> {
@@ -197,7 +192,7 @@ impl S3Store {
         if failed.since.elapsed() < FRESH || !Arc::ptr_eq(&self.line.read(), failed) {
             return;
         }
-        let http = http_client(self.plain, &self.authorities);
+        let http = http_client(&self.endpoint, &self.authorities);
         let config = failed.client.config().to_builder().http_client(http).build();
         let fresh = Line::new(Client::from_conf(config));
         let mut line = self.line.write();
@@ -206,16 +201,24 @@ impl S3Store {
         }
     }
 
-    /// Bounds a whole attempt, the reading of the body included.
+    /// Bounds an attempt with a small body.
     async fn within<T>(
         &self,
         line: &Arc<Line>,
         f: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let done = match tokio::time::timeout(self.attempt, f).await {
-            Ok(r) => r,
-            Err(_) => Err(StoreError::TimedOut(format!("{} s", self.attempt.as_secs()))),
-        };
+        self.while_moving(line, &Headway::default(), f).await
+    }
+
+    /// Bounds an attempt from its last progress on, the reading of the body included.
+    async fn while_moving<T>(
+        &self,
+        line: &Arc<Line>,
+        headway: &Headway,
+        f: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let done = Deadline::since_step(self.attempt, headway).wait(f).await;
+        let done = done.unwrap_or_else(|| Err(StoreError::TimedOut(format!("{} s", self.attempt.as_secs()))));
         if matches!(done, Err(StoreError::TimedOut(_) | StoreError::Unreachable(_))) {
             self.renew(line);
         }
@@ -258,83 +261,30 @@ impl S3Store {
         signed: bool,
     ) -> Result<(), StoreError> {
         let stream = ByteStream::new(sdk_body(body, signed));
-        let mut call = line.client.put_object().bucket(&self.bucket).key(key).body(stream);
+        let mut call =
+            line.client.put_object().bucket(&self.names.bucket).key(key).body(stream).content_length(body.len() as i64);
         if mode == PutMode::IfAbsent {
             call = call.if_none_match("*");
         }
-        if self.plain && !signed {
+        if self.endpoint.starts_with("http://") && !signed {
             call = call.checksum_crc32_c(crc_header(body));
         }
-        let mut call = call.customize();
+        let (body, own) = (body.clone(), Headway::default());
+        let meter = UploadMeter { body, headways: [own.clone(), self.uploads.clone()], sending: Sending::current() };
+        let mut call = call.customize().interceptor(meter);
         if !signed {
             call = call.disable_payload_signing();
         }
-        match self.within(line, async { call.send().await.map_err(|e| self.explain(e)) }).await {
-            Ok(_) => Ok(()),
+        match self.while_moving(line, &own, async { call.send().await.map_err(|e| self.names.explain(e)) }).await {
+            Ok(stored) => {
+                self.versions
+                    .fetch_or(stored.version_id().is_some_and(|id| !["", "null"].contains(&id)), Ordering::Relaxed);
+                Ok(())
+            }
             Err(StoreError::NotFound) => {
-                Err(StoreError::NoBucket(format!("the bucket {:?} does not exist", self.bucket)))
+                Err(StoreError::NoBucket(format!("the bucket {:?} does not exist", self.names.bucket)))
             }
             Err(e) => Err(e),
-        }
-    }
-
-    fn explain<E>(&self, e: SdkError<E, HttpResponse>) -> StoreError
-    where
-        E: ProvideErrorMetadata + Error + Send + Sync + 'static,
-    {
-        match e {
-            SdkError::ServiceError(s) => {
-                self.explain_code(s.raw().status().as_u16(), s.err().code().unwrap_or(""), s.err().message())
-            }
-            SdkError::TimeoutError(_) => StoreError::TimedOut("no answer".into()),
-            SdkError::DispatchFailure(d) => match d.as_connector_error() {
-                Some(c) if c.is_timeout() => StoreError::TimedOut(chain(c)),
-                Some(c) => StoreError::Unreachable(chain(c)),
-                None => StoreError::Unreachable("connection failed".into()),
-            },
-            SdkError::ResponseError(r) => {
-                let status = r.raw().status().as_u16();
-                match status {
-                    200..=299 => StoreError::Broken("the answer could not be read".into()),
-                    _ => self.explain_code(status, "", None),
-                }
-            }
-            SdkError::ConstructionFailure(c) => StoreError::Config(format!(
-                "the request could not be built: {}",
-                chain(&SdkError::<E, ()>::ConstructionFailure(c))
-            )),
-            other => StoreError::Broken(chain(&other)),
-        }
-    }
-
-    fn explain_code(&self, status: u16, code: &str, message: Option<&str>) -> StoreError {
-        let text = format!("{} {code} {}", status, message.unwrap_or("")).trim_end().to_string();
-        let (bucket, key) = (&self.bucket, &self.access_key);
-        match (status, code) {
-            (_, "NoSuchBucket") => StoreError::NoBucket(format!("the bucket {bucket:?} does not exist ({text})")),
-            (_, "NoSuchKey") => StoreError::NotFound,
-            (412, _) | (_, "PreconditionFailed") => StoreError::Exists,
-            (409, "ConditionalRequestConflict" | "OperationAborted") => StoreError::Busy(text),
-            // The others are versitygw's and Ceph's words for it.
-            (_, "InvalidAccessKeyId" | "XAdminUserNotFound" | "NotSignedUp") => {
-                StoreError::Denied(format!("the access key {key:?} is unknown to the store ({text})"))
-            }
-            (_, "SignatureDoesNotMatch") => {
-                StoreError::Denied(format!("the secret key of access key {key:?} is wrong ({text})"))
-            }
-            (_, "RequestTimeTooSkewed") => StoreError::Denied(format!("this machine's clock is wrong ({text})")),
-            (_, "ExpiredToken") => StoreError::Denied(format!("the session token has expired ({text})")),
-            (404, "" | "NotFound") => StoreError::NotFound,
-            (401 | 403, _) => {
-                StoreError::Denied(format!("access key {key:?} may not do this in bucket {bucket:?} ({text})"))
-            }
-            (301 | 307 | 308, _) | (400, "AuthorizationHeaderMalformed") => {
-                StoreError::Config(format!("wrong region or endpoint for bucket {bucket:?} ({text})"))
-            }
-            (408 | 429 | 500..=599, _) | (_, "RequestTimeout") if status != 501 => StoreError::Busy(text),
-            // What has arrived is not what was sent.
-            (_, "BadDigest" | "XAmzContentChecksumMismatch" | "XAmzContentSHA256Mismatch") => StoreError::Broken(text),
-            _ => StoreError::Refused(text),
         }
     }
 
@@ -350,7 +300,7 @@ impl S3Store {
         // MissingContentMD5, NotImplemented, MethodNotAllowed ...: what counts is whether the other way works.
         let kept = self.delete_singly(keys).await?;
         tracing::warn!(
-            bucket = self.bucket,
+            bucket = self.names.bucket,
             error = %refused,
             "the store deletes no objects in bulk: they are deleted one by one"
         );
@@ -366,8 +316,8 @@ impl S3Store {
         let delete = Delete::builder().set_objects(Some(ids)).quiet(true).build();
         let delete = delete.map_err(|e| StoreError::Refused(e.to_string()))?;
         let line = self.line();
-        let call = line.client.delete_objects().bucket(&self.bucket).delete(delete).send();
-        let done = self.within(&line, async { call.await.map_err(|e| self.explain(e)) }).await?;
+        let call = line.client.delete_objects().bucket(&self.names.bucket).delete(delete).send();
+        let done = self.within(&line, async { call.await.map_err(|e| self.names.explain(e)) }).await?;
         let kept = done.errors().iter().filter_map(|e| {
             let code = e.code().unwrap_or("");
             let status = match code {
@@ -376,7 +326,7 @@ impl S3Store {
                 "InternalError" | "SlowDown" | "ServiceUnavailable" => 503,
                 _ => 400,
             };
-            Some((e.key().unwrap_or("").to_string(), self.explain_code(status, code, e.message())))
+            Some((e.key().unwrap_or("").to_string(), self.names.explain_code(status, code, e.message())))
         });
         Ok(kept.collect())
     }
@@ -388,8 +338,8 @@ impl S3Store {
         for (i, some) in keys.chunks(DELETE_PARALLEL).enumerate() {
             let calls = some.iter().map(|key| async move {
                 let line = self.line();
-                let call = line.client.delete_object().bucket(&self.bucket).key(key).send();
-                match self.within(&line, async { call.await.map_err(|e| self.explain(e)) }).await {
+                let call = line.client.delete_object().bucket(&self.names.bucket).key(key).send();
+                match self.within(&line, async { call.await.map_err(|e| self.names.explain(e)) }).await {
                     Ok(_) | Err(StoreError::NotFound) => None,
                     Err(e) => Some((key.clone(), e)),
                 }
@@ -406,7 +356,7 @@ impl S3Store {
     async fn read(&self, key: &str, range: Option<Range<u64>>, part: usize) -> Result<ObjectBody, StoreError> {
         check_key(key)?;
         let line = self.line();
-        let mut call = line.client.get_object().bucket(&self.bucket).key(key);
+        let mut call = line.client.get_object().bucket(&self.names.bucket).key(key);
         if let Some(r) = &range {
             if r.is_empty() {
                 return Ok(ObjectBody::default());
@@ -414,14 +364,19 @@ impl S3Store {
             call = call.range(format!("bytes={}-{}", r.start, r.end - 1));
         }
         // Reads that waited on the old connections begin their retries within this time after those were given up.
-        let wait = Wait { store: self, line: &line, new: line.since.elapsed() < 2 * self.silence };
-        let read = self.within(&line, async {
+        let wait = Wait {
+            store: self,
+            line: &line,
+            new: line.since.elapsed() < 2 * self.silence,
+            headway: Headway::default(),
+        };
+        let read = self.while_moving(&line, &wait.headway, async {
             let answer = match wait.next(call.send()).await? {
                 Ok(a) => a,
                 Err(e) if e.raw_response().is_some_and(|r| r.status().as_u16() == 416) => {
                     return Ok(ObjectBody::default());
                 }
-                Err(e) => return Err(self.explain(e)),
+                Err(e) => return Err(self.names.explain(e)),
             };
             // A server that ignores Range sends the whole object.
             let sent = range.as_ref().filter(|_| answer.content_range.is_some());
@@ -460,46 +415,21 @@ impl S3Store {
     }
 }
 
-/// Timer of the SDK on tokio's clock.
-#[derive(Debug)]
-pub(super) struct TokioTimer;
-
-impl aws_sdk_s3::config::AsyncSleep for TokioTimer {
-    fn sleep(&self, duration: Duration) -> aws_sdk_s3::config::Sleep {
-        aws_sdk_s3::config::Sleep::new(tokio::time::sleep_until(tokio::time::Instant::now() + duration))
-    }
-}
-
-/// An error with its causes, which the SDK hides behind `source`.
-pub(super) fn chain(e: &dyn Error) -> String {
-    let mut text = e.to_string();
-    let mut at = e.source();
-    while let Some(s) = at {
-        let s_text = s.to_string();
-        if !text.ends_with(&s_text) {
-            text.push_str(": ");
-            text.push_str(&s_text);
-        }
-        at = s.source();
-    }
-    text
-}
-
 #[async_trait]
 impl ObjectStore for S3Store {
     async fn put(&self, key: &str, body: Bytes, mode: PutMode) -> Result<(), StoreError> {
         self.put_parts(key, body.into(), mode).await
     }
 
-    /// How far a write has come is not known. So one without an answer is sent again over new connections while the
-    /// first goes on, and whichever is stored first counts: the bytes are the same.
+    /// A write without an answer, while no upload moves, is sent again over new connections while the first goes on.
+    /// Whichever is stored first counts: the bytes are the same.
     async fn put_parts(&self, key: &str, body: ObjectBody, mode: PutMode) -> Result<(), StoreError> {
         check_key(key)?;
         let line = self.line();
         let mut late = self.silence + Duration::from_millis(body.len() * 1000 / UPLOAD_SLOW);
         let first = self.put_over(&line, key, body.clone(), mode);
         tokio::pin!(first);
-        if let Ok(done) = tokio::time::timeout(late, &mut first).await {
+        if let Some(done) = Deadline::since_step(late, &self.uploads).wait(&mut first).await {
             return done;
         }
         let _turn = tokio::select! {
@@ -507,12 +437,13 @@ impl ObjectStore for S3Store {
             done = &mut first => return done,
             turn = self.twice.lock() => turn,
         };
-        let _ = super::SENT_TWICE.try_with(|twice| twice.set(true)); // not every caller asks
+        Sending::current().goes_twice();
         self.renew(&line);
         loop {
-            late *= 2; // a store that is only slow does not get ever more to do
+            late = late.saturating_mul(2); // a store that is only slow does not get ever more to do
             let line = self.line();
-            let again = tokio::time::timeout(late, self.put_over(&line, key, body.clone(), mode));
+            let deadline = Deadline::since_step(late, &self.uploads);
+            let again = deadline.wait(self.put_over(&line, key, body.clone(), mode));
             tokio::pin!(again);
             let done = tokio::select! {
                 biased;
@@ -526,9 +457,9 @@ impl ObjectStore for S3Store {
                 done = &mut again => done,
             };
             match done {
-                Ok(Err(e)) if e.is_transient() => {}
-                Ok(done) => return self.settled(key, &body, done).await,
-                Err(_) => self.renew(&line),
+                Some(Err(e)) if e.is_transient() => {}
+                Some(done) => return self.settled(key, &body, done).await,
+                None => self.renew(&line),
             }
             if let Ok(done) = tokio::time::timeout(self.silence, &mut first).await {
                 return self.settled(key, &body, done).await;
@@ -559,34 +490,46 @@ impl ObjectStore for S3Store {
         self.no_bulk.get().cloned()
     }
 
+    fn keeps_versions(&self) -> bool {
+        self.versions.load(Ordering::Relaxed)
+    }
+
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, u64)>, StoreError> {
         let mut found: Vec<(String, u64)> = Vec::new();
-        let mut after = after.map(str::to_string);
+        let (mut after, mut token) = (after.map(str::to_string), None);
         while found.len() < limit {
             let page = LIST_PAGE.min(limit - found.len());
             let line = self.line();
             let call = line
                 .client
                 .list_objects_v2()
-                .bucket(&self.bucket)
+                .bucket(&self.names.bucket)
                 .prefix(prefix)
-                .set_start_after(after.clone())
+                .set_start_after(after.clone().filter(|_| token.is_none()))
+                .set_continuation_token(token.clone())
                 .max_keys(page as i32)
                 .send();
-            let answer = self.within(&line, async { call.await.map_err(|e| self.explain(e)) }).await;
+            let answer = self.within(&line, async { call.await.map_err(|e| self.names.explain(e)) }).await;
             let answer = answer.map_err(|e| match e {
-                StoreError::NotFound => StoreError::NoBucket(format!("the bucket {:?} does not exist", self.bucket)),
+                StoreError::NotFound => {
+                    StoreError::NoBucket(format!("the bucket {:?} does not exist", self.names.bucket))
+                }
                 e => e,
             })?;
             for o in answer.contents() {
                 let Some(key) = o.key() else { continue };
                 found.push((key.to_string(), o.size().unwrap_or(0).max(0) as u64));
             }
-            let last = found.last().map(|(k, _)| k.clone());
-            if !answer.is_truncated().unwrap_or(false) || last == after {
+            if !answer.is_truncated().unwrap_or(false) {
                 break;
             }
-            after = last;
+            // A page may be empty although more follow.
+            let last = found.last().map(|(k, _)| k.clone()).or_else(|| after.clone());
+            let next = (last, answer.next_continuation_token.filter(|token| !token.is_empty()));
+            if (&next.0, &next.1) == (&after, &token) {
+                return Err(StoreError::Broken("a listing does not get any further".into()));
+            }
+            (after, token) = next;
         }
         found.truncate(limit);
         Ok(found)

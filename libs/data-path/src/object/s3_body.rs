@@ -2,14 +2,9 @@
 
 use super::{ObjectBody, StoreError};
 use aws_smithy_types::{base64, body::SdkBody};
-use bytes::Bytes;
-use http_body::{Body, Frame, SizeHint};
 use std::{
-    convert::Infallible,
     net::IpAddr,
-    pin::Pin,
     sync::atomic::{AtomicU8, Ordering},
-    task::{Context, Poll},
 };
 
 /// Whether the signature of an upload covers its payload: that costs a SHA-256 of all bytes. Damage on the way is found
@@ -63,7 +58,7 @@ impl Signing {
 
 /// Whether an authority (host, perhaps with port and path) is on this machine or in a private network. Names other than
 /// `localhost` may lead anywhere.
-fn is_private(authority: &str) -> bool {
+pub(super) fn is_private(authority: &str) -> bool {
     let host = authority.split('/').next().unwrap_or_default();
     let host = match host.strip_prefix('[') {
         Some(v6) => v6.split(']').next().unwrap_or_default(),
@@ -83,42 +78,15 @@ pub(super) fn crc_header(body: &ObjectBody) -> String {
     base64::encode(sum.to_be_bytes())
 }
 
-/// The body as the SDK wants it: in one piece where it has to hash it, otherwise as it is.
+/// The body as the SDK wants it for signing: in one piece where it has to hash it. [`super::s3_meter`] sends the bytes.
 pub(super) fn sdk_body(body: &ObjectBody, signed: bool) -> SdkBody {
-    if signed || body.parts().len() < 2 {
-        return SdkBody::from(body.join());
-    }
-    SdkBody::from_body_1_x(PartsBody { body: body.clone(), next: 0, left: body.len() })
-}
-
-/// Sends the parts of a body one after the other.
-struct PartsBody {
-    body: ObjectBody,
-    next: usize,
-    left: u64,
-}
-
-impl Body for PartsBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let Some(part) = self.body.parts().get(self.next).cloned() else { return Poll::Ready(None) };
-        self.next += 1;
-        self.left -= part.len() as u64;
-        Poll::Ready(Some(Ok(Frame::data(part))))
-    }
-    fn is_end_stream(&self) -> bool {
-        self.left == 0
-    }
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.left)
-    }
+    if signed { SdkBody::from(body.join()) } else { SdkBody::empty() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
 
     #[test]
     fn payloads_are_signed_on_plain_http_outside_of_private_networks() {

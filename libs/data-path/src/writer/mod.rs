@@ -202,7 +202,12 @@ impl WriteLog {
     }
     /// The same for close(2), and for what waits in the place of closes.
     fn close_deadline(&self) -> Deadline {
-        Deadline::after(self.io_timeout.map_or(self.close_timeout, |io| io.min(self.close_timeout)))
+        let in_all = self.io_timeout.unwrap_or(Duration::MAX);
+        Deadline::since_step_within(self.close_timeout, &self.uploader.headway, in_all)
+    }
+    /// Ends when no upload has got further over a slow link for so long.
+    pub fn upload_deadline(&self, limit: Duration) -> Deadline {
+        Deadline::since_step(limit, &self.uploader.headway)
     }
     /// Counters.
     pub fn stats(&self) -> &WriteStats {

@@ -11,9 +11,10 @@ use super::{
 use crate::{
     layout,
     memory::{COPIES, Room},
-    object::{ObjectBody, ObjectStore, PutMode, StoreError, sent_twice},
+    object::{ObjectBody, ObjectStore, PutMode, StoreError, sending::Sending},
     settings::DataSettings,
 };
+use fusefs_deadline::Headway;
 use fusefs_types::{FsError, Ino, ObjectId, SessionId, ids::Incarnation};
 use std::sync::{
     Arc,
@@ -41,6 +42,9 @@ pub(super) struct Uploader {
     bodies: Arc<Room>,
     /// Objects that may lie in the store unreferenced.
     leftovers: AtomicU64,
+    /// Steps while an object moves over a slow link. Quick uploads do not count: they would keep a close waiting whose
+    /// partition is down.
+    pub headway: Headway,
     backlog: Arc<Backlog>,
     background: Background,
 }
@@ -84,6 +88,7 @@ impl Uploader {
             bodies,
             // An earlier client process may have uploaded objects that no commit names.
             leftovers: AtomicU64::new(u64::from(names.incarnation.0 > 1)),
+            headway: Headway::default(),
             names,
             backlog,
             background,
@@ -93,7 +98,7 @@ impl Uploader {
     /// Stores a closed batch, however often it takes. Gives up when a truncation takes the batch out (`cancelled`), and
     /// when the session has ended.
     pub async fn upload(self: &Arc<Self>, file: &File, seq: u64, data: &Frozen, cancelled: &AtomicBool) {
-        let mut tries = 0;
+        let (mut tries, sending) = (0, Sending::new(&self.headway));
         loop {
             let attempt = file.state.lock().begin_attempt();
             let stored = {
@@ -103,8 +108,12 @@ impl Uploader {
                 if cancelled.load(Ordering::Acquire) || self.backlog.is_fenced() {
                     return;
                 }
-                let stored = self.put(file.ino, data).await;
-                large.iter_mut().filter(|_| stored.is_ok()).for_each(LargeUpload::stored);
+                let stored = self.put(file.ino, data, &sending).await;
+                match (&mut large, &stored) {
+                    (Some(large), Ok(_)) => large.stored(sending.has_crawled()),
+                    (Some(large), Err(StoreError::TimedOut(_))) => large.overloads(),
+                    _ => {}
+                }
                 stored
             };
             match stored {
@@ -133,19 +142,22 @@ impl Uploader {
     pub async fn put_in_turn(&self, home: Ino, data: &Frozen) -> Result<ObjectId, StoreError> {
         let _large = self.large_turn(data).await;
         let _turn = self.turns.acquire().await;
-        self.put(home, data).await
+        self.put(home, data, &Sending::new(&self.headway)).await
     }
 
     /// One object from one batch.
-    async fn put(&self, home: Ino, data: &Frozen) -> Result<ObjectId, StoreError> {
+    async fn put(&self, home: Ino, data: &Frozen, sending: &Arc<Sending>) -> Result<ObjectId, StoreError> {
         let id = self.names.next();
         let _room = self.bodies.take(layout::encoded_len(data.bytes) * COPIES).await;
         let body = ObjectBody::new(layout::encode_parts(&id, home, data.bytes, data.pieces()));
-        let (stored, twice) = sent_twice(self.store.put_parts(&id.key(), body.clone(), self.mode)).await;
+        let (stored, twice) = sending.watch(self.store.put_parts(&id.key(), body.clone(), self.mode)).await;
         if twice || stored.is_err() {
             self.leave(1); // it may have arrived all the same, or arrive once more
         }
         stored?;
+        if sending.has_crawled() {
+            self.headway.step();
+        }
         self.listener.stored(id, &body); // before the commit: then the bytes leave the overlay
         self.backlog.stats.puts.fetch_add(1, Ordering::Relaxed);
         self.backlog.stats.put_bytes.fetch_add(data.bytes, Ordering::Relaxed);

@@ -8,8 +8,10 @@ use tokio::{
     time::Instant,
 };
 
-/// Large uploads that may always be on their way.
+/// Large uploads that may be on their way, unless the link is narrow.
 const LEAST: usize = 4;
+/// It is if it holds up an upload for so long.
+const NARROW: Duration = Duration::from_secs(10);
 /// Weight of what was known of the delay before, against one new upload.
 const OLD: u32 = 7;
 
@@ -102,9 +104,25 @@ pub(super) struct LargeUpload<'a> {
 }
 
 impl LargeUpload<'_> {
-    /// The object is in the store. Uploads that fail or are given up say nothing about the way there.
-    pub fn stored(&mut self) {
+    /// The object is in the store. `crawled`: its bytes have waited for the link.
+    pub fn stored(&mut self, crawled: bool) {
+        if crawled && self.begun.at.elapsed() >= NARROW {
+            return self.overloads();
+        }
         let verdict = self.window.flow.lock().stored(&self.begun, Instant::now());
+        self.follow(verdict);
+    }
+
+    /// The upload has timed out, or nearly so. Each such one takes a turn away, down to the last.
+    pub fn overloads(&mut self) {
+        let mut flow = self.window.flow.lock();
+        if flow.allowed > 1 {
+            flow.allowed -= 1;
+            self.follow(WindowVerdict::Fewer);
+        }
+    }
+
+    fn follow(&mut self, verdict: WindowVerdict) {
         match verdict {
             WindowVerdict::Keep => {}
             WindowVerdict::More => self.window.turns.add_permits(1),
@@ -173,8 +191,21 @@ mod tests {
             all.push(turn);
         }
         tokio::time::advance(Duration::from_millis(ms)).await;
-        all.iter_mut().for_each(LargeUpload::stored);
+        all.iter_mut().for_each(|turn| turn.stored(false));
         all.len()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn timeouts_leave_one_turn_and_quick_uploads_bring_the_others_back() {
+        let window = UploadWindow::new(16);
+        for _ in 0..20 {
+            window.begin().await.overloads();
+        }
+        assert_eq!(burst(&window, 10).await, 1);
+        for _ in 0..LEAST {
+            burst(&window, 10).await;
+        }
+        assert!(burst(&window, 10).await >= LEAST);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,0 +1,89 @@
+//! The errors of the S3 SDK, in words for people.
+
+use super::{StoreError, WRONG_REGION};
+use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
+use aws_smithy_runtime_api::client::orchestrator::HttpResponse;
+use std::error::Error;
+
+/// What the errors of one store name.
+pub(super) struct StoreNames {
+    pub bucket: String,
+    pub access_key: String,
+}
+
+impl StoreNames {
+    pub fn explain<E>(&self, e: SdkError<E, HttpResponse>) -> StoreError
+    where
+        E: ProvideErrorMetadata + Error + Send + Sync + 'static,
+    {
+        match e {
+            SdkError::ServiceError(s) => {
+                self.explain_code(s.raw().status().as_u16(), s.err().code().unwrap_or(""), s.err().message())
+            }
+            SdkError::TimeoutError(_) => StoreError::TimedOut("no answer".into()),
+            SdkError::DispatchFailure(d) => match d.as_connector_error() {
+                Some(c) if c.is_timeout() => StoreError::TimedOut(chain(c)),
+                Some(c) => StoreError::Unreachable(chain(c)),
+                None => StoreError::Unreachable("connection failed".into()),
+            },
+            SdkError::ResponseError(r) => {
+                let status = r.raw().status().as_u16();
+                match status {
+                    200..=299 => StoreError::Broken("the answer could not be read".into()),
+                    _ => self.explain_code(status, "", None),
+                }
+            }
+            SdkError::ConstructionFailure(c) => StoreError::Config(format!(
+                "the request could not be built: {}",
+                chain(&SdkError::<E, ()>::ConstructionFailure(c))
+            )),
+            other => StoreError::Broken(chain(&other)),
+        }
+    }
+
+    pub fn explain_code(&self, status: u16, code: &str, message: Option<&str>) -> StoreError {
+        let text = format!("{} {code} {}", status, message.unwrap_or("")).trim_end().to_string();
+        let (bucket, key) = (&self.bucket, &self.access_key);
+        match (status, code) {
+            (_, "NoSuchBucket") => StoreError::NoBucket(format!("the bucket {bucket:?} does not exist ({text})")),
+            (_, "NoSuchKey") => StoreError::NotFound,
+            (412, _) | (_, "PreconditionFailed") => StoreError::Exists,
+            (409, "ConditionalRequestConflict" | "OperationAborted") => StoreError::Busy(text),
+            // The others are versitygw's and Ceph's words for it.
+            (_, "InvalidAccessKeyId" | "XAdminUserNotFound" | "NotSignedUp") => {
+                StoreError::Denied(format!("the access key {key:?} is unknown to the store ({text})"))
+            }
+            (_, "SignatureDoesNotMatch") => {
+                StoreError::Denied(format!("the secret key of access key {key:?} is wrong ({text})"))
+            }
+            (_, "RequestTimeTooSkewed") => StoreError::Denied(format!("this machine's clock is wrong ({text})")),
+            (_, "ExpiredToken") => StoreError::Denied(format!("the session token has expired ({text})")),
+            (404, "" | "NotFound") => StoreError::NotFound,
+            (401 | 403, _) => {
+                StoreError::Denied(format!("access key {key:?} may not do this in bucket {bucket:?} ({text})"))
+            }
+            (301 | 307 | 308, _) | (400, "AuthorizationHeaderMalformed") => {
+                StoreError::Config(format!("{WRONG_REGION} for bucket {bucket:?} ({text})"))
+            }
+            (408 | 429 | 500..=599, _) | (_, "RequestTimeout") if status != 501 => StoreError::Busy(text),
+            // What has arrived is not what was sent.
+            (_, "BadDigest" | "XAmzContentChecksumMismatch" | "XAmzContentSHA256Mismatch") => StoreError::Broken(text),
+            _ => StoreError::Refused(text),
+        }
+    }
+}
+
+/// An error with its causes, which the SDK hides behind `source`.
+pub(super) fn chain(e: &dyn Error) -> String {
+    let mut text = e.to_string();
+    let mut at = e.source();
+    while let Some(s) = at {
+        let s_text = s.to_string();
+        if !text.ends_with(&s_text) {
+            text.push_str(": ");
+            text.push_str(&s_text);
+        }
+        at = s.source();
+    }
+    text
+}
