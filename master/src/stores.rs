@@ -5,7 +5,7 @@ use crate::{probes::SharedProbes, role::RoleKeys, volume_keys::VolumeKeys};
 use async_trait::async_trait;
 use fusefs_data_path::{
     ObjectStore,
-    object::{self, KeySource, NoKeys, StoreKeys, probe},
+    object::{self, KeySource, NoKeys, StoreKeys, WRONG_REGION, probe},
 };
 use fusefs_types::{
     Clock, ClusterId, FsError,
@@ -59,7 +59,8 @@ struct Secret {
 
 /// Checked here, because a bad certificate would end all processes that use the store. Each mount gets them.
 fn authorities(credential: &str, file: &Path) -> Result<String, MasterRefusal> {
-    let text = std::fs::read_to_string(file).map_err(|e| e.to_string());
+    let text = std::fs::read(file).map_err(|e| e.to_string());
+    let text = text.map(|pem| String::from_utf8_lossy(&fusefs_wire::tidy_pem(&pem)).into_owned());
     let checked = text.and_then(|text| fusefs_wire::check_authorities(text.as_bytes()).map(|()| text));
     checked.map_err(|e| refuse(format!("credential {credential}: {} has no usable certificates: {e}", file.display())))
 }
@@ -149,7 +150,10 @@ impl Stores {
                 "credential {name} is asked for, but this master was started without --credentials-dir"
             )));
         };
-        let one = |file: &str| std::fs::read_to_string(dir.join(name).join(file)).map(|s| s.trim().to_owned());
+        let one = |file: &str| {
+            std::fs::read_to_string(dir.join(name).join(file))
+                .map(|s| s.trim_start_matches('\u{feff}').trim().to_owned())
+        };
         if dir.join(name).is_dir() {
             let (access, secret) = (one("access_key"), one("secret_key"));
             let (Ok(access_key), Ok(secret_key)) = (access, secret) else {
@@ -201,6 +205,12 @@ impl Stores {
         self.probes.get(store.id, probing).await
     }
 
+    /// The region of a store that refuses the one in its record.
+    pub(crate) async fn other_region(&self, store: &StoreRecord) -> Option<String> {
+        let is_refused = store.probe.iter().any(|check| !check.ok && check.detail.starts_with(WRONG_REGION));
+        if is_refused { probe::other_region(store, &self.credentials(store).await.ok()?).await } else { None }
+    }
+
     /// Whether an STS gives keys for single volumes of a store.
     pub(crate) async fn check_sts(&self, store: &StoreRecord, sts: &StoreSts, nonce: u64) -> ProbeCheck {
         match self.credentials(store).await {
@@ -216,6 +226,9 @@ impl Stores {
             Err(r) => return vec![failed("credentials", r.message)],
         };
         let mut checks = probe::probe_record(store, &credentials, nonce).await;
+        // A store that was accepted without a listing goes on serving volumes.
+        let is_new = store.probe.is_empty();
+        checks.iter_mut().filter(|check| check.name == "list").for_each(|check| check.required = is_new);
         if probe::verdict(&checks).is_ok() {
             let claimed = match probe::open_prefix(store, &credentials) {
                 Ok(s) => probe::claim_marker(s.as_ref(), cluster).await,

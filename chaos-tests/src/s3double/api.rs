@@ -1,6 +1,6 @@
 //! The S3 operations that fusefs uses, over a store of the data path.
 
-use super::{BUCKET, S3State};
+use super::{BUCKET, Dialect, S3State};
 use fusefs_data_path::{PutMode, StoreError};
 use futures::TryStreamExt;
 use s3s::{
@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 /// Keys of one list answer.
 const PAGE: usize = 1000;
+/// How the token begins that follows an empty page.
+const RESUMES: &str = "resume:";
 
 /// The key pair of the user, and those that AssumeRole gave.
 pub(super) struct Auth(pub Arc<S3State>);
@@ -86,6 +88,7 @@ impl S3 for Api {
             return Err(s3_error!(BadDigest));
         }
         let mode = match input.if_none_match {
+            Some(_) if self.0.dialect() == Some(Dialect::NoConditions) => return Err(s3_error!(NotImplemented)),
             Some(c) if c.is_any() => PutMode::IfAbsent,
             Some(_) => return Err(s3_error!(NotImplemented, "If-None-Match with an ETag")),
             None => PutMode::Any,
@@ -96,7 +99,8 @@ impl S3 for Api {
         let tag = etag(&body);
         let _one_at_a_time = self.0.put_lock.lock().await;
         self.0.store.put(&input.key, body.into(), mode).await.map_err(refuse)?;
-        Ok(S3Response::new(PutObjectOutput { e_tag: Some(tag), ..Default::default() }))
+        let version_id = (self.0.dialect() == Some(Dialect::Versioned)).then(|| "1".to_owned());
+        Ok(S3Response::new(PutObjectOutput { e_tag: Some(tag), version_id, ..Default::default() }))
     }
 
     async fn get_object(&self, req: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
@@ -173,6 +177,18 @@ impl S3 for Api {
         let max = input.max_keys.map_or(PAGE, |n| n.clamp(0, PAGE as i32) as usize);
         let prefix = input.prefix.clone().unwrap_or_default();
         let after = input.continuation_token.clone().or(input.start_after.clone());
+        let resumed = after.as_deref().and_then(|token| token.strip_prefix(RESUMES)).map(String::from);
+        match self.0.dialect() {
+            Some(Dialect::NoListing) => return Err(s3_error!(NoSuchKey)),
+            Some(Dialect::EmptyPages) if resumed.is_none() => {
+                let next_continuation_token = Some(format!("{RESUMES}{}", after.unwrap_or_default()));
+                let empty =
+                    ListObjectsV2Output { is_truncated: Some(true), next_continuation_token, ..Default::default() };
+                return Ok(S3Response::new(empty));
+            }
+            _ => {}
+        }
+        let after = resumed.or(after);
         let mut found = self.0.store.list(&prefix, after.as_deref(), max + 1).await.map_err(refuse)?;
         let more = found.len() > max;
         found.truncate(max);

@@ -1,6 +1,6 @@
 //! Connections of the double, and the faults that live on the wire.
 
-use super::{S3State, api, sts};
+use super::{Dialect, S3State, api, sts};
 use bytes::Bytes;
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
@@ -61,6 +61,14 @@ async fn handle(
     if fate.slow_down {
         c.add(&c.slow_downs, 1);
         return answer(req, 503, "SlowDown").await;
+    }
+    let signature = req.headers().get(http::header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    if let Some(Dialect::Region(own)) = state.dialect()
+        && !signature.is_some_and(|signature| signature.contains(&format!("/{own}/")))
+    {
+        let mut moved = answer(req, 301, "PermanentRedirect").await?;
+        moved.headers_mut().insert("x-amz-bucket-region", http::HeaderValue::from_static(own));
+        return Ok(moved);
     }
     let is_get = req.method() == http::Method::GET;
     let deletes_many = req.method() == http::Method::POST && req.uri().query().is_some_and(|q| q.contains("delete"));

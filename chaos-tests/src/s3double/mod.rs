@@ -53,6 +53,23 @@ pub struct Faults {
     pub no_sts: bool,
     /// Keys that AssumeRole gives end after this time, whatever was asked for. Real ones last for 15 minutes and more.
     pub keys_last: Option<Duration>,
+    /// How it differs from AWS.
+    pub dialect: Option<Dialect>,
+}
+
+/// What some stores do otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// A conditional put is answered 501, as by Backblaze B2 and Aliyun OSS.
+    NoConditions,
+    /// The answer to a put names a version.
+    Versioned,
+    /// A listing begins with a truncated page without keys, as AWS and GCS may send it.
+    EmptyPages,
+    /// A listing is taken for the read of an object, as when the host name has the bucket and the path does not.
+    NoListing,
+    /// Requests that are signed for another region are redirected to this one.
+    Region(&'static str),
 }
 
 /// What happened so far.
@@ -196,6 +213,9 @@ impl S3State {
     fn locked(&self, key: &str) -> bool {
         let locked = self.faults.lock().unwrap_or_else(|e| e.into_inner()).0.locked;
         locked.is_some_and(|part| key.contains(part))
+    }
+    fn dialect(&self) -> Option<Dialect> {
+        self.faults.lock().unwrap_or_else(|e| e.into_inner()).0.dialect
     }
     fn no_sts(&self) -> bool {
         self.faults.lock().unwrap_or_else(|e| e.into_inner()).0.no_sts

@@ -41,8 +41,8 @@ pub enum StoreCommand {
         ///
         /// A bucket URL is http(s)://HOST[:PORT]/BUCKET[/PREFIX], or s3://BUCKET[/PREFIX] for AWS.
         url: String,
-        /// Region.
-        #[arg(long, default_value = "us-east-1")]
+        /// Region; corrected if the store names another.
+        #[arg(long, default_value = "us-east-1", env = "AWS_REGION")]
         region: String,
         /// Name of the credential on the masters.
         ///
@@ -84,7 +84,7 @@ pub enum StoreCommand {
     },
     /// Test a store again.
     ///
-    /// The probe tests write, read, range read, delete and conditional create.
+    /// The probe tests write, read, range read, listing, delete and conditional create.
     Probe {
         /// Name.
         name: String,

@@ -18,7 +18,7 @@ use fusefs_types::{
 pub async fn run(command: StoreCommand) -> Result<()> {
     match command {
         StoreCommand::Add { name, url, region, credential, virtual_hosted, keys, cluster, output } => {
-            let record = StoreRecord { name, region, credential, path_style: !virtual_hosted, ..parse_url(&url)? };
+            let record = StoreRecord { name, region, credential, path_style: !virtual_hosted, ..parse_new_url(&url)? };
             let store = add(&ClusterClient::new(&cluster)?, record, keys.given()).await?;
             if output.json {
                 return json(&show::store(&store));
@@ -107,6 +107,9 @@ fn print_keys(store: &StoreRecord) {
             "each mount gets the keys of the whole store; for keys of its volume: fusefs store keys {}",
             store.name
         );
+        if store.credential.is_empty() {
+            println!("these are the masters' own AWS credentials: a mount can do all that they allow, in any service");
+        }
     }
 }
 
@@ -147,6 +150,18 @@ fn print_one(store: &StoreRecord, as_json: bool) -> Result<()> {
     show::print_probe(&store.probe);
     print_keys(store);
     Ok(())
+}
+
+/// As [`parse_url`] for a new store, whose prefix must not be a mistake.
+pub fn parse_new_url(url: &str) -> Result<StoreRecord> {
+    let url = url.trim();
+    let record = parse_url(url)?;
+    let is_plain = record.kind != StoreKind::S3 || !url.contains(['?', '#']);
+    ensure!(
+        is_plain,
+        "`{url}` has a query or a fragment; write SCHEME://HOST/BUCKET[/PREFIX], and a region as --region"
+    );
+    Ok(record)
 }
 
 /// `http(s)://HOST[:PORT]/BUCKET[/PREFIX]`, `s3://BUCKET[/PREFIX]` or an absolute path.
@@ -199,6 +214,8 @@ mod tests {
         let s = parse_url("s3://bucket").unwrap();
         assert_eq!((s.endpoint.as_str(), s.bucket.as_str()), ("", "bucket"));
         assert_eq!(parse_url("/data").unwrap().kind, StoreKind::Dir);
+        assert_eq!(parse_new_url("s3://bucket/data ").unwrap().prefix, "data");
+        assert!(parse_new_url("s3://bucket/data?region=x").unwrap_err().to_string().contains("--region"));
         for bad in ["", "bucket", "ftp://h/b", "http://host", "http://key:secret@host/b"] {
             assert!(parse_url(bad).is_err(), "{bad}");
         }

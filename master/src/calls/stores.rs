@@ -21,6 +21,9 @@ impl Leading<'_> {
         valid::store(&store)?;
         let _one = self.adding.lock().await;
         self.barrier().await?;
+        // The masters may have corrected the region when the same call came before.
+        let known = self.view(|s| s.store_by_name(&store.name).map(|known| known.region.clone()));
+        store.region = known.unwrap_or(store.region);
         if let Some(id) = self.view(|s| s.existing_store(&store))? {
             return self.store_reply(id);
         }
@@ -45,6 +48,11 @@ impl Leading<'_> {
         };
         store.id = id;
         store.probe = self.stores.probe(&store, None, self.named().await?, self.rng.next_u64()).await;
+        if let Some(region) = self.stores.other_region(&store).await {
+            store.region = region;
+            valid::store(&store)?;
+            store.probe = self.stores.probe(&store, None, self.named().await?, self.rng.next_u64()).await;
+        }
         if let Some(refusal) = unusable(&store, &store.probe) {
             return Err(refusal.into());
         }
@@ -57,7 +65,7 @@ impl Leading<'_> {
     async fn try_own_sts(&self, store: &mut StoreRecord) -> HaltResult<()> {
         self.raise_if_new().await;
         let known = self.view(ClusterState::level) >= level::VOLUME_KEYS;
-        if !known || store.kind != StoreKind::S3 || store.endpoint.is_empty() {
+        if !known || store.kind != StoreKind::S3 || store.is_aws() {
             return Ok(()); // AWS needs a role
         }
         let sts = StoreSts::default();

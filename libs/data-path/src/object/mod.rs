@@ -18,6 +18,13 @@ pub mod s3;
 #[cfg(feature = "s3")]
 mod s3_body;
 #[cfg(feature = "s3")]
+mod s3_errors;
+#[cfg(feature = "s3")]
+mod s3_http;
+#[cfg(feature = "s3")]
+mod s3_meter;
+pub(crate) mod sending;
+#[cfg(feature = "s3")]
 mod sts;
 pub mod watched;
 
@@ -41,7 +48,10 @@ use fusefs_types::{
     cluster::{StoreCredentials, StoreKind, StoreRecord},
     problems::Problems,
 };
-use std::{cell::Cell, ops::Range, path::Path, sync::Arc, time::Duration};
+use std::{ops::Range, path::Path, sync::Arc, time::Duration};
+
+/// How the error of a store begins that is in another region.
+pub const WRONG_REGION: &str = "wrong region or endpoint";
 
 /// Whether a put may replace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,6 +149,10 @@ pub trait ObjectStore: Send + Sync + 'static {
     fn deletes_singly(&self) -> Option<String> {
         None
     }
+    /// Whether the store has said that it keeps versions of objects: then deleting one frees no space.
+    fn keeps_versions(&self) -> bool {
+        false
+    }
     /// Writes faults of the store (key `store`) into the list while they last and the returned value lives; a later
     /// call replaces the list. Must be called inside a tokio runtime, which does the work. None = this store does not
     /// follow its requests: what [`open`] returns does, other stores have to be wrapped in [`Watched`].
@@ -168,6 +182,9 @@ impl<T: ObjectStore + ?Sized> ObjectStore for Arc<T> {
     }
     fn deletes_singly(&self) -> Option<String> {
         (**self).deletes_singly()
+    }
+    fn keeps_versions(&self) -> bool {
+        (**self).keeps_versions()
     }
     fn report(&self, problems: &Problems) -> Option<Reporting> {
         (**self).report(problems)
@@ -246,7 +263,7 @@ fn layered(record: &StoreRecord, root: Arc<dyn ObjectStore>, salt: u64) -> Arc<d
 pub struct Timeouts {
     /// TCP and TLS.
     pub connect: Duration,
-    /// One whole request.
+    /// One request, counted from its last progress.
     pub attempt: Duration,
     /// Longest wait for more of a read's answer; then the connection is taken for dead. On a new one, a slow store has
     /// all of `attempt`.
@@ -307,17 +324,6 @@ pub async fn check_part_keys(
 ) -> fusefs_types::cluster::ProbeCheck {
     let made = part_keys(record, own, sts, false).await;
     probe::check(fusefs_types::cluster::VOLUME_KEYS_CHECK, true, made.map(|_| String::new()))
-}
-
-tokio::task_local! {
-    /// Whether the store got the body of the put that the task waits for more than once.
-    static SENT_TWICE: Cell<bool>;
-}
-
-/// Waits for a put, and says whether its body was sent twice. Then the store may execute the copy that it has not
-/// answered when the object has been deleted, and only a sweep finds what that leaves.
-pub(crate) async fn sent_twice<T>(put: impl Future<Output = T>) -> (T, bool) {
-    SENT_TWICE.scope(Cell::new(false), async { (put.await, SENT_TWICE.with(Cell::get)) }).await
 }
 
 /// Joins two prefixes without empty components.

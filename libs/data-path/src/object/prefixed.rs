@@ -44,6 +44,9 @@ impl ObjectStore for Prefixed {
     fn deletes_singly(&self) -> Option<String> {
         self.inner.deletes_singly()
     }
+    fn keeps_versions(&self) -> bool {
+        self.inner.keeps_versions()
+    }
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, u64)>, StoreError> {
         let after = after.map(|a| self.full(a));
         let found = self.inner.list(&self.full(prefix), after.as_deref(), limit).await?;

@@ -15,6 +15,9 @@ pub const MARKER: &str = "fusefs-marker";
 const RACERS: u32 = 8;
 /// Longest a whole probe takes.
 const PROBE_DEADLINE: Duration = Duration::from_secs(10);
+/// Longest the credential chain takes.
+#[cfg(feature = "s3")]
+const CHAIN_MAX: Duration = Duration::from_secs(5);
 /// Pauses before tries to delete what a probe left.
 const TIDY_AFTER: [Duration; 3] = [Duration::from_secs(5), Duration::from_secs(30), Duration::from_secs(180)];
 
@@ -47,7 +50,7 @@ pub fn conditional_works(checks: &[ProbeCheck]) -> bool {
     checks.iter().any(|c| c.name == "conditional-create" && c.ok)
 }
 
-/// Writes, reads back, reads a range, creates conditionally (raced by 8) and deletes three objects at once below
+/// Writes, reads back, reads a range, lists, creates conditionally (raced by 8) and deletes three objects at once below
 /// `fusefs-probe/<nonce>/`. `nonce` keeps parallel probes apart. Takes at most ~10 s; after a failed write nothing else
 /// is tried. It goes on when the caller goes away, and what it wrote is deleted in any case.
 pub async fn probe(store: Arc<dyn ObjectStore>, nonce: u64) -> Vec<ProbeCheck> {
@@ -90,6 +93,11 @@ async fn run(store: &Arc<dyn ObjectStore>, nonce: u64, checks: &mut Vec<ProbeChe
     checks.push(check("read", true, back.and_then(|b| same(&b, &body))));
     let part = retry_once(|| store.get(&key, Some(70_001..80_007))).await;
     checks.push(check("range", true, part.and_then(|b| same(&b, &body.slice(70_001..80_007)))));
+    checks.push(check("list", true, listed(store, &key).await));
+    if store.keeps_versions() {
+        let text = "the bucket keeps versions, so deleted objects take space until a lifecycle rule expires them";
+        checks.push(ProbeCheck { name: "frees-space".into(), ok: false, required: false, detail: text.into() });
+    }
     checks.push(conditional(store, nonce).await);
     let keys = [key, format!("fusefs-probe/{nonce:016x}/b"), format!("fusefs-probe/{nonce:016x}/c")];
     checks.push(check("delete", true, deleted(store, keys).await));
@@ -98,6 +106,33 @@ async fn run(store: &Arc<dyn ObjectStore>, nonce: u64, checks: &mut Vec<ProbeChe
         Some(why) => Err(StoreError::Refused(format!("objects are deleted one by one: {why}"))),
     };
     checks.push(check("bulk-delete", false, bulk));
+}
+
+/// Lists as sweeps do: by a prefix that ends within a name, and from a key on.
+async fn listed(store: &Arc<dyn ObjectStore>, key: &str) -> Result<String, StoreError> {
+    let (prefix, after) = (&key[..key.len() - 3], &key[..key.len() - 1]);
+    match retry_once(|| store.list(prefix, Some(after), 1)).await {
+        Ok(found) if found.iter().any(|(name, _)| name == key) => Ok("ok".into()),
+        Ok(_) | Err(StoreError::NoBucket(_)) => Err(StoreError::Refused(
+            "a new object is not listed; if the host name begins with the bucket, write SCHEME://HOST/BUCKET/PREFIX \
+             and add --virtual-hosted"
+                .into(),
+        )),
+        Err(e) => Err(e),
+    }
+}
+
+/// The region to try for a record whose probe has failed, if the store refuses the one that it has.
+#[cfg(feature = "s3")]
+pub async fn other_region(r: &StoreRecord, c: &StoreCredentials) -> Option<String> {
+    let store = super::s3::S3Store::open(r, c, PROBE_TIMEOUTS).ok()?;
+    store.other_region().await.filter(|region| *region != r.region)
+}
+
+/// Without the `s3` feature no store has a region.
+#[cfg(not(feature = "s3"))]
+pub async fn other_region(_: &StoreRecord, _: &StoreCredentials) -> Option<String> {
+    None
 }
 
 /// Deletes several objects at once, as garbage collection does it.
@@ -204,8 +239,10 @@ pub async fn take_marker(store: &dyn ObjectStore, cluster: ClusterId, generation
 pub async fn claim_marker(store: &dyn ObjectStore, cluster: ClusterId) -> Result<(), StoreError> {
     if read_marker(store).await?.is_none() {
         let body = Bytes::from(format!("fusefs marker 1\ncluster {cluster}\n"));
-        match store.put(MARKER, body, PutMode::IfAbsent).await {
+        match store.put(MARKER, body.clone(), PutMode::IfAbsent).await {
             Ok(()) | Err(StoreError::Exists) => {}
+            // It knows no conditional creates. Some such stores close the connection.
+            Err(StoreError::Refused(_)) => tried(2, || store.put(MARKER, body.clone(), PutMode::Any)).await?,
             Err(e) => return Err(e),
         }
     }
@@ -227,19 +264,31 @@ pub async fn remove_marker(store: &dyn ObjectStore) -> Result<(), StoreError> {
 /// `fusefs dev` only (PROTOCOL 50). None when the chain finds nothing.
 #[cfg(feature = "s3")]
 pub async fn standard_credentials() -> Result<Option<StoreCredentials>, StoreError> {
+    use aws_config::{environment::EnvironmentVariableRegionProvider, meta::region::RegionProviderChain};
     use aws_credential_types::provider::ProvideCredentials;
-    // With a region given, the SDK asks no metadata server for one: where there is none, that takes seconds.
+    use aws_credential_types::provider::error::CredentialsError;
+    // The region of the STS that gives a role. The SDK's own chain would ask a metadata server for it: where there is
+    // none, that takes seconds.
+    let region = RegionProviderChain::first_try(EnvironmentVariableRegionProvider::new())
+        .or_else(aws_config::profile::ProfileFileRegionProvider::new())
+        .or_else("us-east-1");
     let config = aws_config::defaults(aws_config::BehaviorVersion::latest())
-        .region(aws_config::Region::new("us-east-1"))
-        .http_client(super::s3::http_client(false, ""))
+        .region(region)
+        .http_client(super::s3_http::chain_client())
         .load();
-    let found = tokio::time::timeout(Duration::from_secs(5), async {
-        match config.await.credentials_provider() {
-            Some(p) => p.provide_credentials().await.ok(),
-            None => None,
+    let found = async { Some(config.await.credentials_provider()?.provide_credentials().await) };
+    let c = match tokio::time::timeout(CHAIN_MAX, found).await {
+        Ok(Some(Ok(c))) => c,
+        Ok(None | Some(Err(CredentialsError::CredentialsNotLoaded(_)))) => return Ok(None),
+        Ok(Some(Err(e))) => return Err(StoreError::Denied(super::s3_errors::chain(&e))),
+        Err(_) => {
+            let seconds = CHAIN_MAX.as_secs();
+            return Err(StoreError::Config(format!(
+                "the AWS credential chain gave none within {seconds} s; set AWS_ACCESS_KEY_ID and \
+                 AWS_SECRET_ACCESS_KEY for the masters, or name a credential with --credential"
+            )));
         }
-    });
-    let Ok(Some(c)) = found.await else { return Ok(None) };
+    };
     let expires = c.expiry().and_then(|t| t.duration_since(std::time::UNIX_EPOCH).ok());
     Ok(Some(StoreCredentials {
         access_key: c.access_key_id().into(),

@@ -4,7 +4,8 @@
 use super::{
     ObjectStore, PutMode, StoreError, join_prefix, open_prefix,
     probe::{MARKER, PROBE_TIMEOUTS, check},
-    s3::{TokioTimer, chain, http_client},
+    s3_errors::chain,
+    s3_http::{TokioTimer, http_client},
 };
 use aws_sdk_sts::{
     Client,
@@ -38,7 +39,7 @@ fn policy(record: &StoreRecord, sts: &StoreSts, reads: bool) -> Result<String, S
     let actions = if reads { r#""s3:GetObject""# } else { r#""s3:GetObject","s3:PutObject","s3:DeleteObject""# };
     // For buckets that encrypt with a key of KMS. Which one, the role says. Only AWS knows these actions.
     let kms = r#",{"Effect":"Allow","Action":["kms:Decrypt","kms:GenerateDataKey"],"Resource":["*"]}"#;
-    let kms = if record.endpoint.is_empty() { kms } else { "" };
+    let kms = if record.is_aws() { kms } else { "" };
     Ok(format!(
         r#"{{"Version":"2012-10-17","Statement":[
 {{"Effect":"Allow","Action":[{actions}],"Resource":["{arn}/{root}/*"]}},
@@ -55,7 +56,8 @@ pub async fn part_keys(
     reads: bool,
 ) -> Result<StoreCredentials, StoreError> {
     let policy = policy(record, sts, reads)?;
-    let endpoint = if sts.endpoint.is_empty() { &record.endpoint } else { &sts.endpoint };
+    // AWS has its STS at another address than S3, which the SDK knows.
+    let endpoint = if sts.endpoint.is_empty() && !record.is_aws() { &record.endpoint } else { &sts.endpoint };
     let token = (!own.session_token.is_empty()).then(|| own.session_token.clone());
     let region = if record.region.is_empty() { "us-east-1" } else { &record.region };
     let times = TimeoutConfig::builder()
@@ -65,7 +67,7 @@ pub async fn part_keys(
         .behavior_version(BehaviorVersion::latest())
         .credentials_provider(Credentials::new(&own.access_key, &own.secret_key, token, None, "fusefs"))
         .region(Region::new(region.to_string()))
-        .http_client(http_client(endpoint.starts_with("http://"), &own.authorities))
+        .http_client(http_client(endpoint, &own.authorities))
         .sleep_impl(SharedAsyncSleep::new(TokioTimer))
         .retry_config(RetryConfig::disabled())
         .timeout_config(times.build());
@@ -170,6 +172,8 @@ mod tests {
         let role = StoreSts { endpoint: String::new(), role: "arn:aws-cn:iam::1:role/mounts".into() };
         let aws = policy(&record("", ""), &role, false).unwrap();
         assert!(aws.contains("arn:aws-cn:s3:::b/3/*") && aws.contains("s3:PutObject") && aws.contains("kms:Decrypt"));
+        let regional = policy(&record("https://s3-fips.us-east-2.amazonaws.com", ""), &role, false).unwrap();
+        assert!(regional.contains("kms:Decrypt"));
         for odd in ["a*", "a\"", "${aws:username}", "a\\"] {
             assert!(matches!(policy(&record("", odd), &role, false), Err(StoreError::Config(_))), "{odd}");
         }

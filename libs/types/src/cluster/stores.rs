@@ -82,6 +82,16 @@ impl StoreRecord {
         StoreRecord { prefix: prefix.to_owned(), ..self.clone() }
     }
 
+    /// Whether it is S3 of AWS: without an endpoint, or at a regional, FIPS, dual-stack or VPC address.
+    pub fn is_aws(&self) -> bool {
+        let authority = self.endpoint.split_once("://").map_or("", |(_, authority)| authority);
+        let host = authority.split([':', '/']).next().unwrap_or_default().to_ascii_lowercase();
+        // Load balancers and machines in front of other stores have names in these domains, too.
+        let is_s3 = host.split('.').any(|label| label == "s3" || label.starts_with("s3-")) && !host.contains(".elb.");
+        let is_amazon = [".amazonaws.com", ".amazonaws.com.cn"].iter().any(|domain| host.ends_with(domain));
+        self.kind == StoreKind::S3 && (self.endpoint.is_empty() || is_s3 && is_amazon)
+    }
+
     /// Whether mounts get keys that open only the objects of their volume, as far as the last probe says.
     pub fn has_volume_keys(&self) -> bool {
         self.probe.iter().any(|c| c.name == VOLUME_KEYS_CHECK)
@@ -101,7 +111,7 @@ pub struct StoreSts {
 /// One check of a store probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeCheck {
-    /// write | read | range | delete | conditional-create | marker | volume-keys
+    /// write | read | range | list | delete | conditional-create | marker | volume-keys
     pub name: String,
     /// Passed.
     pub ok: bool,
@@ -151,6 +161,9 @@ mod tests {
                 credential: String::new(),
                 probe: vec![],
             };
+            let is_aws = |host: &str| StoreRecord { endpoint: format!("https://{host}"), ..store.clone() }.is_aws();
+            assert!(store.is_aws() && is_aws("bucket.vpce-1.s3.cn-north-1.vpce.amazonaws.com.cn:443"));
+            assert!(!is_aws("s3-minio-1.elb.amazonaws.com") && !is_aws("s3.amazonaws.com.example.org"));
             let part = store.part_of(VolumeId(12));
             assert!(part.prefix.ends_with("fusefs-volume-12") && part.prefix.starts_with(prefix), "{part:?}");
             assert!(part.is_part_of(VolumeId(12)) && !part.is_part_of(VolumeId(2)) && !store.is_part_of(VolumeId(12)));
