@@ -1789,7 +1789,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-files-masters-92e9f8d6
+  name: fusefs-files-masters-7f327b75
   namespace: fusefs
   labels:
     app.kubernetes.io/name: files
@@ -1928,7 +1928,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-files-store-aws-1bdec48c
+  name: fusefs-files-store-aws-45c5047c
   namespace: fusefs
   labels:
     app.kubernetes.io/name: files
@@ -2000,7 +2000,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-files-store-other-ba56476b
+  name: fusefs-files-store-other-8c4546ea
   namespace: fusefs
   labels:
     app.kubernetes.io/name: files

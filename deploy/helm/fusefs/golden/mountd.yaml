@@ -1269,7 +1269,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-store-main-95ba5886
+  name: fusefs-store-main-a99ecb0e
   namespace: fusefs
   labels:
     app.kubernetes.io/name: fusefs

@@ -1691,7 +1691,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fs-store-main-9d0488ea
+  name: fs-store-main-1f71d521
   namespace: fusefs
   labels:
     app.kubernetes.io/name: fusefs

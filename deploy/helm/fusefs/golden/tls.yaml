@@ -1440,7 +1440,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-store-main-ca7f537f
+  name: fusefs-store-main-863d0ef0
   namespace: fusefs
   labels:
     app.kubernetes.io/name: fusefs

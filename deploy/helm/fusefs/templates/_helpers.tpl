@@ -308,3 +308,11 @@ securityContext:
 volumeMounts:
   {{- include "fusefs.tokenMount" .root | nindent 2 }}
 {{- end }}
+
+{{/* All that the pod template of a Job is made from. The template is immutable, so its hash is in the Job's name. */}}
+{{- define "fusefs.jobContent" -}}
+{{ include "fusefs.podLabels" (dict "root" .root "component" .component "extra" dict) }}
+{{ include "fusefs.commandPod" .root }}
+{{ include "fusefs.command" (dict "root" .root "args" .args) }}
+{{ include "fusefs.tokenVolume" .root }}
+{{- end }}

@@ -1,7 +1,7 @@
 {{- if and .Values.masters.enabled .Values.masters.join (gt (int .Values.masters.replicas) 1) }}
 {{- $full := include "fusefs.fullname" . }}
 {{- $all := splitList "," (include "fusefs.addresses" (dict "root" . "role" "master" "values" .Values.masters)) }}
-{{- $content := cat $all (include "fusefs.image" .) .Values.tls.mode (include "fusefs.tlsSecret" .) }}
+{{- $content := include "fusefs.jobContent" (dict "root" $ "component" "masters" "args" $all) }}
 # Takes in the masters that are none yet, one after the other. The first one is: it was there before the others. The name changes with the
 # content: a Job cannot be updated.
 apiVersion: batch/v1

@@ -6,8 +6,7 @@
 {{- if .virtualHosted }}{{ $args = append $args "--virtual-hosted" }}{{ end }}
 {{- with .role }}{{ $args = append $args (printf "--role=%s" .) }}{{ end }}
 {{- with .sts }}{{ $args = append $args (printf "--sts=%s" .) }}{{ end }}
-{{- $image := include "fusefs.image" $ }}
-{{- $content := cat $args $image (include "fusefs.masters" $) $.Values.tls.mode (include "fusefs.tlsSecret" $) }}
+{{- $content := include "fusefs.jobContent" (dict "root" $ "component" "store" "args" $args) }}
 ---
 # Adding a store that is there already changes nothing. The name changes with the content: a Job cannot be updated.
 apiVersion: batch/v1
