@@ -12,7 +12,7 @@ use std::{
 };
 use tokio::time::Instant;
 use tokio_rustls::rustls::{
-    ClientConfig, Error, RootCertStore, ServerConfig,
+    CertificateError, ClientConfig, Error, RootCertStore, ServerConfig,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier},
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
@@ -27,6 +27,9 @@ pub(crate) const FILE_BYTES_MAX: u64 = 32 << 10;
 pub(crate) const PLAIN_TOO: &[u8] = b"plain text, too\n";
 /// A server says so this long before its certificate ends.
 const ENDS_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// The fault of a certificate that heals by itself: machines start before their clocks are right.
+pub(crate) const NOT_VALID_YET: &str = "by this machine's clock it is not valid yet";
 
 /// Contents of the files that belong together; None = one of them is missing.
 type Texts = Option<Vec<Vec<u8>>>;
@@ -88,10 +91,17 @@ impl<T> Followed<T> {
 pub(crate) fn read(file: &Path) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     match File::open(file).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text)) {
-        Ok(_) => Some(text),
+        Ok(_) => Some(tidy_pem(&text)),
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
         Err(_) => Some(Vec::new()),
     }
+}
+
+/// PEM without what editors add: byte order marks, and blanks around its lines.
+#[must_use]
+pub fn tidy_pem(text: &[u8]) -> Vec<u8> {
+    let lines = text.split(|byte| *byte == b'\n').map(|line| line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line));
+    lines.map(<[u8]>::trim_ascii).collect::<Vec<_>>().join(&b'\n')
 }
 
 /// Whom the connections of this process trust.
@@ -180,7 +190,12 @@ fn identity(texts: &[Vec<u8>]) -> Result<Identity, String> {
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let identity = Identity { config: Arc::new(config), chain, verifier };
     // Clients would refuse it, too; the one before may still be good.
-    identity.holds_at(UnixTime::now()).map_err(|e| unusable(CERTIFICATE_FILE, e))?;
+    identity.holds_at(UnixTime::now()).map_err(|e| match e {
+        Error::InvalidCertificate(CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }) => {
+            unusable(CERTIFICATE_FILE, NOT_VALID_YET)
+        }
+        e => unusable(CERTIFICATE_FILE, e),
+    })?;
     Ok(identity)
 }
 

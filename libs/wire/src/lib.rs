@@ -22,6 +22,7 @@ mod stream;
 pub use accept::Opening;
 pub use authority::{AuthorityError, init, renew, replace_authority};
 pub use dial::Connector;
+pub use files::tidy_pem;
 pub use http::{HttpError, HttpGet, http_get};
 pub use losses::Losses;
 pub use stream::WireStream;
@@ -97,9 +98,16 @@ impl Wires {
     /// The same for a server whose port is `bound` there.
     ///
     /// # Errors
-    /// It would speak plain text off loopback, which is not wanted; the text has both remedies.
+    /// It would speak plain text off loopback, which is not wanted; the text has both remedies. Or its certificate
+    /// is unusable, so that it could serve no connection.
     pub fn of_server(bound: SocketAddr, token_file: Option<&Path>, insecure: bool) -> Result<Wires, String> {
         let wires = Wires::beside(token_file, insecure);
+        if let (None, Some(wrong)) = wires.0.own.get()
+            && !insecure
+            && !wrong.ends_with(files::NOT_VALID_YET)
+        {
+            return Err(wrong);
+        }
         if insecure || bound.ip().is_loopback() || !(wires.0.takes_plain || wires.0.dials_plain) {
             return Ok(wires);
         }

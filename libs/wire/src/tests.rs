@@ -178,6 +178,21 @@ fn off_loopback_a_server_needs_all_its_files_or_the_word_that_plain_text_is_want
     }
 }
 
+#[tokio::test]
+async fn files_as_editors_save_them_are_accepted_and_an_unusable_one_stops_the_start() {
+    let made = cluster();
+    let start = || Wires::of_server("127.0.0.1:7000".parse().unwrap(), Some(&made.path().join("token")), false);
+    for name in SERVER {
+        let text = fs::read_to_string(made.path().join(name)).unwrap();
+        fs::write(made.path().join(name), format!("\u{feff}{}", text.replace('\n', " \t\r\n"))).unwrap();
+    }
+    assert_eq!(ask(&start().unwrap(), serve(start().unwrap()).await).await.unwrap(), "tls");
+    for name in [CA_FILE, KEY_FILE, CERTIFICATE_FILE] {
+        fs::write(made.path().join(name), "no PEM").unwrap();
+        assert!(start().is_err_and(|refusal| refusal.contains(name)), "{name}");
+    }
+}
+
 /// A server whose key belongs to another user must not go on in plain text.
 #[tokio::test]
 async fn files_that_are_there_and_of_no_use_allow_no_plain_text() {
