@@ -46,6 +46,7 @@ pub fn dialled(text: &str, port: u16) -> Result<String, String> {
 
 /// Addresses of masters, one by one. An empty one is left out: it comes from an empty variable or a comma too many.
 pub fn master(text: &str) -> Result<String, String> {
+    let text = text.trim();
     if text.is_empty() { Ok(String::new()) } else { dialled(text, fusefs_types::limits::MASTER_PORT) }
 }
 

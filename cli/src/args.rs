@@ -20,6 +20,7 @@ mod masters;
 mod messages_tests;
 mod mount;
 mod nodes;
+mod quantity;
 mod quota;
 mod read;
 mod session;

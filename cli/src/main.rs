@@ -77,5 +77,5 @@ fn exit_code(ended: Result<ExitCode>, helper: bool) -> ExitCode {
 /// Under the name `mount.fusefs` the arguments come from mount(8).
 fn execute(args: &[OsString], helper: bool) -> Result<ExitCode> {
     let command = if helper { args::read(&cmd::from_mount_helper(args)?) } else { args::read(args) };
-    command?.map_or(Ok(ExitCode::SUCCESS), cmd::run)
+    command?.filter(|_| !(helper && cmd::is_dry_run(args))).map_or(Ok(ExitCode::SUCCESS), cmd::run)
 }

@@ -2,6 +2,7 @@
 
 use crate::misuse::Misuse;
 use anyhow::{Context, Error, Result};
+use fusefs_types::units;
 use serde::de::DeserializeOwned;
 use std::path::Path;
 
@@ -23,10 +24,31 @@ pub fn settings<T: DeserializeOwned>(file: Option<&Path>, fields: &[&str], flags
         }
     }
     table.extend(flags);
+    for (key, value) in &mut table {
+        if let Some(meant) = value.as_str().and_then(|text| meaning(key, text)) {
+            *value = meant;
+        }
+    }
     table.try_into().map_err(|e: toml::de::Error| {
         let key = e.message().strip_prefix("missing field `").and_then(|rest| rest.strip_suffix('`'));
         key.map_or_else(|| Misuse::error(format!("settings: {e}")), missing)
     })
+}
+
+/// What a text means for a key, whose name tells its kind: `4G`, `30s`, `~/data`. None: it stays as it is.
+fn meaning(key: &str, text: &str) -> Option<toml::Value> {
+    let number = if key.ends_with("_dir") || key.ends_with("_file") {
+        // A server that took the `~` literally has its data there.
+        let below = text.strip_prefix("~/").filter(|_| !Path::new(text).exists())?;
+        return Some(std::env::home_dir()?.join(below).to_str()?.into());
+    } else if key.contains("_bytes") || ["memory", "capacity"].contains(&key) {
+        units::parse(text).ok()
+    } else if key.ends_with("_ms") {
+        units::millis(text)
+    } else {
+        units::seconds(text).filter(|_| key.ends_with("_s"))
+    };
+    Some(i64::try_from(number?).ok()?.into())
 }
 
 /// Keys whose flag has another name.
@@ -115,6 +137,19 @@ mod tests {
         let text = "a = 1\nb = = 2\n";
         let refused = in_line(text, &text.parse::<toml::Table>().unwrap_err());
         assert!(refused.starts_with("line 2: "), "{refused}");
+    }
+
+    #[test]
+    fn settings_take_units_and_the_home_directory() {
+        let number = |key, text| meaning(key, text).and_then(|value| value.as_integer());
+        assert_eq!((number("memory", "4G"), number("move_bytes_per_s", "1MB")), (Some(4 << 30), Some(1_000_000)));
+        assert_eq!((number("lease_ms", "30s"), number("mount_token_s", "1h30m")), (Some(30_000), Some(5400)));
+        assert_eq!(
+            (meaning("zone", "1h"), meaning("memory", "much"), meaning("data_dir", "/a/~/b")),
+            (None, None, None)
+        );
+        let home = std::env::home_dir().unwrap().join("data");
+        assert_eq!(meaning("data_dir", "~/data"), Some(home.to_str().unwrap().into()));
     }
 
     fn tempfile_in_target() -> (std::path::PathBuf, std::fs::File) {

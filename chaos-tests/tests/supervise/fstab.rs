@@ -18,13 +18,18 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// Mounts the volume `listed` as mount(8) does; whether it succeeded, and its output.
 fn from_fstab(all: &Remounts, point: &Path, options: &str) -> Result<(bool, String)> {
+    run_helper(all, &["listed"], point, options)
+}
+
+/// `first`: flags of mount(8), and the source.
+fn run_helper(all: &Remounts, first: &[&str], point: &Path, options: &str) -> Result<(bool, String)> {
     let helper = all.stack.tmp().join("mount.fusefs");
     if !helper.exists() {
         symlink(all.stack.program(), &helper)?;
     }
     let (masters, token) = (all.stack.dir.master_addrs().join("+"), all.stack.dir.token_file());
     let options = format!("{options},master={masters},token_file={},journal_mib=32,no_protect", token.display());
-    let out = Command::new(helper).arg("listed").arg(point).args(["-o", &options]).output()?;
+    let out = Command::new(helper).args(first).arg(point).args(["-o", &options]).output()?;
     let said = [out.stdout, out.stderr].map(|b| String::from_utf8_lossy(&b).into_owned()).concat();
     Ok((out.status.success(), said))
 }
@@ -52,6 +57,18 @@ fn restrictions_in_fstab_hold_and_mounting_all_again_succeeds() -> Result<()> {
     ensure!(!looser && said.contains("is busy"), "another mount passed for this one: {said}");
     all.stack.fusefs(&["umount", point.to_str().context("path")?])?;
     Ok(())
+}
+
+#[test]
+fn a_dry_run_mounts_nothing_and_a_source_that_became_a_path_is_mounted() -> Result<()> {
+    let mut all = Remounts::start(&["listed"])?;
+    let (point, options) = (all.point("m")?, "default_permissions,log=info,keep_parked=1w,io_timeout=30s,uid=nobody");
+    let (understood, said) = run_helper(&all, &["-f", "-v", "listed"], &point, options)?;
+    ensure!(understood && !is_mounted(&point), "{said}");
+    ensure!(!run_helper(&all, &["-f", "listed"], &point, "io_timeout=soon")?.0, "a dry run passes a mistake");
+    let (mounted, said) = run_helper(&all, &["/listed"], &point, options)?;
+    ensure!(mounted && is_mounted(&point), "{said}");
+    all.stack.fusefs(&["umount", point.to_str().context("path")?]).map(drop)
 }
 
 /// The directory underneath is unwritable only while a volume is, or should be, mounted there.

@@ -1,6 +1,6 @@
 //! Arguments of `fusefs bench`.
 
-use super::Output;
+use super::{Output, quantity};
 use clap::Args;
 use std::path::PathBuf;
 
@@ -49,7 +49,7 @@ pub struct BenchArgs {
     /// Time limit per workload and round.
     ///
     /// A slower file system does fewer operations in that time.
-    #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=3600))]
+    #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = quantity::seconds::<u32, 1, 3600>)]
     pub seconds: u32,
     /// Files per metadata workload.
     #[arg(long, default_value_t = 2000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]

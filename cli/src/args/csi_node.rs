@@ -1,5 +1,6 @@
 //! Options of the node service of `fusefs csi`.
 
+use super::quantity;
 use anyhow::{Context, Result, anyhow};
 use clap::{Args, ValueEnum};
 use fusefs_csi_driver::valid::NodeName;
@@ -42,7 +43,7 @@ pub struct NodeArgs {
     /// Flush timeout of NodeUnstageVolume.
     ///
     /// Data that has not reached the object store by then stays in the journal.
-    #[arg(long, default_value_t = 90, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 90, value_name = "SECONDS", value_parser = quantity::seconds::<u64, 1, 3600>)]
     pub unstage_timeout: u64,
     /// Mount runtime.
     #[arg(long, value_enum, default_value = "process")]
@@ -68,10 +69,10 @@ pub struct NodeArgs {
     #[arg(long, default_value = "65532:65532", value_parser = user, value_name = "UID:GID")]
     pub host_user: (u32, u32),
     /// Journal size per mount (default: as `fusefs mount`).
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=65536))]
+    #[arg(long, value_name = "MIB", value_parser = quantity::mib::<1, 65536>)]
     pub journal_mib: Option<u64>,
     /// Interval between mount health checks.
-    #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = quantity::seconds::<u64, 1, 3600>)]
     pub repair_interval: u64,
 }
 

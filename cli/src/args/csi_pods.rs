@@ -1,6 +1,6 @@
 //! Options of fuse pods, which the CSI controller makes with `--runtime pod`.
 
-use super::{mount::cache_size, parse_size};
+use super::{mount::cache_size, parse_size, quantity};
 use clap::{Args, ValueEnum};
 
 /// When the image of fuse pods is pulled.
@@ -75,8 +75,7 @@ pub struct CsiPodArgs {
     /// Termination grace period.
     ///
     /// Fuse pods normally exit immediately; this allows for overloaded nodes.
-    #[arg(long, default_value_t = 600, value_name = "SECONDS",
-        value_parser = clap::value_parser!(u32).range(1..=86400))]
+    #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = quantity::seconds::<u32, 1, 86400>)]
     pub fuse_grace: u32,
     /// Give each fuse pod its own user namespace.
     ///

@@ -1,6 +1,6 @@
 //! Arguments of the commands that show what goes on, in a mount, in the cluster, and in a file, and of `fusefs warm`.
 
-use super::{ClusterArgs, Output};
+use super::{ClusterArgs, Output, quantity};
 use clap::{ArgMatches, Args, builder::PossibleValuesParser};
 use fusefs_mount_host::counts::CALLS;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ pub struct TopArgs {
     /// The cluster view lists the busiest partitions, sessions and metanodes.
     pub mountpoint: Option<PathBuf>,
     /// Refresh interval.
-    #[arg(long, default_value_t = 1, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 1, value_name = "SECONDS", value_parser = quantity::seconds::<u64, 1, 3600>)]
     pub every: u64,
     /// Cluster.
     #[command(flatten)]
@@ -35,7 +35,7 @@ pub struct TraceArgs {
     #[arg(long, value_delimiter = ',', value_name = "CALL,...", value_parser = PossibleValuesParser::new(CALLS))]
     pub op: Vec<String>,
     /// Only calls slower than this.
-    #[arg(long, default_value_t = 0, value_name = "MS")]
+    #[arg(long, default_value_t = 0, value_name = "MS", value_parser = quantity::millis)]
     pub slower: u64,
     /// Only calls that failed.
     #[arg(long)]

@@ -1,6 +1,6 @@
 //! Arguments of the commands around mounts.
 
-use super::{ClusterArgs, Output};
+use super::{ClusterArgs, Output, quantity};
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
 use fusefs_mount_host::point::default_readers;
 use fusefs_types::{limits::DISK_CACHE_BYTES_MIN, units};
@@ -68,16 +68,16 @@ pub struct MountOptions {
     #[arg(long, value_enum, value_name = "WHO")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub squash: Option<SquashArg>,
-    /// Report this numeric user ID as the owner of all files.
+    /// Report this user as the owner of all files.
     ///
     /// The stored owner does not change.
-    #[arg(long, value_name = "UID", required_if_eq("squash", "all"))]
+    #[arg(long, value_name = "UID", value_parser = quantity::uid, required_if_eq("squash", "all"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uid: Option<u32>,
-    /// Report this numeric group ID as the group of all files.
+    /// Report this group as the group of all files.
     ///
     /// The stored group does not change.
-    #[arg(long, value_name = "GID", required_if_eq("squash", "all"))]
+    #[arg(long, value_name = "GID", value_parser = quantity::gid, required_if_eq("squash", "all"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gid: Option<u32>,
     /// Hide these permission bits on all files, in octal.
@@ -87,17 +87,17 @@ pub struct MountOptions {
     /// Attribute and entry cache timeout.
     ///
     /// Changes by other clients become visible after at most this many milliseconds.
-    #[arg(long, default_value_t = 1000, value_name = "MS")]
+    #[arg(long, default_value_t = 1000, value_name = "MS", value_parser = quantity::millis)]
     pub attr_validity: u64,
     /// Inode cache size (default: 200000).
     ///
     /// The defaults of --cache-inodes, --cache-mib and --write-buffer-mib are lower under a small cgroup memory limit.
     /// Values that do not fit within the limit are rejected.
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", value_parser = quantity::count)]
     #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
     pub cache_inodes: Option<u64>,
     /// Read cache size in memory (default: 256).
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(..=MIB_MAX))]
+    #[arg(long, value_name = "MIB", value_parser = quantity::mib::<0, MIB_MAX>)]
     #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
     pub cache_mib: Option<u64>,
     /// Cache file data in this local directory.
@@ -116,7 +116,7 @@ pub struct MountOptions {
     /// Write buffer size (default: 128).
     ///
     /// Holds data that is not yet in the object store. Writers block when it is full.
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(..=MIB_MAX))]
+    #[arg(long, value_name = "MIB", value_parser = quantity::mib::<0, MIB_MAX>)]
     #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
     pub write_buffer_mib: Option<u64>,
     /// FUSE request threads (default: one per CPU, 2 to 4).
@@ -126,11 +126,13 @@ pub struct MountOptions {
     ///
     /// Applies to metadata and data requests. 0 waits indefinitely for the cluster to recover.
     #[arg(long, default_value_t = 0, value_name = "SECONDS")]
+    #[arg(value_parser = quantity::seconds::<u64, 0, { quantity::ANY }>)]
     pub io_timeout: u64,
     /// Time that close(2) waits for the object store.
     ///
-    /// After it, close fails with EIO. The data is kept and the upload is retried.
+    /// It counts from the last progress of an upload. After it, close fails with EIO; the data is kept and retried.
     #[arg(long, default_value_t = 30, value_name = "SECONDS")]
+    #[arg(value_parser = quantity::seconds::<u64, 0, { quantity::ANY }>)]
     pub close_timeout: u64,
     /// Allow access by other users (default for root).
     #[arg(long)]
@@ -157,6 +159,12 @@ pub struct MountOptions {
     /// With `journal` (experimental), a machine crash can lose files that were closed but not fsynced.
     #[arg(long, value_enum, default_value_t = CloseArg::Commit, value_name = "WHEN")]
     pub close: CloseArg,
+    /// Mount through a local NFS server (default on macOS).
+    ///
+    /// For a machine without FUSE. Only you and root can use the mount, and file locks hold on this machine only. If
+    /// the process is killed, applications wait until the same command is run again.
+    #[arg(long)]
+    pub nfs: bool,
     /// Attach generation (set by the CSI driver).
     #[arg(long, default_value_t = 0, value_name = "N", hide = true)]
     pub attach_generation: u64,
@@ -171,6 +179,16 @@ fn as_mounted_earlier() -> bool {
 const CACHE_SIZE: u64 = 10 << 30;
 
 impl MountOptions {
+    /// Whether the system's NFS client mounts, and not FUSE.
+    pub fn uses_nfs(&self) -> bool {
+        self.nfs || !cfg!(any(target_os = "linux", feature = "macfuse"))
+    }
+
+    /// Whether the mount can have a supervisor, a keeper and a journal.
+    pub fn can_be_supervised(&self) -> bool {
+        cfg!(target_os = "linux") && !self.nfs
+    }
+
     /// Directory and size of the disk cache.
     pub fn disk_cache(&self) -> Option<(&Path, u64)> {
         Some((self.cache_dir.as_deref()?, self.cache_size.unwrap_or(CACHE_SIZE)))
@@ -294,13 +312,13 @@ pub struct SupervisionArgs {
     /// Journal size.
     ///
     /// Allocated at the first mount. When it is full, writers wait for the object store.
-    #[arg(long, default_value_t = 256, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=65536))]
+    #[arg(long, default_value_t = 256, value_name = "MIB", value_parser = quantity::mib::<1, 65536>)]
     pub journal_mib: u64,
     /// Retention of parked journals; 0 = forever.
     ///
     /// A parked journal holds the only copy of its data; its deletion is logged. Only days on which this user had a
     /// running mount count.
-    #[arg(long, default_value_t = 30, value_name = "DAYS")]
+    #[arg(long, default_value_t = 30, value_name = "DAYS", value_parser = quantity::days)]
     pub keep_parked: u32,
     /// Request recovery method.
     ///
@@ -352,6 +370,7 @@ pub struct UpgradeArgs {
     pub binary: Option<PathBuf>,
     /// Roll back unless the new client serves in time.
     #[arg(long, default_value_t = 30, value_name = "SECONDS")]
+    #[arg(value_parser = quantity::seconds::<u32, 0, { quantity::ANY }>)]
     pub timeout: u32,
     /// Output.
     #[command(flatten)]

@@ -1,6 +1,6 @@
 //! Arguments of `fusefs quota`.
 
-use super::{PathArgs, parse_size};
+use super::{PathArgs, parse_size, quantity};
 use clap::{Args, Subcommand};
 use fusefs_types::quota::FileOwner;
 use nix::unistd::{Group, User};
@@ -21,7 +21,7 @@ pub enum QuotaCommand {
         /// Limit of files and directories; 0 = unlimited.
         ///
         /// The directory itself counts. Default: unchanged.
-        #[arg(long)]
+        #[arg(long, value_parser = quantity::count)]
         inodes: Option<u64>,
         /// User or group.
         #[command(flatten)]

@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn lives_have_units_and_an_end() {
         assert_eq!((life("20s"), life("12h"), life("90d")), (Ok(20), Ok(43_200), Ok(7_776_000)));
-        for bad in ["", "d", "0d", "90", "9999d", "-1d", "1w", "99999999999999999999d"] {
+        for bad in ["", "d", "0d", "90", "9999d", "-1d", "1y", "99999999999999999999d"] {
             assert!(life(bad).unwrap_err().contains("for example 12h"), "{bad}");
         }
     }

@@ -1,6 +1,6 @@
 //! Arguments of `fusefs volume`.
 
-use super::{ClusterArgs, Output, backup, parse_mode, parse_owner, parse_size, trash};
+use super::{ClusterArgs, Output, backup, parse_mode, parse_owner, parse_size, quantity, trash};
 use clap::Subcommand;
 use fusefs_types::Mode;
 
@@ -29,7 +29,7 @@ pub enum VolumeCommand {
         #[arg(long, default_value = "0", value_parser = parse_size)]
         capacity: u64,
         /// Inode limit; 0 = unlimited.
-        #[arg(long, default_value_t = 0)]
+        #[arg(long, default_value_t = 0, value_parser = quantity::count)]
         inodes: u64,
         /// Metadata partitions; 0 = 3.
         #[arg(long, default_value_t = 0)]
@@ -97,7 +97,7 @@ pub enum VolumeCommand {
         #[arg(value_parser = parse_size)]
         capacity: u64,
         /// New inode limit; 0 = unlimited (default: unchanged).
-        #[arg(long)]
+        #[arg(long, value_parser = quantity::count)]
         inodes: Option<u64>,
         /// Cluster.
         #[command(flatten)]

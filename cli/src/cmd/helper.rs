@@ -4,10 +4,11 @@
 use super::kernel_options::KernelOptions;
 use crate::misuse::Misuse;
 use anyhow::{Result, bail};
-use std::ffi::OsString;
+use std::{ffi::OsString, path::Path};
 
-/// Options that mount(8) and fstab use for themselves. Those that restrict the mount are in [`KernelOptions`].
-const IGNORED: &[&str] = &["_netdev", "auto", "noauto", "nouser", "defaults", "nofail"];
+/// Options that mount(8) and fstab use for themselves. Permissions are always checked. Options that restrict the
+/// mount are in [`KernelOptions`].
+const IGNORED: &[&str] = &["_netdev", "auto", "noauto", "nouser", "defaults", "nofail", "default_permissions"];
 /// Our options that take a value, as flags of `fusefs mount`.
 const VALUES: &[&str] = &[
     "master",
@@ -24,6 +25,8 @@ const VALUES: &[&str] = &[
     "close_timeout",
     "state_dir",
     "journal_mib",
+    "keep_parked",
+    "log",
     "recovery",
     "squash",
     "uid",
@@ -37,6 +40,7 @@ const FLAGS: &[&str] = &[
     "exact_names",
     "inode32",
     "insecure",
+    "nfs",
     "no_delegations",
     "no_keeper",
     "no_watchdog",
@@ -46,6 +50,12 @@ const FLAGS: &[&str] = &[
 /// Whether mount(8) has started this program.
 pub fn is_mount_helper(args: &[OsString]) -> bool {
     args.first().is_some_and(|name| name.to_string_lossy().rsplit('/').next() == Some("mount.fusefs"))
+}
+
+/// Whether mount(8) only asks if the mount would be understood (`mount -f`).
+pub fn is_dry_run(args: &[OsString]) -> bool {
+    let letters = |arg: &OsString| arg.to_str()?.strip_prefix('-').map(String::from);
+    args.iter().filter_map(letters).any(|flags| flags.contains('f') && flags.chars().all(|flag| "sfnv".contains(flag)))
 }
 
 /// The arguments of `fusefs` that those of mount(8) mean.
@@ -77,6 +87,10 @@ fn translate(args: &[String]) -> Result<Vec<String>> {
     let [source, dir] = &places[..] else {
         bail!("usage: mount.fusefs VOLUME DIRECTORY [-o master=HOST:PORT+HOST:PORT,token_file=FILE,...]")
     };
+    // mount(8) makes a path of a source that is the name of a file in its working directory: `/home` at boot.
+    let here = std::env::current_dir().unwrap_or_default();
+    let below = [Path::new("/"), &here].map(|dir| Path::new(source).strip_prefix(dir).ok().and_then(Path::to_str));
+    let source = below.into_iter().flatten().find(|name| !name.contains('/')).unwrap_or(source);
     let volume = source.strip_prefix("fusefs#").unwrap_or(source);
     let mut out = Vec::from(["fusefs", "mount", volume, dir, "--background", "--unless-mounted"].map(String::from));
     let mut kernel = KernelOptions::default();
@@ -136,6 +150,9 @@ mod tests {
         );
         assert!(run("home /mnt -o close=journal").unwrap().ends_with(" --close journal"));
         assert!(run("home /mnt -o inode32").unwrap().ends_with(" --inode32"));
+        assert_eq!(run("/home /mnt -o default_permissions"), run("home /mnt"));
+        assert_ne!(run("/srv/home /mnt"), run("home /mnt"), "the target of a link is another volume");
+        assert!(run("home /mnt -o log=debug,keep_parked=1w").unwrap().ends_with(" --log debug --keep-parked 1w"));
         assert!(run("home").is_err());
         assert!(run("home /mnt -o mistake=1").unwrap_err().contains("mistake"));
         assert!(run("home /mnt -o lazytime").is_err(), "nothing that is asked for is dropped");

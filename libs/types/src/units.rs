@@ -16,8 +16,9 @@ const DECIMAL: [(u64, &str); 6] = [
 ];
 /// Digits behind the point that a size may have.
 const FRACTION_DIGITS_MAX: usize = 9;
-/// Units of time, in seconds.
-const TIMES: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
+/// Units of time, in milliseconds.
+const TIMES: [(&str, u64); 6] =
+    [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000), ("w", 604_800_000)];
 /// A size is given in a unit only if it has fewer of them: `97656250 KiB` tells a reader nothing.
 const SHORT: u64 = 10_000;
 
@@ -84,10 +85,28 @@ pub fn capacity(n: u64) -> String {
     if n == 0 { "unlimited".into() } else { short(n).unwrap_or_else(|| about(n)) }
 }
 
-/// Seconds of a number with a unit: `30m`, `12h`, `90d`.
+/// Milliseconds of numbers with units: `250ms`, `30m`, `1w`, `1h30m`.
+pub fn millis(text: &str) -> Option<u64> {
+    let (mut rest, mut sum) = (text, 0_u64);
+    loop {
+        let (number, behind) = rest.split_at(rest.find(|c: char| c.is_ascii_alphabetic())?);
+        let (behind, unit) = TIMES.iter().find_map(|(name, unit)| Some((behind.strip_prefix(name)?, *unit)))?;
+        (rest, sum) = (behind, sum.checked_add(number.parse::<u64>().ok()?.checked_mul(unit)?)?);
+        if rest.is_empty() {
+            return Some(sum);
+        }
+    }
+}
+
+/// The same in seconds, if it is a whole number of them.
 pub fn seconds(text: &str) -> Option<u64> {
-    let unit = TIMES.iter().find_map(|(unit, seconds)| Some((text.strip_suffix(*unit)?, *seconds)));
-    unit.and_then(|(number, seconds)| number.parse::<u64>().ok()?.checked_mul(seconds))
+    millis(text).filter(|ms| ms.is_multiple_of(1000)).map(|ms| ms / 1000)
+}
+
+/// A number of things: `500`, `10k`, `1.5M`. Its units are powers of 1000.
+pub fn count(text: &str) -> Option<u64> {
+    let has_unit = text.ends_with(['k', 'K', 'M', 'G', 'T']);
+    if has_unit { parse(&format!("{text}B")).ok() } else { text.parse().ok() }
 }
 
 #[cfg(test)]
@@ -120,6 +139,15 @@ mod tests {
         for text in ["16EiB", "99999999999T", "99999999999999999999"] {
             assert_eq!(parse(text), Err(FsError::TooBig), "{text}");
         }
+    }
+
+    #[test]
+    fn times_and_counts_take_units() {
+        assert_eq!(["250ms", "1h30m", "1w"].map(millis), [250, 5_400_000, 604_800_000].map(Some));
+        assert_eq!(["", "5", "h", "1h5", "1x", "1.5h", "-1s", "1 s", "99999999999999w"].map(millis), [None; 9]);
+        assert_eq!(["2000ms", "1500ms"].map(seconds), [Some(2), None]);
+        assert_eq!(["7", "10k", "1.5M"].map(count), [7, 10_000, 1_500_000].map(Some));
+        assert_eq!(["", "M", "1MB", "1.5", "1m"].map(count), [None; 5]);
     }
 
     #[test]
