@@ -1,13 +1,15 @@
 //! A volume that a single process mounts and serves, without keeper, supervisor and journal: session, data path, vfs
 //! and kernel mount put together, and taken apart in the right order.
 
+#[cfg(any(target_os = "linux", feature = "macfuse"))]
+use crate::fuse::Mounted;
 use crate::{
     Vfs,
-    fuse::{Mounted, mount},
-    session::{ClientError, ClientSettings, connect},
+    nfs::NfsMount,
+    session::{ClientError, ClientSettings},
 };
 use fusefs_meta_client::{Components, MetaClient};
-use fusefs_mount_host::point::{MountError, Unmounter};
+use fusefs_mount_host::point::Unmounter;
 use fusefs_types::FsError;
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -18,17 +20,38 @@ pub struct DirectEnd {
     pub unflushed: u64,
 }
 
+/// How the kernel's requests arrive.
+enum DirectTransport {
+    #[cfg(any(target_os = "linux", feature = "macfuse"))]
+    Fuse(Mounted),
+    Nfs(NfsMount),
+}
+
 /// A mounted volume.
 pub struct DirectClient {
     meta: Arc<MetaClient>,
     vfs: Arc<Vfs>,
-    mounted: Option<Mounted>,
+    transport: DirectTransport,
     flush_timeout: Duration,
 }
 
 impl DirectClient {
-    /// Opens a session and mounts. Must be called inside a multi-threaded tokio runtime.
+    /// Mounts through an NFS server in this process, or resumes the mount of a killed one with this state directory.
+    pub async fn mount_nfs(
+        settings: &ClientSettings,
+        components: Components,
+        state: &Path,
+    ) -> Result<DirectClient, ClientError> {
+        let mount = NfsMount::start(settings, components, state).await?;
+        let (meta, vfs) = (mount.meta.clone(), mount.vfs.clone());
+        Ok(DirectClient { meta, vfs, transport: DirectTransport::Nfs(mount), flush_timeout: settings.flush_timeout })
+    }
+
+    /// Opens a session and mounts through FUSE. Must be called inside a multi-threaded tokio runtime.
+    #[cfg(any(target_os = "linux", feature = "macfuse"))]
     pub async fn mount(settings: &ClientSettings, components: Components) -> Result<DirectClient, ClientError> {
+        use crate::{fuse::mount, session::connect};
+        use fusefs_mount_host::point::MountError;
         let (meta, vfs) = connect(settings, components.clone()).await?;
         #[cfg(target_os = "linux")]
         {
@@ -44,9 +67,12 @@ impl DirectClient {
         let result = mounting
             .unwrap_or_else(|e| Err(MountError::Other(settings.mount.mountpoint.clone(), std::io::Error::other(e))));
         match result {
-            Ok(mounted) => {
-                Ok(DirectClient { meta, vfs, mounted: Some(mounted), flush_timeout: settings.flush_timeout })
-            }
+            Ok(mounted) => Ok(DirectClient {
+                meta,
+                vfs,
+                transport: DirectTransport::Fuse(mounted),
+                flush_timeout: settings.flush_timeout,
+            }),
             Err(e) => {
                 // Nothing was written yet: the session must not linger until its time is up.
                 let _ = meta.close(0).await;
@@ -65,19 +91,31 @@ impl DirectClient {
     }
     /// Where it is mounted.
     pub fn mountpoint(&self) -> Option<&Path> {
-        self.mounted.as_ref().map(Mounted::mountpoint)
+        Some(match &self.transport {
+            #[cfg(any(target_os = "linux", feature = "macfuse"))]
+            DirectTransport::Fuse(mounted) => mounted.mountpoint(),
+            DirectTransport::Nfs(mount) => &mount.point,
+        })
+    }
+    /// Whether the system's NFS client has mounted it.
+    pub fn is_nfs(&self) -> bool {
+        matches!(self.transport, DirectTransport::Nfs(_))
     }
     /// A handle that unmounts from elsewhere.
     pub fn unmounter(&self) -> Option<Unmounter> {
-        self.mounted.as_ref().map(Mounted::unmounter)
+        self.mountpoint().map(Unmounter::new)
     }
     /// Waits for the unmount, then flushes what is dirty and closes the session.
-    pub async fn run(mut self) -> DirectEnd {
-        if let Some(mounted) = self.mounted.take() {
-            let waited = tokio::task::spawn_blocking(move || mounted.wait()).await;
-            if let Ok(Err(error)) = waited {
-                tracing::warn!(%error, "the FUSE session ended with an error");
+    pub async fn run(self) -> DirectEnd {
+        match self.transport {
+            #[cfg(any(target_os = "linux", feature = "macfuse"))]
+            DirectTransport::Fuse(mounted) => {
+                let waited = tokio::task::spawn_blocking(move || mounted.wait()).await;
+                if let Ok(Err(error)) = waited {
+                    tracing::warn!(%error, "the FUSE session ended with an error");
+                }
             }
+            DirectTransport::Nfs(mount) => mount.wait().await,
         }
         let end = self.vfs.shutdown(self.flush_timeout).await;
         if let Err(refusal) = self.meta.close(end.leftovers).await

@@ -20,8 +20,10 @@ macro_rules! eprintln {
 pub mod client;
 pub mod delegations;
 mod direct;
+#[cfg(any(target_os = "linux", feature = "macfuse"))]
 pub mod fuse;
 pub mod meta;
+mod nfs;
 pub mod root;
 pub mod session;
 mod store_keys;

@@ -77,6 +77,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("tokio-rustls", &["libs/wire"]),
     ("tonic-prost-build", &["proto"]),
     ("fuser", &["fuse-client"]),
+    ("nfs3_types", &["fuse-client"]),
     ("clap", &["cli"]),
     ("tracing-subscriber", &["cli", "chaos-tests"]),
 ];

@@ -2,8 +2,6 @@
 
 use crate::args::BenchArgs;
 use anyhow::{Context, Result};
-use fusefs_fuse_client::fuse::{mount_filesystem, passthrough::Passthrough};
-use fusefs_mount_host::point::MountSettings;
 
 /// Executes the command.
 pub fn run(a: &BenchArgs) -> Result<()> {
@@ -19,7 +17,15 @@ pub fn run(a: &BenchArgs) -> Result<()> {
     result
 }
 
+#[cfg(not(any(target_os = "linux", feature = "macfuse")))]
+fn floor(_: &BenchArgs, _: &std::path::Path, _: &std::path::Path) -> Result<()> {
+    anyhow::bail!("--floor measures FUSE; build with --features macfuse")
+}
+
+#[cfg(any(target_os = "linux", feature = "macfuse"))]
 fn floor(a: &BenchArgs, backing: &std::path::Path, point: &std::path::Path) -> Result<()> {
+    use fusefs_fuse_client::fuse::{mount_filesystem, passthrough::Passthrough};
+    use fusefs_mount_host::point::MountSettings;
     let mut mounted = mount_filesystem(&MountSettings::new(point, "fusefs#floor"), Passthrough::new(backing))
         .context("mounting the passthrough")?;
     let result = crate::bench::run(a, Some(point));

@@ -12,7 +12,10 @@ mod processes;
 #[cfg(target_os = "linux")]
 mod supervised;
 
-use super::{mount, store::parse_url};
+use super::{
+    in_process, mount,
+    store::{parse_new_url, parse_url},
+};
 use crate::{
     args::DevArgs,
     cluster::{ClusterClient, credential},
@@ -48,12 +51,14 @@ enum Servers {
 /// Runs until Ctrl-C or an unmount.
 pub async fn run(a: DevArgs) -> Result<()> {
     mount::check_memory(&a.options)?;
-    mount::check_close(&a.options, cfg!(target_os = "linux"))?;
-    if !is_supervised(&a.mountpoint) {
+    mount::check_close(&a.options, a.options.can_be_supervised())?;
+    in_process::check_nfs(&a.options)?;
+    if !is_supervised(&a.mountpoint) && fusefs_mount_host::point::nfs::find(&a.mountpoint)?.is_none() {
         prepare_mountpoint(&a.mountpoint)?;
     }
-    #[cfg(not(target_os = "linux"))] // on Linux, `fusefs mount` checks it
-    mount::check_cache(&a.options, &a.mountpoint)?;
+    if !a.options.can_be_supervised() {
+        mount::check_cache(&a.options, &a.mountpoint)?; // else `fusefs mount` checks it
+    }
     let data_dir = a.data_dir.clone().map_or_else(default_data_dir, Ok)?;
     ensure!(
         !data_dir.starts_with(&a.mountpoint),
@@ -101,6 +106,9 @@ async fn start(dir: &ClusterDir, processes: bool) -> Result<Servers> {
 #[cfg(target_os = "linux")]
 async fn attach(a: &DevArgs, dir: &ClusterDir) -> Result<impl Future<Output = Result<()>> + use<>> {
     use futures::future::Either;
+    if !a.options.can_be_supervised() {
+        return Ok(Either::Right(direct::DevMount::start(a, dir).await?.serve()));
+    }
     let error = match supervised::DevMount::start(a, dir).await {
         Ok(mount) => return Ok(Either::Left(mount.serve())),
         Err(error) => error,
@@ -251,7 +259,7 @@ fn store(a: &DevArgs, dir: &ClusterDir) -> Result<StoreRecord> {
                 cfg!(feature = "s3"),
                 "this build has no S3 support; build it with: cargo build --release -p fusefs-cli"
             );
-            parse_url(url)?
+            parse_new_url(url)?
         }
         None => {
             std::fs::create_dir_all(dir.objects_dir())?;
@@ -280,7 +288,7 @@ fn prepare_mountpoint(path: &Path) -> Result<()> {
             let made = std::fs::create_dir_all(path);
             made.with_context(|| format!("creating {}; choose a directory of your own", path.display()))
         }
-        Err(e) if e.raw_os_error() == Some(libc::ENOTCONN) => {
+        Err(e) if matches!(e.raw_os_error(), Some(libc::ENOTCONN | libc::ENXIO)) => {
             eprintln!("a dead mount lies at {}: detaching it", path.display());
             Ok(fusefs_mount_host::point::Unmounter::new(path).detach()?)
         }

@@ -23,6 +23,7 @@ mod golden_tests;
 #[cfg(target_os = "linux")]
 mod handed;
 mod helper;
+mod in_process;
 #[cfg(target_os = "linux")]
 mod info;
 #[cfg(target_os = "linux")]
@@ -70,6 +71,7 @@ mod trace;
 mod trash;
 #[cfg(target_os = "linux")]
 mod umount_helper;
+mod unmounting;
 #[cfg(all(test, target_os = "linux"))]
 mod verdict_tests;
 mod volume;
@@ -84,7 +86,7 @@ use crate::{
 use anyhow::Result;
 use std::process::ExitCode;
 
-pub use helper::{from_mount_helper, is_mount_helper};
+pub use helper::{from_mount_helper, is_dry_run, is_mount_helper};
 #[cfg(target_os = "linux")]
 pub use mount_processes::keeper_process;
 #[cfg(target_os = "linux")]

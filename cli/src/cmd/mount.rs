@@ -1,9 +1,9 @@
 //! `fusefs mount`.
 
-use super::serve::shutdown;
+use super::{in_process, serve::shutdown};
 use crate::{
     args::{CloseArg, MountArgs, MountOptions, SquashArg},
-    cluster::{components, own_credential, token_source},
+    cluster::{own_credential, token_source},
     done::Done,
     misuse::Misuse,
     process::run_client,
@@ -11,10 +11,10 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use fusefs_data_path::{DiskCache, DiskCacheSettings};
-use fusefs_fuse_client::{ClientSettings, DirectClient, root};
+use fusefs_fuse_client::{ClientSettings, root};
 use fusefs_mount_host::{
     memory::{self, Budgets, Wishes},
-    point::{MountFlags, MountSettings, Unmounter},
+    point::{MountFlags, MountSettings},
 };
 use fusefs_types::{
     auth::CredentialSource,
@@ -121,7 +121,7 @@ pub fn check_close(o: &MountOptions, has_journal: bool) -> Result<()> {
     }
     if o.close == CloseArg::Journal && !has_journal {
         return Err(Misuse::error(
-            "--close journal needs a journal, and mounts with --no-keeper or on macOS have none",
+            "--close journal needs a journal, and mounts with --no-keeper, with --nfs or on macOS have none",
         ));
     }
     Ok(())
@@ -144,7 +144,7 @@ pub fn check_cache(o: &MountOptions, mountpoint: &Path) -> Result<()> {
 }
 
 fn host_name() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").map_or_else(|_| "host".into(), |s| s.trim().to_owned())
+    nix::unistd::gethostname().map_or_else(|_| "host".into(), |name| name.to_string_lossy().into_owned())
 }
 
 /// Mounts and serves until unmounted or told to end.
@@ -158,7 +158,9 @@ pub fn run(mut a: MountArgs, common: Vec<OsString>) -> Result<()> {
         return Ok(());
     }
     check_memory(&a.options)?;
-    check_close(&a.options, !a.supervision.no_keeper && cfg!(target_os = "linux"))?;
+    let is_supervised = !a.supervision.no_keeper && a.options.can_be_supervised();
+    check_close(&a.options, is_supervised)?;
+    in_process::check_nfs(&a.options)?;
     if a.background {
         return background(&a);
     }
@@ -166,9 +168,9 @@ pub fn run(mut a: MountArgs, common: Vec<OsString>) -> Result<()> {
         Some(file) => token_source(Some(file))?,
         None => own_credential(a.cluster.token_file.as_deref())?,
     };
-    if a.supervision.no_keeper || !cfg!(target_os = "linux") {
+    if !is_supervised {
         check_cache(&a.options, &a.mountpoint)?;
-        return run_client(in_process(a, credential))?;
+        return run_client(alone(a, credential))?;
     }
     #[cfg(target_os = "linux")]
     {
@@ -216,7 +218,7 @@ pub fn plan(a: &MountArgs, common: Vec<OsString>) -> Result<fusefs_mount_host::s
         slots: a.supervision.recovery == crate::args::RecoveryArg::Slots,
         watchdog: !a.supervision.no_watchdog,
         exit_with_parent: a.exit_with_parent,
-        mount_id: components().rng.next_u128(),
+        mount_id: crate::cluster::components().rng.next_u128(),
         spec: serde_json::to_vec(a).context("options of the mount")?,
         common_args: common,
         labels: vec![a.volume.clone().into(), a.mountpoint.clone().into_os_string()],
@@ -245,9 +247,9 @@ pub fn told(ended: &fusefs_mount_host::supervisor::MountEnd) -> Result<()> {
 }
 
 /// One process, no journal.
-async fn in_process(a: MountArgs, credential: CredentialSource) -> Result<()> {
+async fn alone(a: MountArgs, credential: CredentialSource) -> Result<()> {
     let settings = settings(&a.volume, &a.mountpoint, a.cluster.master.clone(), credential, &a.options);
-    let client = DirectClient::mount(&settings, components())
+    let client = in_process::attach(&settings, &a.options, || state_dir(&a))
         .await
         .with_context(|| format!("mounting {} at {}", a.volume, a.mountpoint.display()))?;
     eprintln!("{} is mounted at {}", a.volume, a.mountpoint.display());
@@ -257,92 +259,7 @@ async fn in_process(a: MountArgs, credential: CredentialSource) -> Result<()> {
     if a.output.json {
         json(&mounted(&a, Some(std::process::id()), None))?;
     }
-    note_unwritable(&client, a.options.read_only).await;
-    serve(client, shutdown(a.exit_with_parent)).await
-}
-
-/// Tells a user who cannot write the root of the volume what to do.
-pub async fn note_unwritable(client: &DirectClient, read_only: bool) {
-    if !read_only && let Some(note) = root::unwritable(client.meta()).await {
-        eprintln!("{note}");
-    }
-}
-
-/// Serves a mount until it is unmounted; `end` asks for that. This process does not go on for copies of the mount: they
-/// end when everything that was written is in the store.
-pub async fn serve(client: DirectClient, end: impl Future<Output = ()>) -> Result<()> {
-    let unmounter = client.unmounter();
-    let point = client.mountpoint().unwrap_or(Path::new("/")).to_owned();
-    let ended = until_ended(client.run(), &point, unmounter, end).await?;
-    ensure!(ended.unflushed == 0, "{} bytes could not be written to the object store and are lost", ended.unflushed);
-    Ok(())
-}
-
-/// Waits for `running`, which returns when the mount at `point` has ended. Unmounts when `end` returns, and ends the
-/// copies that an unmount leaves.
-pub(super) async fn until_ended<T>(
-    running: impl Future<Output = T>,
-    point: &Path,
-    unmounter: Option<Unmounter>,
-    end: impl Future<Output = ()>,
-) -> Result<T> {
-    let copies = CopiesWatch::new(point);
-    let (mut running, mut end) = (std::pin::pin!(running), std::pin::pin!(end));
-    let mut asked = false;
-    let ended = tokio::select! {
-        biased;
-        ended = &mut running => Some(ended),
-        () = copies.unmounted() => None,
-        () = &mut end => {
-            asked = true;
-            if let Some(unmounter) = unmounter {
-                tokio::task::spawn_blocking(move || unmount(&unmounter)).await??;
-            }
-            None
-        }
-    };
-    Ok(match ended {
-        Some(ended) => ended,
-        None => tokio::select! {
-            biased;
-            ended = &mut running => ended,
-            () = copies.end() => running.await,
-            () = &mut end, if !asked => {
-                copies.cut();
-                running.await
-            }
-        },
-    })
-}
-
-#[cfg(target_os = "linux")]
-use fusefs_mount_host::point::copies::Watch as CopiesWatch;
-
-/// Other systems have no mount namespaces.
-#[cfg(not(target_os = "linux"))]
-struct CopiesWatch;
-
-#[cfg(not(target_os = "linux"))]
-impl CopiesWatch {
-    fn new(_: &Path) -> CopiesWatch {
-        CopiesWatch
-    }
-    async fn unmounted(&self) {
-        std::future::pending().await
-    }
-    async fn end(&self) {
-        std::future::pending().await
-    }
-    fn cut(&self) {}
-}
-
-/// Regular unmount; while it is busy the mount is detached, and open files keep working until they are closed.
-fn unmount(unmounter: &Unmounter) -> Result<()> {
-    if let Err(error) = unmounter.unmount() {
-        tracing::warn!(%error, "the mount is busy; detaching it");
-        unmounter.detach().context("detaching the mount")?;
-    }
-    Ok(())
+    in_process::serve(client, shutdown(a.exit_with_parent)).await
 }
 
 /// Starts the same command without --background and returns when it is mounted. What it says later goes to a file.
@@ -421,24 +338,30 @@ fn foreground(args: Vec<OsString>) -> Vec<OsString> {
 }
 
 /// Where a mount in the background writes its messages.
-#[cfg(target_os = "linux")]
 fn log_file(a: &MountArgs) -> Result<PathBuf> {
-    let dir = match &a.supervision.state_dir {
-        Some(dir) => dir.clone(),
-        None => {
-            let point = a.mountpoint.canonicalize().unwrap_or_else(|_| a.mountpoint.clone());
-            fusefs_mount_host::dirs::default_state(&point)?
-        }
-    };
+    let dir = state_dir(a)?;
     std::fs::create_dir_all(&dir).with_context(|| format!("creating the state directory {}", dir.display()))?;
     std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
     Ok(dir.join("mount.log"))
 }
 
-/// Where a mount in the background writes its messages.
-#[cfg(not(target_os = "linux"))]
-fn log_file(_: &MountArgs) -> Result<PathBuf> {
-    Ok("/dev/null".into())
+fn state_dir(a: &MountArgs) -> Result<PathBuf> {
+    if let Some(dir) = &a.supervision.state_dir {
+        return Ok(dir.clone());
+    }
+    // An NFS mount whose server was killed would hold up any look at it.
+    let point = match fusefs_mount_host::point::nfs::find(&a.mountpoint)? {
+        Some((point, _)) => point,
+        None => a.mountpoint.canonicalize().unwrap_or_else(|_| a.mountpoint.clone()),
+    };
+    #[cfg(target_os = "linux")]
+    let dir = fusefs_mount_host::dirs::default_state(&point)?;
+    #[cfg(not(target_os = "linux"))]
+    let dir = crate::home::state()
+        .context("HOME is not set; give --state-dir")?
+        .join("mounts")
+        .join(point.to_string_lossy().replace('%', "%25").replace('/', "%2F"));
+    Ok(dir)
 }
 
 #[cfg(test)]

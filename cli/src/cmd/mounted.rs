@@ -25,6 +25,10 @@ const END: Duration = Duration::from_secs(30);
 /// processes are gone, or go on for a copy of the mount only.
 #[cfg(target_os = "linux")]
 pub fn umount(a: &UmountArgs) -> Result<()> {
+    if let Some((point, _)) = point::nfs::find(&a.mountpoint)? {
+        unmount(&point, a.lazy)?;
+        return told(a, (true, !a.lazy, Vec::new()), ""); // the NFS client commits each file that is closed
+    }
     let Some(point) = own_mount(&a.mountpoint)? else {
         // When all processes of a mount were killed, no process is left that makes its mount point writable again.
         if !dirs::release_point(&point::untouched_point(&a.mountpoint)) {

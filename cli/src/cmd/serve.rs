@@ -135,7 +135,8 @@ pub async fn metanode(a: MetanodeArgs, mut end: EndOrder) -> Result<()> {
 /// Checks addresses of a setting, and gives those without a port the usual one. An empty one is not set.
 fn complete<'a>(key: &str, addresses: impl IntoIterator<Item = &'a mut String>, port: u16) -> Result<()> {
     for address in addresses.into_iter().filter(|address| !address.is_empty()) {
-        *address = address::complete(address, port).map_err(|refused| Misuse::error(format!("{key}: {refused}")))?;
+        *address =
+            address::complete(address.trim(), port).map_err(|refused| Misuse::error(format!("{key}: {refused}")))?;
     }
     Ok(())
 }

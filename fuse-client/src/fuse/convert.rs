@@ -110,7 +110,7 @@ fn portable_errno(e: FsError) -> i32 {
         E::NameTooLong => libc::ENAMETOOLONG,
         E::NotEmpty => libc::ENOTEMPTY,
         E::Loop => libc::ELOOP,
-        E::NoData => libc::ENODATA,
+        E::NoData => libc::ENOATTR,
         E::NotSupported => libc::EOPNOTSUPP,
         E::TimedOut => libc::ETIMEDOUT,
         E::Stale | E::NotAttached | E::Fenced => libc::ESTALE,

@@ -51,6 +51,12 @@ impl Vfs {
         Ok((attr, left(until, self.now())))
     }
 
+    /// Attributes as the partition has them now, with dirty size and mtime. 1 RPC.
+    pub(crate) async fn current_attr(&self, rq: &Request, ino: Ino) -> FsResult<Attr> {
+        self.expire(ino);
+        Ok(self.getattr(rq, ino).await?.0)
+    }
+
     /// Attributes with dirty size and mtime, and until when they are valid. Where files are asked for one after the
     /// other, 1 RPC brings those of the next ones, too.
     pub(super) async fn attr(&self, ino: Ino) -> FsResult<(Attr, u64)> {

@@ -91,12 +91,15 @@ impl Vfs {
         };
         drop(first); // what is learnt below voids only answers that are still on their way
         let arrived = if is_held && reply.is_ok() { reply } else { self.arrived(rq, reply, ino, name) };
-        if second_try.is_none() && matches!(arrived, Err(FsError::Stale)) {
+        if second_try.is_none() && !rq.by_handle && matches!(arrived, Err(FsError::Stale)) {
             self.second_tries.begin(rq, flags);
         }
         let attr = arrived?;
         let shown = self.learn_attr(&attr, sent);
-        self.permit(rq, ino, rights(flags)).await?;
+        // An NFS client checks when the application opens the file, which may be long before this.
+        if !rq.by_handle {
+            self.permit(rq, ino, rights(flags)).await?;
+        }
         check_open(&attr, flags)?;
         self.show_anew(&attr).await;
         let unseen = rights(flags) & READ != 0 && self.atimes.must_see(&shown, flags);
@@ -293,7 +296,7 @@ impl Vfs {
     /// background, unless the process may have locks here: their next owner must find what it has written.
     /// Then the fcntl locks of the closing process on the inode go (`rq.lock.owner`).
     pub async fn flush(&self, rq: &Request, ino: Ino) -> FsResult<()> {
-        let deadline = Deadline::after(self.close_timeout);
+        let deadline = self.data.upload_deadline(self.close_timeout);
         let giving = self.locks.closes(ino, rq.lock.owner);
         let quick = self.settings.quick_close && giving.is_none();
         let flushed = self.close_bytes(ino, quick, &deadline).await;

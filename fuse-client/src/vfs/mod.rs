@@ -389,7 +389,7 @@ impl Vfs {
     /// The end of a mount: commits everything, waiting at most `patience`, and tells what was read. Returns what is
     /// left.
     pub async fn shutdown(&self, patience: Duration) -> Shutdown {
-        let deadline = Deadline::after(patience);
+        let deadline = self.data.upload_deadline(patience);
         let mut end = deadline.count(self.data.shutdown(patience)).await;
         if !end.fenced {
             let _ = tokio::time::timeout(LAST_ATIMES, self.atimes.tell()).await; // without it they stay as they were

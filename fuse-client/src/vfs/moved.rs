@@ -10,7 +10,8 @@ use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino, Name};
 impl Vfs {
     /// Fails the lookup of a file that [has moved](Vfs::has_moved), unless the call has used up its retry.
     pub(super) fn refuse_if_moved(&self, rq: &Request, attr: &Attr, parent: Ino, name: &Name) -> FsResult<()> {
-        if self.has_moved(attr, parent, name) && !self.second_tries.has(rq.pid) { Err(FsError::Stale) } else { Ok(()) }
+        let is_refused = !rq.by_handle && self.has_moved(attr, parent, name) && !self.second_tries.has(rq.pid);
+        if is_refused { Err(FsError::Stale) } else { Ok(()) }
     }
 
     /// The kernel is about to learn this name of an inode. If it may still trust another one that the inode cannot have

@@ -70,6 +70,8 @@ pub struct Request {
     pub pid: u32,
     /// The same where this process finds it in /proc, else 0.
     pub thread: u32,
+    /// It comes from an NFS client: it names files by handle and not by path, and no kernel has checked permissions.
+    pub by_handle: bool,
     /// Lock flags.
     pub lock: LockFlags,
     /// Permission bits that the caller's umask took from the mode of a new inode.

@@ -1,5 +1,5 @@
 //! What root may do where it counts as another user (`--squash`). The kernel has checked its request, and lets root do
-//! everything. All others were checked by the kernel.
+//! everything. All others were checked by the kernel, unless they come by NFS: then they are checked here too.
 
 use super::{Change, Lookup, Request, Vfs, xattrs::TRUSTED};
 use bytes::Bytes;
@@ -9,6 +9,14 @@ use fusefs_types::{
     ops::SetTime,
     users::{Acting, SEARCH, WRITE},
 };
+
+/// Even root executes only what some user may.
+const ANY_EXECUTE: Mode = 0o111;
+
+/// The caller with this group, if that is one of its supplementary ones. A squashed root has none.
+fn in_group(rq: &Request, acting: Acting, gid: u32) -> Acting {
+    if rq.uid != 0 && rq.gids.contains(&gid) { Acting { gid, ..acting } } else { acting }
+}
 
 impl Vfs {
     /// Owner and group of what a request makes.
@@ -21,6 +29,22 @@ impl Vfs {
         matches!(rq.uid, 0 | u32::MAX) && self.settings.users.root(rq.uid).is_none()
     }
 
+    /// As whom a request is checked here. None: it needs no check.
+    fn acting(&self, rq: &Request) -> Option<Acting> {
+        let unchecked = (rq.by_handle && rq.uid != 0).then_some(Acting { uid: rq.uid, gid: rq.gid });
+        self.settings.users.root(rq.uid).or(unchecked)
+    }
+
+    /// Whether a caller has one of the rights to an inode, as access(2) says it.
+    pub(crate) async fn allows(&self, rq: &Request, attr: &Attr, right: Mode) -> FsResult<bool> {
+        let inode = self.settings.users.shown(attr);
+        match self.acting(rq) {
+            _ if right == WRITE && self.settings.read_only => Ok(false),
+            Some(acting) => self.may(in_group(rq, acting, inode.gid), &inode, right).await,
+            None => Ok(right != SEARCH || inode.kind == FileKind::Directory || inode.mode & ANY_EXECUTE != 0),
+        }
+    }
+
     /// Attributes as this mount shows them.
     pub(super) async fn shown_attr(&self, ino: Ino) -> FsResult<Attr> {
         Ok(self.settings.users.shown(&self.attr(ino).await?.0))
@@ -29,9 +53,13 @@ impl Vfs {
     /// Refuses what needs these rights to an inode. 0 RPCs for requests that are not squashed, and while the attributes
     /// are valid.
     pub(super) async fn permit(&self, rq: &Request, ino: Ino, wanted: Mode) -> FsResult<()> {
-        let Some(acting) = self.settings.users.root(rq.uid) else { return Ok(()) };
+        let Some(acting) = self.acting(rq) else { return Ok(()) };
         let inode = self.shown_attr(ino).await?;
-        if self.may(acting, &inode, wanted).await? { Ok(()) } else { Err(FsError::AccessDenied) }
+        if self.may(in_group(rq, acting, inode.gid), &inode, wanted).await? {
+            Ok(())
+        } else {
+            Err(FsError::AccessDenied)
+        }
     }
 
     /// Whether a squashed user has all of the `wanted` rights. `inode` as shown.
@@ -50,7 +78,7 @@ impl Vfs {
 
     /// Refuses to remove or to replace a name. False: it is absent, or has a whiteout, as a rename may have left it.
     pub(super) async fn permit_removal(&self, rq: &Request, dir: Ino, name: &Bytes) -> FsResult<bool> {
-        let Some(acting) = self.settings.users.root(rq.uid) else { return Ok(true) };
+        let Some(acting) = self.acting(rq) else { return Ok(true) };
         self.permit_names(rq, dir).await?;
         let Lookup::Found(entry) = self.lookup(rq, dir, name.clone()).await? else { return Ok(false) };
         let inode = self.settings.users.shown(&entry.attr);
@@ -62,15 +90,16 @@ impl Vfs {
 
     /// Refuses a change of attributes.
     pub(super) async fn permit_change(&self, rq: &Request, ino: Ino, change: &Change) -> FsResult<()> {
-        let Some(acting) = self.settings.users.root(rq.uid) else { return Ok(()) };
+        let Some(acting) = self.acting(rq) else { return Ok(()) };
         let inode = self.shown_attr(ino).await?;
-        let may_write = self.may(acting, &inode, WRITE).await?;
+        let may_write = self.may(in_group(rq, acting, inode.gid), &inode, WRITE).await?;
+        let acting = change.gid.map_or(acting, |gid| in_group(rq, acting, gid));
         if may_change(acting, &inode, may_write, change) { Ok(()) } else { Err(FsError::NotPermitted) }
     }
 
     /// Refuses a change of an extended attribute. Lists of an inode are its owner's.
     pub(super) async fn permit_xattr(&self, rq: &Request, ino: Ino, name: &[u8]) -> FsResult<()> {
-        let Some(acting) = self.settings.users.root(rq.uid) else { return Ok(()) };
+        let Some(acting) = self.acting(rq) else { return Ok(()) };
         let is_list = AclKind::of(name).is_some();
         if name.starts_with(TRUSTED) || is_list && self.shown_attr(ino).await?.uid != acting.uid {
             return Err(FsError::NotPermitted);

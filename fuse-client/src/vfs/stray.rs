@@ -53,7 +53,7 @@ impl Strays {
 impl Vfs {
     /// The name by which the kernel has come to a file that it opens, as far as that is known.
     pub(super) fn way_to(&self, rq: &Request, ino: Ino) -> Option<(Ino, Name)> {
-        if rq.is_by_descriptor() && self.open.has_handle(ino) { None } else { self.inodes.name(ino) }
+        if rq.by_handle || rq.is_by_descriptor() && self.open.has_handle(ino) { None } else { self.inodes.name(ino) }
     }
 
     /// What an open found, unless it came by a name that leads elsewhere by now.

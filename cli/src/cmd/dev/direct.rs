@@ -2,8 +2,8 @@
 
 use crate::{
     args::DevArgs,
-    cluster::{components, credential},
-    cmd::{mount, serve::shutdown},
+    cluster::credential,
+    cmd::{in_process, mount, serve::shutdown},
 };
 use anyhow::{Context, Result};
 use fusefs_fuse_client::DirectClient;
@@ -17,15 +17,14 @@ impl DevMount {
     pub async fn start(a: &DevArgs, dir: &ClusterDir) -> Result<DevMount> {
         let credential = credential(Some(&dir.token_file()))?;
         let settings = mount::settings(&a.volume, &a.mountpoint, dir.master_addrs(), credential, &a.options);
-        let client = DirectClient::mount(&settings, components())
+        let client = in_process::attach(&settings, &a.options, || Ok(dir.root().join(format!("nfs-{}", a.volume))))
             .await
             .with_context(|| format!("mounting at {}", a.mountpoint.display()))?;
-        mount::note_unwritable(&client, a.options.read_only).await;
         Ok(DevMount(client))
     }
 
     /// Serves until Ctrl-C or an unmount.
     pub async fn serve(self) -> Result<()> {
-        mount::serve(self.0, shutdown(false)).await
+        in_process::serve(self.0, shutdown(false)).await
     }
 }

@@ -4,7 +4,7 @@
 use super::{arguments, earlier, messages::MountMessages};
 use crate::{
     args::{Cli, DevArgs},
-    cmd::mount,
+    cmd::unmounting,
     process::common_args,
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -58,7 +58,7 @@ impl DevMount {
         let end = async {
             futures::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
         };
-        mount::until_ended(watch(&point, &state, messages), &point, Some(Unmounter::new(&point)), end).await?;
+        unmounting::until_ended(watch(&point, &state, messages), &point, Some(Unmounter::new(&point)), end).await?;
         ensure!(
             places::owner(&state).is_none(),
             "the mount ended before it had written everything; the same command writes the rest from the journal in {}",

@@ -1,7 +1,7 @@
 //! What is mounted at a place already, found out without waiting for its server.
 
 use super::{
-    fusermount,
+    LINKS_MAX, fusermount,
     mountinfo::{self, MountLine},
     options::MountFlags,
     settings::{MountError, MountSettings, SUBTYPE},
@@ -11,9 +11,6 @@ use std::{
     sync::mpsc,
     time::Duration,
 };
-
-/// So many symbolic links may lead to a mount point, one after the other.
-const LINKS_MAX: usize = 8;
 
 /// Whether the mount that `settings` ask for is there already: the same volume at the same place with the same
 /// restrictions, and its kernel connection lives. mount(8) with -a asks for each line of fstab, every time.

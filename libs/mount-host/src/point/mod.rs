@@ -14,6 +14,7 @@ mod fusermount;
 mod immutable;
 #[cfg(target_os = "linux")]
 pub mod mountinfo;
+pub mod nfs;
 mod options;
 mod prepare;
 #[cfg(target_os = "linux")]
@@ -31,3 +32,6 @@ pub use options::MountFlags;
 pub use prepare::prepare;
 pub use settings::{IO_BYTES, MountError, MountSettings, READERS, SUBTYPE, default_readers, explain};
 pub use unmount::Unmounter;
+
+/// So many symbolic links may lead to a mount point, one after the other.
+const LINKS_MAX: usize = 8;

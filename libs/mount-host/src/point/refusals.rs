@@ -21,6 +21,11 @@ const REMEDIES: &[(&str, &str)] = &[
     ("failed to open /etc/mtab", "as root: ln -s /proc/self/mounts /etc/mtab"),
     ("could not determine username", "it wants an entry for user UID in /etc/passwd"),
     (
+        "mount failed: Permission denied",
+        "AppArmor may confine fusermount3, as on Ubuntu 25.04 and later: mount below your home directory or /mnt, \
+         or as root allow POINT in /etc/apparmor.d/local/fusermount3",
+    ),
+    (
         "Operation not permitted",
         "fusermount3 works when it is set-uid root (as root: chmod u+s $(command -v fusermount3)); a container needs \
          --cap-add SYS_ADMIN, and no_new_privs must be off",
@@ -63,6 +68,7 @@ mod tests {
             ("fusermount3: user has no write access to mountpoint /mnt/x", "/mnt/x"),
             ("fusermount3: mountpoint /tmp/x not owned by user", "chown"),
             ("fusermount3: failed to open /etc/mtab: No such file or directory", "ln -s /proc/self/mounts"),
+            ("fusermount3: mount failed: Permission denied", "/mnt/x in /etc/apparmor.d/local/fusermount3"),
             ("fusermount3: mount failed: Operation not permitted", "set-uid"),
         ] {
             let text = explained(said, Path::new("/mnt/x")).to_string();

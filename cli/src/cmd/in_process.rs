@@ -1,0 +1,68 @@
+//! A mount that this process serves alone, without a journal: through NFS, or through FUSE.
+
+use super::unmounting::{unmount_when_idle, until_ended};
+use crate::{args::MountOptions, cluster::components, misuse::Misuse};
+use anyhow::{Result, ensure};
+use fusefs_fuse_client::{ClientSettings, DirectClient, DirectEnd, root};
+use fusefs_mount_host::point::{Unmounter, nfs};
+use std::{
+    path::{Path, PathBuf},
+    pin::pin,
+};
+
+/// Refuses options that the NFS client cannot honour.
+pub fn check_nfs(o: &MountOptions) -> Result<()> {
+    let all = [(o.allow_other, "--allow-other"), (o.inode32, "--inode32"), (o.exact_names, "--exact-names")];
+    match all.into_iter().find(|(is_given, _)| *is_given && o.uses_nfs()) {
+        Some((_, flag)) => Err(Misuse::error(format!("{flag} needs FUSE, and this mount uses NFS"))),
+        None => Ok(()),
+    }
+}
+
+/// Mounts. Only NFS needs the state directory.
+pub async fn attach(
+    settings: &ClientSettings,
+    o: &MountOptions,
+    state: impl FnOnce() -> Result<PathBuf>,
+) -> Result<DirectClient> {
+    let nfs = async { Ok(DirectClient::mount_nfs(settings, components(), &state()?).await?) };
+    #[cfg(any(target_os = "linux", feature = "macfuse"))]
+    let client: Result<DirectClient> =
+        if o.uses_nfs() { nfs.await } else { Ok(DirectClient::mount(settings, components()).await?) };
+    #[cfg(not(any(target_os = "linux", feature = "macfuse")))]
+    let client: Result<DirectClient> = nfs.await;
+    let client = client?;
+    if !o.read_only
+        && let Some(note) = root::unwritable(client.meta()).await
+    {
+        eprintln!("{note}");
+    }
+    Ok(client)
+}
+
+/// Serves a mount until it is unmounted; `end` asks for that. This process does not go on for copies of a FUSE mount:
+/// they end when everything that was written is in the store.
+pub async fn serve(client: DirectClient, end: impl Future<Output = ()>) -> Result<()> {
+    let (point, unmounter) = (client.mountpoint().unwrap_or(Path::new("/")).to_owned(), client.unmounter());
+    let ended = match client.is_nfs() {
+        true => serve_nfs(client, &point, end).await,
+        false => until_ended(client.run(), &point, unmounter, end).await?,
+    };
+    ensure!(ended.unflushed == 0, "{} bytes could not be written to the object store and are lost", ended.unflushed);
+    Ok(())
+}
+
+async fn serve_nfs(client: DirectClient, point: &Path, end: impl Future<Output = ()>) -> DirectEnd {
+    let own = nfs::find(point).ok();
+    let mut running = pin!(client.run());
+    tokio::select! {
+        biased;
+        ended = &mut running => return ended,
+        () = end => {}
+    }
+    tokio::select! {
+        biased;
+        ended = &mut running => ended,
+        () = unmount_when_idle(Unmounter::new(point), || nfs::find(point).ok() == own) => running.await,
+    }
+}

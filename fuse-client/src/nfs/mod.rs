@@ -1,0 +1,197 @@
+//! An NFS 3 server on loopback, which the system's NFS client mounts (`docs/internals/nfs.md`). It needs nothing but
+//! the kernel, so it is how a Mac mounts.
+//!
+//! | file | job |
+//! |---|---|
+//! | `connection`, `rpc` | which TCP connection is served; the framing of calls and replies |
+//! | `server` | who may call, and which procedure runs |
+//! | `attrs`, `names`, `dirs`, `files`, `context` | the procedures, and what they share |
+//! | `replays`, `record` | exactly-once mutations; what a restarted server needs |
+//! | `convert` | handles, attributes and errors on the wire |
+
+mod attrs;
+mod connection;
+mod context;
+mod convert;
+mod dirs;
+mod files;
+mod names;
+mod record;
+mod replays;
+mod rpc;
+mod server;
+
+use crate::{
+    Vfs,
+    session::{Attach, ClientError, ClientSettings, connect_as},
+    vfs::KernelCaches,
+};
+use convert::Handles;
+use fusefs_data_path::Deadline;
+use fusefs_meta_client::{Components, MetaClient};
+use fusefs_mount_host::point::{MountError, nfs, prepare};
+use fusefs_types::{
+    FsError, Ino, SessionId, Token,
+    ids::{Incarnation, MountId},
+};
+use record::{MountIdentity, NfsRecord};
+use replays::Replays;
+use server::NfsServer;
+use std::{
+    io,
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::net::TcpListener;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Between two looks for an unmount and for idle files. The NFS client announces neither.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// A mount that this process serves.
+pub(crate) struct NfsMount {
+    pub meta: Arc<MetaClient>,
+    pub vfs: Arc<Vfs>,
+    pub point: PathBuf,
+    port: u16,
+    export: String,
+    server: Arc<NfsServer>,
+    _accepting: AbortOnDropHandle<()>,
+}
+
+/// The NFS client cannot be told to drop its caches.
+struct NoCaches;
+
+#[async_trait::async_trait]
+impl KernelCaches for NoCaches {
+    async fn inval_inode(&self, _: Ino) {}
+    async fn inval_attr(&self, _: Ino) {}
+}
+
+impl NfsMount {
+    /// Mounts, or resumes the mount that a killed server with this state directory has left.
+    pub(crate) async fn start(
+        settings: &ClientSettings,
+        components: Components,
+        state: &Path,
+    ) -> Result<NfsMount, ClientError> {
+        let mut settings = settings.clone();
+        settings.mount.delegations = false; // they need a journal
+        let given = settings.mount.mountpoint.clone();
+        let failed = |e: io::Error| ClientError::from(MountError::Other(given.clone(), e));
+        let record = lock_record(state).await.map_err(failed)?;
+        let refused = |text: &str| Err(failed(io::Error::other(text)));
+        let (point, earlier) = match (nfs::find(&given).map_err(failed)?, record.read()) {
+            (Some((point, export)), Some(earlier)) if earlier.0.export() == export => (point, Some(earlier)),
+            (Some(_), _) => return refused("it is mounted from another state directory; give that, or unmount it"),
+            (None, Some((other, _))) if nfs::is_in_use(other.port, &other.export()).map_err(failed)? => {
+                return refused("a mount elsewhere waits for a server with this state directory; resume or unmount it");
+            }
+            (None, _) => (prepare(&given)?, None),
+        };
+        let port = earlier.as_ref().map_or(0, |(identity, _)| identity.port);
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
+        let port = listener.local_addr().map_err(failed)?.port();
+        let (mut identity, calls) =
+            earlier.clone().unwrap_or_else(|| (MountIdentity::new(port, &*components.rng), Vec::new()));
+        let (meta, vfs) = open_session(&settings, &components, &record, &mut identity, &failed).await?;
+        vfs.set_kernel_caches(Arc::new(NoCaches));
+        let calls = if identity.incarnation > 1 { calls } else { Vec::new() };
+        let replays = Replays::new(vfs.clone(), record, identity.incarnation, calls);
+        let export = identity.export();
+        let handles = Handles { secret: identity.secret, users: settings.mount.users };
+        let offered = earlier.is_none().then(|| export.clone());
+        let server = Arc::new(NfsServer::new(vfs.clone(), handles, replays, offered, components.rng.next_u64()));
+        let _accepting = AbortOnDropHandle::new(tokio::spawn(connection::accept(listener, server.clone())));
+        let mount = NfsMount { meta, vfs, point, port, export, server, _accepting };
+        if earlier.is_none()
+            && let Err(e) = mount.attach(&settings, &components).await
+        {
+            let _ = mount.meta.close(0).await; // else the masters end the session in time
+            return Err(e);
+        }
+        Ok(mount)
+    }
+
+    #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has journals"))]
+    async fn attach(&self, settings: &ClientSettings, components: &Components) -> Result<(), ClientError> {
+        #[cfg(target_os = "linux")]
+        {
+            use crate::client::left::{mark, write_left};
+            write_left(None, mark(self.meta.grant()), settings, components).await?;
+        }
+        let (mount, point, export) = (settings.mount.clone(), self.point.clone(), self.export.clone());
+        let (port, cached) = (self.port, settings.validity);
+        let mounted = tokio::task::spawn_blocking(move || nfs::mount(&mount, &point, (port, &export), cached)).await;
+        mounted.unwrap_or_else(|e| Err(e.into())).map_err(|e| MountError::Other(self.point.clone(), e).into())
+    }
+
+    /// Serves until the volume is unmounted and the NFS client has hung up.
+    pub(crate) async fn wait(&self) {
+        let mut every = tokio::time::interval(LOOK_EVERY);
+        every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            every.tick().await;
+            self.server.close_idle_files().await;
+            let (port, export) = (self.port, self.export.clone());
+            if !self.server.is_connected()
+                && let Ok(Ok(false)) = tokio::task::spawn_blocking(move || nfs::is_in_use(port, &export)).await
+            {
+                return;
+            }
+        }
+    }
+}
+
+/// The server of a mount that was just unmounted holds the record until it has noticed.
+async fn lock_record(state: &Path) -> io::Result<NfsRecord> {
+    let (mut every, deadline) = (tokio::time::interval(LOOK_EVERY / 10), Deadline::after(5 * LOOK_EVERY));
+    loop {
+        every.tick().await;
+        match NfsRecord::lock(state) {
+            Err(e) if e.kind() == io::ErrorKind::WouldBlock && !deadline.is_over() => {}
+            locked => return locked,
+        }
+    }
+}
+
+/// Takes over the session of `identity`, which has the replies to calls that may come again. Opens a new one if that
+/// has ended. `identity` and the record name the result.
+async fn open_session(
+    settings: &ClientSettings,
+    components: &Components,
+    record: &NfsRecord,
+    identity: &mut MountIdentity,
+    failed: &(impl Fn(io::Error) -> ClientError + Sync),
+) -> Result<(Arc<MetaClient>, Arc<Vfs>), ClientError> {
+    let attach = |identity: &MountIdentity| {
+        let token = Token { attach: settings.attach, incarnation: Incarnation(identity.incarnation) };
+        Attach { mount: identity.mount, session: identity.session, token }
+    };
+    let was_mounted = identity.session != SessionId(0);
+    if was_mounted {
+        identity.incarnation += 1;
+        record.write_identity(identity).map_err(failed)?;
+        match connect_as(settings, components.clone(), attach(identity)).await {
+            Err(ClientError::Master(refusal)) if matches!(refusal.error, FsError::Stale | FsError::NotFound) => {}
+            resumed => return resumed,
+        }
+        (identity.mount, identity.session, identity.incarnation) =
+            (MountId(components.rng.next_u128()), SessionId(0), 1);
+    }
+    let (meta, vfs) = connect_as(settings, components.clone(), attach(identity)).await?;
+    let volume = (meta.grant().cluster, meta.grant().volume.id);
+    let recorded = if was_mounted && volume != identity.volume {
+        Err(io::Error::other("another volume is mounted there, and waits for its server; unmount it first"))
+    } else {
+        (identity.session, identity.volume) = (meta.grant().session, volume);
+        record.forget_calls().and_then(|()| record.write_identity(identity))
+    };
+    if let Err(e) = recorded {
+        let _ = meta.close(0).await; // else the masters end the session in time
+        return Err(failed(e));
+    }
+    Ok((meta, vfs))
+}
