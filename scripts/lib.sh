@@ -65,10 +65,17 @@ apt_need() { # apt_need COMMAND PACKAGE ...
   as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" ca-certificates >/dev/null
 }
 
+# What scripts/dev uses of this file must run in the bash 3.2 of macOS, with the tools of BSD.
+is_mac() { [ "$(uname -s)" = Darwin ]; }
+
 need_rust() {
-  apt_need cc gcc curl curl
-  # cc alone is not enough to link: Debian's gcc recommends the libc headers, which --no-install-recommends leaves out.
-  [ -e /usr/include/stdio.h ] || { as_root apt-get update -qq; as_root apt-get install -y -qq libc6-dev >/dev/null; }
+  if is_mac; then
+    xcode-select -p >/dev/null 2>&1 || die "Rust needs Apple's linker; install it with: xcode-select --install"
+  else
+    apt_need cc gcc curl curl
+    # cc alone is not enough to link: Debian's gcc recommends the libc headers, which --no-install-recommends leaves out.
+    [ -e /usr/include/stdio.h ] || { as_root apt-get update -qq; as_root apt-get install -y -qq libc6-dev >/dev/null; }
+  fi
   if ! have cargo; then
     say "installing Rust (rustup)"
     curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --profile default --default-toolchain none

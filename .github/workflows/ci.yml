@@ -9,3 +9,10 @@ jobs:
       - uses: actions/setup-go@v5
         with: { go-version: stable }
       - run: sudo -E env "PATH=$PATH" bash .ci/run
+  mac:
+    runs-on: macos-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: /bin/bash scripts/dev --build
+      - run: /bin/bash chaos-tests/guest/nfs.sh "$PWD/target/quick/fusefs" "$RUNNER_TEMP"

@@ -1,0 +1,23 @@
+//! Mounts under Debian's kernel in QEMU, which has an NFS client and is older than that of most test machines.
+
+use anyhow::{Result, ensure};
+use fusefs_chaos_tests::stack::program;
+use std::{path::Path, process::Command};
+
+fn in_guest(script: &str) -> Result<()> {
+    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut guest = Command::new(here.join("../scripts/guest"));
+    let status = guest.arg(here.join("guest").join(script)).arg(program()?).arg("/run").status()?;
+    ensure!(status.success(), "{script} has failed");
+    Ok(())
+}
+
+#[test]
+fn the_nfs_client_runs_git_tar_and_fsx_and_survives_kills_of_the_server() -> Result<()> {
+    in_guest("nfs.sh")
+}
+
+#[test]
+fn a_fuse_mount_survives_kills_of_its_client() -> Result<()> {
+    in_guest("fuse.sh")
+}
