@@ -97,11 +97,12 @@ fn listed_source(listing: &str, point: &Path) -> Option<String> {
 /// Mounts the export of the server at this port, which must be answering. Any user may, at a directory of their own.
 #[cfg(not(target_os = "linux"))]
 pub fn mount(settings: &MountSettings, point: &Path, (port, export): (u16, &str), cached: Duration) -> io::Result<()> {
-    let (common, sizes) = (common_options(port, cached), format!("rsize={0},wsize={0}", super::IO_BYTES));
-    let mut options = vec![&*common, &*sizes, "intr", "locallocks", "nonegnamecache", "rdirplus"];
+    let mut options = vec!["intr", "locallocks", "nonegnamecache", "rdirplus"];
     options.extend(settings.flags.names().chain(settings.read_only.then_some("rdonly")));
+    let options =
+        format!("{0},rsize={1},wsize={1},{2}", common_options(port, cached), super::IO_BYTES, options.join(","));
     let mut command = std::process::Command::new("/sbin/mount_nfs");
-    let done = command.arg("-o").arg(options.join(",")).arg(source(export)).arg(point).output()?;
+    let done = command.arg("-o").arg(options).arg(source(export)).arg(point).output()?;
     if done.status.success() { Ok(()) } else { Err(io::Error::other(String::from_utf8_lossy(&done.stderr).trim())) }
 }
 
