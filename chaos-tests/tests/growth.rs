@@ -317,7 +317,8 @@ fn two_mounts_grow_a_volume_on_a_far_store_through_long_pauses() -> Result<()> {
     let quota: Value = serde_json::from_str(&run(&g.stack, &format!("quota get {top} --json"))?)?;
     ensure!(quota["used_inodes"] == 2 * g.files.len() + 1, "{} files: {quota}", g.files.len());
     let is_spilled = |name: &&String| g.stack.at(0).join(name).metadata().is_ok_and(|file| file.ino() >= RANGE_INOS);
-    let spilled = g.files.iter().map(|(_, name)| name).rfind(is_spilled).context("no file has spilled")?;
+    // The trash skips young files.
+    let spilled = g.files.iter().map(|(_, name)| name).find(is_spilled).context("no file has spilled")?;
     fs::remove_file(g.stack.at(0).join(spilled))?;
     run(&g.stack, &format!("trash restore {} file", g.stack.at(0).join(spilled.trim_end_matches("/file")).display()))?;
     ensure!(fs::read(g.stack.at(0).join(spilled))? == FarGrowth::contents(spilled));

@@ -17,12 +17,12 @@ fn is_full(world: &World, node: usize) -> bool {
 /// Whether a rename ends that needs two other partitions, of which one is on a full node.
 async fn a_transaction_ends_on_a_full_node(commits_need_room: bool) -> bool {
     let world = World::three_apart().await;
+    let client = Client::new(&world, 1);
+    let (on_full, on_third) = (client.directory_in(2, "full").await, client.directory_in(3, "third").await);
     world.memory.store(1 << 20, Ordering::Relaxed);
     world.planted.lock().commits_need_room = commits_need_room;
     world.stop(1).await;
     world.start(1).await;
-    let client = Client::new(&world, 1);
-    let (on_full, on_third) = (client.directory_in(2, "full").await, client.directory_in(3, "third").await);
     client.create(Ino::ROOT, "new", NewNode::File).await.unwrap();
     let replaced = client.create(on_third, "old", NewNode::File).await.unwrap().ino;
     client.write(Write::Link(Link { ino: replaced, parent: on_full, name: name("f") })).await.unwrap();
