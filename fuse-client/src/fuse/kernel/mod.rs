@@ -27,7 +27,6 @@ mod run;
 mod server;
 mod session;
 mod slots;
-mod standby;
 mod stats;
 mod trace;
 mod vfs_locks;
