@@ -251,7 +251,7 @@ fn a_follower_with_less_memory_than_its_leader_stays_within_it() -> Result<()> {
     eventually(SOON, || f.more()).with_context(|| f.stack.status().unwrap_or_default())
 }
 
-/// Two mounts write directories with a file each below a quota, until the volume has placed some in a partition that it has gained.
+/// Two mounts write directories with a file each below a quota, until some are in a partition that the volume gained.
 struct FarGrowth {
     stack: Stack,
     /// By the mount that wrote each.
