@@ -185,6 +185,13 @@ impl SimClient {
         result
     }
 
+    /// As [`SimClient::write`], but other clients do not learn of what it creates.
+    pub async fn write_unshared(&mut self, write: Write) -> FsResult<WriteReply> {
+        let (from, result) = self.send(&write).await;
+        self.record(from, What::Write(write, result.clone()));
+        result
+    }
+
     fn begin(&mut self) -> u64 {
         self.began = Instant::now();
         self.book.tick()

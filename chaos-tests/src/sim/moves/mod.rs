@@ -45,7 +45,7 @@ const WRITER_ONE_IN: u64 = 3;
 /// Client with a quota, in a volume that grows.
 const TENANT: usize = CLIENTS + 2;
 /// Retention of such a volume's trash.
-const TRASH_SECONDS: u64 = 3;
+const TRASH_SECONDS: u64 = 60;
 /// Operations that a client makes at a time, and the longest rest after them.
 const OPERATIONS: u64 = 4;
 const REST_MS: u64 = 5_000;

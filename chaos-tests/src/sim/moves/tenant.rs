@@ -36,7 +36,7 @@ pub struct Tenant {
 impl Tenant {
     /// Makes the directory, and gives it a quota.
     pub async fn new(cluster: &MoveCluster, mut worker: SimClient) -> Result<Tenant, String> {
-        let top = match worker.write(create(Ino::ROOT, "tenant", NewNode::Directory)).await {
+        let top = match worker.write_unshared(create(Ino::ROOT, "tenant", NewNode::Directory)).await {
             Ok(WriteReply::Created { attr, .. }) => attr.ino,
             odd => return Err(format!("mkdir answered {odd:?}")),
         };
@@ -57,7 +57,7 @@ impl Tenant {
                 self.names.push(format!("f{number}"));
                 create(self.top, &format!("f{number}"), NewNode::File)
             };
-            self.worker.write(write).await.map_err(|e| format!("an operation under a quota: {e:?}"))?;
+            self.worker.write_unshared(write).await.map_err(|e| format!("an operation under a quota: {e:?}"))?;
             over.run_until_cancelled(pause_ms(rng.below(PAUSE_MS))).await;
         }
         Ok(self)
