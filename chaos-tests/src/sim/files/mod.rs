@@ -138,10 +138,12 @@ impl FileClient {
     async fn commit(&mut self, n: usize, piece: Piece, offset: u64, bytes: &[u8]) -> Result<(), String> {
         let KnownFile { ino, trunc_seq, .. } = self.files[n];
         let (from, to) = (offset as usize, offset as usize + bytes.len());
+        let is_inline = matches!(piece, Piece::Inline { .. });
         let (pieces, grow_to) = (vec![piece], to as u64);
         let file = CommitFile { ino, trunc_seq, pieces, mtime: None, grow_to, kill_priv: false, set: None };
         let done = self.worker.change(&Write::Commit(Commit { files: vec![file] })).await;
-        if done == Err(FsError::UseObject) && bytes.len() as u64 == STAGED {
+        // Also for a small piece: the retry of a commit that was refused for want of room gets this answer.
+        if done == Err(FsError::UseObject) && is_inline {
             return Ok(()); // the next comparison shows that no copy of the request has changed the file
         }
         done.map_err(|e| format!("a commit to file {ino}: {e:?}"))?;
