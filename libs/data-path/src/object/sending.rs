@@ -13,6 +13,7 @@ tokio::task_local! {
 /// All attempts to store one body.
 #[derive(Debug, Default)]
 pub(crate) struct Sending {
+    #[cfg_attr(not(feature = "s3"), expect(dead_code, reason = "only S3 uploads are metered"))]
     headway: Headway,
     /// Most bytes that an attempt has sent over a slow link.
     crawled: AtomicU64,
