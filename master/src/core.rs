@@ -6,6 +6,7 @@ use crate::{
     log::{Leadership, Log, LogError, MastersGroup, view},
     members::{Advance, MastersChange},
     memory::Memory,
+    opening::Openings,
     outside::Outside,
     settings::MasterSettings,
     stores::Stores,
@@ -144,8 +145,7 @@ pub struct Core {
     pub(crate) restoring: tokio::sync::Mutex<()>,
     /// One master at a time comes or goes.
     pub(crate) changing_masters: tokio::sync::Mutex<()>,
-    /// Sessions that are being opened, and have no record yet: volume and attach generation of each.
-    pub(crate) opening: Mutex<Vec<(VolumeId, u64)>>,
+    pub(crate) opening: Mutex<Openings>,
     pub(crate) access: Access,
 }
 

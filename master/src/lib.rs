@@ -15,6 +15,7 @@ mod machine;
 pub mod members;
 mod memory;
 mod metrics;
+mod opening;
 mod outbound;
 pub mod outside;
 mod probes;

@@ -3,6 +3,7 @@
 use crate::{
     core::{Ask, ENDED, Halt, HaltResult, Leading, MasterCaller, halt},
     memory::Memory,
+    opening::Opening,
 };
 use bytes::Bytes;
 use fusefs_cluster_state::{ClusterCommand, ClusterOutcome, ClusterState, command, level, record::Session};
@@ -16,24 +17,8 @@ use fusefs_types::{
     limits,
     ops::Envelope,
 };
-use parking_lot::Mutex;
 
 pub(super) const WITHDRAWN: &str = "the volume is not attached to this node any more";
-
-/// A session that is being opened: it counts until it has a record.
-struct OpeningSession<'a> {
-    all: &'a Mutex<Vec<(VolumeId, u64)>>,
-    own: (VolumeId, u64),
-}
-
-impl Drop for OpeningSession<'_> {
-    fn drop(&mut self) {
-        let mut all = self.all.lock();
-        if let Some(at) = all.iter().position(|one| *one == self.own) {
-            all.swap_remove(at);
-        }
-    }
-}
 
 impl Leading<'_> {
     pub(super) async fn open_session(&self, envelope: &Envelope, r: &SessionRequest) -> HaltResult<MasterReply> {
@@ -50,7 +35,6 @@ impl Leading<'_> {
             return halt(FsError::Stale, why);
         }
         let resume = r.session.0 != 0;
-        let counted = if resume { None } else { self.check_number(r)? };
         // The top bit of a session id marks objects that metanodes write.
         let session = if resume { r.session } else { SessionId((self.rng.next_u128() >> 1).max(1)) };
         let open = command::OpenSession {
@@ -64,12 +48,15 @@ impl Leading<'_> {
             at_ns: self.now_ns(),
         };
         if !resume {
+            self.check_number(r, session)?;
             // Before the commit: expiry and status see the session as soon as it has a record, and would take it for
             // one that has been silent for as long as this master leads.
             self.heard(session, &[]);
         }
         let opened = self.commit(ClusterCommand::OpenSession(open)).await;
-        drop(counted);
+        if !matches!(opened, Err(Halt::Again)) {
+            self.opening.lock().decided(session);
+        }
         match opened? {
             ClusterOutcome::Session(session, token) => {
                 let volume = self.view(|s| s.session(session).map(|x| x.volume));
@@ -109,29 +96,29 @@ impl Leading<'_> {
     }
 
     /// Refuses a new session where there are too many: who has a mount token could open them in a loop, or all at once.
-    /// The answer counts as a session until it is dropped.
-    fn check_number(&self, r: &SessionRequest) -> HaltResult<Option<OpeningSession<'_>>> {
+    /// Otherwise `session` counts from now on.
+    fn check_number(&self, r: &SessionRequest, session: SessionId) -> HaltResult<()> {
         let Some(volume) = self.view(|s| s.live_volume(&r.volume).map(|v| v.id)) else {
-            return Ok(None); // `apply` refuses it in words
+            return Ok(()); // `apply` refuses it in words
         };
         let attach = r.token.attach;
+        let new = Opening { session, volume, attach, mount: r.mount, at: self.clock.boot_ns() };
         let mut opening = self.opening.lock();
         let (again, all, same) = self.view(|s| {
             let of_volume = || s.sessions().filter(|x| x.volume == volume);
             let again = r.mount.0 != 0 && of_volume().any(|x| x.mount == r.mount);
-            (again, of_volume().count(), of_volume().filter(|x| attach != 0 && x.token.attach == attach).count())
+            let (all, same) = opening.count_others(s, &new);
+            let attached = of_volume().filter(|x| attach != 0 && x.token.attach == attach);
+            (again, all + of_volume().count(), same + attached.count())
         });
-        let begun = || opening.iter().filter(|(of, _)| *of == volume);
-        let (all, same) =
-            (all + begun().count(), same + begun().filter(|(_, of)| attach != 0 && *of == attach).count());
         let many = match (again, same, all) {
             (false, limits::SESSIONS_PER_PUBLICATION_MAX.., _) => {
                 format!("{same} sessions from one attachment to a node already")
             }
             (false, _, limits::SESSIONS_PER_VOLUME_MAX..) => format!("{all} sessions already"),
             _ => {
-                opening.push((volume, attach));
-                return Ok(Some(OpeningSession { all: &self.opening, own: (volume, attach) }));
+                opening.add(new);
+                return Ok(());
             }
         };
         let text = "end those of dead mounts, which this lists: fusefs session list --volume";

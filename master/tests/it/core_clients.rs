@@ -7,7 +7,7 @@ use fusefs_master::{
     Core, MasterSettings,
     log::{Leadership, Log, LogError, Solo},
 };
-use fusefs_types::{FsError, Incarnation, Token, cluster::*, limits};
+use fusefs_types::{FsError, Incarnation, Token, cluster::*, limits, ops::Envelope};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -114,14 +114,19 @@ async fn a_silent_client_is_named_but_not_by_a_leader_that_has_just_begun() {
     assert_eq!(lines(&rig).await, [""; 0]);
 }
 
-/// Like raft: a command takes its time, and other calls see its effect before the proposer gets the answer.
+/// Like raft: a command takes its time, is applied even if its proposer has given up, and other calls see its effect
+/// before the proposer gets the answer.
 struct Late(Arc<Solo>);
 
 #[async_trait]
 impl Log for Late {
     async fn propose(&self, command: ClusterCommand) -> Result<Applied, LogError> {
-        seconds(2).await;
-        let applied = self.0.propose(command).await;
+        let log = self.0.clone();
+        let applied = tokio::spawn(async move {
+            seconds(2).await;
+            log.propose(command).await
+        });
+        let applied = applied.await.unwrap();
         seconds(2).await;
         applied
     }
@@ -162,9 +167,8 @@ async fn a_client_that_mounts_is_not_silent_however_long_its_master_has_led() {
     background.abort();
 }
 
-/// Who has stolen a mount token may ask for all sessions at once.
-#[tokio::test(start_paused = true)]
-async fn sessions_that_are_being_opened_count_already() {
+/// A master with a late log, and the attach generation of its volume.
+async fn published() -> (Rig, Arc<Core>, u64) {
     let rig = Rig::start(&["a"], quick_settings(), None).await;
     rig.store("st").await;
     rig.volume("vol").await;
@@ -174,12 +178,32 @@ async fn sessions_that_are_being_opened_count_already() {
     let MasterReply::Published(right) = rig.ok(MasterCall::PublishVolume(spec)).await else { panic!() };
     let (log, clock, rng) = (Arc::new(Late(rig.log.clone())), TestClock::new(), TestRng::new(7));
     let core = Core::new(quick_settings(), Default::default(), log, rig.nodes.clone(), clock, rng);
-    let open = |mount: usize| {
-        let token = Token { attach: right.generation, incarnation: Incarnation(0) };
-        let request = SessionRequest { token, ..session_request("vol", mount as u128) };
-        core.call(envelope(None), MasterCall::OpenSession(request), 0)
-    };
+    (rig, core, right.generation)
+}
+
+async fn opens(core: &Core, attach: u64, mount: usize, deadline_ms: u32) -> bool {
+    let token = Token { attach, incarnation: Incarnation(0) };
+    let request = SessionRequest { token, ..session_request("vol", mount as u128) };
+    core.call(Envelope { deadline_ms, ..envelope(None) }, MasterCall::OpenSession(request), 0).await.is_ok()
+}
+
+/// Who has stolen a mount token may ask for all sessions at once.
+#[tokio::test(start_paused = true)]
+async fn sessions_that_are_being_opened_count_already() {
+    let (_rig, core, attach) = published().await;
     let most = limits::SESSIONS_PER_PUBLICATION_MAX;
-    let answers = futures::future::join_all((1..=most + 10).map(open)).await;
-    assert_eq!(answers.iter().filter(|answer| answer.is_ok()).count(), most);
+    let answers = futures::future::join_all((1..=most + 10).map(|mount| opens(&core, attach, mount, 0))).await;
+    assert_eq!(answers.iter().filter(|opened| **opened).count(), most);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sessions_whose_callers_have_timed_out_count_too() {
+    let (rig, core, attach) = published().await;
+    let most = limits::SESSIONS_PER_PUBLICATION_MAX;
+    // The tries of one mount take one place.
+    for mount in std::iter::repeat_n(1, 10).chain(2..=most + 10) {
+        assert!(!opens(&core, attach, mount, 2).await);
+    }
+    seconds(10).await;
+    assert_eq!(rig.view(|s| s.sessions().count()), most);
 }
