@@ -16,7 +16,7 @@ use fusefs_types::{
     cluster::{Heartbeat, ReplicaReport},
     ops::PartitionUsage,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Time after which every metanode that answers has sent a heartbeat with its new replicas.
 pub const LISTED_WITHIN_NS: u64 = 5_000_000_000;
@@ -24,6 +24,17 @@ pub const LISTED_WITHIN_NS: u64 = 5_000_000_000;
 const HAND_OVER_EVERY_NS: u64 = 1_000_000_000;
 /// Metanodes that know as many orders understand secrets with limits ([`Heartbeat::orders`]).
 const KNOWS_LIMITS: u32 = 2;
+
+/// For what is looked up once for each replica of the cluster. The seed is fixed, so that simulations replay.
+type Hashed<K, V> = HashMap<K, V, foldhash::fast::FixedState>;
+
+/// The fields of a [`ReplicaReport`] that the background work reads of every replica.
+#[derive(Clone, Copy, Debug)]
+pub struct Brief {
+    pub partition: PartitionId,
+    pub term: u64,
+    pub has_failed: bool,
+}
 
 /// Last heartbeat of one metanode.
 #[derive(Clone, Debug)]
@@ -34,9 +45,24 @@ pub struct Seen {
     pub heartbeat: Heartbeat,
     /// These numbers alone: a search through the reports would miss the CPU's cache at every step.
     numbers: Vec<ReplicaId>,
+    /// In the same order, and for the same reason.
+    briefs: Vec<Brief>,
 }
 
 impl Seen {
+    fn new(mut heartbeat: Heartbeat, at: u64) -> Seen {
+        heartbeat.replicas.sort_by_key(|r| r.replica);
+        let brief =
+            |r: &ReplicaReport| Brief { partition: r.partition, term: r.term, has_failed: !r.failed.is_empty() };
+        let (numbers, briefs) = heartbeat.replicas.iter().map(|r| (r.replica, brief(r))).unzip();
+        Seen { at, heartbeat, numbers, briefs }
+    }
+
+    /// [`Seen::report`] in short.
+    pub fn brief(&self, replica: ReplicaId) -> Option<&Brief> {
+        self.numbers.binary_search(&replica).ok().and_then(|at| self.briefs.get(at))
+    }
+
     /// What it says about a replica. There may be thousands in it, and the background work asks for each.
     pub fn report(&self, replica: ReplicaId) -> Option<&ReplicaReport> {
         self.numbers.binary_search(&replica).ok().and_then(|at| self.heartbeat.replicas.get(at))
@@ -93,7 +119,7 @@ pub struct Memory {
     /// When this master became ready in it (boot ns).
     pub since: u64,
     /// Metanodes that have sent a heartbeat.
-    pub nodes: BTreeMap<NodeId, Seen>,
+    pub nodes: Hashed<NodeId, Seen>,
     /// The cluster token that each of them came with last.
     pub shown: BTreeMap<NodeId, ClusterToken>,
     /// Those that do not understand secrets with limits. Each renewal of a session asks for them.
@@ -105,7 +131,7 @@ pub struct Memory {
     /// Faults that clients reported with that renewal.
     pub clients: Clients,
     /// Leaders of partitions.
-    pub leaders: BTreeMap<PartitionId, LeaderReport>,
+    pub leaders: Hashed<PartitionId, LeaderReport>,
     /// Replicas behind their leaders: what they have applied and received, and since when that does not change (boot
     /// ns).
     behind: BTreeMap<(PartitionId, ReplicaId), ((u64, u64), u64)>,
@@ -185,9 +211,9 @@ impl Memory {
     }
 
     /// Takes a heartbeat; true when a partition has another leader than before, or none any more.
-    pub fn heartbeat(&mut self, mut h: Heartbeat, now: u64) -> bool {
-        let mut moved = false;
-        h.replicas.sort_by_key(|r| r.replica);
+    pub fn heartbeat(&mut self, h: Heartbeat, now: u64) -> bool {
+        let seen = Seen::new(h, now);
+        let (h, node, mut moved) = (&seen.heartbeat, seen.heartbeat.node, false);
         for r in &h.replicas {
             moved |= self.report(h.node, r, now);
             self.follow(r, now);
@@ -197,13 +223,11 @@ impl Memory {
         } else {
             self.without_limits.remove(&h.node);
         }
-        let numbers = h.replicas.iter().map(|r| r.replica).collect();
-        let (node, seen) = (h.node, Seen { at: now, heartbeat: h, numbers });
         // A replica that is not reported as leader any more does not lead. If one on another metanode took over
         // already, that report stays.
         let leads = |l: &LeaderReport| seen.report(l.replica).is_some_and(|r| r.leader);
         let led = self.nodes.get(&node).into_iter().flat_map(|last| &last.heartbeat.replicas).filter(|r| r.leader);
-        for r in led {
+        for r in led.filter(|r| !seen.report(r.replica).is_some_and(|r| r.leader)) {
             if self.leaders.get(&r.partition).is_some_and(|l| l.node == node && !leads(l)) {
                 moved |= self.leaders.remove(&r.partition).is_some();
             }
@@ -300,8 +324,11 @@ impl Memory {
     /// Forgets the reports of destroyed replicas.
     pub fn destroyed(&mut self, gone: &[ReplicaId]) {
         for seen in self.nodes.values_mut() {
-            seen.heartbeat.replicas.retain(|r| !gone.contains(&r.replica));
-            seen.numbers.retain(|replica| !gone.contains(replica));
+            if gone.iter().any(|replica| seen.brief(*replica).is_some()) {
+                let mut heartbeat = seen.heartbeat.clone();
+                heartbeat.replicas.retain(|r| !gone.contains(&r.replica));
+                *seen = Seen::new(heartbeat, seen.at);
+            }
         }
         self.leaders.retain(|_, leader| !gone.contains(&leader.replica));
         self.behind.retain(|(_, replica), _| !gone.contains(replica));

@@ -47,12 +47,20 @@ pub struct RoomFacts<'a> {
     pub closed_bytes: u64,
 }
 
+/// A partition that is not open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Rating {
+    volume: VolumeId,
+    by_size: Fill,
+    /// By its size and by its metanodes.
+    fill: Fill,
+}
+
 /// The ratings at one moment. What is not named is open.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ratings {
     nodes: BTreeMap<NodeId, Fill>,
-    /// Of each partition: by its size, and in all.
-    partitions: BTreeMap<PartitionId, (Fill, Fill)>,
+    partitions: BTreeMap<PartitionId, Rating>,
     targets: BTreeMap<VolumeId, Vec<SpillTarget>>,
     cramped: BTreeSet<VolumeId>,
 }
@@ -75,12 +83,12 @@ impl Ratings {
     fn rate_volume(&mut self, state: &ClusterState, v: &Volume, facts: &RoomFacts<'_>, before: &Ratings) {
         let (mut takers, mut is_limited, mut grows) = (Vec::new(), false, false);
         for p in v.partitions.iter().filter_map(|id| state.partition(*id)) {
-            let (load, was) = ((facts.load)(p.id), before.partitions.get(&p.id).map_or(Fill::Open, |(own, _)| *own));
+            let (load, was) = ((facts.load)(p.id), before.partitions.get(&p.id).map_or(Fill::Open, |r| r.by_size));
             let own = load.map_or(was, |load| by_size(state, p, load.memory, facts.closed_bytes, was));
             let members = p.members.iter().filter_map(|(_, node)| self.nodes.get(node));
             let fill = members.copied().fold(own, Fill::max);
             if fill != Fill::Open {
-                self.partitions.insert(p.id, (own, fill));
+                self.partitions.insert(p.id, Rating { volume: v.id, by_size: own, fill });
                 let is_large = |load: PartitionLoad| load.memory >= smallest(state, p) / LARGE_PART;
                 (is_limited, grows) = (true, grows || load.is_some_and(|load| load.is_active || is_large(load)));
             }
@@ -106,7 +114,7 @@ impl Ratings {
 
     /// The rating of a partition.
     pub fn fill(&self, partition: PartitionId) -> Fill {
-        self.partitions.get(&partition).map_or(Fill::Open, |(_, fill)| *fill)
+        self.partitions.get(&partition).map_or(Fill::Open, |r| r.fill)
     }
 
     /// Whether a volume grows, and has too few open partitions for that.
@@ -127,10 +135,12 @@ impl Ratings {
     /// What a metanode with replicas of these partitions is told.
     pub fn advice(&self, state: &ClusterState, partitions: impl Iterator<Item = PartitionId>) -> RoomAdvice {
         let (mut advice, mut volumes) = (RoomAdvice::default(), BTreeSet::new());
-        for p in partitions.take_while(|_| !self.targets.is_empty()).filter_map(|id| state.partition(id)) {
-            advice.fills.extend(self.partitions.get(&p.id).map(|(_, fill)| (p.id, *fill)));
-            if volumes.insert(p.volume) {
-                advice.targets.extend(self.targets.get(&p.volume).into_iter().flatten());
+        for id in partitions.take_while(|_| !self.targets.is_empty()) {
+            let rating = self.partitions.get(&id);
+            advice.fills.extend(rating.map(|r| (id, r.fill)));
+            let volume = rating.map(|r| r.volume).or_else(|| state.partition(id).map(|p| p.volume));
+            if let Some(volume) = volume.filter(|volume| volumes.insert(*volume)) {
+                advice.targets.extend(self.targets.get(&volume).into_iter().flatten());
             }
         }
         advice
@@ -148,8 +158,9 @@ fn by_size(state: &ClusterState, p: &Partition, memory: u64, closed_bytes: u64, 
     if !is_reached(Fill::Closed, closed_bytes) {
         return Fill::Open;
     }
-    let crowded = (smallest(state, p) / CROWDED_PART).max(closed_bytes.saturating_mul(2));
-    if is_reached(Fill::Crowded, crowded) { Fill::Crowded } else { Fill::Closed }
+    let is_crowded = is_reached(Fill::Crowded, closed_bytes.saturating_mul(2))
+        && is_reached(Fill::Crowded, smallest(state, p) / CROWDED_PART);
+    if is_crowded { Fill::Crowded } else { Fill::Closed }
 }
 
 /// The metanodes of a volume's next partition, all `below` so many percent. The error says why it can have none now.

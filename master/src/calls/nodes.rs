@@ -11,14 +11,12 @@ use fusefs_types::{
     cluster::{Heartbeat, MasterReply, NodeRecord},
     ops::Envelope,
 };
+use std::hash::{BuildHasher, Hash, Hasher};
 
 /// No master ever gave out so large a number for a partition or a replica: no heartbeat raises ours to it.
 const NUMBER_SANE: u64 = 1 << 48;
 /// [`Heartbeat::orders`] of metanodes that understand advice about room.
 const ORDERS_WITH_ADVICE: u32 = 3;
-/// FNV-1a.
-const FNV_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
-const FNV_PRIME: u64 = 0x0100_0000_01b3;
 
 impl Leading<'_> {
     pub(super) async fn register(&self, envelope: &Envelope, node: &NodeRecord) -> HaltResult<MasterReply> {
@@ -96,12 +94,11 @@ impl Leading<'_> {
             return None;
         }
         self.view(|s| {
-            let digest = s.nodes().fold(FNV_BASIS, |h: u64, n| {
-                let bytes = n.id.0.to_be_bytes();
-                bytes.iter().chain(n.addr.as_bytes()).fold(h, |h, b| (h ^ u64::from(*b)).wrapping_mul(FNV_PRIME))
-            });
+            // Masters whose digests differ only send the addresses once more.
+            let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+            s.nodes().for_each(|n| (n.id.0, &n.addr).hash(&mut hasher));
             // 0 and 1 have meanings of their own ([`Heartbeat::addresses`]).
-            let digest = digest.max(2);
+            let digest = hasher.finish().max(2);
             (digest != known)
                 .then(|| MasterReply::Addresses(s.nodes().map(|n| (n.id, n.addr.clone())).collect(), digest))
         })

@@ -42,15 +42,15 @@ impl Look<'_> {
         // A new leading master has not heard from every metanode yet.
         let seen: &Seen = seen?;
         let addr = || self.state.node(node).map_or("?", |n| n.addr.as_str());
-        let Some(report) = seen.report(replica).filter(|r| r.partition == p.id) else {
+        let Some(brief) = seen.brief(replica).filter(|r| r.partition == p.id) else {
             let missing = self.memory.must_be_listed(p.volume, self.now);
             return missing.then(|| format!("replica {replica} on metanode {} is not there any more", addr()));
         };
-        if !report.failed.is_empty() {
-            return Some(format!("replica {replica} on metanode {} stopped: {}", addr(), report.failed));
+        if brief.has_failed {
+            return Some(format!("replica {replica} on metanode {} stopped: {}", addr(), seen.report(replica)?.failed));
         }
         let stuck = Some(self.memory.stuck_ms(p.id, replica, self.now)).filter(|ms| *ms >= STUCK_MS)?;
-        let behind = self.memory.leaders.get(&p.id)?.applied.saturating_sub(report.applied);
+        let behind = self.memory.leaders.get(&p.id)?.applied.saturating_sub(seen.report(replica)?.applied);
         Some(format!(
             "replica {replica} on metanode {} is {behind} log entries behind and has got no further for {} s",
             addr(),

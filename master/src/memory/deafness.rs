@@ -2,7 +2,7 @@
 //! from the leaders of its partitions, and only their heartbeats tell of it. So a session's silence counts while these
 //! heartbeats arrive, and not otherwise (PROTOCOL 12).
 
-use super::{Memory, Seen};
+use super::{Hashed, Memory, Seen};
 use fusefs_cluster_state::{
     ClusterState,
     record::{Partition, Session},
@@ -41,7 +41,7 @@ pub(super) struct Deafness {
 }
 
 /// The last heartbeats of the metanodes that are not silent.
-type HeardNodes<'a> = BTreeMap<NodeId, &'a Seen>;
+type HeardNodes<'a> = Hashed<NodeId, &'a Seen>;
 
 /// Whether most metanodes that have replicas are heard. Those whose replicas were rebuilt elsewhere may never return.
 fn hears_most(s: &ClusterState, heard: &HeardNodes<'_>) -> bool {
@@ -49,7 +49,7 @@ fn hears_most(s: &ClusterState, heard: &HeardNodes<'_>) -> bool {
         return s.partition_count() > 0;
     }
     let serving: BTreeSet<NodeId> = s.partitions().flat_map(|p| p.members.iter().map(|(_, node)| *node)).collect();
-    serving.iter().filter(|node| heard.contains_key(node)).count() * 2 > serving.len()
+    serving.iter().filter(|node| heard.contains_key(*node)).count() * 2 > serving.len()
 }
 
 impl Memory {
@@ -89,7 +89,7 @@ impl Memory {
         let Some(leader) = self.leaders.get(&p.id).filter(|leader| heard.contains_key(&leader.node)) else {
             return false;
         };
-        let reports = p.members.iter().filter_map(|(replica, node)| heard.get(node)?.report(*replica));
+        let reports = p.members.iter().filter_map(|(replica, node)| heard.get(node)?.brief(*replica));
         reports.filter(|report| report.term == leader.term).nth(p.members.len() / 2).is_some()
     }
 

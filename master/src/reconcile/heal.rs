@@ -4,7 +4,7 @@
 use crate::{
     calls::replicas::Look,
     core::Leading,
-    memory::{Memory, Seen},
+    memory::{LeaderReport, Memory, Seen},
 };
 use fusefs_cluster_state::{
     ClusterCommand, ClusterOutcome, ClusterState,
@@ -13,7 +13,7 @@ use fusefs_cluster_state::{
     record::Partition,
 };
 use fusefs_types::{
-    NodeId, ReplicaId,
+    NodeId, PartitionId, ReplicaId,
     cluster::{Duty, NodeRecord, VolumeState},
     problems::{MEMORY, SPACE},
 };
@@ -102,12 +102,15 @@ impl Leading<'_> {
         // The report of a leader stays until another replica leads, also when its metanode is dead.
         let lives = |id: NodeId| memory.silent_ms(id, now) <= self.settings.node_silent_ms;
         let foreign = &memory.heal.foreign;
-        let led = memory.leaders.iter().filter(|(p, l)| lives(l.node) && !foreign.contains_key(p));
+        // Sorted once, for the three maps that are built from it.
+        let mut reports: Vec<(PartitionId, &LeaderReport)> = memory.leaders.iter().map(|(p, l)| (*p, l)).collect();
+        reports.sort_unstable_by_key(|(p, _)| *p);
+        let led = reports.iter().filter(|(p, l)| lives(l.node) && !foreign.contains_key(p));
         HealFacts {
             nodes: memory.nodes.iter().map(node).collect(),
             unwell: memory.heal.unwell.iter().map(|(r, at)| (*r, now.saturating_sub(*at) / 1_000_000)).collect(),
             led: led.map(|(p, l)| (*p, (l.bytes, l.level))).collect(),
-            memory: memory.leaders.iter().filter(|(_, l)| l.memory > 0).map(|(p, l)| (*p, l.memory)).collect(),
+            memory: reports.iter().filter(|(_, l)| l.memory > 0).map(|(p, l)| (*p, l.memory)).collect(),
             relieves: self.settings.balance_after_ms > 0,
             foreign: foreign.keys().copied().collect(),
             differ: memory.diverged.keys().copied().collect(),
@@ -115,7 +118,7 @@ impl Leading<'_> {
             kept: memory.heal.kept.keys().copied().collect(),
             calm: false,
             turn: memory.heal.looks,
-            leaders: memory.leaders.iter().map(|(p, l)| (*p, l.replica)).collect(),
+            leaders: reports.iter().map(|(p, l)| (*p, l.replica)).collect(),
             leads_on: memory.heal.leads_on.keys().copied().collect(),
         }
     }

@@ -114,12 +114,8 @@ impl Leading<'_> {
             memory.renewed.remove(id);
         });
         self.view(|s| {
-            // Both are in the order of the IDs.
-            let mut known = s.partitions().map(|p| p.id).peekable();
-            memory.leaders.retain(|id, _| {
-                while known.next_if(|known| known < id).is_some() {}
-                known.peek() == Some(id)
-            });
+            let known: Vec<PartitionId> = s.partitions().map(|p| p.id).collect();
+            memory.leaders.retain(|id, _| known.binary_search(id).is_ok());
             memory.nodes.retain(|id, _| s.node(*id).is_some());
             memory.shown.retain(|id, _| s.node(*id).is_some());
             memory.without_limits.retain(|id| s.node(*id).is_some());
