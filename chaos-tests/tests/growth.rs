@@ -2,7 +2,10 @@
 
 use crate::backup::{run, start_far};
 use anyhow::{Context, Result, ensure};
-use fusefs_chaos_tests::stack::{Stack, eventually};
+use fusefs_chaos_tests::{
+    replay::nemesis::pause,
+    stack::{Stack, eventually},
+};
 use fusefs_local_cluster::{Child, Shape, free_ports};
 use fusefs_types::limits::RANGE_INOS;
 use nix::{
@@ -284,7 +287,7 @@ impl FarGrowth {
         send(Signal::SIGSTOP)?;
         std::thread::scope(|threads| {
             let resumes = threads.spawn(|| {
-                std::thread::park_timeout(length);
+                pause(length);
                 send(Signal::SIGCONT)
             });
             let written = self.write_more();
@@ -347,7 +350,7 @@ fn a_removed_spilled_file_stays_open(plant: &str) -> Result<bool> {
     eventually(SOON, || Ok(inodes()? <= 1))?;
     for signal in [Signal::SIGSTOP, Signal::SIGCONT] {
         stack.servers.metanodes.iter().try_for_each(|node| node.signal(signal))?;
-        std::thread::park_timeout(Duration::from_secs(3));
+        pause(Duration::from_secs(3));
     }
     let mut read = [0; 4];
     let used = file.write_all(b"kept").and_then(|()| file.sync_all()).and_then(|()| file.read_exact_at(&mut read, 0));
