@@ -6,7 +6,7 @@ use crate::{
     log::{Leadership, Log, LogError, MastersGroup, view},
     members::{Advance, MastersChange},
     memory::Memory,
-    opening::Openings,
+    opening::ProposedSessions,
     outside::Outside,
     settings::MasterSettings,
     stores::Stores,
@@ -145,7 +145,7 @@ pub struct Core {
     pub(crate) restoring: tokio::sync::Mutex<()>,
     /// One master at a time comes or goes.
     pub(crate) changing_masters: tokio::sync::Mutex<()>,
-    pub(crate) opening: Mutex<Openings>,
+    pub(crate) opening: Mutex<ProposedSessions>,
     pub(crate) access: Access,
 }
 

@@ -3,7 +3,7 @@
 use crate::{
     core::{Ask, ENDED, Halt, HaltResult, Leading, MasterCaller, halt},
     memory::Memory,
-    opening::Opening,
+    opening::ProposedSession,
 };
 use bytes::Bytes;
 use fusefs_cluster_state::{ClusterCommand, ClusterOutcome, ClusterState, command, level, record::Session};
@@ -102,7 +102,7 @@ impl Leading<'_> {
             return Ok(()); // `apply` refuses it in words
         };
         let attach = r.token.attach;
-        let new = Opening { session, volume, attach, mount: r.mount, at: self.clock.boot_ns() };
+        let new = ProposedSession { session, volume, attach, mount: r.mount, at: self.clock.boot_ns() };
         let mut opening = self.opening.lock();
         let (again, all, same) = self.view(|s| {
             let of_volume = || s.sessions().filter(|x| x.volume == volume);
