@@ -1,6 +1,8 @@
 //! What earlier versions have written to disks is read: the directories of a master and a metanode, objects, and the
 //! journal of a mount that was killed. `scripts/make-format-fixture` makes the archives, and says what is in them.
 
+mod full;
+
 use anyhow::{Context, Result, bail, ensure};
 use fusefs_chaos_tests::{
     shell::sh,

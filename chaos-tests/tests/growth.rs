@@ -6,7 +6,7 @@ use fusefs_chaos_tests::{
     replay::nemesis::pause,
     stack::{Stack, eventually},
 };
-use fusefs_local_cluster::{Child, Shape, free_ports};
+use fusefs_local_cluster::{Child, ClusterDir, Shape, free_ports};
 use fusefs_types::limits::RANGE_INOS;
 use nix::{
     errno::Errno,
@@ -24,7 +24,7 @@ use std::{
 };
 
 /// The resident code of a debug build takes 50 MiB of it; that of a release takes 25.
-const MEMORY: u64 = 160 << 20;
+pub const MEMORY: u64 = 160 << 20;
 const SOON: Duration = Duration::from_secs(120);
 /// A cluster that has no room for so long is full.
 const FULL_FOR: Duration = Duration::from_secs(8);
@@ -52,7 +52,7 @@ struct Filling {
     batches: u64,
 }
 
-fn target(number: u64) -> String {
+pub fn target(number: u64) -> String {
     format!("{number:x<TARGET_BYTES$}")
 }
 
@@ -61,12 +61,17 @@ fn start(metanodes: usize, env: &[(&str, &str)]) -> Result<Stack> {
     Stack::start_with(Shape { masters: 1, metanodes }, &[&quick, env].concat())
 }
 
-fn add_metanode(stack: &mut Stack, memory: u64) -> Result<()> {
-    let (n, addr) = (stack.servers.metanodes.len(), format!("127.0.0.1:{}", free_ports(1)?[0]));
-    let (name, data) = (format!("metanode-{n}"), stack.dir.metanode_dir(n).display().to_string());
+/// The `n`-th metanode of a cluster. It is not started, and lacks the masters' addresses and the token.
+pub fn new_metanode(dir: &ClusterDir, program: &Path, n: usize, memory: u64) -> Result<Child> {
+    let addr = format!("127.0.0.1:{}", free_ports(1)?[0]);
+    let (name, data) = (format!("metanode-{n}"), dir.metanode_dir(n).display().to_string());
     let args = ["metanode", "--listen", &addr, "--data-dir", &data, "--exit-with-parent"].map(String::from).to_vec();
-    let log = stack.dir.root().join(format!("log/{name}.log"));
-    let child = Child::new(&name, stack.program(), args, Some(&addr), &log)?.env("FUSEFS_MEMORY", &memory.to_string());
+    let log = dir.root().join(format!("log/{name}.log"));
+    Ok(Child::new(&name, program, args, Some(&addr), &log)?.env("FUSEFS_MEMORY", &memory.to_string()))
+}
+
+fn add_metanode(stack: &mut Stack, memory: u64) -> Result<()> {
+    let child = new_metanode(&stack.dir, stack.program(), stack.servers.metanodes.len(), memory)?;
     let mut child = stack.env().iter().fold(child, |child, (key, value)| child.env(key, value));
     child.start()?;
     child.wait_http("/readyz")?;
