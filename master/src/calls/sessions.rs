@@ -116,6 +116,7 @@ impl Leading<'_> {
                 format!("{same} sessions from one attachment to a node already")
             }
             (false, _, limits::SESSIONS_PER_VOLUME_MAX..) => format!("{all} sessions already"),
+            (true, ..) => return Ok(()), // the mount's record counts already
             _ => {
                 opening.add(new);
                 return Ok(());

@@ -207,3 +207,13 @@ async fn sessions_whose_callers_have_timed_out_count_too() {
     seconds(10).await;
     assert_eq!(rig.view(|s| s.sessions().count()), most);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_open_that_times_out_takes_no_second_place() {
+    let (rig, core, attach) = published().await;
+    let most = limits::SESSIONS_PER_PUBLICATION_MAX;
+    assert!(opens(&core, attach, 1, 0).await);
+    assert!(!opens(&core, attach, 1, 2).await);
+    futures::future::join_all((2..=most).map(|mount| opens(&core, attach, mount, 0))).await;
+    assert_eq!(rig.view(|s| s.sessions().count()), most);
+}
