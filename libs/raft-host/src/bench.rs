@@ -38,7 +38,7 @@ impl BenchLog {
     /// # Errors
     /// Stopped.
     pub async fn append(&self, group: u64, index: u64, payload: Bytes) -> Result<(), HostError> {
-        let batch = Batch { payloads: [payload].into(), waiters: None };
+        let batch = Batch { payloads: [payload].into(), ..Default::default() };
         let entry = LogEntry { log_id: codec::log_id(1, index), payload: EntryPayload::Normal(batch) };
         let lsn = self.0.append(key(group), [entry])?;
         self.0.flushed(lsn).await?;

@@ -203,7 +203,7 @@ pub(crate) fn get_entry(r: &mut ByteReader) -> Result<LogEntry, Bad> {
             for _ in 0..n {
                 payloads.push(r.bytes()?);
             }
-            EntryPayload::Normal(Batch { payloads: payloads.into(), waiters: None })
+            EntryPayload::Normal(Batch { payloads: payloads.into(), ..Default::default() })
         }
         2 => EntryPayload::Membership(get_membership(r)?),
         _ => return Err(Bad),

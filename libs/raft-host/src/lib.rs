@@ -29,6 +29,7 @@ mod pace;
 mod raft;
 mod reach;
 mod recover;
+mod replay;
 mod retry;
 mod revive;
 mod roster;

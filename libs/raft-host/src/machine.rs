@@ -7,7 +7,9 @@ use crate::{
     hard_state::ReplicaKey,
     log::Log,
     raft::{LogEntry, LogId, SnapshotFile, SnapshotMeta, StorageError, StoredMembership, Types, Waiters},
+    replay,
     retry::Retry,
+    store::read_error,
 };
 use bytes::Bytes;
 use fusefs_types::problems::Problems;
@@ -229,6 +231,7 @@ impl<M: Machine> Cell<M> {
             *self.view.lock() = view.map(Arc::new);
         }
         while !entries.is_empty() {
+            replay::load_front(&self.log, self.key, &mut entries).map_err(|e| read_error(&e))?;
             self.apply_slice(&mut entries)?;
             fusefs_listener::progress();
         }
@@ -243,6 +246,7 @@ impl<M: Machine> Cell<M> {
         let (mut applied, mut membership) = self.last.lock().clone();
         let mut commands = 0;
         while commands < SLICE_COMMANDS
+            && !entries.front().is_some_and(replay::is_deferred)
             && let Some(entry) = entries.pop_front()
         {
             match entry.payload {

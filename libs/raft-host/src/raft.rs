@@ -1,6 +1,6 @@
 //! openraft's types as this crate instantiates them. Nothing outside this crate names openraft.
 
-use crate::{api::ProposeError, disk::DiskFile, runtime::RestingRuntime};
+use crate::{api::ProposeError, disk::DiskFile, replay::LogPin, runtime::RestingRuntime};
 use bytes::Bytes;
 use fusefs_types::{NodeId, ReplicaId, cluster::Member};
 use std::{any::Any, fmt, io, sync::Arc};
@@ -108,6 +108,8 @@ pub struct Batch {
     pub(crate) payloads: Arc<[Bytes]>,
     /// The proposers, which wait for the replies; only on the node that proposed, only in memory.
     pub(crate) waiters: Option<Arc<dyn Waiters>>,
+    /// Set while `payloads` is empty because the commands are still in the log ([`crate::replay`]).
+    pub(crate) deferred: Option<LogPin>,
 }
 
 impl fmt::Debug for Batch {

@@ -11,6 +11,7 @@ use crate::{
     hard_state::{HardState, ReplicaKey},
     log::{Log, LogStopped},
     raft::{LogEntry, LogId, Membership, StorageError, Types, Vote},
+    replay::Deferrals,
 };
 use fusefs_types::hooks::ForTests;
 use openraft::{
@@ -38,6 +39,7 @@ pub(crate) struct LogStore {
     /// Notified after each append.
     pub appended: Arc<Notify>,
     voters: Voters,
+    deferrals: Deferrals,
     resume_leader: ForTests<bool>,
 }
 
@@ -93,7 +95,14 @@ impl LogStore {
     pub(crate) fn new(log: Log, key: ReplicaKey, voters: usize) -> Self {
         let known = KnownVoters { configs: None, first: voters, only_first: ForTests::default() };
         let voters = Voters(Arc::new(Mutex::new(known)));
-        LogStore { log, key, appended: Arc::default(), voters, resume_leader: ForTests::default() }
+        LogStore {
+            log,
+            key,
+            appended: Arc::default(),
+            voters,
+            deferrals: Deferrals::default(),
+            resume_leader: ForTests::default(),
+        }
     }
 
     /// The voters, as they are from now on.
@@ -107,10 +116,10 @@ impl LogStore {
         self.voters.0.lock().only_first = planted.first_voters.into();
         self
     }
+}
 
-    fn read(&self, lo: u64, hi: u64, max_bytes: usize) -> Result<Vec<LogEntry>, StorageError> {
-        self.log.entries(self.key, lo, hi, max_bytes).map_err(|e| StorageIOError::read_logs(AnyError::new(&e)).into())
-    }
+pub(crate) fn read_error(e: &io::Error) -> StorageError {
+    StorageIOError::read_logs(AnyError::new(e)).into()
 }
 
 fn write_error(e: &LogStopped) -> StorageError {
@@ -118,6 +127,7 @@ fn write_error(e: &LogStopped) -> StorageError {
 }
 
 impl RaftLogReader<Types> for LogStore {
+    /// Only for the state machine and for finding ids and memberships: entries may come without their commands.
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -132,11 +142,11 @@ impl RaftLogReader<Types> for LogStore {
             Bound::Excluded(n) => *n,
             Bound::Unbounded => u64::MAX,
         };
-        self.read(lo, hi, usize::MAX)
+        self.deferrals.read(&self.log, self.key, lo, hi).map_err(|e| read_error(&e))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError> {
-        let entries = self.read(start, end, APPEND_BYTES_MAX)?;
+        let entries = self.log.entries(self.key, start, end, APPEND_BYTES_MAX).map_err(|e| read_error(&e))?;
         // Never send a run that begins later than the entry it claims to follow (purged meanwhile).
         let whole = entries.first().is_some_and(|e| e.log_id.index == start);
         Ok(if whole { entries } else { Vec::new() })
@@ -198,6 +208,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        self.deferrals.released(log_id.index).await;
         let purge = |s: &mut HardState| s.purged = s.purged.max(Some(log_id));
         self.log.update(self.key, purge).map_err(|e| write_error(&e))?;
         Ok(())

@@ -406,7 +406,7 @@ fn readers_do_not_wait_for_a_long_batch() {
     let cell =
         Cell::load(spec(1), Arc::new(move |_| empty.clone()), disk, log, Problems::new(Arc::new(Still))).unwrap();
     let entry = |index| {
-        let batch = crate::raft::Batch { payloads: vec![Bytes::from_static(b"x"); 30].into(), waiters: None };
+        let batch = crate::raft::Batch { payloads: vec![Bytes::from_static(b"x"); 30].into(), ..Default::default() };
         LogEntry { log_id: codec::log_id(1, index), payload: EntryPayload::Normal(batch) }
     };
     let mut machine = Sm(Arc::clone(&cell));

@@ -133,7 +133,11 @@ impl<M: Machine> GroupShared<M> {
                 queue.sent.retain(|old| old.upgrade().is_some_and(|p| p.waiting()));
                 queue.sent.push(Arc::downgrade(&waiters));
             }
-            let batch = Batch { payloads: payloads.into(), waiters: Some(Arc::clone(&waiters) as Arc<dyn Waiters>) };
+            let batch = Batch {
+                payloads: payloads.into(),
+                waiters: Some(Arc::clone(&waiters) as Arc<dyn Waiters>),
+                deferred: None,
+            };
             // Only queues in RaftCore's channel.
             match self.raft.client_write_ff(batch).now_or_never() {
                 Some(Ok(answer)) => Arc::new(Answer { raft: Mutex::new(Some(answer)), waiters }).look(),

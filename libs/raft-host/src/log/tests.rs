@@ -44,7 +44,7 @@ fn open(disk: &SimDisk, fresh: bool) -> Result<Log, HostError> {
 }
 
 fn entry(term: u64, index: u64, payload: Bytes) -> LogEntry {
-    let batch = Batch { payloads: [payload].into(), waiters: None };
+    let batch = Batch { payloads: [payload].into(), ..Default::default() };
     LogEntry { log_id: codec::log_id(term, index), payload: EntryPayload::Normal(batch) }
 }
 
