@@ -7,6 +7,7 @@
 
 mod advice;
 mod events;
+mod heap;
 mod identity;
 mod image;
 mod known;

@@ -6,7 +6,7 @@
 //! appends, carry bytes that applications were told are taken: for want of memory they pass longer, and then wait
 //! instead of failing.
 
-use crate::problems::Problems;
+use crate::{heap::Heap, problems::Problems};
 pub use fusefs_types::problems::MEMORY;
 use fusefs_types::{
     FsError, FsResult,
@@ -14,18 +14,37 @@ use fusefs_types::{
     ops::{StateGrowth, Write},
 };
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 /// How full the node is.
 #[derive(Default)]
 pub(crate) struct Room {
     /// By its memory: a [`Fill`].
     fill: AtomicU8,
-    /// Most bytes of state so far: the allocator keeps what was freed since for the next growth.
-    peak: AtomicU64,
+    peak: Mutex<StatePeak>,
+    pub(crate) heap: Heap,
     /// The data directory has too little free space.
     disk_full: AtomicBool,
     figures: Mutex<RoomFigures>,
+}
+
+/// The most state that the node has had. The allocator keeps much of what was freed since for the next growth.
+#[derive(Default)]
+struct StatePeak {
+    state: u64,
+    /// The least that the process has needed beside its state since then.
+    overhead: u64,
+}
+
+impl StatePeak {
+    /// Takes a measurement, and returns the bytes in use. Freed state counts as room once, whether the allocator has
+    /// kept it or returned it to the kernel.
+    fn used(&mut self, resident: u64, state: u64) -> u64 {
+        let overhead = resident.saturating_sub(state);
+        self.overhead = if state >= self.state { overhead } else { self.overhead.min(overhead) };
+        self.state = self.state.max(state);
+        resident.saturating_sub(self.state - state).max(state + self.overhead)
+    }
 }
 
 /// What was measured last, in bytes.
@@ -44,8 +63,7 @@ pub(crate) struct RoomFigures {
 impl Room {
     /// Takes a new measurement: bytes of the process, bytes of state by estimate, limit (0 = none).
     pub(crate) fn measure(&self, resident: u64, state: u64, limit: u64, problems: &Problems) {
-        let free = self.peak.fetch_max(state, Ordering::Relaxed).saturating_sub(state);
-        let used = resident.saturating_sub(free).max(state);
+        let used = self.peak.lock().used(resident, state);
         let fill = self.fill().after(used, limit);
         self.fill.store(fill as u8, Ordering::Relaxed);
         let text = || {
@@ -125,6 +143,17 @@ mod tests {
         fn boot_ns(&self) -> u64 {
             0
         }
+    }
+
+    #[test]
+    fn freed_state_counts_as_room_once() {
+        let mut peak = StatePeak::default();
+        assert_eq!(peak.used(850, 600), 850);
+        assert_eq!(peak.used(850, 450), 700, "the allocator keeps all");
+        assert_eq!(peak.used(750, 450), 700, "it has returned some");
+        assert_eq!(peak.used(900, 450), 750, "buffers come");
+        assert_eq!(peak.used(850, 450), 700, "and go");
+        assert_eq!(peak.used(650, 450), 650, "there were some at the peak, too");
     }
 
     #[test]

@@ -170,11 +170,15 @@ impl Metanode {
 impl Metanode {
     /// Looks how much memory is used, and whether there is room for more.
     pub fn measure(&self) -> u64 {
+        let limit = self.settings.memory;
+        if limit > 0 && memory_used(self.settings.data_dir.as_os_str().is_empty()) > limit / 2 {
+            self.room.heap.trim();
+        }
         let all = self.all();
         let bytes = |p: &fusefs_meta_state::Partition| p.memory();
         let state: u64 = all.iter().map(|r| r.group.read(|m| m.partition().map(bytes).unwrap_or_default())).sum();
         let resident = memory_used(self.settings.data_dir.as_os_str().is_empty());
-        self.room.measure(resident, state, self.settings.memory, &self.problems);
+        self.room.measure(resident, state, limit, &self.problems);
         self.room.figures().memory
     }
 }
