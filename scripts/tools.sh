@@ -14,6 +14,7 @@ tool_source() {
     helm)          echo "go helm.sh/helm/v3/cmd/helm@v3.22.0";;
     minio)         echo "go github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c minio-server=2025.01.20.14.49.07";;
     mc)            echo "go github.com/minio/mc@v0.0.0-20250313080218-cf909e1063a9 minio-client=2025.08.13.08.35.41";;
+    fusefs-12efeeca) echo "release 12efeeca";;
     *) die "no such tool: $1";;
   esac
 }
@@ -22,6 +23,17 @@ conda_install() { # conda_install NAME PACKAGE: into $FUSEFS_TOOLS/conda/NAME
   have micromamba || return 1
   rm -rf "$FUSEFS_TOOLS/conda/$1"
   micromamba create --quiet --yes --prefix "$FUSEFS_TOOLS/conda/$1" --override-channels --channel conda-forge "$2" >/dev/null
+}
+
+# build_release COMMIT PROGRAM: an earlier release of fusefs, from this repository's history. It has only file stores.
+build_release() {
+  local source="$FUSEFS_TOOLS/build/$1"
+  git cat-file -e "$1^{commit}" || die "this clone lacks release $1; run: git fetch --unshallow"
+  mkdir -p "$source"
+  git archive "$1" | tar -x -C "$source"
+  CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo build --quiet --locked \
+    --manifest-path "$source/Cargo.toml" --target-dir "$FUSEFS_TOOLS/build" -p fusefs-cli --no-default-features
+  mv "$FUSEFS_TOOLS/build/debug/fusefs" "$2"
 }
 
 # need_tools NAME ...: installs those that are missing or have another version, and puts them first in PATH.
@@ -37,6 +49,8 @@ need_tools() {
     rm -f "$FUSEFS_TOOLS/bin/$name"
     if [ -n "$package" ] && conda_install "$name" "$package"; then
       ln -s "../conda/$name/bin/$name" "$FUSEFS_TOOLS/bin/$name"
+    elif [ "$builder" = release ]; then
+      build_release "$version" "$FUSEFS_TOOLS/bin/$name"
     elif [ "$builder" = go ]; then
       need_go || die "$name is built with Go, which is not installed and cannot be fetched"
       GOBIN="$FUSEFS_TOOLS/bin" go install "$version"

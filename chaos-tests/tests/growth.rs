@@ -84,7 +84,7 @@ fn partitions(stack: &Stack) -> Result<Vec<Value>> {
 }
 
 /// The most memory that a running process has had.
-fn peak_memory(server: &mut Child) -> Result<u64> {
+pub fn peak_memory(server: &mut Child) -> Result<u64> {
     ensure!(server.exited().is_none(), "{} has died: {}", server.name(), server.log_tail());
     let status = fs::read_to_string(format!("/proc/{}/status", server.pid().context("it does not run")?))?;
     let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
