@@ -1,6 +1,7 @@
 //! Records of a tree that lie side by side, packed into one allocation ([`crate::store`]).
 
 use smallvec::SmallVec;
+use std::cmp::Ordering;
 
 /// A key, put together again. All but those of extended attributes fit without an allocation.
 pub type Key = SmallVec<[u8; 64]>;
@@ -18,6 +19,12 @@ pub(crate) struct Block {
 
 fn common<'a>(a: &'a [u8], b: &[u8]) -> &'a [u8] {
     &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]
+}
+
+/// Compares the rests of two keys. They mostly differ in their first bytes, sooner than a call of `memcmp` returns.
+#[inline]
+fn compare(a: &[u8], b: &[u8]) -> Ordering {
+    a.iter().zip(b).find(|(a, b)| a != b).map_or_else(|| a.len().cmp(&b.len()), |(a, b)| a.cmp(b))
 }
 
 impl Block {
@@ -62,6 +69,7 @@ impl Block {
         &self.data[..self.start(0)]
     }
     /// The rest of a record's key, and its value.
+    #[inline]
     fn packed(&self, i: usize) -> (&[u8], &[u8]) {
         let start = self.start(i);
         let rest = u16::from_le_bytes([self.data[start], self.data[start + 1]]) as usize;
@@ -85,10 +93,10 @@ impl Block {
         let (mut lo, mut hi) = (0, self.len());
         while lo < hi {
             let mid = (lo + hi) / 2;
-            match self.packed(mid).0.cmp(rest) {
-                std::cmp::Ordering::Less => lo = mid + 1,
-                std::cmp::Ordering::Greater => hi = mid,
-                std::cmp::Ordering::Equal => return Ok(mid),
+            match compare(self.packed(mid).0, rest) {
+                Ordering::Less => lo = mid + 1,
+                Ordering::Greater => hi = mid,
+                Ordering::Equal => return Ok(mid),
             }
         }
         Err(lo)

@@ -14,6 +14,7 @@
 mod answered;
 pub mod apply;
 mod block;
+mod block_index;
 mod call_backs;
 pub mod codec;
 mod command;

@@ -3,14 +3,16 @@
 //! allocation is what keeps an empty file near 100 bytes (`examples/memory.rs`).
 
 pub use crate::block::Key;
-use crate::{block::Block, record::Record};
+use crate::{block::Block, block_index::BlockIndex, record::Record};
 use fusefs_types::{FsError, FsResult};
 use siphasher::sip128::{Hasher128, SipHasher13};
-use std::{cell::Cell, hash::Hasher, marker::PhantomData, ops::Bound, sync::Arc};
+use std::{cell::Cell, hash::Hasher, iter::successors, marker::PhantomData, sync::Arc};
 
 thread_local! {
     /// Records that this thread has looked up, walked over or changed.
     static TOUCHED: Cell<u64> = const { Cell::new(0) };
+    /// Room for the key of a lookup, and the value of a change.
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
 /// How many records this thread has touched so far: the work of a command, counted and not timed.
@@ -59,11 +61,11 @@ pub trait Tree: Clone + Default {
 /// The tree: separator -> block; the first separator is the empty key, a block holds keys at or above its separator.
 #[derive(Clone, Default)]
 pub struct PackedTree {
-    index: BlockIndex,
+    index: Blocks,
     len: u64,
 }
 
-type BlockIndex = imbl::OrdMap<Arc<[u8]>, Arc<Block>>;
+type Blocks = BlockIndex<Arc<Block>>;
 
 /// A block that has changed: the tree has these records in its range of keys, and no others.
 pub struct ChangedBlock<'a> {
@@ -104,27 +106,27 @@ impl PackedTree {
         if let Some(to) = new.to {
             self.cut(to);
         }
-        let range = (Bound::Included(new.from), new.to.map_or(Bound::Unbounded, Bound::Excluded));
-        let inside: Vec<Arc<[u8]>> = self.index.range::<_, [u8]>(range).map(|(key, _)| key.clone()).collect();
-        for separator in inside {
-            self.len -= self.index.remove(&separator).map_or(0, |block| block.len() as u64);
+        let later = self.index.behind(new.from).map(|(key, _)| key.clone());
+        let later: Vec<Arc<[u8]>> = later.take_while(|key| new.is_below_end(key)).collect();
+        for separator in later.iter().map(|key| &key[..]).chain([new.from]) {
+            self.len -= self.index.remove(separator).map_or(0, |block| block.len() as u64);
         }
         self.len += new.records.len() as u64;
-        self.index.insert(new.from.into(), Arc::new(Block::of(&new.records, None, new.at)));
+        self.index.insert(new.from, Arc::new(Block::of(&new.records, None, new.at)));
         for separator in [&before, new.from].into_iter().chain(new.to) {
             self.drop_if_empty(separator);
         }
         if self.len == 0 {
-            self.index.clear(); // most trees of most partitions are empty, and take no memory
+            self.index = Blocks::default(); // most trees of most partitions are empty, and take no memory
         }
         Ok(())
     }
     /// The block whose range has this key, with its separator. Never None: the first separator is the empty key.
-    fn block_of<'a>(index: &'a mut BlockIndex, key: &[u8]) -> Option<(&'a Arc<[u8]>, &'a mut Arc<Block>)> {
+    fn block_of<'a>(index: &'a mut Blocks, key: &[u8]) -> Option<(&'a Arc<[u8]>, &'a mut Arc<Block>)> {
         if index.is_empty() {
-            index.insert(Arc::from(&[][..]), Arc::new(Block::default()));
+            index.insert(&[], Arc::new(Block::default()));
         }
-        index.get_prev_mut(key)
+        index.floor_mut(key)
     }
     /// Lets a block begin at this key. Returns the separator of the block that had it.
     fn cut(&mut self, key: &[u8]) -> Arc<[u8]> {
@@ -132,7 +134,7 @@ impl PackedTree {
         let separator = separator.clone();
         if *separator != *key {
             let behind = Arc::make_mut(block).split_off(key);
-            self.index.insert(key.into(), Arc::new(behind));
+            self.index.insert(key, Arc::new(behind));
         }
         separator
     }
@@ -141,7 +143,7 @@ impl PackedTree {
         let empty = self.index.get(separator).filter(|block| block.len() == 0 && !separator.is_empty());
         let Some(changed) = empty.map(|block| block.changed) else { return };
         self.index.remove(separator);
-        if let Some((_, before)) = self.index.get_prev_mut(separator) {
+        if let Some((_, before)) = self.index.floor_mut(separator) {
             Arc::make_mut(before).changed = before.changed.max(changed);
         }
     }
@@ -162,15 +164,16 @@ impl PackedTree {
         if block.bytes() > BLOCK_BYTES && block.len() > 1 {
             let (left, right) = block.split(found.unwrap_or_else(|i| i));
             *block = left;
-            self.index.insert(right.entry(0).0[..].into(), Arc::new(right));
+            let separator = right.entry(0).0;
+            self.index.insert(&separator, Arc::new(right));
         }
         found.is_err()
     }
     /// [`Tree::remove`]; `see` gets the value that was there.
     fn remove_seeing(&mut self, key: &[u8], at: u64, see: impl FnOnce(&[u8])) -> bool {
-        // Looked at first: get_prev_mut would copy shared blocks for nothing.
-        let Some(i) = self.index.get_prev(key).and_then(|(_, block)| block.find(key).ok()) else { return false };
-        let Some((separator, block)) = self.index.get_prev_mut(key) else { return false };
+        // Looked at first: floor_mut would copy shared blocks for nothing.
+        let Some(i) = self.index.floor(key).and_then(|(_, block)| block.find(key).ok()) else { return false };
+        let Some((separator, block)) = self.index.floor_mut(key) else { return false };
         let block = Arc::make_mut(block);
         see(block.value(i));
         block.remove(i);
@@ -192,23 +195,21 @@ impl PackedTree {
             return;
         }
         let fits = |other: &Arc<Block>| block.bytes_joined(other) <= BLOCK_MERGED;
-        let after = (Bound::Excluded(separator), Bound::Unbounded);
-        let before = (Bound::Unbounded, Bound::Excluded(separator));
-        let next = self.index.range::<_, [u8]>(after).next().filter(|(_, b)| fits(b)).map(|(k, _)| k.clone());
+        let next = self.index.behind(separator).next().filter(|(_, b)| fits(b)).map(|(k, _)| k.clone());
         let left = match next {
             Some(_) => Some(Arc::from(separator)),
-            None => self.index.range::<_, [u8]>(before).next_back().filter(|(_, b)| fits(b)).map(|(k, _)| k.clone()),
+            None => self.index.before(separator).filter(|(_, b)| fits(b)).map(|(k, _)| k.clone()),
         };
         let Some(left) = left else { return };
         let right: Arc<[u8]> = next.unwrap_or_else(|| Arc::from(separator));
         let Some(moved) = self.index.remove(&right) else { return };
-        if let Some(block) = self.index.get_mut(&left) {
+        if let Some((_, block)) = self.index.floor_mut(&left) {
             *block = Arc::new(block.joined(&moved));
         }
     }
     /// About the bytes that a snapshot has of the blocks that have changed behind the log index `since`, and of all.
     pub(crate) fn snapshot_bytes(&self, since: u64) -> (u64, u64) {
-        self.index.values().fold((0, 0), |(changed, all), block| {
+        self.index.iter().fold((0, 0), |(changed, all), (_, block)| {
             let bytes = (FRAME_BYTES + block.bytes_with(0) + 4 * block.len()) as u64;
             (changed + if block.changed > since { bytes } else { 0 }, all + bytes)
         })
@@ -217,7 +218,7 @@ impl PackedTree {
 
 impl Tree for PackedTree {
     fn get(&self, key: &[u8]) -> Option<&[u8]> {
-        let (_, block) = self.index.get_prev(key)?;
+        let (_, block) = self.index.floor(key)?;
         block.find(key).ok().map(|i| block.value(i))
     }
     fn put(&mut self, key: &[u8], value: &[u8], at: u64) -> bool {
@@ -230,31 +231,29 @@ impl Tree for PackedTree {
         self.len
     }
     fn scan(&self, from: Vec<u8>) -> impl Iterator<Item = (Key, &[u8])> {
-        // Most scans end in their first block, and a cursor of the index allocates.
-        let first = self.index.get_prev(&from[..]);
+        // Most scans end in their first block.
+        let first = self.index.floor(&from);
         let start = first.map_or(0, |(_, block)| block.find(&from).unwrap_or_else(|i| i));
-        let behind = first.filter(|_| self.index.len() > 1).map(|(separator, _)| Bound::Excluded(&separator[..]));
-        let later = behind.into_iter().flat_map(|behind| self.index.range::<_, [u8]>((behind, Bound::Unbounded)));
+        let later = first.into_iter().flat_map(|(separator, _)| self.index.behind(separator));
         let blocks = first.map(|(_, block)| (block, start)).into_iter().chain(later.map(|(_, block)| (block, 0)));
         blocks.flat_map(|(block, start)| (start..block.len()).map(move |i| block.entry(i)))
     }
     fn floor(&self, key: &[u8]) -> Option<(Key, &[u8])> {
-        let (separator, block) = self.index.get_prev(key)?;
+        let (separator, block) = self.index.floor(key)?;
         if let Some(i) = block.find(key).map_or_else(|i| i.checked_sub(1), Some) {
             return Some(block.entry(i));
         }
         // Removals may leave the first block empty or a block without keys at or below `key`: look further left then.
-        let left = Some(&separator[..]).filter(|separator| !separator.is_empty())?;
-        let mut blocks = self.index.range::<_, [u8]>((Bound::Unbounded, Bound::Excluded(left))).rev();
+        let mut blocks = successors(self.index.before(separator), |(separator, _)| self.index.before(separator));
         blocks.find_map(|(_, block)| Some(block.entry(block.len().checked_sub(1)?)))
     }
     fn blocks(&self) -> impl Iterator<Item = (u64, Vec<(Key, &[u8])>)> {
-        self.index.values().filter(|block| block.len() > 0).map(|block| (block.changed, block.entries()))
+        self.index.iter().filter(|(_, block)| block.len() > 0).map(|(_, block)| (block.changed, block.entries()))
     }
     fn changed(&self, since: u64) -> impl Iterator<Item = ChangedBlock<'_>> {
         // A tree without blocks does not know when its last record went.
         let nothing = self.index.is_empty().then(|| ChangedBlock { at: since, from: &[], to: None, records: vec![] });
-        let ends = self.index.keys().skip(1).map(|separator| Some(&separator[..])).chain([None]);
+        let ends = self.index.iter().skip(1).map(|(separator, _)| Some(&separator[..])).chain([None]);
         let changed = self.index.iter().zip(ends).filter(move |((_, block), _)| block.changed > since);
         let blocks = changed.map(|((from, b), to)| ChangedBlock { at: b.changed, from, to, records: b.entries() });
         nothing.into_iter().chain(blocks)
@@ -298,38 +297,50 @@ impl<R: Record> Table<R> {
         R::encode_key(key, &mut out);
         out
     }
+    /// Encodes a key, and the record if there is one, without an allocation.
+    fn encoded<T>(key: &R::Key, record: Option<&R>, with: impl FnOnce(&[u8], &[u8]) -> T) -> T {
+        let mut bytes = SCRATCH.take();
+        bytes.clear();
+        R::encode_key(key, &mut bytes);
+        let key_len = bytes.len();
+        if let Some(record) = record {
+            record.encode(&mut bytes);
+        }
+        let result = with(&bytes[..key_len], &bytes[key_len..]);
+        if bytes.capacity() <= BLOCK_BYTES {
+            SCRATCH.set(bytes);
+        }
+        result
+    }
+    fn value(&self, key: &R::Key) -> Option<&[u8]> {
+        touch();
+        if self.is_empty() { None } else { Self::encoded(key, None, |key, _| self.tree.get(key)) }
+    }
     /// The record of a key. Records are decoded once when a snapshot is read, so a failure here cannot come from disk.
     pub fn get(&self, key: &R::Key) -> Option<R> {
-        touch();
-        R::decode(self.tree.get(&Self::key(key))?).ok()
+        R::decode(self.value(key)?).ok()
     }
     /// Whether there is a record.
     pub fn contains(&self, key: &R::Key) -> bool {
-        touch();
-        self.tree.get(&Self::key(key)).is_some()
+        self.value(key).is_some()
     }
     /// Inserts or replaces; true when new.
     pub fn put(&mut self, key: &R::Key, record: &R) -> bool {
         touch();
-        let key = Self::key(key);
-        let mut value = Vec::with_capacity(96);
-        record.encode(&mut value);
-        self.put_raw(&key, &value, self.at, |_| {})
+        Self::encoded(key, Some(record), |key, value| self.put_raw(key, value, self.at, |_| {}))
     }
     /// Inserts or replaces, and returns what was there: cheaper than a look before it.
     pub(crate) fn replace(&mut self, key: &R::Key, record: &R) -> Option<R> {
         touch();
-        let (key, mut old) = (Self::key(key), None);
-        let mut value = Vec::with_capacity(96);
-        record.encode(&mut value);
-        self.put_raw(&key, &value, self.at, |bytes| old = R::decode(bytes).ok());
+        let mut old = None;
+        let see = |bytes: &[u8]| old = R::decode(bytes).ok();
+        Self::encoded(key, Some(record), |key, value| self.put_raw(key, value, self.at, see));
         old
     }
     /// Removes; true when it was there.
     pub fn remove(&mut self, key: &R::Key) -> bool {
         touch();
-        let key = Self::key(key);
-        self.remove_raw(&key, self.at)
+        !self.is_empty() && Self::encoded(key, None, |key, _| self.remove_raw(key, self.at))
     }
     /// Number of records.
     pub fn len(&self) -> u64 {
@@ -345,7 +356,7 @@ impl<R: Record> Table<R> {
     }
     /// Last record at or below `key`.
     pub fn floor(&self, key: &R::Key) -> Option<(R::Key, R)> {
-        Self::both(self.tree.floor(&Self::key(key))?)
+        Self::both(Self::encoded(key, None, |key, _| self.tree.floor(key))?)
     }
     /// All records, ascending.
     pub fn iter(&self) -> impl Iterator<Item = (R::Key, R)> {
