@@ -1,6 +1,6 @@
 //! openraft's types as this crate instantiates them. Nothing outside this crate names openraft.
 
-use crate::{api::ProposeError, disk::DiskFile, replay::LogPin, runtime::RestingRuntime};
+use crate::{api::ProposeError, disk::DiskFile, runtime::RestingRuntime};
 use bytes::Bytes;
 use fusefs_types::{NodeId, ReplicaId, cluster::Member};
 use std::{any::Any, fmt, io, sync::Arc};
@@ -101,6 +101,9 @@ impl DiskFile for NoFile {
         Ok(0)
     }
 }
+
+/// Held by a deferred entry. The log keeps its commands until this is dropped.
+pub(crate) type LogPin = tokio::sync::watch::Receiver<()>;
 
 /// Commands of one raft entry. openraft copies it for each follower and for the state machine, so a copy is cheap.
 #[derive(Clone, Default)]

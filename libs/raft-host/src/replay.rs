@@ -4,7 +4,11 @@
 //! checkpoint. It needs only their ids and memberships. So all but the first are deferred: they come without their
 //! commands, and the state machine reads these from the log when it gets there.
 
-use crate::{hard_state::ReplicaKey, log::Log, raft::LogEntry};
+use crate::{
+    hard_state::ReplicaKey,
+    log::Log,
+    raft::{LogEntry, LogPin},
+};
 use openraft::EntryPayload;
 use parking_lot::Mutex;
 use std::{collections::VecDeque, io, sync::Arc};
@@ -12,12 +16,6 @@ use tokio::sync::watch;
 
 /// About how many bytes of commands are read at a time.
 const READ_BYTES: usize = 512 << 10;
-
-/// Held by a deferred entry. The log keeps its commands until this is dropped.
-#[derive(Clone)]
-pub(crate) struct LogPin {
-    _held: watch::Receiver<()>,
-}
 
 /// The deferred entries of one read.
 #[derive(Clone)]
@@ -61,7 +59,7 @@ impl Deferrals {
         let mut runs = self.0.lock();
         runs.retain(|run| !run.pins.is_closed());
         runs.push(PinnedRun { first, pins });
-        LogPin { _held: held }
+        held
     }
 
     /// Waits until no entry up to `index` is deferred. openraft purges the log as soon as it has queued a received
