@@ -522,4 +522,13 @@ mod tests {
         assert_eq!(policy.find(Ino::ROOT, &name("a")), None);
         assert_eq!(policy.find(Ino(7), &name("b")), Some(Ino(10)));
     }
+
+    #[test]
+    fn mkdir_is_left_to_a_closed_partition_for_a_minute() {
+        let (mut policy, mkdir) = (Policy::new(true, 0), create(9, NewNode::Directory));
+        assert!(!policy.leaves(&mkdir, P, 0));
+        policy.closed(P, 5);
+        assert!(policy.leaves(&mkdir, P, IDLE_MS) && !policy.leaves(&mkdir, P, IDLE_MS + 5));
+        assert!(!policy.leaves(&mkdir, PartitionId(4), 5) && !policy.leaves(&create(9, NewNode::File), P, 5));
+    }
 }

@@ -450,6 +450,18 @@ mod tests {
     }
 
     #[test]
+    fn a_partition_that_is_not_open_is_packed_down_to_16_mib() {
+        let aim = |fill, mib: u64| {
+            let rules = PackRules::of(&MetanodeSettings::new(""), fill);
+            Walks::default().begin(&usage(mib << 20, 0, 0), &rules, Instant::now())
+        };
+        assert_eq!(aim(Fill::Open, 17), None);
+        for fill in Fill::ALL.into_iter().filter(|fill| *fill != Fill::Open) {
+            assert_eq!([aim(fill, 16), aim(fill, 17)], [None, Some(Aim::Inline(16 << 20))], "{fill:?}");
+        }
+    }
+
+    #[test]
     fn walks_through_objects_become_rare_until_there_is_more_waste() {
         let waste = |s| if s < 1500 { 5 * WASTE_MIN } else { 7 * WASTE_MIN };
         let walks = begun(Aim::Sparse, 1600, |s| usage(0, 8 * WASTE_MIN + waste(s), 8 * WASTE_MIN));

@@ -3,6 +3,7 @@
 
 mod checking;
 mod delegates;
+mod growing;
 mod holding;
 mod points;
 mod trees;
@@ -305,6 +306,8 @@ struct Client {
 /// The whole system.
 pub struct Cluster {
     nodes: Vec<Node>,
+    /// How many of them are in the volume's map. The others get no inodes yet.
+    mapped: usize,
     pool: Vec<Msg>,
     late: Vec<Msg>,
     rng: u64,
@@ -348,6 +351,7 @@ impl Cluster {
         });
         let mut c = Cluster {
             nodes: nodes.collect(),
+            mapped: PARTS,
             pool: Vec::new(),
             late: Vec::new(),
             rng: seed | 1,
@@ -508,11 +512,11 @@ impl Cluster {
         let asked = write.clone();
         let spill_to = match self.nodes[i].p.plan(&write) {
             WritePlan::MaySpill { .. } => {
-                let to = self.random(PARTS + 1);
-                (to < PARTS).then(|| config(to).ranges[0].start)
+                let to = self.random(self.mapped + 1);
+                (to < self.mapped).then(|| config(to).ranges[0].start)
             }
             // As a crowded partition does.
-            WritePlan::Local if self.spills(i, &write) => Some(config(self.random(PARTS)).ranges[0].start),
+            WritePlan::Local if self.spills(i, &write) => Some(config(self.random(self.mapped)).ranges[0].start),
             WritePlan::Local | WritePlan::Transaction => None,
         };
         let transaction = spill_to.is_some() || self.nodes[i].p.plan(&write) == WritePlan::Transaction;
@@ -1025,6 +1029,7 @@ impl Cluster {
             }
             self.tick(false)?;
             self.check_on()?;
+            self.grow();
         }
         self.settle()
     }

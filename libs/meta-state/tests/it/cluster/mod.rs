@@ -3,6 +3,7 @@
 //! it again. `PROPTEST_CASES=100000` looks longer.
 
 mod check;
+mod growth;
 mod harness;
 mod points;
 mod session;

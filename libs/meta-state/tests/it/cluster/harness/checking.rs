@@ -32,7 +32,8 @@ impl Cluster {
             members: Vec::new(),
             leader: None,
         };
-        VolumeMap { volume: VolumeId(1), generation: 1, partitions: self.nodes.iter().map(info).collect() }
+        let partitions = self.nodes.iter().take(self.mapped).map(info).collect();
+        VolumeMap { volume: VolumeId(1), generation: self.mapped as u64, partitions }
     }
     /// One step of a check; false = it is over.
     fn advance(&self, Checking { check, seen }: &mut Checking) -> FsResult<bool> {
