@@ -9,7 +9,7 @@ pub(crate) use backup::BackupJob;
 pub(crate) use deafness::Unheard;
 
 use crate::{clients::Clients, healing::HealMemory, history::History};
-use fusefs_cluster_state::record::SweepRound;
+use fusefs_cluster_state::{by_partition::ByPartition, record::SweepRound};
 use fusefs_types::{
     Incarnation, NodeId, PartitionId, ReplicaId, SessionId, VolumeId,
     auth::{ClusterToken, ClusterTokens},
@@ -34,6 +34,7 @@ pub struct Brief {
     pub partition: PartitionId,
     pub term: u64,
     pub has_failed: bool,
+    pub leads: bool,
 }
 
 /// Last heartbeat of one metanode.
@@ -52,8 +53,12 @@ pub struct Seen {
 impl Seen {
     fn new(mut heartbeat: Heartbeat, at: u64) -> Seen {
         heartbeat.replicas.sort_by_key(|r| r.replica);
-        let brief =
-            |r: &ReplicaReport| Brief { partition: r.partition, term: r.term, has_failed: !r.failed.is_empty() };
+        let brief = |r: &ReplicaReport| Brief {
+            partition: r.partition,
+            term: r.term,
+            has_failed: !r.failed.is_empty(),
+            leads: r.leader,
+        };
         let (numbers, briefs) = heartbeat.replicas.iter().map(|r| (r.replica, brief(r))).unzip();
         Seen { at, heartbeat, numbers, briefs }
     }
@@ -131,7 +136,7 @@ pub struct Memory {
     /// Faults that clients reported with that renewal.
     pub clients: Clients,
     /// Leaders of partitions.
-    pub leaders: Hashed<PartitionId, LeaderReport>,
+    pub leaders: ByPartition<LeaderReport>,
     /// Replicas behind their leaders: what they have applied and received, and since when that does not change (boot
     /// ns).
     behind: BTreeMap<(PartitionId, ReplicaId), ((u64, u64), u64)>,
@@ -225,10 +230,10 @@ impl Memory {
         }
         // A replica that is not reported as leader any more does not lead. If one on another metanode took over
         // already, that report stays.
-        let leads = |l: &LeaderReport| seen.report(l.replica).is_some_and(|r| r.leader);
-        let led = self.nodes.get(&node).into_iter().flat_map(|last| &last.heartbeat.replicas).filter(|r| r.leader);
-        for r in led.filter(|r| !seen.report(r.replica).is_some_and(|r| r.leader)) {
-            if self.leaders.get(&r.partition).is_some_and(|l| l.node == node && !leads(l)) {
+        let leads = |replica: ReplicaId| seen.brief(replica).is_some_and(|r| r.leads);
+        let before = self.nodes.get(&node).into_iter().flat_map(|last| last.numbers.iter().zip(&last.briefs));
+        for (_, r) in before.filter(|(replica, r)| r.leads && !leads(**replica)) {
+            if self.leaders.get(&r.partition).is_some_and(|l| l.node == node && !leads(l.replica)) {
                 moved |= self.leaders.remove(&r.partition).is_some();
             }
         }

@@ -3,6 +3,7 @@
 
 use crate::{
     ClusterState,
+    by_partition::ByPartition,
     placement::{self, Candidate},
     record::{Partition, Volume},
 };
@@ -60,7 +61,7 @@ struct Rating {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ratings {
     nodes: BTreeMap<NodeId, Fill>,
-    partitions: BTreeMap<PartitionId, Rating>,
+    partitions: ByPartition<Rating>,
     targets: BTreeMap<VolumeId, Vec<SpillTarget>>,
     cramped: BTreeSet<VolumeId>,
 }
@@ -74,6 +75,7 @@ impl Ratings {
             Some((*id, before.after(*used, state.node(*id)?.memory))).filter(|(_, fill)| *fill != Fill::Open)
         };
         let mut next = Ratings { nodes: facts.used.iter().filter_map(rate).collect(), ..Ratings::default() };
+        next.partitions.reserve(self.partitions.len());
         for v in state.volumes().filter(|v| v.state == VolumeState::Ready) {
             next.rate_volume(state, v, facts, self);
         }
@@ -134,15 +136,15 @@ impl Ratings {
 
     /// What a metanode with replicas of these partitions is told.
     pub fn advice(&self, state: &ClusterState, partitions: impl Iterator<Item = PartitionId>) -> RoomAdvice {
-        let (mut advice, mut volumes) = (RoomAdvice::default(), BTreeSet::new());
+        let (mut advice, mut volumes) = (RoomAdvice::default(), Vec::new());
         for id in partitions.take_while(|_| !self.targets.is_empty()) {
             let rating = self.partitions.get(&id);
             advice.fills.extend(rating.map(|r| (id, r.fill)));
-            let volume = rating.map(|r| r.volume).or_else(|| state.partition(id).map(|p| p.volume));
-            if let Some(volume) = volume.filter(|volume| volumes.insert(*volume)) {
-                advice.targets.extend(self.targets.get(&volume).into_iter().flatten());
-            }
+            volumes.extend(rating.map(|r| r.volume).or_else(|| state.partition(id).map(|p| p.volume)));
         }
+        volumes.sort_unstable();
+        volumes.dedup();
+        advice.targets.extend(volumes.iter().filter_map(|volume| self.targets.get(volume)).flatten());
         advice
     }
 }

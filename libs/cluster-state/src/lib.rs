@@ -6,6 +6,7 @@
 
 mod apply;
 mod backups;
+pub mod by_partition;
 pub mod codec;
 pub mod command;
 pub mod family;

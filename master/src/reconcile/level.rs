@@ -112,13 +112,15 @@ impl Leading<'_> {
         self.view(|s| {
             let lasting = self.lasting_levels(s, &mut memory);
             let mut missing = Vec::new();
-            for volume in s.volumes().filter(|v| wanted(v)) {
+            // Metanodes that do not say the level of their groups (0) are of an earlier version.
+            let has = |p: &PartitionId| memory.leaders.get(p).map(|l| l.level).filter(|level| *level > 0);
+            let highest = lasting.values().copied().max().unwrap_or(0);
+            let may_rise = |v: &Volume| v.partitions.iter().filter_map(has).any(|level| level < highest);
+            for volume in s.volumes().filter(|v| wanted(v) && may_rise(v)) {
                 let partitions: Vec<_> = volume.partitions.iter().filter_map(|p| s.partition(*p)).collect();
                 let members =
                     partitions.iter().copied().chain(s.pending_partition(volume.id)).flat_map(|p| s.members_now(p));
                 let level = members.map(|m| lasting.get(&m.node).copied().unwrap_or(0)).min().unwrap_or(0);
-                // Metanodes that do not say the level of their groups (0) are of an earlier version.
-                let has = |p: &PartitionId| memory.leaders.get(p).map(|l| l.level).filter(|level| *level > 0);
                 let lacks = partitions.iter().map(|p| p.id).filter(|p| has(p).is_some_and(|has| has < level));
                 missing.extend(lacks.map(|p| (p, level)));
             }

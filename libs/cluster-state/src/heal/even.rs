@@ -120,9 +120,10 @@ impl<'a> Survey<'a> {
         let mut loads: BTreeMap<NodeId, u64> = serving.map(|id| (id, 0)).collect();
         let stays = |p: &&Partition| self.state.volume(p.volume).is_some_and(|v| v.state != VolumeState::Deleting);
         for p in self.state.partitions().filter(stays) {
+            let bytes = self.bytes(p);
             for (_, node) in &p.members {
                 if let Some(load) = loads.get_mut(node) {
-                    *load = load.saturating_add(self.bytes(p));
+                    *load = load.saturating_add(bytes);
                 }
             }
         }

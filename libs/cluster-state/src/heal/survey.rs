@@ -10,7 +10,10 @@ use fusefs_types::{
     NodeId, PartitionId, ReplicaId,
     cluster::{Duty, NodeRecord, VolumeState, percent},
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// A silent metanode whose address another one has cannot be reached there again. Its replicas are replaced after this
 /// time, if not earlier.
@@ -54,20 +57,28 @@ pub(super) struct Survey<'a> {
     /// Where old replicas are still to be destroyed.
     doomed: BTreeSet<(PartitionId, NodeId)>,
     /// Replicas on each metanode, with those that come.
-    replicas: BTreeMap<NodeId, u32>,
+    replicas: OnceCell<BTreeMap<NodeId, u32>>,
 }
 
 impl<'a> Survey<'a> {
     pub fn new(state: &'a ClusterState, facts: &'a HealFacts, grace_ms: u64) -> Survey<'a> {
-        let mut replicas: BTreeMap<NodeId, u32> = BTreeMap::new();
-        let placed = state.partitions().flat_map(|p| p.members.iter().map(|(_, node)| *node));
-        placed.chain(state.moves().map(|m| m.to)).for_each(|node| *replicas.entry(node).or_default() += 1);
         let doomed = state.doomed.values().map(|d| (d.partition, d.node)).collect();
-        let mut survey = Survey { state, facts, grace_ms, replaced: BTreeSet::new(), doomed, replicas };
+        let mut survey =
+            Survey { state, facts, grace_ms, replaced: BTreeSet::new(), doomed, replicas: OnceCell::new() };
         let (away, living): (Vec<&NodeRecord>, Vec<&NodeRecord>) = state.nodes().partition(|n| survey.silent(n.id));
         let living: BTreeSet<&str> = living.iter().map(|n| n.addr.as_str()).collect();
         survey.replaced = away.iter().filter(|n| living.contains(n.addr.as_str())).map(|n| n.id).collect();
         survey
+    }
+
+    /// Counted only when a move needs a target.
+    fn replicas(&self) -> &BTreeMap<NodeId, u32> {
+        self.replicas.get_or_init(|| {
+            let mut replicas: BTreeMap<NodeId, u32> = BTreeMap::new();
+            let placed = self.state.partitions().flat_map(|p| p.members.iter().map(|(_, node)| *node));
+            placed.chain(self.state.moves().map(|m| m.to)).for_each(|node| *replicas.entry(node).or_default() += 1);
+            replicas
+        })
     }
 
     fn heard(&self, node: NodeId) -> Option<&'a NodeFacts> {
@@ -194,7 +205,7 @@ impl<'a> Survey<'a> {
         let full = |node: &NodeId| {
             let memory = self.state.node(*node).map_or(0, |n| n.memory);
             let used = self.facts.nodes.get(node).map_or(0, |n| n.memory_used);
-            (used.saturating_mul(10).checked_div(memory), self.replicas.get(node))
+            (used.saturating_mul(10).checked_div(memory), self.replicas().get(node))
         };
         p.members.iter().max_by_key(|(replica, node)| (there(node), full(node), *replica)).map(|(replica, _)| *replica)
     }
@@ -263,7 +274,7 @@ impl<'a> Survey<'a> {
         let facts = self.facts.nodes.get(&n.id).copied().unwrap_or_default();
         Candidate {
             memory_used: facts.memory_used,
-            replicas: self.replicas.get(&n.id).copied().unwrap_or(0),
+            replicas: self.replicas().get(&n.id).copied().unwrap_or(0),
             leaders: facts.leaders,
             ..Candidate::new(n, self.spot(n.id).0)
         }
