@@ -251,8 +251,13 @@ fn a_cluster_whose_store_was_taken_over_deletes_nothing_of_it() -> Result<()> {
     let mut new = Stack::start_with(ONE, &keys)?;
     run(&new, &format!("backup restore taken {} --yes --force", url(&old)))?;
     let objects = old.objects()?;
-    fs::remove_dir_all(old.at(mount).join("d1"))?;
-    eventually(SOON, || Ok(old.status()?.contains("has taken over store main")))?;
+    let has_noticed = || Ok(old.status()?.contains("has taken over store main"));
+    match fs::remove_dir_all(old.at(mount).join("d1")) {
+        // A backup that was due has found the new marker first, and that ends the mounts (PROTOCOL 90).
+        Err(e) if e.kind() == std::io::ErrorKind::StaleNetworkFileHandle => ensure!(has_noticed()?, "{e}"),
+        removed => removed?,
+    }
+    eventually(SOON, has_noticed)?;
     run(&old, "snapshot delete last")?;
     run(&old, "volume delete work --force --yes")?;
     ensure_volume(&mut new, "work", &tree)?;
