@@ -2,10 +2,13 @@
 //! of a backup or a replay would count against the node's memory for as long as it runs.
 
 use parking_lot::Mutex;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// A trim locks each arena in turn, so the next one waits this many times as long as the last one took.
 const REST_TIMES: u32 = 100;
+/// But no longer than this: the process may have been paused during the last one.
+const REST_MAX: Duration = Duration::from_secs(30);
 
 /// The allocator of this process.
 #[derive(Default)]
@@ -19,7 +22,7 @@ impl Heap {
         let (mut next, begun) = (self.next_trim.lock(), Instant::now());
         if next.is_none_or(|next| next <= begun) {
             release_free_pages();
-            *next = Some(begun + begun.elapsed() * REST_TIMES);
+            *next = Some(Instant::now() + REST_MAX.min(begun.elapsed() * REST_TIMES));
         }
     }
 }
