@@ -11,7 +11,7 @@ use super::{
     records::{encode, request_of},
 };
 use fusefs_data_path::AnswerRefusal;
-use fusefs_meta_state::{Shadow, ShadowAnswer};
+use fusefs_meta_state::TentativeAnswer;
 use fusefs_types::{
     FileKind, FsError, FsResult, Hlc, Ino, Name, PartitionId,
     answered::AnsweredOp,
@@ -59,8 +59,6 @@ struct NewAnswer<'a> {
     reply: WriteReply,
     touched: Vec<Ino>,
     is_linked: bool,
-    /// The shadow behind it.
-    after: Shadow,
     delegation: u64,
     place: u64,
     now: Now,
@@ -81,7 +79,7 @@ impl Shared {
         {
             return done;
         }
-        self.send(id, write).await
+        Box::pin(self.send(id, write)).await // large, and a delegate seldom needs it
     }
 
     /// Fails a change that builds on a lost one. Not what the client does by itself: no application would hear of it.
@@ -199,11 +197,11 @@ impl Shared {
         }
         let shown = state.clock.plausible(names::time_shown(write), now.boot_ns);
         let told = state.clock.next(Hlc(self.seen.load(Ordering::Relaxed)).max(shown), now.boot_ns);
-        let Some(answer) = state.shadow.as_ref().and_then(|shadow| shadow.answer(told, write)) else {
+        let Some(answer) = state.shadow.as_mut().and_then(|shadow| shadow.try_answer(told, write)) else {
             let is_create = matches!(write, Write::Create(_));
             return Break(if is_create { ChangeVerdict::Behind(state.last_order()) } else { ChangeVerdict::Elsewhere });
         };
-        let ShadowAnswer { after, result, op, is_linked } = answer;
+        let TentativeAnswer { result, op, is_linked } = answer;
         let (reply, op) = match (result, op) {
             (Ok(reply), Some(op)) => (reply, op),
             (Err(error), _) if error.code() >= FsError::NotLeader.code() => return Break(ChangeVerdict::Elsewhere),
@@ -212,11 +210,11 @@ impl Shared {
         let touched = names::touched(write, &reply);
         // In this order: a change whose outcome is not known leaves the table behind the doubt.
         if slot.is_under_way(&touched) || slot.in_doubt.load(Ordering::Acquire) {
+            state.take_back();
             return Break(ChangeVerdict::Wait);
         }
-        state.begin_record();
         let (delegation, place) = (state.number, state.next_place());
-        Continue(NewAnswer { id, write, op, reply, touched, is_linked, after, delegation, place, now })
+        Continue(NewAnswer { id, write, op, reply, touched, is_linked, delegation, place, now })
     }
 
     /// Whether a partition can give this directory.
@@ -262,7 +260,7 @@ impl Shared {
                 Err(AnswerRefusal::Full) => ChangeVerdict::Elsewhere,
                 Err(AnswerRefusal::Broken) => ChangeVerdict::DiskFailed,
             };
-            state.end_record(None);
+            state.take_back();
             verdict
         })
     }
@@ -275,8 +273,8 @@ impl Shared {
         new: NewAnswer<'_>,
         (record, bytes): (u64, usize),
     ) -> ChangeVerdict {
-        let NewAnswer { id, write, op, reply, touched, is_linked, after, place, now, .. } = new;
-        state.end_record(Some(after));
+        let NewAnswer { id, write, op, reply, touched, is_linked, place, now, .. } = new;
+        state.confirm();
         self.seen.fetch_max(op.told.0, Ordering::Relaxed); // the clock of another partition may be behind
         self.needed.lock().add(id, record);
         match (write, &reply) {

@@ -189,8 +189,6 @@ pub(super) struct DelegationState {
     looked_ms: u64,
     /// The last change or grant.
     used_ms: u64,
-    /// An operation is going into the journal. What the shadow has to heed meanwhile, its successor has to as well.
-    recording: Option<BTreeMap<Ino, Attr>>,
 }
 
 impl DelegationState {
@@ -283,17 +281,18 @@ impl DelegationState {
         self.next
     }
 
-    /// An operation begins to go into the journal, without this state's lock.
-    pub(super) fn begin_record(&mut self) {
-        self.recording = Some(BTreeMap::new());
+    /// The journal has the operation that the shadow has executed last.
+    pub(super) fn confirm(&mut self) {
+        // A shadow that lacks a recorded operation must answer nothing more.
+        if self.shadow.as_mut().is_some_and(|shadow| !shadow.confirm()) {
+            self.end();
+        }
     }
 
-    /// It has ended. `after`: the shadow behind the operation, None = the journal has not taken it.
-    pub(super) fn end_record(&mut self, after: Option<Shadow>) {
-        let heeded = self.recording.take().unwrap_or_default();
-        if let (Some(shadow), Some(after)) = (&mut self.shadow, after) {
-            *shadow = after;
-            heeded.values().for_each(|attr| shadow.heed(attr));
+    /// The journal does not get that operation.
+    pub(super) fn take_back(&mut self) {
+        if let Some(shadow) = &mut self.shadow {
+            shadow.take_back();
         }
     }
 

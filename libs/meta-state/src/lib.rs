@@ -40,6 +40,7 @@ pub mod store;
 pub mod testing;
 mod tree;
 pub mod txn;
+mod undo;
 
 pub use apply::{LEVEL, level_of, level_of_write};
 pub use call_backs::CallBacks;
@@ -53,6 +54,6 @@ pub use leases::{NameChange, NameLeases};
 pub use lock_queue::{LockQueue, PATIENCE_MS, PLACE_MS, WantedLock};
 pub use lock_releases::LockReleases;
 pub use partition::{Meta, Partition, PartitionConfig, Tables};
-pub use shadow::{Shadow, ShadowAnswer};
+pub use shadow::{Shadow, ShadowAnswer, TentativeAnswer};
 pub use snapshot::{CHANGES_LEVEL, Restoring};
 pub use txn::Work;

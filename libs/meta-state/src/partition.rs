@@ -124,6 +124,12 @@ macro_rules! tables {
         impl Tables {
             /// Log index noted with the following changes.
             pub(crate) fn at(&mut self, index: u64) { $(self.$name.at(index);)* }
+            /// Makes the following changes reversible.
+            pub(crate) fn start_undo(&mut self) { $(self.$name.start_undo();)* }
+            /// Keeps them.
+            pub(crate) fn discard_undo(&mut self) { $(self.$name.discard_undo();)* }
+            /// Reverses them.
+            pub(crate) fn undo(&mut self) { $(self.$name.undo();)* }
             /// Sum of all record hashes.
             pub(crate) fn digest(&self) -> u128 {
                 0u128 $(.wrapping_add(self.$name.digest()))*

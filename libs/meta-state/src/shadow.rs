@@ -12,6 +12,8 @@
 //!   the file to another session.
 //! - What the shadow does not know is no error. It answers nothing then, and the client asks the partition.
 
+mod tentative;
+
 use crate::{
     Cx, LogPos, Partition, PartitionConfig, WritePlan,
     ops::{self, acl},
@@ -30,6 +32,8 @@ use fusefs_types::{
     },
 };
 use imbl::{OrdMap, OrdSet};
+use tentative::Savepoint;
+pub use tentative::TentativeAnswer;
 
 /// Longest target of a symbolic link, and longest value of an extended attribute, that a shadow keeps: its memory is
 /// counted as if records were short.
@@ -51,6 +55,8 @@ pub struct Shadow {
     named: OrdMap<Ino, NamedFile>,
     /// Highest number that a new inode has got here, 0 = there was none.
     made: u64,
+    /// There is a tentative operation, and this is the state without it.
+    savepoint: Option<Savepoint>,
 }
 
 /// A file that is known by name.
@@ -84,7 +90,7 @@ impl Shadow {
         (partition.partial, partition.acting, partition.meta.level) = (true, given.delegation, given.level);
         // Whatever the session opens here, it was attached before.
         partition.t.sessions.put(&session, &Session::default());
-        let mut shadow = Shadow { partition, outline: OrdSet::new(), named: OrdMap::new(), made: 0 };
+        let mut shadow = Shadow { partition, outline: OrdSet::new(), named: OrdMap::new(), made: 0, savepoint: None };
         shadow.numbers(&given.numbers);
         shadow
     }
@@ -92,6 +98,7 @@ impl Shadow {
     /// that are there. [`Shadow::adopt`] follows behind the last of them: before that the directory is not known.
     /// Nothing changes if it is known already.
     pub fn list(&mut self, parent: Ino, entries: &[DirEntry]) {
+        self.take_back();
         if self.partition.owns(parent) {
             return;
         }
@@ -107,6 +114,7 @@ impl Shadow {
     /// Takes in a delegated directory, all of whose names are here. `default`: its default access control list, empty =
     /// none. False: the shadow does not keep a list that is so long. Then the client returns the directory.
     pub fn adopt(&mut self, attr: &Attr, depth: u8, default: &Bytes) -> bool {
+        self.take_back();
         if self.partition.owns(attr.ino) {
             return true;
         }
@@ -138,28 +146,43 @@ impl Shadow {
     /// one is taken instead: see [`AnsweredOp::told`]. The answer to the removal of a file that is known by name has
     /// [`NLINK_UNKNOWN`].
     pub fn answer(&self, told: Hlc, write: &Write) -> Option<ShadowAnswer> {
+        let mut after = self.clone();
+        let TentativeAnswer { result, op, is_linked } = after.try_answer(told, write)?;
+        after.confirm();
+        Some(ShadowAnswer { after, result, op, is_linked })
+    }
+    /// The same in place. An answer with an operation is tentative until [`Shadow::confirm`] or [`Shadow::take_back`].
+    /// Meanwhile only questions, [`Shadow::heed`] and [`Shadow::numbers`] leave it so; any other change takes it back.
+    pub fn try_answer(&mut self, told: Hlc, write: &Write) -> Option<TentativeAnswer> {
+        self.take_back();
         if !self.is_alone(write) {
             return None;
         }
         let told = told.max(Hlc(self.partition.meta.last.0.saturating_add(1)));
-        let is_linked = self.named_by(write).iter().any(|ino| self.named.get(ino).is_some_and(|file| file.is_linked));
-        let mut after = self.clone();
-        match after.execute(told, write) {
+        let stand_ins = self.named_by(write);
+        let is_linked = stand_ins.iter().any(|ino| self.named.get(ino).is_some_and(|file| file.is_linked));
+        let (found, digest) = (self.partition.found_by(write), self.partition.t.digest());
+        self.begin();
+        let unchanged = match self.execute(told, write, &stand_ins) {
             Err(e) if !is_outcome(e) => None,
             Ok(reply) if !is_dense(&reply) => None,
-            Ok(reply) if after.partition.t.digest() != self.partition.t.digest() => {
+            Ok(reply) if self.partition.t.digest() != digest => {
                 let (makes, print) = (made_by(&reply), answer_print(&reply));
-                let found = self.partition.found_by(write);
                 let op = AnsweredOp { told, makes, print, found, body: AnsweredBody::Write(write.clone()) };
-                Some(ShadowAnswer { after, result: Ok(reply), op: Some(op), is_linked })
+                return Some(TentativeAnswer { result: Ok(reply), op: Some(op), is_linked });
             }
-            result => Some(ShadowAnswer { after: self.clone(), result, op: None, is_linked }),
-        }
+            result => Some(TentativeAnswer { result, op: None, is_linked }),
+        };
+        self.take_back();
+        unchanged
     }
     /// Answers a question. None: the shadow does not know enough. An open is answered with attributes only, also if the
     /// client wants the first extents along: it asks the partition for them when it reads. A lookup is answered without
     /// attributes if the inode is not known, as if another partition had it.
     pub fn read(&self, session: SessionId, read: &Read) -> Option<FsResult<ReadReply>> {
+        self.absent_elsewhere(session, read).map(Ok).or_else(|| self.confirmed().read_tables(session, read))
+    }
+    fn read_tables(&self, session: SessionId, read: &Read) -> Option<FsResult<ReadReply>> {
         let p = &self.partition;
         let answer = match read {
             Read::Lookup { .. }
@@ -183,23 +206,28 @@ impl Shadow {
     }
     /// Whether the shadow knows something of the inode, perhaps only a name.
     pub fn knows(&self, ino: Ino) -> bool {
-        self.partition.owns(ino) || self.named.contains_key(&ino)
+        let shadow = self.confirmed();
+        shadow.partition.owns(ino) || shadow.named.contains_key(&ino)
     }
     /// Takes note of attributes that a partition has told. If they say that a file keeps its names, only the partition
     /// answers about these from now on.
     pub fn heed(&mut self, attr: &Attr) {
-        if attr.flags & KEEP_NAMES != 0 {
-            self.named.remove(&attr.ino);
-        } else if attr.nlink > 1
-            && let Some(file) = self.named.get_mut(&attr.ino)
-        {
-            file.is_linked = true;
+        let saved = self.savepoint.as_mut().map(|savepoint| &mut savepoint.named);
+        for named in saved.into_iter().chain([&mut self.named]) {
+            if attr.flags & KEEP_NAMES != 0 {
+                named.remove(&attr.ino);
+            } else if attr.nlink > 1
+                && let Some(file) = named.get_mut(&attr.ino)
+            {
+                file.is_linked = true;
+            }
         }
     }
     /// The partition has changed a file for this client, and answered with its attributes. Nothing of the file may have
     /// been pending. If it is not only known by name, it is known in outline from then on. Attributes that are no newer
     /// than the known ones change nothing, and neither do those of directories: only this client changes them.
     pub fn learn(&mut self, attr: &Attr) {
+        self.take_back();
         self.heed(attr);
         let known = self.partition.t.inodes.get(&attr.ino);
         let Some(old) = known.filter(|old| !old.is_dir() && old.change < attr.change) else { return };
@@ -213,6 +241,7 @@ impl Shadow {
     /// The client returns a directory, perhaps before all of its names are here. They go, and so do the inodes of its
     /// files. Directories in it stay.
     pub fn forget(&mut self, dir: Ino) {
+        self.take_back();
         let names: Vec<(DentryKey, Dentry)> = self.names_of(dir).collect();
         for (key, entry) in &names {
             self.partition.t.dentries.remove(key);
@@ -289,16 +318,15 @@ impl Shadow {
         let all = self.partition.t.dentries.range(&DentryKey { parent: dir, cookie: 0 });
         all.take_while(move |(key, _)| key.parent == dir)
     }
-    fn execute(&mut self, told: Hlc, write: &Write) -> FsResult<WriteReply> {
+    fn execute(&mut self, told: Hlc, write: &Write, stand_ins: &[Ino]) -> FsResult<WriteReply> {
         self.partition.meta.last = told;
         // The place in the log only gives names to inline bytes, and these must differ.
         let mut cx = Cx::new(told, LogPos { term: 0, index: told.0, n: 0 });
-        let stand_ins = self.named_by(write);
-        for ino in &stand_ins {
+        for ino in stand_ins {
             self.stand_in(*ino);
         }
         let mut reply = ops::write(&mut self.partition, &mut cx, write)?;
-        for ino in &stand_ins {
+        for ino in stand_ins {
             self.partition.t.inodes.remove(ino);
         }
         if let WriteReply::Unlinked { ino, nlink, .. } = &mut reply
@@ -318,6 +346,7 @@ impl Shadow {
     /// Files that are known by name, and lose or change one by this.
     fn named_by(&self, write: &Write) -> Vec<Ino> {
         let names = match write {
+            _ if self.named.is_empty() => Vec::new(),
             Write::Unlink(x) => vec![(x.parent, &x.name)],
             Write::Rename(x) => vec![(x.parent, &x.name), (x.new_parent, &x.new_name)],
             _ => Vec::new(),

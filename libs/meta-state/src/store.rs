@@ -3,7 +3,7 @@
 //! allocation is what keeps an empty file near 100 bytes (`examples/memory.rs`).
 
 pub use crate::block::Key;
-use crate::{block::Block, block_index::BlockIndex, record::Record};
+use crate::{block::Block, block_index::BlockIndex, record::Record, undo::UndoLog};
 use fusefs_types::{FsError, FsResult};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::{cell::Cell, hash::Hasher, iter::successors, marker::PhantomData, sync::Arc};
@@ -276,18 +276,19 @@ pub struct Table<R> {
     /// Of all keys and values.
     bytes: u64,
     at: u64,
+    undo: UndoLog,
     kind: PhantomData<fn() -> R>,
 }
 
 impl<R> Clone for Table<R> {
     fn clone(&self) -> Self {
-        Table { tree: self.tree.clone(), digest: self.digest, bytes: self.bytes, at: self.at, kind: PhantomData }
+        Table { tree: self.tree.clone(), undo: self.undo.clone(), ..*self }
     }
 }
 
 impl<R> Default for Table<R> {
     fn default() -> Self {
-        Table { tree: PackedTree::default(), digest: 0, bytes: 0, at: 0, kind: PhantomData }
+        Table { tree: PackedTree::default(), digest: 0, bytes: 0, at: 0, undo: UndoLog::default(), kind: PhantomData }
     }
 }
 
@@ -378,6 +379,27 @@ impl<R: Record> Table<R> {
     pub(crate) fn at(&mut self, index: u64) {
         self.at = index;
     }
+    /// Makes the following puts and removals reversible.
+    pub(crate) fn start_undo(&mut self) {
+        self.undo.start();
+    }
+    /// Keeps them.
+    pub(crate) fn discard_undo(&mut self) {
+        self.undo.discard();
+    }
+    /// Reverses them.
+    pub(crate) fn undo(&mut self) {
+        for (key, old) in self.undo.unwind() {
+            match old {
+                Some(value) => self.put_raw(&key, &value, self.at, |_| {}),
+                None => self.remove_raw(&key, self.at),
+            };
+        }
+    }
+    /// Whether one of them has this key.
+    pub(crate) fn has_undo(&self, key: &R::Key) -> bool {
+        Self::encoded(key, None, |key, _| self.undo.has(key))
+    }
     /// Sum of the records' hashes.
     pub(crate) fn digest(&self) -> u128 {
         self.digest
@@ -436,14 +458,20 @@ impl<R: Record> Table<R> {
     fn put_raw(&mut self, key: &[u8], value: &[u8], at: u64, see: impl FnOnce(&[u8])) -> bool {
         self.digest = self.digest.wrapping_add(record_hash(R::TREE, key, value));
         self.bytes += (key.len() + value.len()) as u64;
-        self.tree.put_seeing(key, value, at, |old| {
+        let is_new = self.tree.put_seeing(key, value, at, |old| {
+            self.undo.note(key, Some(old));
             self.bytes -= (key.len() + old.len()) as u64;
             self.digest = self.digest.wrapping_sub(record_hash(R::TREE, key, old));
             see(old);
-        })
+        });
+        if is_new {
+            self.undo.note(key, None);
+        }
+        is_new
     }
     fn remove_raw(&mut self, key: &[u8], at: u64) -> bool {
         self.tree.remove_seeing(key, at, |old| {
+            self.undo.note(key, Some(old));
             self.bytes -= (key.len() + old.len()) as u64;
             self.digest = self.digest.wrapping_sub(record_hash(R::TREE, key, old));
         })

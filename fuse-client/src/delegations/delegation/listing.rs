@@ -112,9 +112,6 @@ impl DelegationState {
     /// A partition has told these attributes: see [`fusefs_meta_state::Shadow::heed`].
     pub(in crate::delegations) fn heed(&mut self, attr: &Attr) {
         if let Some(shadow) = &mut self.shadow {
-            if let Some(heeded) = self.recording.as_mut().filter(|_| shadow.knows(attr.ino)) {
-                heeded.insert(attr.ino, *attr);
-            }
             shadow.heed(attr);
         }
         if attr.flags & KEEP_NAMES != 0 && self.lists() {

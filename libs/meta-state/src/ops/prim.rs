@@ -14,10 +14,11 @@ use fusefs_types::{
 impl Partition {
     /// Inode of this partition: WrongRange when another one owns it, NotFound when it does not exist.
     pub fn inode(&self, ino: Ino) -> FsResult<Inode> {
-        if !self.owns(ino) {
+        if !self.partial && !self.owns(ino) {
             return Err(FsError::WrongRange);
         }
-        self.t.inodes.get(&ino).ok_or(FsError::NotFound)
+        // A client owns exactly the inodes that it has.
+        self.t.inodes.get(&ino).ok_or(if self.partial { FsError::WrongRange } else { FsError::NotFound })
     }
     /// The same for a command that changes the inode: Conflict for a directory that is delegated
     /// ([`Partition::undelegated`]).

@@ -1,6 +1,6 @@
 //! Directories that a session has for itself: what its client answers there by itself, compared with the partition.
 
-use crate::{acl, util::*};
+use crate::{acl, tentative::try_and_take_back, util::*};
 use bytes::Bytes;
 use fusefs_meta_state::{Asked, CommandOutcome, LEVEL, LogPos, Partition, Shadow, level_of};
 use fusefs_types::{
@@ -197,6 +197,7 @@ impl Pair {
     /// The client gets a mutation. False: it asks the partition.
     fn write(&mut self, write: &Write) -> bool {
         let told = self.now();
+        try_and_take_back(&mut self.shadow, told, write, &NAMES);
         let Some(answer) = self.shadow.answer(told, write) else { return false };
         if self.one_level {
             let wanted = self.ordinary(told, write);
@@ -626,7 +627,9 @@ fn a_name_that_a_flag_keeps_is_left_to_the_partition() {
     let mut shadow = Shadow::new(config(), SESSION, &given);
     read_names(&r, &mut shadow, &given);
     shadow.learn(&set(&mut r, files[1]));
+    assert!(shadow.try_answer(Hlc(1 << 40), &unlink(dir, NAMES[2], false)).is_some());
     shadow.heed(&set(&mut r, files[2]));
+    shadow.take_back(); // the flag outlasts an operation that the journal refuses
     let alone = NAMES.map(|s| shadow.answer(Hlc(1 << 40), &unlink(dir, s, false)).is_some());
     assert_eq!(alone, [false, false, false, true], "it was there, this client has set it, another one has");
 

@@ -20,5 +20,6 @@ mod rename;
 mod small;
 mod snapshot;
 mod store;
+mod tentative;
 mod trash;
 mod util;

@@ -1,0 +1,79 @@
+//! An operation that the shadow has executed and the client's journal does not have yet.
+//!
+//! It changes the shadow in place, because a clone would copy each block that it touches. No question sees it until it
+//! is confirmed, and it can be taken back if the journal refuses it.
+
+use super::{NamedFile, Shadow};
+use crate::{
+    Meta,
+    record::{KeptInodes, Stored},
+};
+use fusefs_types::{
+    FsResult, Ino, SessionId,
+    answered::AnsweredOp,
+    ops::{Read, ReadReply, WriteReply},
+};
+use imbl::{OrdMap, OrdSet};
+use std::borrow::Cow;
+
+/// The result of [`Shadow::try_answer`]. The fields are those of [`super::ShadowAnswer`].
+pub struct TentativeAnswer {
+    /// The answer.
+    pub result: FsResult<WriteReply>,
+    /// None: nothing has changed, and there is nothing to confirm.
+    pub op: Option<AnsweredOp>,
+    /// It is about a file that may have names elsewhere.
+    pub is_linked: bool,
+}
+
+/// All that an operation may change outside the tables, as it was. The tables have undo logs.
+#[derive(Clone)]
+pub(super) struct Savepoint {
+    meta: Meta,
+    stored: Stored,
+    kept: KeptInodes,
+    outline: OrdSet<Ino>,
+    pub named: OrdMap<Ino, NamedFile>,
+    made: u64,
+}
+
+impl Shadow {
+    /// The changes from here on are tentative.
+    pub(super) fn begin(&mut self) {
+        let p = &mut self.partition;
+        p.t.start_undo();
+        let (meta, outline, named) = (p.meta.clone(), self.outline.clone(), self.named.clone());
+        self.savepoint = Some(Savepoint { meta, stored: p.stored, kept: p.kept, outline, named, made: self.made });
+    }
+    /// The journal has the tentative operation, so questions see it from now on. False: there is none.
+    pub fn confirm(&mut self) -> bool {
+        self.partition.t.discard_undo();
+        self.savepoint.take().is_some()
+    }
+    /// Reverses the tentative operation, if there is one.
+    pub fn take_back(&mut self) {
+        let Some(Savepoint { meta, stored, kept, outline, named, made }) = self.savepoint.take() else { return };
+        let p = &mut self.partition;
+        p.t.undo();
+        (p.meta, p.stored, p.kept) = (meta, stored, kept);
+        (self.outline, self.named, self.made) = (outline, named, made);
+    }
+    /// The shadow without the tentative operation.
+    pub(super) fn confirmed(&self) -> Cow<'_, Shadow> {
+        let mut shadow = Cow::Borrowed(self);
+        if self.savepoint.is_some() {
+            shadow.to_mut().take_back();
+        }
+        shadow
+    }
+    /// Answers a lookup of an absent name in a directory that the tentative operation has not changed. Each create
+    /// begins with such a lookup, which would otherwise pay for [`Shadow::confirmed`].
+    pub(super) fn absent_elsewhere(&self, session: SessionId, read: &Read) -> Option<ReadReply> {
+        let Read::Lookup { parent, .. } = read else { return None };
+        // Whatever changes a name changes the inode of its directory.
+        if self.savepoint.is_none() || self.partition.t.inodes.has_undo(parent) {
+            return None;
+        }
+        self.partition.read(session, read).ok().filter(|reply| matches!(reply, ReadReply::Entry { entry: None, .. }))
+    }
+}
