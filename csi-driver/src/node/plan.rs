@@ -85,12 +85,13 @@ pub enum StagePlan {
     },
 }
 
-/// Gives a request without a group that of the staged volume. Pods with and without a group may share a volume, and it
-/// is chance for which of them the orchestrator stages it.
+/// Gives a request the group of the staged volume if either has none. Pods with and without a group may share a volume,
+/// and it is chance for which of them the orchestrator stages it.
 pub fn inherited(view: VolumeView<'_>, request: &StageRequest) -> StageRequest {
     let mut request = request.clone();
     if let Some(record) = view.records.stage.as_ref().filter(|r| standing(r, view)) {
-        request.capability.group = request.capability.group.or(record.capability.group);
+        let (asked, staged) = (request.capability.group, record.capability.group);
+        request.capability.group = if staged.is_none() && !record.found { None } else { asked.or(staged) };
     }
     request
 }
@@ -215,7 +216,9 @@ pub fn publish(view: VolumeView<'_>, request: &PublishRequest) -> CsiResult<Publ
             request.staging.display()
         )));
     };
-    if request.capability.group.is_some() && request.capability.group != stage.capability.group {
+    // A volume that was staged without a group has that of the pods which use it.
+    let group = stage.capability.group.or_else(|| view.records.targets.iter().find_map(|t| t.capability.group));
+    if request.capability.group.zip(group).is_some_and(|(asked, group)| asked != group) {
         return Err(Fault::exists(format!("volume {} is staged on this node for another group", request.volume)));
     }
     access(&view.records.targets, request)?;

@@ -294,7 +294,7 @@ fn a_volume_has_one_group_on_a_node() {
         (Some(7), Some(7), true, true),
         (Some(7), None, true, true),
         (Some(7), Some(8), false, false),
-        (None, Some(8), false, false),
+        (None, Some(8), true, true),
     ] {
         let record = StageRecord::new(&stage_with(staged), Phase::Made);
         let records = VolumeRecords { stage: Some(record), targets: Vec::new() };
@@ -308,6 +308,11 @@ fn a_volume_has_one_group_on_a_node() {
             assert_eq!(code(stage(view, &request)), Code::AlreadyExists);
         }
     }
+    // The first pod with a group decides, for as long as it uses the volume.
+    let first = PublishRequest { target: "/t0".into(), ..pod_with(Some(8)) };
+    let records = VolumeRecords { targets: vec![TargetRecord::new(&first, Phase::Made)], ..staged(Phase::Made) };
+    let view = VolumeView { records: &records, mounts: &mounts, health: MountHealth::Alive };
+    assert_eq!([None, Some(8), Some(9)].map(|group| publish(view, &pod_with(group)).is_ok()), [true, true, false]);
     // A mount that is gone and was never promised restricts no later request.
     let stage_record = Some(StageRecord::new(&stage_with(Some(7)), Phase::Making));
     let records = VolumeRecords { stage: stage_record, targets: Vec::new() };
