@@ -72,6 +72,11 @@ pub struct CsiPodArgs {
     /// CPU request; there is no limit.
     #[arg(long, default_value = "10m", value_parser = cpu, value_name = "QUANTITY")]
     pub fuse_cpu_request: String,
+    /// Environment variable of new fuse pods.
+    ///
+    /// For example HTTPS_PROXY=http://proxy:3128. Repeat the option for each variable.
+    #[arg(long, value_parser = variable, value_name = "NAME=VALUE")]
+    pub fuse_env: Vec<(String, String)>,
     /// Termination grace period.
     ///
     /// Fuse pods normally exit immediately; this allows for overloaded nodes.
@@ -116,6 +121,15 @@ fn object(text: &str) -> Result<(String, String), String> {
     parts.map(|(namespace, name)| (namespace.to_owned(), name.to_owned())).ok_or_else(|| "try NAMESPACE/NAME".into())
 }
 
+/// Name and value of an environment variable.
+fn variable(text: &str) -> Result<(String, String), String> {
+    let is_name = |name: &str| {
+        name.starts_with(|c: char| !c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    };
+    let parts = text.split_once('=').filter(|(name, _)| is_name(name));
+    parts.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "try NAME=VALUE".into())
+}
+
 /// Size of a disk cache, or 0.
 fn pod_cache(text: &str) -> Result<u64, String> {
     if parse_size(text) == Ok(0) { Ok(0) } else { cache_size(text) }
@@ -132,7 +146,15 @@ fn cpu(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{cpu, object};
+    use super::{cpu, object, variable};
+
+    #[test]
+    fn the_value_of_a_variable_is_any_text() {
+        assert_eq!(variable("no_proxy=a,b=c d"), Ok(("no_proxy".into(), "a,b=c d".into())));
+        for bad in ["", "A", "=a", "1A=a", "A B=c"] {
+            assert!(variable(bad).is_err(), "{bad}");
+        }
+    }
 
     #[test]
     fn objects_have_a_namespace() {

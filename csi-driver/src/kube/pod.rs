@@ -4,7 +4,7 @@
 use super::names::{self, pod_name};
 use k8s_openapi::{
     api::core::v1::{
-        Affinity, Capabilities, Container, EmptyDirVolumeSource, LocalObjectReference, NodeAffinity, NodeSelector,
+        Affinity, Capabilities, Container, EmptyDirVolumeSource, EnvVar, LocalObjectReference, NodeAffinity, NodeSelector,
         NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSecurityContext, PodSpec, ResourceRequirements,
         SeccompProfile, SecurityContext, Toleration, Volume, VolumeMount,
     },
@@ -60,6 +60,8 @@ pub struct PodSettings {
     pub service_account: String,
     /// Grows with each change of the image. A controller leaves pods of a higher generation as they are.
     pub generation: u64,
+    /// Names and values of environment variables, such as those of a proxy.
+    pub env: Vec<(String, String)>,
 }
 
 impl PodSettings {
@@ -79,6 +81,7 @@ impl PodSettings {
             user_namespace: false,
             service_account: String::new(),
             generation: 0,
+            env: Vec::new(),
         }
     }
 
@@ -232,6 +235,7 @@ fn container(settings: &PodSettings, seat: &Seat) -> Container {
         image_pull_policy: Some(settings.pull_policy.clone()),
         command: Some(vec!["fusefs".into()]),
         args: Some(["fuse-pod", "--runtime", "/comm"].map(str::to_owned).into()),
+        env: (!settings.env.is_empty()).then(|| settings.env.iter().map(variable).collect()),
         resources: Some(ResourceRequirements {
             limits: Some(BTreeMap::from([("memory".to_owned(), memory(limit))])),
             requests: Some(BTreeMap::from([
@@ -252,6 +256,11 @@ fn container(settings: &PodSettings, seat: &Seat) -> Container {
         volume_mounts: Some(mounts.collect()),
         ..Container::default()
     }
+}
+
+/// kubelet expands `$(NAME)` in a value, and reads `$$` as `$`.
+fn variable((name, value): &(String, String)) -> EnvVar {
+    EnvVar { name: name.clone(), value: Some(value.replace('$', "$$")), value_from: None }
 }
 
 fn memory(bytes: u64) -> Quantity {

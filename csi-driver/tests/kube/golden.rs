@@ -34,6 +34,7 @@ fn everything() -> PodSettings {
         user_namespace: true,
         service_account: "fusefs-fuse".into(),
         generation: 12,
+        env: vec![("HTTPS_PROXY".into(), "http://me:a$(b)@proxy:3128".into())],
         ..plain()
     }
 }

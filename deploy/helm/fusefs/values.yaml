@@ -285,6 +285,8 @@ fuse:
   # StorageClass with the parameter `diskCache` has its own.
   diskCache: ""
   cpuRequest: 10m
+  # Environment of new fuse pods, as {name, value}: for example HTTPS_PROXY, where a proxy is the only way to the object store.
+  env: []
   # Grows with each change of the image, so that no controller that is left over from before takes it back. 0 = the revision of the
   # Helm release. Tools that only render the chart know none: the last controller to take over decides.
   generation: 0

@@ -51,6 +51,7 @@ fn settings(a: &CsiPodArgs) -> Result<PodSettings> {
         user_namespace: a.fuse_user_namespace,
         service_account: a.fuse_service_account.clone().unwrap_or_default(),
         generation: a.fuse_generation,
+        env: a.fuse_env.clone(),
         ..PodSettings::new(namespace, image)
     })
 }

@@ -40,7 +40,8 @@ csi:
   sidecars:
     attacher: {extraArgs: ["--worker-threads=20"]}
 nodes: {priorityClassName: system-cluster-critical}
-fuse: {namespace: mounts, createNamespace: false, memory: 2Gi, memoryRequest: 32Mi, diskCache: 10Gi, cpuRequest: 100m, generation: 7}
+fuse: {namespace: mounts, createNamespace: false, memory: 2Gi, memoryRequest: 32Mi, diskCache: 10Gi, cpuRequest: 100m, generation: 7,
+  env: [{name: HTTPS_PROXY, value: "http://me:a$(b)@proxy:3128"}, {name: NO_PROXY, value: "a.example.com,b.example.com"}]}
 storageClasses:
   - name: fast
     parameters: {store: aws, partitions: 8, replicas: 3, minReplicas: 2, inodes: 1000000, owner: "1000:1000", mode: "0770", memory: 4Gi, diskCache: 100Gi}

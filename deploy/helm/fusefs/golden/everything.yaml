@@ -1300,6 +1300,8 @@ spec:
             - --fuse-memory-request=32Mi
             - --fuse-disk-cache=10Gi
             - --fuse-cpu-request=100m
+            - "--fuse-env=HTTPS_PROXY=http://me:a$$(b)@proxy:3128"
+            - "--fuse-env=NO_PROXY=a.example.com,b.example.com"
             - --fuse-image-pull-secrets=registry
             - --forgotten-after=72
             - --remove-forgotten

@@ -73,6 +73,9 @@ spec:
             - --fuse-disk-cache={{ . }}
             {{- end }}
             - --fuse-cpu-request={{ .Values.fuse.cpuRequest }}
+            {{- range .Values.fuse.env }}
+            - {{ printf "--fuse-env=%s=%s" .name .value | replace "$" "$$" | quote }}
+            {{- end }}
             {{- if .Values.imagePullSecrets }}
             {{- $secrets := list }}
             {{- range .Values.imagePullSecrets }}{{ $secrets = append $secrets .name }}{{ end }}
