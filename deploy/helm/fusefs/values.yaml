@@ -44,8 +44,11 @@ tls:
   # plain = none: the servers get --insecure, and who listens on the pods' network has tokens and keys. required = TLS alone.
   # optional = both, to change a running installation: first optional, then required.
   mode: plain
-  # A Secret with ca.crt, tls.crt and tls.key, for example from `fusefs tls init`. Empty = cert-manager makes one and renews it.
+  # A Secret with ca.crt, tls.crt and tls.key, for example from `fusefs tls init`. Empty = the issuer makes one.
   existingSecret: ""
+  # cert-manager, which renews the certificates, or helm: the first `helm install` makes them, valid for ten years. Tools that only
+  # render the chart would make a new CA each time, so do not use helm with them.
+  issuer: cert-manager
   # Stores may have http:// addresses. Otherwise `fusefs status` names them as a problem.
   insecureStores: false
 

@@ -4,6 +4,26 @@
 {{- fail "tls.existingSecret is missing: servers outside of this release have an authority already, so give its ca.crt" }}
 {{- end }}
 {{- $labels := include "fusefs.labels" (dict "root" $ "component" "tls") }}
+{{- if eq (.Values.tls.issuer | default "cert-manager") "helm" }}
+{{- $name := include "fusefs.tlsSecret" . }}
+{{- $data := (lookup "v1" "Secret" .Release.Namespace $name).data }}
+{{- if not $data }}
+{{- $ca := genCA "fusefs CA" 3650 }}
+{{- $server := genSignedCert "fusefs" nil (list "fusefs") 3650 $ca }}
+{{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $server.Cert) "tls.key" (b64enc $server.Key) }}
+{{- end }}
+# Made by the first installation and kept by upgrades. The CA's key is not stored.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- $labels | nindent 4 }}
+type: kubernetes.io/tls
+data:
+  {{- toYaml $data | nindent 2 }}
+{{- else }}
 # cert-manager makes an authority for this release, and a certificate for the servers, and renews both.
 apiVersion: cert-manager.io/v1
 kind: Issuer
@@ -56,4 +76,5 @@ spec:
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
   usages: [digital signature, server auth]
   issuerRef: {name: {{ $full }}-ca, kind: Issuer}
+{{- end }}
 {{- end }}
