@@ -1,6 +1,6 @@
 //! Connections that this process makes.
 
-use crate::{CA_FILE, WireStream, Wires, files::server_name};
+use crate::{CA_FILE, WireStream, Wires, files::server_name, resolver::NameResolver};
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use std::{
     io::{Error, ErrorKind},
@@ -20,14 +20,14 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct Connector {
     wires: Wires,
-    tcp: HttpConnector,
+    tcp: HttpConnector<NameResolver>,
 }
 
 impl Wires {
     /// For an endpoint. `patience`: limit of a TCP connect.
     #[must_use]
     pub fn connector(&self, patience: Duration) -> Connector {
-        let mut tcp = HttpConnector::new();
+        let mut tcp = HttpConnector::new_with_resolver(self.0.names.clone());
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(patience));
         Connector { wires: self.clone(), tcp }
@@ -58,7 +58,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-async fn dial(wires: Wires, mut tcp: HttpConnector, to: Uri) -> Result<TokioIo<WireStream>, StdError> {
+async fn dial(wires: Wires, mut tcp: HttpConnector<NameResolver>, to: Uri) -> Result<TokioIo<WireStream>, StdError> {
     let stream = tcp.call(to.clone()).await?.into_inner();
     let known = wires.clone();
     // Its source may be slow: a disk, or another process that hands the certificates over.

@@ -17,6 +17,7 @@ mod dial;
 mod files;
 mod http;
 mod losses;
+mod resolver;
 mod stream;
 
 pub use accept::Opening;
@@ -28,6 +29,7 @@ pub use losses::Losses;
 pub use stream::WireStream;
 
 use files::{Followed, Identity, Trust};
+use resolver::NameResolver;
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
 /// Certificates of the authorities that this cluster trusts.
@@ -71,6 +73,7 @@ struct State {
     dials_plain: bool,
     /// Besides TLS, the port takes plain text.
     takes_plain: bool,
+    names: NameResolver,
 }
 
 impl Default for Wires {
@@ -84,7 +87,7 @@ impl Wires {
     fn new(trusted: Followed<Trust>, own: Followed<Identity>, insecure: bool) -> Wires {
         // A process that began in plain text goes on with it beside TLS: files come to one machine after the other.
         let (dials_plain, takes_plain) = (insecure || !trusted.is_there(), insecure || !own.is_there());
-        Wires(Arc::new(State { trusted, own, dials_plain, takes_plain }))
+        Wires(Arc::new(State { trusted, own, dials_plain, takes_plain, names: NameResolver::default() }))
     }
 
     /// By the files beside the cluster token. `insecure`: plain text is allowed, too.
@@ -123,7 +126,7 @@ impl Wires {
     #[must_use]
     pub fn trusting(handed: impl Fn() -> Option<Vec<u8>> + Send + Sync + 'static) -> Wires {
         let (trusted, own) = (files::trusted_by(handed), Followed::nothing());
-        Wires(Arc::new(State { trusted, own, dials_plain: false, takes_plain: true }))
+        Wires(Arc::new(State { trusted, own, dials_plain: false, takes_plain: true, names: NameResolver::default() }))
     }
 
     /// For a port whose process has no certificate of the cluster, and makes one that nothing vouches for: who only
@@ -134,7 +137,13 @@ impl Wires {
     pub fn self_made(insecure: bool) -> Result<Wires, AuthorityError> {
         let own = files::own_made(authority::of_one_process()?);
         let trusted = Followed::nothing();
-        Ok(Wires(Arc::new(State { trusted, own, dials_plain: false, takes_plain: insecure })))
+        Ok(Wires(Arc::new(State {
+            trusted,
+            own,
+            dials_plain: false,
+            takes_plain: insecure,
+            names: NameResolver::default(),
+        })))
     }
 
     /// What is wrong with this server's files, or will be soon.
