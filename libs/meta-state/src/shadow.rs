@@ -134,7 +134,7 @@ impl Shadow {
         true
     }
     /// Numbers that are left for new inodes, as the partition has answered last. What it has not heard of yet may have
-    /// used some of them.
+    /// used some of them. [`Shadow::take_back`] undoes this, too; the next answer has them again.
     pub fn numbers(&mut self, left: &[(u64, u64)]) {
         let unused = left.iter().map(|(next, end)| ((*next).max(self.made + 1), *end));
         self.partition.meta.free = unused.filter(|(next, end)| next < end).collect();
@@ -180,7 +180,7 @@ impl Shadow {
     /// client wants the first extents along: it asks the partition for them when it reads. A lookup is answered without
     /// attributes if the inode is not known, as if another partition had it.
     pub fn read(&self, session: SessionId, read: &Read) -> Option<FsResult<ReadReply>> {
-        self.absent_elsewhere(session, read).map(Ok).or_else(|| self.confirmed().read_tables(session, read))
+        self.read_unaffected(session, read).unwrap_or_else(|| self.confirmed().read_tables(session, read))
     }
     fn read_tables(&self, session: SessionId, read: &Read) -> Option<FsResult<ReadReply>> {
         let p = &self.partition;

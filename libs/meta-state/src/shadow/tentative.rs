@@ -66,14 +66,15 @@ impl Shadow {
         }
         shadow
     }
-    /// Answers a lookup of an absent name in a directory that the tentative operation has not changed. Each create
-    /// begins with such a lookup, which would otherwise pay for [`Shadow::confirmed`].
-    pub(super) fn absent_elsewhere(&self, session: SessionId, read: &Read) -> Option<ReadReply> {
-        let Read::Lookup { parent, .. } = read else { return None };
+    /// Answers the most frequent questions without the cost of [`Shadow::confirmed`], if the tentative operation has no
+    /// effect on them: attributes, and the lookup of an absent name that precedes each create.
+    pub(super) fn read_unaffected(&self, session: SessionId, read: &Read) -> Option<Option<FsResult<ReadReply>>> {
+        let (Read::GetAttr { ino } | Read::Lookup { parent: ino, .. }) = read else { return None };
         // Whatever changes a name changes the inode of its directory.
-        if self.savepoint.is_none() || self.partition.t.inodes.has_undo(parent) {
+        if self.savepoint.is_none() || self.partition.t.inodes.has_undo(ino) {
             return None;
         }
-        self.partition.read(session, read).ok().filter(|reply| matches!(reply, ReadReply::Entry { entry: None, .. }))
+        let answer = self.read_tables(session, read);
+        (!matches!(answer, Some(Ok(ReadReply::Entry { entry: Some(_), .. })))).then_some(answer)
     }
 }

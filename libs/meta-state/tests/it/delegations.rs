@@ -197,7 +197,7 @@ impl Pair {
     /// The client gets a mutation. False: it asks the partition.
     fn write(&mut self, write: &Write) -> bool {
         let told = self.now();
-        try_and_take_back(&mut self.shadow, told, write, &NAMES);
+        try_and_take_back(&mut self.shadow, told, write, &self.dirs, &NAMES);
         let Some(answer) = self.shadow.answer(told, write) else { return false };
         if self.one_level {
             let wanted = self.ordinary(told, write);

@@ -19,10 +19,12 @@ fn view(shadow: &Shadow, inos: &[Ino], names: &[&str]) -> Vec<(bool, Vec<Option<
     inos.iter().copied().map(about).collect()
 }
 
-/// Checks that no question sees a tentative operation, and that nothing of it remains when it is taken back.
-pub fn try_and_take_back(shadow: &mut Shadow, told: Hlc, write: &Write, names: &[&str]) {
+/// Checks that no question sees a tentative operation, and that nothing of it remains when it is taken back. It
+/// asks about the inodes of the operation and some other `dirs`.
+pub fn try_and_take_back(shadow: &mut Shadow, told: Hlc, write: &Write, dirs: &[Ino], names: &[&str]) {
     let (before, Some(first)) = (shadow.clone(), shadow.try_answer(told, write)) else { return };
     let mut inos: Vec<Ino> = write.effect().directories().chain(write.inodes()).collect();
+    inos.extend(dirs.iter().take(3));
     match &first.result {
         Ok(WriteReply::Created { attr, .. }) => inos.push(attr.ino),
         Ok(WriteReply::Unlinked { ino, .. }) => inos.push(*ino),
