@@ -26,6 +26,7 @@ mod mac_script;
 mod main_job;
 mod masters;
 mod mount;
+mod name_servers;
 mod narrow_link;
 mod odd;
 mod outside_stores;
