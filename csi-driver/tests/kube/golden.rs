@@ -146,8 +146,10 @@ fn pods_are_restricted() {
                     && security["seccompProfile"].is_null()
             );
             assert!(c["ports"].is_null() && c["volumeDevices"].is_null());
-            // No secrets, not even by reference.
-            assert!(c["env"].is_null() && c["envFrom"].is_null());
+            // No secrets, not even by reference: only the variables that an administrator has spelled out.
+            let env = c["env"].as_array().map_or(&[][..], Vec::as_slice);
+            assert_eq!(env.len(), settings.env.len());
+            assert!(env.iter().all(|variable| variable["valueFrom"].is_null()) && c["envFrom"].is_null());
             assert!(c["resources"]["limits"]["memory"].is_string() && c["resources"]["requests"]["memory"].is_string());
         }
         assert_eq!(spec["automountServiceAccountToken"], false);
