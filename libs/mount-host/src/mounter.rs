@@ -200,10 +200,17 @@ pub fn written(host: &Channel) -> io::Result<Vec<(String, KeptItem)>> {
 pub struct HeldCopies(Store);
 
 impl HeldCopies {
+    /// The items, with the kernel connection last. The plugin may die during a transfer, and a holder that had the
+    /// connection without the rest would keep a mount alive that nobody can serve or take over.
+    fn in_order(&self) -> impl Iterator<Item = (&str, &KeptItem)> {
+        let others = self.0.iter().filter(|(name, _)| *name != names::FUSE);
+        others.chain(self.0.get(names::FUSE).map(|item| (names::FUSE, item)))
+    }
+
     /// Hands everything to a mount host and lets it serve. What that still has of another mount is dropped.
     pub fn entrust(&self, host: &Channel) -> io::Result<()> {
         host.end()?;
-        for (name, item) in self.0.iter() {
+        for (name, item) in self.in_order() {
             host.put(name, item)?;
         }
         host.begin()
@@ -222,7 +229,7 @@ impl HeldCopies {
 
     /// Gives duplicates to the node keeper.
     pub fn share(&self, holder: &Channel, key: &str) -> io::Result<()> {
-        self.0.iter().try_for_each(|(name, item)| holder.put(&shared(key, name), item))
+        self.in_order().try_for_each(|(name, item)| holder.put(&shared(key, name), item))
     }
 }
 
@@ -241,4 +248,47 @@ fn claim(state: &Path) -> Result<Claim, SuperviseError> {
     dirs::make(state).map_err(file)?;
     let busy = || file(io::Error::other("another process uses it"));
     dirs::lock(state).map_err(file)?.ok_or_else(busy)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keeper::protocol::Message;
+    use std::fs::File;
+
+    /// What a holder has when the plugin dies after so many messages of a transfer, and whether that was all.
+    fn held_after(messages: usize, transfer: impl FnOnce(&Channel) -> io::Result<()>) -> (Store, bool) {
+        let (ours, theirs) = sys::pair().unwrap();
+        let holder = std::thread::spawn(move || {
+            let (plugin, mut store) = (Channel::new(theirs), Store::default());
+            for (message, mut fds) in std::iter::from_fn(|| plugin.receive().unwrap()).take(messages) {
+                store.answer(&message, &mut fds);
+                plugin.send(&Message::Ok, &[]).unwrap();
+            }
+            store
+        });
+        let is_complete = transfer(&Channel::new(ours)).is_ok();
+        (holder.join().unwrap(), is_complete)
+    }
+
+    /// With the connection alone it would keep a mount alive that no plugin can take over and no client can serve.
+    #[test]
+    fn a_holder_has_the_connection_only_with_everything_else() {
+        let mut store = Store::default();
+        for name in FIXED.iter().chain(&["journal.0"]) {
+            let fd = (*name == names::FUSE).then(|| File::open("/dev/null").unwrap().into());
+            store.put(name, KeptItem { bytes: vec![1], fd });
+        }
+        let (copies, all) = (HeldCopies(store), FIXED.len() + 1);
+        for is_keeper in [true, false] {
+            let transfer =
+                |holder: &Channel| if is_keeper { copies.share(holder, "k") } else { copies.entrust(holder) };
+            for messages in 0..=all + 2 {
+                let (held, is_complete) = held_after(messages, transfer);
+                let has_connection = held.iter().any(|(_, item)| item.fd.is_some());
+                assert_eq!(has_connection, held.iter().count() == all, "after {messages} messages");
+                assert!(messages < all + 2 || (is_complete && has_connection));
+            }
+        }
+    }
 }
