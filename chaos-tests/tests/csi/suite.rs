@@ -5,6 +5,7 @@ mod handed;
 mod kills;
 mod loss;
 mod steps;
+mod transfer;
 
 use anyhow::Result;
 use fusefs_chaos_tests::{
@@ -23,6 +24,7 @@ const TESTS: &[NamedTest] = named_tests! {
     handed::handed_over_journals_are_replayed_or_parked,
     handed::a_host_that_dies_before_it_serves_leaves_no_mount,
     steps::every_step_of_every_call_may_be_the_last,
+    transfer::a_plugin_may_die_while_it_transfers_a_mount,
     fence::access_modes_hold_between_nodes,
     fence::a_detached_node_that_comes_back_cannot_write,
 };

@@ -201,7 +201,7 @@ pub struct HeldCopies(Store);
 
 impl HeldCopies {
     /// The items, with the kernel connection last. The plugin may die during a transfer, and a holder that had the
-    /// connection without the rest would keep a mount alive that nobody can serve or take over.
+    /// connection without the rest would keep a mount alive that no plugin can take over.
     fn in_order(&self) -> impl Iterator<Item = (&str, &KeptItem)> {
         let others = self.0.iter().filter(|(name, _)| *name != names::FUSE);
         others.chain(self.0.get(names::FUSE).map(|item| (names::FUSE, item)))
