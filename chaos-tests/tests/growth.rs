@@ -191,7 +191,14 @@ impl Filling {
 #[test]
 fn a_full_cluster_takes_nearly_as_much_again_when_three_metanodes_join() -> Result<()> {
     let mut f = Filling::new(Layout::Deep)?;
-    let (three, status) = (f.fill()?, f.stack.status()?);
+    // Buffers that are freed at the last moment make room again.
+    let (mut three, mut status) = (0, String::new());
+    for _ in 0..3 {
+        (three, status) = (f.fill()?, f.stack.status()?);
+        if status.contains("for about 0 more files") || !f.more()? {
+            break;
+        }
+    }
     ensure!(status.contains("add metanodes") && status.contains("for about 0 more files"), "{status}");
     f.join_three()?;
     eventually(SOON, || f.more()).with_context(|| f.stack.status().unwrap_or_default())?;

@@ -1,7 +1,7 @@
 //! How many more files fit into the memory of the metanodes.
 
 use super::{ClusterInfo, Fill, NodeStatus, percent};
-use crate::limits;
+use crate::{limits, problems::MEMORY};
 
 /// Memory that a file with one extent takes in each replica, at least.
 const FILE_BYTES: u64 = 300;
@@ -15,12 +15,18 @@ impl ClusterInfo {
         (nodes, replicas)
     }
 
+    /// Whether a metanode reports that it is full. It stays so a little below the mark ([`Fill::after`]).
+    fn refuses_growth(&self, node: &NodeStatus) -> bool {
+        self.faults.iter().any(|f| f.fault.key == MEMORY && f.who.strip_prefix("metanode ") == Some(&node.record.addr))
+    }
+
     /// About how many more files like the present ones fit. None: there is no metanode, or one without a limit.
     pub fn files_left(&self) -> Option<u64> {
         let (nodes, replicas) = self.takers();
         let free = |n: &&NodeStatus| {
             let most = n.record.memory / 100 * Fill::Full.percent();
-            (most > 0).then(|| u128::from(most.saturating_sub(n.memory_used)))
+            let room = if self.refuses_growth(n) { 0 } else { most.saturating_sub(n.memory_used) };
+            (most > 0).then_some(u128::from(room))
         };
         let mut free: Vec<u128> = nodes.iter().map(free).collect::<Option<_>>().filter(|_| !nodes.is_empty())?;
         free.sort_unstable();
@@ -59,7 +65,11 @@ impl ClusterInfo {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ClusterId, NodeId, cluster::NodeRecord};
+    use crate::{
+        ClusterId, NodeId,
+        cluster::NodeRecord,
+        problems::{Fault, NodeFault},
+    };
 
     /// Metanodes of 3 GB that use so many percent.
     fn cluster(used: &[u64]) -> ClusterInfo {
@@ -92,5 +102,15 @@ mod tests {
         assert_eq!(left(&[]), (None, 0));
         let text = cluster(&[6, 6, 6, 6]).room_text().unwrap();
         assert_eq!(text, "The metanodes have memory for about 10 million more files.");
+    }
+
+    #[test]
+    fn a_metanode_that_still_refuses_growth_has_no_room() {
+        let mut info = cluster(&[84, 80, 77]);
+        assert_eq!(info.files_left(), Some(100_000));
+        info.nodes[0].record.addr = "m:1".into();
+        let fault = Fault { key: MEMORY.into(), subject: String::new(), text: String::new(), for_ms: 0 };
+        info.faults.push(NodeFault { who: "metanode m:1".into(), fault });
+        assert_eq!(info.files_left(), Some(0));
     }
 }
