@@ -1,10 +1,11 @@
 //! Resolves the names of servers, also while a name server is down.
 //!
 //! glibc waits 5 s for a name server before it asks the next one, which is longer than a connection attempt may take.
-//! So a lookup outlives the attempt that began it, and while it is slow, attempts use the last known addresses.
+//! So a lookup outlives the attempt that began it, and while it is slow, attempts use the last known addresses if
+//! these are recent.
 
 use futures::{
-    FutureExt,
+    FutureExt, TryFutureExt,
     future::{BoxFuture, Shared},
 };
 use hyper_util::client::legacy::connect::dns::Name;
@@ -17,20 +18,24 @@ use std::{
     task::{Context, Poll},
     time::Duration,
 };
+use tokio::time::Instant;
 use tonic::codegen::Service;
 
 /// How long an attempt waits for a lookup before it uses the last known addresses.
 const PATIENCE: Duration = Duration::from_millis(200);
+/// How long the result of a lookup is used. An older address may have a new owner, who would receive credentials.
+const LIFETIME: Duration = Duration::from_secs(30);
 /// Names that are remembered.
 const NAMES_MAX: usize = 4096;
 
 type Resolution = Result<Vec<SocketAddr>, Arc<Error>>;
-type RunningLookup = Shared<BoxFuture<'static, Resolution>>;
+/// Ends with the result, and the time when it came.
+type RunningLookup = Shared<BoxFuture<'static, (Resolution, Instant)>>;
 
 #[derive(Default)]
 struct ResolvedName {
-    /// Result of the last successful lookup before `lookup`.
-    last: Vec<SocketAddr>,
+    /// Result of the last successful lookup before `lookup`, and when it came.
+    last: Option<(Vec<SocketAddr>, Instant)>,
     lookup: Option<RunningLookup>,
 }
 
@@ -48,31 +53,36 @@ impl NameResolver {
     /// The addresses of a name. `ask` runs unless a lookup of the name is running already.
     async fn resolve(&self, name: &str, ask: impl Future<Output = Resolution> + Send + 'static) -> Resolution {
         let (lookup, last) = self.join_lookup(name, ask);
-        if last.is_empty() {
-            return lookup.await;
+        let lookup = lookup.map(|(resolution, _)| resolution);
+        match last {
+            Some(last) => tokio::time::timeout(PATIENCE, lookup).await.unwrap_or(Ok(last)),
+            None => lookup.await,
         }
-        tokio::time::timeout(PATIENCE, lookup).await.unwrap_or(Ok(last))
     }
 
-    /// The running lookup of a name, and its last known addresses.
+    /// The running lookup of a name, and its last known addresses unless they have expired.
     fn join_lookup(
         &self,
         name: &str,
         ask: impl Future<Output = Resolution> + Send + 'static,
-    ) -> (RunningLookup, Vec<SocketAddr>) {
+    ) -> (RunningLookup, Option<Vec<SocketAddr>>) {
         let mut names = self.0.lock();
         if names.len() >= NAMES_MAX && !names.contains(name) {
             names.pop_lru();
         }
         let known = names.get_or_insert_mut(name.to_owned(), ResolvedName::default);
-        if let Some(ended) = known.lookup.clone().and_then(FutureExt::now_or_never) {
+        if let Some((ended, at)) = known.lookup.clone().and_then(FutureExt::now_or_never) {
             known.lookup = None;
             if let Ok(addresses) = ended {
-                known.last = addresses;
+                known.last = Some((addresses, at));
             }
         }
-        let begin = || tokio::spawn(ask).map(|ended| ended.map_err(|e| Arc::new(Error::other(e)))?).boxed().shared();
-        (known.lookup.get_or_insert_with(begin).clone(), known.last.clone())
+        let begin = || {
+            let task = tokio::spawn(ask.map(|resolution| (resolution, Instant::now())));
+            task.unwrap_or_else(|e| (Err(Arc::new(Error::other(e))), Instant::now())).boxed().shared()
+        };
+        let recent = known.last.as_ref().filter(|(_, at)| at.elapsed() < LIFETIME);
+        (known.lookup.get_or_insert_with(begin).clone(), recent.map(|(addresses, _)| addresses.clone()))
     }
 }
 
@@ -98,7 +108,7 @@ impl Service<Name> for NameResolver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::time::{Instant, sleep_until, timeout};
+    use tokio::time::{sleep_until, timeout};
 
     const SLOW: Duration = Duration::from_secs(5);
 
@@ -124,6 +134,16 @@ mod tests {
         assert_eq!(attempt(&resolver, SLOW, None).await, Some(Ok("127.0.0.2".into())));
         sleep_until(Instant::now() + SLOW).await;
         assert_eq!(attempt(&resolver, SLOW, None).await, Some(Ok("127.0.0.2".into())), "all name servers are down");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_address_is_not_used() {
+        let resolver = NameResolver::default();
+        assert_eq!(attempt(&resolver, Duration::ZERO, Some(1)).await, Some(Ok("127.0.0.1".into())));
+        sleep_until(Instant::now() + LIFETIME).await;
+        assert_eq!(attempt(&resolver, SLOW, Some(2)).await, None);
+        sleep_until(Instant::now() + SLOW).await;
+        assert_eq!(attempt(&resolver, SLOW, None).await, Some(Ok("127.0.0.2".into())));
     }
 
     #[tokio::test(start_paused = true)]
