@@ -27,6 +27,7 @@ mod run;
 mod server;
 mod session;
 mod slots;
+mod standby;
 mod stats;
 mod trace;
 mod vfs_locks;

@@ -1,5 +1,5 @@
-//! The threads that read requests. They block only in the read, and while there is no free slot or no memory for a
-//! write.
+//! The threads that read requests. They block only in the read, on standby, and while there is no free slot or no
+//! memory for a write.
 
 use super::abi::op;
 use super::buffers::Pinned;
@@ -37,7 +37,7 @@ pub(super) fn start(server: Arc<KernelServer>, number: usize) -> io::Result<Join
     std::thread::Builder::new().name(format!("fuse-reader-{number}")).spawn(move || {
         let runtime = server.runtime.clone();
         let _inside = runtime.enter();
-        let result = if server.slots.is_some() { read_slots(&server) } else { read_private(&server) };
+        let result = if server.slots.is_some() { read_slots(&server, number) } else { read_private(&server, number) };
         server.reader_ended();
         if let Err(error) = &result {
             tracing::error!(%error, "reading requests");
@@ -46,9 +46,10 @@ pub(super) fn start(server: Arc<KernelServer>, number: usize) -> io::Result<Join
     })
 }
 
-fn read_private(server: &Arc<KernelServer>) -> io::Result<()> {
+fn read_private(server: &Arc<KernelServer>, number: usize) -> io::Result<()> {
     let mut buffer = Pinned::new(super::abi::REQUEST_BYTES)?;
     loop {
+        server.stand_by(number);
         let resuming = server.one_at_a_time();
         let n = match server.read(buffer.ready()?)? {
             Got::Bytes(n) => n,
@@ -75,9 +76,10 @@ pub(super) fn serve(server: &Arc<KernelServer>, job: Job, message: &KernelMessag
     }
 }
 
-fn read_slots(server: &Arc<KernelServer>) -> io::Result<()> {
+fn read_slots(server: &Arc<KernelServer>, number: usize) -> io::Result<()> {
     let Some(slots) = &server.slots else { return Ok(()) };
     loop {
+        server.stand_by(number);
         let Some(mut held) = slots.take(SLOT_PATIENCE)? else {
             if server.link.ended.load(Ordering::Acquire) || server.link.abandoned.load(Ordering::Acquire) {
                 return Ok(());
@@ -138,6 +140,7 @@ pub(super) fn admit<'a>(
         free(&mut held);
         return None;
     }
+    server.standby.note(header.pid, matches!(header.opcode, op::READ | op::WRITE));
     let mut rq = head(&message, again);
     rq.thread = if server.foreign_pids { 0 } else { rq.pid };
     let rq = Arc::new(rq);
@@ -188,6 +191,12 @@ fn owner(lock: &LockIn) -> LockFlags {
 }
 
 impl KernelServer {
+    fn stand_by(&self, reader: usize) {
+        if reader > 0 {
+            self.standby.wait();
+        }
+    }
+
     /// While the kernel may still send requests of an earlier process again, one thread at a time reads and registers.
     fn one_at_a_time(&self) -> Option<MutexGuard<'_, ()>> {
         if !self.resuming.load(Ordering::Acquire) {

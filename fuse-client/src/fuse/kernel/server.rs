@@ -8,6 +8,7 @@ use super::init::Negotiated;
 use super::locks::Locks;
 use super::reply::KernelLink;
 use super::slots::Slots;
+use super::standby::ReaderStandby;
 use crate::vfs::Vfs;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub(super) struct KernelServer {
     /// Requests of the earlier process are still to come: one thread at a time reads and registers.
     pub resuming: AtomicBool,
     pub resume: Mutex<()>,
+    pub standby: ReaderStandby,
     /// Threads that still read.
     pub readers_left: AtomicUsize,
     /// Cancelled when the last of them has ended.

@@ -124,6 +124,7 @@ pub fn serve(
         poisoned: CancellationToken::new(),
         is_poisoned: AtomicBool::new(false),
         resuming: AtomicBool::new(by_resend),
+        standby: Default::default(),
         resume: Mutex::new(()),
         readers_left: AtomicUsize::new(readers),
         ended: CancellationToken::new(),
