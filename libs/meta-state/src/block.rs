@@ -1,7 +1,10 @@
 //! Records of a tree that lie side by side, packed into one allocation ([`crate::store`]).
 
 use smallvec::SmallVec;
-use std::cmp::Ordering;
+use std::{
+    cmp::Ordering,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+};
 
 /// A key, put together again. All but those of extended attributes fit without an allocation.
 pub type Key = SmallVec<[u8; 64]>;
@@ -15,6 +18,18 @@ pub(crate) struct Block {
     /// Where each record begins in `data`.
     offsets: Vec<u32>,
     data: Vec<u8>,
+    finger: Finger,
+}
+
+/// Where the last search in a block ended. An operation accesses each of its records several times, and new inodes
+/// follow each other, so the next search starts there. It has no effect on any result.
+#[derive(Default)]
+struct Finger(AtomicU32);
+
+impl Clone for Finger {
+    fn clone(&self) -> Finger {
+        Finger(AtomicU32::new(self.0.load(Relaxed)))
+    }
 }
 
 fn common<'a>(a: &'a [u8], b: &[u8]) -> &'a [u8] {
@@ -34,7 +49,7 @@ impl Block {
         let prefix = ends.chain(also).reduce(common).unwrap_or_default();
         let bytes: usize = records.iter().map(|(key, value)| 2 + key.len() - prefix.len() + value.len()).sum();
         let (offsets, data) = (Vec::with_capacity(records.len()), Vec::with_capacity(prefix.len() + bytes));
-        let mut block = Block { changed, offsets, data };
+        let mut block = Block { changed, offsets, data, finger: Finger::default() };
         block.data.extend_from_slice(prefix);
         for (key, value) in records {
             block.insert(block.len(), key, value);
@@ -90,14 +105,21 @@ impl Block {
     pub fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let prefix = self.prefix();
         let Some(rest) = key.strip_prefix(prefix) else { return Err(if key < prefix { 0 } else { self.len() }) };
-        let (mut lo, mut hi) = (0, self.len());
+        let found = self.search(rest, self.finger.0.load(Relaxed) as usize);
+        self.finger.0.store(found.unwrap_or_else(|i| i) as u32, Relaxed);
+        found
+    }
+    /// Tries the record `near` and its neighbour, then bisects.
+    fn search(&self, rest: &[u8], near: usize) -> Result<usize, usize> {
+        let (mut lo, mut hi, mut probes) = (0, self.len(), 0);
         while lo < hi {
-            let mid = (lo + hi) / 2;
+            let mid = if probes < 2 { near.clamp(lo, hi - 1) } else { (lo + hi) / 2 };
             match compare(self.packed(mid).0, rest) {
                 Ordering::Less => lo = mid + 1,
                 Ordering::Greater => hi = mid,
                 Ordering::Equal => return Ok(mid),
             }
+            probes += 1;
         }
         Err(lo)
     }
@@ -171,5 +193,22 @@ impl Block {
         let mut entries = self.entries();
         entries.extend(next.entries());
         Block::of(&entries, None, self.changed.max(next.changed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_has_the_same_result_wherever_it_starts() {
+        for len in 0..9 {
+            let keys: Vec<u8> = (0..len).map(|i| 2 * i + 1).collect();
+            let records: Vec<(Key, &[u8])> = keys.iter().map(|key| (Key::from_slice(&[*key]), &[][..])).collect();
+            let block = Block::of(&records, Some(&[]), 0);
+            for (key, near) in (0..20).flat_map(|key| (0..12).map(move |near| (key, near))) {
+                assert_eq!(block.search(&[key], near), keys.binary_search(&key), "{key} of {len}, from {near}");
+            }
+        }
     }
 }
