@@ -37,7 +37,7 @@ pub(super) fn start(server: Arc<KernelServer>, number: usize) -> io::Result<Join
     std::thread::Builder::new().name(format!("fuse-reader-{number}")).spawn(move || {
         let runtime = server.runtime.clone();
         let _inside = runtime.enter();
-        let result = if server.slots.is_some() { read_slots(&server, number) } else { read_private(&server, number) };
+        let result = if server.slots.is_some() { read_slots(&server) } else { read_private(&server) };
         server.reader_ended();
         if let Err(error) = &result {
             tracing::error!(%error, "reading requests");
@@ -46,10 +46,10 @@ pub(super) fn start(server: Arc<KernelServer>, number: usize) -> io::Result<Join
     })
 }
 
-fn read_private(server: &Arc<KernelServer>, number: usize) -> io::Result<()> {
+fn read_private(server: &Arc<KernelServer>) -> io::Result<()> {
     let mut buffer = Pinned::new(super::abi::REQUEST_BYTES)?;
     loop {
-        server.stand_by(number);
+        server.standby.wait();
         let resuming = server.one_at_a_time();
         let n = match server.read(buffer.ready()?)? {
             Got::Bytes(n) => n,
@@ -76,10 +76,10 @@ pub(super) fn serve(server: &Arc<KernelServer>, job: Job, message: &KernelMessag
     }
 }
 
-fn read_slots(server: &Arc<KernelServer>, number: usize) -> io::Result<()> {
+fn read_slots(server: &Arc<KernelServer>) -> io::Result<()> {
     let Some(slots) = &server.slots else { return Ok(()) };
     loop {
-        server.stand_by(number);
+        server.standby.wait();
         let Some(mut held) = slots.take(SLOT_PATIENCE)? else {
             if server.link.ended.load(Ordering::Acquire) || server.link.abandoned.load(Ordering::Acquire) {
                 return Ok(());
@@ -140,7 +140,7 @@ pub(super) fn admit<'a>(
         free(&mut held);
         return None;
     }
-    server.standby.note(header.pid, matches!(header.opcode, op::READ | op::WRITE));
+    server.standby.note(header.pid, header.opcode);
     let mut rq = head(&message, again);
     rq.thread = if server.foreign_pids { 0 } else { rq.pid };
     let rq = Arc::new(rq);
@@ -191,12 +191,6 @@ fn owner(lock: &LockIn) -> LockFlags {
 }
 
 impl KernelServer {
-    fn stand_by(&self, reader: usize) {
-        if reader > 0 {
-            self.standby.wait();
-        }
-    }
-
     /// While the kernel may still send requests of an earlier process again, one thread at a time reads and registers.
     fn one_at_a_time(&self) -> Option<MutexGuard<'_, ()>> {
         if !self.resuming.load(Ordering::Acquire) {
@@ -207,7 +201,7 @@ impl KernelServer {
     }
 
     fn read(&self, buffer: &mut [u8]) -> io::Result<Got> {
-        match (&self.link.device).read(buffer) {
+        match self.standby.reading(|| (&self.link.device).read(buffer)) {
             Ok(0) => {
                 self.connection_ended();
                 Ok(Got::Ended)

@@ -1,6 +1,7 @@
-//! Keeps all readers but the first out of the kernel's queue while one thread makes one call after the other. The
-//! kernel wakes waiting readers in turn, so each request would go to another thread, often on a sleeping CPU.
+//! Keeps all readers but one out of the kernel's queue while one thread makes one call after the other. The kernel
+//! wakes waiting readers in turn, so each request would go to another thread, often on a sleeping CPU.
 
+use super::abi::op;
 use parking_lot::{Condvar, Mutex};
 use std::{
     sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
@@ -9,7 +10,7 @@ use std::{
 
 /// Requests of one thread in a row from which one reader is enough.
 const STREAK: u64 = 8;
-/// A reader stops standing by if no request was read for so long: the first one may be held up.
+/// A reader stops standing by if no request was read for so long: the active one may be held up.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// See the module.
@@ -17,17 +18,21 @@ const LOOK: Duration = Duration::from_millis(5);
 pub(super) struct ReaderStandby {
     caller: AtomicU32,
     streak: AtomicU64,
+    /// Readers that wait for the kernel.
+    reading: AtomicU32,
     sleeping: Mutex<()>,
     needed: Condvar,
 }
 
 impl ReaderStandby {
-    /// A request was read. `thread` 0 is the kernel itself. `moves_data`: others of its kind may come beside it.
-    pub(super) fn note(&self, thread: u32, moves_data: bool) {
-        if !moves_data && thread == 0 {
-            return;
+    /// A request was read. `thread` 0 is the kernel itself, or any thread of another PID namespace.
+    pub(super) fn note(&self, thread: u32, opcode: u32) {
+        if matches!(opcode, op::RELEASE | op::RELEASEDIR) {
+            return; // the kernel sends them after a close
         }
-        if !moves_data && self.caller.swap(thread, Relaxed) == thread {
+        // One thread may have several reads or writes in flight.
+        let is_serial = thread != 0 && !matches!(opcode, op::READ | op::WRITE);
+        if is_serial && self.caller.swap(thread, Relaxed) == thread {
             self.streak.fetch_add(1, Relaxed);
         } else if self.streak.swap(0, Relaxed) >= STREAK {
             let _sleeping = self.sleeping.lock();
@@ -35,11 +40,26 @@ impl ReaderStandby {
         }
     }
 
-    /// Returns when a further reader is of use.
+    /// Runs a read of the kernel's queue.
+    pub(super) fn reading<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.reading.fetch_add(1, Relaxed);
+        let result = read();
+        self.reading.fetch_sub(1, Relaxed);
+        result
+    }
+
+    /// Whether the next request needs no further reader. It does if all others are held up, or have ended.
+    fn is_covered(&self) -> bool {
+        self.streak.load(Relaxed) >= STREAK && self.reading.load(Relaxed) > 0
+    }
+
+    /// Returns when the calling reader is of use.
     pub(super) fn wait(&self) {
-        let mut seen = 0;
-        while self.streak.load(Relaxed) >= STREAK {
-            let mut sleeping = self.sleeping.lock();
+        if !self.is_covered() {
+            return;
+        }
+        let (mut sleeping, mut seen) = (self.sleeping.lock(), 0);
+        loop {
             let streak = self.streak.load(Relaxed);
             if streak < STREAK || streak == std::mem::replace(&mut seen, streak) {
                 return;
@@ -53,16 +73,28 @@ impl ReaderStandby {
 mod tests {
     use super::*;
 
+    fn after_a_streak() -> ReaderStandby {
+        let standby = ReaderStandby::default();
+        (0..=STREAK).for_each(|_| standby.note(7, op::UNLINK));
+        standby
+    }
+
     #[test]
-    fn readers_stand_by_only_for_one_thread_that_moves_no_data_and_return_when_nothing_is_read() {
-        let stands_by_after = |last: (u32, bool)| {
-            let standby = ReaderStandby::default();
-            (0..=STREAK).for_each(|_| standby.note(7, false));
-            standby.note(last.0, last.1);
-            standby.wait();
-            standby.streak.load(Relaxed) >= STREAK
+    fn readers_stand_by_only_for_one_thread_that_moves_no_data() {
+        let stands_by_after = |(thread, opcode)| {
+            let standby = after_a_streak();
+            standby.note(thread, opcode);
+            standby.reading(|| standby.is_covered())
         };
-        let lasts = [(7, false), (0, false), (8, false), (7, true), (0, true)];
+        let lasts = [(7, op::LOOKUP), (0, op::RELEASE), (8, op::LOOKUP), (0, op::LOOKUP), (7, op::WRITE)];
         assert_eq!(lasts.map(stands_by_after), [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn a_reader_takes_over_from_one_that_is_held_up() {
+        let standby = after_a_streak();
+        standby.reading(|| standby.wait()); // returns, since no request is read
+        standby.note(7, op::UNLINK);
+        assert!(!standby.is_covered(), "it would stand by again while no other reader reads");
     }
 }
