@@ -4,8 +4,6 @@
 mod out;
 
 mod address;
-#[cfg(target_os = "linux")]
-mod allocator;
 mod args;
 mod bench;
 mod cluster;

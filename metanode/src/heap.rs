@@ -22,8 +22,6 @@ impl Heap {
         let (mut next, begun) = (self.next_trim.lock(), Instant::now());
         if next.is_none_or(|next| next <= begun) {
             release_free_pages();
-            #[cfg(target_os = "linux")]
-            mimalloc::collect(true); // it has the small objects
             *next = Some(Instant::now() + REST_MAX.min(begun.elapsed() * REST_TIMES));
         }
     }
