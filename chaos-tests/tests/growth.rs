@@ -266,6 +266,33 @@ fn a_follower_with_less_memory_than_its_leader_stays_within_it() -> Result<()> {
     eventually(SOON, || f.more()).with_context(|| f.stack.status().unwrap_or_default())
 }
 
+#[test]
+fn a_change_of_all_inodes_makes_no_second_state() -> Result<()> {
+    let mut f = Filling::on(start(1, &[("FUSEFS_MEMORY", &MEMORY.to_string())])?, Layout::Deep)?;
+    while f.made.len() < 13_000 {
+        ensure!(f.more()?, "ENOSPC after {} links", f.made.len());
+    }
+    let readers = [f.stack.mount("work", &[])?, f.stack.mount("work", &[])?, f.stack.mount("work", &[])?];
+    let paths = |mount: usize| -> Vec<PathBuf> {
+        f.made.iter().map(|n| f.directory(f.stack.at(mount), *n).join(n.to_string())).collect()
+    };
+    for (n, reader) in readers.into_iter().enumerate() {
+        paths(reader).iter().skip(n).step_by(readers.len()).try_for_each(|path| fs::read_link(path).map(drop))?;
+    }
+    let written = paths(0);
+    // Each unmount sends its access times at once.
+    std::thread::scope(|threads| {
+        let stops: Vec<_> = f.stack.clients[1..].iter_mut().map(|reader| threads.spawn(|| reader.stop())).collect();
+        stops.into_iter().try_for_each(|stop| stop.join().expect("no panic"))
+    })?;
+    let is_read =
+        |path: &PathBuf| path.symlink_metadata().is_ok_and(|link| link.accessed().ok() > link.modified().ok());
+    let peak = peak_memory(&mut f.stack.servers.metanodes[0])?;
+    println!("it has had {} MiB", peak >> 20);
+    ensure!(peak <= MEMORY, "it has had {} MiB", peak >> 20);
+    eventually(SOON, || Ok(written.iter().step_by(101).all(is_read))).context("access times are lost")
+}
+
 /// Two mounts write directories with a file each below a quota, until some are in a partition that the volume gained.
 struct FarGrowth {
     stack: Stack,

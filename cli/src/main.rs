@@ -4,6 +4,8 @@
 mod out;
 
 mod address;
+#[cfg(target_os = "linux")]
+mod allocator;
 mod args;
 mod bench;
 mod cluster;

@@ -1,11 +1,10 @@
-//! Returns free heap pages to the kernel. glibc keeps them, each arena for its own threads, so without this the buffers
-//! of a backup or a replay would count against the node's memory for as long as it runs.
+//! Keeps free memory from counting against the node's limit. glibc holds on to it, each arena for its own threads.
 
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A trim locks each arena in turn, so the next one waits this many times as long as the last one took.
+/// A trim locks the heap, so the next one waits this many times as long as the last one took.
 const REST_TIMES: u32 = 100;
 /// But no longer than this: the process may have been paused during the last one.
 const REST_MAX: Duration = Duration::from_secs(30);
@@ -22,8 +21,21 @@ impl Heap {
         let (mut next, begun) = (self.next_trim.lock(), Instant::now());
         if next.is_none_or(|next| next <= begun) {
             release_free_pages();
+            #[cfg(target_os = "linux")]
+            mimalloc::collect(true); // it has the small objects
             *next = Some(Instant::now() + REST_MAX.min(begun.elapsed() * REST_TIMES));
         }
+    }
+}
+
+/// Makes all threads that start from now on allocate from one arena. A changed block is a copy that any thread may
+/// make. With an arena for each, a change of all files would move the state to another one and double the memory.
+#[cfg_attr(all(target_os = "linux", target_env = "gnu"), allow(unsafe_code))]
+pub fn use_one_arena() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if std::env::var_os("MALLOC_ARENA_MAX").is_none() {
+        // SAFETY: it takes no pointer, and sets a limit that glibc reads when a thread first allocates.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
     }
 }
 

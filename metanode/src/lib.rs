@@ -24,6 +24,7 @@ mod settings;
 mod staging;
 mod work;
 
+pub use heap::use_one_arena;
 pub use identity::{Identity, IdentityError};
 pub use image::read_image;
 pub use node::{Metanode, MetanodeComponents, NodeIdentity};

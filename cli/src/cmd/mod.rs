@@ -94,6 +94,9 @@ pub use umount_helper::{is_umount_helper, umount_helper};
 
 /// Executes the command line.
 pub fn run(cli: Cli) -> Result<ExitCode> {
+    if matches!(cli.command, CliCommand::Metanode(_)) {
+        fusefs_metanode::use_one_arena();
+    }
     let _held_back = crate::logging::start(&cli.log, cli.log_json);
     match cli.command {
         CliCommand::Bench(a) => bench::run(&a).map(done),

@@ -168,20 +168,28 @@ impl Atimes {
 
     /// Tells the cluster of everything that waits: 1 RPC for up to [`ATIMES_MAX`] inodes of a partition.
     pub(crate) async fn tell(&self) {
-        futures::future::join_all(self.batches().into_iter().map(|times| self.tell_batch(times))).await;
+        futures::future::join_all(self.by_range().into_values().map(|times| self.tell_range(times))).await;
         if self.some.load(Ordering::Acquire) {
             self.first.notify_one(); // some were read again meanwhile
         }
     }
 
     /// What waits, by partition: one has the inodes of a whole range.
-    fn batches(&self) -> Vec<Vec<ReadTime>> {
+    fn by_range(&self) -> BTreeMap<u64, Vec<ReadTime>> {
         let mut ranges: BTreeMap<u64, Vec<ReadTime>> = BTreeMap::new();
         for (ino, read) in self.waiting.lock().iter() {
             let change = self.inodes.own_version(*ino, read.change, read.before);
             ranges.entry(ino.0 / RANGE_INOS).or_default().push(ReadTime { ino: *ino, change, atime: read.atime });
         }
-        ranges.values().flat_map(|times| times.chunks(ATIMES_MAX)).map(<[ReadTime]>::to_vec).collect()
+        ranges
+    }
+
+    /// Neighbours go together, since they share blocks of the metanode's trees, and one batch follows the other.
+    async fn tell_range(&self, mut times: Vec<ReadTime>) {
+        times.sort_unstable_by_key(|time| time.ino);
+        for batch in times.chunks(ATIMES_MAX) {
+            self.tell_batch(batch.to_vec()).await;
+        }
     }
 
     async fn tell_batch(&self, times: Vec<ReadTime>) {

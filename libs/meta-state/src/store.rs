@@ -11,6 +11,8 @@ use std::{cell::Cell, hash::Hasher, iter::successors, marker::PhantomData, sync:
 thread_local! {
     /// Records that this thread has looked up, walked over or changed.
     static TOUCHED: Cell<u64> = const { Cell::new(0) };
+    /// Bytes of blocks that this thread has copied because a clone of their tree held them.
+    static COPIED: Cell<u64> = const { Cell::new(0) };
     /// Room for the key of a lookup, and the value of a change.
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
@@ -18,6 +20,19 @@ thread_local! {
 /// How many records this thread has touched so far: the work of a command, counted and not timed.
 pub(crate) fn touched() -> u64 {
     TOUCHED.get()
+}
+
+/// How many bytes of shared blocks this thread has copied so far. The originals stay until the last clone is dropped.
+pub fn copied_bytes() -> u64 {
+    COPIED.get()
+}
+
+/// A block that may be changed.
+fn unshared(block: &mut Arc<Block>) -> &mut Block {
+    if Arc::strong_count(block) > 1 {
+        COPIED.set(COPIED.get().wrapping_add(block.bytes() as u64));
+    }
+    Arc::make_mut(block)
 }
 
 fn touch() {
@@ -150,7 +165,7 @@ impl PackedTree {
     /// [`Tree::put`]; `see` gets the value that was there.
     fn put_seeing(&mut self, key: &[u8], value: &[u8], at: u64, see: impl FnOnce(&[u8])) -> bool {
         let Some((_, block)) = Self::block_of(&mut self.index, key) else { return false };
-        let block = Arc::make_mut(block);
+        let block = unshared(block);
         block.changed = block.changed.max(at);
         let found = block.find(key);
         match found {
@@ -174,7 +189,7 @@ impl PackedTree {
         // Looked at first: floor_mut would copy shared blocks for nothing.
         let Some(i) = self.index.floor(key).and_then(|(_, block)| block.find(key).ok()) else { return false };
         let Some((separator, block)) = self.index.floor_mut(key) else { return false };
-        let block = Arc::make_mut(block);
+        let block = unshared(block);
         see(block.value(i));
         block.remove(i);
         block.changed = block.changed.max(at);

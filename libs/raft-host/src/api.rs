@@ -43,6 +43,10 @@ pub trait Machine: Send + Sync + 'static {
     {
         None
     }
+    /// Bytes that its commands have copied so far, because a view or a frozen state held the originals.
+    fn copied_bytes(&self) -> u64 {
+        0
+    }
     /// Called after some commands, under the lock; what it returns runs as soon as readers see their effects. It is the
     /// place to wake tasks that look at the state: woken earlier, they would not see the effects yet.
     fn announce(&mut self) -> Option<Box<dyn FnOnce() + Send>> {
@@ -276,6 +280,8 @@ pub struct HostSettings {
     pub timers: Timers,
     /// Bytes of a log segment.
     pub segment_bytes: u64,
+    /// Bytes of applied entries that all replicas keep in memory for followers that lag.
+    pub cache_bytes: usize,
     /// A checkpoint is cut when this many log bytes would have to be replayed; that of a large state perhaps later.
     pub checkpoint_bytes: u64,
     /// Checkpoints are cut earlier while a restart would execute the commands of all groups for longer than this.
@@ -292,6 +298,9 @@ pub struct HostSettings {
     pub planted: ForTests<Planted>,
 }
 
+/// Default of [`HostSettings::cache_bytes`].
+pub(crate) const CACHE_BYTES: usize = 16 << 20;
+
 impl HostSettings {
     /// Defaults for one node.
     #[must_use]
@@ -301,6 +310,7 @@ impl HostSettings {
             node,
             timers: Timers::default(),
             segment_bytes: fusefs_types::limits::LOG_SEGMENT_BYTES,
+            cache_bytes: CACHE_BYTES,
             checkpoint_bytes: fusefs_types::limits::CHECKPOINT_LOG_BYTES,
             replay: REPLAY_MAX,
             index_entries: fusefs_types::limits::LOG_INDEX_ENTRIES,

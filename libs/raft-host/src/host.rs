@@ -115,7 +115,8 @@ fn open_disk(
                 return Err(HostError::Foreign(owner));
             }
             disk.sync_dir("")?;
-            Ok((found, Log::open(Arc::clone(disk), found.disk.0, settings.segment_bytes, false)?))
+            let log = Log::open(Arc::clone(disk), found.disk.0, settings.segment_bytes, false)?;
+            Ok((found, log.with_cache(settings.cache_bytes)))
         }
         Ok(None) => {
             let disk_id = DiskId(rng.next_u128());
@@ -123,7 +124,7 @@ fn open_disk(
             // The log first: a disk with a superblock always has a log.
             let log = Log::open(Arc::clone(disk), disk_id.0, settings.segment_bytes, true)?;
             made.write(disk.as_ref())?;
-            Ok((made, log))
+            Ok((made, log.with_cache(settings.cache_bytes)))
         }
     }
 }

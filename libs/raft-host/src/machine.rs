@@ -39,6 +39,9 @@ const VIEW_ENTRIES: usize = 16;
 /// After a slice that took longer they get one, too.
 const SLOW: Duration = Duration::from_millis(1);
 
+/// A view is given up when the commands have copied so many bytes: it would end up holding a second state.
+const VIEW_COPIED_MAX: u64 = 1 << 20;
+
 /// Entries of the log that a replica reads at once when it goes on alone.
 const REST_BYTES: usize = 8 << 20;
 
@@ -244,8 +247,9 @@ impl<M: Machine> Cell<M> {
         let mut tell: Vec<(Arc<dyn Waiters>, Vec<M::Reply>)> = Vec::new();
         let mut machine = self.machine.write();
         let (mut applied, mut membership) = self.last.lock().clone();
-        let mut commands = 0;
+        let (mut commands, copied_max) = (0, machine.copied_bytes().saturating_add(VIEW_COPIED_MAX));
         while commands < SLICE_COMMANDS
+            && machine.copied_bytes() <= copied_max
             && !entries.front().is_some_and(replay::is_deferred)
             && let Some(entry) = entries.pop_front()
         {
@@ -253,7 +257,7 @@ impl<M: Machine> Cell<M> {
                 EntryPayload::Blank => {}
                 EntryPayload::Membership(m) => membership = StoredMembership::new(Some(entry.log_id), m),
                 EntryPayload::Normal(batch) => {
-                    let replies = self.apply_batch(&mut machine, entry.log_id, &batch.payloads)?;
+                    let replies = self.apply_batch(&mut machine, entry.log_id, &batch.payloads, copied_max)?;
                     commands += replies.len();
                     tell.extend(batch.waiters.map(|w| (w, replies)));
                 }
@@ -280,7 +284,14 @@ impl<M: Machine> Cell<M> {
         Ok(())
     }
 
-    fn apply_batch(&self, machine: &mut M, id: LogId, payloads: &[Bytes]) -> Result<Vec<M::Reply>, StorageError> {
+    /// Beyond `copied_max` readers lose their view and wait. A newer one would show a part of an entry.
+    fn apply_batch(
+        &self,
+        machine: &mut M,
+        id: LogId,
+        payloads: &[Bytes],
+        copied_max: u64,
+    ) -> Result<Vec<M::Reply>, StorageError> {
         let mut replies = Vec::with_capacity(payloads.len());
         for (n, payload) in payloads.iter().enumerate() {
             let at = LogPos { term: id.leader_id.term, index: id.index, n: u32::try_from(n).unwrap_or(u32::MAX) };
@@ -290,6 +301,10 @@ impl<M: Machine> Cell<M> {
                     self.stop(&stop.0);
                     return Err(machine_error(stop));
                 }
+            }
+            if machine.copied_bytes() > copied_max {
+                let view = self.view.lock().take();
+                drop(view);
             }
         }
         Ok(replies)

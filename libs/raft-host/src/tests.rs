@@ -369,6 +369,8 @@ fn marks_of_a_replica_are_read_as_written() {
 #[derive(Clone)]
 struct Gated {
     count: u64,
+    /// Bytes that each command copies.
+    copies: u64,
     inside: Arc<Barrier>,
     go_on: Arc<Barrier>,
 }
@@ -383,6 +385,9 @@ impl Machine for Gated {
         }
         Ok(())
     }
+    fn copied_bytes(&self) -> u64 {
+        self.count * self.copies
+    }
     fn view(&self) -> Option<Gated> {
         Some(self.clone())
     }
@@ -394,33 +399,52 @@ impl Machine for Gated {
     }
 }
 
-/// After a restart all that the log holds is one batch.
-#[test]
-fn readers_do_not_wait_for_a_long_batch() {
+/// Applies 600 commands in entries of `per_entry`, and calls `within` during the 590th. Its second argument is the
+/// number of machines that exist.
+fn while_applying(copies: u64, per_entry: u64, within: impl FnOnce(&Arc<Cell<Gated>>, usize)) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _inside_of_it = runtime.enter();
     let (inside, go_on) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(Duration::ZERO));
     let log = Log::open(Arc::clone(&disk), 1, 1 << 20, true).unwrap();
-    let empty = Gated { count: 0, inside: Arc::clone(&inside), go_on: Arc::clone(&go_on) };
+    let empty = Gated { count: 0, copies, inside: Arc::clone(&inside), go_on: Arc::clone(&go_on) };
     let cell =
         Cell::load(spec(1), Arc::new(move |_| empty.clone()), disk, log, Problems::new(Arc::new(Still))).unwrap();
-    let entry = |index| {
-        let batch = crate::raft::Batch { payloads: vec![Bytes::from_static(b"x"); 30].into(), ..Default::default() };
+    let entry = move |index| {
+        let batch = crate::raft::Batch {
+            payloads: vec![Bytes::from_static(b"x"); per_entry as usize].into(),
+            ..Default::default()
+        };
         LogEntry { log_id: codec::log_id(1, index), payload: EntryPayload::Normal(batch) }
     };
     let mut machine = Sm(Arc::clone(&cell));
     let applying = std::thread::spawn(move || {
-        futures::executor::block_on(machine.apply((0..20).map(entry).collect::<Vec<_>>())).unwrap().len()
+        futures::executor::block_on(machine.apply((0..600 / per_entry).map(entry).collect::<Vec<_>>())).unwrap().len()
     });
     inside.wait();
-    let (tell, told) = std::sync::mpsc::channel();
-    let reading = Arc::clone(&cell);
-    std::thread::spawn(move || tell.send(reading.read(|m| m.count)));
-    let seen = told.recv_timeout(Duration::from_secs(20)).expect("a reader waits for the batch");
-    assert_eq!(seen, 540, "what whole slices did, and nothing of the one that runs");
+    within(&cell, Arc::strong_count(&inside) - 2); // without this function's, and that of the empty machine
     go_on.wait();
-    assert_eq!((applying.join().unwrap(), cell.read(|m| m.count)), (20, 600));
+    assert_eq!((applying.join().unwrap() as u64, cell.read(|m| m.count)), (600 / per_entry, 600));
+}
+
+fn read_at_once(cell: &Arc<Cell<Gated>>) -> u64 {
+    let ((tell, told), reading) = (std::sync::mpsc::channel(), Arc::clone(cell));
+    std::thread::spawn(move || tell.send(reading.read(|m| m.count)));
+    told.recv_timeout(Duration::from_secs(20)).expect("a reader waits for the batch")
+}
+
+/// After a restart all that the log holds is one batch.
+#[test]
+fn readers_do_not_wait_for_a_long_batch() {
+    while_applying(0, 30, |cell, _| {
+        assert_eq!(read_at_once(cell), 540, "what whole slices did, and nothing of the one that runs");
+    });
+}
+
+#[test]
+fn a_view_holds_no_more_than_a_megabyte_that_commands_have_replaced() {
+    while_applying(100 << 10, 1, |cell, machines| assert_eq!((machines, read_at_once(cell)), (2, 583)));
+    while_applying(100 << 10, 30, |_, machines| assert_eq!(machines, 1, "an entry is not cut, so its view goes"));
 }
 
 /// A group that shrank to one voter and was restarted: no other disk holds what it acknowledges.

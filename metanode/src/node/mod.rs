@@ -130,11 +130,17 @@ pub struct Metanode {
     stopping: tokio::sync::watch::Sender<bool>,
 }
 
+/// The cache of the log takes at most this part of the memory.
+const LOG_CACHE_PART: u64 = 128;
+
 fn host_settings(settings: &MetanodeSettings, identity: &NodeIdentity, timers: Timers) -> HostSettings {
     let mut raft = HostSettings::new(identity.cluster, identity.node);
     raft.timers = timers;
     raft.planted = settings.planted.raft.into();
     raft.segment_bytes = settings.log_segment_bytes;
+    if let Ok(part @ 1..) = usize::try_from(settings.memory / LOG_CACHE_PART) {
+        raft.cache_bytes = raft.cache_bytes.min(part);
+    }
     raft.checkpoint_bytes = settings.checkpoint_bytes;
     raft.move_bytes_per_s = settings.move_bytes_per_s;
     raft.load_patience = (!settings.data_dir.as_os_str().is_empty()).then_some(LOAD_PATIENCE);

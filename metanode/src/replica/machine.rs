@@ -9,6 +9,7 @@ use super::{
 use bytes::Bytes;
 use fusefs_meta_state::{
     Applied, CHANGES_LEVEL, CommandOutcome, Faults, InternalReply, Partition, PartitionConfig, Restoring,
+    store::copied_bytes,
 };
 use fusefs_raft_host::{Changes, Frozen, GroupSpec, LogPos, Machine, Stop};
 use fusefs_types::{
@@ -241,6 +242,8 @@ pub struct PartitionMachine {
     state: Result<MachineState, Stop>,
     shared: Arc<ReplicaShared>,
     news: News,
+    /// See [`Machine::copied_bytes`].
+    copied: u64,
 }
 
 #[derive(Clone)]
@@ -267,7 +270,7 @@ impl PartitionMachine {
         if let Ok(state) = &state {
             shared.sync(&state.partition);
         }
-        PartitionMachine { state, shared, news: News::default() }
+        PartitionMachine { state, shared, news: News::default(), copied: 0 }
     }
 
     /// Plants bugs, for tests of the tests.
@@ -388,7 +391,9 @@ impl Machine for PartitionMachine {
         let state = self.state.as_mut().map_err(|e| e.clone())?;
         let command = decode_command(payload)?;
         let at = fusefs_meta_state::LogPos { term: at.term, index: at.index, n: at.n };
+        let before = copied_bytes();
         let applied = state.partition.apply(at, &command);
+        self.copied += copied_bytes().wrapping_sub(before);
         state.index = at.index;
         if applied.outcome == CommandOutcome::UpgradeNeeded {
             return Err(Stop(upgrade(at.index)));
@@ -407,6 +412,10 @@ impl Machine for PartitionMachine {
 
     fn view(&self) -> Option<PartitionMachine> {
         Some(self.clone())
+    }
+
+    fn copied_bytes(&self) -> u64 {
+        self.copied
     }
 
     /// Also ends the sessions that are refused here: the lost commands may have ended them, the masters may have

@@ -14,7 +14,7 @@ mod slots;
 mod tests;
 
 use crate::{
-    api::{DiskHealth, HostError, LogStats},
+    api::{CACHE_BYTES, DiskHealth, HostError, LogStats},
     disk::{Disk, lost},
     hard_state::{HardState, ReplicaKey},
     raft::{LogEntry, LogId, Vote},
@@ -32,9 +32,6 @@ use tokio::{
 
 /// Applied entries that a replica keeps in memory for followers that lag; older ones are read back from their segment.
 const CACHE_BYTES_MAX: usize = 4 << 20;
-/// When the replicas of a disk keep more than this together, each keeps only its equal share of it. Idle replicas keep
-/// what they have, so all have at most twice as much.
-const CACHE_BYTES_SHARED: usize = 16 << 20;
 
 /// After so long without a sync nothing is known about the disk's speed.
 const SYNC_COUNTS: Duration = Duration::from_secs(5);
@@ -81,6 +78,9 @@ pub(crate) struct LogCore {
     aborted: bool,
     segments: Segments,
     cached_bytes: usize,
+    /// When the replicas keep more than this together, each keeps only its equal share of it. Idle replicas keep what
+    /// they have, so all have at most twice as much.
+    cache_limit: usize,
     stats: LogStats,
     /// When the batch that is being written was taken.
     busy: Option<Instant>,
@@ -129,6 +129,7 @@ impl Log {
             aborted: false,
             segments,
             cached_bytes: 0,
+            cache_limit: CACHE_BYTES,
             stats,
             busy: None,
             full: false,
@@ -152,6 +153,12 @@ impl Log {
         }
         commit::start(&shared)?;
         Ok(Log { shared: Arc::new(Users(shared)) })
+    }
+
+    /// See [`crate::HostSettings::cache_bytes`].
+    pub(crate) fn with_cache(self, bytes: usize) -> Log {
+        self.shared.inner.lock().cache_limit = bytes;
+        self
     }
 
     /// All replicas ever hosted here.

@@ -1,7 +1,7 @@
 //! What is kept in memory about one replica's part of the log.
 
 use super::{
-    CACHE_BYTES_MAX, CACHE_BYTES_SHARED, LogCore,
+    CACHE_BYTES_MAX, LogCore,
     format::{self, Mark},
     segments::Segments,
 };
@@ -258,9 +258,9 @@ impl LogCore {
 
     /// A replica has applied its entries up to `index`: those beyond its part of the cache leave memory.
     pub(crate) fn evict(&mut self, key: ReplicaKey, index: u64) {
-        let sharers = if self.cached_bytes > CACHE_BYTES_SHARED { self.groups.len().max(1) } else { 1 };
+        let sharers = if self.cached_bytes > self.cache_limit { self.groups.len().max(1) } else { 1 };
         let Some(group) = self.groups.get_mut(&key) else { return };
-        self.cached_bytes -= group.evict(index, self.flushed_lsn, CACHE_BYTES_MAX.min(CACHE_BYTES_SHARED / sharers));
+        self.cached_bytes -= group.evict(index, self.flushed_lsn, CACHE_BYTES_MAX.min(self.cache_limit / sharers));
     }
 }
 

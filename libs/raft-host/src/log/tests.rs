@@ -429,6 +429,10 @@ fn applied_entries_leave_memory_when_they_are_durable() {
         log.append(key(0), vec![entry(2, 5, payload(50))]).unwrap();
         let want: Vec<_> = (0..5).map(|index| (1, index, payload(index))).chain([(2, 5, payload(50))]).collect();
         assert!(image(&log)[&0].2 == want && cached() == 1);
+        let small = log.clone().with_cache(1 << 19);
+        small.flushed(small.append(key(0), [entry(2, 6, payload(6))]).unwrap()).await.unwrap();
+        small.applied(key(0), 6);
+        assert_eq!(cached(), 0);
     });
 }
 
