@@ -4,15 +4,15 @@
 //! answers from memory go out right there (a hand-over to another thread costs ten times the answer). What has to wait
 //! moves to the runtime, and the reader reads on.
 
-use super::convert::{Root, bytes, errno, file_type, head, no_inode, set_time};
+use super::convert::{Root, bytes, errno, file_type, head, linux_flags, no_inode, set_time, xattr_mode};
 use super::flags;
 use crate::vfs::{Change, Lookup, OpenAnswer, Request, Vfs};
 use bytes::Bytes;
 use fusefs_data_path::Deadline;
-use fusefs_types::{FsError, FsResult, ops::XattrMode};
+use fusefs_types::{FsError, FsResult};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo,
-    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, PollEvents, PollFlags, PollNotifier, RenameFlags,
+    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags,
     ReplyAttr, ReplyBmap, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyIoctl, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyWrite, ReplyXattr, TimeOrNow, WriteFlags,
 };
@@ -162,6 +162,7 @@ impl Filesystem for Adapter {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let (root, ino) = (self.root, self.root.ino(ino));
@@ -197,6 +198,7 @@ impl Filesystem for Adapter {
         mode: u32,
         _umask: u32, // the kernel has applied it
         rdev: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let (dir, name) = (self.root.ino(parent), bytes(name));
@@ -204,7 +206,16 @@ impl Filesystem for Adapter {
         self.run(rq, op, entry(self.root, reply));
     }
 
-    fn mkdir(&self, rq: &fuser::Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        rq: &fuser::Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
         let (dir, name) = (self.root.ino(parent), bytes(name));
         let op = |vfs: Arc<Vfs>, rq: Arc<Request>| async move { vfs.mkdir(&rq, dir, name, mode_bits(mode)).await };
         self.run(rq, op, entry(self.root, reply));
@@ -222,7 +233,15 @@ impl Filesystem for Adapter {
         self.run(rq, op, empty(reply));
     }
 
-    fn symlink(&self, rq: &fuser::Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        rq: &fuser::Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
         let (dir, name, target) = (self.root.ino(parent), bytes(name), bytes(target.as_os_str()));
         let op = |vfs: Arc<Vfs>, rq: Arc<Request>| async move { vfs.symlink(&rq, dir, name, target).await };
         self.run(rq, op, entry(self.root, reply));
@@ -236,6 +255,7 @@ impl Filesystem for Adapter {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let from = (self.root.ino(parent), bytes(name));
@@ -253,7 +273,7 @@ impl Filesystem for Adapter {
         self.run(rq, op, entry(self.root, reply));
     }
 
-    fn open(&self, rq: &fuser::Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, rq: &fuser::Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let ino = self.root.ino(ino);
         let op = |vfs: Arc<Vfs>, rq: Arc<Request>| async move { vfs.open(&rq, ino, flags.0).await };
         self.run(rq, op, move |r| match r {
@@ -423,14 +443,12 @@ impl Filesystem for Adapter {
         name: &OsStr,
         value: &[u8],
         flags: i32,
-        _position: u32,
+        position: u32,
         reply: ReplyEmpty,
     ) {
-        let mode = match flags {
-            0 => XattrMode::Any,
-            libc::XATTR_CREATE => XattrMode::Create,
-            libc::XATTR_REPLACE => XattrMode::Replace,
-            _ => return reply.error(Errno::EINVAL),
+        let mode = match xattr_mode(flags, position) {
+            Ok(mode) => mode,
+            Err(e) => return reply.error(errno(e)),
         };
         let (ino, name, value) = (self.root.ino(ino), bytes(name), Bytes::copy_from_slice(value));
         let op = |vfs: Arc<Vfs>, rq: Arc<Request>| async move { vfs.setxattr(&rq, ino, name, value, mode).await };
@@ -469,6 +487,8 @@ impl Filesystem for Adapter {
         mode: u32,
         _umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
         reply: ReplyCreate,
     ) {
         let (root, dir, name) = (self.root, self.root.ino(parent), bytes(name));
@@ -569,15 +589,4 @@ impl Filesystem for Adapter {
 
 fn os(name: &Bytes) -> &OsStr {
     std::os::unix::ffi::OsStrExt::from_bytes(&name[..])
-}
-
-#[cfg(target_os = "linux")]
-fn linux_flags(flags: RenameFlags) -> u32 {
-    flags.bits()
-}
-
-/// Other systems have other flags: none of them is known.
-#[cfg(not(target_os = "linux"))]
-fn linux_flags(flags: RenameFlags) -> u32 {
-    if flags.is_empty() { 0 } else { u32::MAX }
 }

@@ -2,8 +2,12 @@
 
 use crate::vfs::{EntryAnswer, Request};
 use bytes::Bytes;
-use fusefs_types::{Attr, FileKind, FsError, Ino, Time, ops::SetTime, users::MountUsers};
-use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
+use fusefs_types::{
+    Attr, FileKind, FsError, FsResult, Ino, Time,
+    ops::{SetTime, XattrMode},
+    users::MountUsers,
+};
+use fuser::{Errno, FileAttr, FileType, INodeNo, RenameFlags, TimeOrNow};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -124,15 +128,11 @@ pub(super) fn system_time(t: Time) -> SystemTime {
     if t.0 >= 0 { UNIX_EPOCH + ns } else { UNIX_EPOCH - ns }
 }
 
-/// A time that fuser decoded. It maps (sec, nsec) with sec < 0 to `epoch - (|sec| + nsec)`; the kernel means
-/// `epoch + sec + nsec`, so the fraction is taken to the other side again.
+/// A time that fuser decoded.
 pub(super) fn time_from_fuser(t: SystemTime) -> Time {
     match t.duration_since(UNIX_EPOCH) {
         Ok(d) => Time::join(i64::try_from(d.as_secs()).unwrap_or(i64::MAX), d.subsec_nanos()),
-        Err(e) => {
-            let d = e.duration();
-            Time::join(i64::try_from(d.as_secs()).map_or(i64::MIN, |s| -s), d.subsec_nanos())
-        }
+        Err(e) => Time(i64::try_from(e.duration().as_nanos()).map_or(i64::MIN, |ns| -ns)),
     }
 }
 
@@ -143,14 +143,38 @@ pub(super) fn set_time(t: TimeOrNow) -> SetTime {
     }
 }
 
+/// What the flags of setxattr ask for. macOS also passes options that its kernel has applied, and writes a resource
+/// fork in pieces. A later piece must not replace the whole.
+pub(super) fn xattr_mode(flags: i32, position: u32) -> FsResult<XattrMode> {
+    match flags & (libc::XATTR_CREATE | libc::XATTR_REPLACE) {
+        _ if position != 0 => Err(FsError::NotSupported),
+        0 => Ok(XattrMode::Any),
+        libc::XATTR_CREATE => Ok(XattrMode::Create),
+        libc::XATTR_REPLACE => Ok(XattrMode::Replace),
+        _ => Err(FsError::Invalid),
+    }
+}
+
+#[cfg(target_os = "linux")]
+pub(super) fn linux_flags(flags: RenameFlags) -> u32 {
+    flags.bits()
+}
+
+/// Other systems have other flags: none of them is known.
+#[cfg(not(target_os = "linux"))]
+pub(super) fn linux_flags(flags: RenameFlags) -> u32 {
+    if flags.is_empty() { 0 } else { u32::MAX }
+}
+
 pub(super) fn bytes(s: &OsStr) -> Bytes {
     Bytes::copy_from_slice(s.as_bytes())
 }
 
 /// The request's head as the vfs wants it.
 pub(super) fn head(rq: &fuser::Request) -> Request {
-    let unique = rq.unique().0;
-    let mut head = Request::new(unique & !RESEND, rq.uid(), rq.gid());
+    let unique = rq.request_id().0;
+    // Only ID-mapped mounts have requests without a caller, and this transport does not ask for them.
+    let mut head = Request::new(unique & !RESEND, rq.uid().unwrap_or(u32::MAX), rq.gid().unwrap_or(u32::MAX));
     head.resent = unique & RESEND != 0;
     head.pid = rq.pid();
     head
@@ -162,11 +186,18 @@ mod tests {
 
     #[test]
     fn times_before_the_epoch_survive_fuser() {
-        // What fuser makes of tv_sec = -2, tv_nsec = 800_000_000 (1.2 s before the epoch).
-        let decoded = UNIX_EPOCH - Duration::new(2, 800_000_000);
+        let decoded = UNIX_EPOCH - Duration::from_millis(1200);
         assert_eq!(time_from_fuser(decoded), Time(-1_200_000_000));
         assert_eq!(time_from_fuser(UNIX_EPOCH + Duration::new(3, 7)), Time(3_000_000_007));
         assert_eq!(system_time(Time(-1_200_000_000)), UNIX_EPOCH - Duration::from_millis(1200));
+    }
+
+    #[test]
+    fn other_options_of_setxattr_are_ignored_and_a_piece_of_a_resource_fork_is_refused() {
+        const NO_SECURITY: i32 = 8; // of macOS
+        assert_eq!(xattr_mode(libc::XATTR_CREATE | NO_SECURITY, 0), Ok(XattrMode::Create));
+        assert_eq!(xattr_mode(libc::XATTR_CREATE | libc::XATTR_REPLACE, 0), Err(FsError::Invalid));
+        assert_eq!(xattr_mode(0, 4096), Err(FsError::NotSupported));
     }
 
     #[test]

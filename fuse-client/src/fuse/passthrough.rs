@@ -6,7 +6,7 @@
 use super::flags;
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
-    LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
     ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, TimeOrNow, WriteFlags,
 };
 use parking_lot::Mutex;
@@ -232,6 +232,7 @@ impl Filesystem for Passthrough {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<fuser::BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let changed = self.change(ino, mode, (uid, gid), size, (atime, mtime));
@@ -243,11 +244,20 @@ impl Filesystem for Passthrough {
         answer!(reply, target, |t| reply.data(t.as_os_str().as_encoded_bytes()));
     }
 
-    fn mkdir(&self, rq: &fuser::Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _rq: &fuser::Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
         let made = self.child(parent, name).and_then(|p| {
             std::fs::create_dir(&p)?;
             std::fs::set_permissions(&p, std::fs::Permissions::from_mode(mode & 0o7777))?;
-            own(&p, rq)?;
+            own(&p, owner)?;
             self.learn(parent, name, &p)
         });
         answer!(reply, made, |attr| reply.entry(&TTL, &attr, Generation(0)));
@@ -261,10 +271,18 @@ impl Filesystem for Passthrough {
         answer!(reply, self.child(parent, name).and_then(std::fs::remove_dir), |()| reply.ok());
     }
 
-    fn symlink(&self, rq: &fuser::Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _rq: &fuser::Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
         let made = self.child(parent, name).and_then(|p| {
             std::os::unix::fs::symlink(target, &p)?;
-            own(&p, rq)?;
+            own(&p, owner)?;
             self.learn(parent, name, &p)
         });
         answer!(reply, made, |attr| reply.entry(&TTL, &attr, Generation(0)));
@@ -278,6 +296,7 @@ impl Filesystem for Passthrough {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !flags.is_empty() {
@@ -300,24 +319,26 @@ impl Filesystem for Passthrough {
         answer!(reply, made, |attr| reply.entry(&TTL, &attr, Generation(0)));
     }
 
-    fn open(&self, _rq: &fuser::Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _rq: &fuser::Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let file = self.path(ino.0).and_then(|p| options(flags.0).open(p));
         answer!(reply, file, |f| reply.opened(FileHandle(self.keep(f)), FopenFlags::FOPEN_KEEP_CACHE));
     }
 
     fn create(
         &self,
-        rq: &fuser::Request,
+        _rq: &fuser::Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         _umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
         let made = self.child(parent, name).and_then(|p| {
             let file = options(flags).write(true).create(true).mode(mode & 0o7777).open(&p)?;
-            own(&p, rq)?;
+            own(&p, owner)?;
             Ok((self.learn(parent, name, &p)?, self.keep(file)))
         });
         answer!(reply, made, |(attr, fh)| {
@@ -442,9 +463,9 @@ impl Filesystem for Passthrough {
 }
 
 /// Gives a new file to the caller, who may be another user when root serves the mount.
-fn own(path: &Path, rq: &fuser::Request) -> io::Result<()> {
-    if rq.uid() == 0 && rq.gid() == 0 {
+fn own(path: &Path, owner: Owner) -> io::Result<()> {
+    if owner.uid == 0 && owner.gid == 0 {
         return Ok(());
     }
-    std::os::unix::fs::lchown(path, Some(rq.uid()), Some(rq.gid()))
+    std::os::unix::fs::lchown(path, Some(owner.uid), Some(owner.gid))
 }
