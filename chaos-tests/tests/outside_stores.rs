@@ -2,12 +2,17 @@
 
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
+    replay::proxy::{GateMode, TcpGate},
     s3double::{ACCESS_KEY, BUCKET, Dialect, S3Double, SECRET_KEY},
-    stack::{program, scratch},
+    stack::{Stack, eventually, program, scratch},
 };
-use fusefs_data_path::{PutMode, object};
-use fusefs_local_cluster::{Child, free_ports};
-use std::{fs, process::Command, sync::atomic::Ordering::Relaxed};
+use fusefs_data_path::{
+    PutMode,
+    object::{self, probe::MARKER},
+};
+use fusefs_local_cluster::{Child, Shape, free_ports};
+use serde_json::Value;
+use std::{fs, io::Write, process::Command, sync::atomic::Ordering::Relaxed, time::Duration};
 use tokio::runtime::Runtime;
 
 /// A master with an environment of its own, and a store that it does not know yet.
@@ -16,7 +21,7 @@ struct Newcomer {
     master: Child,
     address: String,
     _dir: tempfile::TempDir,
-    _runtime: Runtime,
+    runtime: Runtime,
 }
 
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)];
@@ -41,7 +46,7 @@ impl Newcomer {
         let mut master = alone.iter().chain(env).fold(master, set);
         master.start()?;
         master.wait_http("/readyz")?;
-        Ok(Newcomer { s3, master, address, _dir: dir, _runtime: runtime })
+        Ok(Newcomer { s3, master, address, _dir: dir, runtime })
     }
 
     /// What the command says: an error if it fails.
@@ -106,6 +111,61 @@ fn a_profile_may_name_a_program_whose_failure_is_told() -> Result<()> {
     ensure!(refusal.to_string().contains("No such file"), "{refusal}");
     fs::write(&keys, format!(r#"{{"Version": 1, "AccessKeyId": "{ACCESS_KEY}", "SecretAccessKey": "{SECRET_KEY}"}}"#))?;
     new.add().map(drop)
+}
+
+#[test]
+fn an_address_is_corrected_only_if_it_leads_to_the_same_objects() -> Result<()> {
+    let new = Newcomer::start(None, &[KEYS[0], KEYS[1], ("FUSEFS_LEVEL_AFTER_MS", "0")])?;
+    new.add()?;
+    let set = |endpoint: &str, path: &str| new.store(&["set-address", "new", &format!("{endpoint}/{path}")]);
+    let refusal = |endpoint: &str, path: &str| set(endpoint, path).err().map(|e| e.to_string()).unwrap_or_default();
+    let copy = new.runtime.block_on(S3Double::memory())?;
+    ensure!(refusal(&copy.endpoint, BUCKET).contains("has no object"));
+    new.runtime
+        .block_on(async { copy.store().put(MARKER, new.s3.store().get(MARKER, None).await?, PutMode::Any).await })?;
+    ensure!(refusal(&copy.endpoint, BUCKET).contains("it is a copy"));
+    ensure!(refusal(&new.s3.endpoint, &format!("{BUCKET}/other")).contains("only its address can change"));
+    ensure!(new.store(&["show", "new"])?.contains(&new.s3.endpoint));
+    new.s3.faults(|faults| faults.down = true);
+    ensure!(set(&copy.endpoint, BUCKET)?.contains(&copy.endpoint));
+    Ok(())
+}
+
+#[test]
+fn mounts_and_metanodes_follow_a_store_to_its_new_address() -> Result<()> {
+    let mut direct = String::new();
+    let mut gate = None;
+    let env = [("FUSEFS_LEVEL_AFTER_MS", "0"), ("FUSEFS_OBJECT_GRACE_MS", "2000")];
+    let mut stack = Stack::start_behind(Shape { masters: 1, metanodes: 1 }, &env, |endpoint| {
+        direct = endpoint.trim_start_matches("http://").to_owned();
+        Ok(format!("http://{}", gate.insert(TcpGate::start(&direct)?).addr))
+    })?;
+    stack.fusefs(&["volume", "create", "work"])?;
+    // Each command that the test starts closes its copy of the open file.
+    let options = ["--no-protect", "--close-timeout", "1"];
+    let running = stack.mount_supervised("work", &options, &[]).map(|n| stack.at(n).to_owned())?;
+    let (old, new) = (vec![1; 1 << 20], vec![2; 1 << 20]);
+    fs::write(running.join("old"), &old)?;
+    drop(gate);
+    let mut open = fs::File::create(running.join("new"))?;
+    open.write_all(&new)?;
+
+    let far = TcpGate::start(&direct)?;
+    far.set(GateMode::Late(Duration::from_millis(25)));
+    let store = &serde_json::from_str::<Value>(&stack.fusefs(&["store", "list", "--json"])?)?[0];
+    let text = |key: &str| store[key].as_str().unwrap_or_default();
+    let url = format!("http://{}/{}/{}", far.addr, text("bucket"), text("prefix"));
+    stack.fusefs(&["store", "set-address", text("name"), &url])?;
+    stack.fusefs(&["upgrade", &running.to_string_lossy()])?;
+    open.sync_all()?;
+    let other = stack.mount("work", &[]).map(|n| stack.at(n).to_owned())?;
+    ensure!(fs::read(other.join("old"))? == old && fs::read(other.join("new"))? == new);
+
+    // Enough small files for a pack, which the metanode uploads.
+    let before = stack.objects()?.len();
+    (0..100).try_for_each(|n| fs::write(other.join(n.to_string()), [3; 100_000]))?;
+    eventually(Duration::from_secs(120), || Ok(stack.objects()?.len() > before))?;
+    stack.fusefs(&["fsck", "work"]).map(drop)
 }
 
 #[tokio::test]

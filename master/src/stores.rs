@@ -193,16 +193,24 @@ impl Stores {
         cluster: ClusterId,
         nonce: u64,
     ) -> Vec<ProbeCheck> {
-        let probing = async {
-            let mut checks = self.probe_now(store, cluster, nonce).await;
-            if let Some(sts) = sts {
-                let usable = probe::verdict(&checks).is_ok();
-                let untried = || no_volume_keys("not tried, as the store cannot be used".into());
-                checks.push(if usable { self.check_sts(store, sts, nonce).await } else { untried() });
-            }
-            checks
-        };
-        self.probes.get(store.id, probing).await
+        self.probes.get(store.id, self.probe_alone(store, sts, cluster, nonce)).await
+    }
+
+    /// A probe that is not shared, for an address that the store does not have yet.
+    pub(crate) async fn probe_alone(
+        &self,
+        store: &StoreRecord,
+        sts: Option<&StoreSts>,
+        cluster: ClusterId,
+        nonce: u64,
+    ) -> Vec<ProbeCheck> {
+        let mut checks = self.probe_now(store, cluster, nonce).await;
+        if let Some(sts) = sts {
+            let usable = probe::verdict(&checks).is_ok();
+            let untried = || no_volume_keys("not tried, as the store cannot be used".into());
+            checks.push(if usable { self.check_sts(store, sts, nonce).await } else { untried() });
+        }
+        checks
     }
 
     /// The region of a store that refuses the one in its record.

@@ -115,6 +115,25 @@ pub enum StoreCommand {
         #[command(flatten)]
         output: Output,
     },
+    /// Correct the address of a store.
+    ///
+    /// The new address must lead to the same objects, which is checked by the store's marker. Running mounts keep the
+    /// old one until `fusefs upgrade` restarts their clients.
+    SetAddress {
+        /// Name.
+        name: String,
+        /// Bucket URL with the same bucket and prefix.
+        url: String,
+        /// Use virtual-hosted addressing instead of path style.
+        #[arg(long)]
+        virtual_hosted: bool,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Output.
+        #[command(flatten)]
+        output: Output,
+    },
     /// Remove a store that no volume uses.
     ///
     /// Nothing in the bucket is deleted.

@@ -36,6 +36,10 @@ pub async fn run(command: StoreCommand) -> Result<()> {
             print_keys(&store);
             println!("mounts that are there now keep their keys until they are mounted again");
         }
+        StoreCommand::SetAddress { name, url, virtual_hosted, cluster, output } => {
+            let record = StoreRecord { name, path_style: !virtual_hosted, ..parse_new_url(&url)? };
+            print_one(&set_address(&ClusterClient::new(&cluster)?, record).await?, output.json)?;
+        }
         StoreCommand::List { cluster, output } => {
             let (stores, default) = all(&ClusterClient::new(&cluster)?).await?;
             if output.json {
@@ -89,6 +93,14 @@ pub(super) async fn add(cluster: &ClusterClient, record: StoreRecord, sts: Optio
     let Some(sts) = sts else { return Ok(store) };
     let keyed = set_keys(cluster, &store.name, Some(sts)).await;
     keyed.with_context(|| format!("store {} is added, and its mounts get other keys than were asked for", store.name))
+}
+
+async fn set_address(cluster: &ClusterClient, record: StoreRecord) -> Result<StoreRecord> {
+    let MasterReply::Store(store) = cluster.call(MasterCall::SetStoreAddress(record)).await? else {
+        bail!("unexpected answer")
+    };
+    eprintln!("running mounts keep the old address until: fusefs upgrade MOUNTPOINT");
+    Ok(store)
 }
 
 async fn set_keys(cluster: &ClusterClient, store: &str, sts: Option<StoreSts>) -> Result<StoreRecord> {

@@ -271,6 +271,8 @@ pub enum ClusterCommand {
     Backup(BackupCommand),
     /// Partitions that a volume gains.
     Growth(GrowthCommand),
+    /// A store has this record's endpoint, addressing style and probe.
+    SetStoreAddress(StoreRecord),
 }
 
 pack_struct!(RemoveStore { store, force });
@@ -331,6 +333,7 @@ pack_enum!(ClusterCommand {
     102 => SetSts((StoreId, Option<StoreSts>)),
     110 => Backup(BackupCommand),
     120 => Growth(GrowthCommand),
+    121 => SetStoreAddress(StoreRecord),
 });
 
 impl ClusterCommand {
@@ -359,6 +362,7 @@ impl ClusterCommand {
     pub fn level(&self) -> u32 {
         match self {
             ClusterCommand::Growth(_) => level::GROWTH,
+            ClusterCommand::SetStoreAddress(_) => level::STORE_ADDRESS,
             ClusterCommand::Backup(_) => level::POINTS,
             ClusterCommand::SetTrash(_) => level::TRASH,
             ClusterCommand::SetSts(_) => level::VOLUME_KEYS,

@@ -3,7 +3,7 @@
 //! the next one. Until then the masters can go back to the version before.
 
 /// Newest level of log commands that this binary knows.
-pub const LEVEL: u32 = 8;
+pub const LEVEL: u32 = 9;
 /// Level of a new cluster.
 pub const FIRST: u32 = 1;
 /// From this one on replicas move, and the snapshot has what belongs to it.
@@ -26,3 +26,5 @@ pub const VOLUME_KEYS: u32 = 6;
 pub const POINTS: u32 = 7;
 /// From this one on volumes gain partitions.
 pub const GROWTH: u32 = 8;
+/// From this one on the address of a store can change.
+pub const STORE_ADDRESS: u32 = 9;

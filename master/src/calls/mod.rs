@@ -39,6 +39,7 @@ impl Leading<'_> {
             MasterCall::ProbeStore(name) => self.probe_store(name).await,
             MasterCall::RemoveStore(name, force) => self.remove_store(name, *force, ask).await,
             MasterCall::SetDefaultStore(name) => self.set_default_store(name).await,
+            MasterCall::SetStoreAddress(store) => self.set_store_address(store).await,
             MasterCall::SetStoreSts(name, sts) => self.set_store_sts(name, sts.as_ref()).await,
             MasterCall::CreateVolume(spec) | MasterCall::CloneVolume(spec) => self.create_volume(spec, ask).await,
             MasterCall::GetVolume(name) => self.get_volume(name).await,

@@ -8,6 +8,7 @@ use fusefs_cluster_state::{
     ClusterCommand, ClusterOutcome, ClusterState, Reject, command::RemoveStore, level, record::Session, store_place,
     valid,
 };
+use fusefs_data_path::object::probe::check_address;
 use fusefs_types::{
     FsError, StoreId, VolumeId,
     auth::Principal,
@@ -103,6 +104,38 @@ impl Leading<'_> {
         self.commit(ClusterCommand::SetSts((store.id, sts.cloned()))).await?;
         self.commit(ClusterCommand::SetProbe((store.id, probe))).await?;
         self.store_reply(store.id)
+    }
+
+    /// Corrects where a store is reached. No object moves.
+    pub(super) async fn set_store_address(&self, asked: &StoreRecord) -> HaltResult<MasterReply> {
+        let _one = self.adding.lock().await;
+        self.barrier().await?;
+        self.raise_if_new().await;
+        let old = self.view(|s| named(s, &asked.name))?;
+        let mut new = StoreRecord { endpoint: asked.endpoint.clone(), path_style: asked.path_style, ..old.clone() };
+        valid::store(&new)?;
+        // A process with the old path would create that directory again, and write to it.
+        if old.kind != StoreKind::S3 {
+            return halt(FsError::Invalid, format!("store {} is no bucket; leave a link at its old path", old.name));
+        }
+        if (asked.kind, &asked.bucket, &asked.prefix) != (old.kind, &old.bucket, &old.prefix) {
+            let text = format!("store {} is {}; only its address can change", old.name, store_place(&old));
+            return halt(FsError::Invalid, text);
+        }
+        if let Some(name) = self.view(|s| s.store_at(&new).map(|other| other.name.clone())) {
+            return halt(FsError::Exists, format!("{} is the store {name}", store_place(&new)));
+        }
+        let (cluster, credentials) = (self.named().await?, self.stores.credentials(&old).await?);
+        if let Err(why) = check_address(&old, &new, &credentials, cluster, self.rng.next_u64()).await {
+            return halt(FsError::Invalid, format!("{} is not the store {}: {why}", store_place(&new), old.name));
+        }
+        let sts = self.view(|s| s.sts(old.id).cloned());
+        new.probe = self.stores.probe_alone(&new, sts.as_ref(), cluster, self.rng.next_u64()).await;
+        if let Some(refusal) = unusable(&new, &new.probe) {
+            return Err(refusal.into());
+        }
+        self.commit(ClusterCommand::SetStoreAddress(new)).await?;
+        self.store_reply(old.id)
     }
 
     fn store_reply(&self, id: StoreId) -> HaltResult<MasterReply> {

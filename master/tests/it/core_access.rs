@@ -35,6 +35,7 @@ const TABLE: &[(&str, &str)] = &[
     ("remove_store", "a"),
     ("set_default_store", "a"),
     ("set_store_sts", "a"),
+    ("set_store_address", "a"),
     ("create_volume", "a"),
     ("get_volume", "ao"),
     ("list_volumes", "aon"),

@@ -41,6 +41,7 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
         MasterCall::RemoveStore("st".into(), true),
         MasterCall::SetDefaultStore("st".into()),
         MasterCall::SetStoreSts("st".into(), None),
+        MasterCall::SetStoreAddress(memory_store("st")),
         MasterCall::CreateVolume(spec("evil")),
         MasterCall::GetVolume("vol".into()),
         MasterCall::ListVolumes,

@@ -31,11 +31,13 @@ pub(crate) struct VolumeStores {
     only: Option<Arc<dyn ObjectStore>>,
     /// When the masters were asked last whether this node's replicas may delete objects (boot ns), and their answer.
     counted: Mutex<BTreeMap<VolumeId, (u64, bool)>>,
+    /// Endpoint and addressing style at which the marker was checked last.
+    checked: Mutex<BTreeMap<VolumeId, (String, bool)>>,
 }
 
 impl VolumeStores {
     pub(crate) fn new(only: Option<Arc<dyn ObjectStore>>) -> VolumeStores {
-        VolumeStores { open: Mutex::default(), only, counted: Mutex::default() }
+        VolumeStores { open: Mutex::default(), only, counted: Mutex::default(), checked: Mutex::default() }
     }
 
     fn get(&self, volume: VolumeId) -> Option<Arc<dyn ObjectStore>> {
@@ -51,10 +53,19 @@ impl VolumeStores {
         self.open.lock().remove(&volume);
     }
 
+    /// Closes a store whose address may have changed: what is written must go where the marker was checked.
+    fn follow(&self, volume: VolumeId, record: &StoreRecord) {
+        let address = (record.endpoint.clone(), record.path_style);
+        if self.checked.lock().insert(volume, address.clone()) != Some(address) {
+            self.close(volume);
+        }
+    }
+
     /// Forgets all other volumes.
     pub(crate) fn keep(&self, volumes: &BTreeSet<VolumeId>) {
         self.open.lock().retain(|volume, _| volumes.contains(volume));
         self.counted.lock().retain(|volume, _| volumes.contains(volume));
+        self.checked.lock().retain(|volume, _| volumes.contains(volume));
     }
 }
 
@@ -119,6 +130,7 @@ impl Metanode {
         if record.kind == StoreKind::Memory {
             return Ok(());
         }
+        self.stores.follow(volume, &record);
         let whole = record.whole(record.part().unwrap_or(volume));
         let owner = async { read_marker(&*open_prefix(&whole, &secrets)?).await };
         match owner.await {

@@ -105,6 +105,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::SetTrash(v, s) => Call::SetTrash(pb::SetTrash { volume: v.clone(), seconds: *s }),
         MasterCall::Overview => Call::Overview(pb::Empty {}),
         MasterCall::SetStoreSts(store, sts) => Call::SetStoreSts(set_store_sts(store, sts.clone())),
+        MasterCall::SetStoreAddress(s) => Call::SetStoreAddress(store_record(s)),
         MasterCall::CreateSnapshot(v, name, now) => Call::CreateSnapshot(backup::create_snapshot(v, name, *now)),
         MasterCall::DeleteSnapshot(name) => Call::DeleteSnapshot(name.clone()),
         MasterCall::ListBackups => Call::ListBackups(pb::Empty {}),
@@ -191,6 +192,7 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
             let sts = s.sts.map(|sts| FsResult::Ok(StoreSts { endpoint: text(sts.endpoint)?, role: text(sts.role)? }));
             MasterCall::SetStoreSts(text(s.store)?, sts.transpose()?)
         }
+        Call::SetStoreAddress(s) => MasterCall::SetStoreAddress(from_store_record(s)?),
         Call::CreateSnapshot(s) => MasterCall::CreateSnapshot(text(s.volume)?, text(s.name)?, s.now),
         Call::DeleteSnapshot(name) => MasterCall::DeleteSnapshot(text(name)?),
         Call::ListBackups(_) => MasterCall::ListBackups,

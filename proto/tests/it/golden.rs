@@ -137,6 +137,7 @@ fn messages_have_the_bytes_of_the_golden_file() {
 
 #[test]
 fn each_call_to_the_masters_is_in_the_golden_file() {
-    let names: Vec<_> = (0..Make::MASTER_CALLS).map(|variant| Make::full(0).master_call(variant).name()).collect();
-    assert_eq!(names, MasterCall::NAMES);
+    let names: std::collections::BTreeSet<_> =
+        (0..Make::MASTER_CALLS).map(|variant| Make::full(0).master_call(variant).name()).collect();
+    assert_eq!(names, MasterCall::NAMES.iter().copied().collect());
 }

@@ -30,6 +30,7 @@ impl ClusterState {
             ClusterCommand::RegisterNode(node) => self.register_node(node),
             ClusterCommand::ReserveStore => self.reserve_store(),
             ClusterCommand::AddStore(store) => self.add_store(store),
+            ClusterCommand::SetStoreAddress(store) => self.set_store_address(store),
             ClusterCommand::SetProbe((store, probe)) => self.set_probe(*store, probe),
             ClusterCommand::RemoveStore(c) => self.remove_store(c),
             ClusterCommand::SetDefaultStore(store) => self.set_default_store(*store),

@@ -97,6 +97,15 @@ impl ClusterState {
         }
     }
 
+    pub(super) fn set_store_address(&mut self, new: &StoreRecord) -> Applied {
+        valid::store(new)?;
+        let Some(store) = self.stores.get_mut(&new.id) else {
+            return reject(FsError::NotFound, format!("no store number {}", new.id));
+        };
+        (store.endpoint, store.path_style, store.probe) = (new.endpoint.clone(), new.path_style, new.probe.clone());
+        Ok(ClusterOutcome::Ok)
+    }
+
     pub(super) fn set_sts(&mut self, store: StoreId, sts: Option<&StoreSts>) -> Applied {
         if store.0 == 0 || store.0 >= self.next_store {
             return reject(FsError::NotFound, format!("no store number {store}"));

@@ -229,6 +229,32 @@ pub async fn read_ownership(store: &dyn ObjectStore) -> Result<Option<(ClusterId
     found.ok_or_else(|| StoreError::Refused(format!("the object {MARKER} is not a fusefs marker")))
 }
 
+/// Checks that a store's new address leads to the same objects: it has the cluster's marker. A copy has that too, so an
+/// object that the old address accepts must also appear at the new one.
+pub async fn check_address(
+    old: &StoreRecord,
+    new: &StoreRecord,
+    credentials: &StoreCredentials,
+    cluster: ClusterId,
+    nonce: u64,
+) -> Result<(), String> {
+    let there = open_prefix(new, credentials).map_err(|e| e.to_string())?;
+    match read_marker(there.as_ref()).await.map_err(|e| e.to_string())? {
+        Some(owner) if owner == cluster => {}
+        Some(owner) => return Err(format!("its marker names the cluster {owner}")),
+        None => return Err(format!("it has no object {MARKER}")),
+    }
+    let Ok(here) = open_prefix(old, credentials) else { return Ok(()) };
+    let key = format!("fusefs-probe/{nonce:016x}/a");
+    let is_ours = read_marker(here.as_ref()).await.is_ok_and(|owner| owner == Some(cluster));
+    if !is_ours || retry_once(|| here.put(&key, "address".into(), PutMode::Any)).await.is_err() {
+        return Ok(());
+    }
+    let seen = retry_once(|| there.get(&key, None)).await;
+    let _ = here.delete(&[key]).await; // a leftover of a few bytes does no harm
+    seen.map(drop).map_err(|e| format!("it is a copy, and the old address still takes writes; stop that first ({e})"))
+}
+
 /// Takes the prefix from the cluster that owns it, for a restore.
 pub async fn take_marker(store: &dyn ObjectStore, cluster: ClusterId, generation: u64) -> Result<(), StoreError> {
     let body = format!("fusefs marker 1\ncluster {cluster}\ngeneration {generation}\n");

@@ -199,6 +199,9 @@ master_calls! {
     /// Says where mounts of a store get keys that open only their volume; None = they get the store's own. Invalid: no
     /// such keys can be had there.
     SetStoreSts(String, Option<StoreSts>) { name: "set_store_sts", is: Slow }
+    /// Gives the store of that name the record's endpoint and addressing style. Invalid: bucket or prefix differ, or
+    /// the store is not found there.
+    SetStoreAddress(StoreRecord) { name: "set_store_address", is: Slow }
     /// For how many seconds a volume keeps what is removed; 0 = it gives up what it has kept.
     SetTrash(String, u64) { name: "set_trash", is: Slow }
     /// Takes a snapshot (volume, name), and waits until it is in the store. Unless the flag is set, mounts first get
@@ -255,7 +258,7 @@ pub enum MasterReply {
     Registered(ClusterId),
     /// Info.
     Info(ClusterInfo),
-    /// AddStore, ProbeStore, SetStoreSts.
+    /// AddStore, ProbeStore, SetStoreSts, SetStoreAddress.
     Store(StoreRecord),
     /// ListStores: all of them, and the one for new volumes that name none (0 = there is none).
     Stores(Vec<StoreRecord>, StoreId),

@@ -55,6 +55,7 @@ impl MasterCall {
             | MasterCall::RemoveStore(..)
             | MasterCall::SetDefaultStore(_)
             | MasterCall::SetStoreSts(..)
+            | MasterCall::SetStoreAddress(_)
             | MasterCall::CreateVolume(_)
             | MasterCall::DeleteVolume(..)
             | MasterCall::SetTrash(..)

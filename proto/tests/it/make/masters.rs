@@ -170,7 +170,8 @@ impl Make {
             44 => MasterCall::Overview,
             45 => MasterCall::SetStoreSts(self.text(), self.maybe(|m| StoreSts { endpoint: m.text(), role: m.text() })),
             46 => MasterCall::SetTrash(self.text(), self.u64()),
-            54.. => MasterCall::SetPartitions(self.text(), self.u32()),
+            54 => MasterCall::SetPartitions(self.text(), self.u32()),
+            55.. => MasterCall::SetStoreAddress(self.store()),
             later => self.backup_call(later - 47),
         }
     }
