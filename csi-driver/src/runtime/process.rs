@@ -36,7 +36,18 @@ use tokio::{
 };
 
 /// Variables that a mount's processes get from the plugin.
-const ENVIRONMENT: &[&str] = &["PATH", "FUSEFS_LOG", "FUSEFS_LOG_JSON", "RUST_BACKTRACE"];
+const ENVIRONMENT: &[&str] = &[
+    "PATH",
+    "FUSEFS_LOG",
+    "FUSEFS_LOG_JSON",
+    "RUST_BACKTRACE",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "http_proxy",
+    "https_proxy",
+    "no_proxy",
+];
 /// What a failed command may say in a fault.
 const MESSAGE_BYTES_MAX: usize = 1024;
 /// What is read of a command's messages at once.
