@@ -40,6 +40,7 @@ mod s3double;
 mod small_files;
 mod soak;
 mod strangers;
+mod subdirectory;
 mod supervise;
 mod terminal;
 mod tls;

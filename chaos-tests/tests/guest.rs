@@ -18,6 +18,11 @@ fn the_nfs_client_runs_git_tar_and_fsx_and_survives_kills_of_the_server() -> Res
 }
 
 #[test]
+fn autofs_mounts_direct_and_indirect_maps_and_mount_remounts() -> Result<()> {
+    in_guest("autofs.sh")
+}
+
+#[test]
 fn a_fuse_mount_survives_kills_of_its_client() -> Result<()> {
     in_guest("fuse.sh")
 }

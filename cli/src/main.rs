@@ -78,6 +78,12 @@ fn exit_code(ended: Result<ExitCode>, helper: bool) -> ExitCode {
 
 /// Under the name `mount.fusefs` the arguments come from mount(8).
 fn execute(args: &[OsString], helper: bool) -> Result<ExitCode> {
+    if helper && cmd::is_remount(args) {
+        #[cfg(target_os = "linux")]
+        return cmd::remount(&cmd::from_mount_helper(args)?, cmd::is_dry_run(args)).map(|()| ExitCode::SUCCESS);
+        #[cfg(not(target_os = "linux"))]
+        anyhow::bail!("a remount needs Linux");
+    }
     let command = if helper { args::read(&cmd::from_mount_helper(args)?) } else { args::read(args) };
     command?.filter(|_| !(helper && cmd::is_dry_run(args))).map_or(Ok(ExitCode::SUCCESS), cmd::run)
 }

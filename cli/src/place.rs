@@ -2,6 +2,8 @@
 
 use anyhow::{Context, Result, bail};
 use fusefs_mount_host::{
+    control,
+    items::names,
     point::{SUBTYPE, mountinfo},
     sys,
 };
@@ -21,7 +23,7 @@ pub struct Place {
     pub volume: String,
     /// Directory of the volume that is mounted; empty = all of it.
     pub part: String,
-    /// Inode. [`Ino::ROOT`] is the mounted directory.
+    /// Inode. [`Ino::ROOT`] is the mounted directory, where only `part` tells which that is.
     pub ino: Ino,
 }
 
@@ -36,7 +38,15 @@ pub fn find(path: &Path) -> Result<Place> {
     };
     let source = line.source.trim_start_matches("fusefs#");
     let (volume, part) = source.split_once('/').unwrap_or((source, ""));
-    Ok(Place { point: line.point.clone(), volume: volume.into(), part: part.into(), ino: inode(path, &found) })
+    let mut ino = inode(path, &found);
+    // The mounted directory may have been renamed.
+    if ino == Ino::ROOT
+        && !part.is_empty()
+        && let Some(Ok(root)) = control::item(&line.point, names::ROOT).map(<[u8; 8]>::try_from)
+    {
+        ino = Ino(u64::from_le_bytes(root));
+    }
+    Ok(Place { point: line.point.clone(), volume: volume.into(), part: part.into(), ino })
 }
 
 /// The same for commands that ask the servers about it: first the mount tells the path's partition of the changes that

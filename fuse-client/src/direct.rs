@@ -50,17 +50,14 @@ impl DirectClient {
     /// Opens a session and mounts through FUSE. Must be called inside a multi-threaded tokio runtime.
     #[cfg(any(target_os = "linux", feature = "macfuse"))]
     pub async fn mount(settings: &ClientSettings, components: Components) -> Result<DirectClient, ClientError> {
-        use crate::{fuse::mount, session::connect};
+        use crate::{
+            alone::{MountStart, connect},
+            fuse::mount,
+            session::Attach,
+        };
         use fusefs_mount_host::point::MountError;
-        let (meta, vfs) = connect(settings, components.clone()).await?;
-        #[cfg(target_os = "linux")]
-        {
-            use crate::client::left::{mark, write_left};
-            if let Err(e) = write_left(None, mark(meta.grant()), settings, &components).await {
-                let _ = meta.close(0).await; // as below
-                return Err(e);
-            }
-        }
+        let (meta, vfs) =
+            connect(settings, &components, Attach::first(settings, &components), MountStart::Fresh).await?;
         let runtime = tokio::runtime::Handle::current();
         let (mount_settings, fs) = (settings.mount.clone(), vfs.clone());
         let mounting = tokio::task::spawn_blocking(move || mount(&mount_settings, fs, runtime)).await;

@@ -16,6 +16,7 @@ macro_rules! eprintln {
     }};
 }
 
+mod alone;
 #[cfg(target_os = "linux")]
 pub mod client;
 pub mod delegations;
@@ -27,6 +28,7 @@ mod nfs;
 pub mod root;
 pub mod session;
 mod store_keys;
+pub mod subdirectory;
 pub mod times;
 pub mod vfs;
 

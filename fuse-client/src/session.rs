@@ -4,6 +4,7 @@ use crate::{
     Meta, Vfs, VfsSettings,
     delegations::{DelegationParts, Delegations},
     store_keys::open_store,
+    subdirectory::{self, NoDirectory},
     vfs::{AtimePolicy, VfsParts, handle::OpenTable},
 };
 use fusefs_data_path::{
@@ -13,7 +14,7 @@ use fusefs_data_path::{
 use fusefs_meta_client::{Components, MetaClient, MetaSettings};
 use fusefs_mount_host::point::{MountError, MountSettings};
 use fusefs_types::{
-    Clock, SessionId, Token,
+    Clock, Ino, SessionId, Token,
     auth::CredentialSource,
     cluster::{MasterRefusal, SessionRequest, StoreKind, StoreRecord},
     ids::{Incarnation, MountId},
@@ -31,7 +32,7 @@ pub struct ClientSettings {
     pub masters: Vec<String>,
     /// Cluster token or mount token; empty without one.
     pub credential: CredentialSource,
-    /// Volume name.
+    /// Volume name, or `VOLUME/DIR`.
     pub volume: String,
     /// Attach generation that an orchestrator gave this node; 0 = none.
     pub attach: u64,
@@ -60,6 +61,9 @@ pub enum ClientError {
     /// The volume's object store cannot be used by this build or machine.
     #[error("object store of the volume: {0}")]
     Store(#[from] StoreError),
+    /// The directory of `VOLUME/DIR`.
+    #[error(transparent)]
+    Directory(#[from] NoDirectory),
     /// The mount itself.
     #[error(transparent)]
     Mount(#[from] MountError),
@@ -85,14 +89,21 @@ pub struct Attach {
     pub token: Token,
 }
 
-/// Session and vfs without a kernel mount: a new session. Must be called inside a tokio runtime.
+impl Attach {
+    /// A new session of a new mount.
+    pub(crate) fn first(settings: &ClientSettings, components: &Components) -> Attach {
+        let token = Token { attach: settings.attach, incarnation: Incarnation(1) };
+        Attach { mount: MountId(components.rng.next_u128()), session: SessionId(0), token }
+    }
+}
+
+/// Session and vfs of a whole volume without a kernel mount: a new session. Needs a tokio runtime.
 pub async fn connect(
     settings: &ClientSettings,
     components: Components,
 ) -> Result<(Arc<MetaClient>, Arc<Vfs>), ClientError> {
-    let mount = MountId(components.rng.next_u128());
-    let token = Token { attach: settings.attach, incarnation: Incarnation(1) };
-    connect_as(settings, components, Attach { mount, session: SessionId(0), token }).await
+    let attach = Attach::first(settings, &components);
+    connect_as(settings, components, attach).await
 }
 
 /// As [`connect`], for the session that `attach` names.
@@ -128,7 +139,7 @@ fn session_request(settings: &ClientSettings, attach: Attach) -> (MetaSettings, 
     let mut meta_settings = MetaSettings::showing(settings.masters.clone(), settings.credential.clone());
     meta_settings.io_timeout = settings.mount.io_timeout;
     let request = SessionRequest {
-        volume: settings.volume.clone(),
+        volume: subdirectory::split(&settings.volume).0.to_owned(),
         mount: attach.mount,
         session: attach.session,
         token: attach.token,
@@ -170,6 +181,8 @@ pub(crate) struct Kept {
     pub handles: OpenTable,
     /// Journal; its lock is held and its incarnation begun. None = writes are acknowledged from memory.
     pub journal: Option<JournalSettings>,
+    /// The mounted directory. None = the volume's root.
+    pub root: Option<Ino>,
 }
 
 /// Refuses a directory as object store in which this user cannot write: every write would fail when the client uploads
@@ -273,7 +286,8 @@ fn vfs_parts(
     attach: Attach,
     kept: Kept,
 ) -> Result<VfsParts, ClientError> {
-    let (vfs_settings, store, data) = granted(settings, meta, &clock, attach)?;
+    let (mut vfs_settings, store, data) = granted(settings, meta, &clock, attach)?;
+    vfs_settings.root = kept.root.unwrap_or(vfs_settings.root);
     let (session, incarnation) = (meta.grant().session, meta.grant().token.incarnation);
     let journal = kept.journal.map(|journal| Replay::read(journal, session)).transpose()?;
     let (open, meta) = (kept.handles, meta.clone());

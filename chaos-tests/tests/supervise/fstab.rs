@@ -71,6 +71,32 @@ fn a_dry_run_mounts_nothing_and_a_source_that_became_a_path_is_mounted() -> Resu
     all.stack.fusefs(&["umount", point.to_str().context("path")?]).map(drop)
 }
 
+#[test]
+fn a_remount_changes_what_the_kernel_enforces_and_refuses_the_rest() -> Result<()> {
+    let mut all = Remounts::start(&["listed"])?;
+    let (point, other) = (all.point("m")?, all.point("other")?);
+    let error = |point: &Path| fs::write(point.join("file"), "new").err().and_then(|e| e.raw_os_error());
+    let refusal =
+        |point: &Path, options: &str| from_fstab(&all, point, options).map(|(done, said)| (!done).then_some(said));
+    ensure!(refusal(&point, "remount")?.is_some_and(|said| said.contains("no volume is mounted")));
+    ensure!(refusal(&point, "cache_mib=64")?.is_none() && refusal(&other, "ro")?.is_none());
+    let open = fs::File::create(point.join("open"))?;
+    ensure!(refusal(&point, "remount,ro")?.is_some_and(|said| said.contains("busy")));
+    drop(open);
+    ensure!(run_helper(&all, &["-f", "listed"], &point, "remount,ro")?.0 && error(&point).is_none());
+    ensure!(refusal(&point, "remount,ro,noexec,cache_mib=64")?.is_none() && error(&point) == Some(libc::EROFS));
+    let options = mountinfo::at(&mountinfo::read()?, &point).context("not mounted")?.options.clone();
+    ensure!(options.starts_with("ro,nosuid,nodev,noexec"), "{options}");
+    for option in ["cache_mib=32", "sync", "exact_names"] {
+        let said = refusal(&point, &format!("remount,rw,{option}"))?.context(option)?;
+        ensure!(said.contains("mount it again") && error(&point) == Some(libc::EROFS), "{said}");
+    }
+    ensure!(refusal(&point, "remount,rw")?.is_none() && error(&point).is_none());
+    ensure!(fs::read(other.join("file"))? == b"new");
+    ensure!(refusal(&other, "remount,rw")?.is_some_and(|said| said.contains("first mounted read-only")));
+    [point, other].iter().try_for_each(|point| all.stack.fusefs(&["umount", &point.to_string_lossy()]).map(drop))
+}
+
 /// The directory underneath is unwritable only while a volume is, or should be, mounted there.
 #[test]
 fn a_mount_point_is_usable_after_every_end_of_a_mount() -> Result<()> {

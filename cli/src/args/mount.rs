@@ -241,7 +241,7 @@ pub enum CloseArg {
 #[derive(Debug, Clone, Default, Args, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MountArgs {
-    /// Volume name.
+    /// Volume name, or VOLUME/DIRECTORY for a subdirectory.
     pub volume: String,
     /// Mount point.
     pub mountpoint: PathBuf,

@@ -6,6 +6,11 @@ use crate::misuse::Misuse;
 use anyhow::{Result, bail};
 use std::{ffi::OsString, path::Path};
 
+/// The second one is for the remount of a mount that is not in fstab: mount(8) then takes the kernel's type.
+const NAMES: &[&str] = &["mount.fusefs", "mount.fuse.fusefs"];
+const REMOUNT: &str = "remount";
+/// What the kernel shows of a FUSE mount. mount(8) passes it back in a remount.
+const SHOWN: &[&str] = &["user_id=", "group_id="];
 /// Options that mount(8) and fstab use for themselves. Permissions are always checked. Options that restrict the
 /// mount are in [`KernelOptions`].
 const IGNORED: &[&str] = &["_netdev", "auto", "noauto", "nouser", "defaults", "nofail", "default_permissions"];
@@ -49,7 +54,13 @@ const FLAGS: &[&str] = &[
 
 /// Whether mount(8) has started this program.
 pub fn is_mount_helper(args: &[OsString]) -> bool {
-    args.first().is_some_and(|name| name.to_string_lossy().rsplit('/').next() == Some("mount.fusefs"))
+    let name = args.first().and_then(|path| Path::new(path).file_name());
+    name.is_some_and(|name| NAMES.iter().any(|known| name == *known))
+}
+
+/// Whether mount(8) asks to change a mount that exists.
+pub fn is_remount(args: &[OsString]) -> bool {
+    args.windows(2).any(|pair| pair[0] == "-o" && pair[1].to_string_lossy().split(',').any(|o| o == REMOUNT))
 }
 
 /// Whether mount(8) only asks if the mount would be understood (`mount -f`).
@@ -63,10 +74,11 @@ pub fn is_dry_run(args: &[OsString]) -> bool {
 /// # Errors
 /// [`Misuse`].
 pub fn from_mount_helper(args: &[OsString]) -> Result<Vec<OsString>> {
+    let needs_masters = !is_remount(args) && std::env::var_os("FUSEFS_MASTER").is_none();
     let args: Vec<String> = args.iter().skip(1).map(|a| a.to_string_lossy().into_owned()).collect();
     let translated = translate(&args).map_err(|e| Misuse::error(e.to_string()))?;
     // A context would not do: what fstab mounts must not change with `fusefs context use`.
-    if !translated.iter().any(|a| a == "--master") && std::env::var_os("FUSEFS_MASTER").is_none() {
+    if needs_masters && !translated.iter().any(|a| a == "--master") {
         return Err(Misuse::error("mount.fusefs: the option master=HOST:PORT is missing"));
     }
     Ok(translated.into_iter().map(OsString::from).collect())
@@ -87,10 +99,10 @@ fn translate(args: &[String]) -> Result<Vec<String>> {
     let [source, dir] = &places[..] else {
         bail!("usage: mount.fusefs VOLUME DIRECTORY [-o master=HOST:PORT+HOST:PORT,token_file=FILE,...]")
     };
-    // mount(8) makes a path of a source that is the name of a file in its working directory: `/home` at boot.
-    let here = std::env::current_dir().unwrap_or_default();
-    let below = [Path::new("/"), &here].map(|dir| Path::new(source).strip_prefix(dir).ok().and_then(Path::to_str));
-    let source = below.into_iter().flatten().find(|name| !name.contains('/')).unwrap_or(source);
+    let source = as_written(source, &std::env::current_dir().unwrap_or_default());
+    if options.iter().any(|o| o == REMOUNT) {
+        options.retain(|o| o != REMOUNT && !SHOWN.iter().any(|shown| o.starts_with(shown)));
+    }
     let volume = source.strip_prefix("fusefs#").unwrap_or(source);
     let mut out = Vec::from(["fusefs", "mount", volume, dir, "--background", "--unless-mounted"].map(String::from));
     let mut kernel = KernelOptions::default();
@@ -120,9 +132,30 @@ fn translate(args: &[String]) -> Result<Vec<String>> {
     Ok(out)
 }
 
+/// mount(8) makes a path of a source that exists in its working directory: `/home/jane` of `home/jane` at boot. Returns
+/// the source as it was written. A path to which a symbolic link there leads stays as it is, and names no volume.
+fn as_written<'a>(source: &'a str, here: &Path) -> &'a str {
+    let below = |dir: &Path| Path::new(source).strip_prefix(dir).ok().and_then(Path::to_str);
+    let is_linked = || {
+        let mut targets = here.read_dir().into_iter().flatten().filter_map(|entry| entry.ok()?.path().read_link().ok());
+        targets.any(|target| Path::new(source).starts_with(here.join(target)))
+    };
+    let name = below(Path::new("/")).filter(|name| !name.contains('/'));
+    name.or_else(|| below(here).filter(|path| !path.contains('/') || !is_linked())).unwrap_or(source)
+}
+
 #[cfg(test)]
 mod tests {
-    use super::translate;
+    use super::{as_written, translate};
+
+    #[test]
+    fn a_subdirectory_that_became_a_path_is_found_unless_a_link_leads_there() {
+        let here = tempfile::tempdir().unwrap();
+        let path = |rest: &str| format!("{}/{rest}", here.path().display());
+        std::os::unix::fs::symlink("srv/users", path("people")).unwrap();
+        assert_eq!(as_written(&path("home/jane"), here.path()), "home/jane");
+        assert_eq!(as_written(&path("srv/users/jane"), here.path()), path("srv/users/jane"));
+    }
 
     fn run(line: &str) -> Result<String, String> {
         let args: Vec<_> = line.split(' ').map(String::from).collect();

@@ -33,6 +33,7 @@ pub async fn attach(
     let client: Result<DirectClient> = nfs.await;
     let client = client?;
     if !o.read_only
+        && client.vfs().settings().root == client.meta().grant().root
         && let Some(note) = root::unwritable(client.meta()).await
     {
         eprintln!("{note}");

@@ -51,6 +51,8 @@ mod quota;
 mod recovery;
 #[cfg(all(test, target_os = "linux", feature = "csi"))]
 mod released_tests;
+#[cfg(target_os = "linux")]
+mod remount;
 mod removal;
 mod serve;
 mod session;
@@ -86,9 +88,11 @@ use crate::{
 use anyhow::Result;
 use std::process::ExitCode;
 
-pub use helper::{from_mount_helper, is_dry_run, is_mount_helper};
+pub use helper::{from_mount_helper, is_dry_run, is_mount_helper, is_remount};
 #[cfg(target_os = "linux")]
 pub use mount_processes::keeper_process;
+#[cfg(target_os = "linux")]
+pub use remount::remount;
 #[cfg(target_os = "linux")]
 pub use umount_helper::{is_umount_helper, umount_helper};
 

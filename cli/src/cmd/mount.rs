@@ -225,7 +225,7 @@ pub fn plan(a: &MountArgs, common: Vec<OsString>) -> Result<fusefs_mount_host::s
         announce: Box::new(move || {
             eprintln!("{volume} is mounted at {}", point.display());
             if announce {
-                println!("{volume} is mounted at {}", point.display());
+                tell_parent(&volume, &point);
             }
             if let Some(ready) = &ready {
                 let _ = json(ready); // the mount goes on without its reader
@@ -254,12 +254,20 @@ async fn alone(a: MountArgs, credential: CredentialSource) -> Result<()> {
         .with_context(|| format!("mounting {} at {}", a.volume, a.mountpoint.display()))?;
     eprintln!("{} is mounted at {}", a.volume, a.mountpoint.display());
     if a.announce {
-        println!("{} is mounted at {}", a.volume, a.mountpoint.display());
+        tell_parent(&a.volume, &a.mountpoint);
     }
     if a.output.json {
         json(&mounted(&a, Some(std::process::id()), None))?;
     }
     in_process::serve(client, shutdown(a.exit_with_parent)).await
+}
+
+/// Tells the command that started this one in the background that the volume is mounted.
+fn tell_parent(volume: &str, point: &Path) {
+    // It may have left this process in the automounter's group. A session leader gets EPERM, and has its own already.
+    let own = nix::unistd::Pid::this();
+    let _ = nix::unistd::setpgid(own, own);
+    println!("{volume} is mounted at {}", point.display());
 }
 
 /// Starts the same command without --background and returns when it is mounted. What it says later goes to a file.
@@ -279,13 +287,20 @@ fn background(a: &MountArgs) -> Result<()> {
     let from = std::fs::metadata(&log).map_or(0, |m| m.len());
     let file = std::fs::OpenOptions::new().create(true).append(true).open(&log);
     let file = file.with_context(|| format!("opening the log {}", log.display()))?;
-    let mut child = Command::new(std::env::current_exe()?)
+    #[cfg(target_os = "linux")]
+    let stays_in_group = fusefs_mount_host::point::is_automounted(&a.mountpoint);
+    #[cfg(not(target_os = "linux"))]
+    let stays_in_group = false;
+    let mut command = Command::new(std::env::current_exe()?);
+    if !stays_in_group {
+        command.process_group(0);
+    }
+    let mut child = command
         .args(foreground(own_arguments()))
         .env(fusefs_local_cluster::process::LOG_FILE, &log)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(file)
-        .process_group(0)
         .spawn()?;
     let Some(stdout) = child.stdout.take() else { bail!("no pipe to the mount process") };
     if let Some(line) = BufReader::new(stdout).lines().find_map(|l| l.ok().filter(|l| l.contains(" is mounted at "))) {

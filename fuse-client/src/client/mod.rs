@@ -41,7 +41,7 @@ use fusefs_mount_host::{
     sys,
 };
 use fusefs_types::{
-    FsError, SessionId, Token,
+    FsError, Ino, SessionId, Token,
     auth::CredentialSource,
     hooks::planted,
     ids::{Incarnation, MountId},
@@ -77,6 +77,7 @@ const ITEMS: &[&str] = &[
     names::RECOVERY,
     names::SESSION,
     names::GRANT,
+    names::ROOT,
     names::MOUNT,
     names::SPEC,
     names::DIRS,
@@ -207,7 +208,8 @@ impl ClientProcess {
         self.write_left(settings, &components, &meta, prepared.resumed).await?;
         let Prepared { mount, init, resumed, journal, record } = prepared;
         let attach = Attach { mount, session: record.session, token: meta.grant().token };
-        let kept = Kept { handles: self.handles()?, journal: journal.map(JournalSettings::new) };
+        let root = self.root(settings, &meta, resumed).await?;
+        let kept = Kept { handles: self.handles()?, journal: journal.map(JournalSettings::new), root };
         let vfs = match file_system(settings, &meta, clock, attach, kept) {
             Err(ClientError::Journal(e)) => return self.poisoned(init, &e.to_string()).await,
             Err(e) if !resumed && !self.hosted() => {
@@ -220,12 +222,33 @@ impl ClientProcess {
         if !resumed
             && !settings.mount.read_only
             && !self.hosted()
+            && root.is_none()
             && let Some(note) = root::unwritable(&meta).await
         {
             eprintln!("{note}");
         }
         self.connection(settings, init, resumed, (&vfs, &meta), record.incarnation).await?;
         self.end(settings, &meta, &vfs).await
+    }
+
+    /// The mounted subdirectory. It is looked up once, so the mount keeps it when it is renamed.
+    async fn root(
+        &self,
+        settings: &ClientSettings,
+        meta: &MetaClient,
+        resumed: bool,
+    ) -> Result<Option<Ino>, ProcessError> {
+        if let Some(kept) = self.items.bytes(names::ROOT).and_then(|bytes| bytes.try_into().ok()) {
+            return Ok(Some(Ino(u64::from_le_bytes(kept))));
+        }
+        let found = crate::subdirectory::resolve(meta, &settings.volume).await;
+        if let Ok(Some(ino)) = found {
+            self.processes.put(names::ROOT, ino.0.to_le_bytes().into()).map_err(step("telling the keeper"))?;
+        }
+        if found.is_err() && !resumed {
+            let _ = meta.close(0).await; // as in `write_left`
+        }
+        Ok(found.map_err(ClientError::from)?)
     }
 
     /// State directory of the mount, where this process can see it.

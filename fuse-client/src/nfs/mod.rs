@@ -23,7 +23,8 @@ mod server;
 
 use crate::{
     Vfs,
-    session::{Attach, ClientError, ClientSettings, connect_as},
+    alone::{MountStart, connect},
+    session::{Attach, ClientError, ClientSettings},
     vfs::KernelCaches,
 };
 use convert::Handles;
@@ -107,7 +108,7 @@ impl NfsMount {
         let _accepting = AbortOnDropHandle::new(tokio::spawn(connection::accept(listener, server.clone())));
         let mount = NfsMount { meta, vfs, point, port, export, server, _accepting };
         if earlier.is_none()
-            && let Err(e) = mount.attach(&settings, &components).await
+            && let Err(e) = mount.attach(&settings).await
         {
             let _ = mount.meta.close(0).await; // else the masters end the session in time
             return Err(e);
@@ -115,13 +116,7 @@ impl NfsMount {
         Ok(mount)
     }
 
-    #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has journals"))]
-    async fn attach(&self, settings: &ClientSettings, components: &Components) -> Result<(), ClientError> {
-        #[cfg(target_os = "linux")]
-        {
-            use crate::client::left::{mark, write_left};
-            write_left(None, mark(self.meta.grant()), settings, components).await?;
-        }
+    async fn attach(&self, settings: &ClientSettings) -> Result<(), ClientError> {
         let (mount, point, export) = (settings.mount.clone(), self.point.clone(), self.export.clone());
         let (port, cached) = (self.port, settings.validity);
         let mounted = tokio::task::spawn_blocking(move || nfs::mount(&mount, &point, (port, &export), cached)).await;
@@ -171,22 +166,24 @@ async fn open_session(
         Attach { mount: identity.mount, session: identity.session, token }
     };
     let was_mounted = identity.session != SessionId(0);
+    let start = if was_mounted { MountStart::Resumed(identity.root) } else { MountStart::Fresh };
     if was_mounted {
         identity.incarnation += 1;
         record.write_identity(identity).map_err(failed)?;
-        match connect_as(settings, components.clone(), attach(identity)).await {
+        match connect(settings, components, attach(identity), start).await {
             Err(ClientError::Master(refusal)) if matches!(refusal.error, FsError::Stale | FsError::NotFound) => {}
             resumed => return resumed,
         }
         (identity.mount, identity.session, identity.incarnation) =
             (MountId(components.rng.next_u128()), SessionId(0), 1);
     }
-    let (meta, vfs) = connect_as(settings, components.clone(), attach(identity)).await?;
+    let (meta, vfs) = connect(settings, components, attach(identity), start).await?;
     let volume = (meta.grant().cluster, meta.grant().volume.id);
     let recorded = if was_mounted && volume != identity.volume {
         Err(io::Error::other("another volume is mounted there, and waits for its server; unmount it first"))
     } else {
         (identity.session, identity.volume) = (meta.grant().session, volume);
+        identity.root = Some(vfs.settings().root).filter(|root| *root != meta.grant().root);
         record.forget_calls().and_then(|()| record.write_identity(identity))
     };
     if let Err(e) = recorded {

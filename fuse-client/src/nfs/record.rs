@@ -1,7 +1,7 @@
 //! The file from which a restarted server resumes its mount (`docs/FORMATS.md`). It is never synced: a mount does not
 //! outlive its kernel.
 
-use fusefs_types::{ClusterId, Rng, SessionId, VolumeId, ids::MountId};
+use fusefs_types::{ClusterId, Ino, Rng, SessionId, VolumeId, ids::MountId};
 use std::{
     fs::{DirBuilder, File, TryLockError},
     io,
@@ -29,6 +29,8 @@ pub(super) struct MountIdentity {
     pub session: SessionId,
     pub incarnation: u32,
     pub volume: (ClusterId, VolumeId),
+    /// The mounted subdirectory.
+    pub root: Option<Ino>,
 }
 
 /// A mutation that the NFS client may send again.
@@ -46,7 +48,7 @@ impl MountIdentity {
     pub(super) fn new(port: u16, rng: &dyn Rng) -> MountIdentity {
         let (name, secret, mount) = (rng.next_u128(), rng.next_u128(), MountId(rng.next_u128()));
         let volume = (ClusterId(0), VolumeId(0));
-        MountIdentity { port, name, secret, mount, session: SessionId(0), incarnation: 1, volume }
+        MountIdentity { port, name, secret, mount, session: SessionId(0), incarnation: 1, volume, root: None }
     }
 
     /// The last part of the export's path.
@@ -91,10 +93,11 @@ impl NfsRecord {
         else {
             return None;
         };
+        let root = Some(Ino((volume >> 64) as u64)).filter(|root| root.0 != 0);
         let (port, incarnation, volume) =
             (port as u16, incarnation as u32, (ClusterId(cluster), VolumeId(volume as u64)));
         let (mount, session) = (MountId(mount), SessionId(session));
-        let identity = MountIdentity { port, name, secret, mount, session, incarnation, volume };
+        let identity = MountIdentity { port, name, secret, mount, session, incarnation, volume, root };
         let calls = calls.iter().zip(0..).map(|(word, place)| RecordedCall {
             place,
             key: (word >> 64) as u64,
@@ -106,9 +109,11 @@ impl NfsRecord {
     }
 
     pub(super) fn write_identity(&self, identity: &MountIdentity) -> io::Result<()> {
-        let MountIdentity { port, name, secret, mount, session, incarnation, volume: (cluster, volume) } = *identity;
+        let MountIdentity { port, name, secret, mount, session, incarnation, volume: (cluster, volume), root } =
+            *identity;
+        let volume = u128::from(root.map_or(0, |root| root.0)) << 64 | u128::from(volume.0);
         let words: [u128; IDENTITY_WORDS] =
-            [MAGIC, port.into(), name, secret, mount.0, session.0, incarnation.into(), cluster.0, volume.0.into()];
+            [MAGIC, port.into(), name, secret, mount.0, session.0, incarnation.into(), cluster.0, volume];
         self.0.write_all_at(words.map(u128::to_le_bytes).as_flattened(), 0)
     }
 
@@ -133,7 +138,16 @@ mod tests {
         let record = NfsRecord::lock(dir.path()).unwrap();
         assert_eq!(record.read(), None);
         let (mount, session, volume) = (MountId(3), SessionId(4), (ClusterId(6), VolumeId(7)));
-        let identity = MountIdentity { port: 2049, name: 1, secret: u128::MAX, mount, session, incarnation: 5, volume };
+        let identity = MountIdentity {
+            port: 2049,
+            name: 1,
+            secret: u128::MAX,
+            mount,
+            session,
+            incarnation: 5,
+            volume,
+            root: Some(Ino(8)),
+        };
         record.write_identity(&identity).unwrap();
         let calls: Vec<RecordedCall> =
             (1..=300).map(|number| RecordedCall { place: number as usize % CALLS_MAX, key: !number, number }).collect();

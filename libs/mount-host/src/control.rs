@@ -79,6 +79,11 @@ pub fn processes(runtime: &Path) -> Processes {
     }
 }
 
+/// An item of this user's supervised mount at a mount point: see [`names`]. None also if no supervisor answers.
+pub fn item(point: &Path, name: &str) -> Option<Vec<u8>> {
+    Some(supervisor(&dirs::find(point).pop()?).ok()?.get(name).ok()??.bytes)
+}
+
 /// Replaces the client of a mount by another executable and waits for the outcome. An error means that the old one
 /// serves again (or still).
 pub fn request_upgrade(runtime: &Path, binary: &Path, timeout: Duration) -> io::Result<()> {

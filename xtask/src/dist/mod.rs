@@ -112,7 +112,7 @@ fn fill(root: &Path, tree: &Path, program: &Path) -> Result<()> {
     }
     fs::copy(program, tree.join("usr/bin/fusefs"))?;
     // mount(8) and umount(8) look for them in /sbin, which is /usr/sbin.
-    for helper in ["mount.fusefs", "umount.fuse.fusefs"] {
+    for helper in ["mount.fusefs", "mount.fuse.fusefs", "umount.fuse.fusefs"] {
         symlink("../bin/fusefs", tree.join("usr/sbin").join(helper))?;
     }
     let unit = read(&root.join("deploy/package/server.service"))?;

@@ -4,6 +4,7 @@ use super::{
     fusermount,
     immutable::set_immutable,
     mountinfo,
+    options::MountFlags,
     prepare::prepare,
     settings::{IO_BYTES, MountError, MountSettings, SUBTYPE, explain},
 };
@@ -59,6 +60,14 @@ pub fn mount_directly(settings: &MountSettings, point: &Path) -> io::Result<Owne
     let kind = format!("fuse.{SUBTYPE}");
     nix::mount::mount(Some(settings.source.as_str()), point, Some(kind.as_str()), flags, Some(options.as_str()))?;
     Ok(device.into())
+}
+
+/// Replaces the restrictions of a mount. Its copies keep theirs. EBUSY: `read_only`, and a file is open for writing.
+pub fn restrict(point: &Path, read_only: bool, flags: MountFlags) -> io::Result<()> {
+    use nix::mount::MsFlags;
+    let mut flags = flags.bits() | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
+    flags.set(MsFlags::MS_RDONLY, read_only);
+    Ok(nix::mount::mount(None::<&str>, point, None::<&str>, flags, None::<&str>)?)
 }
 
 /// Raises the kernel's read-ahead, which is 128 KiB by default (measured: 8 times as many READs). Needs root; mounts of

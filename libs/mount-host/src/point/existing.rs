@@ -12,6 +12,16 @@ use std::{
     time::Duration,
 };
 
+/// Type of the automounter's triggers. A volume is mounted on top of one, or on a directory in one.
+const AUTOFS: &str = "autofs";
+
+/// Whether a mount point belongs to the automounter. Until the volume is mounted there, the kernel blocks each process
+/// that looks at it, except those in the automounter's process group.
+pub fn is_automounted(path: &Path) -> bool {
+    let (point, lines) = (untouched_point(path), mountinfo::read().unwrap_or_default());
+    point.ancestors().find_map(|dir| mountinfo::at(&lines, dir)).is_some_and(|line| line.kind == AUTOFS)
+}
+
 /// Whether the mount that `settings` ask for is there already: the same volume at the same place with the same
 /// restrictions, and its kernel connection lives. mount(8) with -a asks for each line of fstab, every time.
 pub fn is_present(settings: &MountSettings) -> bool {
@@ -84,7 +94,7 @@ pub fn untouched_point(path: &Path) -> PathBuf {
 
 pub(super) fn refuse_busy(point: &Path) -> Result<(), MountError> {
     let lines = mountinfo::read().map_err(|e| MountError::Other(point.into(), e))?;
-    match mountinfo::at(&lines, point) {
+    match mountinfo::at(&lines, point).filter(|line| line.kind != AUTOFS) {
         None => Ok(()),
         Some(line) => {
             Err(MountError::Busy { point: point.into(), kind: line.kind.clone(), source_name: line.source.clone() })

@@ -23,9 +23,9 @@ mod settings;
 mod unmount;
 
 #[cfg(target_os = "linux")]
-pub use attach::{Attached, attach, mount_directly, raise_read_ahead};
+pub use attach::{Attached, attach, mount_directly, raise_read_ahead, restrict};
 #[cfg(target_os = "linux")]
-pub use existing::{FoundMount, find_mount, is_present, own_points, untouched_point};
+pub use existing::{FoundMount, find_mount, is_automounted, is_present, own_points, untouched_point};
 #[cfg(target_os = "linux")]
 pub use immutable::set_immutable;
 pub use options::MountFlags;
