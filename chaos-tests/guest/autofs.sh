@@ -1,4 +1,4 @@
-# Debian's automounter and mount(8), with the helpers in /usr/sbin.
+# Debian's automounter, mount(8) and systemd, with the helpers in /usr/sbin.
 . "$(dirname "$0")/lib.sh"
 mkdir -p "$work/links/sbin"
 for name in mount.fusefs mount.fuse.fusefs umount.fuse.fusefs; do ln -s "$fusefs" "$work/links/sbin/$name"; done
@@ -43,4 +43,31 @@ mount -o remount,rw "$point"
 touch "$point/new"
 kill "$automount"
 wait "$automount"
+
+step x-systemd.automount
+mkdir "$work/units"
+echo "fusefs#dev/jane $work/boot fusefs ${options#*,},_netdev,x-systemd.automount,x-systemd.idle-timeout=3 0 0" >"$work/fstab"
+SYSTEMD_FSTAB=$work/fstab /lib/systemd/system-generators/systemd-fstab-generator "$work/units"
+cat >"$work/use" <<USE
+for round in third fourth; do
+  echo \$round >$work/boot/\$round
+  while grep -q ' $work/boot fuse.fusefs' /proc/mounts; do sleep 1; done
+done
+USE
+cat >"$work/units/use.service" <<UNIT
+[Unit]
+DefaultDependencies=no
+Requires=run-boot.automount
+After=run-boot.automount
+SuccessAction=exit-force
+FailureAction=exit-force
+[Service]
+Type=oneshot
+TimeoutStartSec=150
+ExecStart=/bin/sh -e $work/use
+UNIT
+mount -t cgroup2 cgroup2 /sys/fs/cgroup
+container=test SYSTEMD_UNIT_PATH=$work/units SYSTEMD_GENERATOR_PATH=/none timeout -s KILL 200 \
+  unshare --pid --fork --kill-child --mount-proc /lib/systemd/systemd --unit=use.service --log-target=console --show-status=no
+[ "$(cat "$point/jane/third" "$point/jane/fourth")" = $'third\nfourth' ]
 stop_dev
