@@ -81,6 +81,7 @@ impl CliCommand {
                 | StoreCommand::Show { cluster, .. }
                 | StoreCommand::Probe { cluster, .. }
                 | StoreCommand::Keys { cluster, .. }
+                | StoreCommand::SetAddress { cluster, .. }
                 | StoreCommand::Remove { cluster, .. }
                 | StoreCommand::SetDefault { cluster, .. },
             ) => Some(cluster),
