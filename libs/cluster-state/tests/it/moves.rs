@@ -231,10 +231,10 @@ fn the_formats_of_moves_are_pinned() {
     assert_eq!(ClusterState::read_from(&mut &second[..]).unwrap(), s);
 
     let mut newer = second[..second.len() - 4].to_vec();
-    newer[level] = 9;
+    newer[level] = LEVEL as u8 + 1;
     let crc = crc32c::crc32c(&newer);
     newer.extend_from_slice(&crc.to_le_bytes());
-    assert!(matches!(ClusterState::read_from(&mut &newer[..]), Err(SnapshotError::LevelUnknown(9))));
+    assert!(matches!(ClusterState::read_from(&mut &newer[..]), Err(SnapshotError::LevelUnknown(l)) if l == LEVEL + 1));
 }
 
 /// The same for level 3.
