@@ -367,6 +367,22 @@ fn two_mounts_grow_a_volume_on_a_far_store_through_long_pauses() -> Result<()> {
     run(&g.stack, "fsck work").map(drop)
 }
 
+/// Creates a file in the root of a volume, again and again until `files-apart` puts it into another partition. That
+/// needs the root's feature level, and another partition that answers in time.
+pub fn create_spilled(path: &Path) -> Result<File> {
+    let mut spilled = None;
+    eventually(SOON, || {
+        let file = File::create_new(path)?;
+        if file.metadata()?.ino() < RANGE_INOS {
+            fs::remove_file(path)?;
+        } else {
+            spilled = Some(file);
+        }
+        Ok(spilled.is_some())
+    })?;
+    spilled.context("it is in the partition of the root")
+}
+
 /// One mount creates a file whose inode is not in the partition of its name, and another one removes it. Returns
 /// whether the creator can still use it when the partition has freed what nobody holds, also after a pause of all
 /// metanodes.
@@ -374,9 +390,8 @@ fn a_removed_spilled_file_stays_open(plant: &str) -> Result<bool> {
     let mut stack = start(3, &[("FUSEFS_PLANT", plant)])?;
     stack.fusefs(&["volume", "create", "work"])?;
     let (a, b) = (stack.mount_supervised("work", &["--no-protect"], &[])?, stack.mount("work", &[])?);
-    let mut file = File::options().read(true).write(true).create_new(true).open(stack.at(a).join("f"))?;
+    let mut file = create_spilled(&stack.at(a).join("f"))?;
     let home = file.metadata()?.ino() / RANGE_INOS;
-    ensure!(home != 0, "it is in the partition of the root");
     let inodes = || -> Result<u64> {
         let volume: Value = serde_json::from_str(&stack.fusefs(&["volume", "show", "work", "--json"])?)?;
         volume["partitions"][home as usize]["inodes"].as_u64().context("no count of inodes")

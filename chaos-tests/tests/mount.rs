@@ -114,6 +114,7 @@ fn pjdfstest_passes_where_no_file_is_in_the_partition_of_its_name() -> Result<()
     let mut stack = stack("apart", 0, &[("FUSEFS_PLANT", "files-apart")])?;
     stack.delegations = true;
     stack.mount("apart", &[])?;
+    crate::growth::create_spilled(&stack.at(0).join("first"))?;
     for path in (0..100).map(|n| stack.at(0).join(n.to_string())) {
         fs::write(&path, "")?;
         ensure!(partition(&path)? != partition(stack.at(0))?, "{} is in the partition of its name", path.display());
