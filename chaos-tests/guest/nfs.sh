@@ -34,13 +34,13 @@ if [ "$(uname -s)" = Linux ]; then
   chmod 777 "$point"
   if setpriv --reuid 1000 --regid 1000 --clear-groups cat "$point/tree/many/file-with-a-long-name-1"; then fail "they read"; fi
   # MNT of the export that every user can see: MNT3ERR_ACCES, and no answer at all for a port that any user can bind.
-  read -r export port <<<"$(sed -n 's/^127.0.0.1:\([^ ]*\) .*,port=\([0-9]*\).*/\1 \2/p' /proc/mounts)"
+  read -r export server <<<"$(sed -n 's/^\(127[0-9.]*\):\([^ ]*\) .*,port=\([0-9]*\).*/\2 \1:\3/p' /proc/mounts)"
   mnt() { perl -MIO::Socket::INET -e '
-    my $socket = IO::Socket::INET->new(PeerAddr => "127.0.0.1:$ARGV[1]", LocalPort => $ARGV[2]) or die;
+    my $socket = IO::Socket::INET->new(PeerAddr => $ARGV[1], LocalPort => $ARGV[2]) or die;
     my $call = pack("N10 N/a* x!4", 1, 0, 2, 100005, 3, 1, 0, 0, 0, 0, $ARGV[0]);
     print $socket pack("N", 1 << 31 | length $call), $call;
     my $got = read($socket, my $reply, 32);
-    print $got ? (unpack "N8", $reply)[7] : "closed"' "$export" "$port" "$1"; }
+    print $got ? (unpack "N8", $reply)[7] : "closed"' "$export" "$server" "$1"; }
   [ "$(mnt 600)" = 13 ]
   [ "$(mnt 6000)" = closed ]
 fi

@@ -18,6 +18,11 @@ fn the_nfs_client_runs_git_tar_and_fsx_and_survives_kills_of_the_server() -> Res
 }
 
 #[test]
+fn two_nfs_mounts_on_a_slow_store_lose_nothing_in_a_kill_or_a_long_pause() -> Result<()> {
+    in_guest("nfs-shared.sh")
+}
+
+#[test]
 fn autofs_mounts_direct_and_indirect_maps_and_mount_remounts() -> Result<()> {
     in_guest("autofs.sh")
 }

@@ -34,5 +34,7 @@ pub mod vfs;
 
 pub use direct::{DirectClient, DirectEnd};
 pub use meta::Meta;
+#[cfg(target_os = "linux")]
+pub use nfs::is_nfs_served;
 pub use session::{ClientError, ClientSettings};
 pub use vfs::{Vfs, VfsSettings};

@@ -161,8 +161,8 @@ pub struct MountOptions {
     pub close: CloseArg,
     /// Mount through a local NFS server (default on macOS).
     ///
-    /// For a machine without FUSE. Do not use it where other local users are not trusted. File locks hold on this
-    /// machine only. If the process is killed, applications wait until the same command is run again.
+    /// For a machine without FUSE. File locks hold on this machine only. If the process is killed, applications wait
+    /// until the same command is run again.
     #[arg(long)]
     pub nfs: bool,
     /// Attach generation (set by the CSI driver).

@@ -58,6 +58,9 @@ pub fn kernel_settings(volume: &str, mountpoint: &Path, o: &MountOptions) -> Mou
 fn is_mounted(a: &MountArgs) -> bool {
     let mut asked = kernel_settings(&a.volume, &a.mountpoint, &a.options);
     (asked.flags.nosuid, asked.flags.nodev) = (a.options.nosuid, a.options.nodev);
+    if a.options.uses_nfs() {
+        return state_dir(a).is_ok_and(|state| fusefs_fuse_client::is_nfs_served(&a.volume, &asked, &state));
+    }
     fusefs_mount_host::point::is_present(&asked)
 }
 
@@ -375,7 +378,7 @@ fn state_dir(a: &MountArgs) -> Result<PathBuf> {
     let dir = crate::home::state()
         .context("HOME is not set; give --state-dir")?
         .join("mounts")
-        .join(point.to_string_lossy().replace('%', "%25").replace('/', "%2F"));
+        .join(fusefs_mount_host::point::state_key(&point, 0));
     Ok(dir)
 }
 

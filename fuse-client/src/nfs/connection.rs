@@ -1,7 +1,7 @@
-//! TCP connections. One at a time is served: the first that shows a valid file handle, which is the kernel's. macOS
-//! tells every local user the handle of a mount's root, so a handle alone must not be enough.
+//! Connections. One at a time is served: the first that shows a valid file handle, which is the kernel's.
 
 use super::{
+    listener::{NfsListener, NfsStream},
     rpc::{RpcCall, reply},
     server::NfsServer,
 };
@@ -9,14 +9,11 @@ use lru::LruCache;
 use std::{io, num::NonZeroUsize, sync::Arc, time::Duration};
 use tokio::{
     io::AsyncWriteExt,
-    net::{TcpListener, TcpStream},
     sync::{Mutex, Semaphore},
     task::JoinSet,
     time::{Instant, sleep_until, timeout},
 };
 
-/// Linux connects from a port that only root can bind. macOS does not, for a user's mount.
-const PEER_PORT_MAX: u16 = if cfg!(target_os = "linux") { 1023 } else { u16::MAX };
 const CONNECTIONS_MAX: usize = 32;
 /// A connection that is not served after so long is closed. The kernel connects again.
 const UNPROVEN_MAX: Duration = Duration::from_secs(10);
@@ -28,13 +25,13 @@ const XIDS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).unwrap();
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves connections until it is dropped.
-pub(super) async fn accept(listener: TcpListener, server: Arc<NfsServer>) {
+pub(super) async fn accept(listener: NfsListener, server: Arc<NfsServer>) {
     let mut connections = JoinSet::new();
     loop {
         let accepted = listener.accept().await;
         while connections.try_join_next().is_some() {}
         match accepted {
-            Ok((stream, peer)) if peer.port() <= PEER_PORT_MAX && connections.len() < CONNECTIONS_MAX => {
+            Ok(Some(stream)) if connections.len() < CONNECTIONS_MAX => {
                 drop(connections.spawn(serve(stream, server.clone())))
             }
             Ok(_) => {}
@@ -47,7 +44,7 @@ pub(super) async fn accept(listener: TcpListener, server: Arc<NfsServer>) {
 }
 
 /// Answers what needs no file handle. Returns the first call with a valid one.
-async fn prove(stream: &mut TcpStream, server: &NfsServer) -> io::Result<RpcCall> {
+async fn prove(stream: &mut NfsStream, server: &NfsServer) -> io::Result<RpcCall> {
     loop {
         let call = RpcCall::read(stream).await?;
         if server.has_valid_handle(&call) {
@@ -57,11 +54,10 @@ async fn prove(stream: &mut TcpStream, server: &NfsServer) -> io::Result<RpcCall
     }
 }
 
-async fn serve(mut stream: TcpStream, server: Arc<NfsServer>) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+async fn serve(mut stream: NfsStream, server: Arc<NfsServer>) -> io::Result<()> {
     let proven = async { io::Result::Ok((prove(&mut stream, &server).await?, server.take_turn().await)) };
     let (mut call, turn) = timeout(UNPROVEN_MAX, proven).await??;
-    let (mut reading, writing) = stream.into_split();
+    let (mut reading, writing) = tokio::io::split(stream);
     // Calls keep the turn until they end, so none runs beside its own repetition on the next connection.
     let (shared, running) = (Arc::new((Mutex::new(writing), turn)), Arc::new(Semaphore::new(RUNNING_MAX)));
     let mut seen = LruCache::new(XIDS_MAX);

@@ -1,9 +1,9 @@
-//! An NFS 3 server on loopback, which the system's NFS client mounts (`docs/internals/nfs.md`). It needs nothing but
+//! A local NFS 3 server, which the system's NFS client mounts (`docs/internals/nfs.md`). It needs nothing but
 //! the kernel, so it is how a Mac mounts.
 //!
 //! | file | job |
 //! |---|---|
-//! | `connection`, `rpc` | which TCP connection is served; the framing of calls and replies |
+//! | `listener`, `connection`, `rpc` | its address; which connection is served; the framing of calls and replies |
 //! | `server` | who may call, and which procedure runs |
 //! | `attrs`, `names`, `dirs`, `files`, `context` | the procedures, and what they share |
 //! | `replays`, `record` | exactly-once mutations; what a restarted server needs |
@@ -15,6 +15,7 @@ mod context;
 mod convert;
 mod dirs;
 mod files;
+mod listener;
 mod names;
 mod record;
 mod replays;
@@ -30,22 +31,25 @@ use crate::{
 use convert::Handles;
 use fusefs_data_path::Deadline;
 use fusefs_meta_client::{Components, MetaClient};
-use fusefs_mount_host::point::{MountError, nfs, prepare};
+use fusefs_mount_host::point::{
+    MountError,
+    nfs::{self, NfsAddress},
+    prepare,
+};
 use fusefs_types::{
     FsError, Ino, SessionId, Token,
     ids::{Incarnation, MountId},
 };
+use listener::NfsListener;
 use record::{MountIdentity, NfsRecord};
 use replays::Replays;
 use server::NfsServer;
 use std::{
     io,
-    net::Ipv4Addr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
-use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Between two looks for an unmount and for idle files. The NFS client announces neither.
@@ -56,7 +60,6 @@ pub(crate) struct NfsMount {
     pub meta: Arc<MetaClient>,
     pub vfs: Arc<Vfs>,
     pub point: PathBuf,
-    port: u16,
     export: String,
     server: Arc<NfsServer>,
     _accepting: AbortOnDropHandle<()>,
@@ -87,28 +90,29 @@ impl NfsMount {
         let (point, earlier) = match (nfs::find(&given).map_err(failed)?, record.read()) {
             (Some((point, export)), Some(earlier)) if earlier.0.export() == export => (point, Some(earlier)),
             (Some(_), _) => return refused("it is mounted from another state directory; give that, or unmount it"),
-            (None, Some((other, _))) if nfs::is_in_use(other.port, &other.export()).map_err(failed)? => {
+            (None, Some((other, _))) if nfs::is_in_use(&other.export()).map_err(failed)? => {
                 return refused("a mount elsewhere waits for a server with this state directory; resume or unmount it");
             }
             (None, _) => (prepare(&given)?, None),
         };
-        let port = earlier.as_ref().map_or(0, |(identity, _)| identity.port);
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
-        let port = listener.local_addr().map_err(failed)?.port();
         let (mut identity, calls) =
-            earlier.clone().unwrap_or_else(|| (MountIdentity::new(port, &*components.rng), Vec::new()));
+            earlier.clone().unwrap_or_else(|| (MountIdentity::new(&settings.volume, &*components.rng), Vec::new()));
+        let export = identity.export();
+        let (listener, address) = NfsListener::bind(state, &export).await.map_err(failed)?;
+        if earlier.is_some() {
+            nfs::check_address(&point, &address).map_err(failed)?;
+        }
         let (meta, vfs) = open_session(&settings, &components, &record, &mut identity, &failed).await?;
         vfs.set_kernel_caches(Arc::new(NoCaches));
         let calls = if identity.incarnation > 1 { calls } else { Vec::new() };
         let replays = Replays::new(vfs.clone(), record, identity.incarnation, calls);
-        let export = identity.export();
         let handles = Handles { secret: identity.secret, users: settings.mount.users };
         let offered = earlier.is_none().then(|| export.clone());
         let server = Arc::new(NfsServer::new(vfs.clone(), handles, replays, offered, components.rng.next_u64()));
         let _accepting = AbortOnDropHandle::new(tokio::spawn(connection::accept(listener, server.clone())));
-        let mount = NfsMount { meta, vfs, point, port, export, server, _accepting };
+        let mount = NfsMount { meta, vfs, point, export, server, _accepting };
         if earlier.is_none()
-            && let Err(e) = mount.attach(&settings).await
+            && let Err(e) = mount.attach(&settings, address).await
         {
             let _ = mount.meta.close(0).await; // else the masters end the session in time
             return Err(e);
@@ -116,10 +120,11 @@ impl NfsMount {
         Ok(mount)
     }
 
-    async fn attach(&self, settings: &ClientSettings) -> Result<(), ClientError> {
+    async fn attach(&self, settings: &ClientSettings, address: NfsAddress) -> Result<(), ClientError> {
         let (mount, point, export) = (settings.mount.clone(), self.point.clone(), self.export.clone());
-        let (port, cached) = (self.port, settings.validity);
-        let mounted = tokio::task::spawn_blocking(move || nfs::mount(&mount, &point, (port, &export), cached)).await;
+        let cached = settings.validity;
+        let mounting = move || nfs::mount(&mount, &point, (&address, &export), cached);
+        let mounted = tokio::task::spawn_blocking(mounting).await;
         mounted.unwrap_or_else(|e| Err(e.into())).map_err(|e| MountError::Other(self.point.clone(), e).into())
     }
 
@@ -130,14 +135,23 @@ impl NfsMount {
         loop {
             every.tick().await;
             self.server.close_idle_files().await;
-            let (port, export) = (self.port, self.export.clone());
+            let export = self.export.clone();
             if !self.server.is_connected()
-                && let Ok(Ok(false)) = tokio::task::spawn_blocking(move || nfs::is_in_use(port, &export)).await
+                && let Ok(Ok(false)) = tokio::task::spawn_blocking(move || nfs::is_in_use(&export)).await
             {
                 return;
             }
         }
     }
+}
+
+/// Whether this volume is mounted through NFS as `mount` asks, and its server with this state directory runs.
+#[cfg(target_os = "linux")]
+pub fn is_nfs_served(volume: &str, mount: &fusefs_mount_host::point::MountSettings, state: &Path) -> bool {
+    let Ok(Some((point, export))) = nfs::find(&mount.mountpoint) else { return false };
+    record::is_export_of(&export, volume)
+        && nfs::has_flags(mount, &point)
+        && NfsRecord::lock(state).is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock)
 }
 
 /// The server of a mount that was just unmounted holds the record until it has noticed.

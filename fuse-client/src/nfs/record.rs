@@ -10,17 +10,16 @@ use std::{
 };
 
 /// The first word, with the version of the format.
-const MAGIC: u128 = u128::from_le_bytes(*b"fusefs nfs v1\0\0\0");
+const MAGIC: u128 = u128::from_le_bytes(*b"fusefs nfs v2\0\0\0");
 const WORD: usize = size_of::<u128>();
-const IDENTITY_WORDS: usize = 9;
+const IDENTITY_WORDS: usize = 8;
 /// Mutations that are remembered.
 pub(super) const CALLS_MAX: usize = 256;
 
 /// What makes a server the one that a mount talks to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MountIdentity {
-    pub port: u16,
-    /// Names the export. Every local user sees it once it is mounted.
+    /// Names the export: random bits, then [`volume_tag`]. Every local user sees it once it is mounted.
     name: u128,
     /// Part of each file handle.
     pub secret: u128,
@@ -44,11 +43,22 @@ pub(super) struct RecordedCall {
     pub number: u64,
 }
 
+/// Lets the mount table tell which volume, or directory of a volume, was asked for.
+fn volume_tag(volume: &str) -> u32 {
+    crc32c::crc32c(volume.as_bytes())
+}
+
+/// Whether an export was made for this volume.
+#[cfg(target_os = "linux")]
+pub(super) fn is_export_of(export: &str, volume: &str) -> bool {
+    export.ends_with(&format!("{:08x}", volume_tag(volume)))
+}
+
 impl MountIdentity {
-    pub(super) fn new(port: u16, rng: &dyn Rng) -> MountIdentity {
-        let (name, secret, mount) = (rng.next_u128(), rng.next_u128(), MountId(rng.next_u128()));
-        let volume = (ClusterId(0), VolumeId(0));
-        MountIdentity { port, name, secret, mount, session: SessionId(0), incarnation: 1, volume, root: None }
+    pub(super) fn new(volume: &str, rng: &dyn Rng) -> MountIdentity {
+        let name = rng.next_u128() << u32::BITS | u128::from(volume_tag(volume));
+        let (secret, mount, volume) = (rng.next_u128(), MountId(rng.next_u128()), (ClusterId(0), VolumeId(0)));
+        MountIdentity { name, secret, mount, session: SessionId(0), incarnation: 1, volume, root: None }
     }
 
     /// The last part of the export's path.
@@ -88,16 +98,15 @@ impl NfsRecord {
     /// What it says, unless it is new. The calls are in the order of their numbers.
     pub(super) fn read(&self) -> Option<(MountIdentity, Vec<RecordedCall>)> {
         let words = self.words();
-        let Some((&[MAGIC, port, name, secret, mount, session, incarnation, cluster, volume], calls)) =
+        let Some((&[MAGIC, name, secret, mount, session, incarnation, cluster, volume], calls)) =
             words.split_first_chunk()
         else {
             return None;
         };
         let root = Some(Ino((volume >> 64) as u64)).filter(|root| root.0 != 0);
-        let (port, incarnation, volume) =
-            (port as u16, incarnation as u32, (ClusterId(cluster), VolumeId(volume as u64)));
+        let (incarnation, volume) = (incarnation as u32, (ClusterId(cluster), VolumeId(volume as u64)));
         let (mount, session) = (MountId(mount), SessionId(session));
-        let identity = MountIdentity { port, name, secret, mount, session, incarnation, volume, root };
+        let identity = MountIdentity { name, secret, mount, session, incarnation, volume, root };
         let calls = calls.iter().zip(0..).map(|(word, place)| RecordedCall {
             place,
             key: (word >> 64) as u64,
@@ -109,11 +118,10 @@ impl NfsRecord {
     }
 
     pub(super) fn write_identity(&self, identity: &MountIdentity) -> io::Result<()> {
-        let MountIdentity { port, name, secret, mount, session, incarnation, volume: (cluster, volume), root } =
-            *identity;
+        let MountIdentity { name, secret, mount, session, incarnation, volume: (cluster, volume), root } = *identity;
         let volume = u128::from(root.map_or(0, |root| root.0)) << 64 | u128::from(volume.0);
         let words: [u128; IDENTITY_WORDS] =
-            [MAGIC, port.into(), name, secret, mount.0, session.0, incarnation.into(), cluster.0, volume];
+            [MAGIC, name, secret, mount.0, session.0, incarnation.into(), cluster.0, volume];
         self.0.write_all_at(words.map(u128::to_le_bytes).as_flattened(), 0)
     }
 
@@ -138,16 +146,8 @@ mod tests {
         let record = NfsRecord::lock(dir.path()).unwrap();
         assert_eq!(record.read(), None);
         let (mount, session, volume) = (MountId(3), SessionId(4), (ClusterId(6), VolumeId(7)));
-        let identity = MountIdentity {
-            port: 2049,
-            name: 1,
-            secret: u128::MAX,
-            mount,
-            session,
-            incarnation: 5,
-            volume,
-            root: Some(Ino(8)),
-        };
+        let identity =
+            MountIdentity { name: 1, secret: u128::MAX, mount, session, incarnation: 5, volume, root: Some(Ino(8)) };
         record.write_identity(&identity).unwrap();
         let calls: Vec<RecordedCall> =
             (1..=300).map(|number| RecordedCall { place: number as usize % CALLS_MAX, key: !number, number }).collect();

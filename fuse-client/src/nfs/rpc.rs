@@ -1,5 +1,5 @@
-//! ONC RPC over TCP (RFC 5531): records, and the heads of calls and replies. Any local process can connect, so every
-//! length is checked before memory is taken for it.
+//! ONC RPC over a stream (RFC 5531): records, and the heads of calls and replies. Every length is checked before memory
+//! is taken for it.
 
 use bytes::{Buf, Bytes};
 use fusefs_mount_host::point::IO_BYTES;

@@ -1,5 +1,6 @@
 //! Where a mount keeps its journal (survives reboots) and its sockets (do not).
 
+pub(super) use crate::point::state_key as key;
 use nix::{
     fcntl::{Flock, FlockArg},
     unistd::geteuid,
@@ -13,8 +14,6 @@ use std::{
 
 /// A process locks this file while it works in a state directory.
 pub const LOCK: &str = "lock";
-/// Letters of the mount point's name in the directory's name, for people.
-const LABEL_CHARS: usize = 24;
 
 /// Directories of one mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,17 +88,6 @@ pub(crate) fn make(path: &Path) -> io::Result<()> {
         return Err(io::Error::other(format!("{} is not a directory of this user", path.display())));
     }
     std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700))
-}
-
-/// Directory name of the mount point: a readable part and a hash of the whole path (FNV-1a: it only has to be the same
-/// in every version).
-pub(super) fn key(point: &Path, n: u32) -> String {
-    let bytes = point.as_os_str().as_encoded_bytes();
-    let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x100_0000_01b3));
-    let name = point.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
-    let label: String = name.chars().filter(|c| c.is_ascii_alphanumeric()).take(LABEL_CHARS).collect();
-    let base = format!("{label}-{hash:016x}");
-    if n == 0 { base } else { format!("{base}-{n}") }
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub fn is_present(settings: &MountSettings) -> bool {
 }
 
 /// Whether a mount with these options of mountinfo is as strict as it was asked for, and no less writable.
-fn fits(read_only: bool, flags: MountFlags, options: &str) -> bool {
+pub(super) fn fits(read_only: bool, flags: MountFlags, options: &str) -> bool {
     let has = |name: &str| options.split(',').any(|o| o == name);
     has("ro") == read_only && flags.names().all(has)
 }

@@ -20,6 +20,7 @@ mod prepare;
 #[cfg(target_os = "linux")]
 mod refusals;
 mod settings;
+mod state_key;
 mod unmount;
 
 #[cfg(target_os = "linux")]
@@ -31,6 +32,7 @@ pub use immutable::set_immutable;
 pub use options::MountFlags;
 pub use prepare::prepare;
 pub use settings::{IO_BYTES, MountError, MountSettings, READERS, SUBTYPE, default_readers, explain};
+pub use state_key::state_key;
 pub use unmount::Unmounter;
 
 /// So many symbolic links may lead to a mount point, one after the other.
