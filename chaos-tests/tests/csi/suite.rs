@@ -1,6 +1,7 @@
 //! The tests of `csi_chaos`, whose executable is also the workload process in the pods.
 
 mod fence;
+mod groups;
 mod handed;
 mod kills;
 mod loss;
@@ -27,6 +28,7 @@ const TESTS: &[NamedTest] = named_tests! {
     transfer::a_plugin_may_die_while_it_transfers_a_mount,
     fence::access_modes_hold_between_nodes,
     fence::a_detached_node_that_comes_back_cannot_write,
+    groups::a_pod_with_a_group_starts_after_one_without,
 };
 
 /// Seed of this run: `FUSEFS_CSI_SEED`, or a fixed one per test.
