@@ -12,8 +12,8 @@ fn metanode(id: NodeId, addr: &str, host: &str, capacity: u64) -> ClusterCommand
     ClusterCommand::RegisterNode(NodeRecord { id, addr, host, capacity, memory: capacity + 1, feature_level: 1 })
 }
 
-fn store() -> ClusterCommand {
-    ClusterCommand::AddStore(StoreRecord {
+fn store() -> StoreRecord {
+    StoreRecord {
         id: StoreId(1),
         name: "main".into(),
         kind: StoreKind::S3,
@@ -24,7 +24,7 @@ fn store() -> ClusterCommand {
         path_style: true,
         credential: "keys".into(),
         probe: vec![ProbeCheck { name: "write".into(), ok: true, required: false, detail: "fast".into() }],
-    })
+    }
 }
 
 fn volume(name: &str, placement: Vec<Vec<NodeId>>) -> ClusterCommand {
@@ -77,7 +77,7 @@ fn commands() -> Vec<ClusterCommand> {
         metanode(one, "h1:7001", "", 0x22),
         metanode(two, "h2:7001", "rack", 0x25),
         ClusterCommand::ReserveStore,
-        store(),
+        ClusterCommand::AddStore(store()),
         volume("home", vec![vec![one, two], vec![two, one]]),
         ClusterCommand::VolumeReady(VolumeId(1)),
         // Its replica is still to be destroyed.
@@ -111,4 +111,13 @@ fn masters_read_and_write_the_state_of_earlier_checkpoints() {
     let mut written = Vec::new();
     state.write_to(&mut written).unwrap();
     assert_eq!(written, golden);
+}
+
+#[test]
+fn a_new_address_of_a_store_keeps_its_bytes_in_the_log() {
+    let logged = b"\x01\x79\x01\0\0\0\x04\0\0\0main\x01\x0a\0\0\0https://s3\x02\0\0\0eu\x06\0\0\0bucket\
+        \x03\0\0\0a/b\x01\x04\0\0\0keys\0\0\0\0";
+    let command = ClusterCommand::SetStoreAddress(StoreRecord { probe: Vec::new(), ..store() });
+    assert_eq!(command.encode(), logged);
+    assert_eq!(ClusterCommand::decode(logged), Ok(command));
 }
