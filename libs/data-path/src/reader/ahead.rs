@@ -8,6 +8,7 @@ use super::{
     streams::{FetchAhead, FileRead, Pattern, ReadAhead},
     sweep::{FilePart, Sweep},
     sweeps::{self, SetKey, Sweeps},
+    wanted::WantedBytes,
 };
 use crate::{Deadline, layout, memory::COPIES, settings::DataSettings};
 use fusefs_types::{Extent, Ino, ObjectId, Source, limits};
@@ -51,10 +52,13 @@ pub(super) struct Planners {
     streams: Mutex<ReadAhead>,
     sweeps: Mutex<Sweeps>,
     packs: Mutex<PackReads>,
-    /// Of all read-ahead. Memory and requests for as much are left to reads that wait.
+    wanted: Mutex<WantedBytes>,
+    /// Of all read-ahead but runs. Memory and requests for as much are left to those and to reads that wait.
     turns: FrameTurns,
     /// The part of that for sweeps, which must not hold up the file that is being read.
     sweep_turns: FrameTurns,
+    /// For a run that has begun. The program waits for it next, so all of its requests should leave at once.
+    run_turns: FrameTurns,
 }
 
 impl Planners {
@@ -64,8 +68,10 @@ impl Planners {
             streams: Mutex::new(ReadAhead::new(settings.readahead_bytes)),
             sweeps: Mutex::default(),
             packs: Mutex::default(),
+            wanted: Mutex::new(WantedBytes::new(settings.cache_bytes)),
             turns: FrameTurns::new(frames, requests),
             sweep_turns: FrameTurns::new(frames * 3 / 4, requests * 3 / 4),
+            run_turns: FrameTurns::new(frames / 2, requests / 2),
         }
     }
 }
@@ -114,6 +120,14 @@ impl DataReader {
             self.follow_packs(ino, plan, read.missed);
         }
         is_crowded
+    }
+
+    /// These plain bytes of an object were read in a set that exceeds the cache. Their frames are the first to go,
+    /// unless a sweep wants more of them, or the file goes on (`has_more`) in the last one.
+    pub(super) fn consumed_in_sweep(&self, id: ObjectId, bytes: &Range<u64>, has_more: bool) {
+        let mut spent = self.planners.wanted.lock().take(id, bytes);
+        spent.retain(|frame| !has_more || (u64::from(*frame) + 1) * layout::FRAME <= bytes.end);
+        self.blocks.demote(id, spent.into_iter());
     }
 
     /// Bytes that sweeps may have fetched and unread.
@@ -194,14 +208,15 @@ impl DataReader {
 
     async fn fetch_ahead(&self, ino: Ino, FetchAhead { range, whole_objects, pattern }: FetchAhead) {
         let run = if whole_objects { OBJECT_FRAMES } else { self.blocks.run_max() };
-        let Pattern::Strided(stride) = pattern else { return self.fetch_range(ino, range, run).await };
+        let turns = if pattern == Pattern::Run { &self.planners.run_turns } else { &self.planners.turns };
+        let Pattern::Strided(stride) = pattern else { return self.fetch_range(ino, range, run, turns).await };
         for record in stride.records(range) {
-            self.fetch_range(ino, record, run).await;
+            self.fetch_range(ino, record, run, turns).await;
         }
     }
 
     /// Begins the requests for a range of a file, each of up to `run` frames.
-    async fn fetch_range(&self, ino: Ino, range: Range<u64>, run: u32) {
+    async fn fetch_range(&self, ino: Ino, range: Range<u64>, run: u32, turns: &FrameTurns) {
         let (deadline, mut at) = (&Deadline::after(METADATA_WAIT), range.start);
         while at < range.end.min(limits::FILE_SIZE_MAX) {
             let view = match self.maps.view(ino, at, range.end - at) {
@@ -211,7 +226,7 @@ impl DataReader {
                     Err(_) => return,
                 },
             };
-            self.fetch_frames(coalesce(view.parts.iter().map(|(x, _)| x)), run, None).await;
+            self.fetch_frames(coalesce(view.parts.iter().map(|(x, _)| x)), run, &[turns]).await;
             if view.end <= at || view.end >= view.size {
                 return;
             }
@@ -231,18 +246,26 @@ impl DataReader {
             let Some(found) = Deadline::after(METADATA_WAIT).wait(futures::future::join_all(asked)).await else {
                 return;
             };
+            for x in found.iter().flatten().flatten() {
+                if let Source::Object { id, skip, .. } = x.source {
+                    self.planners.wanted.lock().add(id, &(skip..skip.saturating_add(x.len)));
+                }
+            }
             let frames = coalesce(found.iter().flatten().flatten());
             let run = if some.len() > 1 { self.blocks.run_max() } else { OBJECT_FRAMES };
-            self.fetch_frames(frames, run, Some(&self.planners.sweep_turns)).await;
+            self.fetch_frames(frames, run, &[&self.planners.sweep_turns, &self.planners.turns]).await;
         }
     }
 
-    async fn fetch_frames(&self, frames: Vec<(ObjectId, Range<u32>)>, run: u32, part: Option<&FrameTurns>) {
+    /// Each request takes its turn from all `bounds`, in their order.
+    async fn fetch_frames(&self, frames: Vec<(ObjectId, Range<u32>)>, run: u32, bounds: &[&FrameTurns]) {
         for (id, frames) in frames {
             for from in frames.clone().step_by(run as usize) {
                 let (blocks, to) = (self.blocks.clone(), frames.end.min(from.saturating_add(run)));
-                let inner = if let Some(part) = part { part.take(to - from).await } else { None };
-                let turns = (inner, self.planners.turns.take(to - from).await);
+                let mut turns = Vec::with_capacity(bounds.len());
+                for bound in bounds {
+                    turns.push(bound.take(to - from).await);
+                }
                 self.runtime.spawn(async move {
                     let _ = blocks.frames_by(id, from..to, run).await;
                     drop(turns);

@@ -55,8 +55,8 @@ type Flight = Shared<BoxFuture<'static, Result<Run, FetchError>>>;
 type FrameKey = (ObjectId, u32);
 
 struct FrameCache {
-    /// Each frame owns its bytes and pins nothing else. With it is the count of [`Blocks::consume`].
-    frames: LruCache<FrameKey, (Bytes, u64)>,
+    /// Each frame owns its bytes and pins nothing else.
+    frames: LruCache<FrameKey, Bytes>,
     /// Memory charged for them.
     bytes: u64,
     flights: HashMap<FrameKey, Flight>,
@@ -135,7 +135,7 @@ impl Blocks {
     /// Frames from memory only.
     pub fn cached(&self, id: &ObjectId, frames: Range<u32>) -> Option<Vec<Bytes>> {
         let mut inner = self.inner.lock();
-        frames.map(|f| inner.frames.get(&(*id, f)).map(|(b, _)| b.clone())).collect()
+        frames.map(|f| inner.frames.get(&(*id, f)).cloned()).collect()
     }
 
     /// Whether one of these frames needs a request to the store that has not begun.
@@ -204,7 +204,7 @@ impl Blocks {
         let mut inner = self.inner.lock();
         let mut missing: Option<Range<u32>> = None;
         for (slot, f) in got.iter_mut().zip(frames.clone()) {
-            if let Some((b, _)) = inner.frames.get(&(id, f)) {
+            if let Some(b) = inner.frames.get(&(id, f)) {
                 *slot = Some(b.clone());
                 stats.hits.fetch_add(1, Ordering::Relaxed);
                 continue;
@@ -371,7 +371,7 @@ impl Blocks {
     fn shrink(&self, inner: &mut FrameCache) {
         let room = self.room();
         while inner.bytes > room {
-            let Some((_, (b, _))) = inner.frames.pop_lru() else { break };
+            let Some((_, b)) = inner.frames.pop_lru() else { break };
             inner.bytes -= cost(&b);
             self.stats.evicted.fetch_add(1, Ordering::Relaxed);
         }
@@ -408,26 +408,13 @@ impl Blocks {
     }
 
     /// These frames are the first to go when there is no room, the last of them first.
-    pub fn demote(&self, id: ObjectId, frames: Range<u32>) {
-        if frames.is_empty() {
+    pub fn demote(&self, id: ObjectId, frames: impl ExactSizeIterator<Item = u32>) {
+        if frames.len() == 0 {
             return; // small reads
         }
         let mut inner = self.inner.lock();
         for f in frames {
             inner.frames.demote(&(id, f));
-        }
-    }
-
-    /// These plain bytes of an object were read. A frame is demoted when all of it was, by however many files.
-    pub fn consume(&self, id: ObjectId, bytes: Range<u64>) {
-        let mut inner = self.inner.lock();
-        for f in layout::frames_of(bytes.start, bytes.end - bytes.start) {
-            let Some((frame, read)) = inner.frames.peek_mut(&(id, f)) else { continue };
-            let start = u64::from(f) * layout::FRAME;
-            *read += bytes.end.min(start + layout::FRAME).saturating_sub(bytes.start.max(start));
-            if *read >= frame.len() as u64 {
-                inner.frames.demote(&(id, f));
-            }
         }
     }
 
@@ -440,7 +427,7 @@ impl Blocks {
     pub fn forget(&self, id: ObjectId, frames: Range<u32>) {
         let mut inner = self.inner.lock();
         for f in frames {
-            if let Some((b, _)) = inner.frames.pop(&(id, f)) {
+            if let Some(b) = inner.frames.pop(&(id, f)) {
                 inner.bytes -= cost(&b);
             }
         }
@@ -450,7 +437,7 @@ impl Blocks {
 impl FrameCache {
     fn put(&mut self, key: FrameKey, frame: Bytes) {
         self.bytes += cost(&frame);
-        if let Some((old, _)) = self.frames.put(key, (frame, 0)) {
+        if let Some(old) = self.frames.put(key, frame) {
             self.bytes -= cost(&old);
         }
     }

@@ -26,6 +26,7 @@ mod streams;
 mod strides;
 mod sweep;
 mod sweeps;
+mod wanted;
 
 pub use answer::FileBytes;
 pub(crate) use blocks::Blocks;
@@ -220,7 +221,7 @@ impl DataReader {
         for (x, _) in &plan.parts {
             if let Source::Object { id, skip, .. } = x.source {
                 if is_crowded {
-                    self.blocks.consume(id, skip..skip.saturating_add(x.len));
+                    self.consumed_in_sweep(id, &(skip..skip.saturating_add(x.len)), x.end() < plan.size);
                     continue;
                 }
                 let whole = skip.div_ceil(layout::FRAME) as u32..((skip + x.len) / layout::FRAME) as u32;

@@ -4,6 +4,7 @@
 //! What is fetched and unread never exceeds a multiple of what was read, so a sweep stops by itself when its parts go
 //! unused. It follows the program's order if that is a known one. Otherwise any unread part is as good as another.
 
+use crate::layout::FRAME;
 use fusefs_types::Ino;
 use std::ops::Range;
 
@@ -42,6 +43,19 @@ struct SweptPart {
     part: FilePart,
     unread: u64,
     state: PartState,
+}
+
+impl SweptPart {
+    /// Cuts off what a read has taken of its head or tail. False: it has taken all of it, or a middle.
+    fn shorten(&mut self, read: &Range<u64>) -> bool {
+        let own = &mut self.part.range;
+        match (read.start <= own.start, read.end >= own.end) {
+            (true, false) => own.start = read.end,
+            (false, true) => own.end = read.start,
+            _ => return false,
+        }
+        true
+    }
 }
 
 /// One order of the parts, and its inverse.
@@ -132,7 +146,10 @@ impl Sweep {
             let overlap = p.part.range.end.min(read.range.end) - p.part.range.start.max(read.range.start);
             let bytes = overlap.min(p.unread);
             (p.unread, self.read) = (p.unread - bytes, self.read + bytes);
-            match p.state {
+            let state = p.state;
+            match state {
+                // The kernel reads around a page fault, into pieces that the program has yet to touch.
+                PartState::Waiting if p.shorten(&read.range) => {}
                 PartState::Waiting => (p.state, self.waiting) = (PartState::Passed, self.waiting - 1),
                 PartState::Fetched => self.used += bytes,
                 PartState::Passed => {}
@@ -159,9 +176,19 @@ impl Sweep {
         }
     }
 
+    /// Unread bytes that fit into the memory. Without an order they lie between parts that were read, and each such
+    /// neighbor in a pack leaves half a frame behind. More would evict single frames of many parts.
+    fn capacity(&self, memory: u64) -> u64 {
+        if self.streak >= 2 || self.read == 0 {
+            return memory;
+        }
+        let left_behind = FRAME as f64 * self.parts.len() as f64 * self.read as f64 / self.total as f64;
+        (memory as f64 / (1.0 + left_behind / self.total as f64)) as u64
+    }
+
     /// The parts to fetch now. `memory`: bytes that may be fetched and unread.
     pub fn refill(&mut self, memory: u64) -> Vec<FilePart> {
-        let window = self.read.saturating_mul(self.boldness).max(WINDOW_MIN).min(memory);
+        let window = self.read.saturating_mul(self.boldness).max(WINDOW_MIN).min(self.capacity(memory));
         let is_hopeless = self.streak < 2 && self.total - self.read > memory.saturating_mul(UNORDERED_TIMES);
         let mut due = Vec::new();
         if is_hopeless || self.ahead() + (window / 4).min(REFILL) > window {
@@ -225,6 +252,14 @@ mod tests {
         let (misses, in_vain) = follow(400, &scattered(400, 1), &scattered(400, 157));
         assert!(misses < 30 && in_vain == 0, "{misses} misses, {in_vain} in vain");
         assert_eq!(follow(10_000, &scattered(10_000, 1), &scattered(10_000, 3571)[..1000]), (1000, 0));
+    }
+
+    #[test]
+    fn the_rest_of_a_part_is_fetched_if_a_read_has_taken_its_head_or_tail() {
+        let piece = |range| FilePart { ino: Ino(1), range };
+        let mut sweep = Sweep::new(vec![piece(0..10), piece(10..20), piece(20..30)], &[], 16);
+        sweep.on_read(&piece(6..23));
+        assert_eq!(sweep.refill(MEMORY), [piece(23..30), piece(0..6)]);
     }
 
     #[test]

@@ -41,7 +41,11 @@ async fn cost(r: &Rig, reads: impl Iterator<Item = Access>, content: impl Fn(Acc
 }
 
 async fn cost_in_one_file(size: u64, reads: impl Iterator<Item = (u64, u64)>) -> ReadCost {
-    let (r, all) = (Rig::new(DataSettings::default()), body(size as usize, 1));
+    cost_with(DataSettings::default(), size, reads).await
+}
+
+async fn cost_with(settings: DataSettings, size: u64, reads: impl Iterator<Item = (u64, u64)>) -> ReadCost {
+    let (r, all) = (Rig::new(settings), body(size as usize, 1));
     r.write(0, all.clone()).await.expect("write");
     r.path.fsync(F).await.expect("fsync");
     cost(&r, reads.map(|(at, len)| (F, at, len)), |(_, at, len)| all[at as usize..][..len as usize].to_vec()).await
@@ -66,6 +70,26 @@ async fn scattered_runs_take_less_than_a_round_trip_each() {
     let reads = shuffled(48).flat_map(|piece| (0..8).map(move |n| (piece * 4 * MIB + n * MIB / 2, MIB / 2)));
     let cost = cost_in_one_file(192 * MIB, reads).await;
     assert!(cost.trips < 40 && cost.bytes < 200 * MIB, "{cost:?}");
+}
+
+/// The reads that Linux sends for a mapped file whose pieces of 4 MiB are touched in random order: six windows of
+/// 1 MiB, the first of them around the fault, without the pages that it has already.
+fn mapped_reads(size: u64) -> Vec<(u64, u64)> {
+    const HALF: u64 = MIB / 2;
+    let (mut is_cached, mut reads) = (vec![false; (size / HALF) as usize], Vec::new());
+    for window in shuffled(size / (4 * MIB)).flat_map(|piece| (0..6).map(move |n| piece * 8 + 2 * n)) {
+        let halves = window.saturating_sub(1)..(window + 1).min(size / HALF);
+        let new: Vec<u64> = halves.filter(|half| !std::mem::replace(&mut is_cached[*half as usize], true)).collect();
+        reads.extend(new.first().map(|first| (first * HALF, new.len() as u64 * HALF)));
+    }
+    reads
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mapped_file_of_twice_the_cache_takes_a_round_trip_for_every_second_piece() {
+    let settings = DataSettings { cache_bytes: 128 * MIB, ..DataSettings::default() };
+    let cost = cost_with(settings, 256 * MIB, mapped_reads(256 * MIB).into_iter()).await;
+    assert!(cost.trips <= 64 / 2 && cost.bytes < 320 * MIB, "{cost:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,8 +123,8 @@ async fn directory(settings: DataSettings) -> Rig {
 }
 
 /// The same files in packs of 38, and in no known directory.
-async fn packed() -> Rig {
-    let r = Rig::new(DataSettings::default());
+async fn packed(settings: DataSettings) -> Rig {
+    let r = Rig::new(settings);
     for (counter, inos) in (0..).zip((0..FILES).map(file).collect::<Vec<_>>().chunks(38)) {
         let id = ObjectId { session: SessionId(1 << 127), incarnation: Incarnation(1), counter };
         let plain: Vec<u8> = inos.iter().flat_map(|ino| content((*ino, 0, 0))).collect();
@@ -141,11 +165,19 @@ async fn siblings_that_exceed_the_cache_are_fetched_once() {
 
 #[tokio::test(start_paused = true)]
 async fn neighbors_in_a_pack_share_their_requests() {
-    let r = packed().await;
+    let r = packed(DataSettings::default()).await;
     let by_pack = cost_of_files(&r, 0..FILES).await;
     assert!(by_pack.gets <= 3 * 11, "{by_pack:?}");
     r.metadata.list_in(Ino::ROOT);
     let by_directory = cost_of_files(&r, shuffled(FILES)).await;
     assert!(by_directory.trips <= FILES / 8 && by_directory.bytes < 2 * FILES * SIZE, "{by_directory:?}");
     assert_eq!(r.path.read_stats().corrupt.load(Relaxed), 0, "a request began behind the end of a pack");
+}
+
+#[tokio::test(start_paused = true)]
+async fn frames_that_packed_files_share_do_not_push_unread_files_out_of_the_cache() {
+    let r = packed(DataSettings { cache_bytes: 24 << 20, ..DataSettings::default() }).await;
+    r.metadata.list_in(Ino::ROOT);
+    let cost = cost_of_files(&r, shuffled(FILES)).await;
+    assert!(cost.trips <= FILES * 3 / 10, "{cost:?}");
 }
