@@ -1,7 +1,7 @@
 //! Keeps staging from delaying the mutations of sessions that stage nothing, the *bystanders*. Pure.
 //!
 //! All groups of a node share one log, so staged bytes delay them all; how much depends on the disk. This estimates
-//! the p99 of the bystanders' commit latency while nothing is staged, and suspends staging while more than one in 200
+//! the p99 of the bystanders' commit latency while nothing is staged, and suspends staging while more than one in 400
 //! of their commits takes twice as long beside it.
 
 use fusefs_types::SessionId;
@@ -18,12 +18,13 @@ const AFTERMATH: Duration = Duration::from_millis(200);
 /// A session that has tried to stage within this time is no bystander. At most so many are remembered.
 const STAGER_FOR: Duration = Duration::from_secs(10);
 const STAGERS_MAX: usize = 1024;
-/// A delayed commit costs as much credit as so many others earn.
-const DELAY_COST: i64 = 200;
-/// The credit stays within so much of zero.
-const CREDIT_MAX: i64 = 2 * DELAY_COST;
+/// A delayed commit costs as much credit as so many others earn. Most of the slowest hundredth is left to other causes.
+const DELAY_COST: i64 = 400;
+/// The credit stays between these. At the most, it pays for one delay.
+const CREDIT_MAX: i64 = DELAY_COST;
+const CREDIT_MIN: i64 = -2 * DELAY_COST;
 /// Time earns credit too, so that a few slow commits of a nearly idle mount do not suspend staging for minutes.
-const CREDIT_EVERY: Duration = Duration::from_millis(25);
+const CREDIT_EVERY: Duration = Duration::from_millis(12);
 
 /// What one node has seen of the partitions that it leads.
 pub(super) struct Bystanders {
@@ -50,7 +51,7 @@ impl Bystanders {
         let earned = now.duration_since(self.credited).as_millis() / CREDIT_EVERY.as_millis();
         if earned > 0 {
             self.credited = now;
-            self.earn(earned.min(2 * CREDIT_MAX as u128) as i64);
+            self.earn(earned.min((CREDIT_MAX - CREDIT_MIN) as u128) as i64);
         }
         if self.credit >= 0 {
             self.last_staged = Some(now);
@@ -75,7 +76,7 @@ impl Bystanders {
     }
 
     fn earn(&mut self, credit: i64) {
-        self.credit = (self.credit + credit).clamp(-CREDIT_MAX, CREDIT_MAX);
+        self.credit = (self.credit + credit).clamp(CREDIT_MIN, CREDIT_MAX);
     }
 }
 
@@ -100,8 +101,8 @@ mod tests {
     }
 
     #[test]
-    fn staging_delays_less_than_one_in_a_hundred_commits_of_others() {
-        assert!((1..100).contains(&staged_beside(OTHER, [2, 16])));
+    fn staging_delays_less_than_one_in_three_hundred_commits_of_others() {
+        assert!((1..33).contains(&staged_beside(OTHER, [2, 16])));
     }
 
     #[test]
