@@ -22,6 +22,8 @@ pub struct FaultPlan {
     pub latency_min: Duration,
     /// Every call takes up to so much longer.
     pub latency_max: Duration,
+    /// Each read gets its body at this rate; 0 = at once.
+    pub bytes_per_s: u32,
     /// So many of the next reads get no answer at all.
     pub stuck: u32,
     /// 503 before anything happens.
@@ -145,6 +147,10 @@ impl ObjectStore for Faulty {
         }
         self.before(&d).await?;
         let mut body = self.inner.get(key, range).await?;
+        let rate = self.state.lock().0.bytes_per_s;
+        if let Some(transfer) = Duration::from_secs(body.len() as u64).checked_div(rate) {
+            tokio::time::sleep_until(tokio::time::Instant::now() + transfer).await;
+        }
         if d.cut && !body.is_empty() {
             self.counters.truncated.fetch_add(1, Ordering::Relaxed);
             body.truncate((d.random % body.len() as u64) as usize);

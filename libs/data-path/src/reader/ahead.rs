@@ -252,7 +252,8 @@ impl DataReader {
                 }
             }
             let frames = coalesce(found.iter().flatten().flatten());
-            let run = if some.len() > 1 { self.blocks.run_max() } else { OBJECT_FRAMES };
+            let is_one_file = some.windows(2).all(|pair| pair[0].ino == pair[1].ino);
+            let run = if is_one_file { OBJECT_FRAMES } else { self.blocks.run_max() };
             self.fetch_frames(frames, run, &[&self.planners.sweep_turns, &self.planners.turns]).await;
         }
     }

@@ -79,6 +79,8 @@ pub(super) struct Sweep {
     orders: Vec<PartOrder>,
     /// The order that is followed, and the place in it at which the next refill begins.
     cursor: (usize, usize),
+    /// Whether the cursor moves to where the program reads.
+    follows: bool,
     /// The part that was read last, and how many steps up to it kept to that order.
     last: Option<usize>,
     streak: u32,
@@ -103,6 +105,7 @@ impl Sweep {
         Sweep {
             orders: orders.map(|order| PartOrder::new(order, parts.len())).collect(),
             cursor: (0, 0),
+            follows: true,
             last: None,
             streak: 0,
             boldness,
@@ -116,6 +119,12 @@ impl Sweep {
                 .map(|part| SweptPart { unread: part.len(), part, state: PartState::Waiting })
                 .collect(),
         }
+    }
+
+    /// Ignores the order of the reads. Within a run of a large file that is always ascending, and the file's own
+    /// read-ahead gets those pieces sooner, in small requests.
+    pub fn unordered(self) -> Sweep {
+        Sweep { follows: false, ..self }
     }
 
     pub fn parts(&self) -> usize {
@@ -155,7 +164,7 @@ impl Sweep {
                 PartState::Passed => {}
             }
         }
-        if hit > 0 {
+        if hit > 0 && self.follows {
             self.step_to(first);
         }
         hit > 0 && self.read == before

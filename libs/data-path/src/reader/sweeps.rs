@@ -78,7 +78,7 @@ pub(super) fn of_files(mut files: Vec<ListedFile>, sizes: &RangeInclusive<u64>) 
 pub(super) fn of_pieces(ino: Ino, size: u64) -> Option<Sweep> {
     let piece = |n: u64| FilePart { ino, range: n * PIECE..size.min((n + 1) * PIECE) };
     let pieces = size.div_ceil(PIECE);
-    (pieces <= NAMES_MAX as u64).then(|| Sweep::new((0..pieces).map(piece).collect(), &[], PIECES_BOLDNESS))
+    (pieces <= NAMES_MAX as u64).then(|| Sweep::new((0..pieces).map(piece).collect(), &[], PIECES_BOLDNESS).unordered())
 }
 
 impl Sweeps {

@@ -41,14 +41,14 @@ async fn cost(r: &Rig, reads: impl Iterator<Item = Access>, content: impl Fn(Acc
 }
 
 async fn cost_in_one_file(size: u64, reads: impl Iterator<Item = (u64, u64)>) -> ReadCost {
-    cost_with(DataSettings::default(), size, reads).await
+    cost_in(&Rig::new(DataSettings::default()), size, reads).await
 }
 
-async fn cost_with(settings: DataSettings, size: u64, reads: impl Iterator<Item = (u64, u64)>) -> ReadCost {
-    let (r, all) = (Rig::new(settings), body(size as usize, 1));
+async fn cost_in(r: &Rig, size: u64, reads: impl Iterator<Item = (u64, u64)>) -> ReadCost {
+    let all = body(size as usize, 1);
     r.write(0, all.clone()).await.expect("write");
     r.path.fsync(F).await.expect("fsync");
-    cost(&r, reads.map(|(at, len)| (F, at, len)), |(_, at, len)| all[at as usize..][..len as usize].to_vec()).await
+    cost(r, reads.map(|(at, len)| (F, at, len)), |(_, at, len)| all[at as usize..][..len as usize].to_vec()).await
 }
 
 fn shuffled(count: u64) -> impl Iterator<Item = u64> {
@@ -86,10 +86,11 @@ fn mapped_reads(size: u64) -> Vec<(u64, u64)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mapped_file_of_twice_the_cache_takes_a_round_trip_for_every_second_piece() {
-    let settings = DataSettings { cache_bytes: 128 * MIB, ..DataSettings::default() };
-    let cost = cost_with(settings, 256 * MIB, mapped_reads(256 * MIB).into_iter()).await;
-    assert!(cost.trips <= 64 / 2 && cost.bytes < 320 * MIB, "{cost:?}");
+async fn a_mapped_file_of_twice_the_cache_takes_fewer_round_trips_than_it_has_pieces() {
+    let r = Rig::new(DataSettings { cache_bytes: 128 * MIB, ..DataSettings::default() });
+    r.faulty.set(|p| p.bytes_per_s = 90_000_000);
+    let cost = cost_in(&r, 256 * MIB, mapped_reads(256 * MIB).into_iter()).await;
+    assert!(cost.trips <= 64 * 3 / 4 && cost.bytes < 320 * MIB, "{cost:?}");
 }
 
 #[tokio::test(start_paused = true)]
