@@ -94,6 +94,14 @@ async fn a_mapped_file_of_twice_the_cache_takes_fewer_round_trips_than_it_has_pi
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_mapped_run_does_not_wait_for_a_large_request_of_the_sweep() {
+    let r = Rig::new(DataSettings::default());
+    r.faulty.set(|p| p.bytes_per_s = 90_000_000);
+    let cost = cost_in(&r, 512 * MIB, mapped_reads(512 * MIB).into_iter()).await;
+    assert!(cost.trips <= 128 * 2 / 3, "{cost:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn scattered_pages_fetch_a_small_file_whole_and_of_a_large_one_only_their_frames() {
     let pages = |size: u64| shuffled(size / (4 * KIB)).take(200).map(|page| (page * 4 * KIB, 4 * KIB));
     let small = cost_in_one_file(2 * MIB, pages(2 * MIB)).await;
