@@ -6,7 +6,10 @@
 //! why the leader's may be missing.
 
 use super::{
-    NetError, PeerAnswer, PeerBody, PeerNet, PeerReply, PeerRequest, notices::Notices, traffic::Traffic,
+    NetError, PeerAnswer, PeerBody, PeerNet, PeerReply, PeerRequest,
+    notices::Notices,
+    surplus::{self, SurplusAppend},
+    traffic::Traffic,
     window::SendWindows,
 };
 use crate::{
@@ -39,6 +42,11 @@ pub(super) type Rpc<T> = Result<T, RPCError<u64, PeerNode, RaftError<u64>>>;
 
 pub(super) fn unreachable<E: std::error::Error>(e: &E) -> RPCError<u64, PeerNode, RaftError<u64>> {
     RPCError::Unreachable(Unreachable::new(&AnyError::error(e.to_string())))
+}
+
+/// Whether a replica has reported entries up to `index`. Those of another term may have been overwritten since.
+fn has_stored(all: &BTreeMap<u64, (u64, u64)>, replica: u64, term: u64, index: u64) -> bool {
+    all.get(&replica).is_some_and(|(t, i)| *t == term && *i >= index)
 }
 
 /// Addresses learnt after a membership was written (a node that moved to another port).
@@ -103,9 +111,8 @@ impl GroupWires {
             let known = all.entry(replica).or_default();
             *known = (term, index).max(*known);
         });
-        // Entries that a replica reported in another term may have been overwritten since.
         let elsewhere = |all: &BTreeMap<u64, (u64, u64)>| {
-            let has = |id| id != self.key.replica.0 && all.get(&id).is_some_and(|(t, i)| *t == term && *i >= index);
+            let has = |id| id != self.key.replica.0 && has_stored(all, id, term, index);
             !self.log.lags() && self.voters.quorum(has)
         };
         tokio::select! {
@@ -113,6 +120,12 @@ impl GroupWires {
             done = self.log.flushed(gate) => done,
             Ok(_) = stored.wait_for(elsewhere) => Ok(()),
         }
+    }
+
+    /// Whether the leader and followers other than `replica` that have reported entries up to `index` are a quorum.
+    fn has_quorum_without(&self, replica: u64, term: u64, index: u64) -> bool {
+        let all = self.stored.borrow();
+        self.voters.quorum(|id| id == self.key.replica.0 || (id != replica && has_stored(&all, id, term, index)))
     }
 
     /// Index of the last entry of this replica's log.
@@ -230,7 +243,7 @@ impl GroupWires {
         }
         let upto = rpc.entries.last().map(|e| e.log_id.index).or(rpc.prev_log_id.map(|id| id.index));
         let (gate, term) = (self.gate(upto), rpc.vote.leader_id.term);
-        let sent = (Instant::now(), self.clock.boot_ns());
+        let (sent, bytes) = ((Instant::now(), self.clock.boot_ns()), rpc.entries.iter().map(entry_bytes).sum());
         match self.transmit(to, rpc).await.map_err(|e| unreachable(&e))? {
             PeerAnswer::Append(reply) => {
                 if !matches!(reply, AppendReply::HigherVote(_)) {
@@ -241,6 +254,7 @@ impl GroupWires {
                     AppendReply::PartialSuccess(matching) => matching.map(|id| id.index),
                     _ => None,
                 };
+                let is_late = stored.is_some_and(|index| self.has_quorum_without(to.replica.0, term, index));
                 if let Some(index) = stored {
                     self.gets_log(to.replica.0, index);
                     let covered = self.covered(to.replica.0, term, index, gate);
@@ -248,6 +262,12 @@ impl GroupWires {
                 }
                 if let Some(carrying) = carrying {
                     carrying.answered();
+                    let lacks = self.last_index().saturating_sub(stored.unwrap_or(0));
+                    // While the leader's own disk lacks the entries, the commit needs this reply too.
+                    let is_surplus = is_late && self.gate(stored) == 0;
+                    if is_surplus && (SurplusAppend { trip: sent.0.elapsed(), bytes, lacks }).is_held() {
+                        tokio::time::sleep_until(Instant::now() + surplus::HOLD).await;
+                    }
                 }
                 Ok(reply)
             }

@@ -10,6 +10,7 @@ mod overdue;
 mod peers;
 mod pipeline;
 pub(crate) mod raft_net;
+mod surplus;
 pub(crate) mod traffic;
 pub(crate) mod window;
 

@@ -15,4 +15,5 @@ mod recover;
 mod resign;
 mod sleep;
 mod support;
+mod surplus;
 mod transfer;
