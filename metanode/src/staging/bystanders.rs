@@ -2,7 +2,7 @@
 //!
 //! All groups of a node share one log, so staged bytes delay them all; how much depends on the disk. This estimates
 //! the p99 of the bystanders' commit latency while nothing is staged, and suspends staging while more than one in 400
-//! of their commits takes twice as long beside it.
+//! of their commits takes 1.5 times as long beside it.
 
 use fusefs_types::SessionId;
 use std::{collections::BTreeMap, time::Duration};
@@ -18,6 +18,9 @@ const AFTERMATH: Duration = Duration::from_millis(200);
 /// A session that has tried to stage within this time is no bystander. At most so many are remembered.
 const STAGER_FOR: Duration = Duration::from_secs(10);
 const STAGERS_MAX: usize = 1024;
+/// A commit is delayed if it takes so many times the estimate. The aim is twice the true p99; the rest is for the
+/// estimate's error, and for the time that a request spends outside the node.
+const DELAYED_TIMES: f64 = 1.5;
 /// A delayed commit costs as much credit as so many others earn. Most of the slowest hundredth is left to other causes.
 const DELAY_COST: i64 = 400;
 /// The credit stays between these. At the most, it pays for one delay.
@@ -72,7 +75,7 @@ impl Bystanders {
         } else if is_quiet {
             self.quiet_p99 = (self.quiet_p99 - step / 100).max(QUIET_P99_MIN);
         }
-        self.earn(if !is_quiet && latency > 2 * self.quiet_p99 { -DELAY_COST } else { 1 });
+        self.earn(if !is_quiet && latency > self.quiet_p99.mul_f64(DELAYED_TIMES) { -DELAY_COST } else { 1 });
     }
 
     fn earn(&mut self, credit: i64) {
@@ -103,12 +106,13 @@ mod tests {
     #[test]
     fn staging_delays_less_than_one_in_three_hundred_commits_of_others() {
         assert!((1..33).contains(&staged_beside(OTHER, [2, 16])));
+        assert!((1..33).contains(&staged_beside(OTHER, [2, 4])));
     }
 
     #[test]
     fn staging_goes_on_where_it_does_no_harm() {
-        assert_eq!(staged_beside(OTHER, [2, 4]), 10_000);
+        assert_eq!(staged_beside(OTHER, [2, 3]), 10_000);
         assert_eq!(staged_beside(WRITER, [2, 16]), 10_000, "its own commits do not count");
-        assert!(staged_beside(OTHER, [20, 30]) > 9_000, "a slow disk is learned");
+        assert!(staged_beside(OTHER, [20, 26]) > 9_000, "a slow disk is learned");
     }
 }
