@@ -1,5 +1,6 @@
 //! Keeps free memory from counting against the node's limit. glibc holds on to it, each arena for its own threads.
 
+use fusefs_data_path::release_free_pages;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -38,14 +39,3 @@ pub fn use_one_arena() {
         unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
     }
 }
-
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[allow(unsafe_code)]
-fn release_free_pages() {
-    // SAFETY: it takes no pointer, is thread-safe, and touches only memory that is free.
-    unsafe { libc::malloc_trim(0) };
-}
-
-/// Other allocators return free pages by themselves.
-#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
-fn release_free_pages() {}

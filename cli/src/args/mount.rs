@@ -97,6 +97,9 @@ pub struct MountOptions {
     #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
     pub cache_inodes: Option<u64>,
     /// Read cache size in memory (default: 256).
+    ///
+    /// Without this option and without a memory limit, read-ahead may borrow up to a quarter of the available memory
+    /// while a program reads a larger set of data in random order.
     #[arg(long, value_name = "MIB", value_parser = quantity::mib::<0, MIB_MAX>)]
     #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
     pub cache_mib: Option<u64>,

@@ -73,9 +73,11 @@ pub fn settings(
     o: &MountOptions,
 ) -> ClientSettings {
     let mount = kernel_settings(volume, mountpoint, o);
-    let memory = Budgets::within(memory::limit(), &wishes(o));
+    let limit = memory::limit();
+    let memory = Budgets::within(limit, &wishes(o));
     let data = fusefs_data_path::DataSettings {
         cache_bytes: memory.cache,
+        available_memory: (limit.is_none() && o.cache_mib.is_none()).then_some(memory::available),
         dirty_bytes_max: memory.writes,
         bodies_bytes: memory.bodies,
         reads_bytes: memory.reads,

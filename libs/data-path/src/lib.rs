@@ -72,6 +72,7 @@ pub mod writer;
 pub use disk_cache::{CacheOwner, DiskCache, DiskCacheSettings};
 pub use fusefs_deadline::Deadline;
 pub use journal::{AnswerRecords, AnswerRefusal};
+pub use memory::release_free_pages;
 pub use metadata::{ExtentMap, FileMetadata, ListedFile};
 pub use object::{ObjectStore, PutMode, StoreError};
 pub use path::{Barrier, DataParts, DataPath, MemoryCharge, Shutdown};

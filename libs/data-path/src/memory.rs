@@ -28,6 +28,17 @@ impl Room {
     }
 }
 
+/// Returns the heap's free pages to the kernel. That locks the heap for a while.
+#[cfg_attr(all(target_os = "linux", target_env = "gnu"), allow(unsafe_code))]
+pub fn release_free_pages() {
+    // Other allocators do it by themselves.
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: it takes no pointer, is thread-safe, and touches only memory that is free.
+    unsafe {
+        libc::malloc_trim(0)
+    };
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

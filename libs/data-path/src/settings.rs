@@ -15,6 +15,9 @@ pub struct DataSettings {
     pub fetches_max: usize,
     /// Bytes of the block cache. Writes that wait take their memory from it.
     pub cache_bytes: u64,
+    /// Tells how many bytes of the machine's memory are available. Read-ahead borrows up to a quarter of them while a
+    /// program reads more than the cache holds in no known order. None = it stays within the cache.
+    pub available_memory: Option<fn() -> u64>,
     /// File data on a local disk, below the block cache; None = only memory.
     pub disk: Option<DiskCacheSettings>,
     /// Bytes of bodies on their way from and to the store, copies included: range reads and uploads wait for room.
@@ -52,6 +55,7 @@ impl Default for DataSettings {
             uploads_max: 16,
             fetches_max: 32,
             cache_bytes: 256 << 20,
+            available_memory: None,
             disk: None,
             bodies_bytes: 128 << 20,
             reads_bytes: 64 << 20,

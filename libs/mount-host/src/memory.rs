@@ -144,6 +144,16 @@ pub fn limit() -> Option<u64> {
     limit_below(Path::new("/sys/fs/cgroup"), &own).into_iter().chain(given).min()
 }
 
+/// Bytes that programs of this machine can allocate without swapping; 0 where the system does not tell.
+pub fn available() -> u64 {
+    available_in(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default()).unwrap_or(0)
+}
+
+fn available_in(meminfo: &str) -> Option<u64> {
+    let kib = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.strip_suffix("kB"))?;
+    kib.trim().parse::<u64>().ok()?.checked_mul(1024)
+}
+
 /// As [`limit`] for a mount point of cgroup file systems and the content of `/proc/PID/cgroup`. A container may see its
 /// own group as the root of the tree, or under a path of the host that is not there: then the root has the limit.
 fn limit_below(root: &Path, own: &str) -> Option<u64> {
@@ -190,6 +200,12 @@ mod tests {
             std::fs::write(path, content).unwrap();
         }
         dir
+    }
+
+    #[test]
+    fn available_memory_is_the_kernels_estimate() {
+        assert_eq!(available_in("MemFree:  1 kB\nMemAvailable:    2048 kB\nBuffers:  3 kB\n"), Some(2 * MIB));
+        assert_eq!(available_in("MemFree:  1 kB\n"), None);
     }
 
     #[test]

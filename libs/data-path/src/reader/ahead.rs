@@ -4,10 +4,11 @@
 use super::{
     DataReader, ReadPlan,
     blocks::OBJECT_FRAMES,
+    loan::{self, Loan},
     pack_reads::PackReads,
     streams::{FetchAhead, FileRead, Pattern, ReadAhead},
-    sweep::{FilePart, Sweep},
-    sweeps::{self, SetKey, Sweeps},
+    sweep::{FilePart, Sweep, SweepMemory},
+    sweeps::{self, SetKey, SweepStep, Sweeps},
     wanted::WantedBytes,
 };
 use crate::{Deadline, layout, memory::COPIES, settings::DataSettings};
@@ -53,6 +54,7 @@ pub(super) struct Planners {
     sweeps: Mutex<Sweeps>,
     packs: Mutex<PackReads>,
     wanted: Mutex<WantedBytes>,
+    loan: Loan,
     /// Of all read-ahead but runs. Memory and requests for as much are left to those and to reads that wait.
     turns: FrameTurns,
     /// The part of that for sweeps, which must not hold up the file that is being read.
@@ -68,7 +70,8 @@ impl Planners {
             streams: Mutex::new(ReadAhead::new(settings.readahead_bytes)),
             sweeps: Mutex::default(),
             packs: Mutex::default(),
-            wanted: Mutex::new(WantedBytes::new(settings.cache_bytes)),
+            wanted: Mutex::new(WantedBytes::new()),
+            loan: Loan::new(settings.available_memory),
             turns: FrameTurns::new(frames, requests),
             sweep_turns: FrameTurns::new(frames * 3 / 4, requests * 3 / 4),
             run_turns: FrameTurns::new(frames / 2, requests / 2),
@@ -106,12 +109,13 @@ impl DataReader {
         let (memory, now) = (self.blocks.room() / 2, Instant::now());
         let ahead = self.planners.streams.lock().on_read(ino, read, memory, now);
         let is_run = ahead.as_ref().is_some_and(|ahead| ahead.pattern == Pattern::Run);
+        let part = FilePart { ino, range: read.offset..read.offset + read.len };
+        let step = plan.and_then(|_| self.follow_sweep(&part, read.missed, now));
+        let SweepStep { is_crowded, is_new, .. } = step.unwrap_or_default();
         if let Some(ahead) = ahead {
-            self.in_background(move |this| async move { this.fetch_ahead(ino, ahead).await });
+            self.begin_ahead(ino, ahead, is_crowded && is_new);
         }
         let Some(plan) = plan else { return false };
-        let part = FilePart { ino, range: read.offset..read.offset + read.len };
-        let is_crowded = self.follow_sweep(&part, read.missed, now);
         if read.missed {
             self.watch_set(&part, plan.size, is_run, now);
         }
@@ -122,41 +126,81 @@ impl DataReader {
         is_crowded
     }
 
+    /// `only_unread`: this is the first pass over a file that exceeds the cache. What was read of it may have left the
+    /// cache, but the kernel has that and will not ask again.
+    fn begin_ahead(self: &Arc<Self>, ino: Ino, ahead: FetchAhead, only_unread: bool) {
+        let is_dense = !matches!(ahead.pattern, Pattern::Strided(_));
+        let asked = FilePart { ino, range: ahead.range.clone() };
+        let unread = (only_unread && is_dense).then(|| self.planners.sweeps.lock().unread_in(&asked)).flatten();
+        self.in_background(move |this| async move {
+            for range in unread.unwrap_or_else(|| vec![asked.range]) {
+                this.fetch_ahead(ino, FetchAhead { range, ..ahead }).await;
+            }
+        });
+    }
+
     /// These plain bytes of an object were read in a set that exceeds the cache. Their frames are the first to go,
     /// unless a sweep wants more of them, or the file goes on (`has_more`) in the last one.
     pub(super) fn consumed_in_sweep(&self, id: ObjectId, bytes: &Range<u64>, has_more: bool) {
         let mut spent = self.planners.wanted.lock().take(id, bytes);
         spent.retain(|frame| !has_more || (u64::from(*frame) + 1) * layout::FRAME <= bytes.end);
+        if self.blocks.borrows() {
+            self.blocks.forget(id, spent.extract_if(.., |frame| u64::from(*frame) * layout::FRAME >= bytes.start));
+        }
         self.blocks.demote(id, spent.into_iter());
     }
 
     /// Bytes that sweeps may have fetched and unread.
-    fn sweep_memory(&self) -> u64 {
-        self.blocks.room() / 8 * 7
+    fn sweep_memory(&self) -> SweepMemory {
+        SweepMemory { cache: self.blocks.room() / 8 * 7, loan: self.planners.loan.limit() }
     }
 
-    fn follow_sweep(self: &Arc<Self>, read: &FilePart, missed: bool, now: Instant) -> bool {
-        let step = {
+    /// Lets the cache have what these sweeps have borrowed. The caller's lock keeps the updates in order.
+    fn account_loan(&self, sweeps: &Sweeps) {
+        self.blocks.borrow(sweeps.borrowed().min(self.planners.loan.limit()));
+    }
+
+    /// Adapts the loan to the available memory and to the sweeps that are left. Returns the bytes that the cache has
+    /// beyond its size; None: the loan is closed.
+    fn review_loan(&self) -> Option<u64> {
+        let held = || self.blocks.cached_bytes().saturating_sub(self.settings.cache_bytes);
+        self.planners.loan.review(held());
+        let mut sweeps = self.planners.sweeps.lock();
+        sweeps.forget_old(Instant::now());
+        self.account_loan(&sweeps);
+        if sweeps.is_empty() {
+            self.planners.loan.close();
+        }
+        (!sweeps.is_empty()).then(held)
+    }
+
+    fn follow_sweep(self: &Arc<Self>, read: &FilePart, missed: bool, now: Instant) -> Option<SweepStep> {
+        let mut step = {
             let mut sweeps = self.planners.sweeps.lock();
             sweeps.forget_old(now);
             if sweeps.is_empty() {
-                return false;
+                return None;
             }
             let own = Some(SetKey::File(read.ino)).filter(|key| sweeps.has(*key));
-            let Some(key) = own.or_else(|| self.metadata.directory_of(read.ino).map(SetKey::Directory)) else {
-                return false;
-            };
-            sweeps.on_read(key, read, missed, self.sweep_memory(), now)
+            let key = own.or_else(|| self.metadata.directory_of(read.ino).map(SetKey::Directory))?;
+            let step = sweeps.on_read(key, read, missed, self.sweep_memory(), now);
+            self.account_loan(&sweeps);
+            step
         };
-        if !step.fetch.is_empty() {
-            self.in_background(move |this| async move { this.fetch_parts(step.fetch).await });
+        if step.is_crowded && self.planners.loan.open() {
+            let reader = Arc::downgrade(self);
+            self.runtime.spawn(loan::tend(move || reader.upgrade()?.review_loan()));
         }
-        step.is_crowded
+        if !step.fetch.is_empty() {
+            let parts = std::mem::take(&mut step.fetch);
+            self.in_background(move |this| async move { this.fetch_parts(parts).await });
+        }
+        Some(step)
     }
 
     /// Counts a miss towards a sweep of the file's directory, or of the file itself if it is read in long runs.
     fn watch_set(self: &Arc<Self>, read: &FilePart, size: u64, is_run: bool, now: Instant) {
-        let largest = SIBLING_BYTES_MAX.min(self.sweep_memory() / 4);
+        let largest = SIBLING_BYTES_MAX.min(self.sweep_memory().cache / 4);
         let key = if size <= largest {
             self.metadata.directory_of(read.ino).map(SetKey::Directory)
         } else {
@@ -226,7 +270,7 @@ impl DataReader {
                     Err(_) => return,
                 },
             };
-            self.fetch_frames(coalesce(view.parts.iter().map(|(x, _)| x)), run, &[turns]).await;
+            self.fetch_frames(coalesce(view.parts.iter().map(|(x, _)| x)), run, &[turns], |_, all| Some(all)).await;
             if view.end <= at || view.end >= view.size {
                 return;
             }
@@ -246,20 +290,28 @@ impl DataReader {
             let Some(found) = Deadline::after(METADATA_WAIT).wait(futures::future::join_all(asked)).await else {
                 return;
             };
+            let (wanted, memory) = (&self.planners.wanted, self.settings.cache_bytes + self.planners.loan.limit());
             for x in found.iter().flatten().flatten() {
                 if let Source::Object { id, skip, .. } = x.source {
-                    self.planners.wanted.lock().add(id, &(skip..skip.saturating_add(x.len)));
+                    wanted.lock().add(id, &(skip..skip.saturating_add(x.len)), memory);
                 }
             }
             let frames = coalesce(found.iter().flatten().flatten());
             let is_one_file = some.windows(2).all(|pair| pair[0].ino == pair[1].ino);
             let run = if is_one_file { OBJECT_FRAMES } else { self.blocks.run_max() };
-            self.fetch_frames(frames, run, &[&self.planners.sweep_turns, &self.planners.turns]).await;
+            let bounds = [&self.planners.sweep_turns, &self.planners.turns];
+            self.fetch_frames(frames, run, &bounds, |id, frames| wanted.lock().narrow(id, frames)).await;
         }
     }
 
-    /// Each request takes its turn from all `bounds`, in their order.
-    async fn fetch_frames(&self, frames: Vec<(ObjectId, Range<u32>)>, run: u32, bounds: &[&FrameTurns]) {
+    /// Each request takes its turn from all `bounds`, in their order. `still_wanted` says what is left of it by then.
+    async fn fetch_frames(
+        &self,
+        frames: Vec<(ObjectId, Range<u32>)>,
+        run: u32,
+        bounds: &[&FrameTurns],
+        still_wanted: impl Fn(ObjectId, Range<u32>) -> Option<Range<u32>>,
+    ) {
         for (id, frames) in frames {
             for from in frames.clone().step_by(run as usize) {
                 let (blocks, to) = (self.blocks.clone(), frames.end.min(from.saturating_add(run)));
@@ -267,8 +319,9 @@ impl DataReader {
                 for bound in bounds {
                     turns.push(bound.take(to - from).await);
                 }
+                let Some(frames) = still_wanted(id, from..to) else { continue };
                 self.runtime.spawn(async move {
-                    let _ = blocks.frames_by(id, from..to, run).await;
+                    let _ = blocks.frames_by(id, frames, run).await;
                     drop(turns);
                 });
             }

@@ -94,6 +94,8 @@ pub(crate) struct Blocks {
     budget: u64,
     /// Memory that waiting writes have taken from the budget.
     lent: AtomicU64,
+    /// Memory that sweeps have added to it.
+    borrowed: AtomicU64,
     /// Wakes threads that wait for lent memory.
     returned: Condvar,
     run_max: u32,
@@ -123,6 +125,7 @@ impl Blocks {
             inner: Mutex::new(inner),
             budget,
             lent: AtomicU64::new(0),
+            borrowed: AtomicU64::new(0),
             returned: Condvar::new(),
             run_max: (fetch_bytes / layout::FRAME).clamp(1, 64) as u32,
             permits: Semaphore::new(fetches.max(1)),
@@ -363,18 +366,30 @@ impl Blocks {
         self.shrink(&mut inner);
     }
 
-    /// Bytes that the cache may have now.
+    /// Bytes that the cache may have now, without borrowed ones.
     pub fn room(&self) -> u64 {
         self.budget.saturating_sub(self.lent.load(Ordering::Acquire))
     }
 
     fn shrink(&self, inner: &mut FrameCache) {
-        let room = self.room();
+        let room = self.room().saturating_add(self.borrowed.load(Ordering::Relaxed));
         while inner.bytes > room {
             let Some((_, b)) = inner.frames.pop_lru() else { break };
             inner.bytes -= cost(&b);
             self.stats.evicted.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// Lets the cache have so many bytes beyond its room.
+    pub fn borrow(&self, bytes: u64) {
+        if self.borrowed.swap(bytes, Ordering::Relaxed) > bytes {
+            self.shrink(&mut self.inner.lock());
+        }
+    }
+
+    /// Whether it may exceed its room.
+    pub fn borrows(&self) -> bool {
+        self.borrowed.load(Ordering::Relaxed) > 0
     }
 
     /// Makes room for bytes that are held elsewhere, until [`Blocks::give_back`].
@@ -424,7 +439,7 @@ impl Blocks {
     }
 
     /// Forgets cached frames of an object (they turned out useless).
-    pub fn forget(&self, id: ObjectId, frames: Range<u32>) {
+    pub fn forget(&self, id: ObjectId, frames: impl IntoIterator<Item = u32>) {
         let mut inner = self.inner.lock();
         for f in frames {
             if let Some(b) = inner.frames.pop(&(id, f)) {

@@ -20,6 +20,7 @@ mod ahead;
 mod answer;
 mod blocks;
 mod first;
+mod loan;
 mod maps;
 mod pack_reads;
 mod streams;

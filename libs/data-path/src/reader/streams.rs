@@ -43,6 +43,8 @@ const STEADY: u64 = 2 * OBJECT;
 const RUN_MIN: u64 = 1 << 20;
 /// The density of a stream is that of about so many of its last bytes.
 const DENSITY_SPAN: u64 = 16 << 20;
+/// So many misses in one window show that it was evicted, or never fetched.
+const WINDOW_MISSES_MAX: u32 = 4;
 /// A store sends about so much in the time of one round trip.
 const MISS_COST: u64 = 2 << 20;
 /// A file of up to [`WHOLE`] bytes is fetched at this read: the first two may be for its head and its tail.
@@ -117,9 +119,14 @@ impl ReadAhead {
     pub fn on_read(&mut self, ino: Ino, read: &FileRead, memory: u64, now: Instant) -> Option<FetchAhead> {
         // The first window is small, and for a short file it is the only one: it is not cut.
         let share = if read.offset == 0 { memory } else { memory / self.readers };
-        let (begun, ahead) = self.files.get_or_insert_mut(ino, Streams::default).on_read(read, self.most.min(share));
+        let streams = self.files.get_or_insert_mut(ino, Streams::default);
+        let last_begun = streams.list.last().map(|stream| stream.begun);
+        let (begun, ahead) = streams.on_read(read, self.most.min(share));
         let changed = if read.is_end(read.end()) {
             self.busy.pop(&(ino, begun)).is_some()
+        } else if ahead.as_ref().is_some_and(|ahead| ahead.pattern == Pattern::Run) {
+            // One reader that jumps is not many. If the last run does go on, it is counted again.
+            last_begun.is_some_and(|last| self.busy.pop(&(ino, last)).is_some())
         } else if ahead.is_some() && read.end().saturating_sub(begun) > WHOLE {
             self.busy.put((ino, begun), now);
             true
@@ -144,6 +151,8 @@ struct Stream {
     window: u64,
     /// What `ahead` was when the window doubled last: a wait for bytes before it says nothing about the new window.
     judged: u64,
+    /// Misses since the window last moved.
+    misses: u32,
     /// Bytes that it has read lately, and that it has skipped between them.
     bytes: u64,
     skipped: u64,
@@ -183,6 +192,10 @@ impl Stream {
             self.window = 0;
             return None;
         }
+        self.misses = self.misses.saturating_add(u32::from(read.missed));
+        if self.misses >= WINDOW_MISSES_MAX && self.ahead > end {
+            (self.ahead, self.window) = (end, 0);
+        }
         if read.is_end(self.ahead.max(end)) {
             return None; // the whole rest was asked for
         }
@@ -205,7 +218,7 @@ impl Stream {
         if to <= from {
             return None;
         }
-        self.ahead = to;
+        (self.ahead, self.misses) = (to, 0);
         Some(FetchAhead { range: from..to, whole_objects, pattern: Pattern::Sequential })
     }
 }
@@ -241,7 +254,8 @@ impl Streams {
     }
 
     fn follow(&mut self, read: &FileRead, most: u64) -> (u64, Option<FetchAhead>) {
-        let hit = self.list.iter().position(|s| read.offset <= s.next + SLACK && read.end() + SLACK >= s.next);
+        // The newest that fits: streams that have met would otherwise take turns, and each would look sparse.
+        let hit = self.list.iter().rposition(|s| read.offset <= s.next + SLACK && read.end() + SLACK >= s.next);
         let Some(i) = hit else { return (read.offset, self.begin(read, most)) };
         let mut stream = self.list.remove(i);
         let (begun, ahead) = (stream.begun, stream.advance(read, most));
@@ -269,8 +283,8 @@ impl Streams {
             Some(_) => (STEADY.min(most), end + STEADY.min(most), Pattern::Run),
             None => (0, end, Pattern::Sequential),
         };
-        let (bytes, skipped) = (read.len, 0);
-        self.list.push(Stream { begun: read.offset, next: end, ahead, window, judged: ahead, bytes, skipped });
+        let (bytes, skipped, misses) = (read.len, 0, 0);
+        self.list.push(Stream { begun: read.offset, next: end, ahead, window, judged: ahead, misses, bytes, skipped });
         (ahead > end && !read.is_end(end)).then(|| FetchAhead::in_parts(end..ahead, pattern))
     }
 }
@@ -321,6 +335,15 @@ mod tests {
         assert!(furthest(512) > 60 * MIB, "{}", furthest(512));
         let some = furthest(24);
         assert!(some > STEADY && some <= 32 * MIB, "it stops when the waiting does: {some}");
+    }
+
+    #[test]
+    fn a_window_that_is_not_there_is_fetched_again() {
+        let mut s = Streams::default();
+        (0..64).for_each(|i| _ = s.on_read(&read(i * MIB, MIB, true), 64 * MIB));
+        let miss = |i: u64| FileRead { missed: true, ..read(64 * MIB + i * FRAME, FRAME, false) };
+        let again = (0..8).find_map(|i| s.on_read(&miss(i), 64 * MIB).1.filter(|a| a.range.start == miss(i).end()));
+        assert!(again.is_some_and(|ahead| ahead.range.start <= 64 * MIB + 5 * FRAME));
     }
 
     #[test]

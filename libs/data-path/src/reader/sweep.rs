@@ -18,6 +18,23 @@ const ORDER_SLACK: i64 = 8;
 /// parts are at most so many times the memory.
 const UNORDERED_TIMES: u64 = 4;
 
+/// A sweep borrows memory when the program has read this part of the set, and has jumped back so often: one that only
+/// moves forward will not come back for what it has skipped.
+const LOAN_AFTER_PARTS: u64 = 16;
+const LOAN_AFTER_JUMPS: u32 = 4;
+/// A borrowed window is so many times what was read.
+const LOAN_BOLDNESS: u64 = 4;
+/// One refill of it has about so many bytes at most, so that their extents are located before the program reads them.
+const LOAN_REFILL_MAX: u64 = 32 << 20;
+
+/// Bytes that a sweep may have fetched and unread.
+#[derive(Clone, Copy)]
+pub(super) struct SweepMemory {
+    pub cache: u64,
+    /// Instead of that, if it borrows.
+    pub loan: u64,
+}
+
 /// A range of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FilePart {
@@ -31,6 +48,10 @@ impl FilePart {
     }
 }
 
+fn overlap(one: &Range<u64>, other: &Range<u64>) -> Option<Range<u64>> {
+    Some(one.start.max(other.start)..one.end.min(other.end)).filter(|both| !both.is_empty())
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PartState {
     Waiting,
@@ -41,6 +62,8 @@ enum PartState {
 
 struct SweptPart {
     part: FilePart,
+    /// Its range without the head and the tail that were read.
+    rest: Range<u64>,
     unread: u64,
     state: PartState,
 }
@@ -48,7 +71,7 @@ struct SweptPart {
 impl SweptPart {
     /// Cuts off what a read has taken of its head or tail. False: it has taken all of it, or a middle.
     fn shorten(&mut self, read: &Range<u64>) -> bool {
-        let own = &mut self.part.range;
+        let own = &mut self.rest;
         match (read.start <= own.start, read.end >= own.end) {
             (true, false) => own.start = read.end,
             (false, true) => own.end = read.start,
@@ -84,6 +107,9 @@ pub(super) struct Sweep {
     /// The part that was read last, and how many steps up to it kept to that order.
     last: Option<usize>,
     streak: u32,
+    /// Reads that went back by more than [`ORDER_SLACK`] parts.
+    jumps_back: u32,
+    borrows: bool,
     /// The window is so many times what was read.
     boldness: u64,
     waiting: usize,
@@ -108,6 +134,8 @@ impl Sweep {
             follows: true,
             last: None,
             streak: 0,
+            jumps_back: 0,
+            borrows: false,
             boldness,
             waiting: parts.len(),
             total: parts.iter().map(FilePart::len).sum(),
@@ -116,7 +144,7 @@ impl Sweep {
             used: 0,
             parts: parts
                 .into_iter()
-                .map(|part| SweptPart { unread: part.len(), part, state: PartState::Waiting })
+                .map(|part| SweptPart { rest: part.range.clone(), unread: part.len(), part, state: PartState::Waiting })
                 .collect(),
         }
     }
@@ -136,9 +164,39 @@ impl Sweep {
         self.total
     }
 
+    /// Bytes of them that were read.
+    pub fn read(&self) -> u64 {
+        self.read
+    }
+
     /// Bytes that were fetched and not read.
     pub fn ahead(&self) -> u64 {
         self.fetched - self.used
+    }
+
+    /// Whether that is held in borrowed memory.
+    pub fn borrows(&self) -> bool {
+        self.borrows
+    }
+
+    /// The parts that overlap a range.
+    fn hit_by(&self, at: &FilePart) -> Range<usize> {
+        let first = self.parts.partition_point(|p| (p.part.ino, p.part.range.end) <= (at.ino, at.range.start));
+        let is_hit = |p: &&SweptPart| p.part.ino == at.ino && p.part.range.start < at.range.end;
+        first..first + self.parts[first..].iter().take_while(is_hit).count()
+    }
+
+    /// What the program has not read of a range. Only for a sweep over the pieces of one file.
+    pub fn unread_in(&self, of: &FilePart) -> Vec<Range<u64>> {
+        let unread = self.parts[self.hit_by(of)].iter().filter(|p| p.unread > 0).map(|p| p.rest.clone());
+        let grown = std::iter::once(self.total..u64::MAX);
+        let mut ranges: Vec<_> = unread.chain(grown).filter_map(|range| overlap(&range, &of.range)).collect();
+        ranges.dedup_by(|next, range| {
+            let joins = next.start == range.end;
+            range.end = if joins { next.end } else { range.end };
+            joins
+        });
+        ranges
     }
 
     /// Whether enough of what was fetched has been read. None: nothing was fetched.
@@ -146,33 +204,35 @@ impl Sweep {
         (self.fetched > 0).then_some(self.used >= self.fetched / 4)
     }
 
-    /// Takes note of a read. True: it is one of parts that had been read whole.
+    /// Takes note of a read. True: all that it has of the parts had been read before.
     pub fn on_read(&mut self, read: &FilePart) -> bool {
-        let first = self.parts.partition_point(|p| (p.part.ino, p.part.range.end) <= (read.ino, read.range.start));
-        let is_hit = |p: &&SweptPart| p.part.ino == read.ino && p.part.range.start < read.range.end;
-        let (hit, before) = (self.parts[first..].iter().take_while(is_hit).count(), self.read);
-        for p in &mut self.parts[first..first + hit] {
-            let overlap = p.part.range.end.min(read.range.end) - p.part.range.start.max(read.range.start);
-            let bytes = overlap.min(p.unread);
+        let (hit, before) = (self.hit_by(read), self.read);
+        for p in &mut self.parts[hit.clone()] {
+            let Some(new) = overlap(&p.rest, &read.range) else { continue };
+            let bytes = p.unread.min(new.end - new.start);
             (p.unread, self.read) = (p.unread - bytes, self.read + bytes);
-            let state = p.state;
-            match state {
-                // The kernel reads around a page fault, into pieces that the program has yet to touch.
-                PartState::Waiting if p.shorten(&read.range) => {}
+            // The kernel reads around a page fault, into pieces that the program has yet to touch.
+            let has_rest = p.shorten(&read.range);
+            match p.state {
+                PartState::Waiting if has_rest => {}
                 PartState::Waiting => (p.state, self.waiting) = (PartState::Passed, self.waiting - 1),
                 PartState::Fetched => self.used += bytes,
                 PartState::Passed => {}
             }
         }
-        if hit > 0 && self.follows {
-            self.step_to(first);
+        if !hit.is_empty() {
+            self.step_to(hit.start);
         }
-        hit > 0 && self.read == before
+        !hit.is_empty() && self.read == before
     }
 
     /// Follows the order in which this part is nearest behind the last one, if it is near in any.
     fn step_to(&mut self, part: usize) {
         let Some(last) = self.last.replace(part).filter(|last| *last != part) else { return };
+        self.jumps_back = self.jumps_back.saturating_add(u32::from(last as i64 - part as i64 > ORDER_SLACK));
+        if !self.follows {
+            return;
+        }
         let steps = self.orders.iter().map(|order| i64::from(order.ranks[part]) - i64::from(order.ranks[last]));
         let near = steps.enumerate().filter(|(_, step)| step.abs() <= ORDER_SLACK);
         match near.min_by_key(|(order, step)| (*step != 1, *order != self.cursor.0, step.abs())) {
@@ -195,12 +255,28 @@ impl Sweep {
         (memory as f64 / (1.0 + left_behind / self.total as f64)) as u64
     }
 
-    /// The parts to fetch now. `memory`: bytes that may be fetched and unread.
-    pub fn refill(&mut self, memory: u64) -> Vec<FilePart> {
-        let window = self.read.saturating_mul(self.boldness).max(WINDOW_MIN).min(self.capacity(memory));
+    /// Bytes that are to be fetched and unread.
+    fn window(&self, boldness: u64, memory: u64) -> u64 {
         let is_hopeless = self.streak < 2 && self.total - self.read > memory.saturating_mul(UNORDERED_TIMES);
+        if is_hopeless { 0 } else { self.read.saturating_mul(boldness).max(WINDOW_MIN).min(self.capacity(memory)) }
+    }
+
+    /// Whether the program seems to read all of the set in no known order, and the rest exceeds the cache.
+    fn needs_loan(&self, cache: u64) -> bool {
+        let is_unordered = self.streak < 2 && self.jumps_back >= LOAN_AFTER_JUMPS;
+        is_unordered && self.read >= self.total / LOAN_AFTER_PARTS && self.total - self.read > cache
+    }
+
+    /// The parts to fetch now.
+    pub fn refill(&mut self, memory: SweepMemory) -> Vec<FilePart> {
+        let mut window = self.window(self.boldness, memory.cache);
+        let borrowed = self.window(LOAN_BOLDNESS, memory.loan);
+        self.borrows |= borrowed > window && memory.loan > memory.cache && self.needs_loan(memory.cache);
+        if self.borrows {
+            window = window.max(borrowed).min(self.ahead() + LOAN_REFILL_MAX);
+        }
         let mut due = Vec::new();
-        if is_hopeless || self.ahead() + (window / 4).min(REFILL) > window {
+        if window == 0 || self.ahead() + (window / 4).min(REFILL) > window {
             return due;
         }
         let order = &self.orders[self.cursor.0].parts;
@@ -212,7 +288,7 @@ impl Sweep {
             let p = &mut self.parts[order[self.cursor.1] as usize];
             if p.state == PartState::Waiting {
                 (p.state, self.waiting, self.fetched) = (PartState::Fetched, self.waiting - 1, self.fetched + p.unread);
-                due.push(p.part.clone());
+                due.push(FilePart { ino: p.part.ino, range: p.rest.clone() });
             }
         }
         due
@@ -225,7 +301,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     const SIZE: u64 = 100_000;
-    const MEMORY: u64 = 64 << 20;
+    const MEMORY: SweepMemory = SweepMemory { cache: 64 << 20, loan: 0 };
 
     fn file(ino: u64) -> FilePart {
         FilePart { ino: Ino(ino), range: 0..SIZE }
@@ -244,7 +320,7 @@ mod tests {
             misses += usize::from(!ahead.remove(ino));
             assert!(!sweep.on_read(&file(*ino)));
             ahead.extend(sweep.refill(MEMORY).iter().map(|part| part.ino.0));
-            assert!(sweep.ahead() == ahead.len() as u64 * SIZE && sweep.ahead() < MEMORY + SIZE);
+            assert!(sweep.ahead() == ahead.len() as u64 * SIZE && sweep.ahead() < MEMORY.cache + SIZE);
         }
         (misses, ahead.len())
     }
@@ -269,6 +345,26 @@ mod tests {
         let mut sweep = Sweep::new(vec![piece(0..10), piece(10..20), piece(20..30)], &[], 16);
         sweep.on_read(&piece(6..23));
         assert_eq!(sweep.refill(MEMORY), [piece(23..30), piece(0..6)]);
+        assert!(!sweep.on_read(&piece(0..2)) && sweep.on_read(&piece(0..2)), "a second pass is noticed at its start");
+        assert_eq!(sweep.unread_in(&piece(0..40)), [2..6, 23..40], "the file has grown");
+    }
+
+    #[test]
+    fn only_a_program_that_reads_much_of_a_large_set_in_no_order_gets_a_loan() {
+        let borrows = |files: u64, reads: &[u64]| {
+            let mut sweep = Sweep::new((0..files).map(file).collect(), &[], 16);
+            for ino in reads {
+                sweep.on_read(&file(*ino));
+                sweep.refill(SweepMemory { loan: 1 << 30, ..MEMORY });
+            }
+            sweep.borrows()
+        };
+        let shuffled = scattered(10_000, 3571);
+        assert!(borrows(10_000, &shuffled[..700]));
+        assert!(!borrows(10_000, &shuffled[..600]), "a sample");
+        assert!(!borrows(10_000, &scattered(10_000, 1)), "in order");
+        assert!(!borrows(10_000, &scattered(10_000, 10)[..1000]), "only forward");
+        assert!(!borrows(400, &scattered(400, 157)), "it fits the cache");
     }
 
     #[test]

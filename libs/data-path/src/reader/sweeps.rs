@@ -1,10 +1,13 @@
 //! Decides which directories and large files get a [`Sweep`], and shares the memory among them. Pure.
 
-use super::sweep::{FilePart, Sweep};
+use super::sweep::{FilePart, Sweep, SweepMemory};
 use crate::metadata::ListedFile;
 use fusefs_types::Ino;
 use lru::LruCache;
-use std::{ops::RangeInclusive, time::Duration};
+use std::{
+    ops::{Range, RangeInclusive},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// Names of a directory that a sweep knows.
@@ -41,6 +44,8 @@ enum SetStage {
     Swept {
         sweep: Sweep,
         rereads: u32,
+        /// When the program last read something new.
+        progressed: Instant,
     },
 }
 
@@ -50,6 +55,8 @@ pub(super) struct SweepStep {
     pub fetch: Vec<FilePart>,
     /// The read belongs to a set that is larger than the memory, so what it has read should make room.
     pub is_crowded: bool,
+    /// It has read bytes of the set for the first time.
+    pub is_new: bool,
 }
 
 /// The sets of one mount.
@@ -108,13 +115,13 @@ impl Sweeps {
     }
 
     /// Begins the sweep of a set that was listed. Returns what to fetch.
-    pub fn begin(&mut self, key: SetKey, mut sweep: Sweep, memory: u64) -> Vec<FilePart> {
+    pub fn begin(&mut self, key: SetKey, mut sweep: Sweep, memory: SweepMemory) -> Vec<FilePart> {
         let free = self.memory_for(key, memory);
-        let Some((_, stage)) = self.sets.get_mut(&key) else { return Vec::new() };
+        let Some((last, stage)) = self.sets.get_mut(&key) else { return Vec::new() };
         let SetStage::Listing(reads) = stage else { return Vec::new() };
         reads.iter().for_each(|read| _ = sweep.on_read(read));
         let fetch = sweep.refill(free);
-        *stage = SetStage::Swept { sweep, rereads: 0 };
+        *stage = SetStage::Swept { sweep, rereads: 0, progressed: *last };
         while self.sweeps().map(|(_, sweep)| sweep.parts()).sum::<usize>() > PARTS_MAX {
             self.forget_oldest();
         }
@@ -122,7 +129,14 @@ impl Sweeps {
     }
 
     /// Takes note of any read in a set. `memory`: bytes that all sweeps together may have fetched and unread.
-    pub fn on_read(&mut self, key: SetKey, read: &FilePart, missed: bool, memory: u64, now: Instant) -> SweepStep {
+    pub fn on_read(
+        &mut self,
+        key: SetKey,
+        read: &FilePart,
+        missed: bool,
+        memory: SweepMemory,
+        now: Instant,
+    ) -> SweepStep {
         self.forget_old(now);
         let free = self.memory_for(key, memory);
         let Some((last, stage)) = self.sets.get_mut(&key) else { return SweepStep::default() };
@@ -131,12 +145,21 @@ impl Sweeps {
             SetStage::Listing(reads) if reads.len() < 2 * MISSES_MAX => reads.push(read.clone()),
             SetStage::Listing(_) | SetStage::Watched(_) => {}
             SetStage::Swept { rereads: REREADS_MAX.., .. } => *stage = SetStage::Watched(Vec::new()),
-            SetStage::Swept { sweep, rereads } => {
+            // Reads of other files, or of the same again, must not keep a loan.
+            SetStage::Swept { sweep, progressed, .. } if sweep.borrows() && now >= *progressed + IDLE => {
+                *stage = SetStage::Watched(Vec::new());
+            }
+            SetStage::Swept { sweep, rereads, progressed } => {
+                let before = sweep.read();
                 *rereads += u32::from(sweep.on_read(read) && missed);
+                let is_new = sweep.read() > before;
+                if is_new {
+                    *progressed = now;
+                }
                 if sweep.pays() == Some(true) {
                     self.misses_needed = 1;
                 }
-                return SweepStep { fetch: sweep.refill(free), is_crowded: sweep.total() > memory };
+                return SweepStep { fetch: sweep.refill(free), is_crowded: sweep.total() > memory.cache, is_new };
             }
         }
         SweepStep::default()
@@ -150,8 +173,25 @@ impl Sweeps {
     }
 
     /// What the other sweeps leave of the memory.
-    fn memory_for(&self, own: SetKey, memory: u64) -> u64 {
-        memory.saturating_sub(self.sweeps().filter(|(key, _)| **key != own).map(|(_, sweep)| sweep.ahead()).sum())
+    fn memory_for(&self, own: SetKey, mut memory: SweepMemory) -> SweepMemory {
+        for (_, other) in self.sweeps().filter(|(key, _)| **key != own) {
+            let taken_from = if other.borrows() { &mut memory.loan } else { &mut memory.cache };
+            *taken_from = taken_from.saturating_sub(other.ahead());
+        }
+        memory
+    }
+
+    /// Bytes that are fetched and unread in borrowed memory.
+    pub fn borrowed(&self) -> u64 {
+        self.sweeps().filter(|(_, sweep)| sweep.borrows()).map(|(_, sweep)| sweep.ahead()).sum()
+    }
+
+    /// What the program has not read of a range of a large file. None: no sweep knows.
+    pub fn unread_in(&self, of: &FilePart) -> Option<Vec<Range<u64>>> {
+        match self.sets.peek(&SetKey::File(of.ino))? {
+            (_, SetStage::Swept { sweep, .. }) => Some(sweep.unread_in(of)),
+            _ => None,
+        }
     }
 
     /// Makes room for one more set, and ends the idle ones.
@@ -177,7 +217,7 @@ impl Sweeps {
 mod tests {
     use super::*;
 
-    const MEMORY: u64 = 192 << 20;
+    const MEMORY: SweepMemory = SweepMemory { cache: 192 << 20, loan: 0 };
 
     /// Reads the first files of a directory of a hundred. Returns how many files were fetched ahead.
     fn visit(sweeps: &mut Sweeps, dir: u64, reads: u64, now: Instant) -> usize {

@@ -6,7 +6,10 @@ use fusefs_data_path::{
     object::{ObjectStore, PutMode},
 };
 use fusefs_types::{Extent, Incarnation, Ino, ObjectId, SessionId, Source};
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep_until};
 
 const KIB: u64 = 1 << 10;
@@ -23,6 +26,8 @@ struct ReadCost {
     trips: u64,
     gets: u64,
     bytes: u64,
+    /// The most that was cached at a time.
+    memory: u64,
 }
 
 /// Reads with a cold cache, and compares with `content`.
@@ -31,13 +36,15 @@ async fn cost(r: &Rig, reads: impl Iterator<Item = Access>, content: impl Fn(Acc
     r.faulty.set(|p| p.latency_min = TRIP);
     let stats = r.path.read_stats();
     let (begun, gets, bytes) = (Instant::now(), stats.gets.load(Relaxed), stats.get_bytes.load(Relaxed));
+    let mut memory = 0;
     for (ino, offset, len) in reads {
         assert!(r.path.read(ino, offset, len as usize).await.expect("read") == content((ino, offset, len)));
         tokio::task::yield_now().await;
+        memory = r.path.cached_bytes().max(memory);
     }
     let trips = (begun.elapsed().as_millis() / TRIP.as_millis()) as u64;
     sleep_until(Instant::now() + Duration::from_secs(60)).await; // what is still being fetched counts too
-    ReadCost { trips, gets: stats.gets.load(Relaxed) - gets, bytes: stats.get_bytes.load(Relaxed) - bytes }
+    ReadCost { trips, gets: stats.gets.load(Relaxed) - gets, bytes: stats.get_bytes.load(Relaxed) - bytes, memory }
 }
 
 async fn cost_in_one_file(size: u64, reads: impl Iterator<Item = (u64, u64)>) -> ReadCost {
@@ -99,6 +106,72 @@ async fn a_mapped_run_does_not_wait_for_a_large_request_of_the_sweep() {
     r.faulty.set(|p| p.bytes_per_s = 90_000_000);
     let cost = cost_in(&r, 512 * MIB, mapped_reads(512 * MIB).into_iter()).await;
     assert!(cost.trips <= 128 * 2 / 3, "{cost:?}");
+}
+
+/// A mount with 32 MiB of cache on a machine with spare memory.
+fn borrower(available: fn() -> u64) -> Rig {
+    let r =
+        Rig::new(DataSettings { cache_bytes: 32 * MIB, available_memory: Some(available), ..DataSettings::default() });
+    r.faulty.set(|p| p.bytes_per_s = 90_000_000);
+    r
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mapped_file_of_many_times_the_cache_is_fetched_once_into_borrowed_memory() {
+    let r = borrower(|| 4096 * MIB);
+    let cost = cost_in(&r, 512 * MIB, mapped_reads(512 * MIB).into_iter()).await;
+    assert!(cost.trips <= 128 * 2 / 3 && cost.bytes < 540 * MIB, "{cost:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn borrowed_memory_is_a_part_of_what_is_available_and_is_returned_when_the_program_stops() {
+    let r = borrower(|| 400 * MIB);
+    let cost = cost_in(&r, 256 * MIB, mapped_reads(256 * MIB).into_iter().take(200)).await;
+    // What the mount holds is not deducted from this machine's 400 MiB, so a third of them is a quarter of all.
+    assert!((64 * MIB..(32 + 400 / 3) * MIB).contains(&cost.memory), "{cost:?}");
+    assert!(r.path.cached_bytes() <= 32 * MIB);
+}
+
+#[tokio::test(start_paused = true)]
+async fn borrowed_memory_is_returned_when_the_machine_needs_it() {
+    static AVAILABLE: AtomicU64 = AtomicU64::new(4096 * MIB);
+    let r = in_debt(|| AVAILABLE.load(Relaxed)).await;
+    AVAILABLE.store(0, Relaxed);
+    sleep_until(Instant::now() + Duration::from_secs(4)).await; // the sweep has not ended yet
+    assert!(r.path.cached_bytes() < 40 * MIB, "{} bytes", r.path.cached_bytes());
+}
+
+#[tokio::test(start_paused = true)]
+async fn reading_the_same_bytes_again_and_again_keeps_no_borrowed_memory() {
+    let r = in_debt(|| 4096 * MIB).await;
+    for _ in 0..15 {
+        r.path.read(F, 0, 100).await.expect("read");
+        sleep_until(Instant::now() + Duration::from_secs(1)).await;
+    }
+    assert!(r.path.cached_bytes() <= 32 * MIB, "{} bytes", r.path.cached_bytes());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_pass_in_small_reads_is_fetched_ahead_too() {
+    let runs = shuffled(32).flat_map(|piece| (0..128).map(move |n| (piece * 4 * MIB + n * 32 * KIB, 32 * KIB)));
+    let again = (0..4096).map(|n| (n * 32 * KIB, 32 * KIB));
+    let cost = cost_in(&borrower(|| 4096 * MIB), 128 * MIB, runs.chain(again)).await;
+    assert!(cost.trips < 200, "{cost:?}");
+}
+
+/// A mount whose program has paused with much borrowed memory.
+async fn in_debt(available: fn() -> u64) -> Rig {
+    let r = borrower(available);
+    r.write(0, body(256 << 20, 1)).await.expect("write");
+    r.path.fsync(F).await.expect("fsync");
+    r.forget();
+    r.faulty.set(|p| p.latency_min = TRIP);
+    for (at, len) in mapped_reads(256 * MIB).into_iter().take(100) {
+        r.path.read(F, at, len as usize).await.expect("read");
+    }
+    sleep_until(Instant::now() + Duration::from_secs(2)).await;
+    assert!(r.path.cached_bytes() > 128 * MIB);
+    r
 }
 
 #[tokio::test(start_paused = true)]
