@@ -21,8 +21,10 @@ const IDLE: Duration = Duration::from_secs(10);
 /// enough, because a program that walks a tree does the same in the next directory.
 const MISSES_FIRST: usize = 2;
 const MISSES_MAX: usize = 64;
-/// So many misses of parts that were read before mean another pass over the set.
+/// So many misses of parts that were read before, with nothing new between them, mean another pass over the set. Fewer
+/// may be pages that the kernel has reclaimed. A sweep with a loan has more to lose by that mistake.
 const REREADS_MAX: u32 = 4;
+const LOAN_REREADS_MAX: u32 = 64;
 /// Windows, in times what was read. Most programs that read a directory read all of it; fewer do so with a large file.
 const FILES_BOLDNESS: u64 = 16;
 const PIECES_BOLDNESS: u64 = 4;
@@ -144,7 +146,10 @@ impl Sweeps {
         match stage {
             SetStage::Listing(reads) if reads.len() < 2 * MISSES_MAX => reads.push(read.clone()),
             SetStage::Listing(_) | SetStage::Watched(_) => {}
-            SetStage::Swept { rereads: REREADS_MAX.., .. } => *stage = SetStage::Watched(Vec::new()),
+            SetStage::Swept { sweep, rereads: REREADS_MAX.., .. } if !sweep.borrows() => {
+                *stage = SetStage::Watched(Vec::new());
+            }
+            SetStage::Swept { rereads: LOAN_REREADS_MAX.., .. } => *stage = SetStage::Watched(Vec::new()),
             // Reads of other files, or of the same again, must not keep a loan.
             SetStage::Swept { sweep, progressed, .. } if sweep.borrows() && now >= *progressed + IDLE => {
                 *stage = SetStage::Watched(Vec::new());
@@ -154,7 +159,7 @@ impl Sweeps {
                 *rereads += u32::from(sweep.on_read(read) && missed);
                 let is_new = sweep.read() > before;
                 if is_new {
-                    *progressed = now;
+                    (*progressed, *rereads) = (now, 0);
                 }
                 if sweep.pays() == Some(true) {
                     self.misses_needed = 1;

@@ -159,6 +159,17 @@ async fn a_second_pass_in_small_reads_is_fetched_ahead_too() {
     assert!(cost.trips < 200, "{cost:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn pages_that_the_kernel_asks_for_again_do_not_end_a_sweep() {
+    let mut reads = mapped_reads(256 * MIB);
+    for place in [100, 150, 200] {
+        let reclaimed = reads[place - 40..place - 34].to_vec();
+        reads.splice(place..place, reclaimed);
+    }
+    let cost = cost_in(&borrower(|| 4096 * MIB), 256 * MIB, reads.into_iter()).await;
+    assert!(cost.bytes < 300 * MIB, "{cost:?}");
+}
+
 /// A mount whose program has paused with much borrowed memory.
 async fn in_debt(available: fn() -> u64) -> Rig {
     let r = borrower(available);
