@@ -110,7 +110,7 @@ impl DataReader {
         let ahead = self.planners.streams.lock().on_read(ino, read, memory, now);
         let is_run = ahead.as_ref().is_some_and(|ahead| ahead.pattern == Pattern::Run);
         let part = FilePart { ino, range: read.offset..read.offset + read.len };
-        let step = plan.and_then(|_| self.follow_sweep(&part, read.missed, now));
+        let step = plan.and_then(|plan| self.follow_sweep(&part, plan, read.missed, now));
         let SweepStep { is_crowded, is_new, .. } = step.unwrap_or_default();
         if let Some(ahead) = ahead {
             self.begin_ahead(ino, ahead, is_crowded && is_new);
@@ -174,7 +174,25 @@ impl DataReader {
         (!sweeps.is_empty()).then(held)
     }
 
-    fn follow_sweep(self: &Arc<Self>, read: &FilePart, missed: bool, now: Instant) -> Option<SweepStep> {
+    /// Whether a read needs frames of a pack that no sweep has asked for.
+    fn has_unwanted_pack(&self, plan: &ReadPlan) -> bool {
+        let wanted = self.planners.wanted.lock();
+        plan.parts.iter().any(|(x, _)| match x.source {
+            Source::Object { id, skip, .. } => {
+                id.is_pack() && wanted.narrow(id, layout::frames_of(skip, x.len)).is_none()
+            }
+            Source::Inline { .. } | Source::Zero => false,
+        })
+    }
+
+    fn follow_sweep(
+        self: &Arc<Self>,
+        read: &FilePart,
+        plan: &ReadPlan,
+        missed: bool,
+        now: Instant,
+    ) -> Option<SweepStep> {
+        let may_have_moved = missed && self.has_unwanted_pack(plan);
         let mut step = {
             let mut sweeps = self.planners.sweeps.lock();
             sweeps.forget_old(now);
@@ -183,7 +201,11 @@ impl DataReader {
             }
             let own = Some(SetKey::File(read.ino)).filter(|key| sweeps.has(*key));
             let key = own.or_else(|| self.metadata.directory_of(read.ino).map(SetKey::Directory))?;
-            let step = sweeps.on_read(key, read, missed, self.sweep_memory(), now);
+            let mut step = sweeps.on_read(key, read, missed, self.sweep_memory(), now);
+            // In a set that fits the cache, `follow_packs` fetches the neighbors.
+            if may_have_moved && step.is_crowded && step.is_new {
+                step.fetch.splice(..0, sweeps.moved_with(key, read));
+            }
             self.account_loan(&sweeps);
             step
         };

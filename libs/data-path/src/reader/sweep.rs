@@ -199,6 +199,16 @@ impl Sweep {
         ranges
     }
 
+    /// If this part counts as fetched: those of the next `count` parts that do so too, and are unread.
+    pub fn fetched_behind(&self, of: &FilePart, count: usize) -> Vec<FilePart> {
+        let is_fetched = |at: &usize| self.parts[*at].state == PartState::Fetched;
+        let Some(part) = self.hit_by(of).find(is_fetched) else { return Vec::new() };
+        let order = &self.orders[self.cursor.0];
+        let next = order.parts.iter().skip(order.ranks[part] as usize + 1).take(count).map(|at| *at as usize);
+        let fetched = next.filter(is_fetched).map(|at| &self.parts[at]);
+        fetched.filter(|p| p.unread == p.part.len()).map(|p| p.part.clone()).collect()
+    }
+
     /// Whether enough of what was fetched has been read. None: nothing was fetched.
     pub fn pays(&self) -> Option<bool> {
         (self.fetched > 0).then_some(self.used >= self.fetched / 4)

@@ -28,6 +28,8 @@ const LOAN_REREADS_MAX: u32 = 64;
 /// Windows, in times what was read. Most programs that read a directory read all of it; fewer do so with a large file.
 const FILES_BOLDNESS: u64 = 16;
 const PIECES_BOLDNESS: u64 = 4;
+/// Parts that are located again behind one that has moved.
+const MOVED_PARTS: usize = 64;
 /// Bytes of a piece of a large file.
 const PIECE: u64 = 1 << 20;
 
@@ -196,6 +198,15 @@ impl Sweeps {
         match self.sets.peek(&SetKey::File(of.ino))? {
             (_, SetStage::Swept { sweep, .. }) => Some(sweep.unread_in(of)),
             _ => None,
+        }
+    }
+
+    /// A read has found its bytes in a pack that the sweep has not asked for. If the sweep took them for fetched, they
+    /// were still staged then, as were their neighbors. Returns those.
+    pub fn moved_with(&self, key: SetKey, read: &FilePart) -> Vec<FilePart> {
+        match self.sets.peek(&key) {
+            Some((_, SetStage::Swept { sweep, .. })) => sweep.fetched_behind(read, MOVED_PARTS),
+            _ => Vec::new(),
         }
     }
 

@@ -274,3 +274,15 @@ async fn frames_that_packed_files_share_do_not_push_unread_files_out_of_the_cach
     let cost = cost_of_files(&r, shuffled(FILES)).await;
     assert!(cost.trips <= FILES * 3 / 10, "{cost:?}");
 }
+
+/// Files without extents stand for staged ones: the sweep finds nothing to fetch for either.
+#[tokio::test(start_paused = true)]
+async fn files_that_are_packed_during_a_sweep_are_located_again() {
+    let r = packed(DataSettings { cache_bytes: 24 << 20, ..DataSettings::default() }).await;
+    r.metadata.list_in(Ino::ROOT);
+    let later: Vec<_> = (20..FILES).map(file).map(|ino| (ino, r.metadata.extents_of(ino))).collect();
+    later.iter().for_each(|(ino, _)| r.metadata.set_extents(*ino, Vec::new()));
+    let pack = || later.iter().for_each(|(ino, extents)| r.metadata.set_extents(*ino, extents.clone()));
+    let cost = cost_of_files(&r, (0..FILES).inspect(|n| _ = (*n == 20).then(pack))).await;
+    assert!(cost.trips <= FILES / 8 && cost.bytes < FILES * SIZE * 5 / 4, "{cost:?}");
+}
