@@ -125,10 +125,10 @@ async fn a_mapped_file_of_many_times_the_cache_is_fetched_once_into_borrowed_mem
 
 #[tokio::test(start_paused = true)]
 async fn borrowed_memory_is_a_part_of_what_is_available_and_is_returned_when_the_program_stops() {
-    let r = borrower(|| 400 * MIB);
+    let r = borrower(|| 240 * MIB);
     let cost = cost_in(&r, 256 * MIB, mapped_reads(256 * MIB).into_iter().take(200)).await;
-    // What the mount holds is not deducted from this machine's 400 MiB, so a third of them is a quarter of all.
-    assert!((64 * MIB..(32 + 400 / 3) * MIB).contains(&cost.memory), "{cost:?}");
+    // What the mount holds is not deducted from this machine's 240 MiB, so a third of them is a quarter of all.
+    assert!((64 * MIB..(32 + 240 / 3) * MIB).contains(&cost.memory), "{cost:?}");
     assert!(r.path.cached_bytes() <= 32 * MIB);
 }
 
