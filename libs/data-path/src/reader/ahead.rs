@@ -46,7 +46,19 @@ impl FrameTurns {
     async fn take(&self, frames: u32) -> Option<OwnedSemaphorePermit> {
         self.frames.clone().acquire_many_owned(frames.max(self.least)).await.ok()
     }
+
+    /// If there is no turn here at once, one that `spare` has at once will do.
+    async fn take_or(&self, spare: Option<&FrameTurns>, frames: u32) -> Option<OwnedSemaphorePermit> {
+        let at_once = |turns: &FrameTurns| turns.frames.clone().try_acquire_many_owned(frames.max(turns.least)).ok();
+        match spare.and_then(|spare| at_once(self).or_else(|| at_once(spare))) {
+            Some(turn) => Some(turn),
+            None => self.take(frames).await,
+        }
+    }
 }
+
+/// Where a request takes its turn, and where it may take a spare one.
+type Bound<'a> = (&'a FrameTurns, Option<&'a FrameTurns>);
 
 /// The planners of one mount, and the bounds of their requests.
 pub(super) struct Planners {
@@ -59,8 +71,11 @@ pub(super) struct Planners {
     turns: FrameTurns,
     /// The part of that for sweeps, which must not hold up the file that is being read.
     sweep_turns: FrameTurns,
-    /// For a run that has begun. The program waits for it next, so all of its requests should leave at once.
+    /// For a run that has begun. The program waits for it next, so all of its requests should leave at once. Long
+    /// streams take what is free here when `turns` has none.
     run_turns: FrameTurns,
+    /// Uploads keep their room although streams do so.
+    has_spare_turns: bool,
 }
 
 impl Planners {
@@ -75,6 +90,7 @@ impl Planners {
             turns: FrameTurns::new(frames, requests),
             sweep_turns: FrameTurns::new(frames * 3 / 4, requests * 3 / 4),
             run_turns: FrameTurns::new(frames / 2, requests / 2),
+            has_spare_turns: frames / 2 >= u64::from(OBJECT_FRAMES),
         }
     }
 }
@@ -275,14 +291,15 @@ impl DataReader {
     async fn fetch_ahead(&self, ino: Ino, FetchAhead { range, whole_objects, pattern }: FetchAhead) {
         let run = if whole_objects { OBJECT_FRAMES } else { self.blocks.run_max() };
         let turns = if pattern == Pattern::Run { &self.planners.run_turns } else { &self.planners.turns };
-        let Pattern::Strided(stride) = pattern else { return self.fetch_range(ino, range, run, turns).await };
+        let bound = (turns, (whole_objects && self.planners.has_spare_turns).then_some(&self.planners.run_turns));
+        let Pattern::Strided(stride) = pattern else { return self.fetch_range(ino, range, run, bound).await };
         for record in stride.records(range) {
-            self.fetch_range(ino, record, run, turns).await;
+            self.fetch_range(ino, record, run, bound).await;
         }
     }
 
     /// Begins the requests for a range of a file, each of up to `run` frames.
-    async fn fetch_range(&self, ino: Ino, range: Range<u64>, run: u32, turns: &FrameTurns) {
+    async fn fetch_range(&self, ino: Ino, range: Range<u64>, run: u32, bound: Bound<'_>) {
         let (deadline, mut at) = (&Deadline::after(METADATA_WAIT), range.start);
         while at < range.end.min(limits::FILE_SIZE_MAX) {
             let view = match self.maps.view(ino, at, range.end - at) {
@@ -292,7 +309,7 @@ impl DataReader {
                     Err(_) => return,
                 },
             };
-            self.fetch_frames(coalesce(view.parts.iter().map(|(x, _)| x)), run, &[turns], |_, all| Some(all)).await;
+            self.fetch_frames(coalesce(view.parts.iter().map(|(x, _)| x)), run, &[bound], |_, all| Some(all)).await;
             if view.end <= at || view.end >= view.size {
                 return;
             }
@@ -321,7 +338,7 @@ impl DataReader {
             let frames = coalesce(found.iter().flatten().flatten());
             let is_one_file = some.windows(2).all(|pair| pair[0].ino == pair[1].ino);
             let run = if is_one_file { OBJECT_FRAMES } else { self.blocks.run_max() };
-            let bounds = [&self.planners.sweep_turns, &self.planners.turns];
+            let bounds = [(&self.planners.sweep_turns, None), (&self.planners.turns, None)];
             self.fetch_frames(frames, run, &bounds, |id, frames| wanted.lock().narrow(id, frames)).await;
         }
     }
@@ -331,15 +348,15 @@ impl DataReader {
         &self,
         frames: Vec<(ObjectId, Range<u32>)>,
         run: u32,
-        bounds: &[&FrameTurns],
+        bounds: &[Bound<'_>],
         still_wanted: impl Fn(ObjectId, Range<u32>) -> Option<Range<u32>>,
     ) {
         for (id, frames) in frames {
             for from in frames.clone().step_by(run as usize) {
                 let (blocks, to) = (self.blocks.clone(), frames.end.min(from.saturating_add(run)));
                 let mut turns = Vec::with_capacity(bounds.len());
-                for bound in bounds {
-                    turns.push(bound.take(to - from).await);
+                for (own, spare) in bounds {
+                    turns.push(own.take_or(*spare, to - from).await);
                 }
                 let Some(frames) = still_wanted(id, from..to) else { continue };
                 self.runtime.spawn(async move {

@@ -151,8 +151,9 @@ struct Stream {
     window: u64,
     /// What `ahead` was when the window doubled last: a wait for bytes before it says nothing about the new window.
     judged: u64,
-    /// Misses since the window last moved.
+    /// Misses since `ahead` was at `counted`. The count starts over when the window has moved by half.
     misses: u32,
+    counted: u64,
     /// Bytes that it has read lately, and that it has skipped between them.
     bytes: u64,
     skipped: u64,
@@ -199,7 +200,8 @@ impl Stream {
         if read.is_end(self.ahead.max(end)) {
             return None; // the whole rest was asked for
         }
-        let low = self.window == 0 || self.ahead < end + self.window / 2;
+        // A large window is refilled object by object, so that all of it is under way or unread.
+        let low = self.window == 0 || self.ahead < end + self.window - (self.window / 2).min(OBJECT);
         let grow = if self.window < STEADY { low } else { read.waited && end > self.judged };
         if grow {
             self.window = (self.window * 2).max(FIRST);
@@ -218,7 +220,10 @@ impl Stream {
         if to <= from {
             return None;
         }
-        (self.ahead, self.misses) = (to, 0);
+        self.ahead = to;
+        if self.window < STEADY || to >= self.counted + self.window / 2 {
+            (self.counted, self.misses) = (to, 0);
+        }
         Some(FetchAhead { range: from..to, whole_objects, pattern: Pattern::Sequential })
     }
 }
@@ -283,8 +288,8 @@ impl Streams {
             Some(_) => (STEADY.min(most), end + STEADY.min(most), Pattern::Run),
             None => (0, end, Pattern::Sequential),
         };
-        let (bytes, skipped, misses) = (read.len, 0, 0);
-        self.list.push(Stream { begun: read.offset, next: end, ahead, window, judged: ahead, misses, bytes, skipped });
+        let (begun, judged, counted, bytes) = (read.offset, ahead, ahead, read.len);
+        self.list.push(Stream { begun, next: end, ahead, window, judged, misses: 0, counted, bytes, skipped: 0 });
         (ahead > end && !read.is_end(end)).then(|| FetchAhead::in_parts(end..ahead, pattern))
     }
 }
@@ -344,6 +349,15 @@ mod tests {
         let miss = |i: u64| FileRead { missed: true, ..read(64 * MIB + i * FRAME, FRAME, false) };
         let again = (0..8).find_map(|i| s.on_read(&miss(i), 64 * MIB).1.filter(|a| a.range.start == miss(i).end()));
         assert!(again.is_some_and(|ahead| ahead.range.start <= 64 * MIB + 5 * FRAME));
+    }
+
+    #[test]
+    fn a_window_with_many_holes_is_fetched_again() {
+        let mut s = Streams::default();
+        (0..256).for_each(|i| _ = s.on_read(&read(i * MIB, MIB, true), 64 * MIB));
+        let holes = (256..280).map(|i| FileRead { missed: i % 2 == 0, ..read(i * MIB, MIB, false) });
+        let mut asked = holes.filter_map(|read| Some((s.on_read(&read, 64 * MIB).1?, read.end())));
+        assert!(asked.any(|(ahead, end)| ahead.range.start == end));
     }
 
     #[test]

@@ -73,6 +73,17 @@ async fn strided_reads_fetch_their_records_ahead_and_little_else() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_long_sequential_read_keeps_more_than_ten_objects_under_way() {
+    let r = Rig::new(DataSettings::default());
+    r.faulty.set(|p| p.bytes_per_s = 90_000_000);
+    let sequential = |mib: u64| (0..mib).map(|n| (n * MIB, MIB));
+    let short = cost_in(&r, 512 * MIB, sequential(128)).await;
+    let long = cost_in(&r, 512 * MIB, sequential(512)).await;
+    // An object takes almost three round trips.
+    assert!((long.trips - short.trips) * 10 < 96 * 3 && long.bytes < 520 * MIB, "{short:?} {long:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn scattered_runs_take_less_than_a_round_trip_each() {
     let reads = shuffled(48).flat_map(|piece| (0..8).map(move |n| (piece * 4 * MIB + n * MIB / 2, MIB / 2)));
     let cost = cost_in_one_file(192 * MIB, reads).await;
