@@ -30,3 +30,17 @@ impl SurplusAppend {
         self.trip <= TRIP_MAX && self.bytes <= BYTES_MAX && self.lacks <= LACKS_MAX
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_small_appends_to_a_near_follower_that_keeps_up_are_held() {
+        let is_held = |us, bytes, lacks| SurplusAppend { trip: Duration::from_micros(us), bytes, lacks }.is_held();
+        assert!(is_held(300, 1100, 0) && is_held(2000, 65_536, 16));
+        assert!(!is_held(2001, 1100, 0), "far away");
+        assert!(!is_held(300, 65_537, 0), "staged data");
+        assert!(!is_held(300, 1100, 17), "catching up");
+    }
+}
