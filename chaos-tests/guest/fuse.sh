@@ -3,6 +3,9 @@
 start_dev
 mount | grep -F " $point " | grep fuse.fusefs
 
+step set-id bits and capabilities
+python3 "$(dirname "$0")/privileges.py" "$point" "$point"
+
 step kills under load
 kill_client() { kill -9 "$(pgrep -f "fusefs client .* $point$")"; }
 under_load 4 kill_client

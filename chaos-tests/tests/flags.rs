@@ -96,6 +96,16 @@ fn set_id_programs_and_devices_count_only_when_root_asks_for_them() -> Result<()
 }
 
 #[test]
+fn every_change_of_a_file_clears_the_privileges_that_another_mount_has_set() -> Result<()> {
+    let stack = stack()?;
+    let (here, there) = (mount(&stack, "here", &[])?, mount(&stack, "there", &[])?);
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("guest/privileges.py");
+    let status = Command::new("python3").arg(script).args([&*here, &*there]).status()?;
+    ensure!(status.success(), "privileges.py: {status}");
+    Ok(())
+}
+
+#[test]
 fn squashed_root_has_the_rights_of_an_ordinary_user() -> Result<()> {
     let stack = stack()?;
     let usual = mount(&stack, "usual", &[])?;

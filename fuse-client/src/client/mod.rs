@@ -21,8 +21,8 @@ pub use steps::{STEPS, StartStep};
 use crate::{
     Vfs,
     fuse::kernel::{
-        Counter, InitOptions, InitRecord, LiveAnswers, Recovery, ServeSettings, Serving, handshake_in_slots, poison,
-        serve,
+        Counter, InitOptions, InitRecord, InitRequest, LiveAnswers, Recovery, ServeSettings, Serving,
+        handshake_in_slots, poison, serve,
     },
     root,
     session::{Attach, ClientError, ClientSettings, Kept, file_system, open_session, take_session_over},
@@ -458,8 +458,10 @@ impl ClientProcess {
         let (device, processes) = (self.device()?, self.processes.clone());
         let (slots, always) = (self.slots()?, self.always_slots());
         let options = InitOptions { locks: true, callers: mount.users.squash != Squash::Off };
+        // A rollback gives a fuse pod an older client, and no newer one is left to take over if that refuses.
+        let request = InitRequest { options, portable: self.hosted() };
         let shaking = tokio::task::spawn_blocking(move || {
-            handshake_in_slots(device.as_fd(), options, slots, always, |record| {
+            handshake_in_slots(device.as_fd(), request, slots, always, |record| {
                 processes.put(names::INIT, record.0.to_vec())
             })
         });

@@ -38,7 +38,7 @@ pub(super) async fn setattr(cx: &NfsContext<'_>, args: SETATTR3args) -> FsResult
     if cx.vfs.data().dirty_attr(ino).is_some() {
         cx.vfs.fsync(cx.rq, ino).await?;
     }
-    let (attr, _) = cx.vfs.setattr(cx.rq, ino, change(&args.new_attributes)).await?;
+    let attr = cx.change(ino, change(&args.new_attributes)).await?;
     if cx.vfs.data().dirty_attr(ino).is_some_and(|dirty| dirty.set.is_some()) {
         cx.vfs.fsync(cx.rq, ino).await?;
     }

@@ -1,7 +1,7 @@
 //! What a procedure works with.
 
 use super::convert::Handles;
-use crate::vfs::{Request, Vfs};
+use crate::vfs::{Change, Request, Vfs};
 use bytes::Bytes;
 use fusefs_types::{Attr, FsResult, Ino};
 use nfs3_types::nfs3::{diropargs3, nfs_fh3, post_op_attr, wcc_data};
@@ -26,6 +26,15 @@ impl NfsContext<'_> {
     /// Attributes that may come from the cache.
     pub(super) async fn attr(&self, ino: Ino) -> FsResult<Attr> {
         Ok(self.vfs.getattr(self.rq, ino).await?.0)
+    }
+
+    /// Changes attributes. NFS clients leave it to the server to clear set-id bits.
+    pub(super) async fn change(&self, ino: Ino, change: Change) -> FsResult<Attr> {
+        let is_given_away = change.uid.is_some() || change.gid.is_some();
+        if change.mode.is_none() && (is_given_away || change.size.is_some() && !self.vfs.is_privileged(self.rq)) {
+            self.rq.kill_privileges();
+        }
+        Ok(self.vfs.setattr(self.rq, ino, change).await?.0)
     }
 
     /// The attributes that go with a reply. An operation does not fail for want of them.

@@ -74,7 +74,7 @@ pub(super) async fn read(cx: &NfsContext<'_>, files: &NfsFiles, args: READ3args)
 pub(super) async fn write(cx: &NfsContext<'_>, files: &NfsFiles, args: WRITE3args<'_>) -> FsResult<WRITE3resok> {
     let ino = cx.ino(&args.file)?;
     let fh = files.open(cx, ino, libc::O_WRONLY).await?;
-    if cx.rq.uid != 0 {
+    if !cx.vfs.is_privileged(cx.rq) {
         cx.rq.kill_privileges();
     }
     let (flags, committed) = match args.stable {

@@ -77,7 +77,7 @@ pub(super) async fn create(cx: &NfsContext<'_>, args: CREATE3args<'_>) -> FsResu
             other => other?.attr,
         };
         if set.size.is_some_and(|size| size != attr.size) {
-            (attr, _) = cx.vfs.setattr(cx.rq, attr.ino, Change { size: set.size, ..Change::default() }).await?;
+            attr = cx.change(attr.ino, Change { size: set.size, ..Change::default() }).await?;
         }
         return Ok(made(cx, dir, attr).await);
     }

@@ -161,6 +161,10 @@ impl Vfs {
             return Ok(done);
         }
         self.permit_change(rq, ino, &change).await?;
+        let is_chown = change.uid.is_some() || change.gid.is_some();
+        if is_chown && rq.by_handle {
+            self.drop_capability(self.attr(ino).await?.0).await?; // for FUSE the kernel does it
+        }
         // The owner that is only shown stays so: cp -p and tar set it.
         let users = self.settings.users;
         let change = Change {
@@ -169,6 +173,10 @@ impl Vfs {
             ..change
         };
         if change == Change::default() {
+            // Not without an owner or a group: the kernel lets any user call chown(-1, -1).
+            if is_chown && rq.kills_privileges() {
+                self.strip(rq, self.attr(ino).await?.0).await?;
+            }
             return self.getattr(rq, ino).await;
         }
         self.take_group(rq, ino, change.gid).await?;
@@ -182,6 +190,9 @@ impl Vfs {
             };
         };
         super::check_size(0, size)?;
+        if self.loses_set_id(rq, &self.drop_capability(self.attr(ino).await?.0).await?) {
+            rq.kill_privileges();
+        }
         self.before_cut(rq, ino, size).await?;
         // A truncation that cuts nothing in the partition leaves `trunc_seq` as it is. If this process is killed then,
         // the journal brings back what was cut only here. So that is committed first, if it can be done soon. Not so
@@ -248,12 +259,15 @@ impl Vfs {
             atime: change.atime,
             mtime: change.mtime,
             ctime: None,
-            kill_priv: false,
+            kill_priv: rq.kills_privileges(),
             flags: None,
         });
         match self.mutate(rq, write).await? {
             WriteReply::Attr(attr) => {
                 let shown = self.learn_own_attr(&attr, sent);
+                if change.mode.is_some() {
+                    self.inodes.accept_set_id(ino);
+                }
                 self.told(&shown, None);
                 Ok((shown, left(self.attr_until(sent), self.now())))
             }

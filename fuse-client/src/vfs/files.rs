@@ -2,7 +2,8 @@
 
 use super::chattr::{check_open, check_write};
 use super::handle::Handle;
-use super::{OpenAnswer, Request, Vfs, check_size, unexpected, xattrs::CAPABILITY};
+use super::privileges::is_set_id;
+use super::{OpenAnswer, Request, Vfs, check_size, unexpected};
 use crate::meta::Settle;
 use bytes::Bytes;
 use fusefs_data_path::{Deadline, DirtyAttr, ExtentMap, FileBytes, FirstExtents, WriteContext};
@@ -10,7 +11,7 @@ use fusefs_types::{
     Attr, FsError, FsResult, Ino, Mode,
     ids::OpId,
     limits::INLINE_COMMIT_BYTES_MAX,
-    ops::{Read, ReadReply, SetAttr, Write, WriteReply},
+    ops::{Read, ReadReply},
     users::{READ, WRITE},
 };
 
@@ -101,6 +102,9 @@ impl Vfs {
             self.permit(rq, ino, rights(flags)).await?;
         }
         check_open(&attr, flags)?;
+        if is_set_id(&attr) && self.inodes.shown(ino) == Some(attr.change) && !self.open.has_handle(ino) {
+            self.inodes.accept_set_id(ino);
+        }
         self.show_anew(&attr).await;
         let unseen = rights(flags) & READ != 0 && self.atimes.must_see(&shown, flags);
         let keep_cache = self.inodes.pages(ino) == Some(attr.change) && !unseen;
@@ -185,7 +189,7 @@ impl Vfs {
     /// write failed in the middle.
     pub async fn write(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, data: Bytes, flags: i32) -> FsResult<u32> {
         self.gate_change().await?;
-        let handle = Handle::unpack(fh).ok_or(FsError::BadHandle)?;
+        Handle::unpack(fh).ok_or(FsError::BadHandle)?;
         let len = u32::try_from(data.len()).map_err(|_| FsError::Invalid)?;
         if len == 0 {
             return Ok(0);
@@ -195,19 +199,19 @@ impl Vfs {
         // it did not know of.
         let (attr, _) = self.attr(ino).await?;
         check_write(rq, &attr, false)?;
-        // An append is the first step of its request, whatever must be done before it: if the request is sent again to
-        // another client process, less may be left to do.
         let append = (flags & libc::O_APPEND != 0).then(|| rq.next_op(self.settings.mount));
-        self.strip(rq, &attr).await?;
+        // The journal needs the version behind these changes, or a replay would take them for another client's.
+        let mut attr = self.strip(rq, attr).await?;
         let offset = if append.is_some() { attr.size } else { offset };
         check_size(offset, u64::from(len))?;
-        if append.is_none() && handle.appends() && !self.inodes.lacks_capability(&attr) {
-            self.drop_capability(rq, &attr).await?;
+        // A partition drops capabilities when it appends. Stores into a mapping keep them, as on a local disk.
+        if append.is_none() && !rq.is_mapped() {
+            attr = self.drop_capability(attr).await?;
         }
         let sync = self.settings.sync || flags & (libc::O_SYNC | libc::O_DSYNC) != 0;
         let cx = WriteContext {
             trunc_seq: attr.trunc_seq,
-            kill_priv: rq.kills_privileges(),
+            kill_priv: append.is_some() && rq.kills_privileges(),
             unique: rq.unique,
             resent: rq.resent,
             change: attr.change,
@@ -246,48 +250,13 @@ impl Vfs {
         }
         let (_, after) = self.data.append(ino, data, op).await?;
         // Another client may have set the bits since the attributes were read.
-        self.strip(rq, &after).await?;
+        self.strip(rq, after).await?;
         if rq.resent {
             // The reply may be a stored one.
             self.expire(ino);
             self.data.invalidate(ino);
         }
         Ok(())
-    }
-
-    /// Clears set-uid and set-gid before the bytes of a writer who may not keep them are there. The kernel does it for
-    /// what goes through its page cache, truncation, fallocate and copy_file_range; handles of appenders bypass the
-    /// cache. 0 RPCs without such bits.
-    async fn strip(&self, rq: &Request, attr: &Attr) -> FsResult<()> {
-        const SET_GID_OF_PROGRAMS: u16 = 0o2010;
-        let set = attr.mode & 0o4000 != 0 || attr.mode & SET_GID_OF_PROGRAMS == SET_GID_OF_PROGRAMS;
-        if !set || !rq.kills_privileges() {
-            return Ok(());
-        }
-        let sent = self.sent(rq);
-        let write = Write::SetAttr(SetAttr { ino: attr.ino, kill_priv: true, ..SetAttr::default() });
-        match self.mutate(rq, write).await? {
-            WriteReply::Attr(attr) => self.learn_own_attr(&attr, sent),
-            _ => return Err(unexpected("setattr")),
-        };
-        // The kernel would start the program with these bits as long as it trusts the attributes that it has.
-        if let Some(kernel) = self.locks.kernel().await {
-            kernel.inval_attr(attr.ino).await;
-        }
-        Ok(())
-    }
-
-    /// An appender's handle that does not append any more (F_SETFL) may bypass the kernel's page cache all the same,
-    /// and with it what drops capabilities. A partition drops them when it appends.
-    async fn drop_capability(&self, rq: &Request, attr: &Attr) -> FsResult<()> {
-        match self.removexattr(rq, attr.ino, Bytes::from_static(CAPABILITY)).await {
-            Err(FsError::NoData) if rq.resent => Ok(()), // the answer may be a stored one, about an older version
-            Err(FsError::NoData) => {
-                self.inodes.set_no_capability(attr);
-                Ok(())
-            }
-            other => other,
-        }
     }
 
     /// close(2) of one descriptor. 0 RPCs when clean; else commits, at most for the close timeout, then EIO with the

@@ -1,5 +1,6 @@
 //! Inode cache: attributes with a validity time, least recently used out first.
 
+use super::privileges::is_set_id;
 use fusefs_types::{Attr, Hlc, Ino, Name, Time, limits, ops::ReadTime};
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -27,6 +28,8 @@ struct CachedInode {
     own_since: Hlc,
     /// A version that has extended attributes, and none with capabilities; Hlc(0) = not known.
     no_capability: Hlc,
+    /// The file has got set-id bits of which the kernel may not know.
+    newly_set_id: bool,
     /// Directory and name by which the kernel was told of a file last.
     name: Option<(Ino, Name)>,
     /// The kernel trusts that name no longer than this.
@@ -46,6 +49,7 @@ impl CachedInode {
             foreign: false,
             own_since,
             no_capability,
+            newly_set_id: false,
             name: None,
             named_until: 0,
         }
@@ -132,6 +136,7 @@ impl InodeCache {
             node.until = if same { node.until.max(until) } else { until };
             // Reading makes no new version, and within one the access time only grows.
             let atime = if same { node.attr.atime.max(attr.atime) } else { attr.atime };
+            node.newly_set_id |= is_set_id(attr) && !is_set_id(&node.attr);
             node.attr = Attr { atime, ..*attr };
             return;
         }
@@ -177,6 +182,18 @@ impl InodeCache {
     pub(crate) fn set_no_capability(&self, attr: &Attr) {
         if let Some(node) = self.shard(attr.ino).lock().peek_mut(&attr.ino) {
             node.no_capability = attr.change;
+        }
+    }
+
+    /// Whether the file has got set-id bits since [`Self::accept_set_id`].
+    pub(crate) fn is_newly_set_id(&self, ino: Ino) -> bool {
+        self.shard(ino).lock().peek(&ino).is_some_and(|node| node.newly_set_id)
+    }
+
+    /// The kernel knows the bits: it has set them, or was shown them before any process here had the file open.
+    pub(crate) fn accept_set_id(&self, ino: Ino) {
+        if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
+            node.newly_set_id = false;
         }
     }
 

@@ -24,6 +24,7 @@ mod lock_waits;
 mod locks;
 mod moved;
 mod names;
+mod privileges;
 mod quota;
 pub mod request;
 mod second_try;
@@ -205,6 +206,8 @@ pub struct Vfs {
     corrections: tokio::task::JoinHandle<()>,
     /// Whether the kernel checks permissions by access control lists.
     acls: AtomicBool,
+    /// Whether it marks every request that must clear set-id bits.
+    has_privilege_flags: AtomicBool,
     telling: tokio::task::JoinHandle<()>,
     /// How long close(2) waits.
     close_timeout: Duration,
@@ -282,6 +285,7 @@ impl Vfs {
             writes: Arc::default(),
             corrections,
             acls: AtomicBool::new(true),
+            has_privilege_flags: AtomicBool::new(false),
             telling,
             close_timeout,
             hits: AtomicU64::new(0),

@@ -100,8 +100,8 @@ impl Request {
     pub fn new(unique: u64, uid: u32, gid: u32) -> Request {
         Request { unique, uid, gid, ..Request::default() }
     }
-    /// This request must clear set-uid and set-gid of the file that it writes to (FUSE_WRITE_KILL_SUIDGID), or set-gid
-    /// of the inode that gets an access control list (FUSE_SETXATTR_ACL_KILL_SGID).
+    /// This request must clear set-uid and set-gid of the file that it changes (FUSE_WRITE_KILL_SUIDGID,
+    /// FATTR_KILL_SUIDGID), or set-gid of the inode that gets an access control list (FUSE_SETXATTR_ACL_KILL_SGID).
     pub fn kill_privileges(&self) {
         self.kill_priv.store(true, Ordering::Relaxed);
     }

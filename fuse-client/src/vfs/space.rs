@@ -49,7 +49,9 @@ impl Vfs {
         if !matches!((action, keep_size), (0, _) | (PUNCH_HOLE, true) | (ZERO_RANGE, _)) {
             return Err(FsError::NotSupported);
         }
-        check_write(rq, &self.attr(ino).await?.0, action != 0)?;
+        let (attr, _) = self.attr(ino).await?;
+        check_write(rq, &attr, action != 0)?;
+        self.drop_capability(self.strip(rq, attr).await?).await?;
         if action != PUNCH_HOLE {
             let _one = self.quotas.reserving.lock().await;
             self.take_range(rq, ino, (Some(offset), len), len).await?;
@@ -144,6 +146,11 @@ impl Vfs {
         }
         let (attr, _) = self.attr(ino).await?;
         check_write(rq, &attr, true)?;
+        if self.loses_set_id(rq, &attr) {
+            // The kernel then copies with WRITE requests, which tell whether the caller may keep the bits.
+            return Err(FsError::NotSupported);
+        }
+        self.drop_capability(attr).await?;
         let mut done = 0;
         for _ in 0..SHARES_MAX {
             let left = len - done;

@@ -25,7 +25,7 @@ impl Vfs {
     }
 
     /// Whether root asks, and counts as root here. A kernel that names no caller (`u32::MAX`) has checked it.
-    pub(super) fn is_privileged(&self, rq: &Request) -> bool {
+    pub(crate) fn is_privileged(&self, rq: &Request) -> bool {
         matches!(rq.uid, 0 | u32::MAX) && self.settings.users.root(rq.uid).is_none()
     }
 

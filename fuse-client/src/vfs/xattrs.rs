@@ -73,7 +73,7 @@ impl Vfs {
         value
     }
 
-    async fn read_xattr(&self, ino: Ino, name: Bytes) -> FsResult<Bytes> {
+    pub(super) async fn read_xattr(&self, ino: Ino, name: Bytes) -> FsResult<Bytes> {
         match self.meta.read(Read::GetXattr { ino, name }).await? {
             ReadReply::Xattr(value) => Ok(value),
             _ => Err(unexpected("getxattr")),

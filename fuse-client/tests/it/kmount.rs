@@ -2,7 +2,7 @@
 
 use fusefs_fuse_client::Vfs;
 use fusefs_fuse_client::fuse::kernel::{
-    InitOptions, InitRecord, Recovery, ServeSettings, Serving, handshake_with, serve,
+    InitOptions, InitRecord, InitRequest, Recovery, ServeSettings, Serving, handshake_with, serve,
 };
 use fusefs_mount_host::{
     point::{mountinfo, raise_read_ahead},
@@ -33,7 +33,7 @@ impl Kept {
         Kept::mount_with(point, slots, InitOptions::default())
     }
 
-    pub fn mount_with(point: &Path, slots: bool, options: InitOptions) -> io::Result<Kept> {
+    pub fn mount_with(point: &Path, slots: bool, options: impl Into<InitRequest>) -> io::Result<Kept> {
         let device = File::options().read(true).write(true).open("/dev/fuse")?;
         let text =
             format!("fd={},rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other", device.as_raw_fd());

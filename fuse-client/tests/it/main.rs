@@ -18,6 +18,8 @@ mod lock_circles;
 mod locks;
 #[cfg(target_os = "linux")]
 mod mounted;
+#[cfg(target_os = "linux")]
+mod privileges;
 mod quotas;
 #[cfg(target_os = "linux")]
 mod restarts;

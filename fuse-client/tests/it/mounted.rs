@@ -187,6 +187,19 @@ fn a_file_is_read_in_requests_of_a_mebibyte() {
     rig.unmount();
 }
 
+#[test]
+fn a_small_write_is_one_request() {
+    needs_fuse();
+    let mut rig = Rig::new(Transport::Resend);
+    let mut file = std::fs::File::create(rig.path().join("f")).unwrap();
+    (0..100).for_each(|_| file.write_all(&[7; 100]).unwrap());
+    drop(file);
+    let Some(AnyMount::Own(_, Some(serving))) = &rig.mounted else { panic!("mounted on our own transport") };
+    let asked = serving.stats().times[MountOperation::Xattr as usize].read().count();
+    assert!(asked <= 5, "{asked} requests for extended attributes");
+    rig.unmount();
+}
+
 /// What only our own transport can say: birth times, masks, permission checks with access control lists asked for.
 #[test]
 fn the_negotiated_extras_work() {

@@ -20,7 +20,10 @@ const TIME_GRANULARITY: u32 = 1;
 const STACK_DEPTH: u32 = 1;
 
 /// Format of [`InitRecord`].
-const RECORD_VERSION: u8 = 1;
+const RECORD_VERSION: u8 = 2;
+/// The same format without HANDLE_KILLPRIV_V2. Clients that know only this version would leave privileges on changed
+/// files, so they must refuse the other one.
+const RECORD_VERSION_PORTABLE: u8 = 1;
 /// Version, layout bits, length of the reply.
 const RECORD_HEAD: usize = 4;
 const LAYOUT_SETXATTR_EXT: u8 = 1;
@@ -30,7 +33,7 @@ const LAYOUT_RESEND: u8 = 4;
 /// Wanted where the kernel has it; a flag is here only if everything that it changes is handled (PROTOCOL 43).
 ///
 /// Never: WRITEBACK_CACHE (the kernel would own size and mtime), ATOMIC_O_TRUNC (open would become a mutation),
-/// SECURITY_CTX (contexts are not stored), HANDLE_KILLPRIV_V2 (every write would have to drop file capabilities).
+/// SECURITY_CTX (contexts are not stored).
 const WANTED: u64 = init::ASYNC_READ
     | init::EXPORT_SUPPORT
     | init::BIG_WRITES
@@ -64,14 +67,30 @@ pub struct InitOptions {
     pub callers: bool,
 }
 
+/// What a handshake asks of the kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InitRequest {
+    /// The mount's options.
+    pub options: InitOptions,
+    /// Every client version must be able to resume the mount. The kernel then clears privileges by itself, which costs
+    /// a GETXATTR before each write.
+    pub portable: bool,
+}
+
+impl From<InitOptions> for InitRequest {
+    fn from(options: InitOptions) -> InitRequest {
+        InitRequest { options, portable: false }
+    }
+}
+
 /// The negotiated INIT, opaque to the keeper: version, layout bits and the reply as the kernel got it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitRecord(pub Bytes);
 
 impl InitRecord {
-    fn new(layout: u8, reply: &[u8]) -> InitRecord {
+    fn new(version: u8, layout: u8, reply: &[u8]) -> InitRecord {
         let mut bytes = BytesMut::with_capacity(RECORD_HEAD + reply.len());
-        bytes.put_slice(&[RECORD_VERSION, layout]);
+        bytes.put_slice(&[version, layout]);
         bytes.put_u16_le(reply.len() as u16); // 64
         bytes.put_slice(reply);
         InitRecord(bytes.freeze())
@@ -83,7 +102,7 @@ impl InitRecord {
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the INIT record is damaged or of a newer version");
         let (head, reply) = self.0.split_at_checked(RECORD_HEAD).ok_or_else(damaged)?;
         let len = usize::from(u16::from_le_bytes([head[2], head[3]]));
-        if head[0] != RECORD_VERSION || reply.len() != len {
+        if ![RECORD_VERSION_PORTABLE, RECORD_VERSION].contains(&head[0]) || reply.len() != len {
             return Err(damaged());
         }
         let has = |bit: u8| head[1] & bit != 0;
@@ -91,6 +110,7 @@ impl InitRecord {
             layout: Layout { setxattr_ext: has(LAYOUT_SETXATTR_EXT) },
             posix_acl: has(LAYOUT_POSIX_ACL),
             resend: has(LAYOUT_RESEND),
+            clears_privileges: head[0] == RECORD_VERSION,
             reply: self.0.slice(RECORD_HEAD..),
         })
     }
@@ -105,6 +125,8 @@ pub struct Negotiated {
     pub posix_acl: bool,
     /// The kernel can send requests again.
     pub resend: bool,
+    /// The kernel leaves it to the client to clear set-id bits and capabilities.
+    pub clears_privileges: bool,
     reply: Bytes,
 }
 
@@ -127,7 +149,8 @@ enum InitAnswer {
     Refused,
 }
 
-fn negotiate(asked: &InitIn, options: InitOptions) -> InitAnswer {
+fn negotiate(asked: &InitIn, request: impl Into<InitRequest>) -> InitAnswer {
+    let InitRequest { options, portable } = request.into();
     if asked.major > abi::MAJOR {
         return InitAnswer::AskAgain;
     }
@@ -136,7 +159,8 @@ fn negotiate(asked: &InitIn, options: InitOptions) -> InitAnswer {
     }
     let without = if options.callers { init::ALLOW_IDMAP } else { 0 };
     let syncfs = if asked.minor >= abi::MINOR_SYNCFS { init::HAS_SYNCFS } else { 0 };
-    let wanted = WANTED & !without | syncfs | if options.locks { LOCKS } else { 0 };
+    let privileges = if portable { 0 } else { init::HANDLE_KILLPRIV_V2 };
+    let wanted = WANTED & !without | syncfs | privileges | if options.locks { LOCKS } else { 0 };
     let flags = wanted & asked.flags;
     // The kernel asked when it mounted. Since then the mounting process has raised the read-ahead, and the kernel takes
     // the smaller one of that and of this answer: so the answer never lowers it below one request.
@@ -150,7 +174,8 @@ fn negotiate(asked: &InitIn, options: InitOptions) -> InitAnswer {
     let layout = bit(init::SETXATTR_EXT, LAYOUT_SETXATTR_EXT)
         | bit(init::POSIX_ACL, LAYOUT_POSIX_ACL)
         | bit(init::HAS_RESEND, LAYOUT_RESEND);
-    InitAnswer::Record(InitRecord::new(layout, out.body()))
+    let version = if flags & init::HANDLE_KILLPRIV_V2 == 0 { RECORD_VERSION_PORTABLE } else { RECORD_VERSION };
+    InitAnswer::Record(InitRecord::new(version, layout, out.body()))
 }
 
 /// Reads INIT from a fresh device and answers it; an error when an earlier process did. `keep` stores the record BEFORE
@@ -162,14 +187,14 @@ pub fn handshake(fd: BorrowedFd<'_>, keep: impl FnOnce(&InitRecord) -> io::Resul
 /// As [`handshake`], with options. EPROTO when the kernel is too old (before Linux 5.4); the mount is then dead.
 pub fn handshake_with(
     fd: BorrowedFd<'_>,
-    options: InitOptions,
+    options: impl Into<InitRequest>,
     keep: impl FnOnce(&InitRecord) -> io::Result<()>,
 ) -> io::Result<InitRecord> {
     let device = File::from(fd.try_clone_to_owned()?);
     // The kernel sends INIT again if an earlier process read it and died. Kernels without RESEND refuse this message,
     // and such an INIT is lost.
     let _ = (&device).write(&resend());
-    private(&device, options, keep)
+    private(&device, options.into(), keep)
 }
 
 /// An earlier process has read INIT, and no record of its answer is left.
@@ -187,12 +212,12 @@ fn expected(device: &File) -> io::Result<()> {
 /// the next process finds it if this one dies before the reply is written.
 pub fn handshake_in_slots(
     fd: BorrowedFd<'_>,
-    options: InitOptions,
+    options: impl Into<InitRequest>,
     file: SlotFile,
     always: bool,
     keep: impl FnOnce(&InitRecord) -> io::Result<()>,
 ) -> io::Result<InitRecord> {
-    let device = File::from(fd.try_clone_to_owned()?);
+    let (device, options) = (File::from(fd.try_clone_to_owned()?), options.into());
     if !always && (&device).write(&resend()).is_ok() {
         return private(&device, options, keep);
     }
@@ -225,7 +250,7 @@ pub fn handshake_in_slots(
 
 fn private(
     mut device: &File,
-    options: InitOptions,
+    options: InitRequest,
     keep: impl FnOnce(&InitRecord) -> io::Result<()>,
 ) -> io::Result<InitRecord> {
     let (mut buffer, mut keep) = (Pinned::new(abi::REQUEST_BYTES)?, Some(keep));
@@ -260,7 +285,7 @@ fn retried(device: &File, read: io::Result<usize>) -> io::Result<Option<usize>> 
 fn answer(
     mut device: &File,
     message: &[u8],
-    options: InitOptions,
+    options: InitRequest,
     keep: &mut Option<impl FnOnce(&InitRecord) -> io::Result<()>>,
 ) -> io::Result<Option<InitRecord>> {
     let Ok(header) = Header::parse(message) else { return Ok(None) };
@@ -314,7 +339,7 @@ mod tests {
         assert_eq!(open.reply[8..12], IO_BYTES.to_ne_bytes(), "the read-ahead that was raised since the kernel asked");
         let flags = u32::from_ne_bytes(open.reply[12..16].try_into().unwrap());
         assert_eq!(u64::from(flags) & LOCKS, 0);
-        for never in [1u64 << 3, 1 << 16, 1 << 28, 1 << 31] {
+        for never in [1u64 << 3, 1 << 16, 1 << 31] {
             assert_eq!(u64::from(flags) & never, 0);
         }
         let InitAnswer::Record(plain) = negotiate(&ask(init::BIG_WRITES), InitOptions { locks: true, callers: false })
@@ -353,6 +378,21 @@ mod tests {
         assert!(requested(47, u64::MAX));
         assert!(!requested(47, !init::HAS_SYNCFS), "an unprivileged mount");
         assert!(!requested(46, u64::MAX), "the bit is not defined in this version");
+    }
+
+    /// Released clients resume records of version 1 only.
+    #[test]
+    fn only_a_record_that_older_clients_refuse_leaves_privileges_to_the_client() {
+        let negotiated = |offered, portable| {
+            let request = InitRequest { options: InitOptions::default(), portable };
+            let InitAnswer::Record(record) = negotiate(&ask(offered), request) else { panic!() };
+            let open = record.open().unwrap();
+            let flags = u32::from_ne_bytes(open.reply[12..16].try_into().unwrap());
+            (record.0[0], open.clears_privileges, flags & 1 << 28 != 0)
+        };
+        assert_eq!(negotiated(u64::MAX, false), (2, true, true));
+        assert_eq!(negotiated(u64::MAX, true), (1, false, false));
+        assert_eq!(negotiated(!(1 << 28), false), (1, false, false), "before Linux 5.11");
     }
 
     #[test]

@@ -32,7 +32,7 @@ mod stats;
 mod trace;
 mod vfs_locks;
 
-pub use init::{InitOptions, InitRecord, handshake, handshake_in_slots, handshake_with};
+pub use init::{InitOptions, InitRecord, InitRequest, handshake, handshake_in_slots, handshake_with};
 pub(crate) use live::Counter;
 pub use live::LiveAnswers;
 pub use locks::{KernelLock, Locks};

@@ -1,10 +1,11 @@
 //! The threads that read requests. They block only in the read, on standby, and while there is no free slot or no
 //! memory for a write.
 
-use super::abi::op;
+use super::abi::{fattr, op};
 use super::buffers::Pinned;
 use super::decode::{Header, KernelMessage, LockIn, Op, WriteIn};
 use super::dispatch;
+use super::init::Negotiated;
 use super::reply::KernelReply;
 use super::run::Job;
 use super::server::KernelServer;
@@ -142,6 +143,9 @@ pub(super) fn admit<'a>(
     }
     server.standby.note(header.pid, header.opcode);
     let mut rq = head(&message, again);
+    if clears_set_id(&message.op, &server.negotiated) {
+        rq.kill_privileges();
+    }
     rq.thread = if server.foreign_pids { 0 } else { rq.pid };
     let rq = Arc::new(rq);
     if let Op::Write(write) = &message.op {
@@ -170,7 +174,6 @@ fn head(message: &KernelMessage<'_>, again: bool) -> Request {
         rq.set_mapped();
     }
     match message.op {
-        Op::Write(WriteIn { kill_priv: true, .. }) | Op::Setxattr { kill_set_gid: true, .. } => rq.kill_privileges(),
         Op::Create { mode, umask, .. }
         | Op::Mkdir { mode, umask, .. }
         | Op::Mknod { mode, umask, .. }
@@ -184,6 +187,18 @@ fn head(message: &KernelMessage<'_>, again: bool) -> Request {
         _ => LockFlags::default(),
     };
     rq
+}
+
+/// Whether a request must clear set-id bits.
+fn clears_set_id(op: &Op<'_>, negotiated: &Negotiated) -> bool {
+    match op {
+        Op::Write(write) => write.kill_priv,
+        Op::Setxattr { kill_set_gid, .. } => *kill_set_gid,
+        Op::Setattr(set) => set.valid & fattr::KILL_SUIDGID != 0,
+        // These do not tell whether the caller may keep the bits.
+        Op::Fallocate { .. } | Op::CopyFileRange(_) => negotiated.clears_privileges,
+        _ => false,
+    }
 }
 
 fn owner(lock: &LockIn) -> LockFlags {

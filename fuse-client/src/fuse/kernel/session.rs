@@ -99,6 +99,9 @@ pub fn serve(
     if !negotiated.posix_acl {
         vfs.refuse_acls();
     }
+    if negotiated.clears_privileges {
+        vfs.trust_privilege_flags();
+    }
     let stats = Arc::new(ServeStats::default());
     let (ended, abandoned) = (AtomicBool::new(false), AtomicBool::new(false));
     let link = Arc::new(KernelLink { device: File::from(fd), stats, tracer: Arc::default(), ended, abandoned });
