@@ -5,6 +5,7 @@
 mod acls;
 mod backup;
 mod barriers;
+mod borrowing;
 mod coherence;
 mod costs;
 mod csi_sanity;

@@ -77,7 +77,7 @@ pub fn settings(
     let memory = Budgets::within(limit, &wishes(o));
     let data = fusefs_data_path::DataSettings {
         cache_bytes: memory.cache,
-        available_memory: (limit.is_none() && o.cache_mib.is_none()).then_some(memory::available),
+        available_memory: (limit.is_none() && o.cache_mib.is_none()).then_some(memory::spare),
         dirty_bytes_max: memory.writes,
         bodies_bytes: memory.bodies,
         reads_bytes: memory.reads,

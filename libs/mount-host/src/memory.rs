@@ -149,6 +149,11 @@ pub fn available() -> u64 {
     available_in(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default()).unwrap_or(0)
 }
 
+/// Bytes of [`available`] that this process may borrow from: none under a limit, even one that was set after its start.
+pub fn spare() -> u64 {
+    if limit().is_some() { 0 } else { available() }
+}
+
 fn available_in(meminfo: &str) -> Option<u64> {
     let kib = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.strip_suffix("kB"))?;
     kib.trim().parse::<u64>().ok()?.checked_mul(1024)
