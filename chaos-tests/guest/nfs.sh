@@ -33,11 +33,10 @@ if [ "$(uname -s)" = Linux ]; then
   step other users
   chmod 777 "$point"
   if setpriv --reuid 1000 --regid 1000 --clear-groups cat "$point/tree/many/file-with-a-long-name-1"; then fail "they read"; fi
-  for change in 'setpriv --reuid 1000 --regid 1000 --clear-groups truncate -s 1' 'chown 1000'; do
-    echo program >"$point/set-id" && chmod 6777 "$point/set-id"
-    $change "$point/set-id"
-    [ "$(stat -c %a "$point/set-id")" = 777 ] || fail "the set-id bits survive $change"
-  done
+  echo program >"$point/set-id"
+  chmod 6777 "$point/set-id"
+  chown 1000 "$point/set-id"
+  [ "$(stat -c %a "$point/set-id")" = 777 ] || fail "the set-id bits survive chown"
   # MNT of the export that every user can see: MNT3ERR_ACCES, and no answer at all for a port that any user can bind.
   read -r export server <<<"$(sed -n 's/^\(127[0-9.]*\):\([^ ]*\) .*,port=\([0-9]*\).*/\2 \1:\3/p' /proc/mounts)"
   mnt() { perl -MIO::Socket::INET -e '

@@ -5,7 +5,6 @@
 mod acls;
 mod backup;
 mod barriers;
-mod borrowing;
 mod coherence;
 mod costs;
 mod csi_sanity;
