@@ -315,12 +315,13 @@ impl LogShared {
             self.roll(total)?;
         }
         let (at, file, zeroed, zeroes) = {
-            let inner = self.inner.lock();
+            let mut inner = self.inner.lock();
+            inner.segments.note_batch(total);
             let at = inner.segments.end;
             let Some(segment) = inner.segments.all.get(&at.segment) else {
                 return Err(io::Error::other("no active segment"));
             };
-            let zeroed = segment.zero_target(inner.segments.zeroed, at.offset + total);
+            let zeroed = segment.zero_target(inner.segments.zeroed, at.offset + total, inner.segments.small_run);
             (at, Arc::clone(&segment.file), zeroed, zeroed.map_or(0, |target| target - (at.offset + total)))
         };
         work.batch.write(self.seed, file.as_ref(), at, usize::try_from(zeroes).unwrap_or(0))?;

@@ -9,9 +9,11 @@ use crate::disk::{Disk, DiskFile, full};
 use bytes::BufMut;
 use std::{collections::BTreeMap, io, sync::Arc};
 
-/// Zeroes are written this far ahead, so that most syncs change no file metadata.
-const ZERO_AHEAD: u64 = 1 << 20;
-/// In a recycled segment they only fill the last page: the kernel would read a page of which a part is written.
+/// Zeroes are written up to this far ahead, so that most syncs change no file metadata. All groups wait for them.
+const ZERO_AHEAD: u64 = 128 << 10;
+/// For a larger batch, writing its bytes twice costs more than the change of metadata.
+const SMALL_BATCH: u64 = 32 << 10;
+/// Zeroes fill the last page at least: the kernel would read a page of which a part is written.
 const PAGE: u64 = 4096;
 /// Name of the spare. A start removes it.
 pub(crate) const SPARE: &str = "log/spare";
@@ -41,9 +43,10 @@ pub(crate) struct LogSegment {
 impl LogSegment {
     /// How far zeroes must reach behind a batch that ends at `end`; `None` = `zeroed` is far enough. They take the
     /// place of the next batch's header at least: a start sees by them that nothing is missing (`salvage.rs`).
-    pub(crate) fn zero_target(&self, zeroed: u64, end: u64) -> Option<u64> {
+    /// `small_run`: see [`Segments::small_run`].
+    pub(crate) fn zero_target(&self, zeroed: u64, end: u64, small_run: u64) -> Option<u64> {
         let least = (end.next_multiple_of(8) + format::BATCH_HEADER as u64).min(self.capacity);
-        let ahead = if self.origin == SegmentOrigin::Recycled { least } else { end + ZERO_AHEAD };
+        let ahead = if self.origin == SegmentOrigin::Recycled { least } else { least + small_run };
         (zeroed < least).then(|| ahead.next_multiple_of(PAGE).min(self.capacity))
     }
 }
@@ -56,6 +59,8 @@ pub(crate) struct Segments {
     pub end: Mark,
     /// Zeroes were written up to here in the active segment.
     pub zeroed: u64,
+    /// Bytes of the batches since the last large one, up to [`ZERO_AHEAD`]. As many more are expected to be small.
+    pub small_run: u64,
     /// The file [`SPARE`].
     pub spare: Option<LogSegment>,
 }
@@ -133,6 +138,11 @@ impl Segments {
         })
     }
 
+    /// A batch of `len` bytes is about to be written.
+    pub(crate) fn note_batch(&mut self, len: u64) {
+        self.small_run = if len > SMALL_BATCH { 0 } else { (self.small_run + len).min(ZERO_AHEAD) };
+    }
+
     /// Room in the active segment?
     pub(crate) fn fits(&self, len: u64) -> bool {
         self.all.get(&self.end.segment).is_some_and(|s| self.end.offset + len <= s.capacity)
@@ -179,4 +189,49 @@ pub(crate) fn create(
     };
     write_head(disk, seed, first.unwrap_or(number), number)?;
     Ok((number, LogSegment { file, origin, capacity, live: 0, dead_lsn: 0 }))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        codec,
+        disk::SimDisk,
+        hard_state::ReplicaKey,
+        log::Log,
+        raft::{Batch, LogEntry},
+    };
+    use fusefs_types::{PartitionId, ReplicaId};
+    use openraft::EntryPayload;
+    use std::{sync::Arc, time::Duration};
+
+    /// The zeroes that were written with each batch, for batches with so many bytes.
+    async fn zeroes_written(sizes: impl Iterator<Item = usize>) -> Vec<u64> {
+        let log = Log::open(Arc::new(SimDisk::new(Duration::ZERO)), 1, 16 << 20, true).unwrap();
+        let key = ReplicaKey { group: PartitionId(1), replica: ReplicaId(1) };
+        let mut written = Vec::new();
+        for (size, index) in sizes.zip(0..) {
+            let before = log.shared.inner.lock().segments.zeroed;
+            let batch = Batch { payloads: [vec![1; size].into()].into(), ..Batch::default() };
+            let entry = LogEntry { log_id: codec::log_id(1, index), payload: EntryPayload::Normal(batch) };
+            log.flushed(log.append(key, [entry]).unwrap()).await.unwrap();
+            let inner = log.shared.inner.lock();
+            let super::Segments { zeroed, end, .. } = inner.segments;
+            written.push(if zeroed > before { zeroed - end.offset } else { 0 });
+        }
+        written
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn few_small_batches_write_zeroes_and_none_writes_many() {
+        let written = zeroes_written(std::iter::repeat_n(1000, 2000)).await;
+        assert!(written.iter().filter(|zeroes| **zeroes > 0).count() <= 25, "{written:?}");
+        assert!(written.iter().all(|zeroes| *zeroes <= 136 << 10), "{written:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn staged_data_is_not_written_twice() {
+        let transaction = [100, 100, 100, 70_000, 100, 60_000];
+        let written = zeroes_written(transaction.into_iter().cycle().take(300)).await;
+        assert!(written.iter().sum::<u64>() < 50 * 130_000 / 8, "{written:?}");
+    }
 }
