@@ -5,7 +5,7 @@ use bytes::Bytes;
 use fusefs_types::{Attr, Extent, Hlc, Ino};
 use lru::LruCache;
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, num::NonZeroUsize, sync::Arc};
+use std::{collections::BTreeMap, num::NonZeroUsize, ops::Range, sync::Arc};
 
 /// Charge of one extent.
 const EXTENT_COST: u64 = 96;
@@ -105,10 +105,14 @@ impl MapCache {
         Some(MapView { size, parts: parts.collect(), end: w.end })
     }
 
-    /// Whether the window that begins at `start` is known to end before `offset`.
-    pub fn falls_short(&self, ino: Ino, start: u64, offset: u64) -> bool {
+    /// The range between the cached windows before and behind `offset`. The whole file if a window has `offset`: who
+    /// asks for that again has no use for this version.
+    pub fn gap_at(&self, ino: Ino, offset: u64) -> Range<u64> {
         let maps = self.maps.lock();
-        maps.files.peek(&ino).and_then(|e| e.windows.get(&start)).is_some_and(|w| w.end <= offset)
+        let Some(file) = maps.files.peek(&ino) else { return 0..u64::MAX };
+        let start = file.windows.range(..=offset).next_back().map_or(0, |(_, before)| before.end);
+        let end = file.windows.range(offset..).map(|(start, _)| *start).find(|start| *start > offset);
+        if start > offset { 0..u64::MAX } else { start..end.unwrap_or(u64::MAX) }
     }
 
     /// Version of the file whose first extents are here; Hlc(0) = they are not.

@@ -312,11 +312,10 @@ impl DataReader {
         // From an aligned start, so that neighbours share a window; a long answer may end before it gets to `offset`.
         let narrow = self.maps.next_narrow(ino);
         for start in [offset - offset % narrow.unwrap_or(maps::WINDOW_FIRST), offset] {
-            if start < offset && self.maps.falls_short(ino, start, offset) {
-                continue;
-            }
-            let (window, turn) = self.maps.begin(ino);
-            let window = narrow.unwrap_or(window).max(len) + (offset - start);
+            // Windows that overlap would bring the same inline bytes again and again.
+            let gap = self.maps.gap_at(ino, offset);
+            let (start, (window, turn)) = (start.max(gap.start), self.maps.begin(ino));
+            let window = narrow.unwrap_or(window).max(len).min(gap.end - offset) + (offset - start);
             let mut guard = Fetching { maps: &self.maps, ino, offset: start, turn, answer: None };
             self.blocks.stats.maps.fetch_add(1, Ordering::Relaxed);
             let map = pace::meta(deadline, || self.metadata.extents(ino, start, window)).await?;

@@ -459,6 +459,14 @@ impl FileMetadata for ModelMetadata {
             extents.truncate(8); // answers may be partial
             end = extents[7].end();
         }
+        let mut inline_bytes = 0;
+        let too_much = extents.iter().position(|x| {
+            inline_bytes += if matches!(x.source, Source::Inline { .. }) { x.len } else { 0 };
+            inline_bytes > fusefs_types::limits::INLINE_REPLY_BYTES_MAX
+        });
+        if let Some(first) = too_much.and_then(|at| extents.drain(at..).next()) {
+            end = first.offset;
+        }
         let inline = extents.iter().enumerate().filter_map(|(i, x)| match x.source {
             Source::Inline { index, skip, .. } => {
                 Some((i as u32, m.inline[&index].slice(skip as usize..skip as usize + x.len as usize)))

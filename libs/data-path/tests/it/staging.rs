@@ -68,3 +68,22 @@ async fn a_read_after_each_commit_does_not_fetch_all_staged_bytes_again() {
     assert!(fetched < 4 * all.len() as u64, "{fetched} bytes");
     assert!(r.path.read(F, 0, all.len()).await.expect("read") == all);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_large_staged_file_is_fetched_once_in_any_order() {
+    const PAGES: usize = 3000;
+    let (r, all) = (staging(), body(PAGES * 4096, 1));
+    for (n, part) in all.chunks(150_000).enumerate() {
+        r.write(n as u64 * 150_000, part).await.expect("write");
+        r.path.fsync(F).await.expect("fsync");
+    }
+    assert_eq!(r.store.keys().len(), 0);
+    for step in [1, PAGES - 1, 1009] {
+        let (cold, before) = (r.cold(), r.metadata.count("inline_bytes_read"));
+        for at in (0..PAGES).map(|n| n * step % PAGES * 4096) {
+            assert!(cold.read(F, at as u64, 4096).await.expect("read") == all[at..at + 4096]);
+        }
+        let fetched = r.metadata.count("inline_bytes_read") - before;
+        assert!(fetched < all.len() as u64 * 5 / 4, "{fetched} bytes in steps of {step} pages");
+    }
+}
