@@ -289,27 +289,33 @@ impl DataReader {
     }
 
     async fn fetch_ahead(&self, ino: Ino, FetchAhead { range, whole_objects, pattern }: FetchAhead) {
-        let run = if whole_objects { OBJECT_FRAMES } else { self.blocks.run_max() };
         let turns = if pattern == Pattern::Run { &self.planners.run_turns } else { &self.planners.turns };
         let bound = (turns, (whole_objects && self.planners.has_spare_turns).then_some(&self.planners.run_turns));
-        let Pattern::Strided(stride) = pattern else { return self.fetch_range(ino, range, run, bound).await };
+        let Pattern::Strided(stride) = pattern else { return self.fetch_range(ino, range, whole_objects, bound).await };
         for record in stride.records(range) {
-            self.fetch_range(ino, record, run, bound).await;
+            self.fetch_range(ino, record, whole_objects, bound).await;
         }
     }
 
-    /// Begins the requests for a range of a file, each of up to `run` frames.
-    async fn fetch_range(&self, ino: Ino, range: Range<u64>, run: u32, bound: Bound<'_>) {
+    /// Begins the requests for a range of a file. `whole_objects`: one for each object, also for one that ends behind
+    /// the range. The next range then finds its beginning on the way.
+    async fn fetch_range(&self, ino: Ino, range: Range<u64>, whole_objects: bool, bound: Bound<'_>) {
         let (deadline, mut at) = (&Deadline::after(METADATA_WAIT), range.start);
+        let (run, beyond) =
+            if whole_objects { (OBJECT_FRAMES, limits::OBJECT_BYTES_MAX as u64) } else { (self.blocks.run_max(), 0) };
         while at < range.end.min(limits::FILE_SIZE_MAX) {
-            let view = match self.maps.view(ino, at, range.end - at) {
+            let len = (range.end - at).saturating_add(beyond);
+            let view = match self.maps.view(ino, at, len) {
                 Some(v) => v,
-                None => match self.fetch_map(ino, at, range.end - at, deadline).await {
+                None => match self.fetch_map(ino, at, len, deadline).await {
                     Ok(v) => v,
                     Err(_) => return,
                 },
             };
-            self.fetch_frames(coalesce(view.parts.iter().map(|(x, _)| x)), run, &[bound], |_, all| Some(all)).await;
+            let mut frames = coalesce(view.parts.iter().map(|(x, _)| x).filter(|x| x.offset < range.end));
+            // Joining a request would hold a turn until that ends.
+            frames.retain(|(id, frames)| !whole_objects || !self.blocks.is_near(*id, frames));
+            self.fetch_frames(frames, run, &[bound], |_, all| Some(all)).await;
             if view.end <= at || view.end >= view.size {
                 return;
             }

@@ -84,6 +84,19 @@ async fn a_long_sequential_read_keeps_more_than_ten_objects_under_way() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_long_sequential_read_fetches_whole_objects_wherever_they_begin() {
+    let (r, all) = (Rig::new(DataSettings::default()), body(257 * MIB as usize, 1));
+    for (at, part) in [(0, &all[..MIB as usize]), (MIB, &all[MIB as usize..])] {
+        r.write(at, part).await.expect("write");
+        r.path.fsync(F).await.expect("fsync");
+    }
+    assert_eq!(r.metadata.extents_of(F).last().map(|x| x.offset), Some(253 * MIB));
+    let reads = (0..257).map(|n| (F, n * MIB, MIB));
+    let cost = cost(&r, reads, |(_, at, len)| all[at as usize..][..len as usize].to_vec()).await;
+    assert!(cost.gets <= 64 + 24 && cost.bytes < 260 * MIB, "{cost:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn scattered_runs_take_less_than_a_round_trip_each() {
     let reads = shuffled(48).flat_map(|piece| (0..8).map(move |n| (piece * 4 * MIB + n * MIB / 2, MIB / 2)));
     let cost = cost_in_one_file(192 * MIB, reads).await;
