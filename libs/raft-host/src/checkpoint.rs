@@ -11,7 +11,7 @@
 use crate::{
     api::{Changes, Frozen},
     codec::{self, Bad, ByteReader, VERSION},
-    disk::{Disk, DiskFile, insist, lost},
+    disk::{Disk, DiskFile, Trickle, insist, lost},
     hard_state::ReplicaKey,
     raft::{SnapshotFile, SnapshotMeta},
 };
@@ -107,16 +107,21 @@ struct FrameWriter {
     offset: u64,
     crc: u32,
     buf: Vec<u8>,
+    trickle: Trickle,
 }
 
 impl FrameWriter {
+    fn new(file: Arc<dyn DiskFile>, offset: u64, crc: u32) -> FrameWriter {
+        FrameWriter { file, offset, crc, buf: Vec::new(), trickle: Trickle::default() }
+    }
+
     fn frame(&mut self, data: &[u8]) -> io::Result<()> {
         self.crc = crc32c::crc32c_append(self.crc, data);
         let mut out = Vec::with_capacity(8 + data.len());
         out.put_u32_le(u32::try_from(data.len()).map_err(|_| bad("frame too large"))?);
         out.put_u32_le(self.crc);
         out.extend_from_slice(data);
-        self.file.write_at(self.offset, &out)?;
+        self.trickle.write_at(self.file.as_ref(), self.offset, &out)?;
         self.offset += out.len() as u64;
         Ok(())
     }
@@ -271,7 +276,7 @@ pub(crate) fn state_of(snapshot: &SnapshotFile) -> io::Result<FrameReader> {
 }
 
 /// Writes a checkpoint durably and makes it the replica's current one: as a part behind `tail` if that has room for the
-/// changes, or else as a new file. Older ones are removed afterwards; of a failed attempt nothing stays. Two syncs.
+/// changes, or else as a new file. Older ones are removed afterwards; of a failed attempt nothing stays.
 pub(crate) fn write(
     disk: &dyn Disk,
     key: ReplicaKey,
@@ -304,7 +309,7 @@ fn write_whole(
 ) -> io::Result<Written> {
     let may_grow = state.changes().is_some() && meta.last_log_id.is_some();
     let head = put_head(if may_grow { VERSION_PARTS } else { VERSION }, key, meta);
-    let mut w = FrameWriter { file: disk.create(tmp)?, offset: 0, crc: MAGIC as u32, buf: Vec::new() };
+    let mut w = FrameWriter::new(disk.create(tmp)?, 0, MAGIC as u32);
     let file = w.part(&head, |out| state.write_to(out))?;
     publish(disk, key, meta, tmp)?;
     let tail = may_grow.then(|| Tail { index: index_of(meta), file: file.clone(), crc: w.crc, first: file.len });
@@ -320,7 +325,7 @@ fn add_part(
     tail: &Tail,
 ) -> io::Result<Tail> {
     let before = &tail.file;
-    let mut w = FrameWriter { file: Arc::clone(&before.file), offset: before.len, crc: tail.crc, buf: Vec::new() };
+    let mut w = FrameWriter::new(Arc::clone(&before.file), before.len, tail.crc);
     let written = w.part(&put_head(VERSION_PARTS, key, meta), |out| changes.write_changes(tail.index, out));
     let file = written.inspect_err(|_| {
         let _ = before.file.truncate(before.len);

@@ -169,3 +169,14 @@ fn damage_to_any_part_is_noticed() {
     }
     assert_eq!(loaded(&disk), Some(1010));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_large_checkpoint_is_synced_while_it_is_written() {
+    let syncs = |index| {
+        let disk = SimDisk::new(Duration::ZERO);
+        save(&disk, at(index), None).unwrap();
+        assert_eq!(loaded(&disk.crash(1)), Some(index));
+        disk.syncs()
+    };
+    assert_eq!(syncs(4200) - syncs(100), 16, "one for each 256 KiB");
+}

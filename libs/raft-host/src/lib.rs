@@ -48,7 +48,7 @@ pub use api::{
     ChangeError, Changes, DiskHealth, DiskRoom, Frozen, GroupSpec, GroupStats, GroupStatus, HostError, HostSettings,
     LogPos, LogStats, Machine, MakeMachine, Planted, ProposeError, SYNC_ENDS, Stop, Timers,
 };
-pub use disk::{Disk, DiskFile, PLANTED_DISKS, RealDisk};
+pub use disk::{Disk, DiskFile, PLANTED_DISKS, RealDisk, close_aside};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use disk::{SimDisk, SimFault};
 pub use fitness::Unfit;

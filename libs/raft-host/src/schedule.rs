@@ -3,10 +3,9 @@
 //! A checkpoint may have the whole state, so it is reckoned by the size of that. It saves the time that a restart would
 //! take to execute the commands behind the last one again. The host has measured that time when it executed them first.
 
+use crate::disk::WRITTEN_PER_SECOND;
 use std::{cmp::Reverse, time::Duration};
 
-/// Bytes of a checkpoint that a modest disk takes in a second, beside the log.
-const WRITTEN_PER_SECOND: u64 = 200 << 20;
 /// What the smallest one costs: a file, and two syncs.
 const WRITE_MIN: Duration = Duration::from_millis(10);
 /// A state up to this size is written whenever its log has the usual length.

@@ -117,8 +117,9 @@ impl BlobSegment {
 
 impl Drop for BlobSegment {
     fn drop(&mut self) {
-        if let Body::File(_, path) = &self.body {
+        if let Body::File(file, path) = std::mem::replace(&mut self.body, Body::Memory(Mutex::default())) {
             let _ = std::fs::remove_file(path);
+            fusefs_raft_host::close_aside(file); // `apply` must not wait for that
         }
     }
 }

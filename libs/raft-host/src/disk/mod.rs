@@ -1,9 +1,12 @@
 //! The disk as this crate uses it: a flat set of named files below one directory. Names are relative, `/` separated.
 
+mod bulk;
 mod real;
 #[cfg(any(test, feature = "test-hooks"))]
 mod sim;
 
+pub use bulk::close_aside;
+pub(crate) use bulk::{Trickle, WRITTEN_PER_SECOND};
 pub use real::{PLANTED_DISKS, RealDisk};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use sim::{SimDisk, SimFault};

@@ -1,6 +1,6 @@
 //! Files of one directory of the real file system.
 
-use super::{Disk, DiskFile};
+use super::{Disk, DiskFile, close_aside};
 use fusefs_types::hooks::{HOOKS, variable};
 use std::{
     fs::{self, File, OpenOptions},
@@ -61,7 +61,7 @@ impl RealDisk {
 impl Disk for RealDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(true).open(self.path(name))?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile(Some(file))))
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -74,7 +74,7 @@ impl Disk for RealDisk {
             File::open(&self.root)?.sync_all()?;
         }
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile(Some(file))))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -124,42 +124,55 @@ impl Disk for RealDisk {
     }
 }
 
-struct RealFile(File);
+/// `None` only while it is dropped.
+struct RealFile(Option<File>);
+
+impl RealFile {
+    fn file(&self) -> io::Result<&File> {
+        self.0.as_ref().ok_or_else(|| io::Error::other("the file is closed"))
+    }
+}
+
+impl Drop for RealFile {
+    fn drop(&mut self) {
+        self.0.take().and_then(close_aside);
+    }
+}
 
 impl DiskFile for RealFile {
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(data, offset)
+        self.file()?.write_all_at(data, offset)
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        self.0.read_exact_at(buf, offset)
+        self.file()?.read_exact_at(buf, offset)
     }
 
     fn sync(&self) -> io::Result<()> {
         if HOOKS {
             wait_as_planted();
         }
-        self.0.sync_data()
+        self.file()?.sync_data()
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         {
             let wide = i64::try_from(len).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
-            match nix::fcntl::posix_fallocate(&self.0, 0, wide) {
+            match nix::fcntl::posix_fallocate(self.file()?, 0, wide) {
                 Ok(()) => return Ok(()),
                 Err(nix::errno::Errno::EOPNOTSUPP | nix::errno::Errno::ENOSYS) => {}
                 Err(e) => return Err(e.into()),
             }
         }
-        self.0.set_len(len)
+        self.file()?.set_len(len)
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.file()?.set_len(len)
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file()?.metadata()?.len())
     }
 }

@@ -4,11 +4,12 @@ use super::GroupShared;
 use crate::{
     api::Machine,
     checkpoint,
-    disk::{DiskFile, blocking, full},
+    disk::{DiskFile, Trickle, blocking},
     net::{PeerAnswer, PeerBody, SnapshotChunk, traffic::APPENDS_IN_FLIGHT},
     raft::{AppendReply, AppendRequest, Vote, VoteRequest},
 };
 use openraft::Snapshot;
+use parking_lot::Mutex;
 use std::{
     io,
     sync::{Arc, atomic::Ordering},
@@ -26,6 +27,8 @@ pub(crate) struct Receiving {
     /// Of the leader that sends it.
     from: Vote,
     file: Arc<dyn DiskFile>,
+    /// Shared with the write under way, which goes on if its request is abandoned.
+    trickle: Arc<Mutex<Trickle>>,
     next: u64,
     /// Installed; a sender that missed the answer asks again.
     done: Option<Vote>,
@@ -141,7 +144,8 @@ impl<M: Machine> GroupShared<M> {
                 self.arrived(0, 0);
                 return Ok(PeerAnswer::Refused(why));
             }
-            *slot = Some(Receiving { id: chunk.meta.snapshot_id.clone(), from: chunk.vote, file, next: 0, done: None });
+            let (id, trickle) = (chunk.meta.snapshot_id.clone(), Arc::default());
+            *slot = Some(Receiving { id, from: chunk.vote, file, trickle, next: 0, done: None });
         }
         let Some(receiving) = slot.as_mut() else { return Err(io::Error::other("no transfer")) };
         receiving.from = chunk.vote;
@@ -154,11 +158,10 @@ impl<M: Machine> GroupShared<M> {
             return Ok(PeerAnswer::SnapshotNext(receiving.next));
         }
         let (file, data, offset) = (Arc::clone(&receiving.file), chunk.data.clone(), chunk.offset);
-        let written = blocking(&self.disk, move || file.write_at(offset, &data)).await?;
+        let trickle = Arc::clone(&receiving.trickle);
+        let written = blocking(&self.disk, move || trickle.lock().write_at(file.as_ref(), offset, &data)).await?;
         if let Err(e) = written {
-            if full(&e) {
-                *slot = None; // the next try empties the file, and looks for room
-            }
+            *slot = None; // the next try empties the file, and looks for room
             return Err(e);
         }
         receiving.next += len;
