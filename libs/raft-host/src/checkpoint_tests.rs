@@ -117,6 +117,18 @@ fn a_part_that_is_cut_short_does_not_count() {
 }
 
 #[test]
+fn a_part_with_torn_sectors_does_not_count() {
+    for seed in 0..8 {
+        let (disk, written) = two_parts();
+        disk.fault(SimFault::SyncFails);
+        assert!(save(&disk, at(1400), written.tail).is_err());
+        let disk = disk.crash(seed);
+        assert!(disk.open(&final_name(KEY, 1010)).unwrap().len().unwrap() > written.file.len, "nothing was torn");
+        assert_eq!(loaded(&disk), Some(1010));
+    }
+}
+
+#[test]
 fn a_part_that_finds_no_room_gives_back_what_it_took() {
     let (disk, written) = two_parts();
     disk.fault(SimFault::FullAfter(300 * STEP));

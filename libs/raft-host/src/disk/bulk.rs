@@ -14,6 +14,8 @@ use tokio::time::Instant;
 pub(crate) const WRITTEN_PER_SECOND: u64 = 200 << 20;
 /// The least that is written between two syncs. Steps are multiples of it.
 const STEP_BYTES: u64 = 256 << 10;
+/// Longer steps in a row.
+const LONG_STEPS: u32 = 4;
 /// Freeing a removed file takes about 1 ms per MiB. From this size on, that is worth a thread.
 const SLOW_TO_FREE_BYTES: u64 = 4 << 20;
 
@@ -22,7 +24,7 @@ const SLOW_TO_FREE_BYTES: u64 = 4 << 20;
 #[derive(Default)]
 pub(crate) struct Trickle {
     unsynced: u64,
-    shortest_sync: Option<Duration>,
+    steps: SyncSteps,
     has_failed: bool,
 }
 
@@ -34,20 +36,44 @@ impl Trickle {
         }
         file.write_at(offset, data)?;
         self.unsynced += data.len() as u64;
-        if self.unsynced >= step_bytes(self.shortest_sync.unwrap_or_default()) {
+        if self.unsynced >= self.steps.next_bytes() {
             let begun = Instant::now();
             file.sync().inspect_err(|_| self.has_failed = true)?;
-            self.shortest_sync = Some(begun.elapsed().min(self.shortest_sync.unwrap_or(Duration::MAX)));
+            self.steps.synced(begun.elapsed());
             self.unsynced = 0;
         }
         Ok(())
     }
 }
 
-/// Where syncs are slow, steps are so long that the syncs take no more time than the bytes do.
-fn step_bytes(sync: Duration) -> u64 {
-    let bytes = (sync.as_secs_f64() * WRITTEN_PER_SECOND as f64) as u64;
-    (bytes - bytes % STEP_BYTES).max(STEP_BYTES)
+/// How much is written between two syncs. Where syncs are slow, steps are so long that the syncs take about as much
+/// time as the bytes do. Only the shortest steps tell how slow they are: a long one takes long on any disk.
+#[derive(Default)]
+struct SyncSteps {
+    /// The syncs of the last two shortest steps. The faster one counts, so that a single delay changes nothing.
+    probes: [Duration; 2],
+    /// Long steps before the next shortest one.
+    long_left: u32,
+}
+
+impl SyncSteps {
+    fn next_bytes(&self) -> u64 {
+        if self.long_left == 0 { STEP_BYTES } else { self.long_bytes() }
+    }
+
+    fn long_bytes(&self) -> u64 {
+        let bytes = (self.probes[0].min(self.probes[1]).as_secs_f64() * WRITTEN_PER_SECOND as f64) as u64;
+        bytes - bytes % STEP_BYTES
+    }
+
+    fn synced(&mut self, took: Duration) {
+        if self.long_left > 0 {
+            self.long_left -= 1;
+            return;
+        }
+        self.probes = [took, self.probes[0]];
+        self.long_left = if self.long_bytes() > STEP_BYTES { LONG_STEPS } else { 0 };
+    }
 }
 
 /// Closes a file. A large one that was removed is closed on a thread of its own, which is returned.
@@ -62,9 +88,29 @@ mod tests {
     use super::*;
     use crate::disk::{Disk, SimDisk, SimFault};
 
+    /// The sync times for 1 GiB on a disk that writes 200 MiB/s, and whose nth sync takes `delay_ms(n)` more.
+    fn syncs_ms(delay_ms: impl Fn(usize) -> u64) -> Vec<u128> {
+        let (mut steps, mut written, mut syncs) = (SyncSteps::default(), 0, Vec::new());
+        while written < 1 << 30 {
+            let bytes = steps.next_bytes();
+            let took = Duration::from_micros(bytes * 1_000_000 / WRITTEN_PER_SECOND + 1000 * delay_ms(syncs.len()));
+            steps.synced(took);
+            syncs.push(took.as_millis());
+            written += bytes;
+        }
+        syncs
+    }
+
     #[test]
-    fn steps_grow_with_the_time_of_a_sync() {
-        assert_eq!([0, 2, 5, 20].map(|ms| step_bytes(Duration::from_millis(ms)) >> 10), [256, 256, 1024, 4096]);
+    fn steps_are_short_while_syncs_are_fast_and_cost_little_while_they_are_slow() {
+        let one_delay = syncs_ms(|n| if n == 10 { 500 } else { 0 });
+        assert_eq!(one_delay.iter().filter(|ms| **ms > 2).count(), 1);
+        let recovers = syncs_ms(|n| if n < 10 { 50 } else { 0 });
+        assert!(recovers[20..].iter().all(|ms| *ms <= 2));
+        for delay_ms in [5, 50, 300] {
+            let turns_slow: u128 = syncs_ms(|n| if n < 10 { 0 } else { delay_ms }).iter().sum();
+            assert!(turns_slow < 3 * 5120, "{turns_slow} ms with syncs of {delay_ms} ms");
+        }
     }
 
     #[test]

@@ -388,11 +388,12 @@ impl LogShared {
         for number in older {
             self.disk.remove(&segments::segment_name(*number))?;
         }
-        let spare = {
+        // The files stay open until they are removed, so that another thread frees them.
+        let (spare, _dead) = {
             let mut inner = self.inner.lock();
-            let spare = inner.segments.forget(gone, self.segment_bytes.next_multiple_of(8));
+            let forgotten = inner.segments.forget(gone, self.segment_bytes.next_multiple_of(8));
             inner.stats.segments = inner.segments.count();
-            spare
+            forgotten
         };
         let name = segments::segment_name(*last);
         match spare.filter(|_| self.disk.rename(&name, segments::SPARE).is_ok()) {

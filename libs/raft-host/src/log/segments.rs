@@ -125,17 +125,16 @@ impl Segments {
         }
     }
 
-    /// Takes dead segments away. Returns the last one if it can be the spare for segments of `capacity` bytes.
-    pub(crate) fn forget(&mut self, gone: &[u64], capacity: u64) -> Option<LogSegment> {
-        let mut last = None;
-        for number in gone {
-            last = self.all.remove(number);
-        }
+    /// Takes dead segments away. Returns the last one if it can be the spare for segments of `capacity` bytes, and the
+    /// others.
+    pub(crate) fn forget(&mut self, gone: &[u64], capacity: u64) -> (Option<LogSegment>, Vec<LogSegment>) {
+        let mut dead: Vec<LogSegment> = gone.iter().filter_map(|number| self.all.remove(number)).collect();
         // A reader that has looked an entry up before its purge may still have the file, and must find that entry.
         let is_free = |s: &LogSegment| Arc::strong_count(&s.file) == 1;
-        last.filter(|s| {
+        let spare = dead.pop_if(|s| {
             self.spare.is_none() && s.origin != SegmentOrigin::Found && s.capacity == capacity && is_free(s)
-        })
+        });
+        (spare, dead)
     }
 
     /// A batch of `len` bytes is about to be written.
