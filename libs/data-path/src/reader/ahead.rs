@@ -314,7 +314,7 @@ impl DataReader {
             };
             let mut frames = coalesce(view.parts.iter().map(|(x, _)| x).filter(|x| x.offset < range.end));
             // Joining a request would hold a turn until that ends.
-            frames.retain(|(id, frames)| !whole_objects || !self.blocks.is_near(*id, frames));
+            frames.retain(|(id, frames)| !whole_objects || !self.blocks.keep_if_near(*id, frames));
             self.fetch_frames(frames, run, &[bound], |_, all| Some(all)).await;
             if view.end <= at || view.end >= view.size {
                 return;

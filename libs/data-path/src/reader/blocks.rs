@@ -143,13 +143,16 @@ impl Blocks {
 
     /// Whether one of these frames needs a request to the store that has not begun.
     pub fn lacks(&self, id: ObjectId, frames: &Range<u32>) -> bool {
-        !self.is_near(id, frames) && self.disk.as_ref().is_none_or(|disk| !disk.missing(id, frames).is_empty())
+        let inner = self.inner.lock();
+        let is_near = frames.clone().all(|f| inner.frames.contains(&(id, f)) || inner.flights.contains_key(&(id, f)));
+        drop(inner);
+        !is_near && self.disk.as_ref().is_none_or(|disk| !disk.missing(id, frames).is_empty())
     }
 
-    /// Whether all these frames are in memory or on their way there.
-    pub fn is_near(&self, id: ObjectId, frames: &Range<u32>) -> bool {
-        let inner = self.inner.lock();
-        frames.clone().all(|f| inner.frames.contains(&(id, f)) || inner.flights.contains_key(&(id, f)))
+    /// Whether all these frames are in memory or on their way there. If so, they are the last to be evicted.
+    pub fn keep_if_near(&self, id: ObjectId, frames: &Range<u32>) -> bool {
+        let mut inner = self.inner.lock();
+        frames.clone().all(|f| inner.frames.get(&(id, f)).is_some() || inner.flights.contains_key(&(id, f)))
     }
 
     /// Frames of the longest request that is not for a whole object.
