@@ -49,6 +49,7 @@ impl Staging {
     /// Takes a new total of all replicas.
     pub(crate) fn measure(&self, staged: u64) {
         self.on_node.store(staged, Ordering::Relaxed);
+        self.bystanders.lock().measure(staged);
     }
 
     /// Whether other sessions can bear it if this one stages now.
