@@ -8,7 +8,7 @@ use std::{
     thread::{self, JoinHandle},
     time::Duration,
 };
-use tokio::time::Instant;
+use tokio::{sync::Semaphore, time::Instant};
 
 /// Bytes of a checkpoint that a modest disk takes in a second, beside the log.
 pub(crate) const WRITTEN_PER_SECOND: u64 = 200 << 20;
@@ -18,6 +18,8 @@ const STEP_BYTES: u64 = 256 << 10;
 const LONG_STEPS: u32 = 4;
 /// Freeing a removed file takes about 1 ms per MiB. From this size on, that is worth a thread.
 const SLOW_TO_FREE_BYTES: u64 = 4 << 20;
+/// Threads that close files at the same time.
+const CLOSERS_MAX: usize = 16;
 
 /// Syncs a file while it is written. A single sync at its end would hold up the log for as long as the disk takes for
 /// the whole file, and on all replicas of a group at once, because they write their checkpoints at the same index.
@@ -78,9 +80,15 @@ impl SyncSteps {
 
 /// Closes a file. A large one that was removed is closed on a thread of its own, which is returned.
 pub fn close_aside(file: File) -> Option<JoinHandle<()>> {
+    static CLOSERS: Semaphore = Semaphore::const_new(CLOSERS_MAX);
+    close_within(file, &CLOSERS)
+}
+
+/// If there is no turn in `closers`, or no thread can be started, the file is closed here.
+fn close_within(file: File, closers: &'static Semaphore) -> Option<JoinHandle<()>> {
     let is_slow = file.metadata().is_ok_and(|found| found.nlink() == 0 && found.len() >= SLOW_TO_FREE_BYTES);
-    // If no thread can be started, the file is closed here.
-    is_slow.then(|| thread::Builder::new().name("close".into()).spawn(move || drop(file)).ok()).flatten()
+    let turn = is_slow.then(|| closers.try_acquire().ok())??;
+    thread::Builder::new().name("close".into()).spawn(move || drop((file, turn))).ok()
 }
 
 #[cfg(test)]
@@ -124,15 +132,19 @@ mod tests {
     }
 
     #[test]
-    fn only_a_large_removed_file_is_closed_on_a_thread() {
+    fn only_a_large_removed_file_is_closed_on_a_thread_and_only_with_a_turn() {
+        static CLOSERS: Semaphore = Semaphore::const_new(1);
         let dir = tempfile::tempdir().unwrap();
-        for (len, is_removed, has_thread) in [(64 << 20, true, true), (64 << 20, false, false), (4096, true, false)] {
+        let has_thread = |len, is_removed| {
             let file = File::create(dir.path().join("f")).unwrap();
             file.set_len(len).unwrap();
             if is_removed {
                 std::fs::remove_file(dir.path().join("f")).unwrap();
             }
-            assert_eq!(close_aside(file).map(|thread| thread.join().unwrap()).is_some(), has_thread, "{len} bytes");
-        }
+            close_within(file, &CLOSERS).map(|thread| thread.join().unwrap()).is_some()
+        };
+        assert!(has_thread(64 << 20, true) && !has_thread(64 << 20, false) && !has_thread(4096, true));
+        let _taken = CLOSERS.try_acquire().expect("the thread has returned its turn");
+        assert!(!has_thread(64 << 20, true));
     }
 }
