@@ -20,7 +20,7 @@ const UNORDERED_TIMES: u64 = 4;
 
 /// A sweep borrows memory when the program has read this part of the set, and has jumped back so often: one that only
 /// moves forward will not come back for what it has skipped.
-const LOAN_AFTER_PARTS: u64 = 16;
+const LOAN_AFTER_PARTS: u64 = 32;
 const LOAN_AFTER_JUMPS: u32 = 4;
 /// A borrowed window is so many times what was read.
 const LOAN_BOLDNESS: u64 = 4;
@@ -370,8 +370,8 @@ mod tests {
             sweep.borrows()
         };
         let shuffled = scattered(10_000, 3571);
-        assert!(borrows(10_000, &shuffled[..700]));
-        assert!(!borrows(10_000, &shuffled[..600]), "a sample");
+        assert!(borrows(10_000, &shuffled[..350]));
+        assert!(!borrows(10_000, &shuffled[..300]), "a sample");
         assert!(!borrows(10_000, &scattered(10_000, 1)), "in order");
         assert!(!borrows(10_000, &scattered(10_000, 10)[..1000]), "only forward");
         assert!(!borrows(400, &scattered(400, 157)), "it fits the cache");
