@@ -37,6 +37,13 @@ const OVERFLOW_BYTES_MAX: u64 = 256 << 20;
 /// After a refusal of a full disk so many blobs go to memory before the next one tries the disk.
 const ASK_AGAIN: u32 = 64;
 
+/// A staged byte counts so many times toward the live half below which a segment is compacted. It will be packed soon,
+/// which frees it without a copy. If it stays, it keeps at most twice so many bytes on the disk.
+const STAGED_WEIGHT: u64 = 4;
+/// A put moves at most so many blobs. It stops earlier at twice its own size, or at this size if that is more.
+const STEP_BLOBS: usize = 8;
+const STEP_BYTES: u64 = 128 << 10;
+
 /// Makes file names unique in the process: a store may be opened while an older one of the same replica still lives.
 static STORES: AtomicU64 = AtomicU64::new(0);
 
@@ -133,6 +140,14 @@ struct SegmentSlot {
     end: u64,
     /// Bytes of blobs that are still named, including headers.
     live: u64,
+    /// Those of them that are staged.
+    staged: u64,
+}
+
+impl SegmentSlot {
+    fn is_sparse(&self) -> bool {
+        2 * (self.live + (STAGED_WEIGHT - 1) * self.staged) < self.end
+    }
 }
 
 /// Bytes of a blob that are still to be read: found under the state's lock, read without it. What is freed, moved or
@@ -233,7 +248,7 @@ impl BlobStore {
         self.index.insert(key, place);
         self.bytes += bytes.len() as u64;
         self.staged += staged_part(key, place);
-        self.compact_step()
+        self.compact_step(STEP_BYTES.max(2 * bytes.len() as u64))
     }
 
     /// Writes a blob to the disk, or to memory while that is full.
@@ -260,7 +275,7 @@ impl BlobStore {
         if !self.slots.get(&self.current).is_some_and(fits) {
             let id = self.current + 1;
             let segment = Arc::new(BlobSegment::create(medium, self.number, id)?);
-            self.slots.insert(id, SegmentSlot { segment, end: 0, live: 0 });
+            self.slots.insert(id, SegmentSlot { segment, end: 0, live: 0, staged: 0 });
             let sealed = std::mem::replace(&mut self.current, id);
             self.drop_if_empty(sealed);
         }
@@ -275,6 +290,7 @@ impl BlobStore {
         let place = BlobPlace { segment, offset: slot.end + HEADER, len: bytes.len() as u32, crc };
         slot.end += record.len() as u64;
         slot.live += record.len() as u64;
+        slot.staged += staged_part(key, place);
         Ok(place)
     }
 
@@ -283,12 +299,13 @@ impl BlobStore {
         let Some(place) = self.index.remove(&key) else { return };
         self.bytes = self.bytes.saturating_sub(u64::from(place.len));
         self.staged = self.staged.saturating_sub(staged_part(key, place));
-        self.unlive(place);
+        self.unlive(key, place);
     }
 
-    fn unlive(&mut self, place: BlobPlace) {
+    fn unlive(&mut self, key: BlobKey, place: BlobPlace) {
         let Some(slot) = self.slots.get_mut(&place.segment) else { return };
         slot.live = slot.live.saturating_sub(HEADER + u64::from(place.len));
+        slot.staged = slot.staged.saturating_sub(staged_part(key, place));
         if place.segment != self.current {
             self.drop_if_empty(place.segment);
         }
@@ -306,9 +323,9 @@ impl BlobStore {
     }
 
     /// Moves a few blobs out of the victim: a bounded pause per put instead of one long one.
-    fn compact_step(&mut self) -> io::Result<()> {
-        for _ in 0..8 {
-            if self.overflow > 0 {
+    fn compact_step(&mut self, mut bytes_left: u64) -> io::Result<()> {
+        for _ in 0..STEP_BLOBS {
+            if self.overflow > 0 || bytes_left == 0 {
                 return Ok(());
             }
             let Some((id, at)) = self.victim.or_else(|| self.pick_victim()) else { return Ok(()) };
@@ -330,13 +347,14 @@ impl BlobStore {
             let bytes = slot.segment.read_at(len as usize, at + HEADER)?;
             let moved = self.append(key, &bytes, place.crc)?;
             self.index.insert(key, moved);
-            self.unlive(place);
+            self.unlive(key, place);
+            bytes_left = bytes_left.saturating_sub(u64::from(len));
         }
         Ok(())
     }
 
     fn pick_victim(&self) -> Option<(u64, u64)> {
-        let waits = |s: &SegmentSlot| s.live * 2 < s.end || s.segment.overflowed(&self.medium);
+        let waits = |s: &SegmentSlot| s.is_sparse() || s.segment.overflowed(&self.medium);
         // Without room on the disk, moving would only go from memory to memory.
         let mut sealed = self.slots.iter().filter(|(id, _)| **id != self.current && self.overflow == 0);
         sealed.find(|(_, s)| waits(s)).map(|(id, _)| (*id, 0))
@@ -473,6 +491,43 @@ mod tests {
         }
         assert_eq!(store.live_bytes(), 0);
         assert!(store.segments() <= 1);
+    }
+
+    const STAGED: u32 = fusefs_meta_state::record::BlobKey::STAGED;
+
+    /// Puts a small blob. Returns how many others that has moved.
+    fn moved_by_put(store: &mut BlobStore, index: u64) -> usize {
+        let before = store.index.clone();
+        store.put((index, 0), b"small").unwrap();
+        before.iter().filter(|(key, place)| store.index[*key].segment != place.segment).count()
+    }
+
+    #[test]
+    fn staged_blobs_that_are_being_packed_are_seldom_moved_and_few_at_a_time() {
+        let mut store = BlobStore::open(Medium::Memory, 64 * 100_000).unwrap();
+        (0..65).for_each(|i| store.put((i, STAGED), &vec![1; 100_000]).unwrap());
+        let mut moved = Vec::new();
+        for i in 0..65 {
+            store.free((i, STAGED));
+            if i % 16 == 9 {
+                moved.extend((0..16).map(|n| moved_by_put(&mut store, 100 + i + n)));
+            }
+        }
+        assert!((1..=8).contains(&moved.iter().sum::<usize>()) && moved.iter().all(|blobs| *blobs <= 2), "{moved:?}");
+    }
+
+    #[test]
+    fn staged_blobs_that_are_never_packed_keep_a_bounded_part_of_the_disk() {
+        let mut store = BlobStore::open(Medium::Memory, 64 * 1000).unwrap();
+        for i in 0..10_000 {
+            store.put((i, STAGED), &[1; 1000]).unwrap();
+            if i % 20 != 0 {
+                store.free((i, STAGED));
+            }
+        }
+        let used: u64 = store.slots.values().map(|s| s.end).sum();
+        assert!(used < 9 * store.live_bytes(), "{used} used for {} live", store.live_bytes());
+        assert_eq!(store.slots.values().map(|s| s.staged).sum::<u64>(), store.staged_bytes());
     }
 
     #[test]
