@@ -63,8 +63,8 @@ pub struct MetanodeSettings {
     /// Bytes of one log segment.
     #[serde(default = "default_log_segment_bytes")]
     pub log_segment_bytes: u64,
-    /// A checkpoint is due when this many log bytes would have to be replayed. A large state waits longer, and a node
-    /// whose restart would be slow writes some earlier.
+    /// A checkpoint is due when this many log bytes would have to be replayed. A large state or staged data makes
+    /// it wait longer, and a node whose restart would be slow writes some earlier.
     #[serde(default = "default_checkpoint_bytes")]
     pub checkpoint_bytes: u64,
     /// Bytes of one blob segment.

@@ -47,6 +47,10 @@ pub trait Machine: Send + Sync + 'static {
     fn copied_bytes(&self) -> u64 {
         0
     }
+    /// Bytes of the state that will soon leave it. A checkpoint waits for that, within a bound.
+    fn transient_bytes(&self) -> u64 {
+        0
+    }
     /// Called after some commands, under the lock; what it returns runs as soon as readers see their effects. It is the
     /// place to wake tasks that look at the state: woken earlier, they would not see the effects yet.
     fn announce(&mut self) -> Option<Box<dyn FnOnce() + Send>> {

@@ -128,6 +128,8 @@ pub(crate) struct Cell<M: Machine> {
     /// How long applying entries and writing checkpoints took, in nanoseconds.
     pub apply_ns: AtomicU64,
     pub checkpoint_ns: AtomicU64,
+    /// [`Machine::transient_bytes`] after the last command.
+    pub transient: AtomicU64,
     /// Bytes that checkpoints have written.
     pub checkpoint_written: AtomicU64,
 }
@@ -190,6 +192,7 @@ impl<M: Machine> Cell<M> {
             writing: AtomicBool::new(false),
             apply_ns: AtomicU64::new(0),
             checkpoint_ns: AtomicU64::new(0),
+            transient: AtomicU64::new(0),
             checkpoint_written: AtomicU64::new(0),
         });
         cell.note_applied(last.0);
@@ -265,6 +268,7 @@ impl<M: Machine> Cell<M> {
             applied = Some(entry.log_id);
         }
         *self.last.lock() = (applied, membership);
+        self.transient.store(machine.transient_bytes(), Ordering::Relaxed);
         let announce = machine.announce();
         // No view may be older than the replies that are sent below.
         let next = if entries.is_empty() { None } else { machine.view().map(Arc::new) };

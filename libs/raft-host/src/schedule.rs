@@ -10,6 +10,8 @@ use std::{cmp::Reverse, time::Duration};
 const WRITE_MIN: Duration = Duration::from_millis(10);
 /// A state up to this size is written whenever its log has the usual length.
 const CHEAP_BYTES: u64 = 64 << 20;
+/// Each transient byte lets the log grow by so many, up to so many times its usual length.
+const TRANSIENT_TIMES: u64 = 3;
 /// Checkpoints under way on one disk: so many of any size,
 const ANY_AT_ONCE: usize = 2;
 /// and so many that are cheap together.
@@ -24,6 +26,8 @@ pub(crate) struct Backlog {
     pub replay: Duration,
     /// Bytes of the state in the last checkpoint.
     pub state: u64,
+    /// Bytes of the present state that will soon leave it.
+    pub transient: u64,
     /// The places of its entries take too much memory.
     pub is_pressed: bool,
     /// The disk is short of room.
@@ -47,9 +51,11 @@ impl Backlog {
 
     /// Whether this replica needs a checkpoint, whatever the others have. `usual`: bytes of log between two of them.
     /// Bytes of small files are executed quickly, so a large state waits for more of these, up to half of its size.
+    /// Transient bytes are not worth writing, so any state waits until most of them have left.
     pub(crate) fn is_due(&self, usual: u64) -> bool {
+        let longer = if self.is_short { 0 } else { self.transient.min(usual).saturating_mul(TRANSIENT_TIMES) };
         let may_wait = self.state > CHEAP_BYTES && !self.is_short && !self.pays() && self.log < self.state / 2;
-        (self.log >= usual && !may_wait) || (self.is_pressed && self.log > 0)
+        (self.log >= usual.saturating_add(longer) && !may_wait) || (self.is_pressed && self.log > 0)
     }
 }
 
@@ -105,6 +111,17 @@ mod tests {
         assert!(backlog(500, 4_000, 1000).is_due(USUAL) && backlog(64, 5_010, 1000).is_due(USUAL));
         assert!(Backlog { is_short: true, ..backlog(64, 0, 1000) }.is_due(USUAL));
         assert!(Backlog { is_pressed: true, ..backlog(1, 0, 1000) }.is_due(USUAL));
+    }
+
+    #[test]
+    fn transient_bytes_delay_a_checkpoint_within_a_bound() {
+        let with = |log_mib, transient_mib: u64| Backlog { transient: transient_mib * MIB, ..backlog(log_mib, 0, 1) };
+        assert!(!with(93, 10).is_due(USUAL) && with(94, 10).is_due(USUAL));
+        assert!(!with(255, 250).is_due(USUAL) && with(256, 250).is_due(USUAL), "they never leave");
+        assert!(Backlog { is_short: true, ..with(64, 60) }.is_due(USUAL));
+        assert!(Backlog { is_pressed: true, ..with(64, 60) }.is_due(USUAL));
+        let is_slow = Backlog { replay: 2 * REPLAY, ..with(64, 60) };
+        assert_eq!(turns(&[with(64, 60), is_slow], USUAL, REPLAY), [1]);
     }
 
     #[test]

@@ -418,6 +418,10 @@ impl Machine for PartitionMachine {
         self.copied
     }
 
+    fn transient_bytes(&self) -> u64 {
+        self.state.as_ref().map_or(0, |state| state.blobs.staged_bytes())
+    }
+
     /// Also ends the sessions that are refused here: the lost commands may have ended them, the masters may have
     /// forgotten them since, and other replicas begin with this state.
     fn skip_lost(&mut self) {

@@ -65,6 +65,33 @@ async fn staged_files_are_packed_soon_also_by_the_next_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_checkpoint_waits_until_staged_data_is_packed() {
+    const FILES: usize = 360; // twice as many are just over the log between two checkpoints
+    let world = World::new(1, 1).await;
+    let client = Client::new(&world, 1);
+    let mut files = vec![file(&client, 0).await];
+    raise(&world, LEVEL).await;
+    for n in 1..2 * FILES {
+        files.push(file(&client, n).await);
+    }
+    let written = || world.node(0).host().group(PARTITION).unwrap().stats().checkpoint_written;
+    for (half, files) in files.chunks(FILES).enumerate() {
+        for ino in files {
+            client.write(commit(*ino, 0, &[ino.0 as u8; SIZE])).await.unwrap();
+        }
+        all_are_packed(&world).await;
+        assert!(half == 1 || written() == 0);
+    }
+    eventually("a checkpoint is written", || async { written() > 0 }).await;
+    assert!(written() < 2 << 20, "{} bytes", written());
+    world.stop(0).await;
+    world.start(0).await;
+    for ino in files.into_iter().step_by(7) {
+        assert!(content(&client, ino).await == [ino.0 as u8; SIZE], "{ino}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_full_partition_refuses_staging_for_good_under_that_operation_and_makes_room() {
     const MOST: u64 = 2 << 20;
     let world = World::new(1, 1).await;

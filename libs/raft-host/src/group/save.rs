@@ -54,6 +54,7 @@ impl<M: Machine> GroupShared<M> {
             log: appended.saturating_sub(saved.appended),
             replay: Duration::from_nanos(self.cell.apply_ns.load(Ordering::Relaxed).saturating_sub(saved.apply_ns)),
             state: self.cell.state_bytes(),
+            transient: self.cell.transient.load(Ordering::Relaxed),
             // Many small entries: the log is short in bytes, and the memory that knows where they are is not.
             is_pressed: held > share.entries,
             is_short: share.is_short,
