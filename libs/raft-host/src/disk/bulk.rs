@@ -5,10 +5,14 @@ use std::{
     fs::File,
     io,
     os::unix::fs::MetadataExt,
-    thread::{self, JoinHandle},
+    sync::{
+        LazyLock,
+        mpsc::{SyncSender, sync_channel},
+    },
+    thread,
     time::Duration,
 };
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::time::Instant;
 
 /// Bytes of a checkpoint that a modest disk takes in a second, beside the log.
 pub(crate) const WRITTEN_PER_SECOND: u64 = 200 << 20;
@@ -18,8 +22,8 @@ const STEP_BYTES: u64 = 256 << 10;
 const LONG_STEPS: u32 = 4;
 /// Freeing a removed file takes about 1 ms per MiB. From this size on, that is worth a thread.
 const SLOW_TO_FREE_BYTES: u64 = 4 << 20;
-/// Threads that close files at the same time.
-const CLOSERS_MAX: usize = 16;
+/// Files that wait for that thread.
+const CLOSING_MAX: usize = 256;
 
 /// Syncs a file while it is written. A single sync at its end would hold up the log for as long as the disk takes for
 /// the whole file, and on all replicas of a group at once, because they write their checkpoints at the same index.
@@ -78,17 +82,21 @@ impl SyncSteps {
     }
 }
 
-/// Closes a file. A large one that was removed is closed on a thread of its own, which is returned.
-pub fn close_aside(file: File) -> Option<JoinHandle<()>> {
-    static CLOSERS: Semaphore = Semaphore::const_new(CLOSERS_MAX);
-    close_within(file, &CLOSERS)
+/// Closes a file. A large one that was removed is closed on another thread.
+pub fn close_aside(file: File) {
+    static QUEUE: LazyLock<SyncSender<File>> = LazyLock::new(|| {
+        let (queue, files) = sync_channel(CLOSING_MAX);
+        // Without the thread, the queue takes nothing.
+        let _ = thread::Builder::new().name("close".into()).spawn(move || files.into_iter().for_each(drop));
+        queue
+    });
+    if is_slow_to_close(&file) {
+        let _ = QUEUE.try_send(file); // if it is refused, it is closed here
+    }
 }
 
-/// If there is no turn in `closers`, or no thread can be started, the file is closed here.
-fn close_within(file: File, closers: &'static Semaphore) -> Option<JoinHandle<()>> {
-    let is_slow = file.metadata().is_ok_and(|found| found.nlink() == 0 && found.len() >= SLOW_TO_FREE_BYTES);
-    let turn = is_slow.then(|| closers.try_acquire().ok())??;
-    thread::Builder::new().name("close".into()).spawn(move || drop((file, turn))).ok()
+fn is_slow_to_close(file: &File) -> bool {
+    file.metadata().is_ok_and(|found| found.nlink() == 0 && found.len() >= SLOW_TO_FREE_BYTES)
 }
 
 #[cfg(test)]
@@ -132,19 +140,30 @@ mod tests {
     }
 
     #[test]
-    fn only_a_large_removed_file_is_closed_on_a_thread_and_only_with_a_turn() {
-        static CLOSERS: Semaphore = Semaphore::const_new(1);
+    fn only_a_large_removed_file_is_slow_to_close() {
         let dir = tempfile::tempdir().unwrap();
-        let has_thread = |len, is_removed| {
+        for (len, is_removed, is_slow) in [(64 << 20, true, true), (64 << 20, false, false), (4096, true, false)] {
             let file = File::create(dir.path().join("f")).unwrap();
             file.set_len(len).unwrap();
             if is_removed {
                 std::fs::remove_file(dir.path().join("f")).unwrap();
             }
-            close_within(file, &CLOSERS).map(|thread| thread.join().unwrap()).is_some()
-        };
-        assert!(has_thread(64 << 20, true) && !has_thread(64 << 20, false) && !has_thread(4096, true));
-        let _taken = CLOSERS.try_acquire().expect("the thread has returned its turn");
-        assert!(!has_thread(64 << 20, true));
+            assert_eq!(is_slow_to_close(&file), is_slow, "{len} bytes");
+        }
+    }
+
+    #[test]
+    fn a_file_that_is_closed_aside_is_closed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
+        let (file, other) = (File::create(&path).unwrap(), File::open(&path).unwrap());
+        file.set_len(SLOW_TO_FREE_BYTES).unwrap();
+        file.lock().unwrap();
+        std::fs::remove_file(path).unwrap();
+        assert!(other.try_lock().is_err());
+        close_aside(file);
+        let (locked, answer) = sync_channel(1);
+        thread::spawn(move || locked.send(other.lock().is_ok()));
+        assert_eq!(answer.recv_timeout(Duration::from_secs(60)), Ok(true));
     }
 }

@@ -135,7 +135,9 @@ impl RealFile {
 
 impl Drop for RealFile {
     fn drop(&mut self) {
-        self.0.take().and_then(close_aside);
+        if let Some(file) = self.0.take() {
+            close_aside(file);
+        }
     }
 }
 
