@@ -286,7 +286,8 @@ pub struct HostSettings {
     pub segment_bytes: u64,
     /// Bytes of applied entries that all replicas keep in memory for followers that lag.
     pub cache_bytes: usize,
-    /// A checkpoint is cut when this many log bytes would have to be replayed; that of a large state perhaps later.
+    /// A checkpoint is cut when this many log bytes would have to be replayed; perhaps later if the state is large or
+    /// has transient bytes.
     pub checkpoint_bytes: u64,
     /// Checkpoints are cut earlier while a restart would execute the commands of all groups for longer than this.
     pub replay: Duration,

@@ -45,6 +45,11 @@ impl Backlog {
         self.replay.as_micros() * 100 / write_us
     }
 
+    /// About how many bytes its next checkpoint has.
+    fn bytes(&self) -> u64 {
+        self.state.saturating_add(self.transient)
+    }
+
     fn pays(&self) -> bool {
         self.gain() >= 100
     }
@@ -63,7 +68,7 @@ impl Backlog {
 /// most, while a restart would execute the commands of all that gain for longer than `replay_max`.
 pub(crate) fn turns(all: &[Backlog], usual: u64, replay_max: Duration) -> Vec<usize> {
     let writing = all.iter().filter(|backlog| backlog.is_writing);
-    let (mut count, mut bytes) = writing.fold((0, 0), |(count, bytes), backlog| (count + 1, bytes + backlog.state));
+    let (mut count, mut bytes) = writing.fold((0, 0), |(count, bytes), backlog| (count + 1, bytes + backlog.bytes()));
     let is_wanted = |b: &Backlog| !b.is_writing && !b.is_copied && (b.is_due(usual) || b.pays());
     let mut wanted: Vec<(usize, &Backlog)> = all.iter().enumerate().filter(|(_, b)| is_wanted(b)).collect();
     // The others do not count: what no checkpoint will save would have these written again and again.
@@ -72,11 +77,11 @@ pub(crate) fn turns(all: &[Backlog], usual: u64, replay_max: Duration) -> Vec<us
     let mut chosen = Vec::new();
     for (place, backlog) in wanted {
         // None passes one that has to wait: small states would keep a large one waiting for ever.
-        let has_room = count < ANY_AT_ONCE || (count < CHEAP_AT_ONCE && bytes + backlog.state <= CHEAP_BYTES);
+        let has_room = count < ANY_AT_ONCE || (count < CHEAP_AT_ONCE && bytes + backlog.bytes() <= CHEAP_BYTES);
         if !has_room || (replay <= replay_max && !backlog.is_due(usual)) {
             break;
         }
-        (count, bytes, replay) = (count + 1, bytes + backlog.state, replay.saturating_sub(backlog.replay));
+        (count, bytes, replay) = (count + 1, bytes + backlog.bytes(), replay.saturating_sub(backlog.replay));
         chosen.push(place);
     }
     chosen
@@ -127,6 +132,7 @@ mod tests {
     #[test]
     fn few_checkpoints_are_written_at_once() {
         assert_eq!(turns(&[backlog(64, 0, 1); 20], USUAL, REPLAY).len(), CHEAP_AT_ONCE);
+        assert_eq!(turns(&[Backlog { transient: 200 * MIB, ..backlog(256, 0, 1) }; 20], USUAL, REPLAY), [0, 1]);
         let mut large = [backlog(64, 0, 60); 20];
         assert_eq!(turns(&large, USUAL, REPLAY), [0, 1]);
         (large[0].is_writing, large[1].is_copied) = (true, true);

@@ -33,8 +33,9 @@ impl<M: Machine> Host<M> {
         let disk = Arc::clone(&self.components.disk);
         let free = blocking(&self.components.disk, move || disk.free()).await??;
         let needed = self.settings.reserve(self.note_largest(false));
-        // Long logs go before growth is refused.
-        self.is_short.store(free.is_some_and(|free| free / 2 < needed), Ordering::Relaxed);
+        // Long logs go before growth is refused. Checkpoints that wait for transient bytes must then take them all.
+        let transient: u64 = self.groups.read().values().map(|g| g.0.cell.transient.load(Ordering::Relaxed)).sum();
+        self.is_short.store(free.is_some_and(|free| free.saturating_sub(transient) / 2 < needed), Ordering::Relaxed);
         Ok(free.map(|free| DiskRoom { free, needed }))
     }
 

@@ -5,7 +5,7 @@ use crate::{
     support::Journal,
 };
 use bytes::Bytes;
-use fusefs_raft_host::{Group, GroupSpec};
+use fusefs_raft_host::{Group, GroupSpec, SimFault};
 use fusefs_types::{PartitionId, ReplicaId, cluster::MemberChange};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -80,6 +80,28 @@ fn a_follower_that_restarts_gets_the_log_that_it_has_missed_unless_that_is_long(
         assert!(sent < state / 2, "{sent} bytes were sent, and the state has {state}");
         let (sent, state) = catches_up(400).await;
         assert!(sent > state, "{sent} bytes were sent, and the state has {state}");
+    });
+}
+
+#[test]
+fn a_checkpoint_waits_for_transient_bytes_only_while_the_disk_has_room_for_them() {
+    const BYTES: u64 = 400 << 10;
+    simulate(async {
+        let mut c = Cluster::empty(1, 4);
+        c.checkpoint_bytes = 256 << 10;
+        c.start(0).await;
+        c.create(0, 1).await;
+        let group = c.group(c.leader(3000).await);
+        for _ in 0..BYTES >> 10 {
+            group.propose(Bytes::from(format!("{:1024}", "transient"))).await.unwrap();
+        }
+        let needed = c.host(0).room().await.unwrap().unwrap().needed;
+        for (spare, is_written) in [(2 * BYTES, false), (BYTES / 2, true)] {
+            c.nodes[0].disk.fault(SimFault::FullAfter(2 * needed + spare));
+            c.host(0).room().await.unwrap();
+            pause(6000).await;
+            assert_eq!(group.checkpoint_bytes() > BYTES, is_written, "{spare} bytes to spare");
+        }
     });
 }
 

@@ -37,6 +37,11 @@ impl Machine for Journal {
         Ok(self.entries.len() as u64)
     }
 
+    fn transient_bytes(&self) -> u64 {
+        let payloads = self.entries.iter().rev().map(|(_, payload)| payload);
+        payloads.take_while(|payload| payload.starts_with(b"transient")).map(|payload| payload.len() as u64).sum()
+    }
+
     fn freeze(&self) -> Box<dyn Frozen> {
         Box::new(self.clone())
     }
