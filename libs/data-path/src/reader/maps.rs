@@ -2,13 +2,15 @@
 
 use crate::metadata::ExtentMap;
 use bytes::Bytes;
-use fusefs_types::{Attr, Extent, Hlc, Ino};
+use fusefs_types::{Attr, Extent, Hlc, Ino, limits::INLINE_REPLY_BYTES_MAX};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, num::NonZeroUsize, ops::Range, sync::Arc};
 
 /// Charge of one extent.
 const EXTENT_COST: u64 = 96;
+/// Charge of one window, which may have no extents.
+const WINDOW_COST: u64 = 128;
 /// Charge of one file.
 const FILE_COST: u64 = 512;
 /// First window asked for, and alignment of windows. An answer with many inline bytes ends earlier.
@@ -20,6 +22,8 @@ const WINDOW_PLAIN: u64 = 64 << 20;
 const NARROW_ABOVE: u64 = 64 << 10;
 /// The first window of such a file after each change. Each further one is twice as wide.
 const WINDOW_NARROW: u64 = 16 << 10;
+/// The widest window with inline bytes of a file that exceeds the cache. With its alignment it fits one answer.
+const WINDOW_TRIMMED_MAX: u64 = INLINE_REPLY_BYTES_MAX / 2;
 /// Files with narrow windows.
 const NARROW_FILES: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
@@ -36,6 +40,19 @@ struct FileMap {
     windows: BTreeMap<u64, Window>,
     cost: u64,
     inline: bool,
+    /// The window that was fetched last, once the file has exceeded the cache.
+    trimmed_at: Option<Range<u64>>,
+}
+
+impl FileMap {
+    /// Drops the window that is farthest from `offset`. Returns its charge, or None without windows.
+    fn drop_farthest(&mut self, offset: u64) -> Option<u64> {
+        let ends = [self.windows.keys().next(), self.windows.keys().next_back()];
+        let start = *ends.into_iter().flatten().max_by_key(|start| start.abs_diff(offset))?;
+        let freed = window_cost(&self.windows.remove(&start)?);
+        self.cost -= freed;
+        Some(freed)
+    }
 }
 
 /// Parts of a range.
@@ -152,7 +169,8 @@ impl MapCache {
         }
         if let Some(a) = answer.filter(|a| forgotten <= turn && a.attr.change >= newest) {
             maps.insert(ino, offset, a);
-            maps.shrink(self.budget);
+            maps.shrink(self.budget, ino, offset);
+            maps.follow(self.budget, ino, offset..a.end, !a.inline.is_empty());
         }
     }
 
@@ -203,7 +221,7 @@ impl Maps {
             _ => {}
         }
         let mut parts: Vec<MapPart> = a.extents.iter().map(|x| (*x, None)).collect();
-        let mut cost = parts.len() as u64 * EXTENT_COST;
+        let mut cost = WINDOW_COST + parts.len() as u64 * EXTENT_COST;
         for (i, b) in &a.inline {
             if let Some(p) = parts.get_mut(*i as usize) {
                 // Of its own: the answer's buffer is larger than the few bytes of a small file.
@@ -212,7 +230,8 @@ impl Maps {
             }
         }
         let end = if a.end >= a.attr.size { u64::MAX } else { a.end };
-        let fresh = FileMap { attr: a.attr, windows: BTreeMap::new(), cost: FILE_COST, inline: false };
+        let fresh =
+            FileMap { attr: a.attr, windows: BTreeMap::new(), cost: FILE_COST, inline: false, trimmed_at: None };
         if !self.files.contains(&ino) {
             self.cost += FILE_COST;
             self.files.put(ino, fresh);
@@ -228,14 +247,35 @@ impl Maps {
         }
     }
 
-    fn shrink(&mut self, budget: u64) {
+    /// Evicts the least recently used files. The one that is being read, at `offset`, loses single windows instead.
+    fn shrink(&mut self, budget: u64, ino: Ino, offset: u64) {
         while self.cost > budget {
+            if self.files.len() == 1
+                && let Some(file) = self.files.peek_mut(&ino)
+                && let Some(freed) = file.drop_farthest(offset)
+            {
+                file.trimmed_at.get_or_insert_default();
+                self.cost -= freed;
+                continue;
+            }
             let Some((_, e)) = self.files.pop_lru() else { break };
             self.cost -= e.cost;
+        }
+    }
+
+    /// Sets the next window of a file that exceeds the cache. Inline bytes that are not read soon will be evicted
+    /// first, so windows grow only while each one adjoins the last.
+    fn follow(&mut self, budget: u64, ino: Ino, window: Range<u64>, has_inline: bool) {
+        let Some(last) = self.files.peek_mut(&ino).and_then(|file| file.trimmed_at.as_mut()) else { return };
+        let adjoins = window.start == last.end || window.end == last.start;
+        let width = if adjoins { window.end.saturating_sub(window.start).saturating_mul(2) } else { 0 };
+        *last = window;
+        if has_inline {
+            self.narrow.put(ino, width.min(WINDOW_TRIMMED_MAX).min(budget / 4).max(WINDOW_NARROW));
         }
     }
 }
 
 fn window_cost(w: &Window) -> u64 {
-    w.parts.iter().map(|(_, b)| EXTENT_COST + b.as_ref().map_or(0, |b| b.len() as u64)).sum()
+    WINDOW_COST + w.parts.iter().map(|(_, b)| EXTENT_COST + b.as_ref().map_or(0, |b| b.len() as u64)).sum::<u64>()
 }

@@ -86,8 +86,14 @@ impl Rig {
         self.cold_over(self.store.clone())
     }
     pub fn cold_over(&self, store: Arc<dyn ObjectStore>) -> Arc<DataPath> {
+        DataPath::open(self.cold_parts(store))
+    }
+    pub fn cold_with(&self, settings: DataSettings) -> Arc<DataPath> {
+        DataPath::open(DataParts { settings, ..self.cold_parts(self.store.clone()) })
+    }
+    fn cold_parts(&self, store: Arc<dyn ObjectStore>) -> DataParts {
         let metadata = OtherClient::new(self.metadata.clone(), 1);
-        DataPath::open(DataParts::new(store, metadata, self.clock.clone(), SessionId(0xc01d), Incarnation(1)))
+        DataParts::new(store, metadata, self.clock.clone(), SessionId(0xc01d), Incarnation(1))
     }
 }
 

@@ -69,21 +69,40 @@ async fn a_read_after_each_commit_does_not_fetch_all_staged_bytes_again() {
     assert!(r.path.read(F, 0, all.len()).await.expect("read") == all);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_large_staged_file_is_fetched_once_in_any_order() {
-    const PAGES: usize = 3000;
+const PAGES: usize = 3000;
+
+/// Stages a file, and reads its pages through cold caches: forwards, backwards and scattered. Returns the file's bytes
+/// that were fetched, in percent, and the requests.
+async fn costs_of_orders(settings: DataSettings) -> Vec<(u64, u64)> {
     let (r, all) = (staging(), body(PAGES * 4096, 1));
     for (n, part) in all.chunks(150_000).enumerate() {
         r.write(n as u64 * 150_000, part).await.expect("write");
         r.path.fsync(F).await.expect("fsync");
     }
     assert_eq!(r.store.keys().len(), 0);
+    let (counts, mut costs) = (|| ["inline_bytes_read", "extents"].map(|what| r.metadata.count(what)), Vec::new());
     for step in [1, PAGES - 1, 1009] {
-        let (cold, before) = (r.cold(), r.metadata.count("inline_bytes_read"));
+        let (cold, [bytes, requests]) = (r.cold_with(settings.clone()), counts());
         for at in (0..PAGES).map(|n| n * step % PAGES * 4096) {
             assert!(cold.read(F, at as u64, 4096).await.expect("read") == all[at..at + 4096]);
         }
-        let fetched = r.metadata.count("inline_bytes_read") - before;
-        assert!(fetched < all.len() as u64 * 5 / 4, "{fetched} bytes in steps of {step} pages");
+        costs.push(((counts()[0] - bytes) * 100 / all.len() as u64, counts()[1] - requests));
+    }
+    costs
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_staged_file_is_fetched_once_in_any_order() {
+    let costs = costs_of_orders(DataSettings::default()).await;
+    assert!(costs.iter().all(|(percent, _)| *percent < 125), "{costs:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_staged_file_that_exceeds_the_cache_is_fetched_in_small_parts_where_reads_jump() {
+    for map_bytes in [6 << 20, 2 << 20] {
+        let costs = costs_of_orders(DataSettings { map_bytes, ..DataSettings::default() }).await;
+        let (in_order, (scattered, _)) = (&costs[..2], costs[2]);
+        assert!(in_order.iter().all(|(percent, requests)| *percent < 150 && *requests < 60), "{costs:?}");
+        assert!(scattered < 800, "{costs:?} with a cache of {map_bytes} bytes");
     }
 }
