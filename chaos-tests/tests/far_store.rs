@@ -1,6 +1,7 @@
 //! Default mounts on a store that is 25 ms away: what staging, packing, read-ahead and defragmenting cost in requests,
 //! and that faults in the middle of them lose nothing.
 
+mod backlog;
 mod borrowing;
 
 use crate::backup::{ensure_volume, run, start_far};

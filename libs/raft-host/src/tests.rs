@@ -312,6 +312,30 @@ fn a_copy_that_would_fill_the_disk_does_not_begin() {
     });
 }
 
+/// PROTOCOL 28: a second sync would succeed without the bytes that the first one has dropped.
+#[test]
+fn a_copy_begins_anew_after_a_failed_sync() {
+    const CHUNK: u64 = 256 << 10;
+    run(async {
+        let disk = SimDisk::new(Duration::from_micros(100));
+        let host = open(&disk, 1).await;
+        host.join_group(spec(1)).await.unwrap();
+        let send = async |offset: u64| {
+            let data = Bytes::from(vec![7; CHUNK as usize]);
+            let (vote, meta, crc) = (Vote::new_committed(5, 2), SnapshotMeta::default(), crc32c::crc32c(&data));
+            ask(&host, 1, PeerBody::Snapshot(SnapshotChunk { vote, meta, total: 9 * CHUNK, offset, crc, data })).await
+        };
+        assert!(matches!(send(0).await, PeerAnswer::SnapshotNext(CHUNK)));
+        disk.fault(SimFault::SyncFailsOnce);
+        let answer = send(CHUNK).await;
+        assert!(matches!(&answer, PeerAnswer::Refused(why) if why.contains("sync failed")), "{answer:?}");
+        let answer = send(CHUNK).await;
+        assert!(matches!(answer, PeerAnswer::SnapshotNext(0)), "{answer:?}");
+        assert!(matches!(send(0).await, PeerAnswer::SnapshotNext(CHUNK)));
+        host.shutdown().await;
+    });
+}
+
 /// A leader that was replaced goes on sending its checkpoint. The next leader's copy does not begin anew for that.
 #[test]
 fn a_copy_of_a_leader_before_does_not_disturb_the_present_one() {

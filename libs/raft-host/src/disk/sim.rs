@@ -18,6 +18,9 @@ const BLOCK: u64 = 4096;
 pub enum SimFault {
     /// The next sync fails, and so does every later call.
     SyncFails,
+    /// The next sync of a file fails, and what it should have written never reaches the platter. Later ones succeed, as
+    /// on Linux.
+    SyncFailsOnce,
     /// Writes fail with StorageFull once this many more bytes were written.
     FullAfter(u64),
     /// Syncs take this many times as long. `u32::MAX`: they hang.
@@ -47,6 +50,7 @@ struct Platter {
     durable: BTreeMap<String, u64>,
     ops: Vec<DirOp>,
     sync_fails: bool,
+    sync_fails_once: bool,
     dead: bool,
     room: Option<u64>,
     /// Factor of the sync latency, 0 = 1.
@@ -159,6 +163,7 @@ impl SimDisk {
         let mut st = self.state.lock();
         match fault {
             SimFault::SyncFails => st.sync_fails = true,
+            SimFault::SyncFailsOnce => st.sync_fails_once = true,
             SimFault::FullAfter(bytes) => st.room = Some(bytes),
             SimFault::Slow(factor) => st.slow = factor,
         }
@@ -335,7 +340,12 @@ impl DiskFile for SimFile {
             st.dead = true;
             return Err(io::Error::other("simulated disk: sync failed"));
         }
+        let fails = std::mem::take(&mut st.sync_fails_once);
         let file = st.files.get_mut(&self.id).ok_or_else(gone)?;
+        if fails {
+            file.dirty.clear();
+            return Err(io::Error::other("simulated disk: sync failed"));
+        }
         for (offset, bytes) in std::mem::take(&mut file.dirty) {
             overlay(&mut file.synced, offset, &bytes);
         }
