@@ -111,7 +111,7 @@ impl Vfs {
         if !keep_cache {
             self.inodes.set_pages(ino, attr.change);
         }
-        let opened = self.opened(rq, ino, flags, keep_cache, true);
+        let opened = self.opened(rq, &attr, flags, keep_cache, true);
         opening.keep();
         Ok(opened)
     }

@@ -3,18 +3,17 @@
 //! A handle is a packed word, so that a restarted client needs no handle table (PROTOCOL 45); the inode is the
 //! request's nodeid. The table only counts, per inode, what is open here: it answers the cluster's holder questions.
 
+mod word;
+
+pub use word::{Handle, HandleKind};
+
 use super::handle_file::{HandleFile, HandleSlot};
 use fusefs_types::{Ino, Mode};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use tokio::sync::Notify;
-
-/// Bits of a handle's number.
-const NUMBER_MASK: u32 = 0xff_ffff;
-
-/// In the flags of a handle: as to the kernel's page cache it is not like others of its kind ([`Handle::is_direct`]).
-const UNUSUAL: i32 = i32::MIN;
+use word::NUMBER_MASK;
 
 /// In the handle of a slot: no open file, but an owner of fcntl locks that has locked through it. In the place of the
 /// request's number is that of the owner.
@@ -22,68 +21,6 @@ const LOCKER: u64 = 1 << 34;
 
 /// Last closes that wait to be told to the cluster, at most. It asks about other files when it wants to free them.
 const CLOSED_MAX: usize = 1 << 16;
-
-/// What a handle was made for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandleKind {
-    /// open, create
-    File,
-    /// opendir
-    Directory,
-}
-
-/// A packed handle: bits 0..32 open flags, 32..34 kind (1 file, 2 directory), 40..64 a number that tells soft state of
-/// different opens apart (read-ahead of directory listings); losing that state costs only a repeated question.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Handle {
-    /// Open flags as given by the kernel, which leaves the highest bit to [`Handle::is_direct`].
-    pub flags: i32,
-    /// Kind.
-    pub kind: HandleKind,
-    /// 24-bit number.
-    pub number: u32,
-}
-
-impl Handle {
-    /// The word that the kernel keeps.
-    pub fn pack(self) -> u64 {
-        let kind = match self.kind {
-            HandleKind::File => 1u64,
-            HandleKind::Directory => 2,
-        };
-        u64::from(self.flags as u32) | (kind << 32) | (u64::from(self.number & NUMBER_MASK) << 40)
-    }
-    /// From a word; None if no client of ours made it.
-    pub fn unpack(fh: u64) -> Option<Handle> {
-        let kind = match (fh >> 32) & 0xff {
-            1 => HandleKind::File,
-            2 => HandleKind::Directory,
-            _ => return None,
-        };
-        Some(Handle { flags: fh as u32 as i32, kind, number: (fh >> 40) as u32 })
-    }
-    /// Opened for writing.
-    pub fn writes(self) -> bool {
-        self.flags & libc::O_ACCMODE != libc::O_RDONLY
-    }
-    /// Opened for reading.
-    pub fn reads(self) -> bool {
-        self.flags & libc::O_ACCMODE != libc::O_WRONLY
-    }
-    /// Opened for appending.
-    pub fn appends(self) -> bool {
-        self.writes() && self.flags & libc::O_APPEND != 0
-    }
-    /// It bypasses the kernel's page cache. Appenders usually do, and others do not.
-    pub fn is_direct(self) -> bool {
-        self.appends() != (self.flags & UNUSUAL != 0)
-    }
-    /// Decides that.
-    fn set_direct(&mut self, direct: bool) {
-        let unusual = if direct == self.appends() { 0 } else { UNUSUAL };
-        self.flags = (self.flags & !UNUSUAL) | unusual;
-    }
-}
 
 /// Kind of a slot in the file that has no handle, but a [`RemovedDir`].
 const REMOVED: u64 = 3;
@@ -359,6 +296,11 @@ impl OpenTable {
     /// Whether a handle of the inode is open.
     pub fn has_handle(&self, ino: Ino) -> bool {
         self.state.lock().open.get(&ino).is_some_and(|(handles, _)| !handles.is_empty())
+    }
+    /// Whether a handle writes to the inode that was opened while it had no set-id bits.
+    pub(crate) fn has_plain_writer(&self, ino: Ino) -> bool {
+        let is_one = |handle: &OpenHandle| Handle::unpack(handle.fh).is_some_and(Handle::writes_plain);
+        self.state.lock().open.get(&ino).is_some_and(|(handles, _)| handles.iter().any(is_one))
     }
     /// Whether the inode is open. While a create-and-open is under way its inode number is not known yet, so every
     /// answer is "yes" then; [`OpenTable::mistaken`] corrects it.

@@ -1,6 +1,6 @@
 //! Inode cache: attributes with a validity time, least recently used out first.
 
-use super::privileges::is_set_id;
+use super::privileges::{SetIdOrigin, is_set_id};
 use fusefs_types::{Attr, Hlc, Ino, Name, Time, limits, ops::ReadTime};
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -28,8 +28,8 @@ struct CachedInode {
     own_since: Hlc,
     /// A version that has extended attributes, and none with capabilities; Hlc(0) = not known.
     no_capability: Hlc,
-    /// The file has got set-id bits of which the kernel may not know.
-    newly_set_id: bool,
+    /// Where the file's set-id bits came from, if it has any.
+    set_id: SetIdOrigin,
     /// Directory and name by which the kernel was told of a file last.
     name: Option<(Ino, Name)>,
     /// The kernel trusts that name no longer than this.
@@ -49,7 +49,7 @@ impl CachedInode {
             foreign: false,
             own_since,
             no_capability,
-            newly_set_id: false,
+            set_id: SetIdOrigin::Unknown,
             name: None,
             named_until: 0,
         }
@@ -136,7 +136,9 @@ impl InodeCache {
             node.until = if same { node.until.max(until) } else { until };
             // Reading makes no new version, and within one the access time only grows.
             let atime = if same { node.attr.atime.max(attr.atime) } else { attr.atime };
-            node.newly_set_id |= is_set_id(attr) && !is_set_id(&node.attr);
+            if is_set_id(attr) && !is_set_id(&node.attr) {
+                node.set_id = SetIdOrigin::Foreign;
+            }
             node.attr = Attr { atime, ..*attr };
             return;
         }
@@ -185,15 +187,15 @@ impl InodeCache {
         }
     }
 
-    /// Whether the file has got set-id bits since [`Self::accept_set_id`].
-    pub(crate) fn is_newly_set_id(&self, ino: Ino) -> bool {
-        self.shard(ino).lock().peek(&ino).is_some_and(|node| node.newly_set_id)
+    /// Where the file's set-id bits came from.
+    pub(super) fn set_id_origin(&self, ino: Ino) -> SetIdOrigin {
+        self.shard(ino).lock().peek(&ino).map_or(SetIdOrigin::Unknown, |node| node.set_id)
     }
 
     /// The kernel knows the bits: it has set them, or was shown them before any process here had the file open.
     pub(crate) fn accept_set_id(&self, ino: Ino) {
         if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
-            node.newly_set_id = false;
+            node.set_id = SetIdOrigin::Accepted;
         }
     }
 

@@ -2,6 +2,7 @@
 //! one RPC (PROTOCOL 15); directory replies keep the caches right.
 
 use super::files::{Opening, rights};
+use super::privileges::is_set_id;
 use super::{EntryAnswer, OpenAnswer, Request, Vfs, dcache::KnownName, handle::Handle, trash::meant, unexpected};
 use bytes::Bytes;
 use fusefs_types::{
@@ -96,7 +97,7 @@ impl Vfs {
         }
         let entry = self.entry(&attr, sent, Some((parent, name)));
         self.inodes.set_pages(attr.ino, attr.change);
-        let opened = self.opened(rq, attr.ino, flags, true, true);
+        let opened = self.opened(rq, &attr, flags, true, true);
         opening.into_iter().for_each(Opening::keep);
         Ok(Creation::Made(entry, opened))
     }
@@ -130,14 +131,14 @@ impl Vfs {
         drop(creating);
         let entry = self.entry(&attr, sent, None);
         self.inodes.set_pages(attr.ino, attr.change);
-        let opened = self.opened(rq, attr.ino, flags, true, true);
+        let opened = self.opened(rq, &attr, flags, true, true);
         opening.keep();
         Ok((entry, opened))
     }
 
     /// Makes the handle of an opened file; `counted` = the table knows of an open under way.
-    pub(super) fn opened(&self, rq: &Request, ino: Ino, flags: i32, keep_cache: bool, counted: bool) -> OpenAnswer {
-        let fh = self.open.opened(ino, flags, rq.unique, counted);
+    pub(super) fn opened(&self, rq: &Request, attr: &Attr, flags: i32, keep_cache: bool, counted: bool) -> OpenAnswer {
+        let fh = self.open.opened(attr.ino, Handle::flags_for(flags, is_set_id(attr)), rq.unique, counted);
         OpenAnswer { fh, keep_cache, direct_io: Handle::unpack(fh).is_some_and(Handle::is_direct) }
     }
 

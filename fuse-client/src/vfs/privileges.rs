@@ -20,6 +20,17 @@ pub(super) fn is_set_id(attr: &Attr) -> bool {
     attr.mode & SET_UID != 0 || attr.mode & SET_GID_OF_PROGRAMS == SET_GID_OF_PROGRAMS
 }
 
+/// What the inode cache has seen of a file's set-id bits.
+#[derive(Clone, Copy)]
+pub(super) enum SetIdOrigin {
+    /// They were there when the inode entered the cache, as after an eviction or a restart of the client.
+    Unknown,
+    /// They have appeared since, and the kernel may not know of them.
+    Foreign,
+    /// The kernel knows them.
+    Accepted,
+}
+
 impl Vfs {
     /// The kernel marks every request whose caller may not keep set-id bits (HANDLE_KILLPRIV_V2).
     pub fn trust_privilege_flags(&self) {
@@ -30,8 +41,12 @@ impl Vfs {
     /// that it was shown, and does not tell who writes. So bits that came while the file was open go for any caller.
     pub(super) fn loses_set_id(&self, rq: &Request, attr: &Attr) -> bool {
         let is_told = rq.by_handle || rq.is_mapped() || self.has_privilege_flags.load(Ordering::Relaxed);
-        let is_unseen = || !is_told && self.inodes.is_newly_set_id(attr.ino) && self.open.has_handle(attr.ino);
-        is_set_id(attr) && (rq.kills_privileges() || is_unseen())
+        let came_while_open = || match self.inodes.set_id_origin(attr.ino) {
+            SetIdOrigin::Unknown => self.open.has_plain_writer(attr.ino),
+            SetIdOrigin::Foreign => self.open.has_handle(attr.ino),
+            SetIdOrigin::Accepted => false,
+        };
+        is_set_id(attr) && (rq.kills_privileges() || !is_told && came_while_open())
     }
 
     /// Clears set-uid and set-gid if the caller may not keep them, and returns the attributes. 0 RPCs without such

@@ -4,7 +4,7 @@ use crate::{cluster::Cluster, kmount::Kept, mounted::needs_fuse};
 use bytes::Bytes;
 use fusefs_fuse_client::{
     fuse::kernel::{InitOptions, InitRequest},
-    vfs::Change,
+    vfs::{Change, VfsSettings},
 };
 use fusefs_types::{FsError, ops::XattrMode};
 use std::{
@@ -95,4 +95,54 @@ async fn chown_through_nfs_drops_capabilities_and_a_chown_of_nothing_clears_no_b
     rq.by_handle = true;
     let (attr, _) = a.vfs.setattr(&rq, ino, Change { uid: Some(7), ..Change::default() }).await.unwrap();
     assert_eq!((attr.mode, a.vfs.getxattr(&a.rq(), ino, CAPABILITY).await), (0o755, Err(FsError::NoData)));
+}
+
+/// The cached attributes from the time of the open are gone, so the handle must tell which bits are new.
+#[tokio::test]
+async fn bits_that_were_set_while_the_file_was_open_are_cleared_after_a_restart_and_after_an_eviction() {
+    for is_restart in [true, false] {
+        let cluster = Cluster::new();
+        let there = cluster.client();
+        *cluster.handles.lock() = Some(tempfile::tempfile().unwrap());
+        let small = |settings: &mut VfsSettings| settings.inodes = 16;
+        let mut here = cluster.client_with(small);
+        // The file, its mode at the open, how it is opened first, and its mode after the write.
+        let cases = [
+            ("set-later", 0o777, libc::O_WRONLY, 0o777),
+            ("set-earlier", 0o6777, libc::O_WRONLY, 0o6777),
+            ("only-read", 0o777, libc::O_RDONLY, 0o6777),
+        ];
+        let mut handles = Vec::new();
+        for (name, at_open, flags, _) in cases {
+            there.put(name, b"x").await.unwrap();
+            there.set(name, mode(at_open)).await.unwrap();
+            handles.push(here.open(name, flags).await.unwrap());
+            there.set(name, mode(0o6777)).await.unwrap();
+        }
+        if is_restart {
+            here = cluster.successor_with(&here, small);
+        } else {
+            for n in 0..100 {
+                here.put(&n.to_string(), b"").await.unwrap();
+            }
+        }
+        for ((name, _, flags, expected), opened) in cases.into_iter().zip(handles) {
+            let (ino, fh) =
+                if flags == libc::O_RDONLY { here.open(name, libc::O_WRONLY).await.unwrap() } else { opened };
+            here.vfs.write(&here.rq(), ino, fh, 0, "y".into(), libc::O_WRONLY).await.unwrap();
+            cluster.clock.advance_ms(1001);
+            assert_eq!(there.walk(name).await.unwrap().mode, expected, "{name}, restart: {is_restart}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn bits_that_this_mount_sets_on_an_open_file_stay() {
+    let cluster = Cluster::new();
+    let a = cluster.client();
+    a.put("f", b"x").await.unwrap();
+    let (ino, fh) = a.open("f", libc::O_WRONLY).await.unwrap();
+    a.set("f", mode(0o4755)).await.unwrap();
+    a.vfs.write(&a.rq(), ino, fh, 0, "y".into(), libc::O_WRONLY).await.unwrap();
+    assert_eq!(cluster.client().walk("f").await.unwrap().mode, 0o4755);
 }
