@@ -30,6 +30,8 @@ struct Dentry {
     until: u64,
     /// Entry version of the directory at which this was true.
     version: u64,
+    /// The reply had no version, so `version` is an estimate.
+    is_estimate: bool,
 }
 
 impl Dentry {
@@ -51,6 +53,8 @@ struct Shard {
     dirs: LruCache<Ino, DirVersion>,
     /// Numbers for [`DirVersion::epoch`].
     epochs: u64,
+    /// Calls of [`DentryCache::forget`].
+    forgets: u64,
 }
 
 impl Shard {
@@ -85,7 +89,7 @@ impl DentryCache {
         let shards = (0..SHARDS).map(|_| {
             let mut dirs = LruCache::unbounded();
             dirs.resize(dirs_max);
-            Mutex::new(Shard { names: LruCache::unbounded(), dirs, epochs: 0 })
+            Mutex::new(Shard { names: LruCache::unbounded(), dirs, epochs: 0, forgets: 0 })
         });
         let (shards, names_max) = (shards.collect(), entries.max(SHARDS));
         DentryCache { shards, counts: Default::default(), names_max, evicted: AtomicU64::new(0) }
@@ -106,6 +110,16 @@ impl DentryCache {
             (Some(d), None) => (now < d.until).then(|| d.known(d.until)),
             (None, None) => None,
         }
+    }
+
+    /// An existing name whose own validity may be over, in a directory that no other client has changed since.
+    pub(crate) fn get_unchanged(&self, dir: Ino, name: &Name, now: u64) -> Option<KnownName> {
+        let mut shard = self.shard(dir).lock();
+        let Shard { names, dirs, .. } = &mut *shard;
+        let is_renewable = |d: &&Dentry| d.target.is_some() && !d.is_estimate && d.was_ever_valid();
+        let dentry = names.get(&(dir, name.clone())).filter(is_renewable)?;
+        let until = dirs.get(&dir)?.unchanged_since(dentry.version)?;
+        (now < until).then(|| dentry.known(until))
     }
 
     /// What a name is at `now`, for sure: a lease on its directory holds. The answer is valid for no time.
@@ -132,7 +146,8 @@ impl DentryCache {
     pub(crate) fn learn(&self, dir: &Attr, name: &Name, target: Option<(Ino, FileKind)>, until: u64, dir_until: u64) {
         let mut shard = self.shard(dir.ino).lock();
         if self.observe_in(&mut shard, dir, dir_until) {
-            self.insert(&mut shard, dir.ino, name, Dentry { target, until, version: dir.entry_version() });
+            let dentry = Dentry { target, until, version: dir.entry_version(), is_estimate: false };
+            self.insert(&mut shard, dir.ino, name, dentry);
         }
     }
 
@@ -210,7 +225,7 @@ impl DentryCache {
             return false;
         }
         for (name, ino, kind) in entries {
-            let dentry = Dentry { target: Some((ino, kind)), until, version: dir.entry_version() };
+            let dentry = Dentry { target: Some((ino, kind)), until, version: dir.entry_version(), is_estimate: false };
             self.insert(&mut shard, dir.ino, name, dentry);
         }
         true
@@ -232,9 +247,10 @@ impl DentryCache {
     }
 
     /// An own mutation of the directory starts; end it with one of the methods of [`Mutation`].
-    pub(crate) fn begin(&self, dir: Ino) -> Mutation<'_> {
-        let began = self.shard(dir).lock().dir(dir).begin();
-        Mutation { cache: self, dir, began, open: true }
+    pub(crate) fn begin(&self, dir: Ino, is_resent: bool) -> Mutation<'_> {
+        let mut shard = self.shard(dir).lock();
+        let began = shard.dir(dir).begin();
+        Mutation { cache: self, dir, began, open: true, is_resent, forgets: shard.forgets }
     }
 
     /// Forgets one name without a statement about it.
@@ -250,6 +266,7 @@ impl DentryCache {
     pub(crate) fn forget(&self, dir: Ino) {
         let mut shard = self.shard(dir).lock();
         shard.dirs.pop(&dir);
+        shard.forgets += 1;
         let names: Vec<Name> =
             shard.names.iter().filter(|((parent, _), _)| *parent == dir).map(|((_, name), _)| name.clone()).collect();
         names.iter().for_each(|name| self.remove(&mut shard, dir, name));
@@ -293,6 +310,10 @@ pub(crate) struct Mutation<'a> {
     dir: Ino,
     began: u64,
     open: bool,
+    /// The reply may be a stored one, with the directory's present version instead of the one that it produced.
+    is_resent: bool,
+    /// [`Shard::forgets`] at its start.
+    forgets: u64,
 }
 
 impl Mutation<'_> {
@@ -306,6 +327,17 @@ impl Mutation<'_> {
     ) {
         self.open = false;
         let mut shard = self.cache.shard(self.dir).lock();
+        if self.is_resent || shard.forgets != self.forgets {
+            names.iter().for_each(|(name, _)| self.cache.remove(&mut shard, self.dir, name));
+            shard.epochs += 1; // a listing under way lacks these names now
+            let epoch = shard.epochs;
+            let d = shard.dir(self.dir);
+            d.epoch = epoch;
+            d.end_unknown();
+            // A lookup that was answered before the mutation must not bring them back.
+            d.observe(after.map_or(self.began + 1, Attr::entry_version), 0);
+            return;
+        }
         let d = shard.dir(self.dir);
         let newest = after.is_none_or(|a| d.is_current(a.entry_version()));
         let version = after.map(Attr::entry_version);
@@ -319,7 +351,8 @@ impl Mutation<'_> {
                 self.cache.remove(&mut shard, self.dir, name); // absent by completeness, without a negative entry
                 continue;
             }
-            let dentry = Dentry { target: *target, until, version: version.unwrap_or(self.began + 1) };
+            let is_estimate = version.is_none();
+            let dentry = Dentry { target: *target, until, version: version.unwrap_or(self.began + 1), is_estimate };
             self.cache.insert(&mut shard, self.dir, name, dentry);
         }
     }
@@ -372,4 +405,27 @@ fn is_refusal(error: FsError) -> bool {
             | E::Quota
             | E::NotSupported
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fusefs_meta_state::record::Inode;
+    use fusefs_types::Hlc;
+
+    /// After a merge with conflicts, the partition's version 7 is not the shadow's version 7.
+    #[test]
+    fn a_reply_from_before_its_directory_was_forgotten_is_not_cached() {
+        let dir = Attr { trunc_seq: 7, ..Inode::new(FileKind::Directory, 0o755, 0, 0, Hlc(1)).attr(Ino(5)) };
+        for is_forgotten in [false, true] {
+            let (cache, name) = (DentryCache::new(100), Name::new("x").unwrap());
+            let mutation = cache.begin(dir.ino, false);
+            if is_forgotten {
+                cache.forget(dir.ino);
+            }
+            mutation.done(Some(&dir), &[(&name, Some((Ino(6), FileKind::Directory)))], 100, 100);
+            cache.observe(&dir, 300);
+            assert_eq!(cache.get_unchanged(dir.ino, &name, 200).is_none(), is_forgotten);
+        }
+    }
 }

@@ -4,6 +4,9 @@
 //! which versions its own mutations produced. While every version above the listed one is its own, its list of names is
 //! complete and an absent name needs no question; a gap means that another client has changed the directory.
 
+mod run;
+
+use run::OwnRun;
 use std::collections::BTreeSet;
 
 /// Out-of-order own versions remembered per directory; beyond it completeness is given up.
@@ -38,6 +41,8 @@ pub(super) struct DirVersion {
     lease: (u64, u64),
     /// Own mutations that have ended without a version. A reply from before one of them looks current.
     blind_ends: u64,
+    /// Independent of `complete`.
+    run: OwnRun,
 }
 
 impl DirVersion {
@@ -61,6 +66,11 @@ impl DirVersion {
         self.answers(now).then_some(self.base)
     }
 
+    /// Until when a name holds that was true at `version`, if no other client has changed the directory since.
+    pub(crate) fn unchanged_since(&self, version: u64) -> Option<u64> {
+        self.run.covers(version)
+    }
+
     /// To be taken before a question that may bring a lease.
     pub(crate) fn ticket(&self) -> LeaseTicket {
         LeaseTicket(self.epoch, self.blind_ends)
@@ -77,6 +87,7 @@ impl DirVersion {
     fn end_blind(&mut self) {
         self.lease = (0, 0);
         self.blind_ends += 1;
+        self.run.end();
     }
 
     /// While a lease holds: the version from which on what was learned about names is still true, and whether there are
@@ -126,8 +137,9 @@ impl DirVersion {
     pub(crate) fn end_changed(&mut self, began: u64, version: Option<u64>, until: u64) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.latest = self.latest.max(version.unwrap_or(began + 1));
-        if version.is_none() {
-            self.end_blind();
+        match version {
+            Some(version) => self.run.extend(version, until),
+            None => self.end_blind(),
         }
         if !self.complete {
             return;
@@ -160,6 +172,7 @@ impl DirVersion {
     /// A reply showed `version`, true at some moment not before `until - validity`.
     pub(crate) fn observe(&mut self, version: u64, until: u64) {
         self.latest = self.latest.max(version);
+        self.run.observe(version, until);
         if !self.complete || version < self.seen {
             return;
         }

@@ -496,7 +496,11 @@ impl Vfs {
         if self.settings.exact_names {
             self.names.get_leased(dir, name, now)
         } else {
-            self.names.get(dir, name, self.handovers.name_horizon(now))
+            let horizon = self.handovers.name_horizon(now);
+            // A renewed name lasts as long as the attributes of its directory.
+            let renews = self.settings.entry_validity >= self.settings.attr_validity;
+            let renewed = || if renews { self.names.get_unchanged(dir, name, horizon) } else { None };
+            self.names.get(dir, name, horizon).or_else(renewed)
         }
     }
 

@@ -207,7 +207,7 @@ impl Vfs {
         exclusive: bool,
     ) -> FsResult<(Attr, u64, bool)> {
         self.take(rq, parent, 0, 1).await?;
-        let mutation = self.names.begin(parent);
+        let mutation = self.names.begin(parent, rq.resent);
         let (sent, (uid, gid)) = (self.sent(rq), self.maker(rq));
         let write = Write::Create(Create {
             parent,
@@ -222,7 +222,7 @@ impl Vfs {
         match self.mutate(rq, write).await {
             Ok(WriteReply::Created { attr, existed, parent: dir }) => {
                 let target = Some((attr.ino, attr.kind));
-                if existed {
+                if existed && !rq.resent {
                     mutation.unchanged();
                     self.names.learn(&dir, name, target, self.entry_until(sent), self.attr_until(sent));
                 } else {
@@ -252,7 +252,7 @@ impl Vfs {
         // A file without a name lives as long as a session holds it: the cluster must not hear of its last close before
         // the link is made.
         let _held = self.opening(rq, ino);
-        let mutation = self.names.begin(parent);
+        let mutation = self.names.begin(parent, rq.resent);
         let sent = self.sent(rq);
         match self.mutate(rq, Write::Link(Link { ino, parent, name: name.clone() })).await {
             Ok(WriteReply::Linked { attr, parent: dir }) => {
@@ -291,7 +291,7 @@ impl Vfs {
             };
             self.before_removal(rq, itself).await?;
         }
-        let mutation = self.names.begin(parent);
+        let mutation = self.names.begin(parent, rq.resent);
         let sent = self.sent(rq);
         match self.mutate(rq, Write::Unlink(Unlink { parent, name: name.clone(), directory })).await {
             Ok(WriteReply::Unlinked { ino, parent: dir, .. }) => {
@@ -351,8 +351,8 @@ impl Vfs {
         let (old_dir, new_dir) = (from.0, to.0);
         self.before_removal(rq, || None).await?;
         let known = (self.known_name(old_dir, &old, self.now()), self.known_name(new_dir, &new, self.now()));
-        let source = self.names.begin(old_dir);
-        let target = (new_dir != old_dir).then(|| self.names.begin(new_dir));
+        let source = self.names.begin(old_dir, rq.resent);
+        let target = (new_dir != old_dir).then(|| self.names.begin(new_dir, rq.resent));
         let sent = self.sent(rq);
         let write = Write::Rename(Rename {
             parent: old_dir,

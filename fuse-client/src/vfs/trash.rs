@@ -115,7 +115,7 @@ impl Vfs {
             self.take_back(rq, dir, &removed).await?;
         }
         let uid = self.asker(rq)?;
-        let mutation = to.map(|(dir, _)| self.names.begin(dir));
+        let mutation = to.map(|(dir, _)| self.names.begin(dir, rq.resent));
         let sent = self.sent(rq);
         let new = to.map(|(dir, name)| (dir, name.clone()));
         match self.mutate(rq, Write::Recall(Recall { id, uid, to: new.clone() })).await {

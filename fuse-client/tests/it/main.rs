@@ -22,6 +22,7 @@ mod mounted;
 mod privileges;
 mod quotas;
 #[cfg(target_os = "linux")]
+mod renewed_names;
 mod restarts;
 #[cfg(target_os = "linux")]
 mod resume;
