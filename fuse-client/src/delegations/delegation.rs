@@ -179,6 +179,8 @@ pub(super) struct DelegationState {
     trusted_ns: u64,
     /// A call waits for that.
     renew: bool,
+    /// The sender will look again within the time for gathering, so a new operation need not wake it.
+    is_watched: bool,
     /// The batch on its way.
     sent_ms: Option<u64>,
     /// The last answered one.
@@ -327,7 +329,7 @@ impl DelegationState {
     /// Whether the sender has to look at what is pending: it looks by itself after the time for gathering.
     pub(super) fn is_news(&self) -> bool {
         let full = self.pending.len() == limits::ANSWERED_OPS_MAX || self.bytes >= BATCH_BYTES_MAX;
-        full || self.pending.len() == 1
+        full || (self.pending.len() == 1 && !self.is_watched)
     }
 
     /// A directory was made here: it is delegated from birth.
@@ -559,6 +561,20 @@ mod tests {
         let mut state = DelegationState { number: 5, next: 1, ..DelegationState::default() };
         (1..).zip(ops).for_each(|(number, write)| state.push(pending(number, write)));
         state
+    }
+
+    #[test]
+    fn an_operation_soon_after_the_last_one_leaves_in_time_without_waking_the_sender() {
+        for (idle_ms, is_news) in [(1, false), (19, false), (20, true)] {
+            let mut state = DelegationState { used_ms: 100, ..delegate([]) };
+            let since_ms = 100 + idle_ms;
+            let next = |state: &mut DelegationState, ms| state.next_batch(WHO, (at(ms), 0), |_| false);
+            next(&mut state, 100);
+            let NextBatch::At(look_ms) = next(&mut state, since_ms) else { panic!("nothing is pending") };
+            state.push(PendingOp { since_ms, ..pending(1, make()) });
+            assert_eq!((state.is_news(), look_ms > since_ms + 20), (is_news, is_news), "after {idle_ms} ms");
+            assert_eq!(places(&next(&mut state, since_ms + 20)), [1]);
+        }
     }
 
     fn places(next: &NextBatch) -> Vec<u64> {

@@ -19,16 +19,22 @@ impl DelegationState {
         (now, urgent): (Now, u64),
         waits: impl Fn(u64) -> bool,
     ) -> NextBatch {
+        self.is_watched = false;
         let batch = |first, ops, ends| {
             let delegation = self.number;
             AnsweredBatch { session, token, delegation, first, ops, ends }
         };
         let Some(front) = self.pending.front() else {
             let renewal_ms = self.heard_ms.saturating_add(limits::DELEGATION_RENEW_MS);
+            let watch_ms = self.used_ms.saturating_add(GATHER_MS).min(renewal_ms);
             return match self.number {
                 0 => NextBatch::Nothing,
                 // Waits for no question: it may be about a directory of a delegate that waits for this one.
                 _ if self.ending || self.renew => NextBatch::Due(batch(self.next, Vec::new(), self.ending)),
+                _ if now.ms < watch_ms => {
+                    self.is_watched = true;
+                    NextBatch::At(watch_ms)
+                }
                 _ if self.dirs.is_empty() => NextBatch::At(now.ms.saturating_add(LOOK_MS)),
                 _ if now.ms < renewal_ms => NextBatch::At(renewal_ms),
                 _ => NextBatch::Due(batch(self.next, Vec::new(), false)),

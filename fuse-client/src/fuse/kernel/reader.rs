@@ -141,7 +141,7 @@ pub(super) fn admit<'a>(
         free(&mut held);
         return None;
     }
-    server.standby.note(header.pid, header.opcode);
+    server.standby.note(header.pid, header.opcode, header.len as usize);
     let mut rq = head(&message, again);
     if clears_set_id(&message.op, &server.negotiated) {
         rq.kill_privileges();

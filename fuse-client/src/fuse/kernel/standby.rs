@@ -12,6 +12,8 @@ use std::{
 const STREAK: u64 = 8;
 /// A reader stops standing by if no request was read for so long: the active one may be held up.
 const LOOK: Duration = Duration::from_millis(5);
+/// A write up to this size takes less time than waking another reader.
+const SMALL_BYTES_MAX: usize = 20 << 10;
 
 /// See the module.
 #[derive(Default)]
@@ -25,13 +27,13 @@ pub(super) struct ReaderStandby {
 }
 
 impl ReaderStandby {
-    /// A request was read. `thread` 0 is the kernel itself, or any thread of another PID namespace.
-    pub(super) fn note(&self, thread: u32, opcode: u32) {
+    /// A request of `bytes` was read. `thread` 0 is the kernel itself, or any thread of another PID namespace.
+    pub(super) fn note(&self, thread: u32, opcode: u32, bytes: usize) {
         if matches!(opcode, op::RELEASE | op::RELEASEDIR) {
             return; // the kernel sends them after a close
         }
         // One thread may have several reads or writes in flight.
-        let is_serial = thread != 0 && !matches!(opcode, op::READ | op::WRITE);
+        let is_serial = thread != 0 && opcode != op::READ && bytes <= SMALL_BYTES_MAX;
         if is_serial && self.caller.swap(thread, Relaxed) == thread {
             self.streak.fetch_add(1, Relaxed);
         } else if self.streak.swap(0, Relaxed) >= STREAK {
@@ -75,26 +77,28 @@ mod tests {
 
     fn after_a_streak() -> ReaderStandby {
         let standby = ReaderStandby::default();
-        (0..=STREAK).for_each(|_| standby.note(7, op::UNLINK));
+        (0..=STREAK).for_each(|_| standby.note(7, op::UNLINK, 50));
         standby
     }
 
     #[test]
-    fn readers_stand_by_only_for_one_thread_that_moves_no_data() {
-        let stands_by_after = |(thread, opcode)| {
+    fn readers_stand_by_only_for_one_thread_that_moves_little_data() {
+        let stands_by_after = |(thread, opcode, bytes)| {
             let standby = after_a_streak();
-            standby.note(thread, opcode);
+            standby.note(thread, opcode, bytes);
             standby.reading(|| standby.is_covered())
         };
-        let lasts = [(7, op::LOOKUP), (0, op::RELEASE), (8, op::LOOKUP), (0, op::LOOKUP), (7, op::WRITE)];
+        let lasts = [(7, op::LOOKUP), (0, op::RELEASE), (8, op::LOOKUP), (0, op::LOOKUP), (7, op::READ)];
+        let lasts = lasts.map(|(thread, opcode)| (thread, opcode, 80));
         assert_eq!(lasts.map(stands_by_after), [true, true, false, false, false]);
+        assert_eq!([(7, op::WRITE, 1104), (7, op::WRITE, 64 << 10)].map(stands_by_after), [true, false]);
     }
 
     #[test]
     fn a_reader_takes_over_from_one_that_is_held_up() {
         let standby = after_a_streak();
         standby.reading(|| standby.wait()); // returns, since no request is read
-        standby.note(7, op::UNLINK);
+        standby.note(7, op::UNLINK, 50);
         assert!(!standby.is_covered(), "it would stand by again while no other reader reads");
     }
 }

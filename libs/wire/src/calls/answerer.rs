@@ -4,13 +4,13 @@
 use super::{
     CallRefusal, MAGIC,
     message::{HEAD, Head, Input, Message, Output},
+    running::RunningCalls,
 };
 use crate::{
     WireStream,
     stream::{Reading, Writing},
 };
 use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
 use std::{
     future::poll_fn,
     io,
@@ -117,7 +117,7 @@ impl Answerer {
         self.input.longest = longest;
         self.output.add([&MAGIC[..], &Message::answer(0, |_| ()).numbered(0)].concat());
         let Answerer { input, output } = self;
-        let (calls, held) = (FuturesUnordered::new(), Vec::new());
+        let (calls, held) = (RunningCalls::new(), Vec::new());
         let mut serving =
             ServedConnection { input, output, answers, calls, admitted: None, held, waits: 0, reads: true };
         let _ = serving.run(stop).await; // when the connection broke, the caller is gone, too
@@ -129,7 +129,7 @@ struct ServedConnection<A: Answers> {
     input: Input,
     output: Output,
     answers: A,
-    calls: FuturesUnordered<Numbered<A::Load>>,
+    calls: RunningCalls<Numbered<A::Load>>,
     /// The next request has been admitted, and not all of it is here.
     admitted: Option<A::Load>,
     /// What the calls have taken whose answers are in `output`.

@@ -21,6 +21,7 @@ mod answerer;
 mod caller;
 mod counts;
 mod message;
+mod running;
 #[cfg(test)]
 mod tests;
 
