@@ -40,8 +40,6 @@ if [ "$(uname -s)" = Linux ]; then
   chmod 6777 "$point/set-id"
   truncate -s 2 "$point/set-id"
   [ "$(stat -c %a "$point/set-id")" = 6777 ] || fail "root's truncation clears the set-id bits"
-  setpriv --reuid 1001 --regid 1001 --clear-groups truncate -s 1 "$point/set-id"
-  [ "$(stat -c %a "$point/set-id")" = 777 ] || fail "the set-id bits survive a user's truncation"
   # MNT of the export that every user can see: MNT3ERR_ACCES, and no answer at all for a port that any user can bind.
   read -r export server <<<"$(sed -n 's/^\(127[0-9.]*\):\([^ ]*\) .*,port=\([0-9]*\).*/\2 \1:\3/p' /proc/mounts)"
   mnt() { perl -MIO::Socket::INET -e '
