@@ -65,6 +65,14 @@ impl Shard {
             DirVersion::with_epoch(*epochs)
         })
     }
+
+    /// The cache no longer has a name that may exist: the directory is incomplete, and so is a listing under way.
+    fn note_gap(&mut self, dir: Ino) {
+        self.epochs += 1;
+        if let Some(d) = self.dirs.peek_mut(&dir) {
+            d.note_gap(self.epochs);
+        }
+    }
 }
 
 /// Number of the shard that has a directory.
@@ -196,12 +204,7 @@ impl DentryCache {
         self.counts[at].fetch_sub(1, Ordering::Relaxed);
         self.evicted.fetch_add(1, Ordering::Relaxed);
         if old.target.is_some() {
-            shard.epochs += 1;
-            let epoch = shard.epochs;
-            if let Some(d) = shard.dirs.peek_mut(&dir) {
-                d.give_up();
-                d.epoch = epoch;
-            }
+            shard.note_gap(dir);
         }
         true
     }
@@ -256,9 +259,7 @@ impl DentryCache {
     /// Forgets one name without a statement about it.
     pub(crate) fn drop_name(&self, dir: Ino, name: &Name) {
         let mut shard = self.shard(dir).lock();
-        if let Some(d) = shard.dirs.peek_mut(&dir) {
-            d.give_up();
-        }
+        shard.note_gap(dir);
         self.remove(&mut shard, dir, name);
     }
 
@@ -329,10 +330,8 @@ impl Mutation<'_> {
         let mut shard = self.cache.shard(self.dir).lock();
         if self.is_resent || shard.forgets != self.forgets {
             names.iter().for_each(|(name, _)| self.cache.remove(&mut shard, self.dir, name));
-            shard.epochs += 1; // a listing under way lacks these names now
-            let epoch = shard.epochs;
+            shard.note_gap(self.dir);
             let d = shard.dir(self.dir);
-            d.epoch = epoch;
             d.end_unknown();
             // A lookup that was answered before the mutation must not bring them back.
             d.observe(after.map_or(self.began + 1, Attr::entry_version), 0);
@@ -375,9 +374,12 @@ impl Mutation<'_> {
 
 impl Drop for Mutation<'_> {
     fn drop(&mut self) {
-        if self.open
-            && let Some(d) = self.cache.shard(self.dir).lock().dirs.get_mut(&self.dir)
-        {
+        if !self.open {
+            return;
+        }
+        let mut shard = self.cache.shard(self.dir).lock();
+        shard.note_gap(self.dir);
+        if let Some(d) = shard.dirs.get_mut(&self.dir) {
             d.end_unknown();
         }
     }
@@ -412,6 +414,17 @@ mod tests {
     use super::*;
     use fusefs_meta_state::record::Inode;
     use fusefs_types::Hlc;
+
+    #[test]
+    fn a_listing_does_not_vouch_for_a_name_that_was_forgotten_meanwhile() {
+        let dir = Inode::new(FileKind::Directory, 0o755, 0, 0, Hlc(1)).attr(Ino(5));
+        let (cache, name) = (DentryCache::new(100), Name::new("x").unwrap());
+        let epoch = cache.epoch(dir.ino);
+        cache.learn_page(&dir, [(&name, Ino(6), FileKind::Regular)].into_iter(), 100, 100);
+        cache.drop_name(dir.ino, &name);
+        cache.set_complete(dir.ino, epoch, dir.entry_version(), 100);
+        assert_eq!(cache.get(dir.ino, &name, 50), None);
+    }
 
     /// After a merge with conflicts, the partition's version 7 is not the shadow's version 7.
     #[test]

@@ -19,7 +19,7 @@ pub(crate) struct LeaseTicket(u64, u64);
 /// What is known about one directory. Times are boot-clock nanoseconds.
 #[derive(Debug, Default)]
 pub(super) struct DirVersion {
-    /// Changes whenever a name of the directory was dropped for room (given by the cache).
+    /// Changes whenever a name of the directory was dropped (given by the cache).
     pub epoch: u64,
     /// All names are in the dentry cache.
     complete: bool,
@@ -120,8 +120,14 @@ impl DirVersion {
         self.own = self.own.split_off(&(version + 1));
     }
 
+    /// The cache has dropped a name that may exist. Listings of an earlier epoch cannot complete the directory.
+    pub(crate) fn note_gap(&mut self, epoch: u64) {
+        self.epoch = epoch;
+        self.give_up();
+    }
+
     /// Names may be missing from now on.
-    pub(crate) fn give_up(&mut self) {
+    fn give_up(&mut self) {
         self.complete = false;
         self.own.clear();
         self.unnumbered = 0;
