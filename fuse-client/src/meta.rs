@@ -64,6 +64,10 @@ pub trait Meta: Send + Sync + 'static {
     fn level(&self, _ino: Ino) -> u32 {
         0
     }
+    /// Whether one partition is known to have both inodes; no RPC.
+    fn shares_partition(&self, _one: Ino, _other: Ino) -> bool {
+        true
+    }
     /// Whether the session's lease is valid now, by CLOCK_BOOTTIME (PROTOCOL 13).
     fn lease_valid(&self) -> bool;
     /// Waits until the lease is valid again. [`fusefs_types::FsError::Stale`] when the session has ended.
@@ -141,6 +145,9 @@ impl Meta for MetaClient {
     }
     fn level(&self, ino: Ino) -> u32 {
         MetaClient::level(self, ino)
+    }
+    fn shares_partition(&self, one: Ino, other: Ino) -> bool {
+        MetaClient::shares_partition(self, one, other)
     }
     fn lease_valid(&self) -> bool {
         MetaClient::lease_valid(self)

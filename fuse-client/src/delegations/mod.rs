@@ -483,6 +483,9 @@ impl Meta for Delegations {
     fn level(&self, ino: Ino) -> u32 {
         self.shared.meta.level(ino)
     }
+    fn shares_partition(&self, one: Ino, other: Ino) -> bool {
+        self.shared.meta.shares_partition(one, other)
+    }
     fn lease_valid(&self) -> bool {
         self.shared.meta.lease_valid()
     }

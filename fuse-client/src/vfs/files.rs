@@ -11,7 +11,7 @@ use fusefs_types::{
     Attr, FsError, FsResult, Ino, Mode,
     ids::OpId,
     limits::INLINE_COMMIT_BYTES_MAX,
-    ops::{Read, ReadReply},
+    ops::ReadReply,
     users::{READ, WRITE},
 };
 
@@ -59,7 +59,7 @@ impl Vfs {
         Opening { vfs: self, ino, resent: rq.resent.then_some(rq.unique), keep: false }
     }
 
-    /// Opens a file. Always 1 RPC: close-to-open consistency needs the attributes as of now, and the partition checks
+    /// Opens a file. 1 round trip: close-to-open consistency needs the attributes as of now, and the partition checks
     /// whether the name by which the kernel came still leads here. The kernel keeps its pages only if the file has not
     /// changed since they were read, and its attributes only if they are of this version. [`FsError::Stale`] when the
     /// name leads to another file by now, or is gone: the kernel looks it up again. An open for reading brings the
@@ -79,7 +79,7 @@ impl Vfs {
         let name = if is_held { None } else { self.way_to(rq, ino) };
         let mut first = (rights(flags) & READ != 0).then(|| self.data.first_extents(ino));
         let beyond = first.as_ref().map(FirstExtents::known);
-        let reply = match self.meta.read(Read::Open { ino, write, name: name.clone(), beyond }).await {
+        let reply = match self.open_named(ino, write, name.as_ref(), beyond).await {
             Ok(ReadReply::Attr(attr)) => Ok(attr),
             Ok(ReadReply::Extents { attr, extents, inline, end }) => {
                 if let Some(first) = first.take() {

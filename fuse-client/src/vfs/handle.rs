@@ -297,6 +297,11 @@ impl OpenTable {
     pub fn has_handle(&self, ino: Ino) -> bool {
         self.state.lock().open.get(&ino).is_some_and(|(handles, _)| !handles.is_empty())
     }
+    /// Whether the inode is open for writing.
+    pub(crate) fn has_writer(&self, ino: Ino) -> bool {
+        let writes = |handle: &OpenHandle| Handle::unpack(handle.fh).is_some_and(Handle::writes);
+        self.state.lock().open.get(&ino).is_some_and(|(handles, _)| handles.iter().any(writes))
+    }
     /// Whether a handle writes to the inode that was opened while it had no set-id bits.
     pub(crate) fn has_plain_writer(&self, ino: Ino) -> bool {
         let is_one = |handle: &OpenHandle| Handle::unpack(handle.fh).is_some_and(Handle::writes_plain);

@@ -13,10 +13,7 @@
 
 use super::{Lookup, Request, Vfs, handle::OpenTable};
 use bytes::Bytes;
-use fusefs_types::{
-    FileKind, FsError, FsResult, Ino, Name,
-    ops::{Read, ReadReply},
-};
+use fusefs_types::{FileKind, FsError, FsResult, Ino, Name, ops::ReadReply};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -156,8 +153,7 @@ impl Vfs {
             }
             let (file, name, sent) = (HeldFile::new(&self.open, ino), Name::new(name.clone())?, self.now());
             self.miss();
-            let open = Read::Open { ino, write: false, name: Some((parent, name.clone())), beyond: None };
-            match self.meta.read(open).await {
+            match self.open_named(ino, false, Some(&(parent, name.clone())), None).await {
                 Ok(ReadReply::Attr(attr)) if attr.nlink > 0 => self.second_tries.hold(rq.pid, file),
                 Ok(_) | Err(FsError::NotFound) => {
                     self.names.drop_name(parent, &name);

@@ -10,8 +10,11 @@
 //! since is by way of a /proc link. What the kernel opens for an ioctl it does not try again: the transport tells such
 //! an OPEN by its flags.
 
-use super::{Request, Vfs};
-use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino, Name};
+use super::{Request, Vfs, unexpected};
+use fusefs_types::{
+    Attr, FileKind, FsError, FsResult, Hlc, Ino, Name,
+    ops::{Read, ReadReply},
+};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,6 +57,47 @@ impl Vfs {
     /// The name by which the kernel has come to a file that it opens, as far as that is known.
     pub(super) fn way_to(&self, rq: &Request, ino: Ino) -> Option<(Ino, Name)> {
         if rq.by_handle || rq.is_by_descriptor() && self.open.has_handle(ino) { None } else { self.inodes.name(ino) }
+    }
+
+    /// Opens an inode at its partition. NotFound unless it has this name. If another partition has the directory, a
+    /// lookup goes there at the same time.
+    pub(super) async fn open_named(
+        &self,
+        ino: Ino,
+        write: bool,
+        name: Option<&(Ino, Name)>,
+        beyond: Option<Hlc>,
+    ) -> FsResult<ReadReply> {
+        let open = self.meta.read(Read::Open { ino, write, name: name.cloned(), beyond });
+        // With exact names the kernel has looked the name up during this call.
+        match name.filter(|(dir, _)| !self.settings.exact_names && !self.meta.shares_partition(*dir, ino)) {
+            None => open.await,
+            Some(name) => {
+                let (reply, leads) = futures::join!(open, self.leads_to(name, ino));
+                if leads? { reply } else { Err(FsError::NotFound) }
+            }
+        }
+    }
+
+    /// Whether the inode has this name now. 1 RPC.
+    async fn leads_to(&self, (parent, name): &(Ino, Name), ino: Ino) -> FsResult<bool> {
+        match self.meta.read(Read::Lookup { parent: *parent, name: name.clone(), lease: false }).await {
+            Ok(ReadReply::Entry { entry, .. }) => Ok(entry.is_some_and(|(found, _)| found == ino)),
+            Ok(_) => Err(unexpected("lookup")),
+            Err(FsError::NotFound) => Ok(false),
+            Err(e) => Err(e),
+        }
+    }
+
+    /// For other calls than open: Stale if the kernel came by a name that the file has lost. 1 RPC.
+    pub(super) async fn check_name_of(&self, rq: &Request, ino: Ino) -> FsResult<()> {
+        match self.way_to(rq, ino).filter(|_| !rq.resent && !self.settings.exact_names) {
+            Some(name) if !self.leads_to(&name, ino).await? => {
+                self.stray(rq, ino, Some(name));
+                Err(FsError::Stale)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// What an open found, unless it came by a name that leads elsewhere by now.

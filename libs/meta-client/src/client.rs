@@ -453,6 +453,12 @@ impl MetaClient {
     pub fn level(&self, ino: Ino) -> u32 {
         self.inner.cache.level(ino.into())
     }
+    /// Whether one partition is known to have both inodes; no RPC.
+    pub fn shares_partition(&self, one: Ino, other: Ino) -> bool {
+        let routes = self.inner.cache.routes();
+        let owner = |ino: Ino| routes.owner(ino.into()).map(|partition| partition.id);
+        owner(one).is_some_and(|id| owner(other) == Some(id))
+    }
     /// The volume's space as of the last renewal of the lease; no RPC.
     pub fn space(&self) -> VolumeSpace {
         *self.inner.space.lock()
