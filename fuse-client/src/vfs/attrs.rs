@@ -139,7 +139,8 @@ impl Vfs {
     /// Notes what the kernel is told of an inode, perhaps by a name. The kernel drops its pages of a changed file only
     /// when size or mtime are others. `cp -p` and `rsync -t` may leave both as they were: then it gets a message.
     pub(super) fn told(&self, attr: &Attr, name: Option<(Ino, &Name)>) {
-        if attr.kind == FileKind::Directory && attr.nlink > 0 && name.is_some() {
+        if let Some((parent, name)) = name.filter(|_| attr.kind == FileKind::Directory && attr.nlink > 0) {
+            self.moved.directories.note(attr.ino, parent, name);
             self.has_name(attr);
         }
         let name = name

@@ -147,7 +147,7 @@ impl Vfs {
                 // Another file has the name by now, or none has.
                 Ok((attr, _)) if attr.nlink == 0 => self.names.drop_name(parent, &name),
                 Ok((attr, attr_until)) => {
-                    self.refuse_if_moved(rq, &attr, parent, &name)?;
+                    self.retire_old_name(rq, &attr, parent, &name).await?;
                     let now = self.now();
                     self.told(&attr, Some((parent, &name)));
                     return Ok(Lookup::Found(EntryAnswer {
@@ -190,13 +190,13 @@ impl Vfs {
             self.learn_attr(&dir, sent);
             let Some((ino, _)) = entry else { return Ok(Lookup::Absent(Duration::ZERO)) };
             if let Some(attr) = attr {
-                self.refuse_if_moved(rq, &attr, parent, name)?;
+                self.retire_old_name(rq, &attr, parent, name).await?;
                 return Ok(Lookup::Found(self.entry(&attr, sent, Some((parent, name)))));
             }
             match self.attr(ino).await {
                 Ok((attr, _)) if attr.nlink == 0 => self.expire(ino),
                 Ok((attr, attr_until)) => {
-                    self.refuse_if_moved(rq, &attr, parent, name)?;
+                    self.retire_old_name(rq, &attr, parent, name).await?;
                     let now = self.now();
                     self.told(&attr, Some((parent, name)));
                     return Ok(Lookup::Found(EntryAnswer {
@@ -354,11 +354,12 @@ impl Vfs {
 
     /// An item of [`Vfs::dir_item`] goes to the kernel: notes which name and attributes it knows then.
     pub fn gave(&self, page: &DirPage, item: &DirItem) {
-        if let Some(entry) = item.entry.filter(|e| !e.entry_ttl.is_zero() || !e.attr_ttl.is_zero())
-            && let Ok(name) = Name::new(item.name.clone())
-        {
-            self.has_moved(&entry.attr, page.dir.ino, &name);
+        let Some(entry) = item.entry.filter(|_| item.offset > AFTER_DOTS) else { return };
+        let Ok(name) = Name::new(item.name.clone()) else { return };
+        if !entry.entry_ttl.is_zero() || !entry.attr_ttl.is_zero() {
             self.told(&entry.attr, Some((page.dir.ino, &name)));
+        } else if item.kind == FileKind::Directory {
+            self.moved.directories.note(item.ino, page.dir.ino, &name);
         }
     }
 

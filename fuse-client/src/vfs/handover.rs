@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep_until};
 /// The kernel keeps no names for this long after a handover.
 const UNCACHED: Duration = Duration::from_secs(30);
 /// The kernel rounds a validity up to its timer ticks, which are up to 10 ms long.
-const KERNEL_TICKS: Duration = Duration::from_millis(25);
+pub(super) const KERNEL_TICKS: Duration = Duration::from_millis(25);
 /// A grant does not wait for names with a longer validity than this.
-const VALIDITY_MAX: Duration = Duration::from_secs(2);
+pub(super) const VALIDITY_MAX: Duration = Duration::from_secs(2);
 
 /// Times are CLOCK_BOOTTIME nanoseconds.
 #[derive(Default)]

@@ -34,6 +34,8 @@ struct CachedInode {
     name: Option<(Ino, Name)>,
     /// The kernel trusts that name no longer than this.
     named_until: u64,
+    /// A lookup has failed because the file has lost that name.
+    was_refused: bool,
 }
 
 impl CachedInode {
@@ -52,6 +54,7 @@ impl CachedInode {
             set_id: SetIdOrigin::Unknown,
             name: None,
             named_until: 0,
+            was_refused: false,
         }
     }
 
@@ -227,7 +230,7 @@ impl InodeCache {
         let Some(node) = shard.peek_mut(&attr.ino) else { return false };
         node.shown = node.shown.max(attr.change);
         if let Some((dir, name, until)) = name {
-            (node.name, node.named_until) = (Some((dir, name)), until);
+            (node.name, node.named_until, node.was_refused) = (Some((dir, name)), until, false);
         }
         let before = node.seen.replace((attr.size, attr.mtime));
         std::mem::take(&mut node.foreign) && before == node.seen
@@ -243,11 +246,24 @@ impl InodeCache {
         self.shard(ino).lock().peek(&ino)?.name.clone()
     }
 
-    /// Forgets and returns that name, if it is another one than this and the kernel may still trust it.
-    pub(crate) fn take_other_name(&self, ino: Ino, found: (Ino, &Name), now: u64) -> Option<(Ino, Name)> {
-        let mut shard = self.shard(ino).lock();
-        let node = shard.peek_mut(&ino).filter(|node| now < node.named_until)?;
-        node.name.take_if(|(dir, name)| (*dir, &*name) != found)
+    /// That name and the end of its validity, if it is another one than this and the kernel may still trust it.
+    pub(crate) fn other_name(&self, ino: Ino, found: (Ino, &Name), now: u64) -> Option<((Ino, Name), u64)> {
+        let shard = self.shard(ino).lock();
+        let node = shard.peek(&ino).filter(|node| now < node.named_until)?;
+        let other = node.name.as_ref().filter(|(dir, name)| (*dir, name) != found)?;
+        Some((other.clone(), node.named_until))
+    }
+
+    /// True the first time since the kernel was told that name.
+    pub(crate) fn refuse_once(&self, ino: Ino) -> bool {
+        self.shard(ino).lock().peek_mut(&ino).is_some_and(|node| !std::mem::replace(&mut node.was_refused, true))
+    }
+
+    /// Forgets that name, if it is this one and was not told again with a validity beyond `until`.
+    pub(crate) fn forget_name(&self, ino: Ino, lost: &(Ino, Name), until: u64) {
+        if let Some(node) = self.shard(ino).lock().peek_mut(&ino).filter(|node| node.named_until <= until) {
+            node.name.take_if(|name| name == lost);
+        }
     }
 
     /// Sets or forgets it.

@@ -79,6 +79,12 @@ pub trait KernelCaches: Send + Sync + 'static {
     async fn inval_attr(&self, ino: Ino);
     /// Ends the validity of a name, if that can be done. Waits for the directory's lock, which a request may hold.
     async fn expire_name(&self, _dir: Ino, _name: Name) {}
+    /// Whether [`KernelCaches::expire_name`] has an effect.
+    fn expires_names(&self) -> bool {
+        false
+    }
+    /// Drops a name, and all that is cached or mounted below it. Waits for the directory's lock, too.
+    async fn drop_name(&self, _dir: Ino, _name: Name) {}
 }
 
 /// One owner on one inode.
@@ -126,8 +132,6 @@ pub(super) struct Locks {
     handles: Mutex<HandleOwners>,
     pub(super) bells: Bells,
     kernel: watch::Sender<Option<Arc<dyn KernelCaches>>>,
-    /// Names expire one at a time: each may block a thread.
-    expiring: tokio::sync::Mutex<()>,
     resumed: bool,
 }
 
@@ -160,7 +164,6 @@ impl Locks {
             handles: Mutex::new(handles),
             bells: Bells::default(),
             kernel: watch::Sender::new(None),
-            expiring: tokio::sync::Mutex::default(),
             resumed,
         })
     }
@@ -366,17 +369,9 @@ impl Locks {
         });
     }
 
-    /// Has the kernel look a name up again, in a task of its own. After `validity` it does that anyway. False: there is
-    /// no way to the kernel.
-    pub(super) fn expire_name(self: &Arc<Self>, dir: Ino, name: Name, validity: Duration) -> bool {
-        let Some(kernel) = self.kernel.borrow().clone() else { return false };
-        let locks = self.clone();
-        self.runtime.spawn(async move {
-            if let Ok(_turn) = tokio::time::timeout(validity, locks.expiring.lock()).await {
-                kernel.expire_name(dir, name).await;
-            }
-        });
-        true
+    /// The way to the kernel's caches, if there is one yet.
+    pub(super) fn kernel_now(&self) -> Option<Arc<dyn KernelCaches>> {
+        self.kernel.borrow().clone()
     }
 
     /// PROTOCOL 38: the next owner of the lock must see what was written under it, and every change of names.

@@ -9,6 +9,7 @@ mod atimes;
 mod attrs;
 mod chattr;
 mod dcache;
+mod dir_entries;
 mod dir_version;
 mod dirs;
 mod file_metadata;
@@ -197,6 +198,7 @@ pub struct Vfs {
     ghosts: ghosts::Ghosts,
     locks: Arc<locks::Locks>,
     handovers: handover::Handovers,
+    moved: moved::MovedNames,
     strays: stray::Strays,
     second_tries: Arc<second_try::SecondTries>,
     quotas: Quotas,
@@ -268,6 +270,7 @@ impl Vfs {
         Vfs {
             names,
             handovers: handover::Handovers::new(kernel_until),
+            moved: moved::MovedNames::new(settings.inodes),
             quotas: Quotas::new(meta.clone(), data.clone(), clock.clone(), uncommitted),
             settings,
             meta,

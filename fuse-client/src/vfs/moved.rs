@@ -1,28 +1,127 @@
-//! Files that another mount has renamed while the kernel still trusts their old name.
+//! Inodes that another mount has renamed while the kernel still has their old name.
 //!
-//! If the kernel learns the new name, too, it takes the two for hard links. A rename from one to the other succeeds
-//! without reaching the client, and two mounts both claim the same job. So the lookup that finds the new name fails
-//! once with ESTALE, and Linux resolves all paths of the call again.
+//! OPEN does not say by which name it came, so the kernel may trust only one name of a file with one link: it learns
+//! the new name after the old one has expired. A call that has resolved the old name already would take the two for
+//! hard links. A rename from one to the other succeeds without reaching the client, and two mounts both claim the same
+//! job. So the lookup that finds the new name fails once with ESTALE, and Linux resolves all paths of the call again.
+//!
+//! A directory has one entry in the kernel, however old. Moving it to another parent takes the mount's rename lock,
+//! and a lookup within a rename fails for want of that. So the old entry is dropped first.
 
-use super::{Request, Vfs};
+use super::{
+    DirItem, Request, Vfs,
+    dir_entries::DirEntries,
+    handover::{KERNEL_TICKS, VALIDITY_MAX},
+    left, ns,
+};
 use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino, Name};
+use futures::future::OptionFuture;
+use std::{sync::Arc, time::Duration};
+use tokio::{runtime::Handle, sync::Semaphore, task::JoinHandle, time::timeout};
 
-impl Vfs {
-    /// Fails the lookup of a file that [has moved](Vfs::has_moved), unless the call has used up its retry.
-    pub(super) fn refuse_if_moved(&self, rq: &Request, attr: &Attr, parent: Ino, name: &Name) -> FsResult<()> {
-        let is_refused = !rq.by_handle && self.has_moved(attr, parent, name) && !self.second_tries.has(rq.pid);
-        if is_refused { Err(FsError::Stale) } else { Ok(()) }
+/// How long a lookup waits for an expiry before it fails. Its caller may hold the lock that the expiry needs; the
+/// expiry is then first in line when the caller lets go.
+const EXPIRY_HEAD_START: Duration = Duration::from_millis(10);
+/// The same before the lookup of a directory succeeds.
+const DROP_HEAD_START: Duration = Duration::from_millis(250);
+/// Notifications about names at a time: each may block a thread.
+const NOTIFYING_MAX: usize = 8;
+
+/// What it takes to remove old names from the kernel.
+pub(super) struct MovedNames {
+    pub(super) directories: DirEntries,
+    notifying: Arc<Semaphore>,
+    runtime: Handle,
+}
+
+impl MovedNames {
+    /// For a mount that caches so many inodes. Must be called inside a tokio runtime.
+    pub(super) fn new(inodes: usize) -> MovedNames {
+        let notifying = Arc::new(Semaphore::new(NOTIFYING_MAX));
+        MovedNames { directories: DirEntries::new(inodes), notifying, runtime: Handle::current() }
     }
 
-    /// The kernel is about to learn this name of an inode. If it may still trust another one that the inode cannot have
-    /// any more, returns true and has that expire. 0 RPCs.
-    pub(super) fn has_moved(&self, attr: &Attr, parent: Ino, name: &Name) -> bool {
-        if attr.kind != FileKind::Regular || attr.nlink != 1 {
-            return false;
+    /// Runs a notification in a task of its own, which tells whether it got its turn.
+    fn notify(&self, notification: impl Future<Output = ()> + Send + 'static) -> JoinHandle<bool> {
+        let notifying = self.notifying.clone();
+        self.runtime.spawn(async move {
+            let Ok(_turn) = timeout(VALIDITY_MAX, notifying.acquire()).await else { return false };
+            notification.await;
+            true
+        })
+    }
+}
+
+impl Vfs {
+    /// A lookup is about to give the kernel this name of an inode: takes the old one away first. 0 RPCs.
+    pub(super) async fn retire_old_name(&self, rq: &Request, attr: &Attr, parent: Ino, name: &Name) -> FsResult<()> {
+        if rq.by_handle {
+            return Ok(());
         }
-        let Some((dir, old)) = self.inodes.take_other_name(attr.ino, (parent, name), self.now()) else { return false };
-        self.names.drop_name(dir, &old);
+        if attr.kind == FileKind::Directory {
+            self.drop_old_entry(attr.ino, parent).await;
+            return Ok(());
+        }
+        let Some((old, until)) = self.lost_name(attr, parent, name) else { return Ok(()) };
+        if self.locks.kernel_now().is_none() {
+            return Ok(());
+        }
+        let is_refused = !self.second_tries.has(rq.pid) && self.inodes.refuse_once(attr.ino);
+        let expiry = self.expire_name(attr.ino, old);
+        let expired = async {
+            if !matches!(OptionFuture::from(expiry).await, Some(Ok(true))) {
+                std::future::pending::<()>().await;
+            }
+        };
+        let lapse = left(until, self.now()).min(VALIDITY_MAX) + KERNEL_TICKS;
+        // After the lapse the name has expired by itself.
+        let _ = timeout(if is_refused { EXPIRY_HEAD_START } else { lapse }, expired).await;
+        if is_refused {
+            self.names.drop_name(parent, name); // it may be the older one of the two
+            return Err(FsError::Stale);
+        }
+        Ok(())
+    }
+
+    /// An item of a listing without its attributes, if they would give the kernel a second name of a moved file.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux can leave them out
+    pub(crate) fn withhold_if_moved(&self, dir: Ino, item: DirItem) -> DirItem {
+        let lost = item.entry.and_then(|entry| self.lost_name(&entry.attr, dir, &Name::new(item.name.clone()).ok()?));
+        let Some((old, _)) = lost else { return item };
+        self.expire_name(item.ino, old);
+        DirItem { entry: None, ..item }
+    }
+
+    /// Another name of a file with one link that the kernel may still trust, and until when. The caches forget it.
+    fn lost_name(&self, attr: &Attr, parent: Ino, name: &Name) -> Option<((Ino, Name), u64)> {
+        if attr.kind != FileKind::Regular || attr.nlink != 1 || self.settings.entry_validity.is_zero() {
+            return None;
+        }
+        let now = self.now().saturating_sub(ns(KERNEL_TICKS));
+        let (old, until) = self.inodes.other_name(attr.ino, (parent, name), now)?;
+        self.names.drop_name(old.0, &old.1);
         self.expire(attr.ino); // it may have got another link
-        self.locks.expire_name(dir, old, self.settings.entry_validity)
+        Some((old, until))
+    }
+
+    /// Has the kernel look a file's old name up again; until then opens are checked against it. None: this mount
+    /// cannot do that.
+    pub(super) fn expire_name(&self, ino: Ino, old: (Ino, Name)) -> Option<JoinHandle<bool>> {
+        let kernel = self.locks.kernel_now().filter(|kernel| kernel.expires_names())?;
+        let (inodes, began) = (self.inodes.clone(), self.entry_until(self.now()));
+        Some(self.moved.notify(async move {
+            kernel.expire_name(old.0, old.1.clone()).await;
+            inodes.forget_name(ino, &old, began);
+        }))
+    }
+
+    /// Has the kernel drop its entry of a directory, if that is in another parent.
+    async fn drop_old_entry(&self, ino: Ino, parent: Ino) {
+        let Some((dir, name)) = self.moved.directories.outside(ino, parent) else { return };
+        self.names.drop_name(dir, &name);
+        if let Some(kernel) = self.locks.kernel_now() {
+            let dropped = self.moved.notify(async move { kernel.drop_name(dir, name).await });
+            let _ = timeout(DROP_HEAD_START, dropped).await; // it goes on by itself
+        }
     }
 }

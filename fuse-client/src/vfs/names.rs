@@ -161,7 +161,9 @@ impl Vfs {
     pub async fn mkdir(&self, rq: &Request, parent: Ino, name: Bytes, mode: u16) -> FsResult<EntryAnswer> {
         self.gate_change().await?;
         self.permit_names(rq, parent).await?;
-        let (attr, sent, _) = self.make(rq, parent, &Name::new(name)?, NewNode::Directory, mode, true).await?;
+        let name = Name::new(name)?;
+        let (attr, sent, _) = self.make(rq, parent, &name, NewNode::Directory, mode, true).await?;
+        self.moved.directories.note(attr.ino, parent, &name);
         let entry = self.entry(&attr, sent, None);
         // If an earlier process has made the directory, other clients may have made names in it since.
         if !rq.resent {
@@ -324,6 +326,25 @@ impl Vfs {
         }
     }
 
+    /// This mount has renamed `ino`, and `other` had the new name.
+    fn note_renamed(&self, (ino, other): (Ino, Option<Ino>), from: (Ino, Name), to: (Ino, Name), exchange: bool) {
+        self.moved.directories.renamed(&from, &to, exchange);
+        // The kernel may have moved the entry of another inode, and still trust an older name of this one.
+        let rename = |ino: Ino, old: &(Ino, Name), new: Option<&(Ino, Name)>| {
+            if self.inodes.other_name(ino, (old.0, &old.1), self.now()).is_none() {
+                self.inodes.set_name(ino, new.cloned());
+            }
+        };
+        rename(ino, &from, Some(&to));
+        if let Some(other) = other {
+            if !exchange {
+                self.leave_ghost(other);
+                self.quotas.removed();
+            }
+            rename(other, &to, exchange.then_some(&from));
+        }
+    }
+
     /// What flags of renameat2(2) ask for. Invalid: flags that are not known, or that exclude each other.
     pub fn rename_mode(&self, rq: &Request, flags: u32) -> FsResult<RenameMode> {
         let whiteout = |no_replace| {
@@ -385,14 +406,7 @@ impl Vfs {
             self.expire(stale);
         }
         let exchange = mode == RenameMode::Exchange;
-        self.inodes.set_name(ino, Some((new_dir, new.clone())));
-        if let Some(other) = other {
-            if !exchange {
-                self.leave_ghost(other);
-                self.quotas.removed();
-            }
-            self.inodes.set_name(other, exchange.then(|| (old_dir, old.clone())));
-        }
+        self.note_renamed((ino, other), (old_dir, old.clone()), (new_dir, new.clone()), exchange);
         let left_behind = whiteout.map(|ino| (ino, FileKind::CharDevice));
         let Some((kind, left_behind)) = names_now(known, other, exchange, left_behind) else {
             drop((source, target)); // not ended: the directories are not complete any more

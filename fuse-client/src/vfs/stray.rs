@@ -45,6 +45,9 @@ impl Strays {
             self.take(thread);
         }
     }
+    fn has(&self, thread: u32, ino: Ino) -> bool {
+        self.some.load(Ordering::Acquire) && self.threads.lock().get(&thread) == Some(&ino)
+    }
     fn take(&self, thread: u32) -> Option<Ino> {
         let mut threads = self.threads.lock();
         let ino = threads.remove(&thread);
@@ -56,7 +59,8 @@ impl Strays {
 impl Vfs {
     /// The name by which the kernel has come to a file that it opens, as far as that is known.
     pub(super) fn way_to(&self, rq: &Request, ino: Ino) -> Option<(Ino, Name)> {
-        if rq.by_handle || rq.is_by_descriptor() && self.open.has_handle(ino) { None } else { self.inodes.name(ino) }
+        let is_by_descriptor = rq.is_by_descriptor() && self.open.has_handle(ino);
+        if rq.by_handle || is_by_descriptor || self.strays.has(rq.pid, ino) { None } else { self.inodes.name(ino) }
     }
 
     /// Opens an inode at its partition. NotFound unless it has this name. If another partition has the directory, a
@@ -126,12 +130,16 @@ impl Vfs {
 
     /// Forgets the name, which would only lead the kernel's second lookup back here, and remembers the thread.
     fn stray(&self, rq: &Request, ino: Ino, name: Option<(Ino, Name)>) {
-        if let Some((parent, name)) = name {
-            self.names.drop_name(parent, &name);
+        if let Some((parent, name)) = &name {
+            self.names.drop_name(*parent, name);
         }
-        self.inodes.set_name(ino, None);
+        // Other threads may come by that name until the kernel has given it up.
+        let is_expiring = name.filter(|_| rq.pid != 0).and_then(|name| self.expire_name(ino, name)).is_some();
+        if !is_expiring {
+            self.inodes.set_name(ino, None);
+        }
         self.expire(ino);
-        if rq.pid != 0 && self.open.has_handle(ino) {
+        if rq.pid != 0 && (is_expiring || self.open.has_handle(ino)) {
             self.strays.add(rq.pid, ino);
         }
     }

@@ -28,7 +28,8 @@ pub(super) fn readdir(server: &Arc<KernelServer>, job: Job, ino: Ino, args: Read
     server.run(job, Class::Query, work, move |reply, r| match r {
         Ok(page) => {
             let mut room = Vec::with_capacity(size);
-            let mut items = (0..).map_while(|i| names.dir_item(&page, i, plus));
+            let mut items =
+                (0..).map_while(|i| names.dir_item(&page, i, plus)).map(|item| names.withhold_if_moved(ino, item));
             while let Some(item) = items.next()
                 && root.dirent(&mut room, size, &item, plus)
             {
