@@ -4,7 +4,7 @@
 use super::Metanode;
 use crate::{outside::maps::candidates, replica::Replica};
 use fusefs_types::{
-    FsError, FsResult, Hlc, Ino, PartitionId, RangeKey, VolumeId,
+    FsError, FsResult, Hlc, Ino, PartitionId, RangeKey, Token, VolumeId,
     cluster::PartitionInfo,
     ops::{Envelope, Read, ReadReply, Refusal},
     txn::{PartReply, TxnMessage},
@@ -32,21 +32,24 @@ fn is_elsewhere(e: FsError) -> bool {
 
 impl Metanode {
     /// Delivers a step to the owner of its key. Err(Unavailable): no leader could be reached, try again; any other
-    /// error is the participant's answer. An answer comes with the participant's stamp.
+    /// error is the participant's answer. An answer comes with the participant's stamp. `token`: of the message's
+    /// session, if the participant may have to attach it.
     pub(crate) async fn deliver(
         self: &Arc<Self>,
         volume: VolumeId,
         seen: Hlc,
         message: TxnMessage,
+        token: Token,
     ) -> FsResult<(PartReply, Hlc)> {
         let mut doors = Doors::new(volume, message.route());
         for _ in 0..TRIES {
             let result = match doors.next(self).await {
                 Some(Door::Local(replica)) => {
-                    self.step(&replica, &message, seen).await.map(|reply| (reply, replica.shared.last()))
+                    self.step(&replica, &message, seen, token).await.map(|reply| (reply, replica.shared.last()))
                 }
                 Some(Door::Remote(addr)) => {
-                    let (to, envelope) = self.way(addr, message.route(), self.envelope(volume, seen));
+                    let (to, envelope) =
+                        self.way(addr, message.route(), Envelope { token, ..self.envelope(volume, seen) });
                     self.outside.peer(&to, envelope, &message).await
                 }
                 None => Err(FsError::Unavailable.into()),

@@ -6,7 +6,7 @@ use crate::{
 };
 use fusefs_meta_state::{Asked, InternalReply};
 use fusefs_types::{
-    FsError, Hlc, SessionId,
+    FsError, Hlc, SessionId, Token,
     ops::{Envelope, Refusal},
     txn::{Internal, PartReply, TxnMessage, TxnStep},
 };
@@ -23,17 +23,23 @@ impl Metanode {
     pub async fn peer(&self, envelope: Envelope, message: TxnMessage) -> Result<PartReply, Refusal> {
         self.admit_cluster(&envelope)?;
         let replica = self.owner(envelope.volume, message.route())?;
-        self.step(&replica, &message, envelope.hlc).await
+        self.step(&replica, &message, envelope.hlc, envelope.token).await
     }
 
-    pub(crate) async fn step(&self, replica: &Replica, message: &TxnMessage, seen: Hlc) -> Result<PartReply, Refusal> {
+    pub(crate) async fn step(
+        &self,
+        replica: &Replica,
+        message: &TxnMessage,
+        seen: Hlc,
+        token: Token,
+    ) -> Result<PartReply, Refusal> {
         ReplicaCounters::add(&replica.counters.messages);
         if self.settings.planted.commits_need_room && matches!(message.step, TxnStep::Commit(_)) && self.room.is_short()
         {
             return Err(FsError::NoSpace.into());
         }
         match replica.internal(Internal::Txn(message.clone()), seen).await {
-            Ok(InternalReply::Part(reply)) => Ok(reply),
+            Ok(InternalReply::Part(reply)) => self.hold_spilled(replica, message, token, &reply).await.map(|()| reply),
             Ok(_) => Ok(PartReply::default()),
             Err(r) if r.error == FsError::WrongRange => Err(self.wrong_range(replica.volume)),
             Err(r) if r.error == FsError::Conflict => {

@@ -3,10 +3,11 @@
 use crate::{node::Metanode, replica::Replica};
 use fusefs_meta_state::{Partition, WritePlan};
 use fusefs_types::{
-    FileKind, FsError, PartitionId, RangeKey, SessionId,
+    FileKind, FsError, PartitionId, RangeKey, SessionId, Token,
     cluster::{Fill, SpillTarget},
     hooks,
     ops::{Create, Envelope, GROWTH_LEVEL, NewNode, Read, ReadReply, Refusal, Write, WriteReply},
+    txn::{PartReply, TxnMessage, TxnPart, TxnStep},
 };
 use std::sync::Arc;
 
@@ -75,9 +76,35 @@ impl Metanode {
         None
     }
 
+    /// If this step has made a regular file, its creator holds it from now on. The name is locked until the coordinator
+    /// has the reply, so no removal comes first.
+    pub(super) async fn hold_spilled(
+        &self,
+        replica: &Replica,
+        message: &TxnMessage,
+        token: Token,
+        reply: &PartReply,
+    ) -> Result<(), Refusal> {
+        let (TxnStep::Execute(part) | TxnStep::Commit(part)) = &message.step else { return Ok(()) };
+        let (TxnPart::MakeFile { node: NewNode::File, .. }, Some(attr)) = (part, reply.attr) else { return Ok(()) };
+        let session = message.session;
+        let is_attached = || replica.group.read(|m| m.partition()?.session_token(session)).is_ok();
+        if !is_attached() && token != Token::default() {
+            let _ = self.attach_reader(replica, session, token).await; // then `open_spilled` tries again
+        }
+        if self.settings.planted.opens_no_spilled || !is_attached() {
+            return Ok(());
+        }
+        // The step is done, so any failure must have it sent again, and not abort the transaction.
+        replica.lead().map_err(|_| FsError::Unavailable)?;
+        let Ok(opened) = replica.holders.lock().open(session, attr.ino, 0) else { return Ok(()) };
+        replica.stir(session, opened.stir).await.map_err(|_| FsError::Unavailable.into())
+    }
+
     /// Completes the outcome of a create of a regular file whose inode another partition has. Each repetition of the
-    /// request tells that partition that the session has a new file open. Stale: the file is gone already, and the
-    /// kernel repeats the call.
+    /// request tells that partition that the session has a new file open: it may not have been able to attach the
+    /// session, or be of an earlier version. Stale: a file that the create has found is gone, and the kernel repeats
+    /// the call.
     pub(super) async fn open_spilled(
         self: &Arc<Self>,
         replica: &Replica,
@@ -91,8 +118,11 @@ impl Metanode {
             Ok(WriteReply::Created { attr, existed: false, .. }) if !replica.shared.owns(attr.ino.into()) => {
                 let open = Read::Open { ino: attr.ino, write: false, name: None, beyond: None };
                 let asker = Envelope { session, token: envelope.token, order: envelope.order, ..Envelope::default() };
-                self.ask_as(replica.volume, &asker, &open).await.map_err(gone)?;
-                result
+                match self.ask_as(replica.volume, &asker, &open).await {
+                    // The create has happened, and must not be repeated.
+                    Ok(_) | Err(FsError::NotFound) => result,
+                    Err(e) => Err(e.into()),
+                }
             }
             Err(refusal) if refusal.error == FsError::Exists && !x.exclusive => {
                 let look = |p: &Partition| Ok((p.find(x.parent, &x.name), p.any_dir(x.parent)?.attr(x.parent)));

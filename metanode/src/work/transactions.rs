@@ -9,7 +9,7 @@ use crate::{
 };
 use fusefs_meta_state::{Partition, Work, ops::quota::Stray};
 use fusefs_types::{
-    FsError, FsResult, Hlc, Ino, PartitionId, SessionId,
+    FsError, FsResult, Hlc, Ino, PartitionId, SessionId, Token,
     ops::{Read, ReadReply},
     problems::NOT_RETURNED,
     quota::QuotaStep,
@@ -235,7 +235,8 @@ impl Metanode {
         let deciding = matches!(message.step, TxnStep::Prepare(_) | TxnStep::Execute(_));
         // Coordinators of these have a level at which all replicas take this refusal.
         let newer = matches!(message.step, TxnStep::Prepare(TxnPart::Exchange { .. }));
-        match self.deliver(replica.volume, seen, message).await {
+        let token = replica.group.read(|m| m.partition()?.session_token(message.session)).unwrap_or_default();
+        match self.deliver(replica.volume, seen, message, token).await {
             Ok((reply, at)) if deciding => Some((Internal::TxnPrepared { txn, part, result: Ok(reply) }, at)),
             Ok((reply, at)) => Some((Internal::TxnFinished { txn, part, reply }, at)),
             Err(e) if deciding && (e == FsError::Conflict || e.code() < 1000) => {
@@ -266,7 +267,7 @@ impl Metanode {
             if !replica.group.read(|m| m.partition().is_ok_and(|p| p.is_stray(stray))) {
                 return None;
             }
-            match self.deliver(replica.volume, seen, stray.message(replica.id, change)).await {
+            match self.deliver(replica.volume, seen, stray.message(replica.id, change), Token::default()).await {
                 Ok((_, at)) => return Some((sorted, at)),
                 Err(FsError::Conflict) => {} // it has changed since
                 Err(_) => return None,
