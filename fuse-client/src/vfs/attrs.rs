@@ -154,6 +154,10 @@ impl Vfs {
     /// chmod, chown, truncate, utimens: 1 RPC, after the dirty bytes that a truncation does not cut. Those that it cuts
     /// are committed only if the partition has nothing to cut. 0 RPCs for what goes with the commit of a small file.
     pub async fn setattr(&self, rq: &Request, ino: Ino, change: Change) -> FsResult<(Attr, Duration)> {
+        self.change_attr(rq, ino, change).await.map_err(|e| self.by_number(ino, e))
+    }
+
+    async fn change_attr(&self, rq: &Request, ino: Ino, change: Change) -> FsResult<(Attr, Duration)> {
         self.gate_change().await?;
         if rq.resent && self.data.has_answered(rq.unique) {
             return self.getattr(rq, ino).await;

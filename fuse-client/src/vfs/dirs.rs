@@ -137,7 +137,11 @@ impl Vfs {
         self.permit(rq, parent, SEARCH).await?;
         let name = Name::new(name)?;
         let now = self.now();
-        let known = self.known_name(parent, &name, now);
+        // A second try has no third, and a directory on its path may be what has been replaced.
+        let is_doubted = |known: &KnownName| {
+            matches!(known, KnownName::Is(_, FileKind::Directory, _)) && self.second_tries.has(rq.pid)
+        };
+        let known = self.known_name(parent, &name, now).filter(|known| !is_doubted(known));
         match known {
             Some(KnownName::Absent(_)) | None if self.is_surely_absent(parent, &name, now) => {
                 self.hit();
@@ -172,8 +176,9 @@ impl Vfs {
     }
 
     /// Asks for the name, then for the attributes if another partition has them. An inode that was removed between the
-    /// two questions may have been replaced: then this asks for the name again.
+    /// two questions may have been replaced: then the directory's leader fetches both.
     async fn lookup_remote(&self, rq: &Request, parent: Ino, name: &Name, lease: bool) -> FsResult<Lookup> {
+        let (mut gone, mut is_replaced) = (None, false);
         for _ in 0..LOOKUPS_MAX {
             self.miss();
             let sent = self.now();
@@ -209,8 +214,13 @@ impl Vfs {
                 Err(e) => return Err(e),
             }
             self.names.drop_name(parent, name);
+            if let Some((entry, _)) = self.open_entry(rq, parent, name).await? {
+                return Ok(Lookup::Found(entry));
+            }
+            // A name that keeps leading to no inode is damaged, and not being replaced.
+            is_replaced |= gone.replace(ino).is_some_and(|before| before != ino);
         }
-        Ok(Lookup::Absent(Duration::ZERO))
+        if is_replaced { Err(FsError::Stale) } else { Ok(Lookup::Absent(Duration::ZERO)) }
     }
 
     /// The kernel dropped the inode and its pages. 0 RPCs.

@@ -189,7 +189,7 @@ impl Vfs {
     /// readlink(2). 1 RPC; the kernel caches the target.
     pub async fn readlink(&self, _rq: &Request, ino: Ino) -> FsResult<Bytes> {
         self.gate().await?;
-        match self.meta.read(Read::ReadLink { ino }).await? {
+        match self.meta.read(Read::ReadLink { ino }).await.map_err(|e| self.by_number(ino, e))? {
             ReadReply::Target(target) => {
                 self.was_read(ino, 0);
                 Ok(target)
@@ -267,6 +267,9 @@ impl Vfs {
             Err(e) => {
                 self.names.drop_name_if(parent, &name, e == FsError::Exists);
                 mutation.failed(e);
+                if e == FsError::NotFound {
+                    self.check_name_of(rq, ino).await?;
+                }
                 Err(e)
             }
         }

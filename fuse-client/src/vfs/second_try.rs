@@ -11,9 +11,12 @@
 //! Cost: 1 RPC more for each lookup of a second try (Linux makes two), and a look
 //! at one flag for other lookups and opens.
 
-use super::{Lookup, Request, Vfs, handle::OpenTable};
+use super::{EntryAnswer, Lookup, Request, Vfs, handle::OpenTable};
 use bytes::Bytes;
-use fusefs_types::{FileKind, FsError, FsResult, Ino, Name, ops::ReadReply};
+use fusefs_types::{
+    FileKind, FsError, FsResult, Ino, Name,
+    ops::{Read, ReadReply},
+};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -139,6 +142,29 @@ impl SecondTries {
 }
 
 impl Vfs {
+    /// Has the directory's leader find and open what has a name now: no round trip of this client lies between the
+    /// two. 1 RPC. None: the name is absent, or the leader cannot do that.
+    pub(super) async fn open_entry(
+        &self,
+        rq: &Request,
+        parent: Ino,
+        name: &Name,
+    ) -> FsResult<Option<(EntryAnswer, HeldFile)>> {
+        let (unknown, sent) = (self.open.creating(), self.now());
+        self.miss();
+        let open = Read::Open { ino: parent, write: false, name: Some((parent, name.clone())), beyond: None };
+        let attr = match self.meta.read(open).await {
+            Ok(ReadReply::Attr(attr)) => attr,
+            Ok(_) | Err(FsError::NotFound) => return Ok(None),
+            Err(e) => return Err(e),
+        };
+        let file = HeldFile::new(&self.open, attr.ino);
+        drop(unknown);
+        self.retire_old_name(rq, &attr, parent, name).await?;
+        let entry = self.entry(&attr, sent, Some((parent, name)));
+        Ok(Some((EntryAnswer { entry_ttl: Duration::ZERO, ..entry }, file)))
+    }
+
     /// Looks a name up, and holds its file if the thread is in its second try.
     pub(super) async fn lookup_and_hold(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
         for _ in 0..HOLDS_MAX {
@@ -158,7 +184,9 @@ impl Vfs {
                 Ok(_) | Err(FsError::NotFound) => {
                     self.names.drop_name(parent, &name);
                     self.expire(ino);
-                    continue;
+                    let Some((entry, file)) = self.open_entry(rq, parent, &name).await? else { continue };
+                    self.second_tries.hold(rq.pid, file);
+                    return Ok(Lookup::Found(entry));
                 }
                 Err(_) => drop(self.second_tries.end(rq.pid)), // the OPEN meets the same error
             }

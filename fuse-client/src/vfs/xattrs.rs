@@ -59,7 +59,7 @@ impl Vfs {
         if hidden {
             return Err(absent(&name));
         }
-        let (attr, _) = self.attr(ino).await?;
+        let (attr, _) = self.attr(ino).await.map_err(|e| self.by_number(ino, e))?;
         let is_capability = name == CAPABILITY;
         if !attr.has_xattr || self.loses_capability(ino, &name) || is_capability && self.inodes.lacks_capability(&attr)
         {
@@ -70,7 +70,7 @@ impl Vfs {
         if is_capability && value == Err(FsError::NoData) {
             self.inodes.set_no_capability(&attr);
         }
-        value
+        value.map_err(|e| self.by_number(ino, e))
     }
 
     pub(super) async fn read_xattr(&self, ino: Ino, name: Bytes) -> FsResult<Bytes> {
@@ -100,12 +100,14 @@ impl Vfs {
     /// listxattr(2): names, each ended by NUL. 0 RPCs on an inode without any, else 1.
     pub async fn listxattr(&self, rq: &Request, ino: Ino) -> FsResult<Bytes> {
         self.gate().await?;
-        let (attr, _) = self.attr(ino).await?;
+        let (attr, _) = self.attr(ino).await.map_err(|e| self.by_number(ino, e))?;
         let lists = AclKind::Access.flag() | AclKind::Default.flag();
         if !attr.has_xattr && attr.flags & lists == 0 {
             return Ok(Bytes::new());
         }
-        let ReadReply::XattrNames(names) = self.meta.read(Read::ListXattr { ino }).await? else {
+        let ReadReply::XattrNames(names) =
+            self.meta.read(Read::ListXattr { ino }).await.map_err(|e| self.by_number(ino, e))?
+        else {
             return Err(unexpected("listxattr"));
         };
         let mut list = BytesMut::with_capacity(names.iter().map(|n| n.len() + 1).sum());
@@ -139,7 +141,9 @@ impl Vfs {
             self.data.fsync(ino).await?;
         }
         let kill_set_gid = rq.kills_privileges();
-        self.change_xattr(rq, Write::SetXattr(SetXattr { ino, name, value, mode, kill_set_gid })).await
+        self.change_xattr(rq, Write::SetXattr(SetXattr { ino, name, value, mode, kill_set_gid }))
+            .await
+            .map_err(|e| self.by_number(ino, e))
     }
 
     /// removexattr(2). 1 RPC. Names without a class may be there from earlier versions.
@@ -152,7 +156,7 @@ impl Vfs {
         self.permit_xattr(rq, ino, &name).await?;
         match self.change_xattr(rq, Write::RemoveXattr(RemoveXattr { ino, name: name.clone() })).await {
             Err(FsError::NoData) => Err(absent(&name)),
-            other => other,
+            other => other.map_err(|e| self.by_number(ino, e)),
         }
     }
 

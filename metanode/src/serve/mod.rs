@@ -8,6 +8,7 @@ mod check;
 mod limits;
 mod members;
 pub(crate) mod metrics;
+mod open_entry;
 mod orders;
 mod peer;
 mod points;

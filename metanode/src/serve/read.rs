@@ -42,6 +42,9 @@ impl Metanode {
             // No directory gets a quota before all partitions can hold to it: `fusefs quota` asks each of them first.
             Read::Quotas { .. } if replica.shared.level() < QUOTA_LEVEL => Err(FsError::UpgradeNeeded.into()),
             Read::Owners { .. } if replica.shared.level() < OWNER_QUOTA_LEVEL => Err(FsError::UpgradeNeeded.into()),
+            Read::Open { ino, name: Some(ref entry), .. } if entry.0 == ino => {
+                self.open_entry(&envelope, session, entry).await
+            }
             Read::Open { ino, .. } => self.open_file(&replica, &envelope, session, ino, &read).await,
             Read::Lookup { parent, lease: true, .. } => {
                 // Into the table first: a change that is proposed after our read must see it.

@@ -106,7 +106,8 @@ macro_rules! operations {
                     /// For writing.
                     write: bool,
                     /// Directory and name by which the client found the inode. NotFound if the directory is here and
-                    /// the name is gone or names another inode.
+                    /// the name is gone or names another inode. If the directory is `ino` itself, this opens the inode
+                    /// that has the name now, in whatever partition; earlier versions reply NotFound.
                     name: Option<(Ino, Name)>,
                     /// The client will read: a file is answered with its first extents ([`ReadReply::Extents`]) unless
                     /// it is of this version still, whose extents the client has. Hlc(0) = it has none.
