@@ -274,6 +274,12 @@ impl Vfs {
         flushed
     }
 
+    /// Follows [`Vfs::flush`] where the transport knows the handle. The descriptor may have been its last one.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux has locks
+    pub(crate) async fn descriptor_closed(&self, ino: Ino, fh: u64) {
+        self.locks.announce_close(ino, fh).await;
+    }
+
     /// What close(2) does for the bytes of a file. `quick`: it waits for no partition.
     async fn close_bytes(&self, ino: Ino, quick: bool, deadline: &Deadline) -> FsResult<()> {
         if quick && !self.takes_over(ino).await {

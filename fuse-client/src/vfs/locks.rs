@@ -5,6 +5,7 @@
 //! request that asked has gone, and then takes back a lock that it was granted. Attempts of one owner on one inode go
 //! one after the other.
 
+mod closing;
 mod listener;
 
 use super::{
@@ -27,7 +28,7 @@ use std::{
     collections::{BTreeMap, HashSet},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -95,6 +96,8 @@ struct Owner {
     may_hold: AtomicBool,
     /// One of its locks is exclusive, or was.
     exclusive: AtomicBool,
+    /// Through which handle it locked last; 0 = not known.
+    handle: AtomicU64,
 }
 
 impl Owner {
@@ -462,6 +465,7 @@ impl Vfs {
         }
         let (attr, quiet) = result?;
         if lock.op != LockOp::Unlock {
+            self.locks.note_handle(ino, owner, fh);
             self.take_over_lock(ino, quiet).await;
             self.granted(&attr, sent).await;
         }

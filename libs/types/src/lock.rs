@@ -73,6 +73,9 @@ pub enum LockAsk {
     },
     /// The call has given up: its place is free.
     Leaves,
+    /// A descriptor of the open file that owns these locks is being closed. If it is the last one, their release
+    /// follows, and the leader lets calls wait a moment for that. Earlier versions take it for `Once`.
+    Closes,
 }
 
 /// A waiting call may try again: its turn has come.

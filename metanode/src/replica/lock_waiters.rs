@@ -25,11 +25,14 @@ pub(crate) struct LockWaiters {
     waiting: Mutex<Waiting>,
     /// There are inodes to look at.
     pub(crate) wake: Notify,
+    /// Locks have gone, on whatever inode.
+    pub(super) released: Notify,
 }
 
 impl LockWaiters {
     /// Locks on these inodes went, or calls that waited for one.
     pub(crate) fn unlocked(&self, inos: &[Ino]) {
+        self.released.notify_waiters();
         let mut s = self.waiting.lock();
         let Waiting { queue, changed } = &mut *s;
         changed.extend(inos.iter().filter(|ino| queue.waits_on(**ino)));

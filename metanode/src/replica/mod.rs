@@ -4,6 +4,7 @@ pub(crate) mod blob;
 mod call_backs;
 mod candidates;
 pub(crate) mod capture;
+mod closing_locks;
 mod fences;
 mod hold;
 mod leases;
@@ -89,6 +90,8 @@ pub(crate) struct Replica {
     delegates: Delegates,
     /// Names that sessions believe.
     leases: Mutex<NameLeases>,
+    /// Locks that may be about to go.
+    pub(crate) closing_locks: closing_locks::ClosingLocks,
     /// When sessions gave up locks.
     lock_releases: Mutex<LockReleases>,
     /// One attach per session at a time; the session's other requests wait for it.
@@ -129,6 +132,7 @@ impl Replica {
             hlc: Mutex::default(),
             binary,
             holders: Mutex::default(),
+            closing_locks: Default::default(),
             leases: Mutex::default(),
             lock_releases: Mutex::default(),
             attaching: Mutex::default(),

@@ -56,7 +56,16 @@ impl Metanode {
                 Ok(reply)
             }
             Read::Close { inos, order } => self.close_files(&replica, &envelope, session, &inos, order).await,
-            Read::GetLock { ino, owner, start, end, write, ask } if ask != LockAsk::Once => {
+            Read::GetLock { ino, owner, ask: LockAsk::Closes, .. } => {
+                let reply = self.answer(&replica, &envelope, session, &read).await?;
+                replica.closing_locks.note(ino, (session, owner));
+                Ok(reply)
+            }
+            Read::GetLock { ask: LockAsk::Once, .. } => {
+                replica.await_closing(session, &read).await;
+                self.answer(&replica, &envelope, session, &read).await
+            }
+            Read::GetLock { ino, owner, start, end, write, ask } => {
                 let wanted = WantedLock { ino, session, owner, start, end, write };
                 self.ask_for_turn(&replica, &envelope, &read, &wanted, ask).await
             }

@@ -152,6 +152,7 @@ impl Metanode {
         ReplicaCounters::add(&replica.counters.writes);
         replica.counters.written_bytes.fetch_add(data_in(&write), Ordering::Relaxed);
         let caller = Caller { session, token: envelope.token, op, acks: envelope.acks.clone() };
+        replica.await_closing_before(session, &write).await;
         let (end, patience) = (deadline(&envelope), Instant::now() + CONFLICT_BUDGET);
         let mut attached = false;
         loop {

@@ -85,7 +85,7 @@ pub fn from_held(l: pb::HeldLock) -> FsResult<HeldLock> {
 /// What the fields `wait`, `ticket` and `leaves` of a question are.
 pub fn ask(ask: LockAsk) -> (bool, Option<u64>, bool) {
     match ask {
-        LockAsk::Once => (false, None, false),
+        LockAsk::Once | LockAsk::Closes => (false, None, false),
         LockAsk::Waits { ticket } => (true, ticket, false),
         LockAsk::Leaves => (false, None, true),
     }
@@ -97,6 +97,7 @@ pub fn from_get_lock(g: pb::GetLock) -> FsResult<Read> {
     let ask = match (g.wait, g.leaves) {
         (true, _) => LockAsk::Waits { ticket: g.ticket },
         (false, true) => LockAsk::Leaves,
+        (false, false) if g.closes => LockAsk::Closes,
         (false, false) => LockAsk::Once,
     };
     let (ino, owner) = (Ino(g.ino), from_owner(g.owner)?);

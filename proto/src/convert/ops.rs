@@ -8,6 +8,7 @@ use super::{
 use crate::metanode::v1 as pb;
 use fusefs_types::{
     Attr, FsError, FsResult, Hlc, Ino, PartitionId, Time, limits,
+    lock::LockAsk,
     ops::{
         Commit, CommitFile, Create, DirEntry, Envelope, Link, NewNode, Read, ReadReply, ReadTime, RemoveXattr, Rename,
         RenameMode, Reply, ReplyHead, SetAtimes, SetAttr, SetXattr, Tmpfile, Unlink, Write, WriteReply, XattrMode,
@@ -370,8 +371,9 @@ pub fn read(r: &Read) -> pb::ReadOp {
         }
         Read::GetLock { ino, owner, start, end, write, ask } => {
             let (wait, ticket, leaves) = lock::ask(*ask);
-            let (ino, owner) = (ino.0, Some(lock::owner(*owner)));
-            Op::GetLock(pb::GetLock { ino, owner, start: *start, end: *end, write: *write, wait, ticket, leaves })
+            let (ino, owner, closes) = (ino.0, Some(lock::owner(*owner)), *ask == LockAsk::Closes);
+            let (start, end, write) = (*start, *end, *write);
+            Op::GetLock(pb::GetLock { ino, owner, start, end, write, wait, ticket, leaves, closes })
         }
         Read::ListLocks { ino } => Op::ListLocks(pb::ListLocks { ino: ino.0 }),
         Read::LockWaits { owners } => Op::LockWaits(lock::waits(owners)),

@@ -68,10 +68,11 @@ pub(super) fn write(server: &Arc<KernelServer>, job: Job, ino: Ino, args: &Write
     server.run(job, class, work, |reply, r| reply.result(r.map(word_out)));
 }
 
-pub(super) fn flush(server: &Arc<KernelServer>, job: Job, ino: Ino) {
+pub(super) fn flush(server: &Arc<KernelServer>, job: Job, ino: Ino, fh: u64) {
     let ((vfs, rq), locks) = (parts(server, &job), server.locks.clone());
     let work = async move {
         let flushed = vfs.flush(&rq, ino).await;
+        vfs.descriptor_closed(ino, fh).await;
         match locks {
             // The owner has closed the file, even if its data could not be committed.
             Some(locks) => locks.closed(&rq, ino).await.and(flushed),

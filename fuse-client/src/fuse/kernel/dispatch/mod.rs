@@ -48,7 +48,7 @@ pub(super) fn dispatch(server: &Arc<KernelServer>, job: Job, message: &KernelMes
         Op::Read(args) => files::read(server, job, ino, args),
         Op::Write(args) => files::write(server, job, ino, &args),
         Op::Release { fh, .. } => files::release(server, job, ino, fh),
-        Op::Flush { .. } => files::flush(server, job, ino),
+        Op::Flush { fh, .. } => files::flush(server, job, ino, fh),
         Op::Fsync { .. } => files::fsync(server, job, ino),
         Op::Fallocate { fh, offset, len, mode } => files::fallocate(server, job, ino, fh, (offset, len, mode)),
         Op::Lseek { offset, whence } => files::lseek(server, job, ino, offset, whence),
