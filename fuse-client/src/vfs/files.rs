@@ -131,7 +131,7 @@ impl Vfs {
 
     /// The last reference to a handle is gone. 0 RPCs unless its locks must be released: the client tells the cluster
     /// of last closes once a second, all together, and sooner only if the cluster asked who holds the inode. Bytes
-    /// written through a mapping after the last close are committed in the background.
+    /// written through a mapping after the last close are committed now.
     ///
     /// A release that the kernel sends again may have ended its handle in an earlier process that did not tell the
     /// cluster: then the cluster is told now, if the inode is not open here any more.
@@ -141,6 +141,7 @@ impl Vfs {
         }
         let closed = self.open.end(ino, fh);
         self.release_file_locks(ino, fh, closed.last).await;
+        self.release_mapped(ino).await;
         if rq.resent && !self.open.is_open(ino) {
             self.open.not_open(ino);
             self.tell_closed(ino);
@@ -231,6 +232,8 @@ impl Vfs {
         if sync {
             self.data.fsync(ino).await?;
             self.meta.settle(Some(ino), Settle::Sync).await?;
+        } else if rq.is_mapped() {
+            self.after_mapped_write(ino).await;
         }
         Ok(taken)
     }
@@ -277,6 +280,7 @@ impl Vfs {
     /// Follows [`Vfs::flush`] where the transport knows the handle. The descriptor may have been its last one.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux has locks
     pub(crate) async fn descriptor_closed(&self, ino: Ino, fh: u64) {
+        self.open.flushed(ino, fh);
         self.locks.announce_close(ino, fh).await;
     }
 

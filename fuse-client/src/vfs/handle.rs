@@ -72,6 +72,8 @@ struct OpenHandle {
     fh: u64,
     unique: u64,
     slot: Option<u32>,
+    /// One of its descriptors was closed, or may have been: perhaps only a mapping is left.
+    was_flushed: bool,
 }
 
 impl OpenHandle {
@@ -194,7 +196,7 @@ impl OpenTable {
                 state.left.push(dir);
                 continue;
             }
-            let handle = OpenHandle { fh: slot.fh, unique: slot.unique, slot: Some(n) };
+            let handle = OpenHandle { fh: slot.fh, unique: slot.unique, slot: Some(n), was_flushed: true };
             state.keep(Ino(slot.ino), handle);
             state.told.insert(Ino(slot.ino));
         }
@@ -266,7 +268,7 @@ impl OpenTable {
             handle.number = handle.number.wrapping_add(1) & NUMBER_MASK;
         }
         let fh = handle.pack();
-        s.insert(ino, OpenHandle { fh, unique, slot: None });
+        s.insert(ino, OpenHandle { fh, unique, slot: None, was_flushed: false });
         fh
     }
     /// A handle is released; true when the cluster waits for this: it asked, was told "open here", and this was the
@@ -292,6 +294,17 @@ impl OpenTable {
     pub fn may_be_mapped(&self, ino: Ino) -> bool {
         let both = |h: &OpenHandle| Handle::unpack(h.fh).is_some_and(|h| h.flags & libc::O_ACCMODE == libc::O_RDWR);
         self.state.lock().open.get(&ino).is_some_and(|(handles, _)| handles.iter().any(both))
+    }
+    /// A descriptor of the handle was closed.
+    pub(crate) fn flushed(&self, ino: Ino, fh: u64) {
+        if let Some((handles, _)) = self.state.lock().open.get_mut(&ino) {
+            handles.iter_mut().filter(|handle| handle.fh == fh).for_each(|handle| handle.was_flushed = true);
+        }
+    }
+    /// Whether a writable mapping of the inode may have outlived its descriptors.
+    pub(crate) fn may_be_only_mapped(&self, ino: Ino) -> bool {
+        let is_one = |h: &OpenHandle| h.was_flushed && Handle::unpack(h.fh).is_some_and(|h| h.reads() && h.writes());
+        self.state.lock().open.get(&ino).is_some_and(|(handles, _)| handles.iter().any(is_one))
     }
     /// Whether a handle of the inode is open.
     pub fn has_handle(&self, ino: Ino) -> bool {

@@ -23,6 +23,7 @@ pub mod lock_circles;
 mod lock_handles;
 mod lock_waits;
 mod locks;
+mod mapped;
 mod moved;
 mod names;
 mod privileges;
@@ -198,6 +199,7 @@ pub struct Vfs {
     ghosts: ghosts::Ghosts,
     locks: Arc<locks::Locks>,
     handovers: handover::Handovers,
+    mapped: mapped::MappedFiles,
     moved: moved::MovedNames,
     strays: stray::Strays,
     second_tries: Arc<second_try::SecondTries>,
@@ -282,6 +284,7 @@ impl Vfs {
             listings: Listings::default(),
             ghosts,
             locks,
+            mapped: mapped::MappedFiles::default(),
             strays: stray::Strays::default(),
             second_tries: second_try::SecondTries::new(),
             resuming: Mutex::new(resuming),

@@ -251,6 +251,7 @@ impl Vfs {
         self.permit_names(rq, parent).await?;
         let name = Name::new(name)?;
         self.before_removal(rq, || None).await?;
+        self.commit_mapped(ino).await?;
         // A file without a name lives as long as a session holds it: the cluster must not hear of its last close before
         // the link is made.
         let _held = self.opening(rq, ino);
@@ -374,6 +375,7 @@ impl Vfs {
         let (old, new) = (Name::new(from.1)?, Name::new(to.1)?);
         let (old_dir, new_dir) = (from.0, to.0);
         self.before_removal(rq, || None).await?;
+        self.commit_mapped_at(old_dir, &old).await?;
         let known = (self.known_name(old_dir, &old, self.now()), self.known_name(new_dir, &new, self.now()));
         let source = self.names.begin(old_dir, rq.resent);
         let target = (new_dir != old_dir).then(|| self.names.begin(new_dir, rq.resent));
