@@ -304,7 +304,9 @@ pub(crate) fn file_system(
 ) -> Result<Arc<Vfs>, ClientError> {
     let mut parts = vfs_parts(settings, meta, clock, attach, kept)?;
     parts.meta = metadata(settings, meta, &parts.clock, (parts.journal.as_mut(), &parts.open));
-    Ok(Arc::new(Vfs::new(parts)))
+    let vfs = Arc::new(Vfs::new(parts));
+    vfs.fetch_root();
+    Ok(vfs)
 }
 
 /// What an earlier mount has left in its journal and the volume does not take any more. It stays there.

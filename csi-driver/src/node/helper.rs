@@ -215,6 +215,10 @@ fn refused(what: impl Into<String>) -> impl FnOnce(Errno) -> HelperAnswer {
 fn look(path: &Path) -> HelperAnswer {
     let root = open(path, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty());
     let looked = root.and_then(|root| fstat(&root)).and_then(|_| statvfs(path));
+    if looked.is_ok() {
+        // Those calls return without a cluster, and this one does not. Its result does not matter.
+        let _ = rustix::fs::getxattr(path, "user.fusefs.probe", &mut [0u8; 0][..]);
+    }
     match looked {
         Ok(s) => HelperAnswer::Space(Space {
             bytes: s.blocks().saturating_mul(s.fragment_size()),

@@ -34,11 +34,11 @@ impl Vfs {
 
     /// Attributes and how long they may be used. 0 RPCs while valid, else 1.
     pub async fn getattr(&self, _rq: &Request, ino: Ino) -> FsResult<(Attr, Duration)> {
-        self.gate().await?;
+        self.gate_below_root(ino).await?;
         if let Some(gone) = self.ghost_attr(ino) {
             return Ok(gone);
         }
-        let (attr, until) = match self.attr(ino).await {
+        let (attr, until) = match self.attr_or_last_known(ino).await {
             Ok((attr, until)) => {
                 if attr.nlink == 0 {
                     self.leave_ghost(ino); // a removed directory is gone soon
@@ -299,7 +299,7 @@ impl Vfs {
     /// waits for no partition. In a tree with a quota, its limits take the place of the volume's, as in XFS: 1 RPC per
     /// partition.
     pub async fn statfs(&self, _rq: &Request, ino: Ino) -> FsResult<FsStat> {
-        self.gate().await?;
+        self.check_session()?;
         let or = |n: u64, unlimited: u64| if n == 0 { unlimited } else { n };
         let space = self.meta.space();
         let (bytes, inodes) = (or(space.capacity, UNLIMITED_BYTES), or(space.inodes, UNLIMITED_INODES));

@@ -231,7 +231,7 @@ impl Vfs {
 
     /// Opens a directory stream. 0 RPCs: the first readdir asks.
     pub async fn opendir(&self, rq: &Request, ino: Ino, flags: i32) -> FsResult<OpenAnswer> {
-        self.gate().await?;
+        self.gate_below_root(ino).await?;
         self.permit(rq, ino, READ).await?;
         self.ghosts.opened(ino);
         let fh = Handle { flags, kind: HandleKind::Directory, number: (rq.unique >> 1) as u32 }.pack();

@@ -24,6 +24,7 @@ mod lock_handles;
 mod lock_waits;
 mod locks;
 mod mapped;
+mod mount_point;
 mod moved;
 mod names;
 mod privileges;
@@ -215,6 +216,8 @@ pub struct Vfs {
     telling: tokio::task::JoinHandle<()>,
     /// How long close(2) waits.
     close_timeout: Duration,
+    /// Until this boot time in ns, the root's partition counts as unresponsive.
+    root_silent_until: AtomicU64,
     hits: AtomicU64,
     misses: AtomicU64,
     store_times: Arc<StoreTimes>,
@@ -294,6 +297,7 @@ impl Vfs {
             has_privilege_flags: AtomicBool::new(false),
             telling,
             close_timeout,
+            root_silent_until: AtomicU64::new(0),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             store_times,

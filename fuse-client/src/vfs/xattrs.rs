@@ -39,7 +39,9 @@ impl Vfs {
     /// getxattr(2). 0 RPCs on an inode without attributes, else 1. The kernel asks for capabilities before each write:
     /// that there are none costs 1 RPC for each version of the file. One name stands for a list of removed names.
     pub async fn getxattr(&self, rq: &Request, ino: Ino, name: Bytes) -> FsResult<Bytes> {
-        self.gate().await?;
+        if AclKind::of(&name).is_none() {
+            self.gate().await?;
+        }
         if let Some(from) = name.strip_prefix(TRASH_XATTR.as_bytes()) {
             self.permit(rq, ino, READ).await?;
             return self.trash_page(rq, from).await;
@@ -47,7 +49,7 @@ impl Vfs {
         check_name(&name)?;
         if let Some(kind) = AclKind::of(&name) {
             self.check_acls()?;
-            let list = match self.attr(ino).await {
+            let list = match self.attr_or_last_known(ino).await {
                 Ok((attr, _)) => self.acl(&attr, kind).await?,
                 // The kernel asks before it uses a file or directory. What follows finds out that it is gone.
                 Err(FsError::NotFound) => None,
