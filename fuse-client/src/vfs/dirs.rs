@@ -195,6 +195,7 @@ impl Vfs {
             self.learn_attr(&dir, sent);
             let Some((ino, _)) = entry else { return Ok(Lookup::Absent(Duration::ZERO)) };
             if let Some(attr) = attr {
+                self.inodes.put(&attr, 0); // a restarted client may know only its old name
                 self.retire_old_name(rq, &attr, parent, name).await?;
                 return Ok(Lookup::Found(self.entry(&attr, sent, Some((parent, name)))));
             }

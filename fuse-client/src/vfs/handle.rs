@@ -202,6 +202,10 @@ impl OpenTable {
         }
         Ok(OpenTable { state: Mutex::new(state), corrected: Notify::new() })
     }
+    /// See [`HandleFile::reserve`]. None: this process has no successor, or the file has no room.
+    pub(super) fn reserve(&self, slots: u32) -> Option<(std::fs::File, u64)> {
+        self.state.lock().file.as_mut()?.reserve(slots).ok()
+    }
     /// What an earlier process noted with [`OpenTable::note_locker`].
     pub fn take_lockers(&self) -> Vec<Locker> {
         std::mem::take(&mut self.state.lock().lockers)

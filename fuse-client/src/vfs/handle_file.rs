@@ -5,11 +5,11 @@
 //! handle, check word; all little-endian. A free slot is all zero. Written with pwrite, never mapped: a slot is one
 //! copy inside the kernel, which a SIGKILL does not cut. Cost: one pwrite of 32 bytes per open and per release.
 
-use std::{fs::File, io, os::unix::fs::FileExt};
+use std::{collections::HashSet, fs::File, io, os::unix::fs::FileExt};
 
 const MAGIC: u64 = 0x6675_7365_6668_0001;
 const HEADER: u64 = 64;
-const SLOT: usize = 32;
+pub(super) const SLOT: usize = 32;
 /// Slots read at a time.
 const BATCH: usize = 1024;
 
@@ -105,6 +105,18 @@ impl HandleFile {
             self.free.push(number);
         }
         written.map(|()| number)
+    }
+
+    /// Takes so many adjacent slots out of this process' use. Returns the file and their offset in it.
+    pub(super) fn reserve(&mut self, count: u32) -> io::Result<(File, u64)> {
+        let file = self.file.try_clone()?;
+        let free: HashSet<u32> = self.free.iter().copied().collect();
+        let used = (0..self.slots).filter(|slot| !free.contains(slot));
+        let start = used.fold(0, |start, slot| if slot - start < count { slot + 1 } else { start });
+        let end = start.checked_add(count).ok_or_else(|| io::Error::other("too many open handles"))?;
+        self.free.retain(|slot| !(start..end).contains(slot));
+        self.slots = self.slots.max(end);
+        Ok((file, at(start)))
     }
 
     /// Frees a slot.

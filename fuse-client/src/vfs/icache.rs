@@ -1,5 +1,6 @@
 //! Inode cache: attributes with a validity time, least recently used out first.
 
+use super::name_log::{GivenName, NameLog};
 use super::privileges::{SetIdOrigin, is_set_id};
 use fusefs_types::{Attr, Hlc, Ino, Name, Time, limits, ops::ReadTime};
 use lru::LruCache;
@@ -31,15 +32,13 @@ struct CachedInode {
     /// Where the file's set-id bits came from, if it has any.
     set_id: SetIdOrigin,
     /// Directory and name by which the kernel was told of a file last.
-    name: Option<(Ino, Name)>,
-    /// The kernel trusts that name no longer than this.
-    named_until: u64,
+    given: GivenName,
     /// A lookup has failed because the file has lost that name.
     was_refused: bool,
 }
 
 impl CachedInode {
-    fn new(attr: &Attr, until: u64) -> CachedInode {
+    fn new(attr: &Attr, until: u64, given: GivenName) -> CachedInode {
         let (pages, shown, no_capability, own_since) = (Hlc(0), Hlc(0), Hlc(0), attr.change);
         CachedInode {
             attr: *attr,
@@ -52,8 +51,7 @@ impl CachedInode {
             own_since,
             no_capability,
             set_id: SetIdOrigin::Unknown,
-            name: None,
-            named_until: 0,
+            given,
             was_refused: false,
         }
     }
@@ -68,6 +66,7 @@ impl CachedInode {
 pub(crate) struct InodeCache {
     shards: Vec<Mutex<LruCache<Ino, CachedInode>>>,
     evicted: AtomicU64,
+    log: NameLog,
 }
 
 impl InodeCache {
@@ -80,7 +79,12 @@ impl InodeCache {
             shard.resize(per_shard);
             Mutex::new(shard)
         });
-        InodeCache { shards: shards.collect(), evicted: AtomicU64::new(0) }
+        InodeCache { shards: shards.collect(), evicted: AtomicU64::new(0), log: NameLog::default() }
+    }
+
+    /// One whose names survive the process.
+    pub(super) fn with_log(self, log: NameLog) -> InodeCache {
+        InodeCache { log, ..self }
     }
 
     fn shard(&self, ino: Ino) -> &Mutex<LruCache<Ino, CachedInode>> {
@@ -145,7 +149,7 @@ impl InodeCache {
             node.attr = Attr { atime, ..*attr };
             return;
         }
-        if shard.push(attr.ino, CachedInode::new(attr, until)).is_some() {
+        if shard.push(attr.ino, CachedInode::new(attr, until, self.log.take_inherited(attr.ino))).is_some() {
             self.evicted.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -230,7 +234,8 @@ impl InodeCache {
         let Some(node) = shard.peek_mut(&attr.ino) else { return false };
         node.shown = node.shown.max(attr.change);
         if let Some((dir, name, until)) = name {
-            (node.name, node.named_until, node.was_refused) = (Some((dir, name)), until, false);
+            (node.given, node.was_refused) = ((Some((dir, name)), until), false);
+            self.log.note(attr.ino, node.given.clone());
         }
         let before = node.seen.replace((attr.size, attr.mtime));
         std::mem::take(&mut node.foreign) && before == node.seen
@@ -243,15 +248,22 @@ impl InodeCache {
 
     /// Name by which the kernel was told of the inode last.
     pub(crate) fn name(&self, ino: Ino) -> Option<(Ino, Name)> {
-        self.shard(ino).lock().peek(&ino)?.name.clone()
+        self.with_given(ino, |(name, _)| name.clone())?
+    }
+
+    fn with_given<T>(&self, ino: Ino, look: impl FnOnce(&mut GivenName) -> T) -> Option<T> {
+        match self.shard(ino).lock().peek_mut(&ino) {
+            Some(node) => Some(look(&mut node.given)),
+            None => self.log.with_inherited(ino, look),
+        }
     }
 
     /// That name and the end of its validity, if it is another one than this and the kernel may still trust it.
     pub(crate) fn other_name(&self, ino: Ino, found: (Ino, &Name), now: u64) -> Option<((Ino, Name), u64)> {
-        let shard = self.shard(ino).lock();
-        let node = shard.peek(&ino).filter(|node| now < node.named_until)?;
-        let other = node.name.as_ref().filter(|(dir, name)| (*dir, name) != found)?;
-        Some((other.clone(), node.named_until))
+        self.with_given(ino, |(name, until)| {
+            let other = name.as_ref().filter(|(dir, name)| now < *until && (*dir, name) != found)?;
+            Some((other.clone(), *until))
+        })?
     }
 
     /// True the first time since the kernel was told that name.
@@ -261,16 +273,19 @@ impl InodeCache {
 
     /// Forgets that name, if it is this one and was not told again with a validity beyond `until`.
     pub(crate) fn forget_name(&self, ino: Ino, lost: &(Ino, Name), until: u64) {
-        if let Some(node) = self.shard(ino).lock().peek_mut(&ino).filter(|node| node.named_until <= until) {
-            node.name.take_if(|name| name == lost);
-        }
+        self.with_given(ino, |given| {
+            if given.1 <= until && given.0.take_if(|name| name == lost).is_some() {
+                self.log.note(ino, given.clone());
+            }
+        });
     }
 
     /// Sets or forgets it.
     pub(crate) fn set_name(&self, ino: Ino, name: Option<(Ino, Name)>) {
-        if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
-            node.name = name;
-        }
+        self.with_given(ino, |given| {
+            given.0 = name;
+            self.log.note(ino, given.clone());
+        });
     }
 
     /// Forgets everything about an inode: older attributes count again.

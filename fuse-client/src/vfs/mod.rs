@@ -26,6 +26,7 @@ mod locks;
 mod mapped;
 mod mount_point;
 mod moved;
+mod name_log;
 mod names;
 mod privileges;
 mod quota;
@@ -250,7 +251,8 @@ impl Vfs {
         if settings.exact_names {
             (settings.entry_validity, settings.negative_validity) = (Duration::ZERO, Duration::ZERO);
         }
-        let inodes = Arc::new(InodeCache::new(settings.inodes));
+        let log = name_log::NameLog::restore(&open, ns(settings.entry_validity.saturating_add(handover::KERNEL_TICKS)));
+        let inodes = Arc::new(InodeCache::new(settings.inodes).with_log(log));
         let metadata = Arc::new(CachedMetadata::new(&settings, meta.clone(), inodes.clone(), clock.clone()));
         let (close_timeout, uncommitted) = (data.close_timeout, Arc::new(Unlimited::default()));
         let (store, store_times) = TimedStore::over(store);
