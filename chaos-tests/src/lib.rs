@@ -3,6 +3,8 @@
 pub mod capture;
 #[cfg(target_os = "linux")]
 pub mod csi;
+#[cfg(target_os = "linux")]
+pub mod distance;
 pub mod intruder;
 pub mod kube;
 #[cfg(target_os = "linux")]

@@ -53,6 +53,10 @@ pub struct Stack {
     pub store: String,
     /// Also [`Stack::mount`] gives delegations from now on. At first: whether `FUSEFS_TEST_DELEGATIONS` is 1.
     pub delegations: bool,
+    /// Mounts run this binary from now on, instead of the one under test.
+    pub mount_program: Option<PathBuf>,
+    /// Their processes have this primary group from now on.
+    pub mount_group: Option<u32>,
     program: PathBuf,
     _tmp: tempfile::TempDir,
 }
@@ -139,7 +143,18 @@ impl Stack {
         let endpoint = front(&s3.endpoint)?;
         let store = endpoint.trim_start_matches("http://").to_owned();
         let delegations = std::env::var_os("FUSEFS_TEST_DELEGATIONS").is_some_and(|set| set == "1");
-        let stack = Stack { clients: Vec::new(), servers, dir, s3, store, delegations, program, _tmp: tmp };
+        let stack = Stack {
+            clients: Vec::new(),
+            servers,
+            dir,
+            s3,
+            store,
+            delegations,
+            mount_program: None,
+            mount_group: None,
+            program,
+            _tmp: tmp,
+        };
         stack.fusefs(&["store", "add", "main", &format!("{endpoint}/{BUCKET}")])?;
         Ok(stack)
     }
@@ -238,11 +253,13 @@ impl Stack {
             vec!["mount".into(), volume.into(), mountpoint.display().to_string(), "--exit-with-parent".into()];
         args.extend(options.iter().map(|&option| option.to_owned()));
         let log = self.dir.root().join("log").join(format!("client-{n}.log"));
-        let mut child = Child::new(&format!("client-{n}"), &self.program, args, None, &log)?;
+        let program = self.mount_program.as_ref().unwrap_or(&self.program);
+        let mut child = Child::new(&format!("client-{n}"), program, args, None, &log)?;
         for (k, v) in self.env().iter().map(|(k, v)| (*k, v.as_str())).chain(env.iter().copied()) {
             child = child.env(k, v);
         }
-        let mut client = MountedClient { child: grouped(child, End::Clients), mountpoint, supervised };
+        let child = self.mount_group.into_iter().fold(grouped(child, End::Clients), Child::group);
+        let mut client = MountedClient { child, mountpoint, supervised };
         client.start()?;
         self.clients.push(client);
         Ok(n)

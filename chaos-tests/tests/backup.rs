@@ -76,7 +76,7 @@ pub fn run(stack: &Stack, line: &str) -> Result<String> {
     stack.fusefs(&line.split(' ').collect::<Vec<_>>())
 }
 
-fn json(stack: &Stack, line: &str) -> Result<Value> {
+pub fn json(stack: &Stack, line: &str) -> Result<Value> {
     Ok(serde_json::from_str(&run(stack, &format!("{line} --json"))?)?)
 }
 
@@ -87,7 +87,7 @@ fn refusal(stack: &Stack, line: &str) -> Result<String> {
     Ok(String::from_utf8([out.stdout, out.stderr].concat())?)
 }
 
-fn url(stack: &Stack) -> String {
+pub fn url(stack: &Stack) -> String {
     format!("http://{}/{BUCKET}", stack.store)
 }
 
@@ -108,7 +108,7 @@ fn newest(stack: &Stack, volume: &str) -> Result<Value> {
 }
 
 /// Kills all processes but the store, erases their disks, and starts the servers as a new cluster.
-fn lose_all_disks(stack: &mut Stack) -> Result<()> {
+pub fn lose_all_disks(stack: &mut Stack) -> Result<()> {
     let shape = stack.dir.shape();
     ensure!(stack.kill_everything() >= shape.masters + shape.metanodes, "a server had ended before");
     let masters = (0..shape.masters).map(|i| stack.dir.master_dir(i));

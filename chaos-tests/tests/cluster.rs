@@ -42,6 +42,7 @@ mod soak;
 mod strangers;
 mod subdirectory;
 mod supervise;
+mod swarm;
 mod terminal;
 mod tls;
 mod trash;

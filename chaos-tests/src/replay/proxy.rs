@@ -115,6 +115,8 @@ struct GateState {
     held: AtomicU64,
     /// GETs and PUTs of file data that have reached the gate.
     data_requests: [AtomicU64; 2],
+    /// Requests of any kind.
+    requests: AtomicU64,
     /// Requests that came in [`GateMode::Half`].
     tossed: AtomicU64,
     /// Requests that have had their spoiled answer since the mode was set.
@@ -156,6 +158,7 @@ impl TcpGate {
             refused: AtomicU64::new(0),
             held: AtomicU64::new(0),
             data_requests: Default::default(),
+            requests: AtomicU64::new(0),
             tossed: AtomicU64::new(0),
             spoiled: Mutex::default(),
             late_max,
@@ -192,6 +195,10 @@ impl TcpGate {
     /// GETs and PUTs of file data so far, counted before any delay.
     pub fn data_requests(&self) -> [u64; 2] {
         self.state.data_requests.each_ref().map(|count| count.load(Ordering::SeqCst))
+    }
+    /// Requests of any kind so far.
+    pub fn requests(&self) -> u64 {
+        self.state.requests.load(Ordering::SeqCst)
     }
     /// Pieces and requests held back so far.
     pub fn held(&self) -> u64 {
@@ -287,6 +294,7 @@ impl GateState {
             let begins = n > 0 && requests.is_between();
             requests.pass(&buf[..n]);
             if begins {
+                self.requests.fetch_add(1, Ordering::SeqCst);
                 self.count(&buf[..n]);
             }
             let mut mode = self.mode.lock();

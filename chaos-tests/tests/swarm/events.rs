@@ -1,0 +1,140 @@
+//! Faults, which strike while the programs run, and what an operator does between two rounds.
+
+use super::{
+    choices::{Event, pick},
+    oracle::{Picture, ensure_picture},
+    world::{SOON, SwarmWorld, TREE},
+};
+use crate::backup::{lose_all_disks, url};
+use anyhow::{Context, Result, ensure};
+use fusefs_chaos_tests::{
+    replay::{Rng, nemesis::pause, proxy::GateMode},
+    stack::{MountedClient, eventually},
+    wires::End,
+};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use std::{fs, time::Duration};
+
+/// Kills of a client in one event.
+const CLIENT_KILLS: u64 = 3;
+
+fn signal(pid: Option<u32>, signal: Signal) -> Result<()> {
+    Ok(kill(Pid::from_raw(pid.context("the process does not run")? as i32), signal)?)
+}
+
+impl Event {
+    pub fn is_fault(self) -> bool {
+        !matches!(self, Event::Snapshot | Event::Clone | Event::Restore)
+    }
+}
+
+impl SwarmWorld {
+    /// Makes an event happen, to this mount if it concerns one, and ends it. Counts it if it had an effect.
+    pub fn strike(&mut self, event: Event, seat: usize, rng: &mut Rng) -> Result<()> {
+        // Now and then longer than the timeout of an RPC, or than a lease.
+        let time = Duration::from_millis(pick(rng, &[300, 300, 1500, 1500, 1500, 1500, 2500, 5000]));
+        let server = rng.below(self.stack.servers.metanodes.len() as u64) as usize;
+        let (mount, servers) = (&self.stack.clients[self.first_client + seat], &mut self.stack.servers);
+        let mut times = 1;
+        match event {
+            Event::KillClient => {
+                times = CLIENT_KILLS;
+                (0..times).try_for_each(|_| kill_client(mount, rng))?;
+            }
+            Event::KillKeeper | Event::KillSupervisor => {
+                let before = mount.serving()?;
+                let victim = if event == Event::KillKeeper { before.keeper } else { before.supervisor };
+                signal(victim, Signal::SIGKILL)?;
+                eventually(SOON, || mount.serving().map(|now| ![now.keeper, now.supervisor].contains(&victim)))?;
+            }
+            Event::KillMetanode | Event::KillMaster => {
+                let all = if event == Event::KillMaster { &mut servers.masters } else { &mut servers.metanodes };
+                ensure!(all[server].kill(), "{} had ended: {}", all[server].name(), all[server].log_tail());
+                pause(time);
+                all[server].start()?;
+                all[server].wait_http("/readyz")?;
+            }
+            Event::PauseMount => {
+                let processes = mount.serving()?;
+                MountedClient::signal(&processes, Signal::SIGSTOP)?;
+                pause(if rng.chance(10) { Duration::from_secs(22) } else { time });
+                MountedClient::signal(&processes, Signal::SIGCONT)?;
+            }
+            Event::PauseMetanode => {
+                servers.metanodes[server].signal(Signal::SIGSTOP)?;
+                pause(time);
+                servers.metanodes[server].signal(Signal::SIGCONT)?;
+            }
+            Event::PauseStore => {
+                self.gate.set(GateMode::Hold);
+                let before = self.gate.held();
+                pause(time);
+                times = (self.gate.held() > before).into();
+                self.open_store();
+            }
+            Event::Cut => {
+                let (node, master) = (End::Metanode(server), End::Master(server));
+                let wires =
+                    [(End::Everybody, node), (node, End::Everybody), (End::Clients, node), (End::Everybody, master)];
+                let cut = self.wires.cut(&[pick(rng, &wires)])?;
+                pause(time);
+                times = (cut.lost()? > 0).into();
+            }
+            Event::Snapshot => drop(self.snapshot()?),
+            Event::Clone => {
+                let (name, want) = self.snapshot()?;
+                self.check_clone(&name, &want)?;
+                self.run(&format!("snapshot delete {name}"))?;
+                self.snapshots.pop();
+            }
+            Event::Restore => self.restore()?,
+        }
+        self.tally.note(event, times);
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<(String, Picture)> {
+        // What all mounts have seen is committed.
+        let taken = (format!("point{}", self.snapshots.len()), self.compare()?);
+        self.run(&format!("snapshot create work {} --now", taken.0))?;
+        self.snapshots.push(taken.clone());
+        Ok(taken)
+    }
+
+    /// Clones a snapshot, compares the clone, overwrites its files and deletes it.
+    pub fn check_clone(&mut self, snapshot: &str, want: &Picture) -> Result<()> {
+        let name = format!("clone{}", self.stack.clients.len());
+        self.run(&format!("volume create {name} --from {snapshot}"))?;
+        let client = self.stack.mount(&name, &[])?;
+        let root = self.stack.at(client).join(TREE);
+        ensure_picture(&root, want).with_context(|| format!("the clone of {snapshot}"))?;
+        let mut files = want.keys().map(|path| root.join(path)).filter(|path| path.is_file());
+        files.try_for_each(|path| fs::write(path, "of the clone"))?;
+        self.stack.clients[client].stop()?;
+        self.run(&format!("fsck {name}"))?;
+        self.run(&format!("volume delete {name} --yes --wait")).map(drop)
+    }
+
+    /// Loses all machines, and goes on with what the bucket has.
+    fn restore(&mut self) -> Result<()> {
+        self.snapshot()?;
+        lose_all_disks(&mut self.stack)?;
+        self.run(&format!("backup restore main {} --yes --force", url(&self.stack)))?;
+        self.mount_all()?;
+        self.compare().map(drop)
+    }
+}
+
+/// Its successor comes at once, or as late as that of a fuse pod.
+fn kill_client(mount: &MountedClient, rng: &mut Rng) -> Result<()> {
+    let before = mount.serving()?;
+    pause(Duration::from_millis(rng.between(200, 500)));
+    signal(before.supervisor, Signal::SIGSTOP)?;
+    signal(before.client, Signal::SIGKILL)?;
+    pause(Duration::from_millis(pick(rng, &[0, 800, 1500])));
+    signal(before.supervisor, Signal::SIGCONT)?;
+    eventually(SOON, || Ok(mount.serving()?.client != before.client))
+}

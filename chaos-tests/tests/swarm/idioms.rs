@@ -1,0 +1,197 @@
+//! One program after another, each on another mount, on a few names.
+
+use super::{
+    calls::{Call, Data, Locking, Writing},
+    choices::{Choices, Idiom, Setup, Size, Tally, pick},
+    oracle::{Oracle, Seat, stem},
+};
+use anyhow::{Context, Result};
+use fusefs_chaos_tests::replay::{Rng, nemesis::pause, now_ns};
+use fusefs_types::limits::{INLINE_COMMIT_BYTES_MAX, STAGE_UP_TO_BYTES};
+use std::{collections::VecDeque, fs};
+
+/// The first one may be paged.
+pub const DIRS: [&str; 3] = ["a", "b", "c"];
+const FILES: [&str; 3] = ["a/f", "a/g", "b/h"];
+/// Calls that the history keeps, and how many of them a failure prints.
+const HISTORY: (usize, usize) = (2000, 40);
+/// A log that has outgrown this is rotated.
+const LOG_BYTES_MAX: u64 = 4 << 20;
+
+pub fn draw_data(rng: &mut Rng, size: Size) -> Data {
+    let (inline, staged) = (INLINE_COMMIT_BYTES_MAX as u64, STAGE_UP_TO_BYTES as u64);
+    let len = match size {
+        Size::Inline => rng.between(1, inline),
+        Size::Staged => rng.between(inline + 1, staged),
+        Size::Large if rng.chance(5) => rng.between(4 << 20, 5 << 20),
+        Size::Large => rng.between(staged + 1, 2 * staged),
+    };
+    Data { id: rng.below(1 << 20), len: len as usize }
+}
+
+pub struct Player {
+    pub oracle: Oracle,
+    pub tally: Tally,
+    rng: Rng,
+    choices: Choices,
+    seat: Seat,
+    file: &'static str,
+    /// Lines, each with the stem that it concerns.
+    history: VecDeque<(char, String)>,
+    began: u64,
+}
+
+impl Player {
+    pub fn new(seed: u64, choices: Choices, oracle: Oracle) -> Player {
+        let (tally, seat, history) = Default::default();
+        Player { oracle, tally, rng: Rng::new(seed, 1), choices, seat, file: FILES[0], history, began: now_ns() }
+    }
+
+    /// Adds a line to the history. Those of the stem `/` concern all files.
+    pub fn record(&mut self, stem: char, line: &str) {
+        if self.history.len() == HISTORY.0 {
+            self.history.pop_front();
+        }
+        self.history.push_back((stem, format!("{:8.3} {line}", (now_ns() - self.began) as f64 / 1e9)));
+    }
+
+    /// The last lines that concern this stem.
+    pub fn history(&self, stem: char) -> String {
+        let lines = self.history.iter().filter(|(of, _)| stem == '/' || [stem, '/'].contains(of));
+        let lines: Vec<&str> = lines.map(|(_, line)| line.as_str()).collect();
+        format!("after:\n{}", lines[lines.len().saturating_sub(HISTORY.1)..].join("\n"))
+    }
+
+    /// Makes and judges one call. True: it has succeeded.
+    fn call(&mut self, path: &str, call: Call) -> Result<bool> {
+        while let Some(wait) = self.oracle.undefined_for(&self.seat, path, &call) {
+            if self.rng.chance(97) {
+                return Ok(false);
+            }
+            pause(wait);
+        }
+        let (began, syncs) = (now_ns(), self.seat.closes_early || self.rng.chance(20));
+        let outcome = call.run(&self.seat.root, path, syncs);
+        let (number, ms) = (self.seat.number, (now_ns() - began) / 1_000_000);
+        self.tally.calls += 1;
+        self.record(stem(path), &format!("mount {number}: {path} {call:?} -> {outcome:?} in {ms} ms"));
+        self.oracle.judge(&self.seat, (path, &call), began, &outcome).with_context(|| self.history(stem(path)))?;
+        Ok(outcome.is_ok())
+    }
+
+    fn write(&mut self, path: &str, how: Writing) -> Result<bool> {
+        let size = pick(&mut self.rng, &Size::among(&self.choices));
+        let data = draw_data(&mut self.rng, size);
+        let is_written = self.call(path, Call::Write(how, data))?;
+        self.tally.note(size, is_written.into());
+        Ok(is_written)
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> Result<bool> {
+        self.call(from, Call::Rename(to.to_owned()))
+    }
+
+    /// One idiom on one mount, and a look at the result from another. Returns the first mount.
+    pub fn step(&mut self, seats: &[Seat]) -> Result<usize> {
+        let number = self.rng.below(seats.len() as u64) as usize;
+        self.seat = seats[number].clone();
+        if self.rng.chance(15) {
+            self.file = pick(&mut self.rng, &FILES);
+        }
+        if self.choices.contains(&Setup::Bursts.into()) && self.rng.chance(10) {
+            self.burst()?;
+        }
+        let idiom = pick(&mut self.rng, &Idiom::among(&self.choices));
+        let is_done = self.play(idiom)?;
+        self.tally.note(idiom, is_done.into());
+        self.seat = seats[self.rng.below(seats.len() as u64) as usize].clone();
+        let path = format!("{}{}", self.file, pick(&mut self.rng, &["", "", "", ".1", ".2"]));
+        let look = if self.rng.chance(50) { Call::Read } else { Call::Stat };
+        self.call(&path, look).map(|_| number)
+    }
+
+    /// Enough changes in a row for a delegation.
+    fn burst(&mut self) -> Result<()> {
+        let path = format!("{}/{}", &self.file[..1], self.seat.number);
+        (0..20).try_for_each(|_| self.call(&path, Call::Mkdir).and_then(|_| self.call(&path, Call::Rmdir)).map(drop))
+    }
+
+    /// True: the idiom had its effect.
+    fn play(&mut self, idiom: Idiom) -> Result<bool> {
+        let (file, own) = (self.file, &format!("{}.of{}", self.file, self.seat.number));
+        let (kept, older) = (&format!("{file}.1"), &format!("{file}.2"));
+        Ok(match idiom {
+            // The last release gets these wrong, however long the next mount waits.
+            Idiom::Mapping | Idiom::LockFile if self.seat.is_old => false,
+            Idiom::SaveByRename => self.write(own, Writing::Truncating)? && self.rename(own, file)?,
+            Idiom::Mapping => {
+                let new = &format!("{file}.new{}", self.tally.calls);
+                self.write(new, Writing::Mapped)? && self.rename(new, file)?
+            }
+            Idiom::KeepOldCopy => {
+                let to = pick(&mut self.rng, &[kept, older, own]);
+                self.rename(file, to)? & (self.rng.chance(25) || self.write(file, Writing::Truncating)?)
+            }
+            Idiom::RotateLog => {
+                let is_long = fs::metadata(self.oracle.local.join(file)).is_ok_and(|log| log.len() > LOG_BYTES_MAX);
+                let is_rotated =
+                    (is_long || self.rng.chance(40)) && (self.rename(kept, older)? | self.rename(file, kept)?);
+                self.write(file, Writing::Appending)? && is_rotated
+            }
+            Idiom::Overwrite => match self.rng.below(5) {
+                0 => self.call(file, Call::Truncate(1000))?,
+                1 => self.call(file, Call::Unlink)?,
+                2 => self.write(file, Writing::InPlace)?,
+                _ => self.write(file, Writing::Truncating)?,
+            },
+            Idiom::HardLink => {
+                let link = format!("c/{}.link", stem(file));
+                self.call(&link, Call::Read)?;
+                self.call(&link, Call::Unlink)?;
+                self.call(file, Call::Link(link))?
+            }
+            Idiom::ClaimJob => {
+                let mine = &format!("c/queued.of{}", self.seat.number);
+                let is_claimed = self.rename("b/queued", mine)? && self.call(mine, Call::Read)?;
+                self.call(mine, Call::Unlink)?;
+                self.write("b/queued", Writing::Exclusive)?;
+                is_claimed
+            }
+            Idiom::MoveDirectory => self.move_directory()?,
+            Idiom::LockFile => {
+                let how = pick(&mut self.rng, &[Locking::Flock, Locking::OpenFile, Locking::Process]);
+                _ = self.write("c/pid", Writing::Exclusive)? || self.call("c/pid", Call::Unlink)?;
+                self.call("c/lock", Call::TryLock(how))?
+            }
+            Idiom::ListAndStat => self.call(&file[..1], Call::List)?,
+            Idiom::PollForName => {
+                (0..2).try_for_each(|_| self.call(&format!("{file}.absent"), Call::Stat).map(drop))?;
+                self.call(file, Call::Read)?
+            }
+        })
+    }
+
+    fn move_directory(&mut self) -> Result<bool> {
+        let places: Vec<String> = DIRS.iter().flat_map(|dir| (0..3).map(move |n| format!("{dir}/j{n}"))).collect();
+        let to = &places[self.rng.below(places.len() as u64) as usize];
+        let Some(from) = places.iter().find(|place| self.oracle.exists(place)) else {
+            return self.call(to, Call::Mkdir).map(|_| false);
+        };
+        // These do not know where the kernel has the directory.
+        if (self.seat.is_old || self.seat.was_restarted) && !self.call(from, Call::Stat)? {
+            return Ok(false);
+        }
+        if !self.rename(from, to)? {
+            return Ok(false);
+        }
+        let inner = &format!("{to}/inner");
+        self.call(inner, Call::Read)?;
+        if self.rng.chance(15) {
+            self.call(inner, Call::Unlink)?;
+            self.call(to, Call::Rmdir)?;
+        } else {
+            self.write(inner, Writing::Truncating)?;
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,232 @@
+//! The right answers: those of a local directory, and what docs/SEMANTICS.md allows besides.
+
+use super::calls::{Answer, Call, FILLER, Outcome, Writing, describe};
+use anyhow::{Result, ensure};
+use fusefs_chaos_tests::replay::now_ns;
+use nix::errno::Errno;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+/// `--attr-validity`, and the kernel's rounding of it.
+const VALIDITY_NS: u64 = 1_050_000_000;
+/// How long a partition expects the release of a closed file's lock.
+const RELEASE_NS: u64 = 500_000_000;
+
+/// A mount, as far as its promises go.
+#[derive(Clone, Default)]
+pub struct Seat {
+    pub number: usize,
+    pub root: PathBuf,
+    pub has_exact_names: bool,
+    /// Other mounts see a file only after its fsync.
+    pub closes_early: bool,
+    /// It runs the last release, and has its faults.
+    pub is_old: bool,
+    pub was_restarted: bool,
+}
+
+/// Local file systems use inode numbers again.
+type Identity = (u64, Option<SystemTime>);
+
+#[derive(Clone, PartialEq)]
+struct Known {
+    id: Identity,
+    has_links: bool,
+    stat: Answer,
+}
+
+type Paths = BTreeMap<String, Known>;
+
+/// A state that a cache may still have.
+struct Past {
+    paths: Paths,
+    ended: u64,
+    /// The mount whose call ended it, and the stem of that call's path.
+    by: (usize, char),
+}
+
+pub struct Oracle {
+    pub local: PathBuf,
+    now: Paths,
+    past: VecDeque<Past>,
+    /// When the last call returned that got a lock.
+    locked: u64,
+    /// A process or link fails meanwhile.
+    pub is_disturbed: bool,
+}
+
+/// Files move only between names with the same stem: `f` for `a/f.1`, and `j` for `b/j/inner`.
+pub fn stem(path: &str) -> char {
+    path.split('/').nth(1).and_then(|name| name.chars().next()).unwrap_or('/')
+}
+
+/// All paths below a directory, but the fillers.
+fn paths_in(root: &Path, dir: &Path, paths: &mut Vec<String>) -> Result<()> {
+    for entry in fs::read_dir(root.join(dir))? {
+        let entry = entry?;
+        if !entry.file_name().as_encoded_bytes().starts_with(FILLER.as_bytes()) {
+            let path = dir.join(entry.file_name());
+            paths.push(path.display().to_string());
+            if entry.file_type()?.is_dir() {
+                paths_in(root, &path, paths)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Names, sizes, link counts and contents of a tree.
+pub type Picture = BTreeMap<String, (Answer, u64, Outcome)>;
+
+pub fn picture(root: &Path) -> Result<Picture> {
+    let mut paths = Vec::new();
+    paths_in(root, Path::new(""), &mut paths)?;
+    let look = |path: String| {
+        let found = fs::metadata(root.join(&path))?;
+        let (links, call) = if found.is_dir() { (0, Call::List) } else { (found.nlink(), Call::Read) };
+        Ok((path.clone(), (describe(&found), links, call.run(root, &path, false))))
+    };
+    paths.into_iter().map(look).collect()
+}
+
+pub fn ensure_picture(root: &Path, want: &Picture) -> Result<()> {
+    let have = picture(root)?;
+    for path in want.keys().chain(have.keys()) {
+        let (have, want) = (have.get(path), want.get(path));
+        ensure!(have == want, "{} is {have:?}, not {want:?}", root.join(path).display());
+    }
+    Ok(())
+}
+
+impl Oracle {
+    pub fn new(local: &Path) -> Result<Oracle> {
+        let now = Oracle::look(local)?;
+        Ok(Oracle { local: local.to_owned(), now, past: VecDeque::new(), locked: 0, is_disturbed: false })
+    }
+
+    fn look(local: &Path) -> Result<Paths> {
+        let mut paths = Vec::new();
+        paths_in(local, Path::new(""), &mut paths)?;
+        let look = |path: String| {
+            let found = fs::metadata(local.join(&path))?;
+            let (id, has_links) = ((found.ino(), found.created().ok()), found.is_file() && found.nlink() > 1);
+            Ok((path, Known { id, has_links, stat: describe(&found) }))
+        };
+        paths.into_iter().map(look).collect()
+    }
+
+    pub fn exists(&self, path: &str) -> bool {
+        self.now.contains_key(path)
+    }
+
+    fn states(&self) -> impl Iterator<Item = &Paths> {
+        self.past.iter().map(|past| &past.paths).chain([&self.now])
+    }
+
+    /// The inodes to which this mount may resolve a path.
+    fn inodes(&self, seat: &Seat, path: &str) -> BTreeSet<Identity> {
+        let lags = !seat.has_exact_names && self.last_foreign(seat, path).is_some();
+        let states = self.states().skip(if lags { 0 } else { self.past.len() });
+        states.filter_map(|paths| Some(paths.get(path)?.id)).collect()
+    }
+
+    /// All recent versions of these inodes, under whatever name.
+    fn versions(&self, inodes: BTreeSet<Identity>) -> impl Iterator<Item = &Known> {
+        self.states().flat_map(Paths::values).filter(move |known| inodes.contains(&known.id))
+    }
+
+    /// When another mount last changed a file of this stem, within the validity.
+    fn last_foreign(&self, seat: &Seat, path: &str) -> Option<u64> {
+        let is_foreign = |past: &&Past| past.by.0 != seat.number && [past.by.1, '/'].contains(&stem(path));
+        self.past.iter().rfind(is_foreign).map(|past| past.ended)
+    }
+
+    /// To be asked before each call: for how long SEMANTICS leaves open which file it would reach.
+    pub fn undefined_for(&mut self, seat: &Seat, path: &str, call: &Call) -> Option<Duration> {
+        let now = now_ns();
+        self.past.retain(|past| now < past.ended + VALIDITY_NS);
+        let changed = self.last_foreign(seat, path)?;
+        let former = |path: &str| -> BTreeSet<Identity> {
+            self.inodes(seat, path).into_iter().filter(|id| self.now.get(path).is_none_or(|k| k.id != *id)).collect()
+        };
+        let dir_lags = path.rsplit_once('/').is_some_and(|(dir, _)| !former(dir).is_empty());
+        let is_undefined = match call {
+            Call::Read | Call::Write(..) | Call::Truncate(_) => self.versions(former(path)).any(|k| k.has_links),
+            Call::Link(_) => !former(path).is_empty(),
+            // Linux may take the two names for hard links.
+            Call::Rename(to) => !self.inodes(seat, path).is_disjoint(&self.inodes(seat, to)),
+            _ => false,
+        };
+        (seat.is_old || dir_lags || is_undefined).then(|| Duration::from_nanos(changed + VALIDITY_NS - now))
+    }
+
+    /// Whether SEMANTICS allows this answer, which has no effect, whatever a local directory says.
+    fn allows(&self, seat: &Seat, path: &str, call: &Call, outcome: &Outcome) -> bool {
+        match (call, outcome) {
+            (Call::Stat, Ok(stat)) if self.last_foreign(seat, path).is_some() => {
+                self.versions(self.inodes(seat, path)).any(|known| known.stat == *stat)
+            }
+            (Call::Write(Writing::Exclusive, _) | Call::Mkdir | Call::Link(_), Err(Errno::EEXIST)) => {
+                !self.inodes(seat, call.target().unwrap_or(path)).is_empty()
+            }
+            (Call::TryLock(_), Err(Errno::EAGAIN)) => self.is_disturbed,
+            _ => false,
+        }
+    }
+
+    /// Judges a call that began then and has just returned, and repeats it in the local directory.
+    pub fn judge(&mut self, seat: &Seat, (path, call): (&str, &Call), began: u64, outcome: &Outcome) -> Result<()> {
+        let ended = now_ns();
+        match (call, outcome) {
+            (Call::TryLock(_), Ok(_)) => self.locked = ended,
+            // On a busy machine a release can be later than the partition waits, but it comes.
+            (Call::TryLock(_), Err(Errno::EAGAIN))
+                if began < self.locked + 10 * RELEASE_NS && ended > self.locked + RELEASE_NS / 2 =>
+            {
+                return Ok(());
+            }
+            _ => {}
+        }
+        if self.allows(seat, path, call, outcome) {
+            return Ok(());
+        }
+        let right = call.run(&self.local, path, false);
+        ensure!(*outcome == right, "mount {}: {call:?} of {path} gave {outcome:?}, not {right:?}", seat.number);
+        if right == Ok(Answer::Done) {
+            let paths = std::mem::replace(&mut self.now, Oracle::look(&self.local)?);
+            self.past.push_back(Past { paths, ended, by: (seat.number, stem(path)) });
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn the_oracle_allows_old_attributes_but_no_old_bytes_and_no_false_absence() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    fs::create_dir(dir.path().join("a"))?;
+    fs::write(dir.path().join("a/f"), "old")?;
+    let (mut oracle, [a, b]) = (Oracle::new(dir.path())?, [0, 1].map(|number| Seat { number, ..Seat::default() }));
+    let [bytes, stat] = [Call::Read, Call::Stat].map(|call| call.run(dir.path(), "a/f", false));
+    oracle.judge(&a, ("a/f", &Call::Rename("a/f.1".into())), 0, &Ok(Answer::Done))?;
+    oracle.judge(&b, ("a/f", &Call::Stat), 0, &stat)?;
+    let exact = Seat { has_exact_names: true, ..b.clone() };
+    for (seat, path, call, wrong) in [
+        (&a, "a/f", Call::Stat, stat.clone()),
+        (&exact, "a/f", Call::Stat, stat.clone()),
+        (&b, "a/f", Call::Read, bytes),
+        (&b, "a/f.1", Call::Stat, Err(Errno::ENOENT)),
+        (&b, "a/f.1", Call::Stat, Ok(Answer::File { len: 0 })),
+        (&b, "a/g", Call::Mkdir, Err(Errno::EEXIST)),
+    ] {
+        ensure!(oracle.judge(seat, (path, &call), 0, &wrong).is_err(), "{call:?} of {path}: {wrong:?} passes");
+    }
+    oracle.past.iter_mut().for_each(|past| past.ended = 0);
+    ensure!(oracle.undefined_for(&b, "a/f", &Call::Stat).is_none());
+    ensure!(oracle.judge(&b, ("a/f", &Call::Stat), 0, &stat).is_err(), "a name outlives its validity");
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! Programs that run on all mounts at once, and check an invariant of their own.
+
+use super::{
+    calls::{Data, Writing, open_or_create, write},
+    choices::Race,
+    oracle::Seat,
+};
+use anyhow::{Context, Result, ensure};
+use fusefs_chaos_tests::replay::nemesis::pause;
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::ErrorKind,
+    path::PathBuf,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    time::Duration,
+};
+
+/// Jobs that wait in the queue, at most.
+const QUEUED_MAX: u64 = 200;
+/// Leaves some CPU to the others.
+const BREATH: Duration = Duration::from_millis(10);
+
+/// One race in a directory of its own.
+pub struct Contest {
+    pub race: Race,
+    dir: String,
+    /// The mount that produces.
+    leader: usize,
+    /// Bytes of each version of the replaced file.
+    len: usize,
+    /// Jobs made, versions saved or counts added.
+    made: AtomicU64,
+    claimed: Mutex<BTreeSet<String>>,
+}
+
+impl Contest {
+    pub fn new(race: Race, round: usize, leader: &Seat, len: usize) -> Result<Contest> {
+        let (dir, (made, claimed)) = (format!("races/{round}"), Default::default());
+        let contest = Contest { race, dir, leader: leader.number, len, made, claimed };
+        fs::create_dir_all(contest.path(leader, "queue"))?;
+        write(&contest.path(leader, "count"), Writing::Exclusive, b"0", true)?;
+        write(&contest.path(leader, "lock"), Writing::Exclusive, b"", true)?;
+        contest.save(leader, 0)?;
+        Ok(contest)
+    }
+
+    fn path(&self, seat: &Seat, name: &str) -> PathBuf {
+        seat.root.with_file_name(&self.dir).join(name)
+    }
+
+    /// One mount's part, until `stop`.
+    pub fn run(&self, seat: &Seat, stop: &AtomicBool) -> Result<()> {
+        let leads = seat.number == self.leader;
+        while !stop.load(SeqCst) {
+            let next = self.made.load(SeqCst) + 1;
+            match self.race {
+                Race::Queue if leads && next <= self.claimed.lock().len() as u64 + QUEUED_MAX => {
+                    File::create_new(self.path(seat, &format!("queue/{next}"))).context("making a job")?;
+                    self.made.store(next, SeqCst);
+                    continue;
+                }
+                Race::Queue if leads => {}
+                Race::Queue => self.claim_all(seat)?,
+                Race::Replace if leads => self.save(seat, next).context("saving")?,
+                Race::Replace if seat.is_old => {}
+                Race::Replace => self.load(seat).context("loading")?,
+                Race::Counter => self.count(seat).context("counting")?,
+            }
+            pause(BREATH);
+        }
+        Ok(())
+    }
+
+    fn claim_all(&self, seat: &Seat) -> Result<()> {
+        let mine = self.path(seat, &format!("of{}", seat.number));
+        for entry in fs::read_dir(self.path(seat, "queue"))?.collect::<Result<Vec<_>, _>>()? {
+            let (job, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+            let by_rename = name.ends_with(['0', '5']);
+            match if by_rename { fs::rename(&job, &mine) } else { fs::remove_file(&job) } {
+                Err(e) if e.kind() == ErrorKind::NotFound => {}
+                claim => {
+                    claim.with_context(|| format!("claiming job {name}"))?;
+                    ensure!(self.claimed.lock().insert(name.clone()), "job {name} was claimed twice");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn version(&self, id: u64) -> Vec<u8> {
+        [id.to_le_bytes().to_vec(), Data { id, len: self.len }.bytes()].concat()
+    }
+
+    fn save(&self, seat: &Seat, id: u64) -> Result<()> {
+        write(&self.path(seat, "state.new"), Writing::Exclusive, &self.version(id), false)?;
+        fs::rename(self.path(seat, "state.new"), self.path(seat, "state"))?;
+        self.made.store(id, SeqCst);
+        Ok(())
+    }
+
+    fn load(&self, seat: &Seat) -> Result<()> {
+        let least = self.made.load(SeqCst);
+        let bytes = fs::read(self.path(seat, "state"))?;
+        let id = u64::from_le_bytes(*bytes.first_chunk().context("the file is empty")?);
+        ensure!(bytes == self.version(id), "version {id} is damaged");
+        ensure!(id >= least, "version {id} after {least} was saved");
+        Ok(())
+    }
+
+    fn count(&self, seat: &Seat) -> Result<()> {
+        let (lock, path) = (open_or_create(&self.path(seat, "lock"))?, self.path(seat, "count"));
+        lock.lock()?;
+        let (text, right) = (fs::read_to_string(&path)?, self.made.fetch_add(1, SeqCst));
+        ensure!(text == right.to_string(), "the count is {text:?}, not {right}");
+        Ok(write(&path, Writing::Truncating, (right + 1).to_string().as_bytes(), seat.closes_early)?)
+    }
+
+    /// After all parts have ended. Returns how much was made.
+    pub fn finish(&self, seat: &Seat) -> Result<u64> {
+        let made = self.made.load(SeqCst);
+        match self.race {
+            Race::Queue => {
+                self.claim_all(seat)?;
+                let claimed = self.claimed.lock().len() as u64;
+                ensure!(claimed == made, "{claimed} of {made} jobs have arrived");
+            }
+            Race::Replace => self.load(seat)?,
+            Race::Counter => self.count(seat)?,
+        }
+        Ok(made)
+    }
+}

@@ -1,0 +1,129 @@
+//! One seed: rounds of idioms, each beside a race and an event.
+
+use super::{
+    choices::{Choices, Event, Race, Setup, Size, Tally, draw, pick},
+    idioms::{DIRS, Player, draw_data},
+    oracle::Oracle,
+    races::Contest,
+    world::{SOON, SwarmWorld, spills},
+};
+use anyhow::{Context, Result, anyhow};
+use fusefs_chaos_tests::{
+    replay::{Rng, nemesis::pause},
+    shell::sh,
+    stack::eventually,
+    wires::Network,
+};
+use std::{
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    thread::{self, Scope, ScopedJoinHandle},
+    time::Duration,
+};
+
+/// Rounds of a seed, at most.
+pub const ROUNDS_MAX: usize = 16;
+/// Rounds without an event, for seeds with events and for those without.
+const CALM_ROUNDS: (usize, usize) = (2, 5);
+/// Idioms of a round with a race, and of one without, at least.
+const STEPS: (usize, usize) = (30, 300);
+
+/// Runs a seed, and returns what it has exercised.
+pub fn run(network: Network, seed: u64) -> Result<Tally> {
+    let choices = draw(seed);
+    let mut world = SwarmWorld::start(network, seed, &choices).context("setting up")?;
+    let mut player = Player::new(seed, choices.clone(), Oracle::new(&world.local)?);
+    let result = all_rounds(&mut world, &mut player, &choices, &mut Rng::new(seed, 2))
+        .and_then(|()| world.end().with_context(|| format!("at the end, {}", player.history('/'))));
+    if let (Err(_), Ok(logs)) = (&result, std::env::var("FUSEFS_CHAOS_LOGS")) {
+        sh(world.stack.dir.root(), "cp", &["-rT", "log", &format!("{logs}/swarm-{seed}")])?;
+    }
+    player.tally.add(&world.tally);
+    result.map(|()| player.tally)
+}
+
+fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rng: &mut Rng) -> Result<()> {
+    let (races, sizes) = (Race::among(choices), Size::among(choices));
+    let mut plan: Vec<Option<Event>> = Event::among(choices).into_iter().map(Some).collect();
+    plan.extend(vec![None; if plan.is_empty() { CALM_ROUNDS.1 } else { CALM_ROUNDS.0 } - 1]);
+    plan.sort_by_cached_key(|_| rng.next());
+    // The first round has the machine to itself, so its idioms follow each other closely.
+    for (round, event) in [None].into_iter().chain(plan).enumerate() {
+        let (seat, size) = (rng.below(3) as usize, pick(rng, &sizes));
+        let race = (round > 0 && !races.is_empty()).then(|| races[round % races.len()]);
+        let title = format!("round {round}: {race:?} and {event:?}, around mount {seat}");
+        player.record('/', &title);
+        let len = draw_data(rng, size).len.min(300_000);
+        let contest = race.map(|race| Contest::new(race, round, &world.seats[seat], len)).transpose()?;
+        let (fault, delegated) = (event.filter(|event| event.is_fault()), world.metric("fusefs_answered_total"));
+        world.seats[seat].was_restarted |= matches!(fault, Some(Event::KillClient | Event::KillSupervisor));
+        player.oracle.is_disturbed = fault.is_some();
+        let steps = if round == 0 || contest.is_none() && event.is_none() { STEPS.1 } else { STEPS.0 };
+        let strike = |world: &mut SwarmWorld| fault.map_or(Ok(()), |fault| world.strike(fault, seat, rng));
+        one_round(world, player, contest.as_ref(), steps, strike).context(title.clone())?;
+        if let Some(contest) = contest {
+            world.tally.note(contest.race, contest.finish(&world.seats[0]).context(title.clone())?);
+        }
+        if world.has(Setup::Bursts) {
+            world.tally.note(Setup::Bursts, world.metric("fusefs_answered_total").saturating_sub(delegated));
+        }
+        world.tally.note(Setup::Spilled, spills(&world.seats[0].root.join(DIRS[2]))?.into());
+        if let Some(event) = event.filter(|event| !event.is_fault()) {
+            world.strike(event, seat, rng).with_context(|| player.history('/')).context(title)?;
+        }
+    }
+    Ok(())
+}
+
+/// A thread with descriptors of its own, like a process. Servers that the test starts would otherwise inherit its open
+/// files, and wait for the cluster when they close them.
+fn program<'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    work: impl FnOnce() -> Result<()> + Send + 'scope,
+) -> ScopedJoinHandle<'scope, Result<()>> {
+    scope.spawn(|| {
+        // SAFETY: this closes only the thread's copies, and `work` uses no descriptor that it has not opened.
+        #[allow(unsafe_code)]
+        let closed = unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_UNSHARE) };
+        nix::errno::Errno::result(closed)?;
+        work()
+    })
+}
+
+fn one_round(
+    world: &mut SwarmWorld,
+    player: &mut Player,
+    contest: Option<&Contest>,
+    steps: usize,
+    strike: impl FnOnce(&mut SwarmWorld) -> Result<()>,
+) -> Result<()> {
+    let (seats, has_struck, stop) = (&world.seats.clone(), &AtomicBool::new(false), &AtomicBool::new(false));
+    // These are counted by their traces.
+    let is_option = |setup: &Setup| ![Setup::FarMetanodes, Setup::DiskCache].contains(setup);
+    let options = [0, 1, 2].map(|number| world.setups_of(number).into_iter().filter(is_option).collect::<Vec<_>>());
+    thread::scope(|scope| {
+        let mut programs = vec![program(scope, move || {
+            let played = (0..).take_while(|step| *step < steps || !has_struck.load(SeqCst)).try_for_each(|_| {
+                options[player.step(seats)?].iter().for_each(|option| player.tally.note(*option, 1));
+                Ok(())
+            });
+            stop.store(true, SeqCst);
+            played
+        })];
+        for (contest, seat) in seats.iter().filter_map(|seat| Some((contest?, seat))) {
+            programs.push(program(scope, move || contest.run(seat, stop).context(format!("mount {}", seat.number))));
+        }
+        pause(Duration::from_millis(300));
+        let struck = strike(world);
+        pause(Duration::from_millis(300));
+        has_struck.store(true, SeqCst);
+        let have_ended = || Ok(programs.iter().all(ScopedJoinHandle::is_finished));
+        let ended = struck.and_then(|()| eventually(2 * SOON, have_ended).context("a call hangs"));
+        if let Err(error) = &ended {
+            println!("{error:#}\n{}", world.stack.status().unwrap_or_default());
+            stop.store(true, SeqCst);
+            world.stack.kill_everything();
+        }
+        let joined = programs.into_iter().try_for_each(|program| program.join().map_err(|_| anyhow!("a panic"))?);
+        ended.with_context(|| format!("the programs then ended with {joined:?}")).and(joined)
+    })
+}
