@@ -29,6 +29,7 @@ mod mount;
 mod name_servers;
 mod narrow_link;
 mod odd;
+mod outage;
 mod outside_stores;
 mod page;
 mod pauses;

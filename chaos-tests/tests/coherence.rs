@@ -2,6 +2,9 @@
 
 #![cfg(target_os = "linux")]
 
+mod closes;
+mod renames;
+
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     shell::sh,

@@ -11,7 +11,7 @@ mod idioms;
 mod oracle;
 mod races;
 mod rounds;
-mod world;
+pub mod world;
 
 use anyhow::{Context, Result, ensure};
 use choices::{Choice, Coverage, draw};

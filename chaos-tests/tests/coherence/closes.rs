@@ -1,0 +1,64 @@
+//! What ends with an open file, of which Linux tells the client only afterwards: its locks and its mappings.
+
+use super::two_mounts;
+use crate::{
+    backup::start_far,
+    swarm::calls::{Locking, WHOLE, Writing, open_or_create, try_lock, write},
+};
+use anyhow::{Result, ensure};
+use fusefs_chaos_tests::replay::now_ns;
+use fusefs_local_cluster::Shape;
+use nix::fcntl::{FcntlArg, fcntl};
+use std::fs::{self, File};
+
+#[test]
+fn stores_into_a_mapping_that_outlives_its_descriptor_are_seen_after_a_rename() -> Result<()> {
+    let (mut stack, _gate) = start_far(Shape { masters: 1, metanodes: 1 }, &[])?;
+    stack.fusefs(&["volume", "create", "home"])?;
+    (0..2).try_for_each(|_| stack.mount_supervised("home", &["--no-protect"], &[]).map(drop))?;
+    let (a, b) = (stack.at(0), stack.at(1));
+    for len in [5, 100_000, 9 << 20] {
+        let mut right = vec![b'x'; len];
+        write(&a.join("new"), Writing::Mapped, &right, false)?;
+        fs::rename(a.join("new"), a.join("out"))?;
+        ensure!(fs::read(b.join("out"))? == right, "{len} bytes have not arrived");
+        write(&b.join("out"), Writing::InPlace, b"NEW", true)?;
+        File::open(a.join("out"))?.sync_all()?;
+        right[..3].copy_from_slice(b"NEW");
+        ensure!(fs::read(b.join("out"))? == right, "{len} bytes have overwritten a later write");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_lock_is_free_when_its_last_descriptor_is_closed() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    let is_free = |file: &File, how: Option<Locking>| {
+        let mut found = WHOLE;
+        match how {
+            Some(how) => try_lock(file, how).is_ok(),
+            None => fcntl(file, FcntlArg::F_OFD_GETLK(&mut found)).is_ok() && found.l_type == libc::F_UNLCK as i16,
+        }
+    };
+    let (flock, open_file) = (Locking::Flock, Locking::OpenFile);
+    for (kind, (held, asked)) in
+        [(flock, Some(flock)), (open_file, Some(open_file)), (open_file, None)].into_iter().enumerate()
+    {
+        for round in 0..60 {
+            let name = format!("{kind}.{round}");
+            let (first, second) = (open_or_create(&a.join(&name))?, open_or_create(&[&a, &b][round % 2].join(&name))?);
+            try_lock(&first, held)?;
+            drop(first.try_clone()?);
+            ensure!(round > 0 || !is_free(&second, asked), "{held:?} has ended with a duplicate");
+            let closed = now_ns();
+            drop(first);
+            // The partition waits 0.5 s for the release, which a stalled machine can exceed.
+            let is_right = is_free(&second, asked)
+                || now_ns() - closed >= 500_000_000 && {
+                    fusefs_chaos_tests::stack::eventually(super::SOON, || Ok(is_free(&second, asked))).is_ok()
+                };
+            ensure!(is_right, "{held:?} is still held for {asked:?} in round {round}");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! Names that another mount has moved or replaced.
+
+use super::{SOON, two_mounts};
+use crate::swarm::world::spills;
+use anyhow::{Context, Result, ensure};
+use fusefs_chaos_tests::{
+    distance::{Distance, FAR_GROUP},
+    replay::nemesis::pause,
+    stack::{Stack, eventually},
+    wires::Network,
+};
+use fusefs_local_cluster::Shape;
+use nix::{
+    errno::Errno,
+    sys::signal::{Signal, kill},
+    unistd::{Pid, truncate},
+};
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::Write,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    thread,
+    time::Duration,
+};
+
+/// A cluster in which no file is in the partition of its name, and a mount.
+fn spilling() -> Result<(Stack, PathBuf)> {
+    let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_PLANT", "files-apart")])?;
+    stack.fusefs(&["volume", "create", "home", "--partitions", "2"])?;
+    let a = mount(&mut stack)?;
+    eventually(SOON, || spills(&a))?;
+    Ok((stack, a))
+}
+
+fn mount(stack: &mut Stack) -> Result<PathBuf> {
+    let client = stack.mount_supervised("home", &["--no-protect"], &[])?;
+    Ok(stack.at(client).to_owned())
+}
+
+fn signal(pid: Option<u32>, signal: Signal) -> Result<()> {
+    Ok(kill(Pid::from_raw(pid.context("no such process")? as i32), signal)?)
+}
+
+/// B reads a file, A renames it, `between` gets the new name on B, and B writes to the old name.
+fn ensure_kept(a: &Path, b: &Path, name: &str, between: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let kept = format!("{name}.kept");
+    fs::write(a.join(name), "old")?;
+    fs::read(b.join(name))?;
+    fs::rename(a.join(name), a.join(&kept))?;
+    between(&b.join(&kept))?;
+    fs::write(b.join(name), "new")?;
+    ensure!(fs::read(a.join(&kept))? == b"old", "{kept} is overwritten");
+    ensure!(fs::read(a.join(name))? == b"new");
+    Ok(())
+}
+
+#[test]
+fn a_write_does_not_reach_a_spilled_file_that_was_renamed_away() -> Result<()> {
+    let (mut stack, a) = spilling()?;
+    let b = mount(&mut stack)?;
+    (0..5).try_for_each(|n| ensure_kept(&a, &b, &format!("report{n}"), |_| Ok(())))
+}
+
+#[test]
+fn a_write_does_not_reach_a_renamed_file_whose_new_name_was_seen() -> Result<()> {
+    let (mut stack, a, b) = two_mounts()?;
+    let alone = stack.mount("home", &[])?;
+    for (n, b) in [&b, stack.at(alone)].into_iter().enumerate() {
+        ensure_kept(&a, b, &format!("found{n}"), |kept| Ok(fs::read(kept).map(drop)?))?;
+        ensure_kept(&a, b, &format!("listed{n}"), |_| Ok(fs::read_dir(b)?.try_for_each(|entry| entry.map(drop))?))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_write_does_not_reach_a_renamed_file_after_a_client_restart() -> Result<()> {
+    let (stack, a, b) = two_mounts()?;
+    let client = stack.clients[1].serving()?.client;
+    ensure_kept(&a, &b, "report", |_| signal(client, Signal::SIGKILL))
+}
+
+#[test]
+fn a_truncation_does_not_reach_a_renamed_file() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    ensure_kept(&a, &b, "log", |_| {
+        ensure!(truncate(&b.join("log"), 0) == Err(Errno::ENOENT));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_file_that_is_replaced_before_a_long_listing_is_found() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    (0..1200).try_for_each(|n| symlink("x", a.join(n.to_string())))?;
+    // The order of a listing differs from name to name.
+    for name in (0..8).map(|n| format!("f{n}")) {
+        fs::write(a.join(&name), "old")?;
+        fs::metadata(b.join(&name))?;
+        fs::rename(a.join(&name), a.join(format!("{name}.1")))?;
+        fs::write(a.join(&name), "new")?;
+        fs::read_dir(&b)?.try_for_each(|entry| entry?.metadata().map(drop))?;
+        ensure!(!b.join("absent").try_exists()? && !b.join("absent").try_exists()?);
+        ensure!(fs::read(b.join(&name)).context(name)? == b"new");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_directory_that_another_mount_has_moved_can_be_moved() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    ["new", "work", "done"].iter().try_for_each(|dir| fs::create_dir(a.join(dir)))?;
+    for to in ["done/x", "new/again"] {
+        fs::create_dir(a.join("new/j"))?;
+        fs::write(a.join("new/j/input"), to)?;
+        fs::rename(b.join("new/j"), b.join("work/j"))?;
+        fs::rename(a.join("work/j"), a.join(to)).context(to)?;
+        ensure!(fs::read_to_string(b.join(to).join("input"))? == to);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_distant_mount_finds_a_spilled_file_that_is_replaced_all_the_time() -> Result<()> {
+    let network = Network::enter()?.context("a network of its own needs root")?;
+    let (mut stack, a) = spilling()?;
+    let distance = Distance::to(network, &stack.dir.metanode_addrs(), Duration::from_millis(200))?;
+    stack.mount_group = Some(FAR_GROUP);
+    let far = mount(&mut stack)?.join("f");
+    fs::write(a.join("f"), "whole")?;
+    let reader = thread::spawn(move || {
+        (0..3).try_for_each(|_| {
+            ensure!(fs::metadata(&far).context("stat")?.len() == 5 && fs::read(&far).context("read")? == b"whole");
+            Ok(())
+        })
+    });
+    while !reader.is_finished() {
+        fs::write(a.join("new"), "whole")?;
+        fs::rename(a.join("new"), a.join("f"))?;
+        pause(Duration::from_millis(30));
+    }
+    ensure!(distance.delayed() > 0, "the mount was not far away");
+    reader.join().ok().context("a panic")?
+}
+
+#[test]
+fn a_spilled_file_is_created_once_although_its_client_is_killed() -> Result<()> {
+    let (mut stack, a) = spilling()?;
+    let b = mount(&mut stack)?;
+    let dirs: Vec<String> = (0..8).map(|n| format!("d{n}")).collect();
+    dirs.iter().try_for_each(|dir| fs::create_dir(a.join(dir)))?;
+    let mut seen = BTreeSet::new();
+    let mut remove_all = || {
+        for dir in &dirs {
+            for entry in fs::read_dir(b.join(dir))? {
+                let path = entry?.path();
+                fs::remove_file(&path)?;
+                ensure!(seen.insert(path.clone()), "{} was created twice", path.display());
+            }
+        }
+        Ok(())
+    };
+    for round in 0..6 {
+        let processes = stack.clients[0].serving()?;
+        let make = |dir: &String| {
+            let (dir, name) = (a.join(dir), move |n| format!("{round}.{n}"));
+            thread::spawn(move || (0..30).try_for_each(|n| File::create_new(dir.join(name(n)))?.write_all(b"x")))
+        };
+        let makers: Vec<_> = dirs.iter().map(make).collect();
+        pause(Duration::from_millis(30));
+        signal(processes.supervisor, Signal::SIGSTOP)?;
+        signal(processes.client, Signal::SIGKILL)?;
+        (0..3).try_for_each(|_| remove_all().map(|()| pause(Duration::from_millis(500))))?;
+        signal(processes.supervisor, Signal::SIGCONT)?;
+        makers.into_iter().try_for_each(|maker| anyhow::Ok(maker.join().ok().context("a panic")??))?;
+        remove_all()?;
+    }
+    ensure!(seen.len() == 6 * 8 * 30, "{} files have arrived", seen.len());
+    Ok(())
+}
