@@ -4,7 +4,7 @@
 mod common;
 
 use async_trait::async_trait;
-use common::{helpers, in_namespace};
+use common::{helpers, in_namespace, until};
 use fusefs_csi_driver::{
     CsiResult, Fault,
     node::{
@@ -385,8 +385,14 @@ async fn inner_silent() {
     assert!(stats.abnormal.is_some());
     b.unpublish("a").await.unwrap();
     assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", begun.elapsed());
-    drop(device); // and now it is dead
-    b.node.publish(&b.pod("b")).await.unwrap();
+    drop(device);
+    // Now it is dead, but it counts as silent until the last helper that was killed there has ended.
+    until("a dead mount is replaced", async || match b.node.publish(&b.pod("b")).await {
+        Ok(()) => Some(()),
+        Err(fault) if fault.code == Code::Unavailable => None,
+        Err(fault) => panic!("{fault:?}"),
+    })
+    .await;
     b.unpublish("b").await.unwrap();
     b.unstage().await.unwrap();
     b.assert_clean();

@@ -182,13 +182,7 @@ impl Bench {
         Mounts::read().unwrap().top(&self.stage().staging).unwrap().device.clone()
     }
     async fn until(&self, what: &str, mut done: impl AsyncFnMut() -> bool) {
-        let mut every = tokio::time::interval(Duration::from_millis(100));
-        let waiting = async {
-            while !done().await {
-                every.tick().await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("{what}"));
+        common::until(what, async || done().await.then_some(())).await;
     }
 }
 
@@ -284,8 +278,8 @@ async fn inner() {
     })
     .await;
     assert!(fs::read(pod.target.join("file")).is_err());
-    b.until("recovery", async || node.reconcile().await.unwrap().failed == 0).await;
-    assert_ne!(b.device(), device);
+    // A pass whose look comes late leaves the mount alone, and does not fail.
+    b.until("recovery", async || node.reconcile().await.unwrap().failed == 0 && b.device() != device).await;
     assert_eq!(fs::read(pod.target.join("file")).unwrap(), b"data");
     assert!(fs::write(read_only.target.join("x"), b"").is_err());
     for path in [&stage.staging, &pod.target, &read_only.target] {

@@ -4,7 +4,7 @@
 mod common;
 
 use async_trait::async_trait;
-use common::{helpers, in_namespace};
+use common::{helpers, in_namespace, until};
 use fusefs_csi_driver::{
     CsiResult,
     node::{NodeEngine, NodeService, NodeSettings, engine::LogEvents, helper, plan},
@@ -121,6 +121,12 @@ impl Bench {
         assert!(begin.elapsed() < AT_ONCE, "{path}: {:?}", begin.elapsed());
         reply
     }
+
+    /// On a busy machine the helper may come too late for a mount that is well.
+    async fn healthy_stats(&self, volume: &str, path: &str) -> NodeGetVolumeStatsResponse {
+        let is_well = |reply: &NodeGetVolumeStatsResponse| !reply.volume_condition.as_ref().unwrap().abnormal;
+        until("a healthy volume", async || Some(self.stats(volume, path).await).filter(is_well)).await
+    }
 }
 
 #[tokio::test]
@@ -133,8 +139,7 @@ async fn inner_hung() {
     let b = Bench { root, service: NodeService::new(node) };
     b.mount("vol-1").await;
     b.mount("vol-2").await;
-    let healthy = b.stats("vol-1", "pod-of-vol-1").await;
-    assert!(!healthy.volume_condition.unwrap().abnormal);
+    let healthy = b.healthy_stats("vol-1", "pod-of-vol-1").await;
 
     // The same volume again, served by nothing, as its pod sees it.
     let (staging, pod) = (b.path("vol-1"), b.path("pod-of-vol-1"));
@@ -143,11 +148,10 @@ async fn inner_hung() {
     mount(Some(&staging), &pod, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
     for path in ["pod-of-vol-1", "vol-1", "pod-of-vol-1"] {
         // Another volume is asked for at the same time.
-        let (hung, other) = tokio::join!(b.stats("vol-1", path), b.stats("vol-2", "pod-of-vol-2"));
+        let (hung, _) = tokio::join!(b.stats("vol-1", path), b.healthy_stats("vol-2", "pod-of-vol-2"));
         let condition = hung.volume_condition.unwrap();
         assert!(condition.abnormal && condition.message.contains("does not answer in time"), "{condition:?}");
         assert_eq!(hung.usage, healthy.usage, "the last known numbers");
-        assert!(!other.volume_condition.unwrap().abnormal);
     }
     drop(device);
     let condition = b.stats("vol-1", "pod-of-vol-1").await.volume_condition.unwrap();
