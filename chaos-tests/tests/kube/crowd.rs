@@ -19,8 +19,6 @@ use std::{
 const STEP: &str = "crowd";
 /// Claims at once, unless the environment says another number.
 const CLAIMS: u64 = 40;
-/// Longest operation of the applications that were there before.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Pods wait when no other one has got a node or has started for so long.
 const QUIET: Duration = Duration::from_secs(120);
 /// The same when the scheduler says that their nodes are full.
@@ -51,7 +49,7 @@ pub fn more<'a>(run: &mut Run<'a>, apps: &[&App<'a>]) -> Result<()> {
 
 fn at_once<'a>(run: &mut Run<'a>, apps: &[&App<'a>], claims: u64) -> Result<()> {
     let fault = format!("{claims} claims at once");
-    run.fault_within(&fault, PAUSE_MAX, apps, |r| r.tidy(STEP, |r| crowd(r.cluster, claims)))
+    run.fault_within(&fault, PATIENCE, apps, |r| r.tidy(STEP, |r| crowd(r.cluster, claims)))
 }
 
 /// A claim, and a pod that is Running only after it has written to the volume and read from it.

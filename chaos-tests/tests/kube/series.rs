@@ -8,17 +8,20 @@ use fusefs_chaos_tests::kube::{
     deploy::ask_masters,
 };
 use serde_json::Value;
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 const KILLS: usize = 10;
-/// Kubelet's shortest back-off.
-const BACKOFF: Duration = Duration::from_secs(10);
+/// Kubelet restarts a container once without a back-off, so a pod is replaced at its second kill. On a busy machine the
+/// shortest back-off may end before the controller acts.
+const KILLS_OF_A_POD_MAX: usize = 3;
 /// Loops of the application between two kills.
 const LOOPS_BETWEEN: u64 = 6;
 
 /// On the node of the second application.
 pub fn run<'a>(run: &mut Run<'a>, a: &App<'a>, b: &App<'a>) -> Result<()> {
-    run.fault_within(&format!("{KILLS} kills of a fuse pod's container in a row"), BACKOFF, &[a, b], |r| kills(r, a, b))
+    run.fault_within(&format!("{KILLS} kills of a fuse pod's container in a row"), PATIENCE, &[a, b], |r| {
+        kills(r, a, b)
+    })
 }
 
 fn kills(r: &Run<'_>, a: &App<'_>, b: &App<'_>) -> Result<String> {
@@ -35,7 +38,7 @@ fn kills(r: &Run<'_>, a: &App<'_>, b: &App<'_>) -> Result<String> {
         let all = r.cluster.list("pods", Some(FUSE), &format!("fusefs.io/node={}", b.node))?;
         pods.extend(all.iter().map(|pod| text(&pod["metadata"]["uid"])));
     }
-    ensure!(pods.len() > 1, "the controller replaced no fuse pod");
+    ensure!(pods.len() * KILLS_OF_A_POD_MAX >= KILLS, "kills waited for kubelet's back-off: only {} pods", pods.len());
     let recalled = recalls(r.cluster)?.saturating_sub(recalls_before);
     ensure!(recalled > 0, "no delegation was recalled");
     Ok(format!(

@@ -185,7 +185,8 @@ impl<'a> Run<'a> {
         self.fault_within(fault, Duration::MAX, apps, act)
     }
 
-    /// The same, and no operation of the applications may take longer than `most`.
+    /// The same, and no operation of the applications may take longer than `most`. That guards against a hang: the time
+    /// itself depends on the machine, and is a figure of the table.
     pub fn fault_within(
         &mut self,
         fault: &str,
