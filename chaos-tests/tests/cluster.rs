@@ -38,6 +38,7 @@ mod quotas;
 mod recover;
 mod rotation;
 mod s3double;
+mod small_disk;
 mod small_files;
 mod soak;
 mod strangers;

@@ -293,6 +293,12 @@ impl MountArgs {
     pub fn credential_file(&self) -> Option<&Path> {
         self.mount_token_file.as_deref().or(self.cluster.token_file.as_deref())
     }
+
+    /// Size of a new journal. That of a read-only mount only names its session for a restarted client.
+    pub fn journal_bytes(&self) -> u64 {
+        let mib = if self.options.read_only { 1 } else { self.supervision.journal_mib };
+        mib << 20
+    }
 }
 
 /// The crash-proof mount. `fusefs mount` runs three processes: itself (the supervisor), a keeper of a few MiB, and the
@@ -314,7 +320,7 @@ pub struct SupervisionArgs {
     pub state_dir: Option<PathBuf>,
     /// Journal size.
     ///
-    /// Allocated at the first mount. When it is full, writers wait for the object store.
+    /// Allocated at the first mount. When it is full, writers wait for the object store. A read-only mount takes 1 MiB.
     #[arg(long, default_value_t = 256, value_name = "MIB", value_parser = quantity::mib::<1, 65536>)]
     pub journal_mib: u64,
     /// Retention of parked journals; 0 = forever.

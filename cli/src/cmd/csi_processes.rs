@@ -140,7 +140,7 @@ impl MountMaker for Maker {
         let settings = mount::kernel_settings(&a.volume, &a.mountpoint, &a.options);
         let spec = serde_json::to_vec(&a).map_err(|e| Fault::invalid(e.to_string()))?;
         let slots = a.supervision.recovery == RecoveryArg::Slots;
-        Ok(MountOrder { settings, spec, journal_bytes: a.supervision.journal_mib << 20, slots })
+        Ok(MountOrder { settings, spec, journal_bytes: a.journal_bytes(), slots })
     }
 
     async fn credential(&self, spec: &MountSpec) -> CsiResult<Vec<u8>> {

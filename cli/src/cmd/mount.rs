@@ -217,7 +217,7 @@ pub fn plan(a: &MountArgs, common: Vec<OsString>) -> Result<fusefs_mount_host::s
     Ok(MountPlan {
         mount: kernel_settings(&a.volume, &a.mountpoint, &a.options),
         state_dir: a.supervision.state_dir.clone(),
-        journal_bytes: a.supervision.journal_mib << 20,
+        journal_bytes: a.journal_bytes(),
         keep_parked: a.supervision.keep_parked,
         protect: !a.supervision.no_protect,
         slots: a.supervision.recovery == crate::args::RecoveryArg::Slots,

@@ -113,7 +113,7 @@ fn state(dir: &Path) -> Finding {
 }
 
 fn room(dir: String, free: u64, inodes: Option<u64>) -> Finding {
-    let journal = MountArgs::default().supervision.journal_mib << 20;
+    let journal = MountArgs::default().journal_bytes();
     if inodes.is_some_and(|inodes| inodes < INODES_MIN) {
         return Finding::fail(STATE, dir, "its disk has no free inodes", "remove files that are not needed there");
     }

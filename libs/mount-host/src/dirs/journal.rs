@@ -6,7 +6,7 @@ use crate::{
     items::names,
     keeper::{KeptItem, Store},
 };
-use fusefs_data_path::journal::{FILE_BYTES_MIN, FILES, JournalError, create_files, inspect, park};
+use fusefs_data_path::journal::{FILE_BYTES_MIN, FILES, JournalError, create_files, holder, inspect, park};
 use std::{
     fs::{File, OpenOptions},
     io,
@@ -23,7 +23,7 @@ pub fn path(state: &Path, n: usize) -> PathBuf {
 }
 
 /// Opens the files of a journal of `bytes`, or makes and preallocates them (0600), and puts them into the store. An
-/// existing journal keeps its size.
+/// existing journal keeps its size, unless it is the empty one of a read-only mount.
 pub(crate) fn open(state: &Path, bytes: u64, store: &mut Store) -> Result<(), SuperviseError> {
     let fail = |e| SuperviseError::File(format!("journal in {}", state.display()), e);
     for (n, file) in files(state, bytes).map_err(fail)?.into_iter().enumerate() {
@@ -45,16 +45,35 @@ fn existing(state: &Path, options: &OpenOptions) -> io::Result<Vec<File>> {
 fn files(state: &Path, bytes: u64) -> io::Result<Vec<File>> {
     let existing = existing(state, OpenOptions::new().read(true).write(true))?;
     let sizes = existing.iter().map(|f| f.metadata().map(|m| m.len())).collect::<io::Result<Vec<_>>>()?;
+    let file_bytes = (bytes / FILES as u64).max(FILE_BYTES_MIN);
     if existing.len() == FILES && sizes.iter().all(|s| *s == sizes[0] && *s >= FILE_BYTES_MIN) {
+        // A read-only mount that was killed leaves the smallest journal, which would slow a writer down.
+        let is_outgrown = sizes[0] == FILE_BYTES_MIN && file_bytes > FILE_BYTES_MIN;
+        if is_outgrown && holder(&existing[0])?.is_none() && is_empty(state) {
+            return replace(state, file_bytes);
+        }
         return Ok(existing);
     }
     if existing.first().map_or(Ok(true), never_used)? {
         // None yet, or a process ended while it made them.
-        remove(state);
-        return create_files(state, FILES, (bytes / FILES as u64).max(FILE_BYTES_MIN));
+        return replace(state, file_bytes);
     }
     let text = format!("files are missing or cut; put the rest aside or see: fusefs journal list {}", state.display());
     Err(io::Error::other(text))
+}
+
+/// Makes new files. After a failure none stays, or they would keep the disk full.
+fn replace(state: &Path, file_bytes: u64) -> io::Result<Vec<File>> {
+    remove(state);
+    create_files(state, FILES, file_bytes).map_err(|e| {
+        remove(state);
+        if !matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+            return e;
+        }
+        let mib = (file_bytes * FILES as u64) >> 20;
+        let remedy = "free disk space, or mount with a smaller --journal-mib or another --state-dir";
+        io::Error::new(e.kind(), format!("{e}: it needs {mib} MiB; {remedy}"))
+    })
 }
 
 fn never_used(first: &File) -> io::Result<bool> {
@@ -111,6 +130,14 @@ mod tests {
         assert!(files(state.path(), 0).is_err());
         assert!(first.is_symlink(), "it was removed");
         assert!(put_aside(state.path()).is_err());
+    }
+
+    #[test]
+    fn a_writer_does_not_inherit_the_journal_size_of_a_read_only_mount() {
+        let state = tempfile::tempdir().unwrap();
+        let mib =
+            |asked: u64| (files(state.path(), asked << 20).unwrap()[0].metadata().unwrap().len() * FILES as u64) >> 20;
+        assert_eq!([1, 4, 8, 1].map(mib), [1, 4, 4, 4]);
     }
 
     #[test]
