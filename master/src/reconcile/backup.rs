@@ -92,7 +92,7 @@ impl Leading<'_> {
             let mut of_volumes: Vec<_> = ready.filter_map(|v| self.volume_job(s, v, &mut memory, now)).collect();
             of_volumes.sort_unstable();
             let mut due: Vec<BackupJob> = of_volumes.into_iter().map(|(_, job)| job).collect();
-            s.families().for_each(|family| self.family_jobs(family, &mut memory, now, &mut due));
+            s.families().for_each(|family| self.family_jobs(s.level(), family, &mut memory, now, &mut due));
             let wanted: BTreeSet<BackupJob> = due.iter().copied().collect();
             let is_behind =
                 |volume: &VolumeId| memory.backup.paces.get(volume).is_some_and(|pace| pace.unsaved.is_some());
@@ -138,7 +138,7 @@ impl Leading<'_> {
         }
     }
 
-    fn family_jobs(&self, family: &Family, memory: &mut Memory, now: u64, due: &mut Vec<BackupJob>) {
+    fn family_jobs(&self, level: u32, family: &Family, memory: &mut Memory, now: u64, due: &mut Vec<BackupJob>) {
         if !family.is_published() {
             due.push(BackupJob::Publish(family.id));
         }
@@ -147,7 +147,7 @@ impl Leading<'_> {
         }
         let clock_ms = memory.backup.clock_ms(family, now);
         let is_late = family.is_aging() && clock_ms.saturating_sub(family.clock_ms) >= CLOCK_EVERY_MS;
-        if is_late || family.has_expired(self.settings.backup(), clock_ms) {
+        if is_late || family.has_expired_at_level(level, self.settings.backup(), clock_ms) {
             due.push(BackupJob::Age(family.id));
         }
         let reaped = family.branches.iter().filter(|(_, branch)| family.to_reap(branch).is_some());

@@ -107,7 +107,7 @@ impl ClusterState {
             branch.points.insert(c.point, point);
             branch.open = None;
         }
-        family.age(c.time.default, c.time.clock_ms);
+        family.age(self.level, c.time.default, c.time.clock_ms);
         family.changed();
         clones.into_iter().for_each(|clone| self.shape_like_seed(clone));
         Ok(())
@@ -123,7 +123,7 @@ impl ClusterState {
 
     fn age(&mut self, id: FamilyId, time: FamilyTime) {
         if let Some(family) = self.backups.families.get_mut(&id)
-            && family.age(time.default, time.clock_ms)
+            && family.age(self.level, time.default, time.clock_ms)
         {
             family.changed();
         }

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 /// Most images that the points of a family may have together. It bounds a catalog to about 40 MB.
 pub const IMAGES_MAX: usize = 1 << 18;
-/// Most backups that retention keeps of one volume, with those that are being dropped.
+/// Most backups that retention keeps of one volume in a crowded family, with those that are being dropped.
 const BACKUPS_MAX: usize = 10;
 
 impl Family {

@@ -1,34 +1,95 @@
-//! Which backups expire.
+//! Which backups expire (`docs/internals/backup.md`).
 
 use super::{Branch, Family};
+use crate::level;
 use fusefs_types::backup::BackupSchedule;
 use std::collections::BTreeSet;
 
-/// The newest backups that stay within the retention,
+/// The newest backups, which are not thinned.
 const RECENT: usize = 3;
-/// besides the first one of each such part of it.
+/// The longest step between backups is at most this part of the retention.
 const PARTS: u64 = 4;
+/// Of each shorter step, the backups of so many multiples stay. With three, no step is longer than its age.
+const MULTIPLES: u64 = 3;
+/// Points and images from which on a family is crowded. Its catalog then has about 5 MB.
+const CROWDED: usize = 1 << 15;
 
-/// Numbers of the backups of a branch that have expired at `now_ms`. The newest never does while backup is on.
-fn expired(branch: &Branch, default: BackupSchedule, now_ms: u64) -> Vec<u64> {
-    let BackupSchedule { every_ms, keep_ms } = branch.schedule(default);
-    let backups: Vec<(u64, u64)> = branch.kept().filter(|(_, p)| p.is_backup).map(|(n, p)| (n, p.made_ms)).collect();
-    let (mut parts, mut expired) = (BTreeSet::new(), Vec::new());
-    for (at, (number, made_ms)) in backups.iter().enumerate() {
-        let later = backups.len() - at - 1;
+/// How the backups of a family are chosen.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RetentionRule {
+    /// Below [`level::RETENTION`]. Logs of those levels must replay to the same state, so this rule never changes.
+    Quarters,
+    /// Steps that double with age.
+    Graded,
+    /// For a crowded family: one long step, so that a volume has no more backups than [`Family::has_room`] allows for.
+    Coarse,
+}
+
+/// Whether each of the backups made at these times stays under [`RetentionRule::Quarters`].
+fn kept_by_quarters(made: &[u64], keep_ms: u64, now_ms: u64) -> Vec<bool> {
+    let mut parts = BTreeSet::new();
+    let stays = |(at, made_ms): (usize, &u64)| {
+        let later = made.len() - at - 1;
         let is_young = now_ms.saturating_sub(*made_ms) <= keep_ms;
         let is_first = is_young && parts.insert(made_ms / (keep_ms / PARTS).max(1));
-        if every_ms == 0 || !(later == 0 || is_first || (is_young && later < RECENT)) {
-            expired.push(*number);
+        later == 0 || is_first || (is_young && later < RECENT)
+    };
+    made.iter().enumerate().map(stays).collect()
+}
+
+/// The same under the other rules. A backup covers the time until the next one, and stays if that has a multiple of a
+/// step. Steps are powers of two, so what a longer step will need is among what a shorter one keeps.
+fn kept_by_steps(made: &[u64], keep_ms: u64, now_ms: u64, rule: RetentionRule) -> Vec<bool> {
+    let longest = (keep_ms / PARTS).max(1).ilog2();
+    let oldest = made.iter().skip(1).take_while(|next_ms| now_ms.saturating_sub(**next_ms) > keep_ms).count();
+    // Thinning counts from the newest backup, so that it costs an idle volume no catalogs.
+    let newest_ms = made.last().copied().unwrap_or(0);
+    let covers_step = |from_ms: u64, to_ms: u64| {
+        let last = |log: u32| to_ms.checked_sub(1).map(|ms| (ms >> log) << log).filter(|ms| *ms >= from_ms);
+        let is_near = |log: u32| last(log).is_some_and(|ms| (newest_ms.saturating_sub(ms) >> log) < MULTIPLES);
+        if rule == RetentionRule::Coarse {
+            return last(longest + 1).is_some();
         }
-    }
-    expired
+        last(longest).is_some() || (0..longest).any(is_near)
+    };
+    let stays = |at: usize| at == oldest || at + RECENT >= made.len() || covers_step(made[at], made[at + 1]);
+    (0..made.len()).map(|at| at >= oldest && stays(at)).collect()
+}
+
+/// Numbers of the backups of a branch that have expired at `now_ms`. The newest never does while backup is on.
+fn expired(branch: &Branch, rule: RetentionRule, default: BackupSchedule, now_ms: u64) -> Vec<u64> {
+    let BackupSchedule { every_ms, keep_ms } = branch.schedule(default);
+    let backups = branch.kept().filter(|(_, point)| point.is_backup);
+    let (numbers, made): (Vec<u64>, Vec<u64>) = backups.map(|(number, point)| (number, point.made_ms)).unzip();
+    let kept = match rule {
+        _ if every_ms == 0 => return numbers,
+        RetentionRule::Quarters => kept_by_quarters(&made, keep_ms, now_ms),
+        RetentionRule::Graded | RetentionRule::Coarse => kept_by_steps(&made, keep_ms, now_ms, rule),
+    };
+    numbers.into_iter().zip(kept).filter(|(_, stays)| !stays).map(|(number, _)| number).collect()
 }
 
 impl Family {
-    /// Whether a backup has expired at this time of the family's clock.
+    fn retention_rule(&self, level: u32) -> RetentionRule {
+        let points = self.branches.values().flat_map(Branch::kept);
+        if level < level::RETENTION {
+            RetentionRule::Quarters
+        } else if points.map(|(_, point)| 1 + point.images.len()).sum::<usize>() < CROWDED {
+            RetentionRule::Graded
+        } else {
+            RetentionRule::Coarse
+        }
+    }
+
+    /// [`Family::has_expired_at_level`] for the newest level.
     pub fn has_expired(&self, default: BackupSchedule, now_ms: u64) -> bool {
-        self.branches.values().any(|branch| branch.is_ready() && !expired(branch, default, now_ms).is_empty())
+        self.has_expired_at_level(level::LEVEL, default, now_ms)
+    }
+
+    /// Whether a backup has expired at this level of the masters' log, and this time of the family's clock.
+    pub fn has_expired_at_level(&self, level: u32, default: BackupSchedule, now_ms: u64) -> bool {
+        let rule = self.retention_rule(level);
+        self.branches.values().any(|branch| branch.is_ready() && !expired(branch, rule, default, now_ms).is_empty())
     }
 
     /// Whether a backup will expire although no other is made.
@@ -37,11 +98,11 @@ impl Family {
     }
 
     /// Advances the clock. True: backups have expired, and the caller must call [`Family::changed`].
-    pub(crate) fn age(&mut self, default: BackupSchedule, now_ms: u64) -> bool {
+    pub(crate) fn age(&mut self, level: u32, default: BackupSchedule, now_ms: u64) -> bool {
         self.clock_ms = self.clock_ms.max(now_ms);
-        let mut any = false;
+        let (rule, mut any) = (self.retention_rule(level), false);
         for branch in self.branches.values_mut().filter(|branch| branch.is_ready()) {
-            for number in expired(branch, default, self.clock_ms) {
+            for number in expired(branch, rule, default, self.clock_ms) {
                 branch.points.entry(number).and_modify(|point| point.is_backup = false);
                 any = true;
             }

@@ -1,6 +1,7 @@
 //! Random histories of a family: snapshots, clones, deletions in any order, expiry, and restores from the catalog.
 //! The oracle knows the objects of each point by name, and nothing about stamps.
 
+mod retention;
 mod rules;
 mod world;
 
