@@ -17,6 +17,7 @@ use crate::{
     task::Task,
     tell,
     transport::Transport,
+    uplink::Uplink,
     waits::Waits,
 };
 use fusefs_proto::{convert::master as master_convert, master::v1 as pb};
@@ -177,6 +178,7 @@ impl MetaClient {
             master,
             cache: Cache::default(),
             lease,
+            uplink: Uplink::new(),
             waits: Waits::new(problems.clone()),
             problems,
             generations: watch::Sender::new(0),

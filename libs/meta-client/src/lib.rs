@@ -27,6 +27,7 @@ mod strict;
 mod task;
 mod tell;
 mod transport;
+mod uplink;
 mod waits;
 
 pub use client::{Components, MetaClient, RECOUNT_EVERY};

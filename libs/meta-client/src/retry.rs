@@ -5,6 +5,7 @@ use crate::{
     edges::patient,
     state::SessionState,
     transport::CallError,
+    uplink::{UNPACED_BYTES, UplinkTurn},
     waits::{WAITS, Why},
 };
 use fusefs_deadline::Deadline;
@@ -121,6 +122,7 @@ impl SessionState {
         let (mut attempt, mut backoff, mut looked) = (0usize, Backoff::new(4, 250), false);
         let mut waiting = None;
         loop {
+            let turn = self.uplink_turn(route, &ask, deadline).await?;
             if self.lease.ended() {
                 return Err(FsError::Stale);
             }
@@ -133,7 +135,10 @@ impl SessionState {
                 Some(partition) => {
                     let Some(way) = self.way(partition, attempt) else { return Err(FsError::Io) };
                     match self.attempt(partition, &way, &ask, routes.map.generation, end()).await {
-                        Ok(result) => return result,
+                        Ok(result) => {
+                            end_turn(turn, true);
+                            return result;
+                        }
                         Err(next) => next,
                     }
                 }
@@ -141,6 +146,7 @@ impl SessionState {
                 None if looked => return Err(FsError::Stale),
                 None => Next::Refresh,
             };
+            end_turn(turn, false);
             attempt += 1;
             if deadline.is_over() {
                 return Err(FsError::Unavailable);
@@ -170,6 +176,19 @@ impl SessionState {
                 }
             }
         }
+    }
+
+    /// Waits until the link has room for the file data of an operation. None: it needs no turn.
+    async fn uplink_turn(&self, route: Route, ask: &Ask<'_>, deadline: &Deadline) -> FsResult<Option<UplinkTurn<'_>>> {
+        let bytes = if let Ask::Write(.., write) = ask { write.inline_bytes() } else { 0 };
+        if bytes <= UNPACED_BYTES {
+            return Ok(None);
+        }
+        let partition = match route {
+            Route::Key(key) => self.cache.routes().owner(key).map_or(PartitionId(0), |p| p.id),
+            Route::Partition(id) => id,
+        };
+        deadline.wait(self.uplink.turn(partition, bytes)).await.map(Some).ok_or(FsError::Unavailable)
     }
 
     /// A question to one partition.
@@ -367,6 +386,12 @@ impl SessionState {
                 Ok(Err(error))
             }
         }
+    }
+}
+
+fn end_turn(turn: Option<UplinkTurn<'_>>, is_answered: bool) {
+    if let Some(turn) = turn {
+        turn.end(is_answered);
     }
 }
 

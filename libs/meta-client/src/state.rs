@@ -2,7 +2,7 @@
 
 use crate::{
     acks::Acks, backoff::ATTEMPT, counters::RpcCounters, edges::Edges, lease::Lease, master::MasterClient,
-    routes::Cache, sender::SenderIdentity, transport::Transport, waits::Waits,
+    routes::Cache, sender::SenderIdentity, transport::Transport, uplink::Uplink, waits::Waits,
 };
 use fusefs_types::{
     Rng,
@@ -33,6 +33,8 @@ pub(crate) struct SessionState {
     pub lease: Lease,
     /// Which metanodes can be reached from here.
     pub edges: Arc<Edges>,
+    /// Turns of mutations that carry file data.
+    pub uplink: Uplink,
     /// Operations that wait for long.
     pub waits: Waits,
     /// What the mount waits for, and which servers it cannot reach. The masters hear of it with each renewal of the

@@ -16,6 +16,7 @@ use fusefs_types::{
     ops::{CommitFile, Piece},
 };
 use std::sync::{Arc, atomic::Ordering};
+use tokio::time::Instant;
 
 enum CommitStep {
     Done,
@@ -142,7 +143,7 @@ impl Committer {
         loop {
             let attempt = file.state.lock().begin_attempt();
             self.backlog.stats.commits.fetch_add(1, Ordering::Relaxed);
-            let error = match self.commit(s, s.resent || tries > 0).await {
+            let error = match self.commit_with_headway(s, s.resent || tries > 0).await {
                 Ok(attr) => {
                     self.backlog.stats.inline_bytes.fetch_add(s.inline_bytes, Ordering::Relaxed);
                     self.finish(file, s, Some(&attr), None);
@@ -202,6 +203,16 @@ impl Committer {
             }
             tries += 1;
         }
+    }
+
+    /// A commit that carries file data counts as progress of the mount, like an upload.
+    async fn commit_with_headway(&self, s: &Sending, again: bool) -> FsResult<Attr> {
+        let begun = Instant::now();
+        let attr = self.commit(s, again).await?;
+        if s.inline_bytes > 0 {
+            self.uploader.arrived(begun);
+        }
+        Ok(attr)
     }
 
     /// `again`: the partition may have applied it already, and answer what it answered then.

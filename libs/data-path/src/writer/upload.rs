@@ -16,16 +16,21 @@ use crate::{
 };
 use fusefs_deadline::Headway;
 use fusefs_types::{FsError, Ino, ObjectId, SessionId, ids::Incarnation};
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
 };
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::Instant};
 
 /// Objects from this size on take their turns in the window. Smaller ones go beside them: an fsync waits for most.
 const LARGE: u64 = 1 << 20;
 /// This part of all uploads is left to small ones.
 const SMALL_PART: usize = 4;
+/// Data that takes so long to arrive, with the wait for its turn, has queued for a slow link.
+const QUEUED: Duration = Duration::from_secs(2);
 
 /// Stores objects, and knows what may lie in the store unreferenced.
 pub(super) struct Uploader {
@@ -42,7 +47,7 @@ pub(super) struct Uploader {
     bodies: Arc<Room>,
     /// Objects that may lie in the store unreferenced.
     leftovers: AtomicU64,
-    /// Steps while an object moves over a slow link. Quick uploads do not count: they would keep a close waiting whose
+    /// Steps while file data moves over a slow link. Quick uploads do not count: they would keep a close waiting whose
     /// partition is down.
     pub headway: Headway,
     backlog: Arc<Backlog>,
@@ -100,7 +105,7 @@ impl Uploader {
     pub async fn upload(self: &Arc<Self>, file: &File, seq: u64, data: &Frozen, cancelled: &AtomicBool) {
         let (mut tries, sending) = (0, Sending::new(&self.headway));
         loop {
-            let attempt = file.state.lock().begin_attempt();
+            let (attempt, begun) = (file.state.lock().begin_attempt(), Instant::now());
             let stored = {
                 let mut large = self.large_turn(data).await;
                 // The semaphore is never closed; should it be, the upload goes on unbounded.
@@ -118,6 +123,7 @@ impl Uploader {
             };
             match stored {
                 Ok(id) => {
+                    self.arrived(begun);
                     self.uploaded(file, seq, id, cancelled);
                     return;
                 }
@@ -130,6 +136,14 @@ impl Uploader {
                 }
             }
             tries += 1;
+        }
+    }
+
+    /// File data that was ready at `begun` is in the store or in its partition. A small body fits into the socket's
+    /// buffers, so only its arrival shows that a slow link moves.
+    pub fn arrived(&self, begun: Instant) {
+        if begun.elapsed() >= QUEUED {
+            self.headway.step();
         }
     }
 

@@ -11,6 +11,7 @@ mod hedge;
 mod journal;
 mod memory;
 mod model;
+mod narrow;
 mod read_ahead;
 mod reads;
 mod renewed;
