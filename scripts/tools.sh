@@ -16,6 +16,7 @@ tool_source() {
     minio)         echo "go github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c minio-server=2025.01.20.14.49.07";;
     mc)            echo "go github.com/minio/mc@v0.0.0-20250313080218-cf909e1063a9 minio-client=2025.08.13.08.35.41";;
     fusefs-12efeeca) echo "release 12efeeca";;
+    fusefs-9895f1cd) echo "release 9895f1cd+s3";;
     *) die "no such tool: $1";;
   esac
 }
@@ -26,14 +27,18 @@ conda_install() { # conda_install NAME PACKAGE: into $FUSEFS_TOOLS/conda/NAME
   micromamba create --quiet --yes --prefix "$FUSEFS_TOOLS/conda/$1" --override-channels --channel conda-forge "$2" >/dev/null
 }
 
-# build_release COMMIT PROGRAM: an earlier release of fusefs, from this repository's history. It has only file stores.
+# build_release COMMIT[+FEATURES] PROGRAM: an earlier release of fusefs, from this repository's history. Without the
+# feature s3 it has only file stores.
 build_release() {
-  local source="$FUSEFS_TOOLS/build/$1"
-  git cat-file -e "$1^{commit}" || die "this clone lacks release $1; run: git fetch --unshallow"
+  local commit features
+  IFS=+ read -r commit features <<<"$1"
+  local source="$FUSEFS_TOOLS/build/$commit"
+  git cat-file -e "$commit^{commit}" || die "this clone lacks release $commit; run: git fetch --unshallow"
   mkdir -p "$source"
-  git archive "$1" | tar -x -C "$source"
+  # With new times, or cargo would reuse the crates of another release in the same target directory.
+  git archive "$commit" | tar -x --touch -C "$source"
   CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo build --quiet --locked \
-    --manifest-path "$source/Cargo.toml" --target-dir "$FUSEFS_TOOLS/build" -p fusefs-cli --no-default-features
+    --manifest-path "$source/Cargo.toml" --target-dir "$FUSEFS_TOOLS/build" -p fusefs-cli --no-default-features --features "$features"
   mv "$FUSEFS_TOOLS/build/debug/fusefs" "$2"
 }
 

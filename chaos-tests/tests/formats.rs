@@ -2,6 +2,7 @@
 //! journal of a mount that was killed. `scripts/make-format-fixture` makes the archives, and says what is in them.
 
 mod full;
+mod points;
 
 use anyhow::{Context, Result, bail, ensure};
 use fusefs_chaos_tests::{
@@ -27,6 +28,8 @@ const SOON: Duration = Duration::from_secs(30);
 const PLAIN: [&str; 2] = ["formats-1.tar.xz", "formats-2.tar.xz"];
 /// The archive of release 12efeeca.
 const RELEASED: &str = "formats-3.tar.xz";
+/// The archive of release 9895f1cd, which also has a volume with restore points. The module `points` reads it.
+const WITH_POINTS: &str = "formats-4.tar.xz";
 
 #[test]
 fn what_earlier_versions_have_written_is_read() -> Result<()> {
@@ -34,6 +37,7 @@ fn what_earlier_versions_have_written_is_read() -> Result<()> {
     let found = fs::read_dir(&fixtures).with_context(|| format!("listing {}", fixtures.display()))?;
     let mut archives: Vec<PathBuf> = found.flatten().map(|e| e.path()).collect();
     archives.retain(|a| a.file_name().is_some_and(|n| n.as_encoded_bytes().starts_with(b"formats-")));
+    archives.retain(|a| !a.ends_with(WITH_POINTS));
     archives.sort();
     for name in PLAIN.into_iter().chain([RELEASED]) {
         ensure!(archives.contains(&fixtures.join(name)), "no {name} in {}", fixtures.display());
@@ -65,8 +69,13 @@ fn read(archive: &Path) -> Result<()> {
     client.stop()?;
     eventually(SOON, || Ok(dead.lines().all(|o| !objects.join(o).exists()))).context("objects of the deleted file")?;
     fusefs(&dir, &program, "fsck dev --read-data")?;
-    let early = fusefs(&dir, &program, "snapshot create dev early").err().context("a snapshot before the upgrade")?;
-    ensure!(format!("{early:#}").contains("have run this version for"), "{early:#}");
+    if has_points() {
+        points::compare_family(&dir, &program, "upgraded")?;
+    } else {
+        let early =
+            fusefs(&dir, &program, "snapshot create dev early").err().context("a snapshot before the upgrade")?;
+        ensure!(format!("{early:#}").contains("have run this version for"), "{early:#}");
+    }
     servers.kill_all();
     restore_from_backup(&dir, &program, &tree).context("after a restore")
 }
@@ -97,7 +106,14 @@ fn restore_from_backup(dir: &ClusterDir, program: &Path, tree: &Manifest) -> Res
     let changed = differences(tree, &manifest(&client.mountpoint)?);
     ensure!(changed.is_empty(), "{changed:#?}");
     client.stop()?;
+    if has_points() {
+        points::compare_family(dir, program, "restored")?;
+    }
     fusefs(dir, program, "fsck dev --read-data").map(drop)
+}
+
+fn has_points() -> bool {
+    Path::new(PLACE).join("backup.point").exists()
 }
 
 /// A text of the archive.
@@ -190,9 +206,14 @@ fn compare_rows(name: &str, have: &Value) -> Result<()> {
 
 /// Mounts the volume with the journal of the killed mount.
 fn mount(dir: &ClusterDir, program: &Path) -> Result<MountedClient> {
-    let mountpoint = Path::new(PLACE).join("mnt");
+    mount_with(dir, program, "dev", "mnt", "state")
+}
+
+/// `point` and `state` are names in [`PLACE`].
+fn mount_with(dir: &ClusterDir, program: &Path, volume: &str, point: &str, state: &str) -> Result<MountedClient> {
+    let mountpoint = Path::new(PLACE).join(point);
     fs::create_dir(&mountpoint)?;
-    let args = format!("mount dev {PLACE}/mnt --state-dir {PLACE}/state --no-protect --exit-with-parent");
+    let args = format!("mount {volume} {PLACE}/{point} --state-dir {PLACE}/{state} --no-protect --exit-with-parent");
     let args = args.split(' ').map(String::from).collect();
     let child = Child::new("client", program, args, None, &dir.root().join("log/client.log"))?
         .env("FUSEFS_MASTER", &dir.master_addrs().join(","))

@@ -1,0 +1,105 @@
+//! Release 9895f1cd: its restore points, spilled files and staged data, and its mounts against the current servers.
+
+use super::{PLACE, SOON, Unpacked, WITH_POINTS, compare, compare_files, fusefs, mount, mount_with, noted, read};
+use anyhow::{Context, Result, ensure};
+use fusefs_chaos_tests::{
+    shell::sh,
+    stack::{eventually, program},
+    tree::{Manifest, differences, manifest},
+};
+use fusefs_data_path::journal::Journal;
+use fusefs_local_cluster::{ClusterDir, ProcessCluster, Shape};
+use fusefs_mount_host::dirs::places;
+use serde_json::Value;
+use std::{
+    fs::{self, File},
+    io::Write,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// Retention of the volume that is left idle.
+const KEEP_S: u64 = 20;
+/// Inline, staged and large files, in a burst that gets a delegation.
+const WORK: &str = "mkdir $0; cd $0; for n in $(seq 40); do seq $n >small$n; done; seq 20000 >staged; \
+                    seq 900000 >large; mv small1 moved; ln small2 hard; rm small3; flock hard sync . staged large";
+
+fn archive() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(WITH_POINTS)
+}
+
+/// The files of a volume, through a new mount.
+fn files_of(dir: &ClusterDir, program: &Path, volume: &str) -> Result<Manifest> {
+    let mut client = mount_with(dir, program, volume, volume, &format!("state-{volume}"))?;
+    let files = manifest(&client.mountpoint)?;
+    client.stop()?;
+    fs::remove_dir(&client.mountpoint)?;
+    fusefs(dir, program, &format!("fsck {volume} --read-data"))?;
+    Ok(files)
+}
+
+/// Compares the volume `work`, its clone, its snapshot and one of its backups with the archive's notes. The names of
+/// the clones that this needs end with `round`.
+pub(super) fn compare_family(dir: &ClusterDir, program: &Path, round: &str) -> Result<()> {
+    for volume in ["work", "clone"] {
+        compare_files(&format!("{volume}.manifest"), &files_of(dir, program, volume)?)?;
+    }
+    for (kind, source) in [("snapshot", "kept"), ("backup", noted("backup.point")?.trim())] {
+        fusefs(dir, program, &format!("volume create {kind}-{round} --from {source}"))?;
+        compare_files(&format!("{kind}.manifest"), &files_of(dir, program, &format!("{kind}-{round}"))?)?;
+    }
+    // The last files of `work` are in none of the archive's points.
+    fusefs(dir, program, &format!("snapshot create work {round} --now")).map(drop)
+}
+
+#[test]
+fn restore_points_spilled_files_and_staged_data_of_a_release_are_read() -> Result<()> {
+    read(&archive())
+}
+
+#[test]
+fn a_mount_of_a_release_works_on_and_its_upgraded_cluster_keeps_the_past() -> Result<()> {
+    let tools = std::env::var_os("FUSEFS_TOOLS").context("FUSEFS_TOOLS is not set; run: scripts/test --full")?;
+    let (old, new) = (Path::new(&tools).join("bin/fusefs-9895f1cd"), program()?);
+    let _unpacked = Unpacked::new(&archive())?;
+    let dir = ClusterDir::open(&Path::new(PLACE).join("cluster"), Shape { masters: 1, metanodes: 1 })?;
+    let mut servers = ProcessCluster::new(&dir, &old, &[])?;
+    servers.start()?;
+    Journal::open(places::open(&Path::new(PLACE).join("state"))?)?.begin_incarnation(1)?;
+    let mut client = mount(&dir, &old)?;
+    let at = client.mountpoint.join("journal");
+    sh(&at, "sh", &["-ec", WORK, "first"])?;
+    let mut open = File::create(at.join("open"))?;
+    open.write_all(b"old servers, ")?;
+    servers.stop();
+
+    servers = ProcessCluster::new(&dir, &new, &[("FUSEFS_LEVEL_AFTER_MS".to_owned(), "1000".to_owned())])?;
+    servers.start()?;
+    open.write_all(b"new servers")?;
+    nix::unistd::close(open).context("close")?;
+    sh(&at, "sh", &["-ec", WORK, "second"])?;
+    compare(&client.mountpoint)?;
+    ensure!(fs::read_to_string(at.join("open"))? == "old servers, new servers");
+    compare_files("work.manifest", &files_of(&dir, &old, "work")?)?;
+    let tree = manifest(&client.mountpoint)?;
+
+    fusefs(&dir, &new, &format!("volume set dev --backup 1s --backup-keep {KEEP_S}s"))?;
+    let mut good = 0;
+    eventually(4 * SOON, || {
+        good = newest_point(&dir, &new)?;
+        Ok(good > 0 && eventually(Duration::from_secs(KEEP_S + 1), || Ok(newest_point(&dir, &new)? > good)).is_err())
+    })
+    .context("a volume that is idle for longer than its retention")?;
+    fs::remove_dir_all(at.join("second"))?;
+    eventually(SOON, || Ok(newest_point(&dir, &new)? > good)).context("the backup of the removal")?;
+    fusefs(&dir, &new, &format!("volume create rescue --from dev@{good}"))?;
+    let changed = differences(&tree, &files_of(&dir, &new, "rescue")?);
+    ensure!(changed.is_empty(), "{changed:#?}");
+    client.stop()
+}
+
+/// Number of the newest restore point of `dev`; 0 = it has none.
+fn newest_point(dir: &ClusterDir, program: &Path) -> Result<u64> {
+    let listed: Value = serde_json::from_str(&fusefs(dir, program, "backup list --volume dev --json")?)?;
+    Ok(listed[0]["points"].as_array().and_then(|points| points.last()?["point"].as_u64()).unwrap_or(0))
+}
