@@ -269,7 +269,7 @@ impl S3Store {
         if self.endpoint.starts_with("http://") && !signed {
             call = call.checksum_crc32_c(crc_header(body));
         }
-        let (body, own) = (body.clone(), Headway::default());
+        let (body, own, begun) = (body.clone(), Headway::default(), Instant::now());
         let meter = UploadMeter { body, headways: [own.clone(), self.uploads.clone()], sending: Sending::current() };
         let mut call = call.customize().interceptor(meter);
         if !signed {
@@ -277,6 +277,10 @@ impl S3Store {
         }
         match self.while_moving(line, &own, async { call.send().await.map_err(|e| self.names.explain(e)) }).await {
             Ok(stored) => {
+                // A body that fits into the socket's buffers shows a slow link only by its late answer.
+                if begun.elapsed() >= self.silence / 2 {
+                    self.uploads.step();
+                }
                 self.versions
                     .fetch_or(stored.version_id().is_some_and(|id| !["", "null"].contains(&id)), Ordering::Relaxed);
                 Ok(())
