@@ -127,7 +127,7 @@ impl DataReader {
         let is_run = ahead.as_ref().is_some_and(|ahead| ahead.pattern == Pattern::Run);
         let part = FilePart { ino, range: read.offset..read.offset + read.len };
         let step = plan.and_then(|plan| self.follow_sweep(&part, plan, read.missed, now));
-        let SweepStep { is_crowded, is_new, .. } = step.unwrap_or_default();
+        let SweepStep { is_crowded, is_new, is_selective, .. } = step.unwrap_or_default();
         if let Some(ahead) = ahead {
             self.begin_ahead(ino, ahead, is_crowded && is_new);
         }
@@ -136,7 +136,7 @@ impl DataReader {
             self.watch_set(&part, plan.size, is_run, now);
         }
         // A sweep that needs the whole cache knows better which neighbors are unread.
-        if !is_crowded && memory >= 4 * limits::OBJECT_BYTES_MAX as u64 {
+        if !is_crowded && !is_selective && memory >= 4 * limits::OBJECT_BYTES_MAX as u64 {
             self.follow_packs(ino, plan, read.missed);
         }
         is_crowded

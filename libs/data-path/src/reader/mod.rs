@@ -19,6 +19,7 @@
 mod ahead;
 mod answer;
 mod blocks;
+mod credit;
 mod first;
 mod loan;
 mod maps;

@@ -1,6 +1,7 @@
 //! Decides when a whole pack is fetched: its files were written together, and are often read together, whatever
 //! directories they are in. Pure.
 
+use super::credit::Credit;
 use fusefs_types::{Ino, ObjectId, limits};
 use lru::LruCache;
 use std::num::NonZeroUsize;
@@ -8,34 +9,29 @@ use std::num::NonZeroUsize;
 /// Packs whose last miss is remembered.
 const PACKS: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
 const PACK_BYTES: u64 = limits::OBJECT_BYTES_MAX as u64;
-/// Each byte that is read from packs allows so many to be fetched ahead. This bounds the waste of random reads.
-const EARNED: u64 = 2;
-/// Bytes that may be fetched ahead at first, and at most.
-const CREDIT_FIRST: u64 = 2 * PACK_BYTES;
-const CREDIT_MAX: u64 = 8 * PACK_BYTES;
 
 /// The reads of one mount from packs.
 pub(super) struct PackReads {
     /// The file that missed last in each.
     missed: LruCache<ObjectId, Ino>,
-    credit: u64,
+    credit: Credit,
 }
 
 impl Default for PackReads {
     fn default() -> PackReads {
-        PackReads { missed: LruCache::new(PACKS), credit: CREDIT_FIRST }
+        PackReads { missed: LruCache::new(PACKS), credit: Credit::default() }
     }
 }
 
 impl PackReads {
     /// Takes note of a read of so many bytes. True: the whole pack is to be fetched, since a second file misses in it.
     pub fn on_read(&mut self, pack: ObjectId, ino: Ino, bytes: u64, missed: bool) -> bool {
-        self.credit = (self.credit + EARNED * bytes.min(PACK_BYTES)).min(CREDIT_MAX);
+        self.credit.record(0, bytes);
         let is_due =
-            missed && self.missed.put(pack, ino).is_some_and(|other| other != ino) && self.credit >= PACK_BYTES;
+            missed && self.missed.put(pack, ino).is_some_and(|other| other != ino) && self.credit.covers(PACK_BYTES);
         if is_due {
             self.missed.pop(&pack);
-            self.credit -= PACK_BYTES;
+            self.credit.record(PACK_BYTES, 0);
         }
         is_due
     }
@@ -44,6 +40,7 @@ impl PackReads {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::reader::credit::{CREDIT_FIRST, EARNED};
     use fusefs_types::{Incarnation, SessionId};
 
     #[test]

@@ -9,9 +9,14 @@
 //! begins after two long ones is taken to be as long. A file with scattered misses is fetched whole, once, when they
 //! have cost as much time as that does.
 //!
+//! All of this needs [`Credit`]. Without it, a file's first read fetches nothing ahead, and later ones little.
+//!
 //! Costs of a long sequential read: 1 GET per object, 0 copies here.
 
-use super::strides::{Stride, Strides};
+use super::{
+    credit::{Credit, cautious_window},
+    strides::{Stride, Strides},
+};
 use crate::layout::FRAME;
 use fusefs_types::{Ino, limits};
 use lru::LruCache;
@@ -96,6 +101,15 @@ impl FetchAhead {
     fn in_parts(range: Range<u64>, pattern: Pattern) -> FetchAhead {
         FetchAhead { range, whole_objects: false, pattern }
     }
+
+    /// Its bytes in a file of this size.
+    fn bytes(&self, size: u64) -> u64 {
+        let span = self.range.end.min(size).saturating_sub(self.range.start);
+        match self.pattern {
+            Pattern::Strided(stride) => span.div_ceil(stride.step) * stride.len,
+            Pattern::Sequential | Pattern::Run => span,
+        }
+    }
 }
 
 /// Streams of all files.
@@ -107,12 +121,19 @@ pub(super) struct ReadAhead {
     readers: u64,
     /// Largest window of a stream in bytes.
     most: u64,
+    credit: Credit,
 }
 
 impl ReadAhead {
     /// `most`: largest window of a stream, 0 turns read-ahead off.
     pub fn new(most: u64) -> ReadAhead {
-        ReadAhead { files: LruCache::new(FILES), busy: LruCache::new(BUSY_STREAMS), readers: 1, most }
+        ReadAhead {
+            files: LruCache::new(FILES),
+            busy: LruCache::new(BUSY_STREAMS),
+            readers: 1,
+            most,
+            credit: Credit::default(),
+        }
     }
 
     /// Takes note of a read; returns what to fetch ahead. `memory`: bytes that the windows of all streams may have now.
@@ -121,7 +142,7 @@ impl ReadAhead {
         let share = if read.offset == 0 { memory } else { memory / self.readers };
         let streams = self.files.get_or_insert_mut(ino, Streams::default);
         let last_begun = streams.list.last().map(|stream| stream.begun);
-        let (begun, ahead) = streams.on_read(read, self.most.min(share));
+        let (begun, ahead) = streams.on_credit(read, self.most.min(share), &mut self.credit);
         let changed = if read.is_end(read.end()) {
             self.busy.pop(&(ino, begun)).is_some()
         } else if ahead.as_ref().is_some_and(|ahead| ahead.pattern == Pattern::Run) {
@@ -236,9 +257,32 @@ struct Streams {
     reads: u32,
     misses: u32,
     was_fetched_whole: bool,
+    /// Bytes since the first read, or the last one at the start of the file: read, and fetched ahead.
+    used: u64,
+    fetched: u64,
 }
 
 impl Streams {
+    /// As [`Streams::on_read`], within the credit. A read that follows the first one earns credit even if it missed: a
+    /// guess would have been right.
+    fn on_credit(&mut self, read: &FileRead, most: u64, credit: &mut Credit) -> (u64, Option<FetchAhead>) {
+        if read.offset == 0 || self.reads == 0 {
+            (self.used, self.fetched) = (0, 0);
+        } else {
+            let used = read.len.max(FRAME); // a miss fetches no less
+            self.used = self.used.saturating_add(used);
+            credit.record(0, used);
+        }
+        let size = read.size.unwrap_or(u64::MAX);
+        let most = if credit.covers(size.min(WHOLE)) { most } else { most.min(cautious_window(self.used)) };
+        let (begun, ahead) = self.on_read(read, most);
+        // Ranges may overlap, but the store sends their bytes once.
+        let fetched = ahead.as_ref().map_or(0, |ahead| ahead.bytes(size)).min(size.saturating_sub(self.fetched));
+        self.fetched += fetched;
+        credit.record(fetched, 0);
+        (begun, ahead)
+    }
+
     /// Returns where the stream of this read began, and what to fetch ahead.
     fn on_read(&mut self, read: &FileRead, most: u64) -> (u64, Option<FetchAhead>) {
         let (begun, ahead) = self.follow(read, most);
@@ -268,8 +312,8 @@ impl Streams {
         (begun, ahead)
     }
 
-    /// A first read at the start of a file is taken for the start of a sequential one. An application that wants the
-    /// head alone asks for less than [`SERIOUS`].
+    /// A first read at the start of a file is taken for the start of a sequential one. An application that asks for
+    /// less than [`SERIOUS`] may well want the head alone.
     fn begin(&mut self, read: &FileRead, most: u64) -> Option<FetchAhead> {
         if self.list.len() == STREAMS_MAX {
             self.list.remove(0);

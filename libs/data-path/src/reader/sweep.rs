@@ -3,12 +3,16 @@
 //!
 //! What is fetched and unread never exceeds a multiple of what was read, so a sweep stops by itself when its parts go
 //! unused. It follows the program's order if that is a known one. Otherwise any unread part is as good as another.
+//!
+//! Only a program that jumps back and forth needs a large multiple, and gets it only on [`Credit`]. If a program leaves
+//! most of each file unread, only the heads of the others are fetched.
 
+use super::credit::{Credit, cautious_window};
 use crate::layout::FRAME;
 use fusefs_types::Ino;
 use std::ops::Range;
 
-/// Smallest window of unread bytes.
+/// Smallest window of unread bytes, on credit.
 const WINDOW_MIN: u64 = 2 << 20;
 /// The window is refilled when a quarter of it is free, or so much: neighbors then share their requests.
 const REFILL: u64 = 4 << 20;
@@ -17,6 +21,15 @@ const ORDER_SLACK: i64 = 8;
 /// Without an order, a fetched part waits for its read until most others have had theirs. That pays only if the unread
 /// parts are at most so many times the memory.
 const UNORDERED_TIMES: u64 = 4;
+/// A program moves forward in an order until it has fallen back so often, by more than so many parts.
+const RETREATS_MAX: u32 = 2;
+const RETREAT_PARTS: u32 = 16;
+/// So many parts ahead of it keep the store busy.
+const LEAD_PARTS: u64 = 64;
+/// A stride fits into its set at least so many times. Longer steps repeat by chance.
+const STRIDES_MIN: i64 = 8;
+/// So many files that were begun and not finished may show that a program reads only heads. One is still being read.
+const UNFINISHED_MIN: usize = 3;
 
 /// A sweep borrows memory when the program has read this part of the set, and has jumped back so often: one that only
 /// moves forward will not come back for what it has skipped.
@@ -55,6 +68,8 @@ fn overlap(one: &Range<u64>, other: &Range<u64>) -> Option<Range<u64>> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PartState {
     Waiting,
+    /// Waiting, but so many bytes at its start are fetched and unread.
+    Head(u32),
     Fetched,
     /// The program got there first.
     Passed,
@@ -69,6 +84,13 @@ struct SweptPart {
 }
 
 impl SweptPart {
+    /// Makes a [`PartState::Head`] wait like any other part. Returns the bytes of that head.
+    fn take_head(&mut self) -> u64 {
+        let PartState::Head(bytes) = self.state else { return 0 };
+        self.state = PartState::Waiting;
+        u64::from(bytes)
+    }
+
     /// Cuts off what a read has taken of its head or tail. False: it has taken all of it, or a middle.
     fn shorten(&mut self, read: &Range<u64>) -> bool {
         let own = &mut self.rest;
@@ -85,13 +107,34 @@ impl SweptPart {
 struct PartOrder {
     parts: Vec<u32>,
     ranks: Vec<u32>,
+    /// The program's last step in this order.
+    step: i64,
+    /// How often it has fallen back, and its highest rank since.
+    retreats: u32,
+    furthest: u32,
 }
 
 impl PartOrder {
     fn new(parts: Vec<u32>, count: usize) -> PartOrder {
         let mut ranks = vec![0; count];
         (0..).zip(&parts).for_each(|(rank, part)| ranks[*part as usize] = rank);
-        PartOrder { parts, ranks }
+        PartOrder { parts, ranks, step: 0, retreats: 0, furthest: 0 }
+    }
+
+    fn is_forward(&self) -> bool {
+        self.retreats < RETREATS_MAX
+    }
+
+    /// Takes note of a step between two parts. True: it continues a stride.
+    fn on_step(&mut self, from: usize, to: usize) -> bool {
+        let (from, to) = (self.ranks[from], self.ranks[to]);
+        self.furthest = self.furthest.max(from);
+        if to + RETREAT_PARTS < self.furthest {
+            (self.retreats, self.furthest) = (self.retreats.saturating_add(1), to);
+        }
+        let step = i64::from(to) - i64::from(from);
+        let repeats = std::mem::replace(&mut self.step, step) == step;
+        repeats && self.is_forward() && (1..=self.parts.len() as i64 / STRIDES_MIN).contains(&step)
     }
 }
 
@@ -102,6 +145,8 @@ pub(super) struct Sweep {
     orders: Vec<PartOrder>,
     /// The order that is followed, and the place in it at which the next refill begins.
     cursor: (usize, usize),
+    /// Places by which the cursor advances.
+    stride: usize,
     /// Whether the cursor moves to where the program reads.
     follows: bool,
     /// The part that was read last, and how many steps up to it kept to that order.
@@ -112,7 +157,16 @@ pub(super) struct Sweep {
     borrows: bool,
     /// The window is so many times what was read.
     boldness: u64,
+    has_credit: bool,
     waiting: usize,
+    /// Parts that were begun and not finished, and their unread bytes.
+    unfinished: usize,
+    unfinished_bytes: u64,
+    /// Bytes that were read at the start of the last part that the program left unfinished.
+    head: u32,
+    /// Bytes of all [`PartState::Head`]s, and whether no part is left to become one.
+    heads: u64,
+    has_all_heads: bool,
     /// Bytes: of all parts, read, fetched ahead, and read of these.
     total: u64,
     read: u64,
@@ -131,13 +185,20 @@ impl Sweep {
         Sweep {
             orders: orders.map(|order| PartOrder::new(order, parts.len())).collect(),
             cursor: (0, 0),
+            stride: 1,
             follows: true,
             last: None,
             streak: 0,
             jumps_back: 0,
             borrows: false,
             boldness,
+            has_credit: true,
             waiting: parts.len(),
+            unfinished: 0,
+            unfinished_bytes: 0,
+            head: 0,
+            heads: 0,
+            has_all_heads: false,
             total: parts.iter().map(FilePart::len).sum(),
             read: 0,
             fetched: 0,
@@ -171,7 +232,28 @@ impl Sweep {
 
     /// Bytes that were fetched and not read.
     pub fn ahead(&self) -> u64 {
-        self.fetched - self.used
+        self.fetched - self.used + self.heads
+    }
+
+    /// Adds its result to a credit. `is_left`: what is unread counts as wasted.
+    pub fn settle(&self, credit: &mut Credit, is_left: bool) {
+        credit.record(self.used + if is_left { self.ahead() } else { 0 }, self.used);
+    }
+
+    /// Sets the credit for the next refills.
+    pub fn grant(&mut self, credit: Credit) {
+        self.has_credit = credit.covers(0);
+    }
+
+    /// Whether the program is expected to skip most of the set.
+    pub fn is_selective(&self) -> bool {
+        !self.has_credit || self.stride > 1 || self.wants_heads()
+    }
+
+    /// Whether the program has used less than half of the files that it has moved on from.
+    fn wants_heads(&self) -> bool {
+        let current = self.last.map_or(0, |last| self.parts[last].unread);
+        self.follows && self.unfinished >= UNFINISHED_MIN && self.unfinished_bytes > self.read + current
     }
 
     /// Whether that is held in borrowed memory.
@@ -220,14 +302,20 @@ impl Sweep {
         for p in &mut self.parts[hit.clone()] {
             let Some(new) = overlap(&p.rest, &read.range) else { continue };
             let bytes = p.unread.min(new.end - new.start);
+            if p.unread == p.part.len() {
+                (self.unfinished, self.unfinished_bytes) = (self.unfinished + 1, self.unfinished_bytes + p.unread);
+            }
             (p.unread, self.read) = (p.unread - bytes, self.read + bytes);
+            self.unfinished -= usize::from(bytes > 0 && p.unread == 0);
+            self.unfinished_bytes -= bytes;
+            self.heads -= p.take_head();
             // The kernel reads around a page fault, into pieces that the program has yet to touch.
             let has_rest = p.shorten(&read.range);
             match p.state {
                 PartState::Waiting if has_rest => {}
                 PartState::Waiting => (p.state, self.waiting) = (PartState::Passed, self.waiting - 1),
                 PartState::Fetched => self.used += bytes,
-                PartState::Passed => {}
+                PartState::Head(_) | PartState::Passed => {}
             }
         }
         if !hit.is_empty() {
@@ -236,14 +324,24 @@ impl Sweep {
         !hit.is_empty() && self.read == before
     }
 
-    /// Follows the order in which this part is nearest behind the last one, if it is near in any.
+    /// Follows the order in which this part continues a stride, or else is nearest behind the last one, if it is near.
     fn step_to(&mut self, part: usize) {
         let Some(last) = self.last.replace(part).filter(|last| *last != part) else { return };
         self.jumps_back = self.jumps_back.saturating_add(u32::from(last as i64 - part as i64 > ORDER_SLACK));
+        let orders = self.orders.iter_mut().enumerate();
+        let strided = orders.filter_map(|(at, order)| order.on_step(last, part).then_some((order.step, at))).min();
         if !self.follows {
             return;
         }
-        let steps = self.orders.iter().map(|order| i64::from(order.ranks[part]) - i64::from(order.ranks[last]));
+        if self.parts[last].unread > 0 {
+            self.head = u32::try_from(self.parts[last].rest.start).unwrap_or(0);
+        }
+        self.stride = strided.map_or(1, |(step, _)| step as usize);
+        if let Some((2.., order)) = strided {
+            (self.streak, self.cursor) = (2, (order, self.orders[order].ranks[part] as usize));
+            return;
+        }
+        let steps = self.orders.iter().map(|order| order.step);
         let near = steps.enumerate().filter(|(_, step)| step.abs() <= ORDER_SLACK);
         match near.min_by_key(|(order, step)| (*step != 1, *order != self.cursor.0, step.abs())) {
             Some((order, _)) => {
@@ -268,7 +366,12 @@ impl Sweep {
     /// Bytes that are to be fetched and unread.
     fn window(&self, boldness: u64, memory: u64) -> u64 {
         let is_hopeless = self.streak < 2 && self.total - self.read > memory.saturating_mul(UNORDERED_TIMES);
-        if is_hopeless { 0 } else { self.read.saturating_mul(boldness).max(WINDOW_MIN).min(self.capacity(memory)) }
+        let mut guess = self.read.saturating_mul(boldness);
+        if self.orders.iter().any(PartOrder::is_forward) {
+            guess = guess.min(LEAD_PARTS * self.total / self.parts.len().max(1) as u64);
+        }
+        let guess = if self.has_credit && !self.wants_heads() { guess.max(WINDOW_MIN) } else { 0 };
+        if is_hopeless { 0 } else { guess.max(cautious_window(self.read)).min(self.capacity(memory)) }
     }
 
     /// Whether the program seems to read all of the set in no known order, and the rest exceeds the cache.
@@ -280,28 +383,62 @@ impl Sweep {
     /// The parts to fetch now.
     pub fn refill(&mut self, memory: SweepMemory) -> Vec<FilePart> {
         let mut window = self.window(self.boldness, memory.cache);
+        if self.wants_heads() {
+            return self.refill_heads(window.min(memory.cache.saturating_sub(self.fetched - self.used)));
+        }
         let borrowed = self.window(LOAN_BOLDNESS, memory.loan);
         self.borrows |= borrowed > window && memory.loan > memory.cache && self.needs_loan(memory.cache);
         if self.borrows {
             window = window.max(borrowed).min(self.ahead() + LOAN_REFILL_MAX);
         }
         let mut due = Vec::new();
-        if window == 0 || self.ahead() + (window / 4).min(REFILL) > window {
+        if window == 0 || self.fetched - self.used + (window / 4).min(REFILL) > window {
             return due;
         }
-        let order = &self.orders[self.cursor.0].parts;
-        for _ in 0..order.len() {
+        for _ in 0..self.orders[self.cursor.0].parts.len() {
             if self.waiting == 0 || self.fetched - self.used >= window {
                 break;
             }
-            self.cursor.1 = (self.cursor.1 + 1) % order.len();
-            let p = &mut self.parts[order[self.cursor.1] as usize];
+            let Some(next) = self.advance() else { break };
+            let p = &mut self.parts[next];
+            self.heads -= p.take_head();
             if p.state == PartState::Waiting {
                 (p.state, self.waiting, self.fetched) = (PartState::Fetched, self.waiting - 1, self.fetched + p.unread);
                 due.push(FilePart { ino: p.part.ino, range: p.rest.clone() });
             }
         }
         due
+    }
+
+    /// The heads to fetch now.
+    fn refill_heads(&mut self, window: u64) -> Vec<FilePart> {
+        let mut due = Vec::new();
+        if self.head == 0 || self.has_all_heads || self.heads + (window / 4).min(REFILL) > window {
+            return due;
+        }
+        for _ in 0..self.orders[self.cursor.0].parts.len() {
+            if self.heads >= window {
+                return due;
+            }
+            let Some(next) = self.advance() else { return due };
+            let p = &mut self.parts[next];
+            if p.state == PartState::Waiting && p.unread == p.part.len() {
+                let bytes = p.unread.min(u64::from(self.head));
+                (p.state, self.heads) = (PartState::Head(bytes as u32), self.heads + bytes);
+                due.push(FilePart { ino: p.part.ino, range: 0..bytes });
+            }
+        }
+        self.has_all_heads = true;
+        due
+    }
+
+    /// Moves the cursor on, and returns its part. A stride ends with the set; single steps start over.
+    fn advance(&mut self) -> Option<usize> {
+        let (order, next) = (&self.orders[self.cursor.0].parts, self.cursor.1 + self.stride);
+        let next = if self.stride == 1 { next.checked_rem(order.len())? } else { next };
+        let part = *order.get(next)?;
+        self.cursor.1 = next;
+        Some(part as usize)
     }
 }
 

@@ -1,6 +1,9 @@
 //! Decides which directories and large files get a [`Sweep`], and shares the memory among them. Pure.
 
-use super::sweep::{FilePart, Sweep, SweepMemory};
+use super::{
+    credit::Credit,
+    sweep::{FilePart, Sweep, SweepMemory},
+};
 use crate::metadata::ListedFile;
 use fusefs_types::Ino;
 use lru::LruCache;
@@ -17,6 +20,12 @@ const SETS_MAX: usize = 64;
 const PARTS_MAX: usize = 2 * NAMES_MAX;
 /// A set that has not been read for so long is forgotten.
 const IDLE: Duration = Duration::from_secs(10);
+/// The credit starts over when no sweep has been read for so long.
+const CREDIT_KEPT: Duration = Duration::from_secs(600);
+/// Sets are read side by side if so many of the last 16 files were a return to one of them.
+const RETURNS_MIN: u32 = 4;
+/// A set of so many bytes fills most of its packs by itself.
+const OWN_PACKS_BYTES: u64 = 16 << 20;
 /// Misses in a set that begin its sweep: at first, and after many sweeps that did not pay. After one that did, one is
 /// enough, because a program that walks a tree does the same in the next directory.
 const MISSES_FIRST: usize = 2;
@@ -61,17 +70,24 @@ pub(super) struct SweepStep {
     pub is_crowded: bool,
     /// It has read bytes of the set for the first time.
     pub is_new: bool,
+    /// The program is expected to skip most of its neighbors in a pack.
+    pub is_selective: bool,
 }
 
 /// The sets of one mount.
 pub(super) struct Sweeps {
     sets: LruCache<SetKey, (Instant, SetStage)>,
     misses_needed: usize,
+    /// The credit that the ended sweeps have left, and when the last of them was read.
+    settled: Option<(Credit, Instant)>,
+    /// The file that was read last. One bit for it and each file before: the program returned from another set.
+    last_file: Option<Ino>,
+    returns: u16,
 }
 
 impl Default for Sweeps {
     fn default() -> Sweeps {
-        Sweeps { sets: LruCache::unbounded(), misses_needed: MISSES_FIRST }
+        Sweeps { sets: LruCache::unbounded(), misses_needed: MISSES_FIRST, settled: None, last_file: None, returns: 0 }
     }
 }
 
@@ -120,6 +136,7 @@ impl Sweeps {
 
     /// Begins the sweep of a set that was listed. Returns what to fetch.
     pub fn begin(&mut self, key: SetKey, mut sweep: Sweep, memory: SweepMemory) -> Vec<FilePart> {
+        sweep.grant(self.credit_for(key));
         let free = self.memory_for(key, memory);
         let Some((last, stage)) = self.sets.get_mut(&key) else { return Vec::new() };
         let SetStage::Listing(reads) = stage else { return Vec::new() };
@@ -142,7 +159,11 @@ impl Sweeps {
         now: Instant,
     ) -> SweepStep {
         self.forget_old(now);
-        let free = self.memory_for(key, memory);
+        if self.last_file.replace(read.ino) != Some(read.ino) {
+            let is_return = self.has(key) && self.sets.iter().next().is_some_and(|(newest, _)| *newest != key);
+            self.returns = (self.returns << 1) | u16::from(is_return);
+        }
+        let (free, credit) = (self.memory_for(key, memory), self.credit_for(key));
         let Some((last, stage)) = self.sets.get_mut(&key) else { return SweepStep::default() };
         *last = now;
         match stage {
@@ -166,17 +187,31 @@ impl Sweeps {
                 if sweep.pays() == Some(true) {
                     self.misses_needed = 1;
                 }
-                return SweepStep { fetch: sweep.refill(free), is_crowded: sweep.total() > memory.cache, is_new };
+                sweep.grant(credit);
+                let is_crowded = sweep.total() > memory.cache;
+                let is_selective = sweep.is_selective() && sweep.total() >= OWN_PACKS_BYTES;
+                return SweepStep { fetch: sweep.refill(free), is_crowded, is_new, is_selective };
             }
         }
         SweepStep::default()
     }
 
-    fn sweeps(&self) -> impl Iterator<Item = (&SetKey, &Sweep)> {
+    fn sweeps(&self) -> impl DoubleEndedIterator<Item = (&SetKey, &Sweep)> {
         self.sets.iter().filter_map(|(key, (_, stage))| match stage {
             SetStage::Swept { sweep, .. } => Some((key, sweep)),
             SetStage::Watched(_) | SetStage::Listing(_) => None,
         })
+    }
+
+    /// The credit of a sweep. What the others have not used is waste, unless the program keeps returning to them. Its
+    /// own unread parts say nothing yet: in random order most of them wait long, even if all are read.
+    fn credit_for(&self, own: SetKey) -> Credit {
+        let mut credit = self.settled.map(|(credit, _)| credit).unwrap_or_default();
+        let has_moved_on = self.returns.count_ones() < RETURNS_MIN;
+        for (key, sweep) in self.sweeps().rev() {
+            sweep.settle(&mut credit, has_moved_on && *key != own);
+        }
+        credit
     }
 
     /// What the other sweeps leave of the memory.
@@ -215,15 +250,18 @@ impl Sweeps {
         while self.sets.len() >= SETS_MAX || self.sets.peek_lru().is_some_and(|(_, (last, _))| now >= *last + IDLE) {
             self.forget_oldest();
         }
+        self.settled.take_if(|(_, last)| now >= *last + CREDIT_KEPT);
         if self.sets.is_empty() {
             self.misses_needed = MISSES_FIRST;
         }
     }
 
     fn forget_oldest(&mut self) {
-        if let Some((_, (_, SetStage::Swept { sweep, .. }))) = self.sets.pop_lru()
-            && sweep.pays() == Some(false)
-        {
+        let Some((_, (last, SetStage::Swept { sweep, .. }))) = self.sets.pop_lru() else { return };
+        let mut credit = self.settled.map(|(credit, _)| credit).unwrap_or_default();
+        sweep.settle(&mut credit, true);
+        self.settled = Some((credit, last));
+        if sweep.pays() == Some(false) {
             self.misses_needed = (2 * self.misses_needed).min(MISSES_MAX);
         }
     }

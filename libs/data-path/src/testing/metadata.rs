@@ -58,6 +58,8 @@ struct Model {
     stages: bool,
     /// All files are in this directory, under the decimal digits of their numbers. None = in no known one.
     directory: Option<Ino>,
+    /// The directories of the files that are elsewhere.
+    moved: BTreeMap<Ino, Ino>,
     clock: u64,
     random: u64,
     faults: MetadataFaults,
@@ -89,6 +91,10 @@ impl ModelMetadata {
     /// All files are in this directory from now on.
     pub fn list_in(&self, dir: Ino) {
         self.model.lock().directory = Some(dir);
+    }
+    /// This file is in that directory, wherever the others are.
+    pub fn move_to(&self, ino: Ino, dir: Ino) {
+        self.model.lock().moved.insert(ino, dir);
     }
     /// A new client process works from now on. The partition refuses objects of other incarnations unless a commit
     /// named them before (PROTOCOL 33), and forgets what the old process had begun unless the new one resumes it.
@@ -481,12 +487,14 @@ impl FileMetadata for ModelMetadata {
     fn takes_staged(&self, _: Ino) -> bool {
         self.model.lock().stages
     }
-    fn directory_of(&self, _: Ino) -> Option<Ino> {
-        self.model.lock().directory
+    fn directory_of(&self, ino: Ino) -> Option<Ino> {
+        let m = self.model.lock();
+        m.moved.get(&ino).copied().or(m.directory)
     }
-    async fn files_in(&self, _: Ino, most: usize) -> FsResult<Vec<ListedFile>> {
+    async fn files_in(&self, dir: Ino, most: usize) -> FsResult<Vec<ListedFile>> {
         let listed = |attr: &Attr| ListedFile { name: attr.ino.0.to_string().into(), ino: attr.ino, size: attr.size };
         let mut files: Vec<ListedFile> = self.model.lock().files.values().map(|(attr, _)| listed(attr)).collect();
+        files.retain(|file| self.directory_of(file.ino) == Some(dir));
         files.sort_by_key(|file| mix(file.ino.0)); // as the hashes of names are
         files.truncate(most);
         Ok(files)

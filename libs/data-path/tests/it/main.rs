@@ -13,6 +13,7 @@ mod memory;
 mod model;
 mod narrow;
 mod read_ahead;
+mod read_waste;
 mod reads;
 mod renewed;
 mod rig;

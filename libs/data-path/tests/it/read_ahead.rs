@@ -12,9 +12,9 @@ use std::{
 };
 use tokio::time::{Instant, sleep_until};
 
-const KIB: u64 = 1 << 10;
-const MIB: u64 = 1 << 20;
-const TRIP: Duration = Duration::from_millis(25);
+pub const KIB: u64 = 1 << 10;
+pub const MIB: u64 = 1 << 20;
+pub const TRIP: Duration = Duration::from_millis(25);
 const FILES: u64 = 400;
 const SIZE: u64 = 110_000;
 
@@ -58,7 +58,7 @@ async fn cost_in(r: &Rig, size: u64, reads: impl Iterator<Item = (u64, u64)>) ->
     cost(r, reads.map(|(at, len)| (F, at, len)), |(_, at, len)| all[at as usize..][..len as usize].to_vec()).await
 }
 
-fn shuffled(count: u64) -> impl Iterator<Item = u64> {
+pub fn shuffled(count: u64) -> impl Iterator<Item = u64> {
     let mut all: Vec<u64> = (0..count).collect();
     all.sort_by_key(|n| crc32c::crc32c(&(n + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes()));
     all.into_iter()
