@@ -4,17 +4,23 @@ use super::icache::InodeCache;
 use super::{ns, unexpected};
 use crate::Meta;
 use async_trait::async_trait;
-use fusefs_data_path::{ExtentMap, FileMetadata, ListedFile, metadata::appended};
+use fusefs_data_path::{Deadline, ExtentMap, FileMetadata, ListedFile, metadata::appended};
 use fusefs_types::{
-    Attr, Clock, Extent, FileKind, FsResult, Ino,
+    Attr, Clock, Extent, FileKind, FsError, FsResult, Ino,
     ids::{MountId, OpId, Origin},
     limits,
     ops::{Append, Commit, CommitFile, Read, ReadReply, STAGING_LEVEL, Write, WriteReply},
 };
+use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Requests for the sizes of spilled files that are sent at a time.
+const SIZE_REQUESTS_MAX: usize = 32;
+/// How long they may take together. A partition that is down must not stop the read-ahead of other files.
+const SIZES_WAIT: Duration = Duration::from_secs(2);
 
 /// Carries commits to the partitions, and their answers into the inode cache before the dirty overlay is dropped.
 pub(super) struct CachedMetadata {
@@ -47,6 +53,44 @@ impl CachedMetadata {
         let until = self.clock.boot_ns().saturating_add(ns(self.attr_validity));
         let reply = self.meta.write(op, write).await?;
         Ok((reply, until))
+    }
+
+    /// The sizes of those of these files whose partitions reply in time. 1 RPC per 64 files of an inode range.
+    async fn sizes_of(&self, mut inos: Vec<Ino>) -> HashMap<Ino, u64> {
+        inos.sort_unstable();
+        let mut batches: Vec<Vec<Ino>> = Vec::new();
+        for range in inos.chunk_by(|a, b| a.0 / limits::RANGE_INOS == b.0 / limits::RANGE_INOS) {
+            batches.extend(range.chunks(limits::GETATTR_ALSO_MAX).map(<[Ino]>::to_vec));
+        }
+        let (deadline, mut asked, mut sizes) = (Deadline::after(SIZES_WAIT), FuturesUnordered::new(), HashMap::new());
+        while !batches.is_empty() || !asked.is_empty() {
+            while asked.len() < SIZE_REQUESTS_MAX {
+                let Some(batch) = batches.pop() else { break };
+                asked.push(self.attrs_of(batch));
+            }
+            let Some(Some(attrs)) = deadline.wait(asked.next()).await else { break };
+            for attr in attrs {
+                sizes.insert(attr.ino, attr.size);
+            }
+        }
+        sizes
+    }
+
+    /// The attributes that one partition has of these inodes.
+    async fn attrs_of(&self, mut inos: Vec<Ino>) -> Vec<Attr> {
+        while let Some(ino) = inos.pop() {
+            let read = if inos.is_empty() { Read::GetAttr { ino } } else { Read::GetAttrs { ino, also: inos.clone() } };
+            match self.meta.read(read).await {
+                Ok(ReadReply::Attr(attr)) => return vec![attr],
+                Ok(ReadReply::Attrs { attr, mut others }) => {
+                    others.push(attr);
+                    return others;
+                }
+                Err(FsError::NotFound) => {} // removed since the listing
+                _ => break,                  // the reads of these files report it
+            }
+        }
+        Vec::new()
     }
 
     /// Attributes after a commit. `alone`: no other client can have changed the file since this one saw it last.
@@ -136,18 +180,25 @@ impl FileMetadata for CachedMetadata {
 
     async fn files_in(&self, dir: Ino, most: usize) -> FsResult<Vec<ListedFile>> {
         let (mut files, mut after, limit) = (Vec::new(), 0, limits::READDIR_ENTRIES_MAX as u32);
+        let mut spilled = Vec::new();
         for _ in 0..most.div_ceil(limits::READDIR_ENTRIES_MAX) {
             let page = self.meta.read(Read::ReadDir { ino: dir, after, limit, plus: true }).await?;
             let ReadReply::Entries { entries, end, .. } = page else { return Err(unexpected("readdir")) };
             after = entries.last().map_or(after, |entry| entry.cookie);
-            files.extend(entries.into_iter().filter_map(|entry| {
-                let attr = entry.attr.filter(|attr| attr.kind == FileKind::Regular)?;
-                Some(ListedFile { name: entry.name.bytes().clone(), ino: attr.ino, size: attr.size })
-            }));
+            for entry in entries.into_iter().filter(|entry| entry.kind == FileKind::Regular) {
+                if entry.attr.is_none() {
+                    spilled.push(entry.ino);
+                }
+                files.push((entry.name.bytes().clone(), entry.ino, entry.attr.map(|attr| attr.size)));
+            }
             if end {
                 break;
             }
         }
-        Ok(files)
+        let sizes = self.sizes_of(spilled).await;
+        let listed = files.into_iter().filter_map(|(name, ino, size)| {
+            Some(ListedFile { name, ino, size: size.or_else(|| sizes.get(&ino).copied())? })
+        });
+        Ok(listed.collect())
     }
 }
