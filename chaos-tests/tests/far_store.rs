@@ -3,6 +3,7 @@
 
 mod backlog;
 mod borrowing;
+mod waste;
 
 use crate::backup::{ensure_volume, run, start_far};
 use anyhow::{Context, Result, ensure};

@@ -117,6 +117,7 @@ struct GateState {
     data_requests: [AtomicU64; 2],
     /// Requests of any kind.
     requests: AtomicU64,
+    answered_bytes: AtomicU64,
     /// Requests that came in [`GateMode::Half`].
     tossed: AtomicU64,
     /// Requests that have had their spoiled answer since the mode was set.
@@ -159,6 +160,7 @@ impl TcpGate {
             held: AtomicU64::new(0),
             data_requests: Default::default(),
             requests: AtomicU64::new(0),
+            answered_bytes: AtomicU64::new(0),
             tossed: AtomicU64::new(0),
             spoiled: Mutex::default(),
             late_max,
@@ -199,6 +201,10 @@ impl TcpGate {
     /// Requests of any kind so far.
     pub fn requests(&self) -> u64 {
         self.state.requests.load(Ordering::SeqCst)
+    }
+    /// Bytes that the server has sent so far.
+    pub fn answered_bytes(&self) -> u64 {
+        self.state.answered_bytes.load(Ordering::SeqCst)
     }
     /// Pieces and requests held back so far.
     pub fn held(&self) -> u64 {
@@ -252,6 +258,7 @@ impl GateState {
             if n == 0 {
                 return Ok(());
             }
+            self.answered_bytes.fetch_add(n as u64, Ordering::SeqCst);
             let mut next = next.lock();
             let passes = if buf[..n].starts_with(b"HTTP/1.1 100") { 0 } else { n };
             let hit = next.take_if(|(_, at)| *at < passes);
