@@ -16,14 +16,17 @@ use super::{
 };
 use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino, Name};
 use futures::future::OptionFuture;
-use std::{sync::Arc, time::Duration};
+use parking_lot::Mutex;
+use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::{runtime::Handle, sync::Semaphore, task::JoinHandle, time::timeout};
 
 /// How long a lookup waits for an expiry before it fails. Its caller may hold the lock that the expiry needs; the
 /// expiry is then first in line when the caller lets go.
 const EXPIRY_HEAD_START: Duration = Duration::from_millis(10);
 /// The same before the lookup of a directory succeeds.
-const DROP_HEAD_START: Duration = Duration::from_millis(250);
+const DROP_HEAD_START: Duration = Duration::from_millis(50);
+/// How long the caller's retry waits for the rest, while it looks up the directories of its path and holds no lock.
+const OVERDUE_WAIT: Duration = Duration::from_millis(500);
 /// Notifications about names at a time: each may block a thread.
 const NOTIFYING_MAX: usize = 8;
 
@@ -31,6 +34,8 @@ const NOTIFYING_MAX: usize = 8;
 pub(super) struct MovedNames {
     pub(super) directories: DirEntries,
     notifying: Arc<Semaphore>,
+    /// Notifications that have outlasted their head start, by the thread whose call they wait for.
+    overdue: Mutex<HashMap<u32, JoinHandle<bool>>>,
     runtime: Handle,
 }
 
@@ -38,7 +43,12 @@ impl MovedNames {
     /// For a mount that caches so many inodes. Must be called inside a tokio runtime.
     pub(super) fn new(inodes: usize) -> MovedNames {
         let notifying = Arc::new(Semaphore::new(NOTIFYING_MAX));
-        MovedNames { directories: DirEntries::new(inodes), notifying, runtime: Handle::current() }
+        MovedNames {
+            directories: DirEntries::new(inodes),
+            notifying,
+            overdue: Mutex::default(),
+            runtime: Handle::current(),
+        }
     }
 
     /// Runs a notification in a task of its own, which tells whether it got its turn.
@@ -50,6 +60,15 @@ impl MovedNames {
             true
         })
     }
+
+    /// Waits a moment for a notification. The thread's next lookup of a directory waits for the rest.
+    async fn give_head_start(&self, thread: u32, time: Duration, mut notified: JoinHandle<bool>) {
+        if timeout(time, &mut notified).await.is_err() {
+            let mut overdue = self.overdue.lock();
+            overdue.retain(|_, notified| !notified.is_finished());
+            overdue.insert(thread, notified);
+        }
+    }
 }
 
 impl Vfs {
@@ -59,7 +78,7 @@ impl Vfs {
             return Ok(());
         }
         if attr.kind == FileKind::Directory {
-            self.drop_old_entry(attr.ino, parent).await;
+            self.drop_old_entry(rq, attr.ino, parent).await;
             return Ok(());
         }
         let Some((old, until)) = self.lost_name(attr, parent, name) else { return Ok(()) };
@@ -68,18 +87,20 @@ impl Vfs {
         }
         let is_refused = !self.second_tries.has(rq.pid) && self.inodes.refuse_once(attr.ino);
         let expiry = self.expire_name(attr.ino, old);
+        if is_refused {
+            if let Some(expiry) = expiry {
+                self.moved.give_head_start(rq.pid, EXPIRY_HEAD_START, expiry).await;
+            }
+            self.names.drop_name(parent, name); // it may be the older one of the two
+            return Err(FsError::Stale);
+        }
         let expired = async {
             if !matches!(OptionFuture::from(expiry).await, Some(Ok(true))) {
                 std::future::pending::<()>().await;
             }
         };
-        let lapse = left(until, self.now()).min(VALIDITY_MAX) + KERNEL_TICKS;
-        // After the lapse the name has expired by itself.
-        let _ = timeout(if is_refused { EXPIRY_HEAD_START } else { lapse }, expired).await;
-        if is_refused {
-            self.names.drop_name(parent, name); // it may be the older one of the two
-            return Err(FsError::Stale);
-        }
+        // Then the name has expired by itself.
+        let _ = timeout(left(until, self.now()).min(VALIDITY_MAX) + KERNEL_TICKS, expired).await;
         Ok(())
     }
 
@@ -116,12 +137,16 @@ impl Vfs {
     }
 
     /// Has the kernel drop its entry of a directory, if that is in another parent.
-    async fn drop_old_entry(&self, ino: Ino, parent: Ino) {
+    async fn drop_old_entry(&self, rq: &Request, ino: Ino, parent: Ino) {
+        let overdue = self.moved.overdue.lock().remove(&rq.pid);
+        if let Some(notified) = overdue {
+            let _ = timeout(OVERDUE_WAIT, notified).await; // it goes on by itself
+        }
         let Some((dir, name)) = self.moved.directories.outside(ino, parent) else { return };
         self.names.drop_name(dir, &name);
         if let Some(kernel) = self.locks.kernel_now() {
             let dropped = self.moved.notify(async move { kernel.drop_name(dir, name).await });
-            let _ = timeout(DROP_HEAD_START, dropped).await; // it goes on by itself
+            self.moved.give_head_start(rq.pid, DROP_HEAD_START, dropped).await;
         }
     }
 }
