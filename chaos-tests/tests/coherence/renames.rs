@@ -94,16 +94,20 @@ fn a_truncation_does_not_reach_a_renamed_file() -> Result<()> {
 fn a_file_that_is_replaced_before_a_long_listing_is_found() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     (0..1200).try_for_each(|n| symlink("x", a.join(n.to_string())))?;
-    // The order of a listing differs from name to name.
-    for name in (0..8).map(|n| format!("f{n}")) {
-        fs::write(a.join(&name), "old")?;
-        fs::metadata(b.join(&name))?;
-        fs::rename(a.join(&name), a.join(format!("{name}.1")))?;
-        fs::write(a.join(&name), "new")?;
-        fs::read_dir(&b)?.try_for_each(|entry| entry?.metadata().map(drop))?;
-        ensure!(!b.join("absent").try_exists()? && !b.join("absent").try_exists()?);
-        ensure!(fs::read(b.join(&name)).context(name)? == b"new");
+    // Two names on the first page. A name keeps its position.
+    let listed = fs::read_dir(&a)?.collect::<Result<Vec<_>, _>>()?;
+    let (name, kept) = (listed[0].file_name(), listed[1].file_name());
+    [&name, &kept].iter().try_for_each(|name| fs::remove_file(a.join(name)))?;
+    fs::write(a.join(&name), "old")?;
+    fs::metadata(b.join(&name))?;
+    fs::rename(a.join(&name), a.join(&kept))?;
+    fs::write(a.join(&name), "new")?;
+    fs::read_dir(&b)?.try_for_each(|entry| entry.map(drop))?;
+    pause(Duration::from_millis(1100));
+    for _ in 0..3 {
+        ensure!(!b.join("absent").try_exists()?);
     }
+    ensure!(fs::read(b.join(&name))? == b"new");
     Ok(())
 }
 

@@ -81,7 +81,7 @@ impl SwarmWorld {
         }
         if self.has(Setup::Trash) {
             let listed = json(&self.stack, &format!("trash list {}", self.stack.at(self.first_client).display()))?;
-            self.tally.note(Setup::Trash, listed.to_string().contains("tree").into());
+            self.tally.note(Setup::Trash, listed.as_array().map_or(0, Vec::len) as u64);
         }
         self.run("volume set work --trash 0")?;
         self.run("volume set work --backup off")?;

@@ -52,7 +52,12 @@ impl Player {
         if self.history.len() == HISTORY.0 {
             self.history.pop_front();
         }
-        self.history.push_back((stem, format!("{:8.3} {line}", (now_ns() - self.began) as f64 / 1e9)));
+        self.history.push_back((stem, format!("{:8.3} {line}", self.seconds())));
+    }
+
+    /// Time since the first round.
+    pub fn seconds(&self) -> f64 {
+        (now_ns() - self.began) as f64 / 1e9
     }
 
     /// The last lines that concern this stem.
@@ -74,7 +79,8 @@ impl Player {
         let outcome = call.run(&self.seat.root, path, syncs);
         let (number, ms) = (self.seat.number, (now_ns() - began) / 1_000_000);
         self.tally.calls += 1;
-        self.record(stem(path), &format!("mount {number}: {path} {call:?} -> {outcome:?} in {ms} ms"));
+        let concerns = if matches!(call, Call::List) { stem(self.file) } else { stem(path) };
+        self.record(concerns, &format!("mount {number}: {path} {call:?} -> {outcome:?} in {ms} ms"));
         self.oracle.judge(&self.seat, (path, &call), began, &outcome).with_context(|| self.history(stem(path)))?;
         Ok(outcome.is_ok())
     }
@@ -91,23 +97,37 @@ impl Player {
         self.call(from, Call::Rename(to.to_owned()))
     }
 
-    /// One idiom on one mount, and a look at the result from another. Returns the first mount.
+    /// One idiom on one mount, while a program on any mount watches the file. Returns the first mount.
     pub fn step(&mut self, seats: &[Seat]) -> Result<usize> {
-        let number = self.rng.below(seats.len() as u64) as usize;
-        self.seat = seats[number].clone();
+        let [actor, watcher] = [(); 2].map(|()| &seats[self.rng.below(seats.len() as u64) as usize]);
         if self.rng.chance(15) {
             self.file = pick(&mut self.rng, &FILES);
         }
-        if self.choices.contains(&Setup::Bursts.into()) && self.rng.chance(10) {
+        self.seat = watcher.clone();
+        self.look()?;
+        self.seat = actor.clone();
+        if self.choices.contains(&Setup::Bursts.into()) && self.rng.chance(5) {
             self.burst()?;
         }
-        let idiom = pick(&mut self.rng, &Idiom::among(&self.choices));
-        let is_done = self.play(idiom)?;
-        self.tally.note(idiom, is_done.into());
-        self.seat = seats[self.rng.below(seats.len() as u64) as usize].clone();
-        let path = format!("{}{}", self.file, pick(&mut self.rng, &["", "", "", ".1", ".2"]));
+        let drawn = Idiom::among(&self.choices);
+        let idiom = pick(&mut self.rng, &drawn);
+        self.play_and_count(idiom)?;
+        self.seat = watcher.clone();
+        if self.rng.chance(40) {
+            let mut watches = [Idiom::ListAndStat, Idiom::PollForName].into_iter().filter(|one| drawn.contains(one));
+            watches.try_for_each(|idiom| self.play_and_count(idiom))?;
+        }
+        self.look().map(|()| actor.number)
+    }
+
+    fn look(&mut self) -> Result<()> {
+        let path = format!("{}{}", self.file, pick(&mut self.rng, &["", "", "", "", ".1", ".2"]));
         let look = if self.rng.chance(50) { Call::Read } else { Call::Stat };
-        self.call(&path, look).map(|_| number)
+        self.call(&path, look).map(drop)
+    }
+
+    fn play_and_count(&mut self, idiom: Idiom) -> Result<()> {
+        self.play(idiom).map(|is_done| self.tally.note(idiom, is_done.into()))
     }
 
     /// Enough changes in a row for a delegation.

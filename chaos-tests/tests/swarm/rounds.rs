@@ -25,7 +25,7 @@ pub const ROUNDS_MAX: usize = 16;
 /// Rounds without an event, for seeds with events and for those without.
 const CALM_ROUNDS: (usize, usize) = (2, 5);
 /// Idioms of a round with a race, and of one without, at least.
-const STEPS: (usize, usize) = (30, 300);
+const STEPS: (usize, usize) = (20, 200);
 
 /// Runs a seed, and returns what it has exercised.
 pub fn run(network: Network, seed: u64) -> Result<Tally> {
@@ -52,6 +52,7 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
         let race = (round > 0 && !races.is_empty()).then(|| races[round % races.len()]);
         let title = format!("round {round}: {race:?} and {event:?}, around mount {seat}");
         player.record('/', &title);
+        println!("  {:5.1} s: {title}", player.seconds());
         let len = draw_data(rng, size).len.min(300_000);
         let contest = race.map(|race| Contest::new(race, round, &world.seats[seat], len)).transpose()?;
         let (fault, delegated) = (event.filter(|event| event.is_fault()), world.metric("fusefs_answered_total"));
@@ -71,6 +72,7 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
             world.strike(event, seat, rng).with_context(|| player.history('/')).context(title)?;
         }
     }
+    println!("  {:5.1} s: the end", player.seconds());
     Ok(())
 }
 

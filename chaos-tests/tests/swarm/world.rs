@@ -73,11 +73,12 @@ impl SwarmWorld {
         // The hook is quicker, but a release has none.
         let has_hooks = sh(Path::new("/"), &program()?.display().to_string(), &["--version"])?.contains("test hooks");
         let is_crowded = has(Setup::Spilled) && (!has_hooks || seed.is_multiple_of(5));
+        let plants = format!("files-apart,{}", std::env::var("FUSEFS_PLANT").unwrap_or_default());
         let mut env = SHORT_GRACES.to_vec();
         if is_crowded {
             env.extend(SMALL_PARTITIONS);
         } else if has(Setup::Spilled) {
-            env.push(("FUSEFS_PLANT", "files-apart"));
+            env.push(("FUSEFS_PLANT", &plants));
         }
         let servers = if has(Setup::Replicated) { 3 } else { 1 };
         let (stack, gate) = start_far(Shape { masters: servers, metanodes: servers }, &env)?;

@@ -5,7 +5,7 @@
 //! or sends page after page. So RELEASE commits too, and a rename or link of the file waits for the commit.
 
 use super::{Vfs, ns};
-use fusefs_types::{FsError, FsResult, Ino, Name};
+use fusefs_types::{FsError, FsResult, Ino, Name, hooks::planted};
 use parking_lot::Mutex;
 use std::{collections::HashMap, time::Duration};
 use tokio::time::{Instant, sleep_until};
@@ -68,7 +68,7 @@ impl Drop for BatchWait<'_> {
 impl Vfs {
     /// Pages of a mapping were written. Waits as long as `close` would, and reports nothing: the data is kept.
     pub(super) async fn after_mapped_write(&self, ino: Ino) {
-        if !self.open.may_be_only_mapped(ino) || !self.mapped.leads_batch(ino, self.now()) {
+        if !self.open.may_be_only_mapped(ino) || planted("late-mappings") || !self.mapped.leads_batch(ino, self.now()) {
             return;
         }
         let _wait = BatchWait(self, ino);

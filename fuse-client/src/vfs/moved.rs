@@ -14,7 +14,7 @@ use super::{
     handover::{KERNEL_TICKS, VALIDITY_MAX},
     left, ns,
 };
-use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino, Name};
+use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino, Name, hooks::planted};
 use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -144,7 +144,7 @@ impl Vfs {
         }
         let Some((dir, name)) = self.moved.directories.outside(ino, parent) else { return };
         self.names.drop_name(dir, &name);
-        if let Some(kernel) = self.locks.kernel_now() {
+        if let Some(kernel) = self.locks.kernel_now().filter(|_| !planted("keeps-moved-directories")) {
             let dropped = self.moved.notify(async move { kernel.drop_name(dir, name).await });
             self.moved.give_head_start(rq.pid, DROP_HEAD_START, dropped).await;
         }

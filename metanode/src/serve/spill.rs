@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 /// Planted by tests: no directory is in the partition of its parent, however deep it is.
 const DIRECTORIES_APART: &str = "directories-apart";
+/// Planted by tests: a spilled file can be freed before its create returns, which is then repeated.
+const HOLDS_LATE: &str = "holds-spilled-late";
 
 impl Metanode {
     /// How full a partition is: by what the masters say, and by this node's own memory.
@@ -92,7 +94,7 @@ impl Metanode {
         if !is_attached() && token != Token::default() {
             let _ = self.attach_reader(replica, session, token).await; // then `open_spilled` tries again
         }
-        if self.settings.planted.opens_no_spilled || !is_attached() {
+        if self.settings.planted.opens_no_spilled || hooks::planted(HOLDS_LATE) || !is_attached() {
             return Ok(());
         }
         // The step is done, so any failure must have it sent again, and not abort the transaction.
@@ -119,6 +121,7 @@ impl Metanode {
                 let open = Read::Open { ino: attr.ino, write: false, name: None, beyond: None };
                 let asker = Envelope { session, token: envelope.token, order: envelope.order, ..Envelope::default() };
                 match self.ask_as(replica.volume, &asker, &open).await {
+                    Err(e) if hooks::planted(HOLDS_LATE) => Err(gone(e)),
                     // The create has happened, and must not be repeated.
                     Ok(_) | Err(FsError::NotFound) => result,
                     Err(e) => Err(e.into()),
