@@ -82,6 +82,20 @@ fn a_write_does_not_reach_a_renamed_file_after_a_client_restart() -> Result<()> 
 }
 
 #[test]
+fn a_spilled_file_that_is_saved_by_rename_appears_with_its_size() -> Result<()> {
+    let (mut stack, a) = spilling()?;
+    let b = mount(&mut stack)?;
+    let names = ["first", "second", "new"];
+    names.iter().try_for_each(|name| fs::write(a.join(name), ""))?;
+    // With the second file B gets the attributes of the next inodes.
+    names[..2].iter().try_for_each(|name| fs::metadata(b.join(name)).map(drop))?;
+    fs::write(a.join("new"), "whole")?;
+    fs::rename(a.join("new"), a.join("saved"))?;
+    ensure!(fs::metadata(b.join("saved"))?.len() == 5);
+    Ok(())
+}
+
+#[test]
 fn a_truncation_does_not_reach_a_renamed_file() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     ensure_kept(&a, &b, "log", |_| {

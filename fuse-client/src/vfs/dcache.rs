@@ -140,6 +140,11 @@ impl DentryCache {
         }
     }
 
+    /// Attributes that expire before this time were asked for before the directory's last known change.
+    pub(crate) fn news_until(&self, dir: Ino) -> u64 {
+        self.shard(dir).lock().dirs.peek(&dir).map_or(0, |d| d.news_until)
+    }
+
     /// A lookup is about to ask for a lease.
     pub(crate) fn ticket(&self, dir: Ino) -> LeaseTicket {
         self.shard(dir).lock().dir(dir).ticket()

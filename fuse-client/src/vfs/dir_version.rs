@@ -38,6 +38,8 @@ pub(super) struct DirVersion {
     until: u64,
     /// Highest version seen in any reply: replies with a lower one are outdated.
     latest: u64,
+    /// End of the validity of the last reply that showed a change by another client.
+    pub news_until: u64,
     /// No other client changes the directory from this version on, until this time (PROTOCOL 53).
     lease: (u64, u64),
     /// Own mutations that have ended without a version. A reply from before one of them looks current.
@@ -145,6 +147,9 @@ impl DirVersion {
     /// An own mutation that began at `began` changed the directory to `version` (None: the reply did not say).
     pub(crate) fn end_changed(&mut self, began: u64, version: Option<u64>, until: u64) {
         self.in_flight = self.in_flight.saturating_sub(1);
+        if version > Some(self.latest + 1) {
+            self.news_until = self.news_until.max(until);
+        }
         self.latest = self.latest.max(version.unwrap_or(began + 1));
         match version {
             Some(version) => self.run.extend(version, until),
@@ -180,7 +185,9 @@ impl DirVersion {
 
     /// A reply showed `version`, true at some moment not before `until - validity`.
     pub(crate) fn observe(&mut self, version: u64, until: u64) {
-        self.latest = self.latest.max(version);
+        if version > self.latest {
+            (self.latest, self.news_until) = (version, self.news_until.max(until));
+        }
         self.run.observe(version, until);
         if !self.complete || version < self.seen {
             return;

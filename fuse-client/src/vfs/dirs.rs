@@ -147,7 +147,7 @@ impl Vfs {
                 self.hit();
                 return Ok(Lookup::Absent(Duration::ZERO));
             }
-            Some(KnownName::Is(ino, _, until)) => match self.attr(ino).await {
+            Some(KnownName::Is(ino, _, until)) => match self.attr_at(ino, parent, &name).await {
                 // Another file has the name by now, or none has.
                 Ok((attr, _)) if attr.nlink == 0 => self.names.drop_name(parent, &name),
                 Ok((attr, attr_until)) => {
@@ -168,6 +168,22 @@ impl Vfs {
         // A lease delays the changes of other mounts, so a single miss takes none.
         let lease = self.settings.exact_names || matches!(known, Some(KnownName::Absent(_)));
         self.lookup_remote(rq, parent, &name, lease).await
+    }
+
+    /// Whether cached attributes that are valid until then may be older than this name of their inode. A file that is
+    /// saved by rename must not show the size that it had while it was written.
+    fn predates_name(&self, (attr, until): &(Attr, u64), parent: Ino, name: &Name) -> bool {
+        attr.kind == FileKind::Regular
+            && *until < self.names.news_until(parent)
+            && self.inodes.name(attr.ino).is_none_or(|known| (known.0, &known.1) != (parent, name))
+    }
+
+    /// [`Vfs::attr`] of the inode that has this name.
+    async fn attr_at(&self, ino: Ino, parent: Ino, name: &Name) -> FsResult<(Attr, u64)> {
+        if self.known_attr(ino, self.now()).is_some_and(|known| self.predates_name(&known, parent, name)) {
+            self.expire(ino);
+        }
+        self.attr(ino).await
     }
 
     /// Whether a lease says that there is no such name (PROTOCOL 53).
@@ -199,7 +215,7 @@ impl Vfs {
                 self.retire_old_name(rq, &attr, parent, name).await?;
                 return Ok(Lookup::Found(self.entry(&attr, sent, Some((parent, name)))));
             }
-            match self.attr(ino).await {
+            match self.attr_at(ino, parent, name).await {
                 Ok((attr, _)) if attr.nlink == 0 => self.expire(ino),
                 Ok((attr, attr_until)) => {
                     self.retire_old_name(rq, &attr, parent, name).await?;
@@ -391,7 +407,9 @@ impl Vfs {
         let now = self.now();
         let Some(KnownName::Is(ino, _, until)) = self.known_name(dir, &e.name, now) else { return None };
         let untold = self.untold(ino);
-        let (attr, attr_until) = self.known_attr(ino, now).filter(|_| ino == e.ino)?;
+        let is_usable =
+            |known: &(Attr, u64)| ino == e.ino && (e.attr.is_some() || !self.predates_name(known, dir, &e.name));
+        let (attr, attr_until) = self.known_attr(ino, now).filter(is_usable)?;
         Some(EntryAnswer {
             attr: overlay(attr, untold),
             attr_ttl: left(attr_until, now),
