@@ -19,7 +19,7 @@ use fusefs_chaos_tests::{replay::now_ns, wires::Network};
 use std::time::SystemTime;
 
 /// Seeds of the default tier. None has a mount of the last release, which only the full tier builds.
-const FIXED_SEEDS: [u64; 2] = [5001, 286];
+const FIXED_SEEDS: [u64; 2] = [20127, 286];
 /// The full tier takes its seeds from so many, and runs at most so many of them.
 const CANDIDATES: (u64, usize) = (2000, 24);
 

@@ -80,8 +80,9 @@ impl SwarmWorld {
             if path.is_dir() { fs::remove_dir_all(path)? } else { fs::remove_file(path)? }
         }
         if self.has(Setup::Trash) {
-            let listed = json(&self.stack, &format!("trash list {}", self.stack.at(self.first_client).display()))?;
-            self.tally.note(Setup::Trash, listed.as_array().map_or(0, Vec::len) as u64);
+            // Files that are less than 10 s old skip it.
+            let is_used = eventually(QUIET, || Ok(self.figure("volume show work", "/usage/trash_inodes")? > 0));
+            self.tally.note(Setup::Trash, is_used.is_ok().into());
         }
         self.run("volume set work --trash 0")?;
         self.run("volume set work --backup off")?;

@@ -130,10 +130,18 @@ impl Player {
         self.play(idiom).map(|is_done| self.tally.note(idiom, is_done.into()))
     }
 
-    /// Enough changes in a row for a delegation.
+    /// Enough changes in a row for a delegation: beside the file, or in a new directory from which it is then replaced.
     fn burst(&mut self) -> Result<()> {
-        let path = format!("{}/{}", &self.file[..1], self.seat.number);
-        (0..20).try_for_each(|_| self.call(&path, Call::Mkdir).and_then(|_| self.call(&path, Call::Rmdir)).map(drop))
+        let (own, is_new) = (format!("{}.dir{}", self.file, self.tally.calls), self.rng.chance(50));
+        let path = if is_new && self.call(&own, Call::Mkdir)? { format!("{own}/new") } else { own.clone() };
+        for _ in 0..20 {
+            self.call(&path, Call::Mkdir)?;
+            self.call(&path, Call::Rmdir)?;
+        }
+        if path != own && self.write(&path, Writing::Exclusive)? && self.rename(&path, self.file)? {
+            self.call(&own, Call::Rmdir)?;
+        }
+        Ok(())
     }
 
     /// True: the idiom had its effect.

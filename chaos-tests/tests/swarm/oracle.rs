@@ -48,6 +48,8 @@ struct Past {
     ended: u64,
     /// The mount whose call ended it, and the stem of that call's path.
     by: (usize, char),
+    /// The file that this call wrote, which had other sizes meanwhile.
+    written: Option<(String, Identity)>,
 }
 
 pub struct Oracle {
@@ -135,6 +137,11 @@ impl Oracle {
         states.filter_map(|paths| Some(paths.get(path)?.id)).collect()
     }
 
+    /// Those of them that the path has lost.
+    fn former(&self, seat: &Seat, path: &str) -> BTreeSet<Identity> {
+        self.inodes(seat, path).into_iter().filter(|id| self.now.get(path).is_none_or(|k| k.id != *id)).collect()
+    }
+
     /// All recent versions of these inodes, under whatever name.
     fn versions(&self, inodes: BTreeSet<Identity>) -> impl Iterator<Item = &Known> {
         self.states().flat_map(Paths::values).filter(move |known| inodes.contains(&known.id))
@@ -151,9 +158,7 @@ impl Oracle {
         let now = now_ns();
         self.past.retain(|past| now < past.ended + VALIDITY_NS);
         let changed = self.last_foreign(seat, path)?;
-        let former = |path: &str| -> BTreeSet<Identity> {
-            self.inodes(seat, path).into_iter().filter(|id| self.now.get(path).is_none_or(|k| k.id != *id)).collect()
-        };
+        let former = |path: &str| self.former(seat, path);
         let dir_lags = path.rsplit_once('/').is_some_and(|(dir, _)| !former(dir).is_empty());
         let is_undefined = match call {
             Call::Read | Call::Write(..) | Call::Truncate(_) => self.versions(former(path)).any(|k| k.has_links),
@@ -169,7 +174,10 @@ impl Oracle {
     fn allows(&self, seat: &Seat, path: &str, call: &Call, outcome: &Outcome) -> bool {
         match (call, outcome) {
             (Call::Stat, Ok(stat)) if self.last_foreign(seat, path).is_some() => {
-                self.versions(self.inodes(seat, path)).any(|known| known.stat == *stat)
+                let (inodes, former) = (self.inodes(seat, path), self.former(seat, path));
+                let mut written = self.past.iter().filter_map(|past| past.written.as_ref());
+                written.any(|(at, id)| former.contains(id) || at == path && inodes.contains(id))
+                    || self.versions(inodes).any(|known| known.stat == *stat)
             }
             (Call::Write(Writing::Exclusive, _) | Call::Mkdir | Call::Link(_), Err(Errno::EEXIST)) => {
                 !self.inodes(seat, call.target().unwrap_or(path)).is_empty()
@@ -199,7 +207,9 @@ impl Oracle {
         ensure!(*outcome == right, "mount {}: {call:?} of {path} gave {outcome:?}, not {right:?}", seat.number);
         if right == Ok(Answer::Done) {
             let paths = std::mem::replace(&mut self.now, Oracle::look(&self.local)?);
-            self.past.push_back(Past { paths, ended, by: (seat.number, stem(path)) });
+            let written = self.now.get(path).filter(|_| matches!(call, Call::Write(..)));
+            let written = written.map(|known| (path.to_owned(), known.id));
+            self.past.push_back(Past { paths, ended, by: (seat.number, stem(path)), written });
         }
         Ok(())
     }

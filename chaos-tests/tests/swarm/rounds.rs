@@ -30,7 +30,7 @@ const STEPS: (usize, usize) = (20, 200);
 /// Runs a seed, and returns what it has exercised.
 pub fn run(network: Network, seed: u64) -> Result<Tally> {
     let choices = draw(seed);
-    let mut world = SwarmWorld::start(network, seed, &choices).context("setting up")?;
+    let mut world = SwarmWorld::start(network, &choices).context("setting up")?;
     let mut player = Player::new(seed, choices.clone(), Oracle::new(&world.local)?);
     let result = all_rounds(&mut world, &mut player, &choices, &mut Rng::new(seed, 2))
         .and_then(|()| world.end().with_context(|| format!("at the end, {}", player.history('/'))));

@@ -67,12 +67,12 @@ pub fn spills(dir: &Path) -> Result<bool> {
 }
 
 impl SwarmWorld {
-    pub fn start(network: Network, seed: u64, choices: &Choices) -> Result<SwarmWorld> {
+    pub fn start(network: Network, choices: &Choices) -> Result<SwarmWorld> {
         let setups = Setup::among(choices);
         let has = |setup| setups.contains(&setup);
-        // The hook is quicker, but a release has none.
+        // The hook is quicker, but it rules out delegations, and a release has none.
         let has_hooks = sh(Path::new("/"), &program()?.display().to_string(), &["--version"])?.contains("test hooks");
-        let is_crowded = has(Setup::Spilled) && (!has_hooks || seed.is_multiple_of(5));
+        let is_crowded = has(Setup::Spilled) && (!has_hooks || has(Setup::Bursts));
         let plants = format!("files-apart,{}", std::env::var("FUSEFS_PLANT").unwrap_or_default());
         let mut env = SHORT_GRACES.to_vec();
         if is_crowded {
