@@ -279,9 +279,9 @@ impl Vfs {
 
     /// Follows [`Vfs::flush`] where the transport knows the handle. The descriptor may have been its last one.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux has locks
-    pub(crate) async fn descriptor_closed(&self, ino: Ino, fh: u64) {
+    pub(crate) async fn descriptor_closed(&self, rq: &Request, ino: Ino, fh: u64) {
         self.open.flushed(ino, fh);
-        self.locks.announce_close(ino, fh).await;
+        self.locks.announce_close(ino, fh, rq.thread).await;
     }
 
     /// What close(2) does for the bytes of a file. `quick`: it waits for no partition.

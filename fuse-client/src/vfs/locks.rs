@@ -28,7 +28,7 @@ use std::{
     collections::{BTreeMap, HashSet},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -96,8 +96,7 @@ struct Owner {
     may_hold: AtomicBool,
     /// One of its locks is exclusive, or was.
     exclusive: AtomicBool,
-    /// Through which handle it locked last; 0 = not known.
-    handle: AtomicU64,
+    origin: Mutex<closing::LockOrigin>,
 }
 
 impl Owner {
@@ -465,7 +464,7 @@ impl Vfs {
         }
         let (attr, quiet) = result?;
         if lock.op != LockOp::Unlock {
-            self.locks.note_handle(ino, owner, fh);
+            self.locks.note_origin(ino, owner, fh, lock.pid);
             self.take_over_lock(ino, quiet).await;
             self.granted(&attr, sent).await;
         }

@@ -7,6 +7,7 @@
 
 mod atimes;
 mod attrs;
+mod caller;
 mod chattr;
 mod dcache;
 mod dir_entries;

@@ -72,7 +72,7 @@ pub(super) fn flush(server: &Arc<KernelServer>, job: Job, ino: Ino, fh: u64) {
     let ((vfs, rq), locks) = (parts(server, &job), server.locks.clone());
     let work = async move {
         let flushed = vfs.flush(&rq, ino).await;
-        vfs.descriptor_closed(ino, fh).await;
+        vfs.descriptor_closed(&rq, ino, fh).await;
         match locks {
             // The owner has closed the file, even if its data could not be committed.
             Some(locks) => locks.closed(&rq, ino).await.and(flushed),
