@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     distance::{Distance, FAR_GROUP},
     replay::nemesis::pause,
+    shell::sh,
     stack::{Stack, eventually},
     wires::Network,
 };
@@ -136,6 +137,17 @@ fn a_directory_that_another_mount_has_moved_can_be_moved() -> Result<()> {
         fs::rename(a.join("work/j"), a.join(to)).context(to)?;
         ensure!(fs::read_to_string(b.join(to).join("input"))? == to);
     }
+    Ok(())
+}
+
+#[test]
+fn a_mount_point_follows_a_directory_that_another_mount_has_moved() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    ["old/d/below", "new"].iter().try_for_each(|dir| fs::create_dir_all(a.join(dir)))?;
+    sh(&a, "mount", &["-t", "tmpfs", "tmpfs", "old/d/below"])?;
+    fs::write(a.join("old/d/below/f"), "local")?;
+    fs::rename(b.join("old/d"), b.join("new/d"))?;
+    ensure!(fs::read(a.join("new/d/below/f"))? == b"local");
     Ok(())
 }
 

@@ -69,6 +69,11 @@ impl DirEntries {
         }
     }
 
+    /// The directory that the kernel has under this name.
+    pub(super) fn at(&self, parent: Ino, name: &Name) -> Option<Ino> {
+        self.tables.lock().inodes.get(&(parent, name.clone())).copied()
+    }
+
     /// The kernel's entry of a directory, if it is not in this parent.
     pub(super) fn outside(&self, ino: Ino, parent: Ino) -> Option<(Ino, Name)> {
         self.tables.lock().names.peek(&ino).filter(|(dir, _)| *dir != parent).cloned()

@@ -151,14 +151,8 @@ impl Vfs {
                 // Another file has the name by now, or none has.
                 Ok((attr, _)) if attr.nlink == 0 => self.names.drop_name(parent, &name),
                 Ok((attr, attr_until)) => {
-                    self.retire_old_name(rq, &attr, parent, &name).await?;
-                    let now = self.now();
-                    self.told(&attr, Some((parent, &name)));
-                    return Ok(Lookup::Found(EntryAnswer {
-                        attr,
-                        attr_ttl: left(attr_until, now),
-                        entry_ttl: self.handovers.name_ttl(until.min(self.entry_until(now)), now),
-                    }));
+                    let until = (attr_until, until.min(self.entry_until(self.now())));
+                    return self.give_name(rq, attr, (parent, &name), until).await.map(Lookup::Found);
                 }
                 Err(FsError::NotFound | FsError::Stale) => self.names.drop_name(parent, &name),
                 Err(e) => return Err(e),
@@ -211,21 +205,13 @@ impl Vfs {
             self.learn_attr(&dir, sent);
             let Some((ino, _)) = entry else { return Ok(Lookup::Absent(Duration::ZERO)) };
             if let Some(attr) = attr {
-                self.inodes.put(&attr, 0); // a restarted client may know only its old name
-                self.retire_old_name(rq, &attr, parent, name).await?;
-                return Ok(Lookup::Found(self.entry(&attr, sent, Some((parent, name)))));
+                let (attr, until) = (self.learn_attr(&attr, sent), (self.attr_until(sent), until));
+                return self.give_name(rq, attr, (parent, name), until).await.map(Lookup::Found);
             }
             match self.attr_at(ino, parent, name).await {
                 Ok((attr, _)) if attr.nlink == 0 => self.expire(ino),
                 Ok((attr, attr_until)) => {
-                    self.retire_old_name(rq, &attr, parent, name).await?;
-                    let now = self.now();
-                    self.told(&attr, Some((parent, name)));
-                    return Ok(Lookup::Found(EntryAnswer {
-                        attr,
-                        attr_ttl: left(attr_until, now),
-                        entry_ttl: self.handovers.name_ttl(until, now),
-                    }));
+                    return self.give_name(rq, attr, (parent, name), (attr_until, until)).await.map(Lookup::Found);
                 }
                 Err(FsError::NotFound) => {}
                 Err(e) => return Err(e),

@@ -271,10 +271,11 @@ impl InodeCache {
         self.shard(ino).lock().peek_mut(&ino).is_some_and(|node| !std::mem::replace(&mut node.was_refused, true))
     }
 
-    /// Forgets that name, if it is this one and was not told again with a validity beyond `until`.
-    pub(crate) fn forget_name(&self, ino: Ino, lost: &(Ino, Name), until: u64) {
+    /// The kernel no longer trusts this name, unless it was told again with a validity beyond `until`.
+    pub(crate) fn name_expired(&self, ino: Ino, lost: &(Ino, Name), until: u64, forgets: bool) {
         self.with_given(ino, |given| {
-            if given.1 <= until && given.0.take_if(|name| name == lost).is_some() {
+            if given.1 <= until && given.0.as_ref() == Some(lost) {
+                *given = (given.0.take().filter(|_| !forgets), 0);
                 self.log.note(ino, given.clone());
             }
         });

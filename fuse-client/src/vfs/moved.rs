@@ -6,10 +6,12 @@
 //! job. So the lookup that finds the new name fails once with ESTALE, and Linux resolves all paths of the call again.
 //!
 //! A directory has one entry in the kernel, however old. Moving it to another parent takes the mount's rename lock,
-//! and a lookup within a rename fails for want of that. So the old entry is dropped first.
+//! and a lookup within a rename fails for want of that. So the old entry is dropped during the retry. No sooner: that
+//! detaches what is mounted below it, and any other lookup has moved it by then.
 
 use super::{
-    DirItem, Request, Vfs,
+    DirItem, EntryAnswer, Request, Vfs,
+    caller::{NameChange, changes_names},
     dir_entries::DirEntries,
     handover::{KERNEL_TICKS, VALIDITY_MAX},
     left, ns,
@@ -22,20 +24,29 @@ use tokio::{runtime::Handle, sync::Semaphore, task::JoinHandle, time::timeout};
 
 /// How long a lookup waits for an expiry before it fails. Its caller may hold the lock that the expiry needs; the
 /// expiry is then first in line when the caller lets go.
-const EXPIRY_HEAD_START: Duration = Duration::from_millis(10);
-/// The same before the lookup of a directory succeeds.
-const DROP_HEAD_START: Duration = Duration::from_millis(50);
-/// How long the caller's retry waits for the rest, while it looks up the directories of its path and holds no lock.
-const OVERDUE_WAIT: Duration = Duration::from_millis(500);
+const EXPIRY_HEAD_START: Duration = Duration::from_millis(5);
+/// How long a retry waits for a notification, while it looks up the directories of its path and holds no lock.
+const RETRY_WAIT: Duration = Duration::from_secs(1);
+/// A lookup after so long is no retry.
+const RETRY_WITHIN: Duration = Duration::from_secs(10);
+/// Threads whose retries are expected, at most.
+const RETRIES_MAX: usize = 1024;
 /// Notifications about names at a time: each may block a thread.
 const NOTIFYING_MAX: usize = 8;
+
+/// What must happen before a thread's retry reaches the end of its path.
+enum Overdue {
+    Expiry(JoinHandle<bool>),
+    /// The old entry of a directory is dropped.
+    Entry(Name),
+}
 
 /// What it takes to remove old names from the kernel.
 pub(super) struct MovedNames {
     pub(super) directories: DirEntries,
     notifying: Arc<Semaphore>,
-    /// Notifications that have outlasted their head start, by the thread whose call they wait for.
-    overdue: Mutex<HashMap<u32, JoinHandle<bool>>>,
+    /// By thread, with the directory whose lock it needs, and until when (boot time in ns).
+    overdue: Mutex<HashMap<u32, (Overdue, Ino, u64)>>,
     runtime: Handle,
 }
 
@@ -52,7 +63,7 @@ impl MovedNames {
     }
 
     /// Runs a notification in a task of its own, which tells whether it got its turn.
-    fn notify(&self, notification: impl Future<Output = ()> + Send + 'static) -> JoinHandle<bool> {
+    pub(super) fn notify(&self, notification: impl Future<Output = ()> + Send + 'static) -> JoinHandle<bool> {
         let notifying = self.notifying.clone();
         self.runtime.spawn(async move {
             let Ok(_turn) = timeout(VALIDITY_MAX, notifying.acquire()).await else { return false };
@@ -61,38 +72,60 @@ impl MovedNames {
         })
     }
 
-    /// Waits a moment for a notification. The thread's next lookup of a directory waits for the rest.
-    async fn give_head_start(&self, thread: u32, time: Duration, mut notified: JoinHandle<bool>) {
-        if timeout(time, &mut notified).await.is_err() {
-            let mut overdue = self.overdue.lock();
-            overdue.retain(|_, notified| !notified.is_finished());
-            overdue.insert(thread, notified);
+    fn expect_retry(&self, thread: u32, work: Overdue, dir: Ino, now: u64) {
+        let mut overdue = self.overdue.lock();
+        overdue.retain(|_, (_, _, until)| now < *until);
+        if overdue.len() < RETRIES_MAX {
+            overdue.insert(thread, (work, dir, now.saturating_add(ns(RETRY_WITHIN))));
         }
+    }
+
+    /// Not for a lookup in the directory whose lock it needs: the caller may hold that.
+    fn take_overdue(&self, thread: u32, parent: Ino, now: u64) -> Option<(Overdue, Ino)> {
+        let mut overdue = self.overdue.lock();
+        overdue.get(&thread).filter(|(_, dir, _)| *dir != parent)?;
+        overdue.remove(&thread).filter(|(_, _, until)| now < *until).map(|(work, dir, _)| (work, dir))
     }
 }
 
 impl Vfs {
-    /// A lookup is about to give the kernel this name of an inode: takes the old one away first. 0 RPCs.
-    pub(super) async fn retire_old_name(&self, rq: &Request, attr: &Attr, parent: Ino, name: &Name) -> FsResult<()> {
-        if rq.by_handle {
-            return Ok(());
+    /// The answer of a lookup, after the kernel has given up the inode's old name. `until`: the end of the validity of
+    /// the attributes and of the name. 0 RPCs.
+    pub(super) async fn give_name(
+        &self,
+        rq: &Request,
+        attr: Attr,
+        (parent, name): (Ino, &Name),
+        until: (u64, u64),
+    ) -> FsResult<EntryAnswer> {
+        if attr.kind == FileKind::Directory && !rq.by_handle {
+            self.prepare_retry(rq, attr.ino, parent).await;
         }
-        if attr.kind == FileKind::Directory {
-            self.drop_old_entry(rq, attr.ino, parent).await;
-            return Ok(());
-        }
-        let Some((old, until)) = self.lost_name(attr, parent, name) else { return Ok(()) };
-        if self.locks.kernel_now().is_none() {
-            return Ok(());
-        }
-        let is_refused = !self.second_tries.has(rq.pid) && self.inodes.refuse_once(attr.ino);
-        let expiry = self.expire_name(attr.ino, old);
-        if is_refused {
-            if let Some(expiry) = expiry {
-                self.moved.give_head_start(rq.pid, EXPIRY_HEAD_START, expiry).await;
+        let is_only_name = rq.by_handle || self.retire_old_name(rq, &attr, parent, name).await?;
+        let now = self.now();
+        self.told(&attr, is_only_name.then_some((parent, name)));
+        let entry_ttl = if is_only_name { self.handovers.name_ttl(until.1, now) } else { Duration::ZERO };
+        Ok(EntryAnswer { attr, attr_ttl: left(until.0, now), entry_ttl })
+    }
+
+    /// Takes the old name of a moved file from the kernel. False: that has to wait for the end of the call.
+    async fn retire_old_name(&self, rq: &Request, attr: &Attr, parent: Ino, name: &Name) -> FsResult<bool> {
+        let lost = self.lost_name(attr, parent, name).filter(|_| self.locks.kernel_now().is_some());
+        let Some((old, until)) = lost else { return Ok(true) };
+        let (dir, call) = (old.0, changes_names(rq.thread).await);
+        let may_refuse = call != Some(NameChange::Other) && !self.second_tries.has(rq.pid);
+        let expiry = self.expire_name(attr.ino, old, false);
+        if may_refuse && self.inodes.refuse_once(attr.ino) {
+            if let Some(mut expiry) = expiry
+                && timeout(EXPIRY_HEAD_START, &mut expiry).await.is_err()
+            {
+                self.moved.expect_retry(rq.pid, Overdue::Expiry(expiry), dir, self.now());
             }
             self.names.drop_name(parent, name); // it may be the older one of the two
             return Err(FsError::Stale);
+        }
+        if call.is_some() {
+            return Ok(false);
         }
         let expired = async {
             if !matches!(OptionFuture::from(expiry).await, Some(Ok(true))) {
@@ -101,7 +134,7 @@ impl Vfs {
         };
         // Then the name has expired by itself.
         let _ = timeout(left(until, self.now()).min(VALIDITY_MAX) + KERNEL_TICKS, expired).await;
-        Ok(())
+        Ok(true)
     }
 
     /// An item of a listing without its attributes, if they would give the kernel a second name of a moved file.
@@ -109,7 +142,7 @@ impl Vfs {
     pub(crate) fn withhold_if_moved(&self, dir: Ino, item: DirItem) -> DirItem {
         let lost = item.entry.and_then(|entry| self.lost_name(&entry.attr, dir, &Name::new(item.name.clone()).ok()?));
         let Some((old, _)) = lost else { return item };
-        self.expire_name(item.ino, old);
+        self.expire_name(item.ino, old, false);
         DirItem { entry: None, ..item }
     }
 
@@ -125,28 +158,34 @@ impl Vfs {
         Some((old, until))
     }
 
-    /// Has the kernel look a file's old name up again; until then opens are checked against it. None: this mount
-    /// cannot do that.
-    pub(super) fn expire_name(&self, ino: Ino, old: (Ino, Name)) -> Option<JoinHandle<bool>> {
+    /// Has the kernel look a file's old name up again. Opens are checked against that name until then if `forgets`, and
+    /// else until the kernel gets another one. None: this mount cannot do that.
+    pub(super) fn expire_name(&self, ino: Ino, old: (Ino, Name), forgets: bool) -> Option<JoinHandle<bool>> {
         let kernel = self.locks.kernel_now().filter(|kernel| kernel.expires_names())?;
         let (inodes, began) = (self.inodes.clone(), self.entry_until(self.now()));
         Some(self.moved.notify(async move {
             kernel.expire_name(old.0, old.1.clone()).await;
-            inodes.forget_name(ino, &old, began);
+            inodes.name_expired(ino, &old, began, forgets);
         }))
     }
 
-    /// Has the kernel drop its entry of a directory, if that is in another parent.
-    async fn drop_old_entry(&self, rq: &Request, ino: Ino, parent: Ino) {
-        let overdue = self.moved.overdue.lock().remove(&rq.pid);
-        if let Some(notified) = overdue {
-            let _ = timeout(OVERDUE_WAIT, notified).await; // it goes on by itself
+    /// At the lookup of a directory: does what an earlier lookup of the thread has left, and notes if this one has
+    /// found the directory in another parent than the kernel's.
+    async fn prepare_retry(&self, rq: &Request, ino: Ino, parent: Ino) {
+        let notified = match self.moved.take_overdue(rq.pid, parent, self.now()) {
+            Some((Overdue::Expiry(expiry), _)) => Some(expiry),
+            Some((Overdue::Entry(name), dir)) if self.moved.directories.at(dir, &name).is_none() => {
+                let kernel = self.locks.kernel_now().filter(|_| !planted("keeps-moved-directories"));
+                kernel.map(|kernel| self.moved.notify(async move { kernel.drop_name(dir, name).await }))
+            }
+            _ => None,
+        };
+        if let Some(notified) = notified {
+            let _ = timeout(RETRY_WAIT, notified).await; // it goes on by itself
         }
-        let Some((dir, name)) = self.moved.directories.outside(ino, parent) else { return };
-        self.names.drop_name(dir, &name);
-        if let Some(kernel) = self.locks.kernel_now().filter(|_| !planted("keeps-moved-directories")) {
-            let dropped = self.moved.notify(async move { kernel.drop_name(dir, name).await });
-            self.moved.give_head_start(rq.pid, DROP_HEAD_START, dropped).await;
+        if let Some((dir, name)) = self.moved.directories.outside(ino, parent) {
+            self.names.drop_name(dir, &name);
+            self.moved.expect_retry(rq.pid, Overdue::Entry(name), dir, self.now());
         }
     }
 }

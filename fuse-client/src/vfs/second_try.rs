@@ -160,9 +160,9 @@ impl Vfs {
         };
         let file = HeldFile::new(&self.open, attr.ino);
         drop(unknown);
-        self.retire_old_name(rq, &attr, parent, name).await?;
-        let entry = self.entry(&attr, sent, Some((parent, name)));
-        Ok(Some((EntryAnswer { entry_ttl: Duration::ZERO, ..entry }, file)))
+        let entry =
+            self.give_name(rq, self.learn_attr(&attr, sent), (parent, name), (self.attr_until(sent), 0)).await?;
+        Ok(Some((entry, file)))
     }
 
     /// Looks a name up, and holds its file if the thread is in its second try.

@@ -135,7 +135,7 @@ impl Vfs {
             self.names.drop_name(*parent, name);
         }
         // Other threads may come by that name until the kernel has given it up.
-        let is_expiring = name.filter(|_| rq.pid != 0).and_then(|name| self.expire_name(ino, name)).is_some();
+        let is_expiring = name.filter(|_| rq.pid != 0).and_then(|name| self.expire_name(ino, name, true)).is_some();
         if !is_expiring {
             self.inodes.set_name(ino, None);
         }
