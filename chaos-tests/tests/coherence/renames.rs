@@ -97,6 +97,24 @@ fn a_spilled_file_that_is_saved_by_rename_appears_with_its_size() -> Result<()> 
 }
 
 #[test]
+fn a_rename_by_a_cached_name_shows_the_inode_that_it_has_moved() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    for (name, file) in [("file", ""), ("dir", "/input")] {
+        let make = |text: &str| {
+            let path = a.join(format!("{name}{file}"));
+            path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(path, text))
+        };
+        make("first")?;
+        fs::metadata(b.join(name))?;
+        fs::rename(a.join(name), a.join(format!("{name}.a")))?;
+        make("the second")?;
+        fs::rename(b.join(name), b.join(format!("{name}.b")))?;
+        ensure!(fs::metadata(b.join(format!("{name}.b{file}")))?.len() == 10, "B sees the {name} that A has claimed");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_truncation_does_not_reach_a_renamed_file() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     ensure_kept(&a, &b, "log", |_| {

@@ -33,7 +33,8 @@ impl Vfs {
     }
 
     /// Attributes and how long they may be used. 0 RPCs while valid, else 1.
-    pub async fn getattr(&self, _rq: &Request, ino: Ino) -> FsResult<(Attr, Duration)> {
+    pub async fn getattr(&self, rq: &Request, ino: Ino) -> FsResult<(Attr, Duration)> {
+        self.refuse_if_misplaced(rq, ino)?;
         self.gate_below_root(ino).await?;
         if let Some(gone) = self.ghost_attr(ino) {
             return Ok(gone);

@@ -133,6 +133,7 @@ impl Vfs {
 
     pub(super) async fn lookup_here(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
         self.strays.looked_up(rq.pid);
+        self.misplaced.looked_up(rq.pid);
         self.gate().await?;
         self.permit(rq, parent, SEARCH).await?;
         let name = Name::new(name)?;

@@ -76,7 +76,7 @@ impl CachedMetadata {
         sizes
     }
 
-    /// The attributes that one partition has of these inodes.
+    /// The attributes that a single partition has of these inodes.
     async fn attrs_of(&self, mut inos: Vec<Ino>) -> Vec<Attr> {
         while let Some(ino) = inos.pop() {
             let read = if inos.is_empty() { Read::GetAttr { ino } } else { Read::GetAttrs { ino, also: inos.clone() } };

@@ -70,6 +70,10 @@ impl Ghosts {
     pub(super) fn opened(&self, ino: Ino) {
         *self.handles.lock().entry(ino).or_default() += 1;
     }
+    /// Whether it has a handle.
+    pub(super) fn is_open(&self, ino: Ino) -> bool {
+        self.handles.lock().contains_key(&ino)
+    }
     /// One of its handles was closed.
     pub(super) fn closed(&self, ino: Ino) {
         let mut handles = self.handles.lock();

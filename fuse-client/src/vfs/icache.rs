@@ -266,6 +266,11 @@ impl InodeCache {
         })?
     }
 
+    /// Whether that name is this one, and its validity ends before `until`.
+    pub(crate) fn was_named_before(&self, ino: Ino, name: &(Ino, Name), until: u64) -> bool {
+        self.with_given(ino, |given| given.0.as_ref() == Some(name) && given.1 < until) == Some(true)
+    }
+
     /// True the first time since the kernel was told that name.
     pub(crate) fn refuse_once(&self, ino: Ino) -> bool {
         self.shard(ino).lock().peek_mut(&ino).is_some_and(|node| !std::mem::replace(&mut node.was_refused, true))

@@ -25,6 +25,7 @@ mod lock_handles;
 mod lock_waits;
 mod locks;
 mod mapped;
+mod misplaced;
 mod mount_point;
 mod moved;
 mod name_log;
@@ -203,6 +204,7 @@ pub struct Vfs {
     locks: Arc<locks::Locks>,
     handovers: handover::Handovers,
     mapped: mapped::MappedFiles,
+    misplaced: misplaced::MisplacedEntries,
     moved: moved::MovedNames,
     strays: stray::Strays,
     second_tries: Arc<second_try::SecondTries>,
@@ -291,6 +293,7 @@ impl Vfs {
             ghosts,
             locks,
             mapped: mapped::MappedFiles::default(),
+            misplaced: misplaced::MisplacedEntries::default(),
             strays: stray::Strays::default(),
             second_tries: second_try::SecondTries::new(),
             resuming: Mutex::new(resuming),

@@ -411,6 +411,7 @@ impl Vfs {
             self.expire(stale);
         }
         let exchange = mode == RenameMode::Exchange;
+        self.check_renamed(rq, ino, (old_dir, old.clone()), (new_dir, new.clone())).await;
         self.note_renamed((ino, other), (old_dir, old.clone()), (new_dir, new.clone()), exchange);
         let left_behind = whiteout.map(|ino| (ino, FileKind::CharDevice));
         let Some((kind, left_behind)) = names_now(known, other, exchange, left_behind) else {
