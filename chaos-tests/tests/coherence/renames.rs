@@ -148,10 +148,10 @@ fn a_file_that_is_replaced_before_a_long_listing_is_found() -> Result<()> {
 fn a_directory_that_another_mount_has_moved_can_be_moved() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     ["new", "work", "done"].iter().try_for_each(|dir| fs::create_dir(a.join(dir)))?;
-    for to in ["done/x", "new/again"] {
-        fs::create_dir(a.join("new/j"))?;
-        fs::write(a.join("new/j/input"), to)?;
-        fs::rename(b.join("new/j"), b.join("work/j"))?;
+    for (from, to) in [("new/j", "done/x"), ("new/j", "new/again"), ("j", "back")] {
+        fs::create_dir(a.join(from))?;
+        fs::write(a.join(from).join("input"), to)?;
+        fs::rename(b.join(from), b.join("work/j"))?;
         fs::rename(a.join("work/j"), a.join(to)).context(to)?;
         ensure!(fs::read_to_string(b.join(to).join("input"))? == to);
     }

@@ -80,10 +80,10 @@ impl MovedNames {
         }
     }
 
-    /// Not for a lookup in the directory whose lock it needs: the caller may hold that.
-    fn take_overdue(&self, thread: u32, parent: Ino, now: u64) -> Option<(Overdue, Ino)> {
+    /// Not if it needs the lock of a directory that the caller has `locked`.
+    fn take_overdue(&self, thread: u32, locked: Option<Ino>, now: u64) -> Option<(Overdue, Ino)> {
         let mut overdue = self.overdue.lock();
-        overdue.get(&thread).filter(|(_, dir, _)| *dir != parent)?;
+        overdue.get(&thread).filter(|(_, dir, _)| Some(*dir) != locked)?;
         overdue.remove(&thread).filter(|(_, _, until)| now < *until).map(|(work, dir, _)| (work, dir))
     }
 }
@@ -99,7 +99,7 @@ impl Vfs {
         until: (u64, u64),
     ) -> FsResult<EntryAnswer> {
         if attr.kind == FileKind::Directory && !rq.by_handle {
-            self.prepare_retry(rq, attr.ino, parent).await;
+            self.prepare_retry(rq, attr.ino, parent, name).await;
         }
         let is_only_name = rq.by_handle || self.retire_old_name(rq, &attr, parent, name).await?;
         let now = self.now();
@@ -171,8 +171,10 @@ impl Vfs {
 
     /// At the lookup of a directory: does what an earlier lookup of the thread has left, and notes if this one has
     /// found the directory in another parent than the kernel's.
-    async fn prepare_retry(&self, rq: &Request, ino: Ino, parent: Ino) {
-        let notified = match self.moved.take_overdue(rq.pid, parent, self.now()) {
+    async fn prepare_retry(&self, rq: &Request, ino: Ino, parent: Ino, name: &Name) {
+        // The kernel checks an entry that it has without a lock.
+        let locked = (self.moved.directories.at(parent, name) != Some(ino)).then_some(parent);
+        let notified = match self.moved.take_overdue(rq.pid, locked, self.now()) {
             Some((Overdue::Expiry(expiry), _)) => Some(expiry),
             Some((Overdue::Entry(name), dir)) if self.moved.directories.at(dir, &name).is_none() => {
                 let kernel = self.locks.kernel_now().filter(|_| !planted("keeps-moved-directories"));
