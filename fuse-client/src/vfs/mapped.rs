@@ -2,16 +2,18 @@
 //!
 //! `munmap` and `exit` write the dirty pages and wait for the replies. So the first write of a batch gets its reply
 //! when the whole batch is committed; the others get theirs at once. That is not enough where the kernel does not wait,
-//! or sends page after page. So RELEASE commits too, and a rename or link of the file waits for the commit.
+//! sends page after page, or the commit is slow. So RELEASE commits too, and a rename or link of the file waits for it.
 
 use super::{Vfs, ns};
 use fusefs_types::{FsError, FsResult, Ino, Name, hooks::planted};
 use parking_lot::Mutex;
 use std::{collections::HashMap, time::Duration};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// A batch has ended when no write has come for so long.
 const BATCH_GAP: Duration = Duration::from_millis(2);
+/// `munmap` waits with the process' address space locked, which stops its other threads and `ps`.
+const BATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Batches that follow each other within this time are a series,
 const SERIES_GAP: Duration = Duration::from_millis(50);
 /// of which only so many wait: when the kernel drops pages, it writes each as a batch of its own.
@@ -66,7 +68,7 @@ impl Drop for BatchWait<'_> {
 }
 
 impl Vfs {
-    /// Pages of a mapping were written. Waits as long as `close` would, and reports nothing: the data is kept.
+    /// Pages of a mapping were written. Reports no error: the data is kept.
     pub(super) async fn after_mapped_write(&self, ino: Ino) {
         if !self.open.may_be_only_mapped(ino) || planted("late-mappings") || !self.mapped.leads_batch(ino, self.now()) {
             return;
@@ -83,7 +85,7 @@ impl Vfs {
                 }
             }
         };
-        self.data.upload_deadline(self.close_timeout).wait(committed).await;
+        let _ = timeout(BATCH_WAIT_MAX, committed).await; // the commit goes on
     }
 
     /// Commits such stores into a file. 0 RPCs if there are none.
