@@ -12,9 +12,10 @@ use fusefs_local_cluster::{ClusterDir, ProcessCluster, Shape};
 use fusefs_mount_host::dirs::places;
 use serde_json::Value;
 use std::{
-    fs::{self, File},
+    fs,
     io::Write,
     path::{Path, PathBuf},
+    process::{Command, Stdio},
     time::Duration,
 };
 
@@ -69,14 +70,19 @@ fn a_mount_of_a_release_works_on_and_its_upgraded_cluster_keeps_the_past() -> Re
     let mut client = mount(&dir, &old)?;
     let at = client.mountpoint.join("journal");
     sh(&at, "sh", &["-ec", WORK, "first"])?;
-    let mut open = File::create(at.join("open"))?;
+    // In another process: the new servers would inherit the file from this one, and wait for themselves to close it.
+    let mut writer =
+        Command::new("sh").args(["-c", "exec cat >open"]).current_dir(&at).stdin(Stdio::piped()).spawn()?;
+    let mut open = writer.stdin.take().context("no pipe")?;
     open.write_all(b"old servers, ")?;
+    eventually(SOON, || Ok(fs::metadata(at.join("open"))?.len() > 0))?;
     servers.stop();
 
     servers = ProcessCluster::new(&dir, &new, &[("FUSEFS_LEVEL_AFTER_MS".to_owned(), "1000".to_owned())])?;
     servers.start()?;
     open.write_all(b"new servers")?;
-    nix::unistd::close(open).context("close")?;
+    drop(open);
+    ensure!(writer.wait()?.success(), "the open file has failed");
     sh(&at, "sh", &["-ec", WORK, "second"])?;
     compare(&client.mountpoint)?;
     ensure!(fs::read_to_string(at.join("open"))? == "old servers, new servers");
