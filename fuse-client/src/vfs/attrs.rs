@@ -28,6 +28,10 @@ impl Vfs {
         if e != FsError::NotFound {
             return e;
         }
+        // Linux retries once, and a listing may have cached another inode that has lost the name, too.
+        if let Some((dir, name)) = self.inodes.name(ino) {
+            self.names.drop_name(dir, &name);
+        }
         self.expire(ino);
         FsError::Stale
     }

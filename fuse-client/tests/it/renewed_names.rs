@@ -2,7 +2,7 @@
 
 use crate::cluster::{Client, Cluster};
 use fusefs_fuse_client::vfs::{Request, VfsSettings};
-use fusefs_types::ops::RenameMode;
+use fusefs_types::{FsError, ops::RenameMode};
 use std::{sync::Arc, time::Duration};
 
 const FILES: u64 = 50;
@@ -98,4 +98,19 @@ async fn a_stored_reply_hides_no_change_of_another_mount() {
         cluster.clock.advance_ms(1001);
         assert!(!here.exists("d/1").await && here.exists("d/moved").await, "listed: {is_listed}");
     }
+}
+
+#[tokio::test]
+async fn the_retry_after_a_freed_inode_gets_no_cached_name() {
+    let (_cluster, here, there) = expired(|settings| settings.attr_validity = Duration::ZERO).await;
+    let first = there.put("d/f", b"first").await.unwrap();
+    assert_eq!(here.walk("d/f").await.unwrap().ino, first);
+    there.unlink("d/f").await.unwrap();
+    let second = there.put("d/f", b"second").await.unwrap();
+    here.list("d").await.unwrap();
+    there.rename("d/f", "d/kept", RenameMode::Replace).await.unwrap();
+    let third = there.put("d/f", b"third").await.unwrap();
+    assert_eq!(here.walk("d/f").await.unwrap().ino, second, "the listing has cached the name");
+    assert_eq!(here.vfs.getattr(&here.rq(), first).await.err(), Some(FsError::Stale));
+    assert_eq!(here.walk("d/f").await.unwrap().ino, third);
 }
