@@ -137,9 +137,14 @@ impl Vfs {
         Ok(true)
     }
 
-    /// An item of a listing without its attributes, if they would give the kernel a second name of a moved file.
+    /// An item of a listing without its attributes, if they would give the kernel a second name of a moved inode.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux can leave them out
     pub(crate) fn withhold_if_moved(&self, dir: Ino, item: DirItem) -> DirItem {
+        // A listing does not tell whether the kernel could move its entry: another thread may hold the rename lock.
+        let is_directory = item.kind == FileKind::Directory && !matches!(&item.name[..], b"." | b"..");
+        if is_directory && self.moved.directories.outside(item.ino, dir).is_some() {
+            return DirItem { entry: None, ..item };
+        }
         let lost = item.entry.and_then(|entry| self.lost_name(&entry.attr, dir, &Name::new(item.name.clone()).ok()?));
         let Some((old, _)) = lost else { return item };
         self.expire_name(item.ino, old, false);
