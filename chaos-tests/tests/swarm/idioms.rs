@@ -17,6 +17,8 @@ const FILES: [&str; 3] = ["a/f", "a/g", "b/h"];
 const HISTORY: (usize, usize) = (2000, 40);
 /// A log that has outgrown this is rotated.
 const LOG_BYTES_MAX: u64 = 4 << 20;
+/// Logs that are rotated together.
+const SHIPPED_LOGS: usize = 6;
 
 pub fn draw_data(rng: &mut Rng, size: Size) -> Data {
     let (inline, staged) = (INLINE_COMMIT_BYTES_MAX as u64, STAGE_UP_TO_BYTES as u64);
@@ -120,6 +122,40 @@ impl Player {
         self.look().map(|()| actor.number)
     }
 
+    /// One mount rotates several logs, and a collector on another one lists their directory and polls them. A round
+    /// begins with this: later on, the directory changes too often to get a name lease.
+    pub fn ship_logs(&mut self, seats: &[Seat]) -> Result<()> {
+        if !self.choices.contains(&Idiom::ShipLogs.into()) {
+            return Ok(());
+        }
+        let (first, distance) = (self.rng.below(3) as usize, 1 + self.rng.below(2) as usize);
+        let (writer, collector) = (&seats[first], &seats[(first + distance) % 3]);
+        let logs: Vec<String> = (0..SHIPPED_LOGS).map(|n| format!("{}/log{n}", DIRS[0])).collect();
+        for rotates in [false, true] {
+            self.seat = writer.clone();
+            for log in &logs {
+                if rotates {
+                    self.rename(log, &format!("{log}.1"))?;
+                }
+                let line = Data { id: self.tally.calls, len: 80 };
+                self.call(log, Call::Write(Writing::Appending, line))?;
+            }
+            self.seat = collector.clone();
+            self.call(DIRS[0], Call::List)?;
+            for log in &logs {
+                let is_shipped = if rotates { self.poll(log)? } else { self.call(log, Call::Stat)? };
+                self.tally.note(Idiom::ShipLogs, (rotates && is_shipped).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits in vain for a marker beside the file, and reads the file.
+    fn poll(&mut self, file: &str) -> Result<bool> {
+        (0..2).try_for_each(|_| self.call(&format!("{file}.absent"), Call::Stat).map(drop))?;
+        self.call(file, Call::Read)
+    }
+
     fn look(&mut self) -> Result<()> {
         let path = format!("{}{}", self.file, pick(&mut self.rng, &["", "", "", "", ".1", ".2"]));
         let look = if self.rng.chance(50) { Call::Read } else { Call::Stat };
@@ -192,10 +228,8 @@ impl Player {
                 self.call("c/lock", Call::TryLock(how))?
             }
             Idiom::ListAndStat => self.call(&file[..1], Call::List)?,
-            Idiom::PollForName => {
-                (0..2).try_for_each(|_| self.call(&format!("{file}.absent"), Call::Stat).map(drop))?;
-                self.call(file, Call::Read)?
-            }
+            Idiom::PollForName => self.poll(file)?,
+            Idiom::ShipLogs => false, // once in a round
         })
     }
 

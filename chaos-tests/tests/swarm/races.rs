@@ -36,8 +36,8 @@ pub struct Contest {
 }
 
 impl Contest {
-    pub fn new(race: Race, round: usize, leader: &Seat, len: usize) -> Result<Contest> {
-        let (dir, (made, claimed)) = (format!("races/{round}"), Default::default());
+    pub fn new(race: Race, number: usize, leader: &Seat, len: usize) -> Result<Contest> {
+        let (dir, (made, claimed)) = (format!("races/{number}"), Default::default());
         let contest = Contest { race, dir, leader: leader.number, len, made, claimed };
         fs::create_dir_all(contest.path(leader, "queue"))?;
         write(&contest.path(leader, "count"), Writing::Exclusive, b"0", true)?;

@@ -20,8 +20,10 @@ use std::{
     time::Duration,
 };
 
-/// Rounds of a seed, at most.
-pub const ROUNDS_MAX: usize = 16;
+/// Races of a seed, at most.
+pub const RACES_MAX: usize = 20;
+/// Further queues while a client is killed. Each has one create in flight, which the kill may hit.
+const MORE_QUEUES: usize = 3;
 /// Rounds without an event, for seeds with events and for those without.
 const CALM_ROUNDS: (usize, usize) = (2, 5);
 /// Idioms of a round with a race, and of one without, at least.
@@ -46,22 +48,24 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
     let mut plan: Vec<Option<Event>> = Event::among(choices).into_iter().map(Some).collect();
     plan.extend(vec![None; if plan.is_empty() { CALM_ROUNDS.1 } else { CALM_ROUNDS.0 } - 1]);
     plan.sort_by_cached_key(|_| rng.next());
+    let mut numbers = 0..RACES_MAX;
     // The first round has the machine to itself, so its idioms follow each other closely.
     for (round, event) in [None].into_iter().chain(plan).enumerate() {
         let (seat, size) = (rng.below(3) as usize, pick(rng, &sizes));
-        let race = (round > 0 && !races.is_empty()).then(|| races[round % races.len()]);
-        let title = format!("round {round}: {race:?} and {event:?}, around mount {seat}");
+        let races = races_of(round, event, &races);
+        let title = format!("round {round}: {races:?} and {event:?}, around mount {seat}");
         player.record('/', &title);
         println!("  {:5.1} s: {title}", player.seconds());
         let len = draw_data(rng, size).len.min(300_000);
-        let contest = race.map(|race| Contest::new(race, round, &world.seats[seat], len)).transpose()?;
+        let begin = |race| Contest::new(race, numbers.next().context("too many races")?, &world.seats[seat], len);
+        let contests = races.into_iter().map(begin).collect::<Result<Vec<_>>>()?;
         let (fault, delegated) = (event.filter(|event| event.is_fault()), world.metric("fusefs_answered_total"));
         world.seats[seat].was_restarted |= matches!(fault, Some(Event::KillClient | Event::KillSupervisor));
         player.oracle.is_disturbed = fault.is_some();
-        let steps = if round == 0 || contest.is_none() && event.is_none() { STEPS.1 } else { STEPS.0 };
+        let steps = if round == 0 || contests.is_empty() && event.is_none() { STEPS.1 } else { STEPS.0 };
         let strike = |world: &mut SwarmWorld| fault.map_or(Ok(()), |fault| world.strike(fault, seat, rng));
-        one_round(world, player, contest.as_ref(), steps, strike).context(title.clone())?;
-        if let Some(contest) = contest {
+        one_round(world, player, &contests, steps, strike).context(title.clone())?;
+        for contest in contests {
             world.tally.note(contest.race, contest.finish(&world.seats[0]).context(title.clone())?);
         }
         if world.has(Setup::Bursts) {
@@ -74,6 +78,16 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
     }
     println!("  {:5.1} s: the end", player.seconds());
     Ok(())
+}
+
+/// The drawn races take turns, but all of them meet the kill of a client.
+fn races_of(round: usize, event: Option<Event>, drawn: &[Race]) -> Vec<Race> {
+    match event {
+        _ if round == 0 || drawn.is_empty() => Vec::new(),
+        Some(Event::KillClient) if drawn.contains(&Race::Queue) => [drawn, &[Race::Queue; MORE_QUEUES]].concat(),
+        Some(Event::KillClient) => drawn.to_vec(),
+        _ => vec![drawn[round % drawn.len()]],
+    }
 }
 
 /// A thread with descriptors of its own, like a process. Servers that the test starts would otherwise inherit its open
@@ -94,7 +108,7 @@ fn program<'scope>(
 fn one_round(
     world: &mut SwarmWorld,
     player: &mut Player,
-    contest: Option<&Contest>,
+    contests: &[Contest],
     steps: usize,
     strike: impl FnOnce(&mut SwarmWorld) -> Result<()>,
 ) -> Result<()> {
@@ -104,14 +118,17 @@ fn one_round(
     let options = [0, 1, 2].map(|number| world.setups_of(number).into_iter().filter(is_option).collect::<Vec<_>>());
     thread::scope(|scope| {
         let mut programs = vec![program(scope, move || {
-            let played = (0..).take_while(|step| *step < steps || !has_struck.load(SeqCst)).try_for_each(|_| {
+            let played = (0..).take_while(|step| *step < steps || !has_struck.load(SeqCst)).try_for_each(|step| {
+                if step == 0 {
+                    player.ship_logs(seats)?;
+                }
                 options[player.step(seats)?].iter().for_each(|option| player.tally.note(*option, 1));
                 Ok(())
             });
             stop.store(true, SeqCst);
             played
         })];
-        for (contest, seat) in seats.iter().filter_map(|seat| Some((contest?, seat))) {
+        for (contest, seat) in contests.iter().flat_map(|contest| seats.iter().map(move |seat| (contest, seat))) {
             programs.push(program(scope, move || contest.run(seat, stop).context(format!("mount {}", seat.number))));
         }
         pause(Duration::from_millis(300));

@@ -124,8 +124,8 @@ impl SwarmWorld {
             (0..fillers).try_for_each(|n| symlink("x", root.join(format!("{}/{FILLER}{n}", DIRS[0]))))?;
         }
         // Directories that are made later would not be in the crowded partition.
-        (0..super::rounds::ROUNDS_MAX)
-            .try_for_each(|round| fs::create_dir_all(top.join(format!("races/{round}/queue"))))?;
+        (0..super::rounds::RACES_MAX)
+            .try_for_each(|race| fs::create_dir_all(top.join(format!("races/{race}/queue"))))?;
         for n in (0..BALLAST).filter(|_| is_crowded) {
             let file = File::create(top.join(format!("ballast{n}")))?;
             rustix::fs::fsetxattr(&file, "user.ballast", &[1; 60_000], rustix::fs::XattrFlags::empty())?;
