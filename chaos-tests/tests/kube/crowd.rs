@@ -4,7 +4,7 @@ use super::{
     full::WRITE,
     suite::{PATIENCE, Run},
 };
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use fusefs_chaos_tests::kube::{
     App, Use,
     apps::{claim, of_step, pod},
@@ -134,7 +134,10 @@ fn settled(c: &KubeCluster) -> Result<(Vec<String>, BTreeMap<String, String>)> {
     // The scheduler counts a new reason as a repetition of its event before. The pod itself has the newest one.
     reasons.append(&mut no_room);
     let silent: Vec<&String> = others.iter().filter(|pod| !reasons.contains_key(*pod)).collect();
-    ensure!(silent.is_empty(), "nothing says why these pods wait: {silent:?}");
+    if let Some(first) = silent.first() {
+        let details = c.run(&["describe", "-n", APPS, &format!("pod/{first}"), &format!("pvc/{first}")])?;
+        bail!("nothing says why these pods wait: {silent:?}\n{details}");
+    }
     Ok((running, reasons.into_iter().filter(|(pod, _)| others.contains(pod)).collect()))
 }
 
