@@ -91,7 +91,8 @@ async fn flood_with_unfinished(
 
 #[test]
 fn a_stolen_mount_token_costs_a_bounded_amount_of_memory_while_other_mounts_go_on() -> Result<()> {
-    let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
+    // A session whose lease expires gives way to a newer one of its attachment, so a slow run would be granted more.
+    let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_LEASE_MS", "600000")])?;
     stack.fusefs(&["volume", "create", VOLUME])?;
     stack.mount(VOLUME, &[])?;
     let pids = stack.servers.all().map(|server| server.pid().context("no process")).collect::<Result<Vec<_>>>()?;
