@@ -15,6 +15,7 @@ mod done;
 mod home;
 mod logging;
 mod misuse;
+mod panics;
 #[cfg(target_os = "linux")]
 mod place;
 mod process;
@@ -35,6 +36,7 @@ const HELPER_MISUSE: u8 = 1;
 const HELPER_FAILED: u8 = 32;
 
 fn main() -> ExitCode {
+    panics::end_the_process();
     #[cfg(target_os = "linux")]
     {
         process::keep_secrets();

@@ -16,6 +16,7 @@ pub(crate) async fn watch_vitals(core: Arc<Core>, host: Arc<Host<MasterMachine>>
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
+        fusefs_types::panics::if_planted("task-panics");
         core.counters.lock().clock_offset_s = host.clock_offset_s();
         let Ok(Some(room)) = host.room().await else { continue };
         core.counters.lock().room = Some(room);

@@ -9,6 +9,7 @@ use super::flags;
 use crate::vfs::{Change, Lookup, OpenAnswer, Request, Vfs};
 use bytes::Bytes;
 use fusefs_data_path::Deadline;
+use fusefs_types::panics::{Contained, contain};
 use fusefs_types::{FsError, FsResult};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo,
@@ -18,7 +19,6 @@ use fuser::{
 };
 use std::ffi::OsStr;
 use std::future::Future;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -65,10 +65,10 @@ impl Adapter {
         });
         let _inside = self.runtime.enter();
         // The waker does nothing: after the move the runtime polls again, with a waker of its own.
-        let polled = catch_unwind(AssertUnwindSafe(|| whole.as_mut().poll(&mut Context::from_waker(Waker::noop()))));
+        let polled = contain(|| whole.as_mut().poll(&mut Context::from_waker(Waker::noop())));
         match polled {
             Ok(std::task::Poll::Ready(())) => {}
-            Ok(std::task::Poll::Pending) => drop(self.runtime.spawn(whole)),
+            Ok(std::task::Poll::Pending) => drop(self.runtime.spawn(Contained(whole))),
             // fuser answers EIO when the reply is dropped.
             Err(_) => tracing::error!("a request's handler panicked"),
         }

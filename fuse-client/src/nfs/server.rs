@@ -12,7 +12,7 @@ use super::{
 };
 use crate::vfs::{Request, Vfs};
 use fusefs_mount_host::point::nfs::export_path;
-use fusefs_types::{FsError, FsResult};
+use fusefs_types::{FsError, FsResult, panics::Contained};
 use nfs3_types::{
     mount::{self, MOUNT_PROGRAM, fhandle3, mountres3, mountres3_ok, mountstat3},
     nfs3::{self, NFS_PROGRAM, nfsstat3},
@@ -74,7 +74,8 @@ impl NfsServer {
             (nfs3::PROGRAM, nfs3::VERSION) => match NFS_PROGRAM::try_from(call.procedure) {
                 Ok(NFS_PROGRAM::NFSPROC3_NULL) => Ok(Vec::new()),
                 Ok(procedure) => {
-                    Ok(self.admit(procedure, call).await.unwrap_or_else(|e| failure(procedure, status(e))))
+                    let done = Contained(std::pin::pin!(self.admit(procedure, call))).await.unwrap_or(Err(FsError::Io));
+                    Ok(done.unwrap_or_else(|e| failure(procedure, status(e))))
                 }
                 Err(_) => Err(accept_stat_data::PROC_UNAVAIL),
             },

@@ -12,6 +12,7 @@ use crate::{
     store::read_error,
 };
 use bytes::Bytes;
+use fusefs_types::panics;
 use fusefs_types::problems::Problems;
 use openraft::{
     AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError, storage::RaftStateMachine,
@@ -299,7 +300,12 @@ impl<M: Machine> Cell<M> {
         let mut replies = Vec::with_capacity(payloads.len());
         for (n, payload) in payloads.iter().enumerate() {
             let at = LogPos { term: id.leader_id.term, index: id.index, n: u32::try_from(n).unwrap_or(u32::MAX) };
-            match machine.apply(at, payload) {
+            let apply = || {
+                panics::if_planted("apply-panics");
+                machine.apply(at, payload)
+            };
+            // Every replica would panic at this entry after each restart, and take its node's other groups along.
+            match panics::contain(apply).unwrap_or_else(|panic| Err(crate::api::Stop(panic.to_string()))) {
                 Ok(reply) => replies.push(reply),
                 Err(stop) => {
                     self.stop(&stop.0);

@@ -23,6 +23,7 @@ pub mod lock;
 pub mod metrics;
 pub mod name;
 pub mod ops;
+pub mod panics;
 pub mod problems;
 pub mod publish;
 pub mod quota;

@@ -12,10 +12,10 @@ use super::server::KernelServer;
 use super::slots::HeldSlot;
 use crate::vfs::{LockFlags, Request};
 use fusefs_mount_host::sys;
+use fusefs_types::panics::contain;
 use parking_lot::MutexGuard;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -72,7 +72,7 @@ fn read_private(server: &Arc<KernelServer>) -> io::Result<()> {
 /// and the reader goes on.
 pub(super) fn serve(server: &Arc<KernelServer>, job: Job, message: &KernelMessage<'_>) {
     let (unique, opcode) = (job.rq.unique, message.header.opcode);
-    if catch_unwind(AssertUnwindSafe(|| dispatch::dispatch(server, job, message))).is_err() {
+    if contain(|| dispatch::dispatch(server, job, message)).is_err() {
         tracing::error!(unique, opcode, "a request's handler panicked");
     }
 }

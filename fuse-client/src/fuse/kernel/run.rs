@@ -6,6 +6,7 @@ use super::server::KernelServer;
 use crate::vfs::Request;
 use fusefs_data_path::Deadline;
 use fusefs_types::FsResult;
+use fusefs_types::panics::Contained;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -84,7 +85,7 @@ impl KernelServer {
         let (server, Job { rq, mut reply }) = (self.clone(), job);
         reply.waits();
         let entered = self.in_flight.enter(&rq);
-        drop(self.runtime.spawn(async move {
+        let answering = async move {
             match server.wait(&rq, class, &mut work).await {
                 Waited::Done(result) => {
                     drop(entered);
@@ -105,7 +106,9 @@ impl KernelServer {
                     }
                 }
             }
-        }));
+        };
+        // After a panic the dropped reply answers EIO. A new client would get the same request again.
+        drop(self.runtime.spawn(Contained(Box::pin(answering))));
     }
 
     fn answered(&self, rq: &Request, delivered: bool) {

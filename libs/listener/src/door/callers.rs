@@ -11,6 +11,7 @@ use crate::peer_auth::admits;
 use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_proto::{calls, common::v1 as pb, convert::common::from_envelope, raft::v1::Hello};
+use fusefs_types::panics::Contained;
 use fusefs_types::{FsError, limits};
 use fusefs_wire::{
     WireStream,
@@ -213,8 +214,9 @@ impl Answers for ClientCalls {
                 let _turn = turns.acquire().await;
                 tokio::task::yield_now().await;
             }
-            let answering = AbortOnDropHandle::new(tokio::spawn(async move { operations.answer(kind, request).await }));
-            let answer = answering.await.unwrap_or_else(|_| Message::refusal(CallRefusal::Failed));
+            let answering = tokio::spawn(async move { Contained(operations.answer(kind, request)).await.ok() });
+            let answer = AbortOnDropHandle::new(answering).await.ok().flatten();
+            let answer = answer.unwrap_or_else(|| Message::refusal(CallRefusal::Failed));
             let fits = load.as_ref().is_none_or(|load| load.take(room(answer.length())));
             (if fits { answer } else { Message::refusal(CallRefusal::Busy) }, load)
         })

@@ -7,6 +7,7 @@
 mod book;
 mod callers;
 mod load;
+mod panics;
 mod stream;
 
 pub use callers::{CallServices, Operations, Peers};
@@ -204,7 +205,7 @@ impl Door {
         services: CallServices,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<(), tonic::transport::Error> {
-        let service = Guarded(routes.prepare());
+        let service = Guarded(panics::Containing(routes.prepare()));
         let cut = CancellationToken::new();
         let callers = Callers::new(services, cut.clone());
         let _cut = cut.drop_guard(); // this future may be dropped
