@@ -19,6 +19,7 @@ mod growth;
 mod guest;
 mod heal;
 mod hostile;
+mod jobs;
 mod leases;
 mod locks;
 mod looks;

@@ -13,6 +13,7 @@ use crate::{
     strangers::Strangers,
 };
 use fusefs_cluster_state::{ClusterCommand, ClusterOutcome, ClusterState, LEVEL, Reject};
+use fusefs_jobs::JobBoard;
 use fusefs_listener::{admitted, may_log_refusal};
 use fusefs_raft_host::{DiskRoom, TOKEN_FAULT};
 use fusefs_types::{
@@ -137,6 +138,7 @@ pub struct Core {
     pub(crate) kick: Notify,
     /// What is wrong with this master, as far as it knows.
     pub(crate) problems: Problems,
+    pub(crate) jobs: JobBoard,
     /// Metanodes that come with another token.
     pub(crate) strangers: Strangers,
     /// One store or volume at a time is being added, so that a retry meets the first try.
@@ -164,6 +166,7 @@ impl Core {
         let stores = Stores::new(settings.credentials_dir.clone(), clock.clone());
         let problems = log.problems().unwrap_or_else(|| Problems::new(clock.clone()));
         Arc::new(Core {
+            jobs: JobBoard::new(clock.clone(), problems.clone()),
             settings,
             tokens,
             clock,
@@ -431,6 +434,11 @@ impl Core {
         })
     }
 
+    /// [`Core::leading`] for jobs, whose runner checks that before each round.
+    pub(crate) fn leading_for_jobs(&self) -> Leading<'_> {
+        Leading(self)
+    }
+
     /// Which master leads, as far as this one knows.
     pub(crate) fn leadership(&self) -> Leadership {
         self.log.leadership().borrow().clone()
@@ -501,8 +509,8 @@ impl Core {
     }
 }
 
-/// Proof that this master leads; only [`Core::leading`] makes one. The answers to calls and the background work are
-/// implemented on it, so nothing is committed without a term.
+/// Proof that this master leads. Calls and jobs commit through it, so nothing is committed without a term.
+#[derive(Clone, Copy)]
 pub(crate) struct Leading<'a>(&'a Core);
 
 impl Deref for Leading<'_> {

@@ -9,9 +9,9 @@ pub(crate) use backup::BackupJob;
 pub(crate) use deafness::Unheard;
 
 use crate::{clients::Clients, healing::HealMemory, history::History};
-use fusefs_cluster_state::{by_partition::ByPartition, record::SweepRound};
+use fusefs_cluster_state::by_partition::ByPartition;
 use fusefs_types::{
-    Incarnation, NodeId, PartitionId, ReplicaId, SessionId, VolumeId,
+    NodeId, PartitionId, ReplicaId, SessionId, VolumeId,
     auth::{ClusterToken, ClusterTokens},
     cluster::{Heartbeat, ReplicaReport},
     ops::PartitionUsage,
@@ -108,8 +108,6 @@ pub struct LeaderReport {
 /// Who knows newer levels, and since when.
 #[derive(Debug, Default)]
 pub struct LevelMemory {
-    /// When the masters were asked last (boot ns).
-    pub asked: Option<u64>,
     /// Since when all masters have known the next level of log commands (boot ns).
     pub masters: Option<u64>,
     /// Newest feature level that each metanode knows, and since when (boot ns).
@@ -148,22 +146,12 @@ pub struct Memory {
     pub deleting: BTreeMap<VolumeId, String>,
     /// Objects of deleted volumes that are gone.
     pub removed: BTreeMap<VolumeId, u64>,
-    /// Volumes with objects that could not be deleted: when to try again (boot ns).
-    pub locked: BTreeMap<VolumeId, u64>,
-    /// What a sweep failed with last.
-    pub sweeping: BTreeMap<SessionId, String>,
-    /// Since when a sweep is known to wait for its round (boot ns).
-    pub sweeps: BTreeMap<(SessionId, SweepRound), u64>,
-    /// When replicas were compared last (boot ns), and those of which partition.
-    pub compared: (u64, Option<PartitionId>),
     /// Partitions whose replicas differ, and how.
     pub diverged: BTreeMap<PartitionId, String>,
     /// The replicas of each partition that the last comparison has seen.
     pub seen_together: BTreeMap<PartitionId, Vec<ReplicaId>>,
     /// Partitions that are to lose a replica, and until when (boot ns) this waits for a comparison.
     pub uncompared: BTreeMap<PartitionId, u64>,
-    /// Living sessions whose earlier clients may have left objects.
-    pub leftovers: BTreeMap<SessionId, Leftovers>,
     /// Levels that other servers know.
     pub levels: LevelMemory,
     /// Repairs and moves.
@@ -194,17 +182,6 @@ impl Tally {
     pub fn of(&self, node: NodeId) -> u32 {
         self.0.get(&node).copied().unwrap_or(0)
     }
-}
-
-/// Progress of the search for objects of a session's earlier clients.
-#[derive(Clone, Copy, Debug)]
-pub struct Leftovers {
-    /// Every attached partition refuses earlier incarnations than this one.
-    pub below: Incarnation,
-    /// Since when (boot ns).
-    pub since_ns: u64,
-    /// Looks at the store so far.
-    pub looks: u8,
 }
 
 impl Memory {

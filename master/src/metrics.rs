@@ -5,6 +5,7 @@ use crate::{
     core::{Core, Leading},
 };
 use fusefs_cluster_state::{ClusterState, record::Volume};
+use fusefs_jobs::JobBoard;
 use fusefs_raft_host::DiskRoom;
 use fusefs_types::{
     FsError,
@@ -183,6 +184,7 @@ pub fn metric_list() -> Vec<Metric> {
     let master = MASTER.iter().map(|row| row.0).chain(machine).chain(VOLUME.iter().map(|row| row.0));
     master
         .chain([POINT_AGE, PROBLEMS, CLIENT_PROBLEMS, MOVES, STORE_KEYS, CALLS].concat().into_iter().map(|row| row.0))
+        .chain(JobBoard::metric_list())
         .collect()
 }
 
@@ -272,6 +274,7 @@ impl Core {
 }
 
 fn text(core: &Core) -> String {
+    fusefs_types::panics::if_planted("request-panics");
     let mut out = String::new();
     write_table(&mut out, MASTER, &[(Vec::new(), figures(core))]);
     let (room, clock_offset_s) = {
@@ -304,5 +307,6 @@ fn text(core: &Core) -> String {
     write_table(&mut out, STORE_KEYS, &keys);
     let calls: Vec<_> = calls.into_iter().map(|((call, code), n)| (vec![call.to_owned(), error(code)], n)).collect();
     write_table(&mut out, CALLS, &calls);
+    core.jobs.write_metrics(&mut out);
     out
 }

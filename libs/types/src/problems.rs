@@ -34,8 +34,10 @@ pub const EARLIER_VERSION: &str = "version";
 pub const WISH: &str = "wish";
 /// Key: the metanodes' memory is filling up, and more of them are needed.
 pub const LITTLE_ROOM: &str = "little-room";
-/// Key: a metanode keeps failing to pack inline data into objects. The subject is the partition.
+/// Key: a metanode keeps failing to pack inline data into objects. The subject is as for [`JOB`].
 pub const NOT_PACKED: &str = "not-packed";
+/// Key: a background job keeps failing. The subject names the job.
+pub const JOB: &str = "job";
 /// Key of the last entry of a list that could not hold all faults.
 const MORE: &str = "more";
 

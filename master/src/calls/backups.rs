@@ -43,7 +43,8 @@ impl Leading<'_> {
     pub(super) async fn prepare_point(&self, v: &Volume, at_once: bool) -> HaltResult<()> {
         let is_old = |p: &&PartitionId| self.memory.lock().leaders.get(*p).is_some_and(|l| l.level < POINTS_LEVEL);
         // A report may be older than the level, as it is for a new volume.
-        let wake = |p: PartitionId| async move { self.order_leader(p, &NodeCall::Point(p, PointStep::Wake)).await };
+        let wake =
+            |p: PartitionId| async move { self.orders().order_leader(p, &NodeCall::Point(p, PointStep::Wake)).await };
         let asked: Vec<_> = v.partitions.iter().filter(is_old).copied().map(wake).collect();
         if join_all(asked).await.iter().any(Result::is_err) {
             let after = lasting(self.settings.level_after_ms);
@@ -173,7 +174,7 @@ fn status(s: &ClusterState, memory: &Memory, family: &Family, (number, branch): 
 const UNPLACED: &str = "its restore was interrupted; repeat `fusefs backup restore`";
 
 /// What status says about restore points.
-pub(super) fn problems(s: &ClusterState, memory: &Memory, volumes: &[VolumeRecord], now: u64, out: &mut Vec<String>) {
+pub(super) fn problems(s: &ClusterState, memory: &Memory, volumes: &[VolumeRecord], out: &mut Vec<String>) {
     out.extend(s.stores().filter_map(|store| memory.backup.taken_over(s, store.id)));
     for v in volumes.iter().filter(|v| v.backup.unsaved_ms >= v.backup.schedule.every_ms.saturating_add(OVERDUE_MS)) {
         let why = memory.backup.obstacle(s, v.id).unwrap_or("its metadata is still being uploaded");
@@ -185,10 +186,4 @@ pub(super) fn problems(s: &ClusterState, memory: &Memory, volumes: &[VolumeRecor
     }
     let unplaced = s.families().flat_map(|family| family.branches.values()).filter(|branch| branch.is_unplaced());
     out.extend(unplaced.map(|branch| format!("volume {}: {UNPLACED}", branch.spec.name)));
-    for (job, failure) in &memory.backup.failed {
-        let is_lasting = now.saturating_sub(failure.since) / 1_000_000 >= OVERDUE_MS;
-        if is_lasting && matches!(job, BackupJob::Check(_) | BackupJob::Publish(_) | BackupJob::Reap(_)) {
-            out.push(format!("restore points cannot be updated, so deleted data stays in the store: {}", failure.why));
-        }
-    }
 }

@@ -100,8 +100,7 @@ impl Leading<'_> {
             s.volumes().for_each(|v| volume_problems(&look, v, &mut problems));
             problems.extend(memory.diverged.iter().map(|(p, why)| format!("partition {p}: {why}")));
             heal_problems(&look, &mut problems);
-            super::backups::problems(s, &memory, &volumes, now, &mut problems);
-            problems.extend(memory.sweeping.values().map(|why| format!("looking for unreferenced objects: {why}")));
+            super::backups::problems(s, &memory, &volumes, &mut problems);
             faults.extend(nodes.iter().flat_map(|n| node_faults(&memory, n, now)));
             let late = nodes.iter().filter(|n| n.alive && memory.is_late(n.record.id, &self.tokens));
             faults.extend(late.map(|n| NodeFault { who: format!("metanode {}", n.record.addr), fault: late_fault() }));

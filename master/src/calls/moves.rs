@@ -210,10 +210,10 @@ impl Leading<'_> {
                 None => return halt(FsError::NotFound, format!("{to} has no replica of partition {partition}")),
             },
         };
-        let Ok(group) = self.group_members(partition).await else {
+        let Ok(group) = self.orders().group_members(partition).await else {
             return halt(FsError::Unavailable, format!("partition {partition} has no leader that answers"));
         };
-        if group.leader != to && self.have_hand_over(partition, group.leader, to).await.is_err() {
+        if group.leader != to && self.orders().have_hand_over(partition, group.leader, to).await.is_err() {
             let text = format!("no other replica of partition {partition} has taken over; the old leader leads on");
             return halt(FsError::Unavailable, text);
         }

@@ -2,14 +2,12 @@
 
 use crate::{
     core::{HaltResult, Leading},
-    memory::{LISTED_WITHIN_NS, Memory},
+    memory::Memory,
 };
 use fusefs_cluster_state::{ClusterState, record::Session};
 use fusefs_types::{
     SessionId,
-    cluster::{
-        Fault, MOUNT_FAULTS_SHOWN, MOUNTS_SHOWN, MasterReply, MountStatus, Overview, SessionStatus, VolumeState,
-    },
+    cluster::{Fault, MOUNT_FAULTS_SHOWN, MOUNTS_SHOWN, MasterReply, MountStatus, Overview, SessionStatus},
     problems::OPERATIONS_WAIT,
 };
 use std::collections::BTreeMap;
@@ -43,19 +41,5 @@ impl Leading<'_> {
             MountStatus { session, faults }
         };
         (all.into_iter().map(status).collect(), count)
-    }
-
-    /// Adds a point to the history when it is time. A new leading master first waits for all heartbeats.
-    pub(crate) fn note_history(&self) {
-        let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        let Memory { history, leaders, since, .. } = &mut *memory;
-        if now.saturating_sub(*since) < LISTED_WITHIN_NS || !history.is_due(now) {
-            return;
-        }
-        self.view(|s| {
-            let ready = s.volumes().filter(|v| v.state == VolumeState::Ready);
-            let volumes = ready.map(|v| (v.id, v.partitions.as_slice()));
-            history.add(volumes, |partition| leaders.get(&partition).map(|leader| leader.usage), now);
-        });
     }
 }

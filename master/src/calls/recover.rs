@@ -29,7 +29,7 @@ impl Leading<'_> {
         if self.still_listening() {
             return halt(FsError::Unavailable, "this master has just begun to lead; try again in some seconds");
         }
-        let led = self.group_members(partition).await.is_ok_and(|now| heal::is_led(&now));
+        let led = self.orders().group_members(partition).await.is_ok_and(|now| heal::is_led(&now));
         let one = matches!(p.members[..], [(_, node)] if on.is_none_or(|on| on == node));
         if led && one {
             return Ok(MasterReply::Ok); // by an earlier attempt, whose answer was lost
@@ -68,7 +68,7 @@ impl Leading<'_> {
             return halt(FsError::NotFound, format!("{on} has no replica of partition {partition}"));
         };
         let order = NodeCall::RestartReplica(partition, member.replica);
-        match self.order(&member.addr, p.volume, order).await {
+        match self.orders().order(&member.addr, p.volume, order).await {
             Ok(_) => Ok(MasterReply::Ok),
             Err(r) => halt(
                 r.error,

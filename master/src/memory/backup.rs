@@ -8,8 +8,8 @@ use fusefs_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Longest pause before a job that has failed is tried again.
-const RETRY_MAX_S: u64 = 30;
+/// A job keeps failing after so many attempts in a row, which take half a minute.
+const FAILURES_MANY: u32 = 6;
 
 /// Background work for restore points. Different jobs run concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,15 +28,11 @@ pub enum BackupJob {
     Reap(BranchId),
 }
 
-/// A job that has failed.
+/// A job that has failed, for the calls that wait for it.
 #[derive(Clone, Debug)]
 pub struct JobFailure {
     /// Why it did last.
     pub why: String,
-    /// When it first did (boot ns).
-    pub since: u64,
-    /// When to try again (boot ns).
-    pub retry: u64,
     count: u32,
 }
 
@@ -75,19 +71,17 @@ impl BackupMemory {
         clock_ms.saturating_add(now.saturating_sub(at) / 1_000_000)
     }
 
-    /// Notes how a job has ended. Pauses double with each failure.
-    pub fn ended(&mut self, job: BackupJob, outcome: Result<(), String>, now: u64) {
-        let before = self.failed.remove(&job);
+    /// Notes how a job has ended.
+    pub fn ended(&mut self, job: BackupJob, outcome: Result<(), String>) {
+        let count = self.failed.remove(&job).map_or(1, |failure| failure.count.saturating_add(1));
         if let Err(why) = outcome {
-            let (since, count) = before.map_or((now, 0), |failure| (failure.since, failure.count.saturating_add(1)));
-            let retry = now.saturating_add((1_u64 << count.min(8)).min(RETRY_MAX_S) * 1_000_000_000);
-            self.failed.insert(job, JobFailure { why, since, retry, count });
+            self.failed.insert(job, JobFailure { why, count });
         }
     }
 
-    /// Whether the pauses between the attempts of a job have reached their limit.
+    /// See [`FAILURES_MANY`].
     pub fn keeps_failing(&self, job: BackupJob) -> bool {
-        self.failed.get(&job).is_some_and(|failure| failure.count > RETRY_MAX_S.ilog2())
+        self.failed.get(&job).is_some_and(|failure| failure.count >= FAILURES_MANY)
     }
 
     /// Why a volume gets no restore point into its store now.

@@ -1,7 +1,7 @@
 //! What the leading master remembers about the growth of volumes.
 
 use fusefs_cluster_state::growth::Ratings;
-use fusefs_types::{PartitionId, VolumeId};
+use fusefs_types::VolumeId;
 use std::collections::BTreeMap;
 
 /// See the module.
@@ -11,8 +11,6 @@ pub struct GrowthMemory {
     pub ratings: Option<Ratings>,
     /// When they were made (boot ns).
     pub rated: u64,
-    /// Since when this master has been making each pending partition (boot ns).
-    pub begun: BTreeMap<PartitionId, u64>,
     /// Why volumes do not get the partitions that operators have asked for.
     pub unmet: BTreeMap<VolumeId, String>,
 }

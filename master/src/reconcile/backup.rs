@@ -1,18 +1,18 @@
 //! Schedules the work for restore points (`docs/internals/backup.md`). Jobs run concurrently, so that a large volume or
 //! a slow store delays no other backup.
 
-use crate::{
-    core::{Halt, Leading},
-    memory::{BackupJob, Memory},
+use super::{
+    catalog::{open_checked, publish_family},
+    context::{JobContext, volume_item},
+    family::{log_backup, time_of},
+    ledger::reap,
+    point::make_point,
 };
-use fusefs_cluster_state::{
-    ClusterCommand, ClusterOutcome, ClusterState,
-    command::backup::{BackupCommand, FamilyTime},
-    family::Family,
-    level,
-    record::Volume,
-};
-use fusefs_types::{FamilyId, VolumeId, backup::POINTS_LEVEL, cluster::VolumeState};
+use crate::memory::{BackupJob, Memory};
+use async_trait::async_trait;
+use fusefs_cluster_state::{ClusterState, command::backup::BackupCommand, family::Family, level, record::Volume};
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
+use fusefs_types::{VolumeId, backup::POINTS_LEVEL, cluster::VolumeState};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::{collections::BTreeSet, mem::discriminant};
 
@@ -21,69 +21,58 @@ const RUNNING_MAX: usize = 16;
 /// A family's clock is logged at least so often while backups age, or each failover would set it back.
 const CLOCK_EVERY_MS: u64 = 600_000;
 
-impl Leading<'_> {
-    pub(super) async fn backup_pass(&self) {
-        let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+/// See the module.
+pub(super) struct BackupScheduler<'a> {
+    pub cx: JobContext<'a>,
+}
+
+#[async_trait]
+impl BackgroundJob for BackupScheduler<'_> {
+    async fn step(&mut self, attempts: &Attempts) -> JobResult {
+        let (this, mut running, mut busy) = (&*self, FuturesUnordered::new(), BTreeSet::new());
         loop {
-            let due = if self.leading(&self.leadership()).is_some() { self.due_jobs(&busy) } else { Vec::new() };
-            for job in due {
+            for job in self.due_jobs(&busy, attempts) {
                 let alike = busy.iter().filter(|other| discriminant(*other) == discriminant(&job)).count();
                 if alike < RUNNING_MAX && busy.insert(job) {
-                    running.push(async move { (job, self.run_job(job).await) });
+                    let item = self.cx.view(|s| item_of(s, job));
+                    let work = async move { Ok(this.run_job(job).await?) };
+                    running.push(async move { (job, attempts.run(&item, work).await) });
                 }
             }
             if running.is_empty() {
-                return;
+                return Ok(());
             }
+            attempts.forget_unwanted();
             tokio::select! {
                 biased;
                 Some((job, outcome)) = running.next() => {
-                    if let Err(why) = &outcome {
-                        tracing::debug!(?job, why, "backup work failed; it will be repeated");
-                    }
                     busy.remove(&job);
-                    self.memory.lock().backup.ended(job, outcome, self.clock.boot_ns());
+                    self.cx.memory.lock().backup.ended(job, outcome.map_err(|why| why.to_string()));
                 }
-                () = self.news() => {}
+                () = self.cx.news() => {}
             }
         }
     }
+}
 
+impl BackupScheduler<'_> {
     async fn run_job(&self, job: BackupJob) -> Result<(), String> {
         match job {
-            BackupJob::Check(family) => self.open_checked(family).await.map(drop),
-            BackupJob::Publish(family) => self.publish_family(family).await,
-            BackupJob::Age(family) => self.log_backup(BackupCommand::Age((family, self.time_of(family)))).await,
-            BackupJob::Point(volume) => self.make_point(volume).await,
-            BackupJob::Abort(volume, point) => self.log_backup(BackupCommand::Abort((volume, point))).await,
-            BackupJob::Reap(branch) => self.reap(branch).await,
+            BackupJob::Check(family) => open_checked(&self.cx, family).await.map(drop),
+            BackupJob::Publish(family) => publish_family(&self.cx, family).await,
+            BackupJob::Age(family) => {
+                log_backup(&self.cx, BackupCommand::Age((family, time_of(&self.cx, family)))).await
+            }
+            BackupJob::Point(volume) => make_point(&self.cx, volume).await,
+            BackupJob::Abort(volume, point) => log_backup(&self.cx, BackupCommand::Abort((volume, point))).await,
+            BackupJob::Reap(branch) => reap(&self.cx, branch).await,
         }
-    }
-
-    /// Commits a command for background work.
-    pub(super) async fn log_backup(&self, command: BackupCommand) -> Result<(), String> {
-        self.commit(ClusterCommand::Backup(command)).await.map(drop).map_err(Halt::into_text)
-    }
-
-    /// Opens a point or a ledger, and returns its number.
-    pub(super) async fn begin_point(&self, volume: VolumeId) -> Result<u64, String> {
-        match self.commit(ClusterCommand::Backup(BackupCommand::Begin(volume))).await.map_err(Halt::into_text)? {
-            ClusterOutcome::Generation(number) => Ok(number),
-            _ => Err("the masters' log answered something else than was asked".into()),
-        }
-    }
-
-    /// The time of a family now.
-    pub(super) fn time_of(&self, family: FamilyId) -> FamilyTime {
-        let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        let clock_ms = self.view(|s| s.family(family).map_or(0, |family| memory.backup.clock_ms(family, now)));
-        FamilyTime { clock_ms, default: self.settings.backup() }
     }
 
     /// What is to be done now, besides the jobs that run. Volumes that have waited longest come first.
-    fn due_jobs(&self, busy: &BTreeSet<BackupJob>) -> Vec<BackupJob> {
-        let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        self.view(|s| {
+    fn due_jobs(&self, busy: &BTreeSet<BackupJob>, attempts: &Attempts) -> Vec<BackupJob> {
+        let (mut memory, now) = (self.cx.memory.lock(), self.cx.clock.boot_ns());
+        self.cx.view(|s| {
             if s.level() < level::POINTS {
                 return Vec::new();
             }
@@ -101,9 +90,12 @@ impl Leading<'_> {
             for job in over.filter(is_over).copied().collect::<Vec<_>>() {
                 memory.backup.failed.remove(&job);
             }
+            let failed = memory.backup.failed.keys().copied();
+            let backing_off: BTreeSet<_> =
+                failed.filter(|job| attempts.backs_off(&item_of(s, *job)).is_some()).collect();
             due.retain(|job| match job {
                 BackupJob::Abort(volume, _) if busy.contains(&BackupJob::Point(*volume)) => false,
-                _ => memory.backup.failed.get(job).is_none_or(|failure| failure.retry <= now),
+                _ => !backing_off.contains(job),
             });
             due
         })
@@ -112,7 +104,8 @@ impl Leading<'_> {
     /// What a volume needs, and since when (boot ns).
     fn volume_job(&self, s: &ClusterState, v: &Volume, memory: &mut Memory, now: u64) -> Option<(u64, BackupJob)> {
         let branch = s.branch_of(v.id);
-        let schedule = branch.map_or(self.settings.backup(), |(_, branch)| branch.schedule(self.settings.backup()));
+        let schedule =
+            branch.map_or(self.cx.settings.backup(), |(_, branch)| branch.schedule(self.cx.settings.backup()));
         let is_old = v.partitions.iter().any(|p| memory.leaders.get(p).is_some_and(|l| l.level < POINTS_LEVEL));
         let is_on = schedule.every_ms > 0 && !is_old;
         let newest = branch.and_then(|(family, branch)| family.newest(branch));
@@ -147,10 +140,22 @@ impl Leading<'_> {
         }
         let clock_ms = memory.backup.clock_ms(family, now);
         let is_late = family.is_aging() && clock_ms.saturating_sub(family.clock_ms) >= CLOCK_EVERY_MS;
-        if is_late || family.has_expired_at_level(level, self.settings.backup(), clock_ms) {
+        if is_late || family.has_expired_at_level(level, self.cx.settings.backup(), clock_ms) {
             due.push(BackupJob::Age(family.id));
         }
         let reaped = family.branches.iter().filter(|(_, branch)| family.to_reap(branch).is_some());
         due.extend(reaped.map(|(number, _)| BackupJob::Reap((family.id, *number))));
+    }
+}
+
+fn item_of(s: &ClusterState, job: BackupJob) -> String {
+    let volume = |id| s.volume(id).map_or_else(|| format!("volume {id}"), volume_item);
+    match job {
+        BackupJob::Check(family) => format!("checking catalog {family}"),
+        BackupJob::Publish(family) => format!("writing catalog {family}"),
+        BackupJob::Age(family) => format!("expiring points of catalog {family}"),
+        BackupJob::Point(id) => volume(id),
+        BackupJob::Abort(id, point) => format!("aborting point {point} of {}", volume(id)),
+        BackupJob::Reap((family, branch)) => format!("deleted volume {branch} of catalog {family}"),
     }
 }

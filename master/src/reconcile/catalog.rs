@@ -1,14 +1,10 @@
 //! Publishes catalogs, and notices when the store is no longer this cluster's (PROTOCOL 89, 90).
 
-use crate::{
-    catalogs,
-    core::{Halt, Leading},
-    stores::WholeStore,
-};
+use super::{context::JobContext, family::log_backup, objects::PAGE};
+use crate::{catalogs, core::Halt, stores::WholeStore};
 use fusefs_cluster_state::{
     ClusterCommand, ClusterState,
-    command::EndSession,
-    command::backup::BackupCommand,
+    command::{EndSession, backup::BackupCommand},
     family::{Family, catalog::CatalogName},
 };
 use fusefs_data_path::{
@@ -20,133 +16,134 @@ use fusefs_types::{FamilyId, SessionId, StoreId, VolumeId, backup::ChainId};
 /// Catalogs of a family that stay: the newest, and one in case that gets damaged.
 const CATALOGS_KEPT: usize = 2;
 
-impl Leading<'_> {
-    /// Opens the store of a family. Once per term, this first makes sure that the store is this cluster's and has no
-    /// catalog that the masters have forgotten.
-    pub(super) async fn open_checked(&self, id: FamilyId) -> Result<WholeStore, String> {
-        let record = self.view(|s| s.store(s.family(id)?.store).cloned()).ok_or("its store is unknown")?;
-        let store = self.stores.open_whole(record).await.map_err(|r| r.message)?;
-        let is_checked = self.memory.lock().backup.checked.get(&id) == Some(&true);
-        if is_checked && self.taken_over(store.record.id).is_none() {
-            return Ok(store);
-        }
-        self.check_marker(&store).await?;
-        let stored =
-            catalogs::list(&*store.objects, Some(id)).await.map_err(|e| failed(&store, "list catalogs", &e))?;
-        self.barrier().await.map_err(Halt::into_text)?;
-        let own = self.view(|s| s.family(id).map(Family::catalog_name));
-        if let Some((newer, _)) = stored.last_key_value().filter(|(name, _)| Some(**name) > own) {
-            return Err(format!(
-                "store {} has the catalog {}, which is newer than the masters' state; nothing is backed up or deleted. \
-                 Restore onto a new cluster: fusefs backup restore",
-                store.record.name,
-                newer.key()
-            ));
-        }
-        self.memory.lock().backup.checked.insert(id, true);
-        Ok(store)
+/// Opens the store of a family. Once per term, this first makes sure that the store is this cluster's and has no
+/// catalog that the masters have forgotten.
+pub(super) async fn open_checked(cx: &JobContext<'_>, id: FamilyId) -> Result<WholeStore, String> {
+    let record = cx.view(|s| s.store(s.family(id)?.store).cloned()).ok_or("its store is unknown")?;
+    let store = cx.stores.open_whole(record).await.map_err(|r| r.message)?;
+    let is_checked = cx.memory.lock().backup.checked.get(&id) == Some(&true);
+    if is_checked && taken_over(cx, store.record.id).is_none() {
+        return Ok(store);
     }
+    check_marker(cx, &store).await?;
+    let stored = catalogs::list(&*store.objects, Some(id)).await.map_err(|e| failed(&store, "list catalogs", &e))?;
+    cx.barrier().await.map_err(Halt::into_text)?;
+    let own = cx.view(|s| s.family(id).map(Family::catalog_name));
+    if let Some((newer, _)) = stored.last_key_value().filter(|(name, _)| Some(**name) > own) {
+        return Err(format!(
+            "store {} has the catalog {}, which is newer than the masters' state; nothing is backed up or deleted. \
+             Restore onto a new cluster: fusefs backup restore",
+            store.record.name,
+            newer.key()
+        ));
+    }
+    cx.memory.lock().backup.checked.insert(id, true);
+    Ok(store)
+}
 
-    /// Fails unless the store's marker names this cluster. If it names another, the sessions of the store end: what
-    /// they write would never reach the restored volumes.
-    pub(super) async fn check_marker(&self, store: &WholeStore) -> Result<(), String> {
-        let (id, name) = (store.record.id, &store.record.name);
-        let owner = read_marker(&*store.objects).await.map_err(|e| failed(store, "read the marker", &e))?;
-        let owner =
-            owner.ok_or_else(|| format!("store {name} lacks the object {MARKER}: fusefs store probe {name}"))?;
-        if owner == self.view(ClusterState::cluster) {
-            self.memory.lock().backup.foreign.remove(&id);
-            return Ok(());
-        }
-        if self.memory.lock().backup.foreign.insert(id, owner).is_none() {
-            tracing::error!(store = name, %owner, "another cluster has taken the store over; its sessions are ended");
-        }
-        let sessions: Vec<SessionId> = self.view(|s| {
-            let open = s.sessions().filter(|x| x.ending.is_none());
-            open.filter(|x| s.volume(x.volume).is_some_and(|v| v.store == id)).map(|x| x.id).collect()
-        });
-        for session in sessions {
-            let end = EndSession { session, token: None, leftovers: 0, at_ns: self.now_ns() };
-            self.commit(ClusterCommand::EndSession(end)).await.map_err(Halt::into_text)?;
-        }
-        Err(self.taken_over(id).unwrap_or_default())
+/// Fails unless the store's marker names this cluster. If it names another, the sessions of the store end: what
+/// they write would never reach the restored volumes.
+pub(super) async fn check_marker(cx: &JobContext<'_>, store: &WholeStore) -> Result<(), String> {
+    let (id, name) = (store.record.id, &store.record.name);
+    let owner = read_marker(&*store.objects).await.map_err(|e| failed(store, "read the marker", &e))?;
+    let owner = owner.ok_or_else(|| format!("store {name} lacks the object {MARKER}: fusefs store probe {name}"))?;
+    if owner == cx.view(ClusterState::cluster) {
+        cx.memory.lock().backup.foreign.remove(&id);
+        return Ok(());
     }
+    if cx.memory.lock().backup.foreign.insert(id, owner).is_none() {
+        tracing::error!(store = name, %owner, "another cluster has taken the store over; its sessions are ended");
+    }
+    let sessions: Vec<SessionId> = cx.view(|s| {
+        let open = s.sessions().filter(|x| x.ending.is_none());
+        open.filter(|x| s.volume(x.volume).is_some_and(|v| v.store == id)).map(|x| x.id).collect()
+    });
+    for session in sessions {
+        let end = EndSession { session, token: None, leftovers: 0, at_ns: cx.now_ns() };
+        cx.commit(ClusterCommand::EndSession(end)).await.map_err(Halt::into_text)?;
+    }
+    Err(taken_over(cx, id).unwrap_or_default())
+}
 
-    /// Why a store must not be used, if another cluster has restored its volumes.
-    pub(crate) fn taken_over(&self, store: StoreId) -> Option<String> {
-        let memory = self.memory.lock();
-        self.view(|s| memory.backup.taken_over(s, store))
-    }
+/// Why a store must not be used, if another cluster has restored its volumes.
+pub(super) fn taken_over(cx: &JobContext<'_>, store: StoreId) -> Option<String> {
+    let memory = cx.memory.lock();
+    cx.view(|s| memory.backup.taken_over(s, store))
+}
 
-    pub(super) async fn publish_family(&self, id: FamilyId) -> Result<(), String> {
-        let store = self.open_checked(id).await?;
-        let Some(family) = self.view(|s| s.family(id).cloned()) else { return Ok(()) };
-        let name = family.catalog_name();
-        if family.is_pointless() {
-            // Deleting works in a full bucket too.
-            self.check_marker(&store).await?;
-            delete_catalogs(&store, name, 0).await?;
-        } else {
-            let put = store.objects.put(&name.key(), family.encode_catalog().into(), PutMode::Any).await;
-            put.map_err(|e| failed(&store, "write the catalog", &e))?;
-        }
-        self.check_marker(&store).await?;
-        if family.branches.is_empty() {
-            self.delete_chains(&store, id, None).await?; // the family is forgotten next
-        }
-        self.log_backup(BackupCommand::Published((id, name.sequence))).await?;
-        self.note_published(&family);
-        // What stays of these goes with a later catalog.
-        let chains = self.delete_chains(&store, id, Some(&family)).await;
-        let catalogs = if family.is_pointless() { Ok(()) } else { delete_catalogs(&store, name, CATALOGS_KEPT).await };
-        if let Err(why) = chains.and(catalogs) {
-            tracing::warn!(family = %id, why, "old catalogs or images stay in the store for now");
-        }
-        Ok(())
+pub(super) async fn publish_family(cx: &JobContext<'_>, id: FamilyId) -> Result<(), String> {
+    let store = open_checked(cx, id).await?;
+    let Some(family) = cx.view(|s| s.family(id).cloned()) else { return Ok(()) };
+    let name = family.catalog_name();
+    if family.is_pointless() {
+        // Deleting works in a full bucket too.
+        check_marker(cx, &store).await?;
+        delete_catalogs(&store, name, 0).await?;
+    } else {
+        let put = store.objects.put(&name.key(), family.encode_catalog().into(), PutMode::Any).await;
+        put.map_err(|e| failed(&store, "write the catalog", &e))?;
     }
+    check_marker(cx, &store).await?;
+    if family.branches.is_empty() {
+        delete_chains(cx, &store, id, None).await?; // the family is forgotten next
+    }
+    log_backup(cx, BackupCommand::Published((id, name.sequence))).await?;
+    note_published(cx, &family);
+    // What stays of these goes with a later catalog.
+    let chains = delete_chains(cx, &store, id, Some(&family)).await;
+    let catalogs = if family.is_pointless() { Ok(()) } else { delete_catalogs(&store, name, CATALOGS_KEPT).await };
+    if let Err(why) = chains.and(catalogs) {
+        tracing::warn!(family = %id, why, "old catalogs or images stay in the store for now");
+    }
+    Ok(())
+}
 
-    /// What changed before the newest points of these volumes is saved.
-    fn note_published(&self, family: &Family) {
-        let mut memory = self.memory.lock();
-        for branch in family.branches.values() {
-            let is_new = branch.kept().next_back().is_some_and(|(_, point)| point.made_in > family.published);
-            if let Some(pace) = memory.backup.paces.get_mut(&branch.volume).filter(|_| is_new) {
-                pace.unsaved = pace.unsaved.map(|since| since.max(pace.begun.unwrap_or(0)));
-            }
+/// What changed before the newest points of these volumes is saved.
+fn note_published(cx: &JobContext<'_>, family: &Family) {
+    let mut memory = cx.memory.lock();
+    for branch in family.branches.values() {
+        let is_new = branch.kept().next_back().is_some_and(|(_, point)| point.made_in > family.published);
+        if let Some(pace) = memory.backup.paces.get_mut(&branch.volume).filter(|_| is_new) {
+            pace.unsaved = pace.unsaved.map(|since| since.max(pace.begun.unwrap_or(0)));
         }
     }
+}
 
-    /// Deletes what a failed point or ledger of a volume has uploaded. The next catalog does it otherwise.
-    pub(super) async fn delete_partial_uploads(&self, volume: VolumeId) {
-        let Some((id, is_published)) = self.view(|s| s.branch_of(volume).map(|(f, _)| (f.id, f.is_published()))) else {
-            return;
-        };
-        self.memory.lock().backup.tidied.remove(&id);
-        if is_published
-            && let Ok(store) = self.open_checked(id).await
-            && let Err(why) = self.delete_chains(&store, id, None).await
-        {
-            tracing::debug!(family = %id, why, "partial uploads stay in the store for now");
-        }
+/// Deletes what a failed point or ledger of a volume has uploaded. The next catalog does it otherwise.
+pub(super) async fn delete_partial_uploads(cx: &JobContext<'_>, volume: VolumeId) {
+    let Some((id, is_published)) = cx.view(|s| s.branch_of(volume).map(|(f, _)| (f.id, f.is_published()))) else {
+        return;
+    };
+    cx.memory.lock().backup.tidied.remove(&id);
+    if is_published
+        && let Ok(store) = open_checked(cx, id).await
+        && let Err(why) = delete_chains(cx, &store, id, None).await
+    {
+        tracing::debug!(family = %id, why, "partial uploads stay in the store for now");
     }
+}
 
-    /// Deletes the chains that the family has abandoned, if it may have any. The ledgers of the `stored` catalog stay.
-    async fn delete_chains(&self, store: &WholeStore, id: FamilyId, stored: Option<&Family>) -> Result<(), String> {
-        let Some(family) = self.view(|s| s.family(id).cloned()) else { return Ok(()) };
-        let mut used = family.chains();
-        used.extend(stored.into_iter().flat_map(Family::ledger_chains));
-        let is_tidy = self.memory.lock().backup.tidied.get(&id).is_some_and(|before| before.is_subset(&used));
-        if !is_tidy || family.branches.is_empty() {
-            self.memory.lock().backup.tidied.remove(&id);
-            let keys = list_all(&*store.objects, &ChainId::all_of(id)).await;
-            let keys = keys.map_err(|e| failed(store, "list images", &e))?.into_iter().map(|(key, _)| key);
-            let is_abandoned = |chain: ChainId| !used.contains(&chain) && family.has_abandoned(chain);
-            let keys: Vec<String> = keys.filter(|key| ChainId::of_key(id, key).is_some_and(is_abandoned)).collect();
-            delete(store, &keys).await?;
-        }
-        self.memory.lock().backup.tidied.insert(id, used);
-        Ok(())
+/// Deletes the chains that the family has abandoned, if it may have any. The ledgers of the `stored` catalog stay.
+async fn delete_chains(
+    cx: &JobContext<'_>,
+    store: &WholeStore,
+    id: FamilyId,
+    stored: Option<&Family>,
+) -> Result<(), String> {
+    let Some(family) = cx.view(|s| s.family(id).cloned()) else { return Ok(()) };
+    let mut used = family.chains();
+    used.extend(stored.into_iter().flat_map(Family::ledger_chains));
+    let is_tidy = cx.memory.lock().backup.tidied.get(&id).is_some_and(|before| before.is_subset(&used));
+    if !is_tidy || family.branches.is_empty() {
+        cx.memory.lock().backup.tidied.remove(&id);
+        let keys = list_all(&*store.objects, &ChainId::all_of(id)).await;
+        let keys = keys.map_err(|e| failed(store, "list images", &e))?.into_iter().map(|(key, _)| key);
+        let is_abandoned = |chain: ChainId| !used.contains(&chain) && family.has_abandoned(chain);
+        let keys: Vec<String> = keys.filter(|key| ChainId::of_key(id, key).is_some_and(is_abandoned)).collect();
+        delete(store, &keys).await?;
     }
+    cx.memory.lock().backup.tidied.insert(id, used);
+    Ok(())
 }
 
 /// Deletes the catalogs up to `newest`, except the last `kept`.
@@ -158,7 +155,7 @@ async fn delete_catalogs(store: &WholeStore, newest: CatalogName, kept: usize) -
 }
 
 async fn delete(store: &WholeStore, keys: &[String]) -> Result<(), String> {
-    for page in keys.chunks(super::remove::PAGE as usize) {
+    for page in keys.chunks(PAGE as usize) {
         store.objects.delete(page).await.map_err(|e| failed(store, "delete old catalogs or images", &e))?;
     }
     Ok(())

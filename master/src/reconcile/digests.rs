@@ -3,8 +3,11 @@
 //! difference for as long as it is found. A new leading master knows of none, so it compares the replicas of a
 //! partition before it takes one away. A replica that is alone against all others does not lead, and is made anew.
 
-use crate::{core::Leading, healing::LoneReplica};
+use super::{context::JobContext, moves::compare_members};
+use crate::healing::LoneReplica;
+use async_trait::async_trait;
 use fusefs_cluster_state::record::Partition;
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
 use fusefs_types::{
     PartitionId, ReplicaId, VolumeId,
     cluster::{Member, NodeCall, NodeReply},
@@ -27,16 +30,32 @@ struct Comparison<'a> {
     same: Vec<(&'a Member, u64)>,
 }
 
-impl Leading<'_> {
-    pub(super) async fn digest_pass(&self) {
-        let now = self.clock.boot_ns();
-        let last = {
-            let mut memory = self.memory.lock();
-            if now < memory.compared.0.saturating_add(EVERY_NS) {
-                return;
-            }
-            memory.compared.0 = now;
-            self.view(|s| {
+/// See the module.
+pub(super) struct DigestJob<'a> {
+    cx: JobContext<'a>,
+    /// When replicas were compared last (boot ns).
+    compared_at: u64,
+    /// Those of which partition.
+    last: Option<PartitionId>,
+}
+
+impl<'a> DigestJob<'a> {
+    pub(super) fn new(cx: JobContext<'a>) -> Self {
+        Self { cx, compared_at: 0, last: None }
+    }
+}
+
+#[async_trait]
+impl BackgroundJob for DigestJob<'_> {
+    async fn step(&mut self, _: &Attempts) -> JobResult {
+        let now = self.cx.clock.boot_ns();
+        if now < self.compared_at.saturating_add(EVERY_NS) {
+            return Ok(());
+        }
+        self.compared_at = now;
+        {
+            let mut memory = self.cx.memory.lock();
+            self.cx.view(|s| {
                 memory.diverged.retain(|id, _| s.partition(*id).is_some());
                 let lately = |lone: &LoneReplica| now < lone.at.saturating_add(LONE_NS);
                 memory.heal.lone.retain(|id, lone| s.partition(*id).is_some() && lately(lone));
@@ -46,121 +65,123 @@ impl Leading<'_> {
                 let lasts = |until: u64| now < until.saturating_add(WAIT_NS);
                 memory.uncompared.retain(|id, until| s.partition(*id).is_some() && lasts(*until));
             });
-            memory.compared.1
-        };
-        let next = self.view(|s| {
-            let after = |p: &PartitionId| last.is_none_or(|last| *p > last);
+        }
+        let next = self.cx.view(|s| {
+            let after = |p: &PartitionId| self.last.is_none_or(|last| *p > last);
             s.partitions().map(|p| p.id).filter(after).min()
         });
-        self.memory.lock().compared.1 = next;
+        self.last = next;
         if let Some(id) = next {
-            self.compare_members(id).await;
-            self.compare_replicas(id).await;
+            compare_members(&self.cx, id).await;
+            compare_replicas(&self.cx, id).await;
         }
         self.depose_lone_replicas().await;
+        Ok(())
     }
+}
 
+impl DigestJob<'_> {
     /// Such a replica would answer clients from its state, and delete objects that only the others need.
     async fn depose_lone_replicas(&self) {
         let leading: Vec<(PartitionId, ReplicaId)> = {
-            let memory = self.memory.lock();
+            let memory = self.cx.memory.lock();
             let lone = memory.heal.outvoted.iter().map(|(id, replica)| (*id, *replica));
             lone.filter(|(id, lone)| memory.leaders.get(id).is_some_and(|leader| leader.replica == *lone)).collect()
         };
         // What fails is tried again with the next pass.
-        join_all(leading.into_iter().map(|(id, lone)| self.have_hand_over(id, lone, ReplicaId(0)))).await;
+        join_all(leading.into_iter().map(|(id, lone)| self.cx.orders.have_hand_over(id, lone, ReplicaId(0)))).await;
     }
+}
 
-    /// Whether this master knows if the living replicas of a partition differ, or has waited long enough for that. If
-    /// not, it compares them now. One whose metanode was away at the last comparison may differ from the others.
-    pub(super) async fn has_compared(&self, id: PartitionId) -> bool {
-        let Some((_, members)) = self.living_members(id) else { return true };
-        let waits = {
-            let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-            let seen = memory.seen_together.get(&id);
-            let known = members.iter().all(|m| seen.is_some_and(|seen| seen.contains(&m.replica)));
-            let until = *memory.uncompared.entry(id).or_insert(now.saturating_add(WAIT_NS));
-            let waits = !known && members.len() > 1 && now < until;
-            if !waits {
-                memory.uncompared.remove(&id);
+/// Whether this master knows if the living replicas of a partition differ, or has waited long enough for that. If
+/// not, it compares them now. One whose metanode was away at the last comparison may differ from the others.
+pub(super) async fn has_compared(cx: &JobContext<'_>, id: PartitionId) -> bool {
+    let Some((_, members)) = living_members(cx, id) else { return true };
+    let waits = {
+        let (mut memory, now) = (cx.memory.lock(), cx.clock.boot_ns());
+        let seen = memory.seen_together.get(&id);
+        let known = members.iter().all(|m| seen.is_some_and(|seen| seen.contains(&m.replica)));
+        let until = *memory.uncompared.entry(id).or_insert(now.saturating_add(WAIT_NS));
+        let waits = !known && members.len() > 1 && now < until;
+        if !waits {
+            memory.uncompared.remove(&id);
+        }
+        waits
+    };
+    if waits {
+        compare_replicas(cx, id).await;
+    }
+    !waits
+}
+
+/// The replicas of a partition whose metanodes live.
+fn living_members(cx: &JobContext<'_>, id: PartitionId) -> Option<(VolumeId, Vec<Member>)> {
+    let (memory, now) = (cx.memory.lock(), cx.clock.boot_ns());
+    let (volume, mut members) = cx.view(|s| s.partition(id).map(|p| (p.volume, s.members(p))))?;
+    members.retain(|m| memory.silent_ms(m.node, now) <= cx.settings.node_silent_ms);
+    Some((volume, members))
+}
+
+async fn compare_replicas(cx: &JobContext<'_>, id: PartitionId) {
+    let Some((volume, members)) = living_members(cx, id) else { return };
+    for _ in 0..TRIES {
+        let asked = members.iter().map(|m| async move {
+            match cx.orders.order(&m.addr, volume, NodeCall::Digest(id)).await {
+                Ok(NodeReply::Digest(index, digest)) => Some((m, index, digest)),
+                _ => None,
             }
-            waits
-        };
-        if waits {
-            self.compare_replicas(id).await;
+        });
+        let told: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        let Some(found) = Comparison::of(&told) else { continue };
+        if note_comparison(cx, id, &found, found.same.len() == told.len()) {
+            return;
         }
-        !waits
     }
+}
 
-    /// The replicas of a partition whose metanodes live.
-    fn living_members(&self, id: PartitionId) -> Option<(VolumeId, Vec<Member>)> {
-        let (memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        let (volume, mut members) = self.view(|s| s.partition(id).map(|p| (p.volume, s.members(p))))?;
-        members.retain(|m| memory.silent_ms(m.node, now) <= self.settings.node_silent_ms);
-        Some((volume, members))
+/// `whole`: all replicas that have answered are in it. False: replicas differ, and another look may tell more.
+fn note_comparison(cx: &JobContext<'_>, id: PartitionId, found: &Comparison<'_>, whole: bool) -> bool {
+    let (mut memory, at) = (cx.memory.lock(), cx.clock.boot_ns());
+    memory.seen_together.insert(id, found.same.iter().map(|(m, _)| m.replica).collect());
+    let known = memory.diverged.contains_key(&id);
+    if known && !whole {
+        return false; // the one that differs may be at another entry just now
     }
-
-    async fn compare_replicas(&self, id: PartitionId) {
-        let Some((volume, members)) = self.living_members(id) else { return };
-        for _ in 0..TRIES {
-            let asked = members.iter().map(|m| async move {
-                match self.order(&m.addr, volume, NodeCall::Digest(id)).await {
-                    Ok(NodeReply::Digest(index, digest)) => Some((m, index, digest)),
-                    _ => None,
-                }
-            });
-            let told: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-            let Some(found) = Comparison::of(&told) else { continue };
-            if self.note_comparison(id, &found, found.same.len() == told.len()) {
-                return;
-            }
+    let is_all = cx.view(|s| s.partition(id).is_some_and(|p| found.has_all(p)));
+    let is_member = |replica: &ReplicaId| {
+        cx.view(|s| s.partition(id).is_some_and(|p| p.members.iter().any(|(member, _)| member == replica)))
+    };
+    if !is_all && memory.heal.outvoted.get(&id).is_some_and(is_member) {
+        return true; // the others agree while its metanode is away, and it would lead when it is back
+    }
+    let alone = found.alone().filter(|_| is_all && cx.settings.heal_grace_ms > 0);
+    match alone {
+        Some(m) => memory.heal.outvoted.insert(id, m.replica),
+        None => memory.heal.outvoted.remove(&id),
+    };
+    // A replica that is being replaced is not forgotten: its data would go with the end of its move.
+    let settled =
+        |lone: &LoneReplica| lone.replaced || cx.view(|s| s.move_of(id).is_some_and(|m| m.old == lone.replica));
+    let mut by_itself = false;
+    if let Some(lone) = memory.heal.lone.get(&id).filter(|lone| settled(lone)) {
+        by_itself = !lone.replaced && found.alone().is_some_and(|m| m.replica == lone.replica);
+    } else {
+        memory.heal.lone.remove(&id);
+        if let Some(m) = alone {
+            let lone = LoneReplica { replica: m.replica, node: m.node, index: found.index, at, replaced: false };
+            memory.heal.lone.insert(id, lone);
+            by_itself = true;
         }
     }
-
-    /// `whole`: all replicas that have answered are in it. False: replicas differ, and another look may tell more.
-    fn note_comparison(&self, id: PartitionId, found: &Comparison<'_>, whole: bool) -> bool {
-        let (mut memory, at) = (self.memory.lock(), self.clock.boot_ns());
-        memory.seen_together.insert(id, found.same.iter().map(|(m, _)| m.replica).collect());
-        let known = memory.diverged.contains_key(&id);
-        if known && !whole {
-            return false; // the one that differs may be at another entry just now
-        }
-        let is_all = self.view(|s| s.partition(id).is_some_and(|p| found.has_all(p)));
-        let is_member = |replica: &ReplicaId| {
-            self.view(|s| s.partition(id).is_some_and(|p| p.members.iter().any(|(member, _)| member == replica)))
-        };
-        if !is_all && memory.heal.outvoted.get(&id).is_some_and(is_member) {
-            return true; // the others agree while its metanode is away, and it would lead when it is back
-        }
-        let alone = found.alone().filter(|_| is_all && self.settings.heal_grace_ms > 0);
-        match alone {
-            Some(m) => memory.heal.outvoted.insert(id, m.replica),
-            None => memory.heal.outvoted.remove(&id),
-        };
-        // A replica that is being replaced is not forgotten: its data would go with the end of its move.
-        let settled =
-            |lone: &LoneReplica| lone.replaced || self.view(|s| s.move_of(id).is_some_and(|m| m.old == lone.replica));
-        let mut by_itself = false;
-        if let Some(lone) = memory.heal.lone.get(&id).filter(|lone| settled(lone)) {
-            by_itself = !lone.replaced && found.alone().is_some_and(|m| m.replica == lone.replica);
-        } else {
-            memory.heal.lone.remove(&id);
-            if let Some(m) = alone {
-                let lone = LoneReplica { replica: m.replica, node: m.node, index: found.index, at, replaced: false };
-                memory.heal.lone.insert(id, lone);
-                by_itself = true;
-            }
-        }
-        let leader = memory.leaders.get(&id).map(|leader| leader.replica);
-        let Some(why) = found.words(id, leader, by_itself) else {
-            memory.diverged.remove(&id);
-            return true;
-        };
-        let digests: Vec<(ReplicaId, u64)> = found.same.iter().map(|(m, digest)| (m.replica, *digest)).collect();
-        tracing::error!(partition = %id, why, ?digests, "replicas differ");
-        memory.diverged.insert(id, why);
-        whole
-    }
+    let leader = memory.leaders.get(&id).map(|leader| leader.replica);
+    let Some(why) = found.words(id, leader, by_itself) else {
+        memory.diverged.remove(&id);
+        return true;
+    };
+    let digests: Vec<(ReplicaId, u64)> = found.same.iter().map(|(m, digest)| (m.replica, *digest)).collect();
+    tracing::error!(partition = %id, why, ?digests, "replicas differ");
+    memory.diverged.insert(id, why);
+    whole
 }
 
 impl<'a> Comparison<'a> {

@@ -1,8 +1,13 @@
 //! A deleted volume whose snapshots or clones remain is retired: its object records go into a ledger in the store, and
 //! its replicas are destroyed. Whenever one of its points goes, a pass over the ledger deletes what no point needs.
 
-use super::{catalog::failed, remove::PAGE};
-use crate::core::Leading;
+use super::{
+    catalog::{delete_partial_uploads, failed, open_checked},
+    context::JobContext,
+    family::{begin_point, log_backup},
+    objects::{PAGE, lives_of},
+    sweep::sweep_now,
+};
 use fusefs_cluster_state::{
     BranchId,
     command::backup::{BackupCommand, Reaped, RetireVolume, needs_digest},
@@ -10,88 +15,65 @@ use fusefs_cluster_state::{
     record::Volume,
 };
 use fusefs_data_path::{ObjectStore, StoreError, object::PutMode};
-use fusefs_types::{
-    ObjectId, PartitionId,
-    backup::{ChainId, ObjectLife, PointNeeds},
-    cluster::{NodeCall, NodeReply},
-};
+use fusefs_types::backup::{ChainId, ObjectLife, PointNeeds};
 
 /// Objects on one page of a ledger: under 1 MB.
 const PAGE_OBJECTS: u32 = 16_384;
-/// Pause after a ledger that could not be written. Each attempt logs a command, which would start the next at once.
-const RETRY_NS: u64 = 10_000_000_000;
 
-impl Leading<'_> {
-    pub(super) async fn retire(&self, v: &Volume) -> Result<(), String> {
-        let ledger = if v.served { self.write_ledger(v).await.map(Some) } else { Ok(None) };
-        if ledger.is_err() {
-            self.memory.lock().locked.insert(v.id, self.clock.boot_ns().saturating_add(RETRY_NS));
-            self.delete_partial_uploads(v.id).await;
-        }
-        let ledger = ledger?;
-        self.log_backup(BackupCommand::Retire(RetireVolume { volume: v.id, ledger })).await
+pub(super) async fn retire(cx: &JobContext<'_>, v: &Volume) -> Result<(), String> {
+    let ledger = if v.served { write_ledger(cx, v).await.map(Some) } else { Ok(None) };
+    if ledger.is_err() {
+        delete_partial_uploads(cx, v.id).await;
     }
+    let ledger = ledger?;
+    log_backup(cx, BackupCommand::Retire(RetireVolume { volume: v.id, ledger })).await
+}
 
-    async fn write_ledger(&self, v: &Volume) -> Result<(ChainId, Vec<u32>), String> {
-        let found = self.view(|s| s.branch_of(v.id).map(|(family, _)| (family.id, family.generation)));
-        let (family, generation) = found.ok_or("its restore points are unknown")?;
-        let store = self.open_checked(family).await?;
-        self.sweep_now(v.id).await?;
-        let chain = ChainId { generation, point: self.begin_point(v.id).await?, nonce: self.rng.next_u64() };
-        let mut all = Vec::new();
-        for (position, partition) in v.partitions.iter().enumerate() {
-            let (mut after, mut pages) = (None, 0);
-            loop {
-                let objects = self.lives_of(*partition, after, PAGE_OBJECTS).await?;
-                let Some(last) = objects.last() else { break };
-                after = Some(last.id);
-                let key = page_key(family, chain, position, pages);
-                let put = store.objects.put(&key, encode_page(objects).into(), PutMode::Any).await;
-                put.map_err(|e| failed(&store, "write the list of its objects", &e))?;
-                pages += 1;
-            }
-            all.push(pages);
+async fn write_ledger(cx: &JobContext<'_>, v: &Volume) -> Result<(ChainId, Vec<u32>), String> {
+    let found = cx.view(|s| s.branch_of(v.id).map(|(family, _)| (family.id, family.generation)));
+    let (family, generation) = found.ok_or("its restore points are unknown")?;
+    let store = open_checked(cx, family).await?;
+    sweep_now(cx, v.id).await?;
+    let chain = ChainId { generation, point: begin_point(cx, v.id).await?, nonce: cx.rng.next_u64() };
+    let mut all = Vec::new();
+    for (position, partition) in v.partitions.iter().enumerate() {
+        let (mut after, mut pages) = (None, 0);
+        loop {
+            let objects = lives_of(cx, *partition, after, PAGE_OBJECTS).await?;
+            let Some(last) = objects.last() else { break };
+            after = Some(last.id);
+            let key = page_key(family, chain, position, pages);
+            let put = store.objects.put(&key, encode_page(objects).into(), PutMode::Any).await;
+            put.map_err(|e| failed(&store, "write the list of its objects", &e))?;
+            pages += 1;
         }
-        Ok((chain, all))
+        all.push(pages);
     }
+    Ok((chain, all))
+}
 
-    /// One page of the objects that a partition knows, with their stamps.
-    pub(super) async fn lives_of(
-        &self,
-        partition: PartitionId,
-        after: Option<ObjectId>,
-        limit: u32,
-    ) -> Result<Vec<ObjectLife>, String> {
-        match self.order_leader(partition, &NodeCall::ObjectLives(partition, after, limit)).await {
-            Ok(NodeReply::Lives(objects)) => Ok(objects),
-            Ok(_) => Err(format!("partition {partition} answers something else than was asked")),
-            Err(r) => Err(format!("partition {partition} cannot be asked for its objects: {}", r.error)),
+pub(super) async fn reap(cx: &JobContext<'_>, id: BranchId) -> Result<(), String> {
+    let store = open_checked(cx, id.0).await?;
+    let found = cx.view(|s| {
+        let family = s.family(id.0)?;
+        let branch = family.branches.get(&id.1)?;
+        Some((family.place, branch.ledger.clone()?, family.to_reap(branch)?))
+    });
+    let Some((place, ledger, needs)) = found else { return Ok(()) };
+    let objects = cx.stores.open(&place.within(&store.record)).await.map_err(|r| r.message)?;
+    let mut held_bytes = 0;
+    for (position, (pages, now)) in ledger.pages.iter().zip(&needs).enumerate() {
+        for key in (0..*pages).map(|page| page_key(id.0, ledger.chain, position, page)) {
+            let page = match store.objects.get(&key, None).await {
+                Ok(bytes) => decode_page(&bytes).map_err(|e| format!("the ledger page {key} {e}"))?,
+                Err(e) => return Err(failed(&store, &format!("read {key}"), &e)),
+            };
+            held_bytes += page.iter().filter(|o| o.birth > now.floor && now.keeps(o)).map(|o| o.size).sum::<u64>();
+            let deleted = delete_unneeded(&*objects, &page, ledger.reaped.get(position), now).await;
+            deleted.map_err(|e| failed(&store, "delete objects", &e))?;
         }
     }
-
-    pub(super) async fn reap(&self, id: BranchId) -> Result<(), String> {
-        let store = self.open_checked(id.0).await?;
-        let found = self.view(|s| {
-            let family = s.family(id.0)?;
-            let branch = family.branches.get(&id.1)?;
-            Some((family.place, branch.ledger.clone()?, family.to_reap(branch)?))
-        });
-        let Some((place, ledger, needs)) = found else { return Ok(()) };
-        let objects = self.stores.open(&place.within(&store.record)).await.map_err(|r| r.message)?;
-        let mut held_bytes = 0;
-        for (position, (pages, now)) in ledger.pages.iter().zip(&needs).enumerate() {
-            for key in (0..*pages).map(|page| page_key(id.0, ledger.chain, position, page)) {
-                let page = match store.objects.get(&key, None).await {
-                    Ok(bytes) => decode_page(&bytes).map_err(|e| format!("the ledger page {key} {e}"))?,
-                    Err(e) => return Err(failed(&store, &format!("read {key}"), &e)),
-                };
-                held_bytes += page.iter().filter(|o| o.birth > now.floor && now.keeps(o)).map(|o| o.size).sum::<u64>();
-                let deleted = delete_unneeded(&*objects, &page, ledger.reaped.get(position), now).await;
-                deleted.map_err(|e| failed(&store, "delete objects", &e))?;
-            }
-        }
-        self.log_backup(BackupCommand::Reaped(Reaped { branch: id, needs: needs_digest(&needs), held_bytes })).await
-    }
+    log_backup(cx, BackupCommand::Reaped(Reaped { branch: id, needs: needs_digest(&needs), held_bytes })).await
 }
 
 /// Deletes the objects that the pass before has kept, and that nothing needs now.

@@ -3,8 +3,12 @@
 
 mod backup;
 mod catalog;
+mod context;
 mod create;
 mod digests;
+mod doomed;
+mod expiry;
+mod family;
 mod growth;
 mod heal;
 mod leaders;
@@ -12,146 +16,107 @@ mod ledger;
 mod leftovers;
 mod level;
 mod moves;
+mod objects;
 mod orders;
 mod point;
+mod ranges;
+mod rating;
 mod recover;
 mod remove;
 mod seed;
 mod sessions;
 mod sweep;
 mod trash;
+mod upkeep;
 
-use crate::core::{Core, Leading};
-use fusefs_cluster_state::ClusterState;
-use fusefs_types::{
-    FsError, NodeId, PartitionId, SessionId, VolumeId,
-    cluster::{Member, NodeCall, NodeReply},
-    ops::Refusal,
+use crate::{
+    core::{Core, Leading},
+    memory::Memory,
 };
-use futures::future::{BoxFuture, join, join_all};
+use context::JobContext;
+use fusefs_cluster_state::heal::HealFacts;
+use fusefs_jobs::{JobKind, JobRunner};
+use fusefs_types::{StoreId, VolumeId};
+use futures::future::join;
+use orders::NodeOrders;
 use std::{sync::Arc, time::Duration};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::{
+    sync::futures::Notified,
+    time::{Instant, sleep_until, timeout},
+};
 
-/// Least rest between two rounds of a pass for each 1,000 partitions. Most passes look at all of them, and every commit
+/// Least rest between two rounds for each 1,000 partitions. Most jobs look at all of them, and every commit
 /// would start the next round.
 const REST_PER_THOUSAND: Duration = Duration::from_millis(10);
 
-/// Whether another replica may answer what this one refused: it does not lead, is away, or is gone.
-fn elsewhere(e: FsError) -> bool {
-    matches!(e, FsError::NotLeader | FsError::Unavailable | FsError::TimedOut | FsError::NotFound)
+fn jobs(core: &Core) -> JobRunner<'_> {
+    let cx = JobContext::new(core);
+    JobRunner::new(&core.jobs, "")
+        .with(JobKind::new("upkeep"), move || upkeep::UpkeepJob { cx })
+        .with(JobKind::new("create-volumes"), move || create::CreationJob { cx })
+        .with(JobKind::new("expire-sessions"), move || expiry::ExpiryJob { cx })
+        .with(JobKind::new("end-sessions"), move || sessions::SessionEndJob { cx })
+        .with(JobKind::new("inode-ranges"), move || ranges::RangesJob { cx })
+        .with(JobKind::new("delete-volumes"), move || remove::DeletionJob::new(cx))
+        .with(JobKind::new("destroy-replicas"), move || doomed::DoomedReplicasJob { cx })
+        .with(JobKind::costly("sweep"), move || sweep::SweepJob::new(cx))
+        .with(JobKind::costly("leftovers"), move || leftovers::LeftoversJob::new(cx))
+        .with(JobKind::new("compare-replicas"), move || digests::DigestJob::new(cx))
+        .with(JobKind::new("levels"), move || level::LevelJob::new(cx))
+        .with(JobKind::new("move-replicas"), move || heal::MovesJob { cx })
+        .with(JobKind::new("balance-leaders"), move || leaders::LeadersJob { cx })
+        .with(JobKind::new("trash-settings"), move || trash::TrashSettingsJob { cx })
+        .with(JobKind::costly("backup"), move || backup::BackupScheduler { cx })
+        .with(JobKind::new("rate-partitions"), move || rating::RatingJob { cx })
+        .with(JobKind::new("add-partitions"), move || growth::GrowthJob::new(cx))
 }
-
-/// Kinds of work, each with its own loop, so that a slow sweep delays no creation.
-type Pass = for<'a> fn(&'a Leading<'a>) -> BoxFuture<'a, ()>;
-
-const PASSES: [Pass; 16] = [
-    |l| Box::pin(l.lead_pass()),
-    |l| Box::pin(l.create_pass()),
-    |l| Box::pin(l.expiry_pass()),
-    |l| Box::pin(l.session_pass()),
-    |l| Box::pin(l.delete_pass()),
-    |l| Box::pin(l.doomed_pass()),
-    |l| Box::pin(l.sweep_pass()),
-    |l| Box::pin(l.leftovers_pass()),
-    |l| Box::pin(l.digest_pass()),
-    |l| Box::pin(l.level_pass()),
-    |l| Box::pin(l.moves_pass()),
-    |l| Box::pin(l.leaders_pass()),
-    |l| Box::pin(l.trash_pass()),
-    |l| Box::pin(l.backup_pass()),
-    |l| Box::pin(async { l.rating_pass() }),
-    |l| Box::pin(l.growth_pass()),
-];
 
 impl Core {
     /// Runs the background work until the returned future is dropped. Call it once.
     pub async fn reconcile(self: Arc<Core>) {
-        let passes = join_all(PASSES.iter().map(|pass| self.repeat(*pass)));
-        join(passes, self.stores.follow_role()).await;
+        let running = jobs(&self).run(|| {
+            let status = self.leadership();
+            (self.leading(&status).map(|_| status.term), self.next_round(self.kick.notified()))
+        });
+        join(running, self.stores.follow_role()).await;
     }
 
     /// Runs each kind of background work once, one after the other (`examples/scale.rs`).
     #[doc(hidden)]
-    pub async fn reconcile_once(&self, mut after_each: impl FnMut()) {
-        for pass in PASSES {
-            if let Some(leading) = self.leading(&self.leadership()) {
-                pass(&leading).await;
-            }
-            after_each();
+    pub async fn reconcile_once(&self, after_each: impl FnMut()) {
+        if self.leading(&self.leadership()).is_some() {
+            jobs(self).run_once(after_each).await;
         }
     }
 
-    async fn repeat(&self, pass: Pass) {
-        let rest = Duration::from_millis(self.settings.background_ms);
-        loop {
-            let kicked = self.kick.notified();
-            if let Some(leading) = self.leading(&self.leadership()) {
-                pass(&leading).await;
-            }
-            let least = REST_PER_THOUSAND * self.view(|s| s.partition_count() / 1000) as u32;
-            if !least.is_zero() {
-                sleep_until(Instant::now() + least).await;
-            }
-            let _ = timeout(rest.saturating_sub(least), kicked).await;
+    async fn next_round(&self, kicked: Notified<'_>) {
+        let least = REST_PER_THOUSAND * self.view(|s| s.partition_count() / 1000) as u32;
+        if !least.is_zero() {
+            sleep_until(Instant::now() + least).await;
         }
+        let _ = timeout(Duration::from_millis(self.settings.background_ms).saturating_sub(least), kicked).await;
     }
 }
 
+/// What calls share with the jobs.
 impl Leading<'_> {
-    /// What a leader does in every pass: names the cluster, and forgets ended sessions, deleted partitions and removed
-    /// metanodes.
-    async fn lead_pass(&self) {
-        if self.named().await.is_err() {
-            return;
-        }
-        self.note_history();
-        let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        // A session that is being opened has no record yet, but is not silent.
-        let silent = |id: SessionId| memory.idle_ms(id, now) > self.settings.lease_ms;
-        let ended = |s: &ClusterState, id: SessionId| s.session(id).is_none() && silent(id);
-        let gone: Vec<_> = self.view(|s| memory.renewed.keys().copied().filter(|id| ended(s, *id)).collect());
-        gone.iter().for_each(|id| {
-            memory.renewed.remove(id);
-        });
-        self.view(|s| {
-            let known: Vec<PartitionId> = s.partitions().map(|p| p.id).collect();
-            memory.leaders.retain(|id, _| known.binary_search(id).is_ok());
-            memory.nodes.retain(|id, _| s.node(*id).is_some());
-            memory.shown.retain(|id, _| s.node(*id).is_some());
-            memory.without_limits.retain(|id| s.node(*id).is_some());
-            memory.heal.foreign.retain(|id, _| s.partition(*id).is_some());
-            memory.follow_only(|partition, replica| s.knows_replica(partition, replica));
-        });
+    pub(crate) fn orders(&self) -> NodeOrders<'_> {
+        NodeOrders(*self)
     }
 
-    /// Sends an order to the leader of a partition: to the reported leader first, then to the addresses that refusals
-    /// name, then to the other members.
-    pub(crate) async fn order_leader(&self, partition: PartitionId, call: &NodeCall) -> Result<NodeReply, Refusal> {
-        let Some((volume, members, hint)) = self.leader_hint(partition) else {
-            return Err(FsError::NotFound.into());
-        };
-        let mut queue: Vec<String> = members.iter().map(|m| m.addr.clone()).collect();
-        queue.sort_by_key(|addr| !members.iter().any(|m| m.addr == *addr && Some(m.node) == hint));
-        let mut tried: Vec<String> = Vec::new();
-        let mut last = Refusal::from(FsError::Unavailable);
-        while let Some(addr) = queue.iter().find(|a| !tried.contains(a)).cloned() {
-            tried.push(addr.clone());
-            match self.order(&addr, volume, call.clone()).await {
-                Ok(reply) => return Ok(reply),
-                Err(r) if elsewhere(r.error) => {
-                    if let Some(next) = r.leader.clone().filter(|l| !tried.contains(l)) {
-                        queue.insert(0, next);
-                    }
-                    last = r;
-                }
-                Err(r) => return Err(r),
-            }
-        }
-        Err(last)
+    pub(crate) fn taken_over(&self, store: StoreId) -> Option<String> {
+        catalog::taken_over(&JobContext::new(self), store)
     }
 
-    fn leader_hint(&self, partition: PartitionId) -> Option<(VolumeId, Vec<Member>, Option<NodeId>)> {
-        let hint = self.memory.lock().leaders.get(&partition).map(|l| l.node);
-        self.view(|s| s.partition(partition).map(|p| (p.volume, s.members_now(p), hint)))
+    pub(crate) async fn raise_if_new(&self) {
+        level::raise_if_new(&JobContext::new(self)).await;
+    }
+
+    pub(crate) fn trash_waits(&self, volume: VolumeId) -> bool {
+        trash::trash_waits(&JobContext::new(self), volume)
+    }
+
+    pub(crate) fn heal_facts(&self, memory: &Memory, now: u64) -> HealFacts {
+        heal::heal_facts(&JobContext::new(self), memory, now)
     }
 }

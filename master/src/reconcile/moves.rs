@@ -5,8 +5,8 @@
 //! other masters confirm that it leads, and that the move is still there. Then it sends its order, which names the
 //! place in the group's log that has those members: if they have changed since, the group's leader refuses it.
 
+use super::context::JobContext;
 use crate::{
-    core::Leading,
     healing::Progress,
     memory::{LISTED_WITHIN_NS, Memory},
 };
@@ -18,11 +18,9 @@ use fusefs_cluster_state::{
 };
 use fusefs_types::{
     FsError, PartitionId, ReplicaId,
-    cluster::{GroupMembers, Member, MemberChange, NodeCall, NodeReply, ReplicaSpec},
+    cluster::{GroupMembers, Member, MemberChange, NodeCall, ReplicaSpec},
     limits::LEARNER_BEHIND_MAX,
-    ops::Refusal,
 };
-use futures::future::join_all;
 use std::collections::BTreeSet;
 
 /// Steps of one move in one pass.
@@ -32,233 +30,193 @@ pub(super) const GIVE_UP_NS: u64 = 60_000_000_000;
 /// The same when nothing at all has reached it for so long.
 const STANDSTILL_NS: u64 = 600_000_000_000;
 
-impl Leading<'_> {
-    /// Begins the moves that the plan wants, and takes the next steps of all that are under way.
-    pub(super) async fn moves_pass(&self) {
-        if !self.memory.lock().heal.is_due(self.clock.boot_ns(), self.settings.background_ms) {
+pub(super) async fn advance(cx: &JobContext<'_>, m: &Move) {
+    let term = cx.term();
+    for _ in 0..STEPS_MAX {
+        let Ok(now) = cx.orders.group_members(m.partition).await else {
+            return note_wait(cx, m);
+        };
+        let Some(members) = cx.view(|s| s.partition(m.partition).map(replicas_of)) else { return };
+        let step = heal::step(m, &members, &now, &move_facts(cx, m));
+        note_step(cx, m, &now, &step);
+        if matches!(step, Step::Wait(_) | Step::Foreign) || !still_moves(cx, m, term).await {
             return;
         }
-        self.begin_moves().await;
-        let moves: Vec<Move> = self.view(|s| s.moves().copied().collect());
-        self.memory.lock().heal.keep(&moves);
-        join_all(moves.iter().map(|m| self.advance(m))).await;
-    }
-
-    async fn advance(&self, m: &Move) {
-        if m.why == MoveReason::Recovery {
-            return self.advance_recovery(m).await;
+        if !take(cx, m, &members, &now, step).await {
+            return;
         }
-        let term = self.leadership().term;
-        for _ in 0..STEPS_MAX {
-            let Ok(now) = self.group_members(m.partition).await else {
-                return self.note_wait(m);
+    }
+}
+
+/// Whether this master still leads in its `term`, and the move is not over.
+pub(super) async fn still_moves(cx: &JobContext<'_>, m: &Move, term: u64) -> bool {
+    let leads = cx.barrier().await.is_ok() && cx.term() == term;
+    leads && cx.view(|s| s.move_of(m.partition) == Some(m))
+}
+
+/// Takes a step. True: the next one may follow at once.
+async fn take(cx: &JobContext<'_>, m: &Move, members: &[ReplicaId], now: &GroupMembers, step: Step) -> bool {
+    if !matches!(step, Step::Abandon(_)) {
+        // This order may be late, too. So a move that is given up afterwards begins that anew.
+        cx.memory.lock().heal.dropping.remove(&m.partition);
+    }
+    let change = |change| NodeCall::ChangeMembers(m.partition, now.at, change);
+    match step {
+        Step::Join => join_replica(cx, m).await,
+        Step::Change(to) => cx.orders.order_leader(m.partition, &change(to)).await.is_ok(),
+        Step::HandOver(to) => {
+            *cx.memory.lock().heal.handed.entry(m.partition).or_default() += 1;
+            cx.orders.have_hand_over(m.partition, now.leader, to).await.is_ok()
+        }
+        Step::Finish => finish_move(cx, m).await,
+        Step::Abandon(why) => {
+            let asked = {
+                let heal = &mut cx.memory.lock().heal;
+                // It stays given up, also if its metanode comes back in this moment.
+                heal.given_up.entry(m.new).or_insert_with(|| why.clone());
+                *heal.dropping.entry(m.partition).or_insert(now.at)
             };
-            let Some(members) = self.view(|s| s.partition(m.partition).map(replicas_of)) else { return };
-            let step = heal::step(m, &members, &now, &self.move_facts(m));
-            self.note_step(m, &now, &step);
-            if matches!(step, Step::Wait(_) | Step::Foreign) || !self.still_moves(m, term).await {
-                return;
-            }
-            if !self.take(m, &members, &now, step).await {
-                return;
+            if heal::settled(asked, members, now) {
+                abandon_move(cx, m, &why).await
+            } else {
+                cx.orders.order_leader(m.partition, &change(MemberChange::Settle)).await.is_ok()
             }
         }
+        Step::Wait(_) | Step::Foreign => false,
     }
+}
 
-    /// Who the members of a partition's group are, by its leader.
-    pub(crate) async fn group_members(&self, partition: PartitionId) -> Result<GroupMembers, Refusal> {
-        match self.order_leader(partition, &NodeCall::Members(partition)).await? {
-            NodeReply::Members(members) => Ok(members),
-            _ => Err(FsError::Io.into()),
+async fn join_replica(cx: &JobContext<'_>, m: &Move) -> bool {
+    let found = cx.view(|s| {
+        let p = s.partition(m.partition)?;
+        let v = s.volume(p.volume)?;
+        // The group's label is that of its founders, who knew the first range only.
+        let ranges: Vec<_> = p.ranges.first().copied().into_iter().collect();
+        Some((s.members_now(p), v.id, v.hash_key, s.store_of(v.id, v.store)?, ranges))
+    });
+    let Some((members, volume, hash_key, store, ranges)) = found else { return false };
+    let Some(addr) = members.iter().find(|x| x.replica == m.new).map(|x| x.addr.clone()) else { return false };
+    // Without keys the replica serves, too. Its metanode asks the masters for them when it has objects to delete.
+    let credentials = cx.stores.credentials(&store).await.unwrap_or_default();
+    let (partition, replica) = (m.partition, m.new);
+    let spec = ReplicaSpec { partition, replica, volume, members, ranges, hash_key, store, credentials };
+    let answer = cx.orders.order(&addr, volume, NodeCall::JoinReplica(spec)).await;
+    let (mut memory, now) = (cx.memory.lock(), cx.clock.boot_ns());
+    let why = match answer {
+        Ok(_) => {
+            memory.heal.joined.insert(replica, now);
+            return true;
         }
-    }
-
-    /// Whether this master still leads in its `term`, and the move is not over.
-    pub(super) async fn still_moves(&self, m: &Move, term: u64) -> bool {
-        let leads = self.barrier().await.is_ok() && self.leadership().term == term;
-        leads && self.view(|s| s.move_of(m.partition) == Some(m))
-    }
-
-    /// Takes a step. True: the next one may follow at once.
-    async fn take(&self, m: &Move, members: &[ReplicaId], now: &GroupMembers, step: Step) -> bool {
-        if !matches!(step, Step::Abandon(_)) {
-            // This order may be late, too. So a move that is given up afterwards begins that anew.
-            self.memory.lock().heal.dropping.remove(&m.partition);
-        }
-        let change = |change| NodeCall::ChangeMembers(m.partition, now.at, change);
-        match step {
-            Step::Join => self.join_replica(m).await,
-            Step::Change(to) => self.order_leader(m.partition, &change(to)).await.is_ok(),
-            Step::HandOver(to) => {
-                *self.memory.lock().heal.handed.entry(m.partition).or_default() += 1;
-                self.have_hand_over(m.partition, now.leader, to).await.is_ok()
+        Err(r) => match r.error {
+            FsError::Unavailable | FsError::TimedOut | FsError::Overloaded | FsError::Unauthenticated => {
+                return false;
             }
-            Step::Finish => self.finish_move(m).await,
-            Step::Abandon(why) => {
-                let asked = {
-                    let heal = &mut self.memory.lock().heal;
-                    // It stays given up, also if its metanode comes back in this moment.
-                    heal.given_up.entry(m.new).or_insert_with(|| why.clone());
-                    *heal.dropping.entry(m.partition).or_insert(now.at)
-                };
-                if heal::settled(asked, members, now) {
-                    self.abandon_move(m, &why).await
-                } else {
-                    self.order_leader(m.partition, &change(MemberChange::Settle)).await.is_ok()
-                }
-            }
-            Step::Wait(_) | Step::Foreign => false,
+            FsError::NoSpace => "its metanode is out of space".to_owned(),
+            FsError::Exists => "its metanode has or had another replica of the partition".to_owned(),
+            error => format!("its metanode refuses it: {error}"),
+        },
+    };
+    memory.heal.given_up.insert(replica, why);
+    true
+}
+
+pub(super) async fn finish_move(cx: &JobContext<'_>, m: &Move) -> bool {
+    let redundancy = cx.view(|s| heal::redundancy_after(s, m));
+    let finish = FinishMove { partition: m.partition, old: m.old, new: m.new, redundancy };
+    if cx.commit(ClusterCommand::FinishMove(finish)).await.is_err() {
+        return false;
+    }
+    tracing::info!(partition = %m.partition, old = %m.old, new = %m.new, "a replica has moved");
+    cx.count_move(true);
+    let volume = cx.view(|s| s.partition(m.partition).map(|p| p.volume));
+    let (mut memory, now) = (cx.memory.lock(), cx.clock.boot_ns());
+    memory.heal.foreign.remove(&m.partition);
+    memory.note_replaced(m.partition, m.old);
+    if let Some(volume) = volume {
+        memory.is_ready(volume, now); // the last heartbeat of a metanode may be older than its new replica
+    }
+    false
+}
+
+pub(super) async fn abandon_move(cx: &JobContext<'_>, m: &Move, why: &str) -> bool {
+    let abandon = AbandonMove { partition: m.partition, old: m.old, new: m.new };
+    if cx.commit(ClusterCommand::AbandonMove(abandon)).await.is_ok() {
+        tracing::warn!(partition = %m.partition, new = %m.new, why, "a move was aborted");
+        cx.count_move(false);
+        let (mut memory, now) = (cx.memory.lock(), cx.clock.boot_ns());
+        if m.new == ReplicaId(0) {
+            memory.heal.kept.insert(m.partition, now);
+        } else if why != GIVES_WAY && m.why != MoveReason::Recovery {
+            memory.heal.passed_over.insert(m.to, now);
         }
     }
+    false
+}
 
-    /// Asks one replica to hand over, and no other one: the next leader would hand over again.
-    pub(crate) async fn have_hand_over(
-        &self,
-        partition: PartitionId,
-        leader: ReplicaId,
-        to: ReplicaId,
-    ) -> Result<NodeReply, Refusal> {
-        let found = self.view(|s| {
-            let p = s.partition(partition)?;
-            let member = s.members_now(p).into_iter().find(|m| m.replica == leader)?;
-            Some((p.volume, member.addr))
-        });
-        let Some((volume, addr)) = found else { return Err(FsError::NotFound.into()) };
-        self.order(&addr, volume, NodeCall::HandOver(partition, to)).await
+fn move_facts(cx: &JobContext<'_>, m: &Move) -> MoveFacts {
+    let (memory, now) = (cx.memory.lock(), cx.clock.boot_ns());
+    let listed = memory.report_of(m.to, m.new).is_some();
+    let confirmed = memory.heal.joined.get(&m.new);
+    cx.view(|s| MoveFacts {
+        // A metanode that does not list it any more is asked again.
+        joined: confirmed.is_some_and(|at| listed || now.saturating_sub(*at) < LISTED_WITHIN_NS),
+        given_up: given_up(s, &memory, m, now),
+        handed: memory.heal.handed.get(&m.partition).copied().unwrap_or(0),
+        target: s.node(m.to).map(|n| Member { replica: m.new, node: n.id, addr: n.addr.clone() }),
+    })
+}
+
+/// Without a leader no copy gets any further, and no new replica is to blame for that.
+fn note_wait(cx: &JobContext<'_>, m: &Move) {
+    let (mut memory, now) = (cx.memory.lock(), cx.clock.boot_ns());
+    let progress = memory.heal.progress.entry(m.partition).or_insert_with(|| Progress::new(now));
+    "its partition has no leader that answers".clone_into(&mut progress.step);
+    progress.further_ns = now;
+}
+
+fn note_step(cx: &JobContext<'_>, m: &Move, group: &GroupMembers, step: &Step) {
+    let (mut memory, now) = (cx.memory.lock(), cx.clock.boot_ns());
+    let report = memory.report_of(m.to, m.new).cloned();
+    let progress = memory.heal.progress.entry(m.partition).or_insert_with(|| Progress::new(now));
+    progress.step = words(step);
+    if let Some(report) = report {
+        progress.report(&report, now);
     }
-
-    async fn join_replica(&self, m: &Move) -> bool {
-        let found = self.view(|s| {
-            let p = s.partition(m.partition)?;
-            let v = s.volume(p.volume)?;
-            // The group's label is that of its founders, who knew the first range only.
-            let ranges: Vec<_> = p.ranges.first().copied().into_iter().collect();
-            Some((s.members_now(p), v.id, v.hash_key, s.store_of(v.id, v.store)?, ranges))
-        });
-        let Some((members, volume, hash_key, store, ranges)) = found else { return false };
-        let Some(addr) = members.iter().find(|x| x.replica == m.new).map(|x| x.addr.clone()) else { return false };
-        // Without keys the replica serves, too. Its metanode asks the masters for them when it has objects to delete.
-        let credentials = self.stores.credentials(&store).await.unwrap_or_default();
-        let (partition, replica) = (m.partition, m.new);
-        let spec = ReplicaSpec { partition, replica, volume, members, ranges, hash_key, store, credentials };
-        let answer = self.order(&addr, volume, NodeCall::JoinReplica(spec)).await;
-        let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        let why = match answer {
-            Ok(_) => {
-                memory.heal.joined.insert(replica, now);
-                return true;
-            }
-            Err(r) => match r.error {
-                FsError::Unavailable | FsError::TimedOut | FsError::Overloaded | FsError::Unauthenticated => {
-                    return false;
-                }
-                FsError::NoSpace => "its metanode is out of space".to_owned(),
-                FsError::Exists => "its metanode has or had another replica of the partition".to_owned(),
-                error => format!("its metanode refuses it: {error}"),
-            },
-        };
-        memory.heal.given_up.insert(replica, why);
-        true
-    }
-
-    pub(super) async fn finish_move(&self, m: &Move) -> bool {
-        let redundancy = self.view(|s| heal::redundancy_after(s, m));
-        let finish = FinishMove { partition: m.partition, old: m.old, new: m.new, redundancy };
-        if self.commit(ClusterCommand::FinishMove(finish)).await.is_err() {
-            return false;
-        }
-        tracing::info!(partition = %m.partition, old = %m.old, new = %m.new, "a replica has moved");
-        self.counters.lock().moved += 1;
-        let volume = self.view(|s| s.partition(m.partition).map(|p| p.volume));
-        let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        memory.heal.foreign.remove(&m.partition);
-        memory.note_replaced(m.partition, m.old);
-        if let Some(volume) = volume {
-            memory.is_ready(volume, now); // the last heartbeat of a metanode may be older than its new replica
-        }
-        false
-    }
-
-    pub(super) async fn abandon_move(&self, m: &Move, why: &str) -> bool {
-        let abandon = AbandonMove { partition: m.partition, old: m.old, new: m.new };
-        if self.commit(ClusterCommand::AbandonMove(abandon)).await.is_ok() {
-            tracing::warn!(partition = %m.partition, new = %m.new, why, "a move was aborted");
-            self.counters.lock().abandoned += 1;
-            let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-            if m.new == ReplicaId(0) {
-                memory.heal.kept.insert(m.partition, now);
-            } else if why != GIVES_WAY && m.why != MoveReason::Recovery {
-                memory.heal.passed_over.insert(m.to, now);
-            }
-        }
-        false
-    }
-
-    fn move_facts(&self, m: &Move) -> MoveFacts {
-        let (memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        let listed = memory.report_of(m.to, m.new).is_some();
-        let confirmed = memory.heal.joined.get(&m.new);
-        self.view(|s| MoveFacts {
-            // A metanode that does not list it any more is asked again.
-            joined: confirmed.is_some_and(|at| listed || now.saturating_sub(*at) < LISTED_WITHIN_NS),
-            given_up: given_up(s, &memory, m, now),
-            handed: memory.heal.handed.get(&m.partition).copied().unwrap_or(0),
-            target: s.node(m.to).map(|n| Member { replica: m.new, node: n.id, addr: n.addr.clone() }),
-        })
-    }
-
-    /// Without a leader no copy gets any further, and no new replica is to blame for that.
-    fn note_wait(&self, m: &Move) {
-        let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        let progress = memory.heal.progress.entry(m.partition).or_insert_with(|| Progress::new(now));
-        "its partition has no leader that answers".clone_into(&mut progress.step);
+    let waits_for_new = match step {
+        Step::Join | Step::Change(MemberChange::AddLearner(_)) => true,
+        _ => group.learners.iter().any(|l| l.replica == m.new && l.behind > LEARNER_BEHIND_MAX),
+    };
+    if !waits_for_new {
         progress.further_ns = now;
     }
-
-    fn note_step(&self, m: &Move, group: &GroupMembers, step: &Step) {
-        let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        let report = memory.report_of(m.to, m.new).cloned();
-        let progress = memory.heal.progress.entry(m.partition).or_insert_with(|| Progress::new(now));
-        progress.step = words(step);
-        if let Some(report) = report {
-            progress.report(&report, now);
-        }
-        let waits_for_new = match step {
-            Step::Join | Step::Change(MemberChange::AddLearner(_)) => true,
-            _ => group.learners.iter().any(|l| l.replica == m.new && l.behind > LEARNER_BEHIND_MAX),
-        };
-        if !waits_for_new {
-            progress.further_ns = now;
-        }
-        match step {
-            Step::Foreign => drop(memory.heal.foreign.insert(m.partition, FOREIGN.to_owned())),
-            _ => drop(memory.heal.foreign.remove(&m.partition)),
-        }
+    match step {
+        Step::Foreign => drop(memory.heal.foreign.insert(m.partition, FOREIGN.to_owned())),
+        _ => drop(memory.heal.foreign.remove(&m.partition)),
     }
+}
 
-    /// Compares the members of a partition's group with those that the masters know. They differ when the masters'
-    /// state is older than the group, or after an order that came far too late.
-    pub(super) async fn compare_members(&self, partition: PartitionId) {
-        let resting = || {
-            self.view(|s| {
-                let p = s.partition(partition).filter(|_| s.move_of(partition).is_none())?;
-                Some(replicas_of(p).into_iter().collect::<BTreeSet<_>>())
-            })
-        };
-        let Some(known) = resting() else { return };
-        let Ok(now) = self.group_members(partition).await else { return };
-        // A move that began or ended meanwhile explains a difference.
-        if !now.settled || resting().as_ref() != Some(&known) {
-            return;
-        }
-        let same = |voters: &Vec<ReplicaId>| voters.iter().copied().collect::<BTreeSet<_>>() == known;
-        let mut memory = self.memory.lock();
-        if now.learners.is_empty() && now.voters.len() == 1 && now.voters.iter().all(same) {
-            memory.heal.foreign.remove(&partition);
-        } else {
-            tracing::error!(%partition, ?now, ?known, "a group has other members than the masters know");
-            memory.heal.foreign.insert(partition, FOREIGN.to_owned());
-        }
+/// Compares the members of a partition's group with those that the masters know. They differ when the masters'
+/// state is older than the group, or after an order that came far too late.
+pub(super) async fn compare_members(cx: &JobContext<'_>, partition: PartitionId) {
+    let resting = || {
+        cx.view(|s| {
+            let p = s.partition(partition).filter(|_| s.move_of(partition).is_none())?;
+            Some(replicas_of(p).into_iter().collect::<BTreeSet<_>>())
+        })
+    };
+    let Some(known) = resting() else { return };
+    let Ok(now) = cx.orders.group_members(partition).await else { return };
+    // A move that began or ended meanwhile explains a difference.
+    if !now.settled || resting().as_ref() != Some(&known) {
+        return;
+    }
+    let same = |voters: &Vec<ReplicaId>| voters.iter().copied().collect::<BTreeSet<_>>() == known;
+    let mut memory = cx.memory.lock();
+    if now.learners.is_empty() && now.voters.len() == 1 && now.voters.iter().all(same) {
+        memory.heal.foreign.remove(&partition);
+    } else {
+        tracing::error!(%partition, ?now, ?known, "a group has other members than the masters know");
+        memory.heal.foreign.insert(partition, FOREIGN.to_owned());
     }
 }
 

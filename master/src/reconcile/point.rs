@@ -1,6 +1,11 @@
 //! Makes one restore point: all partitions are held at one instant (PROTOCOL 87), and their leaders upload images.
 
-use crate::{core::Leading, memory::BackupJob, stores::WholeStore};
+use super::{
+    catalog::{check_marker, delete_partial_uploads, open_checked},
+    context::JobContext,
+    family::{begin_point, log_backup, time_of},
+};
+use crate::{memory::BackupJob, stores::WholeStore};
 use fusefs_cluster_state::{
     command::backup::{BackupCommand, FinishPoint},
     family::Family,
@@ -20,107 +25,105 @@ const HOLDS_MAX: u32 = 5;
 /// Pause after the first one that fails. It doubles.
 const HOLD_PAUSE: Duration = Duration::from_millis(250);
 
-impl Leading<'_> {
-    pub(super) async fn make_point(&self, volume: VolumeId) -> Result<(), String> {
-        let Some(v) = self.view(|s| s.volume(volume).cloned()) else { return Ok(()) };
-        self.all_partitions(&v, |_| PointStep::Wake).await?;
-        let point = self.begin_point(volume).await?;
-        let made = self.fill_point(&v, point).await;
-        if made.is_err() {
-            // If this fails too, the next attempt replaces the point.
-            let _ = self.log_backup(BackupCommand::Abort((volume, point))).await;
-            self.delete_partial_uploads(volume).await;
-        }
-        made
+pub(super) async fn make_point(cx: &JobContext<'_>, volume: VolumeId) -> Result<(), String> {
+    let Some(v) = cx.view(|s| s.volume(volume).cloned()) else { return Ok(()) };
+    all_partitions(cx, &v, |_| PointStep::Wake).await?;
+    let point = begin_point(cx, volume).await?;
+    let made = fill_point(cx, &v, point).await;
+    if made.is_err() {
+        // If this fails too, the next attempt replaces the point.
+        let _ = log_backup(cx, BackupCommand::Abort((volume, point))).await;
+        delete_partial_uploads(cx, volume).await;
     }
+    made
+}
 
-    async fn fill_point(&self, v: &Volume, point: u64) -> Result<(), String> {
-        let family = self.view(|s| s.branch_of(v.id).map(|(family, _)| family.id)).ok_or("the volume is deleted")?;
-        let store = self.open_checked(family).await?;
-        let stamps = self.hold(v).await?;
-        let (held, at_ns, time) = (self.clock.boot_ns(), self.now_ns(), self.time_of(family));
-        let bytes = self.memory.lock().usage(&v.partitions).space();
-        // Parts that extend a living chain cannot be deleted, so attempts that keep failing begin new chains.
-        let may_extend = !self.memory.lock().backup.keeps_failing(BackupJob::Point(v.id));
-        let orders = self.view(|s| {
-            let (family, branch) = s.branch_of(v.id)?;
-            // A recovered partition has not executed all the commands of a diverged point.
-            let newest = branch.kept().next_back().map(|(_, newest)| newest).filter(|newest| !newest.diverged);
-            let previous = |p| newest.and_then(|newest| newest.images.iter().find(|i| i.partition == p)).copied();
-            let order = |(p, stamp): (&PartitionId, Hlc)| {
-                image_order(&store, family, (point, stamp), previous(*p).filter(|i| may_extend || i.stamp == stamp))
-            };
-            Some(v.partitions.iter().zip(stamps).map(order).collect::<Vec<_>>())
-        });
-        let orders = v.partitions.iter().zip(orders.ok_or("the volume is deleted")?);
-        let images = match try_join_all(orders.map(|(p, order)| self.upload(v.id, *p, order))).await {
-            Ok(images) => images,
-            Err(why) => return Err(self.check_marker(&store).await.err().unwrap_or(why)),
+async fn fill_point(cx: &JobContext<'_>, v: &Volume, point: u64) -> Result<(), String> {
+    let family = cx.view(|s| s.branch_of(v.id).map(|(family, _)| family.id)).ok_or("the volume is deleted")?;
+    let store = open_checked(cx, family).await?;
+    let stamps = hold(cx, v).await?;
+    let (held, at_ns, time) = (cx.clock.boot_ns(), cx.now_ns(), time_of(cx, family));
+    let bytes = cx.memory.lock().usage(&v.partitions).space();
+    // Parts that extend a living chain cannot be deleted, so attempts that keep failing begin new chains.
+    let may_extend = !cx.memory.lock().backup.keeps_failing(BackupJob::Point(v.id));
+    let orders = cx.view(|s| {
+        let (family, branch) = s.branch_of(v.id)?;
+        // A recovered partition has not executed all the commands of a diverged point.
+        let newest = branch.kept().next_back().map(|(_, newest)| newest).filter(|newest| !newest.diverged);
+        let previous = |p| newest.and_then(|newest| newest.images.iter().find(|i| i.partition == p)).copied();
+        let order = |(p, stamp): (&PartitionId, Hlc)| {
+            image_order(&store, family, (point, stamp), previous(*p).filter(|i| may_extend || i.stamp == stamp))
         };
-        let finish = FinishPoint { volume: v.id, point, images, bytes, at_ns, time };
-        self.log_backup(BackupCommand::Finish(finish)).await?;
-        self.memory.lock().backup.paces.entry(v.id).or_default().begun = Some(held);
-        Ok(())
-    }
+        Some(v.partitions.iter().zip(stamps).map(order).collect::<Vec<_>>())
+    });
+    let orders = v.partitions.iter().zip(orders.ok_or("the volume is deleted")?);
+    let images = match try_join_all(orders.map(|(p, order)| upload(cx, v.id, *p, order))).await {
+        Ok(images) => images,
+        Err(why) => return Err(check_marker(cx, &store).await.err().unwrap_or(why)),
+    };
+    let finish = FinishPoint { volume: v.id, point, images, bytes, at_ns, time };
+    log_backup(cx, BackupCommand::Finish(finish)).await?;
+    cx.memory.lock().backup.paces.entry(v.id).or_default().begun = Some(held);
+    Ok(())
+}
 
-    /// The stamps that all partitions had at one instant. Their leaders have captured that state.
-    async fn hold(&self, v: &Volume) -> Result<Vec<Hlc>, String> {
-        let mut why = String::new();
-        for attempt in 0..HOLDS_MAX {
-            if attempt > 0 {
-                sleep_until(Instant::now() + HOLD_PAUSE * (1 << (attempt - 1))).await;
-            }
-            let held = join_all(v.partitions.iter().map(|p| self.step(*p, PointStep::Hold))).await;
-            let stamp = |reply: &Result<NodeReply, String>| match reply {
-                Ok(NodeReply::Held(stamp)) => Some(*stamp),
-                _ => None,
-            };
-            let stamps: Option<Vec<Hlc>> = held.iter().map(stamp).collect();
-            // No partition has the stamp 0, so that only ends its hold.
-            let release = |at| PointStep::Release(stamps.iter().flatten().nth(at).copied().unwrap_or_default());
-            match (self.all_partitions(v, release).await, &stamps) {
-                (Ok(()), Some(stamps)) => return Ok(stamps.clone()),
-                (released, _) => why = held.into_iter().find_map(Result::err).or(released.err()).unwrap_or(why),
-            }
+/// The stamps that all partitions had at one instant. Their leaders have captured that state.
+async fn hold(cx: &JobContext<'_>, v: &Volume) -> Result<Vec<Hlc>, String> {
+    let mut why = String::new();
+    for attempt in 0..HOLDS_MAX {
+        if attempt > 0 {
+            sleep_until(Instant::now() + HOLD_PAUSE * (1 << (attempt - 1))).await;
         }
-        Err(why)
-    }
-
-    /// Has all partitions take a step, which depends on their position. Waits for all, also if one fails.
-    async fn all_partitions(&self, v: &Volume, step: impl Fn(usize) -> PointStep) -> Result<(), String> {
-        let steps = v.partitions.iter().enumerate().map(|(at, p)| self.step(*p, step(at)));
-        join_all(steps).await.into_iter().try_for_each(|reply| reply.map(drop))
-    }
-
-    async fn step(&self, partition: PartitionId, step: PointStep) -> Result<NodeReply, String> {
-        self.order_leader(partition, &NodeCall::Point(partition, step)).await.map_err(|r| match r.error {
-            FsError::Conflict | FsError::Overloaded => format!("partition {partition} commits too slowly to be held"),
-            FsError::UpgradeNeeded => format!("partition {partition} waits for the upgrade of its metanodes"),
-            error => format!("partition {partition} has no leader that responds: {error}"),
-        })
-    }
-
-    /// The image of a partition. One without a command since its last image keeps that.
-    async fn upload(
-        &self,
-        volume: VolumeId,
-        partition: PartitionId,
-        order: ImageOrder,
-    ) -> Result<PartitionImage, String> {
-        if let Some(previous) = order.previous.filter(|previous| previous.stamp == order.stamp) {
-            return Ok(previous);
+        let held = join_all(v.partitions.iter().map(|p| take_step(cx, *p, PointStep::Hold))).await;
+        let stamp = |reply: &Result<NodeReply, String>| match reply {
+            Ok(NodeReply::Held(stamp)) => Some(*stamp),
+            _ => None,
+        };
+        let stamps: Option<Vec<Hlc>> = held.iter().map(stamp).collect();
+        // No partition has the stamp 0, so that only ends its hold.
+        let release = |at| PointStep::Release(stamps.iter().flatten().nth(at).copied().unwrap_or_default());
+        match (all_partitions(cx, v, release).await, &stamps) {
+            (Ok(()), Some(stamps)) => return Ok(stamps.clone()),
+            (released, _) => why = held.into_iter().find_map(Result::err).or(released.err()).unwrap_or(why),
         }
-        let (point, step) = (order.point, PointStep::Upload(Box::new(order)));
-        while self.leads() && self.view(|s| s.branch_of(volume).is_some_and(|(_, b)| b.open == Some(point))) {
-            match self.step(partition, step.clone()).await? {
-                NodeReply::Ok => {} // the metanode has waited for a while
-                NodeReply::Image(image) => return Ok(image),
-                NodeReply::Problems(why) => return Err(format!("partition {partition}: {}", why.join("; "))),
-                _ => return Err(format!("partition {partition} answers something else than was asked")),
-            }
-        }
-        Err("the restore point was aborted".into())
     }
+    Err(why)
+}
+
+/// Has all partitions take a step, which depends on their position. Waits for all, also if one fails.
+async fn all_partitions(cx: &JobContext<'_>, v: &Volume, step: impl Fn(usize) -> PointStep) -> Result<(), String> {
+    let steps = v.partitions.iter().enumerate().map(|(at, p)| take_step(cx, *p, step(at)));
+    join_all(steps).await.into_iter().try_for_each(|reply| reply.map(drop))
+}
+
+async fn take_step(cx: &JobContext<'_>, partition: PartitionId, step: PointStep) -> Result<NodeReply, String> {
+    cx.orders.order_leader(partition, &NodeCall::Point(partition, step)).await.map_err(|r| match r.error {
+        FsError::Conflict | FsError::Overloaded => format!("partition {partition} commits too slowly to be held"),
+        FsError::UpgradeNeeded => format!("partition {partition} waits for the upgrade of its metanodes"),
+        error => format!("partition {partition} has no leader that responds: {error}"),
+    })
+}
+
+/// The image of a partition. One without a command since its last image keeps that.
+async fn upload(
+    cx: &JobContext<'_>,
+    volume: VolumeId,
+    partition: PartitionId,
+    order: ImageOrder,
+) -> Result<PartitionImage, String> {
+    if let Some(previous) = order.previous.filter(|previous| previous.stamp == order.stamp) {
+        return Ok(previous);
+    }
+    let (point, step) = (order.point, PointStep::Upload(Box::new(order)));
+    while cx.view(|s| s.branch_of(volume).is_some_and(|(_, b)| b.open == Some(point))) {
+        match take_step(cx, partition, step.clone()).await? {
+            NodeReply::Ok => {} // the metanode has waited for a while
+            NodeReply::Image(image) => return Ok(image),
+            NodeReply::Problems(why) => return Err(format!("partition {partition}: {}", why.join("; "))),
+            _ => return Err(format!("partition {partition} answers something else than was asked")),
+        }
+    }
+    Err("the restore point was aborted".into())
 }
 
 fn image_order(store: &WholeStore, family: &Family, at: (u64, Hlc), previous: Option<PartitionImage>) -> ImageOrder {

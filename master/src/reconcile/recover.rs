@@ -1,8 +1,11 @@
 //! A partition that has lost most of its replicas for good goes on with one of them. An operator has ordered it. The
 //! masters' log has the order as a move, so that the next leading master goes on with it.
 
-use super::moves::GIVE_UP_NS;
-use crate::{core::Leading, healing::Progress};
+use super::{
+    context::JobContext,
+    moves::{GIVE_UP_NS, abandon_move, finish_move, still_moves},
+};
+use crate::healing::Progress;
 use fusefs_cluster_state::{
     ClusterCommand,
     command::StartMove,
@@ -22,62 +25,60 @@ fn is_open(e: FsError) -> bool {
     matches!(e, FsError::Unavailable | FsError::TimedOut | FsError::Overloaded | FsError::Unauthenticated)
 }
 
-impl Leading<'_> {
-    /// Orders the replica to go on alone, and logs that it does. The order names the end of its log: if the others come
-    /// back and the group goes on, an order that is late is refused.
-    pub(super) async fn advance_recovery(&self, m: &Move) {
-        let term = self.leadership().term;
-        let led = self.group_members(m.partition).await.ok().filter(heal::is_led);
-        if !self.still_moves(m, term).await {
-            return;
-        }
-        if led.as_ref().is_some_and(|now| now.leader == m.new) {
-            self.finish_move(m).await; // the answer to an earlier order was lost
-            return;
-        }
-        let found = self.view(|s| Some((s.partition(m.partition)?.volume, s.node(m.to)?.addr.clone())));
-        let Some((volume, addr)) = found else { return };
-        // If the others are back, this only asks whether the replica has gone on without them: no log ends there. It
-        // may have served clients since, so it must not be destroyed then.
-        let end = match &led {
-            Some(_) => LogEnd::default(),
-            None => self.memory.lock().report_of(m.to, m.old).map(|r| r.log).unwrap_or_default(),
-        };
-        let answer = self.order(&addr, volume, NodeCall::RecoverReplica(m.partition, m.old, m.new, end)).await;
-        let step = match (answer, led) {
-            (Ok(_), _) => {
-                self.finish_move(m).await;
-                return;
-            }
-            (Err(r), Some(now)) if !is_open(r.error) || self.is_away(m.to) => {
-                self.end_recovery(m, &now).await;
-                return;
-            }
-            (Err(_), Some(_)) => LED.to_owned(),
-            (Err(r), None) if r.error == FsError::Conflict => ELECTION.to_owned(),
-            (Err(r), None) => format!("its metanode cannot: {}", r.error),
-        };
-        let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        memory.heal.progress.entry(m.partition).or_insert_with(|| Progress::new(now)).step = step;
+/// Orders the replica to go on alone, and logs that it does. The order names the end of its log: if the others come
+/// back and the group goes on, an order that is late is refused.
+pub(super) async fn advance_recovery(cx: &JobContext<'_>, m: &Move) {
+    let term = cx.term();
+    let led = cx.orders.group_members(m.partition).await.ok().filter(heal::is_led);
+    if !still_moves(cx, m, term).await {
+        return;
     }
-
-    fn is_away(&self, node: NodeId) -> bool {
-        self.memory.lock().silent_ms(node, self.clock.boot_ns()).saturating_mul(1_000_000) >= GIVE_UP_NS
+    if led.as_ref().is_some_and(|now| now.leader == m.new) {
+        finish_move(cx, m).await; // the answer to an earlier order was lost
+        return;
     }
-
-    /// The group goes on by itself. If a move was under way when the recovery began, the masters count its old and its
-    /// new replica as members, and the group only one of them: a move that takes the other one away ends that.
-    async fn end_recovery(&self, m: &Move, now: &GroupMembers) {
-        let Some(voters) = now.voters.last().filter(|_| now.settled) else { return };
-        let known = self.view(|s| s.partition(m.partition).map(|p| p.members.clone())).unwrap_or_default();
-        let Some((old, _)) = known.into_iter().find(|(replica, _)| !voters.contains(replica)) else {
-            self.abandon_move(m, "its group has a leader again").await;
+    let found = cx.view(|s| Some((s.partition(m.partition)?.volume, s.node(m.to)?.addr.clone())));
+    let Some((volume, addr)) = found else { return };
+    // If the others are back, this only asks whether the replica has gone on without them: no log ends there. It
+    // may have served clients since, so it must not be destroyed then.
+    let end = match &led {
+        Some(_) => LogEnd::default(),
+        None => cx.memory.lock().report_of(m.to, m.old).map(|r| r.log).unwrap_or_default(),
+    };
+    let answer = cx.orders.order(&addr, volume, NodeCall::RecoverReplica(m.partition, m.old, m.new, end)).await;
+    let step = match (answer, led) {
+        (Ok(_), _) => {
+            finish_move(cx, m).await;
             return;
-        };
-        let (partition, at_ns) = (m.partition, self.now_ns());
-        let rest = StartMove { partition, old, to: NodeId(0), why: MoveReason::Lower, at_ns };
-        if self.commit(ClusterCommand::StartMove(rest)).await.is_ok() {
-            tracing::warn!(%partition, "the partition has a leader again, and is not recovered");
         }
+        (Err(r), Some(now)) if !is_open(r.error) || is_away(cx, m.to) => {
+            end_recovery(cx, m, &now).await;
+            return;
+        }
+        (Err(_), Some(_)) => LED.to_owned(),
+        (Err(r), None) if r.error == FsError::Conflict => ELECTION.to_owned(),
+        (Err(r), None) => format!("its metanode cannot: {}", r.error),
+    };
+    let (mut memory, now) = (cx.memory.lock(), cx.clock.boot_ns());
+    memory.heal.progress.entry(m.partition).or_insert_with(|| Progress::new(now)).step = step;
+}
+
+fn is_away(cx: &JobContext<'_>, node: NodeId) -> bool {
+    cx.memory.lock().silent_ms(node, cx.clock.boot_ns()).saturating_mul(1_000_000) >= GIVE_UP_NS
+}
+
+/// The group goes on by itself. If a move was under way when the recovery began, the masters count its old and its
+/// new replica as members, and the group only one of them: a move that takes the other one away ends that.
+async fn end_recovery(cx: &JobContext<'_>, m: &Move, now: &GroupMembers) {
+    let Some(voters) = now.voters.last().filter(|_| now.settled) else { return };
+    let known = cx.view(|s| s.partition(m.partition).map(|p| p.members.clone())).unwrap_or_default();
+    let Some((old, _)) = known.into_iter().find(|(replica, _)| !voters.contains(replica)) else {
+        abandon_move(cx, m, "its group has a leader again").await;
+        return;
+    };
+    let (partition, at_ns) = (m.partition, cx.now_ns());
+    let rest = StartMove { partition, old, to: NodeId(0), why: MoveReason::Lower, at_ns };
+    if cx.commit(ClusterCommand::StartMove(rest)).await.is_ok() {
+        tracing::warn!(%partition, "the partition has a leader again, and is not recovered");
     }
 }

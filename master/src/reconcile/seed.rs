@@ -1,6 +1,6 @@
 //! What the replicas of a clone or a restored volume start from.
 
-use crate::core::Leading;
+use super::context::JobContext;
 use fusefs_cluster_state::{
     ClusterState,
     family::{Branch, Family},
@@ -11,44 +11,43 @@ use fusefs_types::{
     cluster::StoreCredentials,
 };
 
-impl Leading<'_> {
-    /// The seed of each partition; none for a volume that starts empty. The error says what the volume waits for.
-    pub(super) fn seeds(&self, v: &Volume, credentials: &StoreCredentials) -> Result<Vec<ReplicaSeed>, String> {
-        let memory = self.memory.lock();
-        self.view(|s| {
-            // `v` is older than this view. Without its seed, a replica would start empty.
-            if s.volume(v.id) != Some(v) {
-                return Err("it has just changed".into());
-            }
-            let Some((family, branch)) = s.branch_of(v.id) else { return Ok(Vec::new()) };
-            if let Some((source, _)) = branch.awaits {
-                let why = family.branches.get(&source).and_then(|source| memory.backup.obstacle(s, source.volume));
-                return Err(format!(
-                    "its source is being saved{}",
-                    why.map(|why| format!(": {why}")).unwrap_or_default()
-                ));
-            }
-            seeds_of(s, v, (family, branch), credentials).ok_or_else(|| "its restore point is unknown".into())
-        })
-    }
+/// The seed of each partition; none for a volume that starts empty. The error says what the volume waits for.
+pub(super) fn seeds(
+    cx: &JobContext<'_>,
+    v: &Volume,
+    credentials: &StoreCredentials,
+) -> Result<Vec<ReplicaSeed>, String> {
+    let memory = cx.memory.lock();
+    cx.view(|s| {
+        // `v` is older than this view. Without its seed, a replica would start empty.
+        if s.volume(v.id) != Some(v) {
+            return Err("it has just changed".into());
+        }
+        let Some((family, branch)) = s.branch_of(v.id) else { return Ok(Vec::new()) };
+        if let Some((source, _)) = branch.awaits {
+            let why = family.branches.get(&source).and_then(|source| memory.backup.obstacle(s, source.volume));
+            return Err(format!("its source is being saved{}", why.map(|why| format!(": {why}")).unwrap_or_default()));
+        }
+        seeds_of(s, v, (family, branch), credentials).ok_or_else(|| "its restore point is unknown".into())
+    })
+}
 
-    /// Reports an image that cannot be loaded, and offers the point before.
-    pub(super) fn cannot_load(&self, v: &Volume, why: &str) {
-        let offer = self.view(|s| {
-            let (family, branch) = s.branch_of(v.id)?;
-            let seed = branch.seed?;
-            let owner = family.branches.values().find(|owner| owner.points.contains_key(&seed))?;
-            let (before, _) = owner.kept().rfind(|(number, _)| *number < seed)?;
-            let name = &owner.spec.name;
-            Some(if owner.volume == v.id {
-                format!("; for the point before, repeat the restore with --point {name}@{before}")
-            } else {
-                format!("; the point before is {name}@{before}")
-            })
-        });
-        self.memory.lock().backup.unloadable.insert(v.id);
-        self.waits(v.id, format!("{why}{}", offer.unwrap_or_default()));
-    }
+/// Notes an image that cannot be loaded. The text offers the point before.
+pub(super) fn cannot_load(cx: &JobContext<'_>, v: &Volume, why: &str) -> String {
+    let offer = cx.view(|s| {
+        let (family, branch) = s.branch_of(v.id)?;
+        let seed = branch.seed?;
+        let owner = family.branches.values().find(|owner| owner.points.contains_key(&seed))?;
+        let (before, _) = owner.kept().rfind(|(number, _)| *number < seed)?;
+        let name = &owner.spec.name;
+        Some(if owner.volume == v.id {
+            format!("; for the point before, repeat the restore with --point {name}@{before}")
+        } else {
+            format!("; the point before is {name}@{before}")
+        })
+    });
+    cx.memory.lock().backup.unloadable.insert(v.id);
+    format!("{why}{}", offer.unwrap_or_default())
 }
 
 fn seeds_of(

@@ -1,13 +1,18 @@
 //! Objects that an ended session uploaded and no partition references (PROTOCOL 33). When this runs, every partition
 //! has acknowledged the end, so no commit can name an object of the session any more.
 
-use super::remove::PAGE;
-use crate::core::Leading;
+use super::{
+    context::JobContext,
+    objects::{PAGE, objects_of},
+};
+use crate::core::Halt;
+use async_trait::async_trait;
 use fusefs_cluster_state::{
     ClusterCommand,
     record::{Sweep, SweepRound},
 };
 use fusefs_data_path::ObjectStore;
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
 use fusefs_types::{Incarnation, ObjectId, PartitionId, SessionId, VolumeId};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::{
@@ -20,46 +25,50 @@ const LATE_UPLOAD_MS: u64 = 600_000;
 /// Prefixes listed at once.
 const PARALLEL: usize = 16;
 
-impl Leading<'_> {
-    pub(super) async fn sweep_pass(&self) {
-        for sweep in self.due_sweeps() {
-            match self.sweep(&sweep).await {
-                Ok(deleted) => {
-                    if deleted > 0 {
-                        tracing::info!(session = %sweep.session, deleted, "unreferenced objects deleted");
-                    }
-                    self.memory.lock().sweeping.remove(&sweep.session);
-                    let _ = self.commit(ClusterCommand::SweepDone((sweep.session, sweep.round))).await;
-                }
-                Err(why) => {
-                    tracing::warn!(session = %sweep.session, why, "sweep failed; it will be tried again");
-                    self.memory.lock().sweeping.insert(sweep.session, why);
-                }
-            }
-        }
-    }
+/// See the module.
+pub(super) struct SweepJob<'a> {
+    cx: JobContext<'a>,
+    /// Since when a sweep is known to wait for its round (boot ns).
+    waiting: BTreeMap<(SessionId, SweepRound), u64>,
+}
 
-    /// Runs the sweeps of a deleted volume without waiting: they end with its partitions.
-    pub(super) async fn sweep_now(&self, volume: VolumeId) -> Result<(), String> {
-        for sweep in self.view(|s| s.sweeps().filter(|x| x.volume == volume).cloned().collect::<Vec<_>>()) {
-            self.sweep(&sweep).await?;
+impl<'a> SweepJob<'a> {
+    pub(super) fn new(cx: JobContext<'a>) -> Self {
+        Self { cx, waiting: BTreeMap::new() }
+    }
+}
+
+#[async_trait]
+impl BackgroundJob for SweepJob<'_> {
+    async fn step(&mut self, attempts: &Attempts) -> JobResult {
+        for due in self.due_sweeps() {
+            let work = async {
+                let deleted = sweep(&self.cx, &due).await?;
+                if deleted > 0 {
+                    tracing::info!(session = %due.session, deleted, "unreferenced objects deleted");
+                }
+                self.cx.commit(ClusterCommand::SweepDone((due.session, due.round))).await.map_err(Halt::into_text)?;
+                Ok(())
+            };
+            attempts.tend(format!("session {}", due.session), work).await;
         }
         Ok(())
     }
+}
 
+impl SweepJob<'_> {
     /// Sweeps whose time has come. The wall clock may be wrong, so this master must have waited for a while itself.
-    fn due_sweeps(&self) -> Vec<Sweep> {
-        let (now, wall) = (self.clock.boot_ns(), self.now_ns());
+    fn due_sweeps(&mut self) -> Vec<Sweep> {
+        let (now, wall) = (self.cx.clock.boot_ns(), self.cx.now_ns());
         let ns = |ms: u64| ms.saturating_mul(1_000_000);
-        let mut memory = self.memory.lock();
         let mut waiting = BTreeMap::new();
-        let due = self.view(|s| {
+        let due = self.cx.view(|s| {
             let due = s.sweeps().filter(|x| {
                 let after = match x.round {
-                    SweepRound::First => self.settings.sweep_grace_ms,
-                    SweepRound::Second => self.settings.second_sweep_ms.max(self.settings.sweep_grace_ms),
+                    SweepRound::First => self.cx.settings.sweep_grace_ms,
+                    SweepRound::Second => self.cx.settings.second_sweep_ms.max(self.cx.settings.sweep_grace_ms),
                 };
-                let since = memory.sweeps.get(&(x.session, x.round)).copied().unwrap_or(now);
+                let since = self.waiting.get(&(x.session, x.round)).copied().unwrap_or(now);
                 waiting.insert((x.session, x.round), since);
                 let waited = now.saturating_sub(since);
                 let late = wall >= x.since_ns.saturating_add(ns(after));
@@ -67,70 +76,75 @@ impl Leading<'_> {
             });
             due.cloned().collect()
         });
-        let waits = |id: SessionId| waiting.range((id, SweepRound::First)..=(id, SweepRound::Second)).next().is_some();
-        // A store that is removed by force takes its sweeps along, and a session that ends the looks for leftovers.
-        self.view(|s| memory.sweeping.retain(|id, _| waits(*id) || s.session(*id).is_some()));
-        memory.sweeps = waiting;
+        self.waiting = waiting;
         due
     }
+}
 
-    /// Deletes the unreferenced objects of a session. Returns their number, or why it could not finish.
-    async fn sweep(&self, sweep: &Sweep) -> Result<usize, String> {
-        let store = self.view(|s| s.store_of(sweep.volume, sweep.store)).ok_or("its store is unknown")?;
-        let store = self.stores.open(&store).await.map_err(|r| r.message)?;
-        let found = list_session(&store, sweep.session).await?;
-        if found.is_empty() {
-            return Ok(0);
-        }
-        // A volume that is gone references nothing; one that is being deleted takes its objects along anyway.
-        let partitions = self.view(|s| s.volume(sweep.volume).map(|v| v.partitions.clone())).unwrap_or_default();
-        let mut referenced = BTreeSet::new();
-        for p in partitions {
-            self.referenced(p, sweep.session, &mut referenced).await?;
-        }
-        // After the partitions were read: the volume may have been retired or recovered meanwhile (PROTOCOL 92, 93).
-        if self.view(|s| s.is_spared(sweep.session) || s.sweeps().all(|x| x.session != sweep.session)) {
-            return Ok(0);
-        }
-        let keys: Vec<String> = found.iter().filter(|id| !referenced.contains(*id)).map(ObjectId::key).collect();
-        let mut locked = 0;
-        for page in keys.chunks(PAGE as usize) {
-            let kept = store.delete_each(page).await.map_err(|e| format!("deleting objects: {e}"))?;
-            if let Some((key, error)) = kept.iter().find(|(_, e)| e.is_transient()) {
-                return Err(format!("deleting {key}: {error}"));
-            }
-            if let Some((key, error)) = kept.first() {
-                // The second round tries again. Then they stay until the operator who locked them deletes them.
-                tracing::warn!(session = %sweep.session, kept = kept.len(), key, %error,
-                    "unreferenced objects cannot be deleted");
-            }
-            locked += kept.len();
-        }
-        Ok(keys.len() - locked)
+/// Runs the sweeps of a deleted volume without waiting: they end with its partitions.
+pub(super) async fn sweep_now(cx: &JobContext<'_>, volume: VolumeId) -> Result<(), String> {
+    for due in cx.view(|s| s.sweeps().filter(|x| x.volume == volume).cloned().collect::<Vec<_>>()) {
+        sweep(cx, &due).await?;
     }
+    Ok(())
+}
 
-    /// Objects of the session that a partition has a record of. Pages start just below the session's first object.
-    pub(super) async fn referenced(
-        &self,
-        partition: PartitionId,
-        session: SessionId,
-        into: &mut BTreeSet<ObjectId>,
-    ) -> Result<(), String> {
-        let last_before = ObjectId {
-            session: SessionId(session.0.saturating_sub(1)),
-            incarnation: Incarnation(u32::MAX),
-            counter: u64::MAX,
-        };
-        let mut after = Some(last_before);
-        loop {
-            let page = self.objects_of(partition, after).await?;
-            after = page.last().copied();
-            let own = page.iter().filter(|id| id.session == session).copied();
-            into.extend(own);
-            let past = page.last().is_none_or(|id| id.session > session);
-            if past || page.len() < PAGE as usize {
-                return Ok(());
-            }
+/// Deletes the unreferenced objects of a session. Returns their number, or why it could not finish.
+async fn sweep(cx: &JobContext<'_>, sweep: &Sweep) -> Result<usize, String> {
+    let store = cx.view(|s| s.store_of(sweep.volume, sweep.store)).ok_or("its store is unknown")?;
+    let store = cx.stores.open(&store).await.map_err(|r| r.message)?;
+    let found = list_session(&store, sweep.session).await?;
+    if found.is_empty() {
+        return Ok(0);
+    }
+    // A volume that is gone references nothing; one that is being deleted takes its objects along anyway.
+    let partitions = cx.view(|s| s.volume(sweep.volume).map(|v| v.partitions.clone())).unwrap_or_default();
+    let mut referenced = BTreeSet::new();
+    for p in partitions {
+        add_referenced(cx, p, sweep.session, &mut referenced).await?;
+    }
+    // After the partitions were read: the volume may have been retired or recovered meanwhile (PROTOCOL 92, 93).
+    if cx.view(|s| s.is_spared(sweep.session) || s.sweeps().all(|x| x.session != sweep.session)) {
+        return Ok(0);
+    }
+    let keys: Vec<String> = found.iter().filter(|id| !referenced.contains(*id)).map(ObjectId::key).collect();
+    let mut locked = 0;
+    for page in keys.chunks(PAGE as usize) {
+        let kept = store.delete_each(page).await.map_err(|e| format!("deleting objects: {e}"))?;
+        if let Some((key, error)) = kept.iter().find(|(_, e)| e.is_transient()) {
+            return Err(format!("deleting {key}: {error}"));
+        }
+        if let Some((key, error)) = kept.first() {
+            // The second round tries again. Then they stay until the operator who locked them deletes them.
+            tracing::warn!(session = %sweep.session, kept = kept.len(), key, %error,
+                "unreferenced objects cannot be deleted");
+        }
+        locked += kept.len();
+    }
+    Ok(keys.len() - locked)
+}
+
+/// Objects of the session that a partition has a record of. Pages start just below the session's first object.
+pub(super) async fn add_referenced(
+    cx: &JobContext<'_>,
+    partition: PartitionId,
+    session: SessionId,
+    into: &mut BTreeSet<ObjectId>,
+) -> Result<(), String> {
+    let last_before = ObjectId {
+        session: SessionId(session.0.saturating_sub(1)),
+        incarnation: Incarnation(u32::MAX),
+        counter: u64::MAX,
+    };
+    let mut after = Some(last_before);
+    loop {
+        let page = objects_of(cx, partition, after).await?;
+        after = page.last().copied();
+        let own = page.iter().filter(|id| id.session == session).copied();
+        into.extend(own);
+        let past = page.last().is_none_or(|id| id.session > session);
+        if past || page.len() < PAGE as usize {
+            return Ok(());
         }
     }
 }

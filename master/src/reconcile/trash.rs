@@ -1,11 +1,14 @@
 //! The trash (`docs/internals/metadata.md`): partitions are told for how long they keep what is removed, and to keep
 //! less when their volume is nearly full.
 
-use crate::{core::Leading, memory::Memory};
+use super::context::JobContext;
+use crate::memory::Memory;
+use async_trait::async_trait;
 use fusefs_cluster_state::record::Volume;
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
 use fusefs_types::{
     PartitionId, VolumeId,
-    cluster::{NodeCall, VolumeState},
+    cluster::VolumeState,
     trash::{TRASH_LEVEL, kept_seconds},
     txn::Internal,
 };
@@ -13,51 +16,58 @@ use fusefs_types::{
 /// Part of a volume's capacity in percent that its files and the trash may take together.
 const FULL: u128 = 95;
 
-impl Leading<'_> {
-    pub(super) async fn trash_pass(&self) {
-        for (partition, seconds, generation) in self.untold(all_know) {
+/// See the module.
+pub(super) struct TrashSettingsJob<'a> {
+    pub cx: JobContext<'a>,
+}
+
+#[async_trait]
+impl BackgroundJob for TrashSettingsJob<'_> {
+    async fn step(&mut self, attempts: &Attempts) -> JobResult {
+        for (partition, seconds, generation) in untold(&self.cx, all_know) {
             let keep = Internal::SetTrash { keep_ms: seconds.saturating_mul(1000), generation };
-            if self.tell(partition, keep).await {
-                self.memory.lock().trash.insert(partition, seconds);
+            if attempts
+                .run(&format!("retention of partition {partition}"), self.cx.orders.command(partition, keep))
+                .await
+                .is_ok()
+            {
+                self.cx.memory.lock().trash.insert(partition, seconds);
             }
         }
         for (partition, bytes) in self.overfull() {
-            self.tell(partition, Internal::ShrinkTrash { names: u64::MAX, bytes }).await;
+            let shrink = self.cx.orders.command(partition, Internal::ShrinkTrash { names: u64::MAX, bytes });
+            attempts.tend(format!("size of partition {partition}"), shrink).await;
         }
+        Ok(())
     }
+}
 
-    pub(super) async fn tell(&self, partition: PartitionId, command: Internal) -> bool {
-        let told = self.order_leader(partition, &NodeCall::Command(partition, command)).await;
-        if let Err(r) = &told {
-            tracing::debug!(%partition, error = %r.error, "the trash of this partition waits");
-        }
-        told.is_ok()
-    }
-
-    /// Whether partitions of the volume do not know yet for how long they keep what is removed.
-    pub(crate) fn trash_waits(&self, volume: VolumeId) -> bool {
-        !self.untold(|v, _| v.id == volume).is_empty()
-    }
-
-    /// Such partitions, the time in seconds, and the map generation of their volume.
-    fn untold(&self, wanted: impl Fn(&Volume, &Memory) -> bool) -> Vec<(PartitionId, u64, u64)> {
-        let memory = self.memory.lock();
-        self.view(|s| {
-            let mut untold = Vec::new();
-            for v in s.volumes().filter(|v| v.state == VolumeState::Ready && wanted(v, &memory)) {
-                let Some(seconds) = kept_seconds(&v.spec.labels) else { continue };
-                let new = v.partitions.iter().filter(|p| memory.trash.get(*p) != Some(&seconds));
-                untold.extend(new.map(|p| (*p, seconds, v.generation)));
-            }
-            untold
-        })
-    }
-
+impl TrashSettingsJob<'_> {
     /// Partitions of volumes that are nearly full, and how many bytes their trash may keep.
     fn overfull(&self) -> Vec<(PartitionId, u64)> {
-        let memory = self.memory.lock();
-        self.view(|s| s.volumes().filter(|v| v.state == VolumeState::Ready).flat_map(|v| shares(v, &memory)).collect())
+        let memory = self.cx.memory.lock();
+        self.cx
+            .view(|s| s.volumes().filter(|v| v.state == VolumeState::Ready).flat_map(|v| shares(v, &memory)).collect())
     }
+}
+
+/// Whether partitions of the volume do not know yet for how long they keep what is removed.
+pub(super) fn trash_waits(cx: &JobContext<'_>, volume: VolumeId) -> bool {
+    !untold(cx, |v, _| v.id == volume).is_empty()
+}
+
+/// Such partitions, the time in seconds, and the map generation of their volume.
+fn untold(cx: &JobContext<'_>, wanted: impl Fn(&Volume, &Memory) -> bool) -> Vec<(PartitionId, u64, u64)> {
+    let memory = cx.memory.lock();
+    cx.view(|s| {
+        let mut untold = Vec::new();
+        for v in s.volumes().filter(|v| v.state == VolumeState::Ready && wanted(v, &memory)) {
+            let Some(seconds) = kept_seconds(&v.spec.labels) else { continue };
+            let new = v.partitions.iter().filter(|p| memory.trash.get(*p) != Some(&seconds));
+            untold.extend(new.map(|p| (*p, seconds, v.generation)));
+        }
+        untold
+    })
 }
 
 /// Whether all partitions of a volume know the trash. One that does not would refuse the steps of transactions that put

@@ -2,7 +2,7 @@
 //! elsewhere. Knows no gRPC, so that the simulation drives it.
 
 mod fences;
-mod packing;
+pub(crate) mod packing;
 mod partitions;
 mod parts;
 mod people;
@@ -32,6 +32,7 @@ use crate::{
     staging::Staging,
 };
 use fusefs_data_path::object::ObjectStore;
+use fusefs_jobs::JobBoard;
 use fusefs_meta_client::{MasterClient, Transport};
 use fusefs_meta_state::LEVEL;
 use fusefs_raft_host::{GroupSpec, Host, HostError, HostSettings, MakeMachine, Timers};
@@ -119,6 +120,7 @@ pub struct Metanode {
     people: people::People,
     /// What is wrong with this node, as far as it knows: the same list as its raft host's.
     pub(crate) problems: Problems,
+    pub(crate) jobs: JobBoard,
     pub(crate) tasks: TaskTracker,
     pub(crate) blob_dir: Option<PathBuf>,
     /// Serialises creating and destroying replicas.
@@ -168,6 +170,7 @@ impl Metanode {
             None => Default::default(),
         };
         let node = Arc::new(Metanode {
+            jobs: JobBoard::new(clock.clone(), problems.clone()),
             staging: Staging::new(settings.planted.staged_max),
             settings,
             identity,
@@ -207,10 +210,7 @@ impl Metanode {
             node.adopt(group);
         }
         node.meet();
-        node.tasks.spawn(node.clone().watch_disk());
-        if let Some(dir) = kept {
-            node.tasks.spawn(node.clone().keep_maps(dir, written));
-        }
+        node.start_node_work(kept.map(|dir| (dir, written)));
         Ok(node)
     }
 
@@ -233,9 +233,7 @@ impl Metanode {
         ended.iter().for_each(|session| replica.fence(*session));
         self.groups.write().insert(spec.group, replica.clone());
         replica.shared.volume.level_changed();
-        self.tasks.spawn(self.clone().drive(replica.clone()));
-        self.tasks.spawn(self.clone().tell_unlocked(replica.clone()));
-        self.tasks.spawn(self.clone().tend(replica));
+        self.start_replica_work(replica);
     }
 
     /// Drops a replica from service.

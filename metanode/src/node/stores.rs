@@ -7,8 +7,9 @@ use async_trait::async_trait;
 use fusefs_data_path::object::{
     self, Kept, KeySource, NoKeys, ObjectStore, StoreError, StoreKeys, open_prefix, read_marker,
 };
+use fusefs_jobs::{JobResult, Setback};
 use fusefs_types::{
-    Clock, FsError, FsResult, ObjectId, VolumeId,
+    Clock, FsError, ObjectId, VolumeId,
     cluster::{MasterCall, MasterReply, StoreCredentials, StoreKind, StoreRecord},
 };
 use parking_lot::Mutex;
@@ -21,7 +22,7 @@ use std::{
 /// While a question is under way, and after one without an answer, the masters are not asked again for so long. Each
 /// partition of a volume would ask.
 const UNHEARD_NS: u64 = 5_000_000_000;
-/// How long such a question may take. The partition's other background work waits meanwhile.
+/// How long such a question may take.
 pub(crate) const WORD_MAX: Duration = Duration::from_secs(1);
 
 /// The stores of the volumes that have a replica here.
@@ -101,60 +102,68 @@ impl Metanode {
         let source = Arc::new(MasterKeys { outside: self.outside.clone(), clock: self.clock.clone(), volume });
         object::open_renewed(record, keys, self.identity.node.0 as u64, source)
     }
+}
 
-    /// Store of a volume; asks the master when it is not known (after a restart, or after the store refused us).
-    pub(crate) async fn store(&self, volume: VolumeId) -> FsResult<Arc<dyn ObjectStore>> {
-        if let Some(store) = self.stores.get(volume) {
-            return Ok(store);
-        }
-        match self.master(MasterCall::StoreAccess(volume)).await {
-            Ok(MasterReply::StoreAccess(record, secrets)) => {
-                let store = self.open_store(volume, &record, &secrets).map_err(|error| {
-                    tracing::warn!(%volume, %error, "object store cannot be opened");
-                    FsError::Io
-                })?;
-                self.stores.put(volume, store.clone());
-                Ok(store)
-            }
-            Ok(_) => Err(FsError::Io),
-            Err(e) => Err(e.error),
+/// The store of one volume, as the jobs of its partitions use it.
+#[derive(Clone, Copy)]
+pub(crate) struct JobStore<'a> {
+    node: &'a Metanode,
+    volume: VolumeId,
+}
+
+impl<'a> JobStore<'a> {
+    pub(crate) fn new(node: &'a Metanode, volume: VolumeId) -> JobStore<'a> {
+        JobStore { node, volume }
+    }
+
+    async fn access(&self) -> JobResult<(StoreRecord, StoreCredentials)> {
+        match self.node.master(MasterCall::StoreAccess(self.volume)).await {
+            Ok(MasterReply::StoreAccess(record, secrets)) => Ok((record, secrets)),
+            Ok(_) => Err("the masters answered something else than was asked".into()),
+            Err(e) if e.error == FsError::NotFound => Err(Setback::Waits("the volume is being deleted".into())),
+            Err(e) => Err(format!("the masters give no access to the store: {}", e.message).into()),
         }
     }
 
-    /// Unavailable unless the store that this node sees has the cluster's marker. A directory or an address of this
+    /// Asks the master when the store is not known (after a restart, or after the store refused us).
+    pub(crate) async fn open(&self) -> JobResult<Arc<dyn ObjectStore>> {
+        let JobStore { node, volume } = *self;
+        if let Some(store) = node.stores.get(volume) {
+            return Ok(store);
+        }
+        let (record, secrets) = self.access().await?;
+        let store = node.open_store(volume, &record, &secrets).map_err(|e| format!("cannot open the store: {e}"))?;
+        node.stores.put(volume, store.clone());
+        Ok(store)
+    }
+
+    /// Fails unless the store that this node sees has the cluster's marker. A directory or an address of this
     /// machine may be another one than that of the mounts, and what is written there would be lost to them.
-    pub(crate) async fn shares_store(&self, volume: VolumeId) -> FsResult<()> {
-        let Ok(MasterReply::StoreAccess(record, secrets)) = self.master(MasterCall::StoreAccess(volume)).await else {
-            return Err(FsError::Unavailable);
-        };
+    pub(crate) async fn check_marker(&self) -> JobResult {
+        let (JobStore { node, volume }, (record, secrets)) = (*self, self.access().await?);
         if record.kind == StoreKind::Memory {
             return Ok(());
         }
-        self.stores.follow(volume, &record);
-        let whole = record.whole(record.part().unwrap_or(volume));
+        node.stores.follow(volume, &record);
+        let (whole, name) = (record.whole(record.part().unwrap_or(volume)), &record.name);
         let owner = async { read_marker(&*open_prefix(&whole, &secrets)?).await };
         match owner.await {
-            Ok(Some(owner)) if owner == self.identity.cluster => Ok(()),
-            Ok(owner) => {
-                tracing::warn!(%volume, ?owner, "nothing is packed: seen from here, the store is not this cluster's");
-                Err(FsError::Unavailable)
-            }
-            Err(error) => {
-                tracing::warn!(%volume, %error, "nothing is packed while the object store cannot be read");
-                Err(FsError::Unavailable)
-            }
+            Ok(Some(owner)) if owner == node.identity.cluster => Ok(()),
+            Ok(_) => Err(format!("as this metanode sees store {name}, it is not this cluster's").into()),
+            Err(error) => Err(format!("cannot read the marker in store {name}: {error}").into()),
         }
     }
 
     /// Whether this node's replicas of a volume may delete objects. A partition may have been recovered while most of
     /// its replicas live behind cut wires: what is dead to these may be in use. So they need the masters' word, and a
     /// new one twice in each grace. Then only objects go that had died before the masters were asked.
-    pub(crate) async fn is_counted(&self, volume: VolumeId) -> bool {
-        let now = self.clock.boot_ns();
+    pub(crate) async fn is_counted(&self) -> bool {
+        let JobStore { node, volume } = *self;
+        let now = node.clock.boot_ns();
         let lasts_ns =
-            |counted| if counted { self.settings.object_grace_ms.saturating_mul(500_000) } else { UNHEARD_NS };
+            |counted| if counted { node.settings.object_grace_ms.saturating_mul(500_000) } else { UNHEARD_NS };
         {
-            let mut all = self.stores.counted.lock();
+            let mut all = node.stores.counted.lock();
             if let Some((at, counted)) = all.get(&volume).copied()
                 && now.saturating_sub(at) < lasts_ns(counted)
             {
@@ -162,39 +171,30 @@ impl Metanode {
             }
             all.insert(volume, (now, false));
         }
-        let counted = tokio::time::timeout(WORD_MAX, self.drop_outlived(volume)).await.unwrap_or(false);
+        let counted = tokio::time::timeout(WORD_MAX, node.drop_outlived(volume)).await.unwrap_or(false);
         // The answer is as old as the question.
-        let at = if counted { now } else { self.clock.boot_ns() };
-        self.stores.counted.lock().insert(volume, (at, counted));
+        let at = if counted { now } else { node.clock.boot_ns() };
+        node.stores.counted.lock().insert(volume, (at, counted));
         counted
     }
 
-    /// Deletes the bodies of dead objects; missing ones are fine. Returns those that are still there. The error comes
-    /// with its reason in words.
-    pub(crate) async fn delete_bodies(
-        &self,
-        replica: &Replica,
-        objects: &[ObjectId],
-    ) -> Result<Vec<Kept>, (FsError, String)> {
-        let volume = replica.volume;
-        let store = self.store(volume).await.map_err(|e| (e, format!("the store cannot be opened: {e}")))?;
+    /// Deletes the bodies of dead objects; missing ones are fine. Returns those that are still there.
+    pub(crate) async fn delete_bodies(&self, replica: &Replica, objects: &[ObjectId]) -> JobResult<Vec<Kept>> {
+        // No access counts as a failure in any case: the next round would ask the masters again.
+        let (store, volume) = (self.open().await.map_err(|why| why.to_string())?, self.volume);
         if replica.stop.is_cancelled() {
-            return Err((FsError::Unavailable, "the replica is out of service".into()));
+            return Err(Setback::Waits("the replica is out of service".into()));
         }
         let keys: Vec<String> = objects.iter().map(ObjectId::key).collect();
         let deleted = store.delete_each(&keys).await;
         if deleted.as_ref().map_or(true, |kept| kept.len() == keys.len()) {
             // The store may have been added anew: ask again next time.
-            self.stores.close(volume);
+            self.node.stores.close(volume);
         }
-        match &deleted {
-            Err(error) => tracing::warn!(%volume, %error, objects = keys.len(), "dead objects cannot be deleted yet"),
-            Ok(kept) => {
-                if let Some((key, error)) = kept.first() {
-                    tracing::warn!(%volume, %error, key, kept = kept.len(), "some dead objects cannot be deleted");
-                }
-            }
+        let kept = deleted.map_err(|error| format!("cannot delete dead objects: {error}"))?;
+        if let Some((key, error)) = kept.first() {
+            tracing::warn!(%volume, %error, key, kept = kept.len(), "some dead objects cannot be deleted");
         }
-        deleted.map_err(|e| (FsError::Unavailable, e.to_string()))
+        Ok(kept)
     }
 }

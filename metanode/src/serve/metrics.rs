@@ -1,6 +1,7 @@
 //! /metrics in the Prometheus text format.
 
 use crate::{node::Metanode, replica::Replica, room::RoomFigures};
+use fusefs_jobs::JobBoard;
 use fusefs_raft_host::{GroupStats, GroupStatus, LogStats, SYNC_ENDS};
 use fusefs_types::{
     metrics::{Metric, MetricRow, write_table},
@@ -269,7 +270,7 @@ pub fn metric_list() -> Vec<Metric> {
     let node = NODE.iter().map(|row| row.0).chain([LOG_SYNC_SECONDS]).chain(CLOCK.iter().map(|row| row.0));
     let node = node.chain(PROBLEMS.iter().map(|row| row.0));
     let replica = REPLICA.iter().map(|row| row.0).chain(REPLICA_SECONDS.iter().map(|row| row.0));
-    node.chain(replica).collect()
+    node.chain(JobBoard::metric_list()).chain(replica).collect()
 }
 
 impl Metanode {
@@ -286,6 +287,7 @@ impl Metanode {
         write_table(&mut out, CLOCK, &[(Vec::new(), self.host.clock_offset_s())]);
         let problems: Vec<_> = self.problems.counts().into_iter().map(|(key, n)| (vec![key.to_owned()], n)).collect();
         write_table(&mut out, PROBLEMS, &problems);
+        self.jobs.write_metrics(&mut out);
         let labels = |r: &Replica| vec![r.volume.to_string(), r.id.to_string()];
         let replicas: Vec<_> = self.all().into_iter().map(|r| (labels(&r), self.figures(r))).collect();
         write_table(&mut out, REPLICA, &replicas);

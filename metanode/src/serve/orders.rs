@@ -90,7 +90,6 @@ impl Metanode {
         // A volume without a replica here needs no connections to its store.
         let here: BTreeSet<VolumeId> = self.all().iter().map(|r| r.volume).collect();
         self.stores.keep(&here);
-        self.packing.forget(group, &self.problems);
         self.host.destroy_group(group, replica).await.map_err(|e| host_error(&e))?;
         if let Some(dir) = &self.blob_dir {
             let _ = std::fs::remove_dir_all(blob_path(dir, group, replica));

@@ -2,12 +2,15 @@
 //! restore point needs keeps both. One that the store does not give up (an object lock, a legal hold) is passed over,
 //! and tried again later.
 
-use super::{ages::Ages, permits::Permission};
-use crate::{node::Metanode, replica::Replica};
-use fusefs_data_path::object::Kept;
-use fusefs_types::{
-    FsResult, Hlc, Incarnation, ObjectId, SessionId, backup::PointNeeds, problems::lasting, txn::Internal,
+use super::{
+    context::ReplicaContext,
+    permits::{Permission, renew_permission},
 };
+use crate::replica::Replica;
+use async_trait::async_trait;
+use fusefs_data_path::object::Kept;
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
+use fusefs_types::{Hlc, Incarnation, ObjectId, SessionId, backup::PointNeeds, problems::lasting, txn::Internal};
 use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::Instant;
 
@@ -16,8 +19,6 @@ pub(crate) type DeadObject = (ObjectId, Hlc);
 
 /// How long an object that could not be deleted is left alone.
 const AGAIN: Duration = Duration::from_secs(600);
-/// Pause after an error of the whole store.
-const PAUSE: Duration = Duration::from_secs(5);
 /// A dead object that is overdue by more is a fault.
 const LATE_MS: u64 = 600_000;
 /// Kind of this fault.
@@ -25,14 +26,12 @@ const FAULT: &str = "objects";
 
 /// How far the leader of a partition is in the list of dead objects.
 #[derive(Default)]
-pub(crate) struct Removal {
+struct Removal {
     /// Last object that was looked at. What the list still has before it is held by restore points, or could not be
     /// deleted.
     after: Option<DeadObject>,
     /// When to go through the list from its beginning again.
     again: Option<Instant>,
-    /// No deletion is tried before.
-    rest: Option<Instant>,
     /// What the store said last about an object that is still there.
     refused: Option<String>,
     /// When the oldest object died that could not be deleted.
@@ -46,7 +45,7 @@ impl Removal {
     /// Goes back to the beginning if that is due.
     fn restart(&mut self, now: Instant) {
         if self.again.is_some_and(|at| at <= now) {
-            (self.after, self.again, self.rest, self.stuck) = (None, None, None, None);
+            (self.after, self.again, self.stuck) = (None, None, None);
         }
     }
 
@@ -76,103 +75,114 @@ impl Removal {
     }
 }
 
-impl Metanode {
+/// See the module.
+pub(super) struct DeadObjectsJob<'a> {
+    cx: ReplicaContext<'a>,
+    removal: Removal,
+    is_reported: bool,
+}
+
+impl<'a> DeadObjectsJob<'a> {
+    pub(super) fn new(cx: ReplicaContext<'a>) -> Self {
+        Self { cx, removal: Removal::default(), is_reported: false }
+    }
+}
+
+#[async_trait]
+impl BackgroundJob for DeadObjectsJob<'_> {
     /// Deletes the next dead objects that are past their grace and that no restore point needs.
-    pub(crate) async fn delete_dead(&self, replica: &Replica, ages: &Ages, removal: &mut Removal) -> FsResult<()> {
-        let now = Instant::now();
-        removal.restart(now);
-        let old = ages.old(self.clock.boot_ns()).filter(|_| removal.rest.is_none_or(|until| until <= now));
-        let done = match old {
-            Some(old) => self.delete_until(replica, old, removal).await,
-            None => Ok(()),
-        };
-        if old.is_some() || removal.refused.is_some() {
-            self.judge_dead(replica, removal);
+    async fn step(&mut self, _: &Attempts) -> JobResult {
+        if self.cx.replica.group.read(|m| m.partition().map(|p| p.oldest_dead()))?.is_none() {
+            self.report(None);
+            return Ok(());
         }
+        self.removal.restart(Instant::now());
+        let Some(old) = self.cx.old() else { return Ok(()) };
+        let done = self.delete_until(old).await;
+        self.judge_dead();
         done
     }
+}
 
-    async fn delete_until(&self, replica: &Replica, old: Hlc, removal: &mut Removal) -> FsResult<()> {
-        let mut due = removal.next(replica);
+impl DeadObjectsJob<'_> {
+    /// Sets or clears the fault about overdue objects.
+    fn report(&mut self, text: Option<String>) {
+        if std::mem::replace(&mut self.is_reported, text.is_some()) || text.is_some() {
+            self.cx.problems().note(FAULT, &subject(self.cx.replica), text);
+        }
+    }
+
+    async fn delete_until(&mut self, old: Hlc) -> JobResult {
+        let mut due = self.removal.next(self.cx.replica);
         let first = due.first().map(|(_, died)| *died).filter(|died| *died <= old);
-        let held_before = removal.permission.needs != PointNeeds::default();
-        match self.renew_permission(replica, &mut removal.permission, first).await {
+        let held_before = self.removal.permission.needs != PointNeeds::default();
+        match renew_permission(&self.cx, &mut self.removal.permission, first).await {
             Ok(Some(freed)) => {
-                removal.rewind(freed);
-                (due, removal.held_until) = (removal.next(replica), self.clock.wall_ns());
+                self.removal.rewind(freed);
+                (due, self.removal.held_until) = (self.removal.next(self.cx.replica), self.cx.clock().wall_ns());
             }
-            Ok(None) if !held_before && removal.permission.needs != PointNeeds::default() => {
-                removal.held_until = self.clock.wall_ns();
+            Ok(None) if !held_before && self.removal.permission.needs != PointNeeds::default() => {
+                self.removal.held_until = self.cx.clock().wall_ns();
             }
             Ok(None) => {}
-            Err(why) => removal.refused = Some(why),
+            Err(why) => self.removal.refused = Some(why),
         }
-        due.retain(|(_, died)| *died <= old.min(removal.permission.horizon));
+        due.retain(|(_, died)| *died <= old.min(self.removal.permission.horizon));
         if due.is_empty() {
             return Ok(());
         }
-        let needs = &removal.permission.needs;
-        let ids: Vec<ObjectId> = replica.group.read(|m| {
+        let needs = &self.removal.permission.needs;
+        let ids: Vec<ObjectId> = self.cx.replica.group.read(|m| {
             let lives = due.iter().filter_map(|(id, _)| m.partition().ok()?.life_of(*id));
             lives.filter(|life| life.death.is_some() && !needs.keeps(life)).map(|life| life.id).collect()
         });
-        let kept = if ids.is_empty() { Some(Vec::new()) } else { self.delete_objects(replica, ids, removal).await? };
-        if let Some(kept) = kept {
-            removal.tried(&due, &kept, Instant::now());
-            replica.slow_wake.notify_one();
-        }
+        let kept = if ids.is_empty() { Vec::new() } else { self.delete_objects(ids).await? };
+        self.removal.tried(&due, &kept, Instant::now());
+        self.cx.replica.slow_wake.notify_one();
         Ok(())
     }
 
-    /// Deletes bodies, then records. Returns the objects that the store keeps; None = nothing was tried.
-    async fn delete_objects(
-        &self,
-        replica: &Replica,
-        ids: Vec<ObjectId>,
-        removal: &mut Removal,
-    ) -> FsResult<Option<Vec<Kept>>> {
-        if !self.is_counted(replica.volume).await {
-            removal.refused = Some("no master says that this replica still counts".into());
-            return Ok(None);
+    /// Deletes bodies, then records. Returns the objects that the store keeps.
+    async fn delete_objects(&mut self, ids: Vec<ObjectId>) -> JobResult<Vec<Kept>> {
+        if !self.cx.store().is_counted().await {
+            let why = self.removal.refused.insert("no master says that this replica still counts".into());
+            return Err(Setback::Waits(why.clone()));
         }
         // A deposed leader must not delete by an old list; the records are final, so this is only economy.
-        replica.barrier().await.map_err(|r| r.error)?;
-        let failed = |count: usize| replica.counters.objects_kept.fetch_add(count as u64, Ordering::Relaxed);
-        let kept = match self.delete_bodies(replica, &ids).await {
-            Ok(kept) => kept,
-            Err((error, why)) => {
-                failed(ids.len());
-                (removal.rest, removal.refused) = (Some(Instant::now() + PAUSE), Some(why));
-                return Err(error);
-            }
-        };
+        self.cx.replica.barrier().await?;
+        let failed = |count: usize| self.cx.replica.counters.objects_kept.fetch_add(count as u64, Ordering::Relaxed);
+        let kept = self.cx.store().delete_bodies(self.cx.replica, &ids).await.inspect_err(|why| {
+            failed(ids.len());
+            self.removal.refused = Some(why.to_string());
+        })?;
         failed(kept.len());
         let gone: Vec<ObjectId> = ids.into_iter().filter(|id| !kept.iter().any(|(k, _)| *k == id.key())).collect();
         let count = gone.len() as u64;
         if count > 0 {
-            replica.internal(Internal::ObjectsDeleted { objects: gone }, Hlc(0)).await.map_err(|r| r.error)?;
+            self.cx.replica.internal(Internal::ObjectsDeleted { objects: gone }, Hlc(0)).await?;
         }
-        replica.counters.objects_deleted.fetch_add(count, Ordering::Relaxed);
-        Ok(Some(kept))
+        self.cx.replica.counters.objects_deleted.fetch_add(count, Ordering::Relaxed);
+        Ok(kept)
     }
 
     /// Reports a partition whose oldest dead object should have been deleted long ago.
-    fn judge_dead(&self, replica: &Replica, removal: &Removal) {
-        let next = || removal.next(replica).first().map(|(_, died)| died.0.max(removal.held_until));
-        let oldest = removal.stuck.map(|died| died.0).or_else(next);
-        let age = oldest.map_or(0, |died| self.clock.wall_ns().saturating_sub(died) / 1_000_000);
-        let late = age.saturating_sub(self.settings.object_grace_ms);
+    fn judge_dead(&mut self) {
+        let next = || self.removal.next(self.cx.replica).first().map(|(_, died)| died.0.max(self.removal.held_until));
+        let oldest = self.removal.stuck.map(|died| died.0).or_else(next);
+        let age = oldest.map_or(0, |died| self.cx.clock().wall_ns().saturating_sub(died) / 1_000_000);
+        let late = age.saturating_sub(self.cx.settings().object_grace_ms);
         let text = (late > LATE_MS).then(|| {
-            let why = removal.refused.clone();
+            let why = self.removal.refused.clone();
             let why = why.unwrap_or_else(|| "there are more than can be deleted at once".into());
             format!("dead objects stay in the store, the oldest since {}: {why}", lasting(age))
         });
-        self.problems.note(FAULT, &subject(replica), text);
+        self.report(text);
     }
+}
 
-    /// Clears the fault: there are no dead objects, or another replica leads and reports them.
-    pub(crate) fn forget_dead(&self, replica: &Replica) {
-        self.problems.clear(FAULT, &subject(replica));
+impl Drop for DeadObjectsJob<'_> {
+    fn drop(&mut self) {
+        self.report(None); // the next leader reports them
     }
 }
 

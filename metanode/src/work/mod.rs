@@ -2,10 +2,12 @@
 
 mod ages;
 mod bodies;
+mod context;
+mod covers;
 mod defragment;
 mod disk;
-mod garbage;
 pub(crate) mod heartbeat;
+mod lock_turns;
 mod maps;
 mod orphans;
 mod pack_sources;
@@ -15,14 +17,71 @@ mod staged;
 mod transactions;
 mod trash;
 
-use crate::replica::Replica;
-use std::time::Duration;
+use crate::{node::Metanode, outside::map_files::Written, replica::Replica};
+use ages::Ages;
+use context::ReplicaContext;
+use fusefs_jobs::{JobBoard, JobKind, JobRunner};
+use fusefs_types::problems::NOT_PACKED;
+use parking_lot::Mutex;
+use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until, timeout};
+use transactions::TxnDriver;
 
 /// Ticks between two rounds for a partition that sleeps.
 const ASLEEP_TICKS: u32 = 8;
 /// The same for its followers, which only take note of the time.
 const FOLLOWER_TICKS: u32 = 40;
+
+fn jobs<'a>(board: &'a JobBoard, cx: ReplicaContext<'a>) -> JobRunner<'a> {
+    JobRunner::new(board, &format!("partition {}", cx.replica.id))
+        .with(JobKind::new("orphans"), move || orphans::OrphansJob::new(cx))
+        .with(JobKind::new("clear-extents"), move || covers::CoversJob { cx })
+        .with(JobKind::new("delete-objects"), move || bodies::DeadObjectsJob::new(cx))
+        .with(JobKind::new("trash"), move || trash::TrashJob::new(cx))
+        .with(JobKind::costly("pack"), move || packs::PackingJob::new(cx))
+        .with(JobKind { fault: NOT_PACKED, ..JobKind::new("pack-staged") }, move || staged::StagedJob::new(cx))
+        .with(JobKind::costly("defragment"), move || defragment::DefragmentJob::new(cx))
+}
+
+impl Metanode {
+    /// `kept`: the directory for partition maps, and what it has.
+    pub(crate) fn start_node_work(self: &Arc<Self>, kept: Option<(PathBuf, Written)>) {
+        self.tasks.spawn(disk::watch_disk(self.clone()));
+        if let Some((dir, written)) = kept {
+            self.tasks.spawn(maps::keep_maps(self.clone(), dir, written));
+        }
+    }
+
+    /// These tasks run until the replica or the node stops.
+    pub(crate) fn start_replica_work(self: &Arc<Self>, replica: Arc<Replica>) {
+        self.tasks.spawn(TxnDriver::new(self.clone(), replica.clone()).drive());
+        self.tasks.spawn(lock_turns::tell_unlocked(self.clone(), replica.clone()));
+        self.tasks.spawn(run_jobs(self.clone(), replica));
+    }
+}
+
+async fn run_jobs(node: Arc<Metanode>, replica: Arc<Replica>) {
+    let (mut stopping, ages) = (node.stopping(), Mutex::new(Ages::new(node.settings.object_grace_ms)));
+    let tick = Duration::from_millis(node.settings.background_ms.max(10));
+    let running = jobs(&node.jobs, ReplicaContext::new(&node, &replica, &ages)).run(|| {
+        // Followers too: a new leader knows at once what is old.
+        ages.lock().mark(node.clock.boot_ns(), replica.shared.last());
+        let next = async {
+            tokio::select! {
+                biased;
+                () = replica.slow_wake.notified() => {}
+                () = next_round(&replica, tick) => {}
+            }
+        };
+        (replica.lead().ok(), next)
+    });
+    tokio::select! {
+        biased;
+        _ = stopping.wait_for(|s| *s) => {}
+        () = replica.stop.cancelled() => {}
+        () = running => {}
+    }
+}
 
 /// Waits for the next round of background work, which nothing has asked for. A partition that sleeps needs few: only
 /// what waits for time to pass can be due. The round after its sleep begins at once.

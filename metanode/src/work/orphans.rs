@@ -1,7 +1,10 @@
 //! The leader's round about inodes without a name (PROTOCOL 22, `docs/internals/metadata.md`). Its table says which
 //! sessions hold them, or it asks the sessions; it frees the rest.
 
-use crate::{node::Metanode, replica::Replica};
+use super::context::ReplicaContext;
+use crate::replica::Replica;
+use async_trait::async_trait;
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
 use fusefs_meta_state::Judgement;
 use fusefs_types::{
     Hlc, Ino, SessionId,
@@ -36,8 +39,7 @@ struct Question {
 
 /// Memory of one term's rounds.
 #[derive(Default)]
-pub(crate) struct Rounds {
-    term: u64,
+struct Rounds {
     /// Where the walk over the orphans goes on.
     from: Ino,
     walk: u64,
@@ -49,11 +51,6 @@ pub(crate) struct Rounds {
 }
 
 impl Rounds {
-    pub(crate) fn enter(&mut self, term: u64) {
-        if self.term != term {
-            *self = Rounds { term, ..Rounds::default() };
-        }
-    }
     /// Which of the inodes to ask about now, on this stream.
     fn due(&mut self, session: SessionId, stream: Option<u64>, inos: &[Ino], now: Instant) -> Vec<Ino> {
         let mut due = Vec::new();
@@ -72,78 +69,111 @@ impl Rounds {
     }
 }
 
-impl Metanode {
+/// See the module.
+pub(super) struct OrphansJob<'a> {
+    cx: ReplicaContext<'a>,
+    term: u64,
+    rounds: Rounds,
+}
+
+impl<'a> OrphansJob<'a> {
+    pub(super) fn new(cx: ReplicaContext<'a>) -> Self {
+        Self { cx, term: 0, rounds: Rounds::default() }
+    }
+}
+
+#[async_trait]
+impl BackgroundJob for OrphansJob<'_> {
+    async fn step(&mut self, _: &Attempts) -> JobResult {
+        self.term = self.cx.replica.lead()?;
+        let freed = self.tend_orphans().await;
+        if matches!(freed, Ok(true)) {
+            self.cx.replica.slow_wake.notify_one();
+        }
+        let noted = self.note_resting().await;
+        Ok(freed.and(noted)?)
+    }
+}
+
+impl OrphansJob<'_> {
     /// Judges some orphans, frees those that no session holds, asks about the others. True: there may be more to free.
-    pub(crate) async fn tend_orphans(&self, replica: &Replica, rounds: &mut Rounds) -> Result<bool, Refusal> {
-        let from = rounds.from;
+    async fn tend_orphans(&mut self) -> Result<bool, Refusal> {
+        let from = self.rounds.from;
         let look = {
             // The table first: a state from before a session attached would say that the session has ended.
-            let mut holders = replica.holders.lock();
-            replica.group.read(|m| Ok::<_, Refusal>(holders.look(m.partition()?, from, LOOKS)))?
+            let mut holders = self.cx.replica.holders.lock();
+            self.cx.replica.group.read(|m| Ok::<_, Refusal>(holders.look(m.partition()?, from, LOOKS)))?
         };
         let Judgement { term, free, ask, list, oldest, next } = look;
-        rounds.oldest = [rounds.oldest, oldest].into_iter().flatten().min();
+        self.rounds.oldest = [self.rounds.oldest, oldest].into_iter().flatten().min();
         for (session, inos) in ask {
-            self.ask_about(replica, rounds, session, &inos);
+            self.ask_about(session, &inos);
         }
-        self.ask_for_lists(replica, rounds, list);
-        rounds.from = next.unwrap_or(Ino(0));
+        self.ask_for_lists(list);
+        self.rounds.from = next.unwrap_or(Ino(0));
         if next.is_none() {
-            let walk = rounds.walk;
-            rounds.questions.retain(|_, q| q.walk == walk);
-            rounds.walk += 1;
-            replica.oldest_orphan.store(rounds.oldest.take().map_or(0, |since| since.0), Ordering::Relaxed);
+            let walk = self.rounds.walk;
+            self.rounds.questions.retain(|_, q| q.walk == walk);
+            self.rounds.walk += 1;
+            self.cx
+                .replica
+                .oldest_orphan
+                .store(self.rounds.oldest.take().map_or(0, |since| since.0), Ordering::Relaxed);
         }
         if free.is_empty() {
             return Ok(false);
         }
-        replica.internal(Internal::FreeUnheld { inos: free.clone(), term }, Hlc(0)).await?;
+        self.cx.replica.internal(Internal::FreeUnheld { inos: free.clone(), term }, Hlc(0)).await?;
         // A large file goes in several commands; until then it opens for no session.
-        let gone = replica.group.read(|m| {
+        let gone = self.cx.replica.group.read(|m| {
             let p = m.partition()?;
             Ok::<_, Refusal>(free.into_iter().filter(|ino| !p.is_nameless(*ino)).collect::<Vec<_>>())
         })?;
-        replica.holders.lock().freed(&gone);
+        self.cx.replica.holders.lock().freed(&gone);
         Ok(true)
     }
 
-    fn ask_about(&self, replica: &Replica, rounds: &mut Rounds, session: SessionId, inos: &[Ino]) {
-        let due = rounds.due(session, self.events.number(session), inos, Instant::now());
+    fn ask_about(&mut self, session: SessionId, inos: &[Ino]) {
+        let due = self.rounds.due(session, self.cx.events().number(session), inos, Instant::now());
         if !due.is_empty() {
-            self.events.send(session, ServerBody::HoldersAsked { group: replica.id, term: rounds.term, inos: due });
+            self.cx
+                .events()
+                .send(session, ServerBody::HoldersAsked { group: self.cx.replica.id, term: self.term, inos: due });
         }
     }
 
-    fn ask_for_lists(&self, replica: &Replica, rounds: &mut Rounds, sessions: Vec<(SessionId, u64)>) {
+    fn ask_for_lists(&mut self, sessions: Vec<(SessionId, u64)>) {
         let now = Instant::now();
-        rounds.lists.retain(|_, (_, at)| now.duration_since(*at) < LIST_AGAIN);
+        self.rounds.lists.retain(|_, (_, at)| now.duration_since(*at) < LIST_AGAIN);
         for (session, after) in sessions {
-            let Some(stream) = self.events.number(session) else { continue };
-            if rounds.lists.get(&session).is_none_or(|(asked, _)| *asked != stream) {
-                rounds.lists.insert(session, (stream, now));
-                self.events.send(session, ServerBody::OpenFilesAsked { group: replica.id, term: rounds.term, after });
+            let Some(stream) = self.cx.events().number(session) else { continue };
+            if self.rounds.lists.get(&session).is_none_or(|(asked, _)| *asked != stream) {
+                self.rounds.lists.insert(session, (stream, now));
+                self.cx
+                    .events()
+                    .send(session, ServerBody::OpenFilesAsked { group: self.cx.replica.id, term: self.term, after });
             }
         }
     }
 
     /// Logs now and then what resting sessions hold, which open nothing, so that the next leader knows it. Also asks
     /// some sessions whose open files this leader does not know, before an orphan waits for them.
-    pub(crate) async fn note_resting(&self, replica: &Replica, rounds: &mut Rounds) -> Result<(), Refusal> {
+    async fn note_resting(&mut self) -> Result<(), Refusal> {
         let now = Instant::now();
-        if now.duration_since(*rounds.rested.get_or_insert(now)) < REST_EVERY {
+        if now.duration_since(*self.rounds.rested.get_or_insert(now)) < REST_EVERY {
             return Ok(());
         }
-        rounds.rested = Some(now);
+        self.rounds.rested = Some(now);
         let (sessions, unknown) = {
-            let mut holders = replica.holders.lock();
-            (replica.group.read(|m| Ok::<_, Refusal>(holders.rest(m.partition()?)))?, holders.unlisted())
+            let mut holders = self.cx.replica.holders.lock();
+            (self.cx.replica.group.read(|m| Ok::<_, Refusal>(holders.rest(m.partition()?)))?, holders.unlisted())
         };
-        self.ask_for_lists(replica, rounds, unknown);
+        self.ask_for_lists(unknown);
         if sessions.is_empty() {
             return Ok(());
         }
-        replica.internal(Internal::Rest { sessions: sessions.clone() }, Hlc(0)).await?;
-        let mut holders = replica.holders.lock();
+        self.cx.replica.internal(Internal::Rest { sessions: sessions.clone() }, Hlc(0)).await?;
+        let mut holders = self.cx.replica.holders.lock();
         sessions.iter().for_each(|rest| holders.rested(rest.session, rest.number));
         Ok(())
     }

@@ -1,12 +1,11 @@
 //! Reads the bytes that go into a pack, from the blob store and from other objects.
 
-use crate::{
-    node::Metanode,
-    replica::{Replica, blob::BlobRead},
-};
+use super::context::ReplicaContext;
+use crate::replica::blob::BlobRead;
 use bytes::Bytes;
 use fusefs_data_path::{StoreError, layout};
-use fusefs_types::{Extent, FsError, FsResult, ObjectId, Source, txn::PackedExtent};
+use fusefs_jobs::JobResult;
+use fusefs_types::{Extent, ObjectId, Source, txn::PackedExtent};
 use futures::{StreamExt, stream};
 use std::{collections::BTreeMap, ops::Range};
 
@@ -33,47 +32,41 @@ fn objects_of(extents: &[PackedExtent]) -> BTreeMap<ObjectId, ObjectUse> {
     objects
 }
 
-impl Metanode {
-    /// The bytes of extents. Those that have changed since, or cannot be read, are left out.
-    pub(super) async fn read_extents(
-        &self,
-        replica: &Replica,
-        extents: &[PackedExtent],
-    ) -> FsResult<(Vec<PackedExtent>, Vec<Vec<u8>>)> {
-        let blobs: Vec<(usize, BlobRead)> = replica
-            .group
-            .read(|m| extents.iter().enumerate().filter_map(|(i, x)| Some((i, m.inline_read(&x.extent)?))).collect());
-        let mut plain = vec![None; extents.len()];
-        for (i, loaded) in self.aside(move || BlobRead::load_all(blobs)).await? {
-            plain[i] = loaded.ok();
-        }
-        let fetch = |(id, used): (ObjectId, ObjectUse)| async move {
-            self.frames(replica, id, used.frames.clone()).await.map(|frames| (used, frames))
-        };
-        let mut fetched = stream::iter(objects_of(extents)).map(fetch).buffered(OBJECTS_AT_ONCE);
-        while let Some((used, frames)) = fetched.next().await.transpose()? {
-            let from = u64::from(used.frames.start) * layout::FRAME;
-            for (i, skip) in used.extents {
-                plain[i] = cut(&frames, skip - from, &extents[i].extent);
-            }
-        }
-        let read = extents.iter().zip(plain).filter_map(|(x, bytes)| Some((*x, bytes?)));
-        Ok(read.filter(|(x, bytes)| bytes.len() as u64 == x.extent.len).unzip())
+/// The bytes of extents. Those that have changed since, or cannot be read, are left out.
+pub(super) async fn read_extents(
+    cx: &ReplicaContext<'_>,
+    extents: &[PackedExtent],
+) -> JobResult<(Vec<PackedExtent>, Vec<Vec<u8>>)> {
+    let blobs: Vec<(usize, BlobRead)> = cx
+        .replica
+        .group
+        .read(|m| extents.iter().enumerate().filter_map(|(i, x)| Some((i, m.inline_read(&x.extent)?))).collect());
+    let mut plain = vec![None; extents.len()];
+    for (i, loaded) in cx.aside(move || BlobRead::load_all(blobs)).await? {
+        plain[i] = loaded.ok();
     }
-
-    /// These frames of an object, verified; none if it is damaged or gone: it may have died by now, and `fusefs fsck`
-    /// names those that files use.
-    async fn frames(&self, replica: &Replica, id: ObjectId, run: Range<u32>) -> FsResult<Vec<Bytes>> {
-        let store = self.store(replica.volume).await?;
-        match store.get(&id.key(), Some(layout::byte_range(&run))).await {
-            Ok(body) => Ok(layout::decode_frames(&id, &run, &body).unwrap_or_default()),
-            Err(StoreError::NotFound) => Ok(Vec::new()),
-            Err(error) => {
-                let object = id.key();
-                tracing::warn!(partition = %replica.id, %error, object, "an object cannot be read for a pack");
-                Err(FsError::Unavailable)
-            }
+    let fetch = |(id, used): (ObjectId, ObjectUse)| async move {
+        read_frames(cx, id, used.frames.clone()).await.map(|frames| (used, frames))
+    };
+    let mut fetched = stream::iter(objects_of(extents)).map(fetch).buffered(OBJECTS_AT_ONCE);
+    while let Some((used, frames)) = fetched.next().await.transpose()? {
+        let from = u64::from(used.frames.start) * layout::FRAME;
+        for (i, skip) in used.extents {
+            plain[i] = cut(&frames, skip - from, &extents[i].extent);
         }
+    }
+    let read = extents.iter().zip(plain).filter_map(|(x, bytes)| Some((*x, bytes?)));
+    Ok(read.filter(|(x, bytes)| bytes.len() as u64 == x.extent.len).unzip())
+}
+
+/// These frames of an object, verified; none if it is damaged or gone: it may have died by now, and `fusefs fsck`
+/// names those that files use.
+async fn read_frames(cx: &ReplicaContext<'_>, id: ObjectId, run: Range<u32>) -> JobResult<Vec<Bytes>> {
+    let store = cx.store().open().await?;
+    match store.get(&id.key(), Some(layout::byte_range(&run))).await {
+        Ok(body) => Ok(layout::decode_frames(&id, &run, &body).unwrap_or_default()),
+        Err(StoreError::NotFound) => Ok(Vec::new()),
+        Err(error) => Err(format!("cannot read object {}: {error}", id.key()).into()),
     }
 }
 

@@ -2,14 +2,16 @@
 //! cold ones into shared objects, so that there is room for new ones. When much of its objects is dead, it copies what
 //! is left of them. Nothing runs here while neither is the case.
 
-use super::ages::Ages;
+use super::{context::ReplicaContext, pack_sources::read_extents};
 use crate::{
-    node::{Metanode, stores::WORD_MAX},
+    node::stores::WORD_MAX,
     replica::{Replica, ReplicaCounters, refusal},
     settings::MetanodeSettings,
 };
+use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_data_path::{layout, object::PutMode};
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
 use fusefs_meta_state::{
     InternalReply,
     gc::packs::{ExtentPlace, Packable, Wanted},
@@ -23,9 +25,8 @@ use fusefs_types::{
     ops::PartitionUsage,
     txn::{Internal, PackedExtent},
 };
-use parking_lot::Mutex;
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use tokio::{task::JoinHandle, time::Instant};
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::Instant;
 
 /// Inline bytes that a partition keeps once it is not open: a volume may have hundreds of these.
 const CLOSED_INLINE_BYTES: u64 = 16 << 20;
@@ -113,15 +114,6 @@ impl Walks {
     }
 }
 
-/// The packing of one replica.
-#[derive(Default)]
-pub(crate) struct Packing {
-    task: Option<JoinHandle<()>>,
-    walks: Walks,
-    /// The last small file that was packed.
-    stopped: Arc<Mutex<ExtentPlace>>,
-}
-
 /// One walk through all extents that begins where the last one has stopped. New files lie behind those that are packed
 /// already, and these may be millions.
 struct Circle {
@@ -137,81 +129,69 @@ impl Circle {
     }
 }
 
-impl Metanode {
-    /// Begins to pack if that is worth it, and not under way.
-    pub(crate) fn pack(self: &Arc<Self>, replica: &Arc<Replica>, ages: &Ages, packing: &mut Packing) {
-        let now = Instant::now();
-        let runs = packing.task.as_ref().is_some_and(|task| !task.is_finished());
+/// See the module.
+pub(super) struct PackingJob<'a> {
+    cx: ReplicaContext<'a>,
+    walks: Walks,
+    /// The last small file that was packed.
+    stopped: ExtentPlace,
+}
+
+impl<'a> PackingJob<'a> {
+    pub(super) fn new(cx: ReplicaContext<'a>) -> Self {
+        Self { cx, walks: Walks::default(), stopped: ExtentPlace::default() }
+    }
+}
+
+#[async_trait]
+impl BackgroundJob for PackingJob<'_> {
+    async fn step(&mut self, _: &Attempts) -> JobResult {
+        let replica = self.cx.replica;
         let is_known = replica.shared.level() >= level_of(&Body::Internal(Internal::BeginPack));
-        if runs || !is_known {
-            return;
-        }
         // What is younger may still change, and would be packed for nothing.
-        let Some(until) = ages.old(self.clock.boot_ns()) else { return };
+        let Some(until) = self.cx.old().filter(|_| is_known) else { return Ok(()) };
         // Dead objects that restore points hold are no waste that packing could free.
         let living = |p: &fusefs_meta_state::Partition| PartitionUsage {
             stored_bytes: p.usage().stored_bytes.saturating_sub(p.dead_bytes()),
             ..p.usage()
         };
-        let usage = replica.group.read(|m| m.partition().map(living).unwrap_or_default());
-        let Some(aim) = packing.walks.begin(&usage, &PackRules::of(&self.settings, self.fill(replica)), now) else {
-            return;
-        };
-        let (node, own, stopped) = (self.clone(), replica.clone(), packing.stopped.clone());
-        packing.task = Some(self.spawn_packing(replica, async move {
-            let _turn = node.packing.turn(aim == Aim::Sparse).await;
-            node.shares_store(own.volume).await?;
-            match aim {
-                Aim::Inline(most) => node.pack_inline(&own, until, most, &stopped).await,
-                Aim::Sparse => node.pack_sparse(&own, until).await,
-            }
-        }));
+        let usage = replica.group.read(|m| m.partition().map(living))?;
+        let rules = PackRules::of(self.cx.settings(), self.cx.fill());
+        let Some(aim) = self.walks.begin(&usage, &rules, Instant::now()) else { return Ok(()) };
+        let done = self.walk(aim, until).await;
+        if matches!(done, Err(Setback::Failed(_))) {
+            self.walks = Walks::default(); // the backoff is the pause
+        }
+        done
     }
+}
 
-    /// Runs work that makes packs, until the replica or the node stops.
-    pub(super) fn spawn_packing(
-        self: &Arc<Self>,
-        replica: &Arc<Replica>,
-        work: impl Future<Output = FsResult<()>> + Send + 'static,
-    ) -> JoinHandle<()> {
-        let (node, replica) = (self.clone(), replica.clone());
-        self.tasks.spawn(async move {
-            let mut stopping = node.stopping();
-            tokio::select! {
-                biased;
-                _ = stopping.wait_for(|s| *s) => {}
-                () = replica.stop.cancelled() => {}
-                done = work => {
-                    if let Err(error) = done {
-                        tracing::debug!(partition = %replica.id, %error, "packing waits");
-                    }
-                }
-            }
-        })
+impl PackingJob<'_> {
+    async fn walk(&mut self, aim: Aim, until: Hlc) -> JobResult {
+        let _turn = self.cx.packing().turn(aim == Aim::Sparse).await;
+        self.cx.store().check_marker().await?;
+        match aim {
+            Aim::Inline(most) => self.pack_inline(until, most).await,
+            Aim::Sparse => self.pack_sparse(until).await,
+        }
     }
 
     /// Packs inline bytes until there are clearly fewer than `most`.
-    async fn pack_inline(
-        &self,
-        replica: &Replica,
-        until: Hlc,
-        most: u64,
-        stopped: &Mutex<ExtentPlace>,
-    ) -> FsResult<()> {
-        let (objects, start) = (BTreeSet::new(), *stopped.lock());
+    async fn pack_inline(&mut self, until: Hlc, most: u64) -> JobResult {
+        let (objects, start) = (BTreeSet::new(), self.stopped);
         let (mut circle, mut place, mut extents) = (Circle { start, has_turned: false }, Some(start), Vec::new());
         while let Some(from) = place {
             let room = (limits::PACK_EXTENTS_MAX - extents.len(), limits::OBJECT_BYTES_MAX as u64 - bytes_of(&extents));
             let wanted = Wanted { until, objects: &objects, extents: room.0, bytes: room.1 };
-            let found = look(replica, from, &wanted).await?;
+            let found = look(self.cx.replica, from, &wanted).await?;
             extents.extend(found.extents);
             place = circle.after(found.next);
             // Also where the walk turns: its last look may go beyond its start, and must not find these again.
             let is_due = found.is_full || found.next.is_none() || place.is_none();
             if let Some(last) = extents.last().filter(|_| is_due) {
-                *stopped.lock() = (last.ino, last.extent.offset);
-                self.write_pack(replica, std::mem::take(&mut extents)).await?;
-                let left = replica.group.read(|m| m.partition().map(|p| p.usage().inline_bytes))?;
+                self.stopped = (last.ino, last.extent.offset);
+                write_pack(&self.cx, std::mem::take(&mut extents)).await?;
+                let left = self.cx.replica.group.read(|m| m.partition().map(|p| p.usage().inline_bytes))?;
                 if left <= most - most / 4 {
                     return Ok(());
                 }
@@ -221,16 +201,17 @@ impl Metanode {
     }
 
     /// Goes through all objects of the partition once, and copies what is left of those that are mostly dead.
-    async fn pack_sparse(&self, replica: &Replica, until: Hlc) -> FsResult<()> {
+    async fn pack_sparse(&self, until: Hlc) -> JobResult {
         let (mut after, mut sparse) = (None, BTreeSet::new());
         loop {
             let (begun, room) = (Instant::now(), EMPTIED - sparse.len());
-            let (found, next) = replica.group.read(|m| m.partition().map(|p| p.sparse_objects(after, until, room)))?;
+            let (found, next) =
+                self.cx.replica.group.read(|m| m.partition().map(|p| p.sparse_objects(after, until, room)))?;
             rest(begun).await;
             sparse.extend(found);
             after = next;
             if sparse.len() >= EMPTIED || (next.is_none() && !sparse.is_empty()) {
-                self.empty_objects(replica, until, &std::mem::take(&mut sparse)).await?;
+                self.empty_objects(until, &std::mem::take(&mut sparse)).await?;
             }
             if next.is_none() {
                 return Ok(());
@@ -239,111 +220,103 @@ impl Metanode {
     }
 
     /// Moves what files use of these objects into packs. Each object is read once, or again for the next pack.
-    async fn empty_objects(&self, replica: &Replica, until: Hlc, objects: &BTreeSet<ObjectId>) -> FsResult<()> {
-        all_follow(replica).await?;
+    async fn empty_objects(&self, until: Hlc, objects: &BTreeSet<ObjectId>) -> JobResult {
+        all_follow(self.cx.replica).await?;
         let (mut place, mut extents) = (Some(ExtentPlace::default()), Vec::new());
         while let Some(from) = place {
             let wanted = Wanted { until, objects, extents: REMEMBERED - extents.len(), bytes: u64::MAX };
-            let found = look(replica, from, &wanted).await?;
+            let found = look(self.cx.replica, from, &wanted).await?;
             extents.extend(found.extents);
             place = found.next;
             if extents.len() >= REMEMBERED || place.is_none() {
-                self.move_extents(replica, std::mem::take(&mut extents)).await?;
+                self.move_extents(std::mem::take(&mut extents)).await?;
             }
         }
         Ok(())
     }
 
     /// Moves extents of objects into packs, object by object.
-    async fn move_extents(&self, replica: &Replica, mut extents: Vec<PackedExtent>) -> FsResult<()> {
+    async fn move_extents(&self, mut extents: Vec<PackedExtent>) -> JobResult {
         extents.sort_by_key(|x: &PackedExtent| match x.extent.source {
             Source::Object { id, skip, .. } => Some((id, skip)),
             _ => None,
         });
-        let mut pack = OpenPack::after_check(self, replica);
+        let mut pack = OpenPack::after_check(self.cx);
         for x in extents {
             pack.add(x).await?;
         }
         pack.finish().await
     }
+}
 
-    /// Makes one pack, and rests as long as that took: at most half of the time goes into packing.
-    async fn write_pack(&self, replica: &Replica, extents: Vec<PackedExtent>) -> FsResult<()> {
-        let begun = Instant::now();
-        let (extents, plain) = self.read_extents(replica, &extents).await?;
-        if extents.is_empty() {
-            return Ok(());
+/// Makes one pack, and rests as long as that took: at most half of the time goes into packing.
+async fn write_pack(cx: &ReplicaContext<'_>, extents: Vec<PackedExtent>) -> JobResult {
+    let begun = Instant::now();
+    let (extents, plain) = read_extents(cx, &extents).await?;
+    if extents.is_empty() {
+        return Ok(());
+    }
+    let turn = cx.replica.pack_turn.lock().await;
+    let InternalReply::Pack(object) = command(cx.replica, Internal::BeginPack).await? else {
+        return Err(FsError::Io.into());
+    };
+    let upload = tokio::time::timeout(UPLOAD_MAX, upload_pack(cx, object, &extents, plain));
+    match upload.await.unwrap_or_else(|_| too_slow()) {
+        Ok(()) => {
+            command(cx.replica, Internal::Pack { object, extents }).await?;
+            ReplicaCounters::add(&cx.replica.counters.packs);
         }
-        let turn = replica.pack_turn.lock().await;
-        let InternalReply::Pack(object) = command(replica, Internal::BeginPack).await? else {
-            return Err(FsError::Io);
-        };
-        let upload = tokio::time::timeout(UPLOAD_MAX, self.upload_pack(replica, object, &extents, plain));
-        match upload.await.unwrap_or(Err(FsError::TimedOut)) {
-            Ok(()) => {
-                command(replica, Internal::Pack { object, extents }).await?;
-                ReplicaCounters::add(&replica.counters.packs);
-            }
-            Err(error) => {
-                // The pack is given up, and what may have arrived is deleted.
-                command(replica, Internal::Pack { object, extents: Vec::new() }).await?;
-                return Err(error);
-            }
+        Err(error) => {
+            // The pack is given up, and what may have arrived is deleted.
+            command(cx.replica, Internal::Pack { object, extents: Vec::new() }).await?;
+            return Err(error);
         }
-        drop(turn);
-        replica.slow_wake.notify_one(); // there may be a dead object
-        rest(begun).await;
+    }
+    drop(turn);
+    cx.replica.slow_wake.notify_one(); // there may be a dead object
+    rest(begun).await;
+    Ok(())
+}
+
+async fn upload_pack(
+    cx: &ReplicaContext<'_>,
+    object: ObjectId,
+    extents: &[PackedExtent],
+    plain: Vec<Vec<u8>>,
+) -> JobResult {
+    let home = cx.replica.group.read(|m| m.partition().map(|p| p.pack_home()))?;
+    let len = bytes_of(extents);
+    let body = cx.aside(move || layout::encode(&object, home, len, plain.iter().map(|bytes| &bytes[..]))).await?;
+    put_pack(cx, object, body).await?;
+    // Each replica has inline bytes until it knows the pack.
+    let empties_objects = extents.iter().any(|x| matches!(x.extent.source, Source::Object { .. }));
+    if empties_objects { all_follow(cx.replica).await } else { Ok(()) }
+}
+
+/// Stores a pack, and deletes it again if its volume is being deleted: the masters may have passed its name.
+/// This runs in a task of its own, because the deletion also stops the replica.
+async fn put_pack(cx: &ReplicaContext<'_>, object: ObjectId, body: Bytes) -> JobResult {
+    let (store, outside) = (cx.store().open().await?, cx.outside().clone());
+    let (volume, key) = (cx.replica.volume, object.key());
+    let put = async move {
+        store.put(&key, body, PutMode::Any).await.map_err(|error| format!("cannot upload a pack: {error}"))?;
+        let asked = tokio::time::timeout(WORD_MAX, outside.master(MasterCall::StoreAccess(volume))).await;
+        if matches!(asked, Ok(Err(refusal)) if refusal.error == FsError::NotFound) {
+            let _ = store.delete(&[key]).await; // nothing is left that could try again
+            return Err(FsError::NotFound.into());
+        }
         Ok(())
-    }
+    };
+    cx.uncancelled(async { tokio::time::timeout(UPLOAD_MAX, put).await.unwrap_or_else(|_| too_slow()) }).await
+}
 
-    async fn upload_pack(
-        &self,
-        replica: &Replica,
-        object: ObjectId,
-        extents: &[PackedExtent],
-        plain: Vec<Vec<u8>>,
-    ) -> FsResult<()> {
-        let home = replica.group.read(|m| m.partition().map(|p| p.pack_home()))?;
-        let len = bytes_of(extents);
-        let body = self.aside(move || layout::encode(&object, home, len, plain.iter().map(|bytes| &bytes[..]))).await?;
-        self.put_pack(replica, object, body).await?;
-        // Each replica has inline bytes until it knows the pack.
-        let empties_objects = extents.iter().any(|x| matches!(x.extent.source, Source::Object { .. }));
-        if empties_objects { all_follow(replica).await } else { Ok(()) }
-    }
-
-    /// Stores a pack, and deletes it again if its volume is being deleted: the masters may have passed its name.
-    /// This runs in a task of its own, because the deletion also stops the replica.
-    async fn put_pack(&self, replica: &Replica, object: ObjectId, body: Bytes) -> FsResult<()> {
-        let (store, outside, mut stopping) = (self.store(replica.volume).await?, self.outside.clone(), self.stopping());
-        let (partition, volume, key) = (replica.id, replica.volume, object.key());
-        let put = async move {
-            store.put(&key, body, PutMode::Any).await.map_err(|error| {
-                tracing::warn!(%partition, %error, "small files cannot be packed into the object store yet");
-                FsError::Unavailable
-            })?;
-            let asked = tokio::time::timeout(WORD_MAX, outside.master(MasterCall::StoreAccess(volume))).await;
-            if matches!(asked, Ok(Err(refusal)) if refusal.error == FsError::NotFound) {
-                let _ = store.delete(&[key]).await; // nothing is left that could try again
-                return Err(FsError::NotFound);
-            }
-            Ok(())
-        };
-        let task = self.tasks.spawn(async move {
-            tokio::select! {
-                biased;
-                _ = stopping.wait_for(|s| *s) => Err(FsError::Unavailable),
-                done = tokio::time::timeout(UPLOAD_MAX, put) => done.unwrap_or(Err(FsError::TimedOut)),
-            }
-        });
-        task.await.unwrap_or(Err(FsError::Io))
-    }
+fn too_slow() -> JobResult {
+    Err(format!("the store has not taken a pack within {UPLOAD_MAX:?}").into())
 }
 
 /// Collects extents in the order in which they are to lie, and makes a pack whenever one is full.
 pub(super) struct OpenPack<'a> {
-    node: &'a Metanode,
-    replica: &'a Replica,
+    cx: ReplicaContext<'a>,
     extents: Vec<PackedExtent>,
     bytes: u64,
     /// This node was found to see the same store as the mounts.
@@ -352,15 +325,15 @@ pub(super) struct OpenPack<'a> {
 
 impl<'a> OpenPack<'a> {
     /// Sends no request to the store unless there is something to pack.
-    pub(super) fn new(node: &'a Metanode, replica: &'a Replica) -> OpenPack<'a> {
-        OpenPack { node, replica, extents: Vec::new(), bytes: 0, is_checked: false }
+    pub(super) fn new(cx: ReplicaContext<'a>) -> OpenPack<'a> {
+        OpenPack { cx, extents: Vec::new(), bytes: 0, is_checked: false }
     }
 
-    fn after_check(node: &'a Metanode, replica: &'a Replica) -> OpenPack<'a> {
-        OpenPack { is_checked: true, ..OpenPack::new(node, replica) }
+    fn after_check(cx: ReplicaContext<'a>) -> OpenPack<'a> {
+        OpenPack { is_checked: true, ..OpenPack::new(cx) }
     }
 
-    pub(super) async fn add(&mut self, x: PackedExtent) -> FsResult<()> {
+    pub(super) async fn add(&mut self, x: PackedExtent) -> JobResult {
         if self.extents.len() == limits::PACK_EXTENTS_MAX || self.bytes + x.extent.len > limits::OBJECT_BYTES_MAX as u64
         {
             self.finish().await?;
@@ -371,16 +344,16 @@ impl<'a> OpenPack<'a> {
     }
 
     /// Makes a pack of what is collected. Further extents begin the next one.
-    pub(super) async fn finish(&mut self) -> FsResult<()> {
+    pub(super) async fn finish(&mut self) -> JobResult {
         if self.extents.is_empty() {
             return Ok(());
         }
         if !self.is_checked {
-            self.node.shares_store(self.replica.volume).await?;
+            self.cx.store().check_marker().await?;
             self.is_checked = true;
         }
         self.bytes = 0;
-        self.node.write_pack(self.replica, std::mem::take(&mut self.extents)).await
+        write_pack(&self.cx, std::mem::take(&mut self.extents)).await
     }
 }
 
@@ -418,14 +391,14 @@ async fn rest(begun: Instant) {
     tokio::time::sleep_until(Instant::now() + begun.elapsed()).await;
 }
 
-/// Unavailable unless all replicas have what this one has, or will have it at once. One that is behind still names the
+/// Waits unless all replicas have what this one has, or will have it at once. One that is behind still names the
 /// objects that packs empty. Should the partition go on from it alone one day, it needs their bodies.
-pub(super) async fn all_follow(replica: &Replica) -> FsResult<()> {
+pub(super) async fn all_follow(replica: &Replica) -> JobResult {
     let now = replica.group.membership().await.map_err(|e| refusal(&e).error)?;
     let behind = replica.group.behind();
     let is_near = |r: &ReplicaId| behind.get(r).is_none_or(|entries| *entries <= limits::LEARNER_BEHIND_MAX);
     let all = now.voters.iter().flatten().all(|r| now.heard.contains(r) && is_near(r));
-    if all { Ok(()) } else { Err(FsError::Unavailable) }
+    if all { Ok(()) } else { Err(Setback::Waits("a replica is behind".into())) }
 }
 
 fn bytes_of(extents: &[PackedExtent]) -> u64 {

@@ -1,10 +1,8 @@
 //! The masters' permission to delete dead objects (PROTOCOL 88). An old permit is always safe: it covers only objects
 //! that had died before it was asked for, and a later restore point needs none of these.
 
-use crate::{
-    node::{Metanode, stores::WORD_MAX},
-    replica::Replica,
-};
+use super::context::ReplicaContext;
+use crate::node::stores::WORD_MAX;
 use fusefs_types::{
     Hlc,
     backup::{POINTS_LEVEL, PointNeeds},
@@ -48,30 +46,27 @@ impl Permission {
     }
 }
 
-impl Metanode {
-    /// Renews a permission if that is due. Returns as [`Permission::replace`], or why the masters give none.
-    pub(super) async fn renew_permission(
-        &self,
-        replica: &Replica,
-        permission: &mut Permission,
-        due: Option<Hlc>,
-    ) -> Result<Option<Hlc>, String> {
-        let state = replica.group.read(|m| m.partition().map(|p| (p.level(), p.last())));
-        let (level, last) = state.map_err(|e| e.to_string())?;
-        if level < POINTS_LEVEL {
-            return Ok(permission.replace(PointNeeds::default(), last));
+/// Renews a permission if that is due. Returns as [`Permission::replace`], or why the masters give none.
+pub(super) async fn renew_permission(
+    cx: &ReplicaContext<'_>,
+    permission: &mut Permission,
+    due: Option<Hlc>,
+) -> Result<Option<Hlc>, String> {
+    let state = cx.replica.group.read(|m| m.partition().map(|p| (p.level(), p.last())));
+    let (level, last) = state.map_err(|e| e.to_string())?;
+    if level < POINTS_LEVEL {
+        return Ok(permission.replace(PointNeeds::default(), last));
+    }
+    if !permission.is_stale(due, Duration::from_millis(cx.settings().object_grace_ms)) {
+        return Ok(None);
+    }
+    permission.asked = Some(Instant::now());
+    match timeout(WORD_MAX, cx.outside().master(MasterCall::PermitDeletion(cx.replica.id))).await {
+        Ok(Ok(MasterReply::Permit(permit))) => {
+            Ok(permission.replace(permit.needs, permit.until.map_or(last, |until| until.min(last))))
         }
-        if !permission.is_stale(due, Duration::from_millis(self.settings.object_grace_ms)) {
-            return Ok(None);
-        }
-        permission.asked = Some(Instant::now());
-        match timeout(WORD_MAX, self.master(MasterCall::PermitDeletion(replica.id))).await {
-            Ok(Ok(MasterReply::Permit(permit))) => {
-                Ok(permission.replace(permit.needs, permit.until.map_or(last, |until| until.min(last))))
-            }
-            Ok(Err(refusal)) => Err(format!("the masters do not permit it: {}", refusal.message)),
-            _ => Err("no master says which of them restore points need".into()),
-        }
+        Ok(Err(refusal)) => Err(format!("the masters do not permit it: {}", refusal.message)),
+        _ => Err("no master says which of them restore points need".into()),
     }
 }
 

@@ -4,14 +4,15 @@
 //! for, such as those of an earlier leader.
 
 use super::{
-    ages::Ages,
+    context::ReplicaContext,
     packs::{OpenPack, PAUSE_MAX, PAUSE_MIN_MS, next_extents, pause_min},
 };
-use crate::{node::Metanode, replica::Replica};
+use async_trait::async_trait;
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
 use fusefs_meta_state::record::BlobKey;
-use fusefs_types::{FsResult, Hlc, Ino};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use tokio::{task::JoinHandle, time::Instant};
+use fusefs_types::{Hlc, Ino};
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::Instant;
 
 /// From this part of a partition's bound on, staged bytes are packed whatever their age.
 const HURRY_PART: u64 = 4;
@@ -25,8 +26,7 @@ enum StagedScope {
 
 /// When the passes of one replica begin.
 #[derive(Default)]
-pub(crate) struct StagedPasses {
-    task: Option<JoinHandle<()>>,
+struct StagedPasses {
     last: Option<Instant>,
     /// When all staged bytes were last accounted for in this term: by a scan, or because there were none.
     accounted: Option<Instant>,
@@ -35,11 +35,6 @@ pub(crate) struct StagedPasses {
 }
 
 impl StagedPasses {
-    /// Another replica leads, and what it stages is not known here.
-    pub(crate) fn follow(&mut self) {
-        self.accounted = None;
-    }
-
     /// The pass that begins now, if one is due. `knows_files`: some are known to have staged bytes.
     fn begin(&mut self, staged: u64, knows_files: bool, pause: Duration, now: Instant) -> Option<StagedScope> {
         if staged == 0 {
@@ -59,58 +54,58 @@ impl StagedPasses {
     }
 }
 
-impl Metanode {
-    /// Begins a pass if one is due, unless the last is still running.
-    pub(crate) fn pack_staged(self: &Arc<Self>, replica: &Arc<Replica>, ages: &Ages, passes: &mut StagedPasses) {
-        if passes.task.as_ref().is_some_and(|task| !task.is_finished()) {
-            return;
-        }
+/// See the module.
+pub(super) struct StagedJob<'a> {
+    cx: ReplicaContext<'a>,
+    passes: StagedPasses,
+}
+
+impl<'a> StagedJob<'a> {
+    pub(super) fn new(cx: ReplicaContext<'a>) -> Self {
+        Self { cx, passes: StagedPasses::default() }
+    }
+}
+
+#[async_trait]
+impl BackgroundJob for StagedJob<'_> {
+    async fn step(&mut self, _: &Attempts) -> JobResult {
+        let replica = self.cx.replica;
         let staged = replica.shared.staged();
-        if staged == 0 {
-            self.packing.forget(replica.id, &self.problems);
-        }
-        let (until, pause) = if staged > self.staging.per_partition / HURRY_PART {
+        let (until, pause) = if staged > self.cx.staging().per_partition / HURRY_PART {
             (Hlc(u64::MAX), Duration::from_millis(PAUSE_MIN_MS.0))
         } else {
             // Younger bytes are often overwritten or deleted, and never need an upload.
-            (ages.old(self.clock.boot_ns()).unwrap_or(Hlc(0)), pause_min(&self.settings))
+            (self.cx.old().unwrap_or(Hlc(0)), pause_min(self.cx.settings()))
         };
         let knows_files = replica.candidates.lock().has_staged();
-        let Some(scope) = passes.begin(staged, knows_files, pause, Instant::now()) else { return };
-        let (node, own) = (self.clone(), replica.clone());
-        passes.task = Some(self.spawn_packing(replica, async move {
-            let _turn = node.packing.turn(false).await;
-            let known = own.candidates.lock().take_staged();
-            let done = node.staged_pass(&own, scope, &known, until).await;
-            node.packing.ended(own.id, done, &node.problems);
-            if done.is_err() {
-                own.candidates.lock().note_staged(known);
-            }
-            done
-        }));
+        let Some(scope) = self.passes.begin(staged, knows_files, pause, Instant::now()) else { return Ok(()) };
+        let _turn = self.cx.packing().turn(false).await;
+        let known = replica.candidates.lock().take_staged();
+        let done = self.staged_pass(scope, &known, until).await;
+        if let Err(setback) = &done {
+            replica.candidates.lock().note_staged(known);
+            self.passes.last.take_if(|_| matches!(setback, Setback::Failed(_))); // the backoff is the pause
+        }
+        done
     }
+}
 
+impl StagedJob<'_> {
     /// Packs what was staged up to `until`, in the order of inodes: files that were created together stay together.
-    async fn staged_pass(
-        &self,
-        replica: &Replica,
-        scope: StagedScope,
-        known: &BTreeSet<Ino>,
-        until: Hlc,
-    ) -> FsResult<()> {
+    async fn staged_pass(&self, scope: StagedScope, known: &BTreeSet<Ino>, until: Hlc) -> JobResult {
         let spans: Vec<(Ino, Ino)> = match scope {
             StagedScope::KnownFiles => known.iter().map(|ino| (*ino, *ino)).collect(),
             StagedScope::AllFiles => vec![(Ino(0), Ino(u64::MAX))],
         };
-        let mut pack = OpenPack::new(self, replica);
+        let mut pack = OpenPack::new(self.cx);
         for (first, last) in spans {
             let mut place = Some((first, 0));
-            while let Some(found) = next_extents(replica, &mut place, last).await? {
+            while let Some(found) = next_extents(self.cx.replica, &mut place, last).await? {
                 for (x, birth) in found.into_iter().filter(|(x, _)| BlobKey::is_staged(x.extent.source)) {
                     // The next pass looks again: a write may split the extent, and then the pack leaves it behind.
-                    replica.candidates.lock().note_staged([x.ino]);
+                    self.cx.replica.candidates.lock().note_staged([x.ino]);
                     if birth <= until {
-                        replica.candidates.lock().postpone(x.ino, replica.boot_ms());
+                        self.cx.replica.candidates.lock().postpone(x.ino, self.cx.replica.boot_ms());
                         pack.add(x).await?;
                     }
                 }

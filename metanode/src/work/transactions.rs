@@ -79,15 +79,25 @@ fn name(work: &Work) -> Option<WorkName> {
     })
 }
 
-impl Metanode {
+/// Clients wait for its work, so it is no job: it never backs off.
+pub(super) struct TxnDriver {
+    node: Arc<Metanode>,
+    replica: Arc<Replica>,
+    flight: Arc<Flight>,
+}
+
+impl TxnDriver {
+    pub(super) fn new(node: Arc<Metanode>, replica: Arc<Replica>) -> Arc<TxnDriver> {
+        Arc::new(TxnDriver { node, replica, flight: Arc::default() })
+    }
+
     /// Runs until the replica or the node stops. Woken by every internal command that is applied, it looks at the
     /// transactions that have changed. It looks at all when it begins to lead, and once in a tick for steps that could
     /// not be delivered.
-    pub(crate) async fn drive(self: Arc<Self>, replica: Arc<Replica>) {
-        let mut stopping = self.stopping();
-        let mut status = replica.group.watch();
-        let flight = Arc::new(Flight::default());
-        let tick = Duration::from_millis(self.settings.background_ms.max(10));
+    pub(super) async fn drive(self: Arc<Self>) {
+        let mut stopping = self.node.stopping();
+        let mut status = self.replica.group.watch();
+        let tick = Duration::from_millis(self.node.settings.background_ms.max(10));
         let (mut told, mut undone) = (false, false);
         // Transactions that wait for a look. In which term all had one, and when they get the next.
         let (mut queue, mut looked, mut all_due) = (BTreeSet::new(), None, Instant::now());
@@ -97,75 +107,77 @@ impl Metanode {
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|s| *s) => return,
-                () = replica.stop.cancelled() => break,
-                () = replica.shared.txn_wake.notified() => {}
+                () = self.replica.stop.cancelled() => break,
+                () = self.replica.shared.txn_wake.notified() => {}
                 changed = status.changed() => if changed.is_err() { break },
                 () = sleep_until(attend_due), if attends => {}
                 () = sleep_until(all_due), if undone => {}
-                () = next_round(&replica, tick), if !undone => {}
+                () = next_round(&self.replica, tick), if !undone => {}
             }
-            queue.extend(std::mem::take(&mut *replica.shared.txn_queue.lock()));
-            let (leads, term) = (replica.leads(), status.borrow().term);
+            queue.extend(std::mem::take(&mut *self.replica.shared.txn_queue.lock()));
+            let (leads, term) = (self.replica.leads(), status.borrow().term);
             if !leads {
                 (queue, looked) = (BTreeSet::new(), None);
             } else if looked.replace(term) != Some(term) || all_due <= Instant::now() {
-                replica.group.read(|m| queue.extend(m.partition().into_iter().flat_map(Partition::running_txns)));
+                self.replica.group.read(|m| queue.extend(m.partition().into_iter().flat_map(Partition::running_txns)));
                 all_due = Instant::now() + tick;
             }
             if !attends || attend_due <= Instant::now() {
-                attends = replica.attend_delegates();
+                attends = self.replica.attend_delegates();
                 attend_due = Instant::now() + Duration::from_millis(ATTEND_EVERY_MS);
             }
             // Revocations first: transactions may fill the flight, and wait for these directories.
-            undone = leads && (self.revoke_silent(&replica, &flight) | self.launch(&replica, &flight, &mut queue));
-            self.note_not_returned(&replica, replica.not_returned().filter(|_| replica.leads()), &mut told);
+            undone = leads && (self.revoke_silent() | self.launch(&mut queue));
+            self.note_not_returned(self.replica.not_returned().filter(|_| self.replica.leads()), &mut told);
         }
         // This node has the replica no longer, and would not hear of the return.
-        self.note_not_returned(&replica, None, &mut told);
+        self.note_not_returned(None, &mut told);
     }
 
     /// Begins the steps of the oldest transactions in the `queue` while the flight has room, and the work that belongs
     /// to none. False: there is no work at all.
-    fn launch(self: &Arc<Self>, replica: &Arc<Replica>, flight: &Arc<Flight>, queue: &mut BTreeSet<u64>) -> bool {
-        while !flight.is_full()
+    fn launch(self: &Arc<Self>, queue: &mut BTreeSet<u64>) -> bool {
+        while !self.flight.is_full()
             && let Some(seq) = queue.pop_first()
         {
-            let steps = replica.group.read(|m| m.partition().map(|p| (p.steps_of(seq), p.last())));
+            let steps = self.replica.group.read(|m| m.partition().map(|p| (p.steps_of(seq), p.last())));
             let (steps, seen) = steps.unwrap_or_default();
             for step in steps {
-                if flight.is_full() {
+                if self.flight.is_full() {
                     queue.insert(seq);
                     break;
                 }
-                self.begin(replica, flight, step, seen);
+                self.begin(step, seen);
             }
         }
-        let rest = replica.group.read(|m| m.partition().map(|p| (p.sorting_work(), p.last(), p.txn_counts().0)));
+        let rest = self.replica.group.read(|m| m.partition().map(|p| (p.sorting_work(), p.last(), p.txn_counts().0)));
         let (work, seen, running) = rest.unwrap_or_default();
         let found = running > 0 || !work.is_empty();
         for item in work {
             if let Work::CallBack(wanted) = &item {
                 // An error: this replica does not lead any more, and the next leader asks.
-                let _ = self.call_back(replica, |p| wanted.iter().filter_map(|lent| p.lent(lent.dir)).collect());
+                let _ =
+                    self.node.call_back(&self.replica, |p| wanted.iter().filter_map(|lent| p.lent(lent.dir)).collect());
             }
-            self.begin(replica, flight, item, seen);
+            self.begin(item, seen);
         }
         found
     }
 
     /// Begins one piece of work unless it is under way, or too much else is.
-    fn begin(self: &Arc<Self>, replica: &Arc<Replica>, flight: &Arc<Flight>, work: Work, seen: Hlc) {
-        let Some(landing) = name(&work).and_then(|step| flight.take(step)) else { return };
-        let (node, replica, (txn, ..)) = (self.clone(), replica.clone(), landing.1);
+    fn begin(self: &Arc<Self>, work: Work, seen: Hlc) {
+        let Some(landing) = name(&work).and_then(|step| self.flight.take(step)) else { return };
+        let (this, (txn, ..)) = (self.clone(), landing.1);
         tokio::spawn(async move {
-            let mut stopping = node.stopping();
+            let mut stopping = this.node.stopping();
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|s| *s) => {}
-                done = node.perform(&replica, work, seen) => {
+                done = this.perform(work, seen) => {
                     drop(landing);
                     if done {
                         // The answer may have arrived while the step still counted as under way.
+                        let replica = &this.replica;
                         replica.shared.txn_queue.lock().extend((txn.coordinator == replica.id).then_some(txn.seq));
                         replica.shared.txn_wake.notify_one();
                     }
@@ -176,12 +188,12 @@ impl Metanode {
 
     /// Has the log end the delegations of silent clients. What fails is tried again with the next tick. False: there
     /// are none.
-    fn revoke_silent(&self, replica: &Arc<Replica>, flight: &Arc<Flight>) -> bool {
-        let (term, doomed) = replica.doomed();
+    fn revoke_silent(&self) -> bool {
+        let (term, doomed) = self.replica.doomed();
         let found = !doomed.is_empty();
         for (delegation, session) in doomed {
-            let Some(landing) = flight.take((alone(delegation), 0, 7)) else { continue };
-            let (mut stopping, replica) = (self.stopping(), replica.clone());
+            let Some(landing) = self.flight.take((alone(delegation), 0, 7)) else { continue };
+            let (mut stopping, replica) = (self.node.stopping(), self.replica.clone());
             tokio::spawn(async move {
                 tokio::select! {
                     biased;
@@ -195,7 +207,7 @@ impl Metanode {
 
     /// Tells people of a client that keeps a directory for which others wait ([`Replica::not_returned`]).
     /// `told`: they know.
-    fn note_not_returned(&self, replica: &Replica, kept: Option<(SessionId, Ino, u64)>, told: &mut bool) {
+    fn note_not_returned(&self, kept: Option<(SessionId, Ino, u64)>, told: &mut bool) {
         if kept.is_none() && !*told {
             return;
         }
@@ -207,14 +219,14 @@ impl Metanode {
                  changes that it has not sent"
             )
         });
-        self.problems.note(NOT_RETURNED, &format!("partition {}", replica.id), text);
+        self.node.problems.note(NOT_RETURNED, &format!("partition {}", self.replica.id), text);
     }
 
     /// Does one piece of work and logs its result; false = nothing came of it, the tick tries again.
-    async fn perform(self: &Arc<Self>, replica: &Replica, work: Work, seen: Hlc) -> bool {
+    async fn perform(&self, work: Work, seen: Hlc) -> bool {
         let answer = match work {
-            Work::SendTxn(message) => self.send(replica, message, seen).await,
-            Work::CheckAncestry { txn, moves } => match self.makes_cycle(replica, &moves).await {
+            Work::SendTxn(message) => self.send(message, seen).await,
+            Work::CheckAncestry { txn, moves } => match self.makes_cycle(&moves).await {
                 Ok(cycle) => Some((Internal::TxnAncestry { txn, cycle }, Hlc(0))),
                 Err(error) => {
                     tracing::debug!(?txn, %error, "ancestry not known yet");
@@ -222,21 +234,21 @@ impl Metanode {
                 }
             },
             Work::Sort => Some((Internal::Quota(QuotaStep::Sort { sorted: None }), Hlc(0))),
-            Work::Enlist(stray) => self.enlist(replica, &stray, seen).await,
+            Work::Enlist(stray) => self.enlist(&stray, seen).await,
             Work::ClearCovers(_) | Work::DeleteObjects(_) | Work::CallBack(_) => None,
         };
         let Some((internal, seen)) = answer else { return false };
-        replica.internal(internal, seen).await.is_ok()
+        self.replica.internal(internal, seen).await.is_ok()
     }
 
     /// Sends a step. Returns the command that logs its answer, and the participant's stamp, which this command exceeds.
-    async fn send(self: &Arc<Self>, replica: &Replica, message: TxnMessage, seen: Hlc) -> Option<(Internal, Hlc)> {
+    async fn send(&self, message: TxnMessage, seen: Hlc) -> Option<(Internal, Hlc)> {
         let (txn, part) = (message.txn, message.part);
         let deciding = matches!(message.step, TxnStep::Prepare(_) | TxnStep::Execute(_));
         // Coordinators of these have a level at which all replicas take this refusal.
         let newer = matches!(message.step, TxnStep::Prepare(TxnPart::Exchange { .. }));
-        let token = replica.group.read(|m| m.partition()?.session_token(message.session)).unwrap_or_default();
-        match self.deliver(replica.volume, seen, message, token).await {
+        let token = self.replica.group.read(|m| m.partition()?.session_token(message.session)).unwrap_or_default();
+        match self.node.deliver(self.replica.volume, seen, message, token).await {
             Ok((reply, at)) if deciding => Some((Internal::TxnPrepared { txn, part, result: Ok(reply) }, at)),
             Ok((reply, at)) => Some((Internal::TxnFinished { txn, part, reply }, at)),
             Err(e) if deciding && (e == FsError::Conflict || e.code() < 1000) => {
@@ -254,20 +266,24 @@ impl Metanode {
     }
 
     /// Has the partition of an inode sort an entry of this one. None: nothing came of it.
-    async fn enlist(self: &Arc<Self>, replica: &Replica, stray: &Stray, seen: Hlc) -> Option<(Internal, Hlc)> {
+    async fn enlist(&self, stray: &Stray, seen: Hlc) -> Option<(Internal, Hlc)> {
         let sorted = Internal::Quota(stray.sorted());
         for _ in 0..ENLIST_TRIES {
-            let change = match self.ask(replica.volume, &Read::GetAttr { ino: stray.ino }).await {
+            let change = match self.node.ask(self.replica.volume, &Read::GetAttr { ino: stray.ino }).await {
                 Ok(ReadReply::Attr(attr)) => attr.change,
                 Err(FsError::NotFound) => return Some((sorted, Hlc(0))),
                 _ => return None,
             };
             // Only now: if the directory's tree changes from here on, the inode gets a new stamp, or is sorted again.
-            replica.barrier().await.ok()?;
-            if !replica.group.read(|m| m.partition().is_ok_and(|p| p.is_stray(stray))) {
+            self.replica.barrier().await.ok()?;
+            if !self.replica.group.read(|m| m.partition().is_ok_and(|p| p.is_stray(stray))) {
                 return None;
             }
-            match self.deliver(replica.volume, seen, stray.message(replica.id, change), Token::default()).await {
+            match self
+                .node
+                .deliver(self.replica.volume, seen, stray.message(self.replica.id, change), Token::default())
+                .await
+            {
                 Ok((_, at)) => return Some((sorted, at)),
                 Err(FsError::Conflict) => {} // it has changed since
                 Err(_) => return None,
@@ -277,9 +293,9 @@ impl Metanode {
     }
 
     /// Whether one of these directories would come below itself. The topology is locked: no other directory moves.
-    async fn makes_cycle(self: &Arc<Self>, replica: &Replica, moves: &[(Ino, Ino)]) -> FsResult<bool> {
+    async fn makes_cycle(&self, moves: &[(Ino, Ino)]) -> FsResult<bool> {
         for (moved, new_parent) in moves {
-            if self.is_below(replica, *moved, *new_parent).await? {
+            if self.is_below(*moved, *new_parent).await? {
                 return Ok(true);
             }
         }
@@ -287,7 +303,7 @@ impl Metanode {
     }
 
     /// Whether `dir` is `top` or below it, by linearizable reads up the chain of parents.
-    async fn is_below(self: &Arc<Self>, replica: &Replica, top: Ino, dir: Ino) -> FsResult<bool> {
+    async fn is_below(&self, top: Ino, dir: Ino) -> FsResult<bool> {
         let mut at = dir;
         for _ in 0..ANCESTORS_MAX {
             if at == top {
@@ -296,7 +312,7 @@ impl Metanode {
             if at == Ino::ROOT || at.0 == 0 {
                 return Ok(false);
             }
-            at = match self.parent_of(replica.volume, at).await {
+            at = match self.node.parent_of(self.replica.volume, at).await {
                 Ok(parent) => parent,
                 // The new parent was removed meanwhile: its own part refuses the move.
                 Err(FsError::NotFound) => return Ok(false),

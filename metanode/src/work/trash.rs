@@ -1,7 +1,10 @@
 //! The leader's part in the trash (`docs/internals/metadata.md`): it says how much time has passed, and when this node
 //! lacks room.
 
-use crate::{node::Metanode, replica::Replica};
+use super::context::ReplicaContext;
+use crate::replica::Replica;
+use async_trait::async_trait;
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
 use fusefs_types::{Hlc, cluster::Fill, limits, ops::Refusal, txn::Internal};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -19,50 +22,72 @@ const BATCHES: usize = 64;
 
 /// What one term's leader has said. It measures time itself, so that no wrong clock shortens it; what passes between
 /// two leaders does not count.
-#[derive(Default)]
-pub(super) struct TrashClock {
-    term: u64,
+pub(super) struct TrashJob<'a> {
+    cx: ReplicaContext<'a>,
+    /// The term in which it began to measure.
+    term: Option<u64>,
     /// Up to when it has said how much time has passed.
     counted: Option<Instant>,
     shrunk: Option<Instant>,
 }
 
-impl TrashClock {
-    pub(super) fn enter(&mut self, term: u64) {
-        if self.term != term {
-            *self = TrashClock { term, ..TrashClock::default() };
-        }
+impl<'a> TrashJob<'a> {
+    pub(super) fn new(cx: ReplicaContext<'a>) -> Self {
+        Self { cx, term: None, counted: None, shrunk: None }
     }
 }
 
-impl Metanode {
+#[async_trait]
+impl BackgroundJob for TrashJob<'_> {
     /// Has the trash give up what it has kept for long enough, and more if there is too little room.
-    pub(super) async fn tend_trash(&self, replica: &Replica, clock: &mut TrashClock) {
-        let done = match self.make_room(replica, clock).await {
-            Ok(()) => age(replica, clock).await,
-            Err(r) => Err(r),
+    async fn step(&mut self, _: &Attempts) -> JobResult {
+        self.make_room().await?;
+        Ok(self.age().await?)
+    }
+}
+
+impl TrashJob<'_> {
+    /// Says how much time has passed, when it is time to.
+    async fn age(&mut self) -> Result<(), Refusal> {
+        let (replica, term) = (self.cx.replica, self.cx.replica.lead()?);
+        let term = *self.term.get_or_insert(term);
+        let look = || replica.group.read(|m| m.partition().map(|p| (p.trash_tick_ms(), p.names_in_trash())));
+        let (tick_ms, names) = look()?;
+        let now = Instant::now();
+        let passed = now.duration_since(*self.counted.get_or_insert(now));
+        let Some(tick) = tick_ms.map(Duration::from_millis) else {
+            self.counted = Some(now); // nothing grows older
+            return Ok(());
         };
-        if let Err(r) = done {
-            tracing::debug!(partition = %replica.id, error = %r.error, "the trash waits");
+        if passed >= tick {
+            // Before the command: it may be applied although no answer comes, and no time may count twice.
+            self.counted = Some(now);
+            let ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
+            replica.internal(Internal::AgeTrash { term, ms }, Hlc(0)).await?;
+            let (next, left) = look()?;
+            if next == Some(0) && left < names {
+                replica.slow_wake.notify_one(); // one command does not give up everything
+            }
         }
+        Ok(())
     }
 
-    async fn make_room(&self, replica: &Replica, clock: &mut TrashClock) -> Result<(), Refusal> {
+    async fn make_room(&mut self) -> Result<(), Refusal> {
         let now = Instant::now();
-        if clock.shrunk.is_some_and(|at| now.duration_since(at) < EVERY) {
+        if self.shrunk.is_some_and(|at| now.duration_since(at) < EVERY) {
             return Ok(());
         }
-        let (names, usage) = replica.group.read(|m| m.partition().map(|p| (p.names_in_trash(), p.usage())))?;
-        let room = self.room.figures();
+        let (names, usage) = self.cx.replica.group.read(|m| m.partition().map(|p| (p.names_in_trash(), p.usage())))?;
+        let room = self.cx.room().figures();
         let full = |used: u64, most: u64| most > 0 && used.saturating_mul(100) >= most.saturating_mul(FULL);
-        let short = self.fill(replica) >= Fill::Full
+        let short = self.cx.fill() >= Fill::Full
             || full(room.memory, room.memory_limit)
             || full(usage.inline_bytes, limits::INLINE_BUDGET_BYTES);
         if !short || names == 0 {
             return Ok(());
         }
-        clock.shrunk = Some(now);
-        replica.shrink_trash(names.saturating_sub(NAMES_MIN.max(names / PART)), u64::MAX).await
+        self.shrunk = Some(now);
+        self.cx.replica.shrink_trash(names.saturating_sub(NAMES_MIN.max(names / PART)), u64::MAX).await
     }
 }
 
@@ -77,27 +102,4 @@ impl Replica {
         }
         Ok(())
     }
-}
-
-/// Says how much time has passed, when it is time to.
-async fn age(replica: &Replica, clock: &mut TrashClock) -> Result<(), Refusal> {
-    let look = || replica.group.read(|m| m.partition().map(|p| (p.trash_tick_ms(), p.names_in_trash())));
-    let (tick_ms, names) = look()?;
-    let now = Instant::now();
-    let passed = now.duration_since(*clock.counted.get_or_insert(now));
-    let Some(tick) = tick_ms.map(Duration::from_millis) else {
-        clock.counted = Some(now); // nothing grows older
-        return Ok(());
-    };
-    if passed >= tick {
-        // Before the command: it may be applied although no answer comes, and no time may count twice.
-        clock.counted = Some(now);
-        let ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
-        replica.internal(Internal::AgeTrash { term: clock.term, ms }, Hlc(0)).await?;
-        let (next, left) = look()?;
-        if next == Some(0) && left < names {
-            replica.slow_wake.notify_one(); // one command does not give up everything
-        }
-    }
-    Ok(())
 }

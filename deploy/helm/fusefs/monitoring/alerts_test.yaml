@@ -223,3 +223,25 @@ tests:
             exp_annotations:
               summary: Volume stuck has changes that no backup has saved.
               runbook: docs/troubleshooting.md#fusefsbackuplate
+
+  - name: a job that fails for a while, and one that panics once
+    interval: 1m
+    input_series:
+      - {series: 'fusefs_job_failing{job="masters", instance="a", name="backup"}', values: '0 0 1 1 0x10'}
+      - {series: 'fusefs_job_panics_total{job="masters", instance="a", name="sweep"}', values: '0x5 1x10'}
+    alert_rule_test:
+      - {alertname: FusefsJobFailing, eval_time: 1m, exp_alerts: []}
+      - alertname: FusefsJobFailing
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: masters, instance: a, name: backup}
+            exp_annotations:
+              summary: Background job backup of server a keeps failing or has panicked.
+              runbook: docs/troubleshooting.md#fusefsjobfailing
+      - alertname: FusefsJobFailing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: masters, instance: a, name: sweep}
+            exp_annotations:
+              summary: Background job sweep of server a keeps failing or has panicked.
+              runbook: docs/troubleshooting.md#fusefsjobfailing

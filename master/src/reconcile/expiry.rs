@@ -1,0 +1,55 @@
+//! Expiry of sessions.
+
+use super::context::JobContext;
+use async_trait::async_trait;
+use fusefs_cluster_state::record::Session;
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
+use std::collections::BTreeMap;
+
+/// See the module.
+pub(super) struct ExpiryJob<'a> {
+    pub cx: JobContext<'a>,
+}
+
+#[async_trait]
+impl BackgroundJob for ExpiryJob<'_> {
+    /// Ends sessions that were not renewed for `session_ttl_ms`. That is a committed decision. Silence counts only
+    /// while this master would hear of a living client (`memory/deafness.rs`). The last lease of it must be without a
+    /// gap: the client may have come back during one.
+    ///
+    /// A node mounts an attached volume once. So a session whose lease is over ends at once when the node has made the
+    /// mount anew, as after a power cut: nothing of it can come back. While its journal is written to the volume it has
+    /// a lease. A new mount that finds such a journal in another directory has its own session by then: so it gets the
+    /// time of a lease to take the earlier one over.
+    async fn step(&mut self, _: &Attempts) -> JobResult {
+        let now = self.cx.clock.boot_ns();
+        let begun_ns = self.cx.now_ns().saturating_sub(self.cx.settings.lease_ms.saturating_mul(1_000_000));
+        let expired: Vec<_> = {
+            let mut memory = self.cx.memory.lock();
+            let silent_ms = self.cx.settings.node_silent_ms;
+            let late_ms = silent_ms.saturating_add(self.cx.settings.background_ms);
+            self.cx.view(|s| memory.note_deafness(s, now, silent_ms, late_ms));
+            let silent = |x: &Session, ms: u64| memory.counted_silence_ms(x.id, now) > ms;
+            let (lease, ttl) = (self.cx.settings.lease_ms, self.cx.settings.session_ttl_ms);
+            self.cx.view(|s| {
+                let open = || s.sessions().filter(|x| x.ending.is_none());
+                // When the newest living mount of each attachment was made.
+                let mut newest = BTreeMap::new();
+                let lives = |x: &Session| memory.idle_ms(x.id, now) <= lease;
+                for x in open().filter(|x| x.token.attach != 0 && x.opened_ns <= begun_ns && lives(x)) {
+                    let made = newest.entry((x.volume, x.token.attach)).or_insert(x.opened_ns);
+                    *made = x.opened_ns.max(*made);
+                }
+                let again = |x: &Session| newest.get(&(x.volume, x.token.attach)).is_some_and(|at| *at > x.opened_ns);
+                let gone = |x: &Session| silent(x, ttl) && memory.unbroken_silence_ms(x.id, now) > lease.min(ttl);
+                let over = |x: &&Session| gone(x) || (silent(x, lease) && again(x));
+                open().filter(over).map(|x| x.id).collect()
+            })
+        };
+        for session in expired {
+            tracing::info!(%session, "session expired");
+            self.cx.revoke(session).await?;
+        }
+        Ok(())
+    }
+}
