@@ -6,10 +6,18 @@ use crate::{
     swarm::calls::{Locking, WHOLE, Writing, open_or_create, try_lock, write},
 };
 use anyhow::{Result, ensure};
-use fusefs_chaos_tests::replay::now_ns;
+use fusefs_chaos_tests::{
+    replay::{nemesis::pause, now_ns, proxy::GateMode},
+    shell::sh,
+};
 use fusefs_local_cluster::Shape;
 use nix::fcntl::{FcntlArg, fcntl};
-use std::fs::{self, File};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use std::{
+    fs::{self, File},
+    thread,
+    time::Duration,
+};
 
 #[test]
 fn stores_into_a_mapping_that_outlives_its_descriptor_are_seen_after_a_rename() -> Result<()> {
@@ -26,6 +34,37 @@ fn stores_into_a_mapping_that_outlives_its_descriptor_are_seen_after_a_rename() 
         File::open(a.join("out"))?.sync_all()?;
         right[..3].copy_from_slice(b"NEW");
         ensure!(fs::read(b.join("out"))? == right, "{len} bytes have overwritten a later write");
+    }
+    Ok(())
+}
+
+#[test]
+fn every_rename_that_moves_a_mapped_file_waits_for_a_slow_store() -> Result<()> {
+    let (mut stack, gate) = start_far(Shape { masters: 1, metanodes: 1 }, &[])?;
+    stack.fusefs(&["volume", "create", "home"])?;
+    (0..2).try_for_each(|_| stack.mount_supervised("home", &["--no-protect"], &[]).map(drop))?;
+    let (a, b, right) = (stack.at(0), stack.at(1), vec![b'x'; 1 << 20]);
+    fs::write(a.join("swapped"), "")?;
+    for (from, to, flags, seen) in [
+        ("d/e/f", "killed", RenameFlags::empty(), "killed"),
+        ("d", "moved", RenameFlags::empty(), "moved/e/f"),
+        ("swapped", "d/e/f", RenameFlags::EXCHANGE, "swapped"),
+    ] {
+        fs::create_dir_all(a.join("d/e"))?;
+        gate.set(GateMode::Hold);
+        write(&a.join("d/e/f"), Writing::Mapped, &right, false)?;
+        if to == "killed" {
+            sh(stack.tmp(), "sh", &["-c", &format!("kill -KILL {}", stack.clients[0].client()?)])?;
+        }
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                pause(Duration::from_secs(2));
+                gate.set(GateMode::Open);
+            });
+            renameat_with(CWD, a.join(from), CWD, a.join(to), flags)?;
+            ensure!(fs::read(b.join(seen))? == right, "{seen} lacks its data");
+            Ok(())
+        })?;
     }
     Ok(())
 }

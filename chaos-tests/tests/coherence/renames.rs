@@ -115,6 +115,58 @@ fn a_rename_by_a_cached_name_shows_the_inode_that_it_has_moved() -> Result<()> {
 }
 
 #[test]
+fn no_thread_of_several_reaches_a_renamed_file() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    for round in 0..60 {
+        let path = &b.join(round.to_string());
+        ensure_kept(&a, &b, &round.to_string(), |_| {
+            let write = |n: u64| {
+                pause(Duration::from_micros(n * round * 20));
+                fs::write(path, "new")
+            };
+            thread::scope(|scope| {
+                let writers: Vec<_> = (0..8).map(|n| scope.spawn(move || write(n))).collect();
+                writers.into_iter().try_for_each(|writer| Ok(writer.join().ok().context("a panic")??))
+            })
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn hard_links_do_not_lead_to_a_renamed_file() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    fs::write(a.join("once"), "")?;
+    fs::hard_link(b.join("once"), b.join("twice"))?;
+    fs::remove_file(b.join("twice"))?;
+    ensure_kept(&a, &b, "once", |_| Ok(()))?;
+    fs::hard_link(a.join("once"), a.join("backup"))?;
+    fs::metadata(b.join("backup"))?;
+    fs::remove_file(a.join("once"))?;
+    fs::write(b.join("once"), "third")?;
+    ensure!(fs::read(a.join("backup"))? == b"new", "the backup is overwritten");
+    ensure_kept(&a, &b, "mail", |_| {
+        fs::write(a.join("mail"), "next")?;
+        fs::hard_link(b.join("mail"), b.join("taken"))?;
+        ensure!(fs::read(a.join("taken"))? == b"next", "the renamed file was linked");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_file_can_replace_another_when_both_were_just_renamed() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    for name in ["f", "g"] {
+        fs::write(a.join(name), name)?;
+        fs::read(b.join(name))?;
+        fs::rename(a.join(name), a.join(format!("{name}.1")))?;
+    }
+    fs::rename(b.join("f.1"), b.join("g.1"))?;
+    ensure!(fs::read(a.join("g.1"))? == b"f");
+    Ok(())
+}
+
+#[test]
 fn a_truncation_does_not_reach_a_renamed_file() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     ensure_kept(&a, &b, "log", |_| {

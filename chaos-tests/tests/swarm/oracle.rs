@@ -161,8 +161,9 @@ impl Oracle {
         let former = |path: &str| self.former(seat, path);
         let dir_lags = path.rsplit_once('/').is_some_and(|(dir, _)| !former(dir).is_empty());
         let is_undefined = match call {
-            Call::Read | Call::Write(..) | Call::Truncate(_) => self.versions(former(path)).any(|k| k.has_links),
-            Call::Link(_) => !former(path).is_empty(),
+            Call::Read | Call::Write(..) | Call::Truncate(_) | Call::Link(_) => {
+                self.versions(former(path)).any(|k| k.has_links)
+            }
             // Linux may take the two names for hard links.
             Call::Rename(to) => !self.inodes(seat, path).is_disjoint(&self.inodes(seat, to)),
             _ => false,

@@ -74,6 +74,11 @@ impl DirEntries {
         self.tables.lock().inodes.get(&(parent, name.clone())).copied()
     }
 
+    /// The kernel's entry of a directory.
+    pub(super) fn of(&self, ino: Ino) -> Option<(Ino, Name)> {
+        self.tables.lock().names.peek(&ino).cloned()
+    }
+
     /// The kernel's entry of a directory, if it is not in this parent.
     pub(super) fn outside(&self, ino: Ino, parent: Ino) -> Option<(Ino, Name)> {
         self.tables.lock().names.peek(&ino).filter(|(dir, _)| *dir != parent).cloned()

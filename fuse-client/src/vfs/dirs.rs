@@ -138,6 +138,9 @@ impl Vfs {
         self.permit(rq, parent, SEARCH).await?;
         let name = Name::new(name)?;
         let now = self.now();
+        if rq.pid == 0 {
+            self.strays.lost.looked_up(parent, &name, now);
+        }
         // A second try has no third, and a directory on its path may be what has been replaced.
         let is_doubted = |known: &KnownName| {
             matches!(known, KnownName::Is(_, FileKind::Directory, _)) && self.second_tries.has(rq.pid)

@@ -33,6 +33,8 @@ struct CachedInode {
     set_id: SetIdOrigin,
     /// Directory and name by which the kernel was told of a file last.
     given: GivenName,
+    /// The one before, of a file with several links.
+    other_link: Option<Box<GivenName>>,
     /// A lookup has failed because the file has lost that name.
     was_refused: bool,
 }
@@ -52,6 +54,7 @@ impl CachedInode {
             no_capability,
             set_id: SetIdOrigin::Unknown,
             given,
+            other_link: None,
             was_refused: false,
         }
     }
@@ -234,7 +237,11 @@ impl InodeCache {
         let Some(node) = shard.peek_mut(&attr.ino) else { return false };
         node.shown = node.shown.max(attr.change);
         if let Some((dir, name, until)) = name {
-            (node.given, node.was_refused) = ((Some((dir, name)), until), false);
+            let before = std::mem::replace(&mut node.given, (Some((dir, name)), until));
+            if attr.nlink > 1 && before.0 != node.given.0 {
+                node.other_link = Some(Box::new(before));
+            }
+            node.was_refused = false;
             self.log.note(attr.ino, node.given.clone());
         }
         let before = node.seen.replace((attr.size, attr.mtime));
@@ -284,6 +291,27 @@ impl InodeCache {
                 self.log.note(ino, given.clone());
             }
         });
+    }
+
+    /// The name that was given before the last one, if both were links of the file and the kernel may still trust it.
+    pub(crate) fn other_link(&self, ino: Ino, now: u64) -> Option<(Ino, Name)> {
+        self.shard(ino).lock().peek(&ino)?.other_link.as_ref().filter(|other| now < other.1)?.0.clone()
+    }
+
+    /// The kernel gives up a name. True: it was the last one given, so opens are checked against the one before.
+    pub(crate) fn remove_name(&self, ino: Ino, removed: (Ino, &Name)) -> bool {
+        let is_it = |given: &GivenName| given.0.as_ref().is_some_and(|(dir, name)| (*dir, name) == removed);
+        let other = self.shard(ino).lock().peek_mut(&ino).and_then(|node| {
+            let was_last = is_it(&node.given);
+            node.other_link.take_if(|other| was_last || is_it(other))
+        });
+        let replace = |given: &mut GivenName| {
+            is_it(given).then(|| {
+                *given = other.map_or((None, given.1), |other| *other);
+                self.log.note(ino, given.clone());
+            })
+        };
+        self.with_given(ino, replace).flatten().is_some()
     }
 
     /// Sets or forgets it.

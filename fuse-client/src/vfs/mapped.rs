@@ -4,8 +4,8 @@
 //! when the whole batch is committed; the others get theirs at once. That is not enough where the kernel does not wait,
 //! sends page after page, or the commit is slow. So RELEASE commits too, and a rename or link of the file waits for it.
 
-use super::{Vfs, ns};
-use fusefs_types::{FsError, FsResult, Ino, Name, hooks::planted};
+use super::{Vfs, dcache::KnownName, handle::OpenTable, ns};
+use fusefs_types::{FileKind, FsError, FsResult, Ino, Name, hooks::planted};
 use parking_lot::Mutex;
 use std::{collections::HashMap, time::Duration};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -18,6 +18,8 @@ const BATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 const SERIES_GAP: Duration = Duration::from_millis(50);
 /// of which only so many wait: when the kernel drops pages, it writes each as a batch of its own.
 const SERIES_WAITS: u32 = 4;
+/// Directories above a file that are followed. Outdated entries may form a cycle.
+const DEPTH_MAX: usize = 256;
 
 #[derive(Default)]
 struct MappedFile {
@@ -31,10 +33,15 @@ struct MappedFile {
 }
 
 /// Open files that have had such stores.
-#[derive(Default)]
 pub(super) struct MappedFiles(Mutex<HashMap<Ino, MappedFile>>);
 
 impl MappedFiles {
+    /// For a restarted client, which has `replayed` data of these files. The journal does not say how it was written.
+    pub(super) fn inherit(mut replayed: Vec<Ino>, open: &OpenTable) -> MappedFiles {
+        replayed.retain(|ino| open.may_be_mapped(*ino) || !open.has_writer(*ino));
+        MappedFiles(Mutex::new(replayed.into_iter().map(|ino| (ino, MappedFile::default())).collect()))
+    }
+
     /// Counts a write. True: it waits for the commit of its batch.
     fn leads_batch(&self, ino: Ino, now: u64) -> bool {
         let mut files = self.0.lock();
@@ -100,14 +107,36 @@ impl Vfs {
         }
     }
 
-    /// The same for the file that the kernel knows by this name.
+    /// The same for the files that the kernel knows by this name, or below it.
     pub(super) async fn commit_mapped_at(&self, dir: Ino, name: &Name) -> FsResult<()> {
-        let is_named = |ino: &Ino| self.inodes.name(*ino).is_some_and(|known| (known.0, &known.1) == (dir, name));
-        let named: Vec<Ino> = self.mapped.0.lock().keys().copied().filter(is_named).collect();
-        for ino in named {
-            self.commit_mapped(ino).await?;
+        let all: Vec<Ino> = self.mapped.0.lock().keys().copied().collect();
+        for ino in all {
+            if self.data.dirty_attr(ino).is_none() && !self.open.has_handle(ino) {
+                self.mapped.0.lock().remove(&ino); // an inherited one gets no RELEASE
+                continue;
+            }
+            match self.moves_with(ino, dir, name) {
+                Some(true) => self.commit_mapped(ino).await?,
+                Some(false) => {}
+                None => _ = self.commit_mapped(ino).await, // its error may be unrelated
+            }
         }
         Ok(())
+    }
+
+    /// Whether the path of a file leads through this name. None: that is not known.
+    fn moves_with(&self, file: Ino, dir: Ino, name: &Name) -> Option<bool> {
+        let known = self.known_name(dir, name, self.now());
+        let is_file = matches!(known, Some(KnownName::Is(_, kind, _)) if kind != FileKind::Directory);
+        let Some(mut entry) = self.inodes.name(file) else { return is_file.then_some(false) };
+        for _ in 0..DEPTH_MAX {
+            let is_it = (entry.0, &entry.1) == (dir, name);
+            if is_it || is_file || entry.0 == self.settings.root {
+                return Some(is_it);
+            }
+            entry = self.moved.directories.of(entry.0)?;
+        }
+        None
     }
 
     /// A handle of the file is gone.

@@ -24,6 +24,7 @@ pub mod lock_circles;
 mod lock_handles;
 mod lock_waits;
 mod locks;
+mod lost_names;
 mod mapped;
 mod misplaced;
 mod mount_point;
@@ -280,6 +281,7 @@ impl Vfs {
         Vfs {
             names,
             handovers: handover::Handovers::new(kernel_until),
+            mapped: mapped::MappedFiles::inherit(data.dirty_files(), &open),
             moved: moved::MovedNames::new(settings.inodes),
             quotas: Quotas::new(meta.clone(), data.clone(), clock.clone(), uncommitted),
             settings,
@@ -292,7 +294,6 @@ impl Vfs {
             listings: Listings::default(),
             ghosts,
             locks,
-            mapped: mapped::MappedFiles::default(),
             misplaced: misplaced::MisplacedEntries::default(),
             strays: stray::Strays::default(),
             second_tries: second_try::SecondTries::new(),

@@ -41,12 +41,23 @@ enum Overdue {
     Entry(Name),
 }
 
+/// Linux repeats a call only once, so a rename whose source was refused must not be refused for its target, too.
+struct RefusedRename {
+    ino: Ino,
+    /// The thread has looked that file up again, so it is in its retry.
+    is_repeated: bool,
+    /// Boot time in ns.
+    until: u64,
+}
+
 /// What it takes to remove old names from the kernel.
 pub(super) struct MovedNames {
     pub(super) directories: DirEntries,
     notifying: Arc<Semaphore>,
     /// By thread, with the directory whose lock it needs, and until when (boot time in ns).
     overdue: Mutex<HashMap<u32, (Overdue, Ino, u64)>>,
+    /// Renames that were refused, by thread.
+    refused: Mutex<HashMap<u32, RefusedRename>>,
     runtime: Handle,
 }
 
@@ -58,6 +69,7 @@ impl MovedNames {
             directories: DirEntries::new(inodes),
             notifying,
             overdue: Mutex::default(),
+            refused: Mutex::default(),
             runtime: Handle::current(),
         }
     }
@@ -70,6 +82,28 @@ impl MovedNames {
             notification.await;
             true
         })
+    }
+
+    fn refuse_rename(&self, thread: u32, ino: Ino, now: u64) {
+        let mut refused = self.refused.lock();
+        refused.retain(|_, rename| now < rename.until);
+        if refused.len() < RETRIES_MAX {
+            refused
+                .insert(thread, RefusedRename { ino, is_repeated: false, until: now.saturating_add(ns(RETRY_WAIT)) });
+        }
+    }
+
+    /// A thread has looked a file up. True: that is the target of a rename that it repeats.
+    fn is_target_of_retry(&self, thread: u32, ino: Ino, now: u64) -> bool {
+        let mut refused = self.refused.lock();
+        let Some(rename) = refused.get_mut(&thread).filter(|rename| now < rename.until) else { return false };
+        rename.is_repeated |= rename.ino == ino;
+        rename.is_repeated && rename.ino != ino
+    }
+
+    /// The kernel has resolved both paths of this thread's rename.
+    pub(super) fn resolved(&self, thread: u32) {
+        self.refused.lock().remove(&thread);
     }
 
     fn expect_retry(&self, thread: u32, work: Overdue, dir: Ino, now: u64) {
@@ -110,16 +144,20 @@ impl Vfs {
 
     /// Takes the old name of a moved file from the kernel. False: that has to wait for the end of the call.
     async fn retire_old_name(&self, rq: &Request, attr: &Attr, parent: Ino, name: &Name) -> FsResult<bool> {
+        let is_retry = self.moved.is_target_of_retry(rq.pid, attr.ino, self.now());
         let lost = self.lost_name(attr, parent, name).filter(|_| self.locks.kernel_now().is_some());
         let Some((old, until)) = lost else { return Ok(true) };
         let (dir, call) = (old.0, changes_names(rq.thread).await);
-        let may_refuse = call != Some(NameChange::Other) && !self.second_tries.has(rq.pid);
+        let may_refuse = call != Some(NameChange::Other) && !is_retry && !self.second_tries.has(rq.pid);
         let expiry = self.expire_name(attr.ino, old, false);
         if may_refuse && self.inodes.refuse_once(attr.ino) {
             if let Some(mut expiry) = expiry
                 && timeout(EXPIRY_HEAD_START, &mut expiry).await.is_err()
             {
                 self.moved.expect_retry(rq.pid, Overdue::Expiry(expiry), dir, self.now());
+            }
+            if call == Some(NameChange::Rename) {
+                self.moved.refuse_rename(rq.pid, attr.ino, self.now());
             }
             self.names.drop_name(parent, name); // it may be the older one of the two
             return Err(FsError::Stale);

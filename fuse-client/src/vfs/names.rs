@@ -245,13 +245,17 @@ impl Vfs {
         }
     }
 
-    /// link(2). 1 RPC.
+    /// link(2). 1 RPC, after 1 that checks the source's name.
     pub async fn link(&self, rq: &Request, ino: Ino, parent: Ino, name: Bytes) -> FsResult<EntryAnswer> {
         self.gate_change().await?;
         self.permit_names(rq, parent).await?;
         let name = Name::new(name)?;
         self.before_removal(rq, || None).await?;
         self.commit_mapped(ino).await?;
+        // The retry of a link by way of /proc looks its target up, so it cannot be told from one by a path.
+        if !(self.open.has_handle(ino) && self.strays.lost.name(ino, self.now()).is_some()) {
+            self.check_name_of(rq, ino).await?;
+        }
         // A file without a name lives as long as a session holds it: the cluster must not hear of its last close before
         // the link is made.
         let _held = self.opening(rq, ino);
@@ -307,7 +311,7 @@ impl Vfs {
                 if directory {
                     self.leave_ghost(ino);
                 }
-                self.unnamed(ino, parent, &name);
+                self.inodes.remove_name(ino, (parent, &name));
                 self.learn_attr(&dir, sent);
                 Ok(())
             }
@@ -323,20 +327,16 @@ impl Vfs {
         }
     }
 
-    /// This mount has removed this name of the inode, and the kernel knows.
-    fn unnamed(&self, ino: Ino, parent: Ino, name: &Name) {
-        if self.inodes.name(ino).is_some_and(|(dir, n)| dir == parent && n == *name) {
-            self.inodes.set_name(ino, None);
-        }
-    }
-
     /// This mount has renamed `ino`, and `other` had the new name.
     fn note_renamed(&self, (ino, other): (Ino, Option<Ino>), from: (Ino, Name), to: (Ino, Name), exchange: bool) {
         self.moved.directories.renamed(&from, &to, exchange);
         // The kernel may have moved the entry of another inode, and still trust an older name of this one.
         let rename = |ino: Ino, old: &(Ino, Name), new: Option<&(Ino, Name)>| {
-            if self.inodes.other_name(ino, (old.0, &old.1), self.now()).is_none() {
-                self.inodes.set_name(ino, new.cloned());
+            let is_trusted = self.inodes.other_name(ino, (old.0, &old.1), self.now()).is_some();
+            match new {
+                _ if is_trusted => {}
+                None if self.inodes.remove_name(ino, (old.0, &old.1)) => {}
+                _ => self.inodes.set_name(ino, new.cloned()),
             }
         };
         rename(ino, &from, Some(&to));
@@ -365,6 +365,17 @@ impl Vfs {
         }
     }
 
+    /// Commits the data that a rename publishes. `swapped`: the target of an exchange.
+    async fn prepare_rename(&self, rq: &Request, source: (Ino, &Name), swapped: Option<(Ino, &Name)>) -> FsResult<()> {
+        self.moved.resolved(rq.pid);
+        self.before_removal(rq, || None).await?;
+        self.commit_mapped_at(source.0, source.1).await?;
+        match swapped {
+            Some((dir, name)) => self.commit_mapped_at(dir, name).await,
+            None => Ok(()),
+        }
+    }
+
     /// renameat2(2). 1 RPC.
     pub async fn rename(&self, rq: &Request, from: (Ino, Bytes), to: (Ino, Bytes), mode: RenameMode) -> FsResult<()> {
         self.gate_change().await?;
@@ -374,8 +385,7 @@ impl Vfs {
         }
         let (old, new) = (Name::new(from.1)?, Name::new(to.1)?);
         let (old_dir, new_dir) = (from.0, to.0);
-        self.before_removal(rq, || None).await?;
-        self.commit_mapped_at(old_dir, &old).await?;
+        self.prepare_rename(rq, (old_dir, &old), (mode == RenameMode::Exchange).then_some((new_dir, &new))).await?;
         let known = (self.known_name(old_dir, &old, self.now()), self.known_name(new_dir, &new, self.now()));
         let source = self.names.begin(old_dir, rq.resent);
         let target = (new_dir != old_dir).then(|| self.names.begin(new_dir, rq.resent));

@@ -10,7 +10,7 @@
 //! since is by way of a /proc link. What the kernel opens for an ioctl it does not try again: the transport tells such
 //! an OPEN by its flags.
 
-use super::{Request, Vfs, unexpected};
+use super::{Request, Vfs, lost_names::LostNames, unexpected};
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Hlc, Ino, Name,
     hooks::planted,
@@ -29,6 +29,7 @@ pub(super) struct Strays {
     /// Spares lookups the lock while there are none.
     some: AtomicBool,
     threads: Mutex<HashMap<u32, Ino>>,
+    pub(super) lost: LostNames,
 }
 
 impl Strays {
@@ -58,10 +59,24 @@ impl Strays {
 }
 
 impl Vfs {
-    /// The name by which the kernel has come to a file that it opens, as far as that is known.
-    pub(super) fn way_to(&self, rq: &Request, ino: Ino) -> Option<(Ino, Name)> {
+    /// The name by which the kernel has come to a file that it opens, as far as that is known. Of two hard links that
+    /// it trusts, it is the one that is gone, which takes 1 RPC.
+    pub(super) async fn way_to(&self, rq: &Request, ino: Ino) -> Option<(Ino, Name)> {
         let is_by_descriptor = rq.is_by_descriptor() && self.open.has_handle(ino);
-        if rq.by_handle || is_by_descriptor || self.strays.has(rq.pid, ino) { None } else { self.inodes.name(ino) }
+        if rq.by_handle || is_by_descriptor || self.strays.has(rq.pid, ino) {
+            return None;
+        }
+        if let Some(other) = self.inodes.other_link(ino, self.now()).filter(|_| !self.settings.exact_names)
+            && self.leads_to(&other, ino).await == Ok(false)
+        {
+            self.inodes.remove_name(ino, (other.0, &other.1));
+            self.expire_name(ino, other.clone(), true);
+            return Some(other);
+        }
+        match self.inodes.name(ino) {
+            None => self.strays.lost.way_of(rq.pid, ino, self.now()).await,
+            given => given,
+        }
     }
 
     /// Opens an inode at its partition. NotFound unless it has this name. If another partition has the directory, a
@@ -96,7 +111,7 @@ impl Vfs {
 
     /// For other calls than open: Stale if the kernel came by a name that the file has lost. 1 RPC.
     pub(super) async fn check_name_of(&self, rq: &Request, ino: Ino) -> FsResult<()> {
-        match self.way_to(rq, ino).filter(|_| !rq.resent && !self.settings.exact_names) {
+        match self.way_to(rq, ino).await.filter(|_| !rq.resent && !self.settings.exact_names) {
             Some(name) if !self.leads_to(&name, ino).await? => {
                 self.stray(rq, ino, Some(name));
                 Err(FsError::Stale)
@@ -133,14 +148,16 @@ impl Vfs {
     fn stray(&self, rq: &Request, ino: Ino, name: Option<(Ino, Name)>) {
         if let Some((parent, name)) = &name {
             self.names.drop_name(*parent, name);
+            self.strays.lost.refused(rq.pid, ino, (*parent, name.clone()), self.now());
         }
         // Other threads may come by that name until the kernel has given it up.
+        let is_named = name.is_some();
         let is_expiring = name.filter(|_| rq.pid != 0).and_then(|name| self.expire_name(ino, name, true)).is_some();
         if !is_expiring {
             self.inodes.set_name(ino, None);
         }
         self.expire(ino);
-        if rq.pid != 0 && (is_expiring || self.open.has_handle(ino)) {
+        if rq.pid != 0 && (is_named || self.open.has_handle(ino)) {
             self.strays.add(rq.pid, ino);
         }
     }

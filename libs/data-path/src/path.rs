@@ -209,6 +209,10 @@ impl DataPath {
     pub async fn close(&self, ino: Ino) -> FsResult<()> {
         self.log.close(ino).await
     }
+    /// The files that have uncommitted data.
+    pub fn dirty_files(&self) -> Vec<Ino> {
+        self.log.dirty_files()
+    }
     /// Waits until everything is committed that was closed by [`DataPath::close`]. Errors as for fsync.
     pub async fn settle_closed(&self) -> FsResult<()> {
         self.log.settle_closed().await

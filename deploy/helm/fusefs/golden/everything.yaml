@@ -2377,8 +2377,14 @@ spec:
           annotations:
             summary: Volume {{ $labels.volume }} has changes that no backup has saved.
             runbook: docs/troubleshooting.md#fusefsbackuplate
+        - alert: FusefsJobFailing
+          expr: fusefs_job_failing > 0 or increase(fusefs_job_panics_total[1h]) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: Background job {{ $labels.name }} of server {{ $labels.instance }} keeps failing or has panicked.
+            runbook: docs/troubleshooting.md#fusefsjobfailing
         - alert: FusefsFault
-          expr: fusefs_problems{key!~"space|memory|disk|objects"} > 0
+          expr: fusefs_problems{key!~"space|memory|disk|objects|job"} > 0
           for: 30m
           labels: {severity: warning}
           annotations:

@@ -70,6 +70,11 @@ impl WriteLog {
         self.files.peek(ino)?.state.read().dirty_attr()
     }
 
+    /// The files that have uncommitted data.
+    pub fn dirty_files(&self) -> Vec<Ino> {
+        self.files.which(|queue| queue.dirty_attr().is_some())
+    }
+
     /// Waits until everything written so far is committed. It waits out transient failures (at most `io_timeout`); a
     /// permanent one fails this and every later call until a retry succeeds.
     pub async fn fsync(&self, ino: Ino) -> FsResult<()> {

@@ -1,0 +1,90 @@
+//! Names by which an open has just been refused. Other threads may have resolved them before the kernel gave them up,
+//! so their opens are still checked.
+//!
+//! Callers in another PID namespace all look like thread 0. There, an open that follows a refusal may be its retry by
+//! way of /proc, which must succeed, or another thread's. It waits: the retry of a path looks the name up.
+
+use super::ns;
+use fusefs_types::{Ino, Name};
+use parking_lot::Mutex;
+use std::{collections::HashMap, time::Duration};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+/// How long a thread may take from its path to its OPEN.
+const LINGER: Duration = Duration::from_secs(1);
+/// How long a refused thread may take to look its name up again.
+const RETRY_WAIT: Duration = Duration::from_millis(200);
+/// Names that are remembered, at most.
+const NAMES_MAX: usize = 4096;
+
+struct LostName {
+    name: (Ino, Name),
+    /// Boot time in ns.
+    until: u64,
+    /// Thread 0 was refused. Cancelled by its lookup.
+    retry: Option<CancellationToken>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct LostNames(Mutex<HashMap<Ino, LostName>>);
+
+impl LostNames {
+    /// A thread was refused a file by this name.
+    pub(super) fn refused(&self, thread: u32, ino: Ino, name: (Ino, Name), now: u64) {
+        let mut all = self.0.lock();
+        all.retain(|of, lost| now < lost.until && (*of != ino || lost.name == name));
+        if all.len() < NAMES_MAX {
+            let lost = all.entry(ino).or_insert(LostName { name, until: now.saturating_add(ns(LINGER)), retry: None });
+            if thread == 0 {
+                lost.retry.get_or_insert_default();
+            }
+        }
+    }
+
+    /// Thread 0 looks a name up.
+    pub(super) fn looked_up(&self, parent: Ino, name: &Name, now: u64) {
+        self.0.lock().retain(|_, lost| {
+            if let Some(retry) = lost.retry.take_if(|_| (lost.name.0, &lost.name.1) == (parent, name)) {
+                retry.cancel();
+            }
+            now < lost.until
+        });
+    }
+
+    /// The name that a file has lost.
+    pub(super) fn name(&self, ino: Ino, now: u64) -> Option<(Ino, Name)> {
+        self.0.lock().get(&ino).filter(|lost| now < lost.until).map(|lost| lost.name.clone())
+    }
+
+    /// The same, unless this thread has come by way of /proc.
+    pub(super) async fn way_of(&self, thread: u32, ino: Ino, now: u64) -> Option<(Ino, Name)> {
+        let name = self.name(ino, now)?;
+        let retry = self.0.lock().get(&ino)?.retry.clone().filter(|_| thread == 0);
+        if let Some(retry) = retry
+            && timeout(RETRY_WAIT, retry.cancelled()).await.is_err()
+        {
+            self.0.lock().remove(&ino);
+            return None;
+        }
+        Some(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn thread_0_passes_only_if_no_lookup_follows_its_refusal() {
+        let (lost, file, name) =
+            (LostNames::default(), Ino(7), (Ino::ROOT, Name::new(bytes::Bytes::from("f")).unwrap()));
+        lost.refused(0, file, name.clone(), 0);
+        let (other_thread, ()) = tokio::join!(lost.way_of(0, file, 1), async { lost.looked_up(name.0, &name.1, 1) });
+        assert_eq!(other_thread.as_ref(), Some(&name));
+        lost.refused(0, file, name, 2);
+        assert_eq!(lost.name(file, ns(LINGER)), None, "further refusals prolong nothing");
+        assert_eq!(lost.way_of(0, file, 3).await, None);
+    }
+}
