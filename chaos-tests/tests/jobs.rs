@@ -7,6 +7,7 @@ use fusefs_chaos_tests::{
     replay::{
         mounted::{http_get, metric},
         now_ns,
+        proxy::GateMode,
     },
     stack::{Stack, eventually},
 };
@@ -44,7 +45,7 @@ fn every_job_reports(bug: &str, cause: &str, counter: &str) -> Result<()> {
     status_has(&stack, &format!("job pack fails: partition 1: {cause}"))?;
     let manual = include_str!("../../docs/operations.md");
     for (server, addr, count) in [
-        (&stack.servers.masters[0], &stack.dir.master_addrs()[0], 17),
+        (&stack.servers.masters[0], &stack.dir.master_addrs()[0], 18),
         (&stack.servers.metanodes[0], &stack.dir.metanode_addrs()[0], 8),
     ] {
         let metrics = http_get(addr, "/metrics")?;
@@ -90,6 +91,17 @@ fn status_names_a_store_that_backups_and_packing_cannot_use() -> Result<()> {
     status_has(&stack, "job backup fails: ")?;
     status_has(&stack, "job pack-staged fails: partition ")?;
     fs::rename(&away, stack.bucket_dir())?;
+    status_has(&stack, "no problems")
+}
+
+#[test]
+fn status_names_a_store_that_hangs() -> Result<()> {
+    let (stack, gate) = crate::backup::start_far(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_BACKUP_MS", "0")])?;
+    stack.fusefs(&["volume", "create", "home"])?;
+    gate.set(GateMode::Hold);
+    stack.fusefs(&["volume", "set", "home", "--backup", "2s"])?;
+    status_has(&stack, "job check-stores fails: store main: no response")?;
+    gate.set(GateMode::Open);
     status_has(&stack, "no problems")
 }
 

@@ -26,6 +26,7 @@ mod role;
 pub mod rpc;
 mod server;
 pub mod settings;
+mod store_uses;
 mod stores;
 mod strangers;
 mod successors;

@@ -1,7 +1,7 @@
 //! Object stores: secrets by name, probes, markers. A secret is read when it is needed, and never logged or replicated
 //! (PROTOCOL 50). Only those that expire are kept, for a while ([`RoleKeys`]).
 
-use crate::{probes::SharedProbes, role::RoleKeys, volume_keys::VolumeKeys};
+use crate::{probes::SharedProbes, role::RoleKeys, store_uses::StoreUses, volume_keys::VolumeKeys};
 use async_trait::async_trait;
 use fusefs_data_path::{
     ObjectStore,
@@ -29,6 +29,7 @@ pub struct Stores {
     role: Arc<RoleKeys>,
     volume_keys: Arc<VolumeKeys>,
     probes: Arc<SharedProbes>,
+    pub(crate) uses: Arc<StoreUses>,
     clock: Arc<dyn Clock>,
 }
 
@@ -85,6 +86,7 @@ impl Stores {
             role: Arc::new(role),
             volume_keys: Arc::new(volume_keys),
             probes: Arc::default(),
+            uses: Arc::default(),
             clock,
         }
     }
@@ -256,6 +258,7 @@ impl Stores {
     pub async fn open(&self, store: &StoreRecord) -> Result<Arc<dyn ObjectStore>, MasterRefusal> {
         let source = Arc::new(OwnKeys { stores: self.clone(), store: store.clone() });
         let opened = object::open_renewed(store, self.keys(store).await?, 0, source);
+        let opened = opened.inspect(|objects| self.uses.begin(&store.name, objects));
         opened.map_err(|e| refuse(format!("store {}: {e}", store.name)))
     }
 }
@@ -274,6 +277,7 @@ impl Stores {
         let credentials = self.credentials(&record).await?;
         let objects = object::open_whole(&record, &credentials);
         let objects = objects.map_err(|e| refuse(format!("store {}: {e}", record.name)))?;
+        self.uses.begin(&record.name, &objects);
         Ok(WholeStore { record, credentials, objects })
     }
 }

@@ -104,7 +104,7 @@ async fn a_job_that_panics_restarts_with_new_state() {
 
 #[tokio::test(start_paused = true)]
 async fn failing_items_delay_no_other_and_are_forgotten_when_they_are_gone() {
-    let all = vec![("a", "denied"), ("b", "panics"), ("c", "works")];
+    let all = [("a", "denied"), ("b", "panics"), ("c", "works")];
     let [three, two, one] = play([0, 1, 2].map(|gone| (Some(1), all[gone..].to_vec(), 60))).await;
     assert_eq!(["a", "b", "c"].map(|item| three.tried.iter().filter(|one| **one == item).count()), [9, 9, 601]);
     assert_eq!(three.faults, ["job test fails: a and 1 more: denied"]);

@@ -163,7 +163,7 @@ impl Leading<'_> {
     }
 
     /// Branches that need a volume, or whose volume is to start from another point, each with its point.
-    fn to_revive(&self, families: &BTreeSet<FamilyId>, order: &RestoreOrder) -> HaltResult<Vec<(BranchId, u64)>> {
+    fn to_revive(self, families: &BTreeSet<FamilyId>, order: &RestoreOrder) -> HaltResult<Vec<(BranchId, u64)>> {
         let memory = self.memory.lock();
         self.view(|s| {
             let mut all = Vec::new();

@@ -25,6 +25,7 @@ mod recover;
 mod remove;
 mod seed;
 mod sessions;
+mod stalls;
 mod sweep;
 mod trash;
 mod upkeep;
@@ -67,6 +68,7 @@ fn jobs(core: &Core) -> JobRunner<'_> {
         .with(JobKind::new("balance-leaders"), move || leaders::LeadersJob { cx })
         .with(JobKind::new("trash-settings"), move || trash::TrashSettingsJob { cx })
         .with(JobKind::costly("backup"), move || backup::BackupScheduler { cx })
+        .with(JobKind::new("check-stores"), move || stalls::StalledStoresJob::new(cx))
         .with(JobKind::new("rate-partitions"), move || rating::RatingJob { cx })
         .with(JobKind::new("add-partitions"), move || growth::GrowthJob::new(cx))
 }
