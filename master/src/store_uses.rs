@@ -21,7 +21,7 @@ impl StoreUses {
         all.push((name.to_owned(), Instant::now(), Arc::downgrade(objects)));
     }
 
-    /// The stores that one piece of work has been using for so long.
+    /// The stores that a piece of work has been using for so long.
     pub fn lasting(&self, least: Duration) -> BTreeSet<String> {
         let all = self.0.lock();
         let lasting = all.iter().filter(|(_, since, objects)| objects.strong_count() > 0 && since.elapsed() >= least);

@@ -19,7 +19,7 @@ use nix::{
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    io::Write,
+    io::{ErrorKind, Write},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
     thread,
@@ -145,12 +145,44 @@ fn hard_links_do_not_lead_to_a_renamed_file() -> Result<()> {
     fs::remove_file(a.join("once"))?;
     fs::write(b.join("once"), "third")?;
     ensure!(fs::read(a.join("backup"))? == b"new", "the backup is overwritten");
+    fs::hard_link(b.join("once"), b.join("twice"))?;
+    fs::remove_file(a.join("once"))?;
+    fs::rename(a.join("twice"), a.join("last"))?;
+    ensure!(fs::read(b.join("last")).context("both known names are gone")? == b"third");
+    fs::hard_link(b.join("last"), b.join("listed"))?;
+    ensure_kept(&a, &b, "listed", |_| Ok(fs::read_dir(&b)?.try_for_each(|entry| entry.map(drop))?))?;
     ensure_kept(&a, &b, "mail", |_| {
         fs::write(a.join("mail"), "next")?;
         fs::hard_link(b.join("mail"), b.join("taken"))?;
         ensure!(fs::read(a.join("taken"))? == b"next", "the renamed file was linked");
         Ok(())
     })
+}
+
+#[test]
+fn a_link_gives_the_local_answer_after_another_mount_has_changed_its_source() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    let link = |at: &Path, from: &str, to: &str| fs::hard_link(at.join(from), at.join(to));
+    for name in ["mail", "many", "saved"] {
+        fs::write(a.join(name), "old")?;
+        fs::metadata(b.join(name))?;
+    }
+    link(&a, "mail", "claimed")?;
+    fs::remove_file(a.join("mail"))?;
+    let second = link(&b, "mail", "claimed").map_err(|error| error.kind());
+    ensure!(matches!(second, Err(ErrorKind::NotFound | ErrorKind::AlreadyExists)), "{second:?}");
+
+    ["g", "h"].iter().try_for_each(|name| link(&b, "many", name))?;
+    ["g", "h"].iter().try_for_each(|name| fs::remove_file(a.join(name)))?;
+    link(&b, "many", "i").context("its other names are gone")?;
+
+    let _held = File::open(a.join("saved"))?;
+    fs::write(a.join("new"), "new")?;
+    fs::rename(a.join("new"), a.join("saved"))?;
+    sh(&b, "stat", &["--cached=never", "saved"])?;
+    link(&b, "saved", "copy").context("it was replaced")?;
+    ensure!(fs::read(a.join("copy"))? == b"new");
+    Ok(())
 }
 
 #[test]

@@ -53,7 +53,7 @@ impl Vfs {
             Err(e) => (self.ghost(ino, e).map_err(|e| self.by_number(ino, e))?, self.attr_until(self.now())),
         };
         self.told(&attr, None);
-        Ok((attr, left(until, self.now())))
+        Ok(self.keep_linked(attr, left(until, self.now())))
     }
 
     /// Attributes as the partition has them now, with dirty size and mtime. 1 RPC.
@@ -150,6 +150,7 @@ impl Vfs {
         }
         let name = name
             .filter(|_| attr.kind == FileKind::Regular)
+            .inspect(|name| self.make_room_for_link(attr, *name))
             .map(|(dir, name)| (dir, name.clone(), self.entry_until(self.now())));
         if self.inodes.told(attr, name) && attr.kind == FileKind::Regular && self.open.has_handle(attr.ino) {
             self.locks.drop_pages(attr.ino);
@@ -201,7 +202,7 @@ impl Vfs {
         };
         super::check_size(0, size)?;
         if !self.open.has_writer(ino) {
-            self.check_name_of(rq, ino).await?; // truncate(2), which opens nothing
+            self.check_name_of(rq, ino, false).await?; // truncate(2), which opens nothing
         }
         if self.loses_set_id(rq, &self.drop_capability(self.attr(ino).await?.0).await?) {
             rq.kill_privileges();

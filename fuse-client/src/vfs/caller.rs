@@ -26,13 +26,13 @@ pub(super) async fn changes_names(thread: u32) -> Option<NameChange> {
         let text = std::fs::read_to_string(format!("/proc/{thread}/syscall")).ok()?;
         match text.split_whitespace().next()?.parse::<libc::c_long>() {
             Ok(libc::SYS_renameat2) => return Some(NameChange::Rename),
-            Ok(libc::SYS_mkdirat | libc::SYS_mknodat | libc::SYS_symlinkat | libc::SYS_unlinkat) => {
+            Ok(libc::SYS_linkat | libc::SYS_mkdirat | libc::SYS_mknodat | libc::SYS_symlinkat | libc::SYS_unlinkat) => {
                 return Some(NameChange::Other);
             }
             #[cfg(target_arch = "x86_64")]
             Ok(libc::SYS_rename | libc::SYS_renameat) => return Some(NameChange::Rename),
             #[cfg(target_arch = "x86_64")]
-            Ok(libc::SYS_mkdir | libc::SYS_mknod | libc::SYS_symlink | libc::SYS_unlink) => {
+            Ok(libc::SYS_link | libc::SYS_mkdir | libc::SYS_mknod | libc::SYS_symlink | libc::SYS_unlink) => {
                 return Some(NameChange::Other);
             }
             #[cfg(target_arch = "aarch64")]

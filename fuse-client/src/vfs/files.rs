@@ -76,7 +76,7 @@ impl Vfs {
         let sent = self.now();
         let second_try = self.second_tries.end(rq.pid);
         let is_held = second_try.as_ref().is_some_and(|second| second.holds(ino, flags));
-        let name = if is_held { None } else { self.way_to(rq, ino).await };
+        let name = if is_held { None } else { self.way_to(rq, ino, false).await };
         let mut first = (rights(flags) & READ != 0).then(|| self.data.first_extents(ino));
         let beyond = first.as_ref().map(FirstExtents::known);
         let reply = match self.open_named(ino, write, name.as_ref(), beyond).await {

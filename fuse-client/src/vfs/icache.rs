@@ -11,6 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Locks of one cache; a power of two.
 pub(super) const SHARDS: usize = 16;
 
+/// Earlier names that are kept of one file. Each costs its opens an RPC.
+pub(super) const OTHER_LINKS_MAX: usize = 4;
+
 struct CachedInode {
     attr: Attr,
     /// Boot time in ns until which the attributes may be used.
@@ -33,8 +36,8 @@ struct CachedInode {
     set_id: SetIdOrigin,
     /// Directory and name by which the kernel was told of a file last.
     given: GivenName,
-    /// The one before, of a file with several links.
-    other_link: Option<Box<GivenName>>,
+    /// Those before, of a file with several links, each with the end of its validity. The oldest is first.
+    other_links: Vec<((Ino, Name), u64)>,
     /// A lookup has failed because the file has lost that name.
     was_refused: bool,
 }
@@ -54,7 +57,7 @@ impl CachedInode {
             no_capability,
             set_id: SetIdOrigin::Unknown,
             given,
-            other_link: None,
+            other_links: Vec::new(),
             was_refused: false,
         }
     }
@@ -238,9 +241,9 @@ impl InodeCache {
         node.shown = node.shown.max(attr.change);
         if let Some((dir, name, until)) = name {
             let before = std::mem::replace(&mut node.given, (Some((dir, name)), until));
-            if attr.nlink > 1 && before.0 != node.given.0 {
-                node.other_link = Some(Box::new(before));
-            }
+            node.other_links.extend(before.0.filter(|_| attr.nlink > 1).map(|name| (name, before.1)));
+            node.other_links.retain(|(other, _)| Some(other) != node.given.0.as_ref());
+            node.other_links.drain(..node.other_links.len().saturating_sub(OTHER_LINKS_MAX));
             node.was_refused = false;
             self.log.note(attr.ino, node.given.clone());
         }
@@ -263,6 +266,11 @@ impl InodeCache {
             Some(node) => Some(look(&mut node.given)),
             None => self.log.with_inherited(ino, look),
         }
+    }
+
+    /// That name, if the kernel may still trust it.
+    pub(crate) fn trusted_name(&self, ino: Ino, now: u64) -> Option<(Ino, Name)> {
+        self.with_given(ino, |(name, until)| name.clone().filter(|_| now < *until))?
     }
 
     /// That name and the end of its validity, if it is another one than this and the kernel may still trust it.
@@ -293,9 +301,18 @@ impl InodeCache {
         });
     }
 
-    /// The name that was given before the last one, if both were links of the file and the kernel may still trust it.
-    pub(crate) fn other_link(&self, ino: Ino, now: u64) -> Option<(Ino, Name)> {
-        self.shard(ino).lock().peek(&ino)?.other_link.as_ref().filter(|other| now < other.1)?.0.clone()
+    /// The links that were given before the last one and that the kernel may still trust, oldest first.
+    pub(crate) fn other_links(&self, ino: Ino, now: u64) -> Vec<(Ino, Name)> {
+        let shard = self.shard(ino).lock();
+        let all = shard.peek(&ino).into_iter().flat_map(|node| &node.other_links);
+        all.filter(|(_, until)| now < *until).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// This mount has renamed one of them.
+    pub(crate) fn rename_link(&self, ino: Ino, old: &(Ino, Name), new: &(Ino, Name)) {
+        let mut shard = self.shard(ino).lock();
+        let all = shard.peek_mut(&ino).into_iter().flat_map(|node| &mut node.other_links);
+        all.filter(|(name, _)| name == old).for_each(|(name, _)| name.clone_from(new));
     }
 
     /// The kernel gives up a name. True: it was the last one given, so opens are checked against the one before.
@@ -303,11 +320,12 @@ impl InodeCache {
         let is_it = |given: &GivenName| given.0.as_ref().is_some_and(|(dir, name)| (*dir, name) == removed);
         let other = self.shard(ino).lock().peek_mut(&ino).and_then(|node| {
             let was_last = is_it(&node.given);
-            node.other_link.take_if(|other| was_last || is_it(other))
+            node.other_links.retain(|((dir, name), _)| (*dir, name) != removed);
+            node.other_links.pop_if(|_| was_last)
         });
         let replace = |given: &mut GivenName| {
             is_it(given).then(|| {
-                *given = other.map_or((None, given.1), |other| *other);
+                *given = other.map_or((None, given.1), |(name, until)| (Some(name), until));
                 self.log.note(ino, given.clone());
             })
         };

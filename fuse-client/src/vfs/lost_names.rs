@@ -1,4 +1,4 @@
-//! Names by which an open has just been refused. Other threads may have resolved them before the kernel gave them up,
+//! Names that files were just found to have lost. Other threads may have resolved them before the kernel gave them up,
 //! so their opens are still checked.
 //!
 //! Callers in another PID namespace all look like thread 0. There, an open that follows a refusal may be its retry by
@@ -13,10 +13,15 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a thread may take from its path to its OPEN.
 const LINGER: Duration = Duration::from_secs(1);
+/// The kernel gets no new name of the file for so long: opens that are under way would be checked against that.
+const GRACE: Duration = Duration::from_millis(50);
 /// How long a refused thread may take to look its name up again.
 const RETRY_WAIT: Duration = Duration::from_millis(200);
 /// Names that are remembered, at most.
 const NAMES_MAX: usize = 4096;
+
+/// A thread, and the name that it links a file to.
+type LinkCall = (u32, (Ino, Name));
 
 struct LostName {
     name: (Ino, Name),
@@ -24,6 +29,8 @@ struct LostName {
     until: u64,
     /// Thread 0 was refused. Cancelled by its lookup.
     retry: Option<CancellationToken>,
+    /// Refused links that have not been repeated yet.
+    links: Vec<LinkCall>,
 }
 
 /// See the module.
@@ -31,16 +38,23 @@ struct LostName {
 pub(super) struct LostNames(Mutex<HashMap<Ino, LostName>>);
 
 impl LostNames {
-    /// A thread was refused a file by this name.
-    pub(super) fn refused(&self, thread: u32, ino: Ino, name: (Ino, Name), now: u64) {
+    /// A file has lost this name. `refused`: the thread that came by it.
+    pub(super) fn note(&self, refused: Option<u32>, ino: Ino, name: (Ino, Name), now: u64) {
         let mut all = self.0.lock();
         all.retain(|of, lost| now < lost.until && (*of != ino || lost.name == name));
         if all.len() < NAMES_MAX {
-            let lost = all.entry(ino).or_insert(LostName { name, until: now.saturating_add(ns(LINGER)), retry: None });
-            if thread == 0 {
+            let until = now.saturating_add(ns(LINGER));
+            let lost = all.entry(ino).or_insert(LostName { name, until, retry: None, links: Vec::new() });
+            if refused == Some(0) {
                 lost.retry.get_or_insert_default();
             }
         }
+    }
+
+    /// How long a new name of the file has yet to wait.
+    pub(super) fn grace_left(&self, ino: Ino, now: u64) -> Option<Duration> {
+        let end = self.0.lock().get(&ino)?.until.saturating_sub(ns(LINGER - GRACE));
+        (now < end).then(|| Duration::from_nanos(end - now))
     }
 
     /// Thread 0 looks a name up.
@@ -48,6 +62,29 @@ impl LostNames {
         self.0.lock().retain(|_, lost| {
             if let Some(retry) = lost.retry.take_if(|_| (lost.name.0, &lost.name.1) == (parent, name)) {
                 retry.cancel();
+            }
+            now < lost.until
+        });
+    }
+
+    /// The call that was refused the file was this link.
+    pub(super) fn expect_link(&self, ino: Ino, link: LinkCall) {
+        if let Some(lost) = self.0.lock().get_mut(&ino) {
+            lost.links.push(link);
+        }
+    }
+
+    /// True, once, for the retry of such a link.
+    pub(super) fn take_link(&self, link: &LinkCall, now: u64) -> bool {
+        let take = |lost: &mut LostName| lost.links.extract_if(.., |refused| refused == link).next().is_some();
+        self.0.lock().values_mut().filter(|lost| now < lost.until).any(take)
+    }
+
+    /// A thread has found a name absent, which ends the retry of its link from there.
+    pub(super) fn missed(&self, thread: u32, parent: Ino, name: &[u8], now: u64) {
+        self.0.lock().retain(|_, lost| {
+            if (lost.name.0, &lost.name.1.bytes()[..]) == (parent, name) {
+                lost.links.retain(|(of, target)| *of != thread || *target == lost.name);
             }
             now < lost.until
         });
@@ -80,10 +117,10 @@ mod tests {
     async fn thread_0_passes_only_if_no_lookup_follows_its_refusal() {
         let (lost, file, name) =
             (LostNames::default(), Ino(7), (Ino::ROOT, Name::new(bytes::Bytes::from("f")).unwrap()));
-        lost.refused(0, file, name.clone(), 0);
+        lost.note(Some(0), file, name.clone(), 0);
         let (other_thread, ()) = tokio::join!(lost.way_of(0, file, 1), async { lost.looked_up(name.0, &name.1, 1) });
         assert_eq!(other_thread.as_ref(), Some(&name));
-        lost.refused(0, file, name, 2);
+        lost.note(Some(0), file, name, 2);
         assert_eq!(lost.name(file, ns(LINGER)), None, "further refusals prolong nothing");
         assert_eq!(lost.way_of(0, file, 3).await, None);
     }

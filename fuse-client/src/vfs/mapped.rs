@@ -33,6 +33,7 @@ struct MappedFile {
 }
 
 /// Open files that have had such stores.
+#[derive(Default)]
 pub(super) struct MappedFiles(Mutex<HashMap<Ino, MappedFile>>);
 
 impl MappedFiles {
@@ -115,7 +116,7 @@ impl Vfs {
                 self.mapped.0.lock().remove(&ino); // an inherited one gets no RELEASE
                 continue;
             }
-            match self.moves_with(ino, dir, name) {
+            match self.moves_with(ino, dir, name).await {
                 Some(true) => self.commit_mapped(ino).await?,
                 Some(false) => {}
                 None => _ = self.commit_mapped(ino).await, // its error may be unrelated
@@ -124,19 +125,22 @@ impl Vfs {
         Ok(())
     }
 
-    /// Whether the path of a file leads through this name. None: that is not known.
-    fn moves_with(&self, file: Ino, dir: Ino, name: &Name) -> Option<bool> {
-        let known = self.known_name(dir, name, self.now());
-        let is_file = matches!(known, Some(KnownName::Is(_, kind, _)) if kind != FileKind::Directory);
-        let Some(mut entry) = self.inodes.name(file) else { return is_file.then_some(false) };
-        for _ in 0..DEPTH_MAX {
-            let is_it = (entry.0, &entry.1) == (dir, name);
-            if is_it || is_file || entry.0 == self.settings.root {
-                return Some(is_it);
-            }
-            entry = self.moved.directories.of(entry.0)?;
-        }
-        None
+    /// Whether a path of a file leads through this name. None: that is not known. Up to 2 RPCs for a directory.
+    async fn moves_with(&self, file: Ino, dir: Ino, name: &Name) -> Option<bool> {
+        let (given, is_it) = (self.inodes.name(file), |entry: &(Ino, Name)| (entry.0, &entry.1) == (dir, name));
+        let above = std::iter::successors(given.clone(), |entry| self.moved.directories.of(entry.0));
+        let path: Vec<(Ino, Name)> = above.take(DEPTH_MAX).collect();
+        match self.known_name(dir, name, self.now()) {
+            _ if path.iter().any(is_it) => return Some(true),
+            Some(KnownName::Is(ino, kind, _)) if kind != FileKind::Directory => return Some(ino == file),
+            _ => self.data.dirty_attr(file)?, // a clean file is not worth the RPCs
+        };
+        let is_elsewhere = match self.attr(file).await.ok()?.0.nlink {
+            0 => true,
+            1 => path.last()?.0 == self.settings.root && self.leads_to(&given?, file).await.ok()?,
+            _ => false,
+        };
+        is_elsewhere.then_some(false)
     }
 
     /// A handle of the file is gone.

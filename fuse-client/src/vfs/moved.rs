@@ -20,7 +20,12 @@ use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino, Name, hooks::planted}
 use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc, time::Duration};
-use tokio::{runtime::Handle, sync::Semaphore, task::JoinHandle, time::timeout};
+use tokio::{
+    runtime::Handle,
+    sync::Semaphore,
+    task::JoinHandle,
+    time::{Instant, sleep_until, timeout},
+};
 
 /// How long a lookup waits for an expiry before it fails. Its caller may hold the lock that the expiry needs; the
 /// expiry is then first in line when the caller lets go.
@@ -136,10 +141,17 @@ impl Vfs {
             self.prepare_retry(rq, attr.ino, parent, name).await;
         }
         let is_only_name = rq.by_handle || self.retire_old_name(rq, &attr, parent, name).await?;
+        if is_only_name && let Some(grace) = self.grace_left(attr.ino) {
+            sleep_until(Instant::now() + grace).await;
+        }
         let now = self.now();
         self.told(&attr, is_only_name.then_some((parent, name)));
         let entry_ttl = if is_only_name { self.handovers.name_ttl(until.1, now) } else { Duration::ZERO };
         Ok(EntryAnswer { attr, attr_ttl: left(until.0, now), entry_ttl })
+    }
+
+    fn grace_left(&self, ino: Ino) -> Option<Duration> {
+        self.strays.lost.grace_left(ino, self.now()).filter(|_| self.locks.kernel_now().is_some())
     }
 
     /// Takes the old name of a moved file from the kernel. False: that has to wait for the end of the call.
@@ -180,7 +192,9 @@ impl Vfs {
     pub(crate) fn withhold_if_moved(&self, dir: Ino, item: DirItem) -> DirItem {
         // A listing does not tell whether the kernel could move its entry: another thread may hold the rename lock.
         let is_directory = item.kind == FileKind::Directory && !matches!(&item.name[..], b"." | b"..");
-        if is_directory && self.moved.directories.outside(item.ino, dir).is_some() {
+        if (is_directory && self.moved.directories.outside(item.ino, dir).is_some())
+            || self.grace_left(item.ino).is_some()
+        {
             return DirItem { entry: None, ..item };
         }
         let lost = item.entry.and_then(|entry| self.lost_name(&entry.attr, dir, &Name::new(item.name.clone()).ok()?));
@@ -197,6 +211,9 @@ impl Vfs {
         let now = self.now().saturating_sub(ns(KERNEL_TICKS));
         let (old, until) = self.inodes.other_name(attr.ino, (parent, name), now)?;
         self.names.drop_name(old.0, &old.1);
+        self.strays.lost.note(None, attr.ino, old.clone(), self.now());
+        let others = self.inodes.other_links(attr.ino, now).into_iter();
+        others.filter(|other| (other.0, &other.1) != (parent, name)).for_each(|other| self.drop_link(attr.ino, other));
         self.expire(attr.ino); // it may have got another link
         Some((old, until))
     }

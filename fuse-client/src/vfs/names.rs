@@ -252,10 +252,7 @@ impl Vfs {
         let name = Name::new(name)?;
         self.before_removal(rq, || None).await?;
         self.commit_mapped(ino).await?;
-        // The retry of a link by way of /proc looks its target up, so it cannot be told from one by a path.
-        if !(self.open.has_handle(ino) && self.strays.lost.name(ino, self.now()).is_some()) {
-            self.check_name_of(rq, ino).await?;
-        }
+        self.check_link(rq, ino, (parent, name.clone())).await?;
         // A file without a name lives as long as a session holds it: the cluster must not hear of its last close before
         // the link is made.
         let _held = self.opening(rq, ino);
@@ -273,7 +270,7 @@ impl Vfs {
                 self.names.drop_name_if(parent, &name, e == FsError::Exists);
                 mutation.failed(e);
                 if e == FsError::NotFound {
-                    self.check_name_of(rq, ino).await?;
+                    self.check_name_of(rq, ino, false).await?;
                 }
                 Err(e)
             }
@@ -334,8 +331,8 @@ impl Vfs {
         let rename = |ino: Ino, old: &(Ino, Name), new: Option<&(Ino, Name)>| {
             let is_trusted = self.inodes.other_name(ino, (old.0, &old.1), self.now()).is_some();
             match new {
-                _ if is_trusted => {}
-                None if self.inodes.remove_name(ino, (old.0, &old.1)) => {}
+                None if self.inodes.remove_name(ino, (old.0, &old.1)) || is_trusted => {}
+                Some(new) if is_trusted => self.inodes.rename_link(ino, old, new),
                 _ => self.inodes.set_name(ino, new.cloned()),
             }
         };

@@ -171,6 +171,7 @@ impl Vfs {
             let found = self.lookup_here(rq, parent, name.clone()).await?;
             let Lookup::Found(mut entry) = found else {
                 self.second_tries.miss(rq.pid);
+                self.strays.lost.missed(rq.pid, parent, &name, self.now());
                 return Ok(found);
             };
             let ino = entry.attr.ino;

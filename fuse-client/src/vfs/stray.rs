@@ -10,15 +10,17 @@
 //! since is by way of a /proc link. What the kernel opens for an ioctl it does not try again: the transport tells such
 //! an OPEN by its flags.
 
-use super::{Request, Vfs, lost_names::LostNames, unexpected};
+use super::{Request, Vfs, handover::KERNEL_TICKS, icache::OTHER_LINKS_MAX, lost_names::LostNames, ns, unexpected};
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Hlc, Ino, Name,
     hooks::planted,
     ops::{Read, ReadReply},
 };
+use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 /// Threads remembered at most; when full, all are forgotten, and an open by way of /proc fails once more.
 const STRAYS_MAX: usize = 4096;
@@ -59,24 +61,43 @@ impl Strays {
 }
 
 impl Vfs {
-    /// The name by which the kernel has come to a file that it opens, as far as that is known. Of two hard links that
-    /// it trusts, it is the one that is gone, which takes 1 RPC.
-    pub(super) async fn way_to(&self, rq: &Request, ino: Ino) -> Option<(Ino, Name)> {
+    /// The name by which the kernel has come to a file that it opens, as far as that is known. Of several links that
+    /// it trusts, any that is gone. `is_first`: the call is known to be no retry.
+    pub(super) async fn way_to(&self, rq: &Request, ino: Ino, is_first: bool) -> Option<(Ino, Name)> {
         let is_by_descriptor = rq.is_by_descriptor() && self.open.has_handle(ino);
         if rq.by_handle || is_by_descriptor || self.strays.has(rq.pid, ino) {
             return None;
         }
-        if let Some(other) = self.inodes.other_link(ino, self.now()).filter(|_| !self.settings.exact_names)
-            && self.leads_to(&other, ino).await == Ok(false)
-        {
-            self.inodes.remove_name(ino, (other.0, &other.1));
-            self.expire_name(ino, other.clone(), true);
-            return Some(other);
+        if let Some(lost) = self.drop_lost_links(ino).await {
+            return Some(lost);
         }
+        let (lost, now) = (&self.strays.lost, self.now());
         match self.inodes.name(ino) {
-            None => self.strays.lost.way_of(rq.pid, ino, self.now()).await,
-            given => given,
+            Some(given) if lost.name(ino, now).as_ref() != Some(&given) => Some(given),
+            _ if is_first => lost.name(ino, now),
+            _ => lost.way_of(rq.pid, ino, now).await,
         }
+    }
+
+    /// If the kernel trusts several names of a file, checks all at once, since Linux repeats a call only once. Returns
+    /// one of those that are gone. 1 RPC for each.
+    async fn drop_lost_links(&self, ino: Ino) -> Option<(Ino, Name)> {
+        let mut names = self.inodes.other_links(ino, self.now().saturating_sub(ns(KERNEL_TICKS)));
+        if names.is_empty() || self.settings.exact_names {
+            return None;
+        }
+        names.extend(self.inodes.name(ino));
+        let mut answers = join_all(names.iter().map(|name| self.leads_to(name, ino))).await.into_iter();
+        names.retain(|_| answers.next() == Some(Ok(false)));
+        names.iter().for_each(|name| self.drop_link(ino, name.clone()));
+        names.pop()
+    }
+
+    /// The caches and the kernel give up one of the names of a file.
+    pub(super) fn drop_link(&self, ino: Ino, name: (Ino, Name)) {
+        self.names.drop_name(name.0, &name.1);
+        self.inodes.remove_name(ino, (name.0, &name.1));
+        self.expire_name(ino, name, false);
     }
 
     /// Opens an inode at its partition. NotFound unless it has this name. If another partition has the directory, a
@@ -100,7 +121,7 @@ impl Vfs {
     }
 
     /// Whether the inode has this name now. 1 RPC.
-    async fn leads_to(&self, (parent, name): &(Ino, Name), ino: Ino) -> FsResult<bool> {
+    pub(super) async fn leads_to(&self, (parent, name): &(Ino, Name), ino: Ino) -> FsResult<bool> {
         match self.meta.read(Read::Lookup { parent: *parent, name: name.clone(), lease: false }).await {
             Ok(ReadReply::Entry { entry, .. }) => Ok(entry.is_some_and(|(found, _)| found == ino)),
             Ok(_) => Err(unexpected("lookup")),
@@ -110,13 +131,47 @@ impl Vfs {
     }
 
     /// For other calls than open: Stale if the kernel came by a name that the file has lost. 1 RPC.
-    pub(super) async fn check_name_of(&self, rq: &Request, ino: Ino) -> FsResult<()> {
-        match self.way_to(rq, ino).await.filter(|_| !rq.resent && !self.settings.exact_names) {
+    pub(super) async fn check_name_of(&self, rq: &Request, ino: Ino, is_first: bool) -> FsResult<()> {
+        match self.way_to(rq, ino, is_first).await.filter(|_| !rq.resent && !self.settings.exact_names) {
             Some(name) if !self.leads_to(&name, ino).await? => {
                 self.stray(rq, ino, Some(name));
                 Err(FsError::Stale)
             }
             _ => Ok(()),
+        }
+    }
+
+    /// [`Vfs::check_name_of`] for the source of a link. Its retry is known by the `target`, and is not checked: it has
+    /// resolved its path again or comes by way of /proc, and there is no third try.
+    pub(super) async fn check_link(&self, rq: &Request, ino: Ino, target: (Ino, Name)) -> FsResult<()> {
+        let link = (rq.pid, target);
+        if self.strays.lost.take_link(&link, self.now()) {
+            return Ok(());
+        }
+        self.check_name_of(rq, ino, true).await.inspect_err(|_| self.strays.lost.expect_link(ino, link))
+    }
+
+    /// The answer to GETATTR. While the kernel trusts a name of a file that another mount has replaced, it must not
+    /// learn that the file has no link: it would fail a link of that name by itself.
+    pub(super) fn keep_linked(&self, attr: Attr, ttl: Duration) -> (Attr, Duration) {
+        let now = self.now().saturating_sub(ns(KERNEL_TICKS));
+        let trusted = (attr.nlink == 0).then(|| self.inodes.trusted_name(attr.ino, now)).flatten();
+        let Some(name) = trusted.filter(|_| self.locks.kernel_now().is_some()) else { return (attr, ttl) };
+        if self.open.is_open(attr.ino) {
+            self.expire_name(attr.ino, name, false); // fstat must tell the truth
+            return (attr, ttl);
+        }
+        (Attr { nlink: 1, ..attr }, Duration::ZERO)
+    }
+
+    /// Only some names of a file are checked, so the kernel gives up the oldest when it gets one more.
+    pub(super) fn make_room_for_link(&self, attr: &Attr, new: (Ino, &Name)) {
+        if attr.nlink > 1 && self.inodes.other_name(attr.ino, new, 0).is_some() {
+            let mut others = self.inodes.other_links(attr.ino, self.now());
+            others.retain(|(dir, name)| (*dir, name) != new);
+            if others.len() == OTHER_LINKS_MAX {
+                self.expire_name(attr.ino, others.remove(0), false);
+            }
         }
     }
 
@@ -148,11 +203,11 @@ impl Vfs {
     fn stray(&self, rq: &Request, ino: Ino, name: Option<(Ino, Name)>) {
         if let Some((parent, name)) = &name {
             self.names.drop_name(*parent, name);
-            self.strays.lost.refused(rq.pid, ino, (*parent, name.clone()), self.now());
+            self.strays.lost.note(Some(rq.pid), ino, (*parent, name.clone()), self.now());
         }
         // Other threads may come by that name until the kernel has given it up.
         let is_named = name.is_some();
-        let is_expiring = name.filter(|_| rq.pid != 0).and_then(|name| self.expire_name(ino, name, true)).is_some();
+        let is_expiring = name.and_then(|name| self.expire_name(ino, name, true)).is_some();
         if !is_expiring {
             self.inodes.set_name(ino, None);
         }
