@@ -15,8 +15,10 @@ use tokio_util::sync::CancellationToken;
 const LINGER: Duration = Duration::from_secs(1);
 /// The kernel gets no new name of the file for so long: opens that are under way would be checked against that.
 const GRACE: Duration = Duration::from_millis(50);
-/// How long a refused thread may take to look its name up again.
-const RETRY_WAIT: Duration = Duration::from_millis(200);
+/// How long a refused thread may take to look its name up again: it may wait for a locked directory.
+const RETRY_WAIT: Duration = Duration::from_secs(3);
+/// The same for a file that is open here, where /proc is a likely way.
+const RETRY_WAIT_OPEN: Duration = Duration::from_millis(200);
 /// Names that are remembered, at most.
 const NAMES_MAX: usize = 4096;
 
@@ -31,6 +33,13 @@ struct LostName {
     retry: Option<CancellationToken>,
     /// Refused links that have not been repeated yet.
     links: Vec<LinkCall>,
+}
+
+impl Drop for LostName {
+    fn drop(&mut self) {
+        // No lookup can end the wait from now on, and a refusal is the safe outcome.
+        self.retry.iter().for_each(CancellationToken::cancel);
+    }
 }
 
 /// See the module.
@@ -90,17 +99,22 @@ impl LostNames {
         });
     }
 
+    /// Whether a file has lost this name, so that its lookup may be a retry.
+    pub(super) fn has(&self, parent: Ino, name: &Name, now: u64) -> bool {
+        self.0.lock().values().any(|lost| now < lost.until && (lost.name.0, &lost.name.1) == (parent, name))
+    }
+
     /// The name that a file has lost.
     pub(super) fn name(&self, ino: Ino, now: u64) -> Option<(Ino, Name)> {
         self.0.lock().get(&ino).filter(|lost| now < lost.until).map(|lost| lost.name.clone())
     }
 
     /// The same, unless this thread has come by way of /proc.
-    pub(super) async fn way_of(&self, thread: u32, ino: Ino, now: u64) -> Option<(Ino, Name)> {
+    pub(super) async fn way_of(&self, thread: u32, ino: Ino, is_open: bool, now: u64) -> Option<(Ino, Name)> {
         let name = self.name(ino, now)?;
         let retry = self.0.lock().get(&ino)?.retry.clone().filter(|_| thread == 0);
         if let Some(retry) = retry
-            && timeout(RETRY_WAIT, retry.cancelled()).await.is_err()
+            && timeout(if is_open { RETRY_WAIT_OPEN } else { RETRY_WAIT }, retry.cancelled()).await.is_err()
         {
             self.0.lock().remove(&ino);
             return None;
@@ -118,10 +132,11 @@ mod tests {
         let (lost, file, name) =
             (LostNames::default(), Ino(7), (Ino::ROOT, Name::new(bytes::Bytes::from("f")).unwrap()));
         lost.note(Some(0), file, name.clone(), 0);
-        let (other_thread, ()) = tokio::join!(lost.way_of(0, file, 1), async { lost.looked_up(name.0, &name.1, 1) });
+        let (other_thread, ()) =
+            tokio::join!(lost.way_of(0, file, false, 1), async { lost.looked_up(name.0, &name.1, 1) });
         assert_eq!(other_thread.as_ref(), Some(&name));
         lost.note(Some(0), file, name, 2);
         assert_eq!(lost.name(file, ns(LINGER)), None, "further refusals prolong nothing");
-        assert_eq!(lost.way_of(0, file, 3).await, None);
+        assert_eq!(lost.way_of(0, file, false, 3).await, None);
     }
 }

@@ -144,8 +144,11 @@ impl Vfs {
         if is_only_name && let Some(grace) = self.grace_left(attr.ino) {
             sleep_until(Instant::now() + grace).await;
         }
-        let now = self.now();
         self.told(&attr, is_only_name.then_some((parent, name)));
+        if attr.kind == FileKind::Regular && attr.nlink > 1 && self.strays.lost.has(parent, name, self.now()) {
+            self.drop_lost_links(attr.ino).await; // a retry must not be refused for another name
+        }
+        let now = self.now();
         let entry_ttl = if is_only_name { self.handovers.name_ttl(until.1, now) } else { Duration::ZERO };
         Ok(EntryAnswer { attr, attr_ttl: left(until.0, now), entry_ttl })
     }

@@ -65,7 +65,7 @@ impl Vfs {
     /// it trusts, any that is gone. `is_first`: the call is known to be no retry.
     pub(super) async fn way_to(&self, rq: &Request, ino: Ino, is_first: bool) -> Option<(Ino, Name)> {
         let is_by_descriptor = rq.is_by_descriptor() && self.open.has_handle(ino);
-        if rq.by_handle || is_by_descriptor || self.strays.has(rq.pid, ino) {
+        if rq.by_handle || is_by_descriptor {
             return None;
         }
         if let Some(lost) = self.drop_lost_links(ino).await {
@@ -74,14 +74,15 @@ impl Vfs {
         let (lost, now) = (&self.strays.lost, self.now());
         match self.inodes.name(ino) {
             Some(given) if lost.name(ino, now).as_ref() != Some(&given) => Some(given),
+            _ if self.strays.has(rq.pid, ino) => None,
             _ if is_first => lost.name(ino, now),
-            _ => lost.way_of(rq.pid, ino, now).await,
+            _ => lost.way_of(rq.pid, ino, self.open.has_handle(ino), now).await,
         }
     }
 
     /// If the kernel trusts several names of a file, checks all at once, since Linux repeats a call only once. Returns
     /// one of those that are gone. 1 RPC for each.
-    async fn drop_lost_links(&self, ino: Ino) -> Option<(Ino, Name)> {
+    pub(super) async fn drop_lost_links(&self, ino: Ino) -> Option<(Ino, Name)> {
         let mut names = self.inodes.other_links(ino, self.now().saturating_sub(ns(KERNEL_TICKS)));
         if names.is_empty() || self.settings.exact_names {
             return None;
@@ -145,7 +146,8 @@ impl Vfs {
     /// resolved its path again or comes by way of /proc, and there is no third try.
     pub(super) async fn check_link(&self, rq: &Request, ino: Ino, target: (Ino, Name)) -> FsResult<()> {
         let link = (rq.pid, target);
-        if self.strays.lost.take_link(&link, self.now()) {
+        let is_unnamed = self.inodes.newest(ino).is_some_and(|attr| attr.kind != FileKind::Regular);
+        if self.strays.lost.take_link(&link, self.now()) || is_unnamed {
             return Ok(());
         }
         self.check_name_of(rq, ino, true).await.inspect_err(|_| self.strays.lost.expect_link(ino, link))

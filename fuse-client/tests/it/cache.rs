@@ -61,7 +61,7 @@ async fn renames_unlinks_and_links_keep_it_complete_too() {
     assert!(!a.exists("d/f").await && a.exists("d/g").await);
     assert_eq!(a.rpcs(), 2, "a new lease, and the renamed inode's attributes");
     a.link("d/g", "d/h").await.unwrap();
-    one("link");
+    assert_eq!(a.rpcs(), 2, "the check of the source's name, and the link");
     a.unlink("d/g").await.unwrap();
     one("unlink");
     assert!(!a.exists("d/g").await && !a.exists("d/nothing").await);
