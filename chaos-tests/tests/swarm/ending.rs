@@ -95,7 +95,8 @@ impl SwarmWorld {
             self.run(&format!("umount {}", self.stack.at(self.first_client + seat.number).display()))?;
         }
         eventually(SOON, || {
-            let objects = self.stack.objects()?;
+            let mut objects = self.stack.objects()?;
+            objects.retain(|key| !self.unswept.contains(key));
             ensure!(objects.is_empty(), "{} objects are left in the bucket, first {}", objects.len(), objects[0]);
             Ok(true)
         })

@@ -122,6 +122,9 @@ impl SwarmWorld {
     fn restore(&mut self) -> Result<()> {
         self.snapshot()?;
         lose_all_disks(&mut self.stack)?;
+        if self.seats.iter().any(|seat| seat.was_restarted) {
+            self.unswept = self.stack.objects()?;
+        }
         self.run(&format!("backup restore main {} --yes --force", url(&self.stack)))?;
         self.mount_all()?;
         self.compare().map(drop)

@@ -56,6 +56,8 @@ pub struct SwarmWorld {
     pub local: PathBuf,
     /// What each snapshot must have.
     pub snapshots: Vec<(String, Picture)>,
+    /// Objects that a killed client may have left unreferenced in a lost cluster. They stay (docs/LIMITS.md).
+    pub unswept: Vec<String>,
     pub tally: Tally,
 }
 
@@ -85,9 +87,9 @@ impl SwarmWorld {
         let far = || Distance::to(network, &stack.dir.metanode_addrs(), Duration::from_millis(10));
         let distance = has(Setup::FarMetanodes).then(far).transpose()?;
         let (wires, local) = (Wires::new(network, &stack.dir, &stack.store)?, stack.tmp().join("local"));
-        let (seats, first_client, snapshots, tally) = Default::default();
+        let (seats, first_client, snapshots, unswept, tally) = Default::default();
         let mut world =
-            SwarmWorld { stack, gate, wires, distance, setups, seats, first_client, local, snapshots, tally };
+            SwarmWorld { stack, gate, wires, distance, setups, seats, first_client, local, snapshots, unswept, tally };
         world.open_store();
         world.make_volume(is_crowded)?;
         Ok(world)
