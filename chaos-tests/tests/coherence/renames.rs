@@ -119,6 +119,10 @@ fn no_thread_of_several_reaches_a_renamed_file() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     for round in 0..60 {
         let path = &b.join(round.to_string());
+        if round % 4 == 0 {
+            fs::write(path, "")?;
+            fs::hard_link(path, path.with_extension("backup"))?;
+        }
         ensure_kept(&a, &b, &round.to_string(), |_| {
             let write = |n: u64| {
                 pause(Duration::from_micros(n * round * 20));

@@ -16,7 +16,7 @@ const LINGER: Duration = Duration::from_secs(1);
 /// The kernel gets no new name of the file for so long: opens that are under way would be checked against that.
 const GRACE: Duration = Duration::from_millis(50);
 /// How long a refused thread may take to look its name up again: it may wait for a locked directory.
-const RETRY_WAIT: Duration = Duration::from_secs(3);
+const RETRY_WAIT: Duration = Duration::from_millis(1500);
 /// The same for a file that is open here, where /proc is a likely way.
 const RETRY_WAIT_OPEN: Duration = Duration::from_millis(200);
 /// Names that are remembered, at most.
@@ -35,10 +35,10 @@ struct LostName {
     links: Vec<LinkCall>,
 }
 
-impl Drop for LostName {
-    fn drop(&mut self) {
-        // No lookup can end the wait from now on, and a refusal is the safe outcome.
-        self.retry.iter().for_each(CancellationToken::cancel);
+impl LostName {
+    /// An open may be waiting for the lookup of a retry.
+    fn is_kept(&self, now: u64) -> bool {
+        now < self.until.saturating_add(if self.retry.is_some() { ns(RETRY_WAIT) } else { 0 })
     }
 }
 
@@ -50,7 +50,7 @@ impl LostNames {
     /// A file has lost this name. `refused`: the thread that came by it.
     pub(super) fn note(&self, refused: Option<u32>, ino: Ino, name: (Ino, Name), now: u64) {
         let mut all = self.0.lock();
-        all.retain(|of, lost| now < lost.until && (*of != ino || lost.name == name));
+        all.retain(|of, lost| if *of == ino { now < lost.until && lost.name == name } else { lost.is_kept(now) });
         if all.len() < NAMES_MAX {
             let until = now.saturating_add(ns(LINGER));
             let lost = all.entry(ino).or_insert(LostName { name, until, retry: None, links: Vec::new() });
@@ -72,7 +72,7 @@ impl LostNames {
             if let Some(retry) = lost.retry.take_if(|_| (lost.name.0, &lost.name.1) == (parent, name)) {
                 retry.cancel();
             }
-            now < lost.until
+            lost.is_kept(now)
         });
     }
 
@@ -95,7 +95,7 @@ impl LostNames {
             if (lost.name.0, &lost.name.1.bytes()[..]) == (parent, name) {
                 lost.links.retain(|(of, target)| *of != thread || *target == lost.name);
             }
-            now < lost.until
+            lost.is_kept(now)
         });
     }
 

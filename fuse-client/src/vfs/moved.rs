@@ -141,19 +141,28 @@ impl Vfs {
             self.prepare_retry(rq, attr.ino, parent, name).await;
         }
         let is_only_name = rq.by_handle || self.retire_old_name(rq, &attr, parent, name).await?;
-        if is_only_name && let Some(grace) = self.grace_left(attr.ino) {
-            sleep_until(Instant::now() + grace).await;
+        if is_only_name {
+            self.outwait_grace(attr.ino).await;
         }
         self.told(&attr, is_only_name.then_some((parent, name)));
         if attr.kind == FileKind::Regular && attr.nlink > 1 && self.strays.lost.has(parent, name, self.now()) {
-            self.drop_lost_links(attr.ino).await; // a retry must not be refused for another name
+            let _ = self.drop_lost_links(attr.ino).await; // a retry must not be refused for another name
+            self.outwait_grace(attr.ino).await;
+            self.told(&attr, Some((parent, name))); // the kernel gets it even if it was among the lost ones
         }
         let now = self.now();
         let entry_ttl = if is_only_name { self.handovers.name_ttl(until.1, now) } else { Duration::ZERO };
         Ok(EntryAnswer { attr, attr_ttl: left(until.0, now), entry_ttl })
     }
 
-    fn grace_left(&self, ino: Ino) -> Option<Duration> {
+    async fn outwait_grace(&self, ino: Ino) {
+        if let Some(grace) = self.grace_left(ino) {
+            sleep_until(Instant::now() + grace).await;
+        }
+    }
+
+    /// For how long opens by a name that the file has lost may still arrive.
+    pub(super) fn grace_left(&self, ino: Ino) -> Option<Duration> {
         self.strays.lost.grace_left(ino, self.now()).filter(|_| self.locks.kernel_now().is_some())
     }
 

@@ -300,6 +300,7 @@ impl Vfs {
         }
         let mutation = self.names.begin(parent, rq.resent);
         let sent = self.sent(rq);
+        let _removing = self.strays.removing(parent, &name);
         match self.mutate(rq, Write::Unlink(Unlink { parent, name: name.clone(), directory })).await {
             Ok(WriteReply::Unlinked { ino, parent: dir, .. }) => {
                 mutation.done(Some(&dir), &[(&name, None)], self.negative_until(sent), self.attr_until(sent));
@@ -394,6 +395,7 @@ impl Vfs {
             new_name: new.clone(),
             mode,
         });
+        let _removing = self.strays.removing(old_dir, &old);
         let reply = self.mutate(rq, write).await;
         let (ino, other, whiteout) = match reply {
             Ok(WriteReply::Renamed { ino, replaced }) => (ino, replaced, None),

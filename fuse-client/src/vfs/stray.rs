@@ -32,9 +32,25 @@ pub(super) struct Strays {
     some: AtomicBool,
     threads: Mutex<HashMap<u32, Ino>>,
     pub(super) lost: LostNames,
+    /// Names that this mount is unlinking or renaming. The kernel allows one such call in a directory.
+    removing: Mutex<Vec<(Ino, Name)>>,
+}
+
+/// See [`Strays::removing`].
+pub(super) struct OwnRemoval<'a>(&'a Strays, (Ino, Name));
+
+impl Drop for OwnRemoval<'_> {
+    fn drop(&mut self) {
+        self.0.removing.lock().retain(|name| *name != self.1);
+    }
 }
 
 impl Strays {
+    /// This mount is removing a name until the result is dropped.
+    pub(super) fn removing(&self, dir: Ino, name: &Name) -> OwnRemoval<'_> {
+        self.removing.lock().push((dir, name.clone()));
+        OwnRemoval(self, (dir, name.clone()))
+    }
     fn add(&self, thread: u32, ino: Ino) {
         let mut threads = self.threads.lock();
         if threads.len() >= STRAYS_MAX {
@@ -68,30 +84,45 @@ impl Vfs {
         if rq.by_handle || is_by_descriptor {
             return None;
         }
-        if let Some(lost) = self.drop_lost_links(ino).await {
-            return Some(lost);
+        let checked = self.drop_lost_links(ino).await;
+        if checked.is_err() || (checked == Ok(true) && self.grace_left(ino).is_none()) {
+            return checked.err();
         }
         let (lost, now) = (&self.strays.lost, self.now());
         match self.inodes.name(ino) {
-            Some(given) if lost.name(ino, now).as_ref() != Some(&given) => Some(given),
+            // During the grace an open may have come by the lost name, and lookups of other names wait.
+            Some(given) if lost.name(ino, now).as_ref() != Some(&given) && self.grace_left(ino).is_none() => {
+                Some(given)
+            }
             _ if self.strays.has(rq.pid, ino) => None,
             _ if is_first => lost.name(ino, now),
             _ => lost.way_of(rq.pid, ino, self.open.has_handle(ino), now).await,
         }
     }
 
-    /// If the kernel trusts several names of a file, checks all at once, since Linux repeats a call only once. Returns
-    /// one of those that are gone. 1 RPC for each.
-    pub(super) async fn drop_lost_links(&self, ino: Ino) -> Option<(Ino, Name)> {
+    /// If the kernel trusts several names of a file, checks all at once, since Linux repeats a call only once. 1 RPC
+    /// for each. The error is one of those that are gone. False: they have not been checked.
+    pub(super) async fn drop_lost_links(&self, ino: Ino) -> Result<bool, (Ino, Name)> {
         let mut names = self.inodes.other_links(ino, self.now().saturating_sub(ns(KERNEL_TICKS)));
         if names.is_empty() || self.settings.exact_names {
-            return None;
+            return Ok(false);
         }
         names.extend(self.inodes.name(ino));
-        let mut answers = join_all(names.iter().map(|name| self.leads_to(name, ino))).await.into_iter();
-        names.retain(|_| answers.next() == Some(Ok(false)));
-        names.iter().for_each(|name| self.drop_link(ino, name.clone()));
-        names.pop()
+        let answers = join_all(names.iter().map(|name| self.leads_to(name, ino))).await;
+        let (is_checked, mut answers) = (answers.iter().all(Result::is_ok), answers.into_iter());
+        names.retain(|name| answers.next() == Some(Ok(false)) && !self.is_removed_here(ino, name));
+        let Some(last) = names.last().cloned() else { return Ok(is_checked) };
+        self.strays.lost.note(None, ino, last.clone(), self.now());
+        names.into_iter().for_each(|name| self.drop_link(ino, name));
+        Err(last)
+    }
+
+    /// Whether this mount is removing a name of a file, or has done so during its check. A call that came by it is
+    /// concurrent with that.
+    fn is_removed_here(&self, ino: Ino, name: &(Ino, Name)) -> bool {
+        let is_known =
+            || self.inodes.name(ino).as_ref() == Some(name) || self.inodes.other_links(ino, 0).contains(name);
+        self.strays.removing.lock().contains(name) || (!is_known() && self.strays.lost.name(ino, self.now()).is_none())
     }
 
     /// The caches and the kernel give up one of the names of a file.
@@ -147,7 +178,10 @@ impl Vfs {
     pub(super) async fn check_link(&self, rq: &Request, ino: Ino, target: (Ino, Name)) -> FsResult<()> {
         let link = (rq.pid, target);
         let is_unnamed = self.inodes.newest(ino).is_some_and(|attr| attr.kind != FileKind::Regular);
-        if self.strays.lost.take_link(&link, self.now()) || is_unnamed {
+        // Thread 0 stands for many. The retry of a path would have found another file, or another name of this one.
+        let may_be_other =
+            rq.pid == 0 && !self.open.has_handle(ino) && self.strays.lost.name(ino, self.now()).is_some();
+        if (!may_be_other && self.strays.lost.take_link(&link, self.now())) || is_unnamed {
             return Ok(());
         }
         self.check_name_of(rq, ino, true).await.inspect_err(|_| self.strays.lost.expect_link(ino, link))
