@@ -120,11 +120,11 @@ impl SwarmWorld {
 
     /// Loses all machines, and goes on with what the bucket has.
     fn restore(&mut self) -> Result<()> {
+        let (before, was_killed) = (self.stack.objects()?, self.seats.iter().any(|seat| seat.was_restarted));
         self.snapshot()?;
         lose_all_disks(&mut self.stack)?;
-        if self.seats.iter().any(|seat| seat.was_restarted) {
-            self.unswept = self.stack.objects()?;
-        }
+        self.unswept = self.stack.objects()?;
+        self.unswept.retain(|key| was_killed || !before.contains(key));
         self.run(&format!("backup restore main {} --yes --force", url(&self.stack)))?;
         self.mount_all()?;
         self.compare().map(drop)

@@ -56,7 +56,7 @@ pub struct SwarmWorld {
     pub local: PathBuf,
     /// What each snapshot must have.
     pub snapshots: Vec<(String, Picture)>,
-    /// Objects that a killed client may have left unreferenced in a lost cluster. They stay (docs/LIMITS.md).
+    /// Objects that a restore may have orphaned: later packs, and uploads of killed clients (docs/LIMITS.md).
     pub unswept: Vec<String>,
     pub tally: Tally,
 }
