@@ -5,7 +5,7 @@ use super::{
     oracle::{Picture, ensure_picture},
     world::{SOON, SwarmWorld, TREE},
 };
-use crate::backup::{lose_all_disks, url};
+use crate::backup::{json, lose_all_disks, url};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::{Rng, nemesis::pause, proxy::GateMode},
@@ -123,9 +123,11 @@ impl SwarmWorld {
         let (before, was_killed) = (self.stack.objects()?, self.seats.iter().any(|seat| seat.was_restarted));
         self.snapshot()?;
         lose_all_disks(&mut self.stack)?;
-        self.unswept = self.stack.objects()?;
-        self.unswept.retain(|key| was_killed || !before.contains(key));
+        let mut orphans = self.stack.objects()?;
         self.run(&format!("backup restore main {} --yes --force", url(&self.stack)))?;
+        let listed: Vec<String> = serde_json::from_value(json(&self.stack, "fsck work")?["unreferenced"].take())?;
+        orphans.retain(|key| (was_killed || !before.contains(key)) && listed.iter().any(|end| key.ends_with(end)));
+        self.unswept.extend(orphans);
         self.mount_all()?;
         self.compare().map(drop)
     }
