@@ -22,6 +22,7 @@ use std::{
     io::{ErrorKind, Write},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     thread,
     time::Duration,
 };
@@ -79,7 +80,14 @@ fn a_write_does_not_reach_a_renamed_file_whose_new_name_was_seen() -> Result<()>
 fn a_write_does_not_reach_a_renamed_file_after_a_client_restart() -> Result<()> {
     let (stack, a, b) = two_mounts()?;
     let client = stack.clients[1].serving()?.client;
-    ensure_kept(&a, &b, "report", |_| signal(client, Signal::SIGKILL))
+    ensure_kept(&a, &b, "report", |_| signal(client, Signal::SIGKILL))?;
+    let client = stack.clients[1].serving()?.client;
+    fs::write(a.join("linked"), "")?;
+    fs::hard_link(a.join("linked"), a.join("backup"))?;
+    ensure_kept(&a, &b, "linked", |_| {
+        fs::metadata(b.join("backup"))?;
+        signal(client, Signal::SIGKILL)
+    })
 }
 
 #[test]
@@ -161,6 +169,53 @@ fn hard_links_do_not_lead_to_a_renamed_file() -> Result<()> {
         ensure!(fs::read(a.join("taken"))? == b"next", "the renamed file was linked");
         Ok(())
     })
+}
+
+#[test]
+fn a_kept_version_survives_while_its_file_gets_many_links() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    for round in 0..40 {
+        let (a, b) = (&a.join(round.to_string()), &b.join(round.to_string()));
+        fs::create_dir(a)?;
+        fs::write(a.join("f"), "old")?;
+        fs::hard_link(a.join("f"), a.join("kept"))?;
+        fs::write(a.join("next"), "next")?;
+        let (links, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+        let link = || {
+            while !stop.load(SeqCst) {
+                let name = b.join(links.fetch_add(1, SeqCst).to_string());
+                fs::hard_link(b.join("f"), &name).context("link")?;
+                File::open(name).context("open")?;
+            }
+            anyhow::Ok(())
+        };
+        let save = || {
+            eventually(SOON, || Ok(links.load(SeqCst) > 10 + round))?;
+            fs::rename(a.join("next"), a.join("f"))?;
+            anyhow::Ok(fs::write(b.join("f"), "new")?)
+        };
+        thread::scope(|scope| {
+            let linkers = [(); 4].map(|()| scope.spawn(link));
+            let saved = save();
+            stop.store(true, SeqCst);
+            linkers.into_iter().try_for_each(|linker| linker.join().ok().context("a panic")?).and(saved)
+        })?;
+        ensure!(fs::read(a.join("kept"))? == b"old", "overwritten in round {round}");
+    }
+    Ok(())
+}
+
+#[test]
+fn none_of_many_links_leads_to_a_file_that_has_lost_it() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    for lost in 0..8 {
+        let names: Vec<String> = (0..8).map(|link| format!("{lost}.{link}")).collect();
+        fs::write(a.join(&names[0]), "")?;
+        names[1..].iter().try_for_each(|name| fs::hard_link(a.join(&names[0]), a.join(name)))?;
+        names.iter().try_for_each(|name| fs::metadata(b.join(name)).map(drop))?;
+        ensure_kept(&a, &b, &names[lost], |_| Ok(()))?;
+    }
+    Ok(())
 }
 
 #[test]

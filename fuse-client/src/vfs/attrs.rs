@@ -133,11 +133,12 @@ impl Vfs {
     pub(super) fn entry(&self, attr: &Attr, sent: u64, name: Option<(Ino, &Name)>) -> EntryAnswer {
         let shown = self.learn_attr(attr, sent);
         let now = self.now();
-        self.told(&shown, name);
+        let is_surplus = name.is_some_and(|name| self.is_surplus_link(&shown, name));
+        self.told(&shown, name.filter(|_| !is_surplus));
         EntryAnswer {
             attr: shown,
             attr_ttl: left(self.attr_until(sent), now),
-            entry_ttl: self.handovers.name_ttl(self.entry_until(sent), now),
+            entry_ttl: if is_surplus { Duration::ZERO } else { self.handovers.name_ttl(self.entry_until(sent), now) },
         }
     }
 
@@ -150,7 +151,6 @@ impl Vfs {
         }
         let name = name
             .filter(|_| attr.kind == FileKind::Regular)
-            .inspect(|name| self.make_room_for_link(attr, *name))
             .map(|(dir, name)| (dir, name.clone(), self.entry_until(self.now())));
         if self.inodes.told(attr, name) && attr.kind == FileKind::Regular && self.open.has_handle(attr.ino) {
             self.locks.drop_pages(attr.ino);

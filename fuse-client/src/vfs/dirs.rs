@@ -154,6 +154,7 @@ impl Vfs {
             Some(KnownName::Is(ino, _, until)) => match self.attr_at(ino, parent, &name).await {
                 // Another file has the name by now, or none has.
                 Ok((attr, _)) if attr.nlink == 0 => self.names.drop_name(parent, &name),
+                Ok((attr, _)) if !rq.by_handle && self.is_surplus_link(&attr, (parent, &name)) => {}
                 Ok((attr, attr_until)) => {
                     let until = (attr_until, until.min(self.entry_until(self.now())));
                     return self.give_name(rq, attr, (parent, &name), until).await.map(Lookup::Found);
@@ -210,12 +211,15 @@ impl Vfs {
             let Some((ino, _)) = entry else { return Ok(Lookup::Absent(Duration::ZERO)) };
             if let Some(attr) = attr {
                 let (attr, until) = (self.learn_attr(&attr, sent), (self.attr_until(sent), until));
-                return self.give_name(rq, attr, (parent, name), until).await.map(Lookup::Found);
+                return self.give_fresh_name(rq, attr, (parent, name), until).await.map(Lookup::Found);
             }
             match self.attr_at(ino, parent, name).await {
                 Ok((attr, _)) if attr.nlink == 0 => self.expire(ino),
                 Ok((attr, attr_until)) => {
-                    return self.give_name(rq, attr, (parent, name), (attr_until, until)).await.map(Lookup::Found);
+                    return self
+                        .give_fresh_name(rq, attr, (parent, name), (attr_until, until))
+                        .await
+                        .map(Lookup::Found);
                 }
                 Err(FsError::NotFound) => {}
                 Err(e) => return Err(e),

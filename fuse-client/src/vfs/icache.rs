@@ -11,8 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Locks of one cache; a power of two.
 pub(super) const SHARDS: usize = 16;
 
-/// Earlier names that are kept of one file. Each costs its opens an RPC.
-pub(super) const OTHER_LINKS_MAX: usize = 4;
+/// The kernel may trust so many names of one file. Each costs its opens an RPC.
+const TRUSTED_NAMES_MAX: usize = 5;
+/// Earlier names that are kept of one file. Concurrent lookups can all find room for one more.
+const OTHER_LINKS_MAX: usize = 64;
 
 struct CachedInode {
     attr: Attr,
@@ -241,7 +243,10 @@ impl InodeCache {
         node.shown = node.shown.max(attr.change);
         if let Some((dir, name, until)) = name {
             let before = std::mem::replace(&mut node.given, (Some((dir, name)), until));
-            node.other_links.extend(before.0.filter(|_| attr.nlink > 1).map(|name| (name, before.1)));
+            if let Some(link) = before.0.filter(|link| attr.nlink > 1 && Some(link) != node.given.0.as_ref()) {
+                self.log.note_link(attr.ino, link.clone(), before.1);
+                node.other_links.push((link, before.1));
+            }
             node.other_links.retain(|(other, _)| Some(other) != node.given.0.as_ref());
             node.other_links.drain(..node.other_links.len().saturating_sub(OTHER_LINKS_MAX));
             node.was_refused = false;
@@ -305,14 +310,30 @@ impl InodeCache {
     pub(crate) fn other_links(&self, ino: Ino, now: u64) -> Vec<(Ino, Name)> {
         let shard = self.shard(ino).lock();
         let all = shard.peek(&ino).into_iter().flat_map(|node| &node.other_links);
-        all.filter(|(_, until)| now < *until).map(|(name, _)| name.clone()).collect()
+        let mut links = self.log.inherited_links(ino, now);
+        links.extend(all.filter(|(_, until)| now < *until).map(|(name, _)| name.clone()));
+        links
     }
 
-    /// This mount has renamed one of them.
+    /// Whether the kernel trusts this name of a file already, or few enough others. Forgets expired links.
+    pub(crate) fn has_room_for(&self, ino: Ino, new: (Ino, &Name), now: u64) -> bool {
+        let mut shard = self.shard(ino).lock();
+        let Some(node) = shard.peek_mut(&ino) else { return true };
+        node.other_links.retain(|(_, until)| now < *until);
+        let last = node.given.0.as_ref().filter(|_| now < node.given.1);
+        let mut trusted = node.other_links.iter().map(|(name, _)| name).chain(last);
+        trusted.clone().count() < TRUSTED_NAMES_MAX || trusted.any(|(dir, name)| (*dir, name) == new)
+    }
+
+    /// This mount has renamed one of the other links.
     pub(crate) fn rename_link(&self, ino: Ino, old: &(Ino, Name), new: &(Ino, Name)) {
         let mut shard = self.shard(ino).lock();
         let all = shard.peek_mut(&ino).into_iter().flat_map(|node| &mut node.other_links);
-        all.filter(|(name, _)| name == old).for_each(|(name, _)| name.clone_from(new));
+        for (name, until) in all.filter(|(name, _)| name == old) {
+            self.log.note_link(ino, std::mem::replace(name, new.clone()), 0);
+            self.log.note_link(ino, new.clone(), *until);
+        }
+        self.log.replace_inherited_link(ino, (old.0, &old.1), Some(new));
     }
 
     /// The kernel gives up a name. True: it was the last one given, so opens are checked against the one before.
@@ -320,9 +341,12 @@ impl InodeCache {
         let is_it = |given: &GivenName| given.0.as_ref().is_some_and(|(dir, name)| (*dir, name) == removed);
         let other = self.shard(ino).lock().peek_mut(&ino).and_then(|node| {
             let was_last = is_it(&node.given);
-            node.other_links.retain(|((dir, name), _)| (*dir, name) != removed);
+            for (link, _) in node.other_links.extract_if(.., |((dir, name), _)| (*dir, &*name) == removed) {
+                self.log.note_link(ino, link, 0);
+            }
             node.other_links.pop_if(|_| was_last)
         });
+        self.log.replace_inherited_link(ino, removed, None);
         let replace = |given: &mut GivenName| {
             is_it(given).then(|| {
                 *given = other.map_or((None, given.1), |(name, until)| (Some(name), until));

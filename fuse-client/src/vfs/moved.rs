@@ -155,6 +155,25 @@ impl Vfs {
         Ok(EntryAnswer { attr, attr_ttl: left(until.0, now), entry_ttl })
     }
 
+    /// [`Vfs::give_name`] for a name that its partition has confirmed during this call.
+    pub(super) async fn give_fresh_name(
+        &self,
+        rq: &Request,
+        attr: Attr,
+        name: (Ino, &Name),
+        until: (u64, u64),
+    ) -> FsResult<EntryAnswer> {
+        let is_surplus = || !rq.by_handle && self.is_surplus_link(&attr, name);
+        if is_surplus() {
+            self.outwait_grace(attr.ino).await; // a lost name makes room
+        }
+        if !is_surplus() {
+            return self.give_name(rq, attr, name, until).await;
+        }
+        self.told(&attr, None);
+        Ok(EntryAnswer { attr, attr_ttl: left(until.0, self.now()), entry_ttl: Duration::ZERO })
+    }
+
     async fn outwait_grace(&self, ino: Ino) {
         if let Some(grace) = self.grace_left(ino) {
             sleep_until(Instant::now() + grace).await;
@@ -199,7 +218,8 @@ impl Vfs {
         Ok(true)
     }
 
-    /// An item of a listing without its attributes, if they would give the kernel a second name of a moved inode.
+    /// An item of a listing without its attributes, if they would give the kernel a second name of a moved inode,
+    /// or a surplus link.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux can leave them out
     pub(crate) fn withhold_if_moved(&self, dir: Ino, item: DirItem) -> DirItem {
         // A listing does not tell whether the kernel could move its entry: another thread may hold the rename lock.
@@ -209,9 +229,12 @@ impl Vfs {
         {
             return DirItem { entry: None, ..item };
         }
-        let lost = item.entry.and_then(|entry| self.lost_name(&entry.attr, dir, &Name::new(item.name.clone()).ok()?));
-        let Some((old, _)) = lost else { return item };
-        self.expire_name(item.ino, old, false);
+        let (Some(entry), Ok(name)) = (item.entry, Name::new(item.name.clone())) else { return item };
+        if let Some((old, _)) = self.lost_name(&entry.attr, dir, &name) {
+            self.expire_name(item.ino, old, false);
+        } else if !self.is_surplus_link(&entry.attr, (dir, &name)) {
+            return item;
+        }
         DirItem { entry: None, ..item }
     }
 

@@ -161,7 +161,7 @@ impl Vfs {
         let file = HeldFile::new(&self.open, attr.ino);
         drop(unknown);
         let entry =
-            self.give_name(rq, self.learn_attr(&attr, sent), (parent, name), (self.attr_until(sent), 0)).await?;
+            self.give_fresh_name(rq, self.learn_attr(&attr, sent), (parent, name), (self.attr_until(sent), 0)).await?;
         Ok(Some((entry, file)))
     }
 

@@ -10,7 +10,7 @@
 //! since is by way of a /proc link. What the kernel opens for an ioctl it does not try again: the transport tells such
 //! an OPEN by its flags.
 
-use super::{Request, Vfs, handover::KERNEL_TICKS, icache::OTHER_LINKS_MAX, lost_names::LostNames, ns, unexpected};
+use super::{Request, Vfs, handover::KERNEL_TICKS, lost_names::LostNames, ns, unexpected};
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Hlc, Ino, Name,
     hooks::planted,
@@ -200,15 +200,13 @@ impl Vfs {
         (Attr { nlink: 1, ..attr }, Duration::ZERO)
     }
 
-    /// Only some names of a file are checked, so the kernel gives up the oldest when it gets one more.
-    pub(super) fn make_room_for_link(&self, attr: &Attr, new: (Ino, &Name)) {
-        if attr.nlink > 1 && self.inodes.other_name(attr.ino, new, 0).is_some() {
-            let mut others = self.inodes.other_links(attr.ino, self.now());
-            others.retain(|(dir, name)| (*dir, name) != new);
-            if others.len() == OTHER_LINKS_MAX {
-                self.expire_name(attr.ino, others.remove(0), false);
-            }
-        }
+    /// Opens check only a few names of a file. Any further one must come from its partition and have no validity, so
+    /// that each call looks it up.
+    pub(super) fn is_surplus_link(&self, attr: &Attr, name: (Ino, &Name)) -> bool {
+        attr.kind == FileKind::Regular
+            && attr.nlink > 1
+            && !self.inodes.has_room_for(attr.ino, name, self.now().saturating_sub(ns(KERNEL_TICKS)))
+            && !self.settings.exact_names
     }
 
     /// What an open found, unless it came by a name that leads elsewhere by now.
