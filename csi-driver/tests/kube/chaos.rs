@@ -150,6 +150,15 @@ async fn one(seed: u64, counts: &Counts) {
     nodes.abort();
 }
 
+/// Seeds that share a thread on a busy machine delay each other's calls beyond the timeouts, and never converge.
+async fn on_own_thread(seed: u64, counts: Counts) {
+    let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        runtime.block_on(one(seed, &counts));
+    };
+    tokio::task::spawn_blocking(run).await.expect("the seed passes");
+}
+
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|v| v.parse().ok())
 }
@@ -162,7 +171,7 @@ async fn pods_are_as_published_whatever_happens() {
         None => 1..1 + number("FUSEFS_KUBE_SEEDS").unwrap_or(24),
     };
     let many = seeds.end - seeds.start > 10;
-    let runs = futures::stream::iter(seeds).map(|seed| one(seed, &counts)).buffer_unordered(AT_ONCE);
+    let runs = futures::stream::iter(seeds).map(|seed| on_own_thread(seed, counts.clone())).buffer_unordered(AT_ONCE);
     runs.collect::<Vec<()>>().await;
     let counts = counts.lock().expect("counts");
     println!("faults: {counts:?}");
