@@ -206,14 +206,27 @@ fn a_kept_version_survives_while_its_file_gets_many_links() -> Result<()> {
 }
 
 #[test]
-fn none_of_many_links_leads_to_a_file_that_has_lost_it() -> Result<()> {
+fn a_replaced_link_is_not_followed_while_its_directory_is_locked() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
-    for lost in 0..8 {
-        let names: Vec<String> = (0..8).map(|link| format!("{lost}.{link}")).collect();
-        fs::write(a.join(&names[0]), "")?;
-        names[1..].iter().try_for_each(|name| fs::hard_link(a.join(&names[0]), a.join(name)))?;
+    for (round, names) in [["kept", "d/f"], ["d/f", "kept"]].repeat(2).into_iter().enumerate() {
+        let (a, b) = (&a.join(round.to_string()), &b.join(round.to_string()));
+        fs::create_dir_all(a.join("d"))?;
+        fs::write(a.join("kept"), "old")?;
+        fs::hard_link(a.join("kept"), a.join("d/f"))?;
+        fs::write(a.join("d/next"), "next")?;
         names.iter().try_for_each(|name| fs::metadata(b.join(name)).map(drop))?;
-        ensure_kept(&a, &b, &names[lost], |_| Ok(()))?;
+        fs::rename(a.join("d/next"), a.join("d/f"))?;
+        // A takes a lease on the names, for which B's create waits with the directory locked.
+        ensure!((0..3).all(|_| !a.join("d/other").exists()));
+        thread::scope(|scope| {
+            let creator = scope.spawn(|| fs::write(b.join("d/other"), ""));
+            pause(Duration::from_millis(20));
+            fs::read(b.join("kept"))?;
+            fs::write(b.join("d/f"), "new")?;
+            anyhow::Ok(creator.join().ok().context("a panic")??)
+        })?;
+        ensure!(fs::read(a.join("kept"))? == b"old", "overwritten in round {round}");
+        ensure!(fs::read(a.join("d/f"))? == b"new");
     }
     Ok(())
 }

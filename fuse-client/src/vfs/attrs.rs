@@ -133,12 +133,11 @@ impl Vfs {
     pub(super) fn entry(&self, attr: &Attr, sent: u64, name: Option<(Ino, &Name)>) -> EntryAnswer {
         let shown = self.learn_attr(attr, sent);
         let now = self.now();
-        let is_surplus = name.is_some_and(|name| self.is_surplus_link(&shown, name));
-        self.told(&shown, name.filter(|_| !is_surplus));
+        self.told(&shown, name);
         EntryAnswer {
             attr: shown,
             attr_ttl: left(self.attr_until(sent), now),
-            entry_ttl: if is_surplus { Duration::ZERO } else { self.handovers.name_ttl(self.entry_until(sent), now) },
+            entry_ttl: self.handovers.name_ttl(self.entry_until(sent), now),
         }
     }
 

@@ -154,7 +154,7 @@ impl Vfs {
             Some(KnownName::Is(ino, _, until)) => match self.attr_at(ino, parent, &name).await {
                 // Another file has the name by now, or none has.
                 Ok((attr, _)) if attr.nlink == 0 => self.names.drop_name(parent, &name),
-                Ok((attr, _)) if !rq.by_handle && self.is_surplus_link(&attr, (parent, &name)) => {}
+                Ok((attr, _)) if !self.claim_found_name(rq, &attr, (parent, &name)).await => {}
                 Ok((attr, attr_until)) => {
                     let until = (attr_until, until.min(self.entry_until(self.now())));
                     return self.give_name(rq, attr, (parent, &name), until).await.map(Lookup::Found);
@@ -369,7 +369,9 @@ impl Vfs {
             return Some(DirItem { name, ino, kind: FileKind::Directory, offset, entry: plus.then(dot) });
         }
         let e = page.entries.get(position - 2)?;
-        let entry = if plus { self.cached_entry(page.dir.ino, e).or_else(|| self.momentary(e)) } else { None };
+        let trusted =
+            || self.cached_entry(page.dir.ino, e).filter(|known| self.claim_name(&known.attr, (page.dir.ino, &e.name)));
+        let entry = if plus { trusted().or_else(|| self.momentary(e)) } else { None };
         Some(DirItem { name: e.name.bytes().clone(), ino: e.ino, kind: e.kind, offset: e.cookie, entry })
     }
 

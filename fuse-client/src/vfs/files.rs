@@ -93,6 +93,7 @@ impl Vfs {
         drop(first); // what is learnt below voids only answers that are still on their way
         let arrived = if is_held && reply.is_ok() { reply } else { self.arrived(rq, reply, ino, name) };
         if second_try.is_none() && !rq.by_handle && matches!(arrived, Err(FsError::Stale)) {
+            self.expire_before_retry(ino).await;
             self.second_tries.begin(rq, flags);
         }
         let attr = arrived?;

@@ -11,11 +11,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Locks of one cache; a power of two.
 pub(super) const SHARDS: usize = 16;
 
-/// The kernel may trust so many names of one file. Each costs its opens an RPC.
-const TRUSTED_NAMES_MAX: usize = 5;
-/// Earlier names that are kept of one file. Concurrent lookups can all find room for one more.
-const OTHER_LINKS_MAX: usize = 64;
-
 struct CachedInode {
     attr: Attr,
     /// Boot time in ns until which the attributes may be used.
@@ -38,8 +33,10 @@ struct CachedInode {
     set_id: SetIdOrigin,
     /// Directory and name by which the kernel was told of a file last.
     given: GivenName,
-    /// Those before, of a file with several links, each with the end of its validity. The oldest is first.
-    other_links: Vec<((Ino, Name), u64)>,
+    /// The kernel has used other links of the file, which it does not trust.
+    has_surplus_links: bool,
+    /// The given name that this mount has taken from such a file.
+    removed: Option<Box<(Ino, Name)>>,
     /// A lookup has failed because the file has lost that name.
     was_refused: bool,
 }
@@ -59,7 +56,8 @@ impl CachedInode {
             no_capability,
             set_id: SetIdOrigin::Unknown,
             given,
-            other_links: Vec::new(),
+            has_surplus_links: false,
+            removed: None,
             was_refused: false,
         }
     }
@@ -242,13 +240,9 @@ impl InodeCache {
         let Some(node) = shard.peek_mut(&attr.ino) else { return false };
         node.shown = node.shown.max(attr.change);
         if let Some((dir, name, until)) = name {
-            let before = std::mem::replace(&mut node.given, (Some((dir, name)), until));
-            if let Some(link) = before.0.filter(|link| attr.nlink > 1 && Some(link) != node.given.0.as_ref()) {
-                self.log.note_link(attr.ino, link.clone(), before.1);
-                node.other_links.push((link, before.1));
-            }
-            node.other_links.retain(|(other, _)| Some(other) != node.given.0.as_ref());
-            node.other_links.drain(..node.other_links.len().saturating_sub(OTHER_LINKS_MAX));
+            node.removed.take_if(|removed| (removed.0, &removed.1) == (dir, &name));
+            node.given = (Some((dir, name)), until);
+            node.has_surplus_links &= attr.nlink > 1;
             node.was_refused = false;
             self.log.note(attr.ino, node.given.clone());
         }
@@ -306,57 +300,44 @@ impl InodeCache {
         });
     }
 
-    /// The links that were given before the last one and that the kernel may still trust, oldest first.
-    pub(crate) fn other_links(&self, ino: Ino, now: u64) -> Vec<(Ino, Name)> {
-        let shard = self.shard(ino).lock();
-        let all = shard.peek(&ino).into_iter().flat_map(|node| &node.other_links);
-        let mut links = self.log.inherited_links(ino, now);
-        links.extend(all.filter(|(_, until)| now < *until).map(|(name, _)| name.clone()));
-        links
-    }
-
-    /// Whether the kernel trusts this name of a file already, or few enough others. Forgets expired links.
-    pub(crate) fn has_room_for(&self, ino: Ino, new: (Ino, &Name), now: u64) -> bool {
+    /// Makes this the given name until `until`, unless the kernel trusts another one at `now`.
+    pub(crate) fn claim_name(&self, ino: Ino, new: (Ino, &Name), now: u64, until: u64) -> bool {
         let mut shard = self.shard(ino).lock();
         let Some(node) = shard.peek_mut(&ino) else { return true };
-        node.other_links.retain(|(_, until)| now < *until);
-        let last = node.given.0.as_ref().filter(|_| now < node.given.1);
-        let mut trusted = node.other_links.iter().map(|(name, _)| name).chain(last);
-        trusted.clone().count() < TRUSTED_NAMES_MAX || trusted.any(|(dir, name)| (*dir, name) == new)
-    }
-
-    /// This mount has renamed one of the other links.
-    pub(crate) fn rename_link(&self, ino: Ino, old: &(Ino, Name), new: &(Ino, Name)) {
-        let mut shard = self.shard(ino).lock();
-        let all = shard.peek_mut(&ino).into_iter().flat_map(|node| &mut node.other_links);
-        for (name, until) in all.filter(|(name, _)| name == old) {
-            self.log.note_link(ino, std::mem::replace(name, new.clone()), 0);
-            self.log.note_link(ino, new.clone(), *until);
+        if now < node.given.1 && node.given.0.as_ref().is_some_and(|(dir, name)| (*dir, name) != new) {
+            node.has_surplus_links = true;
+            return false;
         }
-        self.log.replace_inherited_link(ino, (old.0, &old.1), Some(new));
+        node.given = (Some((new.0, new.1.clone())), until);
+        true
     }
 
-    /// The kernel gives up a name. True: it was the last one given, so opens are checked against the one before.
-    pub(crate) fn remove_name(&self, ino: Ino, removed: (Ino, &Name)) -> bool {
-        let is_it = |given: &GivenName| given.0.as_ref().is_some_and(|(dir, name)| (*dir, name) == removed);
-        let other = self.shard(ino).lock().peek_mut(&ino).and_then(|node| {
-            let was_last = is_it(&node.given);
-            for (link, _) in node.other_links.extract_if(.., |((dir, name), _)| (*dir, &*name) == removed) {
-                self.log.note_link(ino, link, 0);
-            }
-            node.other_links.pop_if(|_| was_last)
-        });
-        self.log.replace_inherited_link(ino, removed, None);
+    /// Whether a claim has failed since the file last had a single link.
+    pub(crate) fn has_surplus_links(&self, ino: Ino) -> bool {
+        self.shard(ino).lock().peek(&ino).is_some_and(|node| node.has_surplus_links)
+    }
+
+    /// Whether this is the given name that this mount has last taken from such a file.
+    pub(crate) fn was_removed(&self, ino: Ino, name: &(Ino, Name)) -> bool {
+        self.shard(ino).lock().peek(&ino).is_some_and(|node| node.removed.as_deref() == Some(name))
+    }
+
+    /// This mount has renamed or removed a name of a file. False: it was not the given one.
+    pub(crate) fn replace_name(&self, ino: Ino, old: (Ino, &Name), new: Option<&(Ino, Name)>) -> bool {
         let replace = |given: &mut GivenName| {
-            is_it(given).then(|| {
-                *given = other.map_or((None, given.1), |(name, until)| (Some(name), until));
-                self.log.note(ino, given.clone());
-            })
+            let removed = given.0.take_if(|(dir, name)| (*dir, &*name) == old)?;
+            given.0 = new.cloned();
+            self.log.note(ino, given.clone());
+            Some(removed)
         };
-        self.with_given(ino, replace).flatten().is_some()
+        let Some(removed) = self.with_given(ino, replace).flatten() else { return false };
+        if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
+            node.removed = node.has_surplus_links.then(|| Box::new(removed));
+        }
+        true
     }
 
-    /// Sets or forgets it.
+    /// Sets or forgets the given name.
     pub(crate) fn set_name(&self, ino: Ino, name: Option<(Ino, Name)>) {
         self.with_given(ino, |given| {
             given.0 = name;

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 /// How long a thread may take from its path to its OPEN.
 const LINGER: Duration = Duration::from_secs(1);
 /// The kernel gets no new name of the file for so long: opens that are under way would be checked against that.
-const GRACE: Duration = Duration::from_millis(50);
+pub(super) const GRACE: Duration = Duration::from_millis(50);
 /// How long a refused thread may take to look its name up again: it may wait for a locked directory.
 const RETRY_WAIT: Duration = Duration::from_millis(1500);
 /// The same for a file that is open here, where /proc is a likely way.
@@ -99,9 +99,11 @@ impl LostNames {
         });
     }
 
-    /// Whether a file has lost this name, so that its lookup may be a retry.
-    pub(super) fn has(&self, parent: Ino, name: &Name, now: u64) -> bool {
-        self.0.lock().values().any(|lost| now < lost.until && (lost.name.0, &lost.name.1) == (parent, name))
+    /// Thread 0 has found another link of the file, which may be its retry.
+    pub(super) fn found(&self, ino: Ino) {
+        if let Some(retry) = self.0.lock().get_mut(&ino).and_then(|lost| lost.retry.take()) {
+            retry.cancel();
+        }
     }
 
     /// The name that a file has lost.

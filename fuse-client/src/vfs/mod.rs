@@ -20,6 +20,7 @@ pub mod handle;
 mod handle_file;
 mod handover;
 mod icache;
+mod links;
 pub mod lock_circles;
 mod lock_handles;
 mod lock_waits;

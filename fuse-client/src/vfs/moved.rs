@@ -29,7 +29,7 @@ use tokio::{
 
 /// How long a lookup waits for an expiry before it fails. Its caller may hold the lock that the expiry needs; the
 /// expiry is then first in line when the caller lets go.
-const EXPIRY_HEAD_START: Duration = Duration::from_millis(5);
+pub(super) const EXPIRY_HEAD_START: Duration = Duration::from_millis(5);
 /// How long a retry waits for a notification, while it looks up the directories of its path and holds no lock.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 /// A lookup after so long is no retry.
@@ -145,36 +145,12 @@ impl Vfs {
             self.outwait_grace(attr.ino).await;
         }
         self.told(&attr, is_only_name.then_some((parent, name)));
-        if attr.kind == FileKind::Regular && attr.nlink > 1 && self.strays.lost.has(parent, name, self.now()) {
-            let _ = self.drop_lost_links(attr.ino).await; // a retry must not be refused for another name
-            self.outwait_grace(attr.ino).await;
-            self.told(&attr, Some((parent, name))); // the kernel gets it even if it was among the lost ones
-        }
         let now = self.now();
         let entry_ttl = if is_only_name { self.handovers.name_ttl(until.1, now) } else { Duration::ZERO };
         Ok(EntryAnswer { attr, attr_ttl: left(until.0, now), entry_ttl })
     }
 
-    /// [`Vfs::give_name`] for a name that its partition has confirmed during this call.
-    pub(super) async fn give_fresh_name(
-        &self,
-        rq: &Request,
-        attr: Attr,
-        name: (Ino, &Name),
-        until: (u64, u64),
-    ) -> FsResult<EntryAnswer> {
-        let is_surplus = || !rq.by_handle && self.is_surplus_link(&attr, name);
-        if is_surplus() {
-            self.outwait_grace(attr.ino).await; // a lost name makes room
-        }
-        if !is_surplus() {
-            return self.give_name(rq, attr, name, until).await;
-        }
-        self.told(&attr, None);
-        Ok(EntryAnswer { attr, attr_ttl: left(until.0, self.now()), entry_ttl: Duration::ZERO })
-    }
-
-    async fn outwait_grace(&self, ino: Ino) {
+    pub(super) async fn outwait_grace(&self, ino: Ino) {
         if let Some(grace) = self.grace_left(ino) {
             sleep_until(Instant::now() + grace).await;
         }
@@ -208,6 +184,12 @@ impl Vfs {
         if call.is_some() {
             return Ok(false);
         }
+        self.await_expiry(expiry, until).await;
+        Ok(true)
+    }
+
+    /// Waits until the kernel has given up a name that is valid until then.
+    pub(super) async fn await_expiry(&self, expiry: Option<JoinHandle<bool>>, until: u64) {
         let expired = async {
             if !matches!(OptionFuture::from(expiry).await, Some(Ok(true))) {
                 std::future::pending::<()>().await;
@@ -215,11 +197,9 @@ impl Vfs {
         };
         // Then the name has expired by itself.
         let _ = timeout(left(until, self.now()).min(VALIDITY_MAX) + KERNEL_TICKS, expired).await;
-        Ok(true)
     }
 
-    /// An item of a listing without its attributes, if they would give the kernel a second name of a moved inode,
-    /// or a surplus link.
+    /// An item of a listing without its attributes, if they would give the kernel a second name of a moved inode.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux can leave them out
     pub(crate) fn withhold_if_moved(&self, dir: Ino, item: DirItem) -> DirItem {
         // A listing does not tell whether the kernel could move its entry: another thread may hold the rename lock.
@@ -229,12 +209,9 @@ impl Vfs {
         {
             return DirItem { entry: None, ..item };
         }
-        let (Some(entry), Ok(name)) = (item.entry, Name::new(item.name.clone())) else { return item };
-        if let Some((old, _)) = self.lost_name(&entry.attr, dir, &name) {
-            self.expire_name(item.ino, old, false);
-        } else if !self.is_surplus_link(&entry.attr, (dir, &name)) {
-            return item;
-        }
+        let lost = item.entry.and_then(|entry| self.lost_name(&entry.attr, dir, &Name::new(item.name.clone()).ok()?));
+        let Some((old, _)) = lost else { return item };
+        self.expire_name(item.ino, old, false);
         DirItem { entry: None, ..item }
     }
 
@@ -247,8 +224,6 @@ impl Vfs {
         let (old, until) = self.inodes.other_name(attr.ino, (parent, name), now)?;
         self.names.drop_name(old.0, &old.1);
         self.strays.lost.note(None, attr.ino, old.clone(), self.now());
-        let others = self.inodes.other_links(attr.ino, now).into_iter();
-        others.filter(|other| (other.0, &other.1) != (parent, name)).for_each(|other| self.drop_link(attr.ino, other));
         self.expire(attr.ino); // it may have got another link
         Some((old, until))
     }

@@ -10,12 +10,12 @@ use fusefs_types::{Ino, Name};
 use parking_lot::Mutex;
 use std::{collections::HashMap, fs::File, os::unix::fs::FileExt};
 
-/// Slots of the ring: 512 KiB, or 5,461 names of up to 34 bytes.
+/// Slots of the ring: 512 KiB, or 5,461 names of up to 35 bytes.
 const RING_SLOTS: usize = 1 << 14;
 /// Bytes of a record in each slot.
 const PAYLOAD: usize = 24;
-/// Checksum, length of the name, kind, sequence number, inode, directory, end of the validity.
-const HEAD: usize = 4 + 2 + 4 * 8;
+/// Checksum, length of the name, sequence number, inode, directory, end of the validity.
+const HEAD: usize = 4 + 1 + 4 * 8;
 
 /// A file's directory and name, if it has one, and until when the kernel trusts it (boot time in ns).
 pub(super) type GivenName = (Option<(Ino, Name)>, u64);
@@ -24,8 +24,6 @@ struct NameRecord {
     sequence: u64,
     ino: Ino,
     given: GivenName,
-    /// Not the file's last name, but another of its links. A validity of 0 withdraws it.
-    is_link: bool,
 }
 
 impl NameRecord {
@@ -34,7 +32,6 @@ impl NameRecord {
         let mut record = Vec::with_capacity(HEAD + name.len());
         record.put_u32_le(0);
         record.put_u8(name.len() as u8); // NAME_MAX is 255
-        record.put_u8(self.is_link.into());
         [self.sequence, self.ino.0, dir, self.given.1].into_iter().for_each(|word| record.put_u64_le(word));
         record.put_slice(name);
         let sum = crc32c::crc32c(&record[4..]);
@@ -57,10 +54,9 @@ impl NameRecord {
             return None;
         }
         record.advance(1);
-        let is_link = record.get_u8() == 1;
         let [sequence, ino, dir, until] = [(); 4].map(|()| record.get_u64_le());
         let name = if record.is_empty() { None } else { Some((Ino(dir), Name::new(record).ok()?)) };
-        Some((NameRecord { sequence, ino: Ino(ino), given: (name, until), is_link }, slots.len()))
+        Some((NameRecord { sequence, ino: Ino(ino), given: (name, until) }, slots.len()))
     }
 }
 
@@ -73,30 +69,12 @@ struct NameRing {
     sequence: u64,
 }
 
-/// The other links that earlier processes gave the kernel.
-#[derive(Default)]
-struct InheritedLinks {
-    names: HashMap<Ino, Vec<(Ino, Name)>>,
-    validity_ns: u64,
-    /// Counted from their first use: an open that is sent again may have waited long for this process.
-    until: Option<u64>,
-}
-
-impl InheritedLinks {
-    /// False: the file had no such link.
-    fn remove(&mut self, ino: Ino, link: (Ino, &Name)) -> bool {
-        let Some(names) = self.names.get_mut(&ino) else { return false };
-        names.extract_if(.., |(dir, name)| (*dir, &*name) == link).count() > 0
-    }
-}
-
 /// See the module.
 #[derive(Default)]
 pub(super) struct NameLog {
     ring: Option<Mutex<NameRing>>,
     /// What earlier processes gave the kernel, until the inode cache has these files.
     inherited: Mutex<HashMap<Ino, GivenName>>,
-    links: Mutex<InheritedLinks>,
 }
 
 impl NameLog {
@@ -107,54 +85,17 @@ impl NameLog {
         records.sort_unstable_by_key(|(record, _)| record.sequence);
         let (sequence, end) = records.last().map_or((0, 0), |(record, end)| (record.sequence, *end));
         let oldest = records.iter().map(|(record, _)| record.given.1).max().unwrap_or(0).saturating_sub(validity_ns);
-        let (mut inherited, mut links) = (HashMap::new(), InheritedLinks { validity_ns, ..Default::default() });
-        for (NameRecord { ino, given, is_link, .. }, _) in records {
-            if let Some((dir, name)) = &given.0 {
-                links.remove(ino, (*dir, name));
-            }
-            if !is_link {
-                inherited.insert(ino, given);
-            } else if given.1 >= oldest.max(1) {
-                links.names.entry(ino).or_default().extend(given.0);
-            }
-        }
+        let mut inherited: HashMap<_, _> = records.into_iter().map(|(record, _)| (record.ino, record.given)).collect();
         inherited.retain(|_, (name, until)| name.is_some() && *until >= oldest);
         let ring = NameRing { file, start, next: end.saturating_sub(start as usize), sequence };
-        NameLog { ring: Some(Mutex::new(ring)), inherited: Mutex::new(inherited), links: Mutex::new(links) }
+        NameLog { ring: Some(Mutex::new(ring)), inherited: Mutex::new(inherited) }
     }
 
     /// The kernel knows the file by this name from now on.
     pub(super) fn note(&self, ino: Ino, given: GivenName) {
-        self.append(ino, given, false);
-    }
-
-    /// It also trusts this link of the file until then; 0 = no longer.
-    pub(super) fn note_link(&self, ino: Ino, link: (Ino, Name), until: u64) {
-        self.append(ino, (Some(link), until), true);
-    }
-
-    /// The other links of a file that earlier processes gave the kernel.
-    pub(super) fn inherited_links(&self, ino: Ino, now: u64) -> Vec<(Ino, Name)> {
-        let links = &mut *self.links.lock();
-        if now >= *links.until.get_or_insert(now.saturating_add(links.validity_ns)) {
-            links.names = HashMap::new();
-        }
-        links.names.get(&ino).cloned().unwrap_or_default()
-    }
-
-    /// One of those has a new name, or none.
-    pub(super) fn replace_inherited_link(&self, ino: Ino, old: (Ino, &Name), new: Option<&(Ino, Name)>) {
-        let mut links = self.links.lock();
-        if links.remove(ino, old) {
-            links.names.entry(ino).or_default().extend(new.cloned());
-            self.note_link(ino, (old.0, old.1.clone()), 0);
-        }
-    }
-
-    fn append(&self, ino: Ino, given: GivenName, is_link: bool) {
         let Some(mut ring) = self.ring.as_ref().map(Mutex::lock) else { return };
         ring.sequence = ring.sequence.wrapping_add(1);
-        let slots = NameRecord { sequence: ring.sequence, ino, given, is_link }.encode();
+        let slots = NameRecord { sequence: ring.sequence, ino, given }.encode();
         if ring.next + slots.len() > RING_SLOTS * SLOT {
             ring.next = 0;
         }

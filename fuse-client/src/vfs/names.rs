@@ -10,6 +10,7 @@ use fusefs_types::{
     ops::{Create, Link, NewNode, Read, ReadReply, Rename, RenameMode, Tmpfile, Unlink, Write, WriteReply},
     users::MountUsers,
 };
+use std::time::Duration;
 
 /// Flags of renameat2(2), as Linux sends them.
 const RENAME_NOREPLACE: u32 = 1;
@@ -47,7 +48,11 @@ impl Vfs {
         for _ in 0..CREATES_MAX {
             let found = match self.create_once(rq, parent, &name, mode, flags).await? {
                 Creation::Made(entry, opened) => return Ok((entry, opened)),
-                Creation::Found(attr) if self.needs_no_kernel_check(rq, &attr, flags) => attr,
+                Creation::Found(attr)
+                    if self.needs_no_kernel_check(rq, &attr, flags) && self.claim_name(&attr, (parent, &name)) =>
+                {
+                    attr
+                }
                 Creation::Found(_) => break,
             };
             self.inodes.set_name(found.ino, Some((parent, name.clone())));
@@ -263,6 +268,9 @@ impl Vfs {
                 let target = Some((attr.ino, attr.kind));
                 mutation.done(Some(&dir), &[(&name, target)], self.entry_until(sent), self.attr_until(sent));
                 self.learn_attr(&dir, sent);
+                if self.has_links(&attr) {
+                    return Ok(EntryAnswer { entry_ttl: Duration::ZERO, ..self.entry(&attr, sent, None) });
+                }
                 Ok(self.entry(&attr, sent, Some((parent, &name))))
             }
             Ok(_) => Err(unexpected("link")),
@@ -309,7 +317,7 @@ impl Vfs {
                 if directory {
                     self.leave_ghost(ino);
                 }
-                self.inodes.remove_name(ino, (parent, &name));
+                self.inodes.replace_name(ino, (parent, &name), None);
                 self.learn_attr(&dir, sent);
                 Ok(())
             }
@@ -331,10 +339,8 @@ impl Vfs {
         // The kernel may have moved the entry of another inode, and still trust an older name of this one.
         let rename = |ino: Ino, old: &(Ino, Name), new: Option<&(Ino, Name)>| {
             let is_trusted = self.inodes.other_name(ino, (old.0, &old.1), self.now()).is_some();
-            match new {
-                None if self.inodes.remove_name(ino, (old.0, &old.1)) || is_trusted => {}
-                Some(new) if is_trusted => self.inodes.rename_link(ino, old, new),
-                _ => self.inodes.set_name(ino, new.cloned()),
+            if !self.inodes.replace_name(ino, (old.0, &old.1), new) && !is_trusted {
+                self.inodes.set_name(ino, new.cloned());
             }
         };
         rename(ino, &from, Some(&to));

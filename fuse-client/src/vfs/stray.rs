@@ -16,7 +16,6 @@ use fusefs_types::{
     hooks::planted,
     ops::{Read, ReadReply},
 };
-use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,6 +50,9 @@ impl Strays {
         self.removing.lock().push((dir, name.clone()));
         OwnRemoval(self, (dir, name.clone()))
     }
+    pub(super) fn is_removing(&self, name: &(Ino, Name)) -> bool {
+        self.removing.lock().contains(name)
+    }
     fn add(&self, thread: u32, ino: Ino) {
         let mut threads = self.threads.lock();
         if threads.len() >= STRAYS_MAX {
@@ -77,16 +79,12 @@ impl Strays {
 }
 
 impl Vfs {
-    /// The name by which the kernel has come to a file that it opens, as far as that is known. Of several links that
-    /// it trusts, any that is gone. `is_first`: the call is known to be no retry.
+    /// The name by which the kernel has come to a file that it opens, as far as that is known. Of several links,
+    /// the one that it trusts. `is_first`: the call is known to be no retry.
     pub(super) async fn way_to(&self, rq: &Request, ino: Ino, is_first: bool) -> Option<(Ino, Name)> {
         let is_by_descriptor = rq.is_by_descriptor() && self.open.has_handle(ino);
         if rq.by_handle || is_by_descriptor {
             return None;
-        }
-        let checked = self.drop_lost_links(ino).await;
-        if checked.is_err() || (checked == Ok(true) && self.grace_left(ino).is_none()) {
-            return checked.err();
         }
         let (lost, now) = (&self.strays.lost, self.now());
         match self.inodes.name(ino) {
@@ -100,38 +98,6 @@ impl Vfs {
         }
     }
 
-    /// If the kernel trusts several names of a file, checks all at once, since Linux repeats a call only once. 1 RPC
-    /// for each. The error is one of those that are gone. False: they have not been checked.
-    pub(super) async fn drop_lost_links(&self, ino: Ino) -> Result<bool, (Ino, Name)> {
-        let mut names = self.inodes.other_links(ino, self.now().saturating_sub(ns(KERNEL_TICKS)));
-        if names.is_empty() || self.settings.exact_names {
-            return Ok(false);
-        }
-        names.extend(self.inodes.name(ino));
-        let answers = join_all(names.iter().map(|name| self.leads_to(name, ino))).await;
-        let (is_checked, mut answers) = (answers.iter().all(Result::is_ok), answers.into_iter());
-        names.retain(|name| answers.next() == Some(Ok(false)) && !self.is_removed_here(ino, name));
-        let Some(last) = names.last().cloned() else { return Ok(is_checked) };
-        self.strays.lost.note(None, ino, last.clone(), self.now());
-        names.into_iter().for_each(|name| self.drop_link(ino, name));
-        Err(last)
-    }
-
-    /// Whether this mount is removing a name of a file, or has done so during its check. A call that came by it is
-    /// concurrent with that.
-    fn is_removed_here(&self, ino: Ino, name: &(Ino, Name)) -> bool {
-        let is_known =
-            || self.inodes.name(ino).as_ref() == Some(name) || self.inodes.other_links(ino, 0).contains(name);
-        self.strays.removing.lock().contains(name) || (!is_known() && self.strays.lost.name(ino, self.now()).is_none())
-    }
-
-    /// The caches and the kernel give up one of the names of a file.
-    pub(super) fn drop_link(&self, ino: Ino, name: (Ino, Name)) {
-        self.names.drop_name(name.0, &name.1);
-        self.inodes.remove_name(ino, (name.0, &name.1));
-        self.expire_name(ino, name, false);
-    }
-
     /// Opens an inode at its partition. NotFound unless it has this name. If another partition has the directory, a
     /// lookup goes there at the same time.
     pub(super) async fn open_named(
@@ -143,13 +109,17 @@ impl Vfs {
     ) -> FsResult<ReadReply> {
         let open = self.meta.read(Read::Open { ino, write, name: name.cloned(), beyond });
         // With exact names the kernel has looked the name up during this call.
-        match name.filter(|(dir, _)| !self.settings.exact_names && !self.meta.shares_partition(*dir, ino)) {
+        let reply = match name.filter(|(dir, _)| !self.settings.exact_names && !self.meta.shares_partition(*dir, ino)) {
             None => open.await,
             Some(name) => {
                 let (reply, leads) = futures::join!(open, self.leads_to(name, ino));
                 if leads? || planted("unchecked-names") { reply } else { Err(FsError::NotFound) }
             }
+        };
+        if matches!(reply, Err(FsError::NotFound)) && name.is_some_and(|name| self.is_removed_here(ino, name)) {
+            return self.meta.read(Read::Open { ino, write, name: None, beyond }).await;
         }
+        reply
     }
 
     /// Whether the inode has this name now. 1 RPC.
@@ -165,7 +135,7 @@ impl Vfs {
     /// For other calls than open: Stale if the kernel came by a name that the file has lost. 1 RPC.
     pub(super) async fn check_name_of(&self, rq: &Request, ino: Ino, is_first: bool) -> FsResult<()> {
         match self.way_to(rq, ino, is_first).await.filter(|_| !rq.resent && !self.settings.exact_names) {
-            Some(name) if !self.leads_to(&name, ino).await? => {
+            Some(name) if !self.leads_to(&name, ino).await? && !self.is_removed_here(ino, &name) => {
                 self.stray(rq, ino, Some(name));
                 Err(FsError::Stale)
             }
@@ -198,15 +168,6 @@ impl Vfs {
             return (attr, ttl);
         }
         (Attr { nlink: 1, ..attr }, Duration::ZERO)
-    }
-
-    /// Opens check only a few names of a file. Any further one must come from its partition and have no validity, so
-    /// that each call looks it up.
-    pub(super) fn is_surplus_link(&self, attr: &Attr, name: (Ino, &Name)) -> bool {
-        attr.kind == FileKind::Regular
-            && attr.nlink > 1
-            && !self.inodes.has_room_for(attr.ino, name, self.now().saturating_sub(ns(KERNEL_TICKS)))
-            && !self.settings.exact_names
     }
 
     /// What an open found, unless it came by a name that leads elsewhere by now.
