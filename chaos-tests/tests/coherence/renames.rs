@@ -216,17 +216,21 @@ fn a_replaced_link_is_not_followed_while_its_directory_is_locked() -> Result<()>
         fs::write(a.join("d/next"), "next")?;
         names.iter().try_for_each(|name| fs::metadata(b.join(name)).map(drop))?;
         fs::rename(a.join("d/next"), a.join("d/f"))?;
-        // A takes a lease on the names, for which B's create waits with the directory locked.
+        // A takes a lease on the names, for which B's create or unlink waits with the directory locked.
         ensure!((0..3).all(|_| !a.join("d/other").exists()));
+        let removes = round >= 2;
         thread::scope(|scope| {
-            let creator = scope.spawn(|| fs::write(b.join("d/other"), ""));
+            let other =
+                scope.spawn(|| if removes { fs::remove_file(b.join("d/f")) } else { fs::write(b.join("d/other"), "") });
             pause(Duration::from_millis(20));
-            fs::read(b.join("kept"))?;
+            if !removes {
+                fs::read(b.join("kept"))?;
+            }
             fs::write(b.join("d/f"), "new")?;
-            anyhow::Ok(creator.join().ok().context("a panic")??)
+            anyhow::Ok(other.join().ok().context("a panic")??)
         })?;
         ensure!(fs::read(a.join("kept"))? == b"old", "overwritten in round {round}");
-        ensure!(fs::read(a.join("d/f"))? == b"new");
+        ensure!(removes || fs::read(a.join("d/f"))? == b"new");
     }
     Ok(())
 }

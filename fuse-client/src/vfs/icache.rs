@@ -308,6 +308,7 @@ impl InodeCache {
             node.has_surplus_links = true;
             return false;
         }
+        node.removed.take_if(|removed| (removed.0, &removed.1) == new);
         node.given = (Some((new.0, new.1.clone())), until);
         true
     }

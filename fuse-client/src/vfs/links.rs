@@ -2,10 +2,13 @@
 //! file, which opens check ([`super::stray`]). Any other is a *surplus* link: it has no validity, and each call that
 //! uses it looks it up at its partition.
 
-use super::{EntryAnswer, Request, Vfs, handover::KERNEL_TICKS, left, lost_names::GRACE, moved::EXPIRY_HEAD_START, ns};
+use super::{EntryAnswer, Request, Vfs, handover::KERNEL_TICKS, left, lost_names::GRACE, ns};
 use fusefs_types::{Attr, FileKind, FsResult, Ino, Name};
 use std::time::Duration;
 use tokio::time::timeout;
+
+/// How long a call waits for this mount's removal of a trusted name. Then it is refused, and repeated.
+const REMOVAL_WAIT: Duration = Duration::from_secs(1);
 
 impl Vfs {
     pub(super) fn has_links(&self, attr: &Attr) -> bool {
@@ -24,11 +27,11 @@ impl Vfs {
     /// [`Vfs::claim_name`] for a lookup. If the file has lost its trusted name, this may be the retry of an open that
     /// was refused for that, and it waits to take its place.
     pub(super) async fn claim_found_name(&self, rq: &Request, attr: &Attr, name: (Ino, &Name)) -> bool {
-        if rq.by_handle || !self.has_links(attr) {
-            return true;
-        }
         if rq.pid == 0 {
             self.strays.lost.found(attr.ino);
+        }
+        if rq.by_handle || !self.has_links(attr) {
+            return true;
         }
         if let Some((old, until)) = self.inodes.other_name(attr.ino, name, self.now().saturating_sub(ns(GRACE)))
             && self.strays.lost.name(attr.ino, self.now()).as_ref() == Some(&old)
@@ -60,13 +63,16 @@ impl Vfs {
     pub(super) async fn expire_before_retry(&self, ino: Ino) {
         let lost = self.strays.lost.name(ino, self.now()).filter(|_| self.inodes.has_surplus_links(ino));
         if let Some(expiry) = lost.and_then(|name| self.expire_name(ino, name, true)) {
-            let _ = timeout(10 * EXPIRY_HEAD_START, expiry).await; // the retry waits for it otherwise
+            let _ = timeout(GRACE, expiry).await; // the retry waits for it otherwise
         }
     }
 
-    /// Whether a call that may have come by a surplus link finds the trusted name gone because this mount is removing
-    /// it, or just has. A call that came by the trusted name is concurrent with that.
-    pub(super) fn is_removed_here(&self, ino: Ino, name: &(Ino, Name)) -> bool {
-        self.inodes.has_surplus_links(ino) && (self.strays.is_removing(name) || self.inodes.was_removed(ino, name))
+    /// Whether a call that may have come by a surplus link finds the trusted name gone because this mount has just
+    /// removed it. A call that came by the trusted name is concurrent with that. Only the reply to a removal tells
+    /// whether this file still had the name.
+    pub(super) async fn is_removed_here(&self, ino: Ino, name: &(Ino, Name)) -> bool {
+        self.inodes.has_surplus_links(ino)
+            && timeout(REMOVAL_WAIT, self.strays.await_removal(name)).await.is_ok()
+            && self.inodes.was_removed(ino, name)
     }
 }

@@ -31,11 +31,20 @@ struct LostName {
     until: u64,
     /// Thread 0 was refused. Cancelled by its lookup.
     retry: Option<CancellationToken>,
+    /// Such a lookup has come. A refusal that none follows may then be a path's second, which has no retry.
+    is_on_path: bool,
     /// Refused links that have not been repeated yet.
     links: Vec<LinkCall>,
 }
 
 impl LostName {
+    fn end_retry(&mut self) {
+        if let Some(retry) = self.retry.take() {
+            self.is_on_path = true;
+            retry.cancel();
+        }
+    }
+
     /// An open may be waiting for the lookup of a retry.
     fn is_kept(&self, now: u64) -> bool {
         now < self.until.saturating_add(if self.retry.is_some() { ns(RETRY_WAIT) } else { 0 })
@@ -53,7 +62,8 @@ impl LostNames {
         all.retain(|of, lost| if *of == ino { now < lost.until && lost.name == name } else { lost.is_kept(now) });
         if all.len() < NAMES_MAX {
             let until = now.saturating_add(ns(LINGER));
-            let lost = all.entry(ino).or_insert(LostName { name, until, retry: None, links: Vec::new() });
+            let lost =
+                all.entry(ino).or_insert(LostName { name, until, retry: None, is_on_path: false, links: Vec::new() });
             if refused == Some(0) {
                 lost.retry.get_or_insert_default();
             }
@@ -69,8 +79,8 @@ impl LostNames {
     /// Thread 0 looks a name up.
     pub(super) fn looked_up(&self, parent: Ino, name: &Name, now: u64) {
         self.0.lock().retain(|_, lost| {
-            if let Some(retry) = lost.retry.take_if(|_| (lost.name.0, &lost.name.1) == (parent, name)) {
-                retry.cancel();
+            if (lost.name.0, &lost.name.1) == (parent, name) {
+                lost.end_retry();
             }
             lost.is_kept(now)
         });
@@ -99,10 +109,10 @@ impl LostNames {
         });
     }
 
-    /// Thread 0 has found another link of the file, which may be its retry.
+    /// Thread 0 has found the file by another name, which may be its retry.
     pub(super) fn found(&self, ino: Ino) {
-        if let Some(retry) = self.0.lock().get_mut(&ino).and_then(|lost| lost.retry.take()) {
-            retry.cancel();
+        if let Some(lost) = self.0.lock().get_mut(&ino) {
+            lost.end_retry();
         }
     }
 
@@ -114,7 +124,8 @@ impl LostNames {
     /// The same, unless this thread has come by way of /proc.
     pub(super) async fn way_of(&self, thread: u32, ino: Ino, is_open: bool, now: u64) -> Option<(Ino, Name)> {
         let name = self.name(ino, now)?;
-        let retry = self.0.lock().get(&ino)?.retry.clone().filter(|_| thread == 0);
+        let may_be_proc = |lost: &&LostName| thread == 0 && (is_open || !lost.is_on_path);
+        let retry = self.0.lock().get(&ino).filter(may_be_proc).and_then(|lost| lost.retry.clone());
         if let Some(retry) = retry
             && timeout(if is_open { RETRY_WAIT_OPEN } else { RETRY_WAIT }, retry.cancelled()).await.is_err()
         {
@@ -137,8 +148,14 @@ mod tests {
         let (other_thread, ()) =
             tokio::join!(lost.way_of(0, file, false, 1), async { lost.looked_up(name.0, &name.1, 1) });
         assert_eq!(other_thread.as_ref(), Some(&name));
-        lost.note(Some(0), file, name, 2);
+        lost.note(Some(0), file, name.clone(), 2);
         assert_eq!(lost.name(file, ns(LINGER)), None, "further refusals prolong nothing");
-        assert_eq!(lost.way_of(0, file, false, 3).await, None);
+        assert_eq!(lost.way_of(0, file, false, 3).await.as_ref(), Some(&name), "paths lead to the file");
+        assert_eq!(lost.way_of(0, file, true, 3).await, None);
+        lost.note(Some(0), file, name.clone(), 4);
+        assert_eq!(lost.way_of(0, file, false, 5).await, None);
+        lost.note(Some(0), file, name.clone(), 6);
+        let (other_thread, ()) = tokio::join!(lost.way_of(0, file, false, 7), async { lost.found(file) });
+        assert_eq!(other_thread, Some(name), "the retry came by another link");
     }
 }

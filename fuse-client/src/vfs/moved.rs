@@ -29,7 +29,7 @@ use tokio::{
 
 /// How long a lookup waits for an expiry before it fails. Its caller may hold the lock that the expiry needs; the
 /// expiry is then first in line when the caller lets go.
-pub(super) const EXPIRY_HEAD_START: Duration = Duration::from_millis(5);
+const EXPIRY_HEAD_START: Duration = Duration::from_millis(5);
 /// How long a retry waits for a notification, while it looks up the directories of its path and holds no lock.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 /// A lookup after so long is no retry.

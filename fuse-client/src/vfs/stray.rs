@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// Threads remembered at most; when full, all are forgotten, and an open by way of /proc fails once more.
 const STRAYS_MAX: usize = 4096;
@@ -33,6 +34,7 @@ pub(super) struct Strays {
     pub(super) lost: LostNames,
     /// Names that this mount is unlinking or renaming. The kernel allows one such call in a directory.
     removing: Mutex<Vec<(Ino, Name)>>,
+    removal_ended: Notify,
 }
 
 /// See [`Strays::removing`].
@@ -41,6 +43,7 @@ pub(super) struct OwnRemoval<'a>(&'a Strays, (Ino, Name));
 impl Drop for OwnRemoval<'_> {
     fn drop(&mut self) {
         self.0.removing.lock().retain(|name| *name != self.1);
+        self.0.removal_ended.notify_waiters();
     }
 }
 
@@ -50,8 +53,15 @@ impl Strays {
         self.removing.lock().push((dir, name.clone()));
         OwnRemoval(self, (dir, name.clone()))
     }
-    pub(super) fn is_removing(&self, name: &(Ino, Name)) -> bool {
-        self.removing.lock().contains(name)
+    /// Waits until it is not removing this one.
+    pub(super) async fn await_removal(&self, name: &(Ino, Name)) {
+        loop {
+            let ended = self.removal_ended.notified();
+            if !self.removing.lock().contains(name) {
+                return;
+            }
+            ended.await;
+        }
     }
     fn add(&self, thread: u32, ino: Ino) {
         let mut threads = self.threads.lock();
@@ -116,7 +126,10 @@ impl Vfs {
                 if leads? || planted("unchecked-names") { reply } else { Err(FsError::NotFound) }
             }
         };
-        if matches!(reply, Err(FsError::NotFound)) && name.is_some_and(|name| self.is_removed_here(ino, name)) {
+        if matches!(reply, Err(FsError::NotFound))
+            && let Some(name) = name
+            && self.is_removed_here(ino, name).await
+        {
             return self.meta.read(Read::Open { ino, write, name: None, beyond }).await;
         }
         reply
@@ -135,7 +148,7 @@ impl Vfs {
     /// For other calls than open: Stale if the kernel came by a name that the file has lost. 1 RPC.
     pub(super) async fn check_name_of(&self, rq: &Request, ino: Ino, is_first: bool) -> FsResult<()> {
         match self.way_to(rq, ino, is_first).await.filter(|_| !rq.resent && !self.settings.exact_names) {
-            Some(name) if !self.leads_to(&name, ino).await? && !self.is_removed_here(ino, &name) => {
+            Some(name) if !self.leads_to(&name, ino).await? && !self.is_removed_here(ino, &name).await => {
                 self.stray(rq, ino, Some(name));
                 Err(FsError::Stale)
             }
