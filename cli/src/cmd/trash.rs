@@ -45,6 +45,9 @@ pub fn run(command: TrashCommand) -> Result<()> {
         TrashCommand::Restore { from, names, suffix, dry_run, output } => {
             let (trash, dirs) = (Trash::read(&from)?, places(&from)?);
             let back = trash.restore(&dirs, &names, &suffix.unwrap_or_default(), dry_run);
+            if back.is_empty() || back.iter().any(|outcome| outcome.error.is_some()) {
+                eprintln!("to complete a partly restored directory: fusefs trash restore --recursive DIRECTORY '*'");
+            }
             return report(&back, "restored", dry_run, output.json);
         }
         TrashCommand::Empty { from, names, dry_run, output } => {
