@@ -868,6 +868,10 @@ fn a_journal_of_an_ended_session_is_put_aside_and_can_be_replayed() -> Result<()
     let target = stack.tmp().join("rescued");
     stack.fusefs(&["journal", "export", &parked, target.to_str().context("path")?])?;
     ensure!(fs::read_dir(&target)?.count() == 2, "one file and the list");
+    stack.fusefs(&["volume", "create", "other"])?;
+    let refusal = stack.fusefs(&["journal", "replay", &parked, "other", "--yes"]).err().context("the wrong volume")?;
+    ensure!(format!("{refusal:#}").contains("another volume"), "{refusal:#}");
+    stack.fusefs(&["volume", "delete", "other", "--yes"])?;
     print!("{}", stack.fusefs(&["journal", "replay", &parked, "parked", "--yes"])?);
     let mut want = vec![1; 200_000];
     want[50_000..150_000].fill(2);

@@ -412,7 +412,8 @@ pub enum JournalCommand {
     },
     /// Replay pending writes to the volume.
     ///
-    /// Uses a new session. The journal's byte ranges overwrite any changes that other clients have made to them since.
+    /// The journal's byte ranges overwrite what other clients have written there since. After a reboot or the end of
+    /// its session, data of files that have changed stays in the journal instead. Data of deleted files is dropped.
     Replay {
         /// Directory with the journal files.
         dir: PathBuf,

@@ -10,14 +10,15 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use fusefs_data_path::journal::{
-    FileSummary, Journal, JournalError, PendingAnswer, Summary, discard, export, holder, inspect,
+    FileSummary, Journal, JournalError, PendingAnswer, Summary, discard, export, holder, inspect, volume_mark,
 };
 use fusefs_fuse_client::{
-    ClientError,
+    ClientError, ClientSettings,
     client::{ends_session, journal::replay},
+    session::connect,
 };
 use fusefs_mount_host::dirs::{self, places, retention};
-use fusefs_types::SessionId;
+use fusefs_types::{FsError, SessionId, ops::Read};
 use serde_json::{Value, json as j};
 use std::{
     fs::{File, OpenOptions},
@@ -53,7 +54,7 @@ pub fn run(command: JournalCommand) -> Result<()> {
             let credential = credential(cluster.token_file.as_deref())?;
             let settings =
                 mount::settings(&volume, Path::new("/"), cluster.master, credential, &MountOptions::default());
-            let bytes = runtime()?.block_on(replay_anyhow(&dir, settings))?;
+            let bytes = runtime()?.block_on(replay_anyhow(&dir, &pending, settings))?;
             if output.json {
                 return json(&Done::Replayed { dir, volume, bytes });
             }
@@ -82,7 +83,7 @@ pub fn run(command: JournalCommand) -> Result<()> {
 
 /// Replays in the session of the dead mount, so that partitions recognise its commits; in a new session when the
 /// cluster has ended the old one. Bytes that were written.
-async fn replay_anyhow(dir: &Path, settings: fusefs_fuse_client::ClientSettings) -> Result<u64> {
+async fn replay_anyhow(dir: &Path, pending: &Summary, settings: ClientSettings) -> Result<u64> {
     let journal = Journal::open(lock(dir)?)?;
     let session = journal.header().session;
     let mut written = replay(journal, session, false, &settings, components()).await;
@@ -90,9 +91,38 @@ async fn replay_anyhow(dir: &Path, settings: fusefs_fuse_client::ClientSettings)
         && ends_session(refusal.error)
     {
         eprintln!("the mount's session is over ({}); writing in a new one", refusal.message);
+        let gone = bytes_of_deleted_files(pending, &settings).await?;
         written = replay(Journal::open(lock(dir)?)?, SessionId(0), true, &settings, components()).await;
+        written = written.map(|bytes| bytes.saturating_sub(gone));
     }
     written.with_context(|| format!("replaying {}; it keeps what is not written", dir.display()))
+}
+
+/// Pending bytes that a replay drops, because the volume lacks their files. That is an error in any other volume than
+/// the journal's own.
+async fn bytes_of_deleted_files(pending: &Summary, settings: &ClientSettings) -> Result<u64> {
+    let (meta, _vfs) = connect(settings, components()).await?;
+    let mut replies = Vec::new();
+    for file in &pending.files {
+        replies.push((file, meta.read(Read::GetAttr { ino: file.ino }).await));
+    }
+    let is_own = [0, volume_mark(meta.grant().cluster, meta.grant().volume.id)].contains(&pending.header.volume);
+    let _ = meta.close(0).await; // else the masters end the session in time
+    let (volume, mut gone) = (&settings.volume, 0);
+    for (FileSummary { ino, bytes, .. }, reply) in replies {
+        match reply {
+            Ok(_) => {}
+            Err(FsError::NotFound) if is_own => {
+                eprintln!("{volume} has no inode {ino}; its {} are not written", show::bytes(*bytes));
+                gone += bytes;
+            }
+            Err(error) if is_own => bail!("inode {ino} of {volume}: {error}; nothing was changed"),
+            Err(error) => {
+                bail!("this is the journal of another volume than {volume} (inode {ino}: {error}); nothing was changed")
+            }
+        }
+    }
+    Ok(gone)
 }
 
 /// The files, `journal.0` and up.

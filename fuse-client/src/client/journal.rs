@@ -205,9 +205,11 @@ pub async fn replay(
     let bytes = data.replayed().bytes;
     let end = data.shutdown(settings.flush_timeout).await;
     if end.fenced {
-        // In the middle: the rest is in the journal.
-        let message = "the cluster ended the session".into();
+        let message = "the cluster ended the session".into(); // in the middle: the rest is in the journal
         return Err(ClientError::Master(MasterRefusal { error: FsError::Stale, message, leader: None }));
+    }
+    if session.0 == 0 && (unfit.names || unfit.files > 0) {
+        let _ = meta.close(end.leftovers.max(1)).await; // no later try resumes it; else the masters end it in time
     }
     let stays = |text: String| Err(ClientError::Journal(JournalError::Io(io::Error::other(text))));
     if unfit.names {
