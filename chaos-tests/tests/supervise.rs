@@ -869,9 +869,13 @@ fn a_journal_of_an_ended_session_is_put_aside_and_can_be_replayed() -> Result<()
     stack.fusefs(&["journal", "export", &parked, target.to_str().context("path")?])?;
     ensure!(fs::read_dir(&target)?.count() == 2, "one file and the list");
     stack.fusefs(&["volume", "create", "other"])?;
-    let refusal = stack.fusefs(&["journal", "replay", &parked, "other", "--yes"]).err().context("the wrong volume")?;
-    ensure!(format!("{refusal:#}").contains("another volume"), "{refusal:#}");
-    stack.fusefs(&["volume", "delete", "other", "--yes"])?;
+    stack.fusefs(&["snapshot", "create", "parked", "point", "--now"])?;
+    stack.fusefs(&["volume", "create", "clone", "--from", "point"])?;
+    for wrong in ["other", "clone"] {
+        let refusal = stack.fusefs(&["journal", "replay", &parked, wrong, "--yes"]).err().context(wrong)?;
+        ensure!(format!("{refusal:#}").contains("replay it to parked"), "{refusal:#}");
+        stack.fusefs(&["volume", "delete", wrong, "--yes"])?;
+    }
     print!("{}", stack.fusefs(&["journal", "replay", &parked, "parked", "--yes"])?);
     let mut want = vec![1; 200_000];
     want[50_000..150_000].fill(2);

@@ -3,7 +3,7 @@
 use super::{answered, mount, volume::ask_for};
 use crate::{
     args::{JournalCommand, MountOptions},
-    cluster::{components, credential},
+    cluster::{ClusterClient, components, credential},
     done::Done,
     process::runtime,
     show::{self, json},
@@ -18,7 +18,11 @@ use fusefs_fuse_client::{
     session::connect,
 };
 use fusefs_mount_host::dirs::{self, places, retention};
-use fusefs_types::{FsError, SessionId, ops::Read};
+use fusefs_types::{
+    FsError, SessionId,
+    cluster::{MasterCall, MasterReply},
+    ops::Read,
+};
 use serde_json::{Value, json as j};
 use std::{
     fs::{File, OpenOptions},
@@ -91,35 +95,44 @@ async fn replay_anyhow(dir: &Path, pending: &Summary, settings: ClientSettings) 
         && ends_session(refusal.error)
     {
         eprintln!("the mount's session is over ({}); writing in a new one", refusal.message);
-        let gone = bytes_of_deleted_files(pending, &settings).await?;
+        let gone = check_target(pending, &settings).await?;
         written = replay(Journal::open(lock(dir)?)?, SessionId(0), true, &settings, components()).await;
         written = written.map(|bytes| bytes.saturating_sub(gone));
     }
     written.with_context(|| format!("replaying {}; it keeps what is not written", dir.display()))
 }
 
-/// Pending bytes that a replay drops, because the volume lacks their files. That is an error in any other volume than
-/// the journal's own.
-async fn bytes_of_deleted_files(pending: &Summary, settings: &ClientSettings) -> Result<u64> {
+/// Refuses the journal of another volume, unless this may be what that volume was restored as. Returns the pending
+/// bytes that a replay drops, because their files are deleted.
+async fn check_target(pending: &Summary, settings: &ClientSettings) -> Result<u64> {
     let (meta, _vfs) = connect(settings, components()).await?;
     let mut replies = Vec::new();
     for file in &pending.files {
         replies.push((file, meta.read(Read::GetAttr { ino: file.ino }).await));
     }
-    let is_own = [0, volume_mark(meta.grant().cluster, meta.grant().volume.id)].contains(&pending.header.volume);
+    let (cluster, target, volume) = (meta.grant().cluster, meta.grant().volume.id, &settings.volume);
     let _ = meta.close(0).await; // else the masters end the session in time
-    let (volume, mut gone) = (&settings.volume, 0);
+    if ![0, volume_mark(cluster, target)].contains(&pending.header.volume) {
+        let refusal = format!("nothing was written: this is the journal of another volume than {volume}");
+        let masters = ClusterClient::at(settings.masters.clone(), settings.credential.clone());
+        // A token for one volume may not list the others.
+        if let Ok(MasterReply::Volumes(all)) = masters.call(MasterCall::ListVolumes).await
+            && let Some(own) = all.iter().find(|other| volume_mark(cluster, other.id) == pending.header.volume)
+        {
+            bail!("{refusal}; replay it to {}", own.name);
+        }
+        // A file's version proves that a write belongs to it. Changes of names have no such proof.
+        ensure!(pending.answers.is_empty() && replies.iter().all(|(_, reply)| reply.is_ok()), "{refusal}");
+    }
+    let mut gone = 0;
     for (FileSummary { ino, bytes, .. }, reply) in replies {
         match reply {
             Ok(_) => {}
-            Err(FsError::NotFound) if is_own => {
+            Err(FsError::NotFound) => {
                 eprintln!("{volume} has no inode {ino}; its {} are not written", show::bytes(*bytes));
                 gone += bytes;
             }
-            Err(error) if is_own => bail!("inode {ino} of {volume}: {error}; nothing was changed"),
-            Err(error) => {
-                bail!("this is the journal of another volume than {volume} (inode {ino}: {error}); nothing was changed")
-            }
+            Err(error) => bail!("nothing was written: inode {ino} of {volume}: {error}"),
         }
     }
     Ok(gone)
