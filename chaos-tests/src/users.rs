@@ -169,6 +169,12 @@ pub fn processes(uid: u32) -> Vec<(u32, String)> {
     .collect()
 }
 
+/// Whether a keeper has been handed its whole mount. The last thing that it gets is its supervisor's pidfd.
+pub fn guards_supervisor(keeper: impl std::fmt::Display) -> bool {
+    let mut descriptors = fs::read_dir(format!("/proc/{keeper}/fd")).into_iter().flatten().flatten();
+    descriptors.any(|fd| fs::read_link(fd.path()).is_ok_and(|target| target.to_string_lossy().contains("pidfd")))
+}
+
 impl User<'_> {
     /// A program in the home directory with a login's environment.
     pub fn command(&self, program: impl AsRef<Path>, args: &[&str], env: &[(&str, &str)]) -> Command {

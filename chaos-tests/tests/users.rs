@@ -9,7 +9,7 @@ mod dev;
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     stack::{Stack, eventually},
-    users::{Running, User, UserMachine},
+    users::{Running, User, UserMachine, guards_supervisor},
 };
 use fusefs_local_cluster::Shape;
 use nix::{
@@ -226,6 +226,7 @@ fn a_users_mount_survives_kills_an_upgrade_and_the_logout() -> Result<()> {
             let victim = pid().context("gone again")?;
             kill(Pid::from_raw(victim as i32), Signal::SIGKILL)?;
             eventually(SOON, || Ok(pid().is_some_and(|p| p != victim))).with_context(|| format!("no new {part}"))?;
+            eventually(SOON, || Ok(ann.process("fusefs keeper ").is_some_and(guards_supervisor)))?;
         }
         Ok(())
     };

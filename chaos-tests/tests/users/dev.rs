@@ -4,7 +4,7 @@ use super::{SOON, stop};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     stack::eventually,
-    users::{Running, User, UserMachine, processes},
+    users::{Running, User, UserMachine, guards_supervisor, processes},
 };
 use nix::{
     sys::signal::{Signal, kill, killpg},
@@ -115,7 +115,9 @@ fn kills_of_the_mount_are_pauses(d: &Developer<'_>) -> Result<()> {
     for (victim, replacement) in [(" client ", " client "), (" keeper ", " keeper "), (" mount ", " adopt ")] {
         let pid = d.one(victim)?;
         kill(pid, Signal::SIGKILL)?;
-        eventually(SOON, || Ok(d.one(replacement)? != pid))?;
+        // A process that is still starting holds nothing, and one of the three must hold the mount.
+        eventually(SOON, || Ok(d.one(replacement)? != pid && guards_supervisor(d.one(" keeper ")?)))
+            .with_context(|| dev.said())?;
     }
     dev.wait_for("the client ended")?;
     d.release(holder)?;
