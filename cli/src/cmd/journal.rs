@@ -90,6 +90,9 @@ pub fn run(command: JournalCommand) -> Result<()> {
 async fn replay_anyhow(dir: &Path, pending: &Summary, settings: ClientSettings) -> Result<u64> {
     let journal = Journal::open(lock(dir)?)?;
     let session = journal.header().session;
+    if session.0 == 0 {
+        check_target(pending, &settings).await?;
+    }
     let mut written = replay(journal, session, false, &settings, components()).await;
     if let Err(ClientError::Master(refusal)) = &written
         && ends_session(refusal.error)
