@@ -91,6 +91,41 @@ fn a_write_does_not_reach_a_renamed_file_after_a_client_restart() -> Result<()> 
 }
 
 #[test]
+fn an_open_that_waits_out_a_pause_does_not_reach_a_renamed_file() -> Result<()> {
+    let (stack, a, _) = two_mounts()?;
+    for round in 0..16 {
+        let end = [Signal::SIGKILL, Signal::SIGCONT][round / 2 % 2];
+        let (b, pid) = (stack.at(1), stack.clients[1].serving()?.client);
+        let names: Vec<_> = (0..8).map(|n| (format!("{round}.{n}"), format!("{round}.{n}.kept"))).collect();
+        names.iter().try_for_each(|(name, _)| fs::write(a.join(name), "old"))?;
+        if round >= 12 {
+            names.iter().try_for_each(|(name, _)| fs::hard_link(a.join(name), a.join(format!("{name}.link"))))?;
+        }
+        names.iter().try_for_each(|(name, _)| fs::read(b.join(name)).map(drop))?;
+        // The kernel drops the attributes of a changed file, so its next open waits in GETATTR instead of OPEN.
+        for (name, _) in names.iter().filter(|_| round % 2 == 1) {
+            fs::write(a.join(name), "old")?;
+            File::open(b.join(name))?;
+        }
+        names.iter().try_for_each(|(name, kept)| fs::rename(a.join(name), a.join(kept)))?;
+        fs::metadata(b)?;
+        signal(pid, Signal::SIGSTOP)?;
+        thread::scope(|scope| {
+            let looks = names.iter().map(|(_, kept)| scope.spawn(move || fs::metadata(b.join(kept)).map(drop)));
+            let writes = names.iter().map(|(name, _)| scope.spawn(move || fs::write(b.join(name), "new")));
+            let calls: Vec<_> = looks.chain(writes).collect();
+            pause(Duration::from_millis(1200));
+            signal(pid, end)?;
+            calls.into_iter().try_for_each(|call| anyhow::Ok(call.join().ok().context("a panic")??))
+        })?;
+        for (_, kept) in &names {
+            ensure!(fs::read(a.join(kept))? == b"old", "{kept} is overwritten");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn a_spilled_file_that_is_saved_by_rename_appears_with_its_size() -> Result<()> {
     let (mut stack, a) = spilling()?;
     let b = mount(&mut stack)?;

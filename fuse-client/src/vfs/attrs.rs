@@ -39,6 +39,8 @@ impl Vfs {
     /// Attributes and how long they may be used. 0 RPCs while valid, else 1.
     pub async fn getattr(&self, rq: &Request, ino: Ino) -> FsResult<(Attr, Duration)> {
         self.refuse_if_misplaced(rq, ino)?;
+        let began = self.resolved_since();
+        let way = self.inodes.trusted_name(ino, began);
         self.gate_below_root(ino).await?;
         if let Some(gone) = self.ghost_attr(ino) {
             return Ok(gone);
@@ -53,6 +55,9 @@ impl Vfs {
             Err(e) => (self.ghost(ino, e).map_err(|e| self.by_number(ino, e))?, self.attr_until(self.now())),
         };
         self.told(&attr, None);
+        if let Some(name) = way {
+            self.expect_open(ino, name, began);
+        }
         Ok(self.keep_linked(attr, left(until, self.now())))
     }
 
@@ -151,6 +156,9 @@ impl Vfs {
         let name = name
             .filter(|_| attr.kind == FileKind::Regular)
             .map(|(dir, name)| (dir, name.clone(), self.entry_until(self.now())));
+        if let Some((_, _, until)) = name {
+            self.watch_for_pauses(until);
+        }
         if self.inodes.told(attr, name) && attr.kind == FileKind::Regular && self.open.has_handle(attr.ino) {
             self.locks.drop_pages(attr.ino);
         }

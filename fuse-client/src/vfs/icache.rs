@@ -300,6 +300,17 @@ impl InodeCache {
         });
     }
 
+    /// Counts the given name as trusted until then, unless the kernel has given it up. False: it is another one.
+    pub(crate) fn prolong_name(&self, ino: Ino, name: &(Ino, Name), until: u64) -> bool {
+        let prolong = |given: &mut GivenName| {
+            if given.1 != 0 {
+                given.1 = given.1.max(until);
+            }
+            given.0.as_ref().is_none_or(|given| given == name)
+        };
+        self.with_given(ino, prolong).unwrap_or(true)
+    }
+
     /// Makes this the given name until `until`, unless the kernel trusts another one at `now`.
     pub(crate) fn claim_name(&self, ino: Ino, new: (Ino, &Name), now: u64, until: u64) -> bool {
         let mut shard = self.shard(ino).lock();

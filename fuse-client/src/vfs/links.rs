@@ -20,8 +20,8 @@ impl Vfs {
         if !self.has_links(attr) {
             return true;
         }
-        let now = self.now();
-        self.inodes.claim_name(attr.ino, name, now.saturating_sub(ns(KERNEL_TICKS + GRACE)), self.entry_until(now))
+        let since = self.resolved_since().saturating_sub(ns(KERNEL_TICKS + GRACE));
+        self.inodes.claim_name(attr.ino, name, since, self.entry_until(self.now()))
     }
 
     /// [`Vfs::claim_name`] for a lookup. If the file has lost its trusted name, this may be the retry of an open that
@@ -33,7 +33,8 @@ impl Vfs {
         if rq.by_handle || !self.has_links(attr) {
             return true;
         }
-        if let Some((old, until)) = self.inodes.other_name(attr.ino, name, self.now().saturating_sub(ns(GRACE)))
+        if let Some((old, until)) =
+            self.inodes.other_name(attr.ino, name, self.resolved_since().saturating_sub(ns(GRACE)))
             && self.strays.lost.name(attr.ino, self.now()).as_ref() == Some(&old)
             && self.leads_to(&old, attr.ino).await == Ok(false)
         {

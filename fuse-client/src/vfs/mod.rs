@@ -32,6 +32,7 @@ mod mount_point;
 mod moved;
 mod name_log;
 mod names;
+mod pauses;
 mod privileges;
 mod quota;
 pub mod request;
@@ -208,6 +209,7 @@ pub struct Vfs {
     mapped: mapped::MappedFiles,
     misplaced: misplaced::MisplacedEntries,
     moved: moved::MovedNames,
+    pauses: pauses::Pauses,
     strays: stray::Strays,
     second_tries: Arc<second_try::SecondTries>,
     quotas: Quotas,
@@ -284,6 +286,7 @@ impl Vfs {
             handovers: handover::Handovers::new(kernel_until),
             mapped: mapped::MappedFiles::inherit(data.dirty_files(), &open),
             moved: moved::MovedNames::new(settings.inodes),
+            pauses: pauses::Pauses::default(),
             quotas: Quotas::new(meta.clone(), data.clone(), clock.clone(), uncommitted),
             settings,
             meta,
@@ -449,8 +452,10 @@ impl Vfs {
         if self.meta.lease_valid() {
             return Ok(());
         }
+        let began = self.resolved_since();
         let renewed =
             Deadline::after(self.settings.soft).wait(self.meta.wait_lease()).await.unwrap_or(Err(FsError::Io));
+        self.note_pause(began);
         if renewed == Err(FsError::Stale) {
             // The session has ended: what is dirty can never be committed.
             self.data.fence();

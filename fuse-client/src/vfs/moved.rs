@@ -63,7 +63,7 @@ pub(super) struct MovedNames {
     overdue: Mutex<HashMap<u32, (Overdue, Ino, u64)>>,
     /// Renames that were refused, by thread.
     refused: Mutex<HashMap<u32, RefusedRename>>,
-    runtime: Handle,
+    pub(super) runtime: Handle,
 }
 
 impl MovedNames {
@@ -220,7 +220,7 @@ impl Vfs {
         if attr.kind != FileKind::Regular || attr.nlink != 1 || self.settings.entry_validity.is_zero() {
             return None;
         }
-        let now = self.now().saturating_sub(ns(KERNEL_TICKS));
+        let now = self.resolved_since().saturating_sub(ns(KERNEL_TICKS));
         let (old, until) = self.inodes.other_name(attr.ino, (parent, name), now)?;
         self.names.drop_name(old.0, &old.1);
         self.strays.lost.note(None, attr.ino, old.clone(), self.now());

@@ -142,6 +142,7 @@ pub fn serve(
         }
     }
     if resumed {
+        server.vfs.note_pause(0);
         server.serve_again()?;
     }
     server.punch_regularly();
