@@ -125,6 +125,28 @@ fn an_open_that_waits_out_a_pause_does_not_reach_a_renamed_file() -> Result<()> 
     Ok(())
 }
 
+/// The kernel asks for the file's capabilities between its path and the truncation.
+#[test]
+fn a_truncation_that_waits_for_a_metanode_does_not_reach_a_renamed_file() -> Result<()> {
+    let (stack, a, b) = two_mounts()?;
+    for round in 0..6 {
+        let (name, kept) = (format!("report{round}"), format!("kept{round}"));
+        fs::write(a.join(&name), "old")?;
+        sh(&a, "setfattr", &["-n", "user.tag", "-v", "x", &name])?;
+        fs::read(b.join(&name))?;
+        fs::rename(a.join(&name), a.join(&kept))?;
+        stack.servers.metanodes[0].signal(Signal::SIGSTOP)?;
+        thread::scope(|scope| {
+            scope.spawn(|| fs::metadata(b.join(&kept)).unwrap());
+            scope.spawn(|| assert_eq!(truncate(&b.join(&name), 1), Err(Errno::ENOENT)));
+            pause(Duration::from_millis(1300));
+            stack.servers.metanodes[0].signal(Signal::SIGCONT)
+        })?;
+        ensure!(fs::read(a.join(&kept))? == b"old");
+    }
+    Ok(())
+}
+
 #[test]
 fn a_spilled_file_that_is_saved_by_rename_appears_with_its_size() -> Result<()> {
     let (mut stack, a) = spilling()?;

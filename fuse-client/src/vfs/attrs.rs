@@ -39,8 +39,7 @@ impl Vfs {
     /// Attributes and how long they may be used. 0 RPCs while valid, else 1.
     pub async fn getattr(&self, rq: &Request, ino: Ino) -> FsResult<(Attr, Duration)> {
         self.refuse_if_misplaced(rq, ino)?;
-        let began = self.resolved_since();
-        let way = self.inodes.trusted_name(ino, began);
+        let _open = self.expect_open(ino);
         self.gate_below_root(ino).await?;
         if let Some(gone) = self.ghost_attr(ino) {
             return Ok(gone);
@@ -55,9 +54,6 @@ impl Vfs {
             Err(e) => (self.ghost(ino, e).map_err(|e| self.by_number(ino, e))?, self.attr_until(self.now())),
         };
         self.told(&attr, None);
-        if let Some(name) = way {
-            self.expect_open(ino, name, began);
-        }
         Ok(self.keep_linked(attr, left(until, self.now())))
     }
 

@@ -70,6 +70,13 @@ impl LostNames {
         }
     }
 
+    /// An open by this name, if it is lost, has only now got past its permission check.
+    pub(super) fn restart_grace(&self, ino: Ino, name: &(Ino, Name), now: u64) {
+        if let Some(lost) = self.0.lock().get_mut(&ino).filter(|lost| lost.name == *name) {
+            lost.until = now.saturating_add(ns(LINGER));
+        }
+    }
+
     /// How long a new name of the file has yet to wait.
     pub(super) fn grace_left(&self, ino: Ino, now: u64) -> Option<Duration> {
         let end = self.0.lock().get(&ino)?.until.saturating_sub(ns(LINGER - GRACE));

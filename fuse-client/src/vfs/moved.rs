@@ -167,6 +167,8 @@ impl Vfs {
         let lost = self.lost_name(attr, parent, name).filter(|_| self.locks.kernel_now().is_some());
         let Some((old, until)) = lost else { return Ok(true) };
         let (dir, call) = (old.0, changes_names(rq.thread).await);
+        // An earlier process may have refused this lookup already, and only a rename depends on the refusal.
+        let is_retry = is_retry || (rq.resent && rq.thread != 0 && call.is_none());
         let may_refuse = call != Some(NameChange::Other) && !is_retry && !self.second_tries.has(rq.pid);
         let expiry = self.expire_name(attr.ino, old, false);
         if may_refuse && self.inodes.refuse_once(attr.ino) {

@@ -76,13 +76,34 @@ impl Vfs {
         if now < times.caught_up { times.began } else { now }
     }
 
-    /// Ends a GETATTR at whose start the kernel trusted this name. It may be the permission check of an open, which
-    /// follows however long the partition took.
-    pub(super) fn expect_open(&self, ino: Ino, name: (Ino, Name), began: u64) {
-        let now = self.now();
-        if now.saturating_sub(began) > ns(GRACE) && !self.inodes.prolong_name(ino, &name, now.saturating_add(ns(GRACE)))
-        {
-            self.strays.lost.note(None, ino, name, now);
+    /// Held during a GETATTR or GETXATTR. It may be the permission check of an open or a truncation, which follows
+    /// however long the partition takes.
+    pub(super) fn expect_open(&self, ino: Ino) -> Option<ExpectedOpen<'_>> {
+        let began = self.resolved_since();
+        let lost = self.grace_left(ino).and_then(|_| self.strays.lost.name(ino, self.now()));
+        let name = lost.or_else(|| self.inodes.trusted_name(ino, began))?;
+        Some(ExpectedOpen { vfs: self, ino, name, began: self.now() })
+    }
+}
+
+/// See [`Vfs::expect_open`].
+pub(super) struct ExpectedOpen<'a> {
+    vfs: &'a Vfs,
+    ino: Ino,
+    /// By which the kernel has come to the file.
+    name: (Ino, Name),
+    began: u64,
+}
+
+impl Drop for ExpectedOpen<'_> {
+    fn drop(&mut self) {
+        let (vfs, now) = (self.vfs, self.vfs.now());
+        if now.saturating_sub(self.began) <= ns(GRACE) {
+            return;
         }
+        if !vfs.inodes.prolong_name(self.ino, &self.name, now.saturating_add(ns(GRACE))) {
+            vfs.strays.lost.note(None, self.ino, self.name.clone(), now);
+        }
+        vfs.strays.lost.restart_grace(self.ino, &self.name, now);
     }
 }

@@ -39,6 +39,7 @@ impl Vfs {
     /// getxattr(2). 0 RPCs on an inode without attributes, else 1. The kernel asks for capabilities before each write:
     /// that there are none costs 1 RPC for each version of the file. One name stands for a list of removed names.
     pub async fn getxattr(&self, rq: &Request, ino: Ino, name: Bytes) -> FsResult<Bytes> {
+        let _open = self.expect_open(ino);
         if AclKind::of(&name).is_none() {
             self.gate().await?;
         }
