@@ -88,17 +88,17 @@ pub fn run(command: JournalCommand) -> Result<()> {
 /// Replays in the session of the dead mount, so that partitions recognise its commits; in a new session when the
 /// cluster has ended the old one. Bytes that were written.
 async fn replay_anyhow(dir: &Path, pending: &Summary, settings: ClientSettings) -> Result<u64> {
+    if pending.header.session.0 == 0 {
+        check_target(dir, pending, &settings).await?;
+    }
     let journal = Journal::open(lock(dir)?)?;
     let session = journal.header().session;
-    if session.0 == 0 {
-        check_target(pending, &settings).await?;
-    }
     let mut written = replay(journal, session, false, &settings, components()).await;
     if let Err(ClientError::Master(refusal)) = &written
         && ends_session(refusal.error)
     {
+        let gone = check_target(dir, pending, &settings).await?;
         eprintln!("the mount's session is over ({}); writing in a new one", refusal.message);
-        let gone = check_target(pending, &settings).await?;
         written = replay(Journal::open(lock(dir)?)?, SessionId(0), true, &settings, components()).await;
         written = written.map(|bytes| bytes.saturating_sub(gone));
     }
@@ -107,7 +107,7 @@ async fn replay_anyhow(dir: &Path, pending: &Summary, settings: ClientSettings) 
 
 /// Refuses the journal of another volume, unless this may be what that volume was restored as. Returns the pending
 /// bytes that a replay drops, because their files are deleted.
-async fn check_target(pending: &Summary, settings: &ClientSettings) -> Result<u64> {
+async fn check_target(dir: &Path, pending: &Summary, settings: &ClientSettings) -> Result<u64> {
     let (meta, _vfs) = connect(settings, components()).await?;
     let mut replies = Vec::new();
     for file in &pending.files {
@@ -125,7 +125,16 @@ async fn check_target(pending: &Summary, settings: &ClientSettings) -> Result<u6
             bail!("{refusal}; replay it to {}", own.name);
         }
         // A file's version proves that a write belongs to it. Changes of names have no such proof.
-        ensure!(pending.answers.is_empty() && replies.iter().all(|(_, reply)| reply.is_ok()), "{refusal}");
+        ensure!(
+            pending.answers.is_empty() && replies.iter().all(|(_, reply)| reply.is_ok()),
+            "{refusal}, or is newer than its restore point; `fusefs journal export` saves the data"
+        );
+        // A clone of the restored volume passes too.
+        let copy = dir.join("exported");
+        if !copy.exists() {
+            export(&files(dir, false)?, &copy).with_context(|| format!("writing to {}", copy.display()))?;
+        }
+        eprintln!("{volume} may not be the journal's volume; a copy of the data stays in {}", copy.display());
     }
     let mut gone = 0;
     for (FileSummary { ino, bytes, .. }, reply) in replies {

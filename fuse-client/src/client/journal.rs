@@ -185,7 +185,9 @@ pub async fn replay(
         0 => Token { attach: settings.attach, incarnation: Incarnation(1) },
         _ => Token { attach: header.attach, incarnation },
     };
-    let attach = Attach { mount: header.mount, session, token };
+    // A new session must not meet the operation IDs of an interrupted replay.
+    let mount = if session.0 == 0 { MountId(components.rng.next_u128()) } else { header.mount };
+    let attach = Attach { mount, session, token };
     let clock = components.clock.clone();
     let meta = open_session(settings, components, attach).await?;
     let journal = JournalSettings { mode, ..JournalSettings::new(journal) };
@@ -227,7 +229,12 @@ pub async fn replay(
     if let Some(journal) = data.journal() {
         journal.make_void().map_err(JournalError::Io)?;
     }
-    if let Err(refusal) = meta.close(end.leftovers.max(1)).await
+    close_session(&meta, end.leftovers).await;
+    Ok(bytes)
+}
+
+async fn close_session(meta: &fusefs_meta_client::MetaClient, leftovers: u64) {
+    if let Err(refusal) = meta.close(leftovers.max(1)).await
         && refusal.error != FsError::Stale
     {
         tracing::warn!(
@@ -235,7 +242,6 @@ pub async fn replay(
             "closing the session failed; the cluster ends it when its time is up"
         );
     }
-    Ok(bytes)
 }
 
 /// Id of this boot of the machine, 0 when it cannot be read.
