@@ -1,12 +1,16 @@
 //! The bucket is enough: restores after the loss of all disks, and damaged restore points. Real processes and a real
 //! S3 server. `backup/snapshots.rs` has snapshots and clones.
 
+mod copies;
+mod deleted;
+mod mishaps;
+mod reading;
 mod snapshots;
 
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::proxy::{GateMode, TcpGate},
-    stack::{BUCKET, Stack, eventually, objects_in},
+    stack::{BUCKET, Stack, eventually, is_mounted, objects_in},
     tree::{Manifest, differences, manifest},
 };
 use fusefs_local_cluster::Shape;
@@ -15,7 +19,7 @@ use std::{
     fs::{self, File},
     io::Write,
     path::{Path, PathBuf},
-    process::{Command, Output},
+    process::{Child, Command, Output},
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     time::{Duration, SystemTime},
 };
@@ -23,6 +27,7 @@ use std::{
 const ONE: Shape = Shape { masters: 1, metanodes: 1 };
 /// Backups are frequent, and an object that nothing holds is deleted at once.
 const ENV: &[(&str, &str)] = &[("FUSEFS_BACKUP_MS", "1000"), ("FUSEFS_OBJECT_GRACE_MS", "200")];
+const NO_BACKUPS: &[(&str, &str)] = &[("FUSEFS_BACKUP_MS", "0"), ("FUSEFS_OBJECT_GRACE_MS", "200")];
 const SOON: Duration = Duration::from_secs(60);
 const FILES: usize = 12;
 
@@ -95,6 +100,67 @@ pub fn url(stack: &Stack) -> String {
 fn from_bucket(stack: &Stack, command: &str) -> Result<Output> {
     let keys = [("AWS_ACCESS_KEY_ID", &stack.s3.access_key), ("AWS_SECRET_ACCESS_KEY", &stack.s3.secret_key)];
     Ok(Command::new(stack.program()).args(["backup", command, &url(stack)]).envs(keys).output()?)
+}
+
+/// A command with the cluster's address and the bucket's keys.
+fn command(stack: &Stack, line: &str) -> Command {
+    let mut command = Command::new(stack.program());
+    let keys = [("AWS_ACCESS_KEY_ID", &stack.s3.access_key), ("AWS_SECRET_ACCESS_KEY", &stack.s3.secret_key)];
+    command.args(line.split(' ')).envs(stack.env()).envs(keys);
+    command
+}
+
+/// All that it says, if it ends with this code.
+fn ends_with(stack: &Stack, code: i32, line: &str) -> Result<String> {
+    let out = command(stack, line).output()?;
+    let said = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
+    ensure!(out.status.code() == Some(code), "`fusefs {line}` ends with {}: {said}", out.status);
+    Ok(said)
+}
+
+fn says(stack: &Stack, code: i32, line: &str, words: &str) -> Result<()> {
+    let said = ends_with(stack, code, line)?;
+    ensure!(said.contains(words), "`fusefs {line}` says {said}");
+    Ok(())
+}
+
+fn ensure_export(stack: &Stack, point: &str, want: &Manifest) -> Result<()> {
+    let out = tempfile::tempdir_in(stack.tmp())?;
+    ends_with(stack, 0, &format!("backup export {point} {}", out.path().display()))?;
+    ensure_tree(out.path(), want)
+}
+
+/// A cluster whose volume `work` is mounted and filled.
+fn filled(env: &[(&str, &str)]) -> Result<(Stack, TcpGate, Manifest)> {
+    let (mut stack, gate) = start_far(ONE, env)?;
+    run(&stack, "volume create work --partitions 2")?;
+    stack.mount("work", &[])?;
+    let tree = fill(stack.at(0), "first")?;
+    Ok((stack, gate, tree))
+}
+
+/// A running `fusefs backup mount`.
+pub struct PointMount {
+    child: Child,
+    pub at: PathBuf,
+}
+
+impl PointMount {
+    pub fn start(stack: &Stack, point: &str) -> Result<PointMount> {
+        let at = tempfile::tempdir_in(stack.tmp())?.keep();
+        let mount =
+            PointMount { child: command(stack, &format!("backup mount {point} {}", at.display())).spawn()?, at };
+        eventually(SOON, || Ok(is_mounted(&mount.at))).map(|()| mount)
+    }
+}
+
+impl Drop for PointMount {
+    fn drop(&mut self) {
+        if nix::mount::umount2(&self.at, nix::mount::MntFlags::MNT_DETACH).is_err() {
+            let _ = self.child.kill();
+        }
+        let _ = self.child.wait();
+    }
 }
 
 fn now_ms() -> Result<u64> {

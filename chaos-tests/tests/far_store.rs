@@ -188,7 +188,7 @@ fn a_volume_that_is_deleted_while_a_pack_is_uploaded_leaves_no_object() -> Resul
     (0..300).try_for_each(|_| rig.tree.add_file())?;
     rig.stack.clients[0].stop()?;
     eventually(SOON, || Ok(rig.gate.data_requests()[1] > before))?;
-    run(&rig.stack, "volume delete work --yes")?;
+    run(&rig.stack, "volume delete work --yes --purge")?;
     let has_replica = || Ok(http_get(&rig.stack.dir.metanode_addrs()[0], "/metrics")?.contains("partition=\""));
     eventually(SOON, || has_replica().map(|has: bool| !has))?;
     rig.settle()?;

@@ -440,7 +440,7 @@ fn the_bucket_is_empty_after_files_and_volumes_are_deleted() -> Result<()> {
     fill(&stack.at(0).join("b"))?;
     stack.clients[0].stop()?;
     ensure!(stack.objects()?.len() >= 30);
-    stack.fusefs(&["volume", "delete", "gone", "--yes"])?;
+    stack.fusefs(&["volume", "delete", "gone", "--yes", "--purge"])?;
     eventually(Duration::from_secs(30), || Ok(stack.objects()?.is_empty()))
         .with_context(|| format!("left after volume delete: {:?}", stack.objects()))
 }

@@ -30,7 +30,9 @@ mod token;
 mod trash;
 mod volume;
 
-pub use backup::{BackupCommand, BackupSourceArgs, RestoreArgs, SnapshotCommand};
+pub use backup::{
+    BackupCommand, BackupSourceArgs, BucketArgs, CopyArgs, PointArgs, RestoreArgs, SnapshotCommand, UndeleteArgs,
+};
 pub use bench::BenchArgs;
 pub use cluster::ClusterArgs;
 pub use context::ContextCommand;
@@ -76,7 +78,7 @@ const EXIT_CODES: &str = "Exit codes:
   1   Failure; one line on standard error says why.
   2   `fusefs status`: the cluster is reachable but has problems.
   4   `fusefs fsck`: metadata or data is damaged, and not all of it was repaired.
-      `fusefs backup verify`: a restore point is damaged.
+      `fusefs backup`: a restore point is damaged.
   64  Usage error: the command line is invalid, or a setting is missing.";
 
 /// fusefs: a distributed POSIX file system with metadata in Raft groups and data in S3.
@@ -170,7 +172,7 @@ pub enum CliCommand {
     /// Take, list and delete snapshots of volumes.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// List, verify and restore the backups in an object store.
+    /// List, verify, read, copy and restore backups.
     #[command(subcommand)]
     Backup(BackupCommand),
     /// List, drain, remove and replace metanodes.

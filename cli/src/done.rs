@@ -55,6 +55,13 @@ pub enum Done {
         /// Whether its last object is removed, too.
         removed: bool,
     },
+    /// `volume purge`.
+    VolumePurged {
+        /// Name.
+        volume: String,
+        /// Always true.
+        purged: bool,
+    },
     /// `volume set`: what was set.
     VolumeSet {
         /// Name.

@@ -370,11 +370,8 @@ impl Core {
     }
 
     fn waiting_text(&self, call: &MasterCall) -> String {
-        if let MasterCall::CreateSnapshot(volume, name, _) = call {
-            let memory = self.memory.lock();
-            let why = self.view(|s| memory.backup.obstacle(s, s.live_volume(volume)?.id).map(str::to_owned));
-            let why = why.unwrap_or_else(|| "its metadata is being uploaded".into());
-            return format!("snapshot {name} is still being made: {why}; the same command continues to wait for it");
+        if let Some(text) = self.awaited_point(call) {
+            return text;
         }
         if let MasterCall::CreateVolume(spec) | MasterCall::CloneVolume(spec) = call {
             let id = self.view(|s| s.live_volume(&spec.name).map(|v| v.id));

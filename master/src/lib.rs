@@ -18,6 +18,7 @@ mod metrics;
 mod opening;
 mod outbound;
 pub mod outside;
+mod owner_note;
 mod probes;
 pub mod raft;
 mod reconcile;

@@ -26,7 +26,7 @@ mod work;
 
 pub use heap::use_one_arena;
 pub use identity::{Identity, IdentityError};
-pub use image::read_image;
+pub use image::{LoadedPoint, read_image};
 pub use node::{Metanode, MetanodeComponents, NodeIdentity};
 pub use replica::machine::PartitionMachine;
 pub use serve::metrics::metric_list;

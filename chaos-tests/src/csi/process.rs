@@ -334,6 +334,7 @@ impl Driver for Rig {
             name: name.into(),
             capacity_range: Some(CapacityRange { required_bytes: BYTES, limit_bytes: 0 }),
             volume_capabilities: vec![capability(&asked)],
+            parameters: [("purge".to_owned(), "true".to_owned())].into(),
             ..Default::default()
         };
         let reply = self.caller.call("CreateVolume", &self.controller, async |c| {

@@ -443,7 +443,8 @@ fn values(cluster: &KubeCluster, s3: &str, count: u64) -> Result<Value> {
         "networkPolicy": {"clients": [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": APPS}}}]},
         "stores": BUCKETS.map(store),
         "storageClasses": [
-            {"name": "fusefs", "parameters": {"store": "main"}}, {"name": SPARE, "parameters": {"store": SPARE}},
+            {"name": "fusefs", "parameters": {"store": "main", "purge": "true"}},
+            {"name": SPARE, "parameters": {"store": SPARE, "purge": "true"}},
         ],
     }))
 }

@@ -138,11 +138,19 @@ fn a_truncation_that_waits_for_a_metanode_does_not_reach_a_renamed_file() -> Res
         stack.servers.metanodes[0].signal(Signal::SIGSTOP)?;
         thread::scope(|scope| {
             scope.spawn(|| fs::metadata(b.join(&kept)).unwrap());
-            scope.spawn(|| assert_eq!(truncate(&b.join(&name), 1), Err(Errno::ENOENT)));
+            for _ in 0..3 {
+                scope.spawn(|| assert_eq!(truncate(&b.join(&name), 1), Err(Errno::ENOENT)));
+            }
             pause(Duration::from_millis(1300));
+            // The later ones wait for the inode's lock while the metanode is slow.
+            for (signal, ms) in [(Signal::SIGCONT, 1), (Signal::SIGSTOP, 40)].repeat(round) {
+                stack.servers.metanodes[0].signal(signal)?;
+                pause(Duration::from_millis(ms));
+            }
             stack.servers.metanodes[0].signal(Signal::SIGCONT)
         })?;
         ensure!(fs::read(a.join(&kept))? == b"old");
+        truncate(&b.join(&kept), 1)?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use super::{
     oracle::{Picture, ensure_picture},
     world::{SOON, SwarmWorld, TREE},
 };
-use crate::backup::{json, lose_all_disks, url};
+use crate::backup::{PointMount, json, lose_all_disks, url};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::{Rng, nemesis::pause, proxy::GateMode},
@@ -27,7 +27,10 @@ fn signal(pid: Option<u32>, signal: Signal) -> Result<()> {
 
 impl Event {
     pub fn is_fault(self) -> bool {
-        !matches!(self, Event::Snapshot | Event::Clone | Event::Restore)
+        !matches!(
+            self,
+            Event::Snapshot | Event::Clone | Event::Restore | Event::Export | Event::Undelete | Event::SecondBucket
+        )
     }
 }
 
@@ -91,6 +94,9 @@ impl SwarmWorld {
                 self.snapshots.pop();
             }
             Event::Restore => self.restore()?,
+            Event::Export => self.export(false)?,
+            Event::SecondBucket => self.export(true)?,
+            Event::Undelete => self.undelete()?,
         }
         self.tally.note(event, times);
         Ok(())
@@ -108,14 +114,47 @@ impl SwarmWorld {
     pub fn check_clone(&mut self, snapshot: &str, want: &Picture) -> Result<()> {
         let name = format!("clone{}", self.stack.clients.len());
         self.run(&format!("volume create {name} --from {snapshot}"))?;
-        let client = self.stack.mount(&name, &[])?;
+        self.check_volume(&name, want).with_context(|| format!("the clone of {snapshot}"))
+    }
+
+    fn check_volume(&mut self, name: &str, want: &Picture) -> Result<()> {
+        let client = self.stack.mount(name, &[])?;
         let root = self.stack.at(client).join(TREE);
-        ensure_picture(&root, want).with_context(|| format!("the clone of {snapshot}"))?;
+        ensure_picture(&root, want)?;
         let mut files = want.keys().map(|path| root.join(path)).filter(|path| path.is_file());
         files.try_for_each(|path| fs::write(path, "of the clone"))?;
         self.stack.clients[client].stop()?;
         self.run(&format!("fsck {name}"))?;
         self.run(&format!("volume delete {name} --yes --wait")).map(drop)
+    }
+
+    /// Exports and mounts a snapshot, from the store or from a copy.
+    fn export(&mut self, is_copied: bool) -> Result<()> {
+        let (want, out) = (self.compare()?, tempfile::tempdir_in(self.stack.tmp())?);
+        self.run("snapshot create work exported --now")?;
+        self.run("snapshot create work exported --now --replace")?;
+        let mut point = format!("exported/{TREE}");
+        if is_copied {
+            let second = self.stack.tmp().join("second");
+            fs::create_dir_all(&second)?;
+            self.run(&format!("backup copy {}", second.display()))?;
+            self.run(&format!("backup verify {}", second.display()))?;
+            point = format!("{} {point}", second.display());
+        }
+        self.run(&format!("backup export {point} {}", out.path().display()))?;
+        ensure_picture(out.path(), &want).context("the export")?;
+        ensure_picture(&PointMount::start(&self.stack, &point)?.at, &want).context("the mounted point")?;
+        self.run("snapshot delete exported").map(drop)
+    }
+
+    /// Deletes a clone, and brings it back.
+    fn undelete(&mut self) -> Result<()> {
+        let (snapshot, want) = self.snapshot()?;
+        self.run(&format!("volume create deleted --from {snapshot}"))?;
+        for line in ["volume set deleted --backup 1h", "volume delete deleted --yes", "volume undelete deleted"] {
+            self.run(line)?;
+        }
+        self.check_volume("deleted", &want).context("the undeleted volume")
     }
 
     /// Loses all machines, and goes on with what the bucket has.

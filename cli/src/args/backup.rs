@@ -3,9 +3,11 @@
 use super::{ClusterArgs, Output, store::VolumeKeysArgs};
 use clap::{Args, Subcommand};
 use fusefs_types::{
+    FamilyId,
     backup::{CloneSource, SCHEDULE_S},
     units,
 };
+use std::ffi::OsString;
 
 /// `fusefs snapshot`.
 #[derive(Debug, Subcommand)]
@@ -22,6 +24,11 @@ pub enum SnapshotCommand {
         /// Do not wait 5 s for mounts to flush.
         #[arg(long)]
         now: bool,
+        /// Replace a snapshot of this name.
+        ///
+        /// The old one stays until the new one is stored.
+        #[arg(long)]
+        replace: bool,
         /// Cluster.
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -64,6 +71,89 @@ impl SnapshotCommand {
     }
 }
 
+/// How a bucket that is named by its URL is read.
+#[derive(Debug, Args)]
+pub struct BucketArgs {
+    /// Region; corrected if the store names another.
+    #[arg(long, default_value = "us-east-1", env = "AWS_REGION")]
+    pub region: String,
+    /// Use virtual-hosted addressing instead of path style.
+    #[arg(long)]
+    pub virtual_hosted: bool,
+    /// History to use if two clusters have continued a volume.
+    #[arg(long)]
+    pub generation: Option<u64>,
+}
+
+/// `fusefs backup mount` and `export`.
+#[derive(Debug, Args)]
+pub struct PointArgs {
+    /// The bucket's URL (optional), the point, and a directory.
+    ///
+    /// A point is VOLUME for its newest, VOLUME@NUMBER or SNAPSHOT; /PATH may follow. Without a URL, the cluster names
+    /// the bucket and its keys, and keeps the point while it is read.
+    #[arg(required = true, num_args = 2..=3, value_name = "ARG")]
+    pub words: Vec<OsString>,
+    /// Family, if several volumes have had the name.
+    #[arg(long, value_parser = family)]
+    pub family: Option<FamilyId>,
+    /// Addressing.
+    #[command(flatten)]
+    pub bucket: BucketArgs,
+    /// Cluster.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+}
+
+/// `fusefs backup copy`.
+#[derive(Debug, Args)]
+pub struct CopyArgs {
+    /// The source (default: all stores), and the destination.
+    ///
+    /// Each is a bucket's URL or an absolute path. Keys come from the standard AWS credential chain; for the
+    /// destination, DESTINATION_ACCESS_KEY_ID and DESTINATION_SECRET_ACCESS_KEY override it.
+    #[arg(required = true, num_args = 1..=2, value_name = "URL")]
+    pub urls: Vec<String>,
+    /// Copy a volume although its newest point is damaged.
+    #[arg(long)]
+    pub skip_damaged: bool,
+    /// Only this volume, with its source and clones.
+    #[arg(long)]
+    pub volume: Vec<String>,
+    /// Addressing.
+    #[command(flatten)]
+    pub bucket: BucketArgs,
+    /// Cluster.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+    /// Output.
+    #[command(flatten)]
+    pub output: Output,
+}
+
+/// `fusefs volume undelete`.
+#[derive(Debug, Args)]
+pub struct UndeleteArgs {
+    /// Name or NAMESPACE/CLAIM; with @POINT, an earlier backup.
+    pub name: String,
+    /// New name, if the old one is taken.
+    #[arg(long = "as", value_name = "NAME")]
+    pub new_name: Option<String>,
+    /// Family, if several deleted volumes have the name.
+    #[arg(long, value_parser = family)]
+    pub family: Option<FamilyId>,
+    /// Cluster.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+    /// Output.
+    #[command(flatten)]
+    pub output: Output,
+}
+
+fn family(text: &str) -> Result<FamilyId, String> {
+    text.parse().map_err(|_| format!("`{text}` is not 16 hexadecimal digits; see `fusefs backup list --json`"))
+}
+
 /// Where `backup list` and `backup verify` look.
 #[derive(Debug, Args)]
 pub struct BackupSourceArgs {
@@ -71,12 +161,9 @@ pub struct BackupSourceArgs {
     ///
     /// As for `fusefs store add`. It is read with the standard AWS credential chain, and needs no cluster.
     pub url: Option<String>,
-    /// Region.
-    #[arg(long, default_value = "us-east-1")]
-    pub region: String,
-    /// Use virtual-hosted addressing instead of path style.
-    #[arg(long)]
-    pub virtual_hosted: bool,
+    /// Addressing.
+    #[command(flatten)]
+    pub bucket: BucketArgs,
     /// Only this volume.
     #[arg(long)]
     pub volume: Option<String>,
@@ -95,8 +182,8 @@ pub struct RestoreArgs {
     pub name: String,
     /// Bucket URL, or absolute path of a directory.
     pub url: String,
-    /// Region.
-    #[arg(long, default_value = "us-east-1")]
+    /// Region; corrected if the store names another.
+    #[arg(long, default_value = "us-east-1", env = "AWS_REGION")]
     pub region: String,
     /// Name of the credential on the masters.
     ///
@@ -112,17 +199,23 @@ pub struct RestoreArgs {
     /// Restore this point instead of a volume's newest.
     #[arg(long, value_parser = point, value_name = "VOLUME@POINT")]
     pub point: Vec<(String, u64)>,
+    /// Only this volume, with its source and clones.
+    #[arg(long)]
+    pub volume: Vec<String>,
+    /// History to use if two clusters have continued a volume.
+    #[arg(long)]
+    pub generation: Option<u64>,
     /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,
     /// Restore although the old cluster may still run.
     ///
-    /// Needed if a restore point is younger than 5 minutes.
+    /// Needed if that cluster was active within 5 minutes.
     #[arg(long)]
     pub force: bool,
     /// Fall back to the previous catalog if one is damaged.
     ///
-    /// Volumes without a readable catalog are left out.
+    /// Volumes without a readable catalog are left out. A point that lacks file data is restored all the same.
     #[arg(long)]
     pub skip_damaged: bool,
     /// Cluster.
@@ -147,6 +240,23 @@ pub enum BackupCommand {
     /// Adds the store, takes it over from the lost cluster, and restores its volumes and snapshots under their names.
     /// After an interruption, the same command continues.
     Restore(RestoreArgs),
+    /// Mount a restore point read-only, from the bucket alone.
+    ///
+    /// Runs until Ctrl-C or an unmount.
+    #[command(override_usage = "fusefs backup mount [OPTIONS] [URL] <POINT[/PATH]> <DIR>")]
+    Mount(PointArgs),
+    /// Write a restore point's files to a directory or tar stream.
+    ///
+    /// The directory must be empty, unless PATH is a single file; - writes a tar stream to standard output. After an
+    /// interruption, the same command continues. Exits with 4 if files are damaged.
+    #[command(override_usage = "fusefs backup export [OPTIONS] [URL] <POINT[/PATH]> <DIR|->")]
+    Export(PointArgs),
+    /// Copy restore points to a second bucket.
+    ///
+    /// Sends only what the destination lacks, and deletes there what has expired. The destination can be restored at
+    /// every moment. Exits with 4 if a volume was not copied completely.
+    #[command(override_usage = "fusefs backup copy [OPTIONS] [SOURCE] <DESTINATION>")]
+    Copy(CopyArgs),
 }
 
 impl BackupCommand {
@@ -155,6 +265,8 @@ impl BackupCommand {
         match self {
             Self::List(a) | Self::Verify(a) => a.url.is_none().then_some(&mut a.cluster),
             Self::Restore(a) => Some(&mut a.cluster),
+            Self::Mount(a) | Self::Export(a) => (a.words.len() == 2).then_some(&mut a.cluster),
+            Self::Copy(a) => (a.urls.len() == 1).then_some(&mut a.cluster),
         }
     }
 }

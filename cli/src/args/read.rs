@@ -92,6 +92,8 @@ impl CliCommand {
                 | VolumeCommand::Expand { cluster, .. }
                 | VolumeCommand::Set { cluster, .. }
                 | VolumeCommand::Chown { cluster, .. }
+                | VolumeCommand::Purge { cluster, .. }
+                | VolumeCommand::Undelete(super::UndeleteArgs { cluster, .. })
                 | VolumeCommand::Delete { cluster, .. },
             ) => Some(cluster),
             CliCommand::Node(

@@ -162,9 +162,28 @@ pub enum VolumeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Delete a volume and all its data.
+    /// Bring a deleted volume back.
     ///
-    /// Its backups go with it; snapshots and clones stay. The masters delete its objects in the background.
+    /// Works within its backup retention. The volume has all that was committed before the deletion, and its settings.
+    Undelete(backup::UndeleteArgs),
+    /// Drop the backups of all deleted volumes of a name.
+    Purge {
+        /// Name.
+        name: String,
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Output.
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Delete a volume.
+    ///
+    /// Its name is free at once. Its backups stay for their retention, so `fusefs volume undelete` can bring it back.
+    /// Snapshots and clones stay.
     Delete {
         /// Name.
         name: String,
@@ -174,9 +193,12 @@ pub enum VolumeCommand {
         /// Delete the volume even if it is mounted.
         #[arg(long)]
         force: bool,
-        /// Wait until all objects are deleted, showing progress.
+        /// Also drop its backups, which frees its space.
+        #[arg(long)]
+        purge: bool,
+        /// As --purge, and wait until all objects are deleted.
         ///
-        /// Always enabled on a terminal. Ctrl-C only stops waiting; repeat the command to resume.
+        /// Ctrl-C only stops waiting; repeat the command to resume.
         #[arg(long)]
         wait: bool,
         /// Cluster.

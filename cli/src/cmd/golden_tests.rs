@@ -3,15 +3,13 @@
 //! come, and none may go or change its type. `status.txt` and `bench.txt` are what people see of the same values.
 
 use super::{
-    backup::{self, PointVerdict},
+    backup::{CopyReport, PointVerdict},
     doctor::finding::{self, Finding},
     du,
     fsck::{Bodies, Correction, FsckFindings, HurtFile},
     info,
     journal::{self, JournalState},
-    quota, session,
-    snapshot::SnapshotRow,
-    stats, status, store, token,
+    quota, session, stats, status, store, token,
     top::{
         self,
         loads::{ClusterLoads, LoadNames},
@@ -31,6 +29,7 @@ use crate::{
 };
 use clap::{Command, CommandFactory};
 use fusefs_data_path::journal::{FileSummary, JournalHeader, PendingAnswer, ReplayStats, Summary};
+use fusefs_master::catalogs::{SnapshotRow, backups_json};
 use fusefs_mount_host::{
     counts::{MountCounts, MountOperation, TimeCounts},
     live::TracedCall,
@@ -119,9 +118,22 @@ fn of_backups() -> Vec<(&'static str, Value)> {
     let verdict = PointVerdict { volume: volume(), point: Some(17), problems, before: Some(16) };
     let deleted = serde_json::to_value(Done::SnapshotDeleted { snapshot: name(), deleted: true }).unwrap();
     vec![
-        ("backup list", vec![backup::value(&backups)].into()),
-        ("backup restore", vec![backup::value(&backups)].into()),
+        ("backup list", vec![backups_json(&backups)].into()),
+        ("backup restore", vec![backups_json(&backups)].into()),
         ("backup verify", vec![verdict.value()].into()),
+        (
+            "backup copy",
+            serde_json::to_value([CopyReport {
+                volumes: vec![volume()],
+                points: 3,
+                objects: 12,
+                bytes: 5 << 20,
+                deleted: 2,
+                problems: vec![],
+            }])
+            .unwrap(),
+        ),
+        ("volume purge", serde_json::to_value(Done::VolumePurged { volume: volume(), purged: true }).unwrap()),
         ("snapshot create", row.clone()),
         ("snapshot list", vec![row].into()),
         ("snapshot delete", deleted),
@@ -540,6 +552,7 @@ fn of_clusters() -> Vec<(&'static str, Value)> {
         ("store set-default", done(Done::DefaultStore { store: "main".into(), default: true })),
         ("volume create", show::volume(&sample_volume())),
         ("volume expand", show::volume(&sample_volume())),
+        ("volume undelete", show::volume(&sample_volume())),
         ("volume list", json!([show::volume(&sample_volume())])),
         ("volume show", whole),
         ("volume chown", done(Done::Root { volume: name(), owner, mode })),

@@ -130,11 +130,14 @@ async fn check_target(dir: &Path, pending: &Summary, settings: &ClientSettings) 
             "{refusal}, or is newer than its restore point; `fusefs journal export` saves the data"
         );
         // A clone of the restored volume passes too.
-        let copy = dir.join("exported");
-        if !copy.exists() {
-            export(&files(dir, false)?, &copy).with_context(|| format!("writing to {}", copy.display()))?;
-        }
-        eprintln!("{volume} may not be the journal's volume; a copy of the data stays in {}", copy.display());
+        let copy = tempfile::Builder::new().prefix("exported-").tempdir_in(dir)?;
+        export(&files(dir, false)?, copy.path()).context("nothing was written: the data cannot be saved first")?;
+        rustix::fs::syncfs(File::open(copy.path())?)?;
+        let copy = copy.keep();
+        eprintln!(
+            "{volume} may not be the journal's volume; check it before you remove the copy in {}",
+            copy.display()
+        );
     }
     let mut gone = 0;
     for (FileSummary { ino, bytes, .. }, reply) in replies {

@@ -266,7 +266,7 @@ fn body_fields(fields: &[Field]) -> String {
         let some = fields.iter().filter(|f| f.required == required).map(|f| quoted(&f.name));
         some.collect::<Vec<_>>().join(", ")
     };
-    format!("{}; optional: {}", names(true), names(false))
+    format!("{}; optional: {}", names(true), names(false)).trim_start_matches("; ").to_owned()
 }
 
 #[test]
@@ -285,6 +285,7 @@ fn the_page_of_http_is_what_the_code_says() {
          Request and response bodies are JSON. An error is `{{\"error\": NAME, \"message\": TEXT}}`, with a matching \
          HTTP status.\n\n\
          {}\n| query parameter | description |\n|---|---|\n{}\n\
+         ### Backups, snapshots and clones\n\n{}\n\
          ## The masters' page\n\n\
          Every master serves a [status page](operations.md#the-masters-page) at `/ui`. Logging in exchanges a token \
          for a cookie that is\nvalid only for this page and expires after 12 hours. The page loads nothing but these \
@@ -295,6 +296,7 @@ fn the_page_of_http_is_what_the_code_says() {
         MetanodeSettings::new("").listen,
         requests(http, "pub fn router(", "master/src/http/json.rs"),
         parameters.collect::<String>(),
+        requests("master/src/http/backups.rs", "fn routes(", "master/src/http/json.rs"),
         requests("master/src/http/ui.rs", "fn routes(", ""),
         requests("metanode/src/serve/rpc.rs", "pub(crate) fn http(", ""),
     );

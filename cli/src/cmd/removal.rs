@@ -4,7 +4,10 @@ use crate::{cluster::ClusterClient, progress::Progress};
 use anyhow::{Context, Result, bail};
 use fusefs_types::{
     FsError,
-    cluster::{ClusterInfo, MasterCall, MasterReply},
+    cluster::{
+        ClusterInfo, MasterCall, MasterReply,
+        point_call::{PURGE_LABEL, PointCall},
+    },
     limits,
 };
 use std::time::Duration;
@@ -14,9 +17,30 @@ const LOOK: Duration = Duration::from_secs(1);
 /// How long the masters may take to decide.
 const PATIENCE: Duration = Duration::from_millis(limits::CLI_TIMEOUT_MS - 1000);
 
+/// For how long the volume could come back if it were deleted now.
+pub async fn retention_ms(cluster: &ClusterClient, name: &str) -> Result<Option<u64>> {
+    let v = match cluster.ask(MasterCall::GetVolume(name.to_owned()), PATIENCE).await {
+        Ok(MasterReply::Volume(v)) => v,
+        Err(refusal) if refusal.error == FsError::Unavailable => bail!("{}", refusal.message),
+        _ => return Ok(None),
+    };
+    let is_wanted = v.backup.schedule.every_ms > 0 && v.labels.iter().all(|(key, _)| key != PURGE_LABEL);
+    // Pins and undeletion have the same feature level.
+    let is_kept = is_wanted && cluster.ask(MasterCall::Points(PointCall::Pin(0, None)), PATIENCE).await.is_ok();
+    Ok(is_kept.then_some(v.backup.schedule.keep_ms))
+}
+
 /// Deletes a volume. True = its last object is removed, too; only with `wait` this waits for that.
-pub async fn delete(cluster: &ClusterClient, name: &str, force: bool, wait: bool) -> Result<bool> {
-    if let Err(refusal) = cluster.ask(MasterCall::DeleteVolume(name.to_owned(), force), PATIENCE).await {
+pub async fn delete(cluster: &ClusterClient, name: &str, force: bool, (purge, wait): (bool, bool)) -> Result<bool> {
+    let plain = MasterCall::DeleteVolume(name.to_owned(), force);
+    let call =
+        if purge { MasterCall::Points(PointCall::DeleteAndPurge(name.to_owned(), force)) } else { plain.clone() };
+    let answer = match cluster.ask(call, PATIENCE).await {
+        // Such masters keep no backups of a deleted volume.
+        Err(refusal) if refusal.error == FsError::UpgradeNeeded => cluster.ask(plain, PATIENCE).await,
+        answer => answer,
+    };
+    if let Err(refusal) = answer {
         // An earlier command may have deleted it, and was interrupted while it waited.
         let going = refusal.error == FsError::NotFound && wait && removal(&info(cluster).await?, name).is_some();
         if !going {

@@ -11,60 +11,46 @@ use crate::{
     show::{self, json},
     table::Table,
 };
-use anyhow::{Context, Result};
-use fusefs_types::{
-    backup::{PointStatus, VolumeBackups},
-    cluster::MasterCall,
-};
-use serde_json::{Value, json as j};
+use anyhow::{Context, Result, ensure};
+use fusefs_master::catalogs::{SnapshotRow, snapshot_rows as rows};
+use fusefs_types::cluster::{MasterCall, point_call::PointCall};
 
-/// One snapshot.
-pub(super) struct SnapshotRow {
-    pub name: String,
-    pub volume: String,
-    /// None while it is being made.
-    pub point: Option<PointStatus>,
-}
-
-impl SnapshotRow {
-    pub fn value(&self) -> Value {
-        let point = self.point.as_ref();
-        j!({
-            "snapshot": self.name, "volume": self.volume, "ready": point.is_some(), "point": point.map(|p| p.number),
-            "taken_ms": point.map(|p| p.at_ns / 1_000_000), "bytes": point.map(|p| p.bytes),
-        })
-    }
-}
-
-/// The snapshots of these volumes, in name order.
-fn rows(volumes: &[VolumeBackups]) -> Vec<SnapshotRow> {
-    let mut rows = Vec::new();
-    for v in volumes {
-        let row = |name: &String, point: Option<&PointStatus>| SnapshotRow {
-            name: name.clone(),
-            volume: point.map_or(&v.name, |point| &point.volume).clone(),
-            point: point.cloned(),
-        };
-        rows.extend(v.points.iter().flat_map(|point| point.snapshots.iter().map(move |name| row(name, Some(point)))));
-        rows.extend(v.pending.iter().map(|name| row(name, None)));
-    }
-    rows.sort_by(|a, b| a.name.cmp(&b.name));
-    rows
+/// The snapshot, and whether this call has taken it.
+async fn create(
+    cluster: &ClusterClient,
+    volume: String,
+    name: &str,
+    (now, replace): (bool, bool),
+) -> Result<(SnapshotRow, bool)> {
+    let find = |reply| anyhow::Ok(rows(&expect_backups(reply)?).into_iter().find(|row| row.name == name));
+    let number = |row: &SnapshotRow| row.point.as_ref().map(|point| point.number);
+    let old = find(cluster.call(MasterCall::ListBackups).await?)?.as_ref().and_then(number);
+    let call = match old.filter(|_| replace) {
+        Some(old) => MasterCall::Points(PointCall::ReplaceSnapshot(volume, name.to_owned(), now, old)),
+        None => MasterCall::CreateSnapshot(volume, name.to_owned(), now),
+    };
+    let row = find(await_call(cluster, call, |v| v.pending.iter().any(|n| n == name)).await?)?
+        .context("unexpected answer")?;
+    let is_new = number(&row) != old;
+    ensure!(is_new || !replace, "snapshot {name} was not replaced: its volume was deleted meanwhile");
+    Ok((row, is_new))
 }
 
 /// Executes the command.
 pub async fn run(command: SnapshotCommand) -> Result<()> {
     match command {
-        SnapshotCommand::Create { volume, name, now, cluster, output } => {
-            let (cluster, call) =
-                (ClusterClient::new(&cluster)?, MasterCall::CreateSnapshot(volume, name.clone(), now));
-            let made = expect_backups(await_call(&cluster, call, |v| v.pending.contains(&name)).await?)?;
-            let row = rows(&made).into_iter().find(|row| row.name == name).context("unexpected answer")?;
+        SnapshotCommand::Create { volume, name, now, replace, cluster, output } => {
+            let (row, is_new) = create(&ClusterClient::new(&cluster)?, volume, &name, (now, replace)).await?;
+            let old = row.point.as_ref().filter(|_| !is_new).map(age);
+            if let Some(age) = &old {
+                eprintln!("snapshot {name} exists already and is {age} old; --replace takes a new one");
+            }
             if output.json {
                 return json(&row.value());
             }
-            println!("snapshot {name} of {} is in the object store", row.volume);
-            println!("read it with: fusefs volume create NEW --from {name}");
+            let note = old.map(|age| format!(", as it was {age} ago")).unwrap_or_default();
+            println!("snapshot {name} of {} is in the object store{note}", row.volume);
+            println!("read it with: fusefs backup mount @{name} DIRECTORY");
         }
         SnapshotCommand::List { volume, cluster, output } => {
             let mut rows = rows(&expect_backups(ClusterClient::new(&cluster)?.call(MasterCall::ListBackups).await?)?);

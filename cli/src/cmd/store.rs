@@ -68,7 +68,7 @@ pub async fn run(command: StoreCommand) -> Result<()> {
             ensure!(store.probe.iter().all(|c| c.ok || !c.required), "a required check failed");
         }
         StoreCommand::Remove { name, force, cluster, output } => {
-            ClusterClient::new(&cluster)?.call(MasterCall::RemoveStore(name.clone(), force)).await?;
+            remove(&ClusterClient::new(&cluster)?, &name, force).await?;
             if output.json {
                 return json(&Done::StoreRemoved { store: name, removed: true });
             }
@@ -93,6 +93,18 @@ pub(super) async fn add(cluster: &ClusterClient, record: StoreRecord, sts: Optio
     let Some(sts) = sts else { return Ok(store) };
     let keyed = set_keys(cluster, &store.name, Some(sts)).await;
     keyed.with_context(|| format!("store {} is added, and its mounts get other keys than were asked for", store.name))
+}
+
+async fn remove(cluster: &ClusterClient, name: &str, force: bool) -> Result<()> {
+    let id = list(cluster).await?.iter().find(|store| store.name == name).map(|store| store.id);
+    // Masters without backups refuse the call.
+    let volumes =
+        cluster.call(MasterCall::ListBackups).await.and_then(super::points::expect_backups).unwrap_or_default();
+    cluster.call(MasterCall::RemoveStore(name.to_owned(), force)).await?;
+    for v in volumes.iter().filter(|v| Some(v.store) == id && !v.points.is_empty()) {
+        eprintln!("the backups of the deleted volume {} stay in the bucket, and no longer expire", v.name);
+    }
+    Ok(())
 }
 
 async fn set_address(cluster: &ClusterClient, record: StoreRecord) -> Result<StoreRecord> {

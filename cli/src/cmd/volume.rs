@@ -1,7 +1,7 @@
 //! `fusefs volume`.
 
 use crate::{
-    args::{ClusterArgs, MountOptions, Output, VolumeCommand},
+    args::{ClusterArgs, MountOptions, Output, UndeleteArgs, VolumeCommand},
     cluster::{ClusterClient, components, credential},
     done::Done,
     misuse::Misuse,
@@ -17,14 +17,19 @@ use fusefs_fuse_client::{
 use fusefs_meta_client::MetaClient;
 use fusefs_types::{
     Attr, Incarnation, Mode, MountId, RootDir, SessionId, Token,
-    backup::{BackedVolume, FROM_LABEL, VolumeBackups, source_of},
-    cluster::{MasterCall, MasterReply, SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeSpec},
+    backup::{BackedVolume, CloneSource, FROM_LABEL, VolumeBackups, source_of},
+    cluster::{
+        MasterCall, MasterReply, SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeSpec,
+        point_call::{PointCall, Undeletion},
+    },
     ops::PartitionUsage,
     problems::lasting,
     trash::TRASH_LABEL,
 };
 use serde_json::Value;
 use std::{io::IsTerminal, path::Path, sync::Arc};
+
+const NEEDS_YES: &str = "this needs --yes when there is no terminal to confirm on";
 
 /// Executes the command.
 pub async fn run(command: VolumeCommand) -> Result<()> {
@@ -80,12 +85,11 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
             }
             println!("the root of {name} belongs to {owner} now, mode {mode}");
         }
-        VolumeCommand::Delete { name, yes, force, wait, cluster, output } => {
-            if !yes {
-                confirm(&name)?;
-            }
-            delete(name, (force, wait), &cluster, output).await?;
+        VolumeCommand::Delete { name, yes, force, purge, wait, cluster, output } => {
+            delete(name, (yes, force), (purge || wait, wait), &cluster, output).await?;
         }
+        VolumeCommand::Undelete(a) => undelete(a).await?,
+        VolumeCommand::Purge { name, yes, cluster, output } => purge(name, yes, &cluster, output).await?,
     }
     Ok(())
 }
@@ -118,14 +122,60 @@ async fn create(spec: VolumeSpec, cluster: &ClusterArgs, output: Output) -> Resu
     Ok(())
 }
 
-async fn delete(name: String, (force, wait): (bool, bool), cluster: &ClusterArgs, output: Output) -> Result<()> {
-    let wait = wait || (!output.json && std::io::stderr().is_terminal());
-    let removed = super::removal::delete(&ClusterClient::new(cluster)?, &name, force, wait).await?;
+async fn delete(
+    name: String,
+    (yes, force): (bool, bool),
+    (purge, wait): (bool, bool),
+    cluster: &ClusterArgs,
+    output: Output,
+) -> Result<()> {
+    ensure!(yes || std::io::stdin().is_terminal(), NEEDS_YES);
+    let cluster = ClusterClient::new(cluster)?;
+    let kept_ms = if purge { None } else { super::removal::retention_ms(&cluster, &name).await? };
+    if !yes {
+        let warning = if kept_ms.is_some() { "" } else { " It cannot be undeleted." };
+        ask_for(&name, &format!("Delete volume {name} and everything in it?{warning}"))?;
+    }
+    let removed = super::removal::delete(&cluster, &name, force, (purge, wait)).await?;
     if output.json {
         return json(&Done::VolumeDeleted { volume: name, deleted: true, removed });
     }
-    let objects = if removed { "and so are its objects" } else { "its objects are being removed in the background" };
-    println!("volume {name} is deleted; {objects}");
+    let rest = match kept_ms.map(lasting) {
+        _ if removed => "and so are its objects".into(),
+        None => "its objects are being removed in the background".into(),
+        Some(time) => format!("for {time}, `fusefs volume undelete {name}` brings it back"),
+    };
+    println!("volume {name} is deleted; {rest}");
+    Ok(())
+}
+
+async fn undelete(a: UndeleteArgs) -> Result<()> {
+    let (volume, point) = match CloneSource::parse(&a.name) {
+        Some(CloneSource::Either(name)) => (name, None),
+        Some(CloneSource::Point(name, point)) => (name, Some(point)),
+        _ => return Err(Misuse::error("give the volume as NAME or NAME@POINT")),
+    };
+    let name = a.new_name.as_deref().unwrap_or(volume);
+    let wish = Undeletion { volume: volume.to_owned(), name: name.to_owned(), family: a.family, point };
+    let loads = |v: &VolumeBackups| (v.name == name || name.contains('/')) && v.state == BackedVolume::Loading;
+    let (cluster, call) = (ClusterClient::new(&a.cluster)?, MasterCall::Points(PointCall::Undelete(wish)));
+    let back = expect_volume(super::points::await_call(&cluster, call, loads).await?)?;
+    if a.output.json {
+        return json(&show::volume(&back));
+    }
+    println!("volume {} is back: {}", back.name, back.redundancy);
+    Ok(())
+}
+
+async fn purge(name: String, yes: bool, cluster: &ClusterArgs, output: Output) -> Result<()> {
+    if !yes {
+        ask_for(&name, &format!("Drop the backups of all deleted volumes named {name}?"))?;
+    }
+    ClusterClient::new(cluster)?.call(MasterCall::Points(PointCall::Purge(name.clone()))).await?;
+    if output.json {
+        return json(&Done::VolumePurged { volume: name, purged: true });
+    }
+    println!("the backups of deleted volumes named {name} are dropped; their objects are being removed");
     Ok(())
 }
 
@@ -211,13 +261,9 @@ pub fn expect_volume(reply: MasterReply) -> Result<VolumeRecord> {
     }
 }
 
-fn confirm(name: &str) -> Result<()> {
-    ask_for(name, &format!("Delete volume {name} and everything in it?"))
-}
-
 /// Goes on only when the user at the terminal types `word`.
 pub fn ask_for(word: &str, question: &str) -> Result<()> {
-    ensure!(std::io::stdin().is_terminal(), "this needs --yes when there is no terminal to confirm on");
+    ensure!(std::io::stdin().is_terminal(), NEEDS_YES);
     crate::out::tell(format_args!("{question} Type `{word}`: "));
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;

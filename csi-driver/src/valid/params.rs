@@ -3,7 +3,9 @@
 use super::{VolumeName, text::map_size};
 use crate::Fault;
 use fusefs_types::{
-    Mode, RootDir, limits,
+    Mode, RootDir,
+    cluster::point_call::CLAIM_LABELS,
+    limits,
     quota::Amount,
     root::{parse_mode, parse_owner},
     trash::parse_time,
@@ -15,9 +17,9 @@ use std::collections::{BTreeMap, HashMap};
 /// so that a newer provisioner does not stop working.
 const ORCHESTRATOR: &str = "csi.storage.k8s.io/";
 /// Label of a volume: name of the claim that it was made for.
-pub const LABEL_CLAIM: &str = "csi.fusefs.io/claim";
+pub const LABEL_CLAIM: &str = CLAIM_LABELS[1];
 /// Label of a volume: namespace of that claim.
-pub const LABEL_CLAIM_NAMESPACE: &str = "csi.fusefs.io/namespace";
+pub const LABEL_CLAIM_NAMESPACE: &str = CLAIM_LABELS[0];
 /// Known keys of the provisioner and the labels they become.
 const CLAIM: &[(&str, &str)] = &[
     ("csi.storage.k8s.io/pvc/name", LABEL_CLAIM),
@@ -75,6 +77,8 @@ pub struct Parameters {
     pub trash: u64,
     /// close(2) returns when the journal of the mount has a file, and not only when the cluster has it.
     pub quick_close: bool,
+    /// Its backups are dropped with the volume.
+    pub purge: bool,
     /// The claim that the volume is for, for people to see: (label, value).
     pub claim: Vec<(String, String)>,
 }
@@ -100,12 +104,16 @@ impl Parameters {
                 "memory" => out.memory = Some(quantity(key, value, 1)?),
                 "diskCache" => out.disk_cache = Some(quantity(key, value, limits::DISK_CACHE_BYTES_MIN)?),
                 "trash" => out.trash = trash(value)?,
+                "purge" => {
+                    out.purge =
+                        value.parse().map_err(|_| Fault::invalid("the parameter purge must be true or false"))?
+                }
                 CLOSE => out.quick_close = quick_close(value)?,
                 _ if key.starts_with(ORCHESTRATOR) => out.claim.extend(claim(key, value)?),
                 _ => {
                     return Err(Fault::invalid(format!(
                         "unknown parameter{} in the StorageClass; known are store, inodes, partitions, replicas, \
-                         minReplicas, owner, mode, memory, diskCache, trash and close",
+                         minReplicas, owner, mode, memory, diskCache, trash, purge and close",
                         shown(key)
                     )));
                 }
@@ -123,7 +131,8 @@ impl Parameters {
         let disk = self.disk_cache.map_or_else(String::new, |bytes| format!(" diskCache={bytes}"));
         let trash = if self.trash == 0 { String::new() } else { format!(" trash={}", self.trash) };
         let close = if self.quick_close { " close=journal" } else { "" };
-        let own = format!("{root}{memory}{least}{disk}{trash}{close}");
+        let purge = if self.purge { " purge=true" } else { "" };
+        let own = format!("{root}{memory}{least}{disk}{trash}{close}{purge}");
         format!("store={store} inodes={inodes} partitions={partitions} replicas={replicas}{own}")
     }
 }

@@ -312,7 +312,7 @@ mountd:
   updateStrategy: {type: OnDelete}
   terminationGracePeriodSeconds: 5
 
-# StorageClasses. Parameters: store, inodes, partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, close
+# StorageClasses. Parameters: store, inodes, partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, purge, close
 # (see docs/kubernetes/volumes.md).
 storageClasses:
   - name: fusefs

@@ -205,7 +205,7 @@ impl Vfs {
         };
         super::check_size(0, size)?;
         if !self.open.has_writer(ino) {
-            self.check_name_of(rq, ino, false).await?; // truncate(2), which opens nothing
+            self.check_truncation(rq, ino).await?; // truncate(2), which opens nothing
         }
         if self.loses_set_id(rq, &self.drop_capability(self.attr(ino).await?.0).await?) {
             rq.kill_privileges();

@@ -56,6 +56,7 @@ impl Vfs {
             return self.give_name(rq, attr, name, until).await;
         }
         self.told(&attr, None);
+        self.strays.lost.found_by(rq.pid, attr.ino, self.now());
         Ok(EntryAnswer { attr, attr_ttl: left(until.0, self.now()), entry_ttl: Duration::ZERO })
     }
 

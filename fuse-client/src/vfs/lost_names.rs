@@ -7,7 +7,10 @@
 use super::ns;
 use fusefs_types::{Ino, Name};
 use parking_lot::Mutex;
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -35,6 +38,8 @@ struct LostName {
     is_on_path: bool,
     /// Refused links that have not been repeated yet.
     links: Vec<LinkCall>,
+    /// Threads that have looked the file up since.
+    finders: HashSet<u32>,
 }
 
 impl LostName {
@@ -62,8 +67,14 @@ impl LostNames {
         all.retain(|of, lost| if *of == ino { now < lost.until && lost.name == name } else { lost.is_kept(now) });
         if all.len() < NAMES_MAX {
             let until = now.saturating_add(ns(LINGER));
-            let lost =
-                all.entry(ino).or_insert(LostName { name, until, retry: None, is_on_path: false, links: Vec::new() });
+            let lost = all.entry(ino).or_insert(LostName {
+                name,
+                until,
+                retry: None,
+                is_on_path: false,
+                links: Vec::new(),
+                finders: HashSet::new(),
+            });
             if refused == Some(0) {
                 lost.retry.get_or_insert_default();
             }
@@ -121,6 +132,19 @@ impl LostNames {
         if let Some(lost) = self.0.lock().get_mut(&ino) {
             lost.end_retry();
         }
+    }
+
+    /// A lookup of this thread has found the file.
+    pub(super) fn found_by(&self, thread: u32, ino: Ino, now: u64) {
+        if let Some(lost) = self.0.lock().get_mut(&ino).filter(|lost| now < lost.until) {
+            lost.finders.insert(thread);
+        }
+    }
+
+    /// The name that a file has lost, unless the thread has come by another one, or cannot be told from others.
+    pub(super) fn name_for(&self, thread: u32, ino: Ino, now: u64) -> Option<(Ino, Name)> {
+        let may_use = |lost: &&LostName| now < lost.until && thread != 0 && !lost.finders.contains(&thread);
+        self.0.lock().get(&ino).filter(may_use).map(|lost| lost.name.clone())
     }
 
     /// The name that a file has lost.

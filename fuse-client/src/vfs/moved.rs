@@ -146,6 +146,7 @@ impl Vfs {
         }
         self.told(&attr, is_only_name.then_some((parent, name)));
         let now = self.now();
+        self.strays.lost.found_by(rq.pid, attr.ino, now);
         let entry_ttl = if is_only_name { self.handovers.name_ttl(until.1, now) } else { Duration::ZERO };
         Ok(EntryAnswer { attr, attr_ttl: left(until.0, now), entry_ttl })
     }

@@ -147,7 +147,20 @@ impl Vfs {
 
     /// For other calls than open: Stale if the kernel came by a name that the file has lost. 1 RPC.
     pub(super) async fn check_name_of(&self, rq: &Request, ino: Ino, is_first: bool) -> FsResult<()> {
-        match self.way_to(rq, ino, is_first).await.filter(|_| !rq.resent && !self.settings.exact_names) {
+        self.check_way(rq, ino, self.way_to(rq, ino, is_first).await).await
+    }
+
+    /// [`Vfs::check_name_of`] for truncate(2). Truncations queue for the inode's lock in the kernel, so one may come by
+    /// a lost name long after the grace.
+    pub(super) async fn check_truncation(&self, rq: &Request, ino: Ino) -> FsResult<()> {
+        let lost = self.strays.lost.name_for(rq.pid, ino, self.now());
+        let is_by_path = !rq.by_handle && !rq.is_by_descriptor() && !self.strays.has(rq.pid, ino);
+        self.check_way(rq, ino, lost.filter(|_| is_by_path)).await?;
+        self.check_name_of(rq, ino, false).await
+    }
+
+    async fn check_way(&self, rq: &Request, ino: Ino, way: Option<(Ino, Name)>) -> FsResult<()> {
+        match way.filter(|_| !rq.resent && !self.settings.exact_names) {
             Some(name) if !self.leads_to(&name, ino).await? && !self.is_removed_here(ino, &name).await => {
                 self.stray(rq, ino, Some(name));
                 Err(FsError::Stale)

@@ -4,7 +4,7 @@ use crate::{
     ClusterState,
     codec::pack_struct,
     command::{Reject, reject},
-    family::{Branch, BranchId, Family, ObjectPlace},
+    family::{Branch, BranchId, Family, LAST_POINT, ObjectPlace},
     record::Volume,
     valid,
 };
@@ -57,7 +57,7 @@ impl ClusterState {
         Some((family, family.branches.get(number)?))
     }
 
-    /// Whether a snapshot or a clone waits for the volume's next point.
+    /// Whether a snapshot, a clone or a deletion waits for the volume's next point.
     pub fn awaits_point(&self, volume: VolumeId) -> bool {
         self.branch_of(volume).is_some_and(|(_, branch)| !branch.wanted.is_empty()) || self.is_being_cloned(volume)
     }
@@ -71,7 +71,7 @@ impl ClusterState {
 
     /// Where a snapshot is: its branch, and its point unless it is still being made.
     pub fn snapshot(&self, name: &str) -> Option<(BranchId, Option<u64>)> {
-        self.families().find_map(|family| {
+        self.families().filter(|_| name != LAST_POINT).find_map(|family| {
             family.branches.iter().find_map(|(number, branch)| {
                 let point = branch.kept().find(|(_, point)| point.names.contains(name)).map(|(point, _)| point);
                 (point.is_some() || branch.wanted.contains_key(name)).then_some(((family.id, *number), point))
@@ -184,7 +184,7 @@ impl ClusterState {
         if let Some(branch) = family.branches.get_mut(&id.1) {
             change(branch);
             family.changed();
-            family.fold();
+            family.fold(self.level);
         }
     }
 
@@ -203,6 +203,7 @@ impl ClusterState {
         let (volumes, sessions, sweeps) = (&self.volumes, &self.sessions, &self.sweeps);
         let is_swept = |volume: &VolumeId| sweeps.values().any(|sweep| sweep.volume == *volume);
         self.backups.places.retain(|volume, _| volumes.contains_key(volume) || is_swept(volume));
+        self.point_notes.memory.retain(|family, _| self.backups.families.contains_key(family));
         self.backups.spared.retain(|session| sessions.contains_key(session) || sweeps.contains_key(session));
     }
 }

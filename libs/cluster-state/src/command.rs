@@ -363,7 +363,7 @@ impl ClusterCommand {
         match self {
             ClusterCommand::Growth(_) => level::GROWTH,
             ClusterCommand::SetStoreAddress(_) => level::STORE_ADDRESS,
-            ClusterCommand::Backup(_) => level::POINTS,
+            ClusterCommand::Backup(command) => command.level(),
             ClusterCommand::SetTrash(_) => level::TRASH,
             ClusterCommand::SetSts(_) => level::VOLUME_KEYS,
             ClusterCommand::AddToken(_) | ClusterCommand::RevokeToken(_) => level::ACCESS_AND_RECOVERY,

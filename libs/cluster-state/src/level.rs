@@ -3,7 +3,7 @@
 //! the next one. Until then the masters can go back to the version before.
 
 /// Newest level of log commands that this binary knows.
-pub const LEVEL: u32 = 10;
+pub const LEVEL: u32 = 11;
 /// Level of a new cluster.
 pub const FIRST: u32 = 1;
 /// From this one on replicas move, and the snapshot has what belongs to it.
@@ -31,3 +31,6 @@ pub const STORE_ADDRESS: u32 = 9;
 /// From this one on a backup ages from when the next one was made, and backups are thinned gradually. No command has
 /// this level: earlier masters would drop other backups for the same commands.
 pub const RETENTION: u32 = 10;
+/// From this one on a deleted volume keeps its backups, points can be pinned, and a clone keeps its base until it has
+/// a backup.
+pub const UNDELETE: u32 = 11;

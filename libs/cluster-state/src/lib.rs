@@ -14,6 +14,7 @@ pub mod growth;
 pub mod heal;
 pub mod level;
 pub mod placement;
+mod point_notes;
 pub mod record;
 mod snapshot;
 pub mod valid;
@@ -77,6 +78,8 @@ pub struct ClusterState {
     backups: backups::Backups,
     /// Partitions that volumes are to gain. `snapshot.rs` leaves them out before [`level::GROWTH`].
     additions: record::Additions,
+    /// `snapshot.rs` leaves them out before [`level::UNDELETE`].
+    point_notes: point_notes::PointNotes,
     /// In no snapshot.
     #[doc(hidden)]
     pub planted: ForTests<GrowthBugs>,
@@ -109,6 +112,7 @@ pack_struct!(ClusterState {
     sts,
     backups,
     additions,
+    point_notes,
     planted,
 });
 
@@ -148,6 +152,7 @@ impl ClusterState {
             sts: BTreeMap::new(),
             backups: backups::Backups::default(),
             additions: record::Additions::default(),
+            point_notes: point_notes::PointNotes::default(),
             planted: ForTests::default(),
         }
     }

@@ -4,6 +4,7 @@ use crate::{
     ClusterState,
     backups::Backups,
     codec, level,
+    point_notes::PointNotes,
     record::{AccessRecord, Additions, Move, PublicationKey},
 };
 use fusefs_types::{
@@ -16,8 +17,10 @@ use std::{
 };
 
 const MAGIC: &[u8; 4] = b"FFMS";
+/// Version 10 has at its end the pins and sizes of restore points. It is written from [`level::UNDELETE`] on.
+const VERSION: u8 = 10;
 /// Version 9 has at its end the partitions that volumes are to gain. It is written from [`level::GROWTH`] on.
-const VERSION: u8 = 9;
+const VERSION_9: u8 = 9;
 /// Version 8 has the restore points at its end. It is written from [`level::POINTS`] on.
 const VERSION_8: u8 = 8;
 /// Version 7 has at its end which volumes have a prefix of their own, and where mounts get keys for it. It is written
@@ -73,8 +76,12 @@ impl ClusterState {
     /// Version and packed state.
     fn body(&self) -> (u8, Vec<u8>) {
         let mut body = codec::pack(self);
-        if self.level >= level::GROWTH {
+        if self.level >= level::UNDELETE {
             return (VERSION, body);
+        }
+        body.truncate(body.len().saturating_sub(codec::pack(&PointNotes::default()).len()));
+        if self.level >= level::GROWTH {
+            return (VERSION_9, body);
         }
         body.truncate(body.len().saturating_sub(codec::pack(&Additions::default()).len()));
         if self.level >= level::POINTS {
@@ -161,8 +168,11 @@ impl ClusterState {
         if head[4] < VERSION_8 {
             codec::Pack::put(&Backups::default(), &mut body);
         }
-        if head[4] < VERSION {
+        if head[4] < VERSION_9 {
             codec::Pack::put(&Additions::default(), &mut body);
+        }
+        if head[4] < VERSION {
+            codec::Pack::put(&PointNotes::default(), &mut body);
         }
         let state: ClusterState = codec::unpack(&body).map_err(|_| SnapshotError::Damaged)?;
         match state.level {
@@ -180,8 +190,10 @@ impl ClusterState {
 
 /// The version follows from the level. At the first one it may also be an earlier one.
 fn version_at(known: u32) -> u8 {
-    if known >= level::GROWTH {
+    if known >= level::UNDELETE {
         VERSION
+    } else if known >= level::GROWTH {
+        VERSION_9
     } else if known >= level::POINTS {
         VERSION_8
     } else if known >= level::VOLUME_KEYS {

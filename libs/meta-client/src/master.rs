@@ -82,6 +82,8 @@ struct Tries {
     /// By address, why it did not help.
     failures: BTreeMap<String, String>,
     busy: Option<FsError>,
+    /// The last reason that a master has given itself.
+    reason: Option<String>,
     /// A master has taken the credential.
     admitted: bool,
     /// The first refusal of the credential. Another master may take it: while the cluster's token is being changed, the
@@ -104,6 +106,7 @@ impl Tries {
             begin: Instant::now(),
             failures: BTreeMap::new(),
             busy: None,
+            reason: None,
             admitted: false,
             refusal: None,
             shown: None,
@@ -115,7 +118,9 @@ impl Tries {
     }
 
     fn nobody(&self) -> MasterRefusal {
-        refusal(self.busy.unwrap_or(FsError::Unavailable), &unanswered(self.begin, &self.failures))
+        let reason = self.reason.clone().filter(|reason| self.failures.values().any(|why| why == reason));
+        let text = reason.unwrap_or_else(|| unanswered(self.begin, &self.failures));
+        refusal(self.busy.unwrap_or(FsError::Unavailable), &text)
     }
 
     /// No master takes the credential. The refusal says whose it is; here come those that said something else.
@@ -418,6 +423,7 @@ impl MasterClient {
             }
             Ok(Err(r)) if matches!(r.error, FsError::Unavailable | FsError::Overloaded) => {
                 tries.admitted = true;
+                tries.reason = Some(r.message.clone()).filter(|why| matches!(way, Way::Direct(_)) && !why.is_empty());
                 tries.failures.insert(addr.clone(), r.message);
                 tries.busy = Some(r.error);
             }

@@ -58,13 +58,29 @@ impl Leading<'_> {
         Ok(())
     }
 
-    pub(super) async fn create_snapshot(&self, volume: &str, name: &str, at_once: bool) -> HaltResult<MasterReply> {
+    pub(super) async fn create_snapshot(
+        &self,
+        volume: &str,
+        name: &str,
+        at_once: bool,
+        replaced: Option<u64>,
+    ) -> HaltResult<MasterReply> {
         valid::name("snapshot", name)?;
         self.barrier().await?;
         self.raise_if_new().await;
-        let v = self.volume_named(volume)?;
-        self.prepare_point(&v, at_once || self.view(|s| s.snapshot(name).is_some())).await?;
-        self.commit(ClusterCommand::Backup(BackupCommand::WantSnapshot((v.id, name.to_owned())))).await?;
+        let point = self.view(|s| s.snapshot(name).map(|((family, _), point)| (family, point)));
+        let source = self.view(|s| Some(s.family(point?.0)?.point(point?.1?)?.volume.clone()));
+        // A repeated call finds its snapshot also after the volume is gone.
+        if replaced.is_some() || source.as_deref() != Some(volume) || self.view(|s| s.live_volume(volume).is_some()) {
+            let v = self.volume_named(volume)?;
+            let is_wanted = self.view(|s| s.branch_of(v.id).is_some_and(|(_, b)| b.wanted.contains_key(name)));
+            self.prepare_point(&v, at_once || is_wanted || point.is_some_and(|(_, point)| point != replaced)).await?;
+            let want = match replaced {
+                Some(old) => BackupCommand::WantReplacement((v.id, (name.to_owned(), old))),
+                None => BackupCommand::WantSnapshot((v.id, name.to_owned())),
+            };
+            self.commit(ClusterCommand::Backup(want)).await?;
+        }
         loop {
             let status = self.view(|s| {
                 let ((family, branch), _) = s.snapshot(name)?;
@@ -163,6 +179,7 @@ fn status(s: &ClusterState, memory: &Memory, family: &Family, (number, branch): 
             memory.creating.get(&branch.volume).map(|(_, why)| why.as_str())
         }
         BackedVolume::Live => memory.backup.obstacle(s, branch.volume),
+        _ if branch.is_saving() => memory.backup.obstacle(s, branch.volume),
         _ => failure(BackupJob::Publish(family.id)).or_else(|| failure(BackupJob::Reap((family.id, number)))),
     };
     status.trouble = trouble.unwrap_or_default().to_owned();
@@ -183,6 +200,20 @@ pub(super) fn problems(s: &ClusterState, memory: &Memory, volumes: &[VolumeRecor
             v.name,
             lasting(v.backup.unsaved_ms)
         ));
+    }
+    for (family, damage) in memory.backup.damage.iter().filter_map(|(id, damage)| Some((s.family(*id)?, damage))) {
+        for branch in family.branches.values() {
+            let (name, count) = (&branch.spec.name, branch.kept().filter(|(n, _)| damage.points.contains(n)).count());
+            if count > 0 {
+                out.push(format!(
+                    "volume {name} has {count} damaged restore point(s); `fusefs backup verify` lists them"
+                ));
+            }
+            if damage.lost_catalog {
+                let now = if damage.needs_catalog { "is being" } else { "has been" };
+                out.push(format!("the store lost the catalog of volume {name}, which {now} written again"));
+            }
+        }
     }
     let unplaced = s.families().flat_map(|family| family.branches.values()).filter(|branch| branch.is_unplaced());
     out.extend(unplaced.map(|branch| format!("volume {}: {UNPLACED}", branch.spec.name)));

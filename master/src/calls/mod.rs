@@ -2,18 +2,22 @@
 
 mod backups;
 mod clients;
+mod clone_room;
 mod info;
 mod masters;
 mod moves;
 mod nodes;
 mod overview;
+mod points;
 mod publish;
 mod recover;
 pub(crate) mod replicas;
 mod restore;
+mod restore_plan;
 mod sessions;
 mod stores;
 mod tokens;
+mod undelete;
 mod volumes;
 
 pub(crate) use info::ASK_MASTER;
@@ -45,7 +49,7 @@ impl Leading<'_> {
             MasterCall::GetVolume(name) => self.get_volume(name).await,
             MasterCall::ListVolumes => self.seen_by(envelope, self.list_volumes().await?),
             MasterCall::ExpandVolume(name, capacity, inodes) => self.expand_volume(name, *capacity, *inodes).await,
-            MasterCall::DeleteVolume(name, force) => self.delete_volume(name, *force, ask).await,
+            MasterCall::DeleteVolume(name, force) => self.delete_volume(name, *force, false, ask).await,
             MasterCall::GetMap(volume) => self.get_map(envelope, *volume).await,
             MasterCall::OpenSession(request) => self.open_session(envelope, request).await,
             MasterCall::RenewSession(id, token, faults) => self.renew_session(envelope, *id, *token, faults).await,
@@ -80,11 +84,12 @@ impl Leading<'_> {
             MasterCall::SetPartitions(volume, partitions) => self.set_partitions(volume, *partitions).await,
             MasterCall::SetTrash(volume, seconds) => self.set_trash(volume, *seconds).await,
             MasterCall::Overview => self.overview().await,
-            MasterCall::CreateSnapshot(volume, name, now) => self.create_snapshot(volume, name, *now).await,
+            MasterCall::CreateSnapshot(volume, name, now) => self.create_snapshot(volume, name, *now, None).await,
             MasterCall::DeleteSnapshot(name) => self.delete_snapshot(name, ask).await,
             MasterCall::ListBackups => self.list_backups().await,
             MasterCall::SetBackup(volume, every, keep) => self.set_backup(volume, *every, *keep).await,
-            MasterCall::Restore(order) => Box::pin(self.restore(order)).await,
+            MasterCall::Restore(order) => Box::pin(self.restore(order, None)).await,
+            MasterCall::Points(call) => Box::pin(self.point_call(call, ask)).await,
             MasterCall::PermitDeletion(partition) => self.permit_deletion(*partition).await,
         }
     }

@@ -1,8 +1,10 @@
 //! Restores the volumes of a store onto this cluster (PROTOCOL 90). Each step can be repeated.
 
+use super::restore_plan::RestorePlan;
 use crate::{
     catalogs::{self, StoredFamily},
     core::{HaltResult, Leading, halt, refuse},
+    owner_note::OwnerNote,
     stores::WholeStore,
 };
 use bytes::Bytes;
@@ -14,18 +16,18 @@ use fusefs_cluster_state::{
 };
 use fusefs_data_path::{
     StoreError,
-    object::probe::{read_ownership, take_marker},
+    object::probe::{read_ownership, take_marker, with_own_region},
 };
 use fusefs_types::{
     FamilyId, FsError, StoreId,
-    backup::RestoreOrder,
-    cluster::{MasterRefusal, MasterReply},
+    backup::{RestoreOrder, VolumeBackups},
+    cluster::{MasterRefusal, MasterReply, StoreCredentials, StoreRecord, point_call::RestoreChoice},
     limits,
     problems::lasting,
 };
 use std::collections::BTreeSet;
 
-/// A cluster that has made a restore point so recently may still run.
+/// A cluster that has written a restore point or its note so recently may still run.
 const RECENT_MS: u64 = 300_000;
 /// Bytes of a catalog in one command.
 const STAGE_BYTES: usize = limits::COMMAND_BYTES_MAX / 4;
@@ -34,33 +36,37 @@ fn unreadable(store: &WholeStore, error: &StoreError) -> MasterRefusal {
     refuse(FsError::Io, format!("{}: {error}", store_place(&store.record)))
 }
 
-/// The catalog before a damaged one may have a volume that was deleted since, and whose name another one has taken.
-/// That volume is restored under its name and its family's number.
-fn rename_outdated(found: &mut [StoredFamily]) {
-    let sound = found.iter().filter(|stored| stored.damage.is_none()).flat_map(|stored| &stored.family);
-    let living = sound.flat_map(|family| family.branches.values()).filter(|branch| !branch.deleted);
-    let taken: BTreeSet<String> = living.map(|branch| branch.spec.name.clone()).collect();
-    for family in found.iter_mut().filter(|stored| stored.damage.is_some()).flat_map(|stored| &mut stored.family) {
-        for branch in family.branches.values_mut().filter(|b| !b.deleted && taken.contains(&b.spec.name)) {
-            branch.spec.name = format!("{:.46}-{}", branch.spec.name, family.id);
-        }
-    }
-}
-
 impl Leading<'_> {
-    pub(super) async fn restore(&self, order: &RestoreOrder) -> HaltResult<MasterReply> {
-        valid::store(&order.store)?;
+    /// The credentials for a store that a caller names. Waiting does not cure a wrong name.
+    pub(super) async fn keys_for(&self, store: &StoreRecord) -> HaltResult<StoreCredentials> {
+        valid::store(store)?;
+        Ok(self.stores.credentials(store).await.map_err(|r| refuse(FsError::Invalid, r.message))?)
+    }
+
+    pub(super) async fn restore(
+        &self,
+        order: &RestoreOrder,
+        choice: Option<&RestoreChoice>,
+    ) -> HaltResult<MasterReply> {
+        let store = with_own_region(order.store.clone(), &self.keys_for(&order.store).await?).await;
+        let order = &RestoreOrder { store, ..order.clone() };
         let _one = self.restoring.lock().await;
         self.barrier().await?;
         self.raise_if_new().await;
         let store = self.stores.open_whole(order.store.clone()).await?;
-        let mut found = self.catalogs_to_restore(&store, order).await?;
+        let plan = self.plan_restore(&store, order, choice).await?;
+        let note = OwnerNote::read(&*store.objects).await.map_err(|e| unreadable(&store, &e))?;
         if order.dry_run {
-            return Ok(MasterReply::Backups(found.iter().flat_map(StoredFamily::status).collect()));
+            let mut all: Vec<_> = plan.chosen.iter().flat_map(StoredFamily::status).chain(plan.left_out).collect();
+            for name in note.unsaved.into_iter().filter(|name| self.view(|s| s.live_volume(name).is_none())) {
+                let trouble = "it had no restore point, and does not come back".to_owned();
+                all.push(VolumeBackups { name: valid::clip(&name).to_string(), trouble, ..VolumeBackups::default() });
+            }
+            return Ok(MasterReply::Backups(all));
         }
-        let generation = self.take_over(&store, &found, order.force).await?;
+        let generation = self.take_over(&store, &plan, note.at_ns, order.force).await?;
         // From here on the old cluster drops no point that its newest catalog has.
-        found = self.catalogs_to_restore(&store, order).await?;
+        let RestorePlan { chosen: found, left_out, .. } = self.plan_restore(&store, order, choice).await?;
         let id = match self.view(|s| s.store_at(&order.store).map(|known| known.id)) {
             Some(id) => id,
             None => match self.add_store(&order.store).await? {
@@ -79,7 +85,7 @@ impl Leading<'_> {
             self.revive(branch, point).await?;
         }
         let mut all = self.backups_of(|family| families.contains(&family));
-        all.extend(self.unknown(&found).flat_map(StoredFamily::status));
+        all.extend(self.unknown(&found).flat_map(StoredFamily::status).chain(left_out));
         Ok(MasterReply::Backups(all))
     }
 
@@ -89,60 +95,40 @@ impl Leading<'_> {
     }
 
     /// Reads the catalogs, and refuses a restore that could not be completed.
-    async fn catalogs_to_restore(&self, store: &WholeStore, order: &RestoreOrder) -> HaltResult<Vec<StoredFamily>> {
+    async fn plan_restore(
+        &self,
+        store: &WholeStore,
+        order: &RestoreOrder,
+        choice: Option<&RestoreChoice>,
+    ) -> HaltResult<RestorePlan> {
         if self.view(ClusterState::level) < level::POINTS {
             return halt(FsError::UpgradeNeeded, "a restore needs all masters of the cluster, with this version");
         }
-        let mut found = catalogs::read_all(&*store.objects).await.map_err(|e| unreadable(store, &e))?;
-        rename_outdated(&mut found);
+        let found = catalogs::read_chosen(&*store.objects, None, choice.and_then(|choice| choice.generation)).await;
+        let found = found.map_err(|e| unreadable(store, &e))?;
         if found.is_empty() {
             return halt(FsError::NotFound, format!("{} has no backups", store_place(&store.record)));
         }
-        if let Some(trouble) = self.unknown(&found).find_map(StoredFamily::trouble).filter(|_| !order.skip_damaged) {
-            return halt(FsError::Corrupt, trouble);
-        }
-        let living =
-            |f: &'_ StoredFamily| f.family.iter().flat_map(|f| f.branches.values().cloned()).collect::<Vec<_>>();
-        for (name, number) in &order.points {
-            let mut branches = found.iter().flat_map(living).filter(|b| !b.deleted && b.spec.name == *name);
-            if !branches.any(|branch| branch.points.contains_key(number) || branch.base == Some(*number)) {
-                return halt(FsError::NotFound, format!("no restore point {}@{number}", valid::clip(name)));
-            }
-        }
-        let mut names = BTreeSet::new();
-        for branch in self.unknown(&found).flat_map(living) {
-            let name = &branch.spec.name;
-            if !branch.deleted && (self.view(|s| s.live_volume(name).is_some()) || !names.insert(name.clone())) {
-                return halt(FsError::Exists, format!("the volume name {name} is taken; restore onto a new cluster"));
-            }
-            let mut snapshots = branch.points.values().flat_map(|point| &point.names);
-            if let Some(name) = snapshots.find(|name| self.view(|s| s.snapshot(name).is_some())) {
-                return halt(FsError::Exists, format!("the snapshot name {name} is taken; restore onto a new cluster"));
-            }
-        }
         self.view(|s| s.store_at(&order.store).map_or_else(|| s.existing_store(&order.store).map(drop), |_| Ok(())))?;
-        Ok(found)
+        Ok(self.view(|s| RestorePlan::new(s, found, (order, choice), self.now_ns()))?)
     }
 
     /// Writes this cluster into the marker, and returns its generation: one above that of all catalogs.
-    async fn take_over(&self, store: &WholeStore, found: &[StoredFamily], force: bool) -> HaltResult<u64> {
+    async fn take_over(&self, store: &WholeStore, plan: &RestorePlan, alive_ns: u64, force: bool) -> HaltResult<u64> {
         let own = self.named().await?;
         let marker = read_ownership(&*store.objects).await.map_err(|e| unreadable(store, &e))?;
         let (is_ours, marked) = marker.map_or((false, 0), |(owner, generation)| (owner == own, generation));
-        let highest = self.unknown(found).map(|stored| stored.newest.generation).max();
+        let highest = plan.generation;
         if is_ours && highest.is_none_or(|highest| highest < marked) {
             return Ok(marked);
         }
         if self.view(|s| s.store_at(&store.record).or(s.store_by_name(&store.record.name)).is_some()) && !is_ours {
             return halt(FsError::Exists, "another cluster has taken this store over; restore onto a new cluster");
         }
-        let branches = found.iter().flat_map(|stored| &stored.family).flat_map(|family| family.branches.values());
-        let newest_ns = branches.flat_map(|branch| branch.points.values()).map(|point| point.at_ns).max();
-        let age_ms = self.now_ns().saturating_sub(newest_ns.unwrap_or(0)) / 1_000_000;
+        let age_ms = self.now_ns().saturating_sub(plan.newest_ns.max(alive_ns)) / 1_000_000;
         if age_ms < RECENT_MS && !is_ours && !force {
-            let text =
-                "so its cluster may still run; the restore ends that cluster's mounts. If it is lost, add --force";
-            return halt(FsError::InUse, format!("the newest restore point is {} old, {text}", lasting(age_ms)));
+            let text = "so it may still run; the restore ends that cluster's mounts. If it is lost, add --force";
+            return halt(FsError::InUse, format!("the store's cluster was active {} ago, {text}", lasting(age_ms)));
         }
         if self.candidates().is_empty() {
             return halt(FsError::Unavailable, "no metanode is up; start them, and repeat the restore");

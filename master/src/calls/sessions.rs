@@ -31,7 +31,9 @@ impl Leading<'_> {
             }
             MasterCaller::Access(claim) => self.check_access(&claim, r).await?,
         };
-        if let Some(why) = self.view(|s| s.live_volume(&r.volume).map(|v| v.store)).and_then(|s| self.taken_over(s)) {
+        if let Some(why) = self.view(|s| s.live_volume(&r.volume).map(|v| v.store)).and_then(|s| self.taken_over(s))
+            && !r.read_only
+        {
             return halt(FsError::Stale, why);
         }
         let resume = r.session.0 != 0;

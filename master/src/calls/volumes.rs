@@ -76,6 +76,9 @@ impl Leading<'_> {
         let partitions = source.map_or(spec.partitions, |(_, shape)| shape.partitions as u32);
         let placed = placement::place(&self.candidates(), partitions, spec.replicas);
         let placed = placed.map_err(|e| refuse(placement_code(&e), format!("volume {}: {e}", spec.name)))?;
+        if let Some((origin, _)) = source {
+            self.check_clone_room(origin, &placed.partitions, fusefs_types::cluster::Fill::Full)?;
+        }
         let mut hash_key = [0u8; 16];
         hash_key.copy_from_slice(&self.rng.next_u128().to_le_bytes());
         let create = command::CreateVolume {
@@ -129,7 +132,7 @@ impl Leading<'_> {
         Ok(())
     }
 
-    async fn wait_ready(&self, id: VolumeId, name: &str) -> HaltResult<MasterReply> {
+    pub(super) async fn wait_ready(&self, id: VolumeId, name: &str) -> HaltResult<MasterReply> {
         loop {
             match self.view(|s| s.volume(id).map(|v| v.state)) {
                 Some(VolumeState::Ready) => return self.volume_reply(id),
@@ -251,14 +254,26 @@ impl Leading<'_> {
         Ok(MasterReply::Ok)
     }
 
-    pub(super) async fn delete_volume(&self, name: &str, force: bool, ask: &Ask) -> HaltResult<MasterReply> {
+    pub(super) async fn delete_volume(
+        &self,
+        name: &str,
+        force: bool,
+        purge: bool,
+        ask: &Ask,
+    ) -> HaltResult<MasterReply> {
         let delete = command::DeleteVolume { name: name.to_owned(), force, at_ns: self.now_ns() };
         // Not by force: a client may mount the volume in this moment, or another node may get it. `apply` looks again.
         let detached = !force && self.only_fencing(name);
         let at_once = ClusterCommand::DeleteDetached(delete.clone());
         // While a master may not know that command, the deletion waits until the fence is everywhere.
         let waits = detached && at_once.level() > self.view(ClusterState::level);
-        let delete = if detached && !waits { at_once } else { ClusterCommand::DeleteVolume(delete) };
+        let delete = if !purge && self.retains(name).await {
+            ClusterCommand::Backup(BackupCommand::DeleteRetaining(delete))
+        } else if detached && !waits {
+            at_once
+        } else {
+            ClusterCommand::DeleteVolume(delete)
+        };
         match self.commit(delete).await {
             // An earlier attempt of this call may have been executed although its answer was lost.
             Err(Halt::Refused(r)) if ask.repeated && r.error == FsError::NotFound => Ok(MasterReply::Ok),

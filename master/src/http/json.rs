@@ -121,6 +121,37 @@ impl NewVolume {
     }
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewSchedule {
+    #[serde(default)]
+    pub backup_s: Option<u64>,
+    #[serde(default)]
+    pub backup_keep_s: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewUndeletion {
+    #[serde(default)]
+    pub name: Option<String>,
+    #[serde(default)]
+    pub family: Option<String>,
+    #[serde(default)]
+    pub point: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewSnapshot {
+    pub volume: String,
+    pub name: String,
+    #[serde(default)]
+    pub now: bool,
+    #[serde(default)]
+    pub replaces: Option<u64>,
+}
+
 /// Body of POST /v1/volumes/NAME/expand. 0 = unlimited.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -3,6 +3,7 @@
 //! `Authorization: Bearer <token>` is required where a cluster token is configured, except for `/healthz` and
 //! `/readyz`, which say nothing but "ok" (orchestrators probe them). Browsers have a cookie instead (`ui`).
 
+mod backups;
 mod failure;
 mod json;
 mod ui;
@@ -18,7 +19,7 @@ use axum::{
 use failure::{Failure, refused};
 use fusefs_types::{
     FsError, PartitionId, SessionId, VolumeId,
-    cluster::{ClusterInfo, MasterCall, MasterReply, PartitionStatus},
+    cluster::{ClusterInfo, MasterCall, MasterReply, PartitionStatus, point_call::PointCall},
     ops::Envelope,
 };
 use serde::Deserialize;
@@ -64,6 +65,7 @@ pub fn router(core: Arc<Core>) -> Router {
         .route("/v1/nodes/{node}/undrain", post(undrain_node))
         .route("/v1/sessions", get(sessions))
         .route("/v1/sessions/{id}", delete(end_session))
+        .merge(backups::routes())
         .merge(ui::routes())
         .layer(axum::extract::DefaultBodyLimit::max(BODY_MAX))
         .layer(axum::middleware::map_request(note_sender))
@@ -81,7 +83,10 @@ struct Wait {
     /// ended sessions may be in it. Recovery of a partition: although files may be lost.
     #[serde(default)]
     force: bool,
-    /// Sessions: of this volume only.
+    /// DELETE of a volume: also its backups.
+    #[serde(default)]
+    purge: bool,
+    /// Sessions, backups and snapshots: of this volume only.
     #[serde(default)]
     volume: String,
     /// Moves: the metanode that loses its replica, by address or id; default: the worst one.
@@ -341,15 +346,18 @@ async fn expand_volume(
     one_volume(&core, &headers, &wait, MasterCall::ExpandVolume(name, size.capacity, size.inodes)).await
 }
 
-/// Deletes a volume with everything in it.
+/// Deletes a volume. Its backups stay for their retention, unless `purge` is set.
 async fn delete_volume(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Failure> {
-    call(&core, &headers, &wait, MasterCall::DeleteVolume(name, wait.force)).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let ask = match wait.purge {
+        true => MasterCall::Points(PointCall::DeleteAndPurge(name, wait.force)),
+        false => MasterCall::DeleteVolume(name, wait.force),
+    };
+    order(&core, &headers, &wait, ask).await
 }
 
 /// Its partitions: their inodes and replicas.

@@ -26,6 +26,8 @@ pub enum BackupJob {
     Abort(VolumeId, u64),
     /// Deletes the objects of a retired volume that no point needs.
     Reap(BranchId),
+    /// Ends a pin that was not renewed.
+    Unpin(u64),
 }
 
 /// A job that has failed, for the calls that wait for it.
@@ -45,6 +47,30 @@ pub struct BackupPace {
     pub unsaved: Option<u64>,
 }
 
+/// What the store has lost of a family.
+#[derive(Debug, Default)]
+pub struct FamilyDamage {
+    /// Points that cannot be loaded.
+    pub points: BTreeSet<u64>,
+    /// Their chains, which no new point may use.
+    pub chains: BTreeSet<ChainId>,
+    /// The catalog must be written again.
+    pub needs_catalog: bool,
+    /// The last check found that.
+    pub lost_catalog: bool,
+}
+
+impl FamilyDamage {
+    /// Adds the findings of a check, and forgets what has expired.
+    pub fn note(&mut self, family: &Family, points: impl IntoIterator<Item = u64>) {
+        self.points.extend(points);
+        self.points.retain(|number| family.point(*number).is_some());
+        let images = self.points.iter().filter_map(|number| family.point(*number)).flat_map(|point| &point.images);
+        self.chains.extend(images.map(|image| image.chain));
+        self.chains = &self.chains & &family.chains();
+    }
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub struct BackupMemory {
@@ -60,6 +86,10 @@ pub struct BackupMemory {
     pub tidied: BTreeMap<FamilyId, BTreeSet<ChainId>>,
     /// Volumes whose seed cannot be loaded.
     pub unloadable: BTreeSet<VolumeId>,
+    /// By family.
+    pub damage: BTreeMap<FamilyId, FamilyDamage>,
+    /// When each pin was last renewed, or first seen (boot ns).
+    pub pins: BTreeMap<u64, u64>,
     /// The clock of each family when this master first read it, and when that was (boot ns).
     clocks: BTreeMap<FamilyId, (u64, u64)>,
 }
@@ -77,6 +107,13 @@ impl BackupMemory {
         if let Err(why) = outcome {
             self.failed.insert(job, JobFailure { why, count });
         }
+    }
+
+    /// Whether a point uses a chain that is known to be damaged.
+    pub fn is_doubtful(&self, family: &Family, point: u64) -> bool {
+        let found = self.damage.get(&family.id).filter(|damage| !damage.chains.is_empty());
+        let mut images = found.and_then(|_| family.point(point)).into_iter().flat_map(|point| &point.images);
+        found.is_some_and(|damage| images.any(|image| damage.chains.contains(&image.chain)))
     }
 
     /// See [`FAILURES_MANY`].
@@ -104,6 +141,8 @@ impl BackupMemory {
         self.checked.retain(|id, _| s.family(*id).is_some());
         self.tidied.retain(|id, _| s.family(*id).is_some());
         self.clocks.retain(|id, _| s.family(*id).is_some());
+        self.damage.retain(|id, _| s.family(*id).is_some());
+        self.pins.retain(|id, _| s.pins().contains_key(id));
         self.foreign.retain(|id, _| s.store(*id).is_some());
     }
 }

@@ -12,7 +12,11 @@ use crate::memory::{BackupJob, Memory};
 use async_trait::async_trait;
 use fusefs_cluster_state::{ClusterState, command::backup::BackupCommand, family::Family, level, record::Volume};
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
-use fusefs_types::{VolumeId, backup::POINTS_LEVEL, cluster::VolumeState};
+use fusefs_types::{
+    VolumeId,
+    backup::POINTS_LEVEL,
+    cluster::{VolumeState, point_call::PIN_LEASE_MS},
+};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::{collections::BTreeSet, mem::discriminant};
 
@@ -20,6 +24,9 @@ use std::{collections::BTreeSet, mem::discriminant};
 const RUNNING_MAX: usize = 16;
 /// A family's clock is logged at least so often while backups age, or each failover would set it back.
 const CLOCK_EVERY_MS: u64 = 600_000;
+
+/// A volume gets its first backup at this age, if its interval is longer.
+const FIRST_MS: u64 = 60_000;
 
 /// See the module.
 pub(super) struct BackupScheduler<'a> {
@@ -66,6 +73,7 @@ impl BackupScheduler<'_> {
             BackupJob::Point(volume) => make_point(&self.cx, volume).await,
             BackupJob::Abort(volume, point) => log_backup(&self.cx, BackupCommand::Abort((volume, point))).await,
             BackupJob::Reap(branch) => reap(&self.cx, branch).await,
+            BackupJob::Unpin(id) => log_backup(&self.cx, BackupCommand::Pin((id, None))).await,
         }
     }
 
@@ -81,7 +89,9 @@ impl BackupScheduler<'_> {
             let mut of_volumes: Vec<_> = ready.filter_map(|v| self.volume_job(s, v, &mut memory, now)).collect();
             of_volumes.sort_unstable();
             let mut due: Vec<BackupJob> = of_volumes.into_iter().map(|(_, job)| job).collect();
-            s.families().for_each(|family| self.family_jobs(s.level(), family, &mut memory, now, &mut due));
+            s.families().for_each(|family| self.family_jobs(s, family, &mut memory, now, &mut due));
+            let mut idle_ms = |id: u64| now.saturating_sub(*memory.backup.pins.entry(id).or_insert(now)) / 1_000_000;
+            due.extend(s.pins().keys().copied().filter(|id| idle_ms(*id) > PIN_LEASE_MS).map(BackupJob::Unpin));
             let wanted: BTreeSet<BackupJob> = due.iter().copied().collect();
             let is_behind =
                 |volume: &VolumeId| memory.backup.paces.get(volume).is_some_and(|pace| pace.unsaved.is_some());
@@ -111,18 +121,23 @@ impl BackupScheduler<'_> {
         let newest = branch.and_then(|(family, branch)| family.newest(branch));
         let changed = memory.differs(s, v, newest);
         let unsaved = memory.differs(s, v, branch.and_then(|(family, branch)| family.newest_stored(branch)));
+        let is_damaged =
+            branch.zip(newest).is_some_and(|((family, _), point)| memory.backup.is_doubtful(family, point));
         let pace = memory.backup.paces.entry(v.id).or_default();
         match unsaved {
             Some(true) if is_on => _ = pace.unsaved.get_or_insert(now),
             None if is_on => {}
             _ => pace.unsaved = None,
         }
-        // A new volume gets its first backup after one interval.
-        if branch.is_none_or(|(_, branch)| branch.points.is_empty()) {
+        let is_first = branch.is_none_or(|(_, branch)| branch.points.is_empty());
+        let every_ms = if is_first { schedule.every_ms.min(FIRST_MS) } else { schedule.every_ms };
+        if is_first {
             pace.begun.get_or_insert(now);
         }
-        let is_time = pace.begun.is_none_or(|begun| now.saturating_sub(begun) / 1_000_000 >= schedule.every_ms);
-        if s.awaits_point(v.id) {
+        // The volume's age survives a failover.
+        let is_time = (is_first && self.cx.now_ns().saturating_sub(v.created_ns) / 1_000_000 >= every_ms)
+            || pace.begun.is_none_or(|begun| now.saturating_sub(begun) / 1_000_000 >= every_ms);
+        if s.awaits_point(v.id) || (is_on && is_damaged) {
             Some((0, BackupJob::Point(v.id)))
         } else if is_on && is_time && changed == Some(true) {
             Some((pace.begun.unwrap_or(0), BackupJob::Point(v.id)))
@@ -131,8 +146,11 @@ impl BackupScheduler<'_> {
         }
     }
 
-    fn family_jobs(&self, level: u32, family: &Family, memory: &mut Memory, now: u64, due: &mut Vec<BackupJob>) {
-        if !family.is_published() {
+    fn family_jobs(&self, s: &ClusterState, family: &Family, memory: &mut Memory, now: u64, due: &mut Vec<BackupJob>) {
+        // The last backup of a deleted volume has all that its mounts have committed.
+        let saving = family.branches.values().filter(|b| b.is_saving() && s.sessions().all(|x| x.volume != b.volume));
+        due.extend(saving.map(|branch| BackupJob::Point(branch.volume)));
+        if !family.is_published() || memory.backup.damage.get(&family.id).is_some_and(|damage| damage.needs_catalog) {
             due.push(BackupJob::Publish(family.id));
         }
         if memory.backup.checked.get(&family.id) == Some(&false) {
@@ -140,7 +158,7 @@ impl BackupScheduler<'_> {
         }
         let clock_ms = memory.backup.clock_ms(family, now);
         let is_late = family.is_aging() && clock_ms.saturating_sub(family.clock_ms) >= CLOCK_EVERY_MS;
-        if is_late || family.has_expired_at_level(level, self.cx.settings.backup(), clock_ms) {
+        if is_late || s.has_expired_backups(family, self.cx.settings.backup(), clock_ms) {
             due.push(BackupJob::Age(family.id));
         }
         let reaped = family.branches.iter().filter(|(_, branch)| family.to_reap(branch).is_some());
@@ -157,5 +175,6 @@ fn item_of(s: &ClusterState, job: BackupJob) -> String {
         BackupJob::Point(id) => volume(id),
         BackupJob::Abort(id, point) => format!("aborting point {point} of {}", volume(id)),
         BackupJob::Reap((family, branch)) => format!("deleted volume {branch} of catalog {family}"),
+        BackupJob::Unpin(id) => format!("ending pin {id}"),
     }
 }

@@ -41,8 +41,8 @@ pub(super) async fn open_checked(cx: &JobContext<'_>, id: FamilyId) -> Result<Wh
     Ok(store)
 }
 
-/// Fails unless the store's marker names this cluster. If it names another, the sessions of the store end: what
-/// they write would never reach the restored volumes.
+/// Fails unless the store's marker names this cluster. If it names another, the store's writing sessions end:
+/// what they write would never reach the restored volumes.
 pub(super) async fn check_marker(cx: &JobContext<'_>, store: &WholeStore) -> Result<(), String> {
     let (id, name) = (store.record.id, &store.record.name);
     let owner = read_marker(&*store.objects).await.map_err(|e| failed(store, "read the marker", &e))?;
@@ -55,7 +55,7 @@ pub(super) async fn check_marker(cx: &JobContext<'_>, store: &WholeStore) -> Res
         tracing::error!(store = name, %owner, "another cluster has taken the store over; its sessions are ended");
     }
     let sessions: Vec<SessionId> = cx.view(|s| {
-        let open = s.sessions().filter(|x| x.ending.is_none());
+        let open = s.sessions().filter(|x| x.ending.is_none() && !x.read_only);
         open.filter(|x| s.volume(x.volume).is_some_and(|v| v.store == id)).map(|x| x.id).collect()
     });
     for session in sessions {
@@ -101,6 +101,7 @@ pub(super) async fn publish_family(cx: &JobContext<'_>, id: FamilyId) -> Result<
 /// What changed before the newest points of these volumes is saved.
 fn note_published(cx: &JobContext<'_>, family: &Family) {
     let mut memory = cx.memory.lock();
+    memory.backup.damage.entry(family.id).and_modify(|damage| damage.needs_catalog = false);
     for branch in family.branches.values() {
         let is_new = branch.kept().next_back().is_some_and(|(_, point)| point.made_in > family.published);
         if let Some(pace) = memory.backup.paces.get_mut(&branch.volume).filter(|_| is_new) {

@@ -1,6 +1,7 @@
 //! The leader's background work: what the committed state asks for and is not done yet. Every step is idempotent and
 //! derived from the state, so a new leader simply continues. What a leader remembers besides may get lost.
 
+mod audit;
 mod backup;
 mod catalog;
 mod context;
@@ -15,9 +16,11 @@ mod leaders;
 mod ledger;
 mod leftovers;
 mod level;
+mod lost;
 mod moves;
 mod objects;
 mod orders;
+mod ownership;
 mod point;
 mod ranges;
 mod rating;
@@ -68,6 +71,8 @@ fn jobs(core: &Core) -> JobRunner<'_> {
         .with(JobKind::new("balance-leaders"), move || leaders::LeadersJob { cx })
         .with(JobKind::new("trash-settings"), move || trash::TrashSettingsJob { cx })
         .with(JobKind::costly("backup"), move || backup::BackupScheduler { cx })
+        .with(JobKind::costly("check-backups"), move || audit::AuditJob::new(cx))
+        .with(JobKind::costly("own-stores"), move || ownership::OwnershipJob::new(cx))
         .with(JobKind::new("check-stores"), move || stalls::StalledStoresJob::new(cx))
         .with(JobKind::new("rate-partitions"), move || rating::RatingJob { cx })
         .with(JobKind::new("add-partitions"), move || growth::GrowthJob::new(cx))

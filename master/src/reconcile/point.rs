@@ -1,6 +1,7 @@
 //! Makes one restore point: all partitions are held at one instant (PROTOCOL 87), and their leaders upload images.
 
 use super::{
+    audit::check_images,
     catalog::{check_marker, delete_partial_uploads, open_checked},
     context::JobContext,
     family::{begin_point, log_backup, time_of},
@@ -9,6 +10,7 @@ use crate::{memory::BackupJob, stores::WholeStore};
 use fusefs_cluster_state::{
     command::backup::{BackupCommand, FinishPoint},
     family::Family,
+    level,
     record::Volume,
 };
 use fusefs_types::{
@@ -41,18 +43,25 @@ pub(super) async fn make_point(cx: &JobContext<'_>, volume: VolumeId) -> Result<
 async fn fill_point(cx: &JobContext<'_>, v: &Volume, point: u64) -> Result<(), String> {
     let family = cx.view(|s| s.branch_of(v.id).map(|(family, _)| family.id)).ok_or("the volume is deleted")?;
     let store = open_checked(cx, family).await?;
+    if cx.view(|s| s.awaits_point(v.id)) {
+        check_images(cx, &store, family).await?;
+    }
     let stamps = hold(cx, v).await?;
     let (held, at_ns, time) = (cx.clock.boot_ns(), cx.now_ns(), time_of(cx, family));
     let bytes = cx.memory.lock().usage(&v.partitions).space();
     // Parts that extend a living chain cannot be deleted, so attempts that keep failing begin new chains.
     let may_extend = !cx.memory.lock().backup.keeps_failing(BackupJob::Point(v.id));
+    let damaged = cx.memory.lock().backup.damage.get(&family).map(|damage| damage.chains.clone()).unwrap_or_default();
+    let sizes = v.partitions.iter().map(|p| cx.memory.lock().leaders.get(p).map_or(0, |l| l.memory)).collect();
     let orders = cx.view(|s| {
         let (family, branch) = s.branch_of(v.id)?;
         // A recovered partition has not executed all the commands of a diverged point.
         let newest = branch.kept().next_back().map(|(_, newest)| newest).filter(|newest| !newest.diverged);
         let previous = |p| newest.and_then(|newest| newest.images.iter().find(|i| i.partition == p)).copied();
         let order = |(p, stamp): (&PartitionId, Hlc)| {
-            image_order(&store, family, (point, stamp), previous(*p).filter(|i| may_extend || i.stamp == stamp))
+            // The last point of a volume is whole: after it, no replica could replace a damaged image.
+            let previous = previous(*p).filter(|i| !damaged.contains(&i.chain) && !branch.deleted);
+            image_order(&store, family, (point, stamp), previous.filter(|i| may_extend || i.stamp == stamp))
         };
         Some(v.partitions.iter().zip(stamps).map(order).collect::<Vec<_>>())
     });
@@ -62,7 +71,11 @@ async fn fill_point(cx: &JobContext<'_>, v: &Volume, point: u64) -> Result<(), S
         Err(why) => return Err(check_marker(cx, &store).await.err().unwrap_or(why)),
     };
     let finish = FinishPoint { volume: v.id, point, images, bytes, at_ns, time };
-    log_backup(cx, BackupCommand::Finish(finish)).await?;
+    let finish = match cx.view(|s| s.level() >= level::UNDELETE) {
+        true => BackupCommand::FinishSized((finish, sizes)),
+        false => BackupCommand::Finish(finish),
+    };
+    log_backup(cx, finish).await?;
     cx.memory.lock().backup.paces.entry(v.id).or_default().begun = Some(held);
     Ok(())
 }

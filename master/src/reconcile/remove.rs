@@ -4,6 +4,7 @@ use super::{
     catalog::open_checked,
     context::{JobContext, volume_item},
     ledger::retire,
+    lost::{abandon, is_lost},
     objects::{PAGE, lives_of, objects_of},
 };
 use async_trait::async_trait;
@@ -57,6 +58,9 @@ impl DeletionJob<'_> {
         if let Some((_, why)) = self.locked.get(&v.id).filter(|(until, _)| *until > self.cx.clock.boot_ns()) {
             return Err(Setback::Waits(why.clone()));
         }
+        if is_lost(&self.cx, v) {
+            return abandon(&self.cx, v).await;
+        }
         let sessions = self.cx.view(|s| s.sessions().filter(|x| x.volume == v.id).count());
         if sessions > 0 {
             return Err(Setback::Waits(format!("{sessions} sessions are being ended")));
@@ -64,13 +68,14 @@ impl DeletionJob<'_> {
         // Its objects stay until the catalog has dropped its backups, and as long as its other points need them.
         let points = self.cx.view(|s| {
             let (family, branch) = s.branch_of(v.id)?;
-            Some((family.id, !family.is_published(), !branch.points.is_empty()))
+            let is_saving = branch.is_saving();
+            Some((family.id, is_saving || !family.is_published(), is_saving || !branch.points.is_empty()))
         });
         match points {
             Some((_, true, true)) => {
                 let memory = self.cx.memory.lock();
                 let why = self.cx.view(|s| memory.backup.obstacle(s, v.id).map(str::to_owned));
-                return Err(Setback::Waits(why.unwrap_or_else(|| "its backups are being dropped".into())));
+                return Err(Setback::Waits(why.unwrap_or_else(|| "its restore points are being updated".into())));
             }
             Some((_, false, true)) => return Ok(retire(&self.cx, v).await?),
             Some((family, ..)) => drop(open_checked(&self.cx, family).await?),

@@ -82,6 +82,7 @@ const TABLE: &[(&str, &str)] = &[
     ("restore", "a"),
     ("permit_deletion", ""),
     ("set_partitions", "a"),
+    ("points", "a"),
 ];
 
 async fn cluster() -> Rig {

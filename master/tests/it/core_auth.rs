@@ -96,6 +96,7 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
             skip_damaged: true,
             points: vec![],
         }),
+        MasterCall::Points(fusefs_types::cluster::point_call::PointCall::Purge("vol".into())),
         MasterCall::PermitDeletion(PartitionId(1)),
         MasterCall::Overview,
         MasterCall::GetMap(volume),

@@ -2,6 +2,9 @@
 
 mod objects;
 mod pipe;
+mod point;
+
+pub use point::LoadedPoint;
 
 use crate::replica::{
     blob::{BlobStore, Medium},

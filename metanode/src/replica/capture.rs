@@ -3,12 +3,12 @@
 
 use super::{
     blob::BlobStore,
-    machine::{FrozenMachine, WHOLE, read_index, short_digest},
+    machine::{FrozenMachine, PartitionMachine, WHOLE, read_index, short_digest},
 };
 use fusefs_meta_state::{LEVEL, Partition, Restoring};
 use fusefs_raft_host::Frozen;
 use fusefs_types::{
-    Hlc,
+    FsResult, Hlc,
     backup::{PartitionImage, Rebirth},
 };
 use std::io;
@@ -104,6 +104,12 @@ impl LoadedImage {
 
     pub(crate) fn into_partition(self) -> Partition {
         self.partition
+    }
+
+    /// The state machine of a reader outside the cluster. Blocking.
+    pub(crate) fn into_machine(self, rebirth: &Rebirth) -> FsResult<PartitionMachine> {
+        let index = self.index.saturating_add(1);
+        Ok(PartitionMachine::detached(self.partition.reborn(rebirth, index)?, self.blobs, index))
     }
 
     /// The first checkpoint of a replica that starts from this image, and its log index. Blocking.

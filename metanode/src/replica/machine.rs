@@ -273,6 +273,22 @@ impl PartitionMachine {
         PartitionMachine { state, shared, news: News::default(), copied: 0 }
     }
 
+    /// A machine that belongs to no group.
+    pub(super) fn detached(partition: Partition, blobs: BlobStore, index: u64) -> PartitionMachine {
+        let state = MachineState { partition, blobs, index, loaded: (0, 0), faults: Faults::default() };
+        PartitionMachine { state: Ok(state), shared: Arc::default(), news: News::default(), copied: 0 }
+    }
+
+    /// Applies a command to such a machine, with a stamp above `seen`.
+    pub(crate) fn apply_detached(&mut self, internal: Internal, seen: Hlc) -> FsResult<InternalReply> {
+        let state = self.state.as_ref().map_err(|_| FsError::Io)?;
+        let command = Command { stamp: seen, level: state.partition.level(), body: Body::Internal(internal) };
+        match self.apply(LogPos { term: 0, index: state.index.saturating_add(1), n: 0 }, &encode_command(&command)) {
+            Ok(CommandOutcome::Internal(reply)) => reply,
+            _ => Err(FsError::Io),
+        }
+    }
+
     /// Plants bugs, for tests of the tests.
     pub(crate) fn plant(mut self, faults: Faults) -> PartitionMachine {
         if let Ok(state) = &mut self.state {

@@ -80,9 +80,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::PublishVolume(s) => Call::PublishVolume(publish_spec(s)),
         MasterCall::UnpublishVolume(volume, part, node) => Call::UnpublishVolume(unpublish(volume, part, node)),
         MasterCall::ListPublications(v) => Call::ListPublications(v.0),
-        MasterCall::MountToken(volume, node, generation) => {
-            Call::MountToken(pb::MountToken { volume: volume.clone(), node: node.clone(), generation: *generation })
-        }
+        MasterCall::MountToken(volume, node, generation) => Call::MountToken(mount_token(volume, node, *generation)),
         MasterCall::OwnFaults => Call::OwnFaults(pb::Empty {}),
         MasterCall::DrainNode(node, on) => Call::DrainNode(pb::DrainNode { node: node.clone(), on: *on }),
         MasterCall::RemoveNode(node) => Call::RemoveNode(node.clone()),
@@ -113,11 +111,16 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::CloneVolume(s) => Call::CloneVolume(volume_spec(s)),
         MasterCall::Restore(order) => Call::Restore(backup::restore_order(order)),
         MasterCall::PermitDeletion(p) => Call::PermitDeletion(p.0),
+        MasterCall::Points(call) => Call::Points(backup::point_call(call)),
     }
 }
 
 fn renew_session(session: SessionId, renewed: Token, faults: &[Fault]) -> pb::RenewSession {
     pb::RenewSession { session: id128(session.0), token: token(renewed), faults: faults.iter().map(fault).collect() }
+}
+
+fn mount_token(volume: &str, node: &str, generation: u64) -> pb::MountToken {
+    pb::MountToken { volume: volume.to_owned(), node: node.to_owned(), generation }
 }
 
 fn join_masters(members: &[Member]) -> pb::JoinMasters {
@@ -200,6 +203,7 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::CloneVolume(s) => MasterCall::CloneVolume(from_volume_spec(s)?),
         Call::Restore(order) => MasterCall::Restore(backup::from_restore_order(order)?),
         Call::PermitDeletion(p) => MasterCall::PermitDeletion(PartitionId(p)),
+        Call::Points(call) => MasterCall::Points(backup::from_point_call(call)?),
     })
 }
 

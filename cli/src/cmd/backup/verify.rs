@@ -1,32 +1,26 @@
 //! `fusefs backup verify`: loads the images of each restore point, and looks for every object that they need.
 
-use super::named_store;
+use super::{
+    DAMAGED,
+    needs::{listed, needed, shortage},
+    source::BackupBucket,
+};
 use crate::{
-    args::BackupSourceArgs,
-    cluster::ClusterClient,
-    out::plain,
-    progress::Progress,
-    show::{self, json},
+    args::BackupSourceArgs, cluster::ClusterClient, cmd::points::expect_backups, out::plain, progress::Progress,
+    show::json,
 };
-use anyhow::{Context, Result, bail, ensure};
-use fusefs_data_path::{
-    ObjectStore,
-    object::{self, list_all},
-};
-use fusefs_master::catalogs::{self, Family, RestorePoint};
+use anyhow::{Result, ensure};
+use fusefs_master::catalogs::{Family, RestorePoint, StoredFamily};
 use fusefs_types::{
-    ObjectId, VolumeId,
-    backup::PartitionImage,
-    cluster::{MasterCall, MasterReply, StoreCredentials, StoreRecord},
+    FamilyId,
+    backup::VolumeBackups,
+    cluster::{MasterCall, point_call::PointCall},
 };
 use serde_json::{Value, json as j};
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    collections::{BTreeMap, btree_map::Entry},
     process::ExitCode,
 };
-
-/// Exit code when a point is damaged.
-const DAMAGED: u8 = 4;
 
 /// What a check has found of one point, or of a catalog that cannot be read.
 #[derive(Debug)]
@@ -57,14 +51,15 @@ impl PointVerdict {
 }
 
 pub(super) async fn run(a: &BackupSourceArgs) -> Result<ExitCode> {
-    let stores = match &a.url {
-        Some(url) => vec![named_store(a, url).await?],
-        None => stores_of(&ClusterClient::new(&a.cluster)?).await?,
-    };
-    let mut verdicts = Vec::new();
-    for (record, credentials) in stores {
-        let checked = check_store(&record, &credentials, a.volume.as_deref()).await;
-        verdicts.extend(checked.with_context(|| show::place(&record))?);
+    let (only, mut verdicts) = (a.volume.as_deref(), Vec::new());
+    match &a.url {
+        Some(url) => {
+            let bucket = BackupBucket::named(url, &a.bucket, None).await?;
+            for stored in bucket.families(None).await? {
+                verdicts.extend(check_family(&bucket, &stored, only).await?.0);
+            }
+        }
+        None => verdicts = check_cluster(&ClusterClient::new(&a.cluster)?, only).await?,
     }
     ensure!(!verdicts.is_empty(), "there is no restore point to verify");
     let damaged = verdicts.iter().filter(|verdict| !verdict.problems.is_empty()).count();
@@ -77,23 +72,48 @@ pub(super) async fn run(a: &BackupSourceArgs) -> Result<ExitCode> {
     Ok(if damaged == 0 { ExitCode::SUCCESS } else { ExitCode::from(DAMAGED) })
 }
 
-/// The stores that the cluster's volumes use, with their credentials.
-async fn stores_of(cluster: &ClusterClient) -> Result<Vec<(StoreRecord, StoreCredentials)>> {
-    let MasterReply::Volumes(volumes) = cluster.call(MasterCall::ListVolumes).await? else {
-        bail!("unexpected answer")
-    };
-    let mut all = Vec::new();
-    for store in crate::cmd::store::list(cluster).await? {
-        let Some(volume): Option<VolumeId> = volumes.iter().find(|v| v.store == store.id).map(|v| v.id) else {
-            eprintln!("store {} has no volume; to check its snapshots, give its URL", store.name);
-            continue;
-        };
-        let MasterReply::StoreAccess(_, credentials) = cluster.call(MasterCall::StoreAccess(volume)).await? else {
-            bail!("unexpected answer")
-        };
-        all.push((store, credentials));
+fn catalog_verdict(volume: &str, trouble: String) -> PointVerdict {
+    PointVerdict { volume: volume.to_owned(), point: None, problems: vec![trouble], before: None }
+}
+
+/// Also compares the catalogs with the masters' volumes, and has the masters replace what is damaged.
+async fn check_cluster(cluster: &ClusterClient, only: Option<&str>) -> Result<Vec<PointVerdict>> {
+    let (mut volumes, mut verdicts) = (expect_backups(cluster.call(MasterCall::ListBackups).await?)?, Vec::new());
+    volumes.retain(|v| !v.points.is_empty() && only.is_none_or(|name| name == v.name));
+    for bucket in BackupBucket::of_volumes(cluster, &volumes).await? {
+        let bucket = bucket?;
+        let (found, mut reports) = (bucket.families(None).await?, BTreeMap::<FamilyId, (Vec<u64>, bool)>::new());
+        let later = expect_backups(cluster.call(MasterCall::ListBackups).await?)?;
+        for stored in &found {
+            let (checked, unloadable) = check_family(&bucket, stored, only).await?;
+            if only.is_none() || !unloadable.is_empty() || stored.damage.is_some() {
+                reports.insert(stored.id(), (unloadable, stored.damage.is_some()));
+            }
+            verdicts.extend(checked);
+        }
+        for v in volumes.iter().filter(|v| v.store == bucket.record.id && lacks_catalog(v, &found, &later)) {
+            verdicts.push(catalog_verdict(&v.name, format!("the newest catalog of volume {} is missing", v.name)));
+            reports.entry(v.family).or_default().1 = true;
+        }
+        for (family, (points, catalog)) in reports {
+            let is_damaged = catalog || !points.is_empty();
+            match cluster.call(MasterCall::Points(PointCall::Report(family, points, catalog))).await {
+                Ok(_) if is_damaged => {
+                    eprintln!("the masters are told; new restore points will not use what is damaged")
+                }
+                Err(error) if is_damaged => eprintln!("warning: the masters were not told of the damage: {error}"),
+                _ => {}
+            }
+        }
     }
-    Ok(all)
+    Ok(verdicts)
+}
+
+/// Whether the store lacks a point that the masters had both before and after it was read.
+fn lacks_catalog(v: &VolumeBackups, found: &[StoredFamily], later: &[VolumeBackups]) -> bool {
+    let stored = found.iter().flat_map(|stored| &stored.family).find(|family| family.id == v.family);
+    let kept = later.iter().filter(|other| other.family == v.family).flat_map(|other| &other.points);
+    kept.filter(|point| v.points.contains(point)).any(|point| stored.and_then(|f| f.point(point.number)).is_none())
 }
 
 /// The points of a family by branch, with the volume's name; only those of `only`.
@@ -105,56 +125,42 @@ fn points<'a>(family: &'a Family, only: Option<&'a str>) -> impl Iterator<Item =
     })
 }
 
-async fn check_store(record: &StoreRecord, keys: &StoreCredentials, only: Option<&str>) -> Result<Vec<PointVerdict>> {
-    let whole = object::open_whole(record, keys)?;
-    let stored = catalogs::read_all(&*whole).await?;
-    let catalog = |trouble| PointVerdict { volume: String::new(), point: None, problems: vec![trouble], before: None };
-    let mut verdicts: Vec<PointVerdict> = stored.iter().filter_map(|stored| stored.trouble()).map(catalog).collect();
-    let families = || stored.iter().filter_map(|stored| stored.family.as_ref());
-    let total = families().map(|family| points(family, only).count() as u64).sum();
-    let (mut progress, mut done) = (Progress::begin(("verified", "restore points"), 0), 0);
-    for family in families().filter(|family| points(family, only).next().is_some()) {
-        let listed = list_all(&*object::open(&family.place.within(record), keys)?, "").await?;
-        let present: BTreeSet<ObjectId> = listed.into_iter().filter_map(|(key, _)| ObjectId::parse(&key)).collect();
-        let (mut checked, mut found) = (BTreeMap::new(), Vec::<PointVerdict>::new());
-        for (volume, number, point) in points(family, only) {
-            let mut problems = Vec::new();
-            for image in &point.images {
-                if let Entry::Vacant(new) = checked.entry((image.chain, image.part)) {
-                    new.insert(check_image(&*whole, family, *image, &present).await);
-                }
-                problems.extend(checked.get(&(image.chain, image.part)).cloned().flatten());
-            }
-            let sound = found.iter().rfind(|other| other.volume == volume && other.problems.is_empty());
-            let before = sound.and_then(|other| other.point).filter(|_| !problems.is_empty());
-            found.push(PointVerdict { volume: volume.to_owned(), point: Some(number), problems, before });
-            done += 1;
-            progress.at(done, total);
-        }
-        if found.iter().any(|verdict| !verdict.problems.is_empty()) {
-            // A cluster that runs drops points meanwhile, and deletes what they needed.
-            let now = catalogs::read_all(&*whole).await?.into_iter().filter_map(|stored| stored.family);
-            let now = now.into_iter().find(|other| other.id == family.id);
-            let is_kept = |number| now.as_ref().is_some_and(|now| now.point(number).is_some());
-            found.retain(|verdict| verdict.problems.is_empty() || verdict.point.is_some_and(is_kept));
-        }
-        verdicts.extend(found);
-    }
-    Ok(verdicts)
-}
-
-/// What is wrong with an image, or with the objects that it needs.
-async fn check_image(
-    store: &dyn ObjectStore,
-    family: &Family,
-    image: PartitionImage,
-    present: &BTreeSet<ObjectId>,
-) -> Option<String> {
-    let partition = match fusefs_metanode::read_image(store, family.id, image).await {
-        Ok(partition) => partition,
-        Err(why) => return Some(why),
+/// Also returns the points whose images cannot be loaded.
+async fn check_family(
+    bucket: &BackupBucket,
+    stored: &StoredFamily,
+    only: Option<&str>,
+) -> Result<(Vec<PointVerdict>, Vec<u64>)> {
+    let mut found = Vec::from_iter(stored.trouble().map(|trouble| catalog_verdict("", trouble)));
+    let Some(family) = stored.family.as_ref().filter(|family| points(family, only).next().is_some()) else {
+        return Ok((found, Vec::new()));
     };
-    let objects = partition.objects(None, usize::MAX).into_iter();
-    let missing: Vec<ObjectId> = objects.filter(|id| !present.contains(id) && partition.uses(id)).collect();
-    Some(format!("{} object(s) are missing, for example {}", missing.len(), missing.first()?.key()))
+    let (present, total) = (listed(&*bucket.data(family)?).await?, points(family, only).count() as u64);
+    let (mut checked, mut unloadable) = (BTreeMap::new(), Vec::new());
+    let mut progress = Progress::begin(("verified", "restore points"), 0);
+    for (done, (volume, number, point)) in (1..).zip(points(family, only)) {
+        let mut problems = Vec::new();
+        for image in &point.images {
+            let outcome = match checked.entry((image.chain, image.part)) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => {
+                    new.insert(needed(&*bucket.whole, family.id, *image).await.map(|all| shortage(&all, &present)))
+                }
+            };
+            unloadable.extend(outcome.is_err().then_some(number));
+            problems.extend(outcome.clone().unwrap_or_else(Some));
+        }
+        let sound = found.iter().rfind(|other| other.volume == volume && other.problems.is_empty());
+        let before = sound.and_then(|other| other.point).filter(|_| !problems.is_empty());
+        found.push(PointVerdict { volume: volume.to_owned(), point: Some(number), problems, before });
+        progress.at(done, total);
+    }
+    if found.iter().any(|verdict| !verdict.problems.is_empty()) {
+        // A cluster that runs drops points meanwhile, and deletes what they needed.
+        let now = bucket.family(family.id).await?;
+        let is_kept = |number| now.as_ref().is_some_and(|now| now.point(number).is_some());
+        found.retain(|verdict| verdict.problems.is_empty() || verdict.point.is_none_or(is_kept));
+        unloadable.retain(|number| is_kept(*number));
+    }
+    Ok((found, unloadable))
 }

@@ -57,7 +57,9 @@ impl ClusterState {
         if self.store_by_name(&c.spec.store).map(|store| store.id) != Some(shape.store) {
             return reject(FsError::Invalid, "a clone shares the objects of its source, so it needs the same store");
         }
-        if c.spec.capacity != 0 && c.spec.capacity < shape.bytes {
+        // Mounts may have exceeded the capacity.
+        let is_as_large = self.level >= crate::level::UNDELETE && (1..=c.spec.capacity).contains(&shape.capacity);
+        if c.spec.capacity != 0 && c.spec.capacity < shape.bytes && !is_as_large {
             return reject(FsError::TooBig, format!("the source's files take {}", units::exact(shape.bytes)));
         }
         let family = match origin {
@@ -96,7 +98,7 @@ impl ClusterState {
     }
 
     /// Creates the volume of a branch that has none. Only the placement and the time of `c` count.
-    fn place_branch(&mut self, id: BranchId, c: &CreateVolume) -> Applied {
+    pub(super) fn place_branch(&mut self, id: BranchId, c: &CreateVolume) -> Applied {
         let found = self.family(id.0).and_then(|f| Some((f, f.branches.get(&id.1)?.clone(), self.store(f.store)?)));
         let Some((family, branch, store)) = found else { return Err(no_number(VolumeId(0))) };
         let (place, spec) = (family.place, VolumeSpec { store: store.name.clone(), ..branch.spec });
@@ -157,7 +159,7 @@ impl ClusterState {
         family.branches.values_mut().for_each(|branch| branch.volume = VolumeId(0));
         (family.store, family.generation) = (store, generation);
         family.changed();
-        family.fold();
+        family.fold(self.level);
         self.backups.families.insert(family.id, family);
         Ok(())
     }
@@ -193,7 +195,7 @@ impl ClusterState {
 }
 
 /// The partitions of a clone start with the trash retention of its source. This label has the masters replace it.
-fn with_own_trash(spec: &VolumeSpec) -> VolumeSpec {
+pub(super) fn with_own_trash(spec: &VolumeSpec) -> VolumeSpec {
     let (mut spec, seconds) = (spec.clone(), kept_seconds(&spec.labels).unwrap_or(0));
     spec.labels.retain(|(key, _)| key != TRASH_SET_LABEL);
     spec.labels.push((TRASH_SET_LABEL.to_owned(), seconds.to_string()));

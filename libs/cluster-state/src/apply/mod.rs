@@ -10,6 +10,7 @@ mod retire;
 mod session;
 mod store;
 mod tokens;
+mod undelete;
 mod volume;
 
 pub use clones::CloneShape;

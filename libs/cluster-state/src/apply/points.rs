@@ -5,7 +5,7 @@ use crate::{
     ClusterState,
     command::backup::{BackupCommand, FamilyTime, FinishPoint},
     command::{Applied, ClusterOutcome, Reject, reject},
-    family::RestorePoint,
+    family::{LAST_POINT, RestorePoint},
     record::{MoveReason, Volume},
     valid,
 };
@@ -31,6 +31,17 @@ impl ClusterState {
             BackupCommand::Reaped(c) => self.reaped(c)?,
             BackupCommand::Stage((offset, bytes)) => self.stage_catalog(*offset, bytes)?,
             BackupCommand::Adopt((store, generation)) => self.adopt_family(*store, *generation)?,
+            BackupCommand::DeleteRetaining(c) => return self.delete_retaining(c),
+            BackupCommand::Undelete((c, name)) => return self.undelete_volume(c, name),
+            BackupCommand::Purge(branch) => self.purge(*branch),
+            BackupCommand::WantReplacement((volume, (name, old))) => self.want_replacement(*volume, name, *old)?,
+            BackupCommand::Pin((id, pin)) => self.set_pin(*id, *pin)?,
+            BackupCommand::FinishSized((c, memory)) => {
+                self.finish_point(c)?;
+                if let Some((family, _)) = self.backups.branches.get(&c.volume) {
+                    self.point_notes.memory.entry(*family).or_default().insert(c.point, memory.clone());
+                }
+            }
         }
         Ok(ClusterOutcome::Ok)
     }
@@ -64,7 +75,8 @@ impl ClusterState {
     }
 
     fn finish_point(&mut self, c: &FinishPoint) -> Result<(), Reject> {
-        let v = self.ready(c.volume)?;
+        let is_last = self.branch_of(c.volume).is_some_and(|(_, branch)| branch.is_saving());
+        let v = self.volume(c.volume).filter(|_| is_last).cloned().map_or_else(|| self.ready(c.volume), Ok)?;
         let Some((family, _)) = self.branch_of(v.id).filter(|(_, branch)| branch.open == Some(c.point)) else {
             return reject(FsError::Conflict, "the restore point was aborted");
         };
@@ -104,10 +116,12 @@ impl ClusterState {
         }
         if let Some(branch) = family.branches.get_mut(&id.1) {
             point.names = branch.wanted.extract_if(.., |_, lowest| *lowest <= c.point).map(|(name, _)| name).collect();
+            point.names.remove(LAST_POINT);
+            branch.points.values_mut().for_each(|older| older.names.retain(|name| !point.names.contains(name)));
             branch.points.insert(c.point, point);
             branch.open = None;
         }
-        family.age(self.level, c.time.default, c.time.clock_ms);
+        family.age(self.level, c.time.default, c.time.clock_ms, &self.point_notes.pins_of(id.0));
         family.changed();
         clones.into_iter().for_each(|clone| self.shape_like_seed(clone));
         Ok(())
@@ -115,15 +129,16 @@ impl ClusterState {
 
     fn published(&mut self, id: FamilyId, sequence: u64) {
         let Some(family) = self.backups.families.get_mut(&id) else { return };
-        family.publish(sequence);
+        family.publish(self.level, sequence);
         if family.branches.is_empty() && family.published == family.sequence {
             self.backups.families.remove(&id);
         }
+        self.prune_point_notes(id);
     }
 
     fn age(&mut self, id: FamilyId, time: FamilyTime) {
         if let Some(family) = self.backups.families.get_mut(&id)
-            && family.age(self.level, time.default, time.clock_ms)
+            && family.age(self.level, time.default, time.clock_ms, &self.point_notes.pins_of(id))
         {
             family.changed();
         }
@@ -152,6 +167,16 @@ impl ClusterState {
         let id = self.enrol(&v);
         let lowest = self.family(id.0).map_or(0, |family| family.next_point);
         self.branch_mut(id).map(|branch| branch.wanted.insert(name.to_owned(), lowest));
+        Ok(())
+    }
+
+    /// The old point is dropped with the catalog that has the new one.
+    fn want_replacement(&mut self, volume: VolumeId, name: &str, old: u64) -> Result<(), Reject> {
+        self.want_snapshot(volume, name)?;
+        if let Some((id, _)) = self.snapshot(name).filter(|(_, point)| *point == Some(old)) {
+            let lowest = self.family(id.0).map_or(0, |family| family.next_point);
+            self.branch_mut(id).map(|branch| branch.wanted.entry(name.to_owned()).or_insert(lowest));
+        }
         Ok(())
     }
 

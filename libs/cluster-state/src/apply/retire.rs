@@ -5,7 +5,7 @@ use crate::{
     ClusterState,
     command::backup::{Reaped, RetireVolume, needs_digest},
     command::{Reject, RemoveStore, reject},
-    family::{Family, Ledger},
+    family::{Branch, Family, Ledger},
 };
 use fusefs_types::{FsError, VolumeId};
 
@@ -13,6 +13,9 @@ impl ClusterState {
     /// Backups go with their volume; snapshots and the bases of clones stay.
     pub(super) fn note_deletion(&mut self, volume: VolumeId) {
         let Some(id) = self.backups.branches.get(&volume).copied() else { return };
+        if let Some(former) = self.former_self(volume) {
+            self.purge(former);
+        }
         self.change_branch(id, |branch| {
             branch.deleted = true;
             (branch.open, branch.seed, branch.awaits) = (None, None, None);
@@ -35,12 +38,19 @@ impl ClusterState {
         if c.ledger.as_ref().is_some_and(|(chain, _)| open != Some((chain.generation, chain.point))) {
             return reject(FsError::Conflict, "another master has begun the ledger again");
         }
+        let clock_ms = family.clock_ms;
         self.remove_volume(c.volume)?;
         // Without partitions, a sweep would take all objects of its session for unreferenced (PROTOCOL 92).
         self.sweeps.retain(|_, sweep| sweep.volume != c.volume);
         let ledger = c.ledger.clone().map(|(chain, pages)| Ledger { chain, pages, reaped: Vec::new(), held_bytes: 0 });
         if let Some(branch) = self.backups.branches.get(&c.volume).copied().and_then(|id| self.branch_mut(id)) {
             (branch.ledger, branch.open) = (ledger, None);
+            // A volume that has lost its replicas gets no last backup. Its retention begins now all the same.
+            if !std::mem::take(&mut branch.wanted).is_empty()
+                && let Some(newest) = branch.points.values_mut().rfind(|point| point.is_backup)
+            {
+                newest.made_ms = clock_ms;
+            }
         }
         self.note_gone(c.volume);
         Ok(())
@@ -54,7 +64,7 @@ impl ClusterState {
         if let Some(ledger) = self.branch_mut(c.branch).and_then(|branch| branch.ledger.as_mut()) {
             (ledger.reaped, ledger.held_bytes) = (needs, c.held_bytes);
         }
-        self.backups.families.entry(c.branch.0).and_modify(Family::fold);
+        self.backups.families.entry(c.branch.0).and_modify(|family| family.fold(self.level));
         Ok(())
     }
 
@@ -64,7 +74,9 @@ impl ClusterState {
         if let Some(snapshot) = branches().flat_map(|branch| branch.kept()).find_map(|(_, point)| point.names.first()) {
             return reject(FsError::InUse, format!("snapshot {snapshot} is in the store {name}"));
         }
-        match branches().next() {
+        // The backups of deleted volumes stay in the bucket.
+        let stays = |f: &Family| f.is_published() && f.branches.values().any(Branch::is_retained);
+        match self.families().filter(|f| f.store == c.store && !stays(f)).flat_map(|f| f.branches.values()).next() {
             Some(branch) if !c.force => reject(
                 FsError::InUse,
                 format!(

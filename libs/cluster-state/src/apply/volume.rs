@@ -3,7 +3,7 @@
 use crate::{ClusterState, command::*, record::*, valid};
 use fusefs_types::{
     FsError, Ino, KeyRange, NodeId, PartitionId, ReplicaId, StoreId, VolumeId,
-    cluster::{VolumeSpec, VolumeState},
+    cluster::{VolumeSpec, VolumeState, point_call::UNDELETED_LABEL},
     limits,
     trash::{TRASH_LABEL, TRASH_SET_LABEL},
     units,
@@ -26,7 +26,7 @@ impl ClusterState {
         let Some(v) = self.live_volume(&spec.name) else { return Ok(None) };
         let sorted = |s: &VolumeSpec| {
             let mut s = s.clone();
-            s.labels.retain(|(key, _)| key != TRASH_SET_LABEL);
+            s.labels.retain(|(key, _)| key != TRASH_SET_LABEL && key != UNDELETED_LABEL);
             s.labels.sort();
             s
         };
@@ -191,6 +191,11 @@ impl ClusterState {
     }
 
     pub(super) fn delete_volume(&mut self, c: &DeleteVolume) -> Applied {
+        self.begin_deletion(c, ClusterState::note_deletion)
+    }
+
+    /// `note` decides what becomes of the volume's restore points.
+    pub(super) fn begin_deletion(&mut self, c: &DeleteVolume, note: fn(&mut ClusterState, VolumeId)) -> Applied {
         let Some(id) = self.live_volume(&c.name).map(|v| v.id) else {
             return reject(FsError::NotFound, no_volume(&c.name));
         };
@@ -220,7 +225,7 @@ impl ClusterState {
         if let Some(v) = self.volumes.get_mut(&id) {
             v.state = VolumeState::Deleting;
         }
-        self.note_deletion(id);
+        note(self, id);
         self.stop_growth(id);
         for session in open {
             self.end_session(&EndSession { session, token: None, leftovers: 0, at_ns: c.at_ns })?;
@@ -231,11 +236,14 @@ impl ClusterState {
     /// Rights that are being withdrawn do not hold this deletion back. That of [`Self::delete_volume`] they do: earlier
     /// masters must decide the same.
     pub(super) fn delete_detached(&mut self, c: &DeleteVolume) -> Applied {
-        let idle = self.live_volume(&c.name).map(|v| v.id).is_some_and(|id| {
+        self.delete_volume(&DeleteVolume { force: self.is_detached(&c.name), ..c.clone() })
+    }
+
+    pub(super) fn is_detached(&self, name: &str) -> bool {
+        self.live_volume(name).map(|v| v.id).is_some_and(|id| {
             let mounted = self.sessions.values().any(|s| s.volume == id && s.ending.is_none());
             !mounted && self.publications_of(id).all(|p| p.ending)
-        });
-        self.delete_volume(&DeleteVolume { force: idle, ..c.clone() })
+        })
     }
 
     pub(super) fn volume_gone(&mut self, volume: VolumeId) -> Applied {

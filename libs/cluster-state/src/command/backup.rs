@@ -1,14 +1,16 @@
-//! Commands about restore points. All have the level [`crate::level::POINTS`].
+//! Commands about restore points.
 
-use super::CreateVolume;
+use super::{CreateVolume, DeleteVolume};
 use crate::{
     codec::{pack_enum, pack_struct},
     family::BranchId,
+    level,
 };
 use bytes::Bytes;
 use fusefs_types::{
     FamilyId, NodeId, StoreId, VolumeId,
     backup::{BackupSchedule, ChainId, PartitionImage, PointNeeds},
+    cluster::point_call::PointPin,
 };
 
 /// The time of a family, as the leading master has measured it.
@@ -108,6 +110,33 @@ pub enum BackupCommand {
     Adopt((StoreId, u64)),
     /// Volume of a restored family, first step.
     Revive(ReviveVolume),
+    /// Deletes a volume like [`super::ClusterCommand::DeleteDetached`], or by force. A ready one keeps its backups, and
+    /// gets a last one.
+    DeleteRetaining(DeleteVolume),
+    /// Drops the backups of a deleted volume.
+    Purge(BranchId),
+    /// Clones a point of a deleted volume under this name, with that volume's settings.
+    Undelete((ReviveVolume, String)),
+    /// Moves a snapshot's name to the volume's next point, if it is still at this one.
+    WantReplacement((VolumeId, (String, u64))),
+    /// Sets or ends a pin.
+    Pin((u64, Option<PointPin>)),
+    /// `Finish`, with the memory that each partition takes.
+    FinishSized((FinishPoint, Vec<u64>)),
+}
+
+impl BackupCommand {
+    /// As [`super::ClusterCommand::level`].
+    pub fn level(&self) -> u32 {
+        use BackupCommand::*;
+        match self {
+            Begin(_) | Abort(_) | Finish(_) | Published(_) | Age(_) | SetSchedule(_) | WantSnapshot(_)
+            | DeleteSnapshot(_) | Clone(_) | Retire(_) | Reaped(_) | Stage(_) | Adopt(_) | Revive(_) => level::POINTS,
+            DeleteRetaining(_) | Purge(_) | Undelete(_) | WantReplacement(_) | Pin(_) | FinishSized(_) => {
+                level::UNDELETE
+            }
+        }
+    }
 }
 
 pack_struct!(FamilyTime { clock_ms, default });
@@ -131,4 +160,10 @@ pack_enum!(BackupCommand {
     12 => Stage((u64, Bytes)),
     13 => Adopt((StoreId, u64)),
     14 => Revive(ReviveVolume),
+    15 => DeleteRetaining(DeleteVolume),
+    16 => Purge(BranchId),
+    17 => Undelete((ReviveVolume, String)),
+    18 => WantReplacement((VolumeId, (String, u64))),
+    19 => Pin((u64, Option<PointPin>)),
+    20 => FinishSized((FinishPoint, Vec<u64>)),
 });

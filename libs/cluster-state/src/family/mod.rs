@@ -6,6 +6,7 @@ mod record;
 mod retention;
 mod status;
 
+pub(crate) use record::LAST_POINT;
 pub use record::{Branch, BranchId, Family, Ledger, ObjectPlace, RestorePoint};
 
 use fusefs_types::{
@@ -104,18 +105,18 @@ impl Family {
     }
 
     /// The catalog of this sequence is in the store: the points that it lacks are gone.
-    pub(crate) fn publish(&mut self, sequence: u64) {
+    pub(crate) fn publish(&mut self, level: u32, sequence: u64) {
         self.published = self.published.max(sequence.min(self.sequence));
         for branch in self.branches.values_mut() {
             branch.points.retain(|_, point| point.dropped_in.is_none_or(|dropped| dropped > self.published));
         }
-        self.fold();
+        self.fold(level);
     }
 
     /// Removes retired branches that have deleted all they can: one without points is forgotten, and one whose newest
     /// point is the base of a clone hands its points to that clone (PROTOCOL 92).
-    pub(crate) fn fold(&mut self) {
-        while let Some((number, heir)) = self.foldable() {
+    pub(crate) fn fold(&mut self, level: u32) {
+        while let Some((number, heir)) = self.foldable(level) {
             let Some(mut retired) = self.branches.remove(&number) else { return };
             if let Some(heir) = heir.and_then(|heir| self.branches.get_mut(&heir)) {
                 // Until the heir has a backup of its own, its base is the only point that can restore it.
@@ -131,13 +132,24 @@ impl Family {
     }
 
     /// A retired branch that can go, and the branch that inherits its points.
-    fn foldable(&self) -> Option<(u64, Option<u64>)> {
+    fn foldable(&self, level: u32) -> Option<(u64, Option<u64>)> {
         let done = self.branches.iter().filter(|(_, branch)| branch.is_retired() && self.to_reap(branch).is_none());
         done.into_iter().find_map(|(number, retired)| {
             let Some((newest, _)) = retired.points.last_key_value() else { return Some((*number, None)) };
             // Only a partition or a ledger has the records by which the heir can delete the objects.
             let inherits = |b: &Branch| b.base == Some(*newest) && (b.is_ready() || b.ledger.is_some());
-            self.branches.iter().find(|(_, branch)| inherits(branch)).map(|(heir, _)| (*number, Some(*heir)))
+            let fits = |b: &Branch| level < crate::level::UNDELETE || may_inherit(b, retired);
+            self.branches.iter().find(|(_, b)| inherits(b) && fits(b)).map(|(heir, _)| (*number, Some(*heir)))
         })
     }
+}
+
+/// A volume that can come back gives its points only to its undeleted self. No other heir may get a point older than
+/// its base, or lose its only one: a restore would start it from a state that it never had.
+fn may_inherit(heir: &Branch, retired: &Branch) -> bool {
+    if retired.is_retained() {
+        return !heir.deleted && heir.spec.name == retired.spec.name && heir.undeleted_from().is_some();
+    }
+    let has_only_base = retired.points.len() == 1 && retired.base.is_none();
+    (heir.deleted && !heir.is_retained()) || (has_only_base && heir.backups().next().is_some())
 }

@@ -4,9 +4,12 @@ use crate::codec::pack_struct;
 use fusefs_types::{
     FamilyId, KeyRange, StoreId, VolumeId,
     backup::{BackupSchedule, ChainId, PartitionImage, PointNeeds},
-    cluster::{StoreRecord, VolumeSpec},
+    cluster::{StoreRecord, VolumeSpec, point_call::UNDELETED_LABEL},
 };
 use std::collections::{BTreeMap, BTreeSet};
+
+/// In [`Branch::wanted`], the last backup of a deleted volume. No snapshot can have this name.
+pub(crate) const LAST_POINT: &str = "";
 
 /// A branch: its family, and its number there.
 pub type BranchId = (FamilyId, u64);
@@ -227,6 +230,26 @@ impl Branch {
     /// The volume and its replicas are gone.
     pub fn is_retired(&self) -> bool {
         self.deleted && self.volume == VolumeId(0)
+    }
+
+    /// The volume is deleted, and waits for its last backup.
+    pub fn is_saving(&self) -> bool {
+        self.wanted.contains_key(LAST_POINT)
+    }
+
+    /// The volume is deleted, and can come back.
+    pub fn is_retained(&self) -> bool {
+        self.deleted && (self.is_saving() || self.backups().next().is_some())
+    }
+
+    /// The name of the deleted volume that this one continues.
+    pub fn undeleted_from(&self) -> Option<&str> {
+        self.spec.labels.iter().find(|(key, _)| key == UNDELETED_LABEL).map(|(_, name)| name.as_str())
+    }
+
+    /// Its backups, oldest first.
+    pub fn backups(&self) -> impl DoubleEndedIterator<Item = (u64, &RestorePoint)> {
+        self.kept().filter(|(_, point)| point.is_backup)
     }
 
     /// A restore has yet to place the volume.

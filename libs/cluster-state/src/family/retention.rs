@@ -2,7 +2,7 @@
 
 use super::{Branch, Family};
 use crate::level;
-use fusefs_types::backup::BackupSchedule;
+use fusefs_types::{backup::BackupSchedule, cluster::point_call::PointPin};
 use std::collections::BTreeSet;
 
 /// The newest backups, which are not thinned.
@@ -56,13 +56,17 @@ fn kept_by_steps(made: &[u64], keep_ms: u64, now_ms: u64, rule: RetentionRule) -
     (0..made.len()).map(|at| at >= oldest && stays(at)).collect()
 }
 
-/// Numbers of the backups of a branch that have expired at `now_ms`. The newest never does while backup is on.
+/// Numbers of the backups of a branch that have expired at `now_ms`. The newest never does while backup is on;
+/// that of a deleted volume does after the retention.
 fn expired(branch: &Branch, rule: RetentionRule, default: BackupSchedule, now_ms: u64) -> Vec<u64> {
     let BackupSchedule { every_ms, keep_ms } = branch.schedule(default);
     let backups = branch.kept().filter(|(_, point)| point.is_backup);
     let (numbers, made): (Vec<u64>, Vec<u64>) = backups.map(|(number, point)| (number, point.made_ms)).unzip();
     let kept = match rule {
-        _ if every_ms == 0 => return numbers,
+        _ if branch.deleted && made.last().is_some_and(|last| now_ms.saturating_sub(*last) > keep_ms) => {
+            return numbers;
+        }
+        _ if every_ms == 0 && !branch.deleted => return numbers,
         RetentionRule::Quarters => kept_by_quarters(&made, keep_ms, now_ms),
         RetentionRule::Graded | RetentionRule::Coarse => kept_by_steps(&made, keep_ms, now_ms, rule),
     };
@@ -88,25 +92,29 @@ impl Family {
 
     /// Whether a backup has expired at this level of the masters' log, and this time of the family's clock.
     pub fn has_expired_at_level(&self, level: u32, default: BackupSchedule, now_ms: u64) -> bool {
+        !self.expired(level, default, now_ms, &[]).is_empty()
+    }
+
+    /// Numbers of the backups that have expired and have no pin.
+    pub(crate) fn expired(&self, level: u32, default: BackupSchedule, now_ms: u64, pins: &[PointPin]) -> BTreeSet<u64> {
         let rule = self.retention_rule(level);
-        self.branches.values().any(|branch| branch.is_ready() && !expired(branch, rule, default, now_ms).is_empty())
+        let aging = self.branches.values().filter(|b| b.is_ready() || (b.deleted && !b.is_saving()));
+        let is_free = |number: &u64| !pins.iter().any(|pin| (pin.first..=pin.last).contains(number));
+        aging.flat_map(|branch| expired(branch, rule, default, now_ms)).filter(is_free).collect()
     }
 
     /// Whether a backup will expire although no other is made.
     pub fn is_aging(&self) -> bool {
-        self.branches.values().any(|branch| branch.kept().filter(|(_, point)| point.is_backup).nth(1).is_some())
+        self.branches.values().any(|branch| branch.is_retained() || branch.backups().nth(1).is_some())
     }
 
     /// Advances the clock. True: backups have expired, and the caller must call [`Family::changed`].
-    pub(crate) fn age(&mut self, level: u32, default: BackupSchedule, now_ms: u64) -> bool {
+    pub(crate) fn age(&mut self, level: u32, default: BackupSchedule, now_ms: u64, pins: &[PointPin]) -> bool {
         self.clock_ms = self.clock_ms.max(now_ms);
-        let (rule, mut any) = (self.retention_rule(level), false);
-        for branch in self.branches.values_mut().filter(|branch| branch.is_ready()) {
-            for number in expired(branch, rule, default, self.clock_ms) {
-                branch.points.entry(number).and_modify(|point| point.is_backup = false);
-                any = true;
-            }
+        let expired = self.expired(level, default, self.clock_ms, pins);
+        for (number, point) in self.branches.values_mut().flat_map(|branch| &mut branch.points) {
+            point.is_backup &= !expired.contains(number);
         }
-        any
+        !expired.is_empty()
     }
 }

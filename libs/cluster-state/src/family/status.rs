@@ -38,6 +38,7 @@ impl Family {
         }
         let unpublished = branch.kept().filter(|(_, point)| point.made_in > self.published);
         let pending = unpublished.flat_map(|(_, point)| &point.names).chain(branch.wanted.keys());
+        let pending = pending.filter(|name| *name != super::LAST_POINT);
         let state = match branch {
             _ if branch.deleted => BackedVolume::Deleted,
             _ if branch.is_ready() => BackedVolume::Live,

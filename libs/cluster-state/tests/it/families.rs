@@ -24,7 +24,7 @@ fn no_needed_object_is_deleted_and_none_is_left() {
         let world = run(seed, None).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
         world.counts.into_iter().for_each(|(what, count)| *seen.entry(what).or_default() += count);
     }
-    for what in ["point", "snapshot", "clone", "retire", "reap", "restore", "collect"] {
+    for what in ["point", "snapshot", "clone", "retire", "reap", "restore", "collect", "retain", "undelete"] {
         assert!(seen.get(what).is_some_and(|count| *count > SEEDS / 2), "too little of {what}: {seen:?}");
     }
 }

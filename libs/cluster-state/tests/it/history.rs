@@ -599,8 +599,8 @@ proptest! {
 fn newer_snapshots_ask_for_an_upgrade() {
     let mut bytes = Vec::new();
     ClusterState::new().write_to(&mut bytes).unwrap();
-    bytes[4] = 10;
-    assert!(matches!(ClusterState::read_from(&mut &bytes[..]), Err(SnapshotError::UpgradeNeeded(10))));
+    bytes[4] = 11;
+    assert!(matches!(ClusterState::read_from(&mut &bytes[..]), Err(SnapshotError::UpgradeNeeded(11))));
 }
 
 /// The format on disk: a change of these numbers is a new version, not an edit.

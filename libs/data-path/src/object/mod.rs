@@ -159,7 +159,8 @@ pub trait ObjectStore: Send + Sync + 'static {
     fn report(&self, _: &Problems) -> Option<Reporting> {
         None
     }
-    /// Keys with the prefix and above `after`, in byte order, at most `limit`: (key, size).
+    /// Keys with the prefix and above `after`, in byte order, at most `limit`: (key, size). An archived object has the
+    /// size 0, since none of it can be read.
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, u64)>, StoreError>;
 }
 

@@ -135,6 +135,14 @@ pub async fn other_region(_: &StoreRecord, _: &StoreCredentials) -> Option<Strin
     None
 }
 
+/// The record with the region that its store names, if the store refuses the one that it has. Writes nothing.
+pub async fn with_own_region(r: StoreRecord, c: &StoreCredentials) -> StoreRecord {
+    let Ok(store) = open_prefix(&r, c) else { return r };
+    let is_refused = store.list(MARKER, None, 1).await.is_err_and(|e| e.to_string().contains(super::WRONG_REGION));
+    let region = if is_refused { other_region(&r, c).await } else { None };
+    StoreRecord { region: region.unwrap_or(r.region), ..r }
+}
+
 /// Deletes several objects at once, as garbage collection does it.
 async fn deleted(store: &Arc<dyn ObjectStore>, keys: [String; 3]) -> Result<String, StoreError> {
     // MinIO closes each connection on which it has refused a conditional create. The client may learn of that from its

@@ -45,6 +45,8 @@ const DELETE_BATCH: usize = 1000;
 const DELETE_PARALLEL: usize = 16;
 /// Largest body of a whole object: besides the plain bytes it has a header and frame heads.
 const BODY_MAX: u64 = 2 * limits::OBJECT_BYTES_MAX as u64;
+/// Storage classes whose objects cannot be read.
+const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 /// Keys in one ListObjectsV2 answer (limit of the API).
 const LIST_PAGE: usize = 1000;
 
@@ -522,7 +524,8 @@ impl ObjectStore for S3Store {
             })?;
             for o in answer.contents() {
                 let Some(key) = o.key() else { continue };
-                found.push((key.to_string(), o.size().unwrap_or(0).max(0) as u64));
+                let is_archived = o.storage_class().is_some_and(|class| ARCHIVES.contains(&class.as_str()));
+                found.push((key.to_string(), o.size().filter(|_| !is_archived).unwrap_or(0).max(0) as u64));
             }
             if !answer.is_truncated().unwrap_or(false) {
                 break;

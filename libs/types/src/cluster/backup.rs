@@ -258,9 +258,9 @@ pub enum BackedVolume {
     Live,
     /// Its replicas are being loaded from a point.
     Loading,
-    /// It is deleted; its snapshots or clones remain.
+    /// It is deleted; its backups, snapshots or clones remain.
     Deleted,
-    /// Its catalog cannot be read.
+    /// Its catalog cannot be read, or a restore leaves it out.
     Unreadable,
 }
 

@@ -5,6 +5,7 @@ use super::{
     members::{MasterMember, MoveStatus, PartitionStatus},
     nodes::{Heartbeat, NodeRecord, NodeStatus},
     overview::Overview,
+    point_call::PointCall,
     sessions::{SessionGrant, SessionRequest, SessionStatus},
     stores::{StoreCredentials, StoreRecord, StoreSts},
     tokens::{AccessSpec, AccessStatus},
@@ -118,7 +119,7 @@ master_calls! {
     /// New capacity in bytes and inodes; never below the old one.
     ExpandVolume(String, u64, u64) { name: "expand_volume" }
     /// Refused with InUse while sessions are open unless `force`. Returns when the volume is gone for users; the
-    /// masters remove objects and replicas in the background.
+    /// masters take a last backup, and remove its replicas and unneeded objects in the background.
     DeleteVolume(String, bool) { name: "delete_volume", is: Slow Removal }
     /// Partition map.
     GetMap(VolumeId) { name: "get_map", may: (volume) => SessionsOf(*volume) }
@@ -222,6 +223,8 @@ master_calls! {
     PermitDeletion(PartitionId) { name: "permit_deletion" }
     /// Partitions that a volume is to have at least. The masters add them in the background.
     SetPartitions(String, u32) { name: "set_partitions" }
+    /// See [`PointCall`].
+    Points(PointCall) { name: "points", is: Slow Long }
 }
 
 /// Answer of cluster info.

@@ -7,6 +7,7 @@ mod estimate;
 mod members;
 mod nodes;
 mod overview;
+pub mod point_call;
 mod rights;
 mod room;
 mod sessions;

@@ -65,6 +65,7 @@ impl MasterCall {
             | MasterCall::SetBackup(..)
             | MasterCall::CloneVolume(_)
             | MasterCall::Restore(_)
+            | MasterCall::Points(_)
             | MasterCall::RecoverPartition(..)
             | MasterCall::ChangeMasters(..)
             | MasterCall::CreateToken(_)
@@ -105,6 +106,7 @@ impl MasterCall {
         match self {
             // Mounts and metanodes make the latter two, all the time.
             MasterCall::ListTokens | MasterCall::StoreAccess(_) | MasterCall::AttachSession(..) => false,
+            MasterCall::Points(super::point_call::PointCall::Pin(..)) => false,
             MasterCall::PublishVolume(_)
             | MasterCall::UnpublishVolume(..)
             | MasterCall::RevokeSession(_)

@@ -2,13 +2,14 @@
 
 use crate::{
     convert::common::{from_store_record, need, store_record, text},
-    master::v1 as pb,
+    master::v1::{self as pb, point_call::Call},
 };
 use fusefs_types::{
     FamilyId, FsError, FsResult, Hlc, StoreId,
     backup::{
         BackedVolume, BackupSchedule, BackupState, DeletePermit, PointNeeds, PointStatus, RestoreOrder, VolumeBackups,
     },
+    cluster::point_call::{PointCall, PointPin, RestoreChoice, Undeletion},
 };
 
 /// The states in the order of their numbers on the wire.
@@ -41,6 +42,60 @@ pub(super) fn from_restore_order(r: pb::RestoreOrder) -> FsResult<RestoreOrder> 
         force: r.force,
         skip_damaged: r.skip_damaged,
         points: r.points.into_iter().map(|p| Ok((text(p.volume)?, p.point))).collect::<FsResult<_>>()?,
+    })
+}
+
+pub(super) fn point_call(call: &PointCall) -> pb::PointCall {
+    let call = match call.clone() {
+        PointCall::DeleteAndPurge(name, force) => Call::DeleteAndPurge(pb::DeleteVolume { name, force }),
+        PointCall::Purge(name) => Call::Purge(name),
+        PointCall::Undelete(Undeletion { volume, name, family, point }) => {
+            Call::Undelete(pb::Undeletion { volume, name, family: family.map(|id| id.0), point })
+        }
+        PointCall::ReplaceSnapshot(volume, name, now, old_point) => Call::ReplaceSnapshot(pb::ReplaceSnapshot {
+            snapshot: Some(pb::CreateSnapshot { volume, name, now }),
+            old_point,
+        }),
+        PointCall::Pin(id, None) => Call::Pin(pb::PointPin { id, ..Default::default() }),
+        PointCall::Pin(id, Some(PointPin { family, first, last })) => {
+            Call::Pin(pb::PointPin { id, family: Some(family.0), first, last })
+        }
+        PointCall::Access(store) => Call::Access(store_record(&store)),
+        PointCall::Report(family, points, catalog) => {
+            Call::Report(pb::DamageReport { family: family.0, points, catalog })
+        }
+        PointCall::Restore(order, RestoreChoice { volumes, except, generation }) => {
+            let except = except.iter().map(|id| id.0).collect();
+            Call::Restore(pb::ChosenRestore { order: Some(restore_order(&order)), volumes, except, generation })
+        }
+    };
+    pb::PointCall { call: Some(call) }
+}
+
+pub(super) fn from_point_call(call: pb::PointCall) -> FsResult<PointCall> {
+    Ok(match call.call.ok_or(FsError::UpgradeNeeded)? {
+        Call::DeleteAndPurge(d) => PointCall::DeleteAndPurge(text(d.name)?, d.force),
+        Call::Purge(name) => PointCall::Purge(text(name)?),
+        Call::Undelete(pb::Undeletion { volume, name, family, point }) => PointCall::Undelete(Undeletion {
+            volume: text(volume)?,
+            name: text(name)?,
+            family: family.map(FamilyId),
+            point,
+        }),
+        Call::ReplaceSnapshot(r) => {
+            let new = need(r.snapshot)?;
+            PointCall::ReplaceSnapshot(text(new.volume)?, text(new.name)?, new.now, r.old_point)
+        }
+        Call::Pin(pb::PointPin { id, family, first, last }) => {
+            PointCall::Pin(id, family.map(|family| PointPin { family: FamilyId(family), first, last }))
+        }
+        Call::Access(store) => PointCall::Access(from_store_record(store)?),
+        Call::Report(r) => PointCall::Report(FamilyId(r.family), r.points, r.catalog),
+        Call::Restore(r) => {
+            let except = r.except.into_iter().map(FamilyId).collect();
+            let choice = RestoreChoice { volumes: texts(r.volumes)?, except, generation: r.generation };
+            PointCall::Restore(from_restore_order(need(r.order)?)?, choice)
+        }
     })
 }
 

@@ -1,7 +1,11 @@
 //! Messages about restore points.
 
 use super::Make;
-use fusefs_types::{FamilyId, Hlc, StoreId, backup::*, cluster::MasterCall};
+use fusefs_types::{
+    FamilyId, Hlc, StoreId,
+    backup::*,
+    cluster::{MasterCall, point_call::*},
+};
 
 impl Make {
     pub(super) fn image(&mut self) -> PartitionImage {
@@ -56,14 +60,44 @@ impl Make {
             2 => MasterCall::ListBackups,
             3 => MasterCall::SetBackup(self.text(), self.maybe(Make::u64), self.maybe(Make::u64)),
             4 => MasterCall::CloneVolume(self.volume_spec()),
-            5 => MasterCall::Restore(RestoreOrder {
-                store: self.store(),
-                dry_run: self.bool(),
-                force: self.bool(),
-                skip_damaged: self.bool(),
-                points: self.some(2, |m| (m.text(), m.u64())),
-            }),
+            5 => MasterCall::Restore(self.restore_order()),
             _ => MasterCall::PermitDeletion(self.partition()),
+        }
+    }
+    fn restore_order(&mut self) -> RestoreOrder {
+        RestoreOrder {
+            store: self.store(),
+            dry_run: self.bool(),
+            force: self.bool(),
+            skip_damaged: self.bool(),
+            points: self.some(2, |m| (m.text(), m.u64())),
+        }
+    }
+    pub(super) fn point_call(&mut self) -> PointCall {
+        let family = |m: &mut Make| FamilyId(m.u64());
+        match self.below(8) {
+            0 => PointCall::DeleteAndPurge(self.text(), self.bool()),
+            1 => PointCall::Purge(self.text()),
+            2 => PointCall::Undelete(Undeletion {
+                volume: self.text(),
+                name: self.text(),
+                family: self.maybe(family),
+                point: self.maybe(Make::u64),
+            }),
+            3 => PointCall::ReplaceSnapshot(self.text(), self.text(), self.bool(), self.u64()),
+            4 => PointCall::Pin(
+                self.u64(),
+                self.maybe(|m| PointPin { family: family(m), first: m.u64(), last: m.u64() }),
+            ),
+            5 => PointCall::Access(self.store()),
+            6 => PointCall::Report(family(self), self.some(2, Make::u64), self.bool()),
+            _ => {
+                let (volumes, except) = (self.some(2, Make::text), self.some(2, family));
+                PointCall::Restore(
+                    self.restore_order(),
+                    RestoreChoice { volumes, except, generation: self.maybe(Make::u64) },
+                )
+            }
         }
     }
     pub(super) fn backup_state(&mut self) -> BackupState {

@@ -171,7 +171,8 @@ impl Make {
             45 => MasterCall::SetStoreSts(self.text(), self.maybe(|m| StoreSts { endpoint: m.text(), role: m.text() })),
             46 => MasterCall::SetTrash(self.text(), self.u64()),
             54 => MasterCall::SetPartitions(self.text(), self.u32()),
-            55.. => MasterCall::SetStoreAddress(self.store()),
+            55 => MasterCall::SetStoreAddress(self.store()),
+            56.. => MasterCall::Points(self.point_call()),
             later => self.backup_call(later - 47),
         }
     }

@@ -132,6 +132,7 @@ impl World {
             53..58 => self.clone_volume(),
             58..61 if self.s.volumes().filter(|v| v.state == VolumeState::Ready).count() > 1 => self.delete_volume(),
             61 => self.restore(),
+            62 | 63 => self.undelete_or_purge(),
             _ => self.background(),
         };
         *self.counts.entry(done.unwrap_or("nothing")).or_default() += 1;
@@ -172,6 +173,10 @@ impl World {
 
     fn point(&mut self) -> Option<&'static str> {
         let v = self.volume(VolumeState::Ready)?;
+        self.point_of(&v)
+    }
+
+    fn point_of(&mut self, v: &Volume) -> Option<&'static str> {
         let Some((point, state)) = self.uploads.remove(&v.id) else {
             let ClusterOutcome::Generation(point) = self.send(BackupCommand::Begin(v.id))? else { panic!("no number") };
             self.uploads.insert(v.id, (point, self.partitions[&v.id].clone()));
@@ -232,7 +237,23 @@ impl World {
         if self.s.branch_of(v.id).is_some_and(|(_, branch)| branch.is_being_restored()) {
             self.strays.extend(&self.store); // no partition has its records
         }
+        if self.random().is_multiple_of(2) {
+            let delete = DeleteVolume { name: v.spec.name, force: true, at_ns: 1 };
+            return self.send(BackupCommand::DeleteRetaining(delete)).map(|_| "retain");
+        }
         self.s.apply(&deletion(&v.spec.name)).ok().map(|_| "delete a volume")
+    }
+
+    fn undelete_or_purge(&mut self) -> Option<&'static str> {
+        let family = self.family()?;
+        let (number, old) = self.pick(family.branches.iter().filter(|(_, b)| b.is_retained()).collect())?;
+        let branch = (family.id, *number);
+        if self.random().is_multiple_of(4) {
+            return self.send(BackupCommand::Purge(branch)).map(|_| "purge");
+        }
+        let (point, placement) = (family.newest(old)?, vec![vec![NodeId(1)]]);
+        let revive = ReviveVolume { branch, point, placement, redundancy: String::new(), at_ns: 1 };
+        self.send(BackupCommand::Undelete((revive, old.spec.name.clone()))).map(|_| "undelete")
     }
 
     fn publish(&mut self) -> Option<&'static str> {
@@ -260,6 +281,9 @@ impl World {
 
     fn remove(&mut self) -> Option<&'static str> {
         let v = self.volume(VolumeState::Deleting)?;
+        if self.s.awaits_point(v.id) {
+            return self.point_of(&v);
+        }
         let objects = self.partitions.get(&v.id).map(|p| p.objects.clone()).unwrap_or_default();
         if let Some((family, _)) = self.s.branch_of(v.id).filter(|(_, branch)| !branch.points.is_empty()) {
             let generation = Some(family.generation).filter(|_| family.published == family.sequence)?;

@@ -1,0 +1,110 @@
+//! A second bucket, filled by `backup copy` or by a tool that passes on no deletions.
+
+use super::*;
+use fusefs_chaos_tests::shell::sh;
+
+/// Its directory and its URL.
+fn second_bucket(stack: &Stack) -> Result<(PathBuf, String)> {
+    let dir = stack.bucket_dir().with_file_name("second");
+    fs::create_dir(&dir)?;
+    Ok((dir, format!("http://{}/second", stack.store)))
+}
+
+fn replicate(stack: &Stack) -> Result<()> {
+    // Objects may vanish meanwhile.
+    eventually(SOON, || sh(&stack.bucket_dir(), "sh", &["-c", "cp -a * ../second"]).map(|_| true))
+}
+
+#[test]
+fn servers_and_bucket_are_lost_and_the_copy_restores() -> Result<()> {
+    let (mut stack, gate, first) = filled(NO_BACKUPS)?;
+    let (dir, second) = second_bucket(&stack)?;
+    let copy = |stack: &Stack| {
+        anyhow::Ok(serde_json::from_str::<Value>(&ends_with(stack, 0, &format!("backup copy {second} --json"))?)?)
+    };
+    run(&stack, "snapshot create work last --now")?;
+    says(&stack, 1, &format!("backup copy {}", url(&stack)), "belongs to cluster")?;
+    ensure!(copy(&stack)?[0]["objects"] != 0 && copy(&stack)?[0]["objects"] == 0);
+    let (old, tree) = (objects_in(&dir)?, fill(stack.at(0), "second")?);
+    run(&stack, "snapshot create work last --now --replace")?;
+    gate.set(GateMode::Late(Duration::from_millis(300)));
+    let mut killed = command(&stack, &format!("backup copy {second}")).spawn()?;
+    eventually(SOON, || Ok(objects_in(&dir)?.len() > old.len()))?;
+    killed.kill()?;
+    killed.wait()?;
+    gate.set(GateMode::Open);
+    let point = format!("{second} last");
+    ensure_export(&stack, &point, &first).or_else(|_| ensure_export(&stack, &point, &tree))?;
+    copy(&stack)?;
+    ensure!(objects_in(&dir)?.iter().all(|key| !old.contains(key)), "expired objects stay");
+    lose_all_disks(&mut stack)?;
+    fs::remove_dir_all(stack.bucket_dir())?;
+    run(&stack, &format!("backup restore main {second} --yes --force --region eu-west-3"))?;
+    ensure_volume(&mut stack, "work", &tree)?;
+    says(&stack, 1, &format!("backup copy {second}"), "belongs to cluster")
+}
+
+#[test]
+fn a_drill_on_a_replica_does_not_hide_later_backups() -> Result<()> {
+    let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
+    let restore = format!("backup restore copy {} --yes --force", second_bucket(&stack)?.1);
+    run(&stack, "snapshot create work first --now")?;
+    replicate(&stack)?;
+    let keys = [("AWS_ACCESS_KEY_ID", &*stack.s3.access_key), ("AWS_SECRET_ACCESS_KEY", &*stack.s3.secret_key)];
+    let drill = Stack::start_with(ONE, &keys)?;
+    run(&drill, &restore)?;
+    run(&drill, "snapshot create work drill --now")?;
+    drop(drill);
+    let tree = fill(stack.at(0), "later")?;
+    run(&stack, "snapshot create work later --now")?;
+    replicate(&stack)?;
+    lose_all_disks(&mut stack)?;
+    says(&stack, 1, &restore, "--generation 0")?;
+    run(&stack, &format!("{restore} --generation 0"))?;
+    ensure_volume(&mut stack, "work", &tree)
+}
+
+#[test]
+fn a_reused_name_or_missing_data_in_a_replica_blocks_no_other_volume() -> Result<()> {
+    let (mut stack, _gate, first) = filled(NO_BACKUPS)?;
+    let (dir, second) = second_bucket(&stack)?;
+    run(&stack, "snapshot create work first --now")?;
+    for _ in 0..2 {
+        run(&stack, "volume create scratch")?;
+        run(&stack, "snapshot create scratch draft --now")?;
+        replicate(&stack)?;
+        run(&stack, "snapshot delete draft")?;
+        run(&stack, "volume delete scratch --yes --wait")?;
+    }
+    let early = objects_in(&dir)?;
+    fill(stack.at(0), "second")?;
+    run(&stack, "snapshot create work second --now")?;
+    replicate(&stack)?;
+    objects_in(&dir)?.iter().filter(|key| !early.contains(key)).try_for_each(|key| fs::write(dir.join(key), ""))?;
+    says(&stack, 4, &format!("backup verify {second}"), "work@1, is sound")?;
+    lose_all_disks(&mut stack)?;
+    let restore = format!("backup restore main {second} --yes --force");
+    says(&stack, 1, &restore, "--point work@1 is complete")?;
+    ensure!(json(&stack, "volume list")?.as_array().map(Vec::len) == Some(2));
+    run(&stack, &format!("{restore} --volume work --point work@1"))?;
+    says(&stack, 1, &format!("{restore} --point work@2"), "nothing was restored")?;
+    ensure_volume(&mut stack, "work", &first)
+}
+
+#[test]
+fn a_cluster_that_was_restored_from_an_older_copy_spares_a_newer_one() -> Result<()> {
+    let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
+    let (older, second) = (tempfile::tempdir_in(stack.tmp())?, second_bucket(&stack)?.1);
+    run(&stack, "snapshot create work first --now")?;
+    run(&stack, &format!("backup copy {}", older.path().display()))?;
+    let tree = fill(stack.at(0), "later")?;
+    run(&stack, "snapshot create work later --now")?;
+    ends_with(&stack, 0, &format!("backup copy {second}"))?;
+    lose_all_disks(&mut stack)?;
+    run(&stack, &format!("backup restore main {} --yes --force", older.path().display()))?;
+    run(&stack, "snapshot create work restored --now")?;
+    says(&stack, 4, &format!("backup copy {second}"), "--generation 1")?;
+    ensure_export(&stack, &format!("{second} later"), &tree)?;
+    ends_with(&stack, 0, &format!("backup copy {second} --generation 1"))?;
+    ends_with(&stack, 0, &format!("backup verify {second}")).map(drop)
+}

@@ -1,0 +1,113 @@
+//! `backup export` and `backup mount`.
+
+use super::*;
+use fusefs_chaos_tests::shell::sh;
+
+const ODD: &str = r#"set -e; ln d0/f3 link; ln -s /etc/passwd outside; mkfifo pipe; mknod device c 300 70000
+    echo x >"$(printf 'a\377\nb')"; mkdir $(printf %0200d 1); echo y >$(printf %0200d/%0200d 1 2)
+    truncate -s 9M holes; echo z >>holes; chown 7:8 d1/f1; chmod 4751 d1/f1; touch -d '1960-01-01 0:0:0.5' d0/f0
+    setfattr -n user.tag -v 0x00ff d0/f0; setfacl -m u:9:r d2/f2; setfacl -d -m u:9:rx d2; chmod 500 d1; sync . *[sk]"#;
+
+fn details(dir: &Path) -> Result<String> {
+    sh(dir, "sh", &["-ec", "getfattr -d -m - -e hex d0 d0/f0 d2 d2/f2 d2/f5; stat -c %t:%T device"])
+}
+
+fn bucket_files(stack: &Stack) -> Result<Manifest> {
+    manifest(&stack.bucket_dir())
+}
+
+#[test]
+fn files_come_out_of_the_bucket_without_a_cluster() -> Result<()> {
+    let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
+    sh(stack.at(0), "sh", &["-c", ODD])?;
+    let (tree, odd) = (manifest(stack.at(0))?, details(stack.at(0))?);
+    run(&stack, "snapshot create work all --now")?;
+    ensure!(stack.kill_everything() == 3);
+    let (point, [out, unpacked]) = (format!("{} all", url(&stack)), ["out", "tar"].map(|name| stack.tmp().join(name)));
+    ends_with(&stack, 0, &format!("backup list {} --region eu-west-3", url(&stack)))?;
+    fs::create_dir(&out)?;
+    sh(&out, "setfacl", &["-d", "-m", "u:5:rwx", "."])?;
+    let before = bucket_files(&stack)?;
+    ends_with(&stack, 0, &format!("backup export {point} {}", out.display()))?;
+    says(&stack, 1, &format!("backup export {point} {}", out.display()), "not empty")?;
+    let single = format!("backup export {point}/d0/f3 {}", stack.tmp().display());
+    ends_with(&stack, 0, &single)?;
+    ensure!(fs::read(stack.tmp().join("f3"))? == bytes("first", 3));
+    says(&stack, 1, &single, "not created")?;
+    ensure!(std::os::unix::fs::MetadataExt::blocks(&out.join("holes").metadata()?) < 1000, "the hole is filled");
+    fs::create_dir(&unpacked)?;
+    let archive = File::create(stack.tmp().join("all.tar"))?;
+    ensure!(command(&stack, &format!("backup export {point} -")).stdout(archive).status()?.success());
+    sh(&unpacked, "tar", &["-xpf", "../all.tar", "--xattrs", "--xattrs-include=*"])?;
+    ensure_tree(&unpacked, &tree)?;
+    let mount = PointMount::start(&stack, &point)?;
+    for dir in [&out, &mount.at] {
+        ensure_tree(dir, &tree)?;
+        ensure!(details(dir)? == odd, "{dir:?} has {}", details(dir)?);
+    }
+    File::open(mount.at.join("link"))?.lock_shared()?;
+    ensure!(fs::write(mount.at.join("link"), "").is_err_and(|e| e.kind() == std::io::ErrorKind::ReadOnlyFilesystem));
+    ensure!(bucket_files(&stack)? == before, "the bucket has changed");
+    Ok(())
+}
+
+#[test]
+fn an_export_survives_a_kill_the_retention_and_a_damaged_object() -> Result<()> {
+    let (mut stack, gate, _) = filled(ENV)?;
+    let others = stack.objects()?;
+    write(&stack.at(0).join("hurt"), &[7; 3 << 20])?;
+    let objects =
+        stack.objects()?.into_iter().filter(|key| !others.contains(key)).map(|key| stack.bucket_dir().join(key));
+    let hurt = objects.max_by_key(|path| path.metadata().map_or(0, |m| m.len())).context("no object")?;
+    let (tree, out) = (manifest(stack.at(0))?, stack.tmp().join("out"));
+    newest_after_rest(&stack, &gate)?;
+    gate.set(GateMode::Late(Duration::from_secs(1)));
+    let export = format!("backup export work {}", out.display());
+    let mut first = command(&stack, &export).spawn()?;
+    eventually(SOON, || Ok(out.join("d0").exists()))?;
+    first.kill()?;
+    ensure!(!first.wait()?.success());
+    gate.set(GateMode::Open);
+    run(&stack, "volume set work --backup-keep 1s")?;
+    ensure!(stack.servers.masters[0].kill());
+    stack.servers.masters[0].start()?;
+    for version in ["second", "third"] {
+        fill(stack.at(0), version)?;
+        newest_after_rest(&stack, &gate)?;
+    }
+    fs::rename(&hurt, stack.tmp().join("aside"))?;
+    says(&stack, 4, &export, "damaged: ./hurt")?;
+    ensure!(!out.join("hurt").exists() && fs::read(out.join("d0/f3"))? == bytes("first", 3));
+    fs::rename(stack.tmp().join("aside"), &hurt)?;
+    ends_with(&stack, 0, &export)?;
+    ensure_tree(&out, &tree)
+}
+
+#[test]
+fn an_export_amid_renames_across_partitions_has_each_file_once() -> Result<()> {
+    let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0"), ("FUSEFS_PLANT", "files-apart")])?;
+    run(&stack, "volume create work --partitions 3")?;
+    let (mounts, stop) = ([stack.mount("work", &[])?, stack.mount("work", &[])?], AtomicBool::new(false));
+    (0..6).try_for_each(|n| fs::create_dir(stack.at(0).join(n.to_string())))?;
+    write(&stack.at(0).join("0/m0"), b"file")?;
+    fs::create_dir(stack.at(0).join("0/m1"))?;
+    std::thread::scope(|scope| {
+        for mount in mounts {
+            let (root, stop) = (stack.at(mount), &stop);
+            let at = move |n: usize| root.join(format!("{}/m{mount}", n % 6));
+            scope.spawn(move || {
+                (0..).take_while(|_| !stop.load(SeqCst)).for_each(|n| fs::rename(at(n), at(n + 1)).unwrap())
+            });
+        }
+        let checked = (0..20).try_for_each(|n| {
+            let out = stack.tmp().join(format!("out{n}"));
+            run(&stack, "snapshot create work moving --now --replace")?;
+            run(&stack, &format!("backup export moving {}", out.display()))?;
+            let tree = manifest(&out)?;
+            ensure!(["m0", "m1"].map(|name| tree.keys().filter(|p| p.ends_with(name)).count()) == [1, 1], "{tree:#?}");
+            Ok(())
+        });
+        stop.store(true, SeqCst);
+        checked
+    })
+}

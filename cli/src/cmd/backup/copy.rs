@@ -1,0 +1,133 @@
+//! `fusefs backup copy`: chooses the families, and reports on each.
+
+mod family;
+
+use super::{DAMAGED, pin::UNPINNED, source::BackupBucket};
+use crate::{
+    args::CopyArgs,
+    cluster::ClusterClient,
+    cmd::{points::expect_backups, store::parse_new_url},
+    misuse::Misuse,
+    out::plain,
+    show::{self, json},
+};
+use anyhow::{Context, Result, bail, ensure};
+use family::{FamilyCopy, ensure_unowned};
+use fusefs_master::catalogs::StoredFamily;
+use fusefs_types::{
+    FamilyId,
+    backup::VolumeBackups,
+    cluster::{MasterCall, StoreCredentials},
+};
+use serde::Serialize;
+use std::{collections::BTreeMap, process::ExitCode, sync::Arc};
+
+/// What a run has done for one family.
+#[derive(Debug, Default, Serialize)]
+pub struct CopyReport {
+    /// Its volumes.
+    pub volumes: Vec<String>,
+    /// Sound points of the catalog that the destination has now; 0 if it was not written.
+    pub points: u64,
+    /// Objects sent.
+    pub objects: u64,
+    /// Their bytes.
+    pub bytes: u64,
+    /// Expired objects deleted at the destination.
+    pub deleted: u64,
+    /// Empty = all points are copied.
+    pub problems: Vec<String>,
+}
+
+impl CopyReport {
+    fn line(&self) -> String {
+        let CopyReport { volumes, points, objects, bytes, deleted, problems } = self;
+        let failed = if problems.is_empty() { String::new() } else { format!("; FAILED: {}", problems.join("; ")) };
+        let (volumes, bytes) = (volumes.join(", "), show::bytes(*bytes));
+        plain(&format!("{volumes}: {points} point(s); {objects} object(s) sent ({bytes}), {deleted} deleted{failed}"))
+    }
+}
+
+fn destination_keys() -> Result<Option<StoreCredentials>> {
+    match ["DESTINATION_ACCESS_KEY_ID", "DESTINATION_SECRET_ACCESS_KEY"].map(|name| std::env::var(name).ok()) {
+        [Some(access_key), Some(secret_key)] => {
+            Ok(Some(StoreCredentials { access_key, secret_key, ..Default::default() }))
+        }
+        [None, None] => Ok(None),
+        _ => Err(Misuse::error("set both DESTINATION_ACCESS_KEY_ID and DESTINATION_SECRET_ACCESS_KEY")),
+    }
+}
+
+/// The families that are asked for, with their volumes.
+fn chosen(volumes: Vec<VolumeBackups>, only: &[String]) -> Result<BTreeMap<FamilyId, Vec<VolumeBackups>>> {
+    let mut families = BTreeMap::<FamilyId, Vec<VolumeBackups>>::new();
+    for v in volumes.into_iter().filter(|v| !v.points.is_empty() || v.name.is_empty()) {
+        families.entry(v.family).or_default().push(v);
+    }
+    if let Some(name) = only.iter().find(|name| families.values().flatten().all(|v| v.name != **name)) {
+        bail!("no volume named {name} has a restore point");
+    }
+    families.retain(|_, volumes| only.is_empty() || volumes.iter().any(|v| only.contains(&v.name)));
+    ensure!(!families.is_empty(), "there is no restore point to copy");
+    Ok(families)
+}
+
+/// The volumes of a cluster. Warns of those that no copy has.
+async fn volumes_of(cluster: &ClusterClient, only: &[String]) -> Result<Vec<VolumeBackups>> {
+    let volumes = expect_backups(cluster.call(MasterCall::ListBackups).await?)?;
+    let living = crate::cmd::removal::info(cluster).await?.volumes;
+    for v in living.iter().filter(|v| v.backup.age_ms.is_none() && (only.is_empty() || only.contains(&v.name))) {
+        eprintln!("warning: volume {} has no restore point, and is not copied", v.name);
+    }
+    Ok(volumes)
+}
+
+pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
+    let (from, to) = match &a.urls[..] {
+        [to] => (None, to),
+        [from, to] => (Some(from), to),
+        _ => return Err(Misuse::error("give [SOURCE] DESTINATION")),
+    };
+    parse_new_url(to)?;
+    // A directory gets the files of all users.
+    nix::sys::stat::umask(nix::sys::stat::Mode::S_IRWXG | nix::sys::stat::Mode::S_IRWXO);
+    let to = BackupBucket::named(to, &a.bucket, destination_keys()?).await.context("the destination")?;
+    ensure_unowned(&to).await?;
+    let (cluster, volumes, buckets) = match from {
+        Some(url) => {
+            eprintln!("{UNPINNED}");
+            let bucket = BackupBucket::named(url, &a.bucket, None).await?;
+            (None, bucket.families(None).await?.iter().flat_map(StoredFamily::status).collect(), vec![Ok(bucket)])
+        }
+        None => {
+            let cluster = ClusterClient::new(&a.cluster)?;
+            let volumes = volumes_of(&cluster, &a.volume).await?;
+            let buckets = BackupBucket::of_volumes(&cluster, &volumes).await?;
+            (Some(Arc::new(cluster)), volumes, buckets)
+        }
+    };
+    buckets.iter().filter_map(|bucket| bucket.as_ref().err()).for_each(|error| eprintln!("warning: {error:#}"));
+    let mut reports = Vec::new();
+    for (id, volumes) in chosen(volumes, &a.volume)? {
+        let mut report = CopyReport { volumes: volumes.iter().map(|v| v.name.clone()).collect(), ..Default::default() };
+        let copied = async {
+            let from = buckets.iter().flatten().find(|bucket| volumes.iter().any(|v| v.store == bucket.record.id));
+            let from = from.context("its store cannot be opened")?;
+            FamilyCopy { from, to: &to, id, args: a, report: &mut report }.run(cluster.as_ref()).await
+        };
+        let copied = copied.await;
+        report.problems.extend(copied.err().map(|error| format!("{error:#}")));
+        if !a.output.json {
+            println!("{}", report.line());
+        }
+        reports.push(report);
+    }
+    if a.output.json {
+        json(&reports)?;
+    }
+    Ok(if reports.iter().all(|report| report.problems.is_empty()) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(DAMAGED)
+    })
+}

@@ -1,0 +1,243 @@
+//! Copies one family: images, file data, then the catalog. Only then does it delete what earlier catalogs alone needed
+//! (`docs/internals/backup.md`).
+
+use super::{
+    super::{
+        needs::{ObjectSizes, lacking, listed, needed, shortage},
+        pin::PinLease,
+        source::BackupBucket,
+    },
+    CopyReport,
+};
+use crate::{args::CopyArgs, cluster::ClusterClient, progress::Progress, show};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use fusefs_data_path::{
+    ObjectStore, PutMode, StoreError,
+    object::{list_all, read_marker},
+};
+use fusefs_master::catalogs::{self, CatalogName, Family};
+use fusefs_types::{
+    FamilyId, ObjectId,
+    backup::{ChainId, PartitionImage},
+    cluster::point_call::PointPin,
+};
+use futures::stream::{self, StreamExt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Objects in flight.
+const PARALLEL: usize = 16;
+
+/// See the module.
+pub(super) struct FamilyCopy<'a> {
+    pub from: &'a BackupBucket,
+    pub to: &'a BackupBucket,
+    pub id: FamilyId,
+    pub args: &'a CopyArgs,
+    pub report: &'a mut CopyReport,
+}
+
+/// A copy gets no marker, so one that is there is a cluster's.
+pub(super) async fn ensure_unowned(to: &BackupBucket) -> Result<()> {
+    let place = show::place(&to.record);
+    match read_marker(&*to.whole).await.context(place.clone())? {
+        Some(owner) => {
+            bail!("{place} belongs to cluster {owner}, which uses it or has restored from it; choose another")
+        }
+        None => Ok(()),
+    }
+}
+
+fn images(family: &Family) -> BTreeMap<(ChainId, u64), PartitionImage> {
+    let points = family.branches.values().flat_map(|branch| branch.points.values());
+    points.flat_map(|point| &point.images).map(|image| ((image.chain, image.part), *image)).collect()
+}
+
+impl FamilyCopy<'_> {
+    pub async fn run(mut self, cluster: Option<&Arc<ClusterClient>>) -> Result<()> {
+        // Every point is pinned until it is known which the catalog has.
+        let every = PointPin { family: self.id, first: 0, last: u64::MAX };
+        let wide = PinLease::take(cluster, every).await?;
+        let found = async {
+            let stored = self.from.families(Some(self.id)).await?.pop().context("its catalog is missing")?;
+            stored.damage.or(stored.fork).map_or(Ok(()), |why| Err(anyhow!(why)))?;
+            let family = stored.family.context("its catalog cannot be read")?;
+            anyhow::Ok((
+                PinLease::take(cluster, PointPin { last: family.next_point.saturating_sub(1), ..every }).await?,
+                family,
+            ))
+        };
+        let found = found.await;
+        PinLease::end(wide).await;
+        let (pin, family) = found?;
+        let copied = self.copy(family).await;
+        PinLease::end(pin).await;
+        copied
+    }
+
+    async fn copy(&mut self, mut family: Family) -> Result<()> {
+        let (name, before) = (family.catalog_name(), catalogs::list(&*self.to.whole, Some(self.id)).await?);
+        ensure!(before.keys().all(|other| *other <= name), "the destination has newer points than the source");
+        let generation = family.generation;
+        if self.args.bucket.generation != Some(generation)
+            && let Some(older) = self.to.family(self.id).await?
+        {
+            ensure!(
+                catalogs::continues(&family, &older),
+                "the source was restored, and the destination may have later points than it was restored from; export \
+                 what you need of them, then replace them with --generation {generation}"
+            );
+        }
+        self.copy_images(&family, &family.chains(), false).await?;
+        let (source, target) = (self.from.data(&family)?, self.to.data(&family)?);
+        let (mut present, mut kept, mut faults) = (listed(&*target).await?, BTreeSet::new(), BTreeMap::new());
+        for (key, image) in images(&family) {
+            let fault = match self.needs_of(&family, image).await? {
+                Ok(objects) => {
+                    let wanted = lacking(&objects, &present).into_iter().map(|(id, least)| (id.key(), least));
+                    let sent = self.send(&*source, &*target, wanted.collect()).await?;
+                    present.extend(sent.into_iter().filter_map(|(key, size)| Some((ObjectId::parse(&key)?, size))));
+                    kept.extend(objects.keys().copied());
+                    shortage(&objects, &present)
+                }
+                Err(why) => Some(why),
+            };
+            faults.extend(fault.map(|why| (key, why)));
+        }
+        let sound = self.judge(&mut family, &faults).await?;
+        ensure_unowned(self.to).await?;
+        let catalog = family.encode_catalog();
+        if catalogs::get(&*self.to.whole, name, before.get(&name).copied().unwrap_or(0)).await? != catalog {
+            self.to.whole.put(&name.key(), catalog.into(), PutMode::Any).await?;
+        }
+        self.report.points = sound;
+        // A restore that has begun meanwhile may have read an earlier catalog.
+        ensure_unowned(self.to).await?;
+        present.retain(|id, _| !kept.contains(id));
+        self.prune(&family, &before, present).await.context("expired objects stay at the destination")
+    }
+
+    /// Loads the copy of an image, which checks it. A damaged one is sent again if the source's is sound.
+    async fn needs_of(&mut self, family: &Family, image: PartitionImage) -> Result<Result<ObjectSizes, String>> {
+        let copied = needed(&*self.to.whole, self.id, image).await;
+        if copied.is_ok() || needed(&*self.from.whole, self.id, image).await.is_err() {
+            return Ok(copied);
+        }
+        self.copy_images(family, &[image.chain].into(), true).await?;
+        Ok(needed(&*self.to.whole, self.id, image).await)
+    }
+
+    async fn copy_images(&mut self, family: &Family, chains: &BTreeSet<ChainId>, again: bool) -> Result<()> {
+        let (prefix, from, to) = (ChainId::all_of(family.id), self.from, self.to);
+        let present: BTreeMap<String, u64> = list_all(&*to.whole, &prefix).await?.into_iter().collect();
+        let mut keys = list_all(&*from.whole, &prefix).await?;
+        keys.retain(|(key, _)| ChainId::of_key(family.id, key).is_some_and(|chain| chains.contains(&chain)));
+        keys.retain(|(key, size)| present.get(key).is_none_or(|there| there < size || (again && there == size)));
+        self.send(&*from.whole, &*to.whole, keys).await.map(drop)
+    }
+
+    /// Sends the objects that the source has, with at least these sizes. Returns those.
+    async fn send(
+        &mut self,
+        from: &dyn ObjectStore,
+        to: &dyn ObjectStore,
+        keys: Vec<(String, u64)>,
+    ) -> Result<Vec<(String, u64)>> {
+        let one = |(key, least): (String, u64)| async move {
+            let body = match from.get(&key, None).await {
+                Ok(body) if body.len() as u64 >= least => body,
+                Ok(_) | Err(StoreError::NotFound) => return Ok(None),
+                Err(error) => bail!("cannot read {key}: {error}"),
+            };
+            let size = body.len() as u64;
+            to.put(&key, body, PutMode::Any).await.with_context(|| format!("cannot write {key}"))?;
+            Ok(Some((key, size)))
+        };
+        let (total, mut progress, mut sent) =
+            (keys.len() as u64, Progress::begin(("copied", "objects"), 0), Vec::new());
+        let mut all = stream::iter(keys).map(one).buffer_unordered(PARALLEL);
+        while let Some(done) = all.next().await {
+            let Some((key, size)) = done? else { continue };
+            (self.report.objects, self.report.bytes) = (self.report.objects + 1, self.report.bytes + size);
+            sent.push((key, size));
+            progress.at(sent.len() as u64, total);
+        }
+        Ok(sent)
+    }
+
+    /// Reports the incomplete points, and leaves out those that have expired meanwhile. Fails if a restore would start
+    /// from one of them. Returns the number of the others.
+    async fn judge(&mut self, family: &mut Family, faults: &BTreeMap<(ChainId, u64), String>) -> Result<u64> {
+        let now = if faults.is_empty() { None } else { self.from.family(self.id).await? };
+        let starts: BTreeSet<u64> = family.branches.values().filter_map(|branch| family.newest(branch)).collect();
+        let bases: BTreeSet<u64> = family.branches.values().filter_map(|branch| branch.base).collect();
+        let mut sound = 0;
+        for branch in family.branches.values_mut() {
+            for (number, point) in branch.points.clone() {
+                let Some(why) = point.images.iter().find_map(|image| faults.get(&(image.chain, image.part))) else {
+                    sound += 1;
+                    continue;
+                };
+                let has_expired = now.as_ref().is_none_or(|now| now.point(number).is_none());
+                let problem =
+                    format!("{}@{number}: {}", branch.spec.name, if has_expired { "it has expired" } else { why });
+                ensure!(
+                    !starts.contains(&number) || (self.args.skip_damaged && !has_expired),
+                    "{problem}; the destination keeps its earlier points. `fusefs fsck` names damaged files, and \
+                     --skip-damaged copies the point without them"
+                );
+                if has_expired && !bases.contains(&number) {
+                    branch.points.remove(&number);
+                } else {
+                    self.report.problems.push(problem);
+                }
+            }
+        }
+        Ok(sound)
+    }
+
+    /// Deletes those of the `unneeded` objects that an earlier catalog needed: others may be a concurrent run's, or
+    /// another family's. The catalogs go last, so that the next run can continue.
+    async fn prune(
+        &mut self,
+        family: &Family,
+        before: &BTreeMap<CatalogName, u64>,
+        unneeded: ObjectSizes,
+    ) -> Result<()> {
+        if !self.report.problems.is_empty() {
+            return Ok(());
+        }
+        let (to, current) = (&*self.to.whole, images(family));
+        let older = before.range(..family.catalog_name());
+        let (mut expired, mut chains) = (BTreeMap::new(), BTreeSet::new());
+        for (name, size) in older.clone() {
+            let read = catalogs::get(to, *name, *size)
+                .await
+                .or_else(|e| if e == StoreError::NotFound { Ok(Vec::new().into()) } else { Err(e) });
+            let Ok(old) = Family::decode_catalog(&read?) else { continue };
+            expired.extend(images(&old).into_iter().filter(|(key, _)| !current.contains_key(key)));
+            chains.extend(&old.chains() - &family.chains());
+        }
+        let mut objects = BTreeSet::new();
+        for image in expired.into_values().filter(|_| !unneeded.is_empty()) {
+            // An earlier run may have deleted the image, after its objects.
+            let all = needed(to, self.id, image).await.unwrap_or_default();
+            objects.extend(all.keys().filter(|id| unneeded.contains_key(id)).map(ObjectId::key));
+        }
+        let mut parts: Vec<String> =
+            list_all(to, &ChainId::all_of(self.id)).await?.into_iter().map(|(key, _)| key).collect();
+        parts.retain(|key| ChainId::of_key(self.id, key).is_some_and(|chain| chains.contains(&chain)));
+        // One stays, in case the newest gets damaged. One of another generation could pass for a fork.
+        let spare = older.clone().map(|(name, _)| *name).rfind(|name| name.generation == family.generation);
+        let names = older.filter(|(name, _)| Some(**name) != spare).map(|(name, _)| name.key()).collect();
+        for (store, keys) in [(&*self.to.data(family)?, Vec::from_iter(objects)), (to, parts), (to, names)] {
+            for page in keys.chunks(1000) {
+                store.delete(page).await?;
+                self.report.deleted += page.len() as u64;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,192 @@
+//! An export into a directory. One thread walks the tree, and others make the files. A file gets its name when it is
+//! whole, and nothing is ever replaced.
+
+use super::{
+    attributes::{set_by_name, set_on_open},
+    staging::{ExportId, ExportStaging, enter},
+    tree::{PointTree, TreeEntry},
+};
+use anyhow::{Context, Result, ensure};
+use fusefs_types::FileKind;
+use parking_lot::Mutex;
+use rustix::{
+    fs::{self, AtFlags, Mode, OFlags, RenameFlags},
+    io::Errno,
+};
+use std::{
+    fs::File,
+    os::unix::fs::FileExt,
+    path::Path,
+    sync::{Arc, OnceLock, mpsc},
+};
+
+/// Files that are made at a time.
+const WORKERS: usize = 16;
+/// Errors that concern one name: the target cannot have it, or this user cannot make it.
+const REFUSALS: [Errno; 10] = [
+    Errno::EXIST,
+    Errno::PERM,
+    Errno::ACCESS,
+    Errno::INVAL,
+    Errno::ILSEQ,
+    Errno::NAMETOOLONG,
+    Errno::MLINK,
+    Errno::NOTSUP,
+    Errno::NOTDIR,
+    Errno::LOOP,
+];
+
+struct DirectoryExport<'a> {
+    tree: &'a PointTree<'a>,
+    staging: ExportStaging,
+    /// By inode number, so that a single thread makes a file with several links.
+    making: [Mutex<()>; 61],
+    /// The error that ends the export.
+    failure: OnceLock<anyhow::Error>,
+}
+
+/// A directory that is being filled. It gets its attributes after its last entry.
+struct FillingDir<'a> {
+    export: &'a DirectoryExport<'a>,
+    dir: File,
+    /// None for the target.
+    entry: Option<TreeEntry>,
+}
+
+impl Drop for FillingDir<'_> {
+    fn drop(&mut self) {
+        if let Some(entry) = self.entry.as_ref().filter(|_| self.export.failure.get().is_none()) {
+            set_on_open(self.export.tree, entry, &self.dir);
+        }
+    }
+}
+
+pub(super) fn write(tree: &PointTree<'_>, target: &Path, id: ExportId) -> Result<()> {
+    let is_single = tree.top.attr.kind != FileKind::Directory;
+    let (staging, target) = ExportStaging::open(target, id, is_single)?;
+    let mut export =
+        DirectoryExport { tree, staging, making: [const { Mutex::new(()) }; 61], failure: OnceLock::new() };
+    if is_single {
+        export.note(&tree.top, export.place(&target, &tree.top));
+    } else {
+        export.fill(target.try_clone()?);
+    }
+    if is_single {
+        export.staging.finish()?;
+    }
+    export.failure.take().map_or(Ok(()), Err).context("the export is unfinished")?;
+    if !is_single && tree.is_complete() {
+        export.staging.finish()?;
+        set_on_open(tree, &tree.top, &target);
+    }
+    Ok(())
+}
+
+impl DirectoryExport<'_> {
+    fn fill(&self, target: File) {
+        let (queue, jobs) = mpsc::sync_channel::<(Arc<FillingDir<'_>>, TreeEntry)>(WORKERS);
+        let jobs = Mutex::new(jobs);
+        let work = || {
+            for (parent, entry) in
+                std::iter::from_fn(|| jobs.lock().recv().ok()).filter(|_| self.failure.get().is_none())
+            {
+                self.note(&entry, self.place(&parent.dir, &entry));
+            }
+        };
+        std::thread::scope(|scope| {
+            (0..WORKERS).for_each(|_| drop(scope.spawn(work)));
+            let walked =
+                self.tree.walk(Arc::new(FillingDir { export: self, dir: target, entry: None }), |parent, entry| {
+                    ensure!(self.failure.get().is_none(), "a file has failed");
+                    if entry.attr.kind != FileKind::Directory {
+                        return queue.send((parent.clone(), entry)).ok().context("no thread is left").map(|()| None);
+                    }
+                    let dir = self.note(&entry, self.make_dir(&parent.dir, &entry));
+                    Ok(dir.map(|dir| Arc::new(FillingDir { export: self, dir, entry: Some(entry) })))
+                });
+            if let Err(error) = walked {
+                self.failure.get_or_init(|| error);
+            }
+            drop(queue);
+        });
+    }
+
+    fn note<T>(&self, entry: &TreeEntry, done: Result<T>) -> Option<T> {
+        let note = |error: anyhow::Error| match error.downcast_ref::<Errno>() {
+            Some(errno) if REFUSALS.contains(errno) => self.tree.refused(entry, errno),
+            _ => _ = self.failure.get_or_init(|| error.context(entry.shown())),
+        };
+        done.map_err(note).ok()
+    }
+
+    fn make_dir(&self, parent: &File, entry: &TreeEntry) -> Result<File> {
+        let dir = enter(parent, &entry.name)?;
+        if self.staging.is_resumed {
+            let _ = fs::fchmod(&dir, Mode::RWXU); // if it stays read-only, its entries say so
+        }
+        self.tree.count(|counts| counts.entries += 1);
+        Ok(dir)
+    }
+
+    /// Gives anything but a directory its name. One with several links stays in the staging directory until the end.
+    fn place(&self, parent: &File, entry: &TreeEntry) -> Result<()> {
+        let (attr, name, staging) = (&entry.attr, &entry.name[..], &self.staging.dir);
+        if let Ok(found) = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+            let is_whole = attr.kind != FileKind::Regular || found.st_size.unsigned_abs() == attr.size;
+            ensure!(self.staging.is_resumed && is_whole, Errno::EXIST);
+        } else if attr.nlink > 1 {
+            let (_one, whole) = (self.making[attr.ino.0 as usize % self.making.len()].lock(), attr.ino.0.to_string());
+            if fs::statat(staging, &whole, AtFlags::SYMLINK_NOFOLLOW).is_err() {
+                let Some(draft) = self.make(entry)? else { return Ok(()) };
+                fs::renameat(staging, draft, staging, &whole)?;
+            }
+            fs::linkat(staging, &whole, parent, name, AtFlags::empty())?;
+        } else {
+            let Some(draft) = self.make(entry)? else { return Ok(()) };
+            match fs::renameat_with(staging, &draft, parent, name, RenameFlags::NOREPLACE) {
+                Err(Errno::INVAL | Errno::NOTSUP) => fs::renameat(staging, &draft, parent, name)?, // NFS lacks the flag
+                renamed => renamed?,
+            }
+        }
+        self.tree.count(|counts| counts.entries += 1);
+        Ok(())
+    }
+
+    /// Its name in the staging directory. None: it is left out, which is reported.
+    fn make(&self, entry: &TreeEntry) -> Result<Option<String>> {
+        let (staging, draft) = (&self.staging.dir, format!("{}.part", entry.attr.ino.0));
+        let _ = fs::unlinkat(staging, &draft, AtFlags::empty()); // usually there is none
+        match entry.attr.kind {
+            FileKind::Regular => return self.make_file(entry, draft),
+            FileKind::Symlink => fs::symlinkat(&self.tree.link_target(entry.attr.ino)?[..], staging, &draft)?,
+            FileKind::CharDevice | FileKind::BlockDevice if !nix::unistd::geteuid().is_root() => {
+                self.tree.lessened(entry, "only root makes devices");
+                return Ok(None);
+            }
+            #[cfg(target_os = "linux")]
+            kind => {
+                let ((major, minor), kind) =
+                    (super::tree::device(&entry.attr), fs::FileType::from_raw_mode(kind.mode_bits()));
+                fs::mknodat(staging, &draft, kind, Mode::RUSR, fs::makedev(major, minor))?;
+            }
+            #[cfg(not(target_os = "linux"))]
+            _ => return Err(Errno::NOTSUP.into()),
+        }
+        set_by_name(self.tree, entry, staging, &draft);
+        Ok(Some(draft))
+    }
+
+    fn make_file(&self, entry: &TreeEntry, draft: String) -> Result<Option<String>> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let file = File::from(fs::openat(&self.staging.dir, &draft, flags, Mode::RUSR | Mode::WUSR)?);
+        if !self.tree.read(entry, true, |at, bytes| file.write_all_at(bytes, at))? {
+            fs::unlinkat(&self.staging.dir, &draft, AtFlags::empty())?;
+            return Ok(None);
+        }
+        file.set_len(entry.attr.size)?;
+        set_on_open(self.tree, entry, &file);
+        // A network file system reports failed writes only now.
+        nix::unistd::close(file)?;
+        Ok(Some(draft))
+    }
+}

@@ -1,0 +1,179 @@
+//! A read-only file system over a restore point, without a cluster.
+
+use super::{
+    age,
+    choice::ChosenPoint,
+    needs::memory_left,
+    pin::{PinLease, UNPINNED},
+};
+use crate::{args::MountOptions, cluster::components, progress::Progress, show};
+use anyhow::{Context, Result, bail, ensure};
+use async_trait::async_trait;
+use bytes::Bytes;
+use fusefs_data_path::DataSettings;
+use fusefs_fuse_client::{Meta, Vfs, VfsSettings, meta::Holders, vfs::VfsParts};
+use fusefs_metanode::LoadedPoint;
+use fusefs_types::{
+    Attr, FsError, FsResult, Incarnation, Ino, MountId, Name, SessionId,
+    cluster::{VolumeSpace, point_call::PointPin},
+    ids::OpId,
+    ops::{Read, ReadReply, Write, WriteReply},
+};
+use std::{path::Path, sync::Arc, time::Duration};
+
+/// Inodes and names that the file system caches. The point has them all in memory.
+const CACHED: usize = 1 << 16;
+
+/// See the module.
+pub(super) struct PointReader {
+    pub vfs: Arc<Vfs>,
+    pub meta: Arc<PointMeta>,
+    /// What the path names.
+    pub top: Attr,
+}
+
+impl ChosenPoint {
+    /// Keeps it from expiring, or warns.
+    pub async fn pin(&self) -> Result<Option<PinLease>> {
+        let pin = PointPin { family: self.family.id, first: self.status.number, last: self.status.number };
+        let lease = PinLease::take(self.cluster.as_ref(), pin).await?;
+        if lease.is_none() && self.status.snapshots.is_empty() {
+            eprintln!("{UNPINNED}");
+        }
+        Ok(lease)
+    }
+
+    /// After an error: fails if the point has expired, or the store cannot be read at all.
+    pub async fn ensure_kept(&self) -> Result<()> {
+        let is_kept =
+            self.bucket.family(self.family.id).await?.is_some_and(|now| now.point(self.status.number).is_some());
+        ensure!(is_kept, "{} has expired or was deleted while it was read; read a snapshot instead", self.name);
+        Ok(())
+    }
+
+    async fn load(&self) -> Result<LoadedPoint> {
+        let images = &self.family.point(self.status.number).context("the catalog lacks the point")?.images;
+        let bytes = images.iter().fold(0_u64, |sum, image| sum.saturating_add(image.bytes));
+        eprintln!("loading {}, which is {} old ({} of metadata)", self.name, age(&self.status), show::bytes(bytes));
+        // No refusal: the images also have small files, which go to the disk.
+        if let Some(left) = memory_left().filter(|left| *left < bytes.saturating_mul(2)) {
+            eprintln!("warning: {} of memory may be too little for it", show::bytes(left));
+        }
+        let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+        let scratch = tempfile::Builder::new().prefix("fusefs-point-").permissions(private).tempdir();
+        let scratch = scratch.context("small files need a temporary directory; set TMPDIR")?;
+        let mut progress = Progress::begin(("loaded", "partitions"), 0);
+        let loaded = |done: usize| progress.at(done as u64, images.len() as u64);
+        match LoadedPoint::load(&*self.bucket.whole, (self.family.id, images), scratch.path(), loaded).await {
+            Ok(point) => Ok(point),
+            Err(why) => {
+                self.ensure_kept().await?;
+                bail!("{}: {why}; `fusefs backup verify` shows which points are sound", self.name)
+            }
+        }
+    }
+
+    /// Loads the point. A read fails if the store has not answered within `io_timeout`.
+    pub async fn open(&self, path: &[u8], io_timeout: Option<Duration>) -> Result<PointReader> {
+        let meta = Arc::new(PointMeta(self.load().await?));
+        let top = meta.resolve(path).with_context(|| format!("{}/{}", self.name, String::from_utf8_lossy(path)))?;
+        let usual = crate::cmd::mount::settings("", Path::new("/"), Vec::new(), Bytes::new(), &MountOptions::default());
+        let parts = VfsParts {
+            settings: VfsSettings {
+                read_only: true,
+                inodes: CACHED,
+                dentries: CACHED,
+                ..VfsSettings::new(MountId(1), top.ino)
+            },
+            meta: meta.clone(),
+            store: self.bucket.data(&self.family)?,
+            data: DataSettings { io_timeout, available_memory: None, ..usual.data },
+            clock: components().clock,
+            session: SessionId(0),
+            incarnation: Incarnation(1),
+            open: Default::default(),
+            journal: None,
+        };
+        Ok(PointReader { vfs: Arc::new(Vfs::new(parts)), meta, top })
+    }
+}
+
+/// The metadata of a point.
+pub(super) struct PointMeta(LoadedPoint);
+
+impl PointMeta {
+    pub fn attr(&self, ino: Ino) -> FsResult<Attr> {
+        match self.0.read(&Read::GetAttr { ino })? {
+            ReadReply::Attr(attr) => Ok(attr),
+            _ => Err(FsError::Io),
+        }
+    }
+
+    pub fn xattrs(&self, ino: Ino) -> FsResult<Vec<(Bytes, Bytes)>> {
+        let ReadReply::XattrNames(names) = self.0.read(&Read::ListXattr { ino })? else { return Err(FsError::Io) };
+        let with_value = |name: Bytes| match self.0.read(&Read::GetXattr { ino, name: name.clone() })? {
+            ReadReply::Xattr(value) => Ok((name, value)),
+            _ => Err(FsError::Io),
+        };
+        names.into_iter().map(with_value).collect()
+    }
+
+    /// Follows no symbolic link.
+    fn resolve(&self, path: &[u8]) -> FsResult<Attr> {
+        let mut at = Ino::ROOT;
+        for name in path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")) {
+            let name = Name::new(Bytes::copy_from_slice(name))?;
+            at = match self.0.read(&Read::Lookup { parent: at, name, lease: false })? {
+                ReadReply::Entry { entry: Some((ino, _)), .. } => ino,
+                _ => return Err(FsError::NotFound),
+            };
+        }
+        self.attr(at)
+    }
+}
+
+#[async_trait]
+impl Meta for PointMeta {
+    async fn write(&self, _: OpId, write: Write) -> FsResult<WriteReply> {
+        self.write_internal(write).await
+    }
+
+    /// Programs such as SQLite lock what they read. Nothing can change, so every lock is granted.
+    async fn write_internal(&self, write: Write) -> FsResult<WriteReply> {
+        match write {
+            Write::SetLock(lock) => Ok(WriteReply::Locked { attr: self.attr(lock.ino)?, quiet_ms: u32::MAX }),
+            _ => Err(FsError::ReadOnly),
+        }
+    }
+
+    async fn read(&self, read: Read) -> FsResult<ReadReply> {
+        self.0.read(&read)
+    }
+
+    fn space(&self) -> VolumeSpace {
+        let (used, used_inodes) = self.0.usage().fold((0, 0), |sum, u| (sum.0 + u.space(), sum.1 + u.inodes));
+        VolumeSpace { capacity: used.max(1), inodes: used_inodes, used, used_inodes }
+    }
+
+    fn recount(&self) -> bool {
+        false
+    }
+
+    fn lease_valid(&self) -> bool {
+        true
+    }
+
+    async fn wait_lease(&self) -> FsResult<()> {
+        Ok(())
+    }
+
+    fn begin_commit(&self) -> u64 {
+        0
+    }
+
+    // A point has no sessions.
+    fn tell_closes(&self) {}
+    fn acknowledge(&self, _: OpId) {}
+    fn resume_commits(&self, _: &[u64]) {}
+    fn set_holders(&self, _: Arc<dyn Holders>) {}
+}
