@@ -21,7 +21,7 @@ def free_address() -> str:
 class Deployment:
     """The processes under test, with one volume."""
 
-    def __init__(self, program: str, work: Path, processes: contextlib.ExitStack) -> None:
+    def __init__(self, program: str, work: Path, processes: contextlib.ExitStack, store_ms: int = 0) -> None:
         self.program, self.work, self.processes = program, work, processes
         self.mountpoint, self.bucket, self.requests = work / "mnt", work / "s3/bench", work / "requests.log"
         self.mountpoint.mkdir()
@@ -34,6 +34,10 @@ class Deployment:
             "ROOT_ACCESS_KEY": "key", "ROOT_SECRET_KEY": "secret", "AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "secret",
         }
         self.start(str(ROOT / "target/tools/bin/versitygw"), "--port", s3, "--access-log", str(self.requests), "posix", str(work / "s3"))
+        if store_ms:
+            near, s3 = s3, free_address()
+            (work / "counts").write_bytes(bytes(32))
+            self.start(str(ROOT / "scripts/bench-proxy"), str(work / "counts"), s3, near, str(store_ms))
         self.start(program, "master", "--listen", master, "--peers", master, "--data-dir", str(work / "master"))
         self.metanode_address = free_address()
         self.start_metanode()
