@@ -145,10 +145,10 @@ pub(crate) fn is_inherited(family: &Family, point: &RestorePoint) -> bool {
     point.images.iter().all(|image| image.chain.generation < family.generation)
 }
 
-/// Whether a catalog is known to follow an older one. Not so if its cluster was restored from a still older one.
+/// Whether a catalog is known to follow an older one. After a restore, it must have the other's last point.
 pub fn continues(family: &Family, older: &Family) -> bool {
     let last_ns = newest_ns(older);
-    family.generation == older.generation || points(family).any(|p| is_inherited(family, p) && p.at_ns >= last_ns)
+    family.generation == older.generation || points(family).any(|p| p.at_ns == last_ns)
 }
 
 fn points(family: &Family) -> impl Iterator<Item = &RestorePoint> {

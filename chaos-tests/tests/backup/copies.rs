@@ -20,7 +20,9 @@ fn servers_and_bucket_are_lost_and_the_copy_restores() -> Result<()> {
     let (mut stack, gate, first) = filled(NO_BACKUPS)?;
     let (dir, second) = second_bucket(&stack)?;
     let copy = |stack: &Stack| {
-        anyhow::Ok(serde_json::from_str::<Value>(&ends_with(stack, 0, &format!("backup copy {second} --json"))?)?)
+        let out = command(stack, &format!("backup copy {second} --json")).output()?;
+        ensure!(out.status.success() && String::from_utf8_lossy(&out.stderr).contains("has backup off"), "{out:?}");
+        Ok(serde_json::from_slice::<Value>(&out.stdout)?)
     };
     run(&stack, "snapshot create work last --now")?;
     says(&stack, 1, &format!("backup copy {}", url(&stack)), "belongs to cluster")?;
@@ -103,8 +105,16 @@ fn a_cluster_that_was_restored_from_an_older_copy_spares_a_newer_one() -> Result
     lose_all_disks(&mut stack)?;
     run(&stack, &format!("backup restore main {} --yes --force", older.path().display()))?;
     run(&stack, "snapshot create work restored --now")?;
-    says(&stack, 4, &format!("backup copy {second}"), "--generation 1")?;
+    lose_all_disks(&mut stack)?;
+    run(&stack, &format!("backup restore main {} --yes --force", older.path().display()))?;
+    let said = ends_with(&stack, 4, &format!("backup copy {second}"))?;
+    let generation =
+        said.split_once("--generation ").and_then(|(_, rest)| rest.lines().next()).context(said.clone())?;
     ensure_export(&stack, &format!("{second} later"), &tree)?;
-    ends_with(&stack, 0, &format!("backup copy {second} --generation 1"))?;
+    ends_with(&stack, 0, &format!("backup copy {second} --generation {generation}"))?;
+    fs::remove_dir_all(older.path().join("fusefs-meta/images"))?;
+    run(&stack, "snapshot create work restored --now --replace")?;
+    fs::remove_dir_all(older.path().join("fusefs-meta/images"))?;
+    says(&stack, 4, &format!("backup copy {second} --skip-damaged"), "keeps its earlier points")?;
     ends_with(&stack, 0, &format!("backup verify {second}")).map(drop)
 }

@@ -13,6 +13,9 @@ fn a_deleted_volume_comes_back_until_it_expires_or_is_purged() -> Result<()> {
     run(&stack, "volume set work --backup 1h --backup-keep 7d")?;
     run(&stack, "snapshot create work rotten --now")?;
     meta_files(&stack, "images")?.iter().try_for_each(|image| flip_a_bit(image).map(drop))?;
+    run(&stack, "snapshot create work rotten --now --replace")?;
+    ensure_export(&stack, "rotten", &tree)?;
+    flip_a_bit(&meta_files(&stack, "images")?.pop().context("no image")?)?;
     run(&stack, "snapshot delete rotten")?;
     gate.set(GateMode::Hold);
     run(&stack, "volume delete work --yes --force")?;

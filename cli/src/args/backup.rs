@@ -114,7 +114,7 @@ pub struct CopyArgs {
     /// destination, DESTINATION_ACCESS_KEY_ID and DESTINATION_SECRET_ACCESS_KEY override it.
     #[arg(required = true, num_args = 1..=2, value_name = "URL")]
     pub urls: Vec<String>,
-    /// Copy a volume although its newest point is damaged.
+    /// Copy a volume although its newest point lacks file data.
     #[arg(long)]
     pub skip_damaged: bool,
     /// Only this volume, with its source and clones.

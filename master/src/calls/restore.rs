@@ -113,7 +113,7 @@ impl Leading<'_> {
         Ok(self.view(|s| RestorePlan::new(s, found, (order, choice), self.now_ns()))?)
     }
 
-    /// Writes this cluster into the marker, and returns its generation: one above that of all catalogs.
+    /// Writes this cluster into the marker, and returns its generation, which is above that of all catalogs.
     async fn take_over(&self, store: &WholeStore, plan: &RestorePlan, alive_ns: u64, force: bool) -> HaltResult<u64> {
         let own = self.named().await?;
         let marker = read_ownership(&*store.objects).await.map_err(|e| unreadable(store, &e))?;
@@ -133,7 +133,8 @@ impl Leading<'_> {
         if self.candidates().is_empty() {
             return halt(FsError::Unavailable, "no metanode is up; start them, and repeat the restore");
         }
-        let generation = highest.unwrap_or(0).max(marked).saturating_add(1);
+        // The time tells restores from two copies of one bucket apart.
+        let generation = highest.unwrap_or(0).max(marked).saturating_add(1).max(self.now_ns() / 1_000_000_000);
         take_marker(&*store.objects, own, generation).await.map_err(|e| unreadable(store, &e))?;
         tracing::warn!(store = store.record.name, generation, "this cluster takes the store over to restore it");
         Ok(generation)

@@ -58,9 +58,11 @@ async fn fill_point(cx: &JobContext<'_>, v: &Volume, point: u64) -> Result<(), S
         // A recovered partition has not executed all the commands of a diverged point.
         let newest = branch.kept().next_back().map(|(_, newest)| newest).filter(|newest| !newest.diverged);
         let previous = |p| newest.and_then(|newest| newest.images.iter().find(|i| i.partition == p)).copied();
+        // A point that takes the place of a volume or of a snapshot builds on no image that may have decayed.
+        let mut names = branch.kept().flat_map(|(_, point)| &point.names);
+        let is_whole = branch.deleted || names.any(|name| branch.wanted.contains_key(name));
         let order = |(p, stamp): (&PartitionId, Hlc)| {
-            // The last point of a volume is whole: after it, no replica could replace a damaged image.
-            let previous = previous(*p).filter(|i| !damaged.contains(&i.chain) && !branch.deleted);
+            let previous = previous(*p).filter(|i| !damaged.contains(&i.chain) && !is_whole);
             image_order(&store, family, (point, stamp), previous.filter(|i| may_extend || i.stamp == stamp))
         };
         Some(v.partitions.iter().zip(stamps).map(order).collect::<Vec<_>>())

@@ -72,12 +72,18 @@ fn chosen(volumes: Vec<VolumeBackups>, only: &[String]) -> Result<BTreeMap<Famil
     Ok(families)
 }
 
-/// The volumes of a cluster. Warns of those that no copy has.
+/// The volumes of a cluster. Warns of those whose changes no copy gets.
 async fn volumes_of(cluster: &ClusterClient, only: &[String]) -> Result<Vec<VolumeBackups>> {
     let volumes = expect_backups(cluster.call(MasterCall::ListBackups).await?)?;
     let living = crate::cmd::removal::info(cluster).await?.volumes;
-    for v in living.iter().filter(|v| v.backup.age_ms.is_none() && (only.is_empty() || only.contains(&v.name))) {
-        eprintln!("warning: volume {} has no restore point, and is not copied", v.name);
+    for v in living.iter().filter(|v| only.is_empty() || only.contains(&v.name)) {
+        match v.backup.age_ms.map(fusefs_types::problems::lasting) {
+            None => eprintln!("warning: volume {} has no restore point, and is not copied", v.name),
+            Some(age) if v.backup.schedule.every_ms == 0 => {
+                eprintln!("warning: volume {} has backup off, and its newest point is {age} old", v.name);
+            }
+            Some(_) => {}
+        }
     }
     Ok(volumes)
 }

@@ -82,10 +82,11 @@ impl FamilyCopy<'_> {
         ensure!(before.keys().all(|other| *other <= name), "the destination has newer points than the source");
         let generation = family.generation;
         if self.args.bucket.generation != Some(generation)
-            && let Some(older) = self.to.family(self.id).await?
+            && let Some(last) = before.keys().next_back().filter(|last| last.generation != generation)
         {
+            let older = self.to.family(self.id).await?.filter(|older| older.catalog_name() == *last);
             ensure!(
-                catalogs::continues(&family, &older),
+                older.is_some_and(|older| catalogs::continues(&family, &older)),
                 "the source was restored, and the destination may have later points than it was restored from; export \
                  what you need of them, then replace them with --generation {generation}"
             );
@@ -102,7 +103,12 @@ impl FamilyCopy<'_> {
                     kept.extend(objects.keys().copied());
                     shortage(&objects, &present)
                 }
-                Err(why) => Some(why),
+                Err(why) => {
+                    let starts = family.branches.values().filter_map(|branch| family.point(family.newest(branch)?));
+                    let is_vital = starts.flat_map(|point| &point.images).any(|other| *other == image);
+                    ensure!(!is_vital, "{why}; the destination keeps its earlier points. Run `fusefs backup verify`");
+                    Some(why)
+                }
             };
             faults.extend(fault.map(|why| (key, why)));
         }
