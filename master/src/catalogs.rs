@@ -145,10 +145,16 @@ pub(crate) fn is_inherited(family: &Family, point: &RestorePoint) -> bool {
     point.images.iter().all(|image| image.chain.generation < family.generation)
 }
 
-/// Whether a catalog is known to follow an older one. After a restore, it must have the other's last point.
+/// Whether a catalog is known to follow an older one. After a restore, it must have the other's last point, or a
+/// later one that the other's cluster has taken.
 pub fn continues(family: &Family, older: &Family) -> bool {
     let last_ns = newest_ns(older);
-    family.generation == older.generation || points(family).any(|p| p.at_ns == last_ns)
+    let is_sequel = |p: &RestorePoint| {
+        p.at_ns > last_ns
+            && p.made_in > older.sequence
+            && p.images.iter().all(|i| i.chain.generation == older.generation)
+    };
+    family.generation == older.generation || points(family).any(|p| p.at_ns == last_ns || is_sequel(p))
 }
 
 fn points(family: &Family) -> impl Iterator<Item = &RestorePoint> {

@@ -33,7 +33,7 @@ fn servers_and_bucket_are_lost_and_the_copy_restores() -> Result<()> {
     let mut killed = command(&stack, &format!("backup copy {second}")).spawn()?;
     eventually(SOON, || Ok(objects_in(&dir)?.len() > old.len()))?;
     killed.kill()?;
-    killed.wait()?;
+    ensure!(killed.wait()?.code().is_none(), "the copy had ended before the kill");
     gate.set(GateMode::Open);
     let point = format!("{second} last");
     ensure_export(&stack, &point, &first).or_else(|_| ensure_export(&stack, &point, &tree))?;
@@ -117,4 +117,75 @@ fn a_cluster_that_was_restored_from_an_older_copy_spares_a_newer_one() -> Result
     fs::remove_dir_all(older.path().join("fusefs-meta/images"))?;
     says(&stack, 4, &format!("backup copy {second} --skip-damaged"), "keeps its earlier points")?;
     ends_with(&stack, 0, &format!("backup verify {second}")).map(drop)
+}
+
+#[test]
+fn a_source_that_was_reverted_to_a_disk_snapshot_never_replaces_its_copy() -> Result<()> {
+    let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
+    let second = second_bucket(&stack)?.1;
+    let copy = format!("backup copy {second}");
+    let offline = |stack: &mut Stack, script: &str| {
+        stack.clients[0].stop()?;
+        stack.kill_everything();
+        sh(stack.tmp(), "sh", &["-ec", script])?;
+        stack.restart_everything()
+    };
+    run(&stack, "snapshot create work first --now")?;
+    offline(&mut stack, "mkdir disks; cp -a cluster s3/fusefs-test disks")?;
+    let tree = fill(stack.at(0), "later")?;
+    run(&stack, "snapshot create work later --now")?;
+    ends_with(&stack, 0, &copy)?;
+    offline(&mut stack, "rm -r cluster s3/fusefs-test; mv disks/cluster .; mv disks/fusefs-test s3")?;
+    for round in 0..4 {
+        fs::write(stack.at(0).join("other"), round.to_string())?;
+        run(&stack, "snapshot create work other --now --replace")?;
+        says(&stack, 4, &copy, "another bucket or prefix")?;
+    }
+    ensure_export(&stack, &format!("{second} later"), &tree)
+}
+
+#[test]
+fn a_damaged_object_is_copied_only_when_it_is_repaired() -> Result<()> {
+    let (stack, _gate, tree) = filled(NO_BACKUPS)?;
+    let second = second_bucket(&stack)?.1;
+    run(&stack, "snapshot create work first --now")?;
+    let objects = stack.objects()?;
+    let flip = || {
+        objects.iter().map(|key| stack.bucket_dir().join(key)).try_for_each(|path| {
+            let mut body = fs::read(&path)?;
+            let middle = body.len() / 2;
+            body[middle] ^= 1;
+            fs::write(path, body)
+        })
+    };
+    flip()?;
+    says(&stack, 4, &format!("backup copy {second}"), "is not copied")?;
+    flip()?;
+    ends_with(&stack, 0, &format!("backup copy {second}"))?;
+    ensure_export(&stack, &format!("{second} first"), &tree)
+}
+
+#[test]
+fn a_copy_goes_on_after_a_lossless_restore_and_hides_no_later_volume_of_a_name() -> Result<()> {
+    let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
+    let second = second_bucket(&stack)?.1;
+    let copy = format!("backup copy {second}");
+    run(&stack, "snapshot create work last --now")?;
+    ends_with(&stack, 0, &copy)?;
+    fill(stack.at(0), "later")?;
+    run(&stack, "snapshot create work last --now --replace")?;
+    lose_all_disks(&mut stack)?;
+    run(&stack, &format!("backup restore main {} --yes --force", url(&stack)))?;
+    ends_with(&stack, 0, &copy)?;
+    for line in [
+        "snapshot delete last",
+        "volume delete work --yes --wait",
+        "volume create work",
+        "snapshot create work new --now",
+        "volume delete work --yes",
+    ] {
+        run(&stack, line)?;
+    }
+    ends_with(&stack, 0, &copy)?;
+    says(&stack, 1, &format!("backup export {second} work {}", stack.tmp().join("out").display()), "several restore")
 }

@@ -346,7 +346,7 @@ async fn look_at(store: &dyn ObjectStore, id: &ObjectId, read_data: bool) -> Res
 }
 
 /// Header, every frame's checksum, and the length.
-fn verify(id: &ObjectId, body: &bytes::Bytes) -> Result<()> {
+pub(super) fn verify(id: &ObjectId, body: &bytes::Bytes) -> Result<()> {
     let header = layout::decode_header(body)?;
     ensure!(header.id == *id, "the body is that of object {}", header.id.key());
     let frames = layout::frames_of(0, header.plain_len);

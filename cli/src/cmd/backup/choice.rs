@@ -99,9 +99,13 @@ impl PointWish<'_> {
                 }
             }
         }
-        // A bare name means the living volume. A number may be one of either.
-        if !matches!(self.source, CloneSource::Point(..)) && found.iter().any(|(is_current, _)| *is_current) {
-            found.retain(|(is_current, _)| *is_current);
+        // A bare name means the living volume. A number may be one of either. In a copy, a purged volume passes for a
+        // living one, so later volumes of its name stay in the choice.
+        let living =
+            found.iter().filter(|(is_current, _)| *is_current).map(|(_, p)| (p.status.at_ns, p.family.id)).max();
+        if let Some((at_ns, family)) = living.filter(|_| !matches!(self.source, CloneSource::Point(..))) {
+            let is_later = |p: &ChosenPoint| cluster.is_none() && p.family.id != family && p.status.at_ns > at_ns;
+            found.retain(|(is_current, point)| *is_current || is_later(point));
         }
         found.dedup_by_key(|(_, point)| (point.family.id, point.status.number));
         if found.len() > 1 {

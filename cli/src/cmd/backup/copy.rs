@@ -1,6 +1,7 @@
 //! `fusefs backup copy`: chooses the families, and reports on each.
 
 mod family;
+mod history;
 
 use super::{DAMAGED, pin::UNPINNED, source::BackupBucket};
 use crate::{

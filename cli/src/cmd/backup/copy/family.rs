@@ -79,17 +79,8 @@ impl FamilyCopy<'_> {
 
     async fn copy(&mut self, mut family: Family) -> Result<()> {
         let (name, before) = (family.catalog_name(), catalogs::list(&*self.to.whole, Some(self.id)).await?);
-        ensure!(before.keys().all(|other| *other <= name), "the destination has newer points than the source");
-        let generation = family.generation;
-        if self.args.bucket.generation != Some(generation)
-            && let Some(last) = before.keys().next_back().filter(|last| last.generation != generation)
-        {
-            let older = self.to.family(self.id).await?.filter(|older| older.catalog_name() == *last);
-            ensure!(
-                older.is_some_and(|older| catalogs::continues(&family, &older)),
-                "the source was restored, and the destination may have later points than it was restored from; export \
-                 what you need of them, then replace them with --generation {generation}"
-            );
+        if let Some(last) = before.keys().next_back() {
+            super::history::check(self.to, &family, *last, self.args.bucket.generation).await?;
         }
         self.copy_images(&family, &family.chains(), false).await?;
         let (source, target) = (self.from.data(&family)?, self.to.data(&family)?);
@@ -144,7 +135,7 @@ impl FamilyCopy<'_> {
         self.send(&*from.whole, &*to.whole, keys).await.map(drop)
     }
 
-    /// Sends the objects that the source has, with at least these sizes. Returns those.
+    /// Sends the objects that the source has, sound and with at least these sizes. Returns those.
     async fn send(
         &mut self,
         from: &dyn ObjectStore,
@@ -157,6 +148,10 @@ impl FamilyCopy<'_> {
                 Ok(_) | Err(StoreError::NotFound) => return Ok(None),
                 Err(error) => bail!("cannot read {key}: {error}"),
             };
+            if let Some(Err(error)) = ObjectId::parse(&key).map(|id| crate::cmd::fsck::verify(&id, &body)) {
+                eprintln!("warning: {key} is not copied: {error}");
+                return Ok(None);
+            }
             let size = body.len() as u64;
             to.put(&key, body, PutMode::Any).await.with_context(|| format!("cannot write {key}"))?;
             Ok(Some((key, size)))
