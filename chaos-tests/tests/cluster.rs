@@ -12,6 +12,7 @@ mod delegations;
 mod disk_cache;
 mod disks;
 mod documents;
+mod eviction;
 mod far_store;
 mod flags;
 mod formats;

@@ -31,3 +31,8 @@ fn autofs_mounts_direct_and_indirect_maps_and_mount_remounts() -> Result<()> {
 fn a_fuse_mount_survives_kills_of_its_client() -> Result<()> {
     in_guest("fuse.sh")
 }
+
+#[test]
+fn an_nfs_mount_continues_after_its_session_has_expired() -> Result<()> {
+    in_guest("nfs-sleep.sh")
+}

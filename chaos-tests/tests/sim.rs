@@ -3,8 +3,8 @@
 
 use fusefs_chaos_tests::sim::{
     FAULTS, GRAY, INTERRUPTIONS, MOVES, PACES, Planted, SICKNESSES, Sabotage, SimOutcome, SimPlan, SimWork, Situation,
-    WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_fences, run_growth, run_masters, run_moves, run_pending,
-    run_points, run_sessions, run_situation, run_wires,
+    WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_eviction, run_fences, run_growth, run_masters, run_moves,
+    run_pending, run_points, run_sessions, run_situation, run_wires,
 };
 use fusefs_meta_state::Faults;
 use fusefs_metanode::MetanodeSettings;
@@ -282,6 +282,15 @@ fn sim_late_orders_to_change_members_are_caught() {
     let (_, failed) = seeds(1_000, 400, |seed| run_moves(seed, raft(late)));
     let (seed, why) = failed.expect("late orders are not noticed within 400 seeds");
     println!("late orders: caught by seed {seed}: {}", why.lines().next().unwrap_or_default());
+}
+
+#[test]
+fn sim_a_dead_machine_is_evicted_and_a_paused_one_is_not() {
+    trace();
+    let (first, count) = some_of(1, 12);
+    if let (_, Some((seed, why))) = seeds(first, count.max(4), run_eviction) {
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_a_dead_machine");
+    }
 }
 
 /// Each bug of moves is caught for what it does. Without it the same situation is none.

@@ -3,6 +3,8 @@
 
 #![cfg(target_os = "linux")]
 
+mod across;
+
 use crate::delegations::{burst, is_delegated, judge, total};
 use anyhow::{Context, Result, bail, ensure};
 use fusefs_chaos_tests::{
@@ -59,8 +61,8 @@ fn joined<T>(worker: JoinHandle<T>) -> Result<T> {
 }
 
 /// Mount 0, frozen.
-struct Paused<T> {
-    processes: Processes,
+pub struct Paused<T> {
+    pub processes: Processes,
     /// Its directory, and the same in mount 1.
     here: PathBuf,
     there: PathBuf,
@@ -70,7 +72,7 @@ struct Paused<T> {
 
 /// Has mount 0 acknowledge `work` while the metanode is stopped, and freezes it. `prepare` is durable before that.
 /// The metanode stays stopped. A busy machine may miss the half second in which a mount answers alone, and tries again.
-fn pause<T: Send + 'static>(
+pub fn pause<T: Send + 'static>(
     stack: &Stack,
     prepare: fn(&Path) -> io::Result<()>,
     work: fn(&Path) -> io::Result<T>,
@@ -99,7 +101,7 @@ fn pause<T: Send + 'static>(
 }
 
 /// The batch in the stopped metanode's socket is lost with it.
-fn replace_metanode(stack: &mut Stack) -> Result<()> {
+pub fn replace_metanode(stack: &mut Stack) -> Result<()> {
     let metanode = &mut stack.servers.metanodes[0];
     ensure!(metanode.kill(), "the metanode was not running");
     metanode.start()?;

@@ -156,6 +156,9 @@ pub enum CliCommand {
     /// Serve a mount (started by `fusefs mount`).
     #[command(hide = true)]
     Client(PartArgs),
+    /// Vouch for a mount's machine (started by `fusefs mount`).
+    #[command(hide = true)]
+    Vouch(PartArgs),
     /// Run the CSI driver for Kubernetes and other orchestrators.
     ///
     /// The driver serves the Container Storage Interface 1.12 as csi.fusefs.io. StorageClass parameters: store, inodes,

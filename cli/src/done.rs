@@ -81,6 +81,9 @@ pub enum Done {
         /// For how many seconds backups are kept.
         #[serde(skip_serializing_if = "Option::is_none")]
         backup_keep_s: Option<u64>,
+        /// After how many seconds it evicts; 0 = off.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        evict_after_s: Option<u64>,
     },
     /// `snapshot delete`.
     SnapshotDeleted {

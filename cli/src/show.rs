@@ -90,6 +90,7 @@ pub fn volume(v: &VolumeRecord) -> Value {
         "inodes": v.inodes, "replicas": v.replicas, "redundancy": v.redundancy, "usage": usage(&v.usage),
         "owner": format!("{}:{}", root.uid, root.gid), "mode": format!("{:04o}", root.mode),
         "labels": v.labels.iter().cloned().collect::<std::collections::BTreeMap<_, _>>(),
+        "evict_after_s": fusefs_types::cluster::eviction::evict_after_s(&v.labels).unwrap_or(0),
         "trash_s": kept_seconds(&v.labels).unwrap_or(0),
         "backup": {
             "every_ms": v.backup.schedule.every_ms, "keep_ms": v.backup.schedule.keep_ms, "age_ms": v.backup.age_ms,

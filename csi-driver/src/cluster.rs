@@ -190,6 +190,11 @@ impl Masters {
         }
     }
 
+    /// Says that the node of a mount is alive.
+    pub async fn vouch(&self, mount: fusefs_types::MountId, generation: u64) -> MasterResult<()> {
+        self.0.call(MasterCall::Vouch(mount, generation)).await.map(drop)
+    }
+
     /// Rights to mount, of one volume or of all.
     pub async fn publications(&self, volume: Option<VolumeId>) -> MasterResult<Vec<Publication>> {
         match self.0.call(MasterCall::ListPublications(volume.unwrap_or(VolumeId(0)))).await? {

@@ -103,7 +103,7 @@ impl DirectClient {
         self.mountpoint().map(Unmounter::new)
     }
     /// Waits for the unmount, then flushes what is dirty and closes the session.
-    pub async fn run(self) -> DirectEnd {
+    pub async fn run(mut self) -> DirectEnd {
         match self.transport {
             #[cfg(any(target_os = "linux", feature = "macfuse"))]
             DirectTransport::Fuse(mounted) => {
@@ -112,7 +112,11 @@ impl DirectClient {
                     tracing::warn!(%error, "the FUSE session ended with an error");
                 }
             }
-            DirectTransport::Nfs(mount) => mount.wait().await,
+            DirectTransport::Nfs(mount) => {
+                drop((self.meta, self.vfs)); // an ended session must not keep its caches
+                let Some(last) = mount.run().await else { return DirectEnd { unflushed: 0 } };
+                (self.meta, self.vfs) = (last.meta, last.vfs);
+            }
         }
         let end = self.vfs.shutdown(self.flush_timeout).await;
         if let Err(refusal) = self.meta.close(end.leftovers).await

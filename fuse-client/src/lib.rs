@@ -23,6 +23,7 @@ pub mod delegations;
 mod direct;
 #[cfg(any(target_os = "linux", feature = "macfuse"))]
 pub mod fuse;
+mod lapse;
 pub mod meta;
 mod nfs;
 pub mod root;

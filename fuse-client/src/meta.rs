@@ -64,6 +64,10 @@ pub trait Meta: Send + Sync + 'static {
     fn level(&self, _ino: Ino) -> u32 {
         0
     }
+    /// Whether another session held a directory's delegation when its attributes last came; no RPC.
+    fn is_delegated_elsewhere(&self, _dir: Ino) -> bool {
+        false
+    }
     /// Whether one partition is known to have both inodes; no RPC.
     fn shares_partition(&self, _one: Ino, _other: Ino) -> bool {
         true
@@ -145,6 +149,9 @@ impl Meta for MetaClient {
     }
     fn level(&self, ino: Ino) -> u32 {
         MetaClient::level(self, ino)
+    }
+    fn is_delegated_elsewhere(&self, dir: Ino) -> bool {
+        MetaClient::is_delegated_elsewhere(self, dir)
     }
     fn shares_partition(&self, one: Ino, other: Ino) -> bool {
         MetaClient::shares_partition(self, one, other)

@@ -135,7 +135,7 @@ pub async fn open_session(
     MetaClient::connect(meta_settings, components, request).await.map_err(ClientError::Master)
 }
 
-fn session_request(settings: &ClientSettings, attach: Attach) -> (MetaSettings, SessionRequest) {
+pub(crate) fn session_request(settings: &ClientSettings, attach: Attach) -> (MetaSettings, SessionRequest) {
     let mut meta_settings = MetaSettings::showing(settings.masters.clone(), settings.credential.clone());
     meta_settings.io_timeout = settings.mount.io_timeout;
     let request = SessionRequest {

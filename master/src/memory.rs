@@ -2,6 +2,7 @@
 //! new leader starts with an empty one and grants every session a full lease (PROTOCOL 12).
 
 mod backup;
+mod blockers;
 mod deafness;
 mod growth;
 
@@ -131,6 +132,8 @@ pub struct Memory {
     pub renewed: BTreeMap<SessionId, u64>,
     /// Time since then in which this master could not have heard of them.
     deafness: deafness::Deafness,
+    /// Who has waited or vouched for them since then.
+    silences: BTreeMap<SessionId, blockers::Silence>,
     /// Faults that clients reported with that renewal.
     pub clients: Clients,
     /// Leaders of partitions.

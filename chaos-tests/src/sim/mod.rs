@@ -209,6 +209,14 @@ pub fn run_growth(seed: u64) -> Result<SimOutcome, String> {
     watched_for(MOVES_LIMIT, moves::play(seed, planted, seed.is_multiple_of(2)))
 }
 
+/// Plays one seed in which a machine with a lock pauses, dies and returns.
+///
+/// # Errors
+/// What was wrong.
+pub fn run_eviction(seed: u64) -> Result<SimOutcome, String> {
+    watched_for(MOVES_LIMIT, moves::eviction::play(seed))
+}
+
 /// Plays one seed of a situation in which a certain bug of moves does harm.
 ///
 /// # Errors

@@ -1,5 +1,6 @@
 //! The tests of `csi_chaos`, whose executable is also the workload process in the pods.
 
+mod eviction;
 mod fence;
 mod groups;
 mod handed;
@@ -28,6 +29,7 @@ const TESTS: &[NamedTest] = named_tests! {
     transfer::a_plugin_may_die_while_it_transfers_a_mount,
     fence::access_modes_hold_between_nodes,
     fence::a_detached_node_that_comes_back_cannot_write,
+    eviction::only_a_frozen_node_is_evicted_and_its_pods_get_their_mount_back,
     groups::a_pod_with_a_group_starts_after_one_without,
 };
 

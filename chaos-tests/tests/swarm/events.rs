@@ -5,7 +5,10 @@ use super::{
     oracle::{Picture, ensure_picture},
     world::{SOON, SwarmWorld, TREE},
 };
-use crate::backup::{PointMount, json, lose_all_disks, url};
+use crate::{
+    backup::{PointMount, json, lose_all_disks, url},
+    eviction::{Application, TAKE_LOCK, is_stale},
+};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::{Rng, nemesis::pause, proxy::GateMode},
@@ -29,7 +32,13 @@ impl Event {
     pub fn is_fault(self) -> bool {
         !matches!(
             self,
-            Event::Snapshot | Event::Clone | Event::Restore | Event::Export | Event::Undelete | Event::SecondBucket
+            Event::Snapshot
+                | Event::Clone
+                | Event::Restore
+                | Event::Export
+                | Event::Undelete
+                | Event::SecondBucket
+                | Event::Eviction
         )
     }
 }
@@ -97,9 +106,41 @@ impl SwarmWorld {
             Event::Export => self.export(false)?,
             Event::SecondBucket => self.export(true)?,
             Event::Undelete => self.undelete()?,
+            // The third mount may be of a release that does not recover.
+            Event::Eviction => self.evict(seat % 2, rng.chance(30))?,
         }
         self.tally.note(event, times);
         Ok(())
+    }
+
+    /// A machine with a lock sleeps or dies until another has that lock. Then its mount plays on.
+    fn evict(&mut self, seat: usize, dies: bool) -> Result<()> {
+        self.compare()?;
+        self.run("volume set work --evict-after 30s")?;
+        let (client, root) = (self.first_client + seat, self.seats[seat].root.clone());
+        let program = |seat: usize| Application::start(&self.stack.at(self.first_client + seat).join("top"));
+        let (mut holder, mut standby, frozen) = (program(seat)?, program(2)?, self.stack.clients[client].serving()?);
+        holder.does(&format!("{TAKE_LOCK}; fsync(lock)"))?;
+        standby.does("lock = open('lock', O_RDWR)")?;
+        if dies {
+            crate::delegations::burst(&root)?;
+            fs::File::open(&root)?.sync_all()?;
+        }
+        MountedClient::signal(&frozen, Signal::SIGSTOP)?;
+        eventually(SOON, || Ok(standby.tries("flock(lock, LOCK_EX | LOCK_NB)")? == "ok")).context("no eviction")?;
+        if dies {
+            ensure!(self.stack.clients[client].kill());
+            self.stack.clients[client].start()?;
+        } else {
+            MountedClient::signal(&frozen, Signal::SIGCONT)?;
+            ensure!(holder.tries("write(lock, b'late')")? == "ESTALE" && is_stale(&root), "the holder goes on");
+        }
+        drop(holder);
+        self.seats[seat].was_restarted = true;
+        eventually(SOON, || Ok(!is_stale(&root))).context("the mount does not recover")?;
+        standby.does("assert not read(lock, 9); close(lock)")?;
+        self.run("volume set work --evict-after off")?;
+        self.compare().map(drop)
     }
 
     fn snapshot(&mut self) -> Result<(String, Picture)> {

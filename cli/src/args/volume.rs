@@ -3,6 +3,7 @@
 use super::{ClusterArgs, Output, backup, parse_mode, parse_owner, parse_size, quantity, trash};
 use clap::Subcommand;
 use fusefs_types::Mode;
+use fusefs_types::cluster::eviction::{EVICT_AFTER_RULE, parse_evict_after};
 
 /// `fusefs volume`.
 #[derive(Debug, Subcommand)]
@@ -52,6 +53,11 @@ pub enum VolumeCommand {
         /// Until it expires, `fusefs trash restore` can restore deleted files.
         #[arg(long, default_value = "0", value_parser = trash::keep, value_name = "TIME")]
         trash: u64,
+        /// Evict a silent mount that blocks others after this time.
+        ///
+        /// It loses its locks and what it has not synced. At least 30s, or off.
+        #[arg(long, default_value = "off", value_parser = evict_after, value_name = "TIME")]
+        evict_after: u64,
         /// Cluster.
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -106,7 +112,7 @@ pub enum VolumeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Change a volume's replica count, partitions, trash or backup.
+    /// Change replicas, partitions, trash, eviction or backup.
     Set {
         /// Name.
         name: String,
@@ -126,6 +132,11 @@ pub enum VolumeCommand {
         /// Also applies to files that are already in the trash.
         #[arg(long, value_parser = trash::keep, value_name = "TIME")]
         trash: Option<u64>,
+        /// Evict a silent mount that blocks others after this time.
+        ///
+        /// It loses its locks and what it has not synced. At least 30s, or off.
+        #[arg(long, value_parser = evict_after, value_name = "TIME")]
+        evict_after: Option<u64>,
         /// Backup interval, e.g. 1m; off drops all backups.
         #[arg(long, value_parser = backup::interval, value_name = "TIME")]
         backup: Option<u64>,
@@ -208,4 +219,8 @@ pub enum VolumeCommand {
         #[command(flatten)]
         output: Output,
     },
+}
+
+fn evict_after(text: &str) -> Result<u64, String> {
+    parse_evict_after(text).ok_or_else(|| format!("`{text}` is not {EVICT_AFTER_RULE}"))
 }

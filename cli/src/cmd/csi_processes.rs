@@ -17,7 +17,7 @@ use fusefs_csi_driver::{
     },
 };
 use fusefs_mount_host::{keeper::server, supervisor, sys};
-use fusefs_types::auth::access_words;
+use fusefs_types::{MountId, auth::access_words};
 use fusefs_wire::authorities;
 use std::{
     ffi::OsString,
@@ -69,6 +69,8 @@ pub trait Credentials: Send + Sync + 'static {
     fn is_due(&self, held: &[u8]) -> bool;
     /// Whether the masters know a living session of the volume under this attach generation.
     async fn has_session(&self, name: &str, generation: u64) -> CsiResult<bool>;
+    /// Tells the masters that the node of a mount is alive.
+    async fn vouch(&self, mount: MountId, generation: u64);
 }
 
 /// A mount token for the volume and attach generation; the cluster token for a mount that no controller has attached.
@@ -98,6 +100,9 @@ impl Credentials for Tokens {
     }
     async fn has_session(&self, name: &str, generation: u64) -> CsiResult<bool> {
         self.mount.has_session(name, generation).await
+    }
+    async fn vouch(&self, mount: MountId, generation: u64) {
+        self.mount.vouch(mount, generation).await;
     }
     fn is_due(&self, held: &[u8]) -> bool {
         let (proof, known) = handed::unpack(held);
@@ -157,6 +162,10 @@ impl MountMaker for Maker {
 
     async fn has_session(&self, name: &str, generation: u64) -> CsiResult<bool> {
         self.credentials.has_session(name, generation).await
+    }
+
+    async fn vouch(&self, mount: MountId, generation: u64) {
+        self.credentials.vouch(mount, generation).await;
     }
 }
 

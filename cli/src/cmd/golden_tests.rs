@@ -355,6 +355,7 @@ fn of_moves() -> Vec<(&'static str, Value)> {
                 trash_s: Some(86_400),
                 backup_s: Some(60),
                 backup_keep_s: Some(86_400),
+                evict_after_s: Some(60),
             }),
         ),
     ]

@@ -145,6 +145,8 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
         CliCommand::Adopt(a) => mount_processes::adopt(&a, common_args(&cli.log, cli.log_json)).map(done),
         #[cfg(target_os = "linux")]
         CliCommand::Client(a) => mount_processes::client(&a),
+        #[cfg(target_os = "linux")]
+        CliCommand::Vouch(a) => mount_processes::vouch(&a).map(done),
         CliCommand::Master(mut a) => match a.command.take() {
             Some(command) => runtime()?.block_on(masters::run(command)).map(done),
             None => ending::run(a.exit_with_parent, |end| serve::master(*a, end)).map(done),

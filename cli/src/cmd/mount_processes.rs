@@ -1,4 +1,5 @@
-//! The processes of a supervised mount that people do not start themselves: keeper, adopted supervisor, client.
+//! The processes of a supervised mount that people do not start themselves: keeper, adopted supervisor, client,
+//! and the one that vouches for a client.
 
 use super::{handed, mount};
 use crate::{
@@ -9,13 +10,25 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use fusefs_fuse_client::client::{ClientProcess, ProcessError};
-use fusefs_mount_host::{keeper::server, supervisor, sys};
+use fusefs_meta_client::{MasterClient, MetaSettings};
+use fusefs_mount_host::{
+    dirs::supervisor_socket,
+    items::names,
+    keeper::{Channel, server},
+    supervisor, sys,
+};
+use fusefs_types::{
+    MountId,
+    cluster::{MasterCall, eviction::VOUCH_EVERY_MS},
+};
 use fusefs_wire::Wires;
+use nix::poll::PollFlags;
 use std::{
     ffi::OsString,
-    os::fd::OwnedFd,
+    os::fd::{AsFd, OwnedFd},
     path::{Path, PathBuf},
     process::ExitCode,
+    time::Duration,
 };
 
 /// `fusefs keeper --socket PATH`, before anything else of the program runs: the keeper stays small because it never
@@ -79,6 +92,31 @@ pub fn client(a: &PartArgs) -> Result<ExitCode> {
         Ok(_) => Ok(ExitCode::SUCCESS),
         Err(e) => Ok(failed(&e, &format!("mounting {} at {}", mount.volume, mount.mountpoint.display()))),
     }
+}
+
+/// Vouches for a mount until its supervisor ends this process, or dies.
+pub fn vouch(a: &PartArgs) -> Result<()> {
+    sys::close_inherited();
+    sys::name_process(c"fusefs-vouch");
+    let supervisor = Channel::connect(&supervisor_socket(&a.runtime)).context("connecting to the supervisor")?;
+    let item = |name| anyhow::Ok(supervisor.get(name)?.context("the supervisor has no mount")?.bytes);
+    let mount: MountArgs = serde_json::from_slice(&item(names::SPEC)?).context("options of the mount")?;
+    let id = MountId(u128::from_le_bytes(item(names::MOUNT)?.as_slice().try_into()?));
+    let file = mount.credential_file();
+    speak(Wires::beside(file, mount.cluster.insecure));
+    let settings = MetaSettings::showing(mount.cluster.master.clone(), token_source(file)?);
+    run_client(async {
+        let (parts, every) = (components(), Duration::from_millis(VOUCH_EVERY_MS));
+        let masters = MasterClient::new(settings, parts.transport, parts.rng);
+        loop {
+            // The next call makes up for one that fails.
+            let _ = masters.call_within(MasterCall::Vouch(id, mount.options.attach_generation), every).await;
+            // A supervisor sends nothing unasked, so this is its end.
+            if sys::readiness(supervisor.as_fd(), PollFlags::POLLIN, VOUCH_EVERY_MS as u16).is_some() {
+                return;
+            }
+        }
+    })
 }
 
 fn failed(e: &ProcessError, what: &str) -> ExitCode {

@@ -18,6 +18,7 @@ use fusefs_meta_client::MetaClient;
 use fusefs_types::{
     Attr, Incarnation, Mode, MountId, RootDir, SessionId, Token,
     backup::{BackedVolume, CloneSource, FROM_LABEL, VolumeBackups, source_of},
+    cluster::eviction::{evict_after_s, evict_label},
     cluster::{
         MasterCall, MasterReply, SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeSpec,
         point_call::{PointCall, Undeletion},
@@ -45,12 +46,14 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
             owner,
             mode,
             trash,
+            evict_after,
             cluster,
             output,
         } => {
             let mut labels = Vec::from_iter((trash > 0).then(|| (TRASH_LABEL.to_owned(), trash.to_string())));
             RootDir { uid: owner.0, gid: owner.1, mode }.add_to(&mut labels);
             labels.extend(from.map(|source| (FROM_LABEL.to_owned(), source)));
+            labels.extend(evict_label(evict_after));
             create(VolumeSpec { name, store, capacity, inodes, partitions, replicas, labels }, &cluster, output)
                 .await?;
         }
@@ -74,8 +77,8 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
             }
             println!("volume {} holds {} now", volume.name, show::capacity(volume.capacity));
         }
-        VolumeCommand::Set { name, replicas, partitions, trash, backup, backup_keep, cluster, output } => {
-            set(name, (replicas, partitions, trash), (backup, backup_keep), &cluster, output).await?;
+        VolumeCommand::Set { name, replicas, partitions, trash, evict_after, backup, backup_keep, cluster, output } => {
+            set(name, (replicas, partitions, trash), (backup, backup_keep), evict_after, &cluster, output).await?;
         }
         VolumeCommand::Chown { name, owner, mode, cluster, output } => {
             let root = chown(&name, owner, mode, cluster).await?;
@@ -183,13 +186,14 @@ async fn set(
     volume: String,
     (replicas, partitions, trash_s): (Option<u32>, Option<u32>, Option<u64>),
     (backup_s, backup_keep_s): (Option<u64>, Option<u64>),
+    evict_after_s: Option<u64>,
     cluster: &ClusterArgs,
     output: Output,
 ) -> Result<()> {
     let sets_backup = backup_s.or(backup_keep_s).is_some();
-    if replicas.or(partitions).is_none() && trash_s.is_none() && !sets_backup {
+    if replicas.or(partitions).is_none() && trash_s.or(evict_after_s).is_none() && !sets_backup {
         return Err(Misuse::error(
-            "nothing to set; give --replicas or --trash, --partitions, --backup or --backup-keep",
+            "nothing to set; give --replicas or --trash, --partitions, --evict-after, --backup or --backup-keep",
         ));
     }
     let cluster = ClusterClient::new(cluster)?;
@@ -202,11 +206,22 @@ async fn set(
     if let Some(seconds) = trash_s {
         cluster.call(MasterCall::SetTrash(volume.clone(), seconds)).await?;
     }
+    if let Some(seconds) = evict_after_s {
+        cluster.call(MasterCall::SetEvictAfter(volume.clone(), seconds)).await?;
+    }
     if sets_backup {
         cluster.call(MasterCall::SetBackup(volume.clone(), backup_s, backup_keep_s)).await?;
     }
     if output.json {
-        return json(&Done::VolumeSet { volume, replicas, partitions, trash_s, backup_s, backup_keep_s });
+        return json(&Done::VolumeSet {
+            volume,
+            replicas,
+            partitions,
+            trash_s,
+            backup_s,
+            backup_keep_s,
+            evict_after_s,
+        });
     }
     if sets_backup {
         let now = expect_volume(cluster.call(MasterCall::GetVolume(volume.clone())).await?)?;
@@ -218,12 +233,22 @@ async fn set(
     if let Some(partitions) = partitions {
         println!("{volume} is to have {partitions} partitions; `fusefs volume show {volume}` lists those that it has");
     }
+    if let Some(seconds) = evict_after_s {
+        println!("eviction from {volume}: {}", eviction(seconds));
+    }
     match trash_s {
         Some(0) => println!("{volume} keeps nothing that is removed, and frees what it has kept"),
         Some(s) => println!("{volume} keeps what is removed for {}", lasting(s.saturating_mul(1000))),
         None => {}
     }
     Ok(())
+}
+
+fn eviction(seconds: u64) -> String {
+    match seconds {
+        0 => "off".to_owned(),
+        _ => format!("after {} of silence, if another mount waits", lasting(seconds * 1000)),
+    }
 }
 
 fn print_list(volumes: &[VolumeRecord]) {
@@ -319,6 +344,7 @@ async fn show_one(name: &str, cluster: &ClusterClient, as_json: bool) -> Result<
         show::trash(&volume)
     );
     println!("backup:      {}; {}", show::schedule(volume.backup.schedule), show::backup(&volume.backup));
+    println!("eviction:    {}", eviction(evict_after_s(&volume.labels).unwrap_or(0)));
     let root = volume.root();
     println!("made for:    {}:{}, mode {:04o} (owner of the root directory)", root.uid, root.gid, root.mode);
     let (stored, live) = (volume.usage.stored_bytes, volume.usage.live_bytes);

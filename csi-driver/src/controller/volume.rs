@@ -18,6 +18,7 @@ use fusefs_proto::csi::{validate_volume_capabilities_response::Confirmed, *};
 use fusefs_types::{
     FsError,
     backup::FROM_LABEL,
+    cluster::eviction::evict_label,
     cluster::{VolumeRecord, VolumeSpec, point_call::PURGE_LABEL},
     limits,
     trash::TRASH_LABEL,
@@ -154,6 +155,7 @@ impl Controller {
         labels.extend(parameters.memory.map(|bytes| (LABEL_MEMORY.to_owned(), bytes.to_string())));
         labels.extend(parameters.disk_cache.map(|bytes| (LABEL_DISK_CACHE.to_owned(), bytes.to_string())));
         labels.extend((parameters.trash > 0).then(|| (TRASH_LABEL.to_owned(), parameters.trash.to_string())));
+        labels.extend(evict_label(parameters.evict_after));
         labels.extend(parameters.purge.then(|| (PURGE_LABEL.to_owned(), "true".to_owned())));
         labels.extend(installation.map(|id| (LABEL_INSTALLATION.to_owned(), id)));
         labels.extend(source_label(r.volume_content_source.as_ref())?.map(|source| (FROM_LABEL.to_owned(), source)));

@@ -67,6 +67,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn collect(&self, _wanted: &HashSet<String>) {}
     /// Processes of the mount.
     async fn status(&self, spec: &MountSpec) -> RuntimeStatus;
+    /// Whether a client of the mount is on its way to a session. It may answer ESTALE meanwhile.
+    fn is_starting(&self, _spec: &MountSpec) -> bool {
+        false
+    }
     /// Appends what is known of the mounts in the Prometheus text format. Must not wait.
     fn metrics(&self, _out: &mut String) {}
 }

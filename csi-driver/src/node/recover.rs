@@ -23,6 +23,9 @@ const FIND_TIMEOUT: Duration = Duration::from_secs(15);
 /// Between two answers to that question for volumes that do not serve: all nodes ask while the metanodes are away.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
 
+/// A client whose session has ended shows within this time whether it gets a new one.
+const RETURN_TIME: Duration = Duration::from_secs(2);
+
 /// What a pass did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pass {
@@ -194,6 +197,11 @@ impl NodeEngine {
             }
             RepairPlan::Foreign => return Err(plan::foreign(&stage.staging)),
             RepairPlan::Renew => {
+                // Running containers keep a mount that gets a new session by itself, and would lose a replaced one.
+                tokio::time::sleep_until(Instant::now() + RETURN_TIME).await;
+                if self.runtime.is_starting(&spec(stage)) || self.health(&mounts, &stage.staging).await != health {
+                    return Ok(false);
+                }
                 self.take_off(&records, &spec(stage)).await?;
                 self.mount(stage, 0).await?;
                 self.events.tell(Event::Renewed(volume.clone()));

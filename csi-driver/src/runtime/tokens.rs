@@ -3,7 +3,7 @@
 use crate::{CsiResult, Masters, node::io_fault, valid::NodeName};
 use bytes::Bytes;
 use fusefs_types::{
-    Clock, FsError,
+    Clock, FsError, MountId,
     auth::{ClusterToken, CredentialSource, access_words, mount_expiry},
     limits,
 };
@@ -118,6 +118,13 @@ impl MountTokens {
         match self.masters.has_session(volume, generation).await {
             Err(refusal) if matches!(refusal.error, FsError::Unauthenticated | FsError::NotFound) => Ok(false),
             found => Ok(found?),
+        }
+    }
+
+    /// Tells the masters that the node of a mount is alive. The next call makes up for one that fails.
+    pub async fn vouch(&self, mount: MountId, generation: u64) {
+        if let Err(refusal) = self.masters.vouch(mount, generation).await {
+            tracing::debug!("cannot vouch for a mount: {}", refusal.message);
         }
     }
 

@@ -4,6 +4,7 @@ use super::{VolumeName, text::map_size};
 use crate::Fault;
 use fusefs_types::{
     Mode, RootDir,
+    cluster::eviction::{EVICT_AFTER_RULE, parse_evict_after},
     cluster::point_call::CLAIM_LABELS,
     limits,
     quota::Amount,
@@ -79,6 +80,8 @@ pub struct Parameters {
     pub quick_close: bool,
     /// Its backups are dropped with the volume.
     pub purge: bool,
+    /// Seconds after which a silent mount that others wait for is evicted; 0 = never.
+    pub evict_after: u64,
     /// The claim that the volume is for, for people to see: (label, value).
     pub claim: Vec<(String, String)>,
 }
@@ -104,6 +107,7 @@ impl Parameters {
                 "memory" => out.memory = Some(quantity(key, value, 1)?),
                 "diskCache" => out.disk_cache = Some(quantity(key, value, limits::DISK_CACHE_BYTES_MIN)?),
                 "trash" => out.trash = trash(value)?,
+                "evictAfter" => out.evict_after = evict_after(value)?,
                 "purge" => {
                     out.purge =
                         value.parse().map_err(|_| Fault::invalid("the parameter purge must be true or false"))?
@@ -113,7 +117,7 @@ impl Parameters {
                 _ => {
                     return Err(Fault::invalid(format!(
                         "unknown parameter{} in the StorageClass; known are store, inodes, partitions, replicas, \
-                         minReplicas, owner, mode, memory, diskCache, trash, purge and close",
+                         minReplicas, owner, mode, memory, diskCache, trash, evictAfter, purge and close",
                         shown(key)
                     )));
                 }
@@ -132,7 +136,8 @@ impl Parameters {
         let trash = if self.trash == 0 { String::new() } else { format!(" trash={}", self.trash) };
         let close = if self.quick_close { " close=journal" } else { "" };
         let purge = if self.purge { " purge=true" } else { "" };
-        let own = format!("{root}{memory}{least}{disk}{trash}{close}{purge}");
+        let evict = if self.evict_after == 0 { String::new() } else { format!(" evictAfter={}", self.evict_after) };
+        let own = format!("{root}{memory}{least}{disk}{trash}{close}{purge}{evict}");
         format!("store={store} inodes={inodes} partitions={partitions} replicas={replicas}{own}")
     }
 }
@@ -182,6 +187,11 @@ pub fn directory_quota(context: &HashMap<String, String>) -> Result<Option<Amoun
 fn trash(value: &str) -> Result<u64, Fault> {
     let refused = || Fault::invalid("the parameter trash must be a time from 60s to 366d, such as 24h, or \"0\"");
     parse_time(value).ok_or_else(refused)
+}
+
+fn evict_after(value: &str) -> Result<u64, Fault> {
+    parse_evict_after(value)
+        .ok_or_else(|| Fault::invalid(format!("the parameter evictAfter must be {EVICT_AFTER_RULE}")))
 }
 
 /// Whether close(2) returns when the journal has a file.
@@ -259,6 +269,8 @@ mod tests {
         assert_eq!(p.canonical(), "store= inodes=0 partitions=0 replicas=0 minReplicas=1");
         let p = Parameters::parse(&map(&[("trash", "24h")]), &HashMap::new()).expect("known");
         assert_eq!(p.canonical(), "store= inodes=0 partitions=0 replicas=0 trash=86400");
+        let p = Parameters::parse(&map(&[("evictAfter", "1m")]), &HashMap::new()).expect("known");
+        assert!(p.canonical().ends_with(" evictAfter=60"));
         let closes = |value| Parameters::parse(&map(&[("close", value)]), &HashMap::new()).expect("known").canonical();
         assert_eq!(closes("journal"), "store= inodes=0 partitions=0 replicas=0 close=journal");
         assert_eq!(closes("commit"), Parameters::default().canonical(), "it is the default");
@@ -302,6 +314,7 @@ mod tests {
             ("diskCache", "63Mi"),
             ("diskCache", "2Ti"),
             ("trash", "24"),
+            ("evictAfter", "29s"),
             ("trash", "1s"),
             ("close", "never"),
             ("close", ""),

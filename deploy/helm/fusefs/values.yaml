@@ -312,8 +312,8 @@ mountd:
   updateStrategy: {type: OnDelete}
   terminationGracePeriodSeconds: 5
 
-# StorageClasses. Parameters: store, inodes, partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, purge, close
-# (see docs/kubernetes/volumes.md).
+# StorageClasses. Parameters: store, inodes, partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, purge, close,
+# evictAfter (see docs/kubernetes/volumes.md). For example, with `parameters: {evictAfter: 60s}` a dead node loses its locks in a minute.
 storageClasses:
   - name: fusefs
     default: false

@@ -9,10 +9,13 @@ use fusefs_data_path::journal::{
     Journal, JournalError, JournalHeader, JournalSettings, RecoveryMode, Storage, inspect,
 };
 use fusefs_meta_client::Components;
+use fusefs_proto::convert::journaled;
 use fusefs_types::{
-    FsError, SessionId, Token,
+    FsError, Ino, SessionId, Token,
+    answered::AnsweredBody,
     cluster::MasterRefusal,
     ids::{Incarnation, MountId},
+    ops::Write,
 };
 use std::{fs::File, io};
 
@@ -71,7 +74,7 @@ impl Files {
         Journal::open_storage(self.0.iter().map(|f| Box::new(LeakedFile(f)) as Box<dyn Storage>).collect())
     }
 
-    fn format(self, mount: MountId, boot: u128) -> Result<Journal, JournalError> {
+    pub(super) fn format(self, mount: MountId, boot: u128) -> Result<Journal, JournalError> {
         let all: Vec<LeakedFile> = self.0.iter().map(LeakedFile).collect();
         Journal::format_storage(&all.iter().map(|f| f as &dyn Storage).collect::<Vec<_>>(), mount, boot)?;
         self.open()
@@ -84,6 +87,24 @@ impl Files {
             Err(JournalError::NoHeader) => 0,
             Err(_) => u64::from(!self.0.is_empty()),
         }
+    }
+
+    /// The files whose data is only in the journal. None: it has other changes too, or that cannot be known.
+    pub(super) fn unwritten_files(self) -> Option<Vec<Ino>> {
+        let summary = match inspect(self.0) {
+            Err(JournalError::NoHeader) => return Some(Vec::new()),
+            read => read.ok()?,
+        };
+        let mut files: Vec<Ino> = summary.files.iter().map(|file| file.ino).collect();
+        for answer in &summary.answers {
+            match journaled::decode(&answer.payload).ok()?.op.body {
+                AnsweredBody::Write(Write::Commit(commit)) => files.extend(commit.files.iter().map(|file| file.ino)),
+                AnsweredBody::Write(Write::Append(append)) => files.push(append.ino),
+                AnsweredBody::Write(_) => return None,
+                AnsweredBody::Return(_) => {}
+            }
+        }
+        Some(files)
     }
 
     /// Recognises the files; unused ones are formatted for this mount. `resumed`: this mount has served before, so the

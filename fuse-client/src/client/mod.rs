@@ -10,6 +10,8 @@ mod counts;
 pub mod journal;
 mod leave;
 pub(crate) mod left;
+mod opening;
+mod renewal;
 mod restart;
 mod secrets;
 mod session_record;
@@ -25,7 +27,7 @@ use crate::{
         handshake_in_slots, poison, serve,
     },
     root,
-    session::{Attach, ClientError, ClientSettings, Kept, file_system, open_session, take_session_over},
+    session::{Attach, ClientError, ClientSettings, Kept, file_system},
     vfs::handle::OpenTable,
 };
 use bytes::Bytes;
@@ -41,7 +43,7 @@ use fusefs_mount_host::{
     sys,
 };
 use fusefs_types::{
-    FsError, Ino, SessionId, Token,
+    FsError, Ino, SessionId,
     auth::CredentialSource,
     hooks::planted,
     ids::{Incarnation, MountId},
@@ -64,9 +66,6 @@ use steps::Steps;
 
 /// How long the runtime may take for one turn before a ping stays unanswered.
 const TURN: Duration = Duration::from_secs(4);
-
-/// Between two tries to open the session of a mount that served before: a refusal comes at once.
-const SESSION_PAUSE: Duration = Duration::from_millis(250);
 
 /// Items that a client gets, besides the journal.
 const ITEMS: &[&str] = &[
@@ -102,6 +101,9 @@ pub enum ProcessError {
     /// was answered.
     #[error("this version cannot resume the mount: {0}")]
     Unable(String),
+    /// The next client opens a new session.
+    #[error("session {0} was ended while this mount was silent; it continues with a new one")]
+    Lapsed(SessionId),
 }
 
 impl ProcessError {
@@ -199,7 +201,7 @@ impl ClientProcess {
         };
         let meta = match self.session(settings, components.clone(), &mut prepared).await? {
             Ok(meta) => meta,
-            Err(reason) => return self.poisoned(prepared.init, &reason).await,
+            Err(reason) => return self.without_session(settings, &components, prepared, &reason).await,
         };
         self.steps.reached(StartStep::Session);
         if !self.hosted() {
@@ -227,7 +229,11 @@ impl ClientProcess {
         {
             eprintln!("{note}");
         }
-        self.connection(settings, init, resumed, (&vfs, &meta), record.incarnation).await?;
+        tokio::select! {
+            biased;
+            served = self.connection(settings, init, resumed, (&vfs, &meta), record.incarnation) => served?,
+            never = self.watch_session(settings, &components, (&vfs, &meta)) => match never {},
+        }
         self.end(settings, &meta, &vfs).await
     }
 
@@ -358,6 +364,12 @@ impl ClientProcess {
         Ok(restart::ClientCopies { items, journal: self.files.files() })
     }
 
+    /// Ends this process so that the journal of this session is parked.
+    fn park<T>(&self, session: SessionId) -> Result<T, ProcessError> {
+        self.processes.put(names::PARK, session.to_string().into()).map_err(step("telling the keeper"))?;
+        Err(ProcessError::Park(session))
+    }
+
     fn tell(&self, phase: Phase) -> Result<(), ProcessError> {
         self.processes.put(names::CLIENT, ClientRecord::own(phase).encode()).map_err(step("telling the keeper"))
     }
@@ -387,16 +399,11 @@ impl ClientProcess {
         let journal = match found {
             FoundJournal::Left(header) => {
                 match self.files.replay_left(header, mount, shared, settings, components).await {
-                    Err(ProcessError::Park(session)) => {
-                        self.processes
-                            .put(names::PARK, session.to_string().into())
-                            .map_err(step("telling the keeper"))?;
-                        return Err(ProcessError::Park(session));
-                    }
+                    Err(ProcessError::Park(session)) => return self.park(session),
                     other => other?,
                 }
             }
-            other => other,
+            other => self.journal_for_next_session(mount, other)?,
         };
         let mut journal = match journal {
             FoundJournal::Own(journal) => Some(journal),
@@ -414,7 +421,7 @@ impl ClientProcess {
         }
         self.steps.reached(StartStep::Init);
         let mut record = self.last_session(journal.as_ref())?;
-        let counted = match count(journal.as_ref(), resumed) {
+        let counted = match count(journal.as_ref(), resumed, record.incarnation) {
             Ok(counted) => counted,
             Err(e) if !resumed => return Err(ClientError::Journal(e).into()),
             Err(e) => match self.without_journal(&e) {
@@ -469,79 +476,6 @@ impl ClientProcess {
         shaken.map_err(step("answering the kernel's INIT"))
     }
 
-    /// The mount's session and its last incarnation. Keeper and supervisor may have an old record (one hands its items
-    /// to the other while the client writes), and so may the journal (its disk failed for a while).
-    fn last_session(&self, journal: Option<&Journal>) -> Result<SessionRecord, ProcessError> {
-        let held = self.processes.get_each(names::SESSION).map_err(step("getting the session's id"))?;
-        let held = held.iter().filter_map(|i| SessionRecord::decode(&i.bytes));
-        let header = journal.map(Journal::header);
-        let written =
-            header.map(|h| SessionRecord { session: h.session, attach: h.attach, incarnation: h.incarnation });
-        Ok(SessionRecord::newest(held.chain(written)))
-    }
-
-    /// Whether a journal whose header cannot be written may be given up: only when nothing in it waits for the store.
-    /// The error says why this mount cannot go on.
-    fn without_journal(&self, error: &JournalError) -> Result<(), String> {
-        match self.files.pending() {
-            0 => {
-                tracing::error!(%error, "the journal cannot be written; this mount continues without it");
-                Ok(())
-            }
-            bytes => {
-                Err(format!("the journal cannot be written, and {bytes} bytes in it are not in the store: {error}"))
-            }
-        }
-    }
-
-    /// Opens the session or takes it over. A mount that served before waits for the cluster as long as it takes. The
-    /// inner error: the cluster has ended or fenced the session.
-    async fn session(
-        &self,
-        settings: &ClientSettings,
-        components: Components,
-        p: &mut Prepared,
-    ) -> Result<Result<Arc<MetaClient>, String>, ProcessError> {
-        // A session keeps the attach generation that it was opened with.
-        let attach = if p.record.session.0 == 0 { settings.attach } else { p.record.attach };
-        let token = Token { attach, incarnation: p.record.incarnation };
-        loop {
-            let attach = Attach { mount: p.mount, session: p.record.session, token };
-            // A client that still has to write what earlier mounts left needs masters for that anyway.
-            let alone = p.resumed && self.items.bytes(names::LEFT) != Some(LEFT_DUE);
-            let opened = match self.items.bytes(names::GRANT).filter(|_| alone) {
-                Some(kept) => take_session_over(settings, components.clone(), attach, kept).await,
-                None => open_session(settings, components.clone(), attach).await,
-            };
-            match opened {
-                Ok(meta) => {
-                    let grant = meta.grant();
-                    (p.record.session, p.record.attach) = (grant.session, grant.token.attach);
-                    let volume = left::mark(grant);
-                    let noted = p.journal.as_ref().map(|j| j.set_session(grant.session, grant.token.attach, volume));
-                    if let Some(Err(e)) = noted {
-                        if !p.resumed {
-                            return Err(ClientError::Journal(e).into());
-                        }
-                        if let Err(reason) = self.without_journal(&e) {
-                            return Ok(Err(reason));
-                        }
-                        p.journal = None;
-                    }
-                    self.processes.put(names::SESSION, p.record.encode()).map_err(step("keeping the session's id"))?;
-                    secrets::keep_grant(&self.processes, &meta).await;
-                    return Ok(Ok(meta));
-                }
-                // The next client reads the token file again, or gets a newer mount token.
-                Err(e) if !p.resumed || needs_token(&e) => return Err(e.into()),
-                Err(ClientError::Master(r)) if ends_session(r.error) => return Ok(Err(r.message)),
-                Err(e) if self.items.fd(names::FUSE).is_none_or(sys::connection_gone) => return Err(e.into()),
-                Err(error) => tracing::warn!(%error, "the cluster cannot be reached yet; applications wait"),
-            }
-            tokio::time::sleep_until(tokio::time::Instant::now() + SESSION_PAUSE).await;
-        }
-    }
-
     /// This mount cannot go on: every request gets an error, until the unmount.
     async fn poisoned(&self, init: InitRecord, reason: &str) -> Result<EndRecord, ProcessError> {
         if self.candidate {
@@ -560,16 +494,11 @@ impl ClientProcess {
 }
 
 /// Notes a new incarnation in the journal and returns it. 0 = there is no journal.
-fn count(journal: Option<&Journal>, resumed: bool) -> Result<Incarnation, JournalError> {
+fn count(journal: Option<&Journal>, resumed: bool, last: Incarnation) -> Result<Incarnation, JournalError> {
     if resumed && planted("journal-header") {
         return Err(JournalError::Io(io::Error::from_raw_os_error(libc::EIO)));
     }
-    journal.map_or(Ok(Incarnation(0)), |j| j.begin_incarnation(journal::boot_id()))
-}
-
-/// The masters refuse the credential with which this process was started.
-fn needs_token(error: &ClientError) -> bool {
-    matches!(error, ClientError::Master(r) if r.error == FsError::Unauthenticated)
+    journal.map_or(Ok(Incarnation(0)), |j| j.begin_incarnation_after(journal::boot_id(), last))
 }
 
 /// Refusals of a session after which no retry helps.

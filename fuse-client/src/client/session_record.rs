@@ -19,7 +19,8 @@ impl SessionRecord {
     /// What is known from records of the same mount, of which any may be old: the numbers only grow.
     pub(crate) fn newest(all: impl IntoIterator<Item = SessionRecord>) -> SessionRecord {
         all.into_iter().fold(SessionRecord::default(), |a, b| {
-            let named = if (b.session.0 != 0, b.attach) > (a.session.0 != 0, a.attach) { b } else { a };
+            let rank = |r: SessionRecord| (r.session.0 != 0, r.attach, r.incarnation);
+            let named = if rank(b) > rank(a) { b } else { a };
             SessionRecord { incarnation: a.incarnation.max(b.incarnation), ..named }
         })
     }

@@ -113,9 +113,12 @@ impl Shared {
     /// Answers a change from the shadow. None: the partition has to.
     async fn answer(self: &Arc<Self>, id: OpId, write: &Write) -> Option<FsResult<WriteReply>> {
         let partition = self.partition_of(write.route().ino)?;
-        self.policy.lock().changes(&names::directories(write), self.now().ms);
-        if self.policy.lock().leaves(write, partition, self.now().ms) {
-            return None;
+        {
+            let (mut policy, dirs, now_ms) = (self.policy.lock(), names::directories(write), self.now().ms);
+            policy.changes(&dirs, now_ms);
+            if policy.leaves(write, partition, now_ms) || (!dirs.is_empty() && policy.burst.is_over(now_ms)) {
+                return None;
+            }
         }
         let mut is_behind = false;
         loop {
@@ -366,6 +369,9 @@ impl Shared {
             self.earlier.expect([request_of(id)]); // it may have been executed, so it must not be answered here
         }
         if let Ok(reply) = &mut result {
+            if let Some(sent) = sent.filter(|_| !dirs.is_empty()) {
+                self.policy.lock().burst.note_latency(self.now().ms.saturating_sub(sent.ms));
+            }
             self.see(reply, sent).await;
             self.policy.lock().changed(&dirs, names::directory_after(reply), self.now().ms);
             self.note_directory(place, reply, true);

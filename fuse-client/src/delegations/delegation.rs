@@ -186,6 +186,8 @@ pub(super) struct DelegationState {
     /// The last answered one.
     heard_ms: u64,
     held_ms: Option<u64>,
+    /// Since when this process knows that the pending operations may come after a revocation.
+    late_ms: Option<u64>,
     /// Since when the next operation waits for a transaction.
     stuck_ms: Option<u64>,
     looked_ms: u64,
@@ -597,6 +599,7 @@ mod tests {
         let waits = |order| order > 2; // another partition has something that was made between the second and the third
         assert_eq!(places(&state.next_batch(WHO, (at(0), 4), waits)), [1, 2]);
         answer(&mut state, 2, None);
+        (state.trusted_ns, state.late_ms) = (u64::MAX, None);
         assert!(matches!(state.next_batch(WHO, (at(50), 4), waits), NextBatch::Held(3)));
         assert!(matches!(state.next_batch(WHO, (at(49 + HELD_MS), 4), waits), NextBatch::Held(3)));
         assert_eq!(places(&state.next_batch(WHO, (at(50 + HELD_MS), 4), waits)), [3, 4], "it does not answer");

@@ -11,7 +11,7 @@
 //! | `grants` | how this mount gets a directory for itself, and learns the names in it |
 //! | `delegation` | shadow and pending operations of one partition, as a value behind a lock |
 //! | `sender` | a task for each partition: batches, renewals, call backs |
-//! | `policy` | when a directory is asked for and returned |
+//! | `policy`, `burst` | when a directory is asked for and returned |
 //! | `successor`, `lost` | what earlier client processes have left; what a partition has refused |
 //! | `records`, `stamps`, `opened`, `names` | the journal's records; times; open files; inodes that a call is about |
 //!
@@ -21,6 +21,7 @@
 //! a lock. The turn orders all that changes the shadow or takes a place. A thread may wait for the journal's disk with
 //! it, so others only try it, and wait in the runtime. Questions, batches and renewals need only the state.
 
+mod burst;
 mod changes;
 mod delegation;
 mod grants;
@@ -482,6 +483,9 @@ impl Meta for Delegations {
     }
     fn level(&self, ino: Ino) -> u32 {
         self.shared.meta.level(ino)
+    }
+    fn is_delegated_elsewhere(&self, dir: Ino) -> bool {
+        self.shared.meta.is_delegated_elsewhere(dir)
     }
     fn shares_partition(&self, one: Ino, other: Ino) -> bool {
         self.shared.meta.shares_partition(one, other)

@@ -14,7 +14,7 @@
 //! - After a call back others work there, too. So neither that directory nor what is made beside or below it is asked
 //!   for during a pause, which grows each time.
 
-use super::names;
+use super::{burst::BurstMeter, names};
 use fusefs_types::{
     Attr, Ino, Name, PartitionId, limits,
     ops::{Delegated, NewNode, Write},
@@ -136,8 +136,8 @@ impl KnownDir {
 pub(super) struct Policy {
     /// False: this mount has only to bring to an end what an earlier client process has answered.
     asks: bool,
-    /// Changes in all directories. `needed` is [`DelegationPace::burst`].
-    burst: ChangeRow,
+    /// Changes in all directories.
+    pub(super) burst: BurstMeter,
     known: LruCache<Ino, KnownDir>,
     /// Directories that were listed, and their parents.
     listed: LruCache<Ino, Ino>,
@@ -153,7 +153,7 @@ fn cache<T>(entries: usize) -> LruCache<Ino, T> {
 
 impl Policy {
     pub(super) fn new(asks: bool, burst: u32) -> Policy {
-        let burst = ChangeRow { needed: burst, ..ChangeRow::default() };
+        let burst = BurstMeter::new(burst);
         Policy {
             asks,
             burst,
@@ -195,7 +195,7 @@ impl Policy {
     /// This mount is about to change names in these directories.
     pub(super) fn changes(&mut self, dirs: &[Ino], now_ms: u64) {
         if self.asks && !dirs.is_empty() {
-            self.burst.grow(now_ms);
+            self.burst.note_change(now_ms);
             dirs.iter().for_each(|dir| self.dir(*dir).row.grow(now_ms));
         }
     }
@@ -212,9 +212,7 @@ impl Policy {
     }
 
     fn may_ask(&self, partition: PartitionId, now_ms: u64) -> bool {
-        let ChangeRow { length, needed, .. } = self.burst;
-        let is_burst = needed == 0 || (length > needed && self.burst.goes_on(now_ms));
-        self.asks && is_burst && now_ms >= self.pauses.get(&partition).copied().unwrap_or(0)
+        self.asks && self.burst.is_burst(now_ms) && now_ms >= self.pauses.get(&partition).copied().unwrap_or(0)
     }
 
     fn is_worth_it(&self, ino: Ino, write: &Write, now_ms: u64) -> bool {

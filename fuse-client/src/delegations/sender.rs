@@ -8,7 +8,12 @@ use super::{
     delegation::{DelegationState, HELD_MS, NextBatch, Outcome, PendingOp, SentBatch},
 };
 use fusefs_data_path::Deadline;
-use fusefs_types::{FsError, Ino, PartitionId, answered::AnsweredBody, problems::OPERATIONS_WAIT, stream::CallBack};
+use fusefs_types::{
+    FsError, Ino, PartitionId,
+    answered::{AnsweredBody, DelegationEnd},
+    problems::OPERATIONS_WAIT,
+    stream::CallBack,
+};
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -105,6 +110,13 @@ impl Shared {
             let sending = self.meta.send_answered(slot.partition, &sent.batch, &sent.opened);
             let error = match refused.as_ref().unwrap_or(&Deadline::never()).count(sending).await {
                 Ok(answer) => {
+                    if answer.has_left_out() || answer.over == Some(DelegationEnd::Refused) {
+                        // Before the answer lets their removals go.
+                        let order = slot.oldest_maker.load(Ordering::Acquire);
+                        for other in self.all().iter().filter(|other| other.partition != slot.partition) {
+                            other.at_once(|state| state.spare_after(order));
+                        }
+                    }
                     let now = self.now();
                     break self.settled(slot, |state| state.answered(&sent, &answer, now));
                 }

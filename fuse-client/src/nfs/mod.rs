@@ -63,6 +63,8 @@ pub(crate) struct NfsMount {
     export: String,
     server: Arc<NfsServer>,
     _accepting: AbortOnDropHandle<()>,
+    /// The arguments of its start.
+    origin: Arc<(ClientSettings, Components, PathBuf)>,
 }
 
 /// The NFS client cannot be told to drop its caches.
@@ -81,7 +83,14 @@ impl NfsMount {
         components: Components,
         state: &Path,
     ) -> Result<NfsMount, ClientError> {
-        let mut settings = settings.clone();
+        NfsMount::start_from(Arc::new((settings.clone(), components, state.to_owned())), true).await
+    }
+
+    async fn start_from(
+        origin: Arc<(ClientSettings, Components, PathBuf)>,
+        may_mount: bool,
+    ) -> Result<NfsMount, ClientError> {
+        let (mut settings, components, state) = (origin.0.clone(), origin.1.clone(), &origin.2);
         settings.mount.delegations = false; // they need a journal
         let given = settings.mount.mountpoint.clone();
         let failed = |e: io::Error| ClientError::from(MountError::Other(given.clone(), e));
@@ -93,6 +102,7 @@ impl NfsMount {
             (None, Some((other, _))) if nfs::is_in_use(&other.export()).map_err(failed)? => {
                 return refused("a mount elsewhere waits for a server with this state directory; resume or unmount it");
             }
+            (None, _) if !may_mount => return refused("it is unmounted"),
             (None, _) => (prepare(&given)?, None),
         };
         let (mut identity, calls) =
@@ -109,8 +119,9 @@ impl NfsMount {
         let handles = Handles { secret: identity.secret, users: settings.mount.users };
         let offered = earlier.is_none().then(|| export.clone());
         let server = Arc::new(NfsServer::new(vfs.clone(), handles, replays, offered, components.rng.next_u64()));
+        *server.renewable.lock() = Some(meta.clone());
         let _accepting = AbortOnDropHandle::new(tokio::spawn(connection::accept(listener, server.clone())));
-        let mount = NfsMount { meta, vfs, point, export, server, _accepting };
+        let mount = NfsMount { meta, vfs, point, export, server, _accepting, origin };
         if earlier.is_none()
             && let Err(e) = mount.attach(&settings, address).await
         {
@@ -128,8 +139,36 @@ impl NfsMount {
         mounted.unwrap_or_else(|e| Err(e.into())).map_err(|e| MountError::Other(self.point.clone(), e).into())
     }
 
+    /// Serves until the unmount, and starts anew when the session has ended for its silence. Returns the last server;
+    /// None: the unmount came between two.
+    pub(crate) async fn run(mut self) -> Option<NfsMount> {
+        loop {
+            let may_return = tokio::select! {
+                biased;
+                () = self.wait() => return Some(self),
+                verdict = crate::lapse::verdict(&self.origin.0, &self.origin.1, &self.meta) => verdict,
+            };
+            if !may_return {
+                *self.server.renewable.lock() = None;
+                self.wait().await;
+                return Some(self);
+            }
+            tracing::warn!("the session was ended while this mount was silent; it continues with a new one");
+            let (origin, point) = (self.origin.clone(), self.point.clone());
+            drop(self);
+            self = loop {
+                match NfsMount::start_from(origin.clone(), false).await {
+                    Ok(next) => break next,
+                    Err(_) if matches!(nfs::find(&point), Ok(None)) => return None,
+                    Err(error) => tracing::warn!(%error, "no new session yet; applications wait"),
+                }
+                tokio::time::sleep_until(tokio::time::Instant::now() + LOOK_EVERY).await;
+            };
+        }
+    }
+
     /// Serves until the volume is unmounted and the NFS client has hung up.
-    pub(crate) async fn wait(&self) {
+    async fn wait(&self) {
         let mut every = tokio::time::interval(LOOK_EVERY);
         every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {

@@ -11,6 +11,7 @@ use super::{
     rpc::{RpcCall, RpcOutcome, opaque, packed},
 };
 use crate::vfs::{Request, Vfs};
+use fusefs_meta_client::MetaClient;
 use fusefs_mount_host::point::nfs::export_path;
 use fusefs_types::{FsError, FsResult, panics::Contained};
 use nfs3_types::{
@@ -35,6 +36,8 @@ pub(super) struct NfsServer {
     owner: u32,
     /// Held for the connection that is served.
     turn: Arc<tokio::sync::Mutex<()>>,
+    /// The session, unless it has ended and no new one will follow.
+    pub(super) renewable: Mutex<Option<Arc<MetaClient>>>,
 }
 
 impl NfsServer {
@@ -47,7 +50,16 @@ impl NfsServer {
         verifier: u64,
     ) -> NfsServer {
         let (files, owner) = (NfsFiles::new(verifier), nix::unistd::geteuid().as_raw());
-        NfsServer { vfs, handles, replays, files, offered: Mutex::new(offered), owner, turn: Arc::default() }
+        NfsServer {
+            vfs,
+            handles,
+            replays,
+            files,
+            offered: Mutex::new(offered),
+            owner,
+            turn: Arc::default(),
+            renewable: Mutex::default(),
+        }
     }
 
     /// Waits until no other connection is served.
@@ -75,6 +87,10 @@ impl NfsServer {
                 Ok(NFS_PROGRAM::NFSPROC3_NULL) => Ok(Vec::new()),
                 Ok(procedure) => {
                     let done = Contained(std::pin::pin!(self.admit(procedure, call))).await.unwrap_or(Err(FsError::Io));
+                    // The client repeats the call in the next session. A mutation may have happened in this one.
+                    let is_early =
+                        || !runs_once(procedure) && self.renewable.lock().as_ref().is_some_and(|meta| meta.ended());
+                    let status = |e| if is_early() { nfsstat3::NFS3ERR_JUKEBOX } else { status(e) };
                     Ok(done.unwrap_or_else(|e| failure(procedure, status(e))))
                 }
                 Err(_) => Err(accept_stat_data::PROC_UNAVAIL),

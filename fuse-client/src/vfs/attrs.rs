@@ -53,8 +53,9 @@ impl Vfs {
             }
             Err(e) => (self.ghost(ino, e).map_err(|e| self.by_number(ino, e))?, self.attr_until(self.now())),
         };
+        self.recall_before_rename(rq, ino).await;
         self.told(&attr, None);
-        Ok(self.keep_linked(attr, left(until, self.now())))
+        Ok(self.keep_linked(attr, self.kernel_attr_ttl(ino, left(until, self.now()))))
     }
 
     /// Attributes as the partition has them now, with dirty size and mtime. 1 RPC.

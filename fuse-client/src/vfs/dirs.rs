@@ -127,7 +127,11 @@ impl Vfs {
         let removed = RemovedId::of_hidden_name(&name);
         match (self.lookup_and_hold(rq, parent, name).await?, removed) {
             (Lookup::Absent(_), Some(id)) => self.find_removed(rq, id).await,
-            (found, _) => Ok(found),
+            (Lookup::Found(mut entry), _) => {
+                entry.attr_ttl = self.kernel_attr_ttl(entry.attr.ino, entry.attr_ttl);
+                Ok(Lookup::Found(entry))
+            }
+            (absent, _) => Ok(absent),
         }
     }
 

@@ -3,11 +3,13 @@
 //! A handle is a packed word, so that a restarted client needs no handle table (PROTOCOL 45); the inode is the
 //! request's nodeid. The table only counts, per inode, what is open here: it answers the cluster's holder questions.
 
+#[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only a supervised mount outlives its session
+mod epoch;
 mod word;
 
 pub use word::{Handle, HandleKind};
 
-use super::handle_file::{HandleFile, HandleSlot};
+use super::handle_file::{HandleFile, HandleHeader, HandleSlot};
 use fusefs_types::{Ino, Mode};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -74,6 +76,8 @@ struct OpenHandle {
     slot: Option<u32>,
     /// One of its descriptors was closed, or may have been: perhaps only a mapping is left.
     was_flushed: bool,
+    /// A lock that was granted through it may still be held.
+    is_locked: bool,
 }
 
 impl OpenHandle {
@@ -124,6 +128,9 @@ struct OpenInodes {
     removed: HashMap<Ino, u32>,
     /// Those that an earlier process has left there.
     left: Vec<RemovedDir>,
+    header: HandleHeader,
+    /// Handles of sessions that have ended, with their slots.
+    stale: HashMap<(Ino, u64), u32>,
 }
 
 impl OpenInodes {
@@ -185,7 +192,7 @@ impl OpenTable {
     /// See [`HandleFile::open`].
     pub fn restore(file: std::fs::File) -> std::io::Result<OpenTable> {
         let (file, used) = HandleFile::open(file)?;
-        let mut state = OpenInodes { file: Some(file), ..OpenInodes::default() };
+        let mut state = OpenInodes { header: file.header()?, file: Some(file), ..OpenInodes::default() };
         for (n, slot) in used {
             if slot.fh & LOCKER != 0 {
                 state.lockers.push(Locker { ino: Ino(slot.ino), fh: slot.fh & !LOCKER, owner: slot.unique, slot: n });
@@ -196,10 +203,9 @@ impl OpenTable {
                 state.left.push(dir);
                 continue;
             }
-            let handle = OpenHandle { fh: slot.fh, unique: slot.unique, slot: Some(n), was_flushed: true };
-            state.keep(Ino(slot.ino), handle);
-            state.told.insert(Ino(slot.ino));
+            state.restore_handle(n, slot)?;
         }
+        state.set_header(HandleHeader { marks_locks: true, ..state.header })?;
         Ok(OpenTable { state: Mutex::new(state), corrected: Notify::new() })
     }
     /// See [`HandleFile::reserve`]. None: this process has no successor, or the file has no room.
@@ -259,7 +265,7 @@ impl OpenTable {
     /// Makes the handle of an open that the request `unique` asked for; `was_opening` = [`OpenTable::opening`] was
     /// called. The same request gets the same handle again, also from a later process: a resent open is one open.
     pub fn opened(&self, ino: Ino, flags: i32, unique: u64, was_opening: bool) -> u64 {
-        let mut s = self.state.lock();
+        let s = &mut *self.state.lock();
         let entry = s.open.entry(ino).or_default();
         entry.1 -= u32::from(was_opening && entry.1 > 0);
         if let Some(known) = entry.0.iter().find(|h| h.unique == unique && unique != 0) {
@@ -268,11 +274,11 @@ impl OpenTable {
         // Numbers of requests are even.
         let mut handle = Handle { flags, kind: HandleKind::File, number: (unique >> 1) as u32 & NUMBER_MASK };
         handle.set_direct(OpenHandle::must_bypass(handle, &entry.0));
-        while entry.0.iter().any(|h| h.fh == handle.pack()) {
+        while entry.0.iter().any(|h| h.fh == handle.pack()) || s.stale.contains_key(&(ino, handle.pack())) {
             handle.number = handle.number.wrapping_add(1) & NUMBER_MASK;
         }
         let fh = handle.pack();
-        s.insert(ino, OpenHandle { fh, unique, slot: None, was_flushed: false });
+        s.insert(ino, OpenHandle { fh, unique, slot: None, was_flushed: false, is_locked: false });
         fh
     }
     /// A handle is released; true when the cluster waits for this: it asked, was told "open here", and this was the
@@ -360,7 +366,7 @@ impl OpenTable {
         }
     }
     /// The inodes that are open or being opened, as far as they are known.
-    pub(super) fn inodes(&self) -> Vec<Ino> {
+    pub(crate) fn inodes(&self) -> Vec<Ino> {
         self.state.lock().open.keys().copied().collect()
     }
     /// Inodes whose last handle went since the last call, and that are not open now.

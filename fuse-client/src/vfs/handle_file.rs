@@ -5,6 +5,8 @@
 //! handle, check word; all little-endian. A free slot is all zero. Written with pwrite, never mapped: a slot is one
 //! copy inside the kernel, which a SIGKILL does not cut. Cost: one pwrite of 32 bytes per open and per release.
 
+use bytes::Buf;
+use fusefs_types::SessionId;
 use std::{collections::HashSet, fs::File, io, os::unix::fs::FileExt};
 
 const MAGIC: u64 = 0x6675_7365_6668_0001;
@@ -45,6 +47,17 @@ impl HandleSlot {
         let slot = HandleSlot { ino: word(0)?, unique: word(1)?, fh: word(2)? };
         (word(3)? == slot.check()).then_some(slot)
     }
+}
+
+/// The header behind the magic number. Earlier versions leave it zero.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HandleHeader {
+    /// Handles through which a lock is held are marked.
+    pub marks_locks: bool,
+    /// Sessions of the mount that have ended.
+    pub epoch: u32,
+    /// The last of them.
+    pub ended: SessionId,
 }
 
 /// The slots of one mount.
@@ -117,6 +130,23 @@ impl HandleFile {
         self.free.retain(|slot| !(start..end).contains(slot));
         self.slots = self.slots.max(end);
         Ok((file, at(start)))
+    }
+
+    pub(super) fn header(&self) -> io::Result<HandleHeader> {
+        let mut bytes = [0; 24];
+        self.file.read_exact_at(&mut bytes, size_of_val(&MAGIC) as u64)?;
+        let mut b = &bytes[..];
+        Ok(HandleHeader { marks_locks: b.get_u32_le() != 0, epoch: b.get_u32_le(), ended: SessionId(b.get_u128_le()) })
+    }
+
+    pub(super) fn set_header(&self, h: HandleHeader) -> io::Result<()> {
+        let bytes = [&u32::from(h.marks_locks).to_le_bytes()[..], &h.epoch.to_le_bytes(), &h.ended.0.to_le_bytes()];
+        self.file.write_all_at(&bytes.concat(), size_of_val(&MAGIC) as u64)
+    }
+
+    /// Overwrites a slot that is in use.
+    pub(super) fn replace(&self, number: u32, slot: &HandleSlot) -> io::Result<()> {
+        self.file.write_all_at(&slot.encode(), at(number))
     }
 
     /// Frees a slot.

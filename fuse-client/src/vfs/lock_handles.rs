@@ -16,7 +16,7 @@ type Owners = HashMap<u64, Option<u32>>;
 /// Owners by handle, by inode. Empty tables are not kept.
 pub(super) struct HandleOwners {
     inodes: HashMap<Ino, HashMap<u64, Owners>>,
-    open: Arc<OpenTable>,
+    pub(super) open: Arc<OpenTable>,
 }
 
 impl HandleOwners {

@@ -10,6 +10,7 @@ mod listener;
 
 use super::{
     Request, Vfs,
+    handle::OpenTable,
     lock_handles::HandleOwners,
     lock_waits::{Bells, GivingUp, WaitProof, question, unless_interrupted},
     unexpected,
@@ -132,6 +133,7 @@ pub(super) struct Locks {
     state: Mutex<LockOwners>,
     /// Owners of fcntl locks by the handle that they locked through.
     handles: Mutex<HandleOwners>,
+    open: Arc<OpenTable>,
     pub(super) bells: Bells,
     kernel: watch::Sender<Option<Arc<dyn KernelCaches>>>,
     resumed: bool,
@@ -163,6 +165,7 @@ impl Locks {
             runtime: Handle::current(),
             patience,
             state: Mutex::new(LockOwners { asked, ..LockOwners::default() }),
+            open: handles.open.clone(),
             handles: Mutex::new(handles),
             bells: Bells::default(),
             kernel: watch::Sender::new(None),
@@ -180,6 +183,11 @@ impl Locks {
         // The references of the table and of this call.
         if !owner.holds() && Arc::strong_count(&owner) == 2 {
             s.owners.remove(&key);
+            let mut behind = s.owners.range((key.0, LockOwner { space: LockSpace::Posix, id: 0 })..);
+            let is_last = behind.next().is_none_or(|((ino, _), _)| *ino != key.0);
+            if is_last && s.asked.as_ref().is_none_or(|asked| asked.contains(&key.0)) {
+                self.open.note_lock(key.0, None);
+            }
         }
     }
 
@@ -464,6 +472,7 @@ impl Vfs {
         }
         let (attr, quiet) = result?;
         if lock.op != LockOp::Unlock {
+            self.open.note_lock(ino, Some(fh));
             self.locks.note_origin(ino, owner, fh, lock.pid);
             self.take_over_lock(ino, quiet).await;
             self.granted(&attr, sent).await;

@@ -35,6 +35,7 @@ mod names;
 mod pauses;
 mod privileges;
 mod quota;
+mod rename_lock;
 pub mod request;
 mod second_try;
 mod space;
@@ -201,7 +202,7 @@ pub struct Vfs {
     inodes: Arc<InodeCache>,
     atimes: Arc<atimes::Atimes>,
     names: Arc<DentryCache>,
-    open: Arc<OpenTable>,
+    pub(crate) open: Arc<OpenTable>,
     listings: Listings,
     ghosts: ghosts::Ghosts,
     locks: Arc<locks::Locks>,

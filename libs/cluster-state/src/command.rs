@@ -273,6 +273,10 @@ pub enum ClusterCommand {
     Growth(GrowthCommand),
     /// A store has this record's endpoint, addressing style and probe.
     SetStoreAddress(StoreRecord),
+    /// Seconds after which a volume evicts; 0 = never.
+    SetEvictAfter((VolumeId, u64)),
+    /// Ends a session for its silence, at this Unix time in ns. Its mount may return.
+    LapseSession((SessionId, u64)),
 }
 
 pack_struct!(RemoveStore { store, force });
@@ -334,6 +338,8 @@ pack_enum!(ClusterCommand {
     110 => Backup(BackupCommand),
     120 => Growth(GrowthCommand),
     121 => SetStoreAddress(StoreRecord),
+    122 => SetEvictAfter((VolumeId, u64)),
+    123 => LapseSession((SessionId, u64)),
 });
 
 impl ClusterCommand {
@@ -361,6 +367,7 @@ impl ClusterCommand {
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub fn level(&self) -> u32 {
         match self {
+            ClusterCommand::SetEvictAfter(_) | ClusterCommand::LapseSession(_) => level::EVICTION,
             ClusterCommand::Growth(_) => level::GROWTH,
             ClusterCommand::SetStoreAddress(_) => level::STORE_ADDRESS,
             ClusterCommand::Backup(command) => command.level(),

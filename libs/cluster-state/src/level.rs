@@ -3,7 +3,7 @@
 //! the next one. Until then the masters can go back to the version before.
 
 /// Newest level of log commands that this binary knows.
-pub const LEVEL: u32 = 11;
+pub const LEVEL: u32 = 12;
 /// Level of a new cluster.
 pub const FIRST: u32 = 1;
 /// From this one on replicas move, and the snapshot has what belongs to it.
@@ -34,3 +34,5 @@ pub const RETENTION: u32 = 10;
 /// From this one on a deleted volume keeps its backups, points can be pinned, and a clone keeps its base until it has
 /// a backup.
 pub const UNDELETE: u32 = 11;
+/// From this one on silent sessions can be evicted, and the masters remember whose mounts may return.
+pub const EVICTION: u32 = 12;

@@ -80,6 +80,8 @@ pub struct ClusterState {
     additions: record::Additions,
     /// `snapshot.rs` leaves them out before [`level::UNDELETE`].
     point_notes: point_notes::PointNotes,
+    /// Sessions that ended for their silence, oldest first. `snapshot.rs` leaves them out before [`level::EVICTION`].
+    lapsed: Vec<(SessionId, VolumeId)>,
     /// In no snapshot.
     #[doc(hidden)]
     pub planted: ForTests<GrowthBugs>,
@@ -113,6 +115,7 @@ pack_struct!(ClusterState {
     backups,
     additions,
     point_notes,
+    lapsed,
     planted,
 });
 
@@ -153,6 +156,7 @@ impl ClusterState {
             backups: backups::Backups::default(),
             additions: record::Additions::default(),
             point_notes: point_notes::PointNotes::default(),
+            lapsed: Vec::new(),
             planted: ForTests::default(),
         }
     }

@@ -8,7 +8,7 @@ use crate::{
     record::{AccessRecord, Additions, Move, PublicationKey},
 };
 use fusefs_types::{
-    NodeId, PartitionId, StoreId, VolumeId,
+    NodeId, PartitionId, SessionId, StoreId, VolumeId,
     cluster::{Duty, Publication, StoreSts},
 };
 use std::{
@@ -17,8 +17,10 @@ use std::{
 };
 
 const MAGIC: &[u8; 4] = b"FFMS";
+/// Version 11 has at its end the sessions whose mounts may return. It is written from [`level::EVICTION`] on.
+const VERSION: u8 = 11;
 /// Version 10 has at its end the pins and sizes of restore points. It is written from [`level::UNDELETE`] on.
-const VERSION: u8 = 10;
+const VERSION_10: u8 = 10;
 /// Version 9 has at its end the partitions that volumes are to gain. It is written from [`level::GROWTH`] on.
 const VERSION_9: u8 = 9;
 /// Version 8 has the restore points at its end. It is written from [`level::POINTS`] on.
@@ -76,8 +78,12 @@ impl ClusterState {
     /// Version and packed state.
     fn body(&self) -> (u8, Vec<u8>) {
         let mut body = codec::pack(self);
-        if self.level >= level::UNDELETE {
+        if self.level >= level::EVICTION {
             return (VERSION, body);
+        }
+        body.truncate(body.len().saturating_sub(codec::pack(&self.lapsed).len()));
+        if self.level >= level::UNDELETE {
+            return (VERSION_10, body);
         }
         body.truncate(body.len().saturating_sub(codec::pack(&PointNotes::default()).len()));
         if self.level >= level::GROWTH {
@@ -171,8 +177,11 @@ impl ClusterState {
         if head[4] < VERSION_9 {
             codec::Pack::put(&Additions::default(), &mut body);
         }
-        if head[4] < VERSION {
+        if head[4] < VERSION_10 {
             codec::Pack::put(&PointNotes::default(), &mut body);
+        }
+        if head[4] < VERSION {
+            codec::Pack::put(&Vec::<(SessionId, VolumeId)>::new(), &mut body);
         }
         let state: ClusterState = codec::unpack(&body).map_err(|_| SnapshotError::Damaged)?;
         match state.level {
@@ -190,8 +199,10 @@ impl ClusterState {
 
 /// The version follows from the level. At the first one it may also be an earlier one.
 fn version_at(known: u32) -> u8 {
-    if known >= level::UNDELETE {
+    if known >= level::EVICTION {
         VERSION
+    } else if known >= level::UNDELETE {
+        VERSION_10
     } else if known >= level::GROWTH {
         VERSION_9
     } else if known >= level::POINTS {

@@ -194,6 +194,7 @@ impl MetaClient {
             map_wanted: Notify::new(),
             space: Mutex::new(grant.volume.space()),
             counted: Mutex::default(),
+            delegated_elsewhere: Mutex::default(),
             recounted_ns: AtomicU64::new(0),
             store_keys: Mutex::new(grant.credentials.clone()),
             secrets: watch::Sender::new(()),
@@ -361,9 +362,25 @@ impl MetaClient {
             _ => read.route(),
         };
         match self.inner.run(Route::Key(key), Ask::Read(&read)).await? {
-            OpReply::Read(reply) => Ok(reply),
+            OpReply::Read(mut reply) => {
+                if let ReadReply::Entry { parent: dir, .. } | ReadReply::Entries { dir, .. } = &mut reply {
+                    self.inner.note_directory(dir);
+                }
+                reply.directories_mut().for_each(|dir| self.inner.note_directory(dir));
+                Ok(reply)
+            }
             OpReply::Write(_) | OpReply::Answered(_) => Err(FsError::Io),
         }
+    }
+
+    /// Whether another session held a directory's delegation when its attributes last came; no RPC.
+    pub fn is_delegated_elsewhere(&self, dir: Ino) -> bool {
+        self.inner.delegated_elsewhere.lock().contains(&dir)
+    }
+
+    /// Returns when the session has ended, or is fenced.
+    pub async fn wait_ended(&self) {
+        self.inner.lease.wait_ended().await;
     }
 
     /// Calls that wait for locks, in whatever partition. None if there is only one: its leader finds circles by itself.

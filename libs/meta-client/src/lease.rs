@@ -66,6 +66,9 @@ impl Lease {
     pub fn poke(&self) {
         self.renew.notify_one();
     }
+    pub async fn wait_ended(&self) {
+        let _ = self.changed.subscribe().wait_for(|()| self.ended()).await; // the sender lives in self
+    }
     pub async fn wait(&self) -> FsResult<()> {
         let mut changed = self.changed.subscribe();
         loop {

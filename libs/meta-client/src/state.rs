@@ -5,7 +5,8 @@ use crate::{
     routes::Cache, sender::SenderIdentity, transport::Transport, uplink::Uplink, waits::Waits,
 };
 use fusefs_types::{
-    Rng,
+    Attr, Ino, Rng,
+    attr::inode_flags::DELEGATED_ELSEWHERE,
     cluster::{MasterCall, MasterReply, SessionGrant, StoreCredentials, VolumeMap, VolumeSpace},
     ids::{MountId, OpId, Origin, PartitionId},
     ops::ReadReply,
@@ -14,7 +15,7 @@ use fusefs_types::{
 };
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -22,6 +23,9 @@ use std::{
     time::Duration,
 };
 use tokio::sync::{Notify, watch};
+
+/// Most entries of [`SessionState::delegated_elsewhere`].
+const DELEGATED_MAX: usize = 1024;
 
 /// What the background tasks share with the calls.
 pub(crate) struct SessionState {
@@ -54,6 +58,8 @@ pub(crate) struct SessionState {
     pub space: Mutex<VolumeSpace>,
     /// What each partition said last when all were asked for their use.
     pub counted: Mutex<BTreeMap<(PartitionId, Limited), ReadReply>>,
+    /// Directories that another session held when their attributes came.
+    pub delegated_elsewhere: Mutex<BTreeSet<Ino>>,
     /// When the lease was last renewed ahead of time, on CLOCK_BOOTTIME.
     pub recounted_ns: AtomicU64,
     pub mount: MountId,
@@ -74,6 +80,20 @@ impl SessionState {
     pub fn next_internal_op(&self) -> OpId {
         let number = self.internal.fetch_add(1, Ordering::Relaxed);
         OpId { mount: self.mount, origin: Origin::Internal, number, step: 0 }
+    }
+
+    /// Takes the leader's hint out of a directory's attributes.
+    pub fn note_directory(&self, dir: &mut Attr) {
+        let mut all = self.delegated_elsewhere.lock();
+        if dir.flags & DELEGATED_ELSEWHERE == 0 {
+            all.remove(&dir.ino);
+            return;
+        }
+        if all.len() >= DELEGATED_MAX {
+            all.pop_first();
+        }
+        all.insert(dir.ino);
+        dir.flags &= !DELEGATED_ELSEWHERE;
     }
 
     /// Length of a lease, as the masters grant it.

@@ -22,7 +22,7 @@ use fusefs_types::{
     envelope::Caller,
     ids::OpId,
     limits::{DELEGATED_INOS, DELEGATED_INOS_MIN},
-    ops::{DELEGATION_LEVEL, MERGE_LEVEL, Write, WriteBehind, WriteReply},
+    ops::{DELEGATION_LEVEL, EVICTION_LEVEL, MERGE_LEVEL, Write, WriteBehind, WriteReply},
 };
 
 /// With so many puts into the blob file a command ends: their names have 16 bits, and one more operation may bring
@@ -67,6 +67,10 @@ impl Partition {
             _ => Err(FsError::DelegationLost),
         }
     }
+    /// Whether the merge of a delegation has left out a name or data.
+    pub fn has_left_out(&self, delegation: u64) -> bool {
+        self.t.delegations.get(&delegation).is_some_and(|d| d.late.spares)
+    }
     /// Applies a batch, from the first operation on that is not applied yet. Errors: those of [`Partition::standing`],
     /// and Invalid for a batch without a place.
     pub(crate) fn answered(&mut self, cx: &mut Cx, batch: &AnsweredBatch) -> FsResult<BatchAnswer> {
@@ -85,6 +89,10 @@ impl Partition {
         cx.caller = Some(Caller { session, token, op: OpId::default(), acks: Vec::new() });
         let level = self.level();
         self.meta.level = level.min(d.level);
+        if self.level() >= EVICTION_LEVEL && d.over.is_none() && batch.ops.iter().any(AnsweredOp::spares) {
+            d = d.ended(DelegationEnd::Revoked); // the shadow has removed what stays
+            d.late.revoked = cx.now;
+        }
         let merges = level >= MERGE_LEVEL && d.over.is_some() && !self.faults.late_changes;
         self.apply_answered(cx, (batch, merges), &mut d, &mut answer);
         self.meta.level = level;
@@ -172,6 +180,7 @@ impl Partition {
         };
         let free = std::mem::replace(&mut self.meta.free, own);
         (self.acting, self.merging) = (number, merges);
+        d.late.spares |= op.spares() && self.level() >= EVICTION_LEVEL;
         let merged = if merges { self.merge(cx, op, write, d.late.spares) } else { None };
         d.late.spares |= merged == Some(Ok(Merged::Missing));
         self.merging = false;

@@ -8,11 +8,14 @@ use crate::{
     session, txn,
 };
 use fusefs_types::{
-    FsError, FsResult, Hlc, Ino, RootDir, SessionId,
+    FsError, FsResult, Hlc, Ino, RootDir, SessionId, Token,
     check::Mend,
     command::{Body, Command},
     envelope::Caller,
-    ops::{ACL_LEVEL, DELEGATION_LEVEL, EXCHANGE_LEVEL, FEATURE_LEVEL, GROWTH_LEVEL, NewNode, Write, WriteReply},
+    ops::{
+        ACL_LEVEL, DELEGATION_LEVEL, EVICTION_LEVEL, EXCHANGE_LEVEL, FEATURE_LEVEL, GROWTH_LEVEL, NewNode, Write,
+        WriteReply,
+    },
     quota::{OWNER_QUOTA_LEVEL, QuotaStep},
     trash::TRASH_LEVEL,
     txn::{Internal, TxnPart, TxnStep},
@@ -170,6 +173,12 @@ impl Partition {
         let clear = session::end(self, cx, id, revoked);
         if txn::end_session(self, id) && clear { Ok(()) } else { Err(FsError::Conflict) }
     }
+    /// Nothing of the session takes effect any more, not even a delayed attachment; its locks and directories stay.
+    /// Conflict while one of its transactions still may. Errors: Stale.
+    fn shut_out(&mut self, cx: &Cx, id: SessionId) -> FsResult<()> {
+        let attached = session::apply(self, cx, &Internal::Attach { session: id, token: Token::FINAL });
+        if txn::end_session(self, id) { attached.map(drop) } else { Err(FsError::Conflict) }
+    }
     fn internal(&mut self, cx: &mut Cx, internal: &Internal) -> FsResult<InternalReply> {
         match internal {
             Internal::TermStart => {}
@@ -183,6 +192,9 @@ impl Partition {
             Internal::SetLevel { level } => self.meta.level = self.meta.level.max(*level),
             Internal::Digest { .. } => return Ok(InternalReply::Digest(self.digest())),
             Internal::EndSession { session, revoked } => self.end_session(cx, *session, *revoked)?,
+            Internal::Fence { session, token: Token::FINAL } if self.level() >= EVICTION_LEVEL => {
+                self.shut_out(cx, *session)?
+            }
             Internal::Attach { .. } | Internal::Fence { .. } | Internal::Acknowledge { .. } => {
                 return session::apply(self, cx, internal);
             }

@@ -18,7 +18,7 @@ use fusefs_types::{
     limits::{CALL_BACK_DIRS_MAX, CALL_BACK_EVERY_MS, CALL_BACKS_MAX, DELEGATION_TIMEOUT_MS, REVOKE_AFTER_MS},
     stream::CallBack,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Pause between questions for the same directory from the second one on, and between orders to revoke the same
 /// delegation.
@@ -46,6 +46,8 @@ pub struct CallBacks {
     asked: BTreeMap<(u64, Ino), AskedFor>,
     /// Delegations that are being revoked, and when that was said last.
     doomed: BTreeMap<u64, u64>,
+    /// Delegations whose timeout is over by the masters' count.
+    overdue: BTreeSet<u64>,
 }
 
 impl CallBacks {
@@ -55,8 +57,8 @@ impl CallBacks {
     }
     /// The same with another delegation timeout, which is raised to `REVOKE_AFTER_MS` if it is shorter.
     pub fn with_timeout(group: PartitionId, timeout_ms: u64) -> CallBacks {
-        let (heard, asked, doomed) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        CallBacks { group, term: 0, timeout_ms: timeout_ms.max(REVOKE_AFTER_MS), heard, asked, doomed }
+        let (heard, asked, doomed, overdue) = Default::default();
+        CallBacks { group, term: 0, timeout_ms: timeout_ms.max(REVOKE_AFTER_MS), heard, asked, doomed, overdue }
     }
     /// Enters a term. Leaders of other terms may have heard of each delegate until now, and what was decided here in an
     /// earlier term is void.
@@ -65,6 +67,7 @@ impl CallBacks {
             self.heard.values_mut().for_each(|ms| *ms = now_ms);
             self.asked.clear();
             self.doomed.clear();
+            self.overdue.clear();
             self.term = term;
         }
     }
@@ -75,6 +78,7 @@ impl CallBacks {
             return false;
         }
         self.make_room(now_ms);
+        self.overdue.remove(&delegation);
         let last = self.heard.entry(delegation).or_insert(now_ms);
         *last = now_ms.max(*last);
         true
@@ -87,6 +91,13 @@ impl CallBacks {
     /// The leader could hear no delegate during the last `deaf_ms`.
     pub fn excuse(&mut self, deaf_ms: u64, now_ms: u64) {
         self.heard.values_mut().for_each(|ms| *ms = ms.saturating_add(deaf_ms).min(now_ms).max(*ms));
+    }
+    /// The masters have not heard of this delegate for `silent_ms`. That makes up for the time before this leader's
+    /// term, except for the time in which the delegate may trust its shadow.
+    pub fn confirm_silence(&mut self, delegation: u64, silent_ms: u64) {
+        if silent_ms >= self.timeout_ms && self.heard.contains_key(&delegation) {
+            self.overdue.insert(delegation);
+        }
     }
     /// A request waits for these directories. Returns whom to ask for what now, and which delegations to revoke. A
     /// request that goes on waiting calls this again and again.
@@ -115,6 +126,7 @@ impl CallBacks {
     pub fn over(&mut self, delegation: u64) {
         self.heard.remove(&delegation);
         self.doomed.remove(&delegation);
+        self.overdue.remove(&delegation);
         let rows = self.asked.range((delegation, Ino(0))..=(delegation, Ino(u64::MAX)));
         for row in rows.map(|(row, _)| *row).collect::<Vec<_>>() {
             self.asked.remove(&row);
@@ -124,7 +136,8 @@ impl CallBacks {
     /// Whether the delegate was silent for so long that others may have its directories.
     fn is_silent(&mut self, delegation: u64, now_ms: u64) -> bool {
         let last_ms = *self.heard.entry(delegation).or_insert(now_ms);
-        self.doomed.contains_key(&delegation) || now_ms >= last_ms.saturating_add(self.timeout_ms)
+        let timeout_ms = if self.overdue.contains(&delegation) { REVOKE_AFTER_MS } else { self.timeout_ms };
+        self.doomed.contains_key(&delegation) || now_ms >= last_ms.saturating_add(timeout_ms)
     }
     /// The delegation is to be revoked. It is named again now and then: a proposal may be lost.
     fn doom(&mut self, delegation: u64, now_ms: u64) -> Option<u64> {
@@ -152,6 +165,7 @@ impl CallBacks {
             return;
         }
         self.asked.clear();
+        self.overdue.clear();
         self.heard.retain(|_, ms| now_ms < ms.saturating_add(self.timeout_ms.saturating_mul(2)));
         if self.heard.len() > CALL_BACKS_MAX / 2 {
             self.heard.clear();

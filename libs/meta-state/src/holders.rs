@@ -249,9 +249,14 @@ impl Holders {
     /// The leader takes a delegation from a silent session. Its client has opened files by itself, and may not have
     /// told the last ones: it may hold anything. Returns the same as [`Opened::stir`].
     pub fn unheard(&mut self, session: SessionId) -> Option<u64> {
-        let was_asked = self.blind.contains_key(&session);
+        self.unheard_since(session, Hlc(u64::MAX))
+    }
+    /// The same, but it holds nothing that is made after `now`: it would have to open that here.
+    pub fn unheard_since(&mut self, session: SessionId, now: Hlc) -> Option<u64> {
+        let before = self.blind.get(&session).map(|blind| blind.born);
         self.lose(session, self.last_order(session), false);
-        self.blind.entry(session).and_modify(|blind| blind.doubts_list = was_asked);
+        let born = before.unwrap_or(self.last).max(now);
+        self.blind.entry(session).and_modify(|blind| (blind.doubts_list, blind.born) = (before.is_some(), born));
         self.stirs(session)
     }
     /// The session ended.

@@ -36,6 +36,7 @@ pub mod session;
 mod shadow;
 mod snapshot;
 pub mod store;
+mod stranded;
 #[cfg(feature = "test-hooks")]
 pub mod testing;
 mod tree;

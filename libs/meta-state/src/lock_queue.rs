@@ -63,6 +63,10 @@ impl WantedLock {
     fn in_the_way(&self, p: &Partition) -> impl Iterator<Item = HeldLock> {
         p.all_in_the_way(self.ino, self.session, self.owner, (self.start, self.end), self.write)
     }
+    /// Other sessions that hold such locks.
+    pub fn blockers(&self, p: &Partition) -> Vec<SessionId> {
+        self.in_the_way(p).map(|held| held.session).filter(|holder| *holder != self.session).collect()
+    }
     fn is_free(&self, p: &Partition) -> bool {
         self.in_the_way(p).next().is_none()
     }

@@ -4,6 +4,7 @@
 //! - A name that others have taken stays theirs. The delegate's inode gets the name `NAME.conflict-INODE`, under which
 //!   its later operations find it.
 //! - A removal takes only the inode that it found, and no file that others have changed.
+//! - A file that others have changed keeps its name: they may be writing it for a rename of their own.
 //! - Once a name or data has been left out, no file is removed or replaced: it may be the only copy by now.
 //! - Data that would overwrite a file that others have changed is refused, and so stays in the client's journal.
 //! - An attribute that others have changed keeps their value.
@@ -14,11 +15,11 @@ use fusefs_types::{
     FsError, FsResult, Hlc, Ino, Name,
     answered::{AnsweredBody, AnsweredOp, DelegationEnd},
     limits::NAME_MAX,
-    ops::{Commit, Create, Link, Piece, Recall, Rename, RenameMode, SetAttr, Unlink, Write},
+    ops::{Commit, Create, EVICTION_LEVEL, Link, Piece, Recall, Rename, RenameMode, SetAttr, Unlink, Write},
 };
 
 /// Levels of removed directories that an operation restores.
-const RESTORED_DEPTH_MAX: usize = 64;
+pub(crate) const RESTORED_DEPTH_MAX: usize = 64;
 
 /// How a late operation was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +48,7 @@ struct Removal {
 }
 
 /// The name of an inode whose own name another session has taken. A long name is cut between two characters.
-fn conflict_name(name: &Name, ino: Ino) -> FsResult<Name> {
+pub(crate) fn conflict_name(name: &Name, ino: Ino) -> FsResult<Name> {
     let (bytes, suffix) = (name.as_bytes(), format!(".conflict-{}", ino.0));
     let is_boundary = |at: &usize| bytes.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
     let kept = (0..=bytes.len().min(NAME_MAX - suffix.len())).rev().find(is_boundary).unwrap_or(0);
@@ -87,7 +88,8 @@ impl Partition {
         spares: bool,
     ) -> Option<FsResult<Merged>> {
         let removal = Removal { told: op.told, spares };
-        let merged = match (write, &op.found[..]) {
+        let is_marked = op.spares() && self.level() >= EVICTION_LEVEL;
+        let merged = match (write, &op.found[..op.found.len() - usize::from(is_marked)]) {
             (Write::Create(x), _) => return Some(self.merge_create(cx, x, op.makes)),
             (Write::Link(x), _) => return Some(self.merge_link(cx, x)),
             (Write::Unlink(x), &[ino]) => self.merge_unlink(cx, x, Ino(ino), removal),
@@ -189,6 +191,10 @@ impl Partition {
 
     fn merge_rename(&mut self, cx: &mut Cx, x: &Rename, (from, to): (Ino, Ino), removal: Removal) -> FsResult<Merged> {
         let name = self.name_of(x.parent, &x.name, from)?;
+        let is_theirs = |ino: Ino| self.t.inodes.get(&ino).is_some_and(|i| !i.is_dir() && i.change > removal.told);
+        if self.level() >= EVICTION_LEVEL && (is_theirs(from) || (x.mode == RenameMode::Exchange && is_theirs(to))) {
+            return Ok(Merged::Missing);
+        }
         if x.mode == RenameMode::Exchange {
             let new_name = self.name_of(x.new_parent, &x.new_name, to)?;
             self.execute_answered(cx, &Write::Rename(Rename { name, new_name, ..x.clone() }))?;

@@ -91,6 +91,11 @@ impl HeldMount {
         &self.state
     }
 
+    /// ID of the kernel connection.
+    pub fn id(&self) -> Option<fusefs_types::MountId> {
+        Some(fusefs_types::MountId(u128::from_le_bytes(self.store.bytes(names::MOUNT)?.try_into().ok()?)))
+    }
+
     /// Whether the kernel connection lives.
     pub fn alive(&self) -> bool {
         self.store.fd(names::FUSE).is_some_and(|fd| !sys::connection_gone(fd))

@@ -51,7 +51,26 @@ pub enum AnsweredBody {
     Return(Ino),
 }
 
+/// Ends [`AnsweredOp::found`] of an operation that must destroy no file. No inode has this number.
+const SPARES: u64 = u64::MAX;
+
 impl AnsweredOp {
+    /// Marks an unlink or rename: another partition has left out an earlier change, on which this one may rely.
+    pub fn spare(&mut self) {
+        if self.takes_name() && !self.found.is_empty() && !self.spares() {
+            self.found.push(SPARES);
+        }
+    }
+
+    /// Whether it has that mark.
+    pub fn spares(&self) -> bool {
+        self.takes_name() && self.found.last() == Some(&SPARES)
+    }
+
+    fn takes_name(&self) -> bool {
+        matches!(self.body, AnsweredBody::Write(Write::Unlink(_) | Write::Rename(_)))
+    }
+
     /// Pieces of files in it. Each may become a put into the partition's blob file. A file without any counts as one:
     /// it is work, too.
     pub fn pieces(&self) -> usize {
@@ -119,7 +138,8 @@ pub struct BatchAnswer {
     /// The operation behind the mark waits for a transaction, or for the next command, because this one has removed
     /// enough: send the rest again.
     pub waits: bool,
-    /// First place whose answer differs from what the application was told, 0 = none.
+    /// First place whose answer differs from what the application was told, 0 = none; but see
+    /// [`BatchAnswer::has_left_out`].
     pub differs: u64,
     /// Stamp of the partition behind the batch. A leader puts in its present one.
     pub stamp: Hlc,
@@ -132,4 +152,14 @@ pub struct BatchAnswer {
     pub closed: bool,
     /// All late operations of the delegation that met a change of another session.
     pub conflicts: u32,
+}
+
+impl BatchAnswer {
+    /// The value of `differs` that names no place.
+    pub const LEFT_OUT: u64 = u64::MAX;
+
+    /// Whether the merge has left out a name or data, so that later removals must spare their files.
+    pub fn has_left_out(&self) -> bool {
+        self.differs == Self::LEFT_OUT
+    }
 }

@@ -87,6 +87,8 @@ pub mod inode_flags {
     pub const KEEP_NAMES: u32 = IMMUTABLE | APPEND;
     /// All that a program can set.
     pub const ALL: u32 = IMMUTABLE | APPEND | NODUMP | NOATIME;
+    /// Only on the wire, to clients of feature level 14: another session holds this directory's delegation.
+    pub const DELEGATED_ELSEWHERE: u32 = 1 << 15;
 
     /// What a request says that turns `old` into `new`: new values, and in the upper half which flags they are for.
     /// Another client may have set others since `old` was read. These stay.

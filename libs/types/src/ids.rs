@@ -92,6 +92,11 @@ pub struct Token {
     pub incarnation: Incarnation,
 }
 
+impl Token {
+    /// Above the token of every client: a fence with it shuts the whole session out.
+    pub const FINAL: Token = Token { attach: u64::MAX, incarnation: Incarnation(u32::MAX) };
+}
+
 /// Who issued an operation (PROTOCOL 15).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 #[repr(u8)]

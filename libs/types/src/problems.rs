@@ -20,6 +20,8 @@ pub const SPACE: &str = "space";
 pub const MEMORY: &str = "memory";
 /// Key: a mount has found out that no master answers.
 pub const MASTERS_AWAY: &str = "masters-away";
+/// Key: a mount whose session has ended waits until the descriptors that held locks are closed.
+pub const LOCKS_LOST: &str = "locks-lost";
 /// Key: a master reaches no majority of the masters. Only clients hear of it: a leading master has one.
 pub const NO_QUORUM: &str = "no-quorum";
 /// Key: operations of a mount wait for metadata. The subject is the partition.

@@ -42,6 +42,13 @@ pub struct RemovedId {
     pub removed: Hlc,
 }
 
+impl RemovedId {
+    /// Names a removed directory that a revoked delegate has put something into, whether or not the trash keeps it.
+    pub fn for_merge(ino: Ino) -> RemovedId {
+        RemovedId { ino, removed: Hlc(u64::MAX) }
+    }
+}
+
 impl fmt::Display for RemovedId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}-{:016x}", self.ino.0, self.removed.0)

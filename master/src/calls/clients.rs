@@ -7,7 +7,10 @@ use crate::{
 };
 use fusefs_cluster_state::{ClusterState, record::Session};
 use fusefs_types::{
-    cluster::{Fault, NodeFault},
+    cluster::{
+        Fault, NodeFault,
+        eviction::{Contended, VOUCHED_MS_MAX},
+    },
     problems::{EDGE_METANODE, lasting},
 };
 use std::{
@@ -38,7 +41,9 @@ impl Leading<'_> {
         let silent = |id| memory.silent_ms(id, now) > self.settings.node_silent_ms;
         let dead: BTreeSet<&str> = s.nodes().filter(|n| silent(n.id)).map(|n| n.addr.as_str()).collect();
         let of = |x: &Session| match memory.idle_ms(x.id, now) {
-            idle if idle > lease_ms => vec![self.silence(x, memory, now)],
+            idle if idle > lease_ms => {
+                vec![blocking(s, x, memory, now).unwrap_or_else(|| self.silence(x, memory, now))]
+            }
             _ => {
                 // The client with the oldest fault speaks for all, so no fault may be older than its session.
                 let age_ms = self.now_ns().saturating_sub(x.opened_ns) / 1_000_000;
@@ -97,6 +102,27 @@ impl Leading<'_> {
         });
         counts
     }
+}
+
+/// The fault of a silent session that others wait for.
+fn blocking(s: &ClusterState, x: &Session, memory: &Memory, now: u64) -> Option<Fault> {
+    let what = match memory.contended(x.id, now)? {
+        Contended::Directory => "directory",
+        Contended::Lock => "lock",
+    };
+    let outlook = match s.evict_after_s(x.volume).map(|seconds| seconds * 1000) {
+        None => format!("`fusefs volume set {} --evict-after 60s` ends such waits", s.volume(x.volume)?.spec.name),
+        Some(ms) if memory.is_vouched(x.id, ms, now) => {
+            format!("its machine is alive, which delays --evict-after to {}", lasting(ms.max(VOUCHED_MS_MAX)))
+        }
+        Some(ms) => format!("--evict-after ends its session after {}", lasting(ms)),
+    };
+    let (id, for_ms) = (x.id, memory.idle_ms(x.id, now));
+    let text = format!(
+        "unresponsive, and another mount waits for its {what}; {outlook}. If it is gone permanently: fusefs \
+         session end {id}"
+    );
+    Some(Fault { key: SILENT.into(), subject: format!("session {id}"), text, for_ms })
 }
 
 /// Joins faults of the same kind and subject, however each client puts them. Without a subject their texts must be the

@@ -3,6 +3,7 @@
 mod backups;
 mod clients;
 mod clone_room;
+mod eviction;
 mod info;
 mod masters;
 mod moves;
@@ -91,6 +92,10 @@ impl Leading<'_> {
             MasterCall::Restore(order) => Box::pin(self.restore(order, None)).await,
             MasterCall::Points(call) => Box::pin(self.point_call(call, ask)).await,
             MasterCall::PermitDeletion(partition) => self.permit_deletion(*partition).await,
+            MasterCall::SetEvictAfter(volume, seconds) => self.set_evict_after(volume, *seconds).await,
+            MasterCall::ReportBlockers(blockers) => self.take_blockers(blockers).await,
+            MasterCall::Vouch(mount, attach) => self.vouch(*mount, *attach).await,
+            MasterCall::MayReturn(request) => self.may_return(request).await,
         }
     }
 

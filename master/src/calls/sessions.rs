@@ -278,7 +278,7 @@ impl Leading<'_> {
     /// Answers "fenced" when every attached partition has fenced the session (PROTOCOL 11); until then the call waits.
     pub(super) async fn revoke_session(&self, session: SessionId, ask: &Ask) -> HaltResult<MasterReply> {
         self.barrier().await?;
-        if !ask.repeated && self.view(|s| s.session(session).is_none()) {
+        if !ask.repeated && self.view(|s| s.session(session).is_none() && !s.has_lapsed(session)) {
             return halt(FsError::NotFound, format!("no session {session}"));
         }
         self.end(session, None, 0).await?;
@@ -293,7 +293,11 @@ impl Leading<'_> {
 
     pub(crate) async fn end(&self, session: SessionId, token: Option<Token>, leftovers: u64) -> HaltResult<()> {
         let at_ns = self.now_ns();
-        self.commit(ClusterCommand::EndSession(command::EndSession { session, token, leftovers, at_ns })).await?;
+        self.end_by(session, ClusterCommand::EndSession(command::EndSession { session, token, leftovers, at_ns })).await
+    }
+
+    pub(crate) async fn end_by(&self, session: SessionId, command: ClusterCommand) -> HaltResult<()> {
+        self.commit(command).await?;
         {
             let mut memory = self.memory.lock();
             memory.renewed.remove(&session);

@@ -16,6 +16,7 @@ use fusefs_cluster_state::{
 use fusefs_types::{
     FsError, VolumeId,
     backup::source_of,
+    cluster::eviction::{EVICT_LABEL, evict_after_s},
     cluster::{MasterRefusal, MasterReply, PREFIX_LABEL, StoreRecord, VolumeRecord, VolumeSpec, VolumeState},
     limits,
     ops::Envelope,
@@ -48,6 +49,9 @@ impl Leading<'_> {
         }
         if spec.labels.iter().any(|(key, _)| key == TRASH_LABEL) {
             check_trash(kept_seconds(&spec.labels))?;
+        }
+        if spec.labels.iter().any(|(key, _)| key == EVICT_LABEL) && evict_after_s(&spec.labels).is_none() {
+            return halt(FsError::Invalid, format!("the label {EVICT_LABEL} must be 30 to 86400 seconds"));
         }
         let (store, _, begun) = self.look_for(spec).await?;
         if let Some(id) = begun {
@@ -226,7 +230,7 @@ impl Leading<'_> {
         }
     }
 
-    async fn ready_id(&self, name: &str) -> HaltResult<VolumeId> {
+    pub(super) async fn ready_id(&self, name: &str) -> HaltResult<VolumeId> {
         self.barrier().await?;
         let text = || format!("no volume named {}; `fusefs volume list` shows them all", valid::clip(name));
         self.view(|s| s.ready_volume(name).map(|v| v.id)).map_or_else(|| halt(FsError::NotFound, text()), Ok)

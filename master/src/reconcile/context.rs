@@ -72,6 +72,15 @@ impl JobContext<'_> {
         self.leading.end(session, None, 0).await
     }
 
+    /// Ends a session for its silence. Its mount may return, once all masters can record that.
+    pub async fn lapse(&self, session: SessionId) -> HaltResult<()> {
+        let command = ClusterCommand::LapseSession((session, self.now_ns()));
+        match command.level() > self.view(ClusterState::level) {
+            true => self.revoke(session).await,
+            false => self.leading.end_by(session, command).await,
+        }
+    }
+
     pub async fn note_addresses(&self) {
         self.leading.note_addresses().await;
     }

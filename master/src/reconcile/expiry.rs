@@ -1,9 +1,10 @@
-//! Expiry of sessions.
+//! Expiry and eviction of sessions.
 
 use super::context::JobContext;
 use async_trait::async_trait;
-use fusefs_cluster_state::record::Session;
+use fusefs_cluster_state::{level, record::Session};
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
+use fusefs_types::{PartitionId, SessionId, ops::EVICTION_LEVEL};
 use std::collections::BTreeMap;
 
 /// See the module.
@@ -43,13 +44,39 @@ impl BackgroundJob for ExpiryJob<'_> {
                 let again = |x: &Session| newest.get(&(x.volume, x.token.attach)).is_some_and(|at| *at > x.opened_ns);
                 let gone = |x: &Session| silent(x, ttl) && memory.unbroken_silence_ms(x.id, now) > lease.min(ttl);
                 let over = |x: &&Session| gone(x) || (silent(x, lease) && again(x));
-                open().filter(over).map(|x| x.id).collect()
+                open().filter(over).map(|x| (x.id, again(x))).collect()
             })
         };
-        for session in expired {
+        for (session, is_replaced) in expired {
             tracing::info!(%session, "session expired");
-            self.cx.revoke(session).await?;
+            if is_replaced { self.cx.revoke(session).await? } else { self.cx.lapse(session).await? }
+        }
+        for (session, client) in self.due_for_eviction(now) {
+            tracing::warn!(%session, ?client, "evicting a silent session that others wait for");
+            self.cx.lapse(session).await?;
         }
         Ok(())
+    }
+}
+
+impl ExpiryJob<'_> {
+    /// Each with the description of its client. Its lease is over, and all its partitions can fence it.
+    fn due_for_eviction(&self, now: u64) -> Vec<(SessionId, String)> {
+        // Its last renewal may be this much older than its silence.
+        let renewal_ms = self.cx.settings.lease_ms / 3;
+        let mut memory = self.cx.memory.lock();
+        self.cx.view(|s| {
+            memory.keep_silences(|session| s.session(session).is_some());
+            let can_fence = |p: &PartitionId| memory.leaders.get(p).is_some_and(|l| l.level >= EVICTION_LEVEL);
+            let is_due = |x: &&Session| {
+                memory.contended(x.id, now).is_some()
+                    && s.evict_after_s(x.volume)
+                        .is_some_and(|limit| memory.is_due_for_eviction(x.id, limit * 1000 + renewal_ms, now))
+                    && memory.counted_silence_ms(x.id, now) > self.cx.settings.lease_ms
+                    && x.attached.iter().all(can_fence)
+            };
+            let open = s.sessions().filter(|x| x.ending.is_none() && s.level() >= level::EVICTION);
+            open.filter(is_due).map(|x| (x.id, x.client.clone())).collect()
+        })
     }
 }

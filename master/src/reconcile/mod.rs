@@ -59,7 +59,7 @@ fn jobs(core: &Core) -> JobRunner<'_> {
         .with(JobKind::new("upkeep"), move || upkeep::UpkeepJob { cx })
         .with(JobKind::new("create-volumes"), move || create::CreationJob { cx })
         .with(JobKind::new("expire-sessions"), move || expiry::ExpiryJob { cx })
-        .with(JobKind::new("end-sessions"), move || sessions::SessionEndJob { cx })
+        .with(JobKind::new("end-sessions"), move || sessions::SessionEndJob::new(cx))
         .with(JobKind::new("inode-ranges"), move || ranges::RangesJob { cx })
         .with(JobKind::new("delete-volumes"), move || remove::DeletionJob::new(cx))
         .with(JobKind::new("destroy-replicas"), move || doomed::DoomedReplicasJob { cx })

@@ -4,26 +4,53 @@ use super::{context::JobContext, orders::refused};
 use async_trait::async_trait;
 use fusefs_cluster_state::{ClusterCommand, command::SessionEnded, record::Session};
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
-use fusefs_types::{FsError, PartitionId, cluster::NodeCall, txn::Internal};
+use fusefs_types::{FsError, PartitionId, SessionId, Token, cluster::NodeCall, txn::Internal};
 use futures::future::join_all;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 
 /// See the module.
 pub(super) struct SessionEndJob<'a> {
-    pub cx: JobContext<'a>,
+    cx: JobContext<'a>,
+    /// Fences that partitions have confirmed. A new leading master asks for them again.
+    fenced: Mutex<BTreeSet<(SessionId, PartitionId)>>,
+}
+
+impl<'a> SessionEndJob<'a> {
+    pub(super) fn new(cx: JobContext<'a>) -> Self {
+        Self { cx, fenced: Mutex::default() }
+    }
 }
 
 #[async_trait]
 impl BackgroundJob for SessionEndJob<'_> {
     async fn step(&mut self, attempts: &Attempts) -> JobResult {
         let ending: Vec<Session> = self.cx.view(|s| s.sessions().filter(|x| x.ending.is_some()).cloned().collect());
+        self.cx.view(|s| self.fenced.lock().retain(|(session, _)| s.session(*session).is_some()));
         join_all(ending.iter().map(|s| self.tell_partitions(s, attempts))).await;
         Ok(())
     }
 }
 
 impl SessionEndJob<'_> {
+    /// Whether nothing of the session can take effect in the partition any more.
+    async fn fence(&self, session: SessionId, partition: PartitionId, attempts: &Attempts) -> bool {
+        if self.fenced.lock().contains(&(session, partition)) {
+            return true;
+        }
+        let work = tell_of_session(&self.cx, partition, Internal::Fence { session, token: Token::FINAL });
+        let is_fenced = attempts.run(&format!("session {session} in partition {partition}"), work).await.is_ok();
+        self.fenced.lock().extend(is_fenced.then_some((session, partition)));
+        is_fenced
+    }
+
     async fn tell_partitions(&self, s: &Session, attempts: &Attempts) {
         let Some(ending) = &s.ending else { return };
+        if self.cx.view(|state| state.is_fenced_first(s))
+            && join_all(ending.pending.iter().map(|p| self.fence(s.id, *p, attempts))).await.contains(&false)
+        {
+            return;
+        }
         let end = Internal::EndSession { session: s.id, revoked: ending.revoked };
         let told = join_all(ending.pending.iter().map(|p| {
             let (item, work) =

@@ -83,6 +83,10 @@ const TABLE: &[(&str, &str)] = &[
     ("permit_deletion", ""),
     ("set_partitions", "a"),
     ("points", "a"),
+    ("set_evict_after", "a"),
+    ("report_blockers", ""),
+    ("vouch", "avnm"),
+    ("may_return", "avm"),
 ];
 
 async fn cluster() -> Rig {
@@ -141,7 +145,8 @@ async fn every_call_is_allowed_exactly_where_the_table_says() {
         for mut call in calls {
             match &mut call {
                 MasterCall::AddMounter(node) => *node = "node-a".into(),
-                MasterCall::OpenSession(r) if holder == 'm' => r.token.attach = generation,
+                MasterCall::OpenSession(r) | MasterCall::MayReturn(r) if holder == 'm' => r.token.attach = generation,
+                MasterCall::Vouch(_, attach) => *attach = generation,
                 _ => {}
             }
             let name = call.name();

@@ -6,7 +6,7 @@ use crate::{outside::maps::candidates, replica::Replica};
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, PartitionId, RangeKey, Token, VolumeId,
     cluster::PartitionInfo,
-    ops::{Envelope, Read, ReadReply, Refusal},
+    ops::{Envelope, Read, ReadReply, Refusal, Write},
     txn::{PartReply, TxnMessage},
 };
 use std::{sync::Arc, time::Duration};
@@ -92,6 +92,26 @@ impl Metanode {
                 Ok(reply) => return Ok(reply),
                 Err(r) if is_elsewhere(r.error) => doors.refused(self, &r).await,
                 Err(r) => return Err(r.error),
+            }
+        }
+        Err(FsError::Unavailable)
+    }
+
+    /// Sends a client's mutation, with its envelope, to the owner of its key.
+    pub(crate) async fn write_for(self: &Arc<Self>, envelope: &Envelope, write: &Write) -> FsResult<()> {
+        let mut doors = Doors::new(envelope.volume, write.route());
+        for _ in 0..TRIES {
+            let result = match doors.next(self).await {
+                Some(Door::Local(_)) => self.write(envelope.clone(), write.clone()).await,
+                Some(Door::Remote(addr)) => {
+                    let (to, envelope) = self.way(addr, write.route(), envelope.clone());
+                    self.outside.pass_write(&to, envelope, write).await.result
+                }
+                None => Err(FsError::Unavailable.into()),
+            };
+            match result {
+                Err(r) if is_elsewhere(r.error) => doors.refused(self, &r).await,
+                done => return done.map(drop).map_err(|r| r.error),
             }
         }
         Err(FsError::Unavailable)

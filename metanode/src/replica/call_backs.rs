@@ -195,7 +195,8 @@ impl Replica {
     /// Takes a delegation from a silent session. False: the outcome is not known.
     pub(crate) async fn revoke(&self, delegation: u64, session: SessionId, term: u64) -> bool {
         // First this, also for the next leader: then others may remove files that the session has opened by itself.
-        let stir = self.holders.lock().unheard(session);
+        let now = self.stamp(Hlc(0)).max(self.shared.last());
+        let stir = self.holders.lock().unheard_since(session, now);
         let revoked = async {
             self.stir(session, stir).await?;
             self.internal(Internal::Revoke { delegation, term }, Hlc(0)).await
@@ -241,6 +242,18 @@ impl Replica {
             call_backs: self.counters.call_backs.load(Ordering::Relaxed),
             revoked: self.counters.revokes.load(Ordering::Relaxed),
         }
+    }
+
+    /// Delegations that requests wait for, with their sessions.
+    pub(crate) fn awaited_delegations(&self) -> BTreeMap<u64, SessionId> {
+        let (s, now_ms) = (self.delegates.0.lock(), self.boot_ms());
+        let present = s.wanted.iter().filter(|(_, wanted)| now_ms.saturating_sub(wanted.last_ms) <= WANTED_MS);
+        present.map(|((delegation, _), wanted)| (*delegation, wanted.session)).collect()
+    }
+
+    /// See [`CallBacks::confirm_silence`].
+    pub(crate) fn confirm_silence(&self, delegation: u64, silent_ms: u64) {
+        self.delegates.0.lock().table.confirm_silence(delegation, silent_ms);
     }
 
     /// A directory for which others have waited for long: the session, the directory, and for how many seconds.

@@ -6,6 +6,7 @@ use super::Replica;
 use fusefs_meta_state::{LockQueue, Partition, WantedLock};
 use fusefs_types::{
     FsError, Ino, SessionId,
+    cluster::eviction::BLOCKERS_MAX,
     ops::{LockOp, Refusal, Write, WriteReply},
 };
 use parking_lot::Mutex;
@@ -17,6 +18,8 @@ struct Waiting {
     queue: LockQueue,
     /// Inodes on which it may be the turn of other calls now.
     changed: BTreeSet<Ino>,
+    /// Sessions whose locks were in the way of others since the last report to the masters.
+    blockers: BTreeSet<SessionId>,
 }
 
 /// Calls that wait for locks of one partition.
@@ -34,7 +37,7 @@ impl LockWaiters {
     pub(crate) fn unlocked(&self, inos: &[Ino]) {
         self.released.notify_waiters();
         let mut s = self.waiting.lock();
-        let Waiting { queue, changed } = &mut *s;
+        let Waiting { queue, changed, .. } = &mut *s;
         changed.extend(inos.iter().filter(|ino| queue.waits_on(**ino)));
         if !changed.is_empty() {
             self.wake.notify_one();
@@ -94,6 +97,20 @@ impl Replica {
     /// For how long no other session has given up a lock on the inode; 0 if this replica does not lead any more.
     pub(crate) fn locks_quiet_ms(&self, session: SessionId, ino: Ino) -> u32 {
         if self.leads() { self.lock_releases.lock().quiet_ms(ino, session, self.boot_ms()) } else { 0 }
+    }
+
+    /// A call has not got this lock.
+    pub(crate) fn note_refused(&self, wanted: &WantedLock) {
+        let holders = self.group.read(|m| m.partition().map(|p| wanted.blockers(p))).unwrap_or_default();
+        let mut s = self.shared.lock_waiters.waiting.lock();
+        if s.blockers.len() < BLOCKERS_MAX {
+            s.blockers.extend(holders);
+        }
+    }
+
+    /// Sessions whose locks were in the way of others since the last call.
+    pub(crate) fn take_lock_blockers(&self) -> BTreeSet<SessionId> {
+        std::mem::take(&mut self.shared.lock_waiters.waiting.lock().blockers)
     }
 
     /// Calls that wait for locks.

@@ -13,7 +13,8 @@ use fusefs_types::{
     FsError, Hlc, Ino, PartitionId, SessionId,
     answered::{AnsweredBatch, BatchAnswer},
     auth::Principal,
-    ops::{DELEGATION_LEVEL, Envelope, NewNode, Refusal},
+    ids::{MountId, OpId, Origin},
+    ops::{DELEGATION_LEVEL, Envelope, NewNode, Recall, Refusal, Write},
 };
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -67,9 +68,10 @@ impl Metanode {
         // What the sender has proved counts, not what the batch says.
         (batch.session, batch.token) = (session, envelope.token);
         count(&replica, &batch);
+        let restored = self.restore_stranded(&replica, &envelope, &batch).await?;
         let end = deadline(&envelope).min(Instant::now() + PATIENCE);
         let (delegation, mut attached) = (batch.delegation, false);
-        let answer = loop {
+        let mut answer = loop {
             match self.take_batch(&replica, &envelope, &mut batch, &opened, end).await {
                 Err(r) if r.error == FsError::NotAttached && !attached => {
                     attached = true;
@@ -82,7 +84,11 @@ impl Metanode {
             let place = answer.differs;
             tracing::error!(%partition, %session, delegation, place, "this client has answered otherwise than we do");
         }
+        answer.conflicts = answer.conflicts.saturating_add(restored);
         if answer.conflicts != 0 {
+            if replica.group.read(|m| m.partition().is_ok_and(|p| p.has_left_out(delegation))) {
+                answer.differs = BatchAnswer::LEFT_OUT;
+            }
             let conflicts = answer.conflicts;
             tracing::warn!(%partition, %session, conflicts, "late changes of a revoked delegate met those of others");
         }
@@ -93,6 +99,35 @@ impl Metanode {
         let closed = self.spills(&replica, &NewNode::Directory);
         // The delegate sets its clock by this. The last command may be long ago.
         Ok(BatchAnswer { tight, closed, stamp: replica.stamp(Hlc(0)).max(answer.stamp), ..answer })
+    }
+
+    /// Gives names to the removed directories that a late batch needs and its partition cannot restore alone: in their
+    /// last parents, or else in the root. Returns how many.
+    async fn restore_stranded(
+        self: &Arc<Self>,
+        replica: &Replica,
+        envelope: &Envelope,
+        batch: &AnsweredBatch,
+    ) -> Result<u32, Refusal> {
+        let mut restored = 0;
+        for recall in replica.group.read(|m| m.partition().map(|p| p.stranded_directories(batch)))? {
+            let in_root = Recall { to: recall.to.clone().map(|(_, name)| (Ino::ROOT, name)), ..recall.clone() };
+            for (step, recall) in (0..).zip([recall, in_root]) {
+                // No client uses this mount ID, and a repeated batch gets the same operation.
+                let mount = MountId(u128::from(batch.delegation) << 64 | u128::from(batch.first));
+                let op = Some(OpId { mount, origin: Origin::Internal, number: recall.id.ino.0, step });
+                let envelope = Envelope { op, relay: String::new(), ..envelope.clone() };
+                match Box::pin(self.write_for(&envelope, &Write::Recall(recall))).await {
+                    Ok(()) => {
+                        restored += 1;
+                        break;
+                    }
+                    Err(error) if error.is_retryable() => return Err(FsError::Conflict.into()),
+                    Err(_) => {} // without any place, the merge refuses the operation
+                }
+            }
+        }
+        Ok(restored)
     }
 
     /// Has the log take the batch as far as possible until `end`. What is applied leaves the batch.

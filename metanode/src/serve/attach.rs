@@ -5,7 +5,7 @@ use crate::{
     replica::{Replica, ReplicaCounters},
 };
 use fusefs_types::{
-    FsError, FsResult, Hlc, SessionId, Token, VolumeId,
+    FsError, FsResult, Hlc, Ino, SessionId, Token, VolumeId,
     cluster::{MasterCall, MasterReply},
     ops::Refusal,
     txn::Internal,
@@ -33,7 +33,8 @@ impl Metanode {
         ReplicaCounters::add(&replica.counters.attaches);
         let token = self.ask_attach(replica, session, token).await?;
         replica.internal(Internal::Attach { session, token }, Hlc(0)).await?;
-        Ok(())
+        // Only a session that is alone keeps the root.
+        self.call_back(replica, |p| p.lent(Ino::ROOT).into_iter().collect()).map(drop)
     }
 
     /// Attaches a session before it reads here for the first time: the masters refuse it if it has ended, and will tell

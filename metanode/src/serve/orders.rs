@@ -8,7 +8,7 @@ use crate::{
 use fusefs_meta_state::Asked;
 use fusefs_raft_host::{GroupSpec, HostError};
 use fusefs_types::{
-    FsError, NodeId, ObjectId, PartitionId, ReplicaId, SessionId, VolumeId,
+    FsError, NodeId, ObjectId, PartitionId, ReplicaId, SessionId, Token, VolumeId,
     cluster::{Member, NodeCall, NodeReply, ReplicaSpec},
     limits,
     ops::{Envelope, Refusal},
@@ -192,7 +192,7 @@ impl Metanode {
             Internal::EndSession { session, .. } => Some(*session),
             _ => None,
         };
-        if let Some(session) = ended {
+        if let Internal::EndSession { session, .. } | Internal::Fence { session, token: Token::FINAL } = internal {
             replica.fence(session);
         }
         let end = deadline(envelope);

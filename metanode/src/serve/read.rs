@@ -8,9 +8,10 @@ use crate::{
 use fusefs_meta_state::{Asked, WantedLock, record::quota::QUOTA_LEVEL};
 use fusefs_types::{
     FsError, FsResult, Ino, PartitionId, SessionId,
+    attr::inode_flags::DELEGATED_ELSEWHERE,
     auth::Principal,
     lock::{LockAsk, LockHolder},
-    ops::{Envelope, Read, ReadReply, Refusal},
+    ops::{EVICTION_LEVEL, Envelope, Read, ReadReply, Refusal},
     quota::OWNER_QUOTA_LEVEL,
     txn::Internal,
 };
@@ -38,7 +39,7 @@ impl Metanode {
         let replica = self.asked(&envelope, partition, &read)?;
         replica.lead()?;
         ReplicaCounters::add(&replica.counters.reads);
-        match read {
+        let mut reply = match read {
             // No directory gets a quota before all partitions can hold to it: `fusefs quota` asks each of them first.
             Read::Quotas { .. } if replica.shared.level() < QUOTA_LEVEL => Err(FsError::UpgradeNeeded.into()),
             Read::Owners { .. } if replica.shared.level() < OWNER_QUOTA_LEVEL => Err(FsError::UpgradeNeeded.into()),
@@ -76,7 +77,13 @@ impl Metanode {
                 Ok(reply)
             }
             _ => self.answer(&replica, &envelope, session, &read).await,
+        }?;
+        for dir in reply.directories_mut().filter(|_| session.0 != 0 && envelope.feature_level >= EVICTION_LEVEL) {
+            if replica.group.read(|m| m.partition().ok()?.lent(dir.ino)).is_some_and(|lent| lent.session != session) {
+                dir.flags |= DELEGATED_ELSEWHERE;
+            }
         }
+        Ok(reply)
     }
 
     fn asked(&self, envelope: &Envelope, partition: PartitionId, read: &Read) -> Result<Arc<Replica>, Refusal> {
@@ -161,6 +168,7 @@ impl Metanode {
         // other.
         self.answer(replica, envelope, wanted.session, read).await?;
         let (held, ticket) = replica.lock_queue(|queue, p, look| queue.ask(p, wanted, ticket, look))??;
+        replica.note_refused(wanted);
         Ok(ReadReply::Lock { held, ticket })
     }
 

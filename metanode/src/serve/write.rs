@@ -7,11 +7,12 @@ use crate::{
     staging::StagedLoad,
 };
 use bytes::Bytes;
-use fusefs_meta_state::{Asked, InternalReply, WantedLock, WritePlan, level_of_write, session::Admission};
+use fusefs_meta_state::{Asked, InternalReply, Partition, WantedLock, WritePlan, level_of_write, session::Admission};
 use fusefs_types::{
     FsError, Hlc, Ino, SessionId,
     auth::Principal,
     cluster::Fill,
+    lock::{LockOp, SetLock},
     ops::{Caller, Create, Envelope, NewNode, Refusal, RemoveXattr, Write, WriteReply},
     txn::{Internal, TxnId},
 };
@@ -102,7 +103,7 @@ async fn refuse(replica: &Replica, caller: &Caller, write: &Write, why: FsError)
     }
 }
 
-/// Refuses a mutation that the partition's feature level lacks.
+/// Refuses a mutation that the partition does not support now.
 async fn refuse_unknown(replica: &Replica, caller: &Caller, write: &Write) -> Refusal {
     match write {
         Write::Rename(_) => refuse(replica, caller, write, FsError::Invalid).await,
@@ -131,6 +132,15 @@ async fn mismatch(replica: &Replica, caller: &Caller, write: &Write) -> Result<W
         _ if write.inline_bytes() > 0 => Err(FsError::UseObject.into()),
         _ => Err(FsError::NoSpace.into()),
     }
+}
+
+/// Every path begins at the root, so all other mounts would stand still while its delegate is silent.
+fn asks_for_shared_root(replica: &Replica, caller: &Caller, write: &Write) -> bool {
+    let is_refused = |p: &Partition| {
+        p.reply_of(caller.session, caller.op).is_none() && p.attached().iter().any(|other| *other != caller.session)
+    };
+    matches!(write, Write::Delegate(x) if x.dir == Ino::ROOT)
+        && replica.group.read(|m| m.partition().is_ok_and(is_refused))
 }
 
 /// The answer to an attempt at a lock that earlier calls come before: as if a lock was in the way.
@@ -162,6 +172,11 @@ impl Metanode {
             replica.note_release(session, &write);
             let result = self.attempt(&replica, &envelope, &caller, &write, end).await;
             create.settle(&result);
+            if let (&Write::SetLock(SetLock { ino, owner, start, end, op, .. }), Ok(WriteReply::LockBlocked(_))) =
+                (&write, &result)
+            {
+                replica.note_refused(&WantedLock { ino, session, owner, start, end, write: op == LockOp::Write });
+            }
             match result {
                 Err(r) if r.error == FsError::NotAttached && !attached => {
                     attached = true;
@@ -206,7 +221,7 @@ impl Metanode {
         write: &Write,
         end: Instant,
     ) -> Result<WriteReply, Refusal> {
-        if level_of_write(write) > replica.shared.level() {
+        if level_of_write(write) > replica.shared.level() || asks_for_shared_root(replica, caller, write) {
             return Err(refuse_unknown(replica, caller, write).await);
         }
         let (plan, running) = replica.group.read(|m| {

@@ -94,6 +94,9 @@ impl Metanode {
                 tracing::info!("the masters answer again");
             }
             silent = result.is_err();
+            if !silent {
+                super::blockers::report(&self).await;
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Background work: of the leader of each partition, and of the node.
 
 mod ages;
+mod blockers;
 mod bodies;
 mod context;
 mod covers;

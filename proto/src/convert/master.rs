@@ -1,6 +1,7 @@
 //! Conversions of `fusefs.master.v1`: calls and answers. Their parts are in [`parts`].
 
 mod backup;
+mod eviction;
 mod long;
 mod masters;
 mod moves;
@@ -18,7 +19,7 @@ pub use publish::*;
 pub use tokens::*;
 
 use super::common::{
-    cluster, code, from_code, from_store_credentials, from_store_record, from_token, id128, list, need, session,
+    cluster, code, from_code, from_store_credentials, from_store_record, from_token, id128, list, mount, need, session,
     store_credentials, store_record, text, token,
 };
 use crate::master::v1::{
@@ -65,9 +66,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::GetMap(v) => Call::GetMap(v.0),
         MasterCall::OpenSession(r) => Call::OpenSession(session_request(r)),
         MasterCall::RenewSession(s, t, f) => Call::RenewSession(renew_session(*s, *t, f)),
-        MasterCall::AttachSession(s, p, t) => {
-            Call::AttachSession(pb::AttachSession { session: id128(s.0), partition: p.0, token: token(*t) })
-        }
+        MasterCall::AttachSession(s, p, t) => Call::AttachSession(attach_session(*s, *p, *t)),
         MasterCall::CloseSession(s, t, leftovers) => {
             Call::CloseSession(pb::CloseSession { session: id128(s.0), token: token(*t), leftovers: *leftovers })
         }
@@ -89,9 +88,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::HandOver(p, to) => Call::HandOver(pb::HandOver { partition: p.0, to: to.clone() }),
         MasterCall::SetReplicas(v, n) => Call::SetReplicas(pb::SetReplicas { volume: v.clone(), replicas: *n }),
         MasterCall::ListMasters => Call::ListMasters(pb::Empty {}),
-        MasterCall::ChangeMasters(add, remove) => {
-            Call::ChangeMasters(pb::ChangeMasters { add: add.clone(), remove: remove.clone() })
-        }
+        MasterCall::ChangeMasters(a, r) => Call::ChangeMasters(pb::ChangeMasters { add: a.clone(), remove: r.clone() }),
         MasterCall::JoinMasters(members) => Call::JoinMasters(join_masters(members)),
         MasterCall::CreateToken(s) => Call::CreateToken(access_spec(s)),
         MasterCall::ListTokens => Call::ListTokens(pb::Empty {}),
@@ -112,11 +109,19 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::Restore(order) => Call::Restore(backup::restore_order(order)),
         MasterCall::PermitDeletion(p) => Call::PermitDeletion(p.0),
         MasterCall::Points(call) => Call::Points(backup::point_call(call)),
+        MasterCall::SetEvictAfter(v, s) => Call::SetEvictAfter(pb::SetEvictAfter { volume: v.clone(), seconds: *s }),
+        MasterCall::ReportBlockers(all) => Call::ReportBlockers(eviction::blockers(all)),
+        MasterCall::Vouch(mount, attach) => Call::Vouch(pb::Vouch { mount: id128(mount.0), attach: *attach }),
+        MasterCall::MayReturn(r) => Call::MayReturn(session_request(r)),
     }
 }
 
 fn renew_session(session: SessionId, renewed: Token, faults: &[Fault]) -> pb::RenewSession {
     pb::RenewSession { session: id128(session.0), token: token(renewed), faults: faults.iter().map(fault).collect() }
+}
+
+fn attach_session(s: SessionId, p: PartitionId, t: Token) -> pb::AttachSession {
+    pb::AttachSession { session: id128(s.0), partition: p.0, token: token(t) }
 }
 
 fn mount_token(volume: &str, node: &str, generation: u64) -> pb::MountToken {
@@ -204,6 +209,10 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::Restore(order) => MasterCall::Restore(backup::from_restore_order(order)?),
         Call::PermitDeletion(p) => MasterCall::PermitDeletion(PartitionId(p)),
         Call::Points(call) => MasterCall::Points(backup::from_point_call(call)?),
+        Call::SetEvictAfter(s) => MasterCall::SetEvictAfter(text(s.volume)?, s.seconds),
+        Call::ReportBlockers(all) => MasterCall::ReportBlockers(eviction::from_blockers(all)?),
+        Call::Vouch(v) => MasterCall::Vouch(mount(v.mount), v.attach),
+        Call::MayReturn(r) => MasterCall::MayReturn(from_session_request(r)?),
     })
 }
 

@@ -111,6 +111,8 @@ pub struct MasterPair {
     cores: Mutex<BTreeMap<usize, (Arc<Core>, CancellationToken)>>,
     /// All orders to join and to change members, as they were sent.
     orders: Mutex<Vec<(String, Envelope, NodeCall)>>,
+    /// A partition that no command reaches until then.
+    delayed: Mutex<Option<(fusefs_types::PartitionId, Instant)>>,
     rng: Arc<SimRng>,
 }
 
@@ -137,6 +139,7 @@ impl MasterPair {
             agreed,
             cores: Mutex::default(),
             orders: Mutex::default(),
+            delayed: Mutex::default(),
             rng,
         });
         (0..MASTERS.len()).for_each(|n| pair.boot(n));
@@ -181,6 +184,11 @@ impl MasterPair {
     /// Looks at the newest state.
     pub fn view<R>(&self, f: impl FnOnce(&ClusterState) -> R) -> R {
         f(&self.agreed.state.read_recursive())
+    }
+
+    /// No command reaches this partition for a while, although its heartbeats arrive.
+    pub fn delay_orders(&self, partition: fusefs_types::PartitionId, ms: u64) {
+        *lock(&self.delayed) = Some((partition, Instant::now() + std::time::Duration::from_millis(ms)));
     }
 
     /// Has the other master lead. The present one finds out after a while.
@@ -272,7 +280,10 @@ impl Outside for MasterPair {
         call: NodeCall,
     ) -> Result<Result<NodeReply, Refusal>, Unreachable> {
         let gone = || Unreachable(format!("{addr} cannot be reached"));
-        if !self.reaches(addr).await {
+        let is_delayed = lock(&self.delayed).is_some_and(|(late, until)| {
+            Instant::now() < until && matches!(call, NodeCall::Command(to, _) if to == late)
+        });
+        if is_delayed || !self.reaches(addr).await {
             pause_ms(BROKEN_MS).await;
             return Err(gone());
         }

@@ -6,6 +6,7 @@
 //! A seed costs what its simulated time costs. So most have one round, and all times are short.
 
 mod cluster;
+pub mod eviction;
 mod gray;
 mod growth;
 mod judge;

@@ -66,26 +66,26 @@ pub async fn play(seed: u64, situation: Situation, planted: Planted) -> Result<S
     result.map(|()| SimOutcome::default())
 }
 
-async fn ask(cluster: &MoveCluster, call: MasterCall) -> Result<(), String> {
+pub(super) async fn ask(cluster: &MoveCluster, call: MasterCall) -> Result<(), String> {
     let asked = cluster.masters.ask(call).await;
     asked.map(drop).map_err(|r| format!("{:?}: {}", r.error, r.message))
 }
 
 /// A client, and a directory in each partition.
-async fn work(cluster: &Arc<MoveCluster>, seed: u64) -> Result<(Arc<MetaClient>, Vec<Ino>), String> {
+pub(super) async fn work(cluster: &Arc<MoveCluster>, seed: u64) -> Result<(Arc<MetaClient>, Vec<Ino>), String> {
     let (client, book) = (cluster.mount(0).await?, Arc::<Book>::default());
     SimClient::new(0, client.clone(), cluster, &book, seed).found().await?;
     let bases = lock(&book.bases).clone();
     Ok((client, bases))
 }
 
-fn partition_of(cluster: &MoveCluster, base: Ino) -> Result<Partition, String> {
+pub(super) fn partition_of(cluster: &MoveCluster, base: Ino) -> Result<Partition, String> {
     let owns = |p: &&Partition| p.ranges.iter().any(|r| r.contains(base.into()));
     cluster.masters.view(|s| s.partitions().find(owns).cloned()).ok_or_else(|| "a directory without partition".into())
 }
 
 /// What a client sends a metanode past its own routes: the answer is here the moment it is given.
-fn envelope(client: &MetaClient) -> Envelope {
+pub(super) fn envelope(client: &MetaClient) -> Envelope {
     let grant = client.grant();
     Envelope {
         cluster: grant.cluster,

@@ -15,6 +15,7 @@ use fusefs_mount_host::{
         mountinfo::{self, MountLine},
     },
 };
+use fusefs_types::problems::LOCKS_LOST;
 use std::{collections::BTreeSet, path::Path};
 use tokio::task::spawn_blocking;
 
@@ -97,6 +98,12 @@ fn judge(line: &MountLine, answer: RootAnswer, known: Option<&local::Mount>) -> 
     let waits = known.map(waits_for).unwrap_or_default();
     match answer {
         RootAnswer::Dead => Finding::fail(MOUNT, point, "no process serves it: each access gets ENOTCONN", again),
+        RootAnswer::Poisoned
+            if known.and_then(|m| m.faults.as_ref()).is_some_and(|all| all.iter().any(|f| f.key == LOCKS_LOST)) =>
+        {
+            let text = "its session has ended, and its locks are lost: each access gets ESTALE";
+            Finding::fail(MOUNT, point, text, "restart the programs that held locks there; it then recovers by itself")
+        }
         RootAnswer::Poisoned => Finding::fail(MOUNT, point, "its session has ended: each access gets ESTALE", again),
         RootAnswer::Silent => {
             let text = format!("no answer within {} s. {waits}", CHECK_MAX.as_secs());

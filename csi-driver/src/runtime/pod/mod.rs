@@ -71,6 +71,8 @@ pub trait MountMaker: Send + Sync + 'static {
     async fn has_session(&self, _name: &str, _generation: u64) -> CsiResult<bool> {
         Ok(false)
     }
+    /// Tells the masters that the node of a mount is alive.
+    async fn vouch(&self, _mount: fusefs_types::MountId, _generation: u64) {}
 }
 
 /// Settings of the runtime.
@@ -178,6 +180,7 @@ impl PodRuntime {
             counts: Mutex::default(),
             sizes: Mutex::default(),
             asked: Mutex::default(),
+            was_served: false.into(),
             ending: ending.into(),
             // An earlier plugin may have ended before it gave the last one to the host.
             renewed: true.into(),
@@ -186,6 +189,7 @@ impl PodRuntime {
         self.mounts.lock().insert(spec.key.clone(), mount.clone());
         // Only after the insertion: [`PodRuntime::refill`] gives everything in `mounts` to a keeper that is away now.
         blocking(&mount, MountThread::share_or_warn).await?;
+        tokio::spawn(MountThread::vouch(Arc::downgrade(&mount)));
         let worker = mount.clone();
         let started = std::thread::Builder::new().name("mount".into()).spawn(move || worker.run());
         started.map_err(|e| io_fault("starting a thread", &e))?;
@@ -443,6 +447,10 @@ impl Runtime for PodRuntime {
             Some(_) => RuntimeStatus::Unknown,
             None => RuntimeStatus::Absent,
         }
+    }
+
+    fn is_starting(&self, spec: &MountSpec) -> bool {
+        self.living(spec).is_some_and(|mount| matches!(*mount.state.borrow(), MountState::Waiting(_)))
     }
 
     fn metrics(&self, out: &mut String) {

@@ -11,6 +11,7 @@ use fusefs_mount_host::{
     mounter::{HeldCopies, HeldMount, written},
     sys,
 };
+use fusefs_types::cluster::eviction::VOUCH_EVERY_MS;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::Mutex;
 use std::{
@@ -19,7 +20,7 @@ use std::{
     os::fd::{AsFd, OwnedFd},
     path::PathBuf,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -95,6 +96,8 @@ pub(super) struct MountThread {
     pub sizes: Mutex<(Option<Instant>, JournalSizes)>,
     /// When the masters were asked for a living session.
     pub asked: Mutex<Option<Instant>>,
+    /// A client has served since [`MountThread::vouch`] looked last.
+    pub was_served: AtomicBool,
     /// An unmount is under way: when the connection ends, the thread waits for the outcome.
     pub ending: AtomicBool,
     /// The credential was replaced, and the host does not have the new one yet.
@@ -114,6 +117,19 @@ impl MountThread {
 
     pub fn alive(&self) -> bool {
         self.held.lock().as_ref().is_some_and(HeldMount::alive)
+    }
+
+    /// Vouches for the mount whenever no client serves it, so that a killed or frozen fuse pod is not evicted. Ends
+    /// with the mount.
+    pub async fn vouch(mount: Weak<MountThread>) {
+        loop {
+            tokio::time::sleep_until(Instant::now() + Duration::from_millis(VOUCH_EVERY_MS)).await;
+            let Some(mount) = mount.upgrade().filter(|mount| mount.alive()) else { return };
+            let id = mount.held.lock().as_ref().and_then(HeldMount::id);
+            if let Some(id) = id.filter(|_| !mount.was_served.swap(false, Ordering::AcqRel)) {
+                mount.maker.vouch(id, mount.generation).await;
+            }
+        }
     }
 
     fn copies(&self) -> io::Result<Option<HeldCopies>> {
@@ -273,6 +289,7 @@ impl MountThread {
         if new {
             self.share_or_warn();
         }
+        self.was_served.fetch_or(phase == Some(Phase::Serving), Ordering::AcqRel);
         let ending = self.ending.load(Ordering::Acquire);
         match phase {
             Some(Phase::Serving) => self.state.send_if_modified(|s| {

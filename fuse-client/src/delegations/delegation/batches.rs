@@ -10,7 +10,16 @@ use fusefs_types::{
     limits,
 };
 
+/// How long a late removal waits to hear whether other partitions have left out what came before it.
+const LATE_HELD_MS: u64 = 5_000;
+
 impl DelegationState {
+    /// Another partition has left out a change with this order or a higher one. Pending removals may rely on it.
+    pub(in crate::delegations) fn spare_after(&mut self, order: u64) {
+        let all = self.pending.iter_mut().chain(self.earlier.iter_mut().flat_map(|(_, ops)| ops));
+        all.filter(|pending| pending.order > order).for_each(|pending| pending.op.spare());
+    }
+
     /// The next batch of this client. Everything up to the order `urgent` is waited for. `waits`: whether a removal
     /// with this order has to wait for other partitions.
     pub(in crate::delegations) fn next_batch(
@@ -20,6 +29,8 @@ impl DelegationState {
         waits: impl Fn(u64) -> bool,
     ) -> NextBatch {
         self.is_watched = false;
+        let is_late = now.boot_ns >= self.trusted_ns;
+        self.late_ms = self.late_ms.or(is_late.then_some(now.ms)).filter(|_| !self.pending.is_empty());
         let batch = |first, ops, ends| {
             let delegation = self.number;
             AnsweredBatch { session, token, delegation, first, ops, ends }
@@ -47,7 +58,8 @@ impl DelegationState {
             return NextBatch::At(due_ms);
         }
         let (first, front_order) = (front.place, front.order);
-        let patient = self.held_ms.is_none_or(|since| now.ms < since.saturating_add(HELD_MS));
+        let patient = self.held_ms.is_none_or(|since| now.ms < since.saturating_add(HELD_MS))
+            || self.late_ms.is_some_and(|since| now.ms < since.saturating_add(LATE_HELD_MS));
         let (ops, held) = self.gather(first, patient, waits);
         if ops.is_empty() {
             self.held_ms.get_or_insert(now.ms);

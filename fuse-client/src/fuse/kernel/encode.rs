@@ -13,9 +13,10 @@ const STATFS_BLOCK: u64 = 4096;
 const STATX_MASK: u32 = 0x7ff | 0x800;
 
 /// The mount's root inode is the kernel's nodeid 1 (PROTOCOL 2); every other inode has its own number there. And the
-/// owners that the mount shows, and whether applications see inode numbers of 32 bits.
+/// owners that the mount shows, and whether applications see inode numbers of 32 bits. Last, how many sessions of the
+/// mount have ended.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Root(pub Ino, pub MountUsers, pub bool);
+pub(crate) struct Root(pub Ino, pub MountUsers, pub bool, pub u32);
 
 /// An inode number in 32 bits, the same on every mount and for every client process. The place in its range counts up
 /// from the lowest bit, and the number of the range down from the highest one. So with up to 2^k ranges two inodes get
@@ -91,8 +92,9 @@ impl Root {
     }
 
     fn entry(self, out: &mut Out, e: &EntryAnswer) {
-        // Inode numbers are never reused, so generations say nothing.
-        out.u64(self.node(e.attr.ino)).u64(0).u64(e.entry_ttl.as_secs()).u64(e.attr_ttl.as_secs());
+        // With a new generation, the descriptors and mappings of an ended session share no page with new ones.
+        let generation = if e.attr.kind == fusefs_types::FileKind::Regular { self.3 } else { 0 };
+        out.u64(self.node(e.attr.ino)).u64(generation.into()).u64(e.entry_ttl.as_secs()).u64(e.attr_ttl.as_secs());
         out.u32(e.entry_ttl.subsec_nanos()).u32(e.attr_ttl.subsec_nanos());
         self.attr(out, &e.attr);
     }
@@ -227,7 +229,7 @@ mod tests {
 
     #[test]
     fn replies_have_the_kernels_sizes() {
-        let root = Root(Ino(1), MountUsers::default(), false);
+        let root = Root(Ino(1), MountUsers::default(), false, 0);
         let e = EntryAnswer { attr: attr(), attr_ttl: Duration::from_secs(1), entry_ttl: Duration::from_secs(2) };
         let o = OpenAnswer { fh: 1, keep_cache: true, direct_io: false };
         for (out, size) in [
@@ -250,7 +252,7 @@ mod tests {
 
     #[test]
     fn times_before_the_epoch_keep_their_fraction() {
-        let out = Root(Ino(1), MountUsers::default(), false).attr_out(&attr(), Duration::ZERO);
+        let out = Root(Ino(1), MountUsers::default(), false, 0).attr_out(&attr(), Duration::ZERO);
         let word = |at: usize| i64::from_ne_bytes(out.body()[at..at + 8].try_into().unwrap());
         let half = |at: usize| u32::from_ne_bytes(out.body()[at..at + 4].try_into().unwrap());
         assert_eq!((word(16 + 24), half(16 + 48)), (-2, 800_000_000));
@@ -269,7 +271,7 @@ mod tests {
         let item =
             DirItem { name: Bytes::from_static(b"abc"), ino: Ino(9), kind: FileKind::Regular, offset: 5, entry: None };
         let mut page = Vec::new();
-        let root = Root(Ino(1), MountUsers::default(), false);
+        let root = Root(Ino(1), MountUsers::default(), false, 0);
         assert!(root.dirent(&mut page, 64, &item, false) && root.dirent(&mut page, 64, &item, false));
         assert!(!root.dirent(&mut page, 64, &item, false));
         assert_eq!(page.len(), 64);
@@ -280,7 +282,7 @@ mod tests {
 
     #[test]
     fn numbers_of_32_bits_differ_until_a_partition_has_used_its_share() {
-        let root = Root(Ino(1), MountUsers::default(), true);
+        let root = Root(Ino(1), MountUsers::default(), true, 0);
         for (ranges, each) in [(1, 1_u64 << 32), (3, 1 << 30), (u64::from(limits::PARTITIONS_MAX), 1 << 22)] {
             let places = || (0..50).chain(each / 2..each / 2 + 50).chain(each - 50..each);
             let inos = (0..ranges).flat_map(|range| places().map(move |place| Ino(range * limits::RANGE_INOS + place)));

@@ -5,22 +5,15 @@ use super::buffers::Pinned;
 use super::decode::Header;
 use super::init::{InitRecord, Negotiated, resend};
 use super::reply::KernelLink;
-use super::session::Recovery;
-use super::slots::Slots;
-use super::stats::ServeStats;
+use super::slots::{Recovery, Slots};
 use fusefs_mount_host::sys;
-use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 /// Serves on the calling thread until the unmount. `init` may be a record that this version cannot read: then an INIT
 /// gets EPROTO. Requests that an earlier process left are answered too.
 pub fn poison(fd: OwnedFd, init: &InitRecord, recovery: Recovery) -> io::Result<()> {
-    let (ended, abandoned) = (AtomicBool::new(false), AtomicBool::new(false));
-    let stats = Arc::new(ServeStats::default());
-    let link = KernelLink { device: File::from(fd), stats, tracer: Arc::default(), ended, abandoned };
+    let link = KernelLink::new(fd);
     let negotiated = init.open().ok();
     // A kernel without RESEND refuses. It is asked in either mode: a record that cannot be read does not tell the mode.
     let _ = link.write(&resend());
@@ -46,7 +39,7 @@ pub fn poison(fd: OwnedFd, init: &InitRecord, recovery: Recovery) -> io::Result<
     }
 }
 
-fn refuse(link: &KernelLink, message: &[u8], negotiated: Option<&Negotiated>) {
+pub(super) fn refuse(link: &KernelLink, message: &[u8], negotiated: Option<&Negotiated>) {
     let Ok(header) = Header::parse(message) else { return };
     match (header.opcode, negotiated) {
         _ if header.unanswered() => {}

@@ -127,6 +127,10 @@ pub(super) fn admit<'a>(
         free(&mut held);
         return None;
     };
+    if super::stale::refuses(server, &header, bytes) {
+        free(&mut held);
+        return None;
+    }
     let marker = server.count(&header);
     let Ok(message) = KernelMessage::parse(bytes, server.negotiated.layout) else {
         tracing::error!(?header, "a request that cannot be understood");

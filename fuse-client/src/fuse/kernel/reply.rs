@@ -25,6 +25,11 @@ pub(super) struct KernelLink {
 }
 
 impl KernelLink {
+    pub(super) fn new(fd: std::os::fd::OwnedFd) -> KernelLink {
+        let (stats, tracer, ended, abandoned) = Default::default();
+        KernelLink { device: fd.into(), stats, tracer, ended, abandoned }
+    }
+
     /// One message without data.
     pub(crate) fn write(&self, message: &[u8]) -> io::Result<()> {
         (&self.device).write(message).map(|_| ())

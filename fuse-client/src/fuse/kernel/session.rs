@@ -10,12 +10,11 @@ use super::reader;
 use super::reply::KernelLink;
 use super::run::Job;
 use super::server::KernelServer;
-use super::slots::Slots;
+use super::slots::{Recovery, Slots};
 use super::stats::ServeStats;
 use crate::vfs::Vfs;
-use fusefs_mount_host::{point::default_readers, slot_file::SlotFile, sys::connection_gone};
+use fusefs_mount_host::{point::default_readers, sys::connection_gone};
 use parking_lot::Mutex;
-use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
@@ -31,15 +30,6 @@ const INIT_UNIQUE: u64 = 2;
 
 /// How often idle slots are looked for.
 const PUNCH_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How requests survive the death of the process that read them. The same for every process of one connection.
-#[derive(Debug)]
-pub enum Recovery {
-    /// The kernel sends them again (Linux 6.9 and later).
-    Resend,
-    /// They lie in a file that the keeper holds.
-    Slots(SlotFile),
-}
 
 /// Knobs of [`serve`].
 pub struct ServeSettings {
@@ -102,9 +92,7 @@ pub fn serve(
     if negotiated.clears_privileges {
         vfs.trust_privilege_flags();
     }
-    let stats = Arc::new(ServeStats::default());
-    let (ended, abandoned) = (AtomicBool::new(false), AtomicBool::new(false));
-    let link = Arc::new(KernelLink { device: File::from(fd), stats, tracer: Arc::default(), ended, abandoned });
+    let link = Arc::new(KernelLink::new(fd));
     let slots = match settings.recovery {
         Recovery::Resend => None,
         Recovery::Slots(file) => Some(Slots::open(file)?),
@@ -112,7 +100,7 @@ pub fn serve(
     let by_resend = resumed && slots.is_none();
     let readers = settings.readers.max(1);
     let server = Arc::new(KernelServer {
-        root: Root(vfs.settings().root, vfs.settings().users, vfs.settings().inode32),
+        root: Root(vfs.settings().root, vfs.settings().users, vfs.settings().inode32, vfs.open.epoch().0),
         vfs,
         runtime,
         link,

@@ -24,6 +24,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// How requests survive the death of the process that read them. The same for every process of one connection.
+#[derive(Debug)]
+pub enum Recovery {
+    /// The kernel sends them again (Linux 6.9 and later).
+    Resend,
+    /// They lie in a file that the keeper holds.
+    Slots(SlotFile),
+}
+
 /// Room behind the request of a big place for the reply about to be sent.
 const REPLY_BYTES_ROOM: usize = SLOT_BYTES - REQUEST_BYTES;
 /// Largest request that moves aside.

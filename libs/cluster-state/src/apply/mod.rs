@@ -2,6 +2,7 @@
 //! that a rejection has changed nothing.
 
 mod clones;
+mod eviction;
 mod growth;
 mod moves;
 mod points;
@@ -85,6 +86,8 @@ impl ClusterState {
             ClusterCommand::SetSts((store, sts)) => self.set_sts(*store, sts.as_ref()),
             ClusterCommand::Backup(command) => self.backup(command),
             ClusterCommand::Growth(command) => self.grow(command),
+            ClusterCommand::SetEvictAfter((volume, seconds)) => self.set_evict_after(*volume, *seconds),
+            ClusterCommand::LapseSession((session, at_ns)) => self.lapse_session(*session, *at_ns),
         }
     }
 

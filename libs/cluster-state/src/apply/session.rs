@@ -99,6 +99,9 @@ impl ClusterState {
     }
 
     pub(super) fn end_session(&mut self, c: &EndSession) -> Applied {
+        if c.token.is_none() {
+            self.lapsed.retain(|(session, _)| *session != c.session); // an operator's word keeps the mount out
+        }
         let Some(s) = self.sessions.get_mut(&c.session) else { return Ok(ClusterOutcome::Ok) };
         if c.token.is_some_and(|t| t < s.token) {
             return reject(FsError::Fenced, FENCED);

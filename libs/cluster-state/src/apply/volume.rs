@@ -3,6 +3,7 @@
 use crate::{ClusterState, command::*, record::*, valid};
 use fusefs_types::{
     FsError, Ino, KeyRange, NodeId, PartitionId, ReplicaId, StoreId, VolumeId,
+    cluster::eviction::{EVICT_LABEL, EVICT_SET_LABEL},
     cluster::{VolumeSpec, VolumeState, point_call::UNDELETED_LABEL},
     limits,
     trash::{TRASH_LABEL, TRASH_SET_LABEL},
@@ -26,7 +27,7 @@ impl ClusterState {
         let Some(v) = self.live_volume(&spec.name) else { return Ok(None) };
         let sorted = |s: &VolumeSpec| {
             let mut s = s.clone();
-            s.labels.retain(|(key, _)| key != TRASH_SET_LABEL && key != UNDELETED_LABEL);
+            s.labels.retain(|(key, _)| ![TRASH_SET_LABEL, EVICT_SET_LABEL, UNDELETED_LABEL].contains(&key.as_str()));
             s.labels.sort();
             s
         };
@@ -330,11 +331,12 @@ fn differences(old: &VolumeSpec, new: &VolumeSpec) -> String {
     differ("replicas", old.replicas.to_string(), new.replicas.to_string());
     let root = |s: &VolumeSpec| s.root().map_or_else(|_| "unknown".to_owned(), |r| r.to_string());
     differ("owner and mode", root(old), root(new));
-    let trash = |s: &VolumeSpec| {
-        let label = s.labels.iter().find(|(key, _)| key == TRASH_LABEL);
+    let time = |s: &VolumeSpec, wanted: &str| {
+        let label = s.labels.iter().find(|(key, _)| key == wanted);
         label.map_or_else(|| "off".to_owned(), |(_, seconds)| format!("{seconds} s"))
     };
-    differ("trash", trash(old), trash(new));
+    differ("trash", time(old, TRASH_LABEL), time(new, TRASH_LABEL));
+    differ("evict-after", time(old, EVICT_LABEL), time(new, EVICT_LABEL));
     if words.is_empty() {
         words.push("other labels".into());
     }

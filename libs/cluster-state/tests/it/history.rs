@@ -56,6 +56,8 @@ enum Gen {
     Token { id: u64, role: usize, volume: Index, life_s: u64 },
     Revoke(u64),
     Trash(Index, u64),
+    EvictAfter(Index, u64),
+    Lapse(Index),
     Sts(Index, bool),
 }
 
@@ -109,6 +111,8 @@ fn gen_command() -> impl Strategy<Value = Gen> {
         1 => (0..9u64, 0..5usize, ix(), 0..3u64)
             .prop_map(|(id, role, volume, life_s)| Gen::Token { id, role, volume, life_s }),
         1 => (0..9u64).prop_map(Gen::Revoke),
+        1 => (ix(), 0..60u64).prop_map(|(v, seconds)| Gen::EvictAfter(v, seconds)),
+        1 => ix().prop_map(Gen::Lapse),
         1 => (ix(), 0..3u64).prop_map(|(v, seconds)| Gen::Trash(v, seconds)),
         1 => (ix(), any::<bool>()).prop_map(|(i, on)| Gen::Sts(i, on)),
     ]
@@ -331,6 +335,8 @@ fn commands(s: &ClusterState, g: &Gen, at_ns: u64) -> Vec<ClusterCommand> {
             ClusterCommand::AddToken(AccessRecord { claim, note, signer, made_s, revoked: false })
         }
         Gen::Revoke(id) => ClusterCommand::RevokeToken(*id),
+        Gen::EvictAfter(v, seconds) => ClusterCommand::SetEvictAfter((volume(v), *seconds)),
+        Gen::Lapse(i) => ClusterCommand::LapseSession((session(i), 5)),
         Gen::Trash(v, seconds) => ClusterCommand::SetTrash((volume(v), *seconds)),
         Gen::Sts(i, on) => {
             let sts = on.then(|| StoreSts { endpoint: String::new(), role: "r".into() });
@@ -484,6 +490,7 @@ fn check_step(
                 command,
                 ClusterCommand::EndSession(_)
                     | ClusterCommand::SessionEnded(_)
+                    | ClusterCommand::LapseSession(_)
                     | ClusterCommand::DeleteVolume(_)
                     | ClusterCommand::Unpublish(_)
             );
@@ -599,8 +606,8 @@ proptest! {
 fn newer_snapshots_ask_for_an_upgrade() {
     let mut bytes = Vec::new();
     ClusterState::new().write_to(&mut bytes).unwrap();
-    bytes[4] = 11;
-    assert!(matches!(ClusterState::read_from(&mut &bytes[..]), Err(SnapshotError::UpgradeNeeded(11))));
+    bytes[4] = 12;
+    assert!(matches!(ClusterState::read_from(&mut &bytes[..]), Err(SnapshotError::UpgradeNeeded(12))));
 }
 
 /// The format on disk: a change of these numbers is a new version, not an edit.

@@ -231,6 +231,11 @@ impl Journal {
         self.begin(boot, 1)
     }
 
+    /// The same for a mount whose `last` client may have had another journal.
+    pub fn begin_incarnation_after(&self, boot: u128, last: Incarnation) -> Result<Incarnation, JournalError> {
+        self.begin(boot, last.0.saturating_sub(self.header().incarnation.0).saturating_add(1))
+    }
+
     fn begin(&self, boot: u128, further: u32) -> Result<Incarnation, JournalError> {
         let mut ring = self.ring();
         let next = Incarnation(ring.header.incarnation.0.saturating_add(further));

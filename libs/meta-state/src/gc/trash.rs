@@ -180,7 +180,7 @@ impl Partition {
     pub(crate) fn can_recall(&self, id: RemovedId, uid: u32) -> FsResult<Inode> {
         let inode = self.inode(id.ino)?;
         let kept = self.t.removed.get(&id).is_some_and(|removed| !removed.given_up);
-        if !kept || self.t.orphans.contains(&id.ino) {
+        if (!kept || self.t.orphans.contains(&id.ino)) && !self.is_stranded(id, &inode) {
             return Err(FsError::NotFound);
         }
         if uid != 0 && uid != inode.uid {
@@ -194,7 +194,17 @@ impl Partition {
     /// The inode has a name again, in `parent`. [`Partition::can_recall`] has allowed it.
     pub(crate) fn recall(&mut self, cx: &Cx, id: RemovedId, parent: Ino) -> FsResult<Attr> {
         let mut inode = self.inode(id.ino)?;
-        self.take(id).ok_or(FsError::NotFound)?;
+        if self.is_stranded(id, &inode) {
+            let names: Vec<RemovedId> = self.removed_of(id.ino).map(|(name, _)| name).collect();
+            names.into_iter().for_each(|name| _ = self.take(name));
+            self.drop_marks(id.ino);
+            self.drop_orphan(id.ino);
+            if parent != inode.parent {
+                inode.mode &= !0o077; // the directories above it do not protect it any more
+            }
+        } else {
+            self.take(id).ok_or(FsError::NotFound)?;
+        }
         if inode.is_dir() {
             (inode.nlink, inode.parent) = (2, parent); // it was empty
         } else {

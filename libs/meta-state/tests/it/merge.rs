@@ -63,8 +63,12 @@ fn write_data(ino: Ino) -> Write {
 
 impl Paused {
     fn new(old_files: &[&str]) -> Paused {
+        Paused::at(FEATURE_LEVEL, old_files)
+    }
+
+    fn at(level: u32, old_files: &[&str]) -> Paused {
         let mut r = Rig::new();
-        r.internal(Internal::SetLevel { level: MERGE_LEVEL }).unwrap();
+        r.internal(Internal::SetLevel { level }).unwrap();
         let top = r.mkdir(ROOT, "top");
         let above = r.mkdir(top, "above");
         let dir = r.mkdir(above, "dir");
@@ -261,6 +265,37 @@ fn a_removal_that_an_older_client_has_recorded_is_not_guessed_at() {
     p.revoke();
     p.r.file(p.dir, "b");
     assert_eq!(p.send().refused, Some(FsError::DelegationLost));
+}
+
+#[test]
+fn a_late_rename_leaves_a_file_that_others_have_written_where_it_is() {
+    for level in [MERGE_LEVEL, EVICTION_LEVEL] {
+        let mut p = Paused::at(level, &["ckpt", "ckpt.tmp", "conf", "conf.tmp"]);
+        let mut wanted = names(&p.r, p.dir);
+        for (from, to) in [("ckpt.tmp", "ckpt"), ("conf", "conf.old"), ("conf.tmp", "conf")] {
+            p.answer(rename(p.dir, from, to, RenameMode::Replace)).unwrap();
+        }
+        p.revoke();
+        for theirs in ["conf", "ckpt.tmp"] {
+            p.r.commit(wanted[theirs], 0, vec![inline(0, b"theirs")]).unwrap();
+        }
+        let own = wanted.remove("conf.tmp").unwrap();
+        wanted.insert(conflict("conf", own), own);
+        // Logs of earlier levels replay as they were applied.
+        assert_eq!((p.merge(), names(&p.r, p.dir)) == (3, wanted), level == EVICTION_LEVEL);
+    }
+}
+
+#[test]
+fn the_final_fence_stops_a_session_and_releases_nothing() {
+    let mut p = Paused::new(&[]);
+    let unattached = fusefs_types::SessionId(99);
+    for session in [SESSION, unattached] {
+        p.r.internal(Internal::Fence { session, token: fusefs_types::Token::FINAL }).unwrap();
+        assert_eq!(p.r.internal(Internal::Attach { session, token: token() }).err(), Some(FsError::Fenced));
+    }
+    assert_eq!(p.r.write(create(ROOT, "late", NewNode::File)), Err(FsError::Fenced));
+    assert!(p.r.p.lent(p.dir).is_some());
 }
 
 /// A kind of change and two names.

@@ -100,7 +100,7 @@ pub(crate) fn put_aside(state: &Path) -> io::Result<PathBuf> {
 }
 
 /// Whether nothing is pending in a journal, or there is none. False when that cannot be known.
-pub(crate) fn is_empty(state: &Path) -> bool {
+pub fn is_empty(state: &Path) -> bool {
     let Ok(files) = existing(state, OpenOptions::new().read(true)) else { return false };
     match inspect(&files) {
         Ok(summary) => summary.is_clean(),

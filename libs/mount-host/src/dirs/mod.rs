@@ -11,6 +11,7 @@ mod sockets;
 
 pub(crate) use claim::claim;
 pub use claim::{claim_alone, connect_client, find, lies_in, must_wait};
+pub use journal::is_empty as is_journal_empty;
 pub use paths::{Claim, client_socket, default_state, keeper_socket, state_root, supervisor_socket};
 pub(crate) use paths::{Dirs, LOCK, lock, make};
 pub use protect::release_point;

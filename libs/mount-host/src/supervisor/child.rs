@@ -144,3 +144,10 @@ pub(super) fn start_client(
     let child = command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0).current_dir("/").spawn()?;
     WatchedProcess::of(child)
 }
+
+/// Starts `fusefs vouch`, which ends when the supervisor's socket does.
+pub(super) fn start_voucher(exe: BorrowedFd<'_>, dirs: &Dirs, common: &[OsString]) -> io::Result<WatchedProcess> {
+    let mut command = sys::command(exe);
+    command.arg("vouch").arg("--runtime").arg(&dirs.runtime).args(common);
+    WatchedProcess::of(command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0).current_dir("/").spawn()?)
+}

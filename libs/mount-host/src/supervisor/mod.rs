@@ -14,6 +14,7 @@ mod setup;
 mod state;
 mod unmount;
 mod upgrade;
+mod vouch;
 
 pub use adopt::adopt;
 pub use host::host;

@@ -126,6 +126,7 @@ impl Supervisor {
             // Not "+= TICK": time in which the supervisor did not run does not count against the client.
             self.next_tick_ms = now + TICK_MS;
             self.tick();
+            self.vouch();
         }
         if self.next_look_ms <= now
             && self.served
@@ -138,7 +139,7 @@ impl Supervisor {
 
     /// Watches the client's liveness without touching the mount (PROTOCOL 48).
     fn tick(&mut self) {
-        let Some(client) = self.client.as_ref().filter(|c| c.phase == Phase::Serving && self.role.watchdog()) else {
+        let Some(client) = self.client.as_ref().filter(|c| c.phase == Phase::Serving) else {
             self.missed = 0;
             return;
         };
@@ -150,7 +151,7 @@ impl Supervisor {
             }
             _ => self.missed += 1,
         }
-        if self.missed >= WATCHDOG_MISSES {
+        if self.missed >= WATCHDOG_MISSES && self.role.watchdog() {
             tracing::error!(pid, "the client does not answer for {WATCHDOG_MISSES} s; it is replaced");
             self.missed = 0;
             if let Some(client) = &self.client {
@@ -240,7 +241,7 @@ impl Supervisor {
                 let pid = self.peers[i].pid;
                 self.candidate_is_there(pid);
             }
-            Message::Pong(_) => self.peers[i].pong_due = false,
+            Message::Pong(_) => (self.peers[i].pong_due, self.pong_ms) = (false, now_ms()),
             Message::Settled => self.settled(id),
             Message::Begin if matches!(self.role, SupervisorRole::Host(_)) => {
                 let answer = self.begin();
@@ -480,6 +481,7 @@ impl Supervisor {
         if let Some(upgrade) = self.upgrade.take() {
             upgrade.candidate.end();
         }
+        self.voucher.take().into_iter().for_each(WatchedProcess::end);
         // From here on no keeper starts this supervisor again.
         if let Some(keeper) = self.keeper.take() {
             keeper.end();

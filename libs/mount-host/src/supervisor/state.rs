@@ -125,6 +125,9 @@ pub(super) struct Supervisor {
     pub next_tick_ms: u64,
     pub next_look_ms: u64,
     pub missed: u32,
+    /// When a client last answered a ping.
+    pub pong_ms: u64,
+    pub voucher: Option<WatchedProcess>,
     pub last_failures: u32,
     pub outcome: Option<Result<MountEnd, SuperviseError>>,
 }
@@ -168,6 +171,8 @@ impl Supervisor {
             next_tick_ms: now_ms() + TICK_MS,
             next_look_ms: 0,
             missed: 0,
+            pong_ms: now_ms(),
+            voucher: None,
             last_failures: 0,
             outcome: None,
         }

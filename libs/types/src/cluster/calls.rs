@@ -2,6 +2,7 @@
 //! CONTRIBUTING.md names each place that a new call touches, and `xtask tidy` compares its list with the code.
 
 use super::{
+    eviction::Blocker,
     members::{MasterMember, MoveStatus, PartitionStatus},
     nodes::{Heartbeat, NodeRecord, NodeStatus},
     overview::Overview,
@@ -12,7 +13,7 @@ use super::{
     volumes::{Member, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpec},
 };
 use crate::{
-    ClusterId, FsError, NodeId, PartitionId, SessionId, StoreId, Token, VolumeId,
+    ClusterId, FsError, MountId, NodeId, PartitionId, SessionId, StoreId, Token, VolumeId,
     backup::{DeletePermit, RestoreOrder, VolumeBackups},
     problems::{Fault, NodeFault},
     publish::{Publication, PublishSpec},
@@ -225,6 +226,15 @@ master_calls! {
     SetPartitions(String, u32) { name: "set_partitions" }
     /// See [`PointCall`].
     Points(PointCall) { name: "points", is: Slow Long }
+    /// After how many seconds a volume evicts a silent session that others wait for; 0 = never.
+    SetEvictAfter(String, u64) { name: "set_evict_after" }
+    /// A metanode names the sessions that others wait for. Answer: Sessions, the silent ones among them, each with the
+    /// time for which it has surely been silent while the masters could hear.
+    ReportBlockers(Vec<Blocker>) { name: "report_blockers", is: Long }
+    /// The machine of this mount, with this attach generation, is alive although its client does not respond.
+    Vouch(MountId, u64) { name: "vouch", may: (_, attach) => Mount(*attach) }
+    /// Whether the mount of this ended session may open a new one. Stale: no. Conflict: its end is not complete yet.
+    MayReturn(SessionRequest) { name: "may_return", may: (request) => Mount(request.token.attach) }
 }
 
 /// Answer of cluster info.

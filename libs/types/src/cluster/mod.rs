@@ -4,6 +4,7 @@
 pub mod backup;
 mod calls;
 mod estimate;
+pub mod eviction;
 mod members;
 mod nodes;
 mod overview;

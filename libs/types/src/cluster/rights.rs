@@ -59,6 +59,7 @@ impl MasterCall {
             | MasterCall::CreateVolume(_)
             | MasterCall::DeleteVolume(..)
             | MasterCall::SetTrash(..)
+            | MasterCall::SetEvictAfter(..)
             | MasterCall::SetPartitions(..)
             | MasterCall::CreateSnapshot(..)
             | MasterCall::DeleteSnapshot(_)
@@ -73,10 +74,13 @@ impl MasterCall {
             | MasterCall::RevokeToken(_) => ADMIN,
             // `fusefs fsck` looks at objects, and corrects what partitions know of sessions.
             MasterCall::StoreAccess(_) | MasterCall::AttachSession(..) => ADMIN,
-            MasterCall::OpenSession(_) => &[Admin, AccessRole::Volume],
+            MasterCall::OpenSession(_) | MasterCall::MayReturn(_) => &[Admin, AccessRole::Volume],
+            // The random ID of the mount is the proof: no call lists it.
+            MasterCall::Vouch(..) => &[Admin, AccessRole::Volume, Node],
             MasterCall::AddMounter(_) | MasterCall::MountToken(..) => &[Node],
             MasterCall::Register(_)
             | MasterCall::Heartbeat(_)
+            | MasterCall::ReportBlockers(_)
             | MasterCall::RenewSession(..)
             | MasterCall::CloseSession(..)
             | MasterCall::RevokeSession(_)

@@ -228,3 +228,15 @@ pub enum ReadReply {
     /// owners
     Owners(Vec<OwnerQuota>),
 }
+
+impl ReadReply {
+    /// The attributes of the directories that a lookup or getattr has found.
+    pub fn directories_mut(&mut self) -> impl Iterator<Item = &mut Attr> {
+        let (first, others) = match self {
+            ReadReply::Attr(attr) | ReadReply::Entry { attr: Some(attr), .. } => (Some(attr), None),
+            ReadReply::Attrs { attr, others } => (Some(attr), Some(others)),
+            _ => (None, None),
+        };
+        first.into_iter().chain(others.into_iter().flatten()).filter(|attr| attr.kind == FileKind::Directory)
+    }
+}

@@ -9,7 +9,7 @@ use fusefs_types::{
         MasterCall, MasterMember, MasterReply, MountStatus, MoveStatus, NodeFault, NodeRecord, NodeStatus, Overview,
         PartitionInfo, PartitionStatus, Publication, PublishSpec, ReplicaReport, ReplicaStatus, SessionGrant,
         SessionRequest, SessionStatus, StoreCredentials, StoreSts, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpace,
-        VolumeSpec, VolumeState,
+        VolumeSpec, VolumeState, eviction::Contended,
     },
     ids::MountId,
 };
@@ -117,14 +117,7 @@ impl Make {
             11 => MasterCall::ExpandVolume(self.text(), self.u64(), self.u64()),
             12 => MasterCall::DeleteVolume(self.text(), self.bool()),
             13 => MasterCall::GetMap(self.volume()),
-            14 => MasterCall::OpenSession(SessionRequest {
-                volume: self.text(),
-                mount: MountId(self.u128()),
-                session: self.session(),
-                token: self.token(),
-                client: self.text(),
-                read_only: self.bool(),
-            }),
+            14 => MasterCall::OpenSession(self.session_request()),
             15 => MasterCall::RenewSession(self.session(), self.token(), self.some(2, Make::fault)),
             16 => MasterCall::AttachSession(self.session(), self.partition(), self.token()),
             17 => MasterCall::CloseSession(self.session(), self.token(), self.u64()),
@@ -172,8 +165,25 @@ impl Make {
             46 => MasterCall::SetTrash(self.text(), self.u64()),
             54 => MasterCall::SetPartitions(self.text(), self.u32()),
             55 => MasterCall::SetStoreAddress(self.store()),
-            56.. => MasterCall::Points(self.point_call()),
+            56 => MasterCall::Points(self.point_call()),
+            57 => MasterCall::SetEvictAfter(self.text(), self.u64()),
+            58 => MasterCall::ReportBlockers(
+                self.some(3, |m| (m.session(), [Contended::Directory, Contended::Lock][m.below(2)])),
+            ),
+            59 => MasterCall::Vouch(MountId(self.u128()), self.u64()),
+            60.. => MasterCall::MayReturn(self.session_request()),
             later => self.backup_call(later - 47),
+        }
+    }
+
+    fn session_request(&mut self) -> SessionRequest {
+        SessionRequest {
+            volume: self.text(),
+            mount: MountId(self.u128()),
+            session: self.session(),
+            token: self.token(),
+            client: self.text(),
+            read_only: self.bool(),
         }
     }
 

@@ -1,0 +1,112 @@
+//! A machine sleeps until its session has expired, and wakes up.
+
+use super::*;
+use fusefs_chaos_tests::replay::proxy::GateMode;
+use fusefs_mount_host::dirs::places::parked_in;
+use std::os::unix::process::ExitStatusExt;
+
+const SHORT_SESSIONS: &[(&str, &str)] = &[("FUSEFS_LEASE_MS", "4000"), ("FUSEFS_SESSION_TTL_MS", "8000")];
+
+/// Freezes the first mount until its session has ended, and runs `meanwhile` before it wakes.
+fn oversleep(stack: &Stack, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
+    let frozen = stack.clients[0].serving()?;
+    MountedClient::signal(&frozen, Signal::SIGSTOP)?;
+    eventually(SOON, || Ok(sessions(stack)? == 1))?;
+    meanwhile()?;
+    MountedClient::signal(&frozen, Signal::SIGCONT)
+}
+
+fn recovers(stack: &Stack) -> Result<()> {
+    let begun = now_ns();
+    eventually(SOON / 2, || Ok(fs::write(stack.at(0).join("sign"), "back").map(|()| true)?))
+        .with_context(|| stack.clients[0].child.log_tail())?;
+    println!("recovered after {} ms", (now_ns() - begun) / 1_000_000);
+    Ok(())
+}
+
+/// The mount stays stale, also when its client is restarted.
+fn stays_out(stack: &Stack) -> Result<()> {
+    for _ in 0..2 {
+        pause(Duration::from_secs(2));
+        ensure!(is_stale(stack.at(0)) && sessions(stack)? == 1, "the mount is back");
+        kill(Pid::from_raw(stack.clients[0].client()? as i32), Signal::SIGKILL)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn old_descriptors_and_mappings_fail_and_unwritten_data_is_parked() -> Result<()> {
+    let (stack, gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
+    let (a, b, mut old) = (stack.at(0), stack.at(1), Application::start(&stack.at(0).join("a"))?);
+    fs::write(a.join("a/mapped"), "first")?;
+    old.does(&format!("{TAKE_LOCK}; flock(lock, LOCK_UN)"))?;
+    old.does("m = open('mapped', O_RDWR); page = mmap.mmap(m, 5); page[:] = b'stale'")?;
+    gate.set(GateMode::Hold);
+    old.does("log = open('log', O_WRONLY | O_CREAT); write(log, b'x' * 2**20)")?;
+    oversleep(&stack, || {
+        gate.set(GateMode::Open);
+        Ok(["a/mapped", "a/log"].iter().try_for_each(|name| fs::write(b.join(name), "newer"))?)
+    })?;
+    recovers(&stack)?;
+    // Before and after the kernel has new inodes for the files.
+    for _ in 0..2 {
+        for call in ["write(log, b'late')", "fsync(log)", "ftruncate(m, 0)", "pread(m, 5, 0)", "flock(lock, LOCK_EX)"] {
+            ensure!(["ESTALE", "EIO"].contains(&&*old.tries(call)?), "{call} has worked");
+        }
+        old.does("assert [read(open(name, O_RDWR), 9) for name in ('mapped', 'log')] == [b'newer'] * 2")?;
+        kill(Pid::from_raw(stack.clients[0].client()? as i32), Signal::SIGKILL)?;
+    }
+    ensure!(old.tries("page[0] = 1")?.is_empty() && old.0.wait()?.signal() == Some(libc::SIGBUS));
+    ensure!(fs::read(b.join("a/mapped"))? == b"newer" && fs::read(b.join("a/log"))? == b"newer");
+    let parked = parked_in(&stack.state_dir(0)).pop().context("no journal is parked")?.display().to_string();
+    eventually(SOON, || Ok(stack.status()?.contains("ended with unwritten data")))?;
+    let out = stack.tmp().join("exported");
+    run(&stack, &format!("journal export {parked} {}", out.display()))?;
+    ensure!(fs::read_dir(out)?.flatten().any(|file| fs::read(file.path()).is_ok_and(|data| data == [b'x'; 1 << 20])));
+    Ok(())
+}
+
+#[test]
+fn the_mount_is_stale_until_each_descriptor_that_held_a_lock_is_closed() -> Result<()> {
+    let (mut stack, gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--recovery", "slots"]))?;
+    let mut holder = Application::start(stack.at(0))?;
+    for order in [["lock", "range"], ["range", "lock"]] {
+        holder.does(&format!("{TAKE_LOCK}; range = open('range', O_RDWR | O_CREAT); lockf(range, LOCK_EX, 1)"))?;
+        oversleep(&stack, || Ok(()))?;
+        for descriptor in order {
+            stays_out(&stack)?;
+            holder.tries(&format!("close({descriptor})"))?;
+        }
+        recovers(&stack)?;
+    }
+    // The new journal is replayed like any other.
+    gate.set(GateMode::Hold);
+    holder.does("write(open('last', O_WRONLY | O_CREAT), b'x' * 2**20)")?;
+    ensure!(stack.clients[0].kill());
+    gate.set(GateMode::Open);
+    stack.clients[0].start()?;
+    ensure!(fs::read(stack.at(0).join("last"))?.len() == 1 << 20 && parked_in(&stack.state_dir(0)).is_empty());
+    Ok(())
+}
+
+#[test]
+fn the_mount_stays_out_if_names_were_lost() -> Result<()> {
+    let (mut stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
+    let paused = crate::write_behind::pause(&stack, |_| Ok(()), |dir| fs::create_dir(dir.join("lost")))?;
+    crate::write_behind::replace_metanode(&mut stack)?;
+    eventually(SOON, || Ok(sessions(&stack)? == 1))?;
+    MountedClient::signal(&paused.processes, Signal::SIGCONT)?;
+    stays_out(&stack)
+}
+
+#[test]
+fn the_mount_stays_out_of_a_new_volume_with_its_name() -> Result<()> {
+    let (mut stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
+    oversleep(&stack, || {
+        ["volume delete home --yes --force", "volume create home"]
+            .iter()
+            .try_for_each(|line| run(&stack, line).map(drop))
+    })?;
+    stack.mount("home", &[])?;
+    stays_out(&stack)
+}

@@ -1,0 +1,118 @@
+//! A mount whose session has ended for its silence continues with a new one (`docs/internals/eviction.md`). Each step
+//! is a client process of its own, so that a kill only repeats it.
+
+use super::{
+    ClientProcess, Prepared, ProcessError,
+    journal::{FoundJournal, boot_id},
+    step,
+};
+use crate::{Vfs, fuse::kernel::drain, lapse, session::ClientSettings};
+use fusefs_meta_client::{Components, MetaClient};
+use fusefs_mount_host::{
+    condition,
+    dirs::{is_journal_empty, places},
+    items::{EndRecord, names},
+};
+use fusefs_types::{
+    MountId,
+    problems::{LOCKS_LOST, Problems},
+};
+use std::{convert::Infallible, future::pending, io, path::Path, time::Duration};
+use tokio::time::{Instant, sleep_until};
+
+/// Key of the fault: data of an ended session is in a parked journal.
+const DATA_PARKED: &str = "data-parked";
+/// Between two looks whether it still is.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+impl ClientProcess {
+    /// First step, beside the serving: ends this process, as a kill would, when its mount may have a new session.
+    pub(super) async fn watch_session(
+        &self,
+        settings: &ClientSettings,
+        components: &Components,
+        (vfs, meta): (&Vfs, &MetaClient),
+    ) -> Infallible {
+        if let Some(state) = self.state().filter(|_| vfs.open.epoch().0 > 0).map(Path::to_owned) {
+            let problems = meta.problems().clone();
+            tokio::spawn(async move { report_parked(&state, &problems).await });
+        }
+        if lapse::verdict(settings, components, meta).await {
+            std::process::exit(1);
+        }
+        pending().await
+    }
+
+    /// Second step: makes the handles of the ended session stale. A mount that may not return is poisoned instead.
+    pub(super) async fn without_session(
+        &self,
+        settings: &ClientSettings,
+        components: &Components,
+        p: Prepared,
+        reason: &str,
+    ) -> Result<EndRecord, ProcessError> {
+        let ended = p.record.session;
+        if self.candidate || !self.may_return(settings, components, &p, ended).await {
+            return self.poisoned(p.init, reason).await;
+        }
+        // After a quick close, no descriptor is left that could report the loss.
+        let unwritten = self.files.unwritten_files().filter(|files| files.is_empty() || !settings.mount.quick_close);
+        let Some(unwritten) = unwritten else {
+            return self.poisoned(p.init, "its session has ended, and acknowledged changes may be lost").await;
+        };
+        let (device, recovery, open) = (self.device()?, self.recovery(&p.init)?, self.handles()?);
+        if open.has_locks() {
+            let text = "its session has ended, and its locks are lost; every access gets ESTALE until the programs \
+                        that held them have closed those files";
+            tracing::error!(session = %ended, "{text}");
+            let problems = Problems::new(components.clock.clone());
+            problems.set(LOCKS_LOST, String::new(), text.to_owned());
+            self.processes.leave(names::CONDITION, condition::encode(&problems.list()));
+        }
+        if !self.hosted() {
+            self.processes.set_copies(self.copies()?);
+        }
+        let draining = tokio::task::spawn_blocking(move || match drain(device, recovery, &open)? {
+            true => open.end_epoch(ended, &unwritten).map(|()| true),
+            false => Ok(false),
+        });
+        match draining.await.unwrap_or_else(|e| Err(io::Error::other(e))).map_err(step("ending open handles"))? {
+            true => Err(ProcessError::Lapsed(ended)),
+            false => self.finish(EndRecord { unflushed: self.files.pending(), poisoned: true }),
+        }
+    }
+
+    /// Third step: has the journal of the ended session parked if it holds data, and formats the new one.
+    pub(super) fn journal_for_next_session(
+        &self,
+        mount: MountId,
+        found: FoundJournal,
+    ) -> Result<FoundJournal, ProcessError> {
+        let (epoch, ended) = self.handles()?.epoch();
+        match found {
+            _ if epoch == 0 => Ok(found),
+            FoundJournal::Own(journal) if journal.header().session == ended && self.files.pending() > 0 => {
+                self.park(ended)
+            }
+            // As after any failure of its disk, the mount continues without it.
+            FoundJournal::Nothing if self.last_session(None)?.session.0 == 0 => {
+                Ok(self.files.format(mount, boot_id()).map_or(FoundJournal::Nothing, FoundJournal::Own))
+            }
+            // Formatted again for the same mount, a journal would take its old records for damage.
+            _ => Ok(found),
+        }
+    }
+}
+
+/// Keeps a fault until the parked journals are replayed or discarded.
+async fn report_parked(state: &Path, problems: &Problems) {
+    loop {
+        let dir = state.to_owned();
+        let look = move || places::parked_in(&dir).into_iter().find(|parked| !is_journal_empty(parked));
+        let Ok(Some(parked)) = tokio::task::spawn_blocking(look).await else { return problems.clear(DATA_PARKED, "") };
+        let text =
+            format!("its last session ended with unwritten data; see there: fusefs journal list {}", parked.display());
+        problems.set(DATA_PARKED, String::new(), text);
+        sleep_until(Instant::now() + LOOK_EVERY).await;
+    }
+}

@@ -1,0 +1,100 @@
+//! What the end of a session means for open handles (`docs/internals/eviction.md`): which of them held locks, and which
+//! are stale. Both are marks in the upper bits of a slot's request number.
+
+use super::{HandleHeader, HandleSlot, OpenHandle, OpenInodes, OpenTable};
+use fusefs_types::{Ino, SessionId};
+use std::{collections::hash_map::Entry, io};
+
+const LOCKED: u64 = 1 << 63;
+const STALE: u64 = 1 << 62;
+/// As a stale handle: the file's data was parked, and no fsync has reported that.
+const UNREPORTED: u64 = 0;
+
+impl OpenInodes {
+    fn mark(&self, ino: Ino, handle: &OpenHandle, marks: u64) -> io::Result<()> {
+        let Some((file, slot)) = self.file.as_ref().zip(handle.slot) else { return Ok(()) };
+        file.replace(slot, &HandleSlot { ino: ino.0, unique: handle.unique | marks, fh: handle.fh })
+    }
+
+    pub(super) fn set_header(&mut self, header: HandleHeader) -> io::Result<()> {
+        self.header = header;
+        self.file.as_ref().map_or(Ok(()), |file| file.set_header(header))
+    }
+
+    /// Any handle of a client that marked none may hold a lock.
+    pub(super) fn restore_handle(&mut self, number: u32, HandleSlot { ino, unique, fh }: HandleSlot) -> io::Result<()> {
+        let ino = Ino(ino);
+        if unique & STALE != 0 {
+            self.stale.insert((ino, fh), number);
+            return Ok(());
+        }
+        let is_locked = unique & LOCKED != 0 || !self.header.marks_locks;
+        let handle = OpenHandle { fh, unique: unique & !LOCKED, slot: Some(number), was_flushed: true, is_locked };
+        self.keep(ino, handle);
+        self.told.insert(ino);
+        if self.header.marks_locks { Ok(()) } else { self.mark(ino, &handle, LOCKED) }
+    }
+}
+
+impl OpenTable {
+    /// A lock was granted through this handle. None: the mount holds no lock on the inode any more.
+    pub(in crate::vfs) fn note_lock(&self, ino: Ino, through: Option<u64>) {
+        let mut s = self.state.lock();
+        let mut changed = Vec::new();
+        for handle in s.open.get_mut(&ino).into_iter().flat_map(|(handles, _)| handles) {
+            if through.is_none_or(|fh| fh == handle.fh) && handle.is_locked != through.is_some() {
+                handle.is_locked = through.is_some();
+                changed.push(*handle);
+            }
+        }
+        if let Err(error) = changed.iter().try_for_each(|h| s.mark(ino, h, if h.is_locked { LOCKED } else { 0 })) {
+            tracing::error!(%ino, %error, "the table of open handles does not say which of them hold locks");
+        }
+    }
+
+    /// Whether a lock may be held through an open handle.
+    pub(crate) fn has_locks(&self) -> bool {
+        self.state.lock().open.values().flat_map(|(handles, _)| handles).any(|handle| handle.is_locked)
+    }
+
+    /// How many sessions of the mount have ended, and the last of them.
+    pub(crate) fn epoch(&self) -> (u32, SessionId) {
+        let header = self.state.lock().header;
+        (header.epoch, header.ended)
+    }
+
+    /// Makes all handles stale, for the next client process. The header comes last, so a kill only repeats this.
+    pub(crate) fn end_epoch(self, ended: SessionId, unwritten: &[Ino]) -> io::Result<()> {
+        self.forget_lockers(&self.take_lockers().iter().map(|locker| locker.slot).collect::<Vec<u32>>());
+        let mut s = self.state.into_inner();
+        for (ino, (handles, _)) in &s.open {
+            handles.iter().try_for_each(|handle| s.mark(*ino, handle, STALE))?;
+        }
+        for ino in unwritten {
+            if let (Some(file), Entry::Vacant(entry)) = (&mut s.file, s.stale.entry((*ino, UNREPORTED))) {
+                entry.insert(file.insert(&HandleSlot { ino: ino.0, unique: STALE, fh: UNREPORTED })?);
+            }
+        }
+        s.set_header(HandleHeader { epoch: s.header.epoch.saturating_add(1), ended, ..s.header })
+    }
+
+    /// Whether a handle is of a session that has ended.
+    pub(crate) fn is_stale(&self, ino: Ino, fh: u64) -> bool {
+        self.state.lock().stale.contains_key(&(ino, fh))
+    }
+
+    /// True once for a file whose data an ended session has left unwritten.
+    pub(crate) fn take_unreported(&self, ino: Ino) -> bool {
+        let is_unreported = self.is_stale(ino, UNREPORTED);
+        self.release_stale(ino, UNREPORTED);
+        is_unreported
+    }
+
+    /// A stale handle is released.
+    pub(crate) fn release_stale(&self, ino: Ino, fh: u64) {
+        let mut s = self.state.lock();
+        if let (Some(slot), Some(file)) = (s.stale.remove(&(ino, fh)), &mut s.file) {
+            let _ = file.remove(slot); // it only takes room
+        }
+    }
+}
