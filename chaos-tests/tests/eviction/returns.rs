@@ -43,6 +43,7 @@ fn old_descriptors_and_mappings_fail_and_unwritten_data_is_parked() -> Result<()
     old.does("m = open('mapped', O_RDWR); page = mmap.mmap(m, 5); page[:] = b'stale'")?;
     gate.set(GateMode::Hold);
     old.does("log = open('log', O_WRONLY | O_CREAT); write(log, b'x' * 2**20)")?;
+    old.does("write(open('unsynced', O_WRONLY | O_CREAT), b'y' * 2**20)")?;
     oversleep(&stack, || {
         gate.set(GateMode::Open);
         Ok(["a/mapped", "a/log"].iter().try_for_each(|name| fs::write(b.join(name), "newer"))?)
@@ -55,6 +56,9 @@ fn old_descriptors_and_mappings_fail_and_unwritten_data_is_parked() -> Result<()
         }
         old.does("assert [read(open(name, O_RDWR), 9) for name in ('mapped', 'log')] == [b'newer'] * 2")?;
         kill(Pid::from_raw(stack.clients[0].client()? as i32), Signal::SIGKILL)?;
+    }
+    for expected in ["ESTALE", "ok"] {
+        ensure!(old.tries("fsync(open('unsynced', O_RDONLY))")? == expected, "the fsync does not say {expected}");
     }
     ensure!(old.tries("page[0] = 1")?.is_empty() && old.0.wait()?.signal() == Some(libc::SIGBUS));
     ensure!(fs::read(b.join("a/mapped"))? == b"newer" && fs::read(b.join("a/log"))? == b"newer");
@@ -109,4 +113,27 @@ fn the_mount_stays_out_of_a_new_volume_with_its_name() -> Result<()> {
     })?;
     stack.mount("home", &[])?;
     stays_out(&stack)
+}
+
+#[test]
+fn the_mount_stays_out_if_a_quickly_closed_file_was_lost() -> Result<()> {
+    let (stack, gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--close", "journal"]))?;
+    gate.set(GateMode::Hold);
+    fs::write(stack.at(0).join("closed"), vec![7; 1 << 20])?;
+    oversleep(&stack, || Ok(()))?;
+    gate.set(GateMode::Open);
+    stays_out(&stack)
+}
+
+#[test]
+fn the_export_has_the_data_that_write_behind_commits_carry() -> Result<()> {
+    let (mut stack, _gate) = two_mounts(1, &[], ("", &["--close", "journal"]))?;
+    let save = |dir: &Path| fs::write(dir.join("tmp"), "saved").and(fs::rename(dir.join("tmp"), dir.join("file")));
+    crate::write_behind::pause(&stack, |_| Ok(()), save)?;
+    ensure!(stack.clients[0].kill());
+    let out = stack.tmp().join("exported");
+    run(&stack, &format!("journal export {} {}", stack.state_dir(0).display(), out.display()))?;
+    ensure!(fs::read_to_string(out.join("operations.txt"))?.contains("write 5 bytes"), "no commit was pending");
+    ensure!(fs::read_dir(out)?.flatten().any(|file| fs::read(file.path()).is_ok_and(|data| data == b"saved")));
+    Ok(())
 }

@@ -1,5 +1,7 @@
 //! Operations that a mount has answered and its volume may not have, as its journal tells of them.
 
+pub mod data;
+
 use fusefs_data_path::journal::PendingAnswer;
 use fusefs_proto::convert::journaled;
 use fusefs_types::{

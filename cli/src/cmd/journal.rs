@@ -39,7 +39,8 @@ pub fn run(command: JournalCommand) -> Result<()> {
         JournalCommand::Export { dir, target, output } => {
             let summary = export(&free(&dir)?, &target).with_context(|| format!("exporting {}", dir.display()))?;
             answered::export(&summary.answers, &target).with_context(|| format!("writing to {}", target.display()))?;
-            let files = summary.files.len();
+            let carried = answered::data::export(&summary, &target);
+            let files = summary.files.len() + carried.with_context(|| format!("writing to {}", target.display()))?;
             if output.json {
                 return json(&Done::Exported { dir, target, files });
             }
