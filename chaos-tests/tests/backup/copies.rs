@@ -136,11 +136,12 @@ fn a_source_that_was_reverted_to_a_disk_snapshot_never_replaces_its_copy() -> Re
     run(&stack, "snapshot create work later --now")?;
     ends_with(&stack, 0, &copy)?;
     offline(&mut stack, "rm -r cluster s3/fusefs-test; mv disks/cluster .; mv disks/fusefs-test s3")?;
+    says(&stack, 4, &copy, "another bucket or prefix")?;
     for round in 0..4 {
         fs::write(stack.at(0).join("other"), round.to_string())?;
         run(&stack, "snapshot create work other --now --replace")?;
-        says(&stack, 4, &copy, "another bucket or prefix")?;
     }
+    says(&stack, 4, &copy, "the receipt of the last copy")?;
     ensure_export(&stack, &format!("{second} later"), &tree)
 }
 

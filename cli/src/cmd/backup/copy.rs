@@ -2,6 +2,7 @@
 
 mod family;
 mod history;
+mod receipt;
 
 use super::{DAMAGED, pin::UNPINNED, source::BackupBucket};
 use crate::{

@@ -8,6 +8,7 @@ use super::{
         source::BackupBucket,
     },
     CopyReport,
+    receipt::Receipt,
 };
 use crate::{args::CopyArgs, cluster::ClusterClient, progress::Progress, show};
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -79,8 +80,9 @@ impl FamilyCopy<'_> {
 
     async fn copy(&mut self, mut family: Family) -> Result<()> {
         let (name, before) = (family.catalog_name(), catalogs::list(&*self.to.whole, Some(self.id)).await?);
+        let receipt = Receipt { from: &*self.from.whole, to: &*self.to.whole, family: self.id };
         if let Some(last) = before.keys().next_back() {
-            super::history::check(self.to, &family, *last, self.args.bucket.generation).await?;
+            super::history::check((self.to, *last), &family, &receipt, self.args.bucket.generation).await?;
         }
         self.copy_images(&family, &family.chains(), false).await?;
         let (source, target) = (self.from.data(&family)?, self.to.data(&family)?);
@@ -107,6 +109,7 @@ impl FamilyCopy<'_> {
         ensure_unowned(self.to).await?;
         let catalog = family.encode_catalog();
         if catalogs::get(&*self.to.whole, name, before.get(&name).copied().unwrap_or(0)).await? != catalog {
+            receipt.renew().await?;
             self.to.whole.put(&name.key(), catalog.into(), PutMode::Any).await?;
         }
         self.report.points = sound;
@@ -186,8 +189,8 @@ impl FamilyCopy<'_> {
                     format!("{}@{number}: {}", branch.spec.name, if has_expired { "it has expired" } else { why });
                 ensure!(
                     !starts.contains(&number) || (self.args.skip_damaged && !has_expired),
-                    "{problem}; the destination keeps its earlier points. `fusefs fsck` names damaged files, and \
-                     --skip-damaged copies the point without them"
+                    "{problem}; the destination keeps its earlier points. `fusefs fsck --read-data` names damaged \
+                     files, and --skip-damaged copies the point without them"
                 );
                 if has_expired && !bases.contains(&number) {
                     branch.points.remove(&number);
