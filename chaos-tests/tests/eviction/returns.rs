@@ -129,10 +129,13 @@ fn the_mount_stays_out_if_a_quickly_closed_file_was_lost() -> Result<()> {
 fn the_export_has_the_data_that_write_behind_commits_carry() -> Result<()> {
     let (mut stack, _gate) = two_mounts(1, &[], ("", &["--close", "journal"]))?;
     let save = |dir: &Path| fs::write(dir.join("tmp"), "saved").and(fs::rename(dir.join("tmp"), dir.join("file")));
-    crate::write_behind::pause(&stack, |_| Ok(()), save)?;
-    ensure!(stack.clients[0].kill());
+    let paused = crate::write_behind::pause(&stack, |_| Ok(()), save)?;
+    MountedClient::signal(&paused.processes, Signal::SIGKILL)?;
+    stack.clients[0].kill();
     let out = stack.tmp().join("exported");
-    run(&stack, &format!("journal export {} {}", stack.state_dir(0).display(), out.display()))?;
+    // The killed client may still have the journal's lock.
+    let export = format!("journal export {} {}", stack.state_dir(0).display(), out.display());
+    eventually(SOON, || run(&stack, &export).map(|_| true))?;
     ensure!(fs::read_to_string(out.join("operations.txt"))?.contains("write 5 bytes"), "no commit was pending");
     ensure!(fs::read_dir(out)?.flatten().any(|file| fs::read(file.path()).is_ok_and(|data| data == b"saved")));
     Ok(())
