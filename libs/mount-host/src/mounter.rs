@@ -166,7 +166,7 @@ impl HeldMount {
         let fail = |e| SuperviseError::File("putting the journal aside".into(), e);
         let parked = journal::put_aside(state).map_err(fail)?;
         let mut fresh = Store::default();
-        journal::open(state, journal_bytes, &mut fresh)?;
+        journal::open_beside_parked(state, journal_bytes, &mut fresh)?;
         Ok((parked, fresh.into_items().collect()))
     }
 

@@ -32,6 +32,14 @@ pub(crate) fn open(state: &Path, bytes: u64, store: &mut Store) -> Result<(), Su
     Ok(())
 }
 
+/// The same, but with an eighth of the size if the disk has no room for two journals.
+pub(crate) fn open_beside_parked(state: &Path, bytes: u64, store: &mut Store) -> Result<(), SuperviseError> {
+    open(state, bytes, store).or_else(|error| {
+        tracing::warn!(%error, "trying a smaller journal");
+        open(state, bytes / 8, store)
+    })
+}
+
 /// The files that are there. Only "not found" says that there is none: else a journal would pass for an empty one, and
 /// be removed, when a process lacks descriptors.
 fn existing(state: &Path, options: &OpenOptions) -> io::Result<Vec<File>> {

@@ -438,7 +438,7 @@ impl Supervisor {
                 parked.display()
             );
             let mut store = Store::default();
-            journal::open(&self.dirs.state, journal_bytes, &mut store).map_err(io::Error::other)?;
+            journal::open_beside_parked(&self.dirs.state, journal_bytes, &mut store).map_err(io::Error::other)?;
             Ok(store)
         });
         match fresh {
@@ -450,6 +450,11 @@ impl Supervisor {
                     }
                 }
                 self.start_client();
+            }
+            // Without the mount, its programs would write into the directory underneath.
+            Err(error) if self.served && !self.connection_gone() => {
+                tracing::error!(%error, "calls wait until a new journal can be made");
+                self.restart_later();
             }
             Err(e) => self.outcome = Some(Err(SuperviseError::File("putting the journal aside".into(), e))),
         }
