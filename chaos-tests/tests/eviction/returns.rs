@@ -1,7 +1,7 @@
 //! A machine sleeps until its session has expired, and wakes up.
 
 use super::*;
-use fusefs_chaos_tests::replay::proxy::GateMode;
+use fusefs_chaos_tests::{replay::proxy::GateMode, shell::sh};
 use fusefs_mount_host::dirs::places::parked_in;
 use std::os::unix::process::ExitStatusExt;
 
@@ -139,4 +139,42 @@ fn the_export_has_the_data_that_write_behind_commits_carry() -> Result<()> {
     ensure!(fs::read_to_string(out.join("operations.txt"))?.contains("write 5 bytes"), "no commit was pending");
     ensure!(fs::read_dir(out)?.flatten().any(|file| fs::read(file.path()).is_ok_and(|data| data == b"saved")));
     Ok(())
+}
+
+#[test]
+fn the_lost_stores_of_a_mapping_fail_its_next_fsync_or_rename() -> Result<()> {
+    let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
+    let mut saver = Application::start(stack.at(0))?;
+    for name in ["synced", "renamed"] {
+        fs::write(stack.at(0).join(name), [0; 5])?;
+        saver.does(&format!("{name} = mmap.mmap(open('{name}', O_RDWR), 5); {name}[:] = b'draft'"))?;
+    }
+    oversleep(&stack, || Ok(()))?;
+    recovers(&stack)?;
+    for (call, error) in [("fsync(open('synced', O_RDONLY))", "ESTALE"), ("rename('renamed', 'document')", "EIO")] {
+        ensure!(saver.tries(call)? == error, "{call} hides the loss");
+        saver.does(call)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_mount_waits_for_room_for_a_small_second_journal() -> Result<()> {
+    let (mut stack, gate) = start_far(Shape { masters: 1, metanodes: 1 }, SHORT_SESSIONS)?;
+    run(&stack, "volume create home")?;
+    sh(stack.tmp(), "sh", &["-ec", "mkdir state0; mount -t tmpfs -o size=128m,mode=700 none state0"])?;
+    (0..2).try_for_each(|_| stack.mount_supervised("home", &["--no-protect"], &[]).map(drop))?;
+    let (state, mut writer) = (stack.state_dir(0), Application::start(stack.at(0))?);
+    gate.set(GateMode::Hold);
+    writer.does("write(open('log', O_WRONLY | O_CREAT), b'x' * 2**20)")?;
+    fs::write(state.join("room"), vec![0; 6 << 20])?;
+    ensure!(fs::write(state.join("ballast"), vec![0; 128 << 20]).is_err(), "the disk is not full");
+    oversleep(&stack, || Ok(()))?;
+    gate.set(GateMode::Open);
+    eventually(SOON, || Ok(!parked_in(&state).is_empty()))?;
+    pause(Duration::from_secs(3));
+    fs::remove_file(state.join("room"))?;
+    recovers(&stack)?;
+    ensure!(fs::read(stack.at(1).join("sign"))? == b"back" && parked_in(&state).len() == 1);
+    sh(stack.tmp(), "umount", &["-l", "state0"]).map(drop)
 }

@@ -190,6 +190,15 @@ impl Vfs {
     /// each with O_SYNC, and while other mounts append to the file, too. Returns the bytes taken: all, unless a long
     /// write failed in the middle.
     pub async fn write(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, data: Bytes, flags: i32) -> FsResult<u32> {
+        let written = self.take_write(rq, (ino, fh), offset, data, flags).await;
+        if rq.is_mapped() && written.as_ref().is_err_and(|error| error.errno() == libc::ESTALE) {
+            self.open.note_lost_pages(ino);
+        }
+        written
+    }
+
+    async fn take_write(&self, rq: &Request, file: (Ino, u64), offset: u64, data: Bytes, flags: i32) -> FsResult<u32> {
+        let (ino, fh) = file;
         self.gate_change().await?;
         Handle::unpack(fh).ok_or(FsError::BadHandle)?;
         let len = u32::try_from(data.len()).map_err(|_| FsError::Invalid)?;

@@ -10,6 +10,8 @@ use fusefs_types::SessionId;
 use std::{collections::HashSet, fs::File, io, os::unix::fs::FileExt};
 
 const MAGIC: u64 = 0x6675_7365_6668_0001;
+/// From the first epoch on: a version that knows no stale handles would serve them.
+const MAGIC_WITH_EPOCH: u64 = MAGIC + 1;
 const HEADER: u64 = 64;
 pub(super) const SLOT: usize = 32;
 /// Slots read at a time.
@@ -82,7 +84,7 @@ impl HandleFile {
         }
         let mut magic = [0; 8];
         file.read_exact_at(&mut magic, 0)?;
-        if u64::from_le_bytes(magic) != MAGIC {
+        if ![MAGIC, MAGIC_WITH_EPOCH].contains(&u64::from_le_bytes(magic)) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the table of open handles is of another version"));
         }
         let slots = u32::try_from((len - HEADER).div_ceil(SLOT as u64)).unwrap_or(u32::MAX);
@@ -141,7 +143,8 @@ impl HandleFile {
 
     pub(super) fn set_header(&self, h: HandleHeader) -> io::Result<()> {
         let bytes = [&u32::from(h.marks_locks).to_le_bytes()[..], &h.epoch.to_le_bytes(), &h.ended.0.to_le_bytes()];
-        self.file.write_all_at(&bytes.concat(), size_of_val(&MAGIC) as u64)
+        let magic = if h.epoch == 0 { MAGIC } else { MAGIC_WITH_EPOCH };
+        self.file.write_all_at(&[&magic.to_le_bytes()[..], &bytes.concat()].concat(), 0)
     }
 
     /// Overwrites a slot that is in use.

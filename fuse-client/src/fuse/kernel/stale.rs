@@ -26,6 +26,8 @@ use std::{
 const LOOK_MS: u16 = 20;
 /// `FUSE_GETATTR_FH`
 const GETATTR_FH: u32 = 1;
+/// Offset of `write_flags` in `fuse_write_in`.
+const WRITE_FLAGS_AT: usize = 20;
 
 /// The open files that a request names, each as inode and handle. A file's node ID is its inode number.
 fn files_of(header: &Header, message: &[u8]) -> impl Iterator<Item = (Ino, u64)> + use<> {
@@ -48,6 +50,10 @@ fn turn_away(link: &KernelLink, open: &OpenTable, header: &Header, message: &[u8
     for (ino, fh) in files_of(header, message).filter(|_| header.opcode == op::RELEASE) {
         open.end(ino, fh);
         open.release_stale(ino, fh);
+    }
+    let flags = message.get(IN_HEADER + WRITE_FLAGS_AT..).and_then(<[u8]>::first_chunk);
+    if header.opcode == op::WRITE && flags.is_some_and(|flags| u32::from_ne_bytes(*flags) & abi::WRITE_CACHE != 0) {
+        open.note_lost_pages(Ino(header.node));
     }
     refuse(link, message, None);
 }

@@ -7,13 +7,20 @@ use std::{collections::hash_map::Entry, io};
 
 const LOCKED: u64 = 1 << 63;
 const STALE: u64 = 1 << 62;
-/// As a stale handle: the file's data was parked, and no fsync has reported that.
+/// As a stale handle: the file's data was parked or refused, and no call has reported that.
 const UNREPORTED: u64 = 0;
 
 impl OpenInodes {
     fn mark(&self, ino: Ino, handle: &OpenHandle, marks: u64) -> io::Result<()> {
         let Some((file, slot)) = self.file.as_ref().zip(handle.slot) else { return Ok(()) };
         file.replace(slot, &HandleSlot { ino: ino.0, unique: handle.unique | marks, fh: handle.fh })
+    }
+
+    fn note_unreported(&mut self, ino: Ino) -> io::Result<()> {
+        if let (Some(file), Entry::Vacant(entry)) = (&mut self.file, self.stale.entry((ino, UNREPORTED))) {
+            entry.insert(file.insert(&HandleSlot { ino: ino.0, unique: STALE, fh: UNREPORTED })?);
+        }
+        Ok(())
     }
 
     pub(super) fn set_header(&mut self, header: HandleHeader) -> io::Result<()> {
@@ -70,17 +77,25 @@ impl OpenTable {
         for (ino, (handles, _)) in &s.open {
             handles.iter().try_for_each(|handle| s.mark(*ino, handle, STALE))?;
         }
-        for ino in unwritten {
-            if let (Some(file), Entry::Vacant(entry)) = (&mut s.file, s.stale.entry((*ino, UNREPORTED))) {
-                entry.insert(file.insert(&HandleSlot { ino: ino.0, unique: STALE, fh: UNREPORTED })?);
-            }
-        }
+        unwritten.iter().try_for_each(|ino| s.note_unreported(*ino))?;
         s.set_header(HandleHeader { epoch: s.header.epoch.saturating_add(1), ended, ..s.header })
     }
 
     /// Whether a handle is of a session that has ended.
     pub(crate) fn is_stale(&self, ino: Ino, fh: u64) -> bool {
         self.state.lock().stale.contains_key(&(ino, fh))
+    }
+
+    /// Pages of a mapping were refused, which only `msync` would tell the program.
+    pub(crate) fn note_lost_pages(&self, ino: Ino) {
+        if let Err(error) = self.state.lock().note_unreported(ino) {
+            tracing::error!(%ino, %error, "stores into a mapping are lost, and no fsync will report it");
+        }
+    }
+
+    /// The files for which [`OpenTable::take_unreported`] is true.
+    pub(in crate::vfs) fn unreported(&self) -> Vec<Ino> {
+        self.state.lock().stale.keys().filter(|(_, fh)| *fh == UNREPORTED).map(|(ino, _)| *ino).collect()
     }
 
     /// True once for a file whose data an ended session has left unwritten.
