@@ -2,6 +2,7 @@
 
 use super::*;
 use fusefs_chaos_tests::shell::sh;
+use std::process::Stdio;
 
 /// Its directory and its URL.
 fn second_bucket(stack: &Stack) -> Result<(PathBuf, String)> {
@@ -143,6 +144,26 @@ fn a_source_that_was_reverted_to_a_disk_snapshot_never_replaces_its_copy() -> Re
     }
     says(&stack, 4, &copy, "the receipt of the last copy")?;
     ensure_export(&stack, &format!("{second} later"), &tree)
+}
+
+#[test]
+fn a_source_that_is_reverted_during_a_copy_gets_no_receipt() -> Result<()> {
+    let (stack, gate, _) = filled(NO_BACKUPS)?;
+    let (dir, second) = second_bucket(&stack)?;
+    let in_meta = |script: &str| sh(&stack.bucket_dir().join("fusefs-meta"), "sh", &["-ec", script]);
+    run(&stack, "snapshot create work first --now")?;
+    in_meta("cp -a catalogs ../../../earlier")?;
+    fill(stack.at(0), "later")?;
+    run(&stack, "snapshot create work later --now")?;
+    gate.set(GateMode::Late(Duration::from_millis(300)));
+    let copy = command(&stack, &format!("backup copy {second}")).stdout(Stdio::piped()).spawn()?;
+    eventually(SOON, || Ok(dir.join("fusefs-meta/images").exists()))?;
+    in_meta(&format!("kill -STOP {0}; rm -r catalogs; mv ../../../earlier catalogs; kill -CONT {0}", copy.id()))?;
+    gate.set(GateMode::Open);
+    let out = copy.wait_with_output()?;
+    ensure!(String::from_utf8_lossy(&out.stdout).contains("reverted during the copy"), "{out:?}");
+    ensure!(!in_meta("ls")?.contains("receipt") && !dir.join("fusefs-meta/catalogs").exists());
+    Ok(())
 }
 
 #[test]

@@ -77,6 +77,9 @@ fn chosen(volumes: Vec<VolumeBackups>, only: &[String]) -> Result<BTreeMap<Famil
 /// The volumes of a cluster. Warns of those whose changes no copy gets.
 async fn volumes_of(cluster: &ClusterClient, only: &[String]) -> Result<Vec<VolumeBackups>> {
     let volumes = expect_backups(cluster.call(MasterCall::ListBackups).await?)?;
+    for v in volumes.iter().filter(|v| !v.trouble.is_empty() && (only.is_empty() || only.contains(&v.name))) {
+        eprintln!("warning: volume {}: {}", v.name, plain(&v.trouble));
+    }
     let living = crate::cmd::removal::info(cluster).await?.volumes;
     for v in living.iter().filter(|v| only.is_empty() || only.contains(&v.name)) {
         match v.backup.age_ms.map(fusefs_types::problems::lasting) {

@@ -109,7 +109,7 @@ impl FamilyCopy<'_> {
         ensure_unowned(self.to).await?;
         let catalog = family.encode_catalog();
         if catalogs::get(&*self.to.whole, name, before.get(&name).copied().unwrap_or(0)).await? != catalog {
-            receipt.renew().await?;
+            receipt.renew(super::history::recheck(self.from, &family, &receipt)).await?;
             self.to.whole.put(&name.key(), catalog.into(), PutMode::Any).await?;
         }
         self.report.points = sound;

@@ -14,7 +14,10 @@ pub(super) async fn check(
 ) -> Result<()> {
     const ELSEWHERE: &str = "copy to another bucket or prefix";
     let (generation, copy) = (source.generation, to.family(source.id).await?);
-    ensure!(last <= source.catalog_name(), "the destination has newer points than the source; {ELSEWHERE}");
+    ensure!(
+        last <= source.catalog_name(),
+        "the destination has newer points than the source; unless a concurrent run has brought them, {ELSEWHERE}"
+    );
     if last.generation != generation && chosen == Some(generation) {
         return Ok(());
     }
@@ -36,6 +39,16 @@ pub(super) async fn check(
          give up the points that only the destination has, delete {} there",
         receipt.token_key()
     );
+    Ok(())
+}
+
+/// Whether the source still continues the catalog with which this run began.
+pub(super) async fn recheck(from: &BackupBucket, copied: &Family, receipt: &Receipt<'_>) -> Result<()> {
+    let continues = match from.family(copied.id).await?.and_then(|now| continuity(&now, copied)) {
+        Some(continues) => continues,
+        None => !receipt.is_lost().await?,
+    };
+    ensure!(continues, "the source was reverted during the copy; the destination keeps its earlier points");
     Ok(())
 }
 

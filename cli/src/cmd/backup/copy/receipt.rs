@@ -19,8 +19,9 @@ impl Receipt<'_> {
         format!("{META_DIR}/copied/{}", self.family)
     }
 
+    /// Not in a directory: in a directory store, that would belong to the first caller.
     fn key(&self, token: u64) -> String {
-        format!("{META_DIR}/receipts/{}-{token}", self.family)
+        format!("{META_DIR}/receipt-{}-{token}", self.family)
     }
 
     /// A damaged token matches no receipt.
@@ -47,17 +48,21 @@ impl Receipt<'_> {
         Ok(false)
     }
 
-    /// Call this before the destination gets a new catalog.
-    pub async fn renew(&self) -> Result<()> {
+    /// Call this before the destination gets a new catalog. `check` runs when the source has the new receipt, and must
+    /// fail if that is no longer the source that was copied.
+    pub async fn renew(&self, check: impl Future<Output = Result<()>>) -> Result<()> {
         let (old, new) = (self.token().await?, SystemRng.next_u64());
         if let Err(error) = self.from.put(&self.key(new), Vec::new().into(), PutMode::Any).await {
             eprintln!("warning: cannot leave a receipt in the source, so a revert of it can go unnoticed: {error}");
-            return Ok(());
+            return check.await;
         }
-        self.to.put(&self.token_key(), new.to_string().into(), PutMode::Any).await?;
-        if let Some(old) = old {
-            let _ = self.from.delete(&[self.key(old)]).await; // no token names it any more
+        let checked = check.await;
+        if checked.is_ok() {
+            self.to.put(&self.token_key(), new.to_string().into(), PutMode::Any).await?;
         }
-        Ok(())
+        if let Some(unnamed) = if checked.is_ok() { old } else { Some(new) } {
+            let _ = self.from.delete(&[self.key(unnamed)]).await; // it only takes room
+        }
+        checked
     }
 }
