@@ -172,9 +172,13 @@ fn the_mount_waits_for_room_for_a_small_second_journal() -> Result<()> {
     oversleep(&stack, || Ok(()))?;
     gate.set(GateMode::Open);
     eventually(SOON, || Ok(!parked_in(&state).is_empty()))?;
-    pause(Duration::from_secs(3));
+    eventually(SOON, || {
+        run(&stack, &format!("journal discard {} --yes", parked_in(&state)[0].display())).map(|_| true)
+    })?;
+    pause(Duration::from_secs(6));
+    ensure!(sessions(&stack)? == 1, "the mount goes on with the parked files");
     fs::remove_file(state.join("room"))?;
     recovers(&stack)?;
-    ensure!(fs::read(stack.at(1).join("sign"))? == b"back" && parked_in(&state).len() == 1);
+    ensure!(fs::read(stack.at(1).join("sign"))? == b"back" && state.join("journal.0").exists());
     sh(stack.tmp(), "umount", &["-l", "state0"]).map(drop)
 }

@@ -346,6 +346,9 @@ impl Supervisor {
     /// Starts a client from the current executable.
     pub fn start_client(&mut self) {
         self.restart_at_ms = None;
+        if let Some(bytes) = self.awaited_journal_bytes.take() {
+            return self.park_journal(bytes);
+        }
         self.store.remove(names::ENDED);
         let Some(exe) = self.store.fd(names::BINARY) else { return };
         match start_client(exe, &self.dirs, self.role.client_args(), false) {
@@ -454,6 +457,7 @@ impl Supervisor {
             // Without the mount, its programs would write into the directory underneath.
             Err(error) if self.served && !self.connection_gone() => {
                 tracing::error!(%error, "calls wait until a new journal can be made");
+                self.awaited_journal_bytes = Some(journal_bytes);
                 self.restart_later();
             }
             Err(e) => self.outcome = Some(Err(SuperviseError::File("putting the journal aside".into(), e))),
