@@ -2,7 +2,6 @@
 
 use super::*;
 use fusefs_chaos_tests::shell::sh;
-use std::process::Stdio;
 
 /// Its directory and its URL.
 fn second_bucket(stack: &Stack) -> Result<(PathBuf, String)> {
@@ -156,13 +155,13 @@ fn a_source_that_is_reverted_during_a_copy_gets_no_receipt() -> Result<()> {
     fill(stack.at(0), "later")?;
     run(&stack, "snapshot create work later --now")?;
     gate.set(GateMode::Late(Duration::from_millis(300)));
-    let copy = command(&stack, &format!("backup copy {second}")).stdout(Stdio::piped()).spawn()?;
+    let mut copy = command(&stack, &format!("backup copy {second}")).spawn()?;
     eventually(SOON, || Ok(dir.join("fusefs-meta/images").exists()))?;
-    in_meta(&format!("kill -STOP {0}; rm -r catalogs; mv ../../../earlier catalogs; kill -CONT {0}", copy.id()))?;
+    let revert = "test ! -e ../../second/fusefs-meta/copied; rm -r catalogs receipt-*; mv ../../../earlier catalogs";
+    in_meta(&format!("kill -STOP {0}; trap 'kill -CONT {0}' EXIT; {revert}", copy.id()))?;
     gate.set(GateMode::Open);
-    let out = copy.wait_with_output()?;
-    ensure!(String::from_utf8_lossy(&out.stdout).contains("reverted during the copy"), "{out:?}");
-    ensure!(!in_meta("ls")?.contains("receipt") && !dir.join("fusefs-meta/catalogs").exists());
+    ensure!(copy.wait()?.success() && dir.join("fusefs-meta/copied").exists());
+    ensure!(!in_meta("ls")?.contains("receipt"), "the reverted source passes for the copied one");
     Ok(())
 }
 

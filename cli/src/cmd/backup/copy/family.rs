@@ -84,11 +84,36 @@ impl FamilyCopy<'_> {
         if let Some(last) = before.keys().next_back() {
             super::history::check((self.to, *last), &family, &receipt, self.args.bucket.generation).await?;
         }
-        self.copy_images(&family, &family.chains(), false).await?;
-        let (source, target) = (self.from.data(&family)?, self.to.data(&family)?);
+        // Before the data, so that a revert during this run loses it.
+        let token = if before.contains_key(&name) { None } else { receipt.issue().await };
+        let filled = async {
+            super::history::recheck(self.from, &family, &receipt).await?;
+            self.fill(&mut family).await
+        };
+        let filled = filled.await;
+        match token {
+            Some(token) if filled.is_ok() => receipt.adopt(token).await?,
+            Some(token) => receipt.withdraw(token).await,
+            None => {}
+        }
+        let (sound, unneeded) = filled?;
+        let catalog = family.encode_catalog();
+        if catalogs::get(&*self.to.whole, name, before.get(&name).copied().unwrap_or(0)).await? != catalog {
+            self.to.whole.put(&name.key(), catalog.into(), PutMode::Any).await?;
+        }
+        self.report.points = sound;
+        // A restore that has begun meanwhile may have read an earlier catalog.
+        ensure_unowned(self.to).await?;
+        self.prune(&family, &before, unneeded).await.context("expired objects stay at the destination")
+    }
+
+    /// Sends all but the catalog. Returns the number of sound points, and the objects there that none of them needs.
+    async fn fill(&mut self, family: &mut Family) -> Result<(u64, ObjectSizes)> {
+        self.copy_images(family, &family.chains(), false).await?;
+        let (source, target) = (self.from.data(family)?, self.to.data(family)?);
         let (mut present, mut kept, mut faults) = (listed(&*target).await?, BTreeSet::new(), BTreeMap::new());
-        for (key, image) in images(&family) {
-            let fault = match self.needs_of(&family, image).await? {
+        for (key, image) in images(family) {
+            let fault = match self.needs_of(family, image).await? {
                 Ok(objects) => {
                     let wanted = lacking(&objects, &present).into_iter().map(|(id, least)| (id.key(), least));
                     let sent = self.send(&*source, &*target, wanted.collect()).await?;
@@ -105,18 +130,12 @@ impl FamilyCopy<'_> {
             };
             faults.extend(fault.map(|why| (key, why)));
         }
-        let sound = self.judge(&mut family, &faults).await?;
+        let sound = self.judge(family, &faults).await?;
         ensure_unowned(self.to).await?;
-        let catalog = family.encode_catalog();
-        if catalogs::get(&*self.to.whole, name, before.get(&name).copied().unwrap_or(0)).await? != catalog {
-            receipt.renew(super::history::recheck(self.from, &family, &receipt)).await?;
-            self.to.whole.put(&name.key(), catalog.into(), PutMode::Any).await?;
-        }
-        self.report.points = sound;
-        // A restore that has begun meanwhile may have read an earlier catalog.
-        ensure_unowned(self.to).await?;
+        let last = catalogs::list(&*self.to.whole, Some(self.id)).await?.into_keys().next_back();
+        ensure!(last <= Some(family.catalog_name()), "a concurrent run has copied newer points");
         present.retain(|id, _| !kept.contains(id));
-        self.prune(&family, &before, present).await.context("expired objects stay at the destination")
+        Ok((sound, present))
     }
 
     /// Loads the copy of an image, which checks it. A damaged one is sent again if the source's is sound.

@@ -2,7 +2,7 @@
 //! before the last copy loses it (PROTOCOL 97).
 
 use anyhow::Result;
-use fusefs_data_path::{ObjectStore, PutMode, StoreError};
+use fusefs_data_path::{ObjectStore, PutMode, StoreError, object::list_all};
 use fusefs_local_cluster::SystemRng;
 use fusefs_types::{FamilyId, Rng, cluster::META_DIR};
 
@@ -40,29 +40,36 @@ impl Receipt<'_> {
             if missed.replace(token) == Some(token) {
                 return Ok(true);
             }
-            match self.from.get(&self.key(token), None).await {
-                Err(StoreError::NotFound) => {}
-                found => return Ok(found.map(|_| false)?),
+            // Listed, since another user's may be unreadable.
+            if list_all(self.from, &self.key(token)).await?.iter().any(|(key, _)| *key == self.key(token)) {
+                break;
             }
         }
         Ok(false)
     }
 
-    /// Call this before the destination gets a new catalog. `check` runs when the source has the new receipt, and must
-    /// fail if that is no longer the source that was copied.
-    pub async fn renew(&self, check: impl Future<Output = Result<()>>) -> Result<()> {
-        let (old, new) = (self.token().await?, SystemRng.next_u64());
-        if let Err(error) = self.from.put(&self.key(new), Vec::new().into(), PutMode::Any).await {
+    /// Leaves a new receipt in the source, and returns its token.
+    pub async fn issue(&self) -> Option<u64> {
+        let token = SystemRng.next_u64();
+        let written = self.from.put(&self.key(token), Vec::new().into(), PutMode::Any).await;
+        if let Err(error) = &written {
             eprintln!("warning: cannot leave a receipt in the source, so a revert of it can go unnoticed: {error}");
-            return check.await;
         }
-        let checked = check.await;
-        if checked.is_ok() {
-            self.to.put(&self.token_key(), new.to_string().into(), PutMode::Any).await?;
+        written.is_ok().then_some(token)
+    }
+
+    /// Has the destination name this receipt in place of its last one.
+    pub async fn adopt(&self, token: u64) -> Result<()> {
+        let old = self.token().await?;
+        self.to.put(&self.token_key(), token.to_string().into(), PutMode::Any).await?;
+        if let Some(old) = old {
+            self.withdraw(old).await;
         }
-        if let Some(unnamed) = if checked.is_ok() { old } else { Some(new) } {
-            let _ = self.from.delete(&[self.key(unnamed)]).await; // it only takes room
-        }
-        checked
+        Ok(())
+    }
+
+    /// Deletes a receipt that the destination does not name.
+    pub async fn withdraw(&self, token: u64) {
+        let _ = self.from.delete(&[self.key(token)]).await; // it only takes room
     }
 }
