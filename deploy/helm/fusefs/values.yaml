@@ -59,7 +59,7 @@ namespace:
 masters:
   # false = the masters run elsewhere; then `addresses` is required.
   enabled: true
-  # 1, 3, 5 or 7. It changes later only with `join`: docs/kubernetes/operations.md#more-or-fewer-masters.
+  # 1, 3, 5 or 7. It changes later only with `join`: docs/kubernetes/scaling.md#more-or-fewer-masters.
   replicas: 3
   # For a cluster that exists, never at its first start: a master with an empty disk joins the others. A Job takes in new ones.
   join: false
@@ -255,7 +255,7 @@ csi:
 nodes:
   # What the node plugin shows to the masters. cluster = the cluster token, which opens everything. serviceAccount = the token of its own
   # ServiceAccount: it then mounts what is attached to its node, and no more. auto = serviceAccount where the chart runs the masters,
-  # and these can check such tokens: docs/kubernetes/operations.md#node-plugins-without-the-cluster-token.
+  # and these can check such tokens: docs/kubernetes/security.md#node-plugins-without-the-cluster-token.
   credential: auto
   # User and group of keeper and mount daemon.
   runAsUser: 65532
