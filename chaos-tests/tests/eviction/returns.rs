@@ -145,13 +145,20 @@ fn the_export_has_the_data_that_write_behind_commits_carry() -> Result<()> {
 fn the_lost_stores_of_a_mapping_fail_its_next_fsync_or_rename() -> Result<()> {
     let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
     let mut saver = Application::start(stack.at(0))?;
-    for name in ["synced", "renamed"] {
+    ["step/shards", "whole/shards"].iter().try_for_each(|dir| fs::create_dir_all(stack.at(0).join(dir)))?;
+    for (n, name) in ["synced", "renamed", "linked", "step/shards/0"].iter().enumerate() {
         fs::write(stack.at(0).join(name), [0; 5])?;
-        saver.does(&format!("{name} = mmap.mmap(open('{name}', O_RDWR), 5); {name}[:] = b'draft'"))?;
+        saver.does(&format!("m{n} = mmap.mmap(open('{name}', O_RDWR), 5); m{n}[:] = b'draft'"))?;
     }
     oversleep(&stack, || Ok(()))?;
     recovers(&stack)?;
-    for (call, error) in [("fsync(open('synced', O_RDONLY))", "ESTALE"), ("rename('renamed', 'document')", "EIO")] {
+    saver.does("rename('whole', 'unharmed')")?;
+    for (call, error) in [
+        ("fsync(open('synced', O_RDONLY))", "ESTALE"),
+        ("rename('renamed', 'document')", "EIO"),
+        ("link('linked', 'published')", "EIO"),
+        ("rename('step', 'checkpoint')", "EIO"),
+    ] {
         ensure!(saver.tries(call)? == error, "{call} hides the loss");
         saver.does(call)?;
     }

@@ -110,11 +110,7 @@ impl Vfs {
 
     /// The same for the files that the kernel knows by this name, or below it.
     pub(super) async fn commit_mapped_at(&self, dir: Ino, name: &Name) -> FsResult<()> {
-        for ino in self.open.unreported() {
-            if self.moves_with(ino, dir, name).await == Some(true) && self.open.take_unreported(ino) {
-                return Err(FsError::Io); // after ESTALE the kernel would try again
-            }
-        }
+        self.report_lost_data_at(dir, name).await?;
         let all: Vec<Ino> = self.mapped.0.lock().keys().copied().collect();
         for ino in all {
             if self.data.dirty_attr(ino).is_none() && !self.open.has_handle(ino) {

@@ -25,6 +25,7 @@ pub mod lock_circles;
 mod lock_handles;
 mod lock_waits;
 mod locks;
+mod lost_data;
 mod lost_names;
 mod mapped;
 mod misplaced;
