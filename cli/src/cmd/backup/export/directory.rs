@@ -22,6 +22,9 @@ use std::{
 
 /// Files that are made at a time.
 const WORKERS: usize = 16;
+/// Writeback starts after each 16 MiB.
+#[cfg(target_os = "linux")]
+const WRITEBACK_SHIFT: u32 = 24;
 /// Errors that concern one name: the target cannot have it, or this user cannot make it.
 const REFUSALS: [Errno; 10] = [
     Errno::EXIST,
@@ -179,7 +182,7 @@ impl DirectoryExport<'_> {
     fn make_file(&self, entry: &TreeEntry, draft: String) -> Result<Option<String>> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = File::from(fs::openat(&self.staging.dir, &draft, flags, Mode::RUSR | Mode::WUSR)?);
-        if !self.tree.read(entry, true, |at, bytes| file.write_all_at(bytes, at))? {
+        if !self.tree.read(entry, true, |at, bytes| write_through(&file, at, bytes))? {
             fs::unlinkat(&self.staging.dir, &draft, AtFlags::empty())?;
             return Ok(None);
         }
@@ -189,4 +192,14 @@ impl DirectoryExport<'_> {
         nix::unistd::close(file)?;
         Ok(Some(draft))
     }
+}
+
+/// Starts the writeback of a large file early, so that the disk works during the download and not only after it.
+fn write_through(file: &File, at: u64, bytes: &[u8]) -> std::io::Result<()> {
+    file.write_all_at(bytes, at)?;
+    #[cfg(target_os = "linux")]
+    if at >> WRITEBACK_SHIFT != (at + bytes.len() as u64) >> WRITEBACK_SHIFT {
+        let _ = fs::fadvise(file, 0, None, fs::Advice::DontNeed); // only a hint
+    }
+    Ok(())
 }
