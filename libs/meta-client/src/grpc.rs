@@ -24,7 +24,7 @@ use fusefs_types::{
     stream::ClientEvent,
     txn::{PartReply, TxnMessage},
 };
-use fusefs_wire::{HttpGet, Wires, http_get};
+use fusefs_wire::{HttpGet, MissingCa, Wires, http_get};
 use futures::StreamExt;
 use parking_lot::RwLock;
 use prost::Message;
@@ -191,6 +191,13 @@ fn unsent(status: &Status) -> bool {
     false
 }
 
+/// A process that was started without the cluster's CA has no reason to try again.
+fn missing_ca(status: &Status) -> Option<MasterRefusal> {
+    let mut causes = std::iter::successors(status.source(), |&cause| cause.source());
+    let missing = causes.find_map(|cause| cause.downcast_ref::<MissingCa>()).filter(|missing| !missing.is_new)?;
+    Some(MasterRefusal { error: FsError::Unauthenticated, message: missing.to_string(), leader: None })
+}
+
 fn failed(status: Status) -> CallError {
     let error = match status.code() {
         Code::Unauthenticated | Code::PermissionDenied => FsError::Unauthenticated,
@@ -279,7 +286,10 @@ impl Transport for GrpcTransport {
     ) -> Result<Result<MasterReply, MasterRefusal>, CallError> {
         let mut client = self.clients(addr)?.master;
         let request = proved::request(&envelope, master_convert::request(&envelope, call, 0));
-        let reply = master_convert::ask(&mut client, request, call.is(CallKind::Long)).await.map_err(failed)?;
+        let reply = match master_convert::ask(&mut client, request, call.is(CallKind::Long)).await {
+            Ok(reply) => reply,
+            Err(status) => return missing_ca(&status).map(Err).ok_or_else(|| failed(status)),
+        };
         self.learn_masters(&reply);
         master_convert::from_response(reply).map_err(undecodable)
     }

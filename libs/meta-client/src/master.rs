@@ -546,6 +546,9 @@ fn unanswered(begin: Instant, failures: &BTreeMap<String, String>) -> String {
     if lines.is_empty() {
         lines.push("none can be reached".into());
     }
+    if lines.iter().all(|line| line.contains(fusefs_wire::CA_FILE)) {
+        return lines.swap_remove(0);
+    }
     format!(
         "no master could answer within {:.0} s: {}. Check the addresses and that a majority of the masters runs.",
         begin.elapsed().as_secs_f32(),

@@ -59,14 +59,20 @@ impl Service<Uri> for Connector {
 }
 
 async fn dial(wires: Wires, mut tcp: HttpConnector<NameResolver>, to: Uri) -> Result<TokioIo<WireStream>, StdError> {
-    let stream = tcp.call(to.clone()).await?.into_inner();
+    let mut stream = tcp.call(to.clone()).await?.into_inner();
     let known = wires.clone();
     // Its source may be slow: a disk, or another process that hands the certificates over.
     let trust = match tokio::task::spawn_blocking(move || known.0.trusted.get()).await? {
         (Some(trust), _) => trust,
         // The files were there from the start, and have never been of use.
         (None, Some(wrong)) if !wires.0.dials_plain => return Err(Error::other(wrong).into()),
-        (None, _) => return Ok(TokioIo::new(WireStream::Plain(stream))),
+        (None, _) => {
+            if let Some(check) = wires.0.check.as_ref().filter(|check| check.is_due()) {
+                check.run(stream).await?;
+                stream = tcp.call(to).await?.into_inner();
+            }
+            return Ok(TokioIo::new(WireStream::Plain(stream)));
+        }
     };
     match encrypt(trust.config.clone(), stream).await {
         Ok(stream) => Ok(TokioIo::new(stream)),
@@ -97,7 +103,7 @@ fn speaks_no_tls(e: &Error) -> bool {
 fn explained(e: &Error) -> Error {
     let text = match reason(e) {
         Some(rustls::Error::InvalidCertificate(why)) => {
-            format!("the server's certificate is not one that {CA_FILE} beside the cluster token speaks for: {why}")
+            format!("the server's certificate is not valid under {CA_FILE} beside the token file: {why}")
         }
         Some(rustls::Error::InvalidMessage(_)) => {
             format!("the server speaks no TLS, and {CA_FILE} beside the cluster token asks for it; allow: --insecure")

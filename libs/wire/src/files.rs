@@ -134,6 +134,12 @@ fn unusable(file: &str, why: impl Display) -> String {
     format!("the file {file} beside the cluster token cannot be used: {why}")
 }
 
+/// Whether an error of [`crate::Wires::of_server`] is about a file's contents, which a renewal may correct.
+#[must_use]
+pub fn is_unusable_file(error: &str) -> bool {
+    [CA_FILE, CERTIFICATE_FILE, KEY_FILE].iter().any(|file| error.starts_with(&unusable(file, "")))
+}
+
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let all = all.map_err(|e| e.to_string())?;
@@ -217,6 +223,6 @@ impl Identity {
         let soon = Duration::from_secs(UnixTime::now().as_secs()) + ENDS_SOON;
         self.holds_at(UnixTime::since_unix_epoch(soon)).err()?;
         let days = ENDS_SOON.as_secs() / (24 * 3600);
-        Some(format!("its certificate {CERTIFICATE_FILE} ends within {days} days; then no client gets through"))
+        Some(format!("its certificate {CERTIFICATE_FILE} expires within {days} days; then no client can connect"))
     }
 }

@@ -17,18 +17,21 @@ mod dial;
 mod files;
 mod http;
 mod losses;
+mod plain;
 mod resolver;
 mod stream;
 
 pub use accept::Opening;
 pub use authority::{AuthorityError, init, renew, replace_authority};
 pub use dial::Connector;
-pub use files::tidy_pem;
+pub use files::{is_unusable_file, tidy_pem};
 pub use http::{HttpError, HttpGet, http_get};
 pub use losses::Losses;
+pub use plain::MissingCa;
 pub use stream::WireStream;
 
 use files::{Followed, Identity, Trust};
+use plain::PlainCheck;
 use resolver::NameResolver;
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
@@ -62,6 +65,17 @@ pub fn check_authorities(pem: &[u8]) -> Result<(), String> {
     files::roots(pem).map(drop)
 }
 
+/// The certificates in the file that `AWS_CA_BUNDLE` names.
+///
+/// # Errors
+/// Why they cannot be used, in words.
+pub fn aws_ca_bundle() -> Result<Option<String>, String> {
+    let Some(file) = std::env::var_os("AWS_CA_BUNDLE").filter(|file| !file.is_empty()) else { return Ok(None) };
+    let pem = std::fs::read(&file).map(|pem| tidy_pem(&pem)).map_err(|e| e.to_string());
+    let checked = pem.and_then(|pem| files::roots(&pem).map(|_| Some(String::from_utf8_lossy(&pem).into_owned())));
+    checked.map_err(|why| format!("AWS_CA_BUNDLE is ignored: {}: {why}", file.display()))
+}
+
 /// What a process knows about the wires of its cluster. Clones share it.
 #[derive(Clone)]
 pub struct Wires(Arc<State>);
@@ -74,28 +88,31 @@ struct State {
     /// Besides TLS, the port takes plain text.
     takes_plain: bool,
     names: NameResolver,
+    /// None: the other side is known to speak plain text.
+    check: Option<PlainCheck>,
 }
 
 impl Default for Wires {
     /// Plain text, for ever.
     fn default() -> Wires {
-        Wires::new(Followed::nothing(), Followed::nothing(), false)
+        Wires::new(Followed::nothing(), Followed::nothing(), false, None)
     }
 }
 
 impl Wires {
-    fn new(trusted: Followed<Trust>, own: Followed<Identity>, insecure: bool) -> Wires {
+    fn new(trusted: Followed<Trust>, own: Followed<Identity>, insecure: bool, check: Option<PlainCheck>) -> Wires {
         // A process that began in plain text goes on with it beside TLS: files come to one machine after the other.
         let (dials_plain, takes_plain) = (insecure || !trusted.is_there(), insecure || !own.is_there());
-        Wires(Arc::new(State { trusted, own, dials_plain, takes_plain, names: NameResolver::default() }))
+        Wires(Arc::new(State { trusted, own, dials_plain, takes_plain, names: NameResolver::default(), check }))
     }
 
     /// By the files beside the cluster token. `insecure`: plain text is allowed, too.
     #[must_use]
     pub fn beside(token_file: Option<&Path>, insecure: bool) -> Wires {
-        let Some(file) = token_file else { return Wires::default() };
+        let check = Some(PlainCheck::default());
+        let Some(file) = token_file else { return Wires::new(Followed::nothing(), Followed::nothing(), false, check) };
         let dir = file.parent().unwrap_or(Path::new("")).to_owned();
-        Wires::new(files::trusted_in(dir.clone()), files::own_in(dir), insecure)
+        Wires::new(files::trusted_in(dir.clone()), files::own_in(dir), insecure, check)
     }
 
     /// The same for a server whose port is `bound` there.
@@ -126,7 +143,8 @@ impl Wires {
     #[must_use]
     pub fn trusting(handed: impl Fn() -> Option<Vec<u8>> + Send + Sync + 'static) -> Wires {
         let (trusted, own) = (files::trusted_by(handed), Followed::nothing());
-        Wires(Arc::new(State { trusted, own, dials_plain: false, takes_plain: true, names: NameResolver::default() }))
+        let (names, check) = (NameResolver::default(), Some(PlainCheck::default()));
+        Wires(Arc::new(State { trusted, own, dials_plain: false, takes_plain: true, names, check }))
     }
 
     /// For a port whose process has no certificate of the cluster, and makes one that nothing vouches for: who only
@@ -143,6 +161,7 @@ impl Wires {
             dials_plain: false,
             takes_plain: insecure,
             names: NameResolver::default(),
+            check: None,
         })))
     }
 

@@ -84,7 +84,7 @@ async fn the_files_beside_the_token_make_connections_secret() {
     // Another cluster's authority says nothing about this server.
     let other = cluster();
     let refused = ask(&Wires::beside(Some(&other.path().join("token")), true), addr).await.unwrap_err().to_string();
-    assert!(refused.contains("is not one that ca.crt"), "{refused}");
+    assert!(refused.contains("is not valid under ca.crt"), "{refused}");
 
     let mut probe = TcpStream::connect(addr).await.unwrap();
     probe.write_all(b"GET /readyz").await.unwrap();
@@ -102,8 +102,14 @@ async fn a_self_made_certificate_keeps_plain_text_off_the_wire() {
         move || Some(authority.clone())
     });
     let (trusted, own) = (Followed::nothing(), files::own_made(made));
-    let known =
-        Wires(Arc::new(State { trusted, own, dials_plain: false, takes_plain: false, names: NameResolver::default() }));
+    let known = Wires(Arc::new(State {
+        trusted,
+        own,
+        dials_plain: false,
+        takes_plain: false,
+        names: NameResolver::default(),
+        check: None,
+    }));
     assert_eq!(ask(&client, serve(known).await).await.unwrap(), "tls");
     let refused = ask(&Wires::default(), serve(Wires::self_made(false).unwrap()).await).await.unwrap();
     assert!(refused.contains("this port speaks TLS"), "{refused}");
@@ -132,7 +138,7 @@ async fn processes_that_began_in_plain_text_go_on_with_it_beside_tls() {
     let later = |wires: &Wires, dir: &tempfile::TempDir| {
         let State { dials_plain, takes_plain, .. } = *wires.0;
         let (trusted, own) = (trusted_in(dir.path().to_owned()), own_in(dir.path().to_owned()));
-        Wires(Arc::new(State { trusted, own, dials_plain, takes_plain, names: NameResolver::default() }))
+        Wires(Arc::new(State { trusted, own, dials_plain, takes_plain, names: NameResolver::default(), check: None }))
     };
     let (server, client) = (began(&old), began(&new));
     assert_eq!(ask(&client, serve(server.clone()).await).await.unwrap(), "open");
