@@ -31,6 +31,7 @@ mod mount;
 mod name_servers;
 mod narrow_link;
 mod odd;
+mod operator;
 mod outage;
 mod outside_stores;
 mod page;

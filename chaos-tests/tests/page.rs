@@ -133,6 +133,9 @@ impl Browser {
         self.order("Emulation.setEmulatedMedia", colours)?;
         let wide = self.value("document.documentElement.scrollWidth")?;
         ensure!(wide.as_u64() <= Some(width.into()), "{name}: {wide} pixels are wider than the screen");
+        let clipped =
+            self.value("[...document.querySelectorAll('section')].some((s) => s.scrollWidth > s.clientWidth)")?;
+        ensure!(clipped == false, "{name}: a section is clipped");
         let Some(dir) = std::env::var_os("FUSEFS_SCREENSHOTS").map(PathBuf::from) else { return Ok(()) };
         let all = self.value("document.documentElement.scrollHeight")?.as_u64().context("no height")?;
         self.order("Emulation.setDeviceMetricsOverride", size(all))?;
@@ -169,7 +172,7 @@ fn a_browser_shows_how_the_cluster_is_and_asks_no_other_server() -> Result<()> {
     browser.shows(&["This token does not open the page"])?;
     browser.log_in(token.trim())?;
     let (nodes, mount) = (stack.dir.metanode_addrs(), stack.at(0).display().to_string());
-    let well = ["Data is safe: all replicas are up.", "Nothing is being repaired or moved.", &nodes[0], &mount];
+    let well = ["Data is safe: all replicas are up.", "Nothing is being rebuilt or moved.", &nodes[0], &mount];
     for page in &pages {
         browser.shows(&well)?;
         browser.open(page)?; // one login is good for all masters
@@ -192,7 +195,7 @@ fn a_browser_shows_how_the_cluster_is_and_asks_no_other_server() -> Result<()> {
     ensure!(stack.servers.metanodes[0].kill(), "it was not running");
     browser.shows(&["DOWN, no heartbeat for", &format!("metanode {} has been unresponsive for", nodes[0])])?;
     browser.look("away", 1440, "light")?;
-    browser.shows(&["being rebuilt or moved", "work/", "lost"])?;
+    browser.shows(&["being rebuilt or moved, for", "work/", "lost"])?;
     browser.look("repair", 1440, "light")?;
 
     let wrong = json!({"name": "fusefs_page", "value": "wrong", "url": pages[0], "path": "/ui"});
@@ -237,4 +240,41 @@ fn a_browser_shows_whose_disk_is_full_until_there_is_room_again() -> Result<()> 
     browser.look("full-disk", 1440, "light")?;
     fs::remove_file(filler)?;
     browser.shows(&well)
+}
+
+#[test]
+fn a_browser_shows_how_200_volumes_are_and_one_cause_as_one_problem() -> Result<()> {
+    let mut stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;
+    let create = |n: usize| stack.fusefs(&["volume", "create", &format!("pvc-{n:03}-{n:028x}"), "--partitions", "1"]);
+    std::thread::scope(|scope| {
+        let threads: Vec<_> =
+            (0..10).map(|t| scope.spawn(move || (t..199).step_by(10).try_for_each(|n| create(n).map(drop)))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().ok().context("a thread has panicked")?)
+    })?;
+    stack.fusefs(&["volume", "create", "home", "--capacity", "1GiB"])?;
+    stack.fusefs(&["snapshot", "create", "home", "before-upgrade", "--now"])?;
+    let mut browser = Browser::start(&stack.tmp().join("chromium"))?;
+    browser.open(&format!("http://{}/ui", stack.dir.master_addrs()[0]))?;
+    browser.shows(&["Token", "Log in"])?;
+    browser.log_in(fs::read_to_string(stack.dir.token_file())?.trim())?;
+    browser.shows(&["Data is safe: all", "before-upgrade (", "Show 200 volumes", "No job fails"])?;
+    [1280, 390].into_iter().try_for_each(|width| browser.look(&format!("many-{width}"), width, "light"))?;
+
+    ensure!(stack.servers.metanodes[0].kill(), "it was not running");
+    browser.shows(&["Down to 2 of 3 replicas: ", "and 197 more"])?;
+    eventually(SOON, || {
+        let problems = browser.value("[...document.querySelectorAll('#problems li')].map((li) => li.innerText)")?;
+        ensure!(problems.as_array().is_some_and(|all| all.len() == 1), "{problems}");
+        Ok(true)
+    })?;
+    fs::rename(stack.bucket_dir(), stack.tmp().join("away"))?;
+    ensure!(stack.fusefs(&["store", "probe", "main"]).is_err());
+    browser.shows(&["job check-keys fails", "other jobs run"])?;
+    [1280, 390].into_iter().try_for_each(|width| browser.look(&format!("broken-{width}"), width, "light"))?;
+
+    browser.value("document.querySelectorAll('#more, summary').forEach((one) => one.click())")?;
+    browser.shows(&["pvc-198-", "expire-sessions"])?;
+    browser.value("byId('filter').value = 'pvc-17'; byId('filter').dispatchEvent(new Event('input'))")?;
+    ensure!(browser.value("document.querySelectorAll('#volumes tbody tr').length")? == 10);
+    Ok(())
 }

@@ -217,3 +217,19 @@ fn people_see_who_does_what_and_get_their_terminal_back() -> Result<()> {
         single_calls(&stack)
     })
 }
+
+#[test]
+fn a_snapshot_is_deleted_only_when_its_name_is_typed() -> Result<()> {
+    let stack = Stack::start(TWO)?;
+    stack.fusefs(&["volume", "create", "home"])?;
+    stack.fusefs(&["snapshot", "create", "home", "monday", "--now"])?;
+    for (answer, outcome) in [("no", "nothing was done"), ("monday", "is deleted")] {
+        let terminal = Terminal::start(&stack, answer, "snapshot delete monday")?;
+        let shows = |text| terminal.shows(|screen| screen.find(text).map(drop).context(text));
+        shows("Type `monday`")?;
+        terminal.types(answer)?;
+        shows(outcome)?;
+        ensure!(stack.fusefs(&["snapshot", "list"])?.contains("monday") == (answer == "no"));
+    }
+    Ok(())
+}

@@ -40,7 +40,7 @@ fn addresses(dir: &ClusterDir) -> Result<Vec<SocketAddr>> {
     [dir.master_addrs(), dir.metanode_addrs()].concat().iter().map(|addr| Ok(addr.parse()?)).collect()
 }
 
-/// Asks a server as docs/security.md tells people to.
+/// Asks a server as docs/security/tls.md tells people to.
 fn curl(stack: &Stack, tls: bool, server: SocketAddr, path: &str, token: &str) -> Result<()> {
     let mut curl = Command::new("curl");
     curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--connect-to", &format!("fusefs:1:{server}")]);

@@ -60,15 +60,21 @@ pub fn credential(file: Option<&Path>) -> Result<Bytes> {
 
 /// The token file, for processes that live long: it is read again for each use.
 pub fn token_source(file: Option<&Path>) -> Result<CredentialSource> {
-    let Some(file) = file.map(Path::to_owned) else { return Ok(Bytes::new().into()) };
-    let last = Mutex::new(tokens(&file)?);
-    Ok(CredentialSource::new(move |refused| {
+    file.map(tokens).transpose()?;
+    Ok(patient_token_source(file))
+}
+
+/// The same for a process that must start although the file is missing or unusable now.
+pub fn patient_token_source(file: Option<&Path>) -> CredentialSource {
+    let Some(file) = file.map(Path::to_owned) else { return Bytes::new().into() };
+    let last = Mutex::new(tokens(&file).unwrap_or_default());
+    CredentialSource::new(move |refused| {
         let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
         if let Ok(now) = tokens(&file) {
             *last = now; // else the file is being replaced
         }
         instead_of(&last, refused).unwrap_or_else(|| Bytes::copy_from_slice(refused))
-    }))
+    })
 }
 
 /// The ServiceAccount token in a file, if it is one: a JSON object, and two more parts. It may be longer than any

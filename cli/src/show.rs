@@ -5,8 +5,9 @@ use anyhow::Result;
 use fusefs_types::{
     backup::{BackupSchedule, BackupState},
     cluster::{
-        ClusterInfo, Duty, Fault, MasterMember, MoveStatus, NodeFault, NodeStatus, PartitionInfo, PartitionStatus,
-        ProbeCheck, ReplicaStatus, SessionStatus, StoreKind, StoreRecord, VolumeRecord, VolumeRemoval, VolumeState,
+        ALL_MASTERS_CHECK, ClusterInfo, Duty, Fault, MasterMember, MoveStatus, NodeFault, NodeStatus, PartitionInfo,
+        PartitionStatus, ProbeCheck, ReplicaStatus, SAME_KEYS_CHECK, SessionStatus, StoreKind, StoreRecord,
+        VolumeRecord, VolumeRemoval, VolumeState,
     },
     ops::PartitionUsage,
     problems::lasting,
@@ -59,11 +60,17 @@ pub fn print_probe(checks: &[ProbeCheck]) {
         let verdict = match (c.ok, c.required) {
             (true, _) => "ok",
             (false, true) => "FAILED",
+            (false, false) if [ALL_MASTERS_CHECK, SAME_KEYS_CHECK].contains(&c.name.as_str()) => "WARNING",
             (false, false) => "not supported (not required)",
         };
         table.row([&c.name, &format!("{verdict}{}{}", if c.detail.is_empty() { "" } else { ": " }, c.detail)]);
     }
     table.print();
+}
+
+/// The size of metadata. Servers of an earlier version report only that of the last checkpoint.
+pub fn present_size(state_bytes: u64, checkpoint_bytes: u64) -> u64 {
+    if state_bytes == 0 { checkpoint_bytes } else { state_bytes }
 }
 
 /// Context as JSON.
@@ -171,6 +178,7 @@ pub fn node(n: &NodeStatus) -> Value {
     j!({
         "id": n.record.id.to_string(), "addr": n.record.addr, "host": n.record.host, "zone": n.zone, "alive": n.alive,
         "silent_ms": n.silent_ms, "replicas": n.replicas, "leaders": n.leaders, "checkpoint_bytes": n.bytes,
+        "state_bytes": n.state_bytes,
         "memory_used": n.memory_used, "disk_used": n.disk_used, "duty": duty
     })
 }
@@ -204,6 +212,7 @@ pub fn move_status(m: &MoveStatus) -> Value {
 fn replica(r: &ReplicaStatus) -> Value {
     j!({
         "replica": r.replica.0, "node": r.node.to_string(), "addr": r.addr, "leads": r.leads, "applied": r.applied,
+        "state_bytes": r.state_bytes,
         "checkpoint_bytes": r.bytes, "log_term": r.log.term, "log_index": r.log.index, "trouble": r.trouble
     })
 }

@@ -170,6 +170,12 @@ pub(crate) async fn take_session_over(
             let taken = MetaClient::take_over(meta_settings, components, request, keepsake);
             taken.ok_or(ClientError::Master(refusal))
         }
+        // A session outlives the token that opened it, and so a kill stays a pause.
+        Err(refusal) if refusal.error == fusefs_types::FsError::Unauthenticated => {
+            tracing::warn!("{}; this client continues with the secret of its session", refusal.message);
+            let taken = MetaClient::take_over_at(meta_settings, components, request, keepsake, 0);
+            taken.ok_or(ClientError::Master(refusal))
+        }
         other => other.map_err(ClientError::Master),
     }
 }

@@ -1,8 +1,13 @@
 //! The service's core: authenticates, finds the leader, answers within the caller's deadline. It takes and returns
 //! `types`; gRPC and HTTP are translations around it.
 
+mod callers;
+
+pub(crate) use callers::{MasterCaller, permit};
+
 use crate::{
     access::Access,
+    key_check,
     log::{Leadership, Log, LogError, MastersGroup, view},
     members::{Advance, MastersChange},
     memory::Memory,
@@ -18,8 +23,11 @@ use fusefs_listener::{admitted, may_log_refusal};
 use fusefs_raft_host::{DiskRoom, TOKEN_FAULT};
 use fusefs_types::{
     Clock, FsError, NodeId, ReplicaId, Rng, VolumeId,
-    auth::{self, AccessClaim, ClusterTokens, MountClaim, Principal},
-    cluster::{CallKind, Fault, MasterCall, MasterRefusal, MasterReply, MayCall, MemberChange, MembersAt, VolumeMap},
+    auth::{self, ClusterTokens, MountClaim, Principal},
+    cluster::{
+        CallKind, CheckDepth, Fault, MasterCall, MasterRefusal, MasterReply, MemberChange, MembersAt, ProbeCheck,
+        StoreRecord, VolumeMap,
+    },
     ops::Envelope,
     problems::{NO_QUORUM, Problems, lasting},
 };
@@ -199,7 +207,12 @@ impl Core {
         let name = call.name();
         let result = match self.admit(&envelope, &call) {
             Ok(()) if call.is(CallKind::Local) => self.local(&call).await,
-            Ok(()) => self.answer(envelope, call, forwarded).await,
+            Ok(()) => {
+                if let MasterCall::Heartbeat(beat) = &call {
+                    self.strangers.forget(beat.node);
+                }
+                self.answer(envelope, call, forwarded).await
+            }
             Err(refusal) => {
                 if refusal.error == FsError::Unauthenticated {
                     self.refused(&envelope, &call);
@@ -225,8 +238,17 @@ impl Core {
                 joined.map(|own| MasterReply::Masters(vec![own])).map_err(|e| refuse(FsError::Conflict, e.to_string()))
             }
             MasterCall::ProveNode(proof) => self.prove_node(proof).await,
+            MasterCall::CheckStore(store, depth) => {
+                let probe = self.check_keys(store, *depth).await;
+                Ok(MasterReply::Store(StoreRecord { probe, ..store.clone() }))
+            }
             other => Err(refuse(FsError::Invalid, format!("{} is for the leading master", other.name()))),
         }
+    }
+
+    pub(crate) async fn check_keys(&self, store: &StoreRecord, depth: CheckDepth) -> Vec<ProbeCheck> {
+        let sts = self.view(|s| s.sts(store.id).cloned());
+        Box::pin(key_check::check(&self.stores, store, sts, depth, self.rng.next_u64())).await
     }
 
     /// Authenticates the caller before anything else is looked at.
@@ -318,7 +340,7 @@ impl Core {
             _ => return,
         };
         if self.view(|s| s.node(node).is_some()) {
-            self.strangers.note(node, came_with, self.clock.boot_ns());
+            self.strangers.note(node, came_with, self.tokens.name(), self.clock.boot_ns());
         }
     }
 
@@ -555,38 +577,5 @@ impl Leading<'_> {
     /// leader that was cut off does not know that it has been replaced.
     pub(crate) async fn barrier(&self) -> HaltResult<()> {
         Ok(self.log.barrier().await?)
-    }
-}
-
-/// The sender of a call, by its credential.
-pub(crate) enum MasterCaller {
-    /// By cluster token or session secret.
-    Known(Principal),
-    /// By a mount token.
-    Mount(MountClaim),
-    /// By an access token.
-    Access(AccessClaim),
-}
-
-/// Whether a caller may make a call. A session's own secret is good for its lease, its end and its volume's map; a
-/// mount token for sessions of its publication, which the leader checks again. Other calls need the cluster token, or
-/// an access token whose role allows them.
-pub(crate) fn permit(who: &MasterCaller, call: &MasterCall) -> Result<(), MasterRefusal> {
-    let own = match (who, call.may()) {
-        (MasterCaller::Known(Principal::Cluster), _) => true,
-        (MasterCaller::Known(Principal::Session(own, _)), MayCall::Session(session)) => session == *own,
-        (MasterCaller::Known(Principal::Session(_, own)), MayCall::SessionsOf(volume)) => volume == *own,
-        (MasterCaller::Mount(claim), MayCall::Mount(generation)) => generation == claim.generation,
-        (MasterCaller::Access(claim), _) => call.is_for(claim),
-        _ => false,
-    };
-    match who {
-        _ if own => Ok(()),
-        MasterCaller::Access(claim) => {
-            let (role, name) = (claim.role.name(), call.name());
-            let text = format!("an access token with the role {role} does not allow {name}");
-            Err(refuse(FsError::Unauthenticated, text))
-        }
-        _ => Err(refuse(FsError::Unauthenticated, "this call needs the cluster token")),
     }
 }

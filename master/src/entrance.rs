@@ -36,8 +36,12 @@ impl Core {
     /// What the access token of a request claims; None = it has none. A master that follows may not have heard of a new
     /// token yet, and leaves it to the leader.
     pub(crate) fn access_claim(&self, envelope: &Envelope) -> Result<Option<AccessClaim>, MasterRefusal> {
-        let claim = self.tokens.access_claim(&envelope.credential, self.now_ns() / NS_PER_S);
-        let Some(claim) = claim else { return Ok(None) };
+        let Some(claim) = self.tokens.access_claim(&envelope.credential, 0) else { return Ok(None) };
+        let now_s = self.now_ns() / NS_PER_S;
+        if claim.expires_s <= now_s {
+            let expired = claim.expiry_notice(now_s).unwrap_or_default();
+            return Err(refuse(FsError::Unauthenticated, format!("this access token {expired}")));
+        }
         match self.view(|s| s.token(claim.id).map(|token| token.revoked)) {
             Some(true) => Err(refuse(FsError::Unauthenticated, "this access token was revoked")),
             None if claim.id != 0 && self.leads() => Err(unknown()),

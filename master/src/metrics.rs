@@ -64,7 +64,7 @@ const MASTER: &[MetricRow<MasterFigures>] = &[
         Metric::gauge(
             "fusefs_partitions_stopped",
             &[],
-            "Partitions whose files wait: without a leader, or without a majority of their replicas (leader only)",
+            "Partitions with blocked I/O: without a leader, or without a majority of their replicas (leader only)",
         ),
         |m| m.stopped,
     ),
@@ -290,7 +290,10 @@ fn text(core: &Core) -> String {
         let ages: Vec<_> = volumes.into_iter().filter_map(|(labels, v)| Some((labels, v.backup.age_ms?))).collect();
         write_table(&mut out, POINT_AGE, &ages);
     }
-    let own: Vec<_> = core.problems.counts().into_iter().map(|(key, n)| (vec![key.to_owned()], n)).collect();
+    let tokens = core.view(|s| crate::expiring::alarming(s, core.now_ns() / crate::core::NS_PER_S));
+    let tokens = (status.ready && tokens > 0).then_some((fusefs_types::problems::CREDENTIAL, tokens));
+    let own: Vec<_> =
+        core.problems.counts().into_iter().chain(tokens).map(|(key, n)| (vec![key.to_owned()], n)).collect();
     write_table(&mut out, PROBLEMS, &own);
     if let Some(leading) = core.leading(&status) {
         let clients: Vec<_> = leading.client_fault_counts().into_iter().map(|(key, n)| (vec![key], n)).collect();

@@ -136,7 +136,8 @@ impl Server {
         let router = tonic::service::Routes::new(MasterRpc(self.core.clone()).server())
             .add_service(peers)
             .into_axum_router()
-            .merge(http::router(self.core.clone()));
+            .merge(http::router(self.core.clone()))
+            .fallback(fusefs_listener::unknown_route);
         let addr = self.settings.address().to_owned();
         let token = self.tokens.name();
         tracing::info!(%addr, masters = self.log.masters().len(), token, "master serves");

@@ -104,7 +104,7 @@ pub struct MasterSettings {
     /// Milliseconds without a renewal after which the masters end a session.
     #[serde(default = "default_session_ttl_ms")]
     pub session_ttl_ms: u64,
-    /// Seconds for which a mount token is good: what the node plugin gives to a mount. It is replaced after half of
+    /// Seconds for which a mount token is valid: what the node plugin gives to a mount. It is replaced after half of
     /// them.
     #[serde(default = "default_mount_token_s")]
     pub mount_token_s: u64,

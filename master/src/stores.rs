@@ -8,19 +8,31 @@ use fusefs_data_path::{
     object::{self, KeySource, NoKeys, StoreKeys, WRONG_REGION, probe},
 };
 use fusefs_types::{
-    Clock, ClusterId, FsError,
+    Clock, ClusterId, FsError, StoreId,
     cluster::{MasterRefusal, ProbeCheck, StoreCredentials, StoreKind, StoreRecord, StoreSts, VOLUME_KEYS_CHECK},
 };
+use parking_lot::Mutex;
 use serde::Deserialize;
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::Duration,
 };
 use tokio::time::{Instant, sleep_until};
 
 /// Pause between two looks whether a role has failed to give newer keys.
 const ROLE_LOOK: Duration = Duration::from_secs(15);
+
+/// The CAs of stores whose credential names none. Mounts and metanodes get them with the keys.
+static CA_BUNDLE: LazyLock<String> = LazyLock::new(|| {
+    let checked = |pem: String| match fusefs_wire::check_authorities(pem.as_bytes()) {
+        Ok(()) => Ok(pem),
+        Err(why) => Err(format!("AWS_CA_BUNDLE is ignored: {why}")),
+    };
+    let bundle = fusefs_wire::aws_ca_bundle().and_then(|pem| pem.map(checked).transpose());
+    bundle.inspect_err(|why| tracing::warn!("{why}")).ok().flatten().unwrap_or_default()
+});
 
 /// Access to object stores with the secrets of this master.
 #[derive(Clone)]
@@ -30,6 +42,8 @@ pub struct Stores {
     volume_keys: Arc<VolumeKeys>,
     probes: Arc<SharedProbes>,
     pub(crate) uses: Arc<StoreUses>,
+    /// Stores whose probe has failed, until the job `check-keys` takes them.
+    pub(crate) suspects: Arc<Mutex<BTreeSet<StoreId>>>,
     clock: Arc<dyn Clock>,
 }
 
@@ -56,6 +70,18 @@ struct Secret {
     /// File with the certificates of the store's authority.
     #[serde(default)]
     ca_file: Option<PathBuf>,
+}
+
+/// Why a text is no [`Secret`]. The parser's message may quote the secret, so it is not passed on.
+fn mistake_in(text: &str) -> String {
+    const KEYS: [&str; 4] = ["access_key", "secret_key", "session_token", "ca_file"];
+    let is_word = |key: &str| key.len() <= 24 && key.bytes().all(|b| b.is_ascii_lowercase() || b"_-".contains(&b));
+    let table: toml::Table = text.parse().unwrap_or_default();
+    match table.keys().find(|key| !KEYS.contains(&key.as_str())) {
+        Some(key) if is_word(key) => format!("has the unknown key {key}; it takes {}", KEYS.join(", ")),
+        Some(_) => format!("has an unknown key; it takes {}", KEYS.join(", ")),
+        None => "needs access_key and secret_key as TOML strings".into(),
+    }
 }
 
 /// Checked here, because a bad certificate would end all processes that use the store. Each mount gets them.
@@ -87,6 +113,7 @@ impl Stores {
             volume_keys: Arc::new(volume_keys),
             probes: Arc::default(),
             uses: Arc::default(),
+            suspects: Arc::default(),
             clock,
         }
     }
@@ -114,6 +141,14 @@ impl Stores {
         if store.kind != StoreKind::S3 {
             return Ok(StoreCredentials::default());
         }
+        let mut keys = self.s3_keys(store).await?;
+        if keys.authorities.is_empty() && !store.endpoint.starts_with("http://") {
+            keys.authorities.clone_from(&CA_BUNDLE);
+        }
+        Ok(keys)
+    }
+
+    async fn s3_keys(&self, store: &StoreRecord) -> Result<StoreCredentials, MasterRefusal> {
         if store.credential.is_empty() {
             return match self.role.get(object::standard_credentials()).await {
                 Ok(Some(c)) => Ok(c),
@@ -172,10 +207,8 @@ impl Stores {
         let file = dir.join(format!("{name}.toml"));
         let text = std::fs::read_to_string(&file)
             .map_err(|e| refuse(format!("credential {name}: cannot read {}: {e}", file.display())))?;
-        // The parser's message may quote the secret: it is not passed on.
-        let s: Secret = toml::from_str(&text).map_err(|_| {
-            refuse(format!("credential {name}: {} needs access_key and secret_key as TOML strings", file.display()))
-        })?;
+        let s: Secret = toml::from_str(&text)
+            .map_err(|_| refuse(format!("credential {name}: {} {}", file.display(), mistake_in(&text))))?;
         Ok(StoreCredentials {
             access_key: s.access_key,
             secret_key: s.secret_key,
@@ -195,7 +228,9 @@ impl Stores {
         cluster: ClusterId,
         nonce: u64,
     ) -> Vec<ProbeCheck> {
-        self.probes.get(store.id, self.probe_alone(store, sts, cluster, nonce)).await
+        let checks = self.probes.get(store.id, self.probe_alone(store, sts, cluster, nonce)).await;
+        self.suspects.lock().extend(probe::verdict(&checks).is_err().then_some(store.id));
+        checks
     }
 
     /// A probe that is not shared, for an address that the store does not have yet.

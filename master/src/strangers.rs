@@ -24,6 +24,8 @@ struct Refused {
     last: u64,
     /// Its credential, as messages name it.
     came_with: String,
+    /// The token of this master at the time. The refusal says nothing about another.
+    own: String,
 }
 
 /// What is said of a server that still takes and shows the cluster token before the newest.
@@ -41,21 +43,26 @@ pub(crate) fn earlier_fault() -> Fault {
 
 impl Strangers {
     /// Notes that a metanode was refused (`now`: boot ns).
-    pub(crate) fn note(&self, node: NodeId, came_with: String, now: u64) {
+    pub(crate) fn note(&self, node: NodeId, came_with: String, own: String, now: u64) {
         let mut all = self.0.lock();
         let first = all.get(&node).filter(|r| now.saturating_sub(r.last) < TOLD_NS).map_or(now, |r| r.first);
-        all.insert(node, Refused { first, last: now, came_with });
+        all.insert(node, Refused { first, last: now, came_with, own });
+    }
+
+    /// The metanode has presented a valid token.
+    pub(crate) fn forget(&self, node: NodeId) {
+        self.0.lock().remove(&node);
     }
 
     /// One fault for each metanode. `own`: this master's token, as messages name it.
     pub(crate) fn faults(&self, now: u64, own: &str, addr: impl Fn(NodeId) -> String) -> Vec<Fault> {
         let mut all = self.0.lock();
-        all.retain(|_, r| now.saturating_sub(r.last) < TOLD_NS);
+        all.retain(|_, r| r.own == own && now.saturating_sub(r.last) < TOLD_NS);
         let faults = all.iter().map(|(node, refused)| Fault {
             key: STRANGER_FAULT.into(),
             subject: node.to_string(),
             text: format!(
-                "refuses metanode {}, which comes with {} and not with {own}: give both the same token file",
+                "refuses metanode {}, which presents {} instead of {own}: give both the same token file",
                 addr(*node),
                 refused.came_with
             ),

@@ -183,7 +183,8 @@ impl Server {
         let (end, mut ended) = watch::channel(false);
         let router = tonic::service::Routes::new(rpc::service(self.slot.clone()))
             .into_axum_router()
-            .merge(rpc::http(self.slot.clone()));
+            .merge(rpc::http(self.slot.clone()))
+            .fallback(fusefs_listener::unknown_route);
         let incoming = fusefs_listener::connections(&self.listener, self.wires.clone());
         let incoming = incoming.map_err(|e| StartError::Serve(e.to_string()))?;
         let services = CallServices { peers: self.peers.clone(), operations: Some(Arc::new(self.slot.clone())) };

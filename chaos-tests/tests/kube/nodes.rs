@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// By this taint an administrator says that a node's pods do not run any more.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// A node keeps what it had not written when it was fenced, until its administrator removes that
-/// (docs/kubernetes/operations.md). Prints a line for each journal.
+/// (docs/kubernetes/troubleshooting.md). Prints a line for each journal.
 const REMOVE_PARKED: &str =
     "find /proc/1/root/var/lib/fusefs-csi/mounts -maxdepth 2 -name 'parked-*' -print -exec rm -r {} +";
 /// Files of one loop of the task `churn`.

@@ -12,6 +12,7 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::{Rng, nemesis::pause, proxy::GateMode},
+    secrets::replace,
     stack::{MountedClient, eventually},
     wires::End,
 };
@@ -95,6 +96,8 @@ impl SwarmWorld {
                 pause(time);
                 times = (cut.lost()? > 0).into();
             }
+            Event::RevokedToken => self.kill_without_token(seat, rng)?,
+            Event::Probe => drop(self.run("store probe main")?),
             Event::Snapshot => drop(self.snapshot()?),
             Event::Clone => {
                 let (name, want) = self.snapshot()?;
@@ -111,6 +114,18 @@ impl SwarmWorld {
         }
         self.tally.note(event, times);
         Ok(())
+    }
+
+    /// A client is killed while the token in its file is revoked. It keeps the session with its secret.
+    fn kill_without_token(&self, seat: usize, rng: &mut Rng) -> Result<()> {
+        let (mount, file) = (&self.stack.clients[self.first_client + seat], self.token_file(seat));
+        let made = json(&self.stack, "token create swarm --role volume --volume work")?;
+        replace(&file, made["secret"].as_str().context("no secret")?)?;
+        self.run(&format!("token revoke {}", made["token"].as_str().context("no ID")?))?;
+        let upgrade = self.run(&format!("upgrade {}", mount.mountpoint.display()));
+        ensure!(upgrade.is_err_and(|error| error.to_string().contains("was revoked")), "the token still counts");
+        kill_client(mount, rng)?;
+        replace(&file, &fs::read_to_string(self.stack.dir.token_file())?)
     }
 
     /// A machine with a lock sleeps or dies until another has that lock. Then its mount plays on.

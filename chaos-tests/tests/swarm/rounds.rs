@@ -21,7 +21,7 @@ use std::{
 };
 
 /// Races of a seed, at most.
-pub const RACES_MAX: usize = 20;
+pub const RACES_MAX: usize = 26;
 /// Further queues while a client is killed. Each has one create in flight, which the kill may hit.
 const MORE_QUEUES: usize = 3;
 /// Rounds without an event, for seeds with events and for those without.
@@ -52,6 +52,8 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
     // The first round has the machine to itself, so its idioms follow each other closely.
     for (round, event) in [None].into_iter().chain(plan).enumerate() {
         let (seat, size) = (rng.below(3) as usize, pick(rng, &sizes));
+        // The third mount may be of a release whose client needs its token.
+        let seat = if event == Some(Event::RevokedToken) { seat % 2 } else { seat };
         let races = races_of(round, event, &races);
         let title = format!("round {round}: {races:?} and {event:?}, around mount {seat}");
         player.record('/', &title);
@@ -60,7 +62,8 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
         let begin = |race| Contest::new(race, numbers.next().context("too many races")?, &world.seats[seat], len);
         let contests = races.into_iter().map(begin).collect::<Result<Vec<_>>>()?;
         let (fault, delegated) = (event.filter(|event| event.is_fault()), world.metric("fusefs_answered_total"));
-        world.seats[seat].was_restarted |= matches!(fault, Some(Event::KillClient | Event::KillSupervisor));
+        world.seats[seat].was_restarted |=
+            matches!(fault, Some(Event::KillClient | Event::KillSupervisor | Event::RevokedToken));
         player.oracle.is_disturbed = fault.is_some();
         let steps = if round == 0 || contests.is_empty() && event.is_none() { STEPS.1 } else { STEPS.0 };
         let strike = |world: &mut SwarmWorld| fault.map_or(Ok(()), |fault| world.strike(fault, seat, rng));

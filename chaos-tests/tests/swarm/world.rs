@@ -154,11 +154,17 @@ impl SwarmWorld {
         possible.iter().copied().filter(|setup| self.has(*setup)).collect()
     }
 
+    pub fn token_file(&self, seat: usize) -> PathBuf {
+        self.stack.tmp().join(format!("token{seat}"))
+    }
+
     pub fn mount_all(&mut self) -> Result<()> {
         (self.first_client, self.seats) = (self.stack.clients.len(), Vec::new());
         let cache = self.stack.tmp().join("cache").display().to_string();
         for number in 0..3 {
-            let (setups, mut options) = (self.setups_of(number), vec!["--no-protect"]);
+            let token = self.token_file(number).display().to_string();
+            fs::copy(self.stack.dir.token_file(), &token)?;
+            let (setups, mut options) = (self.setups_of(number), vec!["--no-protect", "--token-file", &token]);
             let has = |setup| setups.contains(&setup);
             options.extend(setups.iter().flat_map(|setup| match setup {
                 Setup::CloseJournal => vec!["--close", "journal"],

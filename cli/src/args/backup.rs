@@ -54,6 +54,9 @@ pub enum SnapshotCommand {
     Delete {
         /// Name.
         name: String,
+        /// Do not ask for confirmation on a terminal.
+        #[arg(long)]
+        yes: bool,
         /// Cluster.
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -282,7 +285,7 @@ fn point(text: &str) -> Result<(String, u64), String> {
 pub(super) fn retention(text: &str) -> Result<u64, String> {
     let (least, most) = SCHEDULE_S;
     let seconds = units::seconds(text).filter(|s| (least..=most).contains(s));
-    seconds.ok_or_else(|| format!("`{text}` is no time from {least}s to {}d; for example 5m or 24h", most / 86_400))
+    seconds.ok_or_else(|| format!("invalid duration; give {least}s to {}d, for example 5m or 24h", most / 86_400))
 }
 
 /// Seconds of a backup interval; 0 = off.

@@ -67,6 +67,17 @@ impl Typed {
 }
 
 impl ClusterArgs {
+    /// The flags with which another command reaches this cluster, quoted for a shell.
+    pub fn flags(&self) -> String {
+        let quoted = |word: &str| match word.chars().all(|c| c.is_ascii_alphanumeric() || "/.,:_-".contains(c)) {
+            true => word.to_owned(),
+            false => format!("'{}'", word.replace('\'', r"'\''")),
+        };
+        let token = self.token_file.as_ref().map(|file| format!(" --token-file {}", quoted(&file.to_string_lossy())));
+        let insecure = if self.insecure { " --insecure" } else { "" };
+        format!("--master {}{}{insecure}", quoted(&self.master.join(",")), token.unwrap_or_default())
+    }
+
     /// Settles which cluster is meant. Contexts count unless masters are named.
     pub fn settle(&mut self, matches: &ArgMatches) -> Result<()> {
         let typed = Typed::new(matches);

@@ -17,7 +17,7 @@ fn time(text: &str, unit_ms: u64, unit: &str) -> Result<u64, String> {
     text.parse()
         .ok()
         .or_else(whole)
-        .ok_or_else(|| format!("`{text}` is no time in whole {unit}; try 30, 90s, 1h30m or 1w"))
+        .ok_or_else(|| format!("invalid duration `{text}`; give whole {unit}, as in 30, 90s, 1h30m or 1w"))
 }
 
 /// `250`, `2s`.

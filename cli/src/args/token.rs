@@ -9,7 +9,7 @@ use fusefs_types::{auth::AccessRole, limits::ACCESS_TOKEN_S_MAX, units};
 pub enum RoleArg {
     /// All administrative commands, including creating tokens.
     Admin,
-    /// View everything and maintain servers; cannot access file data, create or delete.
+    /// View everything; manage servers, replica counts and sessions. No access to file data.
     Operator,
     /// Mount one volume.
     Volume,
@@ -87,7 +87,7 @@ pub enum TokenCommand {
 /// `90d` as seconds.
 pub fn life(text: &str) -> Result<u64, String> {
     let good = units::seconds(text).filter(|s| (1..=ACCESS_TOKEN_S_MAX).contains(s));
-    good.ok_or_else(|| format!("`{text}` is no time up to {}d; for example 12h or 90d", ACCESS_TOKEN_S_MAX / 86_400))
+    good.ok_or_else(|| format!("invalid duration; give up to {}d, for example 12h or 90d", ACCESS_TOKEN_S_MAX / 86_400))
 }
 
 fn token(text: &str) -> Result<u64, String> {

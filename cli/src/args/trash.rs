@@ -79,12 +79,11 @@ pub enum TrashCommand {
 }
 
 fn ago(text: &str) -> Result<u64, String> {
-    units::seconds(text).ok_or_else(|| format!("`{text}` is no time; for example 30m or 2d"))
+    units::seconds(text).ok_or_else(|| format!("invalid duration `{text}`; for example 30m or 2d"))
 }
 
 /// `24h` as seconds; 0 = nothing is kept.
 pub fn keep(text: &str) -> Result<u64, String> {
     let (least, most) = (TRASH_S.0, TRASH_S.1 / 86_400);
-    parse_time(text)
-        .ok_or_else(|| format!("`{text}` is no time from {least}s to {most}d; for example 24h, or 0 for no trash"))
+    parse_time(text).ok_or_else(|| format!("invalid duration; give {least}s to {most}d, for example 24h, or off"))
 }

@@ -48,7 +48,7 @@ pub enum VolumeCommand {
         /// Mode of the root directory, in octal.
         #[arg(long, default_value = "0755", value_parser = parse_mode)]
         mode: Mode,
-        /// Trash retention, e.g. 24h; 0 = no trash.
+        /// Trash retention, e.g. 24h, or off.
         ///
         /// Until it expires, `fusefs trash restore` can restore deleted files.
         #[arg(long, default_value = "0", value_parser = trash::keep, value_name = "TIME")]
@@ -127,7 +127,7 @@ pub enum VolumeCommand {
         /// A volume also gains partitions by itself as it grows, and never loses one.
         #[arg(long, value_name = "N")]
         partitions: Option<u32>,
-        /// Trash retention, e.g. 24h; 0 = purge the trash now.
+        /// Trash retention, e.g. 24h; off purges the trash now.
         ///
         /// Also applies to files that are already in the trash.
         #[arg(long, value_parser = trash::keep, value_name = "TIME")]

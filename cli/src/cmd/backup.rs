@@ -14,7 +14,7 @@ mod verify;
 #[cfg(all(test, target_os = "linux"))]
 pub(super) use {copy::CopyReport, verify::PointVerdict};
 
-use super::points::expect_backups;
+use super::points::list_for;
 use crate::{
     args::{BackupCommand, BackupSourceArgs},
     cluster::{ClusterClient, components},
@@ -22,11 +22,10 @@ use crate::{
     show::{self, json},
     table::Table,
 };
-use anyhow::Result;
+use anyhow::{Result, bail};
 use fusefs_master::catalogs::{StoredFamily, backups_json as value};
 use fusefs_types::{
     backup::{BackedVolume, PointStatus, VolumeBackups},
-    cluster::MasterCall,
     problems::lasting,
 };
 use source::BackupBucket;
@@ -55,7 +54,7 @@ pub(super) fn age(point: &PointStatus) -> String {
 
 async fn list(a: &BackupSourceArgs) -> Result<()> {
     let mut volumes = match &a.url {
-        None => expect_backups(ClusterClient::new(&a.cluster)?.call(MasterCall::ListBackups).await?)?,
+        None => list_for(&ClusterClient::new(&a.cluster)?, a.volume.as_deref()).await?,
         Some(url) => BackupBucket::named(url, &a.bucket, None)
             .await?
             .families(None)
@@ -65,6 +64,9 @@ async fn list(a: &BackupSourceArgs) -> Result<()> {
             .collect(),
     };
     volumes.retain(|v| v.state == BackedVolume::Unreadable || a.volume.as_ref().is_none_or(|name| *name == v.name));
+    if let Some(name) = a.volume.as_ref().filter(|_| a.url.is_some() && volumes.is_empty()) {
+        bail!("the store has no restore point of a volume named {name}");
+    }
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
     if a.output.json {
         return json(&volumes.iter().map(value).collect::<Vec<_>>());

@@ -188,6 +188,7 @@ fn sample_partition() -> PartitionStatus {
         leads: true,
         applied: 900,
         bytes: 4 << 20,
+        state_bytes: 5 << 20,
         trouble: String::new(),
         log: LogEnd { term: 3, index: 901 },
     };
@@ -221,6 +222,7 @@ pub(super) fn sample_cluster() -> ClusterInfo {
         duty: Some(Duty::Drained),
         zone: "a".into(),
         bytes: 4000,
+        state_bytes: 4500,
     };
     let fault = Fault { key: "waits".into(), subject: "partition 4".into(), text: "it waits".into(), for_ms: 8000 };
     ClusterInfo {

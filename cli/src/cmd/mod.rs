@@ -38,6 +38,7 @@ mod mount;
 mod mount_processes;
 mod mounted;
 mod node;
+mod odd_settings;
 #[cfg(all(target_os = "linux", feature = "csi"))]
 mod orphans;
 #[cfg(all(test, target_os = "linux", feature = "csi"))]

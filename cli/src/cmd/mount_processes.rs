@@ -4,7 +4,7 @@
 use super::{handed, mount};
 use crate::{
     args::{KeeperArgs, MountArgs, PartArgs},
-    cluster::{components, token_source},
+    cluster::{components, patient_token_source, token_source},
     process::run_client,
     wires::speak,
 };
@@ -82,7 +82,7 @@ pub fn client(a: &PartArgs) -> Result<ExitCode> {
         }
         None => {
             let file = mount.credential_file();
-            (token_source(file)?, Wires::beside(file, mount.cluster.insecure))
+            (patient_token_source(file), Wires::beside(file, mount.cluster.insecure))
         }
     };
     speak(wires);

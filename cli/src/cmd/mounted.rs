@@ -144,6 +144,7 @@ pub fn upgrade(a: &crate::args::UpgradeArgs) -> Result<()> {
         }
     };
     let binary = a.binary.clone().map_or_else(std::env::current_exe, Ok)?;
+    check_token(&point).context("the mount was not touched, and needs a valid token for an upgrade")?;
     let before = control::processes(&runtime).client;
     control::request_upgrade(&runtime, &binary, Duration::from_secs(u64::from(a.timeout)))
         .with_context(|| format!("upgrading {} to {}", point.display(), binary.display()))?;
@@ -154,6 +155,23 @@ pub fn upgrade(a: &crate::args::UpgradeArgs) -> Result<()> {
     let pid = |p: Option<u32>| p.map_or_else(|| "?".to_owned(), |p| p.to_string());
     println!("{}: client {} replaced by {} ({})", point.display(), pid(before), pid(client), binary.display());
     Ok(())
+}
+
+/// A client of another version may not start without a token that the masters accept.
+#[cfg(target_os = "linux")]
+fn check_token(point: &Path) -> Result<()> {
+    use crate::{args::MountArgs, cluster, process::run_client, wires::speak};
+    let spec = fusefs_mount_host::condition::local_mount(point).map(|mount| mount.spec).unwrap_or_default();
+    let Ok(mount) = serde_json::from_slice::<MountArgs>(&spec) else { return Ok(()) };
+    let Some(file) = mount.credential_file() else { return Ok(()) };
+    speak(fusefs_wire::Wires::beside(Some(file), mount.cluster.insecure));
+    let settings =
+        fusefs_meta_client::MetaSettings::showing(mount.cluster.master.clone(), cluster::token_source(Some(file))?);
+    let (components, attach) = (cluster::components(), mount.options.attach_generation);
+    match run_client(fusefs_fuse_client::client::token_refusal(settings, &components, attach))? {
+        Some(why) => bail!("{}: {why}", file.display()),
+        None => Ok(()),
+    }
 }
 
 #[cfg(all(test, target_os = "linux"))]

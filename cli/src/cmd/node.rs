@@ -124,7 +124,8 @@ fn print_list(nodes: &[NodeStatus]) {
     let titles = ["METANODE", "STATE", "ZONE", ">REPLICAS", ">LEADERS", ">BYTES", ">MEMORY", ">DISK", "ID"];
     let mut table = Table::new(&titles);
     for n in nodes {
-        let [bytes, memory, disk] = [n.bytes, n.memory_used, n.disk_used].map(show::bytes);
+        let [bytes, memory, disk] =
+            [show::present_size(n.state_bytes, n.bytes), n.memory_used, n.disk_used].map(show::bytes);
         let (addr, id, state) = (&n.record.addr, &n.record.id, show::node_state(n));
         table.row([addr, &state, &n.zone, &n.replicas, &n.leaders, &bytes, &memory, &disk, id]);
     }
@@ -196,6 +197,7 @@ mod tests {
             duty: Some(Duty::Drained),
             zone: String::new(),
             bytes: 0,
+            state_bytes: 0,
         }
     }
 

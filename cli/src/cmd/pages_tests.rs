@@ -1,5 +1,5 @@
 //! Tests: docs/SETTINGS.md, docs/HTTP.md, docs/METRICS.md and the settings files of the Debian package are what the
-//! code says, and docs/troubleshooting.md quotes messages as the code has them. `UPDATE_DOCS=1 cargo test -p fusefs-cli
+//! code says, and the manual quotes messages as the code has them. `UPDATE_DOCS=1 cargo test -p fusefs-cli
 //! pages` regenerates the pages and files.
 
 use super::serve::{MASTER_ENV, METANODE_ENV, master_keys, metanode_keys};
@@ -266,7 +266,47 @@ fn body_fields(fields: &[Field]) -> String {
         let some = fields.iter().filter(|f| f.required == required).map(|f| quoted(&f.name));
         some.collect::<Vec<_>>().join(", ")
     };
-    format!("{}; optional: {}", names(true), names(false)).trim_start_matches("; ").to_owned()
+    format!("{}; optional: {}", names(true), names(false))
+        .trim_start_matches("; ")
+        .trim_end_matches("; optional: ")
+        .to_owned()
+}
+
+/// Calls to the masters that HTTP does not offer, and why.
+const WITHOUT_ROUTE: &[(&[&str], &str)] = &[
+    (&["Restore"], "`fusefs backup restore` takes several calls, and shows its plan before it takes a bucket over."),
+    (&["Access", "Pin", "Report", "StoreAccess", "AttachSession"], "Steps of `fusefs backup` and `fusefs fsck`."),
+    (&["OpenSession", "RenewSession", "CloseSession", "Vouch", "MayReturn"], "Made by mounts."),
+    (
+        &[
+            "AddMounter",
+            "PublishVolume",
+            "UnpublishVolume",
+            "ListPublications",
+            "MountToken",
+            "ProveNode",
+            "RevokeSession",
+        ],
+        "Made by the CSI driver.",
+    ),
+    (&["Register", "Heartbeat", "SessionsOf", "PermitDeletion", "ReportBlockers"], "Made by metanodes."),
+    (&["OwnFaults", "JoinMasters", "CheckStore"], "Made by the leading master."),
+];
+
+#[test]
+fn each_call_to_the_masters_has_a_route_or_an_exemption() {
+    let routes = ["mod", "admin", "backups", "ui"].map(|file| read(&format!("master/src/http/{file}.rs"))).concat();
+    let word = |text: &str| text.chars().take_while(char::is_ascii_alphanumeric).collect::<String>();
+    let routed: BTreeSet<String> = routes.split("Call::").skip(1).map(word).collect();
+    let calls = [("calls", "\nmaster_calls! {"), ("point_call", "pub enum PointCall {")].map(|(file, start)| {
+        let source = read(&format!("libs/types/src/cluster/{file}.rs"));
+        let table = source.split_once(start).unwrap().1.split("\n}").next().unwrap();
+        table.lines().map(|line| word(line.trim())).filter(|name| !name.is_empty()).collect::<Vec<_>>()
+    });
+    assert_eq!(calls[0].len(), fusefs_types::cluster::MasterCall::NAMES.len());
+    let unrouted: BTreeSet<&str> =
+        calls.iter().flatten().filter(|call| !routed.contains(*call)).map(|call| &**call).collect();
+    assert_eq!(unrouted, WITHOUT_ROUTE.iter().flat_map(|(calls, _)| calls.iter().copied()).collect());
 }
 
 #[test]
@@ -283,9 +323,11 @@ fn the_page_of_http_is_what_the_code_says() {
          ```\nsed 's/^/Authorization: Bearer /;q' /etc/fusefs/token | curl -H @- http://10.0.0.1:7000/v1/cluster\n\
          ```\n\n\
          Request and response bodies are JSON. An error is `{{\"error\": NAME, \"message\": TEXT}}`, with a matching \
-         HTTP status.\n\n\
+         HTTP status.\nAn unknown route gives 404.\n\n\
          {}\n| query parameter | description |\n|---|---|\n{}\n\
          ### Backups, snapshots and clones\n\n{}\n\
+         ### Tokens and settings\n\n{}\n\
+         ### Calls without a route\n\n| call | reason |\n|---|---|\n{}\n\
          ## The masters' page\n\n\
          Every master serves a [status page](operations.md#the-masters-page) at `/ui`. Logging in exchanges a token \
          for a cookie that is\nvalid only for this page and expires after 12 hours. The page loads nothing but these \
@@ -297,6 +339,8 @@ fn the_page_of_http_is_what_the_code_says() {
         requests(http, "pub fn router(", "master/src/http/json.rs"),
         parameters.collect::<String>(),
         requests("master/src/http/backups.rs", "fn routes(", "master/src/http/json.rs"),
+        requests("master/src/http/admin.rs", "fn routes(", "master/src/http/json.rs"),
+        WITHOUT_ROUTE.iter().map(|(calls, why)| format!("| {} | {why} |\n", calls.join(", "))).collect::<String>(),
         requests("master/src/http/ui.rs", "fn routes(", ""),
         requests("metanode/src/serve/rpc.rs", "pub(crate) fn http(", ""),
     );
@@ -353,8 +397,8 @@ fn the_page_of_metrics_is_what_the_code_says() {
 
 #[test]
 fn troubleshooting_quotes_messages_as_the_code_has_them() {
-    let (document, code) = (read("docs/troubleshooting.md"), code());
-    let (_, section) = document.split_once("\n## Error messages\n").unwrap();
+    let (document, code) = (read("docs/troubleshooting/messages.md"), code());
+    let (_, section) = document.split_once("# Error messages\n").unwrap();
     let rows = section.split("\n## ").next().unwrap().lines();
     let messages: Vec<&str> = rows.filter_map(|row| row.strip_prefix("| `")?.split("` |").next()).collect();
     assert!(messages.len() > 10, "{messages:?}");

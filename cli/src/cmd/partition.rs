@@ -125,7 +125,7 @@ fn print_list(partitions: &[PartitionStatus]) {
     for p in partitions {
         let leader = p.members.iter().find(|r| r.leads);
         let others: Vec<&str> = p.members.iter().filter(|r| !r.leads).map(|r| r.addr.as_str()).collect();
-        let size = show::bytes(p.members.iter().map(|r| r.bytes).max().unwrap_or(0));
+        let size = show::bytes(p.members.iter().map(|r| show::present_size(r.state_bytes, r.bytes)).max().unwrap_or(0));
         let leader = leader.map_or("none", |r| r.addr.as_str());
         table.row([&p.id, &p.volume, &size, &leader, &others.join(" "), &state(p)]);
     }

@@ -45,3 +45,13 @@ pub(super) async fn await_call(
         }
     }
 }
+
+/// The restore points of all volumes. It is an error if `volume` neither exists nor has left any.
+pub(super) async fn list_for(cluster: &ClusterClient, volume: Option<&str>) -> Result<Vec<VolumeBackups>> {
+    let all = expect_backups(cluster.call(MasterCall::ListBackups).await?)?;
+    let has = |v: &VolumeBackups, name: &str| v.name == name || v.points.iter().any(|point| point.volume == name);
+    if let Some(name) = volume.filter(|name| !all.iter().any(|v| has(v, name))) {
+        cluster.call(MasterCall::GetVolume(name.to_owned())).await?;
+    }
+    Ok(all)
+}

@@ -1,6 +1,9 @@
 //! `fusefs master` and `fusefs metanode`.
 
-use super::ending::{EndOrder, outlive_parent};
+use super::{
+    ending::{EndOrder, outlive_parent},
+    odd_settings,
+};
 use crate::{
     address,
     args::{MasterArgs, MetanodeArgs},
@@ -89,12 +92,13 @@ pub async fn master(a: MasterArgs, mut end: EndOrder) -> Result<()> {
     complete("advertise", [&mut settings.advertise], MASTER_PORT)?;
     complete("peers", &mut settings.peers, MASTER_PORT)?;
     warn_of_open_secrets(settings.cluster_token_file.as_deref(), settings.credentials_dir.as_deref());
+    odd_settings::warn(&settings);
     raise_descriptors();
     let components = fusefs_master::ServerComponents { clock: Arc::new(SystemClock), rng: Arc::new(SystemRng) };
     #[cfg(all(target_os = "linux", feature = "csi"))]
     let account = settings.node_account.clone();
     let start = async {
-        let server = fusefs_master::Server::bind(settings, components).await?;
+        let server = fusefs_master::Server::bind(settings, components).await.map_err(odd_settings::of_master)?;
         #[cfg(all(target_os = "linux", feature = "csi"))]
         super::proofs::check_by(&server.core(), &account).await;
         anyhow::Ok(server)
@@ -123,9 +127,10 @@ pub async fn metanode(a: MetanodeArgs, mut end: EndOrder) -> Result<()> {
     }
     settings.planted = bugs().into();
     warn_of_open_secrets(settings.cluster_token_file.as_deref(), None);
+    odd_settings::warn(&settings);
     raise_descriptors();
     let components = fusefs_metanode::ServerComponents { clock: Arc::new(SystemClock), rng: Arc::new(SystemRng) };
-    let server = fusefs_metanode::Server::bind(settings, components).await?;
+    let server = fusefs_metanode::Server::bind(settings, components).await.map_err(odd_settings::of_metanode)?;
     #[cfg(target_os = "linux")]
     let _running = super::signs::started();
     server.run(async move { end.given().await }).await?;

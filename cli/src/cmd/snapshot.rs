@@ -2,7 +2,7 @@
 
 use super::{
     backup::age,
-    points::{await_call, expect_backups},
+    points::{await_call, expect_backups, list_for},
 };
 use crate::{
     args::SnapshotCommand,
@@ -14,6 +14,7 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use fusefs_master::catalogs::{SnapshotRow, snapshot_rows as rows};
 use fusefs_types::cluster::{MasterCall, point_call::PointCall};
+use std::io::{IsTerminal, stderr, stdin, stdout};
 
 /// The snapshot, and whether this call has taken it.
 async fn create(
@@ -53,7 +54,7 @@ pub async fn run(command: SnapshotCommand) -> Result<()> {
             println!("read it with: fusefs backup mount @{name} DIRECTORY");
         }
         SnapshotCommand::List { volume, cluster, output } => {
-            let mut rows = rows(&expect_backups(ClusterClient::new(&cluster)?.call(MasterCall::ListBackups).await?)?);
+            let mut rows = rows(&list_for(&ClusterClient::new(&cluster)?, volume.as_deref()).await?);
             rows.retain(|row| volume.as_ref().is_none_or(|volume| *volume == row.volume));
             if output.json {
                 return json(&rows.iter().map(SnapshotRow::value).collect::<Vec<_>>());
@@ -66,7 +67,10 @@ pub async fn run(command: SnapshotCommand) -> Result<()> {
             }
             table.print();
         }
-        SnapshotCommand::Delete { name, cluster, output } => {
+        SnapshotCommand::Delete { name, yes, cluster, output } => {
+            if !yes && !output.json && stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal() {
+                super::volume::ask_for(&name, &format!("Delete snapshot {name}? It cannot be brought back."))?;
+            }
             ClusterClient::new(&cluster)?.call(MasterCall::DeleteSnapshot(name.clone())).await?;
             if output.json {
                 return json(&Done::SnapshotDeleted { snapshot: name, deleted: true });

@@ -9,7 +9,10 @@ use crate::{
     table::Table,
 };
 use anyhow::{Result, bail};
-use fusefs_types::cluster::{ClusterInfo, MasterCall, MasterRefusal, MasterReply, NodeFault};
+use fusefs_types::{
+    cluster::{ClusterInfo, MasterCall, MasterRefusal, MasterReply, NodeFault},
+    problems::CREDENTIAL,
+};
 use serde_json::Value;
 use std::{process::ExitCode, time::Duration};
 
@@ -91,7 +94,8 @@ pub(super) fn value(info: &ClusterInfo) -> Value {
 /// For people. The first line is the answer, and the others are its reasons.
 pub(super) fn text(info: &ClusterInfo) -> String {
     let notices = info.faults.iter().filter(|f| f.fault.is_notice());
-    let (of_masters, others): (Vec<_>, Vec<_>) = notices.partition(|f| f.who.starts_with("master "));
+    let (credentials, notices): (Vec<_>, Vec<_>) = notices.partition(|f| f.fault.key == CREDENTIAL);
+    let (of_masters, others): (Vec<_>, Vec<_>) = notices.into_iter().partition(|f| f.who.starts_with("master "));
     let lines = |all: &[&NodeFault]| -> String {
         all.iter().map(|f| format!("  {} {}\n", plain(&f.who), plain(&f.fault.text))).collect()
     };
@@ -107,6 +111,9 @@ pub(super) fn text(info: &ClusterInfo) -> String {
         let mut moves = Table::list();
         info.moves.iter().for_each(|m| moves.row([&format!("{}/{}:", m.volume, m.partition), &show::moving(m)]));
         out += &format!("\nmoves\n{moves}");
+    }
+    if !credentials.is_empty() {
+        out += &format!("\ncredentials\n{}", lines(&credentials));
     }
     if info.problems.is_empty() {
         out += "\nno problems: every partition has a leader and all its replicas\n";

@@ -15,7 +15,9 @@ use fusefs_types::{
     cluster::{AccessSpec, AccessStatus, MasterCall, MasterReply},
     problems::lasting,
 };
-use serde_json::{Value, json as j};
+use std::io::IsTerminal;
+
+pub(super) use fusefs_master::http::token_json as in_list;
 
 /// Executes the command.
 pub async fn run(command: TokenCommand) -> Result<()> {
@@ -59,30 +61,18 @@ pub async fn create(spec: AccessSpec, cluster: &ClusterArgs, output: Output) -> 
         return json(&Done::TokenCreated { token, secret, role, expires_s: claim.expires_s });
     }
     println!("{secret}");
+    if std::io::stderr().is_terminal() && fusefs_wire::authorities(cluster.token_file.as_deref(), false).is_some() {
+        eprintln!("this cluster uses TLS: its ca.crt must be in the directory of the token file");
+    }
     Ok(())
 }
 
-/// As JSON.
-pub(super) fn in_list(t: &AccessStatus) -> Value {
-    j!({
-        "token": format!("{:016x}", t.claim.id),
-        "name": t.note,
-        "role": t.claim.role.name(),
-        "volume": t.volume,
-        "read_only": t.claim.read_only,
-        "node": t.claim.node,
-        "made_s": t.made_s,
-        "expires_s": t.claim.expires_s,
-        "trouble": t.trouble,
-    })
-}
-
 fn print_list(tokens: &[AccessStatus], now_s: u64) {
-    let mut table = Table::new(&["TOKEN", "NAME", "ROLE", "OF", "ENDS IN", "STATE"]);
+    let mut table = Table::new(&["TOKEN", "NAME", "ROLE", "OF", "EXPIRES IN", "STATE"]);
     for t in tokens {
         let of = if t.volume.is_empty() { &t.claim.node } else { &t.volume };
         let left = lasting(t.claim.expires_s.saturating_sub(now_s).saturating_mul(1000));
-        let state = if t.trouble.is_empty() { "good" } else { t.trouble.as_str() };
+        let state = if t.trouble.is_empty() { "valid" } else { t.trouble.as_str() };
         table.row([&format!("{:016x}", t.claim.id), &t.note, &t.claim.role.name(), of, &left, &state]);
     }
     table.print();

@@ -33,9 +33,9 @@ fn the_worst_volume_decides_whether_the_data_is_safe() {
     let one = "All is well, but a lost disk would lose data: there is only one replica of b.";
     says(&[("a", 3, 0), ("b", 1, 0)], one);
     let weaker =
-        "Data is safe, with fewer replicas than it should have in a, b, c and 1 more; no repair has begun yet.";
+        "Data is safe, with fewer replicas than it should have in a, b, c and 1 more; no rebuild has begun yet.";
     says(&[("a", 3, 1), ("b", 5, 2), ("c", 3, 1), ("d", 3, 1), ("e", 3, 0)], weaker);
-    let stopped = "Files wait in b, c: start the metanodes that are DOWN.";
+    let stopped = "I/O is blocked in b, c: start the metanodes that are DOWN.";
     says(&[("a", 3, 1), ("b", 3, 2), ("c", 2, 1), ("d", 1, 0)], stopped);
     let mut info = cluster(&[("a", 3, 0)]);
     info.problems = vec!["client host: it waits".into(), "its disk is slow".into()];
@@ -54,7 +54,7 @@ fn that_files_wait_is_said_before_all_else() {
     info.problems = vec!["client host: partition 4: it waits (for 8 s)".into()];
     assert_eq!(sentence(&info), "Applications wait (problems: 1).");
     info.problems.push(format!("volume ab: partition 5 has no leader; {FILES_WAIT}"));
-    assert_eq!(sentence(&info), "Files wait in ab: a partition has no leader.");
+    assert_eq!(sentence(&info), "I/O is blocked in ab: a partition has no leader.");
 }
 
 #[test]

@@ -121,7 +121,7 @@ async fn create(spec: VolumeSpec, cluster: &ClusterArgs, output: Output) -> Resu
         return json(&show::volume(&volume));
     }
     println!("volume {} is ready: {}", volume.name, volume.redundancy);
-    println!("mount it with: fusefs mount {} DIRECTORY --master {}", volume.name, cluster.master.join(","));
+    println!("mount it with: fusefs mount {} DIRECTORY {}", volume.name, cluster.flags());
     Ok(())
 }
 
@@ -199,6 +199,9 @@ async fn set(
     let cluster = ClusterClient::new(cluster)?;
     if let Some(replicas) = replicas {
         cluster.call(MasterCall::SetReplicas(volume.clone(), replicas)).await?;
+        if replicas == 1 {
+            eprintln!("warning: with one replica, a lost disk loses all changes of {volume} since its last backup");
+        }
     }
     if let Some(partitions) = partitions {
         cluster.call(MasterCall::SetPartitions(volume.clone(), partitions)).await?;

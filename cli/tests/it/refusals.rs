@@ -39,3 +39,25 @@ fn a_missing_setting_names_flag_variable_and_key() {
     assert!(ended.code == 64 && ended.stderr.contains("unknown field `lisen`"), "{ended:?}");
     assert!(!home.path().join("d").exists(), "nothing was begun");
 }
+
+#[test]
+fn invalid_settings_of_a_server_exit_with_64() {
+    let home = Home::new();
+    std::fs::write(home.path().join("token"), "a-token-of-a-cluster").unwrap();
+    std::fs::write(home.path().join("short.toml"), "delegation_timeout_ms = 5000\n").unwrap();
+    let ends = |line: &str, code, says| {
+        let dir = line.split(' ').next().unwrap();
+        let ended = home.fusefs(line.split(' ').chain(["--data-dir", dir]));
+        assert!(ended.code == code && ended.stderr.contains(says), "{line}: {ended:?}");
+    };
+    for server in ["master", "metanode --master 127.0.0.1:1"] {
+        ends(&format!("{server} --listen 0.0.0.0:0"), 64, "a cluster token is required");
+        ends(&format!("{server} --listen 0.0.0.0:0 --token-file token"), 64, "fusefs tls init");
+    }
+    ends("master --listen 127.0.0.1:0 --peers 127.0.0.1:1,127.0.0.1:2", 64, "is not among the --peers");
+    ends("metanode --master 127.0.0.1:1 --config short.toml", 64, "delegation_timeout_ms");
+    // Files that others provide may be right at the next start.
+    ends("master --token-file later", 1, "cannot read the cluster token");
+    ["ca.crt", "tls.crt", "tls.key"].iter().for_each(|file| std::fs::write(home.path().join(file), "").unwrap());
+    ends("master --listen 127.0.0.1:0 --token-file token", 1, "cannot be used");
+}

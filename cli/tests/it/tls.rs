@@ -1,4 +1,4 @@
-//! `fusefs tls`, in the order in which `docs/security.md` gives its commands.
+//! `fusefs tls`, in the order in which the pages in `docs/security` give its commands.
 
 use crate::Home;
 use std::fs;

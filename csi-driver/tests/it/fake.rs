@@ -170,6 +170,7 @@ impl Fake {
             duty: None,
             zone: String::new(),
             bytes: 0,
+            state_bytes: 0,
         };
         ClusterInfo {
             cluster: ClusterId(7),

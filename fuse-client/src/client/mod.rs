@@ -17,8 +17,10 @@ mod secrets;
 mod session_record;
 mod stats;
 mod steps;
+mod token_watch;
 
 pub use steps::{STEPS, StartStep};
+pub use token_watch::token_refusal;
 
 use crate::{
     Vfs,
@@ -206,6 +208,7 @@ impl ClientProcess {
         self.steps.reached(StartStep::Session);
         if !self.hosted() {
             condition::report(self.processes.clone(), meta.problems().clone());
+            tokio::spawn(token_watch::watch(settings.clone(), components.clone(), meta.problems().clone()));
         }
         self.write_left(settings, &components, &meta, prepared.resumed).await?;
         let Prepared { mount, init, resumed, journal, record } = prepared;

@@ -3,6 +3,7 @@
 use crate::JobKind;
 use fusefs_types::{
     Clock,
+    cluster::JobStatus,
     metrics::{Metric, MetricRow, write_table},
     problems::Problems,
 };
@@ -64,6 +65,17 @@ impl JobBoard {
     /// The metrics that [`JobBoard::write_metrics`] writes.
     pub fn metric_list() -> impl Iterator<Item = Metric> {
         METRICS.iter().map(|row| row.0)
+    }
+
+    /// All jobs, by name.
+    pub fn list(&self) -> Vec<JobStatus> {
+        let ago = |at: u64| (at > 0).then(|| self.clock.wall_ns().saturating_sub(at) / 1_000_000);
+        let status = |job: &Arc<JobRecord>| JobStatus {
+            name: job.kind.name.to_owned(),
+            failures: job.failures.load(Relaxed),
+            success_ms: ago(job.succeeded.load(Relaxed)),
+        };
+        self.jobs.lock().values().map(status).collect()
     }
 
     /// Appends Prometheus text.

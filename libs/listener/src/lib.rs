@@ -10,6 +10,7 @@ mod health;
 mod listen;
 mod peer_auth;
 mod token_file;
+mod unknown;
 mod wires_file;
 
 pub use audit::{Audit, AuditEntry, AuditedCall, is_by_hand};
@@ -18,4 +19,5 @@ pub use health::{gets_on, progress};
 pub use listen::{Connections, connections};
 pub use peer_auth::{CREDENTIAL_METADATA, admit_peer, may_log_refusal};
 pub use token_file::{follow_token_file, is_token_of};
+pub use unknown::unknown_route;
 pub use wires_file::watch_wires;

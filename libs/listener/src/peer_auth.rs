@@ -43,7 +43,7 @@ pub(crate) fn admits(tokens: &ClusterTokens, sent: &[u8], from: Option<SocketAdd
     if !admitted && may_log_refusal() {
         let addr = from.map(|a| a.ip().to_string()).unwrap_or_default();
         let (theirs, own) = (auth::describe(sent), tokens.name());
-        tracing::warn!(addr, "refused a server that comes with {theirs}; this one has {own}");
+        tracing::warn!(addr, "refused a server that presents {theirs}; this one has {own}");
     }
     admitted
 }

@@ -20,7 +20,8 @@ const UNUSABLE: &str = "16 to 1024 printable characters, and perhaps the token b
 /// Whether a credential is the token that a file has now, such as that of monitoring. An empty file has none.
 pub async fn is_token_of(file: Option<&Path>, credential: &[u8]) -> bool {
     let Some(file) = file.filter(|_| !credential.is_empty()) else { return false };
-    tokio::fs::read(file).await.is_ok_and(|token| same_bytes(token.trim_ascii(), credential))
+    let Ok(text) = tokio::fs::read(file).await else { return false };
+    same_bytes(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).trim_ascii(), credential)
 }
 
 /// Looks at the token file for ever, and tells `tokens` what it says. While it cannot be used, the server goes on with
@@ -37,7 +38,7 @@ pub async fn follow_token_file(file: PathBuf, tokens: ClusterTokens, problems: P
         match read.and_then(|text| read_tokens(&text).map_err(|_| UNUSABLE.to_owned())) {
             Ok(found) => {
                 if tokens.learn(found) {
-                    tracing::info!(token = tokens.name(), "new token file; the token before is good until the next");
+                    tracing::info!(token = tokens.name(), "new token file; the token before is valid until the next");
                 }
                 problems.clear(FILE_FAULT, "");
             }

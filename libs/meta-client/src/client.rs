@@ -133,10 +133,22 @@ impl MetaClient {
         request: SessionRequest,
         keepsake: &[u8],
     ) -> Option<Arc<MetaClient>> {
+        let now_ns = components.clock.wall_ns();
+        MetaClient::take_over_at(settings, components, request, keepsake, now_ns)
+    }
+
+    /// The same, with store keys that are valid at this time. 0 takes any: masters that respond can renew them.
+    pub fn take_over_at(
+        settings: MetaSettings,
+        components: Components,
+        request: SessionRequest,
+        keepsake: &[u8],
+        valid_at_ns: u64,
+    ) -> Option<Arc<MetaClient>> {
         let kept = pb::SessionGrant::decode(keepsake).ok()?;
         let mut grant = SessionGrant { token: request.token, ..master_convert::from_session_grant(kept).ok()? };
         let until = grant.credentials.expires_ns;
-        if grant.session != request.session || (until != 0 && until <= components.clock.wall_ns()) {
+        if grant.session != request.session || (until != 0 && until <= valid_at_ns) {
             return None;
         }
         // How full the volume was then says nothing now: nothing is refused until a master has counted.

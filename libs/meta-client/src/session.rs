@@ -37,7 +37,7 @@ pub(crate) async fn keep(inner: Arc<SessionState>, lease_ms: u64, mut opener: Op
     let mut next = third;
     if taken_over {
         opener.begin(&inner);
-        inner.without_masters(third, false).await;
+        inner.without_masters(third, None).await;
     }
     loop {
         let lost = inner.renewal_due(next, &told, begin).await;
@@ -76,7 +76,7 @@ pub(crate) async fn keep(inner: Arc<SessionState>, lease_ms: u64, mut opener: Op
                     tracing::warn!("the masters are unreachable; the mount continues with metanodes: {}", e.message);
                 }
                 let refused = e.error == FsError::Unauthenticated;
-                inner.without_masters(third, refused).await;
+                inner.without_masters(third, refused.then_some(&e.message)).await;
                 // Again at once: operations that wait for a lease wait for that. But a refusal may take no time at all.
                 tokio::time::sleep_until(begin + opener.pause(&inner, refused, third / 4)).await;
                 inner.lease.poke();
@@ -139,23 +139,22 @@ impl SessionState {
 
     /// No master answers, or they have `refused` this mount's credential: partitions are asked for proof, and the mount
     /// has a fault until a master answers.
-    async fn without_masters(&self, third: Duration, refused: bool) {
+    async fn without_masters(&self, third: Duration, refused: Option<&str>) {
         self.lease.away.store(true, Ordering::Relaxed);
         self.note_away(refused);
         self.prove(third).await;
         self.note_away(refused);
     }
 
-    fn note_away(&self, refused: bool) {
+    fn note_away(&self, refused: Option<&str>) {
         let follows = match self.lease.valid() {
             true => "the mount continues with its metanodes",
             false => "no metanode says that this mount's session lives, so applications wait",
         };
         let away = format!("no master answers; {follows}. Start the masters, or check the network to them");
-        let other =
-            format!("the masters have another cluster token; {follows}. Put it into the token file of the mount");
-        self.problems.note(MASTERS_AWAY, "", (!refused).then_some(away));
-        self.problems.note(REFUSED, "", refused.then_some(other));
+        let other = |why| format!("the masters refuse the token file of the mount; {follows}: {why}");
+        self.problems.note(MASTERS_AWAY, "", refused.is_none().then_some(away));
+        self.problems.note(REFUSED, "", refused.map(other));
     }
 
     fn masters_answer(&self) {

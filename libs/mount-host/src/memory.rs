@@ -1,4 +1,4 @@
-//! How much memory a mount may use, and on what (`docs/mounting.md#memory`).
+//! How much memory a mount may use, and on what (`docs/mounting/cache.md#memory`).
 //!
 //! The kernel kills a process beyond its cgroup's limit, and in a fuse pod the supervisor with it: every cache and
 //! buffer has a budget, and all of them together fit below the limit.

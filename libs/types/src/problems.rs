@@ -29,7 +29,7 @@ pub const OPERATIONS_WAIT: &str = "waits";
 /// Key: a client does not return a directory that it has for itself, and others wait. The subject is the partition.
 pub const NOT_RETURNED: &str = "not-returned";
 /// What the line of a partition without a leader says. `fusefs status` looks for it.
-pub const FILES_WAIT: &str = "its files wait";
+pub const FILES_WAIT: &str = "I/O is blocked";
 /// Key: a server runs an earlier version than the others.
 pub const EARLIER_VERSION: &str = "version";
 /// Key: operators want what the masters cannot do now, such as more replicas than there are metanodes.
@@ -40,6 +40,8 @@ pub const LITTLE_ROOM: &str = "little-room";
 pub const NOT_PACKED: &str = "not-packed";
 /// Key: a background job keeps failing. The subject names the job.
 pub const JOB: &str = "job";
+/// Key: a credential needs an operator's attention, and nothing fails for it yet.
+pub const CREDENTIAL: &str = "credential";
 /// Key of the last entry of a list that could not hold all faults.
 const MORE: &str = "more";
 
@@ -64,7 +66,7 @@ impl Fault {
     }
     /// Whether it is worth knowing and no problem: `fusefs status` shows it, and its exit code does not tell of it.
     pub fn is_notice(&self) -> bool {
-        [EARLIER_VERSION, WISH, LITTLE_ROOM].contains(&self.key.as_str())
+        [EARLIER_VERSION, WISH, LITTLE_ROOM, CREDENTIAL].contains(&self.key.as_str())
     }
     /// Cuts what came from outside to the limits of this module.
     pub fn cut(mut self) -> Fault {

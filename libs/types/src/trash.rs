@@ -30,7 +30,7 @@ pub fn kept_seconds(labels: &[(String, String)]) -> Option<u64> {
 /// For how many seconds a volume is to keep what is removed: `24h`, or `0` for no trash. None: no volume does so.
 pub fn parse_time(text: &str) -> Option<u64> {
     let seconds = units::seconds(text).filter(|s| (TRASH_S.0..=TRASH_S.1).contains(s));
-    if text == "0" { Some(0) } else { seconds }
+    if matches!(text, "0" | "off") { Some(0) } else { seconds }
 }
 
 /// Tells a removed name from all others.

@@ -1,11 +1,13 @@
 //! Cluster info: what runs, and in words what is not safe.
 
 use super::{
+    causes,
     moves::{has_replica, move_status},
     replicas::Look,
 };
 use crate::{
-    core::{HaltResult, Leading},
+    core::{HaltResult, Leading, NS_PER_S},
+    expiring,
     memory::{Memory, Tally},
     settings::loopback,
     strangers::{STRANGER_FAULT, earlier_fault, late_fault},
@@ -38,6 +40,7 @@ impl Leading<'_> {
         let mut info = self.cluster_info(faults);
         info.problems.extend(behind);
         info.faults.extend(little_room(&info));
+        info.faults.extend(self.view(|s| expiring::notices(s, self.now_ns() / NS_PER_S)));
         Ok(MasterReply::Info(info))
     }
 
@@ -94,7 +97,12 @@ impl Leading<'_> {
             if !away.is_empty() {
                 problems.push(format!("{} of {} masters unreachable: {}", away.len(), masters.len(), away.join(", ")));
             }
-            problems.extend(nodes.iter().filter(|n| !n.alive).map(|n| self.silence_of(s, &nodes, n)));
+            problems.extend(
+                nodes
+                    .iter()
+                    .filter(|n| !n.alive)
+                    .map(|n| self.silence_of(s, &nodes, n) + &causes::weakened(s, &nodes, n)),
+            );
             unknown_replicas(s, &memory, &nodes, &mut problems);
             let look = Look { state: s, memory: &memory, now, silent_ms: self.settings.node_silent_ms };
             s.volumes().for_each(|v| volume_problems(&look, v, &mut problems));
@@ -118,7 +126,10 @@ impl Leading<'_> {
             }
             let unmet = memory.heal.wishes.iter().chain(&memory.growth.unmet);
             faults.extend(unmet.map(|(volume, why)| wish(s, *volume, why)));
+            let uneven = memory.uneven_keys.iter().filter_map(|(id, text)| Some((&s.store(*id)?.name, text)));
+            faults.extend(uneven.map(|(name, text)| expiring::notice(format!("store {name}"), format!("has {text}"))));
             problems.extend(faults.iter().filter(|f| !f.fault.is_notice()).map(|f| f.fault.line(&f.who)));
+            let problems = causes::merged(problems);
             let removals =
                 s.volumes().filter(|v| v.state == VolumeState::Deleting).map(|v| removal(&memory, v)).collect();
             let moves = s.moves().map(|m| move_status(&look, m)).collect();
@@ -183,6 +194,7 @@ impl Leading<'_> {
             duty: s.duty(n.id),
             zone: s.zone(n.id).to_owned(),
             bytes: seen.map_or(0, |x| x.heartbeat.replicas.iter().map(|r| r.bytes).sum()),
+            state_bytes: seen.map_or(0, |x| x.heartbeat.replicas.iter().map(|r| r.memory).sum()),
         }
     }
 }

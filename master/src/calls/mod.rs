@@ -1,6 +1,7 @@
 //! The calls as the leader answers them.
 
 mod backups;
+mod causes;
 mod clients;
 mod clone_room;
 mod eviction;
@@ -66,9 +67,10 @@ impl Leading<'_> {
             MasterCall::UnpublishVolume(volume, part, node) => self.unpublish_volume(volume, part, node).await,
             MasterCall::ListPublications(volume) => self.seen_by(envelope, self.list_publications(*volume).await?),
             MasterCall::MountToken(volume, node, generation) => self.mount_token(volume, node, *generation).await,
-            MasterCall::OwnFaults | MasterCall::JoinMasters(_) | MasterCall::ProveNode(_) => {
-                Ok(self.local(call).await?)
-            }
+            MasterCall::OwnFaults
+            | MasterCall::JoinMasters(_)
+            | MasterCall::ProveNode(_)
+            | MasterCall::CheckStore(..) => Ok(self.local(call).await?),
             MasterCall::DrainNode(node, on) => self.drain_node(node, *on).await,
             MasterCall::RemoveNode(node) => self.remove_node(node).await,
             MasterCall::ListPartitions(volume) => self.list_partitions(*volume).await,

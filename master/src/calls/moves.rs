@@ -282,6 +282,7 @@ fn partition_status(look: &Look<'_>, p: &Partition) -> PartitionStatus {
             leads: leader == Some(m.replica) && trouble.is_none(),
             applied: report.map_or(0, |r| r.applied),
             bytes: report.map_or(0, |r| r.bytes),
+            state_bytes: report.map_or(0, |r| r.memory),
             // What a silent metanode said last may be gone with its disk.
             log: report.filter(|_| !silent).map_or(LogEnd::default(), |r| r.log),
             trouble: trouble.map_or_else(String::new, |why| if why.is_empty() { SILENT.to_owned() } else { why }),

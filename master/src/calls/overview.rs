@@ -19,7 +19,7 @@ impl Leading<'_> {
         let (before_ms, before) = memory.history.before(now);
         let (mounts, mounts_all) = self.view(|s| self.mounts(s, &memory, now));
         let history = memory.history.points(now);
-        Ok(MasterReply::Overview(Overview { mounts, mounts_all, history, before_ms, before }))
+        Ok(MasterReply::Overview(Overview { mounts, mounts_all, history, before_ms, before, jobs: self.jobs.list() }))
     }
 
     /// The mounts that are shown, and how many there are.

@@ -86,7 +86,7 @@ impl Look<'_> {
             return match (leaderless, differ) {
                 (0, 0) => None,
                 (0, n) => Some((format!("{n} of {} partitions have replicas that differ", partitions.len()), 0)),
-                (n, _) => Some((format!("{n} of {} partitions have no leader: their files wait", partitions.len()), 0)),
+                (n, _) => Some((format!("{n} of {} partitions have no leader: {FILES_WAIT}", partitions.len()), 0)),
             };
         };
         let (up, of, quorum) = (worst.up, worst.of, worst.of / 2 + 1);
@@ -104,9 +104,10 @@ impl Look<'_> {
         for p in v.partitions.iter().filter_map(|id| self.state.partition(*id)) {
             let Members { up, of, why } = self.members(p);
             let why = if why.is_empty() { String::new() } else { format!(": {}", why.join("; ")) };
-            if self.leaderless(p) {
+            // What only follows from silent metanodes is in their lines.
+            if self.leaderless(p) && (up > of / 2 || !why.is_empty()) {
                 out.push(format!("volume {name}: partition {} has no leader; {FILES_WAIT}{why}", p.id));
-            } else if up < of {
+            } else if !why.is_empty() {
                 out.push(format!("volume {name}: partition {} has {up} of {of} replicas{why}", p.id));
             }
         }

@@ -12,7 +12,7 @@ use fusefs_types::{
     auth::{ClusterToken, MountClaim, SessionLimits, same_bytes},
     cluster::{
         Fault, LeaseGrant, MasterReply, Publication, SessionGrant, SessionRequest, SessionStatus, StoreCredentials,
-        StoreRecord, VolumeState,
+        StoreRecord, StoreSts, VolumeState,
     },
     limits,
     ops::Envelope,
@@ -37,6 +37,11 @@ impl Leading<'_> {
             return halt(FsError::Stale, why);
         }
         let resume = r.session.0 != 0;
+        // A mount that gets no keys never learns of its session, and could not close it.
+        let part = |s: &ClusterState| s.live_volume(&r.volume).and_then(|v| s.store_of(v.id, v.store));
+        if let Some(part) = self.view(part).filter(|_| !resume) {
+            self.stores.mount_credentials(&part, self.view(|s| sts_of(s, &part)), r.read_only).await?;
+        }
         // The top bit of a session id marks objects that metanodes write.
         let session = if resume { r.session } else { SessionId((self.rng.next_u128() >> 1).max(1)) };
         let open = command::OpenSession {
@@ -166,9 +171,7 @@ impl Leading<'_> {
 
     /// Keys of a store for the client of a session, whose volume has this part of it.
     pub(super) async fn client_keys(&self, session: SessionId, part: &StoreRecord) -> HaltResult<StoreCredentials> {
-        // By name: the part of a restored volume has the number that its store had in the old cluster.
-        let sts = |s: &ClusterState| s.sts(s.store_by_name(&part.name)?.id).cloned();
-        let (sts, reads) = self.view(|s| (sts(s), limits(s, session).read_only));
+        let (sts, reads) = self.view(|s| (sts_of(s, part), limits(s, session).read_only));
         Ok(self.stores.mount_credentials(part, sts, reads).await?)
     }
 
@@ -335,6 +338,11 @@ impl Leading<'_> {
             ending: x.ending.is_some(),
         }
     }
+}
+
+/// By name: the part of a restored volume has the number that its store had in the old cluster.
+fn sts_of(s: &ClusterState, part: &StoreRecord) -> Option<StoreSts> {
+    s.sts(s.store_by_name(&part.name)?.id).cloned()
 }
 
 /// What a session may not do. It was opened for reading, or the publication that its token names says it.

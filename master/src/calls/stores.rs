@@ -2,6 +2,7 @@
 
 use crate::{
     core::{Ask, ENDED, HaltResult, Leading, MasterCaller, halt},
+    key_survey::probe_others,
     stores::unusable,
 };
 use fusefs_cluster_state::{
@@ -157,7 +158,9 @@ impl Leading<'_> {
         self.barrier().await?;
         let store = self.view(|s| find_store(s, name))?;
         let sts = self.view(|s| s.sts(store.id).cloned());
-        let probe = self.stores.probe(&store, sts.as_ref(), self.named().await?, self.rng.next_u64()).await;
+        let own = Box::pin(self.stores.probe(&store, sts.as_ref(), self.named().await?, self.rng.next_u64()));
+        let (mut probe, others) = tokio::join!(own, probe_others(self, &store));
+        probe.extend(others);
         self.commit(ClusterCommand::SetProbe((store.id, probe))).await?;
         self.store_reply(store.id)
     }

@@ -128,8 +128,8 @@ fn trouble(token: &AccessRecord, [newest, before]: &[Option<String>; 2]) -> &'st
     } else if signer == newest.as_ref() {
         ""
     } else if signer == before.as_ref() {
-        "ends with the next change of the cluster token"
+        "expires with the next rotation of the cluster token"
     } else {
-        "ended with a change of the cluster token"
+        "expired with a rotation of the cluster token"
     }
 }

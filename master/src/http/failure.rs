@@ -28,7 +28,7 @@ fn status(e: FsError) -> StatusCode {
     match e {
         FsError::NotFound => StatusCode::NOT_FOUND,
         FsError::Exists | FsError::InUse | FsError::Conflict => StatusCode::CONFLICT,
-        FsError::Invalid | FsError::NameTooLong | FsError::WrongCluster => StatusCode::BAD_REQUEST,
+        FsError::Invalid | FsError::NameTooLong | FsError::TooBig | FsError::WrongCluster => StatusCode::BAD_REQUEST,
         FsError::Unauthenticated => StatusCode::UNAUTHORIZED,
         FsError::Unavailable | FsError::NotLeader | FsError::Overloaded | FsError::UpgradeNeeded => {
             StatusCode::SERVICE_UNAVAILABLE

@@ -2,21 +2,17 @@
 
 use super::failure::{Failure, refused};
 use fusefs_types::{
-    FsError, RootDir, StoreId, VolumeId,
+    FsError, RootDir, StoreId,
     cluster::{
-        ClusterInfo, Condition, Duty, Fault, MasterMember, MountStatus, MoveStatus, NodeFault, NodeStatus, Overview,
-        PartitionStatus, ReplicaStatus, SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeRemoval,
-        VolumeSpec, VolumeState,
+        AccessStatus, ClusterInfo, Duty, MasterMember, MoveStatus, NodeFault, NodeStatus, PartitionStatus,
+        ReplicaStatus, SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpec,
+        VolumeState,
     },
     root::{ROOT_LABEL, parse_mode, parse_owner},
-    units::capacity,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-
-/// Rows of each list that the page gets. Those in trouble come first.
-const ROWS_MAX: usize = 200;
 
 /// Body of POST /v1/stores.
 #[derive(Deserialize)]
@@ -152,6 +148,49 @@ pub(super) struct NewSnapshot {
     pub replaces: Option<u64>,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewToken {
+    pub name: String,
+    pub role: String,
+    pub life_s: u64,
+    #[serde(default)]
+    pub volume: String,
+    #[serde(default)]
+    pub read_only: bool,
+    #[serde(default)]
+    pub node: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewAddress {
+    pub endpoint: String,
+    #[serde(default)]
+    pub path_style: Option<bool>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewSts {
+    #[serde(default)]
+    pub endpoint: String,
+    #[serde(default)]
+    pub role: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewDuration {
+    pub seconds: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewPartitions {
+    pub partitions: u32,
+}
+
 /// Body of POST /v1/volumes/NAME/expand. 0 = unlimited.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -218,6 +257,7 @@ pub(super) fn node(n: &NodeStatus) -> Value {
     json!({
         "id": r.id.to_string(), "addr": r.addr, "host": r.host, "zone": n.zone, "alive": n.alive,
         "silent_ms": n.silent_ms, "replicas": n.replicas, "leaders": n.leaders, "checkpoint_bytes": n.bytes,
+        "state_bytes": n.state_bytes,
         "memory": r.memory, "memory_used": n.memory_used,
         "capacity": r.capacity, "disk_used": n.disk_used, "feature_level": r.feature_level,
         "duty": duty,
@@ -234,6 +274,7 @@ fn moving(m: &MoveStatus) -> Value {
 fn replica(r: &ReplicaStatus) -> Value {
     json!({
         "replica": r.replica.0, "node": r.node.to_string(), "addr": r.addr, "leads": r.leads, "applied": r.applied,
+        "state_bytes": r.state_bytes,
         "checkpoint_bytes": r.bytes, "log_term": r.log.term, "log_index": r.log.index, "trouble": r.trouble,
     })
 }
@@ -305,61 +346,17 @@ pub(super) fn session(s: &SessionStatus, volume: &str) -> Value {
     })
 }
 
-/// A mount as the page shows it, with what it waits for.
-fn mount(m: &MountStatus, volumes: &BTreeMap<VolumeId, String>) -> Value {
-    let mut value = session(&m.session, volumes.get(&m.session.volume).map_or("?", String::as_str));
-    let fault = |f: &Fault| json!({"subject": f.subject, "text": f.text, "for_ms": f.for_ms});
-    value["faults"] = m.faults.iter().map(fault).collect();
-    value
-}
-
-/// What the page shows. Without an overview, the leading master is of an earlier version.
-pub(super) fn page(mut info: ClusterInfo, overview: Option<Overview>) -> Value {
-    let verdict = info.verdict();
-    let all = json!({
-        "problems": info.problems.len(), "volumes": info.volumes.len(), "nodes": info.nodes.len(),
-        "moves": info.moves.len() + info.removals.len(), "mounts": overview.as_ref().map_or(0, |o| o.mounts_all),
-    });
-    let notices = info.faults.iter().filter(|f| f.fault.is_notice()).take(ROWS_MAX);
-    let notices: Vec<String> = notices.map(|f| format!("{} {}", f.who, f.fault.text)).collect();
-    let names: BTreeMap<VolumeId, String> = info.volumes.iter().map(|v| (v.id, v.name.clone())).collect();
-    info.faults.clear();
-    info.problems.truncate(ROWS_MAX);
-    info.volumes.sort_by_key(|v| v.missing == 0);
-    let room = info.room_text().unwrap_or_default();
-    info.volumes.truncate(ROWS_MAX);
-    info.nodes.sort_by_key(|n| n.alive && n.duty.is_none());
-    info.nodes.truncate(ROWS_MAX);
-    info.moves.truncate(ROWS_MAX);
-    info.removals.truncate(ROWS_MAX);
-
-    let mut page = cluster(&info);
-    page["summary"] = verdict.sentence.into();
-    page["room"] = room.into();
-    page["condition"] = match verdict.condition {
-        Condition::Well => "well",
-        Condition::Weaker => "weaker",
-        Condition::Waiting => "waiting",
-    }
-    .into();
-    page["all"] = all;
-    page["notices"] = notices.into();
-    let knows_more = overview.is_some();
-    let Overview { mounts, history, before_ms, before, .. } = overview.unwrap_or_default();
-    let before: BTreeMap<VolumeId, u64> = before.into_iter().collect();
-    let whole = |v: &VolumeRecord| {
-        let mut value = volume(v);
-        value["used"] = v.space().used.into();
-        value["may_use"] = capacity(v.capacity).into();
-        value["missing"] = v.missing.into();
-        // A volume that is not among them is newer.
-        value["before"] = (before_ms > 0).then(|| before.get(&v.id).copied().unwrap_or(0)).into();
-        value
-    };
-    page["volumes"] = info.volumes.iter().map(whole).collect();
-    page["before_ms"] = before_ms.into();
-    page["mounts"] = mounts.iter().map(|m| mount(m, &names)).collect();
-    let points: Vec<[u64; 4]> = history.iter().map(|p| [p.ago_ms, p.operations, p.used, p.stored]).collect();
-    page["history"] = knows_more.then_some(points).into();
-    page
+/// An access token, without its secret.
+pub fn token_json(t: &AccessStatus) -> Value {
+    json!({
+        "token": format!("{:016x}", t.claim.id),
+        "name": t.note,
+        "role": t.claim.role.name(),
+        "volume": t.volume,
+        "read_only": t.claim.read_only,
+        "node": t.claim.node,
+        "made_s": t.made_s,
+        "expires_s": t.claim.expires_s,
+        "trouble": t.trouble,
+    })
 }

@@ -3,10 +3,14 @@
 //! `Authorization: Bearer <token>` is required where a cluster token is configured, except for `/healthz` and
 //! `/readyz`, which say nothing but "ok" (orchestrators probe them). Browsers have a cookie instead (`ui`).
 
+mod admin;
 mod backups;
 mod failure;
 mod json;
+mod page;
 mod ui;
+
+pub use json::token_json;
 
 use crate::{NodeSuccession, core::Core};
 use axum::{
@@ -65,6 +69,7 @@ pub fn router(core: Arc<Core>) -> Router {
         .route("/v1/nodes/{node}/undrain", post(undrain_node))
         .route("/v1/sessions", get(sessions))
         .route("/v1/sessions/{id}", delete(end_session))
+        .merge(admin::routes())
         .merge(backups::routes())
         .merge(ui::routes())
         .layer(axum::extract::DefaultBodyLimit::max(BODY_MAX))
@@ -205,7 +210,7 @@ async fn masters(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait):
     of_masters(&core, &headers, &wait, MasterCall::ListMasters).await
 }
 
-/// Takes in a master that was started to join, by its address.
+/// Adds a master that was started to join, by its address.
 async fn add_master(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -225,7 +230,7 @@ async fn remove_master(
     of_masters(&core, &headers, &wait, MasterCall::ChangeMasters(String::new(), master)).await
 }
 
-/// Takes another master in its place: the one at the address `to`, or a new one at the same address.
+/// Replaces it with another master: the one at the address `to`, or a new one at the same address.
 async fn replace_master(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -247,6 +252,13 @@ async fn stores(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): 
     }
 }
 
+async fn one_store(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCall) -> HttpAnswer {
+    match call(core, headers, wait, ask).await? {
+        MasterReply::Store(store) => Ok(Json(json::store(&store))),
+        _ => Err(odd()),
+    }
+}
+
 /// Probes an object store and adds it. `kind` is `s3` or `dir`.
 async fn add_store(
     State(core): State<Arc<Core>>,
@@ -255,10 +267,7 @@ async fn add_store(
     body: Bytes,
 ) -> HttpAnswer {
     let store: json::NewStore = parse(&core, &headers, &wait, &body)?;
-    match call(&core, &headers, &wait, MasterCall::AddStore(store.record()?)).await? {
-        MasterReply::Store(store) => Ok(Json(json::store(&store))),
-        _ => Err(odd()),
-    }
+    one_store(&core, &headers, &wait, MasterCall::AddStore(store.record()?)).await
 }
 
 /// Probes it again.
@@ -268,13 +277,10 @@ async fn probe_store(
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
 ) -> HttpAnswer {
-    match call(&core, &headers, &wait, MasterCall::ProbeStore(name)).await? {
-        MasterReply::Store(store) => Ok(Json(json::store(&store))),
-        _ => Err(odd()),
-    }
+    one_store(&core, &headers, &wait, MasterCall::ProbeStore(name)).await
 }
 
-/// Forgets a store that no volume uses.
+/// Unregisters a store that no volume uses.
 async fn remove_store(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -292,10 +298,7 @@ async fn set_default_store(
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
 ) -> HttpAnswer {
-    match call(&core, &headers, &wait, MasterCall::SetDefaultStore(name)).await? {
-        MasterReply::Store(store) => Ok(Json(json::store(&store))),
-        _ => Err(odd()),
-    }
+    one_store(&core, &headers, &wait, MasterCall::SetDefaultStore(name)).await
 }
 
 /// All volumes.
@@ -313,7 +316,7 @@ async fn one_volume(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCa
     }
 }
 
-/// Makes a volume and waits until it is ready. `capacity` is in bytes.
+/// Creates a volume and waits until it is ready. `capacity` is in bytes.
 async fn create_volume(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -450,7 +453,7 @@ async fn move_replica(
     order(&core, &headers, &wait, ask).await
 }
 
-/// Has another replica lead.
+/// Transfers its leadership.
 async fn hand_over(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -504,7 +507,7 @@ async fn replace_node(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Takes all replicas from a metanode, which is named by address or id.
+/// Moves all replicas off a metanode, which is named by address or id.
 async fn drain_node(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -524,7 +527,7 @@ async fn undrain_node(
     order(&core, &headers, &wait, MasterCall::DrainNode(node, false)).await
 }
 
-/// Drains a metanode, and forgets it when it has no replicas left. An unknown id counts as removed.
+/// Drains a metanode, and unregisters it when it has no replicas left. An unknown id counts as removed.
 async fn remove_node(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,

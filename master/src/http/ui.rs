@@ -1,7 +1,7 @@
 //! The page of the masters, `/ui`: what `fusefs status` says, for browsers. Each master serves all of it, and has the
 //! leading one asked as for every call. A browser shows a token once, and then a cookie that opens the page alone.
 
-use super::{HttpAnswer, json, odd, sender};
+use super::{HttpAnswer, odd, page as json, sender};
 use crate::{core::Core, entrance::PAGE_LOGIN_S};
 use axum::{
     Json, Router,
@@ -50,6 +50,7 @@ pub(super) fn routes() -> Router<Arc<Core>> {
         .route("/ui/page.js", get(script))
         .route("/ui/page.css", get(style))
         .route("/ui/data", get(data))
+        .route("/ui/points", get(points))
         .route("/ui/login", post(login))
         .route("/ui/logout", post(logout))
         .route_layer(axum::middleware::map_response(guarded))
@@ -101,6 +102,14 @@ async fn data(State(core): State<Arc<Core>>, headers: HeaderMap) -> HttpAnswer {
     }
 }
 
+/// Its restore points and snapshots, which it fetches less often.
+async fn points(State(core): State<Arc<Core>>, headers: HeaderMap) -> HttpAnswer {
+    match core.call(visitor(&core, &headers), MasterCall::ListBackups, 0).await? {
+        MasterReply::Backups(volumes) => Ok(Json(json::points(&volumes, core.now_ns()))),
+        _ => Err(odd()),
+    }
+}
+
 /// Exchanges the `token` of the form for a cookie.
 async fn login(State(core): State<Arc<Core>>, headers: HeaderMap, body: Bytes) -> Response {
     match core.log_in(sender(&headers), token_in(&body).unwrap_or_default()) {
@@ -110,7 +119,7 @@ async fn login(State(core): State<Arc<Core>>, headers: HeaderMap, body: Bytes) -
         }
         Err(_) => form(
             StatusCode::UNAUTHORIZED,
-            "This token does not open the page: it is of another cluster or has another role, or its time is over.",
+            "This token does not open the page: it has expired, was revoked, or is for another role or cluster.",
         ),
     }
 }

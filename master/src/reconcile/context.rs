@@ -3,13 +3,17 @@
 use super::orders::NodeOrders;
 use crate::{
     core::{Core, Halt, HaltResult, Leading},
+    key_survey::KeySurvey,
     memory::Memory,
     settings::MasterSettings,
     stores::Stores,
 };
 use fusefs_cluster_state::{ClusterCommand, ClusterOutcome, ClusterState, placement::Candidate, record::Volume};
 use fusefs_jobs::Setback;
-use fusefs_types::{Clock, Rng, SessionId};
+use fusefs_types::{
+    Clock, Rng, SessionId,
+    cluster::{CheckDepth, StoreRecord},
+};
 use futures::future::join_all;
 use parking_lot::Mutex;
 
@@ -83,6 +87,10 @@ impl JobContext<'_> {
 
     pub async fn note_addresses(&self) {
         self.leading.note_addresses().await;
+    }
+
+    pub async fn survey_keys(&self, store: &StoreRecord, depth: CheckDepth) -> KeySurvey {
+        Box::pin(KeySurvey::take(&self.leading, store, depth, depth)).await
     }
 
     /// Counts a move that has ended.

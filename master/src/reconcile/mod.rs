@@ -12,6 +12,7 @@ mod expiry;
 mod family;
 mod growth;
 mod heal;
+mod keys;
 mod leaders;
 mod ledger;
 mod leftovers;
@@ -74,6 +75,7 @@ fn jobs(core: &Core) -> JobRunner<'_> {
         .with(JobKind::costly("check-backups"), move || audit::AuditJob::new(cx))
         .with(JobKind::costly("own-stores"), move || ownership::OwnershipJob::new(cx))
         .with(JobKind::new("check-stores"), move || stalls::StalledStoresJob::new(cx))
+        .with(JobKind::costly("check-keys"), move || keys::StoreKeysJob::new(cx))
         .with(JobKind::new("rate-partitions"), move || rating::RatingJob { cx })
         .with(JobKind::new("add-partitions"), move || growth::GrowthJob::new(cx))
 }

@@ -87,6 +87,7 @@ const TABLE: &[(&str, &str)] = &[
     ("report_blockers", ""),
     ("vouch", "avnm"),
     ("may_return", "avm"),
+    ("check_store", ""),
 ];
 
 async fn cluster() -> Rig {
@@ -188,7 +189,7 @@ async fn an_access_token_ends_when_it_is_revoked_or_its_time_is_over() {
     let MasterReply::Tokens(all) = rig.ok(MasterCall::ListTokens).await else { panic!("no tokens") };
     let mut troubles: Vec<&str> = all.iter().map(|t| t.trouble.as_str()).collect();
     troubles.sort_unstable();
-    assert_eq!(troubles, ["ends with the next change of the cluster token", "revoked"]);
+    assert_eq!(troubles, ["expires with the next rotation of the cluster token", "revoked"]);
     assert!(all.iter().all(|t| t.note == "jane" && t.volume.is_empty()));
 }
 
@@ -292,4 +293,23 @@ async fn strangers_do_not_have_the_api_server_asked_all_the_time() {
     assert_eq!(prove("10.0.0.2:1000", "proof-of-node-a").await, Ok(()), "others are not held up");
     sleep_until(Instant::now() + Duration::from_secs(61)).await;
     assert_eq!(prove("10.0.0.1:1002", "proof-of-node-a").await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expiry_is_announced_two_weeks_ahead() {
+    let rig = cluster().await;
+    let announced = async || {
+        let MasterReply::Info(info) = rig.ok(MasterCall::Info).await else { panic!("no info") };
+        assert_eq!(info.problems, [""; 0], "scripts wait for a cluster without problems");
+        let notices = info.faults.iter().filter(|f| f.who == "token jane").count();
+        (notices, rig.core.metrics().contains("fusefs_problems{key=\"credential\"} 1"))
+    };
+    let lasting = token(&rig, AccessSpec { life_s: 14 * 86_400 + 5, ..access(AccessRole::Operator) }).await;
+    assert_eq!(announced().await, (0, false));
+    token(&rig, AccessSpec { life_s: 3600, ..access(AccessRole::Operator) }).await;
+    assert_eq!(announced().await, (1, false), "a short life was intended");
+    sleep_until(Instant::now() + Duration::from_secs(6)).await;
+    assert_eq!(announced().await, (2, true));
+    rig.ok(MasterCall::RevokeToken(access_words(&lasting).unwrap().id)).await;
+    assert_eq!(announced().await, (1, false));
 }

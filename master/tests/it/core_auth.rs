@@ -102,6 +102,7 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
         MasterCall::ReportBlockers(vec![]),
         MasterCall::Vouch(fusefs_types::MountId(1), 0),
         MasterCall::MayReturn(session_request("vol", 66)),
+        MasterCall::CheckStore(memory_store("st"), fusefs_types::cluster::CheckDepth::Load),
         MasterCall::Overview,
         MasterCall::GetMap(volume),
         MasterCall::RenewSession(session, t, vec![]),

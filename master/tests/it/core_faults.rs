@@ -67,10 +67,20 @@ async fn a_metanode_that_came_back_with_another_token_is_named_while_it_is_away(
     rig.nodes.0.lock().nodes.get_mut("b:7402").unwrap().down = true;
     sleep_until(Instant::now() + Duration::from_secs(5)).await;
     come().await;
-    let told = format!("refuses metanode b:7402, which comes with {theirs} and not with {}", own.name());
+    let told = format!("refuses metanode b:7402, which presents {theirs} instead of {}", own.name());
     let lines = info(&rig).await.problems;
     assert!(lines.iter().any(|l| l.contains(&told)), "{lines:?}");
     sleep_until(Instant::now() + Duration::from_secs(700)).await;
     let lines = info(&rig).await.problems;
     assert!(!lines.iter().any(|l| l.contains(&told)), "it has not come for long: {lines:?}");
+
+    let is_blamed = async || info(&rig).await.problems.iter().any(|l| l.contains("refuses metanode"));
+    come().await;
+    rig.ok(MasterCall::Heartbeat(beat.clone())).await;
+    sleep_until(Instant::now() + Duration::from_secs(5)).await;
+    assert!(!is_blamed().await, "its last heartbeat was accepted");
+    come().await;
+    assert!(is_blamed().await);
+    rig.core.tokens().learn(vec![other.clone()]);
+    assert!(!is_blamed().await, "it only had the new token file first");
 }

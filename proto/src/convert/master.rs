@@ -28,7 +28,10 @@ use crate::master::v1::{
 use fusefs_types::{
     FsError, FsResult, PartitionId, SessionId, StoreId, Token, VolumeId,
     auth::TOKEN_BYTES_MAX,
-    cluster::{Fault, LeaseGrant, MasterCall, MasterRefusal, MasterReply, Member, StoreSts, VolumeMap, VolumeSpace},
+    cluster::{
+        CheckDepth, Fault, LeaseGrant, MasterCall, MasterRefusal, MasterReply, Member, StoreRecord, StoreSts,
+        VolumeMap, VolumeSpace,
+    },
     limits::ACCESS_TOKENS_MAX,
     ops::Envelope,
 };
@@ -113,6 +116,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::ReportBlockers(all) => Call::ReportBlockers(eviction::blockers(all)),
         MasterCall::Vouch(mount, attach) => Call::Vouch(pb::Vouch { mount: id128(mount.0), attach: *attach }),
         MasterCall::MayReturn(r) => Call::MayReturn(session_request(r)),
+        MasterCall::CheckStore(s, depth) => check_store(s, *depth),
     }
 }
 
@@ -196,10 +200,7 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::SetPartitions(s) => MasterCall::SetPartitions(text(s.volume)?, s.partitions),
         Call::SetTrash(s) => MasterCall::SetTrash(text(s.volume)?, s.seconds),
         Call::Overview(_) => MasterCall::Overview,
-        Call::SetStoreSts(s) => {
-            let sts = s.sts.map(|sts| FsResult::Ok(StoreSts { endpoint: text(sts.endpoint)?, role: text(sts.role)? }));
-            MasterCall::SetStoreSts(text(s.store)?, sts.transpose()?)
-        }
+        Call::SetStoreSts(s) => from_set_sts(s)?,
         Call::SetStoreAddress(s) => MasterCall::SetStoreAddress(from_store_record(s)?),
         Call::CreateSnapshot(s) => MasterCall::CreateSnapshot(text(s.volume)?, text(s.name)?, s.now),
         Call::DeleteSnapshot(name) => MasterCall::DeleteSnapshot(text(name)?),
@@ -213,7 +214,26 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::ReportBlockers(all) => MasterCall::ReportBlockers(eviction::from_blockers(all)?),
         Call::Vouch(v) => MasterCall::Vouch(mount(v.mount), v.attach),
         Call::MayReturn(r) => MasterCall::MayReturn(from_session_request(r)?),
+        Call::CheckStore(c) => from_check_store(c)?,
     })
+}
+
+fn from_set_sts(s: pb::SetStoreSts) -> FsResult<MasterCall> {
+    let sts = s.sts.map(|sts| FsResult::Ok(StoreSts { endpoint: text(sts.endpoint)?, role: text(sts.role)? }));
+    Ok(MasterCall::SetStoreSts(text(s.store)?, sts.transpose()?))
+}
+
+fn check_store(store: &StoreRecord, depth: CheckDepth) -> Call {
+    Call::CheckStore(pb::CheckStore { store: Some(store_record(store)), depth: depth as u32 })
+}
+
+fn from_check_store(c: pb::CheckStore) -> FsResult<MasterCall> {
+    let depth = match c.depth {
+        0 => CheckDepth::Load,
+        1 => CheckDepth::Read,
+        _ => CheckDepth::Probe,
+    };
+    Ok(MasterCall::CheckStore(from_store_record(need(c.store)?)?, depth))
 }
 
 /// An answer to the wire.

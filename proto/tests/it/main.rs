@@ -421,6 +421,7 @@ fn calls_to_masters_about_moves_travel_whole() {
         leads: true,
         applied: 10,
         bytes: 11,
+        state_bytes: 15,
         trouble: "it is missing".into(),
         log: LogEnd { term: 12, index: 13 },
     };
@@ -446,6 +447,7 @@ fn calls_to_masters_about_moves_travel_whole() {
         duty,
         zone: "a".into(),
         bytes: 5,
+        state_bytes: 6,
     };
     let info = ClusterInfo {
         cluster: fusefs_types::ClusterId(7),

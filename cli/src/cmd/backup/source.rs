@@ -34,9 +34,13 @@ pub(super) struct BackupBucket {
 }
 
 impl BackupBucket {
-    async fn open(record: StoreRecord, keys: StoreCredentials, generation: Option<u64>) -> Result<BackupBucket> {
+    async fn open(record: StoreRecord, mut keys: StoreCredentials, generation: Option<u64>) -> Result<BackupBucket> {
         let is_there = record.kind != StoreKind::Dir || Path::new(&record.endpoint).is_dir();
         ensure!(is_there, "{} is not a directory", record.endpoint);
+        match fusefs_wire::aws_ca_bundle() {
+            Ok(bundle) => keys.authorities.extend(bundle.map(|pem| format!("\n{pem}"))),
+            Err(why) => eprintln!("warning: {why}"),
+        }
         let record = with_own_region(record, &keys).await;
         Ok(BackupBucket { whole: object::open_whole(&record, &keys)?, record, keys, generation })
     }

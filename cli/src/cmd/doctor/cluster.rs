@@ -17,8 +17,9 @@ use bytes::Bytes;
 use fusefs_meta_client::FEATURE_LEVEL;
 use fusefs_types::{
     FsError,
-    auth::{CredentialSource, describe},
+    auth::{CredentialSource, access_words, describe},
     cluster::{ClusterInfo, MasterCall, MasterRefusal, MasterReply, NodeStatus, StoreRecord},
+    problems::CREDENTIAL,
 };
 use std::path::Path;
 use tokio::time::timeout;
@@ -64,6 +65,10 @@ pub async fn checks(args: &ClusterArgs) -> Vec<Finding> {
         found.push(versions(&info.nodes));
         found.extend(stores);
         found.extend(problems(info));
+        for notice in info.faults.iter().filter(|f| f.fault.key == CREDENTIAL).take(PROBLEMS_MAX) {
+            let text = format!("{} {}", notice.who, notice.fault.text);
+            found.push(Finding::warn(TOKEN, "", text, "replace the file's contents; nothing needs a restart"));
+        }
     }
     found
 }
@@ -117,6 +122,12 @@ fn entrance(own: &Result<Bytes>, info: &Told) -> Finding {
         }
         (Ok(own), Ok(_)) if own.is_empty() => Finding::ok(TOKEN, "", "there is none, and the cluster wants none"),
         (Ok(own), Ok(_)) => Finding::ok(TOKEN, "", format!("{} is accepted", describe(own))),
+        (Ok(_), Err(refusal)) if refusal.message.contains(fusefs_wire::CA_FILE) => {
+            Finding::fail(TOKEN, "", refusal.message.as_str(), "compare ca.crt beside the token file with a master's")
+        }
+        (Ok(own), Err(refusal)) if refusal.error == FsError::Unauthenticated && access_words(own).is_some() => {
+            Finding::fail(TOKEN, "", refusal.message.as_str(), "ask an admin for another: fusefs token create")
+        }
         (Ok(_), Err(refusal)) if refusal.error == FsError::Unauthenticated => {
             let remedy = "copy the token file of a master; equal digits mean the same token";
             Finding::fail(TOKEN, "", refusal.message.as_str(), remedy)

@@ -440,7 +440,7 @@ data:
       "time": {"from": "now-6h", "to": "now"},
       "templating": {"list": [{"name": "datasource", "type": "datasource", "query": "prometheus", "label": "Prometheus"}]},
       "panels": [
-        {"id": 1, "type": "stat", "title": "Partitions whose files wait", "gridPos": {"h": 4, "w": 4, "x": 0, "y": 0},
+        {"id": 1, "type": "stat", "title": "Partitions with blocked I/O", "gridPos": {"h": 4, "w": 4, "x": 0, "y": 0},
          "datasource": {"type": "prometheus", "uid": "${datasource}"},
          "fieldConfig": {"defaults": {"unit": "short", "thresholds": {"mode": "absolute", "steps": [
            {"color": "green", "value": null},
@@ -2248,7 +2248,7 @@ spec:
           for: 1m
           labels: {severity: critical}
           annotations:
-            summary: In {{ $value }} of the partitions files wait for replicas that are down.
+            summary: In {{ $value }} of the partitions I/O is blocked, because replicas are down.
             runbook: docs/troubleshooting.md#fusefspartitionstopped
         - alert: FusefsReplicaMissing
           expr: max by (job) (fusefs_partitions_degraded) > 0 or max by (job) (fusefs_partitions_short_of_replicas) > 0

@@ -29,7 +29,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: In {{ $value }} of the partitions files wait for replicas that are down.
+          summary: In {{ $value }} of the partitions I/O is blocked, because replicas are down.
           runbook: docs/troubleshooting.md#fusefspartitionstopped
       - alert: FusefsReplicaMissing
         expr: max by (job) (fusefs_partitions_degraded) > 0 or max by (job) (fusefs_partitions_short_of_replicas) > 0

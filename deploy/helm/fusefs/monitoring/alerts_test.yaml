@@ -45,7 +45,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: masters}
             exp_annotations:
-              summary: In 3 of the partitions files wait for replicas that are down.
+              summary: In 3 of the partitions I/O is blocked, because replicas are down.
               runbook: docs/troubleshooting.md#fusefspartitionstopped
 
   - name: replicas that have differed are an alarm also after the master that knew it

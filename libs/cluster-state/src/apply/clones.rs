@@ -60,7 +60,9 @@ impl ClusterState {
         // Mounts may have exceeded the capacity.
         let is_as_large = self.level >= crate::level::UNDELETE && (1..=c.spec.capacity).contains(&shape.capacity);
         if c.spec.capacity != 0 && c.spec.capacity < shape.bytes && !is_as_large {
-            return reject(FsError::TooBig, format!("the source's files take {}", units::exact(shape.bytes)));
+            let (asked, needed) = (units::exact(c.spec.capacity), shape.bytes.div_ceil(1 << 20));
+            let text = format!("a capacity of {asked} is too small for the source's files; give at least {needed}MiB");
+            return reject(FsError::TooBig, text);
         }
         let family = match origin {
             CloneOrigin::Point(family, _) => self.family(family),

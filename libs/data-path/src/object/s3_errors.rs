@@ -5,6 +5,9 @@ use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use aws_smithy_runtime_api::client::orchestrator::HttpResponse;
 use std::error::Error;
 
+const UNKNOWN_CA: &str =
+    "its certificate has an UnknownIssuer; name its CA as ca_file in the masters' key file, or in AWS_CA_BUNDLE";
+
 /// What the errors of one store name.
 pub(super) struct StoreNames {
     pub bucket: String,
@@ -23,6 +26,7 @@ impl StoreNames {
             SdkError::TimeoutError(_) => StoreError::TimedOut("no answer".into()),
             SdkError::DispatchFailure(d) => match d.as_connector_error() {
                 Some(c) if c.is_timeout() => StoreError::TimedOut(chain(c)),
+                Some(c) if chain(c).contains("UnknownIssuer") => StoreError::Unreachable(UNKNOWN_CA.into()),
                 Some(c) => StoreError::Unreachable(chain(c)),
                 None => StoreError::Unreachable("connection failed".into()),
             },

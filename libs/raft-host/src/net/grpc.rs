@@ -63,7 +63,7 @@ pub struct GrpcSettings {
 impl GrpcSettings {
     fn refusal(&self, addr: &str) -> String {
         let own = self.tokens.name();
-        format!("{addr} refuses this server, which comes with {own}: give both the same token file")
+        format!("{addr} refuses this server, which presents {own}: give both the same token file")
     }
 }
 

@@ -9,7 +9,7 @@
 //! worth nothing.
 
 use super::{ACCESS_PREFIX, ClusterToken, hmac_sha256, mount::unhex, same_bytes};
-use crate::{FsError, VolumeId};
+use crate::{FsError, VolumeId, problems::lasting};
 use bytes::Bytes;
 
 const KEY_LABEL: &[u8] = b"fusefs access token key v1";
@@ -66,6 +66,24 @@ pub struct AccessClaim {
     pub node: String,
     /// End, in seconds since 1970.
     pub expires_s: u64,
+}
+
+impl AccessClaim {
+    /// An expiry is announced so many seconds ahead.
+    pub const NOTICE_S: u64 = 14 * 86_400;
+
+    /// `expires in 5 days` or `expired 3 h ago`. None: it is too early for a notice.
+    pub fn expiry_notice(&self, now_s: u64) -> Option<String> {
+        let span = match self.expires_s.abs_diff(now_s) {
+            seconds @ 172_800.. => format!("{} days", seconds / 86_400),
+            seconds => lasting(seconds * 1000),
+        };
+        match self.expires_s.saturating_sub(now_s) {
+            0 => Some(format!("expired {span} ago")),
+            1..=Self::NOTICE_S => Some(format!("expires in {span}")),
+            _ => None,
+        }
+    }
 }
 
 impl ClusterToken {

@@ -8,7 +8,7 @@ use super::{
     overview::Overview,
     point_call::PointCall,
     sessions::{SessionGrant, SessionRequest, SessionStatus},
-    stores::{StoreCredentials, StoreRecord, StoreSts},
+    stores::{CheckDepth, StoreCredentials, StoreRecord, StoreSts},
     tokens::{AccessSpec, AccessStatus},
     volumes::{Member, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpec},
 };
@@ -235,6 +235,8 @@ master_calls! {
     Vouch(MountId, u64) { name: "vouch", may: (_, attach) => Mount(*attach) }
     /// Whether the mount of this ended session may open a new one. Stale: no. Conflict: its end is not complete yet.
     MayReturn(SessionRequest) { name: "may_return", may: (request) => Mount(request.token.attach) }
+    /// The asked master tries its own keys of a store. Answer: Store, with the results as its probe.
+    CheckStore(StoreRecord, CheckDepth) { name: "check_store", is: Local Slow }
 }
 
 /// Answer of cluster info.

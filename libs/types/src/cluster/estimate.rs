@@ -86,6 +86,7 @@ mod tests {
             duty: None,
             zone: zone.clone(),
             bytes: 0,
+            state_bytes: 0,
         };
         let (masters, volumes, problems, faults, removals, moves) = Default::default();
         let nodes = used.iter().map(node).collect();

@@ -126,6 +126,8 @@ pub struct ReplicaStatus {
     pub applied: u64,
     /// Bytes of its last checkpoint.
     pub bytes: u64,
+    /// Present size of its state in memory; 0 = the servers do not report it.
+    pub state_bytes: u64,
     /// What is wrong with it, in words; empty = nothing.
     pub trouble: String,
     /// Where its log ends. The default: it does not run, or its metanode is silent or does not say it.

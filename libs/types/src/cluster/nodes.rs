@@ -122,6 +122,8 @@ pub struct NodeStatus {
     pub zone: String,
     /// Metadata of its replicas: bytes of their last checkpoints.
     pub bytes: u64,
+    /// Present size of their states in memory; 0 = the servers do not report it.
+    pub state_bytes: u64,
 }
 
 /// What the master asks of a metanode (credential: the cluster token).

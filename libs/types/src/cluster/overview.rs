@@ -21,6 +21,19 @@ pub struct Overview {
     pub before_ms: u64,
     /// What each volume used then: bytes that count against its capacity.
     pub before: Vec<(VolumeId, u64)>,
+    /// The background jobs of the leading master.
+    pub jobs: Vec<JobStatus>,
+}
+
+/// A background job of one server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JobStatus {
+    /// Its name.
+    pub name: String,
+    /// Failed attempts since the server started.
+    pub failures: u64,
+    /// How long ago it last ran without a failed item; None = never.
+    pub success_ms: Option<u64>,
 }
 
 /// A mount as the page shows it.

@@ -89,6 +89,7 @@ impl MasterCall {
             | MasterCall::UnpublishVolume(..)
             | MasterCall::JoinMasters(_)
             | MasterCall::PermitDeletion(_)
+            | MasterCall::CheckStore(..)
             | MasterCall::ProveNode(_) => SERVERS,
         }
     }

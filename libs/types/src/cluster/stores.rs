@@ -108,6 +108,22 @@ pub struct StoreSts {
     pub role: String,
 }
 
+/// How far a master tests its keys of a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CheckDepth {
+    /// It only loads them.
+    Load = 0,
+    /// It also reads the marker.
+    Read = 1,
+    /// It runs a probe, without claiming the store.
+    Probe = 2,
+}
+
+/// Name of the check that all masters can use a store.
+pub const ALL_MASTERS_CHECK: &str = "all-masters";
+/// Name of the check that they have the same keys.
+pub const SAME_KEYS_CHECK: &str = "same-keys";
+
 /// One check of a store probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeCheck {

@@ -6,6 +6,8 @@ use crate::problems::{FILES_WAIT, OPERATIONS_WAIT, lasting};
 
 /// Volumes that the sentence names; the others are counted.
 const NAMES_MAX: usize = 3;
+/// [`FILES_WAIT`] in the words of masters up to that release.
+const FILES_WAIT_OF_9895F1CD: &str = "its files wait";
 
 /// How the cluster is, in a word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,24 +41,30 @@ impl ClusterInfo {
         let single = volumes(|v| v.replicas == 1);
         let waits = |v: &&VolumeRecord| {
             let of = format!("volume {}: ", v.name);
-            self.problems.iter().any(|p| p.starts_with(&of) && p.contains(FILES_WAIT))
+            self.problems
+                .iter()
+                .any(|p| p.starts_with(&of) && (p.contains(FILES_WAIT) || p.contains(FILES_WAIT_OF_9895F1CD)))
         };
         let unled: Vec<&str> = self.volumes.iter().filter(waits).map(|v| v.name.as_str()).collect();
         let (condition, data) = if !stopped.is_empty() {
-            (Condition::Waiting, format!("Files wait in {}: start the metanodes that are DOWN", names(&stopped)))
+            (
+                Condition::Waiting,
+                format!("I/O is blocked in {}: start the metanodes that are DOWN", some_names(&stopped)),
+            )
         } else if !unled.is_empty() {
-            (Condition::Waiting, format!("Files wait in {}: a partition has no leader", names(&unled)))
+            (Condition::Waiting, format!("I/O is blocked in {}: a partition has no leader", some_names(&unled)))
         } else if self.faults.iter().any(|f| f.fault.key == OPERATIONS_WAIT) {
             (Condition::Waiting, format!("Applications wait (problems: {})", self.problems.len()))
         } else if !weaker.is_empty() {
-            let repair = if self.moves.is_empty() { "; no repair has begun yet" } else { "" };
-            let text = format!("Data is safe, with fewer replicas than it should have in {}{repair}", names(&weaker));
+            let repair = if self.moves.is_empty() { "; no rebuild has begun yet" } else { "" };
+            let text =
+                format!("Data is safe, with fewer replicas than it should have in {}{repair}", some_names(&weaker));
             (Condition::Weaker, text)
         } else if !self.problems.is_empty() {
             let text = format!("All replicas are up, but not all is well (problems: {})", self.problems.len());
             (Condition::Weaker, text)
         } else if !single.is_empty() {
-            let only = names(&single);
+            let only = some_names(&single);
             let text = format!("All is well, but a lost disk would lose data: there is only one replica of {only}");
             (Condition::Weaker, text)
         } else if self.volumes.is_empty() {
@@ -68,7 +76,8 @@ impl ClusterInfo {
     }
 }
 
-fn names(volumes: &[&str]) -> String {
+/// The first few of these names, and the number of the others.
+pub fn some_names(volumes: &[&str]) -> String {
     let named = volumes.iter().take(NAMES_MAX).copied().collect::<Vec<_>>().join(", ");
     match volumes.len().saturating_sub(NAMES_MAX) {
         0 => named,

@@ -5,8 +5,11 @@ const EVERY_MS = 5000;
 const PATIENCE_MS = 10000;
 // An answer that takes longer is missed.
 const LATE_MS = 3000;
+const POINTS_EVERY_MS = 30000;
+// Volumes that are shown until the user asks for all.
+const VOLUMES_FIRST = 10;
 const HOUR_MS = 3600000;
-const OVER = "This login has ended.";
+const OVER = "This login has expired.";
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 
 const byId = (id) => document.getElementById(id);
@@ -25,6 +28,7 @@ function bytes(n) {
 
 function lasting(ms) {
   const s = Math.floor(ms / 1000);
+  if (s >= 172800) return Math.floor(s / 86400) + " days";
   return s < 120 ? s + " s" : s < 7200 ? Math.floor(s / 60) + " min" : Math.floor(s / 3600) + " h";
 }
 
@@ -66,12 +70,24 @@ function rest(all, shown, none) {
 
 const of = (used, all) => (all ? bytes(used) + " of " + bytes(all) : bytes(used));
 
-function backup(b) {
+// The last answers of /ui/data and /ui/points, and when the latter was asked for.
+let latest = null, restorePoints = [], pointsAsked = -Infinity, showsAll = false;
+
+function backup(b, kept) {
   if (b.age_ms === null) return b.every_ms ? "none yet" : "off";
-  return lasting(b.age_ms) + " old, " + bytes(b.held_bytes) + " held";
+  const newest = lasting(b.age_ms) + " old";
+  const text = kept && kept.count > 1 ? kept.count + ", newest " + newest + ", oldest " + lasting(Math.max(kept.oldest_ms, b.age_ms)) : newest;
+  return b.every_ms ? text : text + "; backup is off";
+}
+
+function snapshots(kept) {
+  if (!kept) return "";
+  const named = kept.snapshots.map(([name, age]) => name + " (" + lasting(age) + ")");
+  return (named.join(", ") + " " + rest(kept.snapshots_all, named.length, "")).trim();
 }
 
 function volumes(data) {
+  const kept = new Map(restorePoints.filter((p) => !p.deleted).map((p) => [p.volume, p]));
   const row = (v) => {
     const full = v.capacity ? v.used / v.capacity : 0;
     const more = v.used - v.before;
@@ -79,16 +95,42 @@ function volumes(data) {
     return [
       v.name,
       bytes(v.used),
-      v.may_use,
-      v.capacity ? [Math.floor(full * 100) + "\u00a0%", full >= 0.9 && "odd"] : "",
+      v.capacity ? [Math.floor(full * 100) + " % of " + v.may_use, full >= 0.9 && "odd"] : v.may_use,
       grown,
       [v.redundancy, (v.missing > 0 || v.replicas === 1) && "odd"],
-      backup(v.backup),
+      backup(v.backup, kept.get(v.name)),
+      v.backup.held_bytes ? bytes(v.backup.held_bytes) : "",
+      snapshots(kept.get(v.name)),
     ];
   };
+  const filter = byId("filter").value.trim().toLowerCase(), wanted = data.volumes.filter((v) => v.name.includes(filter));
+  byId("filter").hidden = !filter && data.volumes.length <= VOLUMES_FIRST;
   put(byId("growth"), data.before_ms ? "Last " + lasting(data.before_ms) : "Growth");
-  table("volumes", data.volumes.map(row));
-  note("volumes-note", rest(data.all.volumes, data.volumes.length, "There is none yet: fusefs volume create NAME"));
+  table("volumes", (showsAll ? wanted : wanted.slice(0, VOLUMES_FIRST)).map(row));
+  note("more", wanted.length <= VOLUMES_FIRST ? "" : showsAll ? "Show fewer" : "Show " + wanted.length + " volumes");
+  const unlisted = data.all.volumes - data.volumes.length;
+  const none = filter ? "No name matches." : "There is none yet: fusefs volume create NAME";
+  note("volumes-note", unlisted ? unlisted + " more are not on this page: fusefs volume list" : wanted.length ? "" : none);
+  const deleted = restorePoints.filter((p) => p.deleted && p.volume.includes(filter)).map((p) => p.volume);
+  const first = deleted.slice(0, VOLUMES_FIRST);
+  note("deleted", first.length ? "Deleted, with restore restorePoints: " + first.join(", ") + " " + rest(deleted.length, first.length, "") : "");
+}
+
+function jobs(data) {
+  const all = data.jobs || [], failing = all.filter((j) => j.who), others = all.filter((j) => !j.who);
+  table("failing", failing.map((j) => [j.name, j.who, [j.error + " (for " + lasting(j.for_ms) + ")", "odd"]]));
+  table("jobs", others.map((j) => [j.name, j.success_ms === null ? "none yet" : lasting(j.success_ms) + " ago", j.failures]));
+  const own = failing.length ? others.length + " other jobs" : "No job fails on any server. " + others.length + " jobs";
+  put(byId("jobs-note"), others.length ? own + " run on the leading master." : "The leading master lists no healthy job.");
+}
+
+// The page works without them, and keeps the last ones.
+async function askForPoints() {
+  if (performance.now() - pointsAsked < POINTS_EVERY_MS) return;
+  pointsAsked = performance.now();
+  const answer = await fetch("/ui/points", { signal: AbortSignal.timeout(PATIENCE_MS) }).catch(() => null);
+  if (answer && answer.ok) restorePoints = await answer.json().catch(() => restorePoints);
+  volumes(latest);
 }
 
 function servers(data) {
@@ -107,13 +149,13 @@ function servers(data) {
   ];
   table("nodes", data.nodes.map(row));
   note("nodes-note", rest(data.all.nodes, data.nodes.length, "There is no metanode yet: fusefs metanode --master ADDRESS"));
-  const master = (m) => [m.addr, [(m.reachable ? "up" : "DOWN") + (m.leader ? ", leads" : ""), !m.reachable && "bad"]];
+  const master = (m) => [m.addr, [(m.reachable ? "up" : "DOWN") + (m.leader ? ", leader" : ""), !m.reachable && "bad"]];
   table("masters", data.masters.map(master));
 }
 
 function mounts(data) {
   const waits = (f) => (f.subject && f.subject + ": ") + f.text + " (for " + lasting(f.for_ms) + ")";
-  const calm = (m) => (m.ending ? "ending" : m.leased ? "works" : "unresponsive for " + lasting(m.silent_ms));
+  const calm = (m) => (m.ending ? "ending" : m.leased ? "active" : "unresponsive for " + lasting(m.silent_ms));
   const row = (m) => [m.client, m.volume, m.faults.length ? [m.faults.map(waits).join("; "), "odd"] : calm(m)];
   table("mounts", data.mounts.map(row));
   const none = data.history ? "No volume is mounted." : "The leading master runs an earlier version, which does not tell.";
@@ -128,7 +170,7 @@ function moves(data) {
   const removal = (r) => ["objects of " + r.name, "volume deleted", "being removed", r.removed + " of " + r.objects, ""];
   const rows = data.moves.map(row).concat(data.removals.map(removal));
   table("moves", rows);
-  note("moves-note", rest(data.all.moves, rows.length, "Nothing is being repaired or moved."));
+  note("moves-note", rest(data.all.moves, rows.length, "Nothing is being rebuilt or moved."));
 }
 
 // `points`: how long ago, and the value then.
@@ -148,8 +190,8 @@ function hour(data) {
   const points = data.history || [], enough = points.length > 1;
   byId("curves").hidden = !enough;
   const begun = enough && points[0][0] < 0.9 * HOUR_MS;
-  const since = begun ? "The leading master has led for " + lasting(points[0][0]) + ", and knows no more." : "";
-  note("hour-note", enough ? since : "The curves begin when a master has led for a minute.");
+  const since = begun ? "The charts cover the " + lasting(points[0][0]) + " since the leading master was elected." : "";
+  note("hour-note", enough ? since : "The charts begin when a master has led for a minute.");
   if (!enough) return;
   const rate = points.slice(1).map((p, n) => [p[0], (p[1] * 1000) / Math.max(points[n][0] - p[0], 1)]);
   curve("operations", rate, (n) => n.toFixed(n < 10 ? 1 : 0));
@@ -165,7 +207,9 @@ function show(data) {
   put(byId("cluster"), "fusefs " + data.cluster);
   list("problems", data.problems.concat(rest(data.all.problems, data.problems.length, "") || []));
   list("notices", data.notices);
-  [volumes, servers, mounts, moves, hour].forEach((part) => part(data));
+  latest = data;
+  [volumes, servers, mounts, moves, jobs, hour].forEach((part) => part(data));
+  askForPoints();
 }
 
 let title = document.title, timer;
@@ -206,5 +250,10 @@ async function ask() {
 }
 
 document.addEventListener("visibilitychange", () => document.hidden || ask());
+byId("filter").addEventListener("input", () => volumes(latest));
+byId("more").addEventListener("click", () => {
+  showsAll = !showsAll;
+  volumes(latest);
+});
 setInterval(judge, 1000);
 ask();

@@ -68,6 +68,7 @@ fn replica_status(r: &ReplicaStatus) -> pb::ReplicaStatus {
         leads: r.leads,
         applied: r.applied,
         bytes: r.bytes,
+        state_bytes: r.state_bytes,
         trouble: r.trouble.clone(),
         log_term: r.log.term,
         log_index: r.log.index,
@@ -82,6 +83,7 @@ fn from_replica_status(r: pb::ReplicaStatus) -> FsResult<ReplicaStatus> {
         leads: r.leads,
         applied: r.applied,
         bytes: r.bytes,
+        state_bytes: r.state_bytes,
         trouble: text(r.trouble)?,
         log: LogEnd { term: r.log_term, index: r.log_index },
     })

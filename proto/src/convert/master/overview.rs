@@ -5,12 +5,12 @@ use super::{
     parts::{fault, faults, from_session_status, session_status},
 };
 use crate::{
-    convert::common::{list, need},
+    convert::common::{list, need, text},
     master::v1 as pb,
 };
 use fusefs_types::{
     FsResult, VolumeId,
-    cluster::{HistoryPoint, MountStatus, Overview},
+    cluster::{HistoryPoint, JobStatus, MountStatus, Overview},
 };
 
 /// Overview to the wire.
@@ -25,7 +25,9 @@ pub fn overview(o: &Overview) -> pb::Overview {
         used: p.used,
         stored: p.stored,
     };
+    let job = |j: &JobStatus| pb::JobStatus { name: j.name.clone(), failures: j.failures, success_ms: j.success_ms };
     pb::Overview {
+        jobs: o.jobs.iter().map(job).collect(),
         mounts: o.mounts.iter().map(mount).collect(),
         mounts_all: o.mounts_all,
         history: o.history.iter().map(point).collect(),
@@ -45,7 +47,9 @@ pub fn from_overview(o: pb::Overview) -> FsResult<Overview> {
         used: p.used,
         stored: p.stored,
     };
+    let job = |j: pb::JobStatus| Ok(JobStatus { name: text(j.name)?, failures: j.failures, success_ms: j.success_ms });
     Ok(Overview {
+        jobs: list(o.jobs, LIST_MAX, job)?,
         mounts: list(o.mounts, LIST_MAX, mount)?,
         mounts_all: o.mounts_all,
         history: list(o.history, LIST_MAX, |p| Ok(point(p)))?,

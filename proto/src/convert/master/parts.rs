@@ -171,6 +171,7 @@ fn node_status(n: &NodeStatus) -> pb::NodeStatus {
         duty: duty(n.duty),
         zone: n.zone.clone(),
         bytes: n.bytes,
+        state_bytes: n.state_bytes,
     }
 }
 
@@ -186,6 +187,7 @@ fn from_node_status(n: pb::NodeStatus) -> FsResult<NodeStatus> {
         duty: from_duty(n.duty),
         zone: text(n.zone)?,
         bytes: n.bytes,
+        state_bytes: n.state_bytes,
     })
 }
 

@@ -171,7 +171,8 @@ impl Make {
                 self.some(3, |m| (m.session(), [Contended::Directory, Contended::Lock][m.below(2)])),
             ),
             59 => MasterCall::Vouch(MountId(self.u128()), self.u64()),
-            60.. => MasterCall::MayReturn(self.session_request()),
+            60 => MasterCall::MayReturn(self.session_request()),
+            61.. => self.check_store(),
             later => self.backup_call(later - 47),
         }
     }
@@ -288,6 +289,7 @@ impl Make {
             leads: m.bool(),
             applied: m.u64(),
             bytes: m.u64(),
+            state_bytes: 0,
             trouble: m.text(),
             log: m.log_end(),
         };
@@ -299,6 +301,10 @@ impl Make {
             executed: self.u64(),
             delegations: Default::default(),
         }
+    }
+    fn check_store(&mut self) -> MasterCall {
+        use fusefs_types::cluster::CheckDepth::{Load, Probe, Read};
+        MasterCall::CheckStore(self.store(), [Load, Read, Probe][self.below(3)])
     }
     fn node_status(&mut self) -> NodeStatus {
         NodeStatus {
@@ -312,6 +318,7 @@ impl Make {
             duty: self.maybe(|m| [Duty::Drained, Duty::Leaving][m.below(2)]),
             zone: self.text(),
             bytes: self.u64(),
+            state_bytes: 0,
         }
     }
     fn cluster_info(&mut self) -> ClusterInfo {
@@ -343,6 +350,11 @@ impl Make {
             }),
             before_ms: self.u64(),
             before: self.some(2, |m| (m.volume(), m.u64())),
+            jobs: self.some(2, |m| fusefs_types::cluster::JobStatus {
+                name: m.text(),
+                failures: m.u64(),
+                success_ms: m.maybe(Make::u64),
+            }),
         }
     }
     pub fn master_reply(&mut self, variant: usize) -> MasterReply {

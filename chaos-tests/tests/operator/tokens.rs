@@ -1,0 +1,76 @@
+//! Token files that have expired, were revoked or deleted, or lack the CA.
+
+use super::*;
+use fusefs_chaos_tests::{capture::Capture, secrets::replace, shell::sh};
+use fusefs_local_cluster::ClusterDir;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+
+fn survives_a_kill(stack: &Stack, name: &str) -> Result<()> {
+    let before = stack.clients[0].client()?;
+    kill(Pid::from_raw(before as i32), Signal::SIGKILL)?;
+    let write = format!("head -c 1000000 /dev/zero >{}/{name}", stack.at(0).display());
+    sh(stack.tmp(), "timeout", &["-s", "KILL", "60", "sh", "-c", &write]).context("the mount hangs")?;
+    ensure!(fs::read(stack.at(1).join(name))?.len() == 1_000_000 && stack.clients[0].client()? != before);
+    Ok(())
+}
+
+#[test]
+fn a_mount_outlives_its_token_and_says_so() -> Result<()> {
+    let mut stack = Stack::start(ONE)?;
+    run(&stack, "volume create home")?;
+    let file = stack.tmp().join("home.token");
+    let renew = |stack: &Stack, life: &str| {
+        let made = json(stack, &format!("token create farm --role volume --volume home --expires {life}"))?;
+        replace(&file, made["secret"].as_str().context("no secret")?)?;
+        Ok::<_, anyhow::Error>(made["token"].as_str().context("no ID")?.to_owned())
+    };
+    let id = renew(&stack, "13d")?;
+    stack.mount_supervised("home", &["--no-protect", "--token-file", &file.display().to_string()], &[])?;
+    stack.mount("home", &[])?;
+    stack.clients[0].serving()?;
+    let upgrade = format!("upgrade {}", stack.at(0).display());
+    for command in ["status", "doctor"] {
+        soon_says(&stack, command, "token farm expires in 12 days")?;
+        soon_says(&stack, command, "its access token expires in 12 days")?;
+    }
+    run(&stack, &format!("token revoke {id}"))?;
+    for cause in ["was revoked", "expired"] {
+        soon_says(&stack, "status", &format!("needs a new token file: this access token {cause}"))?;
+        let before = stack.clients[0].client()?;
+        fails_with(&stack, &upgrade, &format!("home.token: this access token {cause}"))?;
+        ensure!(stack.clients[0].client()? == before, "the upgrade has touched the mount");
+        survives_a_kill(&stack, &cause.replace(' ', "-"))?;
+        renew(&stack, "1s")?;
+    }
+    fs::remove_file(&file)?;
+    survives_a_kill(&stack, "deleted")?;
+    renew(&stack, "90d")?;
+    run(&stack, &upgrade)?;
+    eventually(SOON, || Ok(!run(&stack, "status")?.contains("token")))
+}
+
+#[test]
+fn no_token_is_sent_to_a_tls_cluster_without_its_ca() -> Result<()> {
+    let encrypt = |dir: &ClusterDir| Ok(fusefs_wire::init(dir.root())?);
+    let stack = Stack::start_prepared(ONE, &[], encrypt, |s3| Ok(s3.to_owned()))?;
+    let advice = run(&stack, "volume create home")?;
+    let (token, file) = (run(&stack, "token create jane --role admin")?, stack.tmp().join("jane.token"));
+    replace(&file, &token)?;
+    let (master, point) = (stack.dir.master_addrs()[0].parse()?, stack.tmp().join("point"));
+    fs::create_dir(&point)?;
+    let capture = Capture::start(&[master], stack.tmp())?;
+    let commands = ["status", "doctor", &format!("mount home {} --no-keeper", point.display())];
+    let named = commands.map(|line| {
+        fails_with(&stack, &format!("{line} --token-file {}", file.display()), "requires TLS: put its ca.crt")
+    });
+    let captured = capture.end()?;
+    ensure!(captured.heard(master, b"426 Upgrade"), "the capture misses the attempts");
+    ensure!(!captured.heard(master, token.trim().as_bytes()), "the token was sent in plain text");
+    named.into_iter().collect::<Result<()>>()?;
+
+    let flags = advice.split_once(" DIRECTORY ").context("no advice")?.1;
+    sh(stack.tmp(), "sh", &["-c", &format!("{} volume show home {flags}", stack.program().display())]).map(drop)
+}

@@ -1,0 +1,93 @@
+//! Which keys each master has for a store, and whether they work. Any master may lead next, and hands its keys to
+//! mounts and metanodes then.
+
+use crate::{
+    core::Core,
+    key_check::{ACCESS_KEY, result},
+};
+use fusefs_data_path::object::probe;
+use fusefs_types::{
+    VolumeId,
+    cluster::{
+        ALL_MASTERS_CHECK, CheckDepth, MasterCall, MasterReply, ProbeCheck, SAME_KEYS_CHECK, StoreKind, StoreRecord,
+    },
+    ops::Envelope,
+};
+use futures::future::join_all;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Longer than a probe, and shorter than the command line waits.
+const PATIENCE: Duration = Duration::from_secs(11);
+
+async fn check_there(core: &Core, addr: &str, call: MasterCall) -> Option<Vec<ProbeCheck>> {
+    let envelope = Envelope { deadline_ms: PATIENCE.as_millis() as u32, ..core.own_envelope(VolumeId(0)) };
+    match timeout(PATIENCE, core.outside.master(addr, envelope, call)).await {
+        Ok(Ok(Ok(MasterReply::Store(checked)))) => Some(checked.probe),
+        _ => None,
+    }
+}
+
+/// The results of each master, by address. None: it does not respond, or is of an earlier version.
+#[derive(PartialEq, Eq)]
+pub(crate) struct KeySurvey(Vec<(String, Option<Vec<ProbeCheck>>)>);
+
+impl KeySurvey {
+    /// Tests this master to the depth `own`, and the others to `others`.
+    pub async fn take(core: &Core, store: &StoreRecord, own: CheckDepth, others: CheckDepth) -> KeySurvey {
+        let asked = core.masters().into_iter().map(|(addr, _, is_up)| async move {
+            let checks = match is_up {
+                _ if addr == core.settings.address() => Some(core.check_keys(store, own).await),
+                true => check_there(core, &addr, MasterCall::CheckStore(store.clone(), others)).await,
+                false => None,
+            };
+            (addr, checks)
+        });
+        KeySurvey(join_all(asked).await)
+    }
+
+    /// The masters whose keys fail, with the cause at the first.
+    pub fn failure(&self) -> Option<String> {
+        let failed = self.0.iter().filter_map(|(addr, checks)| Some((addr, probe::verdict(checks.as_ref()?).err()?)));
+        match failed.collect::<Vec<_>>().as_slice() {
+            [] => None,
+            [(addr, why)] => Some(format!("on master {addr}: {why}")),
+            [(addr, why), others @ ..] => Some(format!("on master {addr} and {} more: {why}", others.len())),
+        }
+    }
+
+    /// Each master's access key, if they differ.
+    pub fn difference(&self) -> Option<String> {
+        let keys = self.0.iter().filter_map(|(addr, checks)| {
+            Some((addr, &checks.as_ref()?.iter().find(|check| check.name == ACCESS_KEY)?.detail))
+        });
+        let keys: Vec<_> = keys.collect();
+        let each: Vec<String> = keys.iter().map(|(addr, key)| format!("{key:?} on {addr}")).collect();
+        keys.windows(2)
+            .any(|pair| pair[0].1 != pair[1].1)
+            .then(|| format!("different access keys on the masters, so delete none of them yet: {}", each.join(", ")))
+    }
+}
+
+/// What the other masters add to the leader's probe of a store.
+pub(crate) async fn probe_others(core: &Core, store: &StoreRecord) -> Vec<ProbeCheck> {
+    if store.kind != StoreKind::S3 || core.masters().len() < 2 {
+        return Vec::new();
+    }
+    let survey = Box::pin(KeySurvey::take(core, store, CheckDepth::Load, CheckDepth::Probe)).await;
+    let unheard: Vec<&str> = survey.0.iter().filter(|(_, checks)| checks.is_none()).map(|(addr, _)| &**addr).collect();
+    let all = match survey.failure() {
+        Some(why) => {
+            core.stores.suspects.lock().insert(store.id);
+            result(ALL_MASTERS_CHECK, Err(why))
+        }
+        None if unheard.is_empty() => result(ALL_MASTERS_CHECK, Ok(format!("{} masters", survey.0.len()))),
+        None => {
+            let why = format!("not checked on {}: unresponsive, or of an earlier version", unheard.join(", "));
+            ProbeCheck { required: false, ..result(ALL_MASTERS_CHECK, Err(why)) }
+        }
+    };
+    // Keys from the environment may be each machine's own.
+    let differ = |why| ProbeCheck { required: !store.credential.is_empty(), ..result(SAME_KEYS_CHECK, Err(why)) };
+    [all].into_iter().chain(survey.difference().map(differ)).collect()
+}

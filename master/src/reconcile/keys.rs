@@ -1,0 +1,83 @@
+//! Reports a store that refuses the keys of any master, also while nothing else uses it.
+
+use super::context::JobContext;
+use crate::key_survey::KeySurvey;
+use async_trait::async_trait;
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
+use fusefs_types::{
+    StoreId,
+    cluster::{CheckDepth, StoreKind, StoreRecord},
+};
+use futures::future::join_all;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::Instant;
+
+/// Between two comparisons of the masters' keys, which cost the store no request.
+const COMPARE_EVERY: Duration = Duration::from_secs(10);
+/// Unchanged keys are tested so often: 12 requests a day for each master.
+const TEST_EVERY: Duration = Duration::from_secs(2 * 3600);
+/// Keys that differ are being rotated, and the old ones may be deleted at any time.
+const TEST_UNEVEN_EVERY: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+struct WatchedStore {
+    /// None while it fails.
+    compared: Option<Instant>,
+    /// The keys that passed last, and when.
+    passed: Option<(KeySurvey, Instant)>,
+    /// A probe has failed, and only a probe clears that.
+    needs_probe: bool,
+}
+
+/// See the module.
+pub(super) struct StoreKeysJob<'a> {
+    cx: JobContext<'a>,
+    stores: BTreeMap<StoreId, WatchedStore>,
+}
+
+impl<'a> StoreKeysJob<'a> {
+    pub(super) fn new(cx: JobContext<'a>) -> Self {
+        Self { cx, stores: BTreeMap::new() }
+    }
+}
+
+#[async_trait]
+impl BackgroundJob for StoreKeysJob<'_> {
+    async fn step(&mut self, attempts: &Attempts) -> JobResult {
+        let (cx, mut checks) = (self.cx, Vec::new());
+        let suspects = std::mem::take(&mut *cx.stores.suspects.lock());
+        let ids: Vec<_> = cx.view(|s| s.stores().filter(|x| x.kind == StoreKind::S3).map(|x| x.id).collect());
+        self.stores = ids.into_iter().map(|id| (id, self.stores.remove(&id).unwrap_or_default())).collect();
+        cx.memory.lock().uneven_keys.retain(|id, _| self.stores.contains_key(id));
+        for (id, watched) in &mut self.stores {
+            watched.needs_probe |= suspects.contains(id);
+            if (watched.needs_probe || watched.compared.is_none_or(|at| at.elapsed() >= COMPARE_EVERY))
+                && let Some(store) = cx.view(|s| s.store(*id).cloned())
+            {
+                checks.push(attempts.tend(format!("store {}", store.name), watched.check(cx, store)));
+            }
+        }
+        join_all(checks).await;
+        Ok(())
+    }
+}
+
+impl WatchedStore {
+    async fn check(&mut self, cx: JobContext<'_>, store: StoreRecord) -> JobResult {
+        self.compared = None;
+        let keys = cx.survey_keys(&store, CheckDepth::Load).await;
+        let every = if keys.difference().is_some() { TEST_UNEVEN_EVERY } else { TEST_EVERY };
+        match keys.difference() {
+            Some(text) => cx.memory.lock().uneven_keys.insert(store.id, text),
+            None => cx.memory.lock().uneven_keys.remove(&store.id),
+        };
+        self.passed.take_if(|(passed, at)| self.needs_probe || *passed != keys || at.elapsed() >= every);
+        if self.passed.is_none() {
+            let depth = if self.needs_probe { CheckDepth::Probe } else { CheckDepth::Read };
+            cx.survey_keys(&store, depth).await.failure().map_or(Ok(()), Err)?;
+            (self.passed, self.needs_probe) = (Some((keys, Instant::now())), false);
+        }
+        self.compared = Some(Instant::now());
+        Ok(())
+    }
+}
