@@ -77,6 +77,9 @@ pub(super) fn write(tree: &PointTree<'_>, target: &Path, id: ExportId) -> Result
     if is_single {
         export.staging.finish()?;
     }
+    if export.failure.get().is_some_and(|error| error.is::<std::io::Error>() || error.is::<Errno>()) {
+        export.staging.distrust();
+    }
     export.failure.take().map_or(Ok(()), Err).context("the export is unfinished")?;
     if !is_single && tree.is_complete() {
         export.staging.finish()?;
@@ -137,9 +140,15 @@ impl DirectoryExport<'_> {
         if let Ok(found) = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             let is_whole = attr.kind != FileKind::Regular || found.st_size.unsigned_abs() == attr.size;
             ensure!(self.staging.is_resumed && is_whole, Errno::EXIST);
+            if !self.is_intact(parent, name, entry)? {
+                self.tree.refused(entry, "the file there differs from the restore point; remove it, and repeat");
+                return Ok(());
+            }
         } else if attr.nlink > 1 {
             let (_one, whole) = (self.making[attr.ino.0 as usize % self.making.len()].lock(), attr.ino.0.to_string());
-            if fs::statat(staging, &whole, AtFlags::SYMLINK_NOFOLLOW).is_err() {
+            if fs::statat(staging, &whole, AtFlags::SYMLINK_NOFOLLOW).is_err()
+                || !self.is_intact(staging, whole.as_bytes(), entry)?
+            {
                 let Some(draft) = self.make(entry)? else { return Ok(()) };
                 fs::renameat(staging, draft, staging, &whole)?;
             }
@@ -153,6 +162,26 @@ impl DirectoryExport<'_> {
         }
         self.tree.count(|counts| counts.entries += 1);
         Ok(())
+    }
+
+    /// Whether a file of an earlier run has the right bytes on the disk. They are compared only in case of doubt.
+    fn is_intact(&self, dir: &File, name: &[u8], entry: &TreeEntry) -> Result<bool> {
+        if !self.staging.is_doubtful || entry.attr.kind != FileKind::Regular {
+            return Ok(true);
+        }
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = File::from(fs::openat(dir, name, flags, Mode::empty())?);
+        // Pages whose writeback has failed stay in the cache as if they were written.
+        #[cfg(target_os = "linux")]
+        fs::fadvise(&file, 0, None, fs::Advice::DontNeed)?;
+        let (mut is_same, mut found) = (file.metadata()?.len() == entry.attr.size, Vec::new());
+        // If the point's file is damaged, that is reported, and this one may be the last copy.
+        self.tree.read(entry, true, |at, bytes| {
+            found.resize(bytes.len(), 0);
+            is_same &= file.read_exact_at(&mut found, at).is_ok() && found == bytes;
+            Ok(())
+        })?;
+        Ok(is_same)
     }
 
     /// Its name in the staging directory. None: it is left out, which is reported.
