@@ -92,7 +92,7 @@ impl FamilyCopy<'_> {
         };
         let filled = filled.await;
         match token {
-            Some(token) if filled.is_ok() => receipt.adopt(token).await?,
+            Some(token) if filled.is_ok() => receipt.adopt(token, &family).await?,
             Some(token) => receipt.withdraw(token).await,
             None => {}
         }

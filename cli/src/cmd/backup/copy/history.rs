@@ -36,8 +36,8 @@ pub(super) async fn check(
     ensure!(
         !is_unproven,
         "the source lacks the newest point and the receipt of the last copy, as if it was reverted; {ELSEWHERE}. To \
-         give up the points that only the destination has, delete {} there",
-        receipt.token_key()
+         give up the points that only the destination has, delete {}* there",
+        receipt.token_prefix()
     );
     Ok(())
 }

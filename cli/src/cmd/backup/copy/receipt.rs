@@ -4,7 +4,9 @@
 use anyhow::Result;
 use fusefs_data_path::{ObjectStore, PutMode, StoreError, object::list_all};
 use fusefs_local_cluster::SystemRng;
+use fusefs_master::catalogs::Family;
 use fusefs_types::{FamilyId, Rng, cluster::META_DIR};
+use std::collections::BTreeSet;
 
 /// The receipt of one family's copy.
 pub(super) struct Receipt<'a> {
@@ -14,8 +16,9 @@ pub(super) struct Receipt<'a> {
 }
 
 impl Receipt<'_> {
-    /// The object at the destination that has the receipt's token.
-    pub fn token_key(&self) -> String {
+    /// The prefix of the tokens at the destination. Each is named after its catalog, and only the last one counts, so a
+    /// run that was overtaken cannot put an older receipt back.
+    pub fn token_prefix(&self) -> String {
         format!("{META_DIR}/copied/{}", self.family)
     }
 
@@ -24,11 +27,15 @@ impl Receipt<'_> {
         format!("{META_DIR}/receipt-{}-{token}", self.family)
     }
 
-    /// A damaged token matches no receipt.
-    async fn token(&self) -> Result<Option<u64>> {
-        match self.to.get(&self.token_key(), None).await {
-            Err(StoreError::NotFound) => Ok(None),
-            body => Ok(Some(String::from_utf8_lossy(&body?).parse().unwrap_or(0))),
+    async fn token_keys(&self) -> Result<BTreeSet<String>> {
+        Ok(list_all(self.to, &self.token_prefix()).await?.into_iter().map(|(key, _)| key).collect())
+    }
+
+    /// A damaged or vanished token matches no receipt.
+    async fn token_at(&self, key: &str) -> Result<u64> {
+        match self.to.get(key, None).await {
+            Err(StoreError::NotFound) => Ok(0),
+            body => Ok(String::from_utf8_lossy(&body?).parse().unwrap_or(0)),
         }
     }
 
@@ -36,7 +43,8 @@ impl Receipt<'_> {
     pub async fn is_lost(&self) -> Result<bool> {
         let mut missed = None;
         // A concurrent run may replace it between the two reads.
-        while let Some(token) = self.token().await? {
+        while let Some(last) = self.token_keys().await?.pop_last() {
+            let token = self.token_at(&last).await?;
             if missed.replace(token) == Some(token) {
                 return Ok(true);
             }
@@ -59,11 +67,12 @@ impl Receipt<'_> {
     }
 
     /// Has the destination name this receipt in place of its last one.
-    pub async fn adopt(&self, token: u64) -> Result<()> {
-        let old = self.token().await?;
-        self.to.put(&self.token_key(), token.to_string().into(), PutMode::Any).await?;
-        if let Some(old) = old {
-            self.withdraw(old).await;
+    pub async fn adopt(&self, token: u64, catalog: &Family) -> Result<()> {
+        let key = format!("{}-{:016x}-{:016x}-{token}", self.token_prefix(), catalog.generation, catalog.sequence);
+        self.to.put(&key, token.to_string().into(), PutMode::Any).await?;
+        for old in self.token_keys().await?.into_iter().rev().skip(1) {
+            self.withdraw(self.token_at(&old).await?).await;
+            let _ = self.to.delete(&[old]).await; // it no longer counts
         }
         Ok(())
     }
