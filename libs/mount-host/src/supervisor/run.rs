@@ -46,6 +46,10 @@ enum ReadySource {
     Peer(u64),
 }
 
+fn journal_items() -> impl Iterator<Item = String> {
+    (0..fusefs_data_path::journal::FILES).map(|n| format!("{}{n}", names::JOURNAL))
+}
+
 impl Supervisor {
     /// Serves until the mount has ended.
     pub fn run(mut self) -> Result<MountEnd, SuperviseError> {
@@ -343,10 +347,16 @@ impl Supervisor {
         }
     }
 
+    /// The size of the journal that must be made before a client starts, if the last one is parked.
+    pub(super) fn awaited_journal_bytes(&self) -> Option<u64> {
+        let SupervisorRole::OwnMount(own) = &self.role else { return None };
+        journal_items().any(|name| self.store.fd(&name).is_none()).then_some(own.plan.journal_bytes)
+    }
+
     /// Starts a client from the current executable.
     pub fn start_client(&mut self) {
         self.restart_at_ms = None;
-        if let Some(bytes) = self.awaited_journal_bytes.take() {
+        if let Some(bytes) = self.awaited_journal_bytes() {
             return self.park_journal(bytes);
         }
         self.store.remove(names::ENDED);
@@ -433,13 +443,17 @@ impl Supervisor {
     fn park_journal(&mut self, journal_bytes: u64) {
         let session =
             self.store.bytes(names::PARK).map(|b| String::from_utf8_lossy(b).into_owned()).unwrap_or_default();
+        // First, so that no later client or supervisor gets the parked files, and their removal frees their space.
+        journal_items().for_each(|name| self.keep(&name, KeptItem { bytes: Vec::new(), fd: None }));
         let fresh = journal::put_aside(&self.dirs.state).and_then(|parked| {
-            eprintln!(
-                "fusefs: data of an earlier mount (session {session}) could not be written to this volume; it is kept \
-                 in {}; see: fusefs journal list {}",
-                parked.display(),
-                parked.display()
-            );
+            if parked != self.dirs.state {
+                eprintln!(
+                    "fusefs: data of an earlier mount (session {session}) could not be written to this volume; it is \
+                     kept in {}; see: fusefs journal list {}",
+                    parked.display(),
+                    parked.display()
+                );
+            }
             let mut store = Store::default();
             journal::open_beside_parked(&self.dirs.state, journal_bytes, &mut store).map_err(io::Error::other)?;
             Ok(store)
@@ -457,7 +471,6 @@ impl Supervisor {
             // Without the mount, its programs would write into the directory underneath.
             Err(error) if self.served && !self.connection_gone() => {
                 tracing::error!(%error, "calls wait until a new journal can be made");
-                self.awaited_journal_bytes = Some(journal_bytes);
                 self.restart_later();
             }
             Err(e) => self.outcome = Some(Err(SuperviseError::File("putting the journal aside".into(), e))),

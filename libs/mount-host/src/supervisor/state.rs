@@ -108,8 +108,6 @@ pub(super) struct Supervisor {
     _claim: Claim,
     pub store: Store,
     pub served: bool,
-    /// The journal is parked, and no client starts before one of this size is made: it would use the parked files.
-    pub awaited_journal_bytes: Option<u64>,
     pub exe: OwnedFd,
     pub listener: OwnedFd,
     pub peers: Vec<Peer>,
@@ -157,7 +155,6 @@ impl Supervisor {
             _claim: claim,
             store,
             served: false,
-            awaited_journal_bytes: None,
             exe,
             peers: Vec::new(),
             next_peer: 0,

@@ -22,6 +22,10 @@ impl Supervisor {
         if self.connection_gone() {
             return self.tell(asked_by, &Message::Error("the mount is ending".into()));
         }
+        if self.awaited_journal_bytes().is_some() {
+            let text = format!("the mount waits for free space for a new journal in {}", self.dirs.state.display());
+            return self.tell(asked_by, &Message::Error(text));
+        }
         match start_client(binary.as_fd(), &self.dirs, self.role.client_args(), true) {
             Ok(candidate) => {
                 let deadline_ms = now_ms() + u64::from(timeout_ms);
