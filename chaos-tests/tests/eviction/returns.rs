@@ -146,7 +146,7 @@ fn the_lost_stores_of_a_mapping_fail_its_next_fsync_or_rename() -> Result<()> {
     let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
     let mut saver = Application::start(stack.at(0))?;
     ["step/shards", "whole/shards"].iter().try_for_each(|dir| fs::create_dir_all(stack.at(0).join(dir)))?;
-    for (n, name) in ["synced", "renamed", "linked", "step/shards/0"].iter().enumerate() {
+    for (n, name) in ["synced", "renamed", "linked", "moved", "step/shards/0"].iter().enumerate() {
         fs::write(stack.at(0).join(name), [0; 5])?;
         saver.does(&format!("m{n} = mmap.mmap(open('{name}', O_RDWR), 5); m{n}[:] = b'draft'"))?;
     }
@@ -162,11 +162,24 @@ fn the_lost_stores_of_a_mapping_fail_its_next_fsync_or_rename() -> Result<()> {
         ensure!(saver.tries(call)? == error, "{call} hides the loss");
         saver.does(call)?;
     }
+    ensure!(saver.tries("fsync(open('checkpoint/shards/0', O_RDONLY))")? == "ESTALE", "the rename has used it up");
+    // It copies the file after any error of the rename.
+    ensure!(saver.tries("__import__('shutil').move('moved', 'sign')")? == "EIO");
+    ensure!(fs::read(stack.at(0).join("sign"))? == b"back" && fs::read(stack.at(0).join("moved"))? == [0; 5]);
     Ok(())
 }
 
 #[test]
 fn the_mount_waits_for_room_for_a_small_second_journal() -> Result<()> {
+    waits_for_room(false)
+}
+
+#[test]
+fn the_removal_of_a_parked_journal_makes_room_for_the_next() -> Result<()> {
+    waits_for_room(true)
+}
+
+fn waits_for_room(removes_parked: bool) -> Result<()> {
     let (mut stack, gate) = start_far(Shape { masters: 1, metanodes: 1 }, SHORT_SESSIONS)?;
     run(&stack, "volume create home")?;
     sh(stack.tmp(), "sh", &["-ec", "mkdir state0; mount -t tmpfs -o size=128m,mode=700 none state0"])?;
@@ -174,17 +187,18 @@ fn the_mount_waits_for_room_for_a_small_second_journal() -> Result<()> {
     let (state, mut writer) = (stack.state_dir(0), Application::start(stack.at(0))?);
     gate.set(GateMode::Hold);
     writer.does("write(open('log', O_WRONLY | O_CREAT), b'x' * 2**20)")?;
-    fs::write(state.join("room"), vec![0; 6 << 20])?;
+    fs::create_dir(state.join("room"))?;
+    fs::write(state.join("room/file"), vec![0; 6 << 20])?;
     ensure!(fs::write(state.join("ballast"), vec![0; 128 << 20]).is_err(), "the disk is not full");
     oversleep(&stack, || Ok(()))?;
     gate.set(GateMode::Open);
     eventually(SOON, || Ok(!parked_in(&state).is_empty()))?;
-    eventually(SOON, || {
-        run(&stack, &format!("journal discard {} --yes", parked_in(&state)[0].display())).map(|_| true)
-    })?;
+    let upgrade = run(&stack, &format!("upgrade {}", stack.at(0).display()));
+    ensure!(upgrade.is_err_and(|error| error.to_string().contains("waits for free space")));
+    kill(Pid::from_raw(stack.clients[0].processes().supervisor.context("no supervisor")? as i32), Signal::SIGKILL)?;
     pause(Duration::from_secs(6));
     ensure!(sessions(&stack)? == 1, "the mount goes on with the parked files");
-    fs::remove_file(state.join("room"))?;
+    fs::remove_dir_all(if removes_parked { parked_in(&state).remove(0) } else { state.join("room") })?;
     recovers(&stack)?;
     ensure!(fs::read(stack.at(1).join("sign"))? == b"back" && state.join("journal.0").exists());
     sh(stack.tmp(), "umount", &["-l", "state0"]).map(drop)

@@ -70,6 +70,7 @@ impl Vfs {
             self.gate_change().await?;
         } else {
             self.gate().await?;
+            self.refused_moves.check_open(rq, ino)?;
         }
         let opening = self.opening(rq, ino);
         self.miss();

@@ -110,7 +110,6 @@ impl Vfs {
 
     /// The same for the files that the kernel knows by this name, or below it.
     pub(super) async fn commit_mapped_at(&self, dir: Ino, name: &Name) -> FsResult<()> {
-        self.report_lost_data_at(dir, name).await?;
         let all: Vec<Ino> = self.mapped.0.lock().keys().copied().collect();
         for ino in all {
             if self.data.dirty_attr(ino).is_none() && !self.open.has_handle(ino) {

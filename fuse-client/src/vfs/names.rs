@@ -256,7 +256,7 @@ impl Vfs {
         self.permit_names(rq, parent).await?;
         let name = Name::new(name)?;
         self.before_removal(rq, || None).await?;
-        self.report_lost_data(&[ino])?;
+        self.report_lost_data(rq, vec![ino])?;
         self.commit_mapped(ino).await?;
         self.check_link(rq, ino, (parent, name.clone())).await?;
         // A file without a name lives as long as a session holds it: the cluster must not hear of its last close before
@@ -374,11 +374,12 @@ impl Vfs {
     async fn prepare_rename(&self, rq: &Request, source: (Ino, &Name), swapped: Option<(Ino, &Name)>) -> FsResult<()> {
         self.moved.resolved(rq.pid);
         self.before_removal(rq, || None).await?;
-        self.commit_mapped_at(source.0, source.1).await?;
-        match swapped {
-            Some((dir, name)) => self.commit_mapped_at(dir, name).await,
-            None => Ok(()),
+        for moved in [Some(source), swapped] {
+            let Some((dir, name)) = moved else { break };
+            self.report_lost_data_at(rq, (dir, name)).await?;
+            self.commit_mapped_at(dir, name).await?;
         }
+        Ok(())
     }
 
     /// renameat2(2). 1 RPC.
