@@ -56,6 +56,12 @@ impl KeySurvey {
         }
     }
 
+    /// Whether a master that has responded both times has other keys now.
+    pub fn has_changed_since(&self, earlier: &KeySurvey) -> bool {
+        let mut pairs = self.0.iter().zip(&earlier.0);
+        pairs.any(|((a, now), (b, then))| a == b && now.is_some() && then.is_some() && now != then)
+    }
+
     /// Each master's access key, if they differ.
     pub fn difference(&self) -> Option<String> {
         let keys = self.0.iter().filter_map(|(addr, checks)| {

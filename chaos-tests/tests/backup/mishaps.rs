@@ -123,7 +123,7 @@ fn an_overfull_volume_is_cloned_at_its_capacity() -> Result<()> {
         f.branches.values_mut().flat_map(|b| b.points.values_mut()).for_each(|p| p.bytes = 68 << 20)
     })?;
     run(&stack, &format!("backup restore main {} --yes --force", url(&stack)))?;
-    says(&stack, 1, "volume create copy --from full --capacity 63MiB", "files take")?;
+    says(&stack, 1, "volume create copy --from full --capacity 63MiB", "too small for the source's files")?;
     run(&stack, "volume create copy --from full --capacity 64MiB").map(drop)
 }
 

@@ -50,19 +50,24 @@ fn a_probe_covers_the_keys_of_every_master() -> Result<()> {
 
     // Without a probe.
     give_keys(&files[late], "new", "misspelt")?;
-    soon_says(&stack, "status", &format!("{blamed}read: "))?;
+    soon_says(&stack, "status", &format!("{blamed}write: "))?;
     ensure!(stack.servers.masters[late].kill());
     soon_says(&stack, "store probe keyed", &format!("WARNING: not checked on {}", addrs[late]))
 }
 
 #[test]
 fn a_failed_probe_of_an_idle_store_is_a_problem_until_its_keys_work() -> Result<()> {
-    let (s3, stack, files) = keyed(1)?;
+    let (s3, mut stack, files) = keyed(1)?;
     s3.remove_user("old")?;
     fails_with(&stack, "store probe keyed", "is unknown to the store")?;
     soon_says(&stack, "status", "job check-keys fails: store keyed: ")?;
+    // A new leader probes too: keys that may only read would pass its first check.
+    ensure!(stack.servers.masters[0].kill());
+    stack.servers.masters[0].start()?;
+    soon_says(&stack, "status", ": write: ")?;
     give_keys(&files[0], "new", "secret")?;
-    soon_says(&stack, "status", "no problems")
+    soon_says(&stack, "status", "no problems")?;
+    eventually(SOON, || Ok(!run(&stack, "store list")?.contains("FAILED")))
 }
 
 #[test]

@@ -74,3 +74,19 @@ fn no_token_is_sent_to_a_tls_cluster_without_its_ca() -> Result<()> {
     let flags = advice.split_once(" DIRECTORY ").context("no advice")?.1;
     sh(stack.tmp(), "sh", &["-c", &format!("{} volume show home {flags}", stack.program().display())]).map(drop)
 }
+
+#[test]
+fn a_mount_is_not_upgraded_with_the_ca_of_another_cluster() -> Result<()> {
+    let mut stack = Stack::start_prepared(ONE, &[], |dir| Ok(fusefs_wire::init(dir.root())?), |s3| Ok(s3.to_owned()))?;
+    run(&stack, "volume create home")?;
+    sh(stack.tmp(), "sh", &["-ec", "mkdir own; cp -p cluster/ca.crt own"])?;
+    let (own, token) = (stack.tmp().join("own"), stack.tmp().join("own/token").display().to_string());
+    fs::copy(stack.dir.token_file(), &token)?;
+    stack.mount_supervised("home", &["--no-protect", "--token-file", &token], &[])?;
+    let before = stack.clients[0].serving()?.client;
+    fs::remove_file(own.join("ca.crt"))?;
+    fusefs_wire::init(&own)?;
+    fails_with(&stack, &format!("upgrade {}", stack.at(0).display()), "not valid under ca.crt")?;
+    ensure!(stack.clients[0].processes().client == before);
+    Ok(())
+}

@@ -22,7 +22,7 @@ use crate::{
     show::{self, json},
     table::Table,
 };
-use anyhow::{Result, bail};
+use anyhow::Result;
 use fusefs_master::catalogs::{StoredFamily, backups_json as value};
 use fusefs_types::{
     backup::{BackedVolume, PointStatus, VolumeBackups},
@@ -65,7 +65,7 @@ async fn list(a: &BackupSourceArgs) -> Result<()> {
     };
     volumes.retain(|v| v.state == BackedVolume::Unreadable || a.volume.as_ref().is_none_or(|name| *name == v.name));
     if let Some(name) = a.volume.as_ref().filter(|_| a.url.is_some() && volumes.is_empty()) {
-        bail!("the store has no restore point of a volume named {name}");
+        eprintln!("warning: the store has no restore point of a volume named {name}");
     }
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
     if a.output.json {

@@ -144,7 +144,7 @@ pub fn upgrade(a: &crate::args::UpgradeArgs) -> Result<()> {
         }
     };
     let binary = a.binary.clone().map_or_else(std::env::current_exe, Ok)?;
-    check_token(&point).context("the mount was not touched, and needs a valid token for an upgrade")?;
+    check_token(&point).context("the mount was not touched, and needs a valid token and CA for an upgrade")?;
     let before = control::processes(&runtime).client;
     control::request_upgrade(&runtime, &binary, Duration::from_secs(u64::from(a.timeout)))
         .with_context(|| format!("upgrading {} to {}", point.display(), binary.display()))?;
@@ -169,8 +169,10 @@ fn check_token(point: &Path) -> Result<()> {
         fusefs_meta_client::MetaSettings::showing(mount.cluster.master.clone(), cluster::token_source(Some(file))?);
     let (components, attach) = (cluster::components(), mount.options.attach_generation);
     match run_client(fusefs_fuse_client::client::token_refusal(settings, &components, attach))? {
-        Some(why) => bail!("{}: {why}", file.display()),
-        None => Ok(()),
+        Some(r) if r.error == fusefs_types::FsError::Unauthenticated || r.message.contains(fusefs_wire::CA_FILE) => {
+            bail!("{}: {}", file.display(), r.message)
+        }
+        _ => Ok(()),
     }
 }
 

@@ -19,6 +19,7 @@ pub(super) fn weakened(s: &ClusterState, nodes: &[NodeStatus], silent: &NodeStat
             volumes.entry(worst).or_default().push(&v.spec.name);
         }
     }
+    volumes.values_mut().for_each(|names| names.sort_unstable());
     volumes.iter().map(|((up, of), names)| format!(". Down to {up} of {of} replicas: {}", some_names(names))).collect()
 }
 

@@ -1,12 +1,14 @@
 //! Reports a store that refuses the keys of any master, also while nothing else uses it.
 
-use super::context::JobContext;
+use super::{catalog::taken_over, context::JobContext};
 use crate::key_survey::KeySurvey;
 use async_trait::async_trait;
+use fusefs_cluster_state::{ClusterCommand, ClusterState};
+use fusefs_data_path::object::probe::verdict;
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
 use fusefs_types::{
     StoreId,
-    cluster::{CheckDepth, StoreKind, StoreRecord},
+    cluster::{CheckDepth, ProbeCheck, StoreKind, StoreRecord},
 };
 use futures::future::join_all;
 use std::{collections::BTreeMap, time::Duration};
@@ -27,6 +29,10 @@ struct WatchedStore {
     passed: Option<(KeySurvey, Instant)>,
     /// A probe has failed, and only a probe clears that.
     needs_probe: bool,
+    /// The store's recorded probe, as last seen.
+    recorded: Vec<ProbeCheck>,
+    /// Keys whose probe could not delete its objects, when, and why. Each repetition would leave more.
+    littering: Option<(KeySurvey, Instant, String)>,
 }
 
 /// See the module.
@@ -71,13 +77,40 @@ impl WatchedStore {
             Some(text) => cx.memory.lock().uneven_keys.insert(store.id, text),
             None => cx.memory.lock().uneven_keys.remove(&store.id),
         };
+        if std::mem::replace(&mut self.recorded, store.probe.clone()) != store.probe {
+            (self.needs_probe, self.littering) = (self.needs_probe || has_failed(&store), None);
+        }
+        self.littering.take_if(|(tried, at, _)| keys.has_changed_since(tried) || at.elapsed() >= TEST_EVERY);
+        self.littering.as_ref().map_or(Ok(()), |(.., why)| Err(why.clone()))?;
+        self.needs_probe |= self.passed.as_ref().is_some_and(|(passed, _)| keys.has_changed_since(passed));
         self.passed.take_if(|(passed, at)| self.needs_probe || *passed != keys || at.elapsed() >= every);
         if self.passed.is_none() {
             let depth = if self.needs_probe { CheckDepth::Probe } else { CheckDepth::Read };
-            cx.survey_keys(&store, depth).await.failure().map_or(Ok(()), Err)?;
+            if let Some(why) = cx.survey_keys(&store, depth).await.failure() {
+                self.littering = why.contains("delete: ").then(|| (keys, Instant::now(), why.clone()));
+                return Err(why.into());
+            }
+            if has_failed(&store) && keys.difference().is_none() && taken_over(&cx, store.id).is_none() {
+                Box::pin(record_probe(cx, &store)).await?;
+            }
             (self.passed, self.needs_probe) = (Some((keys, Instant::now())), false);
         }
         self.compared = Some(Instant::now());
         Ok(())
     }
+}
+
+/// Whether its recorded probe has failed. Another cluster's marker says nothing about keys.
+fn has_failed(store: &StoreRecord) -> bool {
+    store.probe.iter().any(|check| check.required && !check.ok && check.name != "marker")
+}
+
+/// Replaces a failed probe, which `doctor` and `store list` show.
+async fn record_probe(cx: JobContext<'_>, store: &StoreRecord) -> JobResult {
+    let (sts, cluster) = (cx.view(|s| s.sts(store.id).cloned()), cx.view(ClusterState::cluster));
+    let probe = cx.stores.probe_alone(store, sts.as_ref(), cluster, cx.rng.next_u64()).await;
+    if verdict(&probe).is_ok() && cx.view(|s| s.store(store.id) == Some(store)) {
+        cx.commit(ClusterCommand::SetProbe((store.id, probe))).await?;
+    }
+    Ok(())
 }

@@ -102,7 +102,8 @@ async fn named_credentials_come_from_the_masters_directory() {
         credential: credential.into(),
         ..memory_store("st")
     };
-    for (credential, want) in [("missing", "missing.toml"), ("bad", "needs access_key"), ("../good", "not allowed")] {
+    for (credential, want) in [("missing", "missing.toml"), ("bad", "unknown key secret;"), ("../good", "not allowed")]
+    {
         let r = rig.refused(MasterCall::AddStore(store(credential))).await;
         assert!(r.message.contains(want) && !r.message.contains("SK-"), "{credential}: {r:?}");
     }

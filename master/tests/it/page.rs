@@ -205,7 +205,7 @@ async fn the_last_hour_is_bounded_and_begins_with_the_leading_master() {
 
     let next = Leadership { ready: true, leader: Some("a".into()), term: 2, stopped: None, waiting: None };
     rig.log.set_leadership(next);
-    assert_eq!(overview().await, Overview::default());
+    assert_eq!(Overview { jobs: Vec::new(), ..overview().await }, Overview::default());
 }
 
 #[test]

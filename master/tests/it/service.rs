@@ -174,7 +174,7 @@ async fn metanodes(masters: Vec<String>) -> Arc<FakeNodes> {
         let addr = listener.local_addr().unwrap().to_string();
         nodes.0.lock().nodes.insert(addr.clone(), FakeNode { id, ..FakeNode::default() });
         let service = metanode_server::MetanodeServer::new(Rpc(nodes.clone(), addr.clone()));
-        let serving = tonic::transport::Server::builder().add_service(service);
+        let serving = tonic::transport::Server::builder().accept_http1(true).add_service(service);
         tokio::spawn(serving.serve_with_incoming(TcpListenerStream::new(listener)));
         let host = format!("host{id}");
         let record = NodeRecord { id: NodeId(id), addr, host, capacity: 0, memory: 0, feature_level: 1 };

@@ -89,7 +89,9 @@ async fn master_that_knows(cluster: ClusterId, sessions: Vec<SessionStatus>) -> 
     *net.sessions.lock() = sessions;
     let service = master_server::MasterServer::new(Scripted(net, cluster));
     let incoming = tonic::transport::server::TcpIncoming::from(listener);
-    tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
+    tokio::spawn(
+        tonic::transport::Server::builder().accept_http1(true).add_service(service).serve_with_incoming(incoming),
+    );
     addr
 }
 

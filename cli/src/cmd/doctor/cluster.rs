@@ -67,7 +67,8 @@ pub async fn checks(args: &ClusterArgs) -> Vec<Finding> {
         found.extend(problems(info));
         for notice in info.faults.iter().filter(|f| f.fault.key == CREDENTIAL).take(PROBLEMS_MAX) {
             let text = format!("{} {}", notice.who, notice.fault.text);
-            found.push(Finding::warn(TOKEN, "", text, "replace the file's contents; nothing needs a restart"));
+            let check = if notice.who.starts_with("store ") { STORE } else { TOKEN };
+            found.push(Finding::warn(check, "", text, "replace the file's contents; nothing needs a restart"));
         }
     }
     found

@@ -15,7 +15,7 @@ use fusefs_mount_host::{
         mountinfo::{self, MountLine},
     },
 };
-use fusefs_types::problems::LOCKS_LOST;
+use fusefs_types::problems::{CREDENTIAL, LOCKS_LOST};
 use std::{collections::BTreeSet, path::Path};
 use tokio::task::spawn_blocking;
 
@@ -96,6 +96,7 @@ fn judge(line: &MountLine, answer: RootAnswer, known: Option<&local::Mount>) -> 
     let point = line.point.display().to_string();
     let again = format!("fusefs umount {point}, then mount it again; the CSI driver does so by itself");
     let waits = known.map(waits_for).unwrap_or_default();
+    let needs_token = known.and_then(|m| m.faults.as_ref()).is_some_and(|all| all.iter().any(|f| f.key == CREDENTIAL));
     match answer {
         RootAnswer::Dead => Finding::fail(MOUNT, point, "no process serves it: each access gets ENOTCONN", again),
         RootAnswer::Poisoned
@@ -103,6 +104,13 @@ fn judge(line: &MountLine, answer: RootAnswer, known: Option<&local::Mount>) -> 
         {
             let text = "its session has ended, and its locks are lost: each access gets ESTALE";
             Finding::fail(MOUNT, point, text, "restart the programs that held locks there; it then recovers by itself")
+        }
+        RootAnswer::Poisoned if needs_token => {
+            let text = format!("its session has ended: each access gets ESTALE; {waits}");
+            Finding::fail(MOUNT, point, text, format!("replace its token file; if it does not recover: {again}"))
+        }
+        RootAnswer::Alive | RootAnswer::Unknown if needs_token => {
+            Finding::warn(MOUNT, point, waits, "replace its token file; it needs no restart")
         }
         RootAnswer::Poisoned => Finding::fail(MOUNT, point, "its session has ended: each access gets ESTALE", again),
         RootAnswer::Silent => {

@@ -28,8 +28,8 @@ function bytes(n) {
 
 function lasting(ms) {
   const s = Math.floor(ms / 1000);
-  if (s >= 172800) return Math.floor(s / 86400) + " days";
-  return s < 120 ? s + " s" : s < 7200 ? Math.floor(s / 60) + " min" : Math.floor(s / 3600) + " h";
+  if (s >= 172800) return Math.floor(s / 86400) + "\u00a0days";
+  return s < 120 ? s + "\u00a0s" : s < 7200 ? Math.floor(s / 60) + "\u00a0min" : Math.floor(s / 3600) + "\u00a0h";
 }
 
 // A text below a table, or none.
@@ -70,19 +70,21 @@ function rest(all, shown, none) {
 
 const of = (used, all) => (all ? bytes(used) + " of " + bytes(all) : bytes(used));
 
-// The last answers of /ui/data and /ui/points, and when the latter was asked for.
-let latest = null, restorePoints = [], pointsAsked = -Infinity, showsAll = false;
+// The last answers of /ui/data and /ui/points, and when the latter was asked for and came.
+let latest = null, restorePoints = [], pointsAsked = -Infinity, pointsHeard = 0, showsAll = false;
+
+const aged = (ms) => lasting(ms + performance.now() - pointsHeard);
 
 function backup(b, kept) {
   if (b.age_ms === null) return b.every_ms ? "none yet" : "off";
   const newest = lasting(b.age_ms) + " old";
-  const text = kept && kept.count > 1 ? kept.count + ", newest " + newest + ", oldest " + lasting(Math.max(kept.oldest_ms, b.age_ms)) : newest;
+  const text = kept && kept.count > 1 ? kept.count + ", newest " + newest + ", oldest " + aged(kept.oldest_ms) : newest;
   return b.every_ms ? text : text + "; backup is off";
 }
 
 function snapshots(kept) {
   if (!kept) return "";
-  const named = kept.snapshots.map(([name, age]) => name + " (" + lasting(age) + ")");
+  const named = kept.snapshots.map(([name, age]) => name + " (" + aged(age) + ")");
   return (named.join(", ") + " " + rest(kept.snapshots_all, named.length, "")).trim();
 }
 
@@ -129,7 +131,8 @@ async function askForPoints() {
   if (performance.now() - pointsAsked < POINTS_EVERY_MS) return;
   pointsAsked = performance.now();
   const answer = await fetch("/ui/points", { signal: AbortSignal.timeout(PATIENCE_MS) }).catch(() => null);
-  if (answer && answer.ok) restorePoints = await answer.json().catch(() => restorePoints);
+  const fresh = answer && answer.ok && (await answer.json().catch(() => null));
+  if (fresh) [restorePoints, pointsHeard] = [fresh, performance.now()];
   volumes(latest);
 }
 
