@@ -79,8 +79,7 @@ fn an_export_survives_a_kill_the_retention_and_a_damaged_object() -> Result<()> 
     says(&stack, 4, &export, "damaged: ./hurt")?;
     ensure!(!out.join("hurt").exists() && fs::read(out.join("d0/f3"))? == bytes("first", 3));
     fs::rename(stack.tmp().join("aside"), &hurt)?;
-    // As after a power failure: another boot, and a file with its size but not its data.
-    sh(&out, "sh", &["-ec", "echo earlier | tee .fusefs-export-*/trusted"])?;
+    // As after a power failure: a file has its size, but not its data.
     fs::write(out.join("d0/f3"), vec![0; bytes("first", 3).len()])?;
     ensure!(run(&stack, &export).is_err_and(|error| error.to_string().contains("d0/f3: the file there differs")));
     fs::remove_file(out.join("d0/f3"))?;

@@ -77,9 +77,6 @@ pub(super) fn write(tree: &PointTree<'_>, target: &Path, id: ExportId) -> Result
     if is_single {
         export.staging.finish()?;
     }
-    if export.failure.get().is_some_and(|error| error.is::<std::io::Error>() || error.is::<Errno>()) {
-        export.staging.distrust();
-    }
     export.failure.take().map_or(Ok(()), Err).context("the export is unfinished")?;
     if !is_single && tree.is_complete() {
         export.staging.finish()?;
@@ -164,9 +161,9 @@ impl DirectoryExport<'_> {
         Ok(())
     }
 
-    /// Whether a file of an earlier run has the right bytes on the disk. They are compared only in case of doubt.
+    /// Whether a file of an earlier run has the right bytes on the disk. Its writeback may have failed unseen.
     fn is_intact(&self, dir: &File, name: &[u8], entry: &TreeEntry) -> Result<bool> {
-        if !self.staging.is_doubtful || entry.attr.kind != FileKind::Regular {
+        if !self.staging.is_resumed || entry.attr.kind != FileKind::Regular {
             return Ok(true);
         }
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;

@@ -12,8 +12,6 @@ use std::{
 };
 
 const PREFIX: &str = ".fusefs-export-";
-/// A file in it with the boot ID of the first run. It is removed when a write may have been lost.
-const TRUSTED: &str = "trusted";
 
 /// What is exported.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,8 +49,6 @@ pub(super) struct ExportStaging {
     pub dir: File,
     path: PathBuf,
     pub is_resumed: bool,
-    /// The files of earlier runs may not be on the disk: the machine has restarted, or writeback has failed.
-    pub is_doubtful: bool,
 }
 
 impl ExportStaging {
@@ -75,22 +71,11 @@ impl ExportStaging {
         ensure!(!matches!(dir.try_lock(), Err(TryLockError::WouldBlock)), "another export is writing there");
         // Files must not inherit the target's ACL. Usually there is none.
         let _ = rustix::fs::fremovexattr(&dir, "system.posix_acl_default");
-        let boot = fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        if !is_resumed {
-            fs::write(path.join(TRUSTED), &boot)?;
-        }
-        let is_doubtful = is_resumed && (boot.is_empty() || fs::read(path.join(TRUSTED)).ok() != Some(boot));
-        Ok((ExportStaging { dir, path, is_resumed, is_doubtful }, target))
-    }
-
-    /// Has the next run compare what is there. A removal needs no free space.
-    pub fn distrust(&self) {
-        let _ = fs::remove_file(self.path.join(TRUSTED)); // an earlier run may have done it
+        Ok((ExportStaging { dir, path, is_resumed }, target))
     }
 
     /// Waits until the export is on the disk, and removes the mark.
     pub fn finish(&self) -> Result<()> {
-        self.distrust(); // a failed writeback is reported only once
         #[cfg(target_os = "linux")]
         rustix::fs::syncfs(&self.dir)?;
         #[cfg(not(target_os = "linux"))]
