@@ -16,8 +16,8 @@ pub(super) struct Receipt<'a> {
 }
 
 impl Receipt<'_> {
-    /// The prefix of the tokens at the destination. Each is named after its catalog, and only the last one counts, so a
-    /// run that was overtaken cannot put an older receipt back.
+    /// The prefix of the tokens at the destination. Each is named after its catalog, and all count until a later
+    /// catalog replaces them. So neither an overtaken run nor a killed one displaces a newer receipt.
     pub fn token_prefix(&self) -> String {
         format!("{META_DIR}/copied/{}", self.family)
     }
@@ -31,26 +31,23 @@ impl Receipt<'_> {
         Ok(list_all(self.to, &self.token_prefix()).await?.into_iter().map(|(key, _)| key).collect())
     }
 
-    /// A damaged or vanished token matches no receipt.
-    async fn token_at(&self, key: &str) -> Result<u64> {
+    /// A damaged token matches no receipt.
+    async fn token_at(&self, key: &str) -> Result<Option<u64>> {
         match self.to.get(key, None).await {
-            Err(StoreError::NotFound) => Ok(0),
-            body => Ok(String::from_utf8_lossy(&body?).parse().unwrap_or(0)),
+            Err(StoreError::NotFound) => Ok(None),
+            body => Ok(Some(String::from_utf8_lossy(&body?).parse().unwrap_or(0))),
         }
     }
 
     /// Whether the destination names a receipt that the source lacks.
     pub async fn is_lost(&self) -> Result<bool> {
-        let mut missed = None;
-        // A concurrent run may replace it between the two reads.
-        while let Some(last) = self.token_keys().await?.pop_last() {
-            let token = self.token_at(&last).await?;
-            if missed.replace(token) == Some(token) {
-                return Ok(true);
-            }
+        for key in self.token_keys().await? {
+            let Some(receipt) = self.token_at(&key).await?.map(|token| self.key(token)) else { continue };
             // Listed, since another user's may be unreadable.
-            if list_all(self.from, &self.key(token)).await?.iter().any(|(key, _)| *key == self.key(token)) {
-                break;
+            let is_there = list_all(self.from, &receipt).await?.iter().any(|(found, _)| *found == receipt);
+            // A concurrent run may have replaced it between the two reads.
+            if !is_there && self.token_at(&key).await?.is_some() {
+                return Ok(true);
             }
         }
         Ok(false)
@@ -66,13 +63,17 @@ impl Receipt<'_> {
         written.is_ok().then_some(token)
     }
 
-    /// Has the destination name this receipt in place of its last one.
+    /// Has the destination name this receipt in place of those of earlier catalogs.
     pub async fn adopt(&self, token: u64, catalog: &Family) -> Result<()> {
-        let key = format!("{}-{:016x}-{:016x}-{token}", self.token_prefix(), catalog.generation, catalog.sequence);
-        self.to.put(&key, token.to_string().into(), PutMode::Any).await?;
-        for old in self.token_keys().await?.into_iter().rev().skip(1) {
-            self.withdraw(self.token_at(&old).await?).await;
-            let _ = self.to.delete(&[old]).await; // it no longer counts
+        let place = format!("{}-{:016x}-{:016x}", self.token_prefix(), catalog.generation, catalog.sequence);
+        self.to.put(&format!("{place}-{token}"), token.to_string().into(), PutMode::Any).await?;
+        for key in self.token_keys().await?.into_iter().filter(|key| *key < place) {
+            // A token that cannot be deleted needs its receipt.
+            if let Some(old) = self.token_at(&key).await?
+                && self.to.delete(&[key]).await.is_ok()
+            {
+                self.withdraw(old).await;
+            }
         }
         Ok(())
     }
