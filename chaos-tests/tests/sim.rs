@@ -4,7 +4,7 @@
 use fusefs_chaos_tests::sim::{
     FAULTS, GRAY, INTERRUPTIONS, MOVES, PACES, Planted, SICKNESSES, Sabotage, SimOutcome, SimPlan, SimWork, Situation,
     WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_eviction, run_fences, run_growth, run_masters, run_moves,
-    run_pending, run_points, run_sessions, run_situation, run_wires,
+    run_pending, run_points, run_sessions, run_situation, run_unfenced_eviction, run_wires,
 };
 use fusefs_meta_state::Faults;
 use fusefs_metanode::MetanodeSettings;
@@ -291,6 +291,13 @@ fn sim_a_dead_machine_is_evicted_and_a_paused_one_is_not() {
     if let (_, Some((seed, why))) = seeds(first, count.max(4), run_eviction) {
         panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_a_dead_machine");
     }
+}
+
+#[test]
+fn sim_an_eviction_without_a_fence_is_caught() {
+    // In these seeds one partition hears of the end late.
+    let found = [2, 5, 8].into_iter().find_map(|seed| run_unfenced_eviction(seed).err());
+    assert_eq!(found.as_deref(), Some("a write of the holder lands after the standby has its lock"));
 }
 
 /// Each bug of moves is caught for what it does. Without it the same situation is none.

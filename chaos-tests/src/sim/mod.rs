@@ -214,7 +214,15 @@ pub fn run_growth(seed: u64) -> Result<SimOutcome, String> {
 /// # Errors
 /// What was wrong.
 pub fn run_eviction(seed: u64) -> Result<SimOutcome, String> {
-    watched_for(MOVES_LIMIT, moves::eviction::play(seed))
+    watched_for(MOVES_LIMIT, moves::eviction::play(seed, false))
+}
+
+/// The same with masters that end a session without fencing it first (PROTOCOL 98).
+///
+/// # Errors
+/// What was wrong.
+pub fn run_unfenced_eviction(seed: u64) -> Result<SimOutcome, String> {
+    watched_for(MOVES_LIMIT, moves::eviction::play(seed, true))
 }
 
 /// Plays one seed of a situation in which a certain bug of moves does harm.

@@ -18,7 +18,10 @@ use fusefs_types::{
     lock::{LOCK_END, LockOp, LockOwner, LockSpace, SetLock},
     ops::{Envelope, NewNode, Write, WriteReply},
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::time::{Instant, timeout};
 
 /// The mount of the first client.
@@ -26,9 +29,10 @@ const HOLDER: MountId = MountId(0x1000);
 /// A pause that must evict no session.
 const PAUSE_S: u64 = 300;
 
-/// Plays one seed.
-pub async fn play(seed: u64) -> Result<SimOutcome, String> {
+/// Plays one seed. `skips_fences` injects a bug.
+pub async fn play(seed: u64, skips_fences: bool) -> Result<SimOutcome, String> {
     let cluster = MoveCluster::new(seed, Planted::default()).await?;
+    cluster.masters.skips_fences.store(skips_fences, Ordering::Relaxed);
     let result = Box::pin(history(&cluster, seed)).await;
     cluster.end();
     cluster.net.violations().into_iter().next().map_or(result, Err).map(|()| SimOutcome::default())

@@ -16,14 +16,18 @@ use fusefs_master::{
     log::{Leadership, Log, LogError},
 };
 use fusefs_types::{
-    FsError,
+    FsError, Token,
     cluster::{CallKind, MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply},
     ops::{Envelope, Refusal},
+    txn::Internal,
 };
 use parking_lot::RwLock;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -113,6 +117,8 @@ pub struct MasterPair {
     orders: Mutex<Vec<(String, Envelope, NodeCall)>>,
     /// A partition that no command reaches until then.
     delayed: Mutex<Option<(fusefs_types::PartitionId, Instant)>>,
+    /// An injected bug: fences of ended sessions count as confirmed without being sent.
+    pub skips_fences: AtomicBool,
     rng: Arc<SimRng>,
 }
 
@@ -140,6 +146,7 @@ impl MasterPair {
             cores: Mutex::default(),
             orders: Mutex::default(),
             delayed: Mutex::default(),
+            skips_fences: AtomicBool::new(false),
             rng,
         });
         (0..MASTERS.len()).for_each(|n| pair.boot(n));
@@ -280,6 +287,11 @@ impl Outside for MasterPair {
         call: NodeCall,
     ) -> Result<Result<NodeReply, Refusal>, Unreachable> {
         let gone = || Unreachable(format!("{addr} cannot be reached"));
+        if self.skips_fences.load(Ordering::Relaxed)
+            && matches!(call, NodeCall::Command(_, Internal::Fence { token: Token::FINAL, .. }))
+        {
+            return Ok(Ok(NodeReply::Ok));
+        }
         let is_delayed = lock(&self.delayed).is_some_and(|(late, until)| {
             Instant::now() < until && matches!(call, NodeCall::Command(to, _) if to == late)
         });
