@@ -3,13 +3,16 @@
 use crate::{CA_FILE, HttpError, HttpGet, http_get};
 use hyper::StatusCode;
 use parking_lot::Mutex;
-use std::time::Duration;
-use tokio::{net::TcpStream, time::Instant};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, timeout},
+};
 use tonic::codegen::StdError;
 
 /// One answer covers all connections of this time.
 const VALID_FOR: Duration = Duration::from_secs(10);
-/// How long a server may take to answer: at first, and once the cluster is known to have taken plain text.
+/// How long a server may take to answer, and how long a connection waits for that if the last answer was plain text.
 const PATIENCE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_millis(300));
 
 /// The server requires TLS, and this process has no CA.
@@ -20,29 +23,57 @@ pub struct MissingCa {
     pub is_new: bool,
 }
 
-/// When a server of the cluster last took plain text.
+/// The last answer of a server of the cluster.
+#[derive(Clone, Copy, Default)]
+enum PortAnswer {
+    #[default]
+    None,
+    Plain(Instant),
+    /// The cluster took plain text earlier.
+    TlsOnly,
+}
+
+/// See the module.
 #[derive(Default)]
-pub(crate) struct PlainCheck(Mutex<Option<Instant>>);
+pub(crate) struct PlainCheck(Arc<Mutex<PortAnswer>>);
 
 impl PlainCheck {
     pub(crate) fn is_due(&self) -> bool {
-        self.0.lock().is_none_or(|at| at.elapsed() >= VALID_FOR)
+        !matches!(*self.0.lock(), PortAnswer::Plain(at) if at.elapsed() < VALID_FOR)
     }
 
-    /// Uses up a connection. Servers of every release refuse a request in plain text with the status 426.
+    /// Uses up a connection.
     pub(crate) async fn run(&self, stream: TcpStream) -> Result<(), StdError> {
-        let was_plain = self.0.lock().is_some();
-        let time_max = if was_plain { PATIENCE.1 } else { PATIENCE.0 };
-        let get = HttpGet { host: crate::SERVER_NAME, path: "/", bearer: None, body_bytes_max: 4096, time_max };
-        match http_get(stream, get).await {
-            Ok(response) if response.status() == StatusCode::UPGRADE_REQUIRED => {
-                return Err(MissingCa { is_new: was_plain }.into());
-            }
-            Ok(_) | Err(HttpError::TooLong(_)) => *self.0.lock() = Some(Instant::now()),
-            // A busy server must not lose the clients that it has had.
-            Err(_) if was_plain => {}
-            Err(error) => return Err(error.into()),
+        let was_plain = matches!(*self.0.lock(), PortAnswer::Plain(_));
+        // A task of its own, so that a late refusal still stops the next connection.
+        let asked = tokio::spawn(ask(self.0.clone(), stream));
+        if !was_plain {
+            return asked.await?;
         }
-        Ok(())
+        match timeout(PATIENCE.1, asked).await {
+            Ok(Ok(Err(error))) if error.is::<MissingCa>() => Err(error),
+            // A busy server must not lose the clients that it has had. Their token has travelled in plain text already.
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Servers of every release refuse a request in plain text with the status 426.
+async fn ask(last: Arc<Mutex<PortAnswer>>, stream: TcpStream) -> Result<(), StdError> {
+    let get = HttpGet { host: crate::SERVER_NAME, path: "/", bearer: None, body_bytes_max: 4096, time_max: PATIENCE.0 };
+    match http_get(stream, get).await {
+        Ok(response) if response.status() == StatusCode::UPGRADE_REQUIRED => {
+            let mut last = last.lock();
+            let is_new = !matches!(*last, PortAnswer::None);
+            if is_new {
+                *last = PortAnswer::TlsOnly;
+            }
+            Err(MissingCa { is_new }.into())
+        }
+        Ok(_) | Err(HttpError::TooLong(_)) => {
+            *last.lock() = PortAnswer::Plain(Instant::now());
+            Ok(())
+        }
+        Err(error) => Err(error.into()),
     }
 }

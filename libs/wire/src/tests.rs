@@ -293,3 +293,29 @@ fn the_first_bytes_tell_what_a_client_speaks() {
         assert_eq!(Opening::of(head), opening, "{head:?}");
     }
 }
+
+#[tokio::test]
+async fn a_slow_refusal_of_plain_text_stops_later_connections() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (addr, client) = (listener.local_addr().unwrap(), Wires::beside(None, false));
+    let dial = || client.connector(PATIENCE).call(format!("http://{addr}").parse::<Uri>().unwrap());
+    let check = async || {
+        let mut tcp = listener.accept().await.unwrap().0;
+        assert!(tcp.read(&mut [0; 512]).await.unwrap() > 0);
+        tcp
+    };
+    let answer = async |mut tcp: TcpStream, status: &str| {
+        let _ = tcp.write_all(format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n").as_bytes()).await;
+        let _ = tcp.read_to_end(&mut Vec::new()).await;
+    };
+    let (plain, ()) = tokio::join!(dial(), async { answer(check().await, "404 Not Found").await });
+    drop((plain.unwrap(), listener.accept().await));
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(60)).await;
+    tokio::time::resume();
+    let (busy, unanswered) = tokio::join!(dial(), check());
+    drop((busy.expect("a busy server loses its client"), listener.accept().await));
+    answer(unanswered, "426 Upgrade Required").await;
+    let (refused, ()) = tokio::join!(dial(), async { drop(check().await) });
+    assert!(refused.is_err(), "a token would be sent to a port that is known to require TLS");
+}
