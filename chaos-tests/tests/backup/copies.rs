@@ -166,6 +166,63 @@ fn a_source_that_is_reverted_during_a_copy_gets_no_receipt() -> Result<()> {
 }
 
 #[test]
+fn a_copy_that_was_overtaken_leaves_the_receipt_of_the_newer_one() -> Result<()> {
+    let (stack, gate, _) = filled(NO_BACKUPS)?;
+    let (dir, second) = second_bucket(&stack)?;
+    let copy = format!("backup copy {second}");
+    let in_meta = |script: &str| sh(&stack.bucket_dir().join("fusefs-meta"), "sh", &["-ec", script]);
+    run(&stack, "snapshot create work last --now")?;
+    gate.set(GateMode::Late(Duration::from_millis(300)));
+    let mut slow = command(&stack, &copy).spawn()?;
+    eventually(SOON, || Ok(dir.join("fusefs-meta/images").exists()))?;
+    in_meta(&format!("kill -STOP {}; mkdir ../../../earlier; cp -a receipt-* ../../../earlier", slow.id()))?;
+    gate.set(GateMode::Open);
+    let tree = fill(stack.at(0), "later")?;
+    let newer = run(&stack, "snapshot create work last --now --replace").and_then(|_| ends_with(&stack, 0, &copy));
+    in_meta(&format!("kill -CONT {}", slow.id()))?;
+    ensure!(slow.wait()?.code() == Some(4) && newer.is_ok(), "the first copy was not overtaken: {newer:?}");
+    // What a revert to the time of the stop leaves, once the points that would tell have gone.
+    in_meta("rm receipt-*; mv ../../../earlier/* .")?;
+    fill(stack.at(0), "other")?;
+    run(&stack, "snapshot create work last --now --replace")?;
+    says(&stack, 4, &copy, "the receipt of the last copy")?;
+    ensure_export(&stack, &format!("{second} last"), &tree)
+}
+
+#[test]
+fn a_snapshot_that_is_replaced_during_a_copy_stays_at_the_destination() -> Result<()> {
+    let (stack, gate, _) = filled(NO_BACKUPS)?;
+    let (dir, second) = second_bucket(&stack)?;
+    let signal = |name: &str, pid: u32| sh(&dir, "sh", &["-c", &format!("kill -{name} {pid}")]);
+    let mut copied = Manifest::new();
+    // Without the cluster, nothing keeps the old snapshot.
+    for (source, code) in [(String::new(), 0), (url(&stack) + " ", 4)] {
+        let (others, tree) = (stack.objects()?, fill(stack.at(0), &format!("old {code}"))?);
+        let objects = Vec::from_iter(stack.objects()?.into_iter().filter(|key| !others.contains(key)));
+        run(&stack, "snapshot create work nightly --now --replace")?;
+        fill(stack.at(0), "newest")?;
+        run(&stack, "snapshot create work newest --now --replace")?;
+        let images = || objects_in(&dir.join("fusefs-meta/images")).unwrap_or_default();
+        let before = images();
+        gate.set(GateMode::Late(Duration::from_millis(300)));
+        let mut copy = command(&stack, &format!("backup copy {source}{second}")).spawn()?;
+        eventually(SOON, || Ok(images() != before))?;
+        signal("STOP", copy.id())?;
+        gate.set(GateMode::Open);
+        let replaced = run(&stack, "snapshot create work nightly --now --replace").map(|_| {
+            let has_lost = || stack.objects().map(|now| objects.iter().any(|key| !now.contains(key)));
+            eventually(Duration::from_secs(if code == 0 { 10 } else { 60 }), has_lost).is_ok()
+        });
+        signal("CONT", copy.id())?;
+        let (ended, has_lost) = (copy.wait()?, replaced?);
+        ensure!(ended.code() == Some(code) && has_lost == (code != 0), "from {source:?}: {ended}, {has_lost}");
+        copied = if code == 0 { tree } else { copied };
+        ensure_export(&stack, &format!("{second} nightly"), &copied)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn a_damaged_object_is_copied_only_when_it_is_repaired() -> Result<()> {
     let (stack, _gate, tree) = filled(NO_BACKUPS)?;
     let second = second_bucket(&stack)?.1;

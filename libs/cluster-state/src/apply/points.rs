@@ -107,7 +107,7 @@ impl ClusterState {
         };
         let id = self.enrol(&v);
         let Some(family) = self.backups.families.get_mut(&id.0) else { return Ok(()) };
-        let mut clones = Vec::new();
+        let (mut clones, pins) = (Vec::new(), self.point_notes.pins_of(id.0));
         for branch in family.branches.values_mut() {
             if branch.awaits.take_if(|(source, lowest)| *source == id.1 && *lowest <= c.point).is_some() {
                 (branch.base, branch.seed) = (Some(c.point), Some(c.point));
@@ -117,11 +117,15 @@ impl ClusterState {
         if let Some(branch) = family.branches.get_mut(&id.1) {
             point.names = branch.wanted.extract_if(.., |_, lowest| *lowest <= c.point).map(|(name, _)| name).collect();
             point.names.remove(LAST_POINT);
-            branch.points.values_mut().for_each(|older| older.names.retain(|name| !point.names.contains(name)));
+            for (number, older) in branch.points.iter_mut().filter(|(_, p)| !p.names.is_disjoint(&point.names)) {
+                older.names.retain(|name| !point.names.contains(name));
+                // As a backup it stays while it is read.
+                older.is_backup |= pins.iter().any(|pin| (pin.first..=pin.last).contains(number));
+            }
             branch.points.insert(c.point, point);
             branch.open = None;
         }
-        family.age(self.level, c.time.default, c.time.clock_ms, &self.point_notes.pins_of(id.0));
+        family.age(self.level, c.time.default, c.time.clock_ms, &pins);
         family.changed();
         clones.into_iter().for_each(|clone| self.shape_like_seed(clone));
         Ok(())
