@@ -16,6 +16,15 @@ fn bucket_files(stack: &Stack) -> Result<Manifest> {
     manifest(&stack.bucket_dir())
 }
 
+/// Writes a file, and returns the object that has its data.
+fn write_object(stack: &Stack, name: &str) -> Result<PathBuf> {
+    let others = stack.objects()?;
+    write(&stack.at(0).join(name), &[7; 3 << 20])?;
+    let objects =
+        stack.objects()?.into_iter().filter(|key| !others.contains(key)).map(|key| stack.bucket_dir().join(key));
+    objects.max_by_key(|path| path.metadata().map_or(0, |m| m.len())).context("no object")
+}
+
 #[test]
 fn files_come_out_of_the_bucket_without_a_cluster() -> Result<()> {
     let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
@@ -34,6 +43,8 @@ fn files_come_out_of_the_bucket_without_a_cluster() -> Result<()> {
     ends_with(&stack, 0, &single)?;
     ensure!(fs::read(stack.tmp().join("f3"))? == bytes("first", 3));
     says(&stack, 1, &single, "not created")?;
+    ends_with(&stack, 0, &format!("backup export {point}/d1/f4 {}/f4", stack.tmp().display()))?;
+    ensure!(stack.tmp().join("f4").is_file(), "the file's own path has become a directory");
     ensure!(std::os::unix::fs::MetadataExt::blocks(&out.join("holes").metadata()?) < 1000, "the hole is filled");
     fs::create_dir(&unpacked)?;
     let archive = File::create(stack.tmp().join("all.tar"))?;
@@ -54,11 +65,7 @@ fn files_come_out_of_the_bucket_without_a_cluster() -> Result<()> {
 #[test]
 fn an_export_survives_a_kill_the_retention_and_a_damaged_object() -> Result<()> {
     let (mut stack, gate, _) = filled(ENV)?;
-    let others = stack.objects()?;
-    write(&stack.at(0).join("hurt"), &[7; 3 << 20])?;
-    let objects =
-        stack.objects()?.into_iter().filter(|key| !others.contains(key)).map(|key| stack.bucket_dir().join(key));
-    let hurt = objects.max_by_key(|path| path.metadata().map_or(0, |m| m.len())).context("no object")?;
+    let hurt = write_object(&stack, "hurt")?;
     let (tree, out) = (manifest(stack.at(0))?, stack.tmp().join("out"));
     newest_after_rest(&stack, &gate)?;
     gate.set(GateMode::Late(Duration::from_secs(1)));
@@ -84,6 +91,29 @@ fn an_export_survives_a_kill_the_retention_and_a_damaged_object() -> Result<()> 
     ensure!(run(&stack, &export).is_err_and(|error| error.to_string().contains("d0/f3: the file there differs")));
     fs::remove_file(out.join("d0/f3"))?;
     ends_with(&stack, 0, &export)?;
+    ensure_tree(&out, &tree)
+}
+
+#[test]
+fn a_resumed_export_compares_holes_and_counts_only_what_it_writes() -> Result<()> {
+    let (stack, _gate, _) = filled(NO_BACKUPS)?;
+    sh(stack.at(0), "sh", &["-ec", "truncate -s 3M early; echo z >>early; echo z >late; truncate -s 3M late; sync *"])?;
+    let hurt = write_object(&stack, "hurt")?;
+    let (tree, out) = (manifest(stack.at(0))?, stack.tmp().join("out"));
+    run(&stack, "snapshot create work all --now")?;
+    let export = format!("backup export all {}", out.display());
+    fs::rename(&hurt, stack.tmp().join("aside"))?;
+    says(&stack, 4, &export, "damaged: ./hurt")?;
+    fs::rename(stack.tmp().join("aside"), &hurt)?;
+    for name in ["early", "late"] {
+        std::os::unix::fs::FileExt::write_at(&File::options().write(true).open(out.join(name))?, b"x", 2 << 20)?;
+    }
+    sh(&out, "sh", &["-ec", "truncate -s 1 d0/f0; touch -a -d @1000 d0/f3"])?;
+    let said = ends_with(&stack, 1, &export)?;
+    ensure!(said.matches("the file there differs").count() == 3, "{said}");
+    ["early", "late", "d0/f0"].iter().try_for_each(|name| fs::remove_file(out.join(name)))?;
+    says(&stack, 0, &export, " 12 B written")?;
+    ensure!(sh(&out, "stat", &["-c", "%X", "d0/f3"])?.trim() == "1000", "the comparison has changed an access time");
     ensure_tree(&out, &tree)
 }
 

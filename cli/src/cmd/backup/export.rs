@@ -39,7 +39,8 @@ pub(super) async fn run(a: &PointArgs) -> Result<ExitCode> {
         point.ensure_kept().await?;
     }
     PinLease::end(pin).await;
-    eprintln!("{} entries of {} exported, {} written", counts.entries, point.name, show::bytes(counts.bytes));
+    let written = show::bytes(counts.bytes.saturating_sub(counts.compared));
+    eprintln!("{} entries of {} exported, {written} written", counts.entries, point.name);
     if counts.lessened > 0 {
         eprintln!("warning: the target does not hold {} attribute(s) or special file(s)", counts.lessened);
     }

@@ -14,14 +14,18 @@ use rustix::{
     io::Errno,
 };
 use std::{
-    fs::File,
-    os::unix::fs::FileExt,
+    ffi::OsStr,
+    fs::{File, FileTimes},
+    ops::Range,
+    os::unix::{ffi::OsStrExt, fs::FileExt},
     path::Path,
     sync::{Arc, OnceLock, mpsc},
 };
 
 /// Files that are made at a time.
 const WORKERS: usize = 16;
+/// Bytes of a hole that are compared at a time.
+const COMPARED_BYTES: u64 = 64 << 10;
 /// Writeback starts after each 16 MiB.
 #[cfg(target_os = "linux")]
 const WRITEBACK_SHIFT: u32 = 24;
@@ -66,7 +70,9 @@ impl Drop for FillingDir<'_> {
 
 pub(super) fn write(tree: &PointTree<'_>, target: &Path, id: ExportId) -> Result<()> {
     let is_single = tree.top.attr.kind != FileKind::Directory;
-    let (staging, target) = ExportStaging::open(target, id, is_single)?;
+    let names_the_file = is_single && !target.is_dir() && target.file_name() == Some(OsStr::from_bytes(&tree.top.name));
+    let target = if names_the_file { Path::new(".").join(target).with_file_name("") } else { target.to_owned() };
+    let (staging, target) = ExportStaging::open(&target, id, is_single)?;
     let mut export =
         DirectoryExport { tree, staging, making: [const { Mutex::new(()) }; 61], failure: OnceLock::new() };
     if is_single {
@@ -135,8 +141,8 @@ impl DirectoryExport<'_> {
     fn place(&self, parent: &File, entry: &TreeEntry) -> Result<()> {
         let (attr, name, staging) = (&entry.attr, &entry.name[..], &self.staging.dir);
         if let Ok(found) = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
-            let is_whole = attr.kind != FileKind::Regular || found.st_size.unsigned_abs() == attr.size;
-            ensure!(self.staging.is_resumed && is_whole, Errno::EXIST);
+            let is_regular = fs::FileType::from_raw_mode(found.st_mode) == fs::FileType::RegularFile;
+            ensure!(self.staging.is_resumed && is_regular == (attr.kind == FileKind::Regular), Errno::EXIST);
             if !self.is_intact(parent, name, entry)? {
                 self.tree.refused(entry, "the file there differs from the restore point; remove it, and repeat");
                 return Ok(());
@@ -166,18 +172,22 @@ impl DirectoryExport<'_> {
         if !self.staging.is_resumed || entry.attr.kind != FileKind::Regular {
             return Ok(true);
         }
-        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let file = File::from(fs::openat(dir, name, flags, Mode::empty())?);
+        let file = open_own(dir, name)?;
+        let before = file.metadata()?;
         // Pages whose writeback has failed stay in the cache as if they were written.
         #[cfg(target_os = "linux")]
         fs::fadvise(&file, 0, None, fs::Advice::DontNeed)?;
-        let (mut is_same, mut found) = (file.metadata()?.len() == entry.attr.size, Vec::new());
+        let (mut is_same, mut found, mut end) = (before.len() == entry.attr.size, Vec::new(), 0);
         // If the point's file is damaged, that is reported, and this one may be the last copy.
-        self.tree.read(entry, true, |at, bytes| {
+        let is_read = self.tree.read(entry, true, |at, bytes| {
             found.resize(bytes.len(), 0);
-            is_same &= file.read_exact_at(&mut found, at).is_ok() && found == bytes;
+            is_same &= is_zero(&file, end..at) && file.read_exact_at(&mut found, at).is_ok() && found == bytes;
+            end = at + bytes.len() as u64;
+            self.tree.count(|counts| counts.compared += bytes.len() as u64);
             Ok(())
         })?;
+        is_same &= !is_read || is_zero(&file, end..entry.attr.size);
+        let _ = file.set_times(FileTimes::new().set_accessed(before.accessed()?)); // a target may refuse times
         Ok(is_same)
     }
 
@@ -218,6 +228,39 @@ impl DirectoryExport<'_> {
         nix::unistd::close(file)?;
         Ok(Some(draft))
     }
+}
+
+/// Opens a file of an earlier run for reading, also if its mode denies that to its owner.
+fn open_own(dir: &File, name: &[u8]) -> Result<File, Errno> {
+    let open = || fs::openat(dir, name, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty());
+    match open() {
+        Err(Errno::ACCESS) => {
+            let mode = Mode::from_raw_mode(fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode);
+            fs::chmodat(dir, name, mode | Mode::RUSR, AtFlags::empty())?;
+            let file = open();
+            fs::chmodat(dir, name, mode, AtFlags::empty())?;
+            file
+        }
+        file => file,
+    }
+    .map(File::from)
+}
+
+/// Whether a range of a file can be read, and has only zeros. Its holes are not read.
+fn is_zero(file: &File, mut range: Range<u64>) -> bool {
+    let mut found = Vec::new();
+    while !range.is_empty() {
+        range.start = match fs::seek(file, fs::SeekFrom::Data(range.start)) {
+            Err(Errno::NXIO) => return true,
+            data => data.unwrap_or(range.start).min(range.end), // not every file system knows its holes
+        };
+        found.resize((range.end - range.start).min(COMPARED_BYTES) as usize, 0);
+        if file.read_exact_at(&mut found, range.start).is_err() || found.iter().any(|byte| *byte != 0) {
+            return false;
+        }
+        range.start += found.len() as u64;
+    }
+    true
 }
 
 /// Starts the writeback of a large file early, so that the disk works during the download and not only after it.

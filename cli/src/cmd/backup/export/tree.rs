@@ -41,7 +41,10 @@ impl TreeEntry {
 #[derive(Default)]
 pub(super) struct ExportCounts {
     pub entries: u64,
+    /// Bytes that were read from the point.
     pub bytes: u64,
+    /// Those of them that were only compared with the files of an earlier run.
+    pub compared: u64,
     /// Files that cannot be read.
     pub damaged: u64,
     /// Entries that the target does not take.
