@@ -128,7 +128,7 @@ fn an_overfull_volume_is_cloned_at_its_capacity() -> Result<()> {
 }
 
 #[test]
-fn a_clone_that_does_not_fit_is_refused() -> Result<()> {
+fn a_clone_or_restore_that_does_not_fit_is_refused() -> Result<()> {
     let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0"), ("FUSEFS_MEMORY", "419430400")])?;
     run(&stack, "volume create work --partitions 2")?;
     stack.mount("work", &[])?;
@@ -137,7 +137,20 @@ fn a_clone_that_does_not_fit_is_refused() -> Result<()> {
     sh(stack.at(0), "python3", &["-c", script])?;
     pause(Duration::from_secs(3));
     run(&stack, "snapshot create work large --now")?;
-    says(&stack, 1, "volume create copy --from large", "backup mount")
+    says(&stack, 1, "volume create copy --from large", "backup mount")?;
+    run(&stack, "volume create small")?;
+    run(&stack, "snapshot create small empty --now")?;
+    stack.kill_everything();
+    let keys = [("AWS_ACCESS_KEY_ID", &*stack.s3.access_key), ("AWS_SECRET_ACCESS_KEY", &*stack.s3.secret_key)];
+    let restore = format!("backup restore lost {} --yes --force", url(&stack));
+    let mut new = Stack::start_with(ONE, &[keys[0], keys[1], ("FUSEFS_MEMORY", "157286400")])?;
+    says(&new, 1, &restore, "volume work: its metadata needs")?;
+    ensure!(json(&new, "volume list")?.as_array().map(Vec::len) == Some(1), "not only the small volume is restored");
+    let mut metanode = new.servers.metanodes.remove(0);
+    ensure!(metanode.kill());
+    new.servers.metanodes.push(metanode.env("FUSEFS_MEMORY", "419430400"));
+    new.servers.metanodes[0].start()?;
+    eventually(SOON, || says(&new, 0, &restore, "2 volume(s)").map(|()| true))
 }
 
 #[test]

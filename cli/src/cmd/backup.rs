@@ -8,6 +8,7 @@ mod needs;
 mod pin;
 mod reader;
 mod restore;
+mod room;
 mod source;
 mod verify;
 

@@ -19,6 +19,8 @@ use fusefs_types::{
 
 /// Deleted volumes of one name that an error lists.
 const NAMESAKES_SHOWN: usize = 8;
+/// For so long after a volume's last backup, the metanodes may not have released its memory.
+const RELEASE_NS: u64 = 60_000_000_000;
 
 fn none_retained<T>(name: &str) -> HaltResult<T> {
     let text = format!("no deleted volume named {} has such a backup; see `fusefs backup list`", valid::clip(name));
@@ -153,7 +155,15 @@ impl Leading<'_> {
         let placed = placement::place(&nodes, record.images.len() as u32, old.spec.replicas.min(nodes.len() as u32));
         let placed = placed.map_err(|e| refuse(FsError::Unavailable, format!("volume {}: {e}", old.spec.name)))?;
         // It may have been full.
-        self.check_clone_room(CloneOrigin::Point(branch.0, point), &placed.partitions, Fill::Overfull)?;
+        match self.check_clone_room(CloneOrigin::Point(branch.0, point), &placed.partitions, Fill::Overfull) {
+            Err(Halt::Refused(why)) if self.now_ns().saturating_sub(record.at_ns) < RELEASE_NS => {
+                return halt(
+                    why.error,
+                    format!("{}. Its old replicas may still count, so try again in a minute", why.message),
+                );
+            }
+            checked => checked?,
+        }
         let (placement, redundancy) = (placed.partitions, placed.redundancy);
         let revive = ReviveVolume { branch, point, placement, redundancy, at_ns: self.now_ns() };
         match self.commit(ClusterCommand::Backup(BackupCommand::Undelete((revive, wish.name.clone())))).await? {

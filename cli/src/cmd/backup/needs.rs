@@ -19,9 +19,19 @@ pub(super) async fn needed(
     family: FamilyId,
     image: PartitionImage,
 ) -> Result<ObjectSizes, String> {
+    Ok(needed_with_memory(store, family, image).await?.0)
+}
+
+/// The same, and the memory that a replica of the image takes.
+pub(super) async fn needed_with_memory(
+    store: &dyn ObjectStore,
+    family: FamilyId,
+    image: PartitionImage,
+) -> Result<(ObjectSizes, u64), String> {
     let partition = fusefs_metanode::read_image(store, family, image).await?;
     let used = partition.objects(None, usize::MAX).into_iter().filter(|id| partition.uses(id));
-    Ok(used.filter_map(|id| Some((id, encoded_len(partition.life_of(id)?.size)))).collect())
+    let objects = used.filter_map(|id| Some((id, encoded_len(partition.life_of(id)?.size)))).collect();
+    Ok((objects, partition.memory()))
 }
 
 pub(super) fn lacking(needed: &ObjectSizes, present: &ObjectSizes) -> Vec<(ObjectId, u64)> {

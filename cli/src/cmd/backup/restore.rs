@@ -2,8 +2,9 @@
 
 use super::{
     age,
-    needs::{ObjectSizes, listed, memory_left, needed, shortage},
+    needs::{ObjectSizes, listed, memory_left, needed_with_memory, shortage},
     print_troubles,
+    room::MetanodeRoom,
     source::BackupBucket,
 };
 use crate::{
@@ -46,6 +47,7 @@ pub(super) async fn run(a: RestoreArgs) -> Result<()> {
     let mut choice = RestoreChoice { volumes: a.volume, except: Vec::new(), generation: a.generation };
     let mut found = ask(&cluster, &order, &choice).await?;
     let known = expect_backups(cluster.call(MasterCall::ListBackups).await?)?;
+    let mut room = MetanodeRoom::of(&crate::cmd::removal::info(&cluster).await?.nodes);
     let is_ready =
         |v: &VolumeBackups| known.iter().any(|k| (k.family, &k.name, k.state) == (v.family, &v.name, v.state));
     for v in found.iter_mut().filter(|v| v.state == BackedVolume::Live && !v.points.is_empty()) {
@@ -53,14 +55,10 @@ pub(super) async fn run(a: RestoreArgs) -> Result<()> {
             eprintln!("volume {} is restored already, and stays as it is", plain(&v.name));
             continue;
         }
-        match check_data(&cluster, &order, choice.generation, v).await {
-            Ok(None) => {}
-            Ok(Some(why)) if skip_damaged => v.trouble = why,
-            Ok(Some(why)) => {
-                v.trouble = format!("{why}; --skip-damaged restores it with unreadable files");
-                choice.except.push(v.family);
-            }
-            Err(error) => v.trouble = format!("its file data was not checked ({error:#}); run `fusefs fsck`"),
+        // A volume that is being loaded has taken its room.
+        let room = known.iter().all(|k| k.family != v.family).then_some(&mut room);
+        if !admit(check_point(&cluster, &order, choice.generation, v).await, room, skip_damaged, &mut v.trouble) {
+            choice.except.push(v.family);
         }
     }
     print_troubles(&found);
@@ -113,33 +111,79 @@ fn start_of<'a>(v: &'a VolumeBackups, chosen: &[(String, u64)]) -> Option<&'a Po
     v.points.iter().find(|point| chosen.contains(&(v.name.clone(), point.number))).or(v.points.last())
 }
 
-/// What file data that point lacks, and the newest earlier point that has all.
-async fn check_data(
+/// What the images of a point say.
+struct CheckedPoint {
+    /// What file data it lacks, and the newest earlier point that has all.
+    lack: Option<String>,
+    /// Memory of each partition.
+    memory: Vec<u64>,
+    replicas: u32,
+}
+
+/// Whether a volume is restored. `trouble` gets the warning.
+fn admit(
+    checked: Result<CheckedPoint>,
+    room: Option<&mut MetanodeRoom>,
+    skip_damaged: bool,
+    trouble: &mut String,
+) -> bool {
+    let (is_admitted, why) = match checked {
+        Err(error) => (true, Some(format!("its file data and size were not checked ({error:#}); run `fusefs fsck`"))),
+        Ok(CheckedPoint { lack: Some(why), .. }) if !skip_damaged => {
+            (false, Some(format!("{why}; --skip-damaged restores it with unreadable files")))
+        }
+        Ok(point) => match room.map_or(Ok(()), |room| room.reserve(point.memory, point.replicas)) {
+            Ok(()) => (true, point.lack),
+            Err(why) => (false, Some(why)),
+        },
+    };
+    if let Some(why) = why {
+        *trouble = why;
+    }
+    is_admitted
+}
+
+/// Loads the point that a volume is restored to.
+async fn check_point(
     cluster: &ClusterClient,
     order: &RestoreOrder,
     generation: Option<u64>,
     v: &VolumeBackups,
-) -> Result<Option<String>> {
+) -> Result<CheckedPoint> {
     let mut bucket = BackupBucket::through(cluster, order.store.clone()).await?;
     bucket.generation = generation;
     let family = bucket.family(v.family).await?.context("its catalog is gone")?;
     let (present, start) = (listed(&*bucket.data(&family)?).await?, start_of(v, &order.points).map_or(0, |p| p.number));
-    let Some(why) = lack_of(&bucket, &family, start, &present).await? else { return Ok(None) };
-    for before in v.points.iter().rev().map(|point| point.number).filter(|number| *number < start) {
-        if matches!(lack_of(&bucket, &family, before, &present).await, Ok(None)) {
-            return Ok(Some(format!("in point {start}, {why}; --point {}@{before} is complete", v.name)));
+    let (lack, memory) = load(&bucket, &family, start, &present).await?;
+    let mut lack = lack.map(|why| format!("in point {start}, {why}"));
+    if let Some(why) = &mut lack {
+        for before in v.points.iter().rev().map(|point| point.number).filter(|number| *number < start) {
+            if matches!(load(&bucket, &family, before, &present).await, Ok((None, _))) {
+                *why += &format!("; --point {}@{before} is complete", v.name);
+                break;
+            }
         }
     }
-    Ok(Some(format!("in point {start}, {why}")))
+    let own = family.branches.values().find(|branch| !branch.deleted && branch.spec.name == v.name);
+    Ok(CheckedPoint { lack, memory, replicas: own.map_or(1, |branch| branch.spec.replicas) })
 }
 
-async fn lack_of(bucket: &BackupBucket, family: &Family, point: u64, present: &ObjectSizes) -> Result<Option<String>> {
-    let mut all = ObjectSizes::new();
+/// The file data that a point lacks, and the memory of its partitions.
+async fn load(
+    bucket: &BackupBucket,
+    family: &Family,
+    point: u64,
+    present: &ObjectSizes,
+) -> Result<(Option<String>, Vec<u64>)> {
+    let (mut all, mut sizes) = (ObjectSizes::new(), Vec::new());
     for image in &family.point(point).context("the point has expired")?.images {
         ensure!(memory_left().is_none_or(|left| image.bytes <= left / MEMORY_PART), "too little memory here");
-        all.extend(needed(&*bucket.whole, family.id, *image).await.map_err(anyhow::Error::msg)?);
+        let loaded = needed_with_memory(&*bucket.whole, family.id, *image).await;
+        let (objects, memory) = loaded.map_err(anyhow::Error::msg)?;
+        all.extend(objects);
+        sizes.push(memory);
     }
-    Ok(shortage(&all, present))
+    Ok((shortage(&all, present), sizes))
 }
 
 /// Which point each volume is restored to.
