@@ -233,3 +233,18 @@ fn a_snapshot_is_deleted_only_when_its_name_is_typed() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn backups_are_dropped_only_when_the_name_of_their_volume_is_typed() -> Result<()> {
+    let stack = Stack::start(TWO)?;
+    stack.fusefs(&["volume", "create", "home"])?;
+    stack.fusefs(&["snapshot", "create", "home", "monday", "--now"])?;
+    stack.fusefs(&["snapshot", "create", "home", "monday", "--now", "--replace"])?;
+    let terminal = Terminal::start(&stack, "off", "volume set home --backup off")?;
+    let shows = |text| terminal.shows(|screen| screen.find(text).map(drop).context(text));
+    shows("Drop the 1 backup(s) of home?")?;
+    terminal.types("no")?;
+    shows("nothing was done")?;
+    ensure!(stack.fusefs(&["backup", "list"])?.contains("home@1"));
+    Ok(())
+}

@@ -145,6 +145,11 @@ pub enum VolumeCommand {
         /// Deleted data stays in the object store for as long.
         #[arg(long, value_parser = backup::retention, value_name = "TIME")]
         backup_keep: Option<u64>,
+        /// Do not ask for confirmation.
+        ///
+        /// `--backup off` asks on a terminal, if it drops backups.
+        #[arg(long)]
+        yes: bool,
         /// Cluster.
         #[command(flatten)]
         cluster: ClusterArgs,

@@ -14,7 +14,6 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use fusefs_master::catalogs::{SnapshotRow, snapshot_rows as rows};
 use fusefs_types::cluster::{MasterCall, point_call::PointCall};
-use std::io::{IsTerminal, stderr, stdin, stdout};
 
 /// The snapshot, and whether this call has taken it.
 async fn create(
@@ -68,7 +67,7 @@ pub async fn run(command: SnapshotCommand) -> Result<()> {
             table.print();
         }
         SnapshotCommand::Delete { name, yes, cluster, output } => {
-            if !yes && !output.json && stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal() {
+            if super::volume::may_ask(yes, output) {
                 super::volume::ask_for(&name, &format!("Delete snapshot {name}? It cannot be brought back."))?;
             }
             ClusterClient::new(&cluster)?.call(MasterCall::DeleteSnapshot(name.clone())).await?;

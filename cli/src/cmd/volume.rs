@@ -77,7 +77,21 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
             }
             println!("volume {} holds {} now", volume.name, show::capacity(volume.capacity));
         }
-        VolumeCommand::Set { name, replicas, partitions, trash, evict_after, backup, backup_keep, cluster, output } => {
+        VolumeCommand::Set {
+            name,
+            replicas,
+            partitions,
+            trash,
+            evict_after,
+            backup,
+            backup_keep,
+            yes,
+            cluster,
+            output,
+        } => {
+            if backup == Some(0) && may_ask(yes, output) {
+                confirm_backup_off(&name, &cluster).await?;
+            }
             set(name, (replicas, partitions, trash), (backup, backup_keep), evict_after, &cluster, output).await?;
         }
         VolumeCommand::Chown { name, owner, mode, cluster, output } => {
@@ -286,6 +300,21 @@ pub fn expect_volume(reply: MasterReply) -> Result<VolumeRecord> {
     match reply {
         MasterReply::Volume(v) => Ok(v),
         _ => bail!("unexpected answer"),
+    }
+}
+
+/// Whether a command that scripts run without `--yes` asks for confirmation.
+pub(super) fn may_ask(yes: bool, output: Output) -> bool {
+    use std::io::{stderr, stdin, stdout};
+    !yes && !output.json && stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal()
+}
+
+async fn confirm_backup_off(name: &str, cluster: &ClusterArgs) -> Result<()> {
+    let all = super::points::list_for(&ClusterClient::new(cluster)?, Some(name)).await?;
+    let points = all.iter().filter(|v| v.name == name && v.state == BackedVolume::Live).flat_map(|v| &v.points);
+    match points.filter(|point| point.is_backup && point.snapshots.is_empty()).count() {
+        0 => Ok(()),
+        count => ask_for(name, &format!("Drop the {count} backup(s) of {name}? They cannot be brought back.")),
     }
 }
 
