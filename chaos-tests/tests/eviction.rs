@@ -118,7 +118,14 @@ fn a_standby_gets_lock_and_directory_of_a_dead_machine_across_a_failover() -> Re
 
 #[test]
 fn a_stopped_client_keeps_its_lock_while_its_supervisor_lives() -> Result<()> {
-    let (stack, _gate) = two_mounts(1, &[], ("", &["--no-watchdog"]))?;
+    let (mut stack, _gate) = start_far(Shape { masters: 3, metanodes: 1 }, &[])?;
+    run(&stack, "volume create home")?;
+    // It must vouch at a master that it was not given.
+    let given = stack.dir.master_addrs().remove(0);
+    stack.mount_supervised("home", &["--no-protect", "--no-watchdog", "--master", &given], &[])?;
+    stack.mount_supervised("home", &["--no-protect"], &[])?;
+    stack.clients.iter().try_for_each(|mount| mount.serving().map(drop))?;
+    ensure!(stack.servers.masters[0].kill());
     let (mut holder, mut standby) = (Application::start(stack.at(0))?, Application::start(stack.at(1))?);
     holder.does(TAKE_LOCK)?;
     standby.does("lock = open('lock', O_RDWR)")?;

@@ -170,6 +170,68 @@ fn the_lost_stores_of_a_mapping_fail_its_next_fsync_or_rename() -> Result<()> {
 }
 
 #[test]
+fn the_rename_after_a_refused_link_fails_too_and_a_rewritten_file_is_sound() -> Result<()> {
+    let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
+    let mut saver = Application::start(stack.at(0))?;
+    for name in ["draft", "again"] {
+        fs::write(stack.at(0).join(name), [0; 5])?;
+        saver.does(&format!("{name} = mmap.mmap(open('{name}', O_RDWR), 5); {name}[:] = b'draft'"))?;
+    }
+    oversleep(&stack, || Ok(()))?;
+    recovers(&stack)?;
+    let errors = [saver.tries("link('draft', 'final')")?, saver.tries("rename('draft', 'final')")?];
+    let saved =
+        saver.tries("f = open('again', O_WRONLY | O_TRUNC); write(f, b'whole'); fsync(f); rename('again', 'b')")?;
+    ensure!(errors == ["EIO", "EIO"] && saved == "ok", "link and rename: {errors:?}; the rewritten file: {saved}");
+    ensure!(!stack.at(1).join("final").exists() && fs::read(stack.at(1).join("b"))? == b"whole");
+    Ok(())
+}
+
+#[test]
+fn stores_whose_writeback_has_timed_out_fail_the_rename_of_their_file() -> Result<()> {
+    let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--io-timeout", "2", "--no-delegations"]))?;
+    let mut saver = Application::start(stack.at(0))?;
+    fs::write(stack.at(0).join("draft"), "first")?;
+    saver.does("m = mmap.mmap(open('draft', O_RDWR), 5); m[:] = b'later'")?;
+    stack.servers.metanodes[0].signal(Signal::SIGSTOP)?;
+    pause(Duration::from_secs(2));
+    let flushed = saver.tries("m.flush()");
+    stack.servers.metanodes[0].signal(Signal::SIGCONT)?;
+    ensure!(flushed? == "EIO", "the writeback has not timed out");
+    recovers(&stack)?;
+    ensure!(saver.tries("rename('draft', 'final')")? == "EIO" && !stack.at(1).join("final").exists());
+    Ok(())
+}
+
+#[test]
+fn the_inode_of_an_old_mapping_is_not_opened_again() -> Result<()> {
+    let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--attr-validity", "600000"]))?;
+    let mut old = Application::start(stack.at(0))?;
+    fs::write(stack.at(0).join("mapped"), "first")?;
+    old.does("m = open('mapped', O_RDWR); page = mmap.mmap(m, 5); page[0]")?;
+    oversleep(&stack, || Ok(fs::write(stack.at(1).join("mapped"), "newer")?))?;
+    recovers(&stack)?;
+    let reopened = old.tries("close(open(f'/proc/self/fd/{m}', O_RDWR))")?;
+    old.does("new = mmap.mmap(open('mapped', O_RDWR), 5); assert new[:] == b'newer'")?;
+    ensure!(old.tries("page[:] = b'stale'")?.is_empty(), "the old mapping shares the pages of the new one");
+    ensure!(reopened == "ESTALE" && fs::read(stack.at(1).join("mapped"))? == b"newer", "{reopened}");
+    Ok(())
+}
+
+#[test]
+fn the_mount_returns_while_the_only_master_that_it_was_given_is_down() -> Result<()> {
+    let (mut stack, _gate) = start_far(Shape { masters: 3, metanodes: 1 }, SHORT_SESSIONS)?;
+    run(&stack, "volume create home")?;
+    let given = stack.dir.master_addrs().remove(0);
+    stack.mount_supervised("home", &["--no-protect", "--master", &given], &[])?;
+    stack.mount_supervised("home", &["--no-protect"], &[])?;
+    stack.clients.iter().try_for_each(|mount| mount.serving().map(drop))?;
+    ensure!(stack.servers.masters[0].kill());
+    oversleep(&stack, || Ok(()))?;
+    recovers(&stack)
+}
+
+#[test]
 fn the_mount_waits_for_room_for_a_small_second_journal() -> Result<()> {
     waits_for_room(false)
 }
@@ -195,6 +257,8 @@ fn waits_for_room(removes_parked: bool) -> Result<()> {
     eventually(SOON, || Ok(!parked_in(&state).is_empty()))?;
     let upgrade = run(&stack, &format!("upgrade {}", stack.at(0).display()));
     ensure!(upgrade.is_err_and(|error| error.to_string().contains("waits for free space")));
+    let doctor = String::from_utf8(stack.fusefs_raw(&["doctor"])?.stdout)?;
+    ensure!(doctor.contains("waits for free space"), "{doctor}");
     kill(Pid::from_raw(stack.clients[0].processes().supervisor.context("no supervisor")? as i32), Signal::SIGKILL)?;
     pause(Duration::from_secs(6));
     ensure!(sessions(&stack)? == 1, "the mount goes on with the parked files");

@@ -9,7 +9,7 @@ use crate::{
     wires::speak,
 };
 use anyhow::{Context, Result};
-use fusefs_fuse_client::client::{ClientProcess, ProcessError};
+use fusefs_fuse_client::client::{ClientProcess, ProcessError, with_learnt_masters};
 use fusefs_meta_client::{MasterClient, MetaSettings};
 use fusefs_mount_host::{
     dirs::supervisor_socket,
@@ -86,8 +86,8 @@ pub fn client(a: &PartArgs) -> Result<ExitCode> {
         }
     };
     speak(wires);
-    let settings =
-        mount::settings(&mount.volume, &mount.mountpoint, mount.cluster.master.clone(), credential, &mount.options);
+    let masters = client.masters(&mount.cluster.master);
+    let settings = mount::settings(&mount.volume, &mount.mountpoint, masters, credential, &mount.options);
     match run_client(client.serve(&settings, components()))? {
         Ok(_) => Ok(ExitCode::SUCCESS),
         Err(e) => Ok(failed(&e, &format!("mounting {} at {}", mount.volume, mount.mountpoint.display()))),
@@ -104,13 +104,18 @@ pub fn vouch(a: &PartArgs) -> Result<()> {
     let id = MountId(u128::from_le_bytes(item(names::MOUNT)?.as_slice().try_into()?));
     let file = mount.credential_file();
     speak(Wires::beside(file, mount.cluster.insecure));
-    let settings = MetaSettings::showing(mount.cluster.master.clone(), token_source(file)?);
+    let masters = with_learnt_masters(&mount.cluster.master, &item(names::MASTERS).unwrap_or_default());
+    let settings = MetaSettings::showing(masters, token_source(file)?);
     run_client(async {
         let (parts, every) = (components(), Duration::from_millis(VOUCH_EVERY_MS));
         let masters = MasterClient::new(settings, parts.transport, parts.rng);
         loop {
             // The next call makes up for one that fails.
-            let _ = masters.call_within(MasterCall::Vouch(id, mount.options.attach_generation), every).await;
+            if let Err(refusal) =
+                masters.call_within(MasterCall::Vouch(id, mount.options.attach_generation), every).await
+            {
+                tracing::warn!("cannot vouch for this mount, so it may be evicted: {}", refusal.message);
+            }
             // A supervisor sends nothing unasked, so this is its end.
             if sys::readiness(supervisor.as_fd(), PollFlags::POLLIN, VOUCH_EVERY_MS as u16).is_some() {
                 return;

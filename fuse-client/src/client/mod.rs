@@ -10,6 +10,7 @@ mod counts;
 pub mod journal;
 mod leave;
 pub(crate) mod left;
+mod masters;
 mod opening;
 mod renewal;
 mod restart;
@@ -19,6 +20,7 @@ mod stats;
 mod steps;
 mod token_watch;
 
+pub use masters::with_learnt_masters;
 pub use steps::{STEPS, StartStep};
 pub use token_watch::token_refusal;
 
@@ -78,6 +80,7 @@ const ITEMS: &[&str] = &[
     names::RECOVERY,
     names::SESSION,
     names::GRANT,
+    names::MASTERS,
     names::ROOT,
     names::MOUNT,
     names::SPEC,
@@ -183,6 +186,11 @@ impl ClientProcess {
         self.items.bytes(names::SPEC).unwrap_or_default()
     }
 
+    /// These masters, and those that earlier clients of the mount have learnt.
+    pub fn masters(&self, given: &[String]) -> Vec<String> {
+        with_learnt_masters(given, self.items.bytes(names::MASTERS).unwrap_or_default())
+    }
+
     /// What proves to the masters that this mount may have a session, if the node plugin gave it.
     pub fn credential(&self) -> Option<CredentialSource> {
         self.items.bytes(names::CREDENTIAL).map(|first| secrets::given(&self.processes, first))
@@ -208,6 +216,7 @@ impl ClientProcess {
         self.steps.reached(StartStep::Session);
         if !self.hosted() {
             condition::report(self.processes.clone(), meta.problems().clone());
+            masters::report(self.processes.clone(), components.transport.clone());
             tokio::spawn(token_watch::watch(settings.clone(), components.clone(), meta.problems().clone()));
         }
         self.write_left(settings, &components, &meta, prepared.resumed).await?;

@@ -223,6 +223,9 @@ impl Vfs {
         let done = self.setattr_now(rq, ino, change).await?;
         held.truncated(done.0.trunc_seq);
         self.quotas.cut();
+        if size == 0 {
+            self.forget_lost_data(ino);
+        }
         Ok(done)
     }
 

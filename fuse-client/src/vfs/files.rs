@@ -3,7 +3,7 @@
 use super::chattr::{check_open, check_write};
 use super::handle::Handle;
 use super::privileges::is_set_id;
-use super::{OpenAnswer, Request, Vfs, check_size, unexpected};
+use super::{OpenAnswer, Request, Vfs, check_size, lost_data::UntakenPages, unexpected};
 use crate::meta::Settle;
 use bytes::Bytes;
 use fusefs_data_path::{Deadline, DirtyAttr, ExtentMap, FileBytes, FirstExtents, WriteContext};
@@ -191,10 +191,11 @@ impl Vfs {
     /// each with O_SYNC, and while other mounts append to the file, too. Returns the bytes taken: all, unless a long
     /// write failed in the middle.
     pub async fn write(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, data: Bytes, flags: i32) -> FsResult<u32> {
+        let mut pages = UntakenPages { open: &self.open, of: rq.is_mapped().then_some(ino) };
         let written = self.take_write(rq, (ino, fh), offset, data, flags).await;
-        if rq.is_mapped() && written.as_ref().is_err_and(|error| error.errno() == libc::ESTALE) {
-            self.open.note_lost_pages(ino);
-        }
+        // A full volume is left to `msync`, as on a local disk.
+        let is_loss = |error: &FsError| matches!(error.errno(), libc::ESTALE | libc::EIO | libc::ETIMEDOUT);
+        pages.of.take_if(|_| !written.as_ref().is_err_and(is_loss));
         written
     }
 

@@ -1,7 +1,7 @@
-//! A rename or link that would publish a file whose data an ended session has lost fails once. The client that knew the
-//! file's names is gone by then, so a directory is searched.
+//! A rename and a link that would publish a file whose data an ended session or a timeout has lost each fail once.
+//! The client that knew the file's names may be gone by then, so a directory is searched.
 
-use super::{Request, Vfs};
+use super::{Request, Vfs, handle::OpenTable};
 use fusefs_types::{
     FileKind, FsError, FsResult, Ino, Name,
     limits::READDIR_ENTRIES_MAX,
@@ -21,39 +21,77 @@ const SEARCH_MAX: Duration = Duration::from_secs(2);
 /// Lost files that are checked for their removal before a search.
 const PRUNED_MAX: usize = 8;
 
-/// Lost files whose rename or link has failed, each with the caller until that has tried again or opened the file.
+/// Pages of a mapping that are being written. They are lost if this is dropped with its file, as by `--io-timeout`.
+pub(super) struct UntakenPages<'a> {
+    pub open: &'a OpenTable,
+    pub of: Option<Ino>,
+}
+
+impl Drop for UntakenPages<'_> {
+    fn drop(&mut self) {
+        self.of.into_iter().for_each(|ino| self.open.note_lost_pages(ino));
+    }
+}
+
+/// How a file gets a new name. Programs such as git rename the file after any error of a link.
+#[derive(Clone, Copy)]
+pub(super) enum MoveKind {
+    Link,
+    Rename,
+}
+
 #[derive(Default)]
-pub(super) struct RefusedMoves(Mutex<HashMap<Ino, Option<u32>>>);
+struct RefusedMove {
+    /// By [`MoveKind`].
+    has_failed: [bool; 2],
+    /// Until it has tried again or opened the file.
+    caller: Option<u32>,
+}
+
+/// Lost files whose rename or link has failed.
+#[derive(Default)]
+pub(super) struct RefusedMoves(Mutex<HashMap<Ino, RefusedMove>>);
 
 impl RefusedMoves {
     /// Programs such as Python's `shutil.move` copy the file after any error of a rename. That open fails too.
     pub(super) fn check_open(&self, rq: &Request, ino: Ino) -> FsResult<()> {
-        let refused = self.0.lock().get_mut(&ino).and_then(|caller| caller.take_if(|pid| *pid == rq.pid));
+        let refused = self.0.lock().get_mut(&ino).and_then(|last| last.caller.take_if(|pid| *pid == rq.pid));
         refused.map_or(Ok(()), |_| Err(FsError::Io))
     }
 }
 
 impl Vfs {
-    /// The lost files that no rename or link has reported. Their marks stay for `fsync`.
-    fn lost_files(&self, rq: &Request) -> HashSet<Ino> {
+    /// The lost files that no move of this kind has reported. Their marks stay for `fsync`.
+    fn lost_files(&self, rq: &Request, kind: MoveKind) -> HashSet<Ino> {
         let mut lost: HashSet<Ino> = self.open.unreported().into_iter().collect();
-        self.refused_moves.0.lock().retain(|ino, caller| {
-            caller.take_if(|pid| *pid == rq.pid);
-            lost.remove(ino)
+        self.refused_moves.0.lock().retain(|ino, last| {
+            last.caller.take_if(|pid| *pid == rq.pid);
+            if last.has_failed[kind as usize] { lost.remove(ino) } else { lost.contains(ino) }
         });
         lost
     }
 
-    pub(super) fn report_lost_data(&self, rq: &Request, mut files: Vec<Ino>) -> FsResult<()> {
-        let lost = self.lost_files(rq);
+    pub(super) fn report_lost_data(&self, rq: &Request, kind: MoveKind, mut files: Vec<Ino>) -> FsResult<()> {
+        let lost = self.lost_files(rq, kind);
         files.retain(|ino| lost.contains(ino));
-        self.refused_moves.0.lock().extend(files.iter().map(|ino| (*ino, Some(rq.pid))));
+        for ino in &files {
+            let mut refused = self.refused_moves.0.lock();
+            let last = refused.entry(*ino).or_default();
+            (last.has_failed[kind as usize], last.caller) = (true, Some(rq.pid));
+        }
         if files.is_empty() { Ok(()) } else { Err(FsError::Io) } // after ESTALE the kernel would try again
+    }
+
+    /// A file that is emptied has lost nothing any more.
+    pub(super) fn forget_lost_data(&self, ino: Ino) {
+        if self.open.take_unreported(ino) {
+            self.refused_moves.0.lock().remove(&ino);
+        }
     }
 
     /// 0 RPCs unless a loss is unreported.
     pub(super) async fn report_lost_data_at(&self, rq: &Request, (parent, name): (Ino, &Name)) -> FsResult<()> {
-        let (lost, mut found) = (self.lost_files(rq), Vec::new());
+        let (lost, mut found) = (self.lost_files(rq, MoveKind::Rename), Vec::new());
         if lost.is_empty() {
             return Ok(());
         }
@@ -64,7 +102,7 @@ impl Vfs {
             ReadReply::Entry { entry: Some((file, _)), .. } => found.push(file),
             _ => {}
         }
-        self.report_lost_data(rq, found)
+        self.report_lost_data(rq, MoveKind::Rename, found)
     }
 
     async fn find_below(&self, top: Ino, mut wanted: HashSet<Ino>, found: &mut Vec<Ino>) -> FsResult<()> {

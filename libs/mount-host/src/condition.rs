@@ -9,7 +9,7 @@ use crate::{
     point::untouched_point,
     sys::now_ms,
 };
-use fusefs_types::problems::Fault;
+use fusefs_types::problems::{Fault, SPACE};
 use parking_lot::Mutex;
 use std::{
     io,
@@ -51,6 +51,12 @@ pub fn encode(faults: &[Fault]) -> Vec<u8> {
         }
     }
     out.into_bytes()
+}
+
+/// That value while no client can start, because the journal after a parked one cannot be made.
+pub(crate) fn awaits_journal(state: &Path, error: &io::Error) -> Vec<u8> {
+    let text = format!("the mount waits for free space for a new journal in {}: {error}", state.display());
+    encode(&[Fault { key: SPACE.into(), subject: String::new(), text, for_ms: 0 }])
 }
 
 /// Faults as they are now. Lines of another form are skipped.

@@ -21,6 +21,8 @@ pub mod names {
     /// What the masters granted the session, for a client that takes over while no master answers (written by the
     /// client; it holds secrets).
     pub const GRANT: &str = "grant";
+    /// Addresses of the masters as they last named themselves, one on each line (written by the client).
+    pub const MASTERS: &str = "masters";
     /// Inode of the mounted directory, if that is not the volume's root: 8 bytes (written by the client).
     pub const ROOT: &str = "root";
     /// Id of the kernel connection, 16 bytes.

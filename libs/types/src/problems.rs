@@ -14,7 +14,7 @@ pub const FAULTS_MAX: usize = 64;
 pub const FAULT_TEXT_MAX: usize = 256;
 /// Key: a mount cannot reach a metanode, which may be dead. The subject is its address.
 pub const EDGE_METANODE: &str = "edge-metanode";
-/// Key: the disk of a metanode has too little free space to take more.
+/// Key: the disk of a metanode has too little free space to take more, or that of a mount for a journal.
 pub const SPACE: &str = "space";
 /// Key: a metanode refuses growth for want of memory.
 pub const MEMORY: &str = "memory";

@@ -15,7 +15,7 @@ use fusefs_mount_host::{
         mountinfo::{self, MountLine},
     },
 };
-use fusefs_types::problems::{CREDENTIAL, LOCKS_LOST};
+use fusefs_types::problems::{CREDENTIAL, LOCKS_LOST, SPACE};
 use std::{collections::BTreeSet, path::Path};
 use tokio::task::spawn_blocking;
 
@@ -97,6 +97,11 @@ fn judge(line: &MountLine, answer: RootAnswer, known: Option<&local::Mount>) -> 
     let again = format!("fusefs umount {point}, then mount it again; the CSI driver does so by itself");
     let waits = known.map(waits_for).unwrap_or_default();
     let needs_token = known.and_then(|m| m.faults.as_ref()).is_some_and(|all| all.iter().any(|f| f.key == CREDENTIAL));
+    let no_journal = known.and_then(|m| m.faults.iter().flatten().find(|f| f.key == SPACE && !m.client.is_empty()));
+    if let Some(fault) = no_journal {
+        let remedy = "free some space, or export and remove the parked journal; the mount then recovers by itself";
+        return Finding::fail(MOUNT, point, fault.text.clone(), remedy);
+    }
     match answer {
         RootAnswer::Dead => Finding::fail(MOUNT, point, "no process serves it: each access gets ENOTCONN", again),
         RootAnswer::Poisoned

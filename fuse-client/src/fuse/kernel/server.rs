@@ -22,6 +22,7 @@ pub(super) struct KernelServer {
     pub vfs: Arc<Vfs>,
     pub runtime: Handle,
     pub root: Root,
+    pub old_inodes: super::stale::OldInodes,
     pub link: Arc<KernelLink>,
     pub negotiated: Negotiated,
     pub slots: Option<Arc<Slots>>,

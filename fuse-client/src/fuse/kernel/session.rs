@@ -101,6 +101,7 @@ pub fn serve(
     let readers = settings.readers.max(1);
     let server = Arc::new(KernelServer {
         root: Root(vfs.settings().root, vfs.settings().users, vfs.settings().inode32, vfs.open.epoch().0),
+        old_inodes: super::stale::OldInodes::of(&vfs.open),
         vfs,
         runtime,
         link,

@@ -3,7 +3,10 @@
 
 use super::{HandleHeader, HandleSlot, OpenHandle, OpenInodes, OpenTable};
 use fusefs_types::{Ino, SessionId};
-use std::{collections::hash_map::Entry, io};
+use std::{
+    collections::{HashSet, hash_map::Entry},
+    io,
+};
 
 const LOCKED: u64 = 1 << 63;
 const STALE: u64 = 1 << 62;
@@ -84,6 +87,11 @@ impl OpenTable {
     /// Whether a handle is of a session that has ended.
     pub(crate) fn is_stale(&self, ino: Ino, fh: u64) -> bool {
         self.state.lock().stale.contains_key(&(ino, fh))
+    }
+
+    /// The files that are still open through such handles.
+    pub(crate) fn with_stale_handles(&self) -> HashSet<Ino> {
+        self.state.lock().stale.keys().filter(|(_, fh)| *fh != UNREPORTED).map(|(ino, _)| *ino).collect()
     }
 
     /// Pages of a mapping were refused, which only `msync` would tell the program.

@@ -66,7 +66,7 @@ const INCARNATIONS_SKIPPED: u32 = 1024;
 pub enum JournalError {
     /// A file could not be read or written.
     #[error("journal: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
     /// No valid header: never formatted, or cleared after disk errors.
     #[error("the journal has no valid header: it was never formatted, or it was made void after disk errors")]
     NoHeader,
@@ -89,6 +89,13 @@ pub enum JournalError {
     /// It belongs to another mount.
     #[error("the journal belongs to mount {0}, not to this one")]
     Foreign(MountId),
+}
+
+/// The message has the cause, so a source would print it twice.
+impl From<io::Error> for JournalError {
+    fn from(error: io::Error) -> JournalError {
+        JournalError::Io(error)
+    }
 }
 
 /// How a journal is read.

@@ -7,6 +7,7 @@ use super::{
     unmount::{Unmounting, give_up},
 };
 use crate::{
+    condition,
     dirs::{journal, places, protect, retention},
     error::SuperviseError,
     items::{ClientRecord, EXIT_PARK, EndRecord, Phase, names},
@@ -471,6 +472,8 @@ impl Supervisor {
             // Without the mount, its programs would write into the directory underneath.
             Err(error) if self.served && !self.connection_gone() => {
                 tracing::error!(%error, "calls wait until a new journal can be made");
+                let bytes = condition::awaits_journal(&self.dirs.state, &error);
+                self.keep(names::CONDITION, KeptItem { bytes, fd: None });
                 self.restart_later();
             }
             Err(e) => self.outcome = Some(Err(SuperviseError::File("putting the journal aside".into(), e))),

@@ -18,7 +18,11 @@ pub(super) fn lookup(server: &Arc<KernelServer>, job: Job, dir: Ino, name: &[u8]
     }
     let name = bytes(name);
     let work = async move { vfs.lookup(&rq, dir, name).await };
+    let recovered = (root.3 > 0).then(|| server.clone());
     server.run(job, Class::Query, work, move |reply, r| {
+        if let (Some(server), Ok(Lookup::Found(e))) = (recovered, &r) {
+            server.old_inodes.looked_up(e.attr.ino);
+        }
         reply.result(match r {
             Ok(Lookup::Found(e)) => Ok(root.entry_out(&e)),
             Ok(Lookup::Absent(ttl)) if ttl.is_zero() => Err(FsError::NotFound),
