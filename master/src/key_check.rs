@@ -1,6 +1,6 @@
 //! What one master finds when it tests its keys of a store.
 
-use crate::stores::Stores;
+use crate::{marker, stores::Stores};
 use fusefs_data_path::object::{check_part_keys, probe};
 use fusefs_types::{
     auth::hmac_sha256,
@@ -24,6 +24,15 @@ fn identity(store: &StoreRecord, keys: &StoreCredentials) -> Vec<ProbeCheck> {
     access.into_iter().chain([result(FINGERPRINT, Ok(format!("{a:02x}{b:02x}{c:02x}")))]).collect()
 }
 
+async fn read_failure(store: &StoreRecord, keys: &StoreCredentials) -> Option<ProbeCheck> {
+    let why = match async { probe::read_marker(&*probe::open_prefix(store, keys)?).await }.await {
+        Ok(Some(_)) => return None,
+        Ok(None) => marker::missing(&store.name),
+        Err(error) => error.to_string(),
+    };
+    Some(result("read", Err(why)))
+}
+
 /// Tests this master's keys.
 pub(crate) async fn check(
     stores: &Stores,
@@ -39,14 +48,14 @@ pub(crate) async fn check(
     let mut checks = identity(store, &keys);
     match depth {
         CheckDepth::Load => {}
-        CheckDepth::Read => {
-            let read = async { probe::read_marker(&*probe::open_prefix(store, &keys)?).await };
-            checks.extend(read.await.err().map(|error| result("read", Err(error.to_string()))));
-        }
+        CheckDepth::Read => checks.extend(read_failure(store, &keys).await),
         CheckDepth::Probe => {
             // A store that was accepted without a listing goes on serving volumes.
             let probed = probe::probe_record(store, &keys, nonce).await;
             checks.extend(probed.into_iter().filter(|check| check.name != "list"));
+            if probe::verdict(&checks).is_ok() {
+                checks.extend(read_failure(store, &keys).await);
+            }
             if let Some(sts) = sts.filter(|_| probe::verdict(&checks).is_ok()) {
                 checks.push(check_part_keys(store, &keys, &sts, nonce).await);
             }

@@ -15,6 +15,7 @@ mod key_check;
 mod key_survey;
 pub mod log;
 mod machine;
+mod marker;
 pub mod members;
 mod memory;
 mod metrics;

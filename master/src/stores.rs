@@ -1,7 +1,7 @@
 //! Object stores: secrets by name, probes, markers. A secret is read when it is needed, and never logged or replicated
 //! (PROTOCOL 50). Only those that expire are kept, for a while ([`RoleKeys`]).
 
-use crate::{probes::SharedProbes, role::RoleKeys, store_uses::StoreUses, volume_keys::VolumeKeys};
+use crate::{marker, probes::SharedProbes, role::RoleKeys, store_uses::StoreUses, volume_keys::VolumeKeys};
 use async_trait::async_trait;
 use fusefs_data_path::{
     ObjectStore,
@@ -276,7 +276,8 @@ impl Stores {
         checks.iter_mut().filter(|check| check.name == "list").for_each(|check| check.required = is_new);
         if probe::verdict(&checks).is_ok() {
             let claimed = match probe::open_prefix(store, &credentials) {
-                Ok(s) => probe::claim_marker(s.as_ref(), cluster).await,
+                Ok(s) if is_new => probe::claim_marker(s.as_ref(), cluster).await,
+                Ok(s) => marker::confirm(s.as_ref(), &store.name, cluster).await,
                 Err(e) => Err(e),
             };
             checks.push(match claimed {

@@ -94,3 +94,23 @@ fn an_unknown_ca_of_a_store_names_its_remedy_and_aws_ca_bundle_counts() -> Resul
     ensure!(text.contains("not valid for name") && !text.contains("UnknownIssuer"), "{text}");
     Ok(())
 }
+
+#[test]
+fn an_emptied_bucket_is_a_problem_that_no_command_hides() -> Result<()> {
+    let mut stack = Stack::start(ONE)?;
+    let bucket = stack.bucket_dir();
+    fs::remove_file(bucket.join("fusefs-marker"))?;
+    run(&stack, "volume create home").context("a store without volumes has lost nothing")?;
+    stack.mount("home", &[])?;
+    fs::write(stack.at(0).join("file"), vec![1; 1 << 20])?;
+    run(&stack, "snapshot create home monday --now")?;
+    sh(&bucket, "sh", &["-ec", "rm -r ./*"])?;
+    let cold = stack.mount("home", &[])?;
+    ensure!(fs::read(stack.at(cold).join("file")).is_err());
+    soon_says(&stack, "status", "the store has lost or damaged data of inode")?;
+    fails_with(&stack, "volume create other", "as if it was emptied")?;
+    soon_says(&stack, "status", "store main lacks the object fusefs-marker")?;
+    fails_with(&stack, "store probe main", "Other objects may be lost too")?;
+    soon_says(&stack, "status", "volume home has 1 damaged restore point")?;
+    run(&stack, "store probe main").map(drop)
+}

@@ -3,6 +3,7 @@
 use crate::{
     core::{Ask, ENDED, HaltResult, Leading, MasterCaller, halt},
     key_survey::probe_others,
+    marker,
     stores::unusable,
 };
 use fusefs_cluster_state::{
@@ -158,8 +159,19 @@ impl Leading<'_> {
         self.barrier().await?;
         let store = self.view(|s| find_store(s, name))?;
         let sts = self.view(|s| s.sts(store.id).cloned());
-        let own = Box::pin(self.stores.probe(&store, sts.as_ref(), self.named().await?, self.rng.next_u64()));
-        let (mut probe, others) = tokio::join!(own, probe_others(self, &store));
+        let cluster = self.named().await?;
+        let run = || {
+            let own = Box::pin(self.stores.probe(&store, sts.as_ref(), cluster, self.rng.next_u64()));
+            futures::future::join(own, probe_others(self, &store))
+        };
+        let (mut probe, mut others) = run().await;
+        if marker::is_missing(&probe) && Box::pin(marker::replace(&self.stores, &store, cluster)).await {
+            (probe, others) = run().await;
+            if self.view(|s| marker::is_used(s, store.id)) {
+                marker::report_replaced(&mut probe);
+                self.memory.lock().backup.doubted.insert(store.id);
+            }
+        }
         probe.extend(others);
         self.commit(ClusterCommand::SetProbe((store.id, probe))).await?;
         self.store_reply(store.id)

@@ -3,6 +3,7 @@
 use super::{replicas::Look, stores::find_store};
 use crate::{
     core::{Ask, Halt, HaltResult, Leading, halt, refuse},
+    marker,
     memory::Memory,
     stores::unusable,
 };
@@ -126,7 +127,13 @@ impl Leading<'_> {
     /// mounts rely on; the caller may try again.
     async fn check_store(&self, store: &StoreRecord) -> HaltResult<()> {
         let sts = self.view(|s| s.sts(store.id).cloned());
-        let probe = self.stores.probe(store, sts.as_ref(), self.named().await?, self.rng.next_u64()).await;
+        let cluster = self.named().await?;
+        let run = || Box::pin(self.stores.probe(store, sts.as_ref(), cluster, self.rng.next_u64()));
+        let mut probe = run().await;
+        if marker::is_missing(&probe) && !self.view(|s| marker::is_used(s, store.id)) {
+            Box::pin(marker::replace(&self.stores, store, cluster)).await;
+            probe = run().await;
+        }
         if let Some(refusal) = unusable(store, &probe) {
             return Err(MasterRefusal { error: FsError::Io, ..refusal }.into());
         }

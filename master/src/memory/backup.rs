@@ -82,6 +82,8 @@ pub struct BackupMemory {
     pub checked: BTreeMap<FamilyId, bool>,
     /// Stores that another cluster has taken over.
     pub foreign: BTreeMap<StoreId, ClusterId>,
+    /// Stores that have lost their marker, until the check of their catalogs and images is due.
+    pub doubted: BTreeSet<StoreId>,
     /// The chains that each family used when its other chains were last deleted.
     pub tidied: BTreeMap<FamilyId, BTreeSet<ChainId>>,
     /// Volumes whose seed cannot be loaded.

@@ -43,7 +43,8 @@ impl<'a> AuditJob<'a> {
 impl BackgroundJob for AuditJob<'_> {
     async fn step(&mut self, attempts: &Attempts) -> JobResult {
         let (cx, now) = (self.cx, self.cx.clock.boot_ns());
-        self.checked.retain(|_, at| now.saturating_sub(*at) < EVERY_NS);
+        let doubted = std::mem::take(&mut cx.memory.lock().backup.doubted);
+        self.checked.retain(|id, at| now.saturating_sub(*at) < EVERY_NS && !doubted.contains(id));
         let due: Vec<_> = cx.view(|s| s.stores().filter(|s| !self.checked.contains_key(&s.id)).cloned().collect());
         let checks = due.into_iter().map(|store| async move {
             attempts.run(&format!("store {}", store.name), check_store(&cx, &store)).await.map(|()| (store.id, now))

@@ -1,7 +1,7 @@
 //! Publishes catalogs, and notices when the store is no longer this cluster's (PROTOCOL 89, 90).
 
 use super::{context::JobContext, family::log_backup, objects::PAGE};
-use crate::{catalogs, core::Halt, stores::WholeStore};
+use crate::{catalogs, core::Halt, marker, stores::WholeStore};
 use fusefs_cluster_state::{
     ClusterCommand, ClusterState,
     command::{EndSession, backup::BackupCommand},
@@ -9,7 +9,7 @@ use fusefs_cluster_state::{
 };
 use fusefs_data_path::{
     StoreError,
-    object::{PutMode, list_all, probe::MARKER, read_marker},
+    object::{PutMode, list_all, read_marker},
 };
 use fusefs_types::{FamilyId, SessionId, StoreId, VolumeId, backup::ChainId};
 
@@ -46,7 +46,7 @@ pub(super) async fn open_checked(cx: &JobContext<'_>, id: FamilyId) -> Result<Wh
 pub(super) async fn check_marker(cx: &JobContext<'_>, store: &WholeStore) -> Result<(), String> {
     let (id, name) = (store.record.id, &store.record.name);
     let owner = read_marker(&*store.objects).await.map_err(|e| failed(store, "read the marker", &e))?;
-    let owner = owner.ok_or_else(|| format!("store {name} lacks the object {MARKER}: fusefs store probe {name}"))?;
+    let owner = owner.ok_or_else(|| marker::missing(name))?;
     if owner == cx.view(ClusterState::cluster) {
         cx.memory.lock().backup.foreign.remove(&id);
         return Ok(());

@@ -22,6 +22,7 @@ mod blocks;
 mod credit;
 mod first;
 mod loan;
+mod losses;
 mod maps;
 mod pack_reads;
 mod streams;
@@ -72,6 +73,7 @@ pub struct DataReader {
     maps: MapCache,
     blocks: Arc<Blocks>,
     planners: Planners,
+    losses: losses::LossReport,
     /// Memory for the answers of reads that wait.
     waiting: Room,
     settings: DataSettings,
@@ -154,6 +156,7 @@ impl DataReader {
             maps: MapCache::new(settings.map_bytes),
             blocks: Blocks::new(store, reporting, disk, budget, fetches, settings.fetch_bytes, bodies, runtime.clone()),
             planners: Planners::new(&settings),
+            losses: Default::default(),
             waiting: Room::new(settings.reads_bytes),
             settings,
             salt: session.0 as u64,
@@ -280,6 +283,7 @@ impl DataReader {
         self.blocks.stats.lost.fetch_add(1, Ordering::Relaxed);
         if let Some(broken) = before {
             broken.log(ino);
+            self.settings.problems.iter().for_each(|problems| self.losses.note(problems, &self.runtime, ino));
         }
         Err(FsError::Io)
     }

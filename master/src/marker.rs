@@ -1,0 +1,59 @@
+//! A registered store without its marker may have been emptied, or be on another disk. So only `fusefs store probe`
+//! writes the marker of a store with volumes again, and fails when it does.
+
+use crate::stores::Stores;
+use fusefs_cluster_state::ClusterState;
+use fusefs_data_path::{
+    ObjectStore, StoreError,
+    object::probe::{self, MARKER},
+};
+use fusefs_types::{
+    ClusterId, StoreId,
+    cluster::{ProbeCheck, StoreRecord},
+};
+
+/// Name of the probe's check.
+const CHECK: &str = "marker";
+const LACKS: &str = "lacks the object";
+
+pub(crate) fn missing(store: &str) -> String {
+    format!(
+        "store {store} {LACKS} {MARKER}, as if it was emptied or is on another disk; bring its objects back, or go \
+         on without them: fusefs store probe {store}"
+    )
+}
+
+pub(crate) fn is_missing(checks: &[ProbeCheck]) -> bool {
+    checks.iter().any(|check| check.name == CHECK && check.detail.contains(LACKS))
+}
+
+/// Whether the cluster may have objects in the store.
+pub(crate) fn is_used(s: &ClusterState, store: StoreId) -> bool {
+    s.volumes().any(|v| v.store == store) || s.families().any(|family| family.store == store)
+}
+
+/// Fails unless the marker is there and names this cluster.
+pub(crate) async fn confirm(objects: &dyn ObjectStore, store: &str, cluster: ClusterId) -> Result<(), StoreError> {
+    match probe::read_marker(objects).await? {
+        None => Err(StoreError::Config(missing(store))),
+        Some(owner) if owner == cluster => Ok(()),
+        Some(_) => probe::claim_marker(objects, cluster).await, // for its refusal
+    }
+}
+
+/// Writes a missing marker again. False: it was there, or the store fails, which a probe reports.
+pub(crate) async fn replace(stores: &Stores, store: &StoreRecord, cluster: ClusterId) -> bool {
+    let Ok(keys) = stores.credentials(store).await else { return false };
+    let Ok(objects) = probe::open_prefix(store, &keys) else { return false };
+    probe::read_marker(&*objects).await == Ok(None) && probe::claim_marker(&*objects, cluster).await.is_ok()
+}
+
+/// Makes the probe after a [`replace`] fail.
+pub(crate) fn report_replaced(checks: &mut [ProbeCheck]) {
+    for check in checks.iter_mut().filter(|check| check.name == CHECK && check.ok) {
+        check.ok = false;
+        check.detail = "it was missing, and is written again. Other objects may be lost too: run `fusefs fsck VOLUME` \
+                        and `fusefs backup verify`"
+            .into();
+    }
+}
