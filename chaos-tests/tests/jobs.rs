@@ -88,8 +88,13 @@ fn status_names_a_store_that_backups_and_packing_cannot_use() -> Result<()> {
     let away = stack.tmp().join("away");
     fs::rename(stack.bucket_dir(), &away)?;
     fs::write(stack.at(0).join("staged"), [1; 20_000])?;
-    status_has(&stack, "job backup fails: ")?;
-    status_has(&stack, "job pack-staged fails: partition ")?;
+    eventually(SOON, || {
+        let status = stack.status()?;
+        let lines: Vec<&str> = status.lines().filter(|line| line.contains(" fails: ")).collect();
+        let names_all = |line: &str| ["no such bucket", "backup", "pack-staged"].iter().all(|word| line.contains(word));
+        ensure!(matches!(lines[..], [line] if names_all(line)), "{status}");
+        Ok(true)
+    })?;
     fs::rename(&away, stack.bucket_dir())?;
     status_has(&stack, "no problems")
 }

@@ -36,7 +36,17 @@ impl Core {
     /// What the access token of a request claims; None = it has none. A master that follows may not have heard of a new
     /// token yet, and leaves it to the leader.
     pub(crate) fn access_claim(&self, envelope: &Envelope) -> Result<Option<AccessClaim>, MasterRefusal> {
-        let Some(claim) = self.tokens.access_claim(&envelope.credential, 0) else { return Ok(None) };
+        let Some(claim) = self.tokens.access_claim(&envelope.credential, 0) else {
+            let signer = auth::access_words(&envelope.credential)
+                .and_then(|claim| self.view(|s| s.token(claim.id).map(|token| token.signer.clone())));
+            let known = [self.tokens.newest(), self.tokens.before()].map(|token| token.map(|token| token.name()));
+            // A follower may only lack the newest cluster token.
+            if signer.is_some() && !known.contains(&signer) && self.leads() {
+                let text = "this access token has expired with a rotation of the cluster token";
+                return Err(refuse(FsError::Unauthenticated, text));
+            }
+            return Ok(None);
+        };
         let now_s = self.now_ns() / NS_PER_S;
         if claim.expires_s <= now_s {
             let expired = claim.expiry_notice(now_s).unwrap_or_default();

@@ -38,6 +38,10 @@ fn unknown_routes_give_404_and_known_ones_take_effect() -> Result<()> {
     fails_with(&stack, &as_jane, "revoked")?;
     ensure!(ask("GET /v1/tokens", 200)? == json(&stack, "token list")?);
 
+    for list in ["backups", "snapshots"] {
+        ask(&format!("GET /v1/{list}?volume=home"), 200)?;
+        ask(&format!("GET /v1/{list}?volume=hmoe"), 404)?;
+    }
     ask("POST /v1/volumes/home/trash {}", 400)?;
     ask(r#"POST /v1/volumes/home/evict-after {"seconds": 3}"#, 400)?;
     ask(r#"POST /v1/volumes/home/trash {"seconds": 18000}"#, 204)?;

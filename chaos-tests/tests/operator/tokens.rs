@@ -90,3 +90,34 @@ fn a_mount_is_not_upgraded_with_the_ca_of_another_cluster() -> Result<()> {
     ensure!(stack.clients[0].processes().client == before);
     Ok(())
 }
+
+#[test]
+fn a_mount_that_lacks_the_ca_of_its_restarted_cluster_names_the_file() -> Result<()> {
+    let mut stack = Stack::start(ONE)?;
+    run(&stack, "volume create home")?;
+    let token = stack.tmp().join("token");
+    fs::copy(stack.dir.token_file(), &token)?;
+    stack.mount_supervised("home", &["--no-protect", "--token-file", &token.display().to_string()], &[])?;
+    stack.clients[0].serving()?;
+    fusefs_wire::init(stack.dir.root())?;
+    stack.servers.kill_all();
+    stack.servers.start()?;
+    soon_says(&stack, "doctor", "its client: the cluster requires TLS: put its ca.crt")?;
+    fs::copy(stack.dir.root().join("ca.crt"), stack.tmp().join("ca.crt"))?;
+    Ok(fs::write(stack.at(0).join("file"), "back")?)
+}
+
+#[test]
+fn a_token_file_below_the_mount_point_is_refused() -> Result<()> {
+    let stack = Stack::start(ONE)?;
+    run(&stack, "volume create home")?;
+    sh(stack.tmp(), "sh", &["-ec", "mkdir -p home/jane; cp -p cluster/token home/jane"])?;
+    let mount = format!(
+        "{} mount home home --token-file home/jane/token --master {}",
+        stack.program().display(),
+        stack.env()[0].1
+    );
+    let said = sh(stack.tmp(), "sh", &["-c", &format!("timeout -s KILL 60 {mount} >log 2>&1; echo $?; cat log")])?;
+    ensure!(said.starts_with("64") && said.contains("lies below the mount point"), "{said}");
+    Ok(())
+}

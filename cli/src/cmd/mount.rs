@@ -193,6 +193,13 @@ pub fn run(mut a: MountArgs, common: Vec<OsString>) -> Result<()> {
         absolute(&mut a.supervision.state_dir)?;
         absolute(&mut a.options.cache_dir)?;
         check_cache(&a.options, &a.mountpoint)?;
+        if let Some(file) = a.credential_file().filter(|file| fusefs_mount_host::dirs::lies_in(file, &a.mountpoint)) {
+            // Each client reads it before it serves the mount.
+            return Err(Misuse::error(format!(
+                "the token file {} lies below the mount point; move it",
+                file.display()
+            )));
+        }
         let ended = supervisor::mount(plan(&a, common)?).with_context(|| what)?;
         return told(&ended);
     }

@@ -323,7 +323,8 @@ fn the_page_of_http_is_what_the_code_says() {
          ```\nsed 's/^/Authorization: Bearer /;q' /etc/fusefs/token | curl -H @- http://10.0.0.1:7000/v1/cluster\n\
          ```\n\n\
          Request and response bodies are JSON. An error is `{{\"error\": NAME, \"message\": TEXT}}`, with a matching \
-         HTTP status.\nAn unknown route gives 404.\n\n\
+         HTTP status.\nAn unknown route gives 404. A wrong method (405) or a malformed query (400) has no JSON body.\
+         \n\n\
          {}\n| query parameter | description |\n|---|---|\n{}\n\
          ### Backups, snapshots and clones\n\n{}\n\
          ### Tokens and settings\n\n{}\n\

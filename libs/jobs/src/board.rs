@@ -1,4 +1,4 @@
-//! What a server reports about its jobs: metrics, and one fault for each job that keeps failing.
+//! What a server reports about its jobs: metrics, and a fault for each cause for which a job keeps failing.
 
 use crate::JobKind;
 use fusefs_types::{
@@ -18,6 +18,9 @@ use std::{
 
 /// Prometheus uses the label `job` itself.
 const OF: &[&str] = &["name"];
+
+/// Ends the subject of each fault of a job. The last one also counts the items of further causes.
+const CAUSES: [&str; 3] = ["", " (second cause)", " (third cause)"];
 
 const METRICS: &[MetricRow<Arc<JobRecord>>] = &[
     (
@@ -94,23 +97,39 @@ pub(crate) struct JobRecord {
     /// Unix ns.
     pub succeeded: AtomicU64,
     problems: Problems,
-    /// The last error of each item that keeps failing.
-    failing: Mutex<BTreeMap<String, String>>,
+    /// The last error of each item that keeps failing, and its cause.
+    failing: Mutex<BTreeMap<String, (String, String)>>,
+}
+
+/// What the errors of different items have in common if one thing causes them.
+fn cause(item: &str, why: &str) -> String {
+    let is_common = |word: &&str| !word.contains(|c: char| c.is_ascii_digit()) && !item.ends_with(&format!(" {word}"));
+    why.split([' ', ':']).filter(is_common).collect()
 }
 
 impl JobRecord {
-    /// Sets or clears the error of an item. The fault shows the first item's.
+    /// Sets or clears the error of an item. Each cause is a fault, which shows its first item's error.
     pub fn report(&self, item: &str, why: Option<&str>) {
         let mut failing = self.failing.lock();
         match why {
-            Some(why) => failing.insert(item.to_owned(), why.replace('\n', " ")),
+            Some(why) => failing.insert(item.to_owned(), (why.replace('\n', " "), cause(item, why))),
             None => failing.remove(item),
         };
-        let text = failing.first_key_value().map(|(item, why)| match failing.len() {
-            _ if item.is_empty() => why.clone(),
-            1 => format!("{item}: {why}"),
-            all => format!("{item} and {} more: {why}", all - 1),
-        });
-        self.problems.note(self.kind.fault, &format!("job {} fails", self.kind.name), text);
+        let mut shown: Vec<(&String, &(String, String), usize)> = Vec::new();
+        for (item, error) in failing.iter() {
+            let place = shown.iter().position(|(_, first, _)| first.1 == error.1).unwrap_or(shown.len());
+            match shown.get_mut(place.min(CAUSES.len() - 1)) {
+                Some((.., more)) => *more += 1,
+                None => shown.push((item, error, 0)),
+            }
+        }
+        for (place, mark) in CAUSES.iter().enumerate() {
+            let text = shown.get(place).map(|(item, (why, _), more)| match more {
+                _ if item.is_empty() => why.clone(),
+                0 => format!("{item}: {why}"),
+                more => format!("{item} and {more} more: {why}"),
+            });
+            self.problems.note(self.kind.fault, &format!("job {} fails{mark}", self.kind.name), text);
+        }
     }
 }

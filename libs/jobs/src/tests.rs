@@ -107,9 +107,18 @@ async fn failing_items_delay_no_other_and_are_forgotten_when_they_are_gone() {
     let all = [("a", "denied"), ("b", "panics"), ("c", "works")];
     let [three, two, one] = play([0, 1, 2].map(|gone| (Some(1), all[gone..].to_vec(), 60))).await;
     assert_eq!(["a", "b", "c"].map(|item| three.tried.iter().filter(|one| **one == item).count()), [9, 9, 601]);
-    assert_eq!(three.faults, ["job test fails: a and 1 more: denied"]);
+    assert_eq!(three.faults, ["job test fails: a: denied", "job test fails (second cause): b: panic: a bug"]);
     assert_eq!(two.faults, ["job test fails: b: panic: a bug"]);
     assert!(one.faults.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn items_that_fail_for_one_cause_share_a_fault() {
+    let [played] = play([(Some(1), vec![("a", "denied"), ("b", "panics"), ("c", "denied")], 60)]).await;
+    assert_eq!(
+        played.faults,
+        ["job test fails: a and 1 more: denied", "job test fails (second cause): b: panic: a bug"]
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,6 +8,7 @@ use fusefs_types::{
     ops::Read,
     problems::{EDGE_METANODE, Fault, MASTERS_AWAY},
 };
+use fusefs_wire::CA_FILE;
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -76,7 +77,8 @@ pub(crate) async fn keep(inner: Arc<SessionState>, lease_ms: u64, mut opener: Op
                     tracing::warn!("the masters are unreachable; the mount continues with metanodes: {}", e.message);
                 }
                 let refused = e.error == FsError::Unauthenticated;
-                inner.without_masters(third, refused.then_some(&e.message)).await;
+                let is_named = refused || e.message.contains(CA_FILE);
+                inner.without_masters(third, is_named.then_some(&e.message)).await;
                 // Again at once: operations that wait for a lease wait for that. But a refusal may take no time at all.
                 tokio::time::sleep_until(begin + opener.pause(&inner, refused, third / 4)).await;
                 inner.lease.poke();
@@ -137,7 +139,7 @@ impl SessionState {
         self.problems.list().into_iter().filter(|f| !UNTOLD.contains(&&*f.key)).collect()
     }
 
-    /// No master answers, or they have `refused` this mount's credential: partitions are asked for proof, and the mount
+    /// No master answers, or this mount's credential or CA is `refused`: partitions are asked for proof, and the mount
     /// has a fault until a master answers.
     async fn without_masters(&self, third: Duration, refused: Option<&str>) {
         self.lease.away.store(true, Ordering::Relaxed);
@@ -151,7 +153,12 @@ impl SessionState {
             true => "the mount continues with its metanodes",
             false => "no metanode says that this mount's session lives, so applications wait",
         };
-        let away = format!("no master answers; {follows}. Start the masters, or check the network to them");
+        let (tls, refused) =
+            (refused.filter(|why| why.contains(CA_FILE)), refused.filter(|why| !why.contains(CA_FILE)));
+        let away = match tls {
+            Some(why) => format!("{why}; {follows}"),
+            None => format!("no master answers; {follows}. Start the masters, or check the network to them"),
+        };
         let other = |why| format!("the masters refuse the token file of the mount; {follows}: {why}");
         self.problems.note(MASTERS_AWAY, "", refused.is_none().then_some(away));
         self.problems.note(REFUSED, "", refused.map(other));

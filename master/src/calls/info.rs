@@ -4,6 +4,7 @@ use super::{
     causes,
     moves::{has_replica, move_status},
     replicas::Look,
+    store_faults,
 };
 use crate::{
     core::{HaltResult, Leading, NS_PER_S},
@@ -40,7 +41,7 @@ impl Leading<'_> {
         let mut info = self.cluster_info(faults);
         info.problems.extend(behind);
         info.faults.extend(little_room(&info));
-        info.faults.extend(self.view(|s| expiring::notices(s, self.now_ns() / NS_PER_S)));
+        info.faults.extend(self.view(|s| expiring::notices(s, &self.tokens, self.now_ns() / NS_PER_S)));
         Ok(MasterReply::Info(info))
     }
 
@@ -128,7 +129,7 @@ impl Leading<'_> {
             faults.extend(unmet.map(|(volume, why)| wish(s, *volume, why)));
             let uneven = memory.uneven_keys.iter().filter_map(|(id, text)| Some((&s.store(*id)?.name, text)));
             faults.extend(uneven.map(|(name, text)| expiring::notice(format!("store {name}"), format!("has {text}"))));
-            problems.extend(faults.iter().filter(|f| !f.fault.is_notice()).map(|f| f.fault.line(&f.who)));
+            problems.extend(store_faults::lines(&faults, |text| store_faults::store_in(s, text)));
             let problems = causes::merged(problems);
             let removals =
                 s.volumes().filter(|v| v.state == VolumeState::Deleting).map(|v| removal(&memory, v)).collect();

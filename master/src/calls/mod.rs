@@ -17,6 +17,7 @@ pub(crate) mod replicas;
 mod restore;
 mod restore_plan;
 mod sessions;
+mod store_faults;
 mod stores;
 mod tokens;
 mod undelete;

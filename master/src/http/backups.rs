@@ -46,9 +46,18 @@ async fn volumes(
     }
 }
 
+/// The restore points of all volumes. It is an error if the one that the query names neither exists nor has left any.
+async fn listed(core: &Core, headers: &HeaderMap, wait: &Wait) -> Result<Vec<VolumeBackups>, Failure> {
+    let (all, name) = (volumes(core, headers, wait, MasterCall::ListBackups).await?, &wait.volume);
+    if !name.is_empty() && !all.iter().any(|v| v.name == *name || v.points.iter().any(|p| p.volume == *name)) {
+        call(core, headers, wait, MasterCall::GetVolume(name.clone())).await?;
+    }
+    Ok(all)
+}
+
 /// The restore points of living and deleted volumes, as in `fusefs backup list --json`.
 async fn backups(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
-    let all = volumes(&core, &headers, &wait, MasterCall::ListBackups).await?;
+    let all = listed(&core, &headers, &wait).await?;
     Ok(Json(
         all.iter().filter(|v| wait.volume.is_empty() || v.name == wait.volume).map(catalogs::backups_json).collect(),
     ))
@@ -94,7 +103,7 @@ async fn purge(
 
 /// The snapshots, as in `fusefs snapshot list --json`.
 async fn snapshots(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
-    let rows = catalogs::snapshot_rows(&volumes(&core, &headers, &wait, MasterCall::ListBackups).await?);
+    let rows = catalogs::snapshot_rows(&listed(&core, &headers, &wait).await?);
     Ok(Json(
         rows.iter().filter(|row| wait.volume.is_empty() || row.volume == wait.volume).map(|row| row.value()).collect(),
     ))

@@ -17,7 +17,7 @@ const SNAPSHOTS_MAX: usize = 5;
 
 /// The failing jobs of all servers, then the other jobs of the leading master.
 fn jobs(info: &ClusterInfo, own: &[JobStatus]) -> Vec<Value> {
-    let name = |f: &NodeFault| Some(f.fault.subject.strip_prefix("job ")?.strip_suffix(" fails")?.to_owned());
+    let name = |f: &NodeFault| Some(f.fault.subject.strip_prefix("job ")?.split_once(" fails")?.0.to_owned());
     let failing: Vec<_> = info.faults.iter().filter_map(|f| Some((name(f)?, f))).take(ROWS_MAX).collect();
     let fails = |job: &JobStatus| failing.iter().any(|(name, f)| *name == job.name && f.who.starts_with("master "));
     let others = own.iter().filter(|job| !fails(job));

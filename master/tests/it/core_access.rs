@@ -191,6 +191,14 @@ async fn an_access_token_ends_when_it_is_revoked_or_its_time_is_over() {
     troubles.sort_unstable();
     assert_eq!(troubles, ["expires with the next rotation of the cluster token", "revoked"]);
     assert!(all.iter().all(|t| t.note == "jane" && t.volume.is_empty()));
+    let MasterReply::Info(info) = rig.ok(MasterCall::Info).await else { panic!("no info") };
+    let announced = info.faults.iter().filter(|f| f.fault.is_notice() && f.fault.text.contains("next rotation"));
+    assert_eq!(announced.map(|f| f.who.as_str()).collect::<Vec<_>>(), ["1 access token(s)"], "{:?}", info.faults);
+
+    rig.core.tokens().learn(vec![ClusterToken::new(b"and-the-one-after-that").unwrap()]);
+    let envelope = Envelope { credential: kept, ..Envelope::default() };
+    let refusal = rig.core.call(envelope, MasterCall::Info, 0).await.unwrap_err();
+    assert!(refusal.message.contains("expired with a rotation"), "{}", refusal.message);
 }
 
 #[tokio::test(start_paused = true)]

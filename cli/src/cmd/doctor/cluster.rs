@@ -37,6 +37,7 @@ const FAULTS: &[(&[&str], bool, &str)] = &[
     (&["clock"], false, "enable time synchronisation (NTP) there"),
     (&["silent"], false, "restart that machine or its mount, or end the session"),
     (&["store"], true, "check the object store; to see which requests fail: fusefs store probe NAME"),
+    (&["data-lost"], true, "fusefs fsck VOLUME --read-data; get the files back from a second bucket"),
     (&["token", "node-token"], true, "give all servers the same token file, and restart those with another one"),
     (&["tls-files"], false, "fusefs tls renew; then give that server ca.crt, tls.crt and tls.key, all three"),
     (&["token-late", "token-file"], false, "put the new token file there before the token changes again"),
@@ -124,7 +125,11 @@ fn entrance(own: &Result<Bytes>, info: &Told) -> Finding {
         (Ok(own), Ok(_)) if own.is_empty() => Finding::ok(TOKEN, "", "there is none, and the cluster wants none"),
         (Ok(own), Ok(_)) => Finding::ok(TOKEN, "", format!("{} is accepted", describe(own))),
         (Ok(_), Err(refusal)) if refusal.message.contains(fusefs_wire::CA_FILE) => {
-            Finding::fail(TOKEN, "", refusal.message.as_str(), "compare ca.crt beside the token file with a master's")
+            let remedy = match refusal.message.contains("certificate expired") {
+                true => "fusefs tls renew; then give the servers tls.crt and tls.key",
+                false => "compare ca.crt beside the token file with a master's",
+            };
+            Finding::fail(TOKEN, "", refusal.message.as_str(), remedy)
         }
         (Ok(own), Err(refusal)) if refusal.error == FsError::Unauthenticated && access_words(own).is_some() => {
             Finding::fail(TOKEN, "", refusal.message.as_str(), "ask an admin for another: fusefs token create")
@@ -200,7 +205,7 @@ fn problems(info: &ClusterInfo) -> Vec<Finding> {
         return vec![Finding::ok(CLUSTER, "", "every partition has a leader and all its replicas")];
     }
     let shown = info.problems.iter().take(PROBLEMS_MAX).map(|line| {
-        let fault = info.faults.iter().find(|f| f.fault.line(&f.who) == *line);
+        let fault = info.faults.iter().find(|f| line.starts_with(&f.fault.line(&f.who)));
         let known = fault.and_then(|f| FAULTS.iter().find(|(keys, ..)| keys.contains(&f.fault.key.as_str())));
         match known {
             Some((_, false, remedy)) => Finding::warn(CLUSTER, "", line, *remedy),
