@@ -219,6 +219,23 @@ fn the_inode_of_an_old_mapping_is_not_opened_again() -> Result<()> {
 }
 
 #[test]
+fn bind_mounts_of_closed_files_stay_valid_and_new_ones_survive_a_kill() -> Result<()> {
+    let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
+    let shell = |script: &str| sh(stack.tmp(), "sh", &["-ec", script]);
+    shell("echo 1 >mnt0/closed; echo 1 >mnt0/held; touch closed held; mount --bind mnt0/closed closed")?;
+    let mut old = Application::start(stack.at(0))?;
+    old.does("held = open('held', O_RDONLY)")?;
+    oversleep(&stack, || Ok(()))?;
+    recovers(&stack)?;
+    shell("exec 3>>closed; cat mnt0/closed; echo 2 >&3; sync closed").context("the bind mount of a closed file")?;
+    shell("ls -l mnt0; mount --bind mnt0/held held")?;
+    kill(Pid::from_raw(stack.clients[0].client()? as i32), Signal::SIGKILL)?;
+    shell("echo 2 >>held; umount closed held").context("a new bind mount after a kill")?;
+    ensure!(shell("cat mnt1/closed mnt1/held")?.split_whitespace().eq(["1", "2", "1", "2"]));
+    Ok(())
+}
+
+#[test]
 fn the_mount_returns_while_the_only_master_that_it_was_given_is_down() -> Result<()> {
     let (mut stack, _gate) = start_far(Shape { masters: 3, metanodes: 1 }, SHORT_SESSIONS)?;
     run(&stack, "volume create home")?;

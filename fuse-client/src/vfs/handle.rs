@@ -5,6 +5,7 @@
 
 #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only a supervised mount outlives its session
 mod epoch;
+mod generations;
 mod word;
 
 pub use word::{Handle, HandleKind};
@@ -131,6 +132,7 @@ struct OpenInodes {
     header: HandleHeader,
     /// Handles of sessions that have ended, with their slots.
     stale: HashMap<(Ino, u64), u32>,
+    generations: HashMap<Ino, generations::Generation>,
 }
 
 impl OpenInodes {

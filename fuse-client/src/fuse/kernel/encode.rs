@@ -1,9 +1,9 @@
 //! Bodies of replies.
 
 use super::abi::{self, DIRENT, ENTRY, Out, fopen};
-use crate::vfs::{DirItem, EntryAnswer, FsStat, OpenAnswer};
+use crate::vfs::{DirItem, EntryAnswer, FsStat, OpenAnswer, handle::OpenTable};
 use fusefs_types::{Attr, FsError, Ino, limits, users::MountUsers};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// Preferred I/O size shown by stat.
 const BLOCK: u32 = 64 << 10;
@@ -13,10 +13,13 @@ const STATFS_BLOCK: u64 = 4096;
 const STATX_MASK: u32 = 0x7ff | 0x800;
 
 /// The mount's root inode is the kernel's nodeid 1 (PROTOCOL 2); every other inode has its own number there. And the
-/// owners that the mount shows, and whether applications see inode numbers of 32 bits. Last, how many sessions of the
-/// mount have ended.
+/// owners that the mount shows, and whether applications see inode numbers of 32 bits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Root(pub Ino, pub MountUsers, pub bool, pub u32);
+pub(crate) struct Root(pub Ino, pub MountUsers, pub bool);
+
+/// Knows the generations of files. None while no session of the mount has ended: all are 0.
+#[derive(Clone, Default)]
+pub(crate) struct Generations(pub Option<Arc<OpenTable>>);
 
 /// An inode number in 32 bits, the same on every mount and for every client process. The place in its range counts up
 /// from the lowest bit, and the number of the range down from the highest one. So with up to 2^k ranges two inodes get
@@ -85,29 +88,29 @@ impl Root {
     }
 
     /// Reply to LOOKUP, MKDIR, LINK and the like.
-    pub(crate) fn entry_out(self, e: &EntryAnswer) -> Out {
+    pub(crate) fn entry_out(self, e: &EntryAnswer, all: &Generations) -> Out {
         let mut out = Out::default();
-        self.entry(&mut out, e);
+        self.entry(&mut out, e, all);
         out
     }
 
-    fn entry(self, out: &mut Out, e: &EntryAnswer) {
-        // With a new generation, the descriptors and mappings of an ended session share no page with new ones.
-        let generation = if e.attr.kind == fusefs_types::FileKind::Regular { self.3 } else { 0 };
+    fn entry(self, out: &mut Out, e: &EntryAnswer, all: &Generations) {
+        let open = all.0.as_ref().filter(|_| e.attr.kind == fusefs_types::FileKind::Regular);
+        let generation = open.map_or(0, |open| open.tell_generation(e.attr.ino));
         out.u64(self.node(e.attr.ino)).u64(generation.into()).u64(e.entry_ttl.as_secs()).u64(e.attr_ttl.as_secs());
         out.u32(e.entry_ttl.subsec_nanos()).u32(e.attr_ttl.subsec_nanos());
         self.attr(out, &e.attr);
     }
 
     /// Reply to CREATE.
-    pub(crate) fn created_out(self, e: &EntryAnswer, o: &OpenAnswer) -> Out {
-        let mut out = self.entry_out(e);
+    pub(crate) fn created_out(self, e: &EntryAnswer, o: &OpenAnswer, all: &Generations) -> Out {
+        let mut out = self.entry_out(e, all);
         opened(&mut out, o);
         out
     }
 
     /// Appends a readdir entry to `page` of at most `size` bytes; false when it has no room.
-    pub(crate) fn dirent(self, page: &mut Vec<u8>, size: usize, item: &DirItem, plus: bool) -> bool {
+    pub(crate) fn dirent(self, page: &mut Vec<u8>, size: usize, item: &DirItem, plus: bool, all: &Generations) -> bool {
         let head = if plus { ENTRY + DIRENT } else { DIRENT };
         let whole = (head + item.name.len()).next_multiple_of(8);
         if page.len() + whole > size {
@@ -117,7 +120,7 @@ impl Root {
         if plus {
             let mut out = Out::default();
             match &item.entry {
-                Some(known) => self.entry(&mut out, known),
+                Some(known) => self.entry(&mut out, known, all),
                 // nodeid 0: the kernel keeps nothing and looks the name up when an application asks for it.
                 None => _ = out.zeros(ENTRY),
             }
@@ -229,14 +232,14 @@ mod tests {
 
     #[test]
     fn replies_have_the_kernels_sizes() {
-        let root = Root(Ino(1), MountUsers::default(), false, 0);
+        let root = Root(Ino(1), MountUsers::default(), false);
         let e = EntryAnswer { attr: attr(), attr_ttl: Duration::from_secs(1), entry_ttl: Duration::from_secs(2) };
         let o = OpenAnswer { fh: 1, keep_cache: true, direct_io: false };
         for (out, size) in [
             (root.attr_out(&attr(), Duration::ZERO), 104),
             (root.statx_out(&attr(), Duration::ZERO), 288),
-            (root.entry_out(&e), 128),
-            (root.created_out(&e, &o), 144),
+            (root.entry_out(&e, &Generations::default()), 128),
+            (root.created_out(&e, &o, &Generations::default()), 144),
             (absent_out(Duration::from_millis(1500)), 128),
             (opened_out(&o), 16),
             (statfs_out(&FsStat::default()), 80),
@@ -252,7 +255,7 @@ mod tests {
 
     #[test]
     fn times_before_the_epoch_keep_their_fraction() {
-        let out = Root(Ino(1), MountUsers::default(), false, 0).attr_out(&attr(), Duration::ZERO);
+        let out = Root(Ino(1), MountUsers::default(), false).attr_out(&attr(), Duration::ZERO);
         let word = |at: usize| i64::from_ne_bytes(out.body()[at..at + 8].try_into().unwrap());
         let half = |at: usize| u32::from_ne_bytes(out.body()[at..at + 4].try_into().unwrap());
         assert_eq!((word(16 + 24), half(16 + 48)), (-2, 800_000_000));
@@ -270,19 +273,19 @@ mod tests {
     fn directory_entries_stop_at_the_room_and_hide_unknown_inodes() {
         let item =
             DirItem { name: Bytes::from_static(b"abc"), ino: Ino(9), kind: FileKind::Regular, offset: 5, entry: None };
-        let mut page = Vec::new();
-        let root = Root(Ino(1), MountUsers::default(), false, 0);
-        assert!(root.dirent(&mut page, 64, &item, false) && root.dirent(&mut page, 64, &item, false));
-        assert!(!root.dirent(&mut page, 64, &item, false));
+        let (mut page, all) = (Vec::new(), Generations::default());
+        let root = Root(Ino(1), MountUsers::default(), false);
+        assert!(root.dirent(&mut page, 64, &item, false, &all) && root.dirent(&mut page, 64, &item, false, &all));
+        assert!(!root.dirent(&mut page, 64, &item, false, &all));
         assert_eq!(page.len(), 64);
         let mut plus = Vec::new();
-        assert!(root.dirent(&mut plus, 160, &item, true));
+        assert!(root.dirent(&mut plus, 160, &item, true, &all));
         assert_eq!((&plus[..ENTRY], plus.len()), (&[0u8; ENTRY][..], 160));
     }
 
     #[test]
     fn numbers_of_32_bits_differ_until_a_partition_has_used_its_share() {
-        let root = Root(Ino(1), MountUsers::default(), true, 0);
+        let root = Root(Ino(1), MountUsers::default(), true);
         for (ranges, each) in [(1, 1_u64 << 32), (3, 1 << 30), (u64::from(limits::PARTITIONS_MAX), 1 << 22)] {
             let places = || (0..50).chain(each / 2..each / 2 + 50).chain(each - 50..each);
             let inos = (0..ranges).flat_map(|range| places().map(move |place| Ino(range * limits::RANGE_INOS + place)));

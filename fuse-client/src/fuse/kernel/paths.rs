@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn paths_lead_from_the_mount_point_and_numbers_stand_for_unknown_names() {
-        let mut names = InodeNames::new(Root(Ino(500), MountUsers::default(), false, 0));
+        let mut names = InodeNames::new(Root(Ino(500), MountUsers::default(), false));
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         names.learn(10, 1, b"dir");
         names.learn(11, 10, b"file");

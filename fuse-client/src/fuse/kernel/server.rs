@@ -22,7 +22,7 @@ pub(super) struct KernelServer {
     pub vfs: Arc<Vfs>,
     pub runtime: Handle,
     pub root: Root,
-    pub old_inodes: super::stale::OldInodes,
+    pub generations: super::encode::Generations,
     pub link: Arc<KernelLink>,
     pub negotiated: Negotiated,
     pub slots: Option<Arc<Slots>>,

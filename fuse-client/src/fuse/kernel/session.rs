@@ -100,8 +100,8 @@ pub fn serve(
     let by_resend = resumed && slots.is_none();
     let readers = settings.readers.max(1);
     let server = Arc::new(KernelServer {
-        root: Root(vfs.settings().root, vfs.settings().users, vfs.settings().inode32, vfs.open.epoch().0),
-        old_inodes: super::stale::OldInodes::of(&vfs.open),
+        root: Root(vfs.settings().root, vfs.settings().users, vfs.settings().inode32),
+        generations: super::encode::Generations((vfs.open.epoch().0 > 0).then(|| vfs.open.clone())),
         vfs,
         runtime,
         link,

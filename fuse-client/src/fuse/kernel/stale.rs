@@ -15,9 +15,7 @@ use crate::vfs::handle::OpenTable;
 use fusefs_mount_host::sys;
 use fusefs_types::Ino;
 use nix::poll::PollFlags;
-use parking_lot::Mutex;
 use std::{
-    collections::HashSet,
     io::{self, Read},
     os::fd::{AsFd, OwnedFd},
     thread::JoinHandle,
@@ -30,26 +28,6 @@ const LOOK_MS: u16 = 20;
 const GETATTR_FH: u32 = 1;
 /// Offset of `write_flags` in `fuse_write_in`.
 const WRITE_FLAGS_AT: usize = 20;
-
-/// Files with stale handles that this process has not looked up. The kernel may still reach their old inodes, whose
-/// pages belong to old mappings, by a cached name or through `/proc`.
-pub(super) struct OldInodes(Mutex<HashSet<Ino>>);
-
-impl OldInodes {
-    pub(super) fn of(open: &OpenTable) -> OldInodes {
-        OldInodes(Mutex::new(open.with_stale_handles()))
-    }
-
-    /// The reply to a lookup has the new generation, so the kernel gives the old inode up.
-    pub(super) fn looked_up(&self, ino: Ino) {
-        self.0.lock().remove(&ino);
-    }
-
-    /// After ESTALE the kernel looks the name up, and opens again. A handle of this session is of the new inode.
-    fn may_be_old(&self, open: &OpenTable, ino: Ino) -> bool {
-        self.0.lock().contains(&ino) && !open.has_handle(ino)
-    }
-}
 
 /// The open files that a request names, each as inode and handle. A file's node ID is its inode number.
 fn files_of(header: &Header, message: &[u8]) -> impl Iterator<Item = (Ino, u64)> + use<> {
@@ -83,11 +61,12 @@ fn turn_away(link: &KernelLink, open: &OpenTable, header: &Header, message: &[u8
 /// Whether a request comes through a handle or inode of an ended session, or would sync its data. Then it is answered
 /// here.
 pub(super) fn refuses(server: &KernelServer, header: &Header, message: &[u8]) -> bool {
-    let (open, epoch) = (&server.vfs.open, server.root.3);
+    let (open, has_returned) = (&server.vfs.open, server.generations.0.is_some());
     let must_fail = |(ino, fh)| (header.opcode == op::FSYNC && open.take_unreported(ino)) || open.is_stale(ino, fh);
-    let opens_old = || header.opcode == op::OPEN && server.old_inodes.may_be_old(open, Ino(header.node));
+    // After ESTALE the kernel looks the name up, and opens again.
+    let opens_old = || header.opcode == op::OPEN && open.has_only_old_inode(Ino(header.node));
     let is_stale =
-        (epoch > 0 || header.opcode == op::FSYNC) && (opens_old() || files_of(header, message).any(must_fail));
+        (has_returned || header.opcode == op::FSYNC) && (opens_old() || files_of(header, message).any(must_fail));
     if is_stale {
         turn_away(&server.link, open, header, message);
     }

@@ -1,12 +1,9 @@
 //! What the end of a session means for open handles (`docs/internals/eviction.md`): which of them held locks, and which
 //! are stale. Both are marks in the upper bits of a slot's request number.
 
-use super::{HandleHeader, HandleSlot, OpenHandle, OpenInodes, OpenTable};
+use super::{HandleHeader, HandleSlot, OpenHandle, OpenInodes, OpenTable, generations::GENERATION};
 use fusefs_types::{Ino, SessionId};
-use std::{
-    collections::{HashSet, hash_map::Entry},
-    io,
-};
+use std::{collections::hash_map::Entry, io};
 
 const LOCKED: u64 = 1 << 63;
 const STALE: u64 = 1 << 62;
@@ -34,6 +31,10 @@ impl OpenInodes {
     /// Any handle of a client that marked none may hold a lock.
     pub(super) fn restore_handle(&mut self, number: u32, HandleSlot { ino, unique, fh }: HandleSlot) -> io::Result<()> {
         let ino = Ino(ino);
+        if unique == GENERATION {
+            self.restore_generation(ino, fh, number);
+            return Ok(());
+        }
         if unique & STALE != 0 {
             self.stale.insert((ino, fh), number);
             return Ok(());
@@ -77,21 +78,18 @@ impl OpenTable {
     pub(crate) fn end_epoch(self, ended: SessionId, unwritten: &[Ino]) -> io::Result<()> {
         self.forget_lockers(&self.take_lockers().iter().map(|locker| locker.slot).collect::<Vec<u32>>());
         let mut s = self.state.into_inner();
+        let epoch = s.header.epoch.saturating_add(1);
+        s.renew_generations(epoch)?;
         for (ino, (handles, _)) in &s.open {
             handles.iter().try_for_each(|handle| s.mark(*ino, handle, STALE))?;
         }
         unwritten.iter().try_for_each(|ino| s.note_unreported(*ino))?;
-        s.set_header(HandleHeader { epoch: s.header.epoch.saturating_add(1), ended, ..s.header })
+        s.set_header(HandleHeader { epoch, ended, ..s.header })
     }
 
     /// Whether a handle is of a session that has ended.
     pub(crate) fn is_stale(&self, ino: Ino, fh: u64) -> bool {
         self.state.lock().stale.contains_key(&(ino, fh))
-    }
-
-    /// The files that are still open through such handles.
-    pub(crate) fn with_stale_handles(&self) -> HashSet<Ino> {
-        self.state.lock().stale.keys().filter(|(_, fh)| *fh != UNREPORTED).map(|(ino, _)| *ino).collect()
     }
 
     /// Pages of a mapping were refused, which only `msync` would tell the program.

@@ -17,7 +17,7 @@ pub(super) fn opendir(server: &Arc<KernelServer>, job: Job, ino: Ino, flags: i32
 
 pub(super) fn readdir(server: &Arc<KernelServer>, job: Job, ino: Ino, args: ReadIn, plus: bool) {
     let (root, (vfs, rq), names) = (server.root, parts(server, &job), server.vfs.clone());
-    let size = args.size.min(IO_BYTES) as usize;
+    let (size, all) = (args.size.min(IO_BYTES) as usize, server.generations.clone());
     let work = async move {
         if plus {
             vfs.readdir_known(&rq, ino, args.fh, args.offset).await
@@ -31,7 +31,7 @@ pub(super) fn readdir(server: &Arc<KernelServer>, job: Job, ino: Ino, args: Read
             let mut items =
                 (0..).map_while(|i| names.dir_item(&page, i, plus)).map(|item| names.withhold_if_moved(ino, item));
             while let Some(item) = items.next()
-                && root.dirent(&mut room, size, &item, plus)
+                && root.dirent(&mut room, size, &item, plus, &all)
             {
                 names.gave(&page, &item);
             }

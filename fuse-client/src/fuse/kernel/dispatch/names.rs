@@ -10,21 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) fn lookup(server: &Arc<KernelServer>, job: Job, dir: Ino, name: &[u8]) {
-    let (root, (vfs, rq)) = (server.root, parts(server, &job));
+    let (root, all, (vfs, rq)) = (server.root, server.generations.clone(), parts(server, &job));
     if matches!(name, b"." | b"..") {
         let up = name.len() == 2;
         let work = async move { by_number(&vfs, &rq, dir, up).await };
-        return server.run(job, Class::Query, work, move |reply, r| reply.result(r.map(|e| root.entry_out(&e))));
+        return server.run(job, Class::Query, work, move |reply, r| reply.result(r.map(|e| root.entry_out(&e, &all))));
     }
     let name = bytes(name);
     let work = async move { vfs.lookup(&rq, dir, name).await };
-    let recovered = (root.3 > 0).then(|| server.clone());
     server.run(job, Class::Query, work, move |reply, r| {
-        if let (Some(server), Ok(Lookup::Found(e))) = (recovered, &r) {
-            server.old_inodes.looked_up(e.attr.ino);
-        }
         reply.result(match r {
-            Ok(Lookup::Found(e)) => Ok(root.entry_out(&e)),
+            Ok(Lookup::Found(e)) => Ok(root.entry_out(&e, &all)),
             Ok(Lookup::Absent(ttl)) if ttl.is_zero() => Err(FsError::NotFound),
             Ok(Lookup::Absent(ttl)) => Ok(absent_out(ttl)),
             Err(e) => Err(e),
@@ -75,20 +71,22 @@ pub(super) fn link(server: &Arc<KernelServer>, job: Job, ino: Ino, dir: Ino, nam
 
 /// A new or linked entry.
 fn entry(server: &Arc<KernelServer>, job: Job, work: impl Future<Output = FsResult<EntryAnswer>> + Send + 'static) {
-    let root = server.root;
-    server.run(job, Class::Definite, work, move |reply, r| reply.result(r.map(|e| root.entry_out(&e))));
+    let (root, all) = (server.root, server.generations.clone());
+    server.run(job, Class::Definite, work, move |reply, r| reply.result(r.map(|e| root.entry_out(&e, &all))));
 }
 
 pub(super) fn create(server: &Arc<KernelServer>, job: Job, dir: Ino, name: &[u8], (mode, flags): (u32, i32)) {
-    let (root, (vfs, rq), name) = (server.root, parts(server, &job), bytes(name));
+    let (root, all, (vfs, rq), name) = (server.root, server.generations.clone(), parts(server, &job), bytes(name));
     let work = async move { vfs.create(&rq, dir, name, mode_bits(mode), flags).await };
-    server.run(job, Class::Definite, work, move |reply, r| reply.result(r.map(|(e, o)| root.created_out(&e, &o))));
+    server
+        .run(job, Class::Definite, work, move |reply, r| reply.result(r.map(|(e, o)| root.created_out(&e, &o, &all))));
 }
 
 pub(super) fn tmpfile(server: &Arc<KernelServer>, job: Job, dir: Ino, (mode, flags): (u32, i32)) {
-    let (root, (vfs, rq)) = (server.root, parts(server, &job));
+    let (root, all, (vfs, rq)) = (server.root, server.generations.clone(), parts(server, &job));
     let work = async move { vfs.tmpfile(&rq, dir, mode_bits(mode), flags).await };
-    server.run(job, Class::Definite, work, move |reply, r| reply.result(r.map(|(e, o)| root.created_out(&e, &o))));
+    server
+        .run(job, Class::Definite, work, move |reply, r| reply.result(r.map(|(e, o)| root.created_out(&e, &o, &all))));
 }
 
 pub(super) fn remove(server: &Arc<KernelServer>, job: Job, dir: Ino, name: &[u8], directory: bool) {
