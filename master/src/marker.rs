@@ -1,16 +1,12 @@
 //! A registered store without its marker may have been emptied, or be on another disk. So only `fusefs store probe`
 //! writes the marker of a store with volumes again, and fails when it does.
 
-use crate::stores::Stores;
 use fusefs_cluster_state::ClusterState;
 use fusefs_data_path::{
     ObjectStore, StoreError,
     object::probe::{self, MARKER},
 };
-use fusefs_types::{
-    ClusterId, StoreId,
-    cluster::{ProbeCheck, StoreRecord},
-};
+use fusefs_types::{ClusterId, StoreId, cluster::ProbeCheck};
 
 /// Name of the probe's check.
 const CHECK: &str = "marker";
@@ -41,14 +37,7 @@ pub(crate) async fn confirm(objects: &dyn ObjectStore, store: &str, cluster: Clu
     }
 }
 
-/// Writes a missing marker again. False: it was there, or the store fails, which a probe reports.
-pub(crate) async fn replace(stores: &Stores, store: &StoreRecord, cluster: ClusterId) -> bool {
-    let Ok(keys) = stores.credentials(store).await else { return false };
-    let Ok(objects) = probe::open_prefix(store, &keys) else { return false };
-    probe::read_marker(&*objects).await == Ok(None) && probe::claim_marker(&*objects, cluster).await.is_ok()
-}
-
-/// Makes the probe after a [`replace`] fail.
+/// Makes a probe fail that has written the marker again.
 pub(crate) fn report_replaced(checks: &mut [ProbeCheck]) {
     for check in checks.iter_mut().filter(|check| check.name == CHECK && check.ok) {
         check.ok = false;

@@ -250,6 +250,13 @@ impl Stores {
         checks
     }
 
+    /// Writes a missing marker again. False: it was there, or the store fails, which a probe reports.
+    pub(crate) async fn replace_marker(&self, store: &StoreRecord, cluster: ClusterId) -> bool {
+        let Ok(keys) = self.credentials(store).await else { return false };
+        let Ok(objects) = probe::open_prefix(store, &keys) else { return false };
+        probe::read_marker(&*objects).await == Ok(None) && probe::claim_marker(&*objects, cluster).await.is_ok()
+    }
+
     /// The region of a store that refuses the one in its record.
     pub(crate) async fn other_region(&self, store: &StoreRecord) -> Option<String> {
         let is_refused = store.probe.iter().any(|check| !check.ok && check.detail.starts_with(WRONG_REGION));

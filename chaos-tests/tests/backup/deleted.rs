@@ -72,3 +72,12 @@ fn http_has_snapshots_clones_and_deleted_volumes() -> Result<()> {
     run(&stack, "volume delete copy --yes --purge")?;
     eventually(SOON, || is_empty(&stack))
 }
+
+#[test]
+fn a_volume_comes_back_with_the_replicas_that_it_had_last() -> Result<()> {
+    let stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;
+    for line in ["volume create work --partitions 1", "volume set work --replicas 1", "volume delete work --yes"] {
+        run(&stack, line)?;
+    }
+    says(&stack, 0, "volume undelete work", "1 replica:")
+}

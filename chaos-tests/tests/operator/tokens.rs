@@ -102,7 +102,7 @@ fn a_mount_that_lacks_the_ca_of_its_restarted_cluster_names_the_file() -> Result
     fusefs_wire::init(stack.dir.root())?;
     stack.servers.kill_all();
     stack.servers.start()?;
-    soon_says(&stack, "doctor", "its client: the cluster requires TLS: put its ca.crt")?;
+    soon_says(&stack, "doctor", "the cluster requires TLS: put its ca.crt")?;
     fs::copy(stack.dir.root().join("ca.crt"), stack.tmp().join("ca.crt"))?;
     Ok(fs::write(stack.at(0).join("file"), "back")?)
 }

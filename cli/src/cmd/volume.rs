@@ -66,16 +66,7 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
             return show_one(&name, &ClusterClient::new(&cluster)?, output.json).await;
         }
         VolumeCommand::Expand { name, capacity, inodes, cluster, output } => {
-            let cluster = ClusterClient::new(&cluster)?;
-            let inodes = match inodes {
-                Some(inodes) => inodes,
-                None => expect_volume(cluster.call(MasterCall::GetVolume(name.clone())).await?)?.inodes,
-            };
-            let volume = expect_volume(cluster.call(MasterCall::ExpandVolume(name, capacity, inodes)).await?)?;
-            if output.json {
-                return json(&show::volume(&volume));
-            }
-            println!("volume {} holds {} now", volume.name, show::capacity(volume.capacity));
+            expand(name, (capacity, inodes), &ClusterClient::new(&cluster)?, output).await?;
         }
         VolumeCommand::Set {
             name,
@@ -108,6 +99,24 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
         VolumeCommand::Undelete(a) => undelete(a).await?,
         VolumeCommand::Purge { name, yes, cluster, output } => purge(name, yes, &cluster, output).await?,
     }
+    Ok(())
+}
+
+async fn expand(
+    name: String,
+    (capacity, inodes): (u64, Option<u64>),
+    cluster: &ClusterClient,
+    output: Output,
+) -> Result<()> {
+    let inodes = match inodes {
+        Some(inodes) => inodes,
+        None => expect_volume(cluster.call(MasterCall::GetVolume(name.clone())).await?)?.inodes,
+    };
+    let volume = expect_volume(cluster.call(MasterCall::ExpandVolume(name, capacity, inodes)).await?)?;
+    if output.json {
+        return json(&show::volume(&volume));
+    }
+    println!("volume {} holds {} now", volume.name, show::capacity(volume.capacity));
     Ok(())
 }
 

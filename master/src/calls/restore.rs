@@ -187,7 +187,8 @@ impl Leading<'_> {
         let Some((known, partitions)) = found else { return halt(FsError::NotFound, format!("no point {point}")) };
         // The masters add the missing replicas when there are more metanodes.
         let candidates = self.candidates();
-        let placed = placement::place(&candidates, partitions, known.spec.replicas.min(candidates.len() as u32));
+        let replicas = known.replicas.unwrap_or(known.spec.replicas).min(candidates.len() as u32);
+        let placed = placement::place(&candidates, partitions, replicas);
         let placed = placed.map_err(|e| refuse(FsError::Unavailable, format!("volume {}: {e}", known.spec.name)))?;
         let (placement, redundancy) = (placed.partitions, placed.redundancy);
         let revive = ReviveVolume { branch, point, placement, redundancy, at_ns: self.now_ns() };

@@ -165,7 +165,7 @@ impl Leading<'_> {
             futures::future::join(own, probe_others(self, &store))
         };
         let (mut probe, mut others) = run().await;
-        if marker::is_missing(&probe) && Box::pin(marker::replace(&self.stores, &store, cluster)).await {
+        if marker::is_missing(&probe) && Box::pin(self.stores.replace_marker(&store, cluster)).await {
             (probe, others) = run().await;
             if self.view(|s| marker::is_used(s, store.id)) {
                 marker::report_replaced(&mut probe);

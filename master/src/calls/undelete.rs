@@ -152,7 +152,8 @@ impl Leading<'_> {
         let chosen = old.kept().rfind(|(n, _)| wish.point.map_or(!old.is_saving(), |point| point == *n));
         let Some((point, record)) = chosen.filter(|_| !self.still_listening()) else { return Ok(None) };
         let nodes = self.candidates();
-        let placed = placement::place(&nodes, record.images.len() as u32, old.spec.replicas.min(nodes.len() as u32));
+        let replicas = old.replicas.unwrap_or(old.spec.replicas).min(nodes.len() as u32);
+        let placed = placement::place(&nodes, record.images.len() as u32, replicas);
         let placed = placed.map_err(|e| refuse(FsError::Unavailable, format!("volume {}: {e}", old.spec.name)))?;
         // It may have been full.
         match self.check_clone_room(CloneOrigin::Point(branch.0, point), &placed.partitions, Fill::Overfull) {

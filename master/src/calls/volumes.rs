@@ -131,7 +131,7 @@ impl Leading<'_> {
         let run = || Box::pin(self.stores.probe(store, sts.as_ref(), cluster, self.rng.next_u64()));
         let mut probe = run().await;
         if marker::is_missing(&probe) && !self.view(|s| marker::is_used(s, store.id)) {
-            Box::pin(marker::replace(&self.stores, store, cluster)).await;
+            Box::pin(self.stores.replace_marker(store, cluster)).await;
             probe = run().await;
         }
         if let Some(refusal) = unusable(store, &probe) {

@@ -165,7 +165,7 @@ async fn check_point(
         }
     }
     let own = family.branches.values().find(|branch| !branch.deleted && branch.spec.name == v.name);
-    Ok(CheckedPoint { lack, memory, replicas: own.map_or(1, |branch| branch.spec.replicas) })
+    Ok(CheckedPoint { lack, memory, replicas: own.map_or(1, |branch| branch.replicas.unwrap_or(branch.spec.replicas)) })
 }
 
 /// The file data that a point lacks, and the memory of its partitions.
