@@ -180,6 +180,9 @@ fn the_rename_after_a_refused_link_fails_too_and_a_rewritten_file_is_sound() -> 
     oversleep(&stack, || Ok(()))?;
     recovers(&stack)?;
     let errors = [saver.tries("link('draft', 'final')")?, saver.tries("rename('draft', 'final')")?];
+    // As any other caller from outside the mount's PID namespace could, before a copy begins.
+    saver.does("rename('sign', 'unrelated')")?;
+    ensure!(saver.tries("open('draft', O_RDONLY)")? == "EIO", "another rename lets a copy publish the file");
     let saved =
         saver.tries("f = open('again', O_WRONLY | O_TRUNC); write(f, b'whole'); fsync(f); rename('again', 'b')")?;
     ensure!(errors == ["EIO", "EIO"] && saved == "ok", "link and rename: {errors:?}; the rewritten file: {saved}");
@@ -283,4 +286,23 @@ fn waits_for_room(removes_parked: bool) -> Result<()> {
     recovers(&stack)?;
     ensure!(fs::read(stack.at(1).join("sign"))? == b"back" && state.join("journal.0").exists());
     sh(stack.tmp(), "umount", &["-l", "state0"]).map(drop)
+}
+
+#[test]
+fn the_client_of_an_upgrade_restarts_keeper_and_supervisor_with_its_own_program() -> Result<()> {
+    let (stack, _gate) = two_mounts(1, &[], ("", &[]))?;
+    let (mount, newer) = (&stack.clients[0], stack.tmp().join("newer"));
+    mount.serving()?;
+    sh(stack.tmp(), "sh", &["-ec", &format!("cp {} newer; ./newer upgrade mnt0", stack.program().display())])?;
+    let before = mount.serving()?;
+    for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
+        for pid in [before.keeper, before.supervisor] {
+            kill(Pid::from_raw(pid.context("no process")? as i32), signal)?;
+        }
+    }
+    eventually(SOON, || mount.serving().map(|now| now.keeper != before.keeper && now.supervisor != before.supervisor))?;
+    kill(Pid::from_raw(mount.client()? as i32), Signal::SIGKILL)?;
+    eventually(SOON, || Ok(mount.serving()?.client != before.client))?;
+    ensure!(fs::read_link(format!("/proc/{}/exe", mount.client()?))? == newer, "the earlier version is back");
+    Ok(())
 }

@@ -107,7 +107,7 @@ fn an_emptied_bucket_is_a_problem_that_no_command_hides() -> Result<()> {
     sh(&bucket, "sh", &["-ec", "rm -r ./*"])?;
     let cold = stack.mount("home", &[])?;
     ensure!(fs::read(stack.at(cold).join("file")).is_err());
-    soon_says(&stack, "status", "the store has lost or damaged data of inode")?;
+    soon_says(&stack, "status", "the store has lost data of inode")?;
     fails_with(&stack, "volume create other", "as if it was emptied")?;
     soon_says(&stack, "status", "store main lacks the object fusefs-marker")?;
     fails_with(&stack, "store probe main", "Other objects may be lost too")?;

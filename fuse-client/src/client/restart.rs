@@ -42,6 +42,8 @@ pub(crate) fn restart_both<'a>(
     for (name, item) in &copies.items {
         keeper.put(name, item)?;
     }
+    // The client of an upgrade has the item from before it.
+    lend(&keeper, names::BINARY, exe.as_fd())?;
     for (n, file) in copies.journal.iter().enumerate() {
         lend(&keeper, &format!("{}{n}", names::JOURNAL), file.as_fd())?;
     }
@@ -75,6 +77,6 @@ fn start(command: &mut Command) -> io::Result<OwnedFd> {
 fn lend(keeper: &Channel, name: &str, fd: BorrowedFd<'_>) -> io::Result<()> {
     match keeper.call(&Message::Put { name: name.into(), bytes: Vec::new() }, &[fd])?.0 {
         Message::Ok => Ok(()),
-        _ => Err(io::Error::other("the keeper refused a journal file")),
+        _ => Err(io::Error::other(format!("the keeper refused the item {name}"))),
     }
 }

@@ -33,19 +33,25 @@ impl Drop for UntakenPages<'_> {
     }
 }
 
-/// How a file gets a new name. Programs such as git rename the file after any error of a link.
-#[derive(Clone, Copy)]
-pub(super) enum MoveKind {
-    Link,
-    Rename,
+/// What gets a new name. Programs such as git rename a file after any error of a link.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum MoveSource {
+    Link(Ino),
+    Rename(Ino, Name),
+}
+
+impl MoveSource {
+    fn kind(&self) -> usize {
+        matches!(self, MoveSource::Rename(..)).into()
+    }
 }
 
 #[derive(Default)]
 struct RefusedMove {
-    /// By [`MoveKind`].
+    /// By [`MoveSource::kind`].
     has_failed: [bool; 2],
-    /// Until it has tried again or opened the file.
-    caller: Option<u32>,
+    /// Until it has tried the same move again or opened the file. All callers in other PID namespaces are 0.
+    caller: Option<(u32, MoveSource)>,
 }
 
 /// Lost files whose rename or link has failed.
@@ -55,29 +61,29 @@ pub(super) struct RefusedMoves(Mutex<HashMap<Ino, RefusedMove>>);
 impl RefusedMoves {
     /// Programs such as Python's `shutil.move` copy the file after any error of a rename. That open fails too.
     pub(super) fn check_open(&self, rq: &Request, ino: Ino) -> FsResult<()> {
-        let refused = self.0.lock().get_mut(&ino).and_then(|last| last.caller.take_if(|pid| *pid == rq.pid));
+        let refused = self.0.lock().get_mut(&ino).and_then(|last| last.caller.take_if(|(pid, _)| *pid == rq.pid));
         refused.map_or(Ok(()), |_| Err(FsError::Io))
     }
 }
 
 impl Vfs {
     /// The lost files that no move of this kind has reported. Their marks stay for `fsync`.
-    fn lost_files(&self, rq: &Request, kind: MoveKind) -> HashSet<Ino> {
+    fn lost_files(&self, rq: &Request, source: &MoveSource) -> HashSet<Ino> {
         let mut lost: HashSet<Ino> = self.open.unreported().into_iter().collect();
         self.refused_moves.0.lock().retain(|ino, last| {
-            last.caller.take_if(|pid| *pid == rq.pid);
-            if last.has_failed[kind as usize] { lost.remove(ino) } else { lost.contains(ino) }
+            last.caller.take_if(|(pid, moved)| *pid == rq.pid && moved == source);
+            if last.has_failed[source.kind()] { lost.remove(ino) } else { lost.contains(ino) }
         });
         lost
     }
 
-    pub(super) fn report_lost_data(&self, rq: &Request, kind: MoveKind, mut files: Vec<Ino>) -> FsResult<()> {
-        let lost = self.lost_files(rq, kind);
+    pub(super) fn report_lost_data(&self, rq: &Request, source: &MoveSource, mut files: Vec<Ino>) -> FsResult<()> {
+        let lost = self.lost_files(rq, source);
         files.retain(|ino| lost.contains(ino));
         for ino in &files {
             let mut refused = self.refused_moves.0.lock();
             let last = refused.entry(*ino).or_default();
-            (last.has_failed[kind as usize], last.caller) = (true, Some(rq.pid));
+            (last.has_failed[source.kind()], last.caller) = (true, Some((rq.pid, source.clone())));
         }
         if files.is_empty() { Ok(()) } else { Err(FsError::Io) } // after ESTALE the kernel would try again
     }
@@ -91,7 +97,8 @@ impl Vfs {
 
     /// 0 RPCs unless a loss is unreported.
     pub(super) async fn report_lost_data_at(&self, rq: &Request, (parent, name): (Ino, &Name)) -> FsResult<()> {
-        let (lost, mut found) = (self.lost_files(rq, MoveKind::Rename), Vec::new());
+        let source = MoveSource::Rename(parent, name.clone());
+        let (lost, mut found) = (self.lost_files(rq, &source), Vec::new());
         if lost.is_empty() {
             return Ok(());
         }
@@ -102,7 +109,7 @@ impl Vfs {
             ReadReply::Entry { entry: Some((file, _)), .. } => found.push(file),
             _ => {}
         }
-        self.report_lost_data(rq, MoveKind::Rename, found)
+        self.report_lost_data(rq, &source, found)
     }
 
     async fn find_below(&self, top: Ino, mut wanted: HashSet<Ino>, found: &mut Vec<Ino>) -> FsResult<()> {

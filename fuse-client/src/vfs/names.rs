@@ -256,7 +256,7 @@ impl Vfs {
         self.permit_names(rq, parent).await?;
         let name = Name::new(name)?;
         self.before_removal(rq, || None).await?;
-        self.report_lost_data(rq, super::lost_data::MoveKind::Link, vec![ino])?;
+        self.report_lost_data(rq, &super::lost_data::MoveSource::Link(ino), vec![ino])?;
         self.commit_mapped(ino).await?;
         self.check_link(rq, ino, (parent, name.clone())).await?;
         // A file without a name lives as long as a session holds it: the cluster must not hear of its last close before

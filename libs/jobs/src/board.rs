@@ -101,10 +101,12 @@ pub(crate) struct JobRecord {
     failing: Mutex<BTreeMap<String, (String, String)>>,
 }
 
-/// What the errors of different items have in common if one thing causes them.
+/// What the errors of different items have in common if one thing causes them. Two stores are two causes.
 fn cause(item: &str, why: &str) -> String {
     let is_common = |word: &&str| !word.contains(|c: char| c.is_ascii_digit()) && !item.ends_with(&format!(" {word}"));
-    why.split([' ', ':']).filter(is_common).collect()
+    let words = item.split(' ').chain(why.split([' ', ':']));
+    let store = words.skip_while(|word| *word != "store").nth(1);
+    store.into_iter().chain(why.split([' ', ':']).filter(is_common)).collect()
 }
 
 impl JobRecord {

@@ -122,6 +122,12 @@ async fn items_that_fail_for_one_cause_share_a_fault() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn two_stores_that_fail_alike_are_both_named() {
+    let [played] = play([(Some(1), vec![("store s1", "denied"), ("store s2", "denied")], 60)]).await;
+    assert_eq!(played.faults, ["job test fails: store s1: denied", "job test fails (second cause): store s2: denied"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn steps_state_and_faults_end_with_their_term() {
     let act = |term, action| (term, vec![("", action)], 10);
     let [hung, next, follower] = play([act(Some(1), "hangs"), act(Some(2), "denied"), act(None, "denied")]).await;

@@ -283,7 +283,11 @@ impl DataReader {
         self.blocks.stats.lost.fetch_add(1, Ordering::Relaxed);
         if let Some(broken) = before {
             broken.log(ino);
-            self.settings.problems.iter().for_each(|problems| self.losses.note(problems, &self.runtime, ino));
+            // A wrong checksum is a fault of the store already.
+            if let Some(problems) = self.settings.problems.as_ref().filter(|_| !matches!(broken.flaw, Flaw::Damaged(_)))
+            {
+                self.losses.note(problems, &self.runtime, ino);
+            }
         }
         Err(FsError::Io)
     }
