@@ -196,7 +196,9 @@ fn a_snapshot_that_is_replaced_during_a_copy_stays_at_the_destination() -> Resul
     let signal = |name: &str, pid: u32| sh(&dir, "sh", &["-c", &format!("kill -{name} {pid}")]);
     let mut copied = Manifest::new();
     // Without the cluster, nothing keeps the old snapshot.
-    for (source, code) in [(String::new(), 0), (url(&stack) + " ", 4)] {
+    let (replace, rotate) = (["create work nightly --now --replace"], ["create work next --now", "delete nightly"]);
+    let rounds = [(String::new(), &replace[..], 0), (url(&stack) + " ", &replace, 4), (String::new(), &rotate, 4)];
+    for (source, lines, code) in rounds {
         let (others, tree) = (stack.objects()?, fill(stack.at(0), &format!("old {code}"))?);
         let objects = Vec::from_iter(stack.objects()?.into_iter().filter(|key| !others.contains(key)));
         run(&stack, "snapshot create work nightly --now --replace")?;
@@ -209,7 +211,7 @@ fn a_snapshot_that_is_replaced_during_a_copy_stays_at_the_destination() -> Resul
         eventually(SOON, || Ok(images() != before))?;
         signal("STOP", copy.id())?;
         gate.set(GateMode::Open);
-        let replaced = run(&stack, "snapshot create work nightly --now --replace").map(|_| {
+        let replaced = lines.iter().try_for_each(|line| run(&stack, &format!("snapshot {line}")).map(drop)).map(|()| {
             let has_lost = || stack.objects().map(|now| objects.iter().any(|key| !now.contains(key)));
             eventually(Duration::from_secs(if code == 0 { 10 } else { 60 }), has_lost).is_ok()
         });

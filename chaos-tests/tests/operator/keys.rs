@@ -114,3 +114,17 @@ fn an_emptied_bucket_is_a_problem_that_no_command_hides() -> Result<()> {
     soon_says(&stack, "status", "volume home has 1 damaged restore point")?;
     run(&stack, "store probe main").map(drop)
 }
+
+#[test]
+fn a_store_that_was_on_another_disk_stays_a_problem_until_it_is_probed() -> Result<()> {
+    let stack = Stack::start(ONE)?;
+    run(&stack, "volume create home")?;
+    let (bucket, disk) = (stack.bucket_dir(), stack.tmp().join("disk"));
+    fs::rename(&bucket, &disk).and(fs::create_dir(&bucket))?;
+    fails_with(&stack, "volume create other", "on another disk")?;
+    soon_says(&stack, "status", "lacks the object fusefs-marker")?;
+    fs::remove_dir_all(&bucket).and(fs::rename(&disk, &bucket))?;
+    soon_says(&stack, "status", "what mounts wrote then may be on another disk")?;
+    run(&stack, "store probe main")?;
+    soon_says(&stack, "status", "no problems")
+}

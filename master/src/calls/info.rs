@@ -130,6 +130,7 @@ impl Leading<'_> {
             let uneven = memory.uneven_keys.iter().filter_map(|(id, text)| Some((&s.store(*id)?.name, text)));
             faults.extend(uneven.map(|(name, text)| expiring::notice(format!("store {name}"), format!("has {text}"))));
             problems.extend(store_faults::lines(&faults, |text| store_faults::store_in(s, text)));
+            problems.extend(crate::marker::returned(s, &memory.backup.unmarked, &problems));
             let problems = causes::merged(problems);
             let removals =
                 s.volumes().filter(|v| v.state == VolumeState::Deleting).map(|v| removal(&memory, v)).collect();

@@ -173,6 +173,9 @@ impl Leading<'_> {
             }
         }
         probe.extend(others);
+        if marker::is_there(&probe) {
+            self.memory.lock().backup.unmarked.remove(&store.id);
+        }
         self.commit(ClusterCommand::SetProbe((store.id, probe))).await?;
         self.store_reply(store.id)
     }

@@ -82,6 +82,8 @@ pub struct BackupMemory {
     pub checked: BTreeMap<FamilyId, bool>,
     /// Stores that another cluster has taken over.
     pub foreign: BTreeMap<StoreId, ClusterId>,
+    /// Stores that a job has found without their marker, until an operator's probe.
+    pub unmarked: BTreeSet<StoreId>,
     /// Stores that have lost their marker, until the check of their catalogs and images is due.
     pub doubted: BTreeSet<StoreId>,
     /// The chains that each family used when its other chains were last deleted.

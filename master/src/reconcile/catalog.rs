@@ -46,7 +46,10 @@ pub(super) async fn open_checked(cx: &JobContext<'_>, id: FamilyId) -> Result<Wh
 pub(super) async fn check_marker(cx: &JobContext<'_>, store: &WholeStore) -> Result<(), String> {
     let (id, name) = (store.record.id, &store.record.name);
     let owner = read_marker(&*store.objects).await.map_err(|e| failed(store, "read the marker", &e))?;
-    let owner = owner.ok_or_else(|| marker::missing(name))?;
+    let Some(owner) = owner else {
+        cx.memory.lock().backup.unmarked.insert(id);
+        return Err(marker::missing(name));
+    };
     if owner == cx.view(ClusterState::cluster) {
         cx.memory.lock().backup.foreign.remove(&id);
         return Ok(());

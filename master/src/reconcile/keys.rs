@@ -1,7 +1,7 @@
 //! Reports a store that refuses the keys of any master, also while nothing else uses it.
 
 use super::{catalog::taken_over, context::JobContext};
-use crate::key_survey::KeySurvey;
+use crate::{key_survey::KeySurvey, marker};
 use async_trait::async_trait;
 use fusefs_cluster_state::{ClusterCommand, ClusterState};
 use fusefs_data_path::object::probe::verdict;
@@ -87,6 +87,9 @@ impl WatchedStore {
         if self.passed.is_none() {
             let depth = if self.needs_probe { CheckDepth::Probe } else { CheckDepth::Read };
             if let Some(why) = cx.survey_keys(&store, depth).await.failure() {
+                if marker::is_missed_in(&why) && cx.view(|s| marker::is_used(s, store.id)) {
+                    cx.memory.lock().backup.unmarked.insert(store.id);
+                }
                 self.littering = why.contains("delete: ").then(|| (keys, Instant::now(), why.clone()));
                 return Err(why.into());
             }

@@ -23,6 +23,10 @@ impl OpenInodes {
         Ok(())
     }
 
+    pub(super) fn unreported(&self) -> impl Iterator<Item = Ino> {
+        self.stale.keys().filter(|(_, fh)| *fh == UNREPORTED).map(|(ino, _)| *ino)
+    }
+
     pub(super) fn set_header(&mut self, header: HandleHeader) -> io::Result<()> {
         self.header = header;
         self.file.as_ref().map_or(Ok(()), |file| file.set_header(header))
@@ -101,7 +105,7 @@ impl OpenTable {
 
     /// The files for which [`OpenTable::take_unreported`] is true.
     pub(in crate::vfs) fn unreported(&self) -> Vec<Ino> {
-        self.state.lock().stale.keys().filter(|(_, fh)| *fh == UNREPORTED).map(|(ino, _)| *ino).collect()
+        self.state.lock().unreported().collect()
     }
 
     /// True once for a file whose data an ended session has left unwritten.

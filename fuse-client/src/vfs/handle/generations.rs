@@ -38,7 +38,7 @@ impl OpenInodes {
         Ok(())
     }
 
-    /// Gives the open files this generation.
+    /// Gives this generation to the open files, and to those with lost pages, whose error the kernel's inode keeps.
     pub(super) fn renew_generations(&mut self, number: u32) -> io::Result<()> {
         if self.generations.len() > GENERATIONS_MAX {
             self.set_generation(OTHERS, number, true)?;
@@ -47,7 +47,7 @@ impl OpenInodes {
                 self.file.as_mut().map_or(Ok(()), |file| file.remove(old.slot))?;
             }
         }
-        let open: Vec<Ino> = self.open.keys().copied().collect();
+        let open: Vec<Ino> = self.open.keys().copied().chain(self.unreported()).collect();
         open.into_iter().try_for_each(|ino| self.set_generation(ino, number, false))
     }
 }

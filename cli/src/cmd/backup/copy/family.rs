@@ -196,8 +196,9 @@ impl FamilyCopy<'_> {
         let now = if faults.is_empty() { None } else { self.from.family(self.id).await? };
         let starts: BTreeSet<u64> = family.branches.values().filter_map(|branch| family.newest(branch)).collect();
         let bases: BTreeSet<u64> = family.branches.values().filter_map(|branch| branch.base).collect();
-        let points_now = now.iter().flat_map(|now| now.branches.values()).flat_map(|branch| branch.points.values());
-        let (mut sound, names_now) = (0, BTreeSet::from_iter(points_now.flat_map(|point| &point.names)));
+        let mut points_now = now.iter().flat_map(|now| now.branches.values()).flat_map(|branch| &branch.points);
+        let has_new_snapshot = points_now.any(|(n, point)| !point.names.is_empty() && family.point(*n).is_none());
+        let mut sound = 0;
         for branch in family.branches.values_mut() {
             for (number, point) in branch.points.clone() {
                 let Some(why) = point.images.iter().find_map(|image| faults.get(&(image.chain, image.part))) else {
@@ -205,7 +206,7 @@ impl FamilyCopy<'_> {
                     continue;
                 };
                 let has_expired = now.as_ref().is_none_or(|now| now.point(number).is_none());
-                if let Some(name) = point.names.iter().find(|name| has_expired && names_now.contains(name)) {
+                if let Some(name) = point.names.first().filter(|_| has_expired && has_new_snapshot) {
                     bail!("snapshot {name} was replaced meanwhile; the destination keeps its earlier points. Repeat");
                 }
                 let problem =
