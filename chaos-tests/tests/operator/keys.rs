@@ -117,11 +117,13 @@ fn an_emptied_bucket_is_a_problem_that_no_command_hides() -> Result<()> {
 
 #[test]
 fn a_store_that_was_on_another_disk_stays_a_problem_until_it_is_probed() -> Result<()> {
-    let stack = Stack::start(ONE)?;
+    let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0")])?;
     run(&stack, "volume create home")?;
+    stack.mount("home", &[])?;
     let (bucket, disk) = (stack.bucket_dir(), stack.tmp().join("disk"));
     fs::rename(&bucket, &disk).and(fs::create_dir(&bucket))?;
-    fails_with(&stack, "volume create other", "on another disk")?;
+    // Only the metanode looks at the marker, before it packs this.
+    fs::write(stack.at(0).join("staged"), [1; 20_000])?;
     soon_says(&stack, "status", "lacks the object fusefs-marker")?;
     fs::remove_dir_all(&bucket).and(fs::rename(&disk, &bucket))?;
     soon_says(&stack, "status", "what mounts wrote then may be on another disk")?;

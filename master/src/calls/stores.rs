@@ -52,7 +52,8 @@ impl Leading<'_> {
         store.id = id;
         store.probe = self.stores.probe(&store, None, self.named().await?, self.rng.next_u64()).await;
         if let Some(region) = self.stores.other_region(&store).await {
-            store.region = region;
+            // Without a probe it counts as new, and gets its marker.
+            (store.region, store.probe) = (region, Vec::new());
             valid::store(&store)?;
             store.probe = self.stores.probe(&store, None, self.named().await?, self.rng.next_u64()).await;
         }

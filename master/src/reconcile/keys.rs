@@ -71,6 +71,7 @@ impl BackgroundJob for StoreKeysJob<'_> {
 impl WatchedStore {
     async fn check(&mut self, cx: JobContext<'_>, store: StoreRecord) -> JobResult {
         self.compared = None;
+        self.passed.take_if(|_| is_doubted_by_a_metanode(&cx, &store));
         let keys = cx.survey_keys(&store, CheckDepth::Load).await;
         let every = if keys.difference().is_some() { TEST_UNEVEN_EVERY } else { TEST_EVERY };
         match keys.difference() {
@@ -101,6 +102,13 @@ impl WatchedStore {
         self.compared = Some(Instant::now());
         Ok(())
     }
+}
+
+/// Whether a metanode does not find the cluster's marker in it.
+fn is_doubted_by_a_metanode(cx: &JobContext<'_>, store: &StoreRecord) -> bool {
+    let (words, memory) = (format!("as this metanode sees store {},", store.name), cx.memory.lock());
+    let is_named = memory.nodes.values().flat_map(|seen| &seen.heartbeat.faults).any(|f| f.text.contains(&words));
+    is_named && !memory.backup.foreign.contains_key(&store.id)
 }
 
 /// Whether its recorded probe has failed. Another cluster's marker says nothing about keys.
