@@ -24,7 +24,7 @@ for round in 1 2; do
 done
 
 step a session that an operator has ended
-"$fusefs" session end --force "$(sessions | grep -v "$other")"
+"$fusefs" session end --force --yes "$(sessions | grep -v "$other")"
 sleep 10
 if cat "$second/1"; then fail "the mount is back"; fi
 has_sessions 1
