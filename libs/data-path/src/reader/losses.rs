@@ -1,4 +1,4 @@
-//! Reports reads that have failed because the store has lost their data.
+//! Reports reads that have failed because the store has lost or damaged their data.
 
 use fusefs_types::{Ino, problems::Problems};
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ pub(super) struct LossReport(Arc<Mutex<Option<Instant>>>);
 impl LossReport {
     pub(super) fn note(&self, problems: &Problems, runtime: &Handle, ino: Ino) {
         let mut end = self.0.lock();
-        let text = format!("the store has lost data of inode {ino}; `fusefs fsck` names the files");
+        let text = format!("the store has lost data of inode {ino}; `fusefs fsck --read-data` names the files");
         problems.set(DATA_LOST, "", text);
         if end.replace(Instant::now() + SHOWN_FOR).is_none() {
             runtime.spawn(clear_at(self.0.clone(), problems.clone()));

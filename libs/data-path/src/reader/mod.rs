@@ -283,9 +283,7 @@ impl DataReader {
         self.blocks.stats.lost.fetch_add(1, Ordering::Relaxed);
         if let Some(broken) = before {
             broken.log(ino);
-            // A wrong checksum is a fault of the store already.
-            if let Some(problems) = self.settings.problems.as_ref().filter(|_| !matches!(broken.flaw, Flaw::Damaged(_)))
-            {
+            if let Some(problems) = &self.settings.problems {
                 self.losses.note(problems, &self.runtime, ino);
             }
         }

@@ -75,9 +75,10 @@ async fn a_store_that_gives_wrong_bytes_is_a_fault() {
     r.faulty.set(|p| p.flipped = 1000);
     r.path.read(F, 0, 1000).await.expect_err("each answer is wrong");
     pass(2 * SECOND).await;
-    assert_eq!(subjects(&problems), ["errors"]);
-    assert!(problems.list()[0].text.ends_with("other bytes than were stored"), "{problems:?}");
+    assert!(problems.list().iter().any(|f| f.text.ends_with("other bytes than were stored")), "{problems:?}");
     pass(12 * SECOND).await;
+    assert_eq!(Vec::from_iter(problems.list().into_iter().map(|f| f.key)), ["data-lost"]);
+    pass(600 * SECOND).await;
     assert_eq!(subjects(&problems), [""; 0]);
 }
 
