@@ -201,3 +201,19 @@ fn masters_are_added_replaced_and_removed_and_applications_notice_nothing() -> R
     stack.fusefs(&["volume", "create", "work"])?;
     under_load(stack, phases)
 }
+
+#[test]
+fn the_only_master_may_be_switched_off_as_soon_as_it_is_replaced() -> Result<()> {
+    let mut stack = Stack::start_with(SHAPE, ENV)?;
+    stack.fusefs(&["volume", "create", "work", "--capacity", "100MiB"])?;
+    stack.mount("work", &[])?;
+    let mut m = Masters::new(&mut stack)?;
+    let (old, new) = (m.list(&[0]), m.list(&[1]));
+    m.start_new(&stack, 1, &old)?;
+    ask(&stack, &old, &["master", "replace", &old, &new])?;
+    m.children[0].kill();
+    settled(&stack, &new)?;
+    // Only a mount that renews its lease at the new master hears of this.
+    ask(&stack, &new, &["volume", "expand", "work", "1GiB"])?;
+    eventually(SOON, || Ok(sh(stack.at(0), "df", &["-k", "--output=size", "."])?.contains(" 1048576\n")))
+}

@@ -122,6 +122,8 @@ pub struct Memory {
     pub term: u64,
     /// When this master became ready in it (boot ns).
     pub since: u64,
+    /// The successor of the only master, and since when replies name it.
+    pub introduced: Option<(ReplicaId, tokio::time::Instant)>,
     /// Stores for which the masters have different keys, in words.
     pub uneven_keys: BTreeMap<fusefs_types::StoreId, String>,
     /// Metanodes that have sent a heartbeat.

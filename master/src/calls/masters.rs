@@ -38,13 +38,35 @@ impl Leading<'_> {
             return halt(FsError::NotFound, text);
         }
         self.admit_change(&group, comes.as_ref(), goes.as_ref()).await?;
-        let mut change = MastersChange::new(comes, goes.map(|m| m.replica));
+        if let Some((new, old)) = comes.as_ref().zip(goes.as_ref())
+            && old.replica == group.now.leader
+            && group.now.voters.iter().flatten().all(|voter| [old.replica, new.replica].contains(voter))
+        {
+            self.introduce(new).await?;
+        }
+        self.carry_out(MastersChange::new(comes, goes.map(|m| m.replica))).await?;
+        tracing::info!(add, remove, "the masters have changed");
+        self.list_masters().await
+    }
+
+    /// Adds the successor of the only master, and waits until heartbeats and renewals have carried its address to all
+    /// metanodes and mounts. They would have no other master to ask for it.
+    async fn introduce(&self, new: &Member) -> HaltResult<()> {
+        self.carry_out(MastersChange::new(Some(new.clone()), None)).await?;
+        let since = {
+            let introduced = &mut self.memory.lock().introduced;
+            introduced.take_if(|(replica, _)| *replica != new.replica);
+            introduced.get_or_insert((new.replica, Instant::now())).1
+        };
+        let spread_ms = (self.settings.lease_ms / 5 * 2).max(self.settings.node_silent_ms);
+        tokio::time::sleep_until(since + Duration::from_millis(spread_ms)).await;
+        Ok(())
+    }
+
+    async fn carry_out(&self, mut change: MastersChange) -> HaltResult<()> {
         loop {
             match self.advance_masters(&mut change).await? {
-                Advance::Done => {
-                    tracing::info!(add, remove, "the masters have changed");
-                    return self.list_masters().await;
-                }
+                Advance::Done => return Ok(()),
                 Advance::HandedOver => return Err(Halt::Again),
                 Advance::Refused(why) => return halt(FsError::Unavailable, format!("not now: {why}")),
                 Advance::Further => tokio::time::sleep_until(Instant::now() + PAUSE).await,
