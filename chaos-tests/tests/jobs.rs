@@ -45,7 +45,7 @@ fn every_job_reports(bug: &str, cause: &str, counter: &str) -> Result<()> {
     status_has(&stack, &format!("job pack fails: partition 1: {cause}"))?;
     let manual = include_str!("../../docs/operations.md");
     for (server, addr, count) in [
-        (&stack.servers.masters[0], &stack.dir.master_addrs()[0], 21),
+        (&stack.servers.masters[0], &stack.dir.master_addrs()[0], 22),
         (&stack.servers.metanodes[0], &stack.dir.metanode_addrs()[0], 8),
     ] {
         let metrics = http_get(addr, "/metrics")?;

@@ -4,6 +4,7 @@
 
 mod http;
 mod keys;
+mod lost_data;
 mod tokens;
 
 use crate::backup::{json, run};

@@ -6,7 +6,7 @@ mod blockers;
 mod deafness;
 mod growth;
 
-pub(crate) use backup::BackupJob;
+pub(crate) use backup::{BackupJob, LostData};
 pub(crate) use deafness::Unheard;
 
 use crate::{clients::Clients, healing::HealMemory, history::History};

@@ -23,6 +23,8 @@ impl SwarmWorld {
             self.check_clone(&name, &want)?;
             self.run(&format!("snapshot delete {name}"))?;
         }
+        // This has the masters look for lost file data.
+        self.run("store probe main")?;
         let is_quiet = || {
             let before = self.gate.requests();
             pause(QUIET);
@@ -35,6 +37,8 @@ impl SwarmWorld {
         self.run("fsck work")?;
         self.stack.servers.all().try_for_each(|server| {
             ensure!(server.exited().is_none(), "{} has ended: {}", server.name(), server.log_tail());
+            let log = fs::read_to_string(server.log())?;
+            ensure!(!log.contains("has lost file data"), "{} has reported lost file data", server.name());
             Ok(())
         })
     }

@@ -215,6 +215,14 @@ pub(super) fn problems(s: &ClusterState, memory: &Memory, volumes: &[VolumeRecor
             }
         }
     }
+    for (v, lost) in memory.backup.lost_data.iter().filter_map(|(id, lost)| Some((s.volume(*id)?, lost))) {
+        let (name, key) = (&v.spec.name, lost.object.key());
+        let advice = match lost.is_in_use {
+            true => format!("`fusefs fsck {name}` names the files"),
+            false => "only restore points need it, and `fusefs backup verify` lists them".to_owned(),
+        };
+        out.push(format!("the store has lost file data of volume {name}, such as the object {key}; {advice}"));
+    }
     let unplaced = s.families().flat_map(|family| family.branches.values()).filter(|branch| branch.is_unplaced());
     out.extend(unplaced.map(|branch| format!("volume {}: {UNPLACED}", branch.spec.name)));
 }

@@ -40,6 +40,7 @@ impl Leading<'_> {
         let mut memory = self.memory.lock();
         self.view(|s| {
             let Some(family) = s.family(id) else { return };
+            memory.backup.data_checks.extend(family.branches.values().map(|branch| branch.volume));
             let damage = memory.backup.damage.entry(id).or_default();
             damage.points.clear();
             damage.note(family, points.iter().copied());

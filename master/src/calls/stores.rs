@@ -175,7 +175,9 @@ impl Leading<'_> {
         }
         probe.extend(others);
         if marker::is_there(&probe) {
-            self.memory.lock().backup.unmarked.remove(&store.id);
+            let backup = &mut self.memory.lock().backup;
+            backup.unmarked.remove(&store.id);
+            self.view(|s| backup.data_checks.extend(s.volumes().filter(|v| v.store == store.id).map(|v| v.id)));
         }
         self.commit(ClusterCommand::SetProbe((store.id, probe))).await?;
         self.store_reply(store.id)

@@ -3,7 +3,7 @@
 use super::Memory;
 use fusefs_cluster_state::{BranchId, ClusterState, family::Family, record::Volume};
 use fusefs_types::{
-    ClusterId, FamilyId, StoreId, VolumeId,
+    ClusterId, FamilyId, ObjectId, StoreId, VolumeId,
     backup::{BackupSchedule, BackupState, ChainId},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,6 +71,15 @@ impl FamilyDamage {
     }
 }
 
+/// An object of file data that the store lacks, or has only in part.
+#[derive(Clone, Copy, Debug)]
+pub struct LostData {
+    /// The first one that was found.
+    pub object: ObjectId,
+    /// A file uses it. Otherwise only restore points do.
+    pub is_in_use: bool,
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub struct BackupMemory {
@@ -86,6 +95,10 @@ pub struct BackupMemory {
     pub unmarked: BTreeSet<StoreId>,
     /// Stores that have lost their marker, until the check of their catalogs and images is due.
     pub doubted: BTreeSet<StoreId>,
+    /// Volumes whose file data is to be checked at once.
+    pub data_checks: BTreeSet<VolumeId>,
+    /// What the last check of each volume's file data has found.
+    pub lost_data: BTreeMap<VolumeId, LostData>,
     /// The chains that each family used when its other chains were last deleted.
     pub tidied: BTreeMap<FamilyId, BTreeSet<ChainId>>,
     /// Volumes whose seed cannot be loaded.

@@ -10,6 +10,7 @@ mod digests;
 mod doomed;
 mod expiry;
 mod family;
+mod file_data;
 mod growth;
 mod heal;
 mod keys;
@@ -73,6 +74,7 @@ fn jobs(core: &Core) -> JobRunner<'_> {
         .with(JobKind::new("trash-settings"), move || trash::TrashSettingsJob { cx })
         .with(JobKind::costly("backup"), move || backup::BackupScheduler { cx })
         .with(JobKind::costly("check-backups"), move || audit::AuditJob::new(cx))
+        .with(JobKind::costly("check-data"), move || file_data::FileDataJob::new(cx))
         .with(JobKind::costly("own-stores"), move || ownership::OwnershipJob::new(cx))
         .with(JobKind::new("check-stores"), move || stalls::StalledStoresJob::new(cx))
         .with(JobKind::costly("check-keys"), move || keys::StoreKeysJob::new(cx))

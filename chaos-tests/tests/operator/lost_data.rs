@@ -1,0 +1,52 @@
+//! A store that loses file data while its marker, catalogs and images stay.
+
+use super::*;
+use std::path::PathBuf;
+
+const LOST: &str = "the store has lost file data of volume home";
+
+/// Writes a file, and returns the path of its object.
+fn write(stack: &Stack, name: &str) -> Result<PathBuf> {
+    let before = stack.objects()?;
+    fs::write(stack.at(0).join(name), vec![1; 1 << 20])?;
+    let key = stack.objects()?.into_iter().find(|key| !before.contains(key)).context("no new object")?;
+    Ok(stack.bucket_dir().join(key))
+}
+
+#[test]
+fn lost_file_data_is_reported_without_a_read_until_it_is_back() -> Result<()> {
+    let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0"), ("FUSEFS_PLANT_DATA_CHECK_MS", "500")])?;
+    run(&stack, "volume create home")?;
+    stack.mount("home", &[])?;
+    let (object, aside) = (write(&stack, "file")?, stack.tmp().join("aside"));
+    fs::rename(&object, &aside)?;
+    soon_says(&stack, "status", LOST)?;
+    stack.servers.masters[0].kill();
+    stack.servers.masters[0].start()?;
+    soon_says(&stack, "status", "`fusefs fsck home` names the files")?;
+    fs::rename(&aside, &object)?;
+    soon_says(&stack, "status", "no problems")?;
+
+    run(&stack, "snapshot create home monday --now")?;
+    fs::remove_file(stack.at(0).join("file"))?;
+    let cut = fs::File::options().write(true).open(&object)?;
+    cut.set_len(cut.metadata()?.len() - 1)?;
+    soon_says(&stack, "status", "only restore points need it")?;
+    run(&stack, "snapshot delete monday")?;
+    soon_says(&stack, "status", "no problems")
+}
+
+#[test]
+fn verify_and_probe_have_the_file_data_checked_at_once() -> Result<()> {
+    let mut stack = Stack::start(ONE)?;
+    run(&stack, "volume create home")?;
+    stack.mount("home", &[])?;
+    let (object, aside) = (write(&stack, "file")?, stack.tmp().join("aside"));
+    run(&stack, "snapshot create home monday --now")?;
+    fs::rename(&object, &aside)?;
+    fails_with(&stack, "backup verify", "DAMAGED")?;
+    soon_says(&stack, "status", LOST)?;
+    fs::rename(&aside, &object)?;
+    run(&stack, "store probe main")?;
+    soon_says(&stack, "status", "no problems")
+}

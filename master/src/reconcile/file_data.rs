@@ -1,0 +1,313 @@
+//! Finds file data that a store has lost, by comparing a listing with the object records of a volume's partitions.
+
+use super::{
+    catalog::{check_marker, failed, taken_over},
+    context::{JobContext, volume_item},
+    objects::{PAGE, lives_of},
+};
+use crate::{memory::LostData, stores::WholeStore};
+use async_trait::async_trait;
+use fusefs_cluster_state::{ClusterState, record::Volume};
+use fusefs_data_path::{ObjectStore, StoreError, layout::encoded_len};
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
+use fusefs_types::{
+    ObjectId, PartitionId, StoreId, VolumeId,
+    backup::{ObjectLife, PointNeeds},
+    cluster::{StoreRecord, VolumeState},
+    hooks,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::Instant;
+
+/// Least time between two checks of a volume.
+const EVERY: Duration = Duration::from_secs(600);
+/// Most time between two checks of an idle volume.
+const IDLE_EVERY: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Pages of keys or records that a volume may cost in [`EVERY`]. Larger volumes are checked less often.
+const PAGES_PER_TURN: u32 = 60;
+/// Keys in memory at a time, beyond those with the last prefix: 24 MB.
+const SLICE_KEYS: usize = 500_000;
+/// Object records asked for at once: under 1 MB.
+const RECORDS: u32 = 16_384;
+
+/// When a volume is checked.
+#[derive(Clone, Copy, Debug)]
+struct CheckPace {
+    /// Its objects and their bytes, as last reported.
+    stored: (u64, u64),
+    changed: Instant,
+    checked: Instant,
+    /// What the last check took.
+    pages: u32,
+}
+
+impl CheckPace {
+    /// A loss can come to light after the write, as when a store returns from a wrong disk. So checks go on after the
+    /// last change, at intervals that double.
+    fn is_due(&self, now: Instant, every: Duration) -> bool {
+        let idle = self.checked.saturating_duration_since(self.changed).min(IDLE_EVERY);
+        now.saturating_duration_since(self.checked) >= idle.max(every).max(every / PAGES_PER_TURN * self.pages)
+    }
+}
+
+/// See the module.
+pub(super) struct FileDataJob<'a> {
+    cx: JobContext<'a>,
+    every: Duration,
+    paces: BTreeMap<VolumeId, CheckPace>,
+    /// Volumes whose check is due or has failed.
+    due: BTreeSet<VolumeId>,
+    looked: Instant,
+}
+
+impl<'a> FileDataJob<'a> {
+    pub(super) fn new(cx: JobContext<'a>) -> Self {
+        let planted = hooks::variable("FUSEFS_PLANT_DATA_CHECK_MS").and_then(|ms| ms.to_str()?.parse().ok());
+        let every = planted.map_or(EVERY, Duration::from_millis);
+        Self { cx, every, paces: BTreeMap::new(), due: BTreeSet::new(), looked: Instant::now() }
+    }
+
+    fn find_due(&mut self) {
+        let (mut memory, now) = (self.cx.memory.lock(), Instant::now());
+        let asked = std::mem::take(&mut memory.backup.data_checks);
+        if asked.is_empty() && now < self.looked + self.every / 10 {
+            return;
+        }
+        let follow = |v: &Volume| {
+            let usages = v.partitions.iter().filter_map(|p| memory.leaders.get(p)).map(|leader| leader.usage);
+            let stored = usages.fold((0_u64, 0_u64), |(objects, bytes), usage| {
+                (objects.wrapping_add(usage.objects), bytes.wrapping_add(usage.stored_bytes))
+            });
+            let new = CheckPace { stored, changed: now, checked: now, pages: 0 };
+            let old = self.paces.get(&v.id).copied().unwrap_or(new);
+            let is_active = old.stored != stored || memory.backup.lost_data.contains_key(&v.id);
+            (v.id, CheckPace { stored, changed: if is_active { now } else { old.changed }, ..old })
+        };
+        self.paces = self.cx.view(|s| s.volumes().filter(|v| v.state == VolumeState::Ready).map(follow).collect());
+        memory.backup.lost_data.retain(|id, _| self.paces.contains_key(id));
+        let is_due = |id: &VolumeId, pace: &CheckPace| {
+            let has_data = pace.stored.0 > 0 || memory.backup.lost_data.contains_key(id);
+            asked.contains(id) || self.due.contains(id) || (has_data && pace.is_due(now, self.every))
+        };
+        self.due = self.paces.iter().filter(|(id, pace)| is_due(id, pace)).map(|(id, _)| *id).collect();
+        self.looked = now;
+    }
+
+    async fn check(&mut self, store: Option<&WholeStore>, v: &Volume) -> JobResult {
+        let (began, mut pages) = (Instant::now(), 0);
+        let found = match store {
+            Some(store) => search(&self.cx, store, v, &mut pages).await,
+            None => Ok(None),
+        };
+        match found {
+            // `status` reports a partition that does not respond. A retry in each round would repeat the listing.
+            Err(Setback::Waits(why)) => tracing::info!(volume = v.spec.name, why, "its file data is checked later"),
+            lost => report(&self.cx, v, lost?),
+        }
+        self.due.remove(&v.id);
+        self.paces.entry(v.id).and_modify(|pace| (pace.checked, pace.pages) = (began, pages));
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl BackgroundJob for FileDataJob<'_> {
+    async fn step(&mut self, attempts: &Attempts) -> JobResult {
+        self.find_due();
+        let (cx, mut by_store) = (self.cx, BTreeMap::<StoreId, Vec<Volume>>::new());
+        cx.view(|s| {
+            let due = self.due.iter().filter_map(|id| ready(s, *id));
+            let due = due.filter(|v| attempts.backs_off(&volume_item(v)).is_none());
+            due.for_each(|v| by_store.entry(v.store).or_default().push(v.clone()));
+        });
+        for (id, volumes) in by_store {
+            let Some(record) = cx.view(|s| s.store(id).cloned()) else { continue };
+            let item = format!("store {}", record.name);
+            let Ok(store) = attempts.run(&item, open_own(&cx, record)).await else { continue };
+            for v in volumes {
+                attempts.tend(volume_item(&v), self.check(store.as_ref(), &v)).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// None: another cluster has taken the store over, and deletes what it does not need.
+async fn open_own(cx: &JobContext<'_>, record: StoreRecord) -> JobResult<Option<WholeStore>> {
+    if taken_over(cx, record.id).is_some() {
+        return Ok(None);
+    }
+    let store = cx.stores.open_whole(record).await.map_err(|r| r.message)?;
+    check_marker(cx, &store).await?;
+    Ok(Some(store))
+}
+
+fn ready(s: &ClusterState, id: VolumeId) -> Option<&Volume> {
+    s.volume(id).filter(|v| v.state == VolumeState::Ready)
+}
+
+fn report(cx: &JobContext<'_>, v: &Volume, lost: Option<LostData>) {
+    let all = &mut cx.memory.lock().backup.lost_data;
+    let Some(lost) = lost else {
+        all.remove(&v.id);
+        return;
+    };
+    if all.insert(v.id, lost).is_none() {
+        tracing::error!(volume = v.spec.name, object = lost.object.key(), "the store has lost file data");
+    }
+}
+
+/// The first lost object that a file uses, or else the first that a restore point needs.
+async fn search(cx: &JobContext<'_>, store: &WholeStore, v: &Volume, pages: &mut u32) -> JobResult<Option<LostData>> {
+    let own = cx.view(|s| s.store_of(v.id, v.store)).ok_or("its store is unknown")?;
+    let objects = cx.stores.open(&own).await.map_err(|r| r.message)?;
+    let mut search = LossSearch { cx, volume: v.id, store, objects, pages, lost: None };
+    let mut first = Some(0);
+    while let Some(shard) = first.filter(|_| !search.is_over()) {
+        let slice = search.list(shard).await?;
+        for (position, partition) in v.partitions.iter().enumerate() {
+            search.compare(&slice, position, *partition).await?;
+        }
+        first = slice.shards.end().checked_add(1);
+    }
+    Ok(search.lost)
+}
+
+/// What a store has under some of the 256 prefixes of keys.
+struct ListedSlice {
+    shards: RangeInclusive<u8>,
+    /// Objects with their sizes, sorted.
+    sizes: Vec<(ObjectId, u64)>,
+}
+
+impl ListedSlice {
+    fn size_of(&self, id: ObjectId) -> Option<u64> {
+        self.sizes.get(self.sizes.binary_search_by_key(&id, |(id, _)| *id).ok()?).map(|(_, size)| *size)
+    }
+}
+
+/// One check of one volume.
+struct LossSearch<'a> {
+    cx: &'a JobContext<'a>,
+    volume: VolumeId,
+    store: &'a WholeStore,
+    objects: Arc<dyn ObjectStore>,
+    pages: &'a mut u32,
+    lost: Option<LostData>,
+}
+
+impl LossSearch<'_> {
+    fn is_over(&self) -> bool {
+        self.lost.is_some_and(|lost| lost.is_in_use)
+    }
+
+    async fn list(&mut self, first: u8) -> JobResult<ListedSlice> {
+        // The slash behind a prefix sorts before any digit.
+        let mut after = first.checked_sub(1).map(|before| format!("{before:02x}0"));
+        let (mut sizes, mut last) = (Vec::<(ObjectId, u64)>::new(), u8::MAX);
+        loop {
+            let page = self.objects.list("", after.as_deref(), PAGE as usize).await;
+            let page = page.map_err(|e| failed(self.store, "list objects", &e))?;
+            *self.pages += 1;
+            sizes.extend(page.iter().filter_map(|(key, size)| Some((ObjectId::parse(key)?, *size))));
+            if page.len() < PAGE as usize {
+                break;
+            }
+            if let Some(open) = sizes.last().map(|(id, _)| id.shard()).filter(|open| *open > first)
+                && sizes.len() >= SLICE_KEYS
+            {
+                last = open - 1;
+                break;
+            }
+            after = page.into_iter().next_back().map(|(key, _)| key);
+        }
+        sizes.sort_unstable();
+        Ok(ListedSlice { shards: first..=last, sizes })
+    }
+
+    /// The stamps of the kept points in the partition at this position; None = the volume is being deleted.
+    fn needs(&self, position: usize) -> Option<PointNeeds> {
+        self.cx.view(|s| {
+            ready(s, self.volume)?;
+            let points = s.branch_of(self.volume).into_iter().flat_map(|(_, branch)| branch.kept());
+            let mut stamps = Vec::from_iter(points.filter_map(|(_, point)| Some(point.images.get(position)?.stamp)));
+            stamps.sort_unstable();
+            Some(PointNeeds { stamps, ..PointNeeds::default() })
+        })
+    }
+
+    /// Whether the loss of the object would be news. A pack that is on its way has no size yet.
+    fn matters(&self, object: &ObjectLife, needs: &PointNeeds) -> bool {
+        object.size > 0 && !self.is_over() && (object.death.is_none() || (self.lost.is_none() && needs.keeps(object)))
+    }
+
+    async fn compare(&mut self, slice: &ListedSlice, position: usize, partition: PartitionId) -> JobResult {
+        let mut after = None;
+        while let Some(needs) = self.needs(position).filter(|_| !self.is_over()) {
+            let page = lives_of(self.cx, partition, after, RECORDS).await.map_err(Setback::Waits)?;
+            *self.pages += u32::from(after.is_some());
+            for object in &page {
+                let before = after.replace(object.id);
+                if !slice.shards.contains(&object.id.shard()) || !self.matters(object, &needs) {
+                    continue;
+                }
+                if self.is_whole(object, slice.size_of(object.id)).await? {
+                    continue;
+                }
+                // It may have died and been deleted since its record was read. An unneeded object stays unneeded.
+                let again = lives_of(self.cx, partition, before, RECORDS).await.map_err(Setback::Waits)?;
+                if let Some((now, needs)) = again.iter().find(|o| o.id == object.id).zip(self.needs(position))
+                    && self.matters(now, &needs)
+                {
+                    self.lost = Some(LostData { object: now.id, is_in_use: now.death.is_none() });
+                }
+            }
+            if page.len() < RECORDS as usize {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// An object that the listing lacks may be newer, so its last byte is read.
+    async fn is_whole(&self, object: &ObjectLife, listed: Option<u64>) -> JobResult<bool> {
+        let least = encoded_len(object.size);
+        if let Some(size) = listed {
+            return Ok(size >= least);
+        }
+        match self.objects.get(&object.id.key(), Some(least - 1..least)).await {
+            Ok(byte) => Ok(!byte.is_empty()),
+            Err(StoreError::NotFound) => Ok(false),
+            Err(e) => Err(failed(self.store, "read an object", &e).into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The minutes of the checks in so many days after a change.
+    fn checks(days: u64, pages: u32) -> Vec<u64> {
+        let changed = Instant::now();
+        let mut pace = CheckPace { stored: (1, 1), changed, checked: changed, pages };
+        let is_checked = |minute: &u64| {
+            let now = changed + Duration::from_secs(minute * 60);
+            pace.is_due(now, EVERY).then(|| pace.checked = now).is_some()
+        };
+        (0..days * 24 * 60).filter(is_checked).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_volume_is_checked_ever_less_often_but_each_week() {
+        let all = checks(60, 1);
+        assert_eq!(all[..4], [10, 20, 40, 80]);
+        assert_eq!(all.windows(2).map(|pair| pair[1] - pair[0]).max(), Some(7 * 24 * 60));
+        assert_eq!(checks(1, 3600), [600, 1200]);
+    }
+}
