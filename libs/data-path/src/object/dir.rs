@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, LazyLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -31,23 +31,33 @@ static NEXT_TMP: AtomicU64 = AtomicU64::new(0);
 #[derive(Clone, Debug)]
 pub struct DirStore {
     root: Arc<PathBuf>,
+    /// [`TMP`] was there once. If it is gone, the disk is away, and puts fail instead of filling its mount point.
+    had_tmp: Arc<AtomicBool>,
 }
 
 impl DirStore {
-    /// Opens (and makes, if needed) the directory; removes half-written bodies of processes that are gone.
+    /// Opens the directory, which the first put makes; removes half-written bodies of processes that are gone.
     pub fn open(root: &Path) -> Result<DirStore, StoreError> {
         if !root.is_absolute() {
             return Err(StoreError::Config(format!("the store directory {} is not an absolute path", root.display())));
         }
         let tmp = root.join(TMP);
-        fs::create_dir_all(&tmp).map_err(|e| fault(&tmp, &e))?;
-        for entry in fs::read_dir(&tmp).map_err(|e| fault(&tmp, &e))?.flatten() {
+        let entries = match fs::read_dir(&tmp) {
+            Err(e) if e.kind() == ErrorKind::NotFound => None,
+            entries => Some(entries.map_err(|e| fault(&tmp, &e))?),
+        };
+        let had_tmp = Arc::new(AtomicBool::new(entries.is_some()));
+        for entry in entries.into_iter().flatten().flatten() {
             remove_if_left(&entry.path(), &entry.file_name().to_string_lossy());
         }
-        Ok(DirStore { root: Arc::new(root.to_path_buf()) })
+        Ok(DirStore { root: Arc::new(root.to_path_buf()), had_tmp })
     }
 
     fn put_sync(&self, key: &str, body: &ObjectBody, mode: PutMode) -> Result<(), StoreError> {
+        if !self.had_tmp.load(Ordering::Relaxed) {
+            fs::create_dir_all(self.root.join(TMP)).map_err(|e| fault(&self.root, &e))?;
+            self.had_tmp.store(true, Ordering::Relaxed);
+        }
         let target = self.root.join(key);
         let n = NEXT_TMP.fetch_add(1, Ordering::Relaxed);
         let tmp = self.root.join(TMP).join(format!("{LOCKED}{:016x}.{n}", *PROCESS));

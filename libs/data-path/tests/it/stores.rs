@@ -36,6 +36,19 @@ async fn directory() {
     assert_eq!(left, 0, "no half-written bodies left");
 }
 
+#[tokio::test]
+async fn a_reader_does_not_open_the_mount_point_of_an_absent_disk_to_writers() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let (root, disk) = (dir.path().join("store"), dir.path().join("disk"));
+    let writer = DirStore::open(&root).expect("open");
+    writer.put("first", Bytes::new(), PutMode::Any).await.expect("put");
+    std::fs::rename(&root, &disk).and(std::fs::create_dir(&root)).expect("the disk goes");
+    assert_eq!(DirStore::open(&root).expect("open").get("first", None).await, Err(StoreError::NotFound));
+    writer.put("second", Bytes::new(), PutMode::Any).await.expect_err("the disk is away");
+    std::fs::rename(&disk, &root).expect("its mount point is empty");
+    writer.put("second", Bytes::new(), PutMode::Any).await.expect("put");
+}
+
 /// The writer may be in another container, where it has the same pid as a process here, or one that is not in use here.
 #[test]
 fn opening_a_directory_removes_half_written_bodies_of_dead_writers_only() {
@@ -61,6 +74,7 @@ async fn a_put_whose_half_written_body_was_removed_may_be_tried_again() {
     let dir = tempfile::tempdir().expect("tempdir");
     let store = DirStore::open(dir.path()).expect("open");
     let (tmp, over) = (dir.path().join(".fusefs-tmp"), Arc::new(AtomicBool::new(false)));
+    store.put("first", Bytes::new(), PutMode::Any).await.expect("put");
     let told = Arc::clone(&over);
     let remover = std::thread::spawn(move || {
         while !told.load(Relaxed) {
