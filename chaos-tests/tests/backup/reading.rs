@@ -98,6 +98,7 @@ fn an_export_survives_a_kill_the_retention_and_a_damaged_object() -> Result<()> 
 fn a_resumed_export_compares_holes_and_counts_only_what_it_writes() -> Result<()> {
     let (stack, _gate, _) = filled(NO_BACKUPS)?;
     sh(stack.at(0), "sh", &["-ec", "truncate -s 3M early; echo z >>early; echo z >late; truncate -s 3M late; sync *"])?;
+    sh(stack.at(0), "sh", &["-ec", "ln -s early bent; ln -s late swapped; sync ."])?;
     let hurt = write_object(&stack, "hurt")?;
     let (tree, out) = (manifest(stack.at(0))?, stack.tmp().join("out"));
     run(&stack, "snapshot create work all --now")?;
@@ -108,10 +109,14 @@ fn a_resumed_export_compares_holes_and_counts_only_what_it_writes() -> Result<()
     for name in ["early", "late"] {
         std::os::unix::fs::FileExt::write_at(&File::options().write(true).open(out.join(name))?, b"x", 2 << 20)?;
     }
-    sh(&out, "sh", &["-ec", "truncate -s 1 d0/f0; touch -a -d @1000 d0/f3"])?;
+    sh(
+        &out,
+        "sh",
+        &["-ec", "truncate -s 1 d0/f0; touch -a -d @1000 d0/f3; ln -sf late bent; rm swapped; mkfifo swapped"],
+    )?;
     let said = ends_with(&stack, 1, &export)?;
-    ensure!(said.matches("the file there differs").count() == 3, "{said}");
-    ["early", "late", "d0/f0"].iter().try_for_each(|name| fs::remove_file(out.join(name)))?;
+    ensure!(said.matches("the file there differs").count() == 4 && said.contains("swapped"), "{said}");
+    ["early", "late", "d0/f0", "bent", "swapped"].iter().try_for_each(|name| fs::remove_file(out.join(name)))?;
     says(&stack, 0, &export, " 12 B written")?;
     ensure!(sh(&out, "stat", &["-c", "%X", "d0/f3"])?.trim() == "1000", "the comparison has changed an access time");
     ensure_tree(&out, &tree)

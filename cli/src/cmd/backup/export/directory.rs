@@ -141,8 +141,8 @@ impl DirectoryExport<'_> {
     fn place(&self, parent: &File, entry: &TreeEntry) -> Result<()> {
         let (attr, name, staging) = (&entry.attr, &entry.name[..], &self.staging.dir);
         if let Ok(found) = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
-            let is_regular = fs::FileType::from_raw_mode(found.st_mode) == fs::FileType::RegularFile;
-            ensure!(self.staging.is_resumed && is_regular == (attr.kind == FileKind::Regular), Errno::EXIST);
+            let kind = fs::FileType::from_raw_mode(attr.kind.mode_bits() as _); // 16 bits on macOS
+            ensure!(self.staging.is_resumed && fs::FileType::from_raw_mode(found.st_mode) == kind, Errno::EXIST);
             if !self.is_intact(parent, name, entry)? {
                 self.tree.refused(entry, "the file there differs from the restore point; remove it, and repeat");
                 return Ok(());
@@ -169,6 +169,9 @@ impl DirectoryExport<'_> {
 
     /// Whether a file of an earlier run has the right bytes on the disk. Its writeback may have failed unseen.
     fn is_intact(&self, dir: &File, name: &[u8], entry: &TreeEntry) -> Result<bool> {
+        if self.staging.is_resumed && entry.attr.kind == FileKind::Symlink {
+            return Ok(fs::readlinkat(dir, name, Vec::new())?.as_bytes() == &self.tree.link_target(entry.attr.ino)?[..]);
+        }
         if !self.staging.is_resumed || entry.attr.kind != FileKind::Regular {
             return Ok(true);
         }
