@@ -210,8 +210,9 @@ fn the_only_master_may_be_switched_off_as_soon_as_it_is_replaced() -> Result<()>
     let mut m = Masters::new(&mut stack)?;
     let (old, new) = (m.list(&[0]), m.list(&[1]));
     m.start_new(&stack, 1, &old)?;
-    ask(&stack, &old, &["master", "replace", &old, &new])?;
+    let said = ask(&stack, &old, &["master", "replace", &old, &new])?;
     m.children[0].kill();
+    ensure!(said.contains("was paused or cut off"), "{said}");
     settled(&stack, &new)?;
     // Only a mount that renews its lease at the new master hears of this.
     ask(&stack, &new, &["volume", "expand", "work", "1GiB"])?;

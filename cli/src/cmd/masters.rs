@@ -46,6 +46,9 @@ pub async fn run(command: MasterCommand) -> Result<()> {
     }
     print_list(&all);
     println!("\n{}", advice(&all));
+    if all.iter().all(|m| before.iter().all(|old| old.addr != m.addr)) {
+        println!("No former address is left. A metanode or mount that was paused or cut off needs such a restart now.");
+    }
     Ok(())
 }
 
