@@ -21,9 +21,6 @@ fn lost_file_data_is_reported_without_a_read_until_it_is_back() -> Result<()> {
     let (object, aside) = (write(&stack, "file")?, stack.tmp().join("aside"));
     fs::rename(&object, &aside)?;
     soon_says(&stack, "status", LOST)?;
-    stack.servers.masters[0].kill();
-    stack.servers.masters[0].start()?;
-    soon_says(&stack, "status", "`fusefs fsck home` names the files")?;
     fs::rename(&aside, &object)?;
     soon_says(&stack, "status", "no problems")?;
 
@@ -37,7 +34,7 @@ fn lost_file_data_is_reported_without_a_read_until_it_is_back() -> Result<()> {
 }
 
 #[test]
-fn verify_and_probe_have_the_file_data_checked_at_once() -> Result<()> {
+fn verify_a_probe_and_a_new_leader_check_the_store_at_once() -> Result<()> {
     let mut stack = Stack::start(ONE)?;
     run(&stack, "volume create home")?;
     stack.mount("home", &[])?;
@@ -46,7 +43,19 @@ fn verify_and_probe_have_the_file_data_checked_at_once() -> Result<()> {
     fs::rename(&object, &aside)?;
     fails_with(&stack, "backup verify", "DAMAGED")?;
     soon_says(&stack, "status", LOST)?;
+    stack.servers.masters[0].kill();
+    stack.servers.masters[0].start()?;
+    soon_says(&stack, "status", "`fusefs fsck home` names the files")?;
+    fails_with(&stack, "snapshot create home monday --now --replace", "snapshot monday is kept")?;
+
     fs::rename(&aside, &object)?;
+    stack.servers.metanodes[0].kill();
     run(&stack, "store probe main")?;
-    soon_says(&stack, "status", "no problems")
+    soon_says(&stack, "status", "has been unresponsive")?;
+    stack.servers.metanodes[0].start()?;
+    soon_says(&stack, "status", "no problems")?;
+
+    fs::remove_dir_all(stack.bucket_dir().join("fusefs-meta/images"))?;
+    run(&stack, "store probe main")?;
+    soon_says(&stack, "status", "damaged restore point")
 }

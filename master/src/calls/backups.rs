@@ -74,6 +74,14 @@ impl Leading<'_> {
         if replaced.is_some() || source.as_deref() != Some(volume) || self.view(|s| s.live_volume(volume).is_some()) {
             let v = self.volume_named(volume)?;
             let is_wanted = self.view(|s| s.branch_of(v.id).is_some_and(|(_, b)| b.wanted.contains_key(name)));
+            let is_damaged = self.memory.lock().backup.lost_data.get(&v.id).is_some_and(|lost| lost.is_in_use);
+            if is_damaged && !is_wanted && replaced.is_some() && point.is_some_and(|(_, point)| point == replaced) {
+                let text = format!(
+                    "snapshot {name} is kept: the store has lost file data of volume {volume}, so a new one would be \
+                     damaged. Repair or delete the files that `fusefs fsck {volume}` names, or use another name"
+                );
+                return halt(FsError::InUse, text);
+            }
             self.prepare_point(&v, at_once || is_wanted || point.is_some_and(|(_, point)| point != replaced)).await?;
             let want = match replaced {
                 Some(old) => BackupCommand::WantReplacement((v.id, (name.to_owned(), old))),

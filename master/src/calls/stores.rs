@@ -170,13 +170,13 @@ impl Leading<'_> {
             (probe, others) = run().await;
             if self.view(|s| marker::is_used(s, store.id)) {
                 marker::report_replaced(&mut probe);
-                self.memory.lock().backup.doubted.insert(store.id);
             }
         }
         probe.extend(others);
         if marker::is_there(&probe) {
             let backup = &mut self.memory.lock().backup;
             backup.unmarked.remove(&store.id);
+            backup.doubted.insert(store.id);
             self.view(|s| backup.data_checks.extend(s.volumes().filter(|v| v.store == store.id).map(|v| v.id)));
         }
         self.commit(ClusterCommand::SetProbe((store.id, probe))).await?;

@@ -93,7 +93,7 @@ pub struct BackupMemory {
     pub foreign: BTreeMap<StoreId, ClusterId>,
     /// Stores that a job has found without their marker, until an operator's probe.
     pub unmarked: BTreeSet<StoreId>,
-    /// Stores that have lost their marker, until the check of their catalogs and images is due.
+    /// Stores whose catalogs and images are to be checked at once.
     pub doubted: BTreeSet<StoreId>,
     /// Volumes whose file data is to be checked at once.
     pub data_checks: BTreeSet<VolumeId>,

@@ -20,6 +20,8 @@ use std::collections::BTreeMap;
 
 /// Between two checks of a store: 50 minutes. A new leader checks at once.
 const EVERY_NS: u64 = 3_000_000_000_000;
+/// The same while catalogs change: new backups would build on a lost image.
+const BUSY_EVERY_NS: u64 = 600_000_000_000;
 /// Header and checksum of each object of an image (docs/FORMATS.md).
 const FRAMING_BYTES: u64 = 10;
 
@@ -29,8 +31,8 @@ type Listing = BTreeMap<String, u64>;
 /// See the module.
 pub(super) struct AuditJob<'a> {
     cx: JobContext<'a>,
-    /// When each store was checked (boot ns).
-    checked: BTreeMap<StoreId, u64>,
+    /// When each store was checked (boot ns), and its [`changes`] until then.
+    checked: BTreeMap<StoreId, (u64, u64)>,
 }
 
 impl<'a> AuditJob<'a> {
@@ -44,14 +46,23 @@ impl BackgroundJob for AuditJob<'_> {
     async fn step(&mut self, attempts: &Attempts) -> JobResult {
         let (cx, now) = (self.cx, self.cx.clock.boot_ns());
         let doubted = std::mem::take(&mut cx.memory.lock().backup.doubted);
-        self.checked.retain(|id, at| now.saturating_sub(*at) < EVERY_NS && !doubted.contains(id));
+        self.checked.retain(|id, (at, seen)| {
+            let age = now.saturating_sub(*at);
+            !doubted.contains(id) && (age < BUSY_EVERY_NS || (age < EVERY_NS && changes(&cx, *id) == *seen))
+        });
         let due: Vec<_> = cx.view(|s| s.stores().filter(|s| !self.checked.contains_key(&s.id)).cloned().collect());
         let checks = due.into_iter().map(|store| async move {
-            attempts.run(&format!("store {}", store.name), check_store(&cx, &store)).await.map(|()| (store.id, now))
+            let done = (store.id, (now, changes(&cx, store.id)));
+            attempts.run(&format!("store {}", store.name), check_store(&cx, &store)).await.map(|()| done)
         });
         self.checked.extend(join_all(checks).await.into_iter().flatten());
         Ok(())
     }
+}
+
+/// A number that changes with each catalog of a store.
+fn changes(cx: &JobContext<'_>, store: StoreId) -> u64 {
+    cx.view(|s| s.families().filter(|f| f.store == store).fold(0, |sum, f| f.sequence.wrapping_add(sum)))
 }
 
 async fn check_store(cx: &JobContext<'_>, record: &StoreRecord) -> JobResult {

@@ -16,18 +16,17 @@ use fusefs_types::{
     cluster::{StoreRecord, VolumeState},
     hooks,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::RangeInclusive,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Least time between two checks of a volume.
 const EVERY: Duration = Duration::from_secs(600);
 /// Most time between two checks of an idle volume.
 const IDLE_EVERY: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Between two looks at the partitions' reports.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// After a partition has not responded.
+const RETRY: Duration = Duration::from_secs(20);
 /// Pages of keys or records that a volume may cost in [`EVERY`]. Larger volumes are checked less often.
 const PAGES_PER_TURN: u32 = 60;
 /// Keys in memory at a time, beyond those with the last prefix: 24 MB.
@@ -38,10 +37,11 @@ const RECORDS: u32 = 16_384;
 /// When a volume is checked.
 #[derive(Clone, Copy, Debug)]
 struct CheckPace {
-    /// Its objects and their bytes, as last reported.
-    stored: (u64, u64),
+    /// A number that changes with its objects.
+    activity: u64,
     changed: Instant,
-    checked: Instant,
+    /// None: only an earlier leader may have checked it, and what that has found is forgotten.
+    checked: Option<Instant>,
     /// What the last check took.
     pages: u32,
 }
@@ -50,8 +50,9 @@ impl CheckPace {
     /// A loss can come to light after the write, as when a store returns from a wrong disk. So checks go on after the
     /// last change, at intervals that double.
     fn is_due(&self, now: Instant, every: Duration) -> bool {
-        let idle = self.checked.saturating_duration_since(self.changed).min(IDLE_EVERY);
-        now.saturating_duration_since(self.checked) >= idle.max(every).max(every / PAGES_PER_TURN * self.pages)
+        let Some(checked) = self.checked else { return true };
+        let idle = checked.saturating_duration_since(self.changed).min(IDLE_EVERY);
+        now.saturating_duration_since(checked) >= idle.max(every).max(every / PAGES_PER_TURN * self.pages)
     }
 }
 
@@ -60,42 +61,45 @@ pub(super) struct FileDataJob<'a> {
     cx: JobContext<'a>,
     every: Duration,
     paces: BTreeMap<VolumeId, CheckPace>,
-    /// Volumes whose check is due or has failed.
-    due: BTreeSet<VolumeId>,
-    looked: Instant,
+    /// Volumes that wait for their check, and from when it may be tried.
+    due: BTreeMap<VolumeId, Instant>,
+    looked: Option<Instant>,
 }
 
 impl<'a> FileDataJob<'a> {
     pub(super) fn new(cx: JobContext<'a>) -> Self {
         let planted = hooks::variable("FUSEFS_PLANT_DATA_CHECK_MS").and_then(|ms| ms.to_str()?.parse().ok());
         let every = planted.map_or(EVERY, Duration::from_millis);
-        Self { cx, every, paces: BTreeMap::new(), due: BTreeSet::new(), looked: Instant::now() }
+        Self { cx, every, paces: BTreeMap::new(), due: BTreeMap::new(), looked: None }
     }
 
     fn find_due(&mut self) {
         let (mut memory, now) = (self.cx.memory.lock(), Instant::now());
         let asked = std::mem::take(&mut memory.backup.data_checks);
-        if asked.is_empty() && now < self.looked + self.every / 10 {
+        if asked.is_empty() && self.looked.is_some_and(|at| now < at + LOOK_EVERY.min(self.every)) {
             return;
         }
-        let follow = |v: &Volume| {
-            let usages = v.partitions.iter().filter_map(|p| memory.leaders.get(p)).map(|leader| leader.usage);
-            let stored = usages.fold((0_u64, 0_u64), |(objects, bytes), usage| {
-                (objects.wrapping_add(usage.objects), bytes.wrapping_add(usage.stored_bytes))
-            });
-            let new = CheckPace { stored, changed: now, checked: now, pages: 0 };
-            let old = self.paces.get(&v.id).copied().unwrap_or(new);
-            let is_active = old.stored != stored || memory.backup.lost_data.contains_key(&v.id);
-            (v.id, CheckPace { stored, changed: if is_active { now } else { old.changed }, ..old })
+        let mut follow = |v: &Volume| {
+            let usages = Vec::from_iter(v.partitions.iter().filter_map(|p| Some(memory.leaders.get(p)?.usage)));
+            let activity = usages.iter().fold(0, |sum, u| u.operations.wrapping_add(u.stored_bytes).wrapping_add(sum));
+            let new = CheckPace { activity, changed: now, checked: self.looked.map(|_| now), pages: 0 };
+            let mut pace = self.paces.get(&v.id).copied().unwrap_or(new);
+            let has_loss = memory.backup.lost_data.contains_key(&v.id);
+            if pace.activity != activity || has_loss {
+                (pace.activity, pace.changed) = (activity, now);
+            }
+            let has_data = has_loss || usages.iter().any(|usage| usage.objects > 0);
+            if asked.contains(&v.id) || (has_data && pace.is_due(now, self.every)) {
+                self.due.entry(v.id).or_insert(now);
+            } else if !has_data && usages.len() == v.partitions.len() {
+                pace.checked = Some(now);
+            }
+            (v.id, pace)
         };
-        self.paces = self.cx.view(|s| s.volumes().filter(|v| v.state == VolumeState::Ready).map(follow).collect());
+        let paces = self.cx.view(|s| s.volumes().filter(|v| v.state == VolumeState::Ready).map(&mut follow).collect());
+        (self.paces, self.looked) = (paces, Some(now));
         memory.backup.lost_data.retain(|id, _| self.paces.contains_key(id));
-        let is_due = |id: &VolumeId, pace: &CheckPace| {
-            let has_data = pace.stored.0 > 0 || memory.backup.lost_data.contains_key(id);
-            asked.contains(id) || self.due.contains(id) || (has_data && pace.is_due(now, self.every))
-        };
-        self.due = self.paces.iter().filter(|(id, pace)| is_due(id, pace)).map(|(id, _)| *id).collect();
-        self.looked = now;
+        self.due.retain(|id, _| self.paces.contains_key(id));
     }
 
     async fn check(&mut self, store: Option<&WholeStore>, v: &Volume) -> JobResult {
@@ -104,13 +108,15 @@ impl<'a> FileDataJob<'a> {
             Some(store) => search(&self.cx, store, v, &mut pages).await,
             None => Ok(None),
         };
-        match found {
-            // `status` reports a partition that does not respond. A retry in each round would repeat the listing.
-            Err(Setback::Waits(why)) => tracing::info!(volume = v.spec.name, why, "its file data is checked later"),
-            lost => report(&self.cx, v, lost?),
+        // `status` reports a partition that does not respond. A retry in each round would burden the store.
+        if let Err(Setback::Waits(why)) = found {
+            tracing::debug!(volume = v.spec.name, why, "its file data is checked later");
+            self.due.insert(v.id, Instant::now() + RETRY);
+            return Ok(());
         }
+        report(&self.cx, v, found?);
         self.due.remove(&v.id);
-        self.paces.entry(v.id).and_modify(|pace| (pace.checked, pace.pages) = (began, pages));
+        self.paces.entry(v.id).and_modify(|pace| (pace.checked, pace.pages) = (Some(began), pages));
         Ok(())
     }
 }
@@ -121,7 +127,7 @@ impl BackgroundJob for FileDataJob<'_> {
         self.find_due();
         let (cx, mut by_store) = (self.cx, BTreeMap::<StoreId, Vec<Volume>>::new());
         cx.view(|s| {
-            let due = self.due.iter().filter_map(|id| ready(s, *id));
+            let due = self.due.iter().filter(|(_, from)| **from <= Instant::now()).filter_map(|(id, _)| ready(s, *id));
             let due = due.filter(|v| attempts.backs_off(&volume_item(v)).is_none());
             due.for_each(|v| by_store.entry(v.store).or_default().push(v.clone()));
         });
@@ -164,6 +170,9 @@ fn report(cx: &JobContext<'_>, v: &Volume, lost: Option<LostData>) {
 
 /// The first lost object that a file uses, or else the first that a restore point needs.
 async fn search(cx: &JobContext<'_>, store: &WholeStore, v: &Volume, pages: &mut u32) -> JobResult<Option<LostData>> {
+    for partition in &v.partitions {
+        lives_of(cx, *partition, None, 1).await.map_err(Setback::Waits)?; // or the listing would be in vain
+    }
     let own = cx.view(|s| s.store_of(v.id, v.store)).ok_or("its store is unknown")?;
     let objects = cx.stores.open(&own).await.map_err(|r| r.message)?;
     let mut search = LossSearch { cx, volume: v.id, store, objects, pages, lost: None };
@@ -295,10 +304,10 @@ mod tests {
     /// The minutes of the checks in so many days after a change.
     fn checks(days: u64, pages: u32) -> Vec<u64> {
         let changed = Instant::now();
-        let mut pace = CheckPace { stored: (1, 1), changed, checked: changed, pages };
+        let mut pace = CheckPace { activity: 1, changed, checked: Some(changed), pages };
         let is_checked = |minute: &u64| {
             let now = changed + Duration::from_secs(minute * 60);
-            pace.is_due(now, EVERY).then(|| pace.checked = now).is_some()
+            pace.is_due(now, EVERY).then(|| pace.checked = Some(now)).is_some()
         };
         (0..days * 24 * 60).filter(is_checked).collect()
     }
