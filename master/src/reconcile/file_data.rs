@@ -178,7 +178,9 @@ async fn search(cx: &JobContext<'_>, store: &WholeStore, v: &Volume, pages: &mut
     let mut search = LossSearch { cx, volume: v.id, store, objects, pages, lost: None };
     let mut first = Some(0);
     while let Some(shard) = first.filter(|_| !search.is_over()) {
-        let slice = search.list(shard).await?;
+        let slice = ListedSlice::list(&*search.objects, shard, SLICE_KEYS).await;
+        let slice = slice.map_err(|e| failed(store, "list objects", &e))?;
+        *search.pages += slice.pages;
         for (position, partition) in v.partitions.iter().enumerate() {
             search.compare(&slice, position, *partition).await?;
         }
@@ -192,9 +194,35 @@ struct ListedSlice {
     shards: RangeInclusive<u8>,
     /// Objects with their sizes, sorted.
     sizes: Vec<(ObjectId, u64)>,
+    /// LISTs that it took.
+    pages: u32,
 }
 
 impl ListedSlice {
+    /// Lists whole prefixes from `first` on, until it has about `most` objects.
+    async fn list(objects: &dyn ObjectStore, first: u8, most: usize) -> Result<ListedSlice, StoreError> {
+        // The slash behind a prefix sorts before any digit.
+        let mut after = first.checked_sub(1).map(|before| format!("{before:02x}0"));
+        let (mut sizes, mut last, mut pages) = (Vec::<(ObjectId, u64)>::new(), u8::MAX, 0);
+        loop {
+            let page = objects.list("", after.as_deref(), PAGE as usize).await?;
+            pages += 1;
+            sizes.extend(page.iter().filter_map(|(key, size)| Some((ObjectId::parse(key)?, *size))));
+            if page.len() < PAGE as usize {
+                break;
+            }
+            if let Some(open) = sizes.last().map(|(id, _)| id.shard()).filter(|open| *open > first)
+                && sizes.len() >= most
+            {
+                last = open - 1;
+                break;
+            }
+            after = page.into_iter().next_back().map(|(key, _)| key);
+        }
+        sizes.sort_unstable();
+        Ok(ListedSlice { shards: first..=last, sizes, pages })
+    }
+
     fn size_of(&self, id: ObjectId) -> Option<u64> {
         self.sizes.get(self.sizes.binary_search_by_key(&id, |(id, _)| *id).ok()?).map(|(_, size)| *size)
     }
@@ -213,30 +241,6 @@ struct LossSearch<'a> {
 impl LossSearch<'_> {
     fn is_over(&self) -> bool {
         self.lost.is_some_and(|lost| lost.is_in_use)
-    }
-
-    async fn list(&mut self, first: u8) -> JobResult<ListedSlice> {
-        // The slash behind a prefix sorts before any digit.
-        let mut after = first.checked_sub(1).map(|before| format!("{before:02x}0"));
-        let (mut sizes, mut last) = (Vec::<(ObjectId, u64)>::new(), u8::MAX);
-        loop {
-            let page = self.objects.list("", after.as_deref(), PAGE as usize).await;
-            let page = page.map_err(|e| failed(self.store, "list objects", &e))?;
-            *self.pages += 1;
-            sizes.extend(page.iter().filter_map(|(key, size)| Some((ObjectId::parse(key)?, *size))));
-            if page.len() < PAGE as usize {
-                break;
-            }
-            if let Some(open) = sizes.last().map(|(id, _)| id.shard()).filter(|open| *open > first)
-                && sizes.len() >= SLICE_KEYS
-            {
-                last = open - 1;
-                break;
-            }
-            after = page.into_iter().next_back().map(|(key, _)| key);
-        }
-        sizes.sort_unstable();
-        Ok(ListedSlice { shards: first..=last, sizes })
     }
 
     /// The stamps of the kept points in the partition at this position; None = the volume is being deleted.
@@ -300,6 +304,27 @@ impl LossSearch<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use fusefs_data_path::object::{MemoryStore, PutMode};
+    use fusefs_types::{Incarnation, SessionId};
+
+    #[tokio::test]
+    async fn each_object_is_in_the_one_slice_that_has_its_prefix() {
+        let (store, mut slices, mut first) = (MemoryStore::new(), Vec::new(), Some(0));
+        let ids = (0..5000).map(|counter| ObjectId { session: SessionId(1), incarnation: Incarnation(1), counter });
+        for id in ids.clone() {
+            store.put(&id.key(), vec![0; id.counter as usize].into(), PutMode::Any).await.unwrap();
+        }
+        while let Some(shard) = first {
+            let slice = ListedSlice::list(&*store, shard, 1500).await.unwrap();
+            first = slice.shards.end().checked_add(1);
+            slices.push(slice);
+        }
+        assert_eq!(Vec::from_iter(slices.iter().map(|slice| slice.pages)), [2, 2, 2]);
+        for id in ids {
+            let own = slices.iter().filter(|slice| slice.shards.contains(&id.shard()));
+            assert_eq!(Vec::from_iter(own.map(|slice| slice.size_of(id))), [Some(id.counter)]);
+        }
+    }
 
     /// The minutes of the checks in so many days after a change.
     fn checks(days: u64, pages: u32) -> Vec<u64> {
