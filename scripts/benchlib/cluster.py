@@ -1,0 +1,89 @@
+"""The fusefs cluster of every benchmark: masters, metanodes, an object store and one volume."""
+
+import contextlib
+import http.client
+import json
+import os
+import re
+import subprocess
+from collections import Counter
+from pathlib import Path
+
+from .filesystem import Distance, FileSystem
+from .probes import memory_mib
+from .sandbox import Failure, Scope, Word, new_address
+from .store import Store
+
+VOLUME = "work"
+COUNTER = re.compile(r"^fusefs_(\w+)_total(?:\{(.*)\})? (\d+)$", re.MULTILINE)
+LABEL = re.compile(r'(\w+)="([^"]*)"')
+
+
+def has_mount_option(program: Path, option: str) -> bool:
+    return option in subprocess.check_output([program, "mount", "--help"], text=True).split()
+
+
+class Cluster(FileSystem):
+    """It has a master and a metanode for each replica."""
+
+    def __init__(
+        self, scope: Scope, distance: Distance, program: Path, replicas: int = 3, capacity: str = "0", logs_requests: bool = False
+    ) -> None:
+        super().__init__(scope, distance)
+        self.program, self.token = program, os.urandom(16).hex()
+        self.store = Store(scope, distance.store_ms, logs_requests)
+        self.processes = [program.name, self.store.process]
+        token_file = scope.write("token", self.token)
+        token_file.chmod(0o600)
+        masters = [new_address() for _ in range(replicas)]
+        peers = ",".join(masters)
+        scope.env.update(FUSEFS_MASTER=peers, FUSEFS_TOKEN_FILE=str(token_file), FUSEFS_INSECURE="true")
+        servers = [
+            scope.start(program, "master", "--listen", address, "--peers", peers, "--data-dir", scope.dir / f"master-{n}")
+            for n, address in enumerate(masters)
+        ]
+        self.metanode_addresses = [new_address() for _ in range(replicas)]
+        self.metanodes = [self.start_metanode(n) for n in range(replicas)]
+        scope.wait_for("fusefs", lambda: self.live_metanodes() == replicas, *servers, *self.metanodes)
+        self.fusefs("store", "add", "main", self.store.url)
+        self.fusefs("volume", "create", VOLUME, "--replicas", str(replicas), "--capacity", capacity)
+
+    def start_metanode(self, n: int) -> "subprocess.Popen[bytes]":
+        place = ["--listen", self.metanode_addresses[n], "--host", f"host-{n}"]
+        return self.scope.start(self.program, "metanode", *place, "--data-dir", self.scope.dir / f"metanode-{n}")
+
+    def live_metanodes(self) -> int:
+        status = json.loads(self.scope.output(self.program, "status", "--json", check=False) or "{}")
+        return sum(node["alive"] for node in status.get("metanodes", []))
+
+    def fusefs(self, *arguments: Word) -> str:
+        return self.scope.output(self.program, *arguments)
+
+    def mount_command(self, at: Path) -> list[Word]:
+        return [self.program, "mount", VOLUME, at]
+
+    def unmount_command(self, at: Path) -> list[Word]:
+        return [self.program, "umount", at]
+
+    def peak_client_mib(self) -> float:
+        """Of the running mounts' largest process. A client is a child of the supervisor that `mount` starts."""
+        supervisors = [str(process.pid) for process in self.mounts if process.poll() is None]
+        clients = self.scope.output("pgrep", "--parent", ",".join(supervisors), check=False).split()
+        return max(memory_mib(int(pid), "VmHWM") for pid in supervisors + clients)
+
+    def metrics(self, address: str) -> str:
+        with contextlib.closing(http.client.HTTPConnection(address, timeout=30)) as connection:
+            connection.request("GET", "/metrics", headers={"Authorization": f"Bearer {self.token}"})
+            reply = connection.getresponse()
+            if reply.status != 200:
+                raise Failure(f"the metanode {address} refuses its metrics with status {reply.status}")
+            return reply.read().decode()
+
+    def counters(self) -> Counter[str]:
+        """Sums over all metanodes and partitions: `fusefs_NAME_total` as "NAME", and by any further label as "NAME.VALUE"."""
+        sums = Counter[str]()
+        for address in self.metanode_addresses:
+            for name, labels, count in COUNTER.findall(self.metrics(address)):
+                kinds = [f"{name}.{value}" for label, value in LABEL.findall(labels) if label not in ("volume", "partition")]
+                sums.update(dict.fromkeys([name, *kinds], int(count)))
+        return sums
