@@ -12,6 +12,7 @@
 //!   the file to another session.
 //! - What the shadow does not know is no error. It answers nothing then, and the client asks the partition.
 
+mod mode_acl;
 mod tentative;
 
 use crate::{
@@ -155,9 +156,11 @@ impl Shadow {
     /// Meanwhile only questions, [`Shadow::heed`] and [`Shadow::numbers`] leave it so; any other change takes it back.
     pub fn try_answer(&mut self, told: Hlc, write: &Write) -> Option<TentativeAnswer> {
         self.take_back();
-        if !self.is_alone(write) {
+        let plain = self.without_acl(write);
+        if plain.is_none() && !self.is_alone(write) {
             return None;
         }
+        let write = plain.as_ref().unwrap_or(write);
         let told = told.max(Hlc(self.partition.meta.last.0.saturating_add(1)));
         let stand_ins = self.named_by(write);
         let is_linked = stand_ins.iter().any(|ino| self.named.get(ino).is_some_and(|file| file.is_linked));

@@ -367,3 +367,25 @@ proptest! {
         prop_assert_eq!(kinds(&p.r), kinds(&in_order.r));
     }
 }
+
+#[test]
+fn a_mode_that_was_set_as_a_list_is_merged_as_a_chmod() {
+    for (theirs, right) in [(None, 0o750), (Some(0o700), 0o700)] {
+        let mut paused = Paused::new(&[]);
+        let ino = paused.dir;
+        let list = |entries: &[(u16, u16, u32)]| {
+            let (name, value) = ("system.posix_acl_access".into(), crate::acl::value(entries));
+            Write::SetXattr(SetXattr { ino, name, value, mode: XattrMode::Any, kill_set_gid: false })
+        };
+        let [owner, group, mask, others] =
+            [(0x01, 7), (0x04, 5), (0x10, 5), (0x20, 0)].map(|(tag, bits)| (tag, bits, u32::MAX));
+        assert!(paused.answer(list(&[owner, (0x02, 7, 5), group, mask, others])).is_none());
+        assert!(paused.answer(list(&[owner, group, others])).is_some());
+        paused.revoke();
+        if theirs.is_some() {
+            paused.r.setattr(SetAttr { ino, mode: theirs, ..SetAttr::default() }).unwrap();
+        }
+        paused.send();
+        assert!(matches!(paused.r.read(Read::GetAttr { ino }), Ok(ReadReply::Attr(attr)) if attr.mode == right));
+    }
+}
