@@ -38,6 +38,7 @@ mod page;
 mod pauses;
 mod programs;
 mod quotas;
+mod read_leases;
 mod recover;
 mod rotation;
 mod s3double;

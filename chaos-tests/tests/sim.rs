@@ -2,9 +2,10 @@
 //! --full sim`; more seeds: `FUSEFS_SIM_SEEDS=2000`; what happened inside: `RUST_LOG=debug`.
 
 use fusefs_chaos_tests::sim::{
-    FAULTS, GRAY, INTERRUPTIONS, MOVES, PACES, Planted, SICKNESSES, Sabotage, SimOutcome, SimPlan, SimWork, Situation,
-    WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_eviction, run_fences, run_growth, run_masters, run_moves,
-    run_pending, run_points, run_sessions, run_situation, run_unfenced_eviction, run_wires,
+    FAULTS, GRAY, INTERRUPTIONS, MOVES, PACES, Planted, ReadLeaseBug, SICKNESSES, Sabotage, SimOutcome, SimPlan,
+    SimWork, Situation, WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_eviction, run_fences, run_growth,
+    run_masters, run_moves, run_pending, run_points, run_read_leases, run_sessions, run_situation,
+    run_unfenced_eviction, run_wires,
 };
 use fusefs_meta_state::Faults;
 use fusefs_metanode::MetanodeSettings;
@@ -504,4 +505,43 @@ fn sim_unheard_and_stale_disk_faults_are_caught() {
     );
     let stays = fusefs_raft_host::Planted { disk_fault_stays: true, ..planted };
     is_caught("a disk fault that stays", 200, raft(stays));
+}
+
+#[test]
+fn sim_readers_under_read_leases_see_nothing_outdated_and_lose_no_open_file() {
+    trace();
+    let one = number("FUSEFS_SIM_SEED");
+    let (first, count) = one.map_or((1, number("FUSEFS_SIM_SEEDS").unwrap_or(200).div_ceil(4)), |seed| (seed, 1));
+    let (counts, failed) = seeds(first, count, |seed| run_read_leases(seed, Planted::default(), None));
+    if let Some((seed, why)) = failed {
+        panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_readers");
+    }
+    println!("{count} seeds\n{counts}");
+    for needed in [
+        "opens without an RPC",
+        "files opened ahead",
+        "changes that waited for a read lease",
+        "removed files that stayed open",
+    ] {
+        assert!(one.is_some() || counts.get(needed) > 0, "in {count} seeds there were no {needed}");
+    }
+}
+
+#[test]
+fn sim_bugs_of_read_leases_are_caught() {
+    let sound = Planted::default();
+    for (planted, bug, symptom) in [
+        (Planted { ignores_leases: true, ..sound }, None, "outdated"),
+        (Planted { leases_amid_changes: true, ..sound }, None, "outdated"),
+        (sound, Some(ReadLeaseBug::Overdue), "outdated"),
+        (sound, Some(ReadLeaseBug::IgnoresChanges), "outdated"),
+        (sound, Some(ReadLeaseBug::IgnoresResets), "outdated"),
+        (sound, Some(ReadLeaseBug::IgnoresOwnMutations), "outdated"),
+        (sound, Some(ReadLeaseBug::ClosesKeptFiles), "was freed"),
+    ] {
+        let (_, failed) = seeds(1_000, 60, |seed| run_read_leases(seed, planted, bug));
+        let (seed, why) = failed.unwrap_or_else(|| panic!("not noticed within 60 seeds: {bug:?}, {planted:?}"));
+        assert!(why.contains(symptom), "{bug:?}: seed {seed}: {why}");
+        println!("{bug:?}: caught by seed {seed}");
+    }
 }

@@ -25,6 +25,9 @@ use std::{
     time::Duration,
 };
 
+/// A small cache of inodes also limits the cache under read leases, to so many bytes for each.
+const LEASED_PER_INODE: u64 = 256;
+
 /// What a mount is made from.
 #[derive(Clone, Debug)]
 pub struct ClientSettings {
@@ -308,6 +311,10 @@ pub(crate) fn file_system(
     attach: Attach,
     kept: Kept,
 ) -> Result<Arc<Vfs>, ClientError> {
+    let leased = settings.mount.read_lease_bytes.min((settings.cache_inodes as u64).saturating_mul(LEASED_PER_INODE));
+    if leased > 0 {
+        meta.use_read_leases(leased);
+    }
     let mut parts = vfs_parts(settings, meta, clock, attach, kept)?;
     parts.meta = metadata(settings, meta, &parts.clock, (parts.journal.as_mut(), &parts.open));
     let vfs = Arc::new(Vfs::new(parts));

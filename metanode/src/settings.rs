@@ -99,6 +99,10 @@ pub struct Planted {
     pub stays_removed: bool,
     /// Changes of names wait for no lease.
     pub ignores_leases: bool,
+    /// Read leases need no time without changes by other sessions. That is safe, but slow for writers.
+    pub eager_leases: bool,
+    /// Read leases are granted while a command waits or is unapplied.
+    pub leases_amid_changes: bool,
     /// Instead of `limits::PACK_ABOVE_BYTES`.
     pub pack_above: Option<u64>,
     /// Dead bytes of a partition's objects that are worth looking for, instead of 64 MiB.
@@ -123,6 +127,8 @@ impl Plant for Planted {
         joins_unfenced: false,
         stays_removed: false,
         ignores_leases: false,
+        eager_leases: false,
+        leases_amid_changes: false,
         pack_above: None,
         waste_min: None,
         staged_max: None,

@@ -26,6 +26,7 @@ mod net;
 mod nodes;
 mod paused;
 mod pending;
+mod read_leases;
 mod sabotage;
 mod sessions;
 mod store;
@@ -36,6 +37,7 @@ mod world;
 mod writer;
 
 use counts::SimCounts;
+pub use fusefs_meta_client::ReadLeaseBug;
 pub use fusefs_metanode::Planted;
 pub use moves::{GRAY, MOVES, situations::Situation};
 pub use nemesis::FAULTS;
@@ -181,6 +183,15 @@ pub fn run_pending(plan: SimPlan) -> Result<SimOutcome, String> {
 /// What was wrong.
 pub fn run_sessions(seed: u64, sabotage: Sabotage) -> Result<SimOutcome, String> {
     watched(sessions::play(seed, sabotage))
+}
+
+/// Plays one seed of busy readers with read leases, with bugs planted in the metanodes and the clients.
+///
+/// # Errors
+/// What was wrong.
+pub fn run_read_leases(seed: u64, planted: Planted, bug: Option<ReadLeaseBug>) -> Result<SimOutcome, String> {
+    let planted = Planted { eager_leases: true, ..planted };
+    watched(read_leases::play(SimPlan { planted, clients: 3, ..SimPlan::new(seed) }, bug))
 }
 
 /// Plays one seed of replicas that move, with bugs planted in the metanodes.

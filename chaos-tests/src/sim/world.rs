@@ -254,6 +254,8 @@ impl World {
             ("fusefs_delegated_total{", "directories delegated"),
             ("fusefs_answered_total{", "changes answered by clients"),
             ("fusefs_lease_wait_ms_total{", "ms for which changes waited for leases"),
+            ("fusefs_read_lease_waits_total{", "changes that waited for a read lease"),
+            ("fusefs_opened_ahead_total{", "files opened ahead"),
             ("fusefs_call_backs_total{", "directories called back"),
             ("fusefs_delegations_revoked_total{", "delegations revoked"),
         ] {

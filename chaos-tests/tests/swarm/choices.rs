@@ -36,14 +36,14 @@ macro_rules! choices {
 choices! {
     Setup {
         Spilled 50, Paged 50, Bursts 50, Replicated 50, FarStore 40, FarMetanodes 30, Trash 40, Quotas 40, Backups 50,
-        ExactNames 25, CloseJournal 25, NoDelegations 25, DiskCache 30, LastRelease 20,
+        ExactNames 25, CloseJournal 25, NoDelegations 25, DiskCache 30, LastRelease 20, EagerLeases 60,
     }
     Size { Inline 80, Staged 50, Large 40 }
     Idiom {
         SaveByRename 60, KeepOldCopy 70, RotateLog 50, ClaimJob 50, MoveDirectory 50, LockFile 30, HardLink 30,
         Mapping 50, Overwrite 60, ListAndStat 70, PollForName 70, ShipLogs 80,
     }
-    Race { Queue 80, Replace 50, Counter 25 }
+    Race { Queue 80, Replace 50, Counter 25, Scan 60 }
     Event {
         KillClient 80, KillKeeper 25, KillSupervisor 25, KillMetanode 40, KillMaster 30, PauseMount 35,
         PauseMetanode 30, PauseStore 30, Cut 35, Snapshot 35, Clone 30, Restore 25, Export 35, Undelete 35,

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    io::ErrorKind,
+    io::{ErrorKind, Read},
     path::PathBuf,
     sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     time::Duration,
@@ -19,6 +19,9 @@ use std::{
 
 /// Jobs that wait in the queue, at most.
 const QUEUED_MAX: u64 = 200;
+/// Files that are scanned, and the pause between two new versions.
+const SCANNED: u64 = 8;
+const SCAN_PAUSE: Duration = Duration::from_millis(300);
 /// Leaves some CPU to the others.
 const BREATH: Duration = Duration::from_millis(10);
 
@@ -42,7 +45,7 @@ impl Contest {
         fs::create_dir_all(contest.path(leader, "queue"))?;
         write(&contest.path(leader, "count"), Writing::Exclusive, b"0", true)?;
         write(&contest.path(leader, "lock"), Writing::Exclusive, b"", true)?;
-        contest.save(leader, 0)?;
+        (0..contest.states()).try_for_each(|id| contest.save(leader, id))?;
         Ok(contest)
     }
 
@@ -64,7 +67,9 @@ impl Contest {
                 Race::Queue if leads => {}
                 Race::Queue => self.claim_all(seat)?,
                 Race::Replace if leads => self.save(seat, next).context("saving")?,
-                Race::Replace if seat.is_old => {}
+                Race::Scan if leads => self.save(seat, next).map(|()| pause(SCAN_PAUSE)).context("saving")?,
+                Race::Replace | Race::Scan if seat.is_old => {}
+                Race::Scan => self.scan(seat).context("scanning")?,
                 Race::Replace => self.load(seat).context("loading")?,
                 Race::Counter => self.count(seat).context("counting")?,
             }
@@ -93,16 +98,41 @@ impl Contest {
         [id.to_le_bytes().to_vec(), Data { id, len: self.len }.bytes()].concat()
     }
 
+    /// Versions go to so many files in turn.
+    fn states(&self) -> u64 {
+        if self.race == Race::Scan { SCANNED } else { 1 }
+    }
+
+    fn state(&self, seat: &Seat, id: u64) -> PathBuf {
+        self.path(seat, &format!("state{}", id % self.states()))
+    }
+
+    /// Reads enough for read leases and batched opens. The file that is replaced next stays open meanwhile.
+    fn scan(&self, seat: &Seat) -> Result<()> {
+        let oldest = self.made.load(SeqCst) + 1 - SCANNED;
+        let (mut held, mut bytes) = (File::open(self.state(seat, oldest))?, Vec::new());
+        ensure!(fs::read_dir(self.path(seat, ""))?.count() as u64 > SCANNED, "the listing is short");
+        for age in 0..SCANNED {
+            let least = self.made.load(SeqCst) - age;
+            self.check(&fs::read(self.state(seat, least))?, least)?;
+        }
+        held.read_to_end(&mut bytes)?;
+        self.check(&bytes, oldest)
+    }
+
     fn save(&self, seat: &Seat, id: u64) -> Result<()> {
         write(&self.path(seat, "state.new"), Writing::Exclusive, &self.version(id), false)?;
-        fs::rename(self.path(seat, "state.new"), self.path(seat, "state"))?;
+        fs::rename(self.path(seat, "state.new"), self.state(seat, id))?;
         self.made.store(id, SeqCst);
         Ok(())
     }
 
     fn load(&self, seat: &Seat) -> Result<()> {
         let least = self.made.load(SeqCst);
-        let bytes = fs::read(self.path(seat, "state"))?;
+        self.check(&fs::read(self.state(seat, least))?, least)
+    }
+
+    fn check(&self, bytes: &[u8], least: u64) -> Result<()> {
         let id = u64::from_le_bytes(*bytes.first_chunk().context("the file is empty")?);
         ensure!(bytes == self.version(id), "version {id} is damaged");
         ensure!(id >= least, "version {id} after {least} was saved");
@@ -127,6 +157,7 @@ impl Contest {
                 ensure!(claimed == made, "{claimed} of {made} jobs have arrived");
             }
             Race::Replace => self.load(seat)?,
+            Race::Scan => self.scan(seat)?,
             Race::Counter => self.count(seat)?,
         }
         Ok(made)

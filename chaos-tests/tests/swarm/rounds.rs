@@ -21,13 +21,16 @@ use std::{
 };
 
 /// Races of a seed, at most.
-pub const RACES_MAX: usize = 26;
+pub const RACES_MAX: usize = 27;
 /// Further queues while a client is killed. Each has one create in flight, which the kill may hit.
 const MORE_QUEUES: usize = 3;
 /// Rounds without an event, for seeds with events and for those without.
 const CALM_ROUNDS: (usize, usize) = (2, 5);
 /// Idioms of a round with a race, and of one without, at least.
 const STEPS: (usize, usize) = (20, 200);
+
+/// Counts the changes that have met a read lease.
+const LEASE_WAITS: &str = "fusefs_read_lease_waits_total";
 
 /// Runs a seed, and returns what it has exercised.
 pub fn run(network: Network, seed: u64) -> Result<Tally> {
@@ -62,6 +65,7 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
         let begin = |race| Contest::new(race, numbers.next().context("too many races")?, &world.seats[seat], len);
         let contests = races.into_iter().map(begin).collect::<Result<Vec<_>>>()?;
         let (fault, delegated) = (event.filter(|event| event.is_fault()), world.metric("fusefs_answered_total"));
+        let waits = world.metric(LEASE_WAITS);
         world.seats[seat].was_restarted |=
             matches!(fault, Some(Event::KillClient | Event::KillSupervisor | Event::RevokedToken));
         player.oracle.is_disturbed = fault.is_some();
@@ -73,6 +77,9 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
         }
         if world.has(Setup::Bursts) {
             world.tally.note(Setup::Bursts, world.metric("fusefs_answered_total").saturating_sub(delegated));
+        }
+        if world.has(Setup::EagerLeases) {
+            world.tally.note(Setup::EagerLeases, world.metric(LEASE_WAITS).saturating_sub(waits));
         }
         world.tally.note(Setup::Spilled, spills(&world.seats[0].root.join(DIRS[2]))?.into());
         if let Some(event) = event.filter(|event| !event.is_fault()) {

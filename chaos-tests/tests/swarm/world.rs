@@ -75,13 +75,18 @@ impl SwarmWorld {
         // The hook is quicker, but it rules out delegations, and a release has none.
         let has_hooks = sh(Path::new("/"), &program()?.display().to_string(), &["--version"])?.contains("test hooks");
         let is_crowded = has(Setup::Spilled) && (!has_hooks || has(Setup::Bursts));
-        let plants = format!("files-apart,{}", std::env::var("FUSEFS_PLANT").unwrap_or_default());
+        let mut plants = std::env::var("FUSEFS_PLANT").unwrap_or_default();
+        // Three mounts that write all the time would otherwise get read leases only in their rare lulls.
+        if has(Setup::EagerLeases) {
+            plants.push_str(",eager-leases");
+        }
         let mut env = SHORT_GRACES.to_vec();
         if is_crowded {
             env.extend(SMALL_PARTITIONS);
         } else if has(Setup::Spilled) {
-            env.push(("FUSEFS_PLANT", &plants));
+            plants.push_str(",files-apart");
         }
+        env.push(("FUSEFS_PLANT", &plants));
         let servers = if has(Setup::Replicated) { 3 } else { 1 };
         let (stack, gate) = start_far(Shape { masters: servers, metanodes: servers }, &env)?;
         let far = || Distance::to(network, &stack.dir.metanode_addrs(), Duration::from_millis(10));

@@ -148,6 +148,12 @@ pub struct MountOptions {
     #[arg(long, overrides_with = "delegations")]
     #[serde(default = "as_mounted_earlier")]
     pub no_delegations: bool,
+    /// Ask a metanode at every open and listing.
+    ///
+    /// By default a mount that reads much takes read leases, and repeats such calls without a round trip. Another
+    /// mount's first change can then wait up to 0.3 s.
+    #[arg(long)]
+    pub no_read_leases: bool,
     /// Enable delegations (default).
     #[arg(long, overrides_with = "no_delegations", hide = true)]
     pub delegations: bool,

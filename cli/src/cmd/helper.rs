@@ -47,6 +47,7 @@ const FLAGS: &[&str] = &[
     "insecure",
     "nfs",
     "no_delegations",
+    "no_read_leases",
     "no_keeper",
     "no_watchdog",
     "no_protect",

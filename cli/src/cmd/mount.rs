@@ -72,9 +72,10 @@ pub fn settings(
     credential: impl Into<CredentialSource>,
     o: &MountOptions,
 ) -> ClientSettings {
-    let mount = kernel_settings(volume, mountpoint, o);
+    let mut mount = kernel_settings(volume, mountpoint, o);
     let limit = memory::limit();
     let memory = Budgets::within(limit, &wishes(o));
+    mount.read_lease_bytes = if o.no_read_leases { 0 } else { memory.leased };
     let data = fusefs_data_path::DataSettings {
         cache_bytes: memory.cache,
         available_memory: (limit.is_none() && o.cache_mib.is_none()).then_some(memory::spare),

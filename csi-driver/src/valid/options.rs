@@ -23,7 +23,7 @@ const NUMBERS: &[(&str, u64, u64)] = &[
 /// Options that change nothing for fusefs and that charts like to set.
 const HARMLESS: &[&str] = &["rw", "defaults", "relatime", "_netdev"];
 /// Options of `fusefs mount` without a value.
-const SWITCHES: &[&str] = &["noatime", "nodiratime", "inode32", "exact_names", "no_delegations"];
+const SWITCHES: &[&str] = &["noatime", "nodiratime", "inode32", "exact_names", "no_delegations", "no_read_leases"];
 /// Options of the bind mounts.
 const BIND: &[&str] = &["nosuid", "nodev", "noexec"];
 

@@ -547,6 +547,9 @@ impl Holders for Listener {
             None => self.holders.closed(),
         }
     }
+    fn released(&self, inos: &[Ino]) {
+        self.holders.released(inos);
+    }
     fn broken(&self, addr: &str) {
         self.holders.broken(addr);
     }

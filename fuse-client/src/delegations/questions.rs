@@ -46,6 +46,7 @@ fn in_shadow(read: &Read) -> Option<Read> {
         | Read::ListLocks { .. }
         | Read::LockWaits { .. }
         | Read::ListTrash { .. }
+        | Read::Leased { .. }
         | Read::StatFs
         | Read::Quotas { .. }
         | Read::Owners { .. } => None,

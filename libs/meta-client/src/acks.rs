@@ -105,6 +105,11 @@ impl Acks {
         self.resuming = false;
     }
 
+    /// Whether [`Acks::resumed`] is still to come.
+    pub fn is_resuming(&self) -> bool {
+        self.resuming
+    }
+
     fn resent(&self, op: OpId) -> bool {
         let counter = self.counters.get(&op.origin);
         counter.and_then(|c| c.outstanding.get(&(op.number, 0))).is_some_and(|b| b.resent)

@@ -5,8 +5,10 @@ use crate::{
     counters::RpcCounters,
     events::{self, Holders},
     lease::Lease,
+    leased_reads::{LeasedReads, WithKeptFiles},
     maps::watch_map,
     master::{self, MasterClient},
+    read_leases::ReadLeaseBug,
     reopen::Opener,
     retry::{AnsweredNews, Ask, OpReply, Route},
     routes::Cache,
@@ -33,12 +35,13 @@ use fusefs_types::{
     ops::{PartitionUsage, Read, ReadReply, Write, WriteReply},
     problems::Problems,
     quota::{FileOwner, Limited, OwnerQuota, TreeQuota},
+    read_lease::ORDER_BITS,
 };
 use parking_lot::Mutex;
 use prost::Message;
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -76,6 +79,7 @@ pub struct Components {
 /// [`MetaClient::close`] or until the cluster ends it.
 pub struct MetaClient {
     pub(crate) inner: Arc<SessionState>,
+    leased: OnceLock<Arc<LeasedReads>>,
     tasks: Mutex<Vec<Task>>,
 }
 
@@ -199,7 +203,7 @@ impl MetaClient {
             mount,
             internal: AtomicU64::new((u64::from(grant.token.incarnation.0) << 32) | 1),
             acks: Mutex::new(Acks::new(mount, resuming, hold)),
-            order: AtomicU64::new(u64::from(grant.token.incarnation.0) << 40),
+            order: AtomicU64::new(u64::from(grant.token.incarnation.0) << ORDER_BITS),
             tell_now: Notify::new(),
             journal: AtomicU64::new((u64::from(grant.token.incarnation.0) << 32) | 1),
             refreshing: tokio::sync::Mutex::new(()),
@@ -215,7 +219,7 @@ impl MetaClient {
         inner.put_map(inner.grant.map.clone());
         let keeper = Task::spawn(session::keep(inner.clone(), inner.grant.lease_ms, opener, taken_over));
         let watcher = Task::spawn(watch_map(inner.clone()));
-        Arc::new(MetaClient { inner, tasks: Mutex::new(vec![keeper, watcher]) })
+        Arc::new(MetaClient { inner, leased: OnceLock::new(), tasks: Mutex::new(vec![keeper, watcher]) })
     }
 
     /// What the master granted: volume, store, credentials, root, credit.
@@ -284,7 +288,7 @@ impl MetaClient {
         let inner = &self.inner;
         let id = inner.acks.lock().begin(op);
         let route = Route::Key(write.route());
-        let mut result = inner.run(route, Ask::Write(op, id, write)).await;
+        let mut result = self.mutate(route, Ask::Write(op, id, write)).await;
         if matches!(result, Err(FsError::TooOld)) && op.origin == Origin::Journal {
             // Numbers of the journal begin before higher ones can be acknowledged: it was executed and acknowledged.
             return Err(FsError::TooOld);
@@ -297,7 +301,7 @@ impl MetaClient {
                 tracing::warn!(?op, "an acknowledged operation was asked for again");
                 return Err(FsError::TooOld);
             }
-            result = inner.run(route, Ask::Write(op, fresh, write)).await;
+            result = self.mutate(route, Ask::Write(op, fresh, write)).await;
         }
         match result? {
             OpReply::Write(reply) => Ok(reply),
@@ -330,7 +334,7 @@ impl MetaClient {
     ) -> FsResult<BatchAnswer> {
         let order = self.inner.next_order();
         let news = AnsweredNews { batch, opened, order };
-        match self.inner.run(Route::Partition(partition), Ask::Answered(&news)).await? {
+        match self.mutate(Route::Partition(partition), Ask::Answered(&news)).await? {
             OpReply::Answered(answer) => Ok(answer),
             OpReply::Write(_) | OpReply::Read(_) => Err(FsError::Io),
         }
@@ -358,7 +362,7 @@ impl MetaClient {
     /// are sums over all partitions: one that does not answer within a second counts with what it said last. A longer
     /// [`Read::ListTrash`] needs all of them. [`Read::LockWaits`] leaves out those that do not answer soon.
     pub async fn read(&self, read: Read) -> FsResult<ReadReply> {
-        let key = match read {
+        let mut reply = match read {
             Read::StatFs => return Ok(ReadReply::StatFs(self.statfs().await)),
             Read::Quotas { project } => {
                 let answers = self.ask_all(&read, Limited::Tree(project)).await.into_iter();
@@ -367,21 +371,39 @@ impl MetaClient {
             }
             Read::Owners { ref owners } => match owners.first() {
                 Some(owner) => return Ok(ReadReply::Owners(self.owned(&read, *owner).await)),
-                None => Ino::ROOT.into(), // its partition knows who has a limit
+                None => self.inner.ask_owner(&read).await?,
             },
             Read::ListTrash { limit, .. } if limit > 1 => return self.list_trash(&read).await,
             Read::LockWaits { .. } => return Ok(ReadReply::LockWaits(self.lock_waits(&read).await)),
-            _ => read.route(),
+            _ => match self.leased.get().filter(|_| read.is_leasable()) {
+                Some(leased) => leased.read(&read).await?,
+                None => self.inner.ask_owner(&read).await?,
+            },
         };
-        match self.inner.run(Route::Key(key), Ask::Read(&read)).await? {
-            OpReply::Read(mut reply) => {
-                if let ReadReply::Entry { parent: dir, .. } | ReadReply::Entries { dir, .. } = &mut reply {
-                    self.inner.note_directory(dir);
-                }
-                reply.directories_mut().for_each(|dir| self.inner.note_directory(dir));
-                Ok(reply)
-            }
-            OpReply::Write(_) | OpReply::Answered(_) => Err(FsError::Io),
+        if let ReadReply::Entry { parent: dir, .. } | ReadReply::Entries { dir, .. } = &mut reply {
+            self.inner.note_directory(dir);
+        }
+        reply.directories_mut().for_each(|dir| self.inner.note_directory(dir));
+        Ok(reply)
+    }
+
+    /// From now on a busy reader asks for read leases, and answers from a cache of so many bytes while they hold. Call
+    /// it before the first mutation and before [`MetaClient::set_holders`]. Those must know of an open before it is
+    /// passed to [`MetaClient::read`].
+    pub fn use_read_leases(&self, cache_bytes: u64) {
+        self.leased.get_or_init(|| Arc::new(LeasedReads::new(self.inner.clone(), cache_bytes)));
+    }
+
+    /// Injects a bug, for tests of the tests.
+    #[doc(hidden)]
+    pub fn plant(&self, bug: Option<ReadLeaseBug>) {
+        self.leased.get().into_iter().for_each(|leased| leased.state.lock().planted = bug);
+    }
+
+    async fn mutate(&self, route: Route, ask: Ask<'_>) -> FsResult<OpReply> {
+        match self.leased.get() {
+            Some(leased) => leased.mutate(route, ask).await,
+            None => self.inner.run(route, ask).await,
         }
     }
 
@@ -519,7 +541,11 @@ impl MetaClient {
 
     /// Registers what answers holder questions, and opens the event streams. Call it once, before the first open:
     /// without an answer, orphans wait.
-    pub fn set_holders(&self, holders: Arc<dyn Holders>) {
+    pub fn set_holders(&self, mut holders: Arc<dyn Holders>) {
+        if let Some(reads) = self.leased.get() {
+            self.tasks.lock().push(Task::spawn(reads.clone().follow_limits()));
+            holders = Arc::new(WithKeptFiles { reads: reads.clone(), holders });
+        }
         let manager = Task::spawn(events::manage(self.inner.clone(), holders.clone()));
         let teller = Task::spawn(tell::keep(self.inner.clone(), holders));
         self.tasks.lock().extend([manager, teller]);

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 pub struct RpcCounters(Mutex<BTreeMap<&'static str, u64>>);
 
 impl RpcCounters {
-    pub(crate) fn add(&self, name: &'static str) {
+    /// Counts one.
+    pub fn add(&self, name: &'static str) {
         *self.0.lock().entry(name).or_default() += 1;
     }
     /// All of them.

@@ -39,6 +39,8 @@ pub trait Holders: Send + Sync + 'static {
     fn closed(&self) -> Vec<Ino> {
         Vec::new()
     }
+    /// These files were kept open under a read lease. [`Holders::closed`] is to return those that are not open.
+    fn released(&self, _inos: &[Ino]) {}
     /// The stream with this metanode broke: drop what was cached on its word.
     fn broken(&self, _addr: &str) {}
     /// The turn of these calls has come, which wait for locks: they should try again.

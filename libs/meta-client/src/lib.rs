@@ -13,8 +13,10 @@ mod edges;
 mod events;
 mod grpc;
 mod lease;
+mod leased_reads;
 mod maps;
 mod master;
+mod read_leases;
 mod reopen;
 mod retry;
 mod routes;
@@ -36,6 +38,8 @@ pub use events::Holders;
 pub use fusefs_types::ops::FEATURE_LEVEL;
 pub use grpc::GrpcTransport;
 pub use master::MasterClient;
+#[doc(hidden)]
+pub use read_leases::ReadLeaseBug;
 pub use settings::MetaSettings;
 #[cfg(feature = "test-hooks")]
 pub use strict::{Strict, passes};

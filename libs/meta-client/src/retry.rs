@@ -116,7 +116,7 @@ impl SessionState {
     }
 
     /// THE retry loop: route, send, learn, again.
-    async fn retry(&self, route: Route, ask: Ask<'_>, deadline: &Deadline) -> FsResult<OpReply> {
+    async fn retry(&self, route: Route, mut ask: Ask<'_>, deadline: &Deadline) -> FsResult<OpReply> {
         let begin = Instant::now();
         let end = || deadline.left().map(|left| Instant::now() + left);
         let (mut attempt, mut backoff, mut looked) = (0usize, Backoff::new(4, 250), false);
@@ -148,6 +148,9 @@ impl SessionState {
             };
             end_turn(turn, false);
             attempt += 1;
+            if let Ask::Read(read) = &mut ask {
+                *read = read.without_lease(); // its siblings may be too much for the link
+            }
             if deadline.is_over() {
                 return Err(FsError::Unavailable);
             }
@@ -189,6 +192,17 @@ impl SessionState {
             Route::Partition(id) => id,
         };
         deadline.wait(self.uplink.turn(partition, bytes)).await.map(Some).ok_or(FsError::Unavailable)
+    }
+
+    /// A question to the owner of its key.
+    pub async fn ask_owner(&self, read: &Read) -> FsResult<ReadReply> {
+        // The root's partition knows who has a limit.
+        let key = if matches!(read, Read::Owners { .. }) { Ino::ROOT.into() } else { read.route() };
+        // Boxed: a read has several ways here, and its future is moved often.
+        match Box::pin(self.run(Route::Key(key), Ask::Read(read))).await? {
+            OpReply::Read(reply) => Ok(reply),
+            OpReply::Write(_) | OpReply::Answered(_) => Err(FsError::Io),
+        }
     }
 
     /// A question to one partition.
@@ -235,6 +249,7 @@ impl SessionState {
                 }
             }
             Ask::Read(read) => {
+                let read = read.without_lease();
                 self.counters.add(read.name());
                 match read {
                     Read::Close { .. } => envelope.acks = self.acks.lock().take_all(partition),

@@ -109,10 +109,11 @@ impl Partition {
     pub fn apply(&mut self, at: LogPos, command: &Command) -> Applied {
         if command.level > LEVEL || self.meta.level > LEVEL {
             let outcome = CommandOutcome::UpgradeNeeded;
-            let (blobs, freed, unlocked, advanced) = Default::default();
-            return Applied { stamp: self.meta.last, outcome, blobs, freed, unlocked, advanced };
+            let (blobs, freed, unlocked, advanced, changed) = Default::default();
+            return Applied { stamp: self.meta.last, outcome, blobs, freed, unlocked, advanced, changed };
         }
         self.t.at(at.index);
+        self.watch_changes();
         if self.meta.last == Hlc(0) {
             self.date_root(command.stamp);
         }
@@ -130,8 +131,9 @@ impl Partition {
         self.settle(&mut cx);
         self.largest = self.largest.max(crate::store::touched() - before);
         let (unlocked, advanced) = (cx.unlocked.into_iter().collect(), std::mem::take(&mut self.advanced));
+        let changed = self.take_changes(&command.body);
         // Each answered operation of a batch had one of its own.
-        Applied { stamp: self.meta.last, outcome, blobs: cx.blobs, freed: cx.freed, unlocked, advanced }
+        Applied { stamp: self.meta.last, outcome, blobs: cx.blobs, freed: cx.freed, unlocked, advanced, changed }
     }
     /// The root is born with the first command: a partition has no clock of its own.
     fn date_root(&mut self, stamp: Hlc) {

@@ -8,6 +8,7 @@ use fusefs_types::{
     envelope::Caller,
     limits,
     ops::WriteReply,
+    read_lease::InodeChange,
     txn::{PartReply, TxnId},
 };
 use std::collections::BTreeSet;
@@ -122,6 +123,8 @@ pub struct Applied {
     pub unlocked: Vec<Ino>,
     /// Numbers of transactions that may need other steps now ([`crate::Partition::steps_of`]), some of them twice.
     pub advanced: Vec<u64>,
+    /// Inodes whose record or names have changed, each once.
+    pub changed: Vec<InodeChange>,
 }
 
 /// Context of one command while it executes.

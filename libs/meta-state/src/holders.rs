@@ -6,14 +6,24 @@ use crate::{
     Faults, Partition,
     gc::orphans::{Earlier, Nameless, ORPHAN_BATCH},
 };
-use fusefs_types::{FsError, FsResult, Hlc, Ino, SessionId, hooks::ForTests, stream::NO_LIST, txn::Rest};
+use fusefs_types::{
+    FsError, FsResult, Hlc, Ino, SessionId,
+    hooks::ForTests,
+    read_lease::{KEPT_FILES_MAX, ORDER_BITS},
+    stream::NO_LIST,
+    txn::Rest,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Most open files in the table, of all sessions together (about 100 bytes each). Beyond it the table forgets the
 /// session with the most, and the leader asks that session about each orphan that it may hold.
 pub const OPEN_FILES_MAX: usize = 1 << 20;
 /// Most inodes that the log keeps for a session at rest; the next leader asks a session that holds more.
-pub const REST_FILES_MAX: usize = 1024;
+pub const REST_FILES_MAX: usize = KEPT_FILES_MAX + 4096;
+/// Most inodes in one `Rest`, which has to fit a command.
+const REST_INODES_MAX: usize = 64 << 10;
+/// So many files that a session no longer holds are worth a new `Rest`, or a question.
+const CLOSED_FILES_MANY: usize = 64;
 /// Most sessions in one `Rest`, and in one answer of [`Holders::unlisted`].
 const REST_SESSIONS_MAX: usize = 64;
 
@@ -227,6 +237,9 @@ impl Holders {
         if open.is_empty() {
             self.open.remove(&session);
         }
+        if inos.len() >= CLOSED_FILES_MANY {
+            self.awake.insert(session);
+        }
     }
     /// A session is about to make a file, whose number is not known until [`Holders::created`]; `last` = highest stamp
     /// applied. Returns the number of the create, and the same as [`Opened::stir`].
@@ -301,6 +314,22 @@ impl Holders {
     /// Some sessions to ask for what they hold, with the `after` of the question.
     pub fn unlisted(&self) -> Vec<(SessionId, u64)> {
         self.blind().take(REST_SESSIONS_MAX).collect()
+    }
+
+    /// Active sessions with many files that only an earlier client process has opened. Most are kept files, whose
+    /// closes died with that process: the leader asks about them.
+    pub fn inherited(&self) -> Vec<(SessionId, Vec<Ino>)> {
+        let of = |session: &SessionId| {
+            let first = self.last_order(*session) >> ORDER_BITS << ORDER_BITS;
+            let earlier = self.open.get(session)?.iter().filter(|(_, held)| held.order < first);
+            let inos: Vec<Ino> = earlier.map(|(ino, _)| *ino).take(REST_FILES_MAX).collect();
+            (inos.len() >= CLOSED_FILES_MANY).then_some((*session, inos))
+        };
+        self.active.iter().filter_map(of).take(REST_SESSIONS_MAX).collect()
+    }
+    /// Whether there is room for files that sessions keep after their last close.
+    pub fn has_room_for_kept(&self) -> bool {
+        self.len() < OPEN_FILES_MAX / 2
     }
 
     /// Judges orphans from `from` on, at most `looks`.
@@ -389,7 +418,11 @@ impl Holders {
         let held = |id: &SessionId| self.open.get(id).map_or(0, BTreeMap::len);
         let quiet = |id: &&SessionId| !active.contains(id) && !making.contains(id) && !self.blind.contains_key(id);
         let due = self.awake.iter().filter(quiet).filter(|id| held(id) <= REST_FILES_MAX).take(REST_SESSIONS_MAX);
-        let mut out = Vec::new();
+        let (mut out, mut inodes) = (Vec::new(), 0);
+        let due = due.take_while(|id| {
+            inodes += held(id);
+            inodes <= REST_INODES_MAX
+        });
         for session in due.copied().collect::<Vec<_>>() {
             let number = self.next();
             self.awake.remove(&session);

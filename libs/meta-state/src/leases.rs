@@ -23,17 +23,17 @@ const TRANSACTIONS_MAX: u64 = 64;
 
 /// The leases on one directory. Of any number of holders it is enough to know the last two ends.
 #[derive(Clone, Copy, Debug, Default)]
-struct LeasedDir {
+pub(crate) struct LeasedDir {
     /// The session whose lease ends last, and when.
-    last: (SessionId, u64),
+    pub last: (SessionId, u64),
     /// When the leases of all other sessions have ended.
     others_ms: u64,
     /// No lease is granted before this time.
-    paused_ms: u64,
+    pub paused_ms: u64,
 }
 
 impl LeasedDir {
-    fn grant(&mut self, session: SessionId, until_ms: u64) {
+    pub fn grant(&mut self, session: SessionId, until_ms: u64) {
         let (holder, end_ms) = self.last;
         if holder == session {
             self.last.1 = end_ms.max(until_ms);
@@ -44,7 +44,7 @@ impl LeasedDir {
         }
     }
 
-    fn end_without(&self, session: SessionId) -> u64 {
+    pub fn end_without(&self, session: SessionId) -> u64 {
         if self.last.0 == session { self.others_ms } else { self.last.1 }
     }
 }

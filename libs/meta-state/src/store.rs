@@ -4,7 +4,7 @@
 
 pub use crate::block::Key;
 use crate::{block::Block, block_index::BlockIndex, record::Record, undo::UndoLog};
-use fusefs_types::{FsError, FsResult};
+use fusefs_types::{FsError, FsResult, Ino};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::{cell::Cell, hash::Hasher, iter::successors, marker::PhantomData, sync::Arc};
 
@@ -292,18 +292,28 @@ pub struct Table<R> {
     bytes: u64,
     at: u64,
     undo: UndoLog,
+    /// The inodes of the keys that were put or removed. None: they are not noted.
+    watched: Option<Vec<Ino>>,
     kind: PhantomData<fn() -> R>,
 }
 
 impl<R> Clone for Table<R> {
     fn clone(&self) -> Self {
-        Table { tree: self.tree.clone(), undo: self.undo.clone(), ..*self }
+        Table { tree: self.tree.clone(), undo: self.undo.clone(), watched: self.watched.clone(), ..*self }
     }
 }
 
 impl<R> Default for Table<R> {
     fn default() -> Self {
-        Table { tree: PackedTree::default(), digest: 0, bytes: 0, at: 0, undo: UndoLog::default(), kind: PhantomData }
+        Table {
+            tree: PackedTree::default(),
+            digest: 0,
+            bytes: 0,
+            at: 0,
+            undo: UndoLog::default(),
+            watched: None,
+            kind: PhantomData,
+        }
     }
 }
 
@@ -394,6 +404,19 @@ impl<R: Record> Table<R> {
     pub(crate) fn at(&mut self, index: u64) {
         self.at = index;
     }
+    /// Notes the following puts and removals, in a table whose keys begin with an inode number.
+    pub(crate) fn watch(&mut self) {
+        self.watched = Some(Vec::new());
+    }
+    /// Stops that, and returns the inodes.
+    pub(crate) fn take_watched(&mut self) -> Vec<Ino> {
+        self.watched.take().unwrap_or_default()
+    }
+    fn note_watched(&mut self, key: &[u8]) {
+        if let (Some(watched), Some(ino)) = (&mut self.watched, key.first_chunk()) {
+            watched.push(Ino(u64::from_be_bytes(*ino)));
+        }
+    }
     /// Makes the following puts and removals reversible.
     pub(crate) fn start_undo(&mut self) {
         self.undo.start();
@@ -471,6 +494,7 @@ impl<R: Record> Table<R> {
     }
     /// Inserts or replaces; true when new. `see` gets what was there.
     fn put_raw(&mut self, key: &[u8], value: &[u8], at: u64, see: impl FnOnce(&[u8])) -> bool {
+        self.note_watched(key);
         self.digest = self.digest.wrapping_add(record_hash(R::TREE, key, value));
         self.bytes += (key.len() + value.len()) as u64;
         let is_new = self.tree.put_seeing(key, value, at, |old| {
@@ -485,6 +509,7 @@ impl<R: Record> Table<R> {
         is_new
     }
     fn remove_raw(&mut self, key: &[u8], at: u64) -> bool {
+        self.note_watched(key);
         self.tree.remove_seeing(key, at, |old| {
             self.undo.note(key, Some(old));
             self.bytes -= (key.len() + old.len()) as u64;

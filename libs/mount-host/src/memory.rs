@@ -54,6 +54,8 @@ pub struct Budgets {
     pub disk: u64,
     /// Delegated directories, and changes in them of which partitions have yet to hear.
     pub delegations: u64,
+    /// Replies that are cached under read leases.
+    pub leased: u64,
 }
 
 /// The wishes do not fit below the limit.
@@ -80,6 +82,7 @@ const MAPS: MemoryPart = (32 * MIB, 2 * MIB);
 /// Of inodes, in bytes.
 const INODES: MemoryPart = (200_000 * INODE, 10_000 * INODE);
 const DELEGATIONS: MemoryPart = (96 * MIB, 3 * MIB);
+pub(crate) const LEASED: MemoryPart = (32 * MIB, 0);
 /// Of a disk cache. Usually its index comes on top.
 const DISK: MemoryPart = (16 * MIB, 8 * MIB);
 /// Most memory for that index, and how many bytes on the disk usually have one byte of it.
@@ -92,8 +95,8 @@ impl Budgets {
     pub fn new(limit: Option<u64>, wishes: &Wishes) -> Result<Budgets, TooMuch> {
         let inodes = wishes.inodes.map(|n| n.saturating_mul(INODE));
         let disk = wishes.disk.map_or((0, 0), |n| (DISK.0 + (n / DISK_INDEXED).min(DISK_INDEX_MAX), DISK.1));
-        let asked = [wishes.cache, wishes.writes, None, None, None, inodes, None, None];
-        let usual = [CACHE, WRITES, BODIES, READS, MAPS, INODES, disk, DELEGATIONS];
+        let asked = [wishes.cache, wishes.writes, None, None, None, inodes, None, None, None];
+        let usual = [CACHE, WRITES, BODIES, READS, MAPS, INODES, disk, DELEGATIONS, LEASED];
         let parts: Vec<MemoryPart> = asked.iter().zip(usual).map(|(a, u)| a.map_or(u, |a| (a, a))).collect();
         let fixed = PROCESS + wishes.threads.saturating_mul(READER);
         let sum = |f: fn(&MemoryPart) -> u64| parts.iter().map(f).fold(fixed, u64::saturating_add);
@@ -108,9 +111,10 @@ impl Budgets {
             let more = u128::from(usual - least) * spare.min(wanted) / wanted;
             least + more as u64 // at most `usual`
         };
-        let [cache, writes, bodies, reads, maps, inodes, disk, delegations] = std::array::from_fn(|i| share(parts[i]));
+        let [cache, writes, bodies, reads, maps, inodes, disk, delegations, leased] =
+            std::array::from_fn(|i| share(parts[i]));
         let inodes = wishes.inodes.unwrap_or(inodes / INODE);
-        Ok(Budgets { cache, writes, bodies, reads, maps, inodes, disk, delegations })
+        Ok(Budgets { cache, writes, bodies, reads, maps, inodes, disk, delegations, leased })
     }
 
     /// As [`Budgets::new`] for a mount that applications use already: it goes on with less than was asked for.
@@ -125,6 +129,7 @@ impl Budgets {
             inodes: INODES.1 / INODE,
             disk: wishes.disk.map_or(0, |_| DISK.1),
             delegations: DELEGATIONS.1,
+            leased: LEASED.1,
         };
         Budgets::new(limit, wishes).unwrap_or_else(|error| {
             tracing::warn!(%error, "this mount continues with smaller caches");
@@ -245,7 +250,7 @@ mod tests {
     }
 
     fn total(b: &Budgets, threads: u64) -> u64 {
-        let parts = [b.cache, b.writes, b.bodies, b.reads, b.maps, b.inodes * INODE, b.disk, b.delegations];
+        let parts = [b.cache, b.writes, b.bodies, b.reads, b.maps, b.inodes * INODE, b.disk, b.delegations, b.leased];
         PROCESS + threads * READER + parts.iter().sum::<u64>()
     }
 

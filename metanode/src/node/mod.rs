@@ -112,6 +112,8 @@ pub struct Metanode {
     /// Images that are being uploaded or loaded.
     pub(crate) images: transfers::ImageTransfers,
     pub(crate) events: Events,
+    /// Those of clients that have arrived here.
+    pub(crate) rpcs: fusefs_meta_client::RpcCounters,
     pub(crate) sessions: sessions::NodeSessions,
     /// Turns of questions that count trees.
     pub(crate) counting: tokio::sync::Semaphore,
@@ -193,6 +195,7 @@ impl Metanode {
             packing: packing::NodePacking::default(),
             images: Default::default(),
             events: Events::default(),
+            rpcs: Default::default(),
             sessions: sessions::NodeSessions::default(),
             counting: tokio::sync::Semaphore::new(COUNTING_MAX),
             parts: parts::Parts::default(),

@@ -6,7 +6,7 @@
 //! Order of locks: the leases, then the state.
 
 use super::{Replica, ReplicaCounters};
-use fusefs_meta_state::NameChange;
+use fusefs_meta_state::{ChangeAuthor, NameChange};
 use fusefs_types::{FsError, Ino, SessionId, command::Body, ops::Refusal};
 use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, sleep_until};
@@ -14,18 +14,21 @@ use tokio::time::{Instant, sleep_until};
 /// Part of a lease that its holder is told of: room for clocks that run at different speeds.
 const TOLD_PART: (u64, u64) = (9, 10);
 
-/// A command that changes names, from before it is proposed until it is applied. Its directories get no lease.
+/// A command that changes what sessions may have cached, from before it is proposed until it is applied. The partition
+/// gets no read lease, and the directories whose names it changes get no name lease.
 pub(super) struct Changing<'a> {
     replica: &'a Replica,
-    change: NameChange,
+    change: Option<NameChange>,
     /// The log may have the command, and this replica has not applied it.
     pub(super) in_doubt: bool,
 }
 
 impl Drop for Changing<'_> {
     fn drop(&mut self) {
+        self.replica.read_leases.table.lock().end(self.in_doubt);
+        let Some(change) = &self.change else { return };
         let mut leases = self.replica.leases.lock();
-        if self.in_doubt { leases.abandon(&self.change, self.replica.boot_ms()) } else { leases.end(&self.change) }
+        if self.in_doubt { leases.abandon(change, self.replica.boot_ms()) } else { leases.end(change) }
     }
 }
 
@@ -44,16 +47,26 @@ impl Replica {
         }
         leases.grant(dir, session, until_ns.div_ceil(1_000_000));
         ReplicaCounters::add(&self.counters.leases);
+        self.told_lease_ms(until_ns)
+    }
+
+    /// The length that the holder is told of a lease that ends then.
+    pub(super) fn told_lease_ms(&self, until_ns: u64) -> u32 {
         let left_ms = until_ns.saturating_sub(self.clock.boot_ns()) / 1_000_000;
         u32::try_from(left_ms * TOLD_PART.0 / TOLD_PART.1).unwrap_or(0)
     }
 
     /// Waits until no other session has a lease that the command contradicts: at most the 0.3 s of one. None: it
-    /// changes no name. Errors: those of [`Replica::lead`]; Unavailable: another term has begun meanwhile.
+    /// contradicts none. Errors: those of [`Replica::lead`]; Unavailable: another term has begun meanwhile.
     pub(super) async fn outwait_leases(&self, body: &Body, term: u64) -> Result<Option<Changing<'_>>, Refusal> {
-        let Some(change) = NameChange::of(body).filter(|_| !self.planted.ignores_leases) else { return Ok(None) };
-        let now_ms = self.boot_ms();
-        let wait_ms = self.leases.lock().begin(&change, now_ms).saturating_sub(now_ms);
+        let Some(author) = ChangeAuthor::of(body).filter(|_| !self.planted.ignores_leases) else { return Ok(None) };
+        let (change, now_ms) = (NameChange::of(body), self.boot_ms());
+        let names_ms = change.as_ref().map_or(now_ms, |change| self.leases.lock().begin(change, now_ms));
+        let reads_ms = self.read_leases.table.lock().begin(author, now_ms);
+        if reads_ms > now_ms {
+            ReplicaCounters::add(&self.counters.read_lease_waits);
+        }
+        let wait_ms = names_ms.max(reads_ms).saturating_sub(now_ms);
         let changing = Changing { replica: self, change, in_doubt: false };
         if wait_ms > 0 {
             self.counters.lease_wait_ms.fetch_add(wait_ms, Ordering::Relaxed);

@@ -8,7 +8,7 @@ use super::{
 };
 use bytes::Bytes;
 use fusefs_meta_state::{
-    Applied, CHANGES_LEVEL, CommandOutcome, Faults, InternalReply, Partition, PartitionConfig, Restoring,
+    Applied, CHANGES_LEVEL, ChangeRing, CommandOutcome, Faults, InternalReply, Partition, PartitionConfig, Restoring,
     store::copied_bytes,
 };
 use fusefs_raft_host::{Changes, Frozen, GroupSpec, LogPos, Machine, Stop};
@@ -100,6 +100,8 @@ pub(crate) struct ReplicaShared {
     pub(crate) lock_waiters: LockWaiters,
     /// Sessions whose end the log may not have yet. Here, because they stay when the host starts the replica again.
     pub(crate) fenced: Fenced,
+    /// For the holders of read leases. It may be ahead of the state that readers see.
+    pub(super) changes: Mutex<ChangeRing>,
 }
 
 impl ReplicaShared {
@@ -244,6 +246,8 @@ pub struct PartitionMachine {
     news: News,
     /// See [`Machine::copied_bytes`].
     copied: u64,
+    /// The count of [`ReplicaShared::changes`] in this state.
+    pub(super) change_count: u64,
 }
 
 #[derive(Clone)]
@@ -270,13 +274,14 @@ impl PartitionMachine {
         if let Ok(state) = &state {
             shared.sync(&state.partition);
         }
-        PartitionMachine { state, shared, news: News::default(), copied: 0 }
+        let change_count = shared.changes.lock().push_unknown();
+        PartitionMachine { state, shared, news: News::default(), copied: 0, change_count }
     }
 
     /// A machine that belongs to no group.
     pub(super) fn detached(partition: Partition, blobs: BlobStore, index: u64) -> PartitionMachine {
         let state = MachineState { partition, blobs, index, loaded: (0, 0), faults: Faults::default() };
-        PartitionMachine { state: Ok(state), shared: Arc::default(), news: News::default(), copied: 0 }
+        PartitionMachine { state: Ok(state), shared: Arc::default(), news: News::default(), copied: 0, change_count: 0 }
     }
 
     /// Applies a command to such a machine, with a stamp above `seen`.
@@ -342,7 +347,7 @@ impl PartitionMachine {
 
 /// An answer whose inline bytes are read after the state's lock is released.
 pub(crate) struct ReadAnswer {
-    reply: ReadReply,
+    pub(crate) reply: ReadReply,
     /// By position in the reply's extents.
     blobs: Vec<(u32, BlobRead)>,
 }
@@ -411,6 +416,7 @@ impl Machine for PartitionMachine {
         let applied = state.partition.apply(at, &command);
         self.copied += copied_bytes().wrapping_sub(before);
         state.index = at.index;
+        self.change_count = self.shared.changes.lock().push(&applied.changed);
         if applied.outcome == CommandOutcome::UpgradeNeeded {
             return Err(Stop(upgrade(at.index)));
         }
@@ -479,6 +485,7 @@ impl Machine for PartitionMachine {
             partition = partition.read_changes(from)?;
         }
         state.partition = partition.finish();
+        self.change_count = self.shared.changes.lock().push_unknown();
         state.loaded = (state.index, short_digest(&state.partition));
         state.partition.plant(state.faults);
         self.shared.staged.store(state.blobs.staged_bytes(), Ordering::Relaxed);

@@ -11,6 +11,7 @@ mod leases;
 mod lock_waiters;
 pub(crate) mod machine;
 pub(crate) mod marks;
+mod read_leases;
 pub(crate) mod turns;
 
 use crate::settings::{MetanodeSettings, Planted};
@@ -62,6 +63,9 @@ pub(crate) struct ReplicaCounters {
     pub(crate) batches: AtomicU64,
     pub(crate) return_wait_ms: AtomicU64,
     pub(crate) leases: AtomicU64,
+    pub(crate) read_leases: AtomicU64,
+    pub(crate) read_lease_waits: AtomicU64,
+    pub(crate) opened_ahead: AtomicU64,
     pub(crate) lease_wait_ms: AtomicU64,
     pub(crate) call_backs: AtomicU64,
     pub(crate) revokes: AtomicU64,
@@ -90,6 +94,7 @@ pub(crate) struct Replica {
     delegates: Delegates,
     /// Names that sessions believe.
     leases: Mutex<NameLeases>,
+    read_leases: read_leases::GrantedLeases,
     /// Locks that may be about to go.
     pub(crate) closing_locks: closing_locks::ClosingLocks,
     /// When sessions gave up locks.
@@ -134,6 +139,7 @@ impl Replica {
             holders: Mutex::default(),
             closing_locks: Default::default(),
             leases: Mutex::default(),
+            read_leases: read_leases::GrantedLeases::new(&settings.planted),
             lock_releases: Mutex::default(),
             attaching: Mutex::default(),
             oldest_orphan: AtomicU64::new(0),

@@ -36,7 +36,7 @@ impl Bounds {
 
 impl Metanode {
     /// Limits of the sender. What has a wrong credential is refused later.
-    fn limits(&self, envelope: &Envelope) -> SessionLimits {
+    pub(super) fn limits(&self, envelope: &Envelope) -> SessionLimits {
         if envelope.credential.len() <= SECRET_BYTES {
             return SessionLimits::default(); // most sessions have none: no second look at their secret
         }
@@ -75,7 +75,7 @@ impl Metanode {
     /// Refuses names that the sender may not see: above its directory only those on the way there. Errors:
     /// AccessDenied.
     pub(super) async fn may_see(self: &Arc<Self>, envelope: &Envelope, read: &Read) -> Result<(), Refusal> {
-        let (dir, name) = match read {
+        let (dir, name) = match read.without_lease() {
             Read::Lookup { parent, name, .. } => (*parent, Some(name)),
             Read::ReadDir { ino, .. } => (*ino, None),
             // The trash is that of the whole volume.

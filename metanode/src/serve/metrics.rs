@@ -182,7 +182,16 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_name_leases_total", OF, "Leases on the names of a directory"), |r| {
         count(&r.replica.counters.leases)
     }),
-    (Metric::counter("fusefs_lease_wait_ms_total", OF, "How long changes have waited for such leases"), |r| {
+    (Metric::counter("fusefs_read_leases_total", OF, "Read leases on the partition, including renewals"), |r| {
+        count(&r.replica.counters.read_leases)
+    }),
+    (Metric::counter("fusefs_read_lease_waits_total", OF, "Changes that have waited for a read lease"), |r| {
+        count(&r.replica.counters.read_lease_waits)
+    }),
+    (Metric::counter("fusefs_opened_ahead_total", OF, "Files opened together with another one"), |r| {
+        count(&r.replica.counters.opened_ahead)
+    }),
+    (Metric::counter("fusefs_lease_wait_ms_total", OF, "How long changes have waited for leases"), |r| {
         count(&r.replica.counters.lease_wait_ms)
     }),
     (Metric::counter("fusefs_raft_entries_total", OF, "Log entries that carried the proposed commands"), |r| {
@@ -261,6 +270,8 @@ const REPLICA_SECONDS: &[MetricRow<ReplicaFigures, f64>] = &[
     }),
 ];
 
+const RPCS: &[MetricRow<u64>] = &[(Metric::counter("fusefs_rpcs_total", &["kind"], "RPCs of clients"), |n| *n)];
+
 fn count(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
@@ -268,7 +279,7 @@ fn count(counter: &AtomicU64) -> u64 {
 /// All metrics of a metanode.
 pub fn metric_list() -> Vec<Metric> {
     let node = NODE.iter().map(|row| row.0).chain([LOG_SYNC_SECONDS]).chain(CLOCK.iter().map(|row| row.0));
-    let node = node.chain(PROBLEMS.iter().map(|row| row.0));
+    let node = node.chain(PROBLEMS.iter().chain(RPCS).map(|row| row.0));
     let replica = REPLICA.iter().map(|row| row.0).chain(REPLICA_SECONDS.iter().map(|row| row.0));
     node.chain(JobBoard::metric_list()).chain(replica).collect()
 }
@@ -287,6 +298,8 @@ impl Metanode {
         write_table(&mut out, CLOCK, &[(Vec::new(), self.host.clock_offset_s())]);
         let problems: Vec<_> = self.problems.counts().into_iter().map(|(key, n)| (vec![key.to_owned()], n)).collect();
         write_table(&mut out, PROBLEMS, &problems);
+        let rpcs: Vec<_> = self.rpcs.snapshot().into_iter().map(|(kind, n)| (vec![kind.to_owned()], n)).collect();
+        write_table(&mut out, RPCS, &rpcs);
         self.jobs.write_metrics(&mut out);
         let labels = |r: &Replica| vec![r.volume.to_string(), r.id.to_string()];
         let replicas: Vec<_> = self.all().into_iter().map(|r| (labels(&r), self.figures(r))).collect();

@@ -13,6 +13,7 @@ mod orders;
 mod peer;
 mod points;
 mod read;
+mod read_lease;
 mod reply;
 pub(crate) mod rpc;
 mod spill;

@@ -38,6 +38,9 @@ impl Metanode {
         };
         let replica = self.asked(&envelope, partition, &read)?;
         replica.lead()?;
+        if let Read::Leased { read, request, .. } = read {
+            return self.read_with_lease(&replica, (envelope, session), *read, *request).await;
+        }
         ReplicaCounters::add(&replica.counters.reads);
         let mut reply = match read {
             // No directory gets a quota before all partitions can hold to it: `fusefs quota` asks each of them first.

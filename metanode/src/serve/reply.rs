@@ -47,6 +47,7 @@ impl Metanode {
     /// on to the leader as it came. The leader authenticates it, and executes it only once.
     pub async fn serve_write(self: &Arc<Self>, envelope: Envelope, write: Write) -> Reply<WriteReply> {
         let (asker, key) = (Asker::of(&envelope), write.route());
+        self.rpcs.add(write.name());
         if let Err(refusal) = self.may_change(&envelope, &write).await {
             return self.reply(&asker, Err(refusal), |_| None);
         }
@@ -71,6 +72,7 @@ impl Metanode {
         read: Read,
     ) -> Reply<ReadReply> {
         let (asker, key) = (Asker::of(&envelope), read.route());
+        self.rpcs.add(read.without_lease().name());
         if let Err(refusal) = self.may_see(&envelope, &read).await {
             return self.reply(&asker, Err(refusal), |_| None);
         }
@@ -96,6 +98,7 @@ impl Metanode {
         opened: Vec<Ino>,
     ) -> Reply<BatchAnswer> {
         let (asker, work) = (Asker::of(&envelope), work_in(&batch));
+        self.rpcs.add("batch");
         let copy = (!envelope.relay.is_empty()).then(|| (envelope.clone(), batch.clone(), opened.clone()));
         let (result, busy) = timed(self.answered(envelope, partition, batch, opened)).await;
         self.sessions.loads.add_batch(asker.session, work, (&result, busy));

@@ -142,6 +142,16 @@ impl OrphansJob<'_> {
         }
     }
 
+    /// Otherwise each restart of a client would leave its kept files in the table until the session ends.
+    fn ask_about_inherited(&self) {
+        let (group, inherited) = (self.cx.replica.id, self.cx.replica.holders.lock().inherited());
+        for (session, inos) in inherited {
+            for inos in inos.chunks(QUESTION_MAX).map(<[Ino]>::to_vec) {
+                self.cx.events().send(session, ServerBody::HoldersAsked { group, term: self.term, inos });
+            }
+        }
+    }
+
     fn ask_for_lists(&mut self, sessions: Vec<(SessionId, u64)>) {
         let now = Instant::now();
         self.rounds.lists.retain(|_, (_, at)| now.duration_since(*at) < LIST_AGAIN);
@@ -164,6 +174,7 @@ impl OrphansJob<'_> {
             return Ok(());
         }
         self.rounds.rested = Some(now);
+        self.ask_about_inherited();
         let (sessions, unknown) = {
             let mut holders = self.cx.replica.holders.lock();
             (self.cx.replica.group.read(|m| Ok::<_, Refusal>(holders.rest(m.partition()?)))?, holders.unlisted())

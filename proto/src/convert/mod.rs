@@ -18,6 +18,8 @@ pub mod ops;
 pub mod proved;
 pub mod quota;
 pub mod raft;
+mod read_lease;
+mod reads;
 pub mod stream;
 pub mod trash;
 pub mod txn;

@@ -66,6 +66,25 @@ proptest! {
     }
 
     #[test]
+    fn read_leases_round_trip_and_earlier_versions_see_a_plain_read(seed: u64) {
+        use fusefs_types::{Ino, Time, ops::{Read, ReadReply, Reply}, read_lease::*};
+        let mut m = Make::new(seed);
+        let (ino, position) = (Ino(seed), ChangePosition { epoch: !seed, count: m.u32().into() });
+        let (plain, siblings) = (Read::GetAttr { ino }, vec![Sibling { ino, with_extents: m.below(2) == 1 }]);
+        let read = plain.clone().with_lease(ReadLeaseRequest { since: position, siblings, sibling_bytes: 9 });
+        let request = wire(&ops::read_request(&m.envelope(), m.partition(), &read));
+        prop_assert_eq!(ops::from_read(request.op.clone()), Ok(plain));
+        prop_assert_eq!(ops::from_read_request(request).map(|parts| parts.2), Ok(read));
+        let some = [None, Some(Time(0)), Some(Time(-1))].map(|atime| InodeChange { ino, atime });
+        for changes in [None, Some(Vec::new()), Some(some.to_vec())] {
+            let grant = ReadLeaseGrant { lease_ms: m.u32(), position, changes, opened: vec![m.read_reply(1)] };
+            let result = Ok(ReadReply::Leased(Box::new(m.read_reply(0)), grant));
+            let reply = Reply { head: Default::default(), result };
+            prop_assert_eq!(ops::from_read_response(wire(&ops::read_response(&reply))), Ok(reply));
+        }
+    }
+
+    #[test]
     fn commands_round_trip(seed: u64) {
         let mut m = Make::new(seed);
         let bodies = (0..Make::WRITES).map(|v| (true, v)).chain((0..Make::INTERNALS).map(|v| (false, v)));

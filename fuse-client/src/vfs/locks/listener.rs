@@ -22,6 +22,9 @@ impl Holders for Listener {
     fn closed(&self) -> Vec<Ino> {
         self.open.take_closed()
     }
+    fn released(&self, inos: &[Ino]) {
+        inos.iter().for_each(|ino| self.open.not_open(*ino));
+    }
     fn locks_freed(&self, turns: &[LockTurn]) {
         if let Some(locks) = self.locks.upgrade() {
             locks.bells.ring(turns);

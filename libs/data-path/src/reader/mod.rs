@@ -19,7 +19,6 @@
 mod ahead;
 mod answer;
 mod blocks;
-mod credit;
 mod first;
 mod loan;
 mod losses;

@@ -1,7 +1,7 @@
 //! Decides when a whole pack is fetched: its files were written together, and are often read together, whatever
 //! directories they are in. Pure.
 
-use super::credit::Credit;
+use fusefs_types::credit::Credit;
 use fusefs_types::{Ino, ObjectId, limits};
 use lru::LruCache;
 use std::num::NonZeroUsize;
@@ -40,7 +40,7 @@ impl PackReads {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reader::credit::{CREDIT_FIRST, EARNED};
+    use fusefs_types::credit::{CREDIT_FIRST, EARNED};
     use fusefs_types::{Incarnation, SessionId};
 
     #[test]

@@ -13,11 +13,9 @@
 //!
 //! Costs of a long sequential read: 1 GET per object, 0 copies here.
 
-use super::{
-    credit::{Credit, cautious_window},
-    strides::{Stride, Strides},
-};
+use super::strides::{Stride, Strides};
 use crate::layout::FRAME;
+use fusefs_types::credit::{Credit, cautious_window};
 use fusefs_types::{Ino, limits};
 use lru::LruCache;
 use std::{num::NonZeroUsize, ops::Range, time::Duration};

@@ -7,9 +7,9 @@
 //! Only a program that jumps back and forth needs a large multiple, and gets it only on [`Credit`]. If a program leaves
 //! most of each file unread, only the heads of the others are fetched.
 
-use super::credit::{Credit, cautious_window};
 use crate::layout::FRAME;
 use fusefs_types::Ino;
+use fusefs_types::credit::{Credit, cautious_window};
 use std::ops::Range;
 
 /// Smallest window of unread bytes, on credit.

@@ -1,11 +1,8 @@
 //! Decides which directories and large files get a [`Sweep`], and shares the memory among them. Pure.
 
-use super::{
-    credit::Credit,
-    sweep::{FilePart, Sweep, SweepMemory},
-};
+use super::sweep::{FilePart, Sweep, SweepMemory};
 use crate::metadata::ListedFile;
-use fusefs_types::Ino;
+use fusefs_types::{Ino, credit::Credit};
 use lru::LruCache;
 use std::{
     ops::{Range, RangeInclusive},

@@ -100,6 +100,8 @@ impl Partition {
             Read::StatFs => Ok(ReadReply::StatFs(self.usage())),
             Read::Quotas { project } => Ok(ReadReply::Quotas(quota::list(self, *project))),
             Read::Owners { owners } => Ok(ReadReply::Owners(owners::list(self, owners))),
+            // The state has no leases: the leader grants them.
+            Read::Leased { read, .. } => self.read(session, read),
         }
     }
     /// NotFound unless the name is the inode's. The name is not checked if another partition has the directory.

@@ -15,6 +15,7 @@ mod names;
 mod owners;
 mod packs;
 mod quotas;
+mod read_leases;
 mod reads;
 mod rename;
 mod small;

@@ -1,5 +1,6 @@
 //! One partition with an attached session, its blob file as a map, and short calls.
 
+use crate::read_leases::Witness;
 use bytes::Bytes;
 use fusefs_meta_state::{
     Applied, BlobPart, CommandOutcome, InternalReply, LogPos, Partition, PartitionConfig, Work, record::BlobKey,
@@ -16,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub const SESSION: SessionId = SessionId(7);
 pub const ROOT: Ino = Ino::ROOT;
+/// Commands of a partition that its [`Witness`] checks. Tests with many more are about size.
+const WITNESSED_MAX: u64 = 60;
 
 pub fn config() -> PartitionConfig {
     PartitionConfig {
@@ -50,6 +53,8 @@ pub struct Rig {
     pub last: Option<Applied>,
     /// Gaps between small writes were filled with zeroes.
     pub filled: bool,
+    /// With the digest of the state that it has seen last: some tests put another in its place.
+    witness: (Witness, u128),
 }
 
 impl Rig {
@@ -58,8 +63,9 @@ impl Rig {
     }
     pub fn with(config: PartitionConfig) -> Rig {
         let p = Partition::new(config).unwrap();
-        let (blobs, packs, deleted) = Default::default();
-        let mut rig = Rig { p, index: 0, clock: 1_000, number: 0, blobs, packs, deleted, last: None, filled: false };
+        let (blobs, packs, deleted, witness) = Default::default();
+        let mut rig =
+            Rig { p, index: 0, clock: 1_000, number: 0, blobs, packs, deleted, last: None, filled: false, witness };
         rig.internal(Internal::Attach { session: SESSION, token: token() }).unwrap();
         rig
     }
@@ -68,7 +74,14 @@ impl Rig {
         self.index += 1;
         self.clock += 10;
         let command = Command { stamp: Hlc(self.clock), level: 1, body };
+        if self.witness.1 != self.p.digest() {
+            self.witness = Default::default();
+        }
         let applied = self.p.apply(LogPos { term: 1, index: self.index, n: 3 }, &command);
+        if self.index <= WITNESSED_MAX {
+            self.witness.0.after(&self.p, &command.body, &applied.changed);
+            self.witness.1 = self.p.digest();
+        }
         for put in &applied.blobs {
             let old = |key, skip: u32, len: u32| {
                 Ok::<_, std::convert::Infallible>(self.blobs[&key].slice(skip as usize..(skip + len) as usize))

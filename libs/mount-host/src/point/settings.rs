@@ -56,6 +56,8 @@ pub struct MountSettings {
     /// Ask for directories that this mount makes, and answer changes in them without their partition. Only the client
     /// keeps this.
     pub delegations: bool,
+    /// Memory for replies that are cached under read leases. 0 = the mount asks for none.
+    pub read_lease_bytes: u64,
     /// A name that another mount has changed is never shown as it was before. Only the client keeps this.
     pub exact_names: bool,
     /// close(2) returns when the journal has the file's bytes, and does not wait for their commit. Only the client
@@ -80,6 +82,7 @@ impl MountSettings {
             clone_fd: false,
             io_timeout: None,
             fuser: false,
+            read_lease_bytes: crate::memory::LEASED.0,
             delegations: true,
             exact_names: false,
             quick_close: false,

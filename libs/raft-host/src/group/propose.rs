@@ -73,6 +73,13 @@ impl<M: Machine> Group<M> {
             Ok(Err(_)) | Err(_) => Err(self.0.stopped().map_or(ProposeError::Unavailable, ProposeError::Stopped)),
         }
     }
+
+    /// Whether all that was proposed here is applied, or belongs to a leadership that has ended. That includes commands
+    /// whose callers have given up.
+    pub fn is_settled(&self) -> bool {
+        let queue = self.0.queue.lock();
+        queue.waiting.is_empty() && queue.in_flight == 0
+    }
 }
 
 impl<M: Machine> GroupShared<M> {

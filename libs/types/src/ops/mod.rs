@@ -22,7 +22,7 @@ pub use names::*;
 pub use properties::*;
 pub use replies::*;
 
-use crate::{Hlc, Ino, Name, RangeKey, quota::FileOwner};
+use crate::{Hlc, Ino, Name, RangeKey, quota::FileOwner, read_lease::ReadLeaseRequest};
 use bytes::Bytes;
 
 /// The table of all operations, handed to the macro `$make`. The enums `Write` and `Read` are made of it here, the
@@ -210,6 +210,16 @@ macro_rules! operations {
                 Owners { name: "owners", fields: {
                     /// Who, at most QUOTAS_MAX. Empty = all with a limit, for the partition of the volume's root.
                     owners: Vec<FileOwner>,
+                } }
+                /// Another read, which also asks for a read lease. The reply is [`ReadReply::Leased`] if that is
+                /// granted, and otherwise the plain one. Earlier versions see only the other read.
+                Leased { name: "leased", key: ino, fields: {
+                    /// The key of `read`.
+                    ino: Ino,
+                    /// One that [is leasable](Read::is_leasable).
+                    read: Box<Read>,
+                    /// What the client has and wants.
+                    request: Box<ReadLeaseRequest>,
                 } }
             }
         }

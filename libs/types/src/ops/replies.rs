@@ -4,6 +4,7 @@ use crate::{
     Attr, Extent, FileKind, Ino, Name,
     lock::{HeldLock, WaitingCall},
     quota::{OwnerQuota, TreeQuota},
+    read_lease::ReadLeaseGrant,
     space::PartitionUsage,
     trash::{RemovedId, RemovedName},
 };
@@ -227,6 +228,8 @@ pub enum ReadReply {
     Quotas(Vec<TreeQuota>),
     /// owners
     Owners(Vec<OwnerQuota>),
+    /// Another reply, with a read lease.
+    Leased(Box<ReadReply>, ReadLeaseGrant),
 }
 
 impl ReadReply {

@@ -1147,9 +1147,11 @@ impl Cluster {
             let mut copy = Partition::new(config(i)).map_err(|e| e.to_string())?;
             let (mut parts, mut since) = (Vec::new(), 0);
             copy.write_to(&mut parts).unwrap();
+            let mut witness = n.log.len().is_multiple_of(8).then(crate::read_leases::Witness::default);
             for (at, command) in &n.log {
                 let before = steps(&copy);
-                let advanced = copy.apply(*at, command).advanced;
+                let fusefs_meta_state::Applied { advanced, changed, .. } = copy.apply(*at, command);
+                witness.iter_mut().for_each(|witness| witness.after(&copy, &command.body, &changed));
                 if let Some((txn, ..)) = steps(&copy).difference(&before).find(|(txn, ..)| !advanced.contains(txn)) {
                     return Err(format!("partition {i}: the leader does not hear of a step of transaction {txn}"));
                 }

@@ -1,0 +1,90 @@
+//! What read leases rely on. The models of one and of several partitions check their commands with [`Witness`].
+
+use crate::util::*;
+use fusefs_meta_state::{ChangeAuthor, Holders, LEVEL, Partition};
+use fusefs_types::{
+    Attr, Hlc, Ino, SessionId,
+    command::Body,
+    ops::*,
+    read_lease::{InodeChange, KEPT_FILES_MAX, ORDER_BITS},
+    txn::Internal,
+};
+use std::collections::BTreeSet;
+
+/// Inodes that a witness follows.
+const WATCHED_MAX: usize = 12;
+
+/// What a client may cache of an inode.
+fn cacheable(p: &Partition, ino: Ino) -> Option<(Attr, Option<Vec<DirEntry>>)> {
+    let Ok(ReadReply::Attr(attr)) = p.read(SESSION, &Read::GetAttr { ino }) else { return None };
+    let session = p.lent(ino).map_or(SESSION, |lent| lent.session);
+    let page = p.read(session, &Read::ReadDir { ino, after: 0, limit: 16, plus: false });
+    let names = if let Ok(ReadReply::Entries { entries, .. }) = page { Some(entries) } else { None };
+    (attr.nlink > 0).then_some((attr, names))
+}
+
+/// A cache that follows the lists of changes, and must stay right.
+#[derive(Default)]
+pub struct Witness {
+    cached: Vec<(Attr, Option<Vec<DirEntry>>)>,
+    has_lease: bool,
+}
+
+impl Witness {
+    pub fn after(&mut self, p: &Partition, body: &Body, changed: &[InodeChange]) {
+        let has_waited = !self.has_lease || ChangeAuthor::of(body).is_some();
+        for (mut attr, names) in self.cached.clone() {
+            let (change, now) = (changed.iter().find(|change| change.ino == attr.ino), cacheable(p, attr.ino));
+            attr.atime = change.and_then(|change| change.atime).unwrap_or(attr.atime);
+            let is_locked = p.read(SESSION, &Read::GetAttr { ino: attr.ino }) == Err(fusefs_types::FsError::Conflict);
+            if !(has_waited && (is_locked || change.is_some_and(|change| change.atime.is_none()))) {
+                assert_eq!(now, Some((attr, names)), "{body:?} is not listed, or has not waited for leases");
+            }
+        }
+        let mut seen = BTreeSet::new();
+        let inos = changed.iter().map(|change| change.ino).chain(self.cached.iter().map(|(attr, _)| attr.ino));
+        self.cached =
+            inos.filter(|ino| seen.insert(*ino)).filter_map(|ino| cacheable(p, ino)).take(WATCHED_MAX).collect();
+        self.has_lease = p.may_lease_reads(SESSION);
+    }
+}
+
+#[test]
+#[should_panic(expected = "is not listed")]
+fn a_change_that_is_not_listed_is_caught() {
+    let (mut r, mut witness, body) = (Rig::new(), Witness::default(), Body::Internal(Internal::TermStart));
+    witness.after(&r.p, &body, &[InodeChange { ino: ROOT, atime: None }]);
+    r.file(ROOT, "f");
+    witness.after(&r.p, &body, &[]);
+}
+
+#[test]
+fn no_read_lease_is_granted_beside_the_delegation_of_another_session() {
+    let mut r = Rig::new();
+    r.internal(Internal::SetLevel { level: LEVEL }).unwrap();
+    let (dir, other) = (r.mkdir(ROOT, "d"), SessionId(99));
+    assert!(r.p.may_lease_reads(other));
+    r.write(Write::Delegate(Delegate { dir, known: 0 })).unwrap();
+    assert!(r.p.may_lease_reads(SESSION) && !r.p.may_lease_reads(other));
+    let read = Read::GetAttr { ino: dir };
+    assert_eq!(r.read(Read::Leased { ino: dir, read: Box::new(read.clone()), request: Box::default() }), r.read(read));
+}
+
+#[test]
+fn a_session_rests_with_all_its_kept_files_and_is_asked_for_those_of_a_killed_client() {
+    let (mut r, mut holders) = (Rig::new(), Holders::default());
+    holders.enter(1, Hlc(0));
+    holders.look(&r.p, Ino(0), 1);
+    let kept: Vec<Ino> = (10..10 + KEPT_FILES_MAX as u64).map(Ino).collect();
+    kept.iter().for_each(|ino| _ = holders.open(SESSION, *ino, 1 << ORDER_BITS).unwrap());
+    assert!(holders.inherited().is_empty());
+    holders.open(SESSION, Ino(2), 2 << ORDER_BITS).unwrap();
+    assert_eq!(holders.inherited(), [(SESSION, kept.clone())]);
+    assert!(holders.rest(&r.p).is_empty(), "it has just opened a file");
+    for right in [KEPT_FILES_MAX + 1, 1] {
+        r.internal(Internal::Rest { sessions: holders.rest(&r.p) }).unwrap();
+        let logged = crate::snapshot::round_trip(&r.p).earlier_sessions(r.stamp()).remove(0).held;
+        assert_eq!(logged.map(|(inos, _)| inos.len()), Some(right));
+        holders.answered(SESSION, &kept, 3 << ORDER_BITS);
+    }
+}

@@ -1,0 +1,98 @@
+//! What a read and its reply carry for a read lease (`docs/internals/read-leases.md`).
+
+use crate::{
+    Hlc, Ino, Time,
+    ops::{Read, ReadReply},
+};
+
+/// Changes that a leader remembers for its readers. A client that has missed more empties its cache.
+pub const CHANGES_MAX: usize = 16 << 10;
+/// Closed files that a mount keeps open at their partitions.
+pub const KEPT_FILES_MAX: usize = 16 << 10;
+/// Further files that one open may name.
+pub const SIBLINGS_MAX: usize = 64;
+/// An [`order`](crate::ops::Envelope::order) has the client's incarnation above so many bits.
+pub const ORDER_BITS: u32 = 40;
+
+/// A state of a partition. The default is no state at all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ChangePosition {
+    /// Names one term of one leader. Counts of different epochs do not compare.
+    pub epoch: u64,
+    /// Changes that this leader has applied.
+    pub count: u64,
+}
+
+/// An inode has changed, or a name in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InodeChange {
+    /// The inode.
+    pub ino: Ino,
+    /// Its new access time, if nothing else has changed.
+    pub atime: Option<Time>,
+}
+
+/// A file that is opened for reading ahead of need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sibling {
+    /// The file.
+    pub ino: Ino,
+    /// Its first extents are wanted.
+    pub with_extents: bool,
+}
+
+impl Sibling {
+    /// The open that it stands for.
+    pub fn open(self) -> Read {
+        Read::Open { ino: self.ino, write: false, name: None, beyond: self.with_extents.then_some(Hlc(0)) }
+    }
+}
+
+/// A client asks for a read lease.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReadLeaseRequest {
+    /// The state that its cache shows.
+    pub since: ChangePosition,
+    /// With an open: up to [`SIBLINGS_MAX`] files to open too, if the lease is granted.
+    pub siblings: Vec<Sibling>,
+    /// Inline bytes that their replies may have together.
+    pub sibling_bytes: u64,
+}
+
+/// A leader has granted one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadLeaseGrant {
+    /// For so long from when the request was sent, no other session changes the partition.
+    pub lease_ms: u32,
+    /// The state from which all replies come.
+    pub position: ChangePosition,
+    /// What has changed since the position of the request. None: anything may have.
+    pub changes: Option<Vec<InodeChange>>,
+    /// The replies for those siblings that are open now.
+    pub opened: Vec<ReadReply>,
+}
+
+impl Read {
+    /// Whether a client may answer it from its cache under a read lease.
+    pub fn is_leasable(&self) -> bool {
+        match self {
+            Read::Open { ino, write, name, .. } => !write && name.as_ref().is_none_or(|(dir, _)| dir != ino),
+            Read::Lookup { .. }
+            | Read::GetAttr { .. }
+            | Read::GetAttrs { .. }
+            | Read::ReadDir { .. }
+            | Read::ReadLink { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// The same read with a request for a lease.
+    pub fn with_lease(self, request: ReadLeaseRequest) -> Read {
+        Read::Leased { ino: self.route().ino, read: Box::new(self), request: Box::new(request) }
+    }
+
+    /// The same read without one.
+    pub fn without_lease(&self) -> &Read {
+        if let Read::Leased { read, .. } = self { read } else { self }
+    }
+}

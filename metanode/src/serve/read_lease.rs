@@ -1,0 +1,80 @@
+//! A read that asks for a read lease, and the files that it opens ahead (PROTOCOL 99 to 102).
+
+use crate::{
+    node::Metanode,
+    replica::{Replica, machine::ReadAnswer},
+};
+use fusefs_types::{
+    FileKind, PartitionId, SessionId, Source,
+    ops::{Envelope, Read, ReadReply, Refusal},
+    read_lease::{ReadLeaseGrant, ReadLeaseRequest},
+};
+use futures::future::BoxFuture;
+use std::sync::{Arc, atomic::Ordering};
+
+/// The inline bytes that the reply to a sibling's open will have. None: it is no file with a name.
+fn inline_bytes(answer: &ReadAnswer) -> Option<u64> {
+    let (attr, extents) = match &answer.reply {
+        ReadReply::Attr(attr) => (attr, &[][..]),
+        ReadReply::Extents { attr, extents, .. } => (attr, &extents[..]),
+        _ => return None,
+    };
+    let inline = extents.iter().filter(|extent| matches!(extent.source, Source::Inline { .. }));
+    (attr.kind == FileKind::Regular && attr.nlink > 0).then(|| inline.map(|extent| extent.len).sum())
+}
+
+impl Metanode {
+    /// Answers the read as usual. The reply has a lease if one was granted before, and nothing changed meanwhile.
+    pub(super) fn read_with_lease<'a>(
+        self: &'a Arc<Self>,
+        replica: &'a Replica,
+        (envelope, session): (Envelope, SessionId),
+        read: Read,
+        request: ReadLeaseRequest,
+    ) -> BoxFuture<'a, Result<ReadReply, Refusal>> {
+        Box::pin(async move {
+            // Tenants that are confined to directories of one volume must not delay each other.
+            let is_confined = !self.limits(&envelope).part.is_empty();
+            let lease = if is_confined { None } else { replica.lease_reads(session, envelope.token) };
+            let (order, has_siblings) =
+                (envelope.order, matches!(read, Read::Open { .. }) && !request.siblings.is_empty());
+            let reply = self.read(envelope, PartitionId(0), read).await?;
+            let Some((lease_ms, position)) = lease else { return Ok(reply) };
+            let opened =
+                if has_siblings { self.open_siblings(replica, (session, order), &request).await? } else { Vec::new() };
+            if replica.change_position() != Some(position) {
+                return Ok(reply);
+            }
+            let changes = replica.changes_between(request.since, position);
+            Ok(ReadReply::Leased(Box::new(reply), ReadLeaseGrant { lease_ms, position, changes, opened }))
+        })
+    }
+
+    /// Opens those that can be opened at once and fit the reply. The client reports the others as closed.
+    async fn open_siblings(
+        &self,
+        replica: &Replica,
+        (session, order): (SessionId, u64),
+        request: &ReadLeaseRequest,
+    ) -> Result<Vec<ReadReply>, Refusal> {
+        let (mut answers, mut room, mut stir) = (Vec::new(), request.sibling_bytes, None);
+        for sibling in &request.siblings {
+            // Into the table first, as for any open.
+            let Ok(opened) = replica.holders.lock().open(session, sibling.ino, order) else { continue };
+            stir = stir.max(opened.stir);
+            let answer = replica.group.read(|m| m.read(session, &sibling.open())).ok();
+            match answer.as_ref().and_then(inline_bytes).and_then(|bytes| room.checked_sub(bytes)) {
+                Some(left) => {
+                    room = left;
+                    answers.extend(answer);
+                }
+                None if opened.known => {}
+                None => replica.holders.lock().refused(session, sibling.ino, order, opened.times),
+            }
+        }
+        replica.stir(session, stir).await?;
+        replica.counters.opened_ahead.fetch_add(answers.len() as u64, Ordering::Relaxed);
+        let load = move || answers.into_iter().filter_map(|answer| answer.load().ok()).collect::<Vec<_>>();
+        Ok(if room == request.sibling_bytes { load() } else { self.aside(load).await? })
+    }
+}
