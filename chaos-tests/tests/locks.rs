@@ -1,6 +1,8 @@
 //! Locks across clients over real sockets, real raft and real disks: two clients without kernels, three metanodes. What
 //! each part does is tested beside its code; here the parts meet. With kernels: `turns`.
 
+#[path = "mounts/local_locks.rs"]
+mod local;
 #[path = "mounts/turns.rs"]
 mod turns;
 

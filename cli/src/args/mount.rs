@@ -163,6 +163,12 @@ pub struct MountOptions {
     /// mount can wait up to 0.3 s for this mount.
     #[arg(long)]
     pub exact_names: bool,
+    /// Keep file locks within this mount.
+    ///
+    /// The kernel handles flock(2) and fcntl(2) locks, without a request to the cluster. They do not exclude programs
+    /// on other mounts, so use this only if no other mount uses the locked files.
+    #[arg(long)]
+    pub local_locks: bool,
     /// When close(2) returns.
     ///
     /// With `journal` (experimental), a machine crash can lose files that were closed but not fsynced.

@@ -45,6 +45,7 @@ const FLAGS: &[&str] = &[
     "exact_names",
     "inode32",
     "insecure",
+    "local_locks",
     "nfs",
     "no_delegations",
     "no_read_leases",

@@ -41,6 +41,7 @@ pub fn kernel_settings(volume: &str, mountpoint: &Path, o: &MountOptions) -> Mou
     mount.quick_close = o.close == CloseArg::Journal;
     mount.delegations = !o.no_delegations || o.delegations || mount.quick_close;
     mount.exact_names = o.exact_names;
+    mount.local_locks = o.local_locks;
     let squash = match o.squash {
         None => Squash::Off,
         Some(SquashArg::Root) => Squash::Root,

@@ -476,7 +476,7 @@ impl ClientProcess {
         }
         let (device, processes) = (self.device()?, self.processes.clone());
         let (slots, always) = (self.slots()?, self.always_slots());
-        let options = InitOptions { locks: true, callers: mount.users.squash != Squash::Off };
+        let options = InitOptions { locks: !mount.local_locks, callers: mount.users.squash != Squash::Off };
         // A rollback gives a fuse pod an older client, and no newer one is left to take over if that refuses.
         let request = InitRequest { options, portable: self.hosted() };
         let shaking = tokio::task::spawn_blocking(move || {

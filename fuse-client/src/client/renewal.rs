@@ -6,7 +6,7 @@ use super::{
     journal::{FoundJournal, boot_id},
     step,
 };
-use crate::{Vfs, fuse::kernel::drain, lapse, session::ClientSettings};
+use crate::{Vfs, fuse::kernel::drain, lapse, session::ClientSettings, vfs::handle::OpenTable};
 use fusefs_meta_client::{Components, MetaClient};
 use fusefs_mount_host::{
     condition,
@@ -61,9 +61,16 @@ impl ClientProcess {
             return self.poisoned(p.init, "its session has ended, and acknowledged changes may be lost").await;
         };
         let (device, recovery, open) = (self.device()?, self.recovery(&p.init)?, self.handles()?);
-        if open.has_locks() {
-            let text = "its session has ended, and its locks are lost; every access gets ESTALE until the programs \
-                        that held them have closed those files";
+        // Any open file may have a local lock. It would stay with the kernel's old inode, and exclude no later open.
+        let are_local = p.init.open().is_ok_and(|init| init.has_local_locks());
+        let has_locks = move |open: &OpenTable| if are_local { !open.inodes().is_empty() } else { open.has_locks() };
+        if has_locks(&open) {
+            let text = if are_local {
+                "its session has ended, and it has local locks; every access gets ESTALE until all its files are closed"
+            } else {
+                "its session has ended, and its locks are lost; every access gets ESTALE until the programs that held \
+                 them have closed those files"
+            };
             tracing::error!(session = %ended, "{text}");
             let problems = Problems::new(components.clock.clone());
             problems.set(LOCKS_LOST, String::new(), text.to_owned());
@@ -72,7 +79,7 @@ impl ClientProcess {
         if !self.hosted() {
             self.processes.set_copies(self.copies()?);
         }
-        let draining = tokio::task::spawn_blocking(move || match drain(device, recovery, &open)? {
+        let draining = tokio::task::spawn_blocking(move || match drain(device, recovery, &open, has_locks)? {
             true => open.end_epoch(ended, &unwritten).map(|()| true),
             false => Ok(false),
         });

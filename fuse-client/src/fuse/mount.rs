@@ -84,7 +84,7 @@ fn serve_here(
 ) -> std::io::Result<super::kernel::Serving> {
     use super::kernel::{InitOptions, Recovery, ServeSettings, handshake_with, serve};
     use fusefs_types::users::Squash;
-    let options = InitOptions { locks: true, callers: settings.users.squash != Squash::Off };
+    let options = InitOptions { locks: !settings.local_locks, callers: settings.users.squash != Squash::Off };
     let init = handshake_with(std::os::fd::AsFd::as_fd(&device), options, |_| Ok(()))?;
     // No other client process follows this one, so how requests would survive it does not matter.
     let mut serving = ServeSettings::new(Recovery::Resend);

@@ -26,6 +26,8 @@ const RECORD_VERSION: u8 = 2;
 const RECORD_VERSION_PORTABLE: u8 = 1;
 /// Version, layout bits, length of the reply.
 const RECORD_HEAD: usize = 4;
+/// Offset of `flags` in `fuse_init_out`.
+const REPLY_FLAGS_AT: usize = 12;
 const LAYOUT_SETXATTR_EXT: u8 = 1;
 const LAYOUT_POSIX_ACL: u8 = 2;
 const LAYOUT_RESEND: u8 = 4;
@@ -131,6 +133,12 @@ pub struct Negotiated {
 }
 
 impl Negotiated {
+    /// Whether the kernel keeps file locks by itself, so that no client hears of them.
+    pub(crate) fn has_local_locks(&self) -> bool {
+        let flags = self.reply.get(REPLY_FLAGS_AT..).and_then(<[u8]>::first_chunk);
+        flags.is_some_and(|flags| u64::from(u32::from_ne_bytes(*flags)) & LOCKS == 0)
+    }
+
     /// The whole answer to an INIT that is read (again).
     pub fn reply(&self, raw_unique: u64) -> Vec<u8> {
         let mut out = Out::default();

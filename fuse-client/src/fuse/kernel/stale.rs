@@ -87,8 +87,13 @@ fn drop_pages(device: OwnedFd, files: Vec<Ino>) -> io::Result<JoinHandle<()>> {
 }
 
 /// Answers ESTALE until nothing relies on the ended session: no request of it is left, the pages of its open files are
-/// dropped, and the handles that held locks are closed. Blocks. False: the mount has ended instead.
-pub(crate) fn drain(fd: OwnedFd, recovery: Recovery, open: &OpenTable) -> io::Result<bool> {
+/// dropped, and `has_locks` is false. Blocks. False: the mount has ended instead.
+pub(crate) fn drain(
+    fd: OwnedFd,
+    recovery: Recovery,
+    open: &OpenTable,
+    has_locks: impl Fn(&OpenTable) -> bool,
+) -> io::Result<bool> {
     let link = KernelLink::new(fd);
     let answer = |message: &[u8]| Header::parse(message).inspect(|h| turn_away(&link, open, h, message)).ok();
     let slots = match recovery {
@@ -104,7 +109,7 @@ pub(crate) fn drain(fd: OwnedFd, recovery: Recovery, open: &OpenTable) -> io::Re
     }
     let dropping = drop_pages(link.device.try_clone()?.into(), open.inodes())?;
     let (mut buffer, mut has_old_requests) = (Pinned::new(REQUEST_BYTES)?, true);
-    while has_old_requests || !dropping.is_finished() || open.has_locks() {
+    while has_old_requests || !dropping.is_finished() || has_locks(open) {
         if sys::readiness(link.device.as_fd(), PollFlags::POLLIN, LOOK_MS).is_none() {
             has_old_requests = false;
             continue;

@@ -60,6 +60,8 @@ pub struct MountSettings {
     pub read_lease_bytes: u64,
     /// A name that another mount has changed is never shown as it was before. Only the client keeps this.
     pub exact_names: bool,
+    /// The kernel keeps file locks, so they hold within this mount only. Settled at INIT, for all its clients.
+    pub local_locks: bool,
     /// close(2) returns when the journal has the file's bytes, and does not wait for their commit. Only the client
     /// keeps this.
     pub quick_close: bool,
@@ -85,6 +87,7 @@ impl MountSettings {
             read_lease_bytes: crate::memory::LEASED.0,
             delegations: true,
             exact_names: false,
+            local_locks: false,
             quick_close: false,
         }
     }
