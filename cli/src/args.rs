@@ -162,8 +162,8 @@ pub enum CliCommand {
     /// Run the CSI driver for Kubernetes and other orchestrators.
     ///
     /// The driver serves the Container Storage Interface 1.12 as csi.fusefs.io. StorageClass parameters: store, inodes,
-    /// partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, close. A volume ID is a volume name,
-    /// or VOLUME/DIRECTORY for a subdirectory.
+    /// partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, close, localLocks. A volume ID is a
+    /// volume name, or VOLUME/DIRECTORY for a subdirectory.
     #[cfg(feature = "csi")]
     Csi(Box<CsiArgs>),
     /// Add, probe and remove object stores.

@@ -5,6 +5,7 @@ mod fence;
 mod groups;
 mod handed;
 mod kills;
+mod locks;
 mod loss;
 mod steps;
 mod transfer;
@@ -30,6 +31,7 @@ const TESTS: &[NamedTest] = named_tests! {
     fence::access_modes_hold_between_nodes,
     fence::a_detached_node_that_comes_back_cannot_write,
     eviction::only_a_frozen_node_is_evicted_and_its_pods_get_their_mount_back,
+    locks::local_locks_are_for_volumes_of_one_node,
     groups::a_pod_with_a_group_starts_after_one_without,
 };
 

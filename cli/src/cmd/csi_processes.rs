@@ -128,7 +128,7 @@ impl Maker {
         words.extend(self.journal_mib.filter(|_| !chosen).map(|mib| format!("--journal-mib={mib}").into()));
         words.push(format!("--attach-generation={}", spec.generation).into());
         words.extend(spec.read_only.then(|| "--read-only".into()));
-        words.extend(spec.options.arguments.iter().map(OsString::from));
+        words.extend(spec.options.command_line().map(OsString::from));
         words.extend(["--".into(), spec.name.clone().into(), spec.staging.clone().into_os_string()]);
         match Cli::try_parse_from(words).map(|cli| cli.command) {
             Ok(CliCommand::Mount(a)) => Ok(*a),

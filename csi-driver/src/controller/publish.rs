@@ -28,7 +28,7 @@ impl Controller {
     ) -> CsiResult<ControllerPublishVolumeResponse> {
         let handle = VolumeHandle::parse(&r.volume_id)?;
         let node = NodeName::parse(&r.node_id)?;
-        let capability = Capability::parse(r.volume_capability.as_ref())?;
+        let capability = Capability::parse(r.volume_capability.as_ref())?.in_context(&r.volume_context)?;
         map_size("volume_context", &r.volume_context)?;
         map_size("secrets", &r.secrets)?;
         let _busy = self.inflight.enter(handle.volume.as_str())?;

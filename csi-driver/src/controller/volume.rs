@@ -10,8 +10,8 @@ use crate::{
     fault::Fault,
     step::step,
     valid::{
-        CLOSE, Capability, CapacityRange, LABEL_CLAIM, LABEL_CLAIM_NAMESPACE, Parameters, VolumeHandle, VolumeName,
-        map_size, present,
+        CLOSE, Capability, CapacityRange, LABEL_CLAIM, LABEL_CLAIM_NAMESPACE, LOCAL_LOCKS, Parameters, VolumeHandle,
+        VolumeName, map_size, present,
     },
 };
 use fusefs_proto::csi::{validate_volume_capabilities_response::Confirmed, *};
@@ -77,7 +77,9 @@ pub fn installation_of(v: &VolumeRecord) -> Option<&str> {
 /// The volume in answers. The same volume always looks the same. Its context is for the nodes that mount it.
 pub(super) fn shown(id: String, v: &VolumeRecord) -> Volume {
     let words = label(v, LABEL_PARAMETERS).unwrap_or_default().split(' ').filter_map(|word| word.split_once('='));
-    let context = words.filter(|(key, _)| *key == CLOSE).map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let context = words
+        .filter(|(key, _)| [CLOSE, LOCAL_LOCKS].contains(key))
+        .map(|(key, value)| (key.to_owned(), value.to_owned()));
     let volume_context = context.collect();
     Volume { capacity_bytes: signed(v.capacity), volume_id: id, volume_context, ..Volume::default() }
 }
@@ -96,6 +98,7 @@ impl Controller {
         let capabilities = Capability::parse_all(&r.volume_capabilities)?;
         let range = CapacityRange::parse(r.capacity_range.as_ref())?;
         let parameters = Parameters::parse(&r.parameters, &r.mutable_parameters)?;
+        capabilities.iter().try_for_each(|c| c.admit_local_locks(parameters.local_locks))?;
         map_size("secrets", &r.secrets)?;
         let source = source_label(r.volume_content_source.as_ref())?;
         let _busy = self.inflight.enter(name.as_str())?;
@@ -259,7 +262,8 @@ impl Controller {
         map_size("secrets", &r.secrets)?;
         let v = self.masters.find(&handle.volume).await?.ok_or_else(gone)?;
         let no = |message: String| Ok(ValidateVolumeCapabilitiesResponse { confirmed: None, message });
-        if let Err(fault) = Capability::parse_all(&r.volume_capabilities) {
+        let admit = |all: Vec<Capability>| all.into_iter().try_for_each(|c| c.in_context(&r.volume_context).map(drop));
+        if let Err(fault) = Capability::parse_all(&r.volume_capabilities).and_then(admit) {
             return no(fault.message);
         }
         let asked = match Parameters::parse(&r.parameters, &r.mutable_parameters) {

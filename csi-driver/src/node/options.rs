@@ -12,12 +12,20 @@ pub struct MountOptions {
     pub no_exec: bool,
     /// Arguments of `fusefs mount`, without `--read-only`.
     pub arguments: Vec<String>,
+    /// `local_locks`. Not among the arguments: after a rollback, an older plugin could not take over such a mount.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub local_locks: bool,
 }
 
 /// Argument of a mount where close(2) does not wait for the cluster.
 const QUICK_CLOSE: &str = "--close=journal";
 
 impl MountOptions {
+    /// All arguments of `fusefs mount` but `--read-only`.
+    pub fn command_line(&self) -> impl Iterator<Item = &str> {
+        self.arguments.iter().map(String::as_str).chain(self.local_locks.then_some("--local-locks"))
+    }
+
     /// Takes over what the volume's context says about close(2), if it says anything.
     pub fn set_close(&mut self, value: Option<&str>) -> Result<(), Fault> {
         if value.map_or(Ok(false), valid::quick_close)? {
@@ -27,8 +35,8 @@ impl MountOptions {
     }
 }
 
-/// Earlier versions dropped the options about access times and about close(2), and their records are without them. That
-/// makes no other mount.
+/// Earlier versions dropped the options about access times, close(2) and locks, and their records are without them.
+/// That makes no other mount.
 impl PartialEq for MountOptions {
     fn eq(&self, other: &MountOptions) -> bool {
         let told = |o: &MountOptions| -> Vec<String> {
@@ -47,6 +55,7 @@ impl TryFrom<&valid::AllowedOptions> for MountOptions {
         }
         Ok(MountOptions {
             read_only: o.read_only,
+            local_locks: o.local_locks,
             no_exec: o.bind.iter().any(|b| b == "noexec"), // the others are always set
             arguments: o.arguments().into_iter().filter(|a| a != "--read-only").collect(),
         })
@@ -64,7 +73,10 @@ mod tests {
             MountOptions::try_from(&valid::AllowedOptions::parse(&flags).unwrap())
         };
         let o = parse(&["ro,noexec,nosuid", "cache_mib=64"]).unwrap();
-        assert_eq!(o, MountOptions { read_only: true, no_exec: true, arguments: vec!["--cache-mib=64".into()] });
+        let arguments = vec!["--cache-mib=64".into()];
+        assert_eq!(o, MountOptions { read_only: true, no_exec: true, arguments, local_locks: false });
+        let local = parse(&["local_locks"]).unwrap();
+        assert!(local.command_line().eq(["--local-locks"]) && local.arguments.is_empty());
         let unread = parse(&["noatime,nodiratime"]).unwrap();
         assert_eq!(unread.arguments, ["--noatime", "--nodiratime"]);
         let exact = parse(&["no_delegations", "exact_names"]).unwrap();

@@ -236,8 +236,12 @@ fn attachment(context: &HashMap<String, String>) -> CsiResult<(u64, bool)> {
     Ok((generation, writable))
 }
 
-fn capability(given: Option<&csi::VolumeCapability>, writable: bool) -> CsiResult<Capability> {
-    let parsed = valid::Capability::parse(given)?;
+fn capability(
+    given: Option<&csi::VolumeCapability>,
+    context: &HashMap<String, String>,
+    writable: bool,
+) -> CsiResult<Capability> {
+    let parsed = valid::Capability::parse(given)?.in_context(context)?;
     let mut capability = Capability { mode: parsed.mode, options: (&parsed.options).try_into()?, group: parsed.group };
     capability.options.read_only |= !writable;
     Ok(capability)
@@ -249,7 +253,7 @@ fn stage_request(r: &NodeStageVolumeRequest) -> CsiResult<StageRequest> {
     valid::map_size("secrets", &r.secrets)?;
     valid::map_size("volume_context", &r.volume_context)?;
     let (generation, writable) = attachment(&r.publish_context)?;
-    let mut capability = capability(r.volume_capability.as_ref(), writable)?;
+    let mut capability = capability(r.volume_capability.as_ref(), &r.volume_context, writable)?;
     capability.options.set_close(r.volume_context.get(valid::CLOSE).map(String::as_str))?;
     let handle = valid::VolumeHandle::parse(&r.volume_id)?;
     let staging = paths::existing("staging_target_path", &r.staging_target_path)?;
@@ -263,7 +267,7 @@ fn publish_request(r: &NodePublishVolumeRequest) -> CsiResult<PublishRequest> {
     valid::map_size("secrets", &r.secrets)?;
     valid::map_size("volume_context", &r.volume_context)?;
     let (_, writable) = attachment(&r.publish_context)?;
-    let capability = capability(r.volume_capability.as_ref(), writable)?;
+    let capability = capability(r.volume_capability.as_ref(), &r.volume_context, writable)?;
     let subdir = match valid::VolumeHandle::parse(&r.volume_id)?.subdir {
         Some(subdir) => Subdir::parse(subdir.as_str())?,
         None => Subdir::default(),

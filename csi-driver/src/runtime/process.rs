@@ -146,7 +146,7 @@ impl ProcessRuntime {
         if spec.read_only {
             out.push("--read-only".into());
         }
-        out.extend(spec.options.arguments.iter().map(OsString::from));
+        out.extend(spec.options.command_line().map(OsString::from));
         out.extend(["--".into(), spec.name.clone().into(), spec.staging.clone().into_os_string()]);
         out
     }

@@ -1,9 +1,10 @@
 //! Volume capabilities and capacity ranges.
 
-use super::{AllowedOptions, text::TEXT_BYTES_MAX};
+use super::{AllowedOptions, LOCAL_LOCKS, params::switch, text::TEXT_BYTES_MAX};
 use crate::Fault;
 use fusefs_proto::csi::{self, volume_capability::AccessType};
 pub use fusefs_types::cluster::AccessMode;
+use std::collections::HashMap;
 
 /// Most capabilities in one request.
 const CAPABILITIES_MAX: usize = 64;
@@ -45,7 +46,27 @@ impl Capability {
             "" => None,
             g => Some(group(g)?),
         };
-        Ok(Capability { mode, options: AllowedOptions::parse(&mount.mount_flags)?, group })
+        let capability = Capability { mode, options: AllowedOptions::parse(&mount.mount_flags)?, group };
+        capability.admit_local_locks(capability.options.local_locks)?;
+        Ok(capability)
+    }
+
+    /// Refuses local locks where several nodes may mount the volume.
+    pub fn admit_local_locks(&self, are_wanted: bool) -> Result<(), Fault> {
+        if are_wanted && !self.mode.single_node() {
+            return Err(Fault::invalid(
+                "localLocks and local_locks need the access mode ReadWriteOnce or ReadWriteOncePod: such locks do not \
+                 exclude pods on other nodes",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Takes over what the volume's context says about locks.
+    pub fn in_context(mut self, context: &HashMap<String, String>) -> Result<Capability, Fault> {
+        self.options.local_locks |= context.get(LOCAL_LOCKS).map_or(Ok(false), |value| switch(LOCAL_LOCKS, value))?;
+        self.admit_local_locks(self.options.local_locks)?;
+        Ok(self)
     }
 
     /// Parses a required list of capabilities.

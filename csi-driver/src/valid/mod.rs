@@ -11,7 +11,7 @@ pub use capability::{AccessMode, Capability, CapacityRange};
 pub(crate) use names::base32;
 pub use names::{NodeName, Subdir, VolumeHandle, VolumeName};
 pub use options::AllowedOptions;
-pub use params::{CLOSE, LABEL_CLAIM, LABEL_CLAIM_NAMESPACE, Parameters, directory_quota, quick_close};
+pub use params::{CLOSE, LABEL_CLAIM, LABEL_CLAIM_NAMESPACE, LOCAL_LOCKS, Parameters, directory_quota, quick_close};
 pub use text::{MAP_BYTES_MAX, NODE_BYTES_MAX, TEXT_BYTES_MAX, map_size, present, target_path, text};
 
 #[cfg(test)]

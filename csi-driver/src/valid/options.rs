@@ -32,6 +32,8 @@ const BIND: &[&str] = &["nosuid", "nodev", "noexec"];
 pub struct AllowedOptions {
     /// `ro`.
     pub read_only: bool,
+    /// `local_locks`.
+    pub local_locks: bool,
     /// `nosuid`, `nodev`, `noexec` of the pods' mounts.
     pub bind: Vec<String>,
     /// SELinux context, `context=...`.
@@ -63,6 +65,7 @@ impl AllowedOptions {
             seen_rw |= option == "rw";
             match option.split_once('=') {
                 None if option == "ro" => out.read_only = true,
+                None if option == "local_locks" => out.local_locks = true,
                 None if HARMLESS.contains(&option) => {}
                 None if SWITCHES.contains(&option) => out.switches.extend(SWITCHES.iter().filter(|t| **t == option)),
                 None if BIND.contains(&option) => out.bind.push(option.to_owned()),
@@ -128,7 +131,7 @@ impl AllowedOptions {
 fn unknown(name: &str) -> Fault {
     let numbers: Vec<&str> = NUMBERS.iter().map(|(n, ..)| *n).collect();
     Fault::invalid(format!(
-        "unknown mount option{}; allowed are ro, {}, {}, {}, context=LABEL and {}=NUMBER",
+        "unknown mount option{}; allowed are ro, {}, {}, local_locks, {}, context=LABEL and {}=NUMBER",
         shown(name),
         HARMLESS.join(", "),
         SWITCHES.join(", "),

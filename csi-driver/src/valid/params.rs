@@ -31,6 +31,8 @@ const CLAIM: &[(&str, &str)] = &[
 const CLAIM_BYTES_MAX: usize = 253;
 /// Parameter, and key of a volume's context: when close(2) returns in its mounts.
 pub const CLOSE: &str = "close";
+/// Parameter, and key of a volume's context: whether the node's kernel keeps its file locks.
+pub const LOCAL_LOCKS: &str = "localLocks";
 /// Most replicas per partition.
 const REPLICAS_MAX: u32 = 7;
 /// Most inodes of a volume.
@@ -78,6 +80,8 @@ pub struct Parameters {
     pub trash: u64,
     /// close(2) returns when the journal of the mount has a file, and not only when the cluster has it.
     pub quick_close: bool,
+    /// File locks hold within its one mount, and cost no request.
+    pub local_locks: bool,
     /// Its backups are dropped with the volume.
     pub purge: bool,
     /// Seconds after which a silent mount that others wait for is evicted; 0 = never.
@@ -108,16 +112,14 @@ impl Parameters {
                 "diskCache" => out.disk_cache = Some(quantity(key, value, limits::DISK_CACHE_BYTES_MIN)?),
                 "trash" => out.trash = trash(value)?,
                 "evictAfter" => out.evict_after = evict_after(value)?,
-                "purge" => {
-                    out.purge =
-                        value.parse().map_err(|_| Fault::invalid("the parameter purge must be true or false"))?
-                }
+                "purge" => out.purge = switch(key, value)?,
+                LOCAL_LOCKS => out.local_locks = switch(key, value)?,
                 CLOSE => out.quick_close = quick_close(value)?,
                 _ if key.starts_with(ORCHESTRATOR) => out.claim.extend(claim(key, value)?),
                 _ => {
                     return Err(Fault::invalid(format!(
                         "unknown parameter{} in the StorageClass; known are store, inodes, partitions, replicas, \
-                         minReplicas, owner, mode, memory, diskCache, trash, evictAfter, purge and close",
+                         minReplicas, owner, mode, memory, diskCache, trash, evictAfter, localLocks, purge and close",
                         shown(key)
                     )));
                 }
@@ -137,7 +139,8 @@ impl Parameters {
         let close = if self.quick_close { " close=journal" } else { "" };
         let purge = if self.purge { " purge=true" } else { "" };
         let evict = if self.evict_after == 0 { String::new() } else { format!(" evictAfter={}", self.evict_after) };
-        let own = format!("{root}{memory}{least}{disk}{trash}{close}{purge}{evict}");
+        let locks = if self.local_locks { " localLocks=true" } else { "" };
+        let own = format!("{root}{memory}{least}{disk}{trash}{close}{purge}{evict}{locks}");
         format!("store={store} inodes={inodes} partitions={partitions} replicas={replicas}{own}")
     }
 }
@@ -147,6 +150,10 @@ pub(super) fn shown(key: &str) -> String {
     let plain = |c: u8| c.is_ascii_alphanumeric() || b"-_./".contains(&c);
     let harmless = !key.is_empty() && key.len() <= KEY_BYTES_MAX && key.bytes().all(plain);
     if harmless { format!(" {key}") } else { String::new() }
+}
+
+pub(super) fn switch(key: &str, value: &str) -> Result<bool, Fault> {
+    value.parse().map_err(|_| Fault::invalid(format!("the parameter {key} must be true or false")))
 }
 
 fn owner(value: &str) -> Result<(u32, u32), Fault> {

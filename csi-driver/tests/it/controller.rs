@@ -295,6 +295,23 @@ async fn a_class_may_have_the_closes_of_its_volumes_not_wait() {
 }
 
 #[tokio::test]
+async fn a_class_with_local_locks_makes_volumes_for_one_node_only() {
+    let rig = Rig::new().await;
+    let with = |value: &str, mode| CreateVolumeRequest {
+        parameters: map(&[("localLocks", value)]),
+        volume_capabilities: vec![mount(Mode::SingleNodeWriter), mount(mode)],
+        ..request(&format!("pvc-{value}"))
+    };
+    for mode in [Mode::MultiNodeMultiWriter, Mode::MultiNodeSingleWriter, Mode::MultiNodeReaderOnly] {
+        assert_eq!(code(rig.create(with("true", mode)).await), Code::InvalidArgument);
+    }
+    assert_eq!(code(rig.create(with("yes", Mode::SingleNodeWriter)).await), Code::InvalidArgument);
+    let local = rig.create(with("true", Mode::SingleNodeMultiWriter)).await.expect("one node");
+    assert_eq!(local.volume_context, map(&[("localLocks", "true")]));
+    assert_eq!(rig.create(with("false", Mode::MultiNodeMultiWriter)).await.expect("off").volume_context, map(&[]));
+}
+
+#[tokio::test]
 async fn a_volume_waits_for_its_metanodes_unless_its_class_takes_fewer() {
     let rig = Rig::new().await;
     let with = |name: &str, pairs: &[(&str, &str)]| CreateVolumeRequest { parameters: map(pairs), ..request(name) };

@@ -313,7 +313,7 @@ mountd:
   terminationGracePeriodSeconds: 5
 
 # StorageClasses. Parameters: store, inodes, partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, purge, close,
-# evictAfter (see docs/kubernetes/volumes.md). For example, with `parameters: {evictAfter: 60s}` a dead node loses its locks in a minute.
+# localLocks, evictAfter (see docs/kubernetes/volumes.md). With `parameters: {evictAfter: 60s}` a dead node loses its locks in a minute.
 storageClasses:
   - name: fusefs
     default: false
