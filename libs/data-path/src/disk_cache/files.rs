@@ -168,6 +168,11 @@ pub(super) fn load(dir: &Path, number: u64, owner: &CacheOwner, most: usize) -> 
     Ok(FoundFile { file: CacheFile { number, data: Arc::new(data), bytes, runs }, index, seed })
 }
 
+/// Whether an open file has lost its name.
+pub(super) fn is_removed(file: &File) -> bool {
+    file.metadata().map_or(true, |found| found.nlink() == 0)
+}
+
 /// Removes a cache file. The index first: data alone is nothing.
 pub(super) fn remove(dir: &Path, number: u64) {
     for what in [INDEX, DATA] {

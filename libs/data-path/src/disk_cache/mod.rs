@@ -31,8 +31,8 @@ use std::{
 };
 use tokio::{
     runtime::Handle,
-    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
-    time::{Instant, timeout},
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch},
+    time::{Instant, timeout, timeout_at},
 };
 use writer::{CacheWriter, Job, NewRun};
 
@@ -40,6 +40,9 @@ use writer::{CacheWriter, Job, NewRun};
 const FILES: u64 = 64;
 /// Most memory for frames that wait to be written.
 const QUEUE_BYTES_MAX: u64 = 16 << 20;
+/// An index that needs one part of so many of its memory lends the others to the queue. Large files need little of
+/// it, and their read-ahead arrives in bursts.
+const INDEX_PARTS: u64 = 8;
 /// Bytes of one permit of the queue.
 const UNIT: u64 = 4096;
 /// Reads that wait for the disk at a time. More than there are fetches, so only a disk that hangs has them all.
@@ -117,13 +120,15 @@ struct Shared {
     capacity: AtomicU64,
     /// Why nothing can be written now; empty = it can.
     trouble: Mutex<String>,
+    /// The first attempt to read the directory has ended.
+    is_loaded: watch::Sender<bool>,
 }
 
 impl Shared {
     fn new(settings: DiskCacheSettings) -> Arc<Shared> {
         let (index, stats, trouble) = (Mutex::default(), DiskStats::default(), Mutex::default());
         let (ended, capacity) = (AtomicU64::new(0), AtomicU64::new(0));
-        Arc::new(Shared { settings, index, stats, ended, capacity, trouble })
+        Arc::new(Shared { settings, index, stats, ended, capacity, trouble, is_loaded: watch::Sender::new(false) })
     }
 
     /// Size at which the next cache file begins. The largest object fits.
@@ -160,18 +165,20 @@ impl Shared {
 
     /// Reads pieces that follow one another, up to the first that is not what was written.
     fn read(&self, id: ObjectId, pieces: Vec<Piece>) -> Vec<Bytes> {
-        let mut out = Vec::new();
+        let mut out: Vec<Bytes> = Vec::new();
         for piece in pieces {
             let Some(frames) = verified(&id, &piece) else {
                 self.index.lock().forget(piece.file, &piece.key);
+                if files::is_removed(&piece.data) {
+                    break; // the node plugin empties the files that it evicts
+                }
                 self.stats.damaged.fetch_add(piece.frames.len() as u64, Ordering::Relaxed);
                 let dir = self.settings.dir.display();
                 tracing::warn!(%dir, object = id.key(), "the disk cache has damaged bytes; they come from the store");
                 break;
             };
-            // Each frame gets memory of its own: a slice would pin the others.
-            out.extend(frames.iter().map(|frame| Bytes::copy_from_slice(frame)));
-            if frames.last().is_some_and(|last| (last.len() as u64) < layout::FRAME) {
+            out.extend(frames);
+            if out.last().is_some_and(|last| (last.len() as u64) < layout::FRAME) {
                 break; // the object ends here
             }
         }
@@ -179,12 +186,17 @@ impl Shared {
     }
 }
 
+/// Reads each frame into the memory that it keeps, since a slice of one buffer would pin the others, and checks it
+/// while it is in the processor's cache. The kernel's read-ahead makes large requests of these reads.
 fn verified(id: &ObjectId, piece: &Piece) -> Option<Vec<Bytes>> {
     use std::os::unix::fs::FileExt;
-    let mut body = vec![0; usize::try_from(piece.bytes).ok()?];
-    piece.data.read_exact_at(&mut body, piece.at).ok()?;
-    let frames = layout::decode_frames(id, &piece.frames, &body.into()).ok()?;
-    (frames.len() == piece.frames.len()).then_some(frames)
+    let read = |frame: u32| {
+        let skipped = u64::from(frame - piece.frames.start) * layout::STRIDE;
+        let mut part = vec![0; piece.bytes.checked_sub(skipped)?.min(layout::STRIDE) as usize];
+        piece.data.read_exact_at(&mut part, piece.at + skipped).ok()?;
+        layout::decode_frames(id, &(frame..frame + 1), &part.into()).ok()?.pop()
+    };
+    piece.frames.clone().map(read).collect()
 }
 
 /// A cache of frames on a local disk.
@@ -194,6 +206,9 @@ pub struct DiskCache {
     /// Memory for frames that wait to be written.
     room: Arc<Semaphore>,
     units: u32,
+    /// More of it, which the index lends while it is small.
+    lent: Arc<Semaphore>,
+    opened: Instant,
     reads: Arc<Semaphore>,
     rests_until: Mutex<Option<Instant>>,
     runtime: Handle,
@@ -203,7 +218,9 @@ impl DiskCache {
     /// Begins to read what is in the directory, and answers from it as far as it has got. None = no thread can be made.
     pub(crate) fn open(settings: DiskCacheSettings, runtime: Handle) -> Option<Arc<DiskCache>> {
         let units = u32::try_from(settings.queue_bytes() / UNIT).unwrap_or(u32::MAX);
-        let shared = Shared::new(settings);
+        let lent = settings.memory.saturating_sub(settings.queue_bytes()) / INDEX_PARTS * (INDEX_PARTS - 1);
+        let lent = Arc::new(Semaphore::new(u32::try_from(lent / UNIT).unwrap_or(u32::MAX) as usize));
+        let (shared, opened) = (Shared::new(settings), Instant::now());
         let (jobs, queue) = mpsc::channel();
         let writer = CacheWriter::new(shared.clone());
         let started = std::thread::Builder::new().name("disk-cache".into()).spawn(move || writer.run(&queue));
@@ -212,7 +229,17 @@ impl DiskCache {
             return None;
         }
         let (room, reads) = (Arc::new(Semaphore::new(units as usize)), Arc::new(Semaphore::new(READS_MAX)));
-        Some(Arc::new(DiskCache { shared, jobs, room, units, reads, rests_until: Mutex::new(None), runtime }))
+        Some(Arc::new(DiskCache {
+            shared,
+            jobs,
+            room,
+            units,
+            lent,
+            opened,
+            reads,
+            rests_until: Mutex::new(None),
+            runtime,
+        }))
     }
 
     /// Whether a mount could use the directory now. An error says why not: for example, another mount uses it.
@@ -264,6 +291,11 @@ impl DiskCache {
 
     /// Frames of an object from the first of these on, as far as the disk has them and gives them in time.
     pub(crate) async fn read(&self, id: ObjectId, frames: &Range<u32>) -> Vec<Bytes> {
+        let until = self.opened + self.shared.settings.patience;
+        if Instant::now() < until {
+            // Afterwards the part of the index that is there has to do.
+            let _ = timeout_at(until, self.shared.is_loaded.subscribe().wait_for(|is| *is)).await;
+        }
         let pieces = self.shared.index.lock().find(id, frames);
         let mut found = Vec::new();
         if !pieces.is_empty() {
@@ -309,9 +341,14 @@ impl DiskCache {
     /// Writes frames in the background, each as it lies in the object. Nothing when the disk is behind.
     pub(crate) fn keep(&self, id: ObjectId, first: u32, frames: Vec<Bytes>) {
         let bytes = frames.iter().map(|frame| frame.len() as u64).sum();
-        match self.room.clone().try_acquire_many_owned(self.units_of(bytes)) {
-            Ok(room) => self.keep_in(room, id, first, frames),
-            Err(_) => self.shared.skip(&frames),
+        let borrow = || {
+            let is_small = self.shared.index.lock().runs() < self.shared.runs_max() / INDEX_PARTS as usize;
+            let units = u32::try_from(u64::div_ceil(bytes, UNIT)).ok().filter(|_| is_small)?;
+            self.lent.clone().try_acquire_many_owned(units).ok()
+        };
+        match self.room.clone().try_acquire_many_owned(self.units_of(bytes)).ok().or_else(borrow) {
+            Some(room) => self.keep_in(room, id, first, frames),
+            None => self.shared.skip(&frames),
         }
     }
 

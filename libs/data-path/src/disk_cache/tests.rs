@@ -237,3 +237,29 @@ async fn a_read_that_takes_too_long_is_given_up_and_the_disk_rests() {
     assert!(cache.trouble().is_some_and(|text| text.contains("too long")));
     drop(end);
 }
+
+#[test]
+fn a_file_that_the_node_evicts_is_no_damage_and_its_frames_are_cached_again() {
+    let (dir, all) = (tempfile::tempdir().expect("a directory"), 3 * MIB as usize);
+    let mut client = Client::start(dir.path(), MIB, owner(1));
+    (1..=2).for_each(|n| client.store(object(n), 0, &frames(n, all)));
+    files::remove(dir.path(), 1);
+    client.shared.index.lock().files[0].data.set_len(0).expect("emptied");
+    assert!(client.read(object(1), 0..1).is_empty());
+    client.writer.forget_evicted();
+    assert_eq!((client.bytes(), client.shared.stats.damaged.load(Ordering::Relaxed)), (used(dir.path()), 0));
+    client.store(object(1), 0, &frames(1, all));
+    assert!((1..=2).all(|n| client.read(object(n), 0..48).concat() == plain(n, all)));
+}
+
+#[tokio::test]
+async fn a_burst_beyond_the_queue_is_kept_and_the_first_read_of_the_next_client_finds_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let settings = DiskCacheSettings { patience: WRITTEN_MAX, ..settings(dir.path(), 32 * MIB) };
+    let first = DiskCache::open(settings.clone(), Handle::current()).expect("a thread");
+    let _whole_queue = first.room_for(QUEUE_BYTES_MAX).await;
+    first.keep(object(1), 0, frames(1, 1000));
+    first.end().await;
+    let next = DiskCache::open(settings, Handle::current()).expect("a thread");
+    assert!(next.read(object(1), &(0..1)).await.concat() == plain(1, 1000));
+}

@@ -15,7 +15,7 @@ use nix::{
 use std::{
     fs::{DirBuilder, File},
     io::{self, ErrorKind},
-    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt},
+    os::unix::fs::{DirBuilderExt, FileExt},
     path::Path,
     sync::{
         Arc,
@@ -72,9 +72,13 @@ impl CacheWriter {
 
     /// Works until the cache is dropped.
     pub fn run(mut self, jobs: &Receiver<Job>) {
+        self.look();
+        self.shared.is_loaded.send_replace(true);
         loop {
             self.look();
-            match jobs.recv_timeout(LOOK) {
+            let job = jobs.recv_timeout(LOOK);
+            self.forget_evicted();
+            match job {
                 Ok(Job::Store(new)) => self.store(&new),
                 Ok(Job::Tell(done)) => _ = done.send(()), // the asker may have given up
                 Ok(Job::End(done)) => {
@@ -92,6 +96,17 @@ impl CacheWriter {
         if self.looked.is_none_or(|at| at.elapsed() >= LOOK) {
             self.look_now();
             self.looked = Some(Instant::now());
+        }
+    }
+
+    /// Forgets the oldest cache files if they are gone: the node plugin removes them to make room for other volumes.
+    pub(super) fn forget_evicted(&mut self) {
+        let Some(place) = &mut self.place else { return };
+        let oldest = || self.shared.index.lock().files.front().map(|file| file.data.clone());
+        while oldest().is_some_and(|data| files::is_removed(&data)) {
+            let Some(gone) = self.shared.index.lock().files.pop_front() else { break };
+            place.current.take_if(|file| file.number == gone.number);
+            self.shared.stats.evicted.fetch_add(gone.bytes, Ordering::Relaxed);
         }
     }
 
@@ -177,8 +192,7 @@ impl CacheDir {
     /// Whether others have removed files, or the whole directory.
     fn has_lost_files(&self, shared: &Shared) -> bool {
         let files: Vec<Arc<File>> = shared.index.lock().files.iter().map(|file| file.data.clone()).collect();
-        let is_lost = |file: &File| file.metadata().map_or(true, |found| found.nlink() == 0);
-        is_lost(&self.lock) || files.iter().any(|file| is_lost(file))
+        files::is_removed(&self.lock) || files.iter().any(|file| files::is_removed(file))
     }
 
     fn write(&mut self, shared: &Shared, key: RunKey, frames: &[Bytes]) -> io::Result<()> {
