@@ -93,6 +93,18 @@ fn the_mount_is_stale_until_each_descriptor_that_held_a_lock_is_closed() -> Resu
     Ok(())
 }
 
+/// Otherwise the next open would get a new inode from the kernel, and with it a lock that the holder still has.
+#[test]
+fn the_mount_with_local_locks_is_stale_until_its_files_are_closed() -> Result<()> {
+    let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--local-locks"]))?;
+    let mut holder = Application::start(stack.at(0))?;
+    holder.does(TAKE_LOCK)?;
+    oversleep(&stack, || Ok(()))?;
+    stays_out(&stack)?;
+    holder.tries("close(lock)")?;
+    recovers(&stack)
+}
+
 #[test]
 fn the_mount_stays_out_if_names_were_lost() -> Result<()> {
     let (mut stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
