@@ -66,7 +66,7 @@ impl Leading<'_> {
             MasterCall::AddMounter(node) => self.add_mounter(node).await,
             MasterCall::PublishVolume(spec) => self.publish_volume(spec).await,
             MasterCall::UnpublishVolume(volume, part, node) => self.unpublish_volume(volume, part, node).await,
-            MasterCall::ListPublications(volume) => self.seen_by(envelope, self.list_publications(*volume).await?),
+            MasterCall::ListPublications(volume) => self.publications_seen_by(envelope, *volume).await,
             MasterCall::MountToken(volume, node, generation) => self.mount_token(volume, node, *generation).await,
             MasterCall::OwnFaults
             | MasterCall::JoinMasters(_)

@@ -94,6 +94,18 @@ impl Leading<'_> {
         })
     }
 
+    /// Publications of a volume, 0 = of all. A node plugin cannot list the volumes that have left its node, so it gets
+    /// NotFound here for a deleted one, and removes its disk cache.
+    pub(super) async fn publications_seen_by(&self, envelope: &Envelope, volume: VolumeId) -> HaltResult<MasterReply> {
+        let list = self.list_publications(volume).await?;
+        let is_node = matches!(self.authenticate(envelope)?, MasterCaller::Access(c) if c.role == AccessRole::Node);
+        if is_node && volume.0 != 0 && self.view(|s| s.volume(volume).is_none_or(|v| v.state == VolumeState::Deleting))
+        {
+            return halt(FsError::NotFound, "there is no such volume");
+        }
+        self.seen_by(envelope, list)
+    }
+
     /// What a sender sees of a list: the node plugin of a node only what is published there.
     pub(super) fn seen_by(&self, envelope: &Envelope, list: MasterReply) -> HaltResult<MasterReply> {
         let node = match self.authenticate(envelope)? {

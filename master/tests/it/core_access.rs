@@ -278,6 +278,12 @@ async fn a_node_gets_a_token_for_its_proof_and_sees_only_what_is_published_there
         panic!("no sessions")
     };
     assert_eq!(sessions.iter().map(|s| s.token.attach).collect::<Vec<_>>(), [generation]);
+    rig.volume("left").await;
+    let MasterReply::Volume(left) = rig.ok(MasterCall::GetVolume("left".into())).await else { panic!("no volume") };
+    assert!(ask(&rig, &node, MasterCall::ListPublications(left.id)).await.is_ok());
+    rig.ok(MasterCall::DeleteVolume("left".into(), false)).await;
+    assert_eq!(ask(&rig, &node, MasterCall::ListPublications(left.id)).await, Err(FsError::NotFound));
+    rig.ok(MasterCall::ListPublications(left.id)).await;
     sleep_until(Instant::now() + Duration::from_secs(3601)).await;
     assert_eq!(ask(&rig, &node, mount("node-a")).await, Err(FsError::Unauthenticated));
 }
