@@ -56,6 +56,6 @@ claim() { # claim NAME [DATASOURCE]
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: $1}
-spec: {storageClassName: fusefs, accessModes: [ReadWriteMany], resources: {requests: {storage: 2Gi}}${2:+, dataSource: $2}}
+spec: {storageClassName: fusefs, accessModes: [ReadWriteMany], resources: {requests: {storage: ${CLAIM_SIZE:-2Gi}}}${2:+, dataSource: $2}}
 END
 }

@@ -43,6 +43,8 @@ pub enum Runtime {
     Process,
     /// It mounts by itself and hands the mounts over to a keeper and to mount hosts of `fusefs mountd`.
     Mountd,
+    /// The same with a disk cache of so many MiB on the node.
+    Caching(u64),
 }
 
 /// One node.
@@ -259,12 +261,21 @@ impl CsiNode {
         let namespace = Namespace::new(None, "private", &script)?;
         let handed = match runtime {
             Runtime::Process => None,
-            Runtime::Mountd => Some(HandedOver::start(&name, stack.program(), &namespace, &root, &state)?),
+            Runtime::Mountd | Runtime::Caching(_) => {
+                Some(HandedOver::start(&name, stack.program(), &namespace, &root, &state)?)
+            }
         };
         let own = ["--mode", "node", "--node-name", &name, "--unstage-timeout", "30"];
         let mut arguments: Vec<String> = own.map(String::from).into();
         let process = || ["--runtime", "process"].map(String::from).into();
         arguments.extend(handed.as_ref().map_or_else(process, HandedOver::arguments));
+        if let Runtime::Caching(mib) = runtime {
+            // In memory: on a disk that is almost full a cache takes nothing.
+            let dir = root.join("cache").display().to_string();
+            let (is_made, said) = namespace.run(&["mount", "-t", "tmpfs", "-o", "X-mount.mkdir", "cache", &dir])?;
+            ensure!(is_made, "{said}");
+            arguments.extend([format!("--node-cache={mib}MiB"), format!("--node-cache-dir={dir}")]);
+        }
         arguments.extend(["--state-dir".into(), state.display().to_string()]);
         arguments.extend(["--repair-interval".into(), REPAIR_SECONDS.into()]);
         arguments.extend(cluster_arguments(stack));

@@ -1,5 +1,6 @@
 //! The tests of `csi_chaos`, whose executable is also the workload process in the pods.
 
+mod cache;
 mod eviction;
 mod fence;
 mod groups;
@@ -31,6 +32,8 @@ const TESTS: &[NamedTest] = named_tests! {
     fence::access_modes_hold_between_nodes,
     fence::a_detached_node_that_comes_back_cannot_write,
     eviction::only_a_frozen_node_is_evicted_and_its_pods_get_their_mount_back,
+    cache::a_pod_that_is_scheduled_again_reads_its_model_with_no_get,
+    cache::volumes_share_one_limit_and_take_their_caches_with_them,
     locks::local_locks_are_for_volumes_of_one_node,
     groups::a_pod_with_a_group_starts_after_one_without,
 };

@@ -1,6 +1,6 @@
 //! Options of the node service of `fusefs csi`.
 
-use super::quantity;
+use super::{mount::cache_size, quantity};
 use anyhow::{Context, Result, anyhow};
 use clap::{Args, ValueEnum};
 use fusefs_csi_driver::valid::NodeName;
@@ -71,6 +71,16 @@ pub struct NodeArgs {
     /// Journal size per mount (default: as `fusefs mount`).
     #[arg(long, value_name = "MIB", value_parser = quantity::mib::<1, 65536>)]
     pub journal_mib: Option<u64>,
+    /// Size of the node's disk cache (default: none).
+    ///
+    /// For --runtime mountd and pod. All volumes share this size, and their cached data outlives their pods.
+    #[arg(long, value_name = "SIZE", value_parser = cache_size)]
+    pub node_cache: Option<u64>,
+    /// Directory for the node's disk cache.
+    ///
+    /// The cache is its subdirectory `volume-caches`. Default: the state directory.
+    #[arg(long, value_name = "DIR")]
+    pub node_cache_dir: Option<PathBuf>,
     /// Interval between mount health checks.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = quantity::seconds::<u64, 1, 3600>)]
     pub repair_interval: u64,

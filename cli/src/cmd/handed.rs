@@ -4,7 +4,10 @@
 use bytes::Bytes;
 use fusefs_types::{auth::CredentialSource, limits::DISK_CACHE_BYTES_MIN};
 use fusefs_wire::Wires;
-use std::path::{Path, PathBuf};
+use std::{
+    os::fd::{IntoRawFd, OwnedFd},
+    path::{Path, PathBuf},
+};
 
 /// Where the disk cache of a fuse pod is mounted, under its size as name. The size is no argument of the pod: its
 /// program may be exchanged for an earlier one, which would refuse that.
@@ -37,6 +40,11 @@ pub fn disk_cache(caches: &Path) -> Option<(PathBuf, u64)> {
         let bytes = cache.file_name().to_str()?.parse::<u64>().ok()?;
         (bytes >= DISK_CACHE_BYTES_MIN).then(|| (cache.path(), bytes)) // outside of pods the directory is not ours
     })
+}
+
+/// A path to a directory of the node, which a pod cannot see. The descriptor stays open until the process ends.
+pub fn path_of(dir: OwnedFd) -> PathBuf {
+    format!("/proc/self/fd/{}", dir.into_raw_fd()).into()
 }
 
 #[cfg(all(test, feature = "csi"))]

@@ -77,7 +77,9 @@ pub fn client(a: &PartArgs) -> Result<ExitCode> {
     let mut mount: MountArgs = serde_json::from_slice(client.spec()).context("options of the mount")?;
     let (credential, wires) = match client.credential() {
         Some(given) => {
-            (mount.options.cache_dir, mount.options.cache_size) = handed::disk_cache(Path::new(handed::CACHES)).unzip();
+            let cache = client.node_cache().map(|(dir, bytes)| (handed::path_of(dir), bytes));
+            let cache = cache.or_else(|| handed::disk_cache(Path::new(handed::CACHES)));
+            (mount.options.cache_dir, mount.options.cache_size) = cache.unzip();
             handed::sources(given)
         }
         None => {

@@ -1,9 +1,13 @@
 //! What a mount's processes get in place of the cluster token: a token for their volume and attach generation only.
 
-use crate::{CsiResult, Masters, node::io_fault, valid::NodeName};
+use crate::{
+    CsiResult, Masters,
+    node::io_fault,
+    valid::{NodeName, VolumeName},
+};
 use bytes::Bytes;
 use fusefs_types::{
-    Clock, FsError, MountId,
+    Clock, FsError, MountId, VolumeId,
     auth::{ClusterToken, CredentialSource, access_words, mount_expiry},
     limits,
 };
@@ -119,6 +123,19 @@ impl MountTokens {
             Err(refusal) if matches!(refusal.error, FsError::Unauthenticated | FsError::NotFound) => Ok(false),
             found => Ok(found?),
         }
+    }
+
+    /// The number of a volume that is attached to this node.
+    pub(super) async fn number_of(&self, volume: &str) -> CsiResult<Option<VolumeId>> {
+        Ok(self.masters.list().await?.into_iter().find(|v| v.name == volume).map(|v| v.id))
+    }
+
+    /// Whether the masters say that a volume is deleted. With the right of a node, only its number can be asked for.
+    pub(super) async fn is_deleted(&self, name: &VolumeName, number: VolumeId) -> bool {
+        if access_words(&self.own.present()).is_some() {
+            return self.masters.publications(Some(number)).await.is_err_and(|r| r.error == FsError::NotFound);
+        }
+        self.masters.find(name).await.is_ok_and(|found| found.is_none_or(|v| v.id != number))
     }
 
     /// Tells the masters that the node of a mount is alive. The next call makes up for one that fails.

@@ -257,6 +257,11 @@ nodes:
   # ServiceAccount: it then mounts what is attached to its node, and no more. auto = serviceAccount where the chart runs the masters,
   # and these can check such tokens: docs/kubernetes/security.md#node-plugins-without-the-cluster-token.
   credential: auto
+  # Room on each node for cached file data of all its volumes together, for example 100Gi; empty = none. It outlives pods, and takes
+  # the place of the fuse pods' own caches: docs/kubernetes/cache.md.
+  diskCache: ""
+  # Directory of the node that holds it; empty = nodeStatePath.
+  diskCachePath: ""
   # User and group of keeper and mount daemon.
   runAsUser: 65532
   runAsGroup: 65532

@@ -87,6 +87,7 @@ const ITEMS: &[&str] = &[
     names::DIRS,
     names::BINARY,
     names::CREDENTIAL,
+    names::CACHE,
     names::LEFT,
 ];
 
@@ -194,6 +195,12 @@ impl ClientProcess {
     /// What proves to the masters that this mount may have a session, if the node plugin gave it.
     pub fn credential(&self) -> Option<CredentialSource> {
         self.items.bytes(names::CREDENTIAL).map(|first| secrets::given(&self.processes, first))
+    }
+
+    /// Directory and size in bytes of a disk cache on the node, if the node plugin gave one.
+    pub fn node_cache(&self) -> Option<(OwnedFd, u64)> {
+        let bytes = u64::from_le_bytes(self.items.bytes(names::CACHE)?.try_into().ok()?);
+        Some((sys::duplicate(self.items.fd(names::CACHE)?).ok()?, bytes))
     }
 
     /// Whether a mount host started this client. Then the client must not start a keeper and a supervisor of its own:
@@ -330,10 +337,10 @@ impl ClientProcess {
         ended.unwrap_or_else(|e| Err(io::Error::other(e))).map_err(step("reading the kernel's requests"))
     }
 
-    /// Lets other commands ask what this mount is doing. In a fuse pod there are none.
+    /// Lets other commands ask what this mount is doing.
     fn listen(&self, serving: &Serving, counter: Counter) -> Option<LiveAnswers> {
-        let listening = (!self.hosted()).then(|| serving.listen(counter, self.processes.runtime()))?;
-        listening
+        serving
+            .listen(counter, self.processes.runtime())
             .inspect_err(|error| tracing::warn!(%error, "`fusefs top` and `fusefs trace` cannot ask this mount"))
             .ok()
     }

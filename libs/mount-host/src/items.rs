@@ -43,6 +43,8 @@ pub mod names {
     pub const DIRS: &str = "dirs";
     /// What proves to the masters that this mount may have a session (only where the node plugin mounts).
     pub const CREDENTIAL: &str = "credential";
+    /// Directory of the volume's disk cache on the node, and its size in bytes: 8 bytes (only at a mount host).
+    pub const CACHE: &str = "cache";
     /// How the mount of a mount host ended: a [`super::HostOutcome`].
     pub const OUTCOME: &str = "outcome";
     /// [`super::LEFT_DUE`] until the first client has written what earlier mounts of the volume left in other

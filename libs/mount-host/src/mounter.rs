@@ -12,6 +12,7 @@ use crate::{
 };
 use std::{
     io,
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
 };
 
@@ -79,10 +80,11 @@ impl HeldMount {
     }
 
     /// The same for a mount that may have been unmounted while its client still writes the last data.
-    pub fn adopt_ended(store: Store, state: &Path) -> Result<Option<HeldMount>, SuperviseError> {
+    pub fn adopt_ended(mut store: Store, state: &Path) -> Result<Option<HeldMount>, SuperviseError> {
         if [names::FUSE, names::SPEC, names::HANDLES].iter().any(|name| store.get(name).is_none()) {
             return Ok(None);
         }
+        store.remove(names::CACHE); // the plugin opens it for each mount host
         Ok(Some(HeldMount { store, state: state.to_owned(), _claim: claim(state)? }))
     }
 
@@ -210,6 +212,11 @@ impl HeldCopies {
     fn in_order(&self) -> impl Iterator<Item = (&str, &KeptItem)> {
         let others = self.0.iter().filter(|(name, _)| *name != names::FUSE);
         others.chain(self.0.get(names::FUSE).map(|item| (names::FUSE, item)))
+    }
+
+    /// Adds the directory of a disk cache that may have so many bytes.
+    pub fn add_cache(&mut self, dir: OwnedFd, bytes: u64) {
+        self.0.put(names::CACHE, KeptItem { bytes: bytes.to_le_bytes().into(), fd: Some(dir) });
     }
 
     /// Hands everything to a mount host and lets it serve. What that still has of another mount is dropped.

@@ -7,6 +7,7 @@ use super::{
 use crate::{
     args::{ClusterArgs, NodeArgs, RuntimeArg},
     cluster::components,
+    misuse::Misuse,
 };
 use anyhow::{Context, Result};
 use fusefs_csi_driver::{
@@ -21,11 +22,12 @@ use fusefs_csi_driver::{
     runtime::{
         MountTokens, Mounts, ProcessRuntime, ProcessSettings, Runtime,
         mountd::HostDirs,
-        pod::{HostFinder, NodeKeeper, PodRuntime, PodSettings},
+        pod::{HostFinder, NodeCaches, NodeKeeper, PodRuntime, PodSettings},
     },
     valid::NodeName,
 };
 use fusefs_meta_client::MasterClient;
+use fusefs_mount_host::dirs::HostedLinks;
 use fusefs_types::auth::CredentialSource;
 use std::{
     path::{Path, PathBuf},
@@ -65,6 +67,9 @@ impl NodeArgs {
         finder: Option<Arc<dyn HostFinder>>,
     ) -> Result<Arc<dyn Runtime>> {
         match self.runtime {
+            RuntimeArg::Process if self.node_cache.is_some() => {
+                Err(Misuse::error("--node-cache needs --runtime pod or --runtime mountd"))
+            }
             RuntimeArg::Process => self.process(cluster, tokens),
             RuntimeArg::Mountd => self.mountd(cluster, tokens),
             RuntimeArg::Pod => {
@@ -83,6 +88,8 @@ impl NodeArgs {
         finder: Arc<dyn HostFinder>,
     ) -> Result<Arc<dyn Runtime>> {
         let (file, insecure) = (cluster.token_file.clone(), cluster.insecure);
+        let dir = self.node_cache_dir.as_ref().unwrap_or(&self.state_dir);
+        let caches = NodeCaches::start(dir, self.node_cache, tokens.clone(), Duration::from_secs(self.repair_interval));
         let maker = Maker {
             masters: cluster.master.clone(),
             journal_mib: self.journal_mib,
@@ -96,6 +103,8 @@ impl NodeArgs {
             state_dir: self.state_dir.join("mounts"),
             start_timeout: START_TIMEOUT,
             binary: std::env::current_exe()?,
+            links: HostedLinks::usual(),
+            caches,
         };
         let keeper = NodeKeeper::new(self.keeper_socket.as_deref());
         let runtime = PodRuntime::new(settings, Arc::new(maker), finder, keeper);

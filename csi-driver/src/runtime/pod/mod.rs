@@ -1,6 +1,7 @@
 //! Runtime `pod`: this process mounts, and an unprivileged pod serves. This process, the node keeper and the pod each
 //! hold every descriptor: a mount is lost only when all three are gone at once (PROTOCOL 47).
 
+mod caches;
 pub mod dial;
 mod keeper;
 mod metrics;
@@ -9,6 +10,7 @@ mod spare;
 #[cfg(test)]
 mod tests;
 
+pub use caches::NodeCaches;
 pub use keeper::NodeKeeper;
 pub use mount_thread::{HostFinder, MountState};
 
@@ -19,7 +21,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use fusefs_mount_host::{
-    dirs::places,
+    dirs::{HostedLinks, places},
     items,
     keeper::{Channel, Store},
     mounter::{HeldMount, HeldPlan},
@@ -76,7 +78,7 @@ pub trait MountMaker: Send + Sync + 'static {
 }
 
 /// Settings of the runtime.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct PodSettings {
     /// Directory above the sockets of the mount hosts: kubelet's, at the same path as on the node, or that of
     /// [`super::mountd`].
@@ -87,6 +89,10 @@ pub struct PodSettings {
     pub start_timeout: Duration,
     /// The binary `fusefs`, for unmounts.
     pub binary: PathBuf,
+    /// Where commands find the mounts.
+    pub links: HostedLinks,
+    /// Disk caches on the node, if it has them.
+    pub caches: Option<Arc<NodeCaches>>,
 }
 
 /// Mounts for fuse pods.
@@ -95,6 +101,7 @@ pub struct PodRuntime {
     maker: Arc<dyn MountMaker>,
     finder: Arc<dyn HostFinder>,
     keeper: NodeKeeper,
+    links: Arc<Mutex<HostedLinks>>,
     mounts: Mutex<HashMap<String, Arc<MountThread>>>,
     /// Keys at the node keeper that were not wanted at the last [`Runtime::collect`].
     unwanted: Mutex<HashSet<String>>,
@@ -110,6 +117,7 @@ impl PodRuntime {
     ) -> io::Result<Arc<PodRuntime>> {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&settings.state_dir)?;
         let runtime = Arc::new(PodRuntime {
+            links: Arc::new(Mutex::new(settings.links.clone())),
             settings,
             maker,
             finder,
@@ -168,6 +176,9 @@ impl PodRuntime {
             volume: spec.volume.clone(),
             name: spec.name.clone(),
             generation: spec.generation,
+            staging: spec.staging.clone(),
+            links: self.links.clone(),
+            caches: self.settings.caches.clone(),
             maker: self.maker.clone(),
             base: self.settings.base.clone(),
             journal_bytes,
@@ -322,6 +333,9 @@ impl Runtime for PodRuntime {
         }
         let order = self.maker.order(spec)?;
         let credential = self.maker.credential(spec).await?;
+        if let Some(caches) = &self.settings.caches {
+            caches.prepare(spec).await?;
+        }
         let (mount_id, state) = (self.maker.mount_id(), self.state_of(spec));
         let made = tokio::task::spawn_blocking(move || {
             HeldMount::make(&HeldPlan {
@@ -418,6 +432,10 @@ impl Runtime for PodRuntime {
     async fn collect(&self, wanted: &HashSet<String>) {
         // A mount that died before its volume was unstaged has no other end here.
         self.mounts.lock().retain(|key, mount| wanted.contains(key) || mount.held.lock().is_some());
+        self.links.lock().retain(self.mounts.lock().values().map(|mount| (&*mount.volume, &*mount.staging)));
+        if let Some(caches) = &self.settings.caches {
+            caches.set_mounted(wanted);
+        }
         let keeper = self.keeper.clone();
         let kept = tokio::task::spawn_blocking(move || keeper.keys()).await;
         let Ok(Ok(kept)) = kept else { return }; // it is away; the next call looks again

@@ -1,11 +1,11 @@
 //! One thread per mount: finds the mount host that serves it now, hands everything over if that host does not have the
 //! mount, and mirrors what the client writes.
 
-use super::{MountMaker, dial, keeper::NodeKeeper, spare::spare};
+use super::{MountMaker, caches::NodeCaches, dial, keeper::NodeKeeper, spare::spare};
 use crate::runtime::tokens::RENEW_PATIENCE;
 use fusefs_mount_host::{
     counts::MountCounts,
-    dirs::{JournalSizes, places},
+    dirs::{HostedLinks, JournalSizes, places},
     items::{ClientRecord, HostOutcome, Phase, names},
     keeper::Channel,
     mounter::{HeldCopies, HeldMount, written},
@@ -18,7 +18,7 @@ use std::{
     collections::HashSet,
     io,
     os::fd::{AsFd, OwnedFd},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
@@ -78,6 +78,9 @@ pub(super) struct MountThread {
     /// The volume's name in the cluster.
     pub name: String,
     pub generation: u64,
+    pub staging: PathBuf,
+    pub links: Arc<Mutex<HostedLinks>>,
+    pub caches: Option<Arc<NodeCaches>>,
     pub maker: Arc<dyn MountMaker>,
     pub base: PathBuf,
     pub journal_bytes: u64,
@@ -184,6 +187,7 @@ impl MountThread {
             let reached = path.as_deref().map(|path| dial::dial(&self.base, path));
             match reached {
                 Some(Ok(host)) => {
+                    self.link(path.as_deref());
                     if let Err(error) = self.attend(&host) {
                         tracing::debug!(volume = self.volume, %error, "the fuse pod's connection ended");
                         super::super::pause(RETRY); // a pod that answers rubbish must not keep a core busy
@@ -242,13 +246,33 @@ impl MountThread {
         });
     }
 
+    /// Lets commands find the client of the mount host with this socket.
+    fn link(&self, socket: Option<&Path>) {
+        let Some(dir) = socket.and_then(Path::parent) else { return };
+        if let Err(error) = self.links.lock().add(&self.volume, &self.staging, &self.base.join(dir)) {
+            tracing::warn!(volume = self.volume, %error, "`fusefs stats`, `top` and `warm` may not find this mount");
+        }
+    }
+
+    /// Hands the mount over, with its disk cache on the node.
+    fn entrust(&self, copies: &mut HeldCopies, host: &Channel) -> io::Result<()> {
+        if let Some(caches) = &self.caches {
+            let (_, user) = sys::peer(host.as_fd())?;
+            match caches.open(&self.key, user) {
+                Ok((dir, bytes)) => copies.add_cache(dir, bytes),
+                Err(error) => tracing::warn!(volume = self.volume, %error, "the mount has no disk cache on the node"),
+            }
+        }
+        copies.entrust(host)
+    }
+
     /// Looks after the mount while one connection to its supervisor lasts.
     fn attend(&self, host: &Channel) -> io::Result<()> {
-        let Some(copies) = self.copies()? else { return Ok(()) };
+        let Some(mut copies) = self.copies()? else { return Ok(()) };
         spare(host);
         if !copies.is_at(host)? {
             tracing::info!(volume = self.volume, "handing the mount to its fuse pod");
-            copies.entrust(host)?;
+            self.entrust(&mut copies, host)?;
         }
         drop(copies); // as long as they live, so does the mount
         loop {
@@ -353,7 +377,7 @@ impl MountThread {
             held.learn(fresh);
         }
         self.share_or_warn();
-        self.copies()?.map_or(Ok(()), |copies| copies.entrust(host))?;
+        self.copies()?.map_or(Ok(()), |mut copies| self.entrust(&mut copies, host))?;
         Ok(None)
     }
 

@@ -74,6 +74,8 @@ fn runtime(dir: &Path) -> Arc<PodRuntime> {
         state_dir: dir.join("state"),
         start_timeout: Duration::from_secs(20),
         binary: "/bin/true".into(),
+        links: HostedLinks(dir.join("links")),
+        caches: None,
     };
     PodRuntime::new(settings, Arc::new(Maker), Arc::new(Finder), NodeKeeper::new(None)).unwrap()
 }

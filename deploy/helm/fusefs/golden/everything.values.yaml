@@ -39,7 +39,7 @@ csi:
     podAnnotations: {example.com/scrape: "false"}
   sidecars:
     attacher: {extraArgs: ["--worker-threads=20"]}
-nodes: {priorityClassName: system-cluster-critical}
+nodes: {priorityClassName: system-cluster-critical, diskCache: 200Gi, diskCachePath: /mnt/nvme}
 fuse: {namespace: mounts, createNamespace: false, memory: 2Gi, memoryRequest: 32Mi, diskCache: 10Gi, cpuRequest: 100m, generation: 7,
   env: [{name: HTTPS_PROXY, value: "http://me:a$(b)@proxy:3128"}, {name: NO_PROXY, value: "a.example.com,b.example.com"}]}
 storageClasses:

@@ -1029,6 +1029,8 @@ spec:
             - --fuse-namespace=mounts
             - --fuse-memory-request=32Mi
             - --host-user=65532:65532
+            - --node-cache=200Gi
+            - --node-cache-dir=/node-cache
             - --keeper-socket=/var/lib/fusefs-csi/keeper/keeper.sock
             - --metrics-port=9810
           env:
@@ -1061,6 +1063,7 @@ spec:
             - {name: csi, mountPath: /csi}
             - {name: kubelet, mountPath: /var/lib/kubelet, mountPropagation: Bidirectional}
             - {name: state, mountPath: /var/lib/fusefs-csi}
+            - {name: cache, mountPath: /node-cache}
             - {name: run, mountPath: /run/fusefs}
             - {name: tmp, mountPath: /tmp}
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
@@ -1123,6 +1126,8 @@ spec:
           hostPath: {path: /var/lib/kubelet, type: Directory}
         - name: state
           hostPath: {path: /var/lib/fusefs-csi, type: DirectoryOrCreate}
+        - name: cache
+          hostPath: {path: "/mnt/nvme", type: DirectoryOrCreate}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 8Mi}
         - name: tmp

@@ -1,6 +1,6 @@
 # One unprivileged DaemonSet serves instead of fuse pods; a store with a Secret of the user.
 runtime: mountd
-nodes: {credential: cluster}
+nodes: {credential: cluster, diskCache: 50Gi}
 token: {existingSecret: fusefs-token}
 kubeletPath: /var/lib/k0s/kubelet
 stores:

@@ -531,6 +531,7 @@ spec:
             - --runtime=mountd
             - --hosts-dir=/var/lib/fusefs-csi/hosts
             - --host-user=65532:65532
+            - --node-cache=50Gi
             - --keeper-socket=/var/lib/fusefs-csi/keeper/keeper.sock
           env:
             - {name: FUSEFS_LOG, value: "info,openraft=error"}

@@ -76,6 +76,12 @@ spec:
             - --hosts-dir={{ $state }}/hosts
             {{- end }}
             - --host-user={{ int64 .Values.nodes.runAsUser }}:{{ int64 .Values.nodes.runAsGroup }}
+            {{- with .Values.nodes.diskCache }}
+            - --node-cache={{ . }}
+            {{- end }}
+            {{- if .Values.nodes.diskCachePath }}
+            - --node-cache-dir=/node-cache
+            {{- end }}
             {{- if .Values.keeper.enabled }}
             - --keeper-socket={{ $state }}/keeper/keeper.sock
             {{- end }}
@@ -112,6 +118,9 @@ spec:
             - {name: csi, mountPath: /csi}
             - {name: kubelet, mountPath: {{ $kubelet }}, mountPropagation: Bidirectional}
             - {name: state, mountPath: {{ $state }}}
+            {{- if .Values.nodes.diskCachePath }}
+            - {name: cache, mountPath: /node-cache}
+            {{- end }}
             - {name: run, mountPath: /run/fusefs}
             - {name: tmp, mountPath: /tmp}
             {{- include "fusefs.tokenMount" . | nindent 12 }}
@@ -146,6 +155,10 @@ spec:
           hostPath: {path: {{ $kubelet }}, type: Directory}
         - name: state
           hostPath: {path: {{ $state }}, type: DirectoryOrCreate}
+        {{- with .Values.nodes.diskCachePath }}
+        - name: cache
+          hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}
+        {{- end }}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 8Mi}
         - name: tmp

@@ -215,7 +215,8 @@ impl Answering {
 /// Fetches files into the disk cache, past the memory.
 async fn warm(vfs: &Vfs, ranges: Vec<FileRange>) -> Warmed {
     let Some(disk) = vfs.data().disk_cache() else {
-        return Warmed { trouble: "the mount has none; mount with --cache-dir".into(), ..Warmed::default() };
+        let trouble = "the mount has none; mount with --cache-dir, or set nodes.diskCache of the Helm chart".into();
+        return Warmed { trouble, ..Warmed::default() };
     };
     disk.settled().await; // at the start of the client: what is there already need not come again
     if let Some(trouble) = disk.trouble() {

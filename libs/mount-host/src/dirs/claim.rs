@@ -1,6 +1,7 @@
 //! Which directories a new mount takes, and where those of living mounts are.
 
 use super::{
+    hosted::HostedLinks,
     paths::{Claim, Dirs, LOCK, client_socket, default_state, keeper_socket, key, make, state_root, supervisor_socket},
     places,
     sockets::{runtime_root, runtime_roots},
@@ -106,7 +107,10 @@ fn runtimes(point: &Path) -> Vec<PathBuf> {
 /// this user has no mount there, or its client does not listen.
 pub fn connect_client(point: &Path) -> io::Result<OwnedFd> {
     let newest = runtimes(point).into_iter().rfind(|runtime| !places::runtime_free(runtime));
-    sys::connect_to(&client_socket(&newest.ok_or(io::ErrorKind::NotFound)?))
+    match newest {
+        Some(runtime) => sys::connect_to(&client_socket(&runtime)),
+        None => HostedLinks::usual().connect(point),
+    }
 }
 
 /// Runtime directories of live mounts at `point`, the newest last.
