@@ -9,14 +9,14 @@ use super::{
 use bytes::Bytes;
 use fusefs_types::{
     Ino, PartitionId,
-    credit::{Credit, cautious_window},
+    credit::{CREDIT_FIRST, Credit, cautious_window},
     limits,
     ops::{Read, ReadReply},
     quota::Amount,
     read_lease::{SIBLINGS_MAX, Sibling},
 };
 
-/// A directory is listed after so many RPCs about its names.
+/// A directory is listed after so many RPCs about its names, and at once while listings have saved more than they cost.
 const LIST_AFTER: u32 = 4;
 /// What a listed name costs, and what a saved RPC is worth.
 const NAME_COST: u64 = 1 << 10;
@@ -57,7 +57,7 @@ impl AheadPlanner {
     pub fn missed(&mut self, cache: &mut ReplyCache, dir: Ino) -> bool {
         self.listings.record(0, NAME_COST); // or a debt would last for ever
         let is_listed = cache.names(dir).is_some_and(|names| names.is_listed());
-        let Some(usage) = cache.usage(dir) else { return false };
+        let Some(usage) = cache.usage(dir) else { return self.listings.covers(CREDIT_FIRST + 4 * RPC_WORTH) };
         usage.misses = (usage.misses + 1) % LIST_AFTER;
         // The first miss is not counted: its reply has made the directory known.
         usage.misses == LIST_AFTER - 1 && !is_listed && self.listings.covers(NAME_COST)
