@@ -1,4 +1,4 @@
-//! Which inodes the last commands have changed, so that one reply revalidates a client's whole cache (PROTOCOL 100).
+//! Which inodes the last commands have changed, so a single reply revalidates a client's whole cache (PROTOCOL 100).
 
 use crate::Partition;
 use fusefs_types::{

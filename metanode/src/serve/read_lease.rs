@@ -6,8 +6,8 @@ use crate::{
 };
 use fusefs_types::{
     FileKind, PartitionId, SessionId, Source,
-    ops::{Envelope, Read, ReadReply, Refusal},
-    read_lease::{ReadLeaseGrant, ReadLeaseRequest},
+    ops::{Envelope, Read, ReadLeaseGrant, ReadReply, Refusal},
+    read_lease::ReadLeaseRequest,
 };
 use futures::future::BoxFuture;
 use std::sync::{Arc, atomic::Ordering};

@@ -7,8 +7,8 @@ use super::{
 use crate::metanode::v1 as pb;
 use fusefs_types::{
     FsResult, Ino, Time, limits,
-    ops::{Read, ReadReply},
-    read_lease::{CHANGES_MAX, ChangePosition, InodeChange, ReadLeaseGrant, ReadLeaseRequest, SIBLINGS_MAX, Sibling},
+    ops::{Read, ReadLeaseGrant, ReadReply},
+    read_lease::{CHANGES_MAX, ChangePosition, InodeChange, ReadLeaseRequest, SIBLINGS_MAX, Sibling},
 };
 
 fn position(ChangePosition { epoch, count }: ChangePosition) -> pb::ChangePosition {

@@ -67,7 +67,7 @@ proptest! {
 
     #[test]
     fn read_leases_round_trip_and_earlier_versions_see_a_plain_read(seed: u64) {
-        use fusefs_types::{Ino, Time, ops::{Read, ReadReply, Reply}, read_lease::*};
+        use fusefs_types::{Ino, Time, ops::{Read, ReadLeaseGrant, ReadReply, Reply}, read_lease::*};
         let mut m = Make::new(seed);
         let (ino, position) = (Ino(seed), ChangePosition { epoch: !seed, count: m.u32().into() });
         let (plain, siblings) = (Read::GetAttr { ino }, vec![Sibling { ino, with_extents: m.below(2) == 1 }]);

@@ -14,9 +14,9 @@ use cache::{ReplyCache, opened_attr};
 use fusefs_types::{
     Ino, PartitionId,
     hooks::HOOKS,
-    ops::{Read, ReadReply},
+    ops::{Read, ReadLeaseGrant, ReadReply},
     quota::{Amount, Limited},
-    read_lease::{ChangePosition, KEPT_FILES_MAX, ReadLeaseGrant, ReadLeaseRequest},
+    read_lease::{ChangePosition, KEPT_FILES_MAX, ReadLeaseRequest},
 };
 use kept::KeptFiles;
 use std::collections::BTreeMap;

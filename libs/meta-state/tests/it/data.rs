@@ -62,7 +62,8 @@ fn objects_die_with_their_last_byte() {
 
 fn err_of(r: &Rig, counter: u64) -> bool {
     let (packs, deleted) = Default::default();
-    let mut probe = Rig { p: r.p.clone(), blobs: r.blobs.clone(), packs, deleted, last: None, ..*r };
+    let mut probe =
+        Rig { p: r.p.clone(), blobs: r.blobs.clone(), packs, deleted, last: None, witness: Default::default(), ..*r };
     let f = probe.file(ROOT, "probe");
     probe.commit(f, 0, vec![piece(0, 1, counter, 0)]) == Err(FsError::Invalid)
 }

@@ -54,7 +54,15 @@ pub fn sample() -> Rig {
 fn round_trips_and_goes_on_equally() {
     let mut r = sample();
     let (packs, deleted) = Default::default();
-    let mut twin = Rig { p: round_trip(&r.p), blobs: r.blobs.clone(), packs, deleted, last: None, ..r };
+    let mut twin = Rig {
+        p: round_trip(&r.p),
+        blobs: r.blobs.clone(),
+        packs,
+        deleted,
+        last: None,
+        witness: Default::default(),
+        ..r
+    };
     for i in 0..50 {
         assert_eq!(r.create(ROOT, &format!("g{i}"), NewNode::File), twin.create(ROOT, &format!("g{i}"), NewNode::File));
     }

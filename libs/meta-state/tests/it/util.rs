@@ -54,7 +54,7 @@ pub struct Rig {
     /// Gaps between small writes were filled with zeroes.
     pub filled: bool,
     /// With the digest of the state that it has seen last: some tests put another in its place.
-    witness: (Witness, u128),
+    pub witness: (Witness, u128),
 }
 
 impl Rig {

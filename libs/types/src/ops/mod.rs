@@ -9,6 +9,7 @@ mod attrs;
 mod data;
 mod names;
 mod properties;
+pub mod read_lease;
 mod replies;
 
 pub use crate::{
@@ -22,8 +23,9 @@ pub use names::*;
 pub use properties::*;
 pub use replies::*;
 
-use crate::{Hlc, Ino, Name, RangeKey, quota::FileOwner, read_lease::ReadLeaseRequest};
+use crate::{Hlc, Ino, Name, RangeKey, quota::FileOwner};
 use bytes::Bytes;
+use read_lease::ReadLeaseRequest;
 
 /// The table of all operations, handed to the macro `$make`. The enums `Write` and `Read` are made of it here, the
 /// stored form of a `Write` in `meta-state`.

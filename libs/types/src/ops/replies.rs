@@ -1,10 +1,10 @@
 //! What a partition answers.
 
+use super::read_lease::{ChangePosition, InodeChange};
 use crate::{
     Attr, Extent, FileKind, Ino, Name,
     lock::{HeldLock, WaitingCall},
     quota::{OwnerQuota, TreeQuota},
-    read_lease::ReadLeaseGrant,
     space::PartitionUsage,
     trash::{RemovedId, RemovedName},
 };
@@ -230,6 +230,19 @@ pub enum ReadReply {
     Owners(Vec<OwnerQuota>),
     /// Another reply, with a read lease.
     Leased(Box<ReadReply>, ReadLeaseGrant),
+}
+
+/// A leader has granted a read lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadLeaseGrant {
+    /// For so long from when the request was sent, no other session changes the partition.
+    pub lease_ms: u32,
+    /// The state from which all replies come.
+    pub position: ChangePosition,
+    /// What has changed since the position of the request. None: anything may have.
+    pub changes: Option<Vec<InodeChange>>,
+    /// The replies for those siblings that are open now.
+    pub opened: Vec<ReadReply>,
 }
 
 impl ReadReply {

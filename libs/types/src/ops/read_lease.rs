@@ -1,15 +1,12 @@
 //! What a read and its reply carry for a read lease (`docs/internals/read-leases.md`).
 
-use crate::{
-    Hlc, Ino, Time,
-    ops::{Read, ReadReply},
-};
+use crate::{Hlc, Ino, Time, ops::Read};
 
 /// Changes that a leader remembers for its readers. A client that has missed more empties its cache.
 pub const CHANGES_MAX: usize = 16 << 10;
 /// Closed files that a mount keeps open at their partitions.
 pub const KEPT_FILES_MAX: usize = 16 << 10;
-/// Further files that one open may name.
+/// Further files that an open may name.
 pub const SIBLINGS_MAX: usize = 64;
 /// An [`order`](crate::ops::Envelope::order) has the client's incarnation above so many bits.
 pub const ORDER_BITS: u32 = 40;
@@ -57,19 +54,6 @@ pub struct ReadLeaseRequest {
     pub siblings: Vec<Sibling>,
     /// Inline bytes that their replies may have together.
     pub sibling_bytes: u64,
-}
-
-/// A leader has granted one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReadLeaseGrant {
-    /// For so long from when the request was sent, no other session changes the partition.
-    pub lease_ms: u32,
-    /// The state from which all replies come.
-    pub position: ChangePosition,
-    /// What has changed since the position of the request. None: anything may have.
-    pub changes: Option<Vec<InodeChange>>,
-    /// The replies for those siblings that are open now.
-    pub opened: Vec<ReadReply>,
 }
 
 impl Read {
