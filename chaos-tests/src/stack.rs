@@ -362,7 +362,7 @@ impl MountedClient {
         let mut served = false;
         for dir in dirs::find(&self.mountpoint) {
             let p = processes(&dir);
-            served |= p.client.is_some();
+            served |= p.client.or(p.supervisor).is_some(); // a frozen mount does not name its client
             for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
                 for pid in [p.supervisor, p.keeper, p.client].into_iter().flatten() {
                     let _ = kill(Pid::from_raw(pid as i32), signal); // gone already
