@@ -157,3 +157,26 @@ fn a_copy_that_sets_modes_as_acls_needs_no_rpc_for_them() -> Result<()> {
     ensure!(lists(stack.at(other))? == lists(&local)?, "modes or ACLs differ from those on the local disk");
     judge(&stack)
 }
+
+#[test]
+fn a_reader_of_one_file_in_sixteen_opens_few_others_and_no_empty_one() -> Result<()> {
+    let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
+    run(&stack, "volume create home --partitions 1")?;
+    for (len, right) in [(0, 0..=0), (12_000, 1..=2 * 64)] {
+        let (writer, file) = (stack.mount_supervised("home", &[], &[])?, |n: u32| format!("{len}/{n}"));
+        fs::create_dir(stack.at(writer).join(len.to_string()))?;
+        (0..1024).try_for_each(|n| fs::write(stack.at(writer).join(file(n)), vec![1; len]))?;
+        stack.clients[writer].stop()?;
+        let (reader, leases) = (stack.mount_supervised("home", &[], &[])?, total(&stack, "fusefs_read_leases_total")?);
+        eventually(SOON, || {
+            (0..32).try_for_each(|_| fs::read_dir(stack.at(reader)).map(|names| _ = names.count()))?;
+            Ok(total(&stack, "fusefs_read_leases_total")? > leases)
+        })?;
+        for n in (0..1024).step_by(16) {
+            ensure!(fs::read(stack.at(reader).join(file(n)))? == vec![1; len]);
+        }
+        let ahead = total(&stack, "fusefs_opened_ahead_total")?;
+        ensure!(right.contains(&ahead), "{ahead} files of {len} bytes were opened ahead of 64");
+    }
+    Ok(())
+}

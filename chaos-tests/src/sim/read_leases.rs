@@ -87,7 +87,9 @@ impl LeaseReader {
         } else {
             self.find(file).await?.0
         };
-        self.worker.change(&Write::SetAttr(SetAttr { ino, uid: Some(count), ..SetAttr::default() })).await?;
+        self.worker
+            .change(&Write::SetAttr(SetAttr { ino, uid: Some(count), size: Some(1), ..SetAttr::default() }))
+            .await?;
         if replaces {
             self.worker.write(rename((dir, &new), (file.dir, &file.name), RenameMode::Replace)).await?;
         }
@@ -109,7 +111,7 @@ impl LeaseReader {
         self.world.net.counts.more("opens without an RPC", (self.worker.client.counters().total() == before).into());
         let leads_there = self.worker.client.shares_partition(file.dir, ino) || self.find(file).await?.0 == ino;
         let attr = match opened {
-            Ok(ReadReply::Attr(attr)) => Some(attr).filter(|_| leads_there),
+            Ok(ReadReply::Attr(attr) | ReadReply::Extents { attr, .. }) => Some(attr).filter(|_| leads_there),
             Err(FsError::NotFound) => None,
             other => return other.and(Err(FsError::Io)),
         };

@@ -61,6 +61,8 @@ struct HeldInode {
     order: u64,
     /// How often it was entered.
     times: u32,
+    /// Its client may withhold the close (PROTOCOL 102).
+    may_be_kept: bool,
 }
 
 /// Answer of [`Holders::open`].
@@ -150,6 +152,7 @@ impl Holders {
                 Some((inos, order)) => {
                     for ino in inos {
                         self.insert(session, ino, order);
+                        self.note_kept(session, ino);
                     }
                 }
                 None if self.faults.forgetful => {}
@@ -168,7 +171,7 @@ impl Holders {
     }
     fn insert(&mut self, session: SessionId, ino: Ino, order: u64) -> u32 {
         let entry = self.open.entry(session).or_default().entry(ino).or_default();
-        *entry = HeldInode { order: order.max(entry.order), times: entry.times.wrapping_add(1) };
+        *entry = HeldInode { order: order.max(entry.order), times: entry.times.wrapping_add(1), ..*entry };
         let times = entry.times;
         self.by_ino.insert((ino, session));
         if self.by_ino.len() > OPEN_FILES_MAX
@@ -298,6 +301,7 @@ impl Holders {
             self.awake.insert(session);
             for ino in inos {
                 self.insert(session, *ino, order);
+                self.note_kept(session, *ino);
             }
         }
     }
@@ -326,6 +330,16 @@ impl Holders {
             (inos.len() >= CLOSED_FILES_MANY).then_some((*session, inos))
         };
         self.active.iter().filter_map(of).take(REST_SESSIONS_MAX).collect()
+    }
+    /// The session may keep this open file after its last close.
+    pub fn note_kept(&mut self, session: SessionId, ino: Ino) {
+        if let Some(held) = self.open.get_mut(&session).and_then(|open| open.get_mut(&ino)) {
+            held.may_be_kept = true;
+        }
+    }
+    /// Whether it may. Then there is no point in waiting for the close before asking about the file.
+    pub fn may_keep(&self, session: SessionId, ino: Ino) -> bool {
+        self.open.get(&session).and_then(|open| open.get(&ino)).is_some_and(|held| held.may_be_kept)
     }
     /// Whether there is room for files that sessions keep after their last close.
     pub fn has_room_for_kept(&self) -> bool {

@@ -36,12 +36,14 @@ impl Metanode {
             // Tenants that are confined to directories of one volume must not delay each other.
             let is_confined = !self.limits(&envelope).part.is_empty();
             let lease = if is_confined { None } else { replica.lease_reads(session, envelope.token) };
-            let (order, has_siblings) =
-                (envelope.order, matches!(read, Read::Open { .. }) && !request.siblings.is_empty());
+            let (order, file) = (envelope.order, matches!(read, Read::Open { .. }).then(|| read.route().ino));
             let reply = self.read(envelope, PartitionId(0), read).await?;
             let Some((lease_ms, position)) = lease else { return Ok(reply) };
-            let opened =
-                if has_siblings { self.open_siblings(replica, (session, order), &request).await? } else { Vec::new() };
+            let mut opened = Vec::new();
+            if let Some(ino) = file {
+                replica.holders.lock().note_kept(session, ino);
+                opened = self.open_siblings(replica, (session, order), &request).await?;
+            }
             if replica.change_position() != Some(position) {
                 return Ok(reply);
             }
@@ -66,6 +68,7 @@ impl Metanode {
             match answer.as_ref().and_then(inline_bytes).and_then(|bytes| room.checked_sub(bytes)) {
                 Some(left) => {
                     room = left;
+                    replica.holders.lock().note_kept(session, sibling.ino);
                     answers.extend(answer);
                 }
                 None if opened.known => {}

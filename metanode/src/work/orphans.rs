@@ -51,14 +51,24 @@ struct Rounds {
 }
 
 impl Rounds {
-    /// Which of the inodes to ask about now, on this stream.
-    fn due(&mut self, session: SessionId, stream: Option<u64>, inos: &[Ino], now: Instant) -> Vec<Ino> {
+    /// Which of the inodes to ask about now, on this stream. No close of a kept file is on its way.
+    fn due(
+        &mut self,
+        session: SessionId,
+        stream: Option<u64>,
+        inos: &[Ino],
+        is_kept: impl Fn(Ino) -> bool,
+        now: Instant,
+    ) -> Vec<Ino> {
         let mut due = Vec::new();
         for ino in inos {
             let fresh = Question { since: now, asked: None, walk: 0 };
             let question = self.questions.entry((session, *ino)).or_insert(fresh);
             question.walk = self.walk;
-            let Some(stream) = stream.filter(|_| now.duration_since(question.since) >= ASK_AFTER) else { continue };
+            let Some(stream) = stream.filter(|_| now.duration_since(question.since) >= ASK_AFTER || is_kept(*ino))
+            else {
+                continue;
+            };
             let known = question.asked.is_some_and(|(s, at)| s == stream && now.duration_since(at) < ASK_AGAIN);
             if !known && due.len() < QUESTION_MAX {
                 question.asked = Some((stream, now));
@@ -134,7 +144,8 @@ impl OrphansJob<'_> {
     }
 
     fn ask_about(&mut self, session: SessionId, inos: &[Ino]) {
-        let due = self.rounds.due(session, self.cx.events().number(session), inos, Instant::now());
+        let is_kept = |ino| self.cx.replica.holders.lock().may_keep(session, ino);
+        let due = self.rounds.due(session, self.cx.events().number(session), inos, is_kept, Instant::now());
         if !due.is_empty() {
             self.cx
                 .events()

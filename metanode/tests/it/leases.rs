@@ -125,3 +125,23 @@ async fn no_leader_is_elected_before_the_leases_of_the_last_one_have_ended() {
         assert!(next_leader_overtakes(nodes, true).await, "{nodes} nodes: the planted bug is not noticed");
     }
 }
+
+/// A writer at a full quota waits only 3 s for the space of what it has removed.
+#[tokio::test(start_paused = true)]
+async fn the_holder_of_a_removed_file_is_asked_at_once_if_it_may_keep_the_file() {
+    use fusefs_types::{ops::Unlink, stream::ServerBody};
+    let world = World::new(1, 1).await;
+    let client = Client::new(&world, 1);
+    let mut stream = world.node(0).open_stream(&client.envelope(None)).unwrap();
+    for is_leased in [false, true] {
+        let ino = client.create(Ino::ROOT, "f", NewNode::File).await.unwrap().ino;
+        let open = Read::Open { ino, write: false, name: None, beyond: None };
+        let reply = client.read(if is_leased { open.with_lease(Default::default()) } else { open }).await;
+        assert_eq!(matches!(reply, Ok(ReadReply::Leased(..))), is_leased);
+        client.write(Write::Unlink(Unlink { parent: Ino::ROOT, name: name("f"), directory: false })).await.unwrap();
+        let removed = Instant::now();
+        let is_question = |body| matches!(body, ServerBody::HoldersAsked { inos, .. } if inos == [ino]);
+        while !is_question(stream.events.recv().await.unwrap().body) {}
+        assert_eq!(removed.elapsed() < Duration::from_secs(1), is_leased);
+    }
+}

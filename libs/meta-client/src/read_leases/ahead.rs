@@ -23,6 +23,8 @@ const NAME_COST: u64 = 1 << 10;
 const RPC_WORTH: u64 = 16 * NAME_COST;
 /// What an open costs beside its inline bytes.
 const OPEN_COST: u64 = 4 << 10;
+/// With credit, so much may be unused in a directory however little was read there.
+const WINDOW_FIRST: u64 = 768 << 10;
 /// Entries of a listing that are considered for one batch.
 const CANDIDATES_MAX: usize = 8 * SIBLINGS_MAX;
 /// Inline bytes of the first batch. They double while replies take less than [`BATCH_NS`], and otherwise halve: on a
@@ -118,17 +120,17 @@ impl AheadPlanner {
         if kept.withholds(*ino) || (usage.opened == 0 && !was_used) {
             return None;
         }
-        let mut bytes = self.batch_bytes.min(cache.budget / 8);
-        let mut files = SIBLINGS_MAX;
-        if !self.opens.covers(bytes) {
-            bytes = bytes.min(cautious_window(usage.opened).saturating_sub(usage.unused));
-            files = files.min((bytes / OPEN_COST) as usize);
-        }
+        let least = if self.opens.covers(WINDOW_FIRST) { WINDOW_FIRST } else { 0 };
+        let window = cautious_window(usage.opened).max(least).saturating_sub(usage.unused);
+        let bytes = window.min(self.batch_bytes).min(cache.budget / 8);
+        let files = SIBLINGS_MAX.min((window / OPEN_COST) as usize);
         let is_cold = cache.peek(*ino).and_then(|file| file.attr).is_none_or(|attr| attr.change != *known);
         let mut batch = Amount::default();
         let sibling = |other: Ino| {
             let file = cache.peek(other).filter(|file| file.ahead_cost == 0 && other != *ino)?;
-            let attr = file.attr.filter(|attr| !kept.withholds(other) && kept.fits(attr, |_| batch))?;
+            // An empty file is likely to grow, and a mount that goes silent would pin all of it.
+            let attr =
+                file.attr.filter(|attr| attr.size > 0 && !kept.withholds(other) && kept.fits(attr, |_| batch))?;
             // Counted twice: a batch takes at most half of the room.
             batch = Amount { bytes: batch.bytes + 2 * attr.allocated, inodes: batch.inodes + 2 };
             Some(Sibling { ino: other, with_extents: is_cold && !file.was_opened })
