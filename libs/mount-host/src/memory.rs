@@ -82,7 +82,7 @@ const MAPS: MemoryPart = (32 * MIB, 2 * MIB);
 /// Of inodes, in bytes.
 const INODES: MemoryPart = (200_000 * INODE, 10_000 * INODE);
 const DELEGATIONS: MemoryPart = (96 * MIB, 3 * MIB);
-pub(crate) const LEASED: MemoryPart = (32 * MIB, 0);
+const LEASED: MemoryPart = (32 * MIB, 0);
 /// Of a disk cache. Usually its index comes on top.
 const DISK: MemoryPart = (16 * MIB, 8 * MIB);
 /// Most memory for that index, and how many bytes on the disk usually have one byte of it.

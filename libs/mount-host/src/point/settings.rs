@@ -84,7 +84,7 @@ impl MountSettings {
             clone_fd: false,
             io_timeout: None,
             fuser: false,
-            read_lease_bytes: crate::memory::LEASED.0,
+            read_lease_bytes: 0,
             delegations: true,
             exact_names: false,
             local_locks: false,
