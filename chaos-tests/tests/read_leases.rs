@@ -180,3 +180,18 @@ fn a_reader_of_one_file_in_sixteen_opens_few_others_and_no_empty_one() -> Result
     }
     Ok(())
 }
+
+#[test]
+fn a_killed_client_leaves_no_kept_file_open_although_its_successor_is_idle() -> Result<()> {
+    let (mut stack, _gate) = start(1)?;
+    let reader = stack.mount_supervised("home", &[], &[])?;
+    let other = stack.mount_supervised("home", &["--no-read-leases"], &[])?;
+    let holders = || {
+        let info = json(&stack, &format!("info {}", path(stack.at(other), 9).display()))?;
+        anyhow::Ok(info["holders"].to_string().contains(&stack.at(reader).display().to_string()))
+    };
+    scan_until_kept(&stack, reader)?;
+    ensure!(holders()?, "the file is not kept");
+    kill(Pid::from_raw(stack.clients[reader].client()?.try_into()?), Signal::SIGKILL)?;
+    eventually(SOON, || Ok(!holders()?)).context("the file stays open")
+}

@@ -1,7 +1,7 @@
 //! Streams to clients: one per (session, metanode), each carrying one logical stream per partition (PROTOCOL 45).
 
 use fusefs_types::{
-    SessionId,
+    Incarnation, SessionId,
     stream::{ServerBody, ServerEvent},
 };
 use parking_lot::Mutex;
@@ -14,6 +14,7 @@ const QUEUE: usize = 256;
 struct Stream {
     /// Which stream of the session; a newer one replaces an older one.
     number: u64,
+    client: Incarnation,
     next: u64,
     to: mpsc::Sender<ServerEvent>,
 }
@@ -26,13 +27,13 @@ pub(crate) struct Events {
 
 impl Events {
     /// Registers a session's stream; the receiver gets Hello first.
-    pub(crate) fn open(&self, session: SessionId) -> (u64, mpsc::Receiver<ServerEvent>) {
+    pub(crate) fn open(&self, session: SessionId, client: Incarnation) -> (u64, mpsc::Receiver<ServerEvent>) {
         let (to, from) = mpsc::channel(QUEUE);
         let mut all = self.streams.lock();
         all.0 += 1;
         let number = all.0;
         let _ = to.try_send(ServerEvent { id: 1, body: ServerBody::Hello });
-        all.1.insert(session, Stream { number, next: 2, to });
+        all.1.insert(session, Stream { number, client, next: 2, to });
         (number, from)
     }
     /// Forgets a stream that broke.
@@ -57,6 +58,10 @@ impl Events {
     /// Number of the session's stream.
     pub(crate) fn number(&self, session: SessionId) -> Option<u64> {
         self.streams.lock().1.get(&session).map(|s| s.number)
+    }
+    /// The same, and the client process that has opened it.
+    pub(crate) fn client(&self, session: SessionId) -> Option<(u64, Incarnation)> {
+        self.streams.lock().1.get(&session).map(|s| (s.number, s.client))
     }
     /// Streams open.
     pub(crate) fn len(&self) -> usize {

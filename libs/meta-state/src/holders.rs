@@ -7,7 +7,7 @@ use crate::{
     gc::orphans::{Earlier, Nameless, ORPHAN_BATCH},
 };
 use fusefs_types::{
-    FsError, FsResult, Hlc, Ino, SessionId,
+    FsError, FsResult, Hlc, Incarnation, Ino, SessionId,
     hooks::ForTests,
     read_lease::{KEPT_FILES_MAX, ORDER_BITS},
     stream::NO_LIST,
@@ -22,8 +22,6 @@ pub const OPEN_FILES_MAX: usize = 1 << 20;
 pub const REST_FILES_MAX: usize = KEPT_FILES_MAX + 4096;
 /// Most inodes in one `Rest`, which has to fit a command.
 const REST_INODES_MAX: usize = 64 << 10;
-/// So many files that a session no longer holds are worth a new `Rest`, or a question.
-const CLOSED_FILES_MANY: usize = 64;
 /// Most sessions in one `Rest`, and in one answer of [`Holders::unlisted`].
 const REST_SESSIONS_MAX: usize = 64;
 
@@ -233,15 +231,14 @@ impl Holders {
         let Some(open) = self.open.get_mut(&session) else { return };
         for ino in inos {
             if open.get(ino).is_some_and(|open| open.order <= order || self.faults.late_closes) {
-                open.remove(ino);
+                if open.remove(ino).is_some_and(|held| held.may_be_kept) {
+                    self.awake.insert(session); // or the next leader would find it in the last `Rest`
+                }
                 self.by_ino.remove(&(*ino, session));
             }
         }
         if open.is_empty() {
             self.open.remove(&session);
-        }
-        if inos.len() >= CLOSED_FILES_MANY {
-            self.awake.insert(session);
         }
     }
     /// A session is about to make a file, whose number is not known until [`Holders::created`]; `last` = highest stamp
@@ -320,16 +317,15 @@ impl Holders {
         self.blind().take(REST_SESSIONS_MAX).collect()
     }
 
-    /// Active sessions with many files that only an earlier client process has opened. Most are kept files, whose
-    /// closes died with that process: the leader asks about them.
-    pub fn inherited(&self) -> Vec<(SessionId, Vec<Ino>)> {
-        let of = |session: &SessionId| {
-            let first = self.last_order(*session) >> ORDER_BITS << ORDER_BITS;
-            let earlier = self.open.get(session)?.iter().filter(|(_, held)| held.order < first);
-            let inos: Vec<Ino> = earlier.map(|(ino, _)| *ino).take(REST_FILES_MAX).collect();
-            (inos.len() >= CLOSED_FILES_MANY).then_some((*session, inos))
-        };
-        self.active.iter().filter_map(of).take(REST_SESSIONS_MAX).collect()
+    /// Sessions that are known to have files open.
+    pub fn sessions(&self) -> Vec<SessionId> {
+        self.open.keys().copied().collect()
+    }
+    /// Files that the session's client processes before this one may have kept. Their closes have died with them.
+    pub fn inherited(&self, session: SessionId, client: Incarnation) -> Vec<Ino> {
+        let is_inherited = |held: &HeldInode| held.may_be_kept && held.order >> ORDER_BITS < u64::from(client.0);
+        let open = self.open.get(&session).into_iter().flatten();
+        open.filter(|(_, held)| is_inherited(held)).map(|(ino, _)| *ino).take(REST_FILES_MAX).collect()
     }
     /// The session may keep this open file after its last close.
     pub fn note_kept(&mut self, session: SessionId, ino: Ino) {

@@ -39,7 +39,7 @@ impl Metanode {
         if session.0 == 0 {
             return Err(FsError::Invalid.into());
         }
-        let (number, events) = self.events.open(session);
+        let (number, events) = self.events.open(session, envelope.token.incarnation);
         // Questions that waited for this session go out now.
         self.all().iter().filter(|r| r.volume == volume).for_each(|r| r.slow_wake.notify_one());
         if !self.settings.planted.attaches_late {

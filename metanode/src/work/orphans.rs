@@ -48,6 +48,8 @@ struct Rounds {
     questions: BTreeMap<(SessionId, Ino), Question>,
     lists: BTreeMap<SessionId, (u64, Instant)>,
     rested: Option<Instant>,
+    /// The stream on which each session was asked about the kept files of its earlier clients.
+    heirs: BTreeMap<SessionId, u64>,
 }
 
 impl Rounds {
@@ -154,9 +156,16 @@ impl OrphansJob<'_> {
     }
 
     /// Otherwise each restart of a client would leave its kept files in the table until the session ends.
-    fn ask_about_inherited(&self) {
-        let (group, inherited) = (self.cx.replica.id, self.cx.replica.holders.lock().inherited());
-        for (session, inos) in inherited {
+    fn ask_about_inherited(&mut self) {
+        let (group, sessions) = (self.cx.replica.id, self.cx.replica.holders.lock().sessions());
+        let asked = std::mem::take(&mut self.rounds.heirs);
+        for session in sessions {
+            let Some((stream, client)) = self.cx.events().client(session) else { continue };
+            self.rounds.heirs.insert(session, stream);
+            if asked.get(&session) == Some(&stream) {
+                continue;
+            }
+            let inos = self.cx.replica.holders.lock().inherited(session, client);
             for inos in inos.chunks(QUESTION_MAX).map(<[Ino]>::to_vec) {
                 self.cx.events().send(session, ServerBody::HoldersAsked { group, term: self.term, inos });
             }

@@ -3,7 +3,7 @@
 use crate::util::*;
 use fusefs_meta_state::{ChangeAuthor, Holders, LEVEL, Partition};
 use fusefs_types::{
-    Attr, Hlc, Ino, SessionId,
+    Attr, Hlc, Incarnation, Ino, SessionId,
     command::Body,
     ops::*,
     read_lease::{InodeChange, KEPT_FILES_MAX, ORDER_BITS},
@@ -77,9 +77,10 @@ fn a_session_rests_with_all_its_kept_files_and_is_asked_for_those_of_a_killed_cl
     holders.look(&r.p, Ino(0), 1);
     let kept: Vec<Ino> = (10..10 + KEPT_FILES_MAX as u64).map(Ino).collect();
     kept.iter().for_each(|ino| _ = holders.open(SESSION, *ino, 1 << ORDER_BITS).unwrap());
-    assert!(holders.inherited().is_empty());
+    kept.iter().for_each(|ino| holders.note_kept(SESSION, *ino));
+    assert!(holders.inherited(SESSION, Incarnation(1)).is_empty());
     holders.open(SESSION, Ino(2), 2 << ORDER_BITS).unwrap();
-    assert_eq!(holders.inherited(), [(SESSION, kept.clone())]);
+    assert_eq!(holders.inherited(SESSION, Incarnation(2)), kept);
     assert!(holders.rest(&r.p).is_empty(), "it has just opened a file");
     for right in [KEPT_FILES_MAX + 1, 1] {
         r.internal(Internal::Rest { sessions: holders.rest(&r.p) }).unwrap();
