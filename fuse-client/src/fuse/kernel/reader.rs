@@ -13,6 +13,7 @@ use super::slots::HeldSlot;
 use crate::vfs::{LockFlags, Request};
 use fusefs_mount_host::sys;
 use fusefs_types::panics::contain;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::MutexGuard;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
@@ -52,6 +53,11 @@ fn read_private(server: &Arc<KernelServer>) -> io::Result<()> {
     loop {
         server.standby.wait();
         let resuming = server.one_at_a_time();
+        // An idle mount gets no new request that would end the resume. It would claim to hold every file meanwhile.
+        if resuming.is_some() && is_drained(server) {
+            end_resume(server);
+            continue;
+        }
         let n = match server.read(buffer.ready()?)? {
             Got::Bytes(n) => n,
             Got::Again => continue,
@@ -66,6 +72,17 @@ fn read_private(server: &Arc<KernelServer>) -> io::Result<()> {
             serve(server, job, &message);
         }
     }
+}
+
+/// Whether the kernel has no request to read. It queues all resent ones before the first read.
+fn is_drained(server: &KernelServer) -> bool {
+    poll(&mut [PollFd::new(server.link.device.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(0)
+}
+
+/// All that an earlier process left is registered (PROTOCOL 16).
+fn end_resume(server: &KernelServer) {
+    server.resuming.store(false, Ordering::Release);
+    server.vfs.resumed();
 }
 
 /// A panic in the handling of one request must not end the reader: the reply is dropped, so the application sees EIO,
@@ -160,8 +177,7 @@ pub(super) fn admit<'a>(
         server.vfs.register(&rq);
     }
     if marker {
-        server.resuming.store(false, Ordering::Release);
-        server.vfs.resumed();
+        end_resume(server);
     }
     let reply = KernelReply::new(server.link.clone(), &message, held);
     Some((message, Job { rq, reply }))
