@@ -39,7 +39,7 @@ pub trait Holders: Send + Sync + 'static {
     fn closed(&self) -> Vec<Ino> {
         Vec::new()
     }
-    /// These files were kept open under a read lease. [`Holders::closed`] is to return those that are not open.
+    /// These files were kept, or their close was lost. [`Holders::closed`] is to return those that are not open.
     fn released(&self, _inos: &[Ino]) {}
     /// The stream with this metanode broke: drop what was cached on its word.
     fn broken(&self, _addr: &str) {}

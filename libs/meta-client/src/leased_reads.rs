@@ -182,6 +182,9 @@ impl Holders for WithKeptFiles {
             self.holders.closed()
         })
     }
+    fn released(&self, inos: &[Ino]) {
+        self.holders.released(inos);
+    }
     fn broken(&self, addr: &str) {
         self.holders.broken(addr);
     }

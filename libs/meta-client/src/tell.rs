@@ -2,7 +2,7 @@
 //! has closed, and which replies of an idle partition have reached their receivers (PROTOCOL 16, 22).
 
 use crate::{events::Holders, state::SessionState};
-use fusefs_types::{Ino, PartitionId, ops::Read};
+use fusefs_types::{FsError, Ino, PartitionId, ops::Read};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How often a mount tells them.
@@ -29,13 +29,16 @@ pub(crate) async fn keep(inner: Arc<SessionState>, holders: Arc<dyn Holders>) {
             }
         }
         let told = news.into_iter().map(|(partition, inos)| {
-            let read = Read::Close { inos, order };
+            let read = Read::Close { inos: inos.clone(), order };
             let inner = &inner;
-            async move { tokio::time::timeout(TELL_FOR, inner.ask_partition(partition, &read)).await }
+            async move { (inos, tokio::time::timeout(TELL_FOR, inner.ask_partition(partition, &read)).await) }
         });
-        for result in futures::future::join_all(told).await {
-            if let Ok(Err(error)) = result {
-                tracing::debug!(%error, "closes not told");
+        for (inos, result) in futures::future::join_all(told).await {
+            match result {
+                // Again in the next turn: thousands of kept files would stay in the leader's table.
+                Err(_) | Ok(Err(FsError::Unavailable)) => holders.released(&inos),
+                Ok(Err(error)) => tracing::debug!(%error, "closes not told"),
+                Ok(Ok(_)) => {}
             }
         }
     }

@@ -4,6 +4,7 @@ mod delegations;
 mod fake;
 mod faults;
 mod grpc;
+mod read_leases;
 mod tokens;
 mod wires;
 
