@@ -15,15 +15,20 @@ pub struct MountOptions {
     /// `local_locks`. Not among the arguments: after a rollback, an older plugin could not take over such a mount.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub local_locks: bool,
+    /// `no_read_leases`, likewise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_read_leases: bool,
 }
 
 /// Argument of a mount where close(2) does not wait for the cluster.
 const QUICK_CLOSE: &str = "--close=journal";
+const NO_READ_LEASES: &str = "--no-read-leases";
 
 impl MountOptions {
     /// All arguments of `fusefs mount` but `--read-only`.
     pub fn command_line(&self) -> impl Iterator<Item = &str> {
-        self.arguments.iter().map(String::as_str).chain(self.local_locks.then_some("--local-locks"))
+        let newer = [self.local_locks.then_some("--local-locks"), self.no_read_leases.then_some(NO_READ_LEASES)];
+        self.arguments.iter().map(String::as_str).chain(newer.into_iter().flatten())
     }
 
     /// Takes over what the volume's context says about close(2), if it says anything.
@@ -56,8 +61,9 @@ impl TryFrom<&valid::AllowedOptions> for MountOptions {
         Ok(MountOptions {
             read_only: o.read_only,
             local_locks: o.local_locks,
+            no_read_leases: o.arguments().iter().any(|a| a == NO_READ_LEASES),
             no_exec: o.bind.iter().any(|b| b == "noexec"), // the others are always set
-            arguments: o.arguments().into_iter().filter(|a| a != "--read-only").collect(),
+            arguments: o.arguments().into_iter().filter(|a| a != "--read-only" && a != NO_READ_LEASES).collect(),
         })
     }
 }
@@ -74,9 +80,9 @@ mod tests {
         };
         let o = parse(&["ro,noexec,nosuid", "cache_mib=64"]).unwrap();
         let arguments = vec!["--cache-mib=64".into()];
-        assert_eq!(o, MountOptions { read_only: true, no_exec: true, arguments, local_locks: false });
-        let local = parse(&["local_locks"]).unwrap();
-        assert!(local.command_line().eq(["--local-locks"]) && local.arguments.is_empty());
+        assert_eq!(o, MountOptions { read_only: true, no_exec: true, arguments, ..MountOptions::default() });
+        let local = parse(&["local_locks", "no_read_leases"]).unwrap();
+        assert!(local.command_line().eq(["--local-locks", "--no-read-leases"]) && local.arguments.is_empty());
         let unread = parse(&["noatime,nodiratime"]).unwrap();
         assert_eq!(unread.arguments, ["--noatime", "--nodiratime"]);
         let exact = parse(&["no_delegations", "exact_names"]).unwrap();
