@@ -109,6 +109,7 @@ impl SwarmWorld {
             Event::Export => self.export(false)?,
             Event::SecondBucket => self.export(true)?,
             Event::Undelete => self.undelete()?,
+            Event::Eviction if self.seats[1].has_local_locks => self.evict(0, rng.chance(30))?,
             // The third mount may be of a release that does not recover.
             Event::Eviction => self.evict(seat % 2, rng.chance(30))?,
         }

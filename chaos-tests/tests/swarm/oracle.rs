@@ -25,6 +25,8 @@ pub struct Seat {
     pub has_exact_names: bool,
     /// Other mounts see a file only after its fsync.
     pub closes_early: bool,
+    /// Its locks exclude no other mount.
+    pub has_local_locks: bool,
     /// It runs the last release, and has its faults.
     pub is_old: bool,
     pub was_restarted: bool,

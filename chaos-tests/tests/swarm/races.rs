@@ -71,6 +71,7 @@ impl Contest {
                 Race::Replace | Race::Scan if seat.is_old => {}
                 Race::Scan => self.scan(seat).context("scanning")?,
                 Race::Replace => self.load(seat).context("loading")?,
+                Race::Counter if seat.has_local_locks => {}
                 Race::Counter => self.count(seat).context("counting")?,
             }
             pause(BREATH);

@@ -70,7 +70,12 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
             matches!(fault, Some(Event::KillClient | Event::KillSupervisor | Event::RevokedToken));
         player.oracle.is_disturbed = fault.is_some();
         let steps = if round == 0 || contests.is_empty() && event.is_none() { STEPS.1 } else { STEPS.0 };
-        let strike = |world: &mut SwarmWorld| fault.map_or(Ok(()), |fault| world.strike(fault, seat, rng));
+        let strike = |world: &mut SwarmWorld| {
+            if world.has(Setup::NodeCache) {
+                world.evict_node_cache()?;
+            }
+            fault.map_or(Ok(()), |fault| world.strike(fault, seat, rng))
+        };
         one_round(world, player, &contests, steps, strike).context(title.clone())?;
         for contest in contests {
             world.tally.note(contest.race, contest.finish(&world.seats[0]).context(title.clone())?);
@@ -124,7 +129,7 @@ fn one_round(
 ) -> Result<()> {
     let (seats, has_struck, stop) = (&world.seats.clone(), &AtomicBool::new(false), &AtomicBool::new(false));
     // These are counted by their traces.
-    let is_option = |setup: &Setup| ![Setup::FarMetanodes, Setup::DiskCache].contains(setup);
+    let is_option = |setup: &Setup| ![Setup::FarMetanodes, Setup::DiskCache, Setup::NodeCache].contains(setup);
     let options = [0, 1, 2].map(|number| world.setups_of(number).into_iter().filter(is_option).collect::<Vec<_>>());
     thread::scope(|scope| {
         let mut programs = vec![program(scope, move || {

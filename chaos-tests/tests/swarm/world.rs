@@ -33,6 +33,7 @@ pub const SOON: Duration = Duration::from_secs(120);
 /// The directory of a volume that is compared with the local one.
 pub const TREE: &str = "top/tree";
 const LAST_RELEASE: &str = "fusefs-9895f1cd";
+const NODE_CACHE: &str = "node-cache";
 /// Space returns within the run.
 const SHORT_GRACES: [(&str, &str); 4] = [
     ("FUSEFS_OBJECT_GRACE_MS", "1000"),
@@ -153,8 +154,8 @@ impl SwarmWorld {
     pub fn setups_of(&self, number: usize) -> Vec<Setup> {
         let possible: &[Setup] = match number {
             0 => &[],
-            1 => &[Setup::FarMetanodes, Setup::CloseJournal, Setup::DiskCache],
-            _ => &[Setup::ExactNames, Setup::NoDelegations, Setup::LastRelease],
+            1 => &[Setup::FarMetanodes, Setup::CloseJournal, Setup::DiskCache, Setup::LocalLocks],
+            _ => &[Setup::ExactNames, Setup::NoDelegations, Setup::LastRelease, Setup::NodeCache],
         };
         possible.iter().copied().filter(|setup| self.has(*setup)).collect()
     }
@@ -165,7 +166,7 @@ impl SwarmWorld {
 
     pub fn mount_all(&mut self) -> Result<()> {
         (self.first_client, self.seats) = (self.stack.clients.len(), Vec::new());
-        let cache = self.stack.tmp().join("cache").display().to_string();
+        let [cache, node_cache] = ["cache", NODE_CACHE].map(|dir| self.stack.tmp().join(dir).display().to_string());
         for number in 0..3 {
             let token = self.token_file(number).display().to_string();
             fs::copy(self.stack.dir.token_file(), &token)?;
@@ -174,6 +175,8 @@ impl SwarmWorld {
             options.extend(setups.iter().flat_map(|setup| match setup {
                 Setup::CloseJournal => vec!["--close", "journal"],
                 Setup::DiskCache => vec!["--cache-dir", &cache],
+                Setup::NodeCache => vec!["--cache-dir", &node_cache],
+                Setup::LocalLocks => vec!["--local-locks"],
                 Setup::ExactNames => vec!["--exact-names"],
                 Setup::NoDelegations => vec!["--no-delegations"],
                 _ => Vec::new(),
@@ -187,11 +190,25 @@ impl SwarmWorld {
                 root: self.stack.at(client).join(TREE),
                 has_exact_names: has(Setup::ExactNames),
                 closes_early: has(Setup::CloseJournal),
+                has_local_locks: has(Setup::LocalLocks),
                 is_old: has(Setup::LastRelease),
                 was_restarted: false,
             });
         }
         (self.stack.mount_group, self.stack.mount_program) = (None, None);
+        Ok(())
+    }
+
+    /// Removes and empties the cache files of the third mount while it uses them, as a node plugin does at its limit.
+    pub fn evict_node_cache(&mut self) -> Result<()> {
+        for entry in fs::read_dir(self.stack.tmp().join(NODE_CACHE))? {
+            let path = entry?.path();
+            let Ok(file) = File::options().write(true).open(&path) else { continue }; // the mount has removed it
+            if path.extension().is_some() && file.metadata()?.len() > 0 && fs::remove_file(&path).is_ok() {
+                file.set_len(0)?;
+                self.tally.note(Setup::NodeCache, 1);
+            }
+        }
         Ok(())
     }
 
