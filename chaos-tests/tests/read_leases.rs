@@ -51,7 +51,7 @@ fn make_tree(root: &Path) -> Result<()> {
 /// A volume with that tree, whose writer has unmounted.
 fn start(metanodes: usize) -> Result<(Stack, TcpGate)> {
     let (mut stack, gate) = start_far(Shape { masters: 1, metanodes }, &[])?;
-    run(&stack, "volume create home --partitions 1")?;
+    run(&stack, "volume create home --partitions 1 --capacity 1GiB")?;
     let writer = stack.mount_supervised("home", &[], &[])?;
     make_tree(stack.at(writer))?;
     stack.clients[writer].stop()?;
@@ -194,4 +194,41 @@ fn a_killed_client_leaves_no_kept_file_open_although_its_successor_is_idle() -> 
     ensure!(holders()?, "the file is not kept");
     kill(Pid::from_raw(stack.clients[reader].client()?.try_into()?), Signal::SIGKILL)?;
     eventually(SOON, || Ok(!holders()?)).context("the file stays open")
+}
+
+#[test]
+fn a_paused_reader_costs_no_capacity_or_quota_when_its_kept_file_grows_and_is_removed() -> Result<()> {
+    let (mut stack, _gate) = start(3)?;
+    let writer = stack.mount_supervised("home", &["--no-read-leases"], &[])?;
+    let root = stack.at(writer).to_owned();
+    sh(&root, "chown", &["-R", "5:6", "tree"])?;
+    for whose in ["", "--user 5 ", "--group 6 "] {
+        run(&stack, &format!("quota set {whose}--bytes 1GiB {}/tree", root.display()))?;
+    }
+    let grow = |n: u64| sh(&root, "fallocate", &["--length=700MiB", &path(&root, n).display().to_string()]);
+    let is_charged =
+        |stack: &Stack| anyhow::Ok(json(stack, "volume show home")?["usage"]["bytes"].as_u64() > Some(700 << 20));
+    let reader = stack.mount_supervised("home", &[], &[])?;
+    scan_until_kept(&stack, reader)?;
+    let holder = fusefs_chaos_tests::shell::Shell::start(&[])?;
+    ensure!(holder.run(&format!("exec 3<{}", path(stack.at(reader), 1).display()))?.1);
+    let processes = stack.clients[reader].serving()?;
+    MountedClient::signal(&processes, Signal::SIGSTOP)?;
+    for n in 1..=4 {
+        grow(n).with_context(|| format!("file {n}"))?;
+        fs::remove_file(path(&root, n))?;
+        if n == 2 {
+            // Until the log has the reader's files.
+            fusefs_chaos_tests::replay::nemesis::pause(Duration::from_secs(25));
+            eventually(SOON, || run(&stack, "partition transfer-leader 1").map(|_| true))?;
+        }
+    }
+    eventually(SOON, || Ok(!is_charged(&stack)?))?;
+    await_inodes(&stack, 2 + DIRS + FILES).context("the files were not kept")?;
+    MountedClient::signal(&processes, Signal::SIGCONT)?;
+    await_inodes(&stack, 2 + DIRS + FILES - 3)?;
+    eventually(SOON, || is_charged(&stack)).context("an open file does not count")?;
+    ensure!(holder.run("head -c 8 <&3 | grep 00010001 && exec 3<&-")?.1);
+    await_inodes(&stack, 2 + DIRS + FILES - 4)?;
+    judge(&stack)
 }

@@ -2,16 +2,14 @@
 //! `docs/internals/metadata.md`). It is not replicated; what the leader does not know for sure, it asks the sessions.
 //! Pure: the simulated cluster runs the same code.
 
+mod kept;
+
 use crate::{
-    Faults, Partition,
+    Faults, Partition, UnclaimedFiles,
     gc::orphans::{Earlier, Nameless, ORPHAN_BATCH},
 };
 use fusefs_types::{
-    FsError, FsResult, Hlc, Incarnation, Ino, SessionId,
-    hooks::ForTests,
-    read_lease::{KEPT_FILES_MAX, ORDER_BITS},
-    stream::NO_LIST,
-    txn::Rest,
+    FsError, FsResult, Hlc, Ino, SessionId, hooks::ForTests, read_lease::KEPT_FILES_MAX, stream::NO_LIST, txn::Rest,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -120,6 +118,7 @@ pub struct Holders {
     creates: BTreeMap<u64, UnfinishedCreate>,
     /// Orphans that are being freed.
     doomed: BTreeSet<Ino>,
+    unclaimed: UnclaimedFiles,
     /// Sessions that opened something since the last [`Holders::rest`].
     active: BTreeSet<SessionId>,
     /// Sessions that have opened something and do not rest.
@@ -321,26 +320,6 @@ impl Holders {
     pub fn sessions(&self) -> Vec<SessionId> {
         self.open.keys().copied().collect()
     }
-    /// Files that the session's client processes before this one may have kept. Their closes have died with them.
-    pub fn inherited(&self, session: SessionId, client: Incarnation) -> Vec<Ino> {
-        let is_inherited = |held: &HeldInode| held.may_be_kept && held.order >> ORDER_BITS < u64::from(client.0);
-        let open = self.open.get(&session).into_iter().flatten();
-        open.filter(|(_, held)| is_inherited(held)).map(|(ino, _)| *ino).take(REST_FILES_MAX).collect()
-    }
-    /// The session may keep this open file after its last close.
-    pub fn note_kept(&mut self, session: SessionId, ino: Ino) {
-        if let Some(held) = self.open.get_mut(&session).and_then(|open| open.get_mut(&ino)) {
-            held.may_be_kept = true;
-        }
-    }
-    /// Whether it may. Then there is no point in waiting for the close before asking about the file.
-    pub fn may_keep(&self, session: SessionId, ino: Ino) -> bool {
-        self.open.get(&session).and_then(|open| open.get(&ino)).is_some_and(|held| held.may_be_kept)
-    }
-    /// Whether there is room for files that sessions keep after their last close.
-    pub fn has_room_for_kept(&self) -> bool {
-        self.len() < OPEN_FILES_MAX / 2
-    }
 
     /// Judges orphans from `from` on, at most `looks`.
     pub fn look(&mut self, p: &Partition, from: Ino, looks: usize) -> Judgement {
@@ -349,10 +328,12 @@ impl Holders {
         }
         let (orphans, next) = p.nameless(from, looks);
         let mut out = Judgement { term: self.term, next, ..Judgement::default() };
-        let mut list = false;
+        let (mut list, mut unclaimed) = (false, BTreeSet::new());
         for orphan in &orphans {
             out.oldest = Some(out.oldest.map_or(orphan.since, |oldest| oldest.min(orphan.since)));
-            match self.judge(orphan) {
+            let verdict = self.judge(orphan);
+            unclaimed.extend(self.is_unclaimed(orphan.ino, &verdict).then_some(orphan.ino));
+            match verdict {
                 OrphanVerdict::Free => out.free.push(orphan.ino),
                 OrphanVerdict::Ask(sessions) => {
                     sessions.into_iter().for_each(|id| out.ask.entry(id).or_default().push(orphan.ino));
@@ -365,6 +346,7 @@ impl Holders {
                 break;
             }
         }
+        self.unclaimed.replace(p, (from, out.next), &unclaimed);
         // The end of a session may overtake the answer to its last request.
         let ended = |id: &SessionId| p.session_token(*id).is_err();
         let gone: Vec<SessionId> =
@@ -407,6 +389,7 @@ impl Holders {
     pub fn freed(&mut self, inos: &[Ino]) {
         for ino in inos {
             self.doomed.remove(ino);
+            self.unclaimed.remove(*ino);
             let denied = self.denied.range((*ino, SessionId(0))..).take_while(|k| k.0 == *ino);
             for key in denied.copied().collect::<Vec<_>>() {
                 self.denied.remove(&key);

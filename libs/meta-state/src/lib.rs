@@ -43,6 +43,7 @@ mod stranded;
 pub mod testing;
 mod tree;
 pub mod txn;
+mod unclaimed;
 mod undo;
 
 pub use apply::{LEVEL, level_of, level_of_write};
@@ -62,3 +63,4 @@ pub use read_leases::{ChangeAuthor, PartitionLeases, READ_LEASE_QUIET_MS};
 pub use shadow::{Shadow, ShadowAnswer, TentativeAnswer};
 pub use snapshot::{CHANGES_LEVEL, Restoring};
 pub use txn::Work;
+pub use unclaimed::UnclaimedFiles;

@@ -5,7 +5,7 @@
 
 use super::{Replica, ReplicaCounters};
 use crate::settings::Planted;
-use fusefs_meta_state::{PartitionLeases, READ_LEASE_QUIET_MS};
+use fusefs_meta_state::{PartitionLeases, READ_LEASE_QUIET_MS, UnclaimedFiles};
 use fusefs_types::{
     FsError, SessionId, Token, hooks,
     read_lease::{ChangePosition, InodeChange},
@@ -58,6 +58,14 @@ impl Replica {
             *epoch = (term, (self.clock.wall_ns() ^ term).max(1));
         }
         Some(ChangePosition { epoch: epoch.1, count })
+    }
+
+    /// Passes the removed files that count towards no limit, if this replica leads.
+    pub(crate) fn with_unclaimed(&self, deduct: impl FnOnce(&UnclaimedFiles)) {
+        if self.lead().is_ok() {
+            let mut holders = self.holders.lock();
+            self.group.read(|m| _ = m.partition().map(|p| deduct(holders.unclaimed(p))));
+        }
     }
 
     /// What has changed between two states. None: not all of it is known.

@@ -79,6 +79,11 @@ impl Metanode {
                 replica.candidates.lock().read(&reply, replica.boot_ms());
                 Ok(reply)
             }
+            Read::StatFs | Read::Quotas { .. } | Read::Owners { .. } => {
+                let mut reply = self.answer(&replica, &envelope, session, &read).await?;
+                replica.with_unclaimed(|files| files.deduct_from_reply(&mut reply));
+                Ok(reply)
+            }
             _ => self.answer(&replica, &envelope, session, &read).await,
         }?;
         for dir in reply.directories_mut().filter(|_| session.0 != 0 && envelope.feature_level >= EVICTION_LEVEL) {

@@ -40,7 +40,8 @@ impl Metanode {
             let reply = self.read(envelope, PartitionId(0), read).await?;
             let Some((lease_ms, position)) = lease else { return Ok(reply) };
             let mut opened = Vec::new();
-            if let Some(ino) = file {
+            let has_name = matches!(&reply, ReadReply::Attr(attr) | ReadReply::Extents { attr, .. } if attr.nlink > 0);
+            if let Some(ino) = file.filter(|_| has_name) {
                 replica.holders.lock().note_kept(session, ino);
                 opened = self.open_siblings(replica, (session, order), &request).await?;
             }

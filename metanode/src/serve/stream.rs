@@ -77,6 +77,7 @@ impl EventAnswers {
             // An earlier version of the client, which does not know the question for everything.
             ClientBody::Holders { asked, .. } if asked.is_empty() => holders.not_listed(self.session, NO_LIST),
             ClientBody::Holders { asked, held, order, .. } => {
+                holders.claimed(self.session, &held);
                 let held: BTreeSet<Ino> = held.into_iter().collect();
                 let closed: Vec<Ino> = asked.into_iter().filter(|ino| !held.contains(ino)).collect();
                 holders.answered(self.session, &closed, order);

@@ -117,8 +117,9 @@ impl Metanode {
             let figures = |p: &fusefs_meta_state::Partition| {
                 (p.usage(), p.inos_left(), p.content_digest(), p.dead_bytes(), p.memory())
             };
-            let (usage, inos_left, content, dead_bytes, memory) =
+            let (mut usage, inos_left, content, dead_bytes, memory) =
                 replica.group.read(|m| m.partition().map(figures).unwrap_or_default());
+            replica.with_unclaimed(|files| files.deduct_from_usage(&mut usage));
             let (received, expected) = replica.group.incoming();
             replicas.push(ReplicaReport {
                 partition: replica.id,

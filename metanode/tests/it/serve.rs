@@ -188,3 +188,23 @@ async fn a_follower_passes_on_what_cannot_reach_its_leader_and_nothing_else() {
     let found = follower.serve_read(ask(&addr(leader)), PartitionId(0), look).await.result.unwrap();
     assert!(matches!(found, ReadReply::Entry { entry: Some((ino, _)), .. } if ino == attr.ino), "{found:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_session_that_is_confined_to_a_directory_gets_no_read_lease() {
+    let token = ClusterToken::new(b"a-token-of-this-cluster").unwrap();
+    let world = World::with_token(1, 1, Some(token.clone())).await;
+    let (client, node) = (Client::new(&world, 1), world.node(0));
+    let ino = client.create(Ino::ROOT, "jane", NewNode::Directory).await.unwrap().ino;
+    sleep_until(Instant::now() + Duration::from_secs(11)).await;
+    for part in ["", "/jane", ""] {
+        let limits = SessionLimits::new(true, part);
+        let mut is_leased = false;
+        for _ in 0..3 {
+            let credential = token.limited_secret(client.session, VOLUME, &limits);
+            let read = Read::GetAttr { ino }.with_lease(Default::default());
+            let reply = node.serve_read(Envelope { credential, ..client.envelope(None) }, PartitionId(0), read).await;
+            is_leased |= matches!(reply.result.unwrap(), ReadReply::Leased(..));
+        }
+        assert_eq!(is_leased, part.is_empty(), "{part:?}");
+    }
+}
