@@ -173,6 +173,12 @@ pub(super) fn is_removed(file: &File) -> bool {
     file.metadata().map_or(true, |found| found.nlink() == 0)
 }
 
+/// Whether a cache file has fewer bytes than were written. A torn entry that was overwritten counts twice in those.
+pub(super) fn is_truncated(dir: &Path, number: u64, written: u64) -> bool {
+    let bytes = |what| fs::metadata(path(dir, number, what)).map(|found| found.len());
+    matches!((bytes(DATA), bytes(INDEX)), (Ok(data), Ok(index)) if data + index < written.saturating_sub(RECORD as u64))
+}
+
 /// Removes a cache file. The index first: data alone is nothing.
 pub(super) fn remove(dir: &Path, number: u64) {
     for what in [INDEX, DATA] {

@@ -263,3 +263,16 @@ async fn a_burst_beyond_the_queue_is_kept_and_the_first_read_of_the_next_client_
     let next = DiskCache::open(settings, Handle::current()).expect("a thread");
     assert!(next.read(object(1), &(0..1)).await.concat() == plain(1, 1000));
 }
+
+#[test]
+fn the_frames_of_a_truncated_file_are_missing_before_any_read() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut client = Client::start(dir.path(), MIB, owner(1));
+    client.store(object(1), 0, &frames(1, MIB as usize));
+    for is_whole in [true, false] {
+        client.writer.look_now();
+        let index = client.shared.index.lock();
+        assert_eq!(index.missing(object(1), &(0..16)).is_empty(), is_whole);
+        index.files[0].data.set_len(1000).expect("truncated");
+    }
+}

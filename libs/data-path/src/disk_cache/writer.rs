@@ -189,10 +189,13 @@ impl CacheDir {
         Ok(place)
     }
 
-    /// Whether others have removed files, or the whole directory.
+    /// Whether others have removed or truncated files, or removed the whole directory.
     fn has_lost_files(&self, shared: &Shared) -> bool {
-        let files: Vec<Arc<File>> = shared.index.lock().files.iter().map(|file| file.data.clone()).collect();
-        files::is_removed(&self.lock) || files.iter().any(|file| files::is_removed(file))
+        let files: Vec<_> = shared.index.lock().files.iter().map(|f| (f.data.clone(), f.number, f.bytes)).collect();
+        let is_lost = |(data, number, bytes): (Arc<File>, u64, u64)| {
+            files::is_removed(&data) || files::is_truncated(&shared.settings.dir, number, bytes)
+        };
+        files::is_removed(&self.lock) || files.into_iter().any(is_lost)
     }
 
     fn write(&mut self, shared: &Shared, key: RunKey, frames: &[Bytes]) -> io::Result<()> {
