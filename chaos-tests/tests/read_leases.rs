@@ -198,6 +198,11 @@ fn a_killed_client_leaves_no_kept_file_open_although_its_successor_is_idle() -> 
 
 #[test]
 fn a_paused_reader_costs_no_capacity_or_quota_when_its_kept_file_grows_and_is_removed() -> Result<()> {
+    // Before and after the log has the reader's files.
+    [0, 25].into_iter().try_for_each(|wait| remove_beside_paused_reader(Duration::from_secs(wait)))
+}
+
+fn remove_beside_paused_reader(until_failover: Duration) -> Result<()> {
     let (mut stack, _gate) = start(3)?;
     let writer = stack.mount_supervised("home", &["--no-read-leases"], &[])?;
     let root = stack.at(writer).to_owned();
@@ -214,18 +219,22 @@ fn a_paused_reader_costs_no_capacity_or_quota_when_its_kept_file_grows_and_is_re
     ensure!(holder.run(&format!("exec 3<{}", path(stack.at(reader), 1).display()))?.1);
     let processes = stack.clients[reader].serving()?;
     MountedClient::signal(&processes, Signal::SIGSTOP)?;
-    for n in 1..=4 {
-        grow(n).with_context(|| format!("file {n}"))?;
-        fs::remove_file(path(&root, n))?;
-        if n == 2 {
-            // Until the log has the reader's files.
-            fusefs_chaos_tests::replay::nemesis::pause(Duration::from_secs(25));
-            eventually(SOON, || run(&stack, "partition transfer-leader 1").map(|_| true))?;
+    let used = || json(&stack, &format!("quota get --user 5 {}", root.display()));
+    let remove_large_files = || {
+        for n in 1..=4 {
+            grow(n).with_context(|| format!("file {n}"))?;
+            fs::remove_file(path(&root, n))?;
+            eventually(SOON, || Ok(used()?["used_inodes"] == 1 + DIRS + FILES - n)).context("a removed file counts")?;
+            if n == 2 {
+                fusefs_chaos_tests::replay::nemesis::pause(until_failover);
+                eventually(SOON, || run(&stack, "partition transfer-leader 1").map(|_| true))?;
+            }
         }
-    }
-    eventually(SOON, || Ok(!is_charged(&stack)?))?;
-    await_inodes(&stack, 2 + DIRS + FILES).context("the files were not kept")?;
-    MountedClient::signal(&processes, Signal::SIGCONT)?;
+        eventually(SOON, || Ok(!is_charged(&stack)?))?;
+        await_inodes(&stack, 2 + DIRS + FILES).context("the files were not kept")
+    };
+    // The holder cannot exit while its mount is paused.
+    remove_large_files().and(MountedClient::signal(&processes, Signal::SIGCONT))?;
     await_inodes(&stack, 2 + DIRS + FILES - 3)?;
     eventually(SOON, || is_charged(&stack)).context("an open file does not count")?;
     ensure!(holder.run("head -c 8 <&3 | grep 00010001 && exec 3<&-")?.1);

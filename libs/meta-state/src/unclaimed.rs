@@ -1,13 +1,14 @@
-//! Removed files that wait only for mounts which may have kept them under a read lease (PROTOCOL 102). Not replicated.
+//! Removed files that wait only for mounts which may have kept them under a read lease (PROTOCOL 102), or whose open
+//! files a new leader does not know yet. Not replicated.
 //!
-//! The leader cannot free them while such a mount is silent, and others may have made them large. Their bytes count
+//! The leader cannot free them while such a mount is silent, and others may have made them large. They count
 //! towards no limit, so that a paused reader never gives a writer ENOSPC.
 
 use crate::Partition;
 use fusefs_types::{
     Ino,
     ops::{PartitionUsage, ReadReply},
-    quota::{FileOwner, Limited},
+    quota::{Amount, FileOwner, Limited},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub struct UnclaimedFiles {
     files: BTreeMap<Ino, (u64, [Limited; 4])>,
-    bytes: BTreeMap<Limited, u64>,
+    sums: BTreeMap<Limited, Amount>,
 }
 
 impl UnclaimedFiles {
@@ -34,8 +35,8 @@ impl UnclaimedFiles {
             let [user, group] = [FileOwner::User(inode.uid), FileOwner::Group(inode.gid)].map(Limited::Owner);
             let accounts = [Limited::Volume, Limited::Tree(inode.project), user, group];
             for account in accounts {
-                let sum = self.bytes.entry(account).or_default();
-                *sum = sum.saturating_add(inode.allocated);
+                let sum = self.sums.entry(account).or_default();
+                *sum = Amount { bytes: sum.bytes.saturating_add(inode.allocated), inodes: sum.inodes + 1 };
             }
             self.files.insert(*ino, (inode.allocated, accounts));
         }
@@ -44,31 +45,41 @@ impl UnclaimedFiles {
     pub(crate) fn remove(&mut self, ino: Ino) {
         let Some((bytes, accounts)) = self.files.remove(&ino) else { return };
         for account in accounts {
-            let left = self.bytes.remove(&account).unwrap_or(0).saturating_sub(bytes);
-            self.bytes.extend((left > 0).then_some((account, left)));
+            let left = less(self.sums.remove(&account).unwrap_or_default(), Amount { bytes, inodes: 1 });
+            self.sums.extend((left.inodes > 0).then_some((account, left)));
         }
     }
 
-    fn deduct(&self, account: Limited, used: &mut u64) {
-        *used = used.saturating_sub(self.bytes.get(&account).copied().unwrap_or(0));
+    fn sum(&self, account: Limited) -> Amount {
+        self.sums.get(&account).copied().unwrap_or_default()
     }
 
-    /// Takes their bytes out of the partition's usage.
+    /// Takes their bytes out of the partition's usage. Its inodes include all orphans.
     pub fn deduct_from_usage(&self, usage: &mut PartitionUsage) {
-        self.deduct(Limited::Volume, &mut usage.bytes);
+        usage.bytes = usage.bytes.saturating_sub(self.sum(Limited::Volume).bytes);
     }
 
-    /// The same for a reply about the volume or its quotas.
-    pub fn deduct_from_reply(&self, reply: &mut ReadReply) {
+    /// Takes them out of a reply about the volume or its quotas.
+    pub fn deduct_from_reply(&self, reply: &mut ReadReply, is_for_mount: bool) {
         match reply {
-            ReadReply::StatFs(usage) => self.deduct_from_usage(usage),
+            ReadReply::StatFs(usage) => {
+                self.deduct_from_usage(usage);
+                // Mounts leave the trash out of the inode limit. Operators see the real trash.
+                usage.trash_inodes += if is_for_mount { self.sum(Limited::Volume).inodes } else { 0 };
+            }
             ReadReply::Quotas(trees) => {
-                trees.iter_mut().for_each(|tree| self.deduct(Limited::Tree(tree.project), &mut tree.used.bytes));
+                trees.iter_mut().for_each(|tree| tree.used = less(tree.used, self.sum(Limited::Tree(tree.project))));
             }
             ReadReply::Owners(quotas) => {
-                quotas.iter_mut().for_each(|quota| self.deduct(Limited::Owner(quota.owner), &mut quota.used.bytes));
+                quotas
+                    .iter_mut()
+                    .for_each(|quota| quota.used = less(quota.used, self.sum(Limited::Owner(quota.owner))));
             }
             _ => {}
         }
     }
+}
+
+fn less(all: Amount, part: Amount) -> Amount {
+    Amount { bytes: all.bytes.saturating_sub(part.bytes), inodes: all.inodes.saturating_sub(part.inodes) }
 }

@@ -81,7 +81,7 @@ impl Metanode {
             }
             Read::StatFs | Read::Quotas { .. } | Read::Owners { .. } => {
                 let mut reply = self.answer(&replica, &envelope, session, &read).await?;
-                replica.with_unclaimed(|files| files.deduct_from_reply(&mut reply));
+                replica.with_unclaimed(|files| files.deduct_from_reply(&mut reply, session.0 != 0));
                 Ok(reply)
             }
             _ => self.answer(&replica, &envelope, session, &read).await,

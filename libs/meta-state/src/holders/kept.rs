@@ -45,7 +45,8 @@ impl Holders {
     pub(super) fn is_unclaimed(&self, ino: Ino, verdict: &OrphanVerdict) -> bool {
         match verdict {
             OrphanVerdict::Ask(sessions) => sessions.iter().all(|session| self.may_keep(*session, ino)),
-            _ => self.unclaimed.contains(ino),
+            OrphanVerdict::List => true,
+            OrphanVerdict::Free | OrphanVerdict::Wait => self.unclaimed.contains(ino),
         }
     }
 }
