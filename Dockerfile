@@ -27,17 +27,12 @@ FROM scratch AS debug
 COPY --from=build /out/fusefs.debug /
 
 FROM debian:${DEBIAN}-slim
-# ca-certificates: TLS to the object store. No program here needs another user's rights: the node plugin is root, and all
-# other processes have no rights at all. So there is no fusermount3, and the setuid bits of Debian's programs go.
-RUN apt-get update \
+# ca-certificates: TLS to the object store.
+RUN --mount=source=deploy/image/prepare,target=/prepare \
+    apt-get update \
  && apt-get install -y --no-install-recommends ca-certificates \
  && rm -rf /var/lib/apt/lists/* \
- && groupadd --gid 65532 fusefs \
- && useradd --uid 65532 --gid 65532 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin fusefs \
- && ln -s /usr/local/bin/fusefs /sbin/mount.fusefs \
- && ln -s /usr/local/bin/fusefs /sbin/umount.fuse.fusefs \
- && ln -s umount.fuse.fusefs /sbin/umount.fuse \
- && find / -xdev -type f -perm /6000 -exec chmod a-s {} +
+ && sh -e /prepare
 COPY --from=build /out/fusefs /usr/local/bin/fusefs
 USER 65532:65532
 ENTRYPOINT ["/usr/local/bin/fusefs"]

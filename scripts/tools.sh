@@ -13,6 +13,8 @@ tool_source() {
     s5cmd)         echo "go github.com/peak/s5cmd/v2@v2.3.0 s5cmd=2.3.0";;
     csi-sanity)    echo "go github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.5.0";;
     helm)          echo "go helm.sh/helm/v3/cmd/helm@v3.22.0";;
+    kind)          echo "go sigs.k8s.io/kind@v0.30.0";;
+    actionlint)    echo "go github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 actionlint=1.7.12";;
     minio)         echo "go github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c minio-server=2025.01.20.14.49.07";;
     mc)            echo "go github.com/minio/mc@v0.0.0-20250313080218-cf909e1063a9 minio-client=2025.08.13.08.35.41";;
     fusefs-12efeeca) echo "release 12efeeca";;
@@ -67,6 +69,20 @@ need_tools() {
     echo "$source" >"$FUSEFS_TOOLS/versions/$name"
   done
   rm -rf "$FUSEFS_TOOLS/build"
+}
+
+# unpack_packages NAME PACKAGE ...: into $FUSEFS_TOOLS/NAME, with the dependencies that this machine lacks. Installing them would
+# start their servers. A test lays NAME/usr over /usr.
+unpack_packages() {
+  local top=$FUSEFS_TOOLS/$1 deb dir; shift
+  [ ! -d "$top" ] || return 0
+  rm -rf "$top.new"; mkdir -p "$top.new/debs"
+  as_root apt-get update -qq || return
+  (cd "$top.new/debs" && apt-get install --simulate --reinstall --no-install-recommends "$@" |
+    awk '$1 == "Inst" { print $2 }' | xargs apt-get download -qq) || return
+  for deb in "$top.new"/debs/*.deb; do dpkg-deb --extract "$deb" "$top.new" || return; done
+  for dir in bin sbin lib; do [ ! -d "$top.new/$dir" ] || cp -a "$top.new/$dir" "$top.new/usr"; done
+  rm -r "$top.new/debs"; mv "$top.new" "$top"
 }
 
 # With these arguments nextest uses what build_tests has built, and does not call cargo.

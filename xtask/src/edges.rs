@@ -84,7 +84,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("tokio-rustls", &["libs/wire"]),
     ("tonic-prost-build", &["proto"]),
     ("fuser", &["fuse-client"]),
-    ("nfs3_types", &["fuse-client"]),
+    ("nfs3_types", &["fuse-client", "chaos-tests"]),
     ("clap", &["cli"]),
     ("tracing-subscriber", &["cli", "chaos-tests"]),
 ];

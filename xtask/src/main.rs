@@ -20,7 +20,13 @@ const USAGE: &str = "usage:
   cargo xtask measure   print the tree's size, shape and words in figures
   cargo xtask ratchet   lower the numbers of xtask/ratchet.toml to the sizes in the tree
   cargo xtask dist [--target-dir DIR] [--binary FILE] [--target TRIPLE]
-                        make packages in target/dist, of a release or of a program `fusefs` that is built already";
+                        make packages in target/dist, of a release or of a program `fusefs` that is built already
+  cargo xtask image [--binary FILE] [--out DIR] [--name REPOSITORY:TAG]...
+                        make the container image as an archive, without Docker; default: of target/dist/fusefs
+  cargo xtask chart [--out DIR]
+                        package the Helm chart
+  cargo xtask release TAG [OUT DIR...]
+                        check a tag against the versions; gather the files of all platforms, with checksums";
 
 fn main() -> Result<()> {
     match std::env::args().nth(1).as_deref() {
@@ -28,6 +34,9 @@ fn main() -> Result<()> {
         Some("measure") => measure::print(&root()),
         Some("ratchet") => sizes::rewrite_ratchet(&root()),
         Some("dist") => dist::make(&root(), std::env::args().skip(2)),
+        Some("image") => dist::image::make(&root(), std::env::args().skip(2)),
+        Some("chart") => dist::chart::make(&root(), &std::env::args().skip(2).collect::<Vec<_>>()),
+        Some("release") => dist::release::make(&root(), &std::env::args().skip(2).collect::<Vec<_>>()),
         _ => bail!(USAGE),
     }
 }

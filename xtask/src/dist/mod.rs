@@ -2,7 +2,12 @@
 //! information, an archive, a Debian package, the list of the libraries in the program, and checksums. What the package
 //! has besides the program is in `deploy/package`. The same commit and the same program give the same bytes.
 
+pub mod chart;
+pub mod image;
+mod mac;
+pub mod release;
 mod sbom;
+mod sums;
 
 use crate::USAGE;
 use anyhow::{Context, Result, bail, ensure};
@@ -12,6 +17,7 @@ use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
+use sums::checksums;
 
 /// The servers, and their directories below `/var/lib/fusefs`.
 const SERVERS: &[(&str, &str)] = &[("master", "master"), ("metanode", "meta")];
@@ -68,6 +74,9 @@ pub fn make(root: &Path, words: impl Iterator<Item = String>) -> Result<()> {
 
     if out.exists() {
         fs::remove_dir_all(&out).with_context(|| out.display().to_string())?;
+    }
+    if cfg!(target_os = "macos") {
+        return mac::archive(root, &built, &out, &version);
     }
     output(Command::new(root.join("scripts/split-debug")).args([&built, &out]))?;
     let program = out.join("fusefs");
@@ -150,16 +159,6 @@ fn debian(root: &Path, tree: &Path, facts: &[(&str, String)], package: &Path, ep
     let mut dpkg = Command::new("dpkg-deb");
     dpkg.args(["--build", "--root-owner-group"]).arg(tree).arg(package);
     output(dpkg.env("SOURCE_DATE_EPOCH", epoch)).map(drop)
-}
-
-/// Writes SHA256SUMS for the files in `out`, and returns it.
-fn checksums(out: &Path) -> Result<String> {
-    let names = fs::read_dir(out)?.map(|entry| Ok(entry?.file_name()));
-    let mut names = names.collect::<io::Result<Vec<_>>>()?;
-    names.sort();
-    let sums = output(Command::new("sha256sum").args(names).current_dir(out))?;
-    fs::write(out.join("SHA256SUMS"), &sums)?;
-    Ok(sums)
 }
 
 /// What the program is built from, as [`sbom::bill`] reads it.
