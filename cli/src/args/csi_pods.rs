@@ -2,6 +2,7 @@
 
 use super::{mount::cache_size, parse_size, quantity};
 use clap::{Args, ValueEnum};
+use fusefs_csi_driver::kube::PodUser;
 
 /// When the image of fuse pods is pulled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -82,6 +83,14 @@ pub struct CsiPodArgs {
     /// Fuse pods normally exit immediately; this allows for overloaded nodes.
     #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = quantity::seconds::<u32, 1, 86400>)]
     pub fuse_grace: u32,
+    /// User ID of new fuse pods (default: 65532).
+    ///
+    /// With `auto` the pods name none, so that the cluster assigns one.
+    #[arg(long, value_parser = pod_user, value_name = "UID")]
+    pub fuse_user: Option<PodUser>,
+    /// SELinux type of new fuse pods, such as spc_t.
+    #[arg(long, value_name = "TYPE")]
+    pub fuse_selinux_type: Option<String>,
     /// Give each fuse pod its own user namespace.
     ///
     /// The cluster must support user namespaces.
@@ -128,6 +137,15 @@ fn variable(text: &str) -> Result<(String, String), String> {
     };
     let parts = text.split_once('=').filter(|(name, _)| is_name(name));
     parts.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "try NAME=VALUE".into())
+}
+
+/// `auto`, or an ID that Kubernetes takes for a user other than root.
+fn pod_user(text: &str) -> Result<PodUser, String> {
+    match text.parse::<i32>() {
+        _ if text == "auto" => Ok(PodUser::Assigned),
+        Ok(id @ 1..) => Ok(PodUser::Id(id.unsigned_abs())),
+        _ => Err(format!("try auto, or a number from 1 to {}", i32::MAX)),
+    }
 }
 
 /// Size of a disk cache, or 0.

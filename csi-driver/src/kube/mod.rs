@@ -34,7 +34,7 @@ pub use events::KubeEvents;
 pub use finder::{FoundPod, KubePodFinder};
 pub use names::pod_name;
 pub use orphans::{Inventory, KubeInstallation, Origin};
-pub use pod::{PodSettings, Seat, fuse_pod};
+pub use pod::{PodSettings, PodUser, Seat, fuse_pod};
 pub use reconcile::FusePods;
 pub use review::TokenReviews;
 pub use shortage::ShortageWatch;

@@ -6,7 +6,7 @@ use k8s_openapi::{
     api::core::v1::{
         Affinity, Capabilities, Container, EmptyDirVolumeSource, EnvVar, LocalObjectReference, NodeAffinity,
         NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSecurityContext, PodSpec,
-        ResourceRequirements, SeccompProfile, SecurityContext, Toleration, Volume, VolumeMount,
+        ResourceRequirements, SELinuxOptions, SeccompProfile, SecurityContext, Toleration, Volume, VolumeMount,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -29,6 +29,17 @@ const TEMPORARY_SIZE: &str = "256Mi";
 const CACHE_VOLUME: &str = "cache";
 const CACHES: &str = "/cache";
 const MIB: u64 = 1 << 20;
+
+/// As whom fuse pods run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PodUser {
+    /// [`USER`], whom the image knows.
+    Image,
+    /// The cluster's admission assigns the IDs.
+    Assigned,
+    /// This ID, in the group 0 as on OpenShift.
+    Id(u32),
+}
 
 /// What fuse pods are like.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +73,10 @@ pub struct PodSettings {
     pub generation: u64,
     /// Names and values of environment variables, such as those of a proxy.
     pub env: Vec<(String, String)>,
+    /// User of the process.
+    pub user: PodUser,
+    /// SELinux type of the process; None = that of the container runtime.
+    pub selinux_type: Option<String>,
 }
 
 impl PodSettings {
@@ -82,6 +97,8 @@ impl PodSettings {
             service_account: String::new(),
             generation: 0,
             env: Vec::new(),
+            user: PodUser::Image,
+            selinux_type: None,
         }
     }
 
@@ -182,19 +199,30 @@ fn spec(settings: &PodSettings, seat: &Seat) -> PodSpec {
         image_pull_secrets: (!settings.pull_secrets.is_empty()).then_some(secrets),
         priority_class_name: given(&settings.priority_class),
         restart_policy: Some("Always".into()),
-        security_context: Some(PodSecurityContext {
-            fs_group: Some(USER),
-            run_as_group: Some(USER),
-            run_as_non_root: Some(true),
-            run_as_user: Some(USER),
-            seccomp_profile: Some(SeccompProfile { type_: "RuntimeDefault".into(), ..SeccompProfile::default() }),
-            ..PodSecurityContext::default()
-        }),
+        security_context: Some(pod_security(settings)),
         service_account_name: given(&settings.service_account),
         termination_grace_period_seconds: Some(settings.grace_seconds),
         tolerations: Some(vec![Toleration { operator: Some("Exists".into()), ..Toleration::default() }]),
         volumes: Some(volumes),
         ..PodSpec::default()
+    }
+}
+
+fn pod_security(settings: &PodSettings) -> PodSecurityContext {
+    let (user, group) = match settings.user {
+        PodUser::Image => (Some(USER), Some(USER)),
+        PodUser::Assigned => (None, None),
+        PodUser::Id(id) => (Some(id.into()), Some(0)),
+    };
+    let label = |name: String| SELinuxOptions { type_: Some(name), ..SELinuxOptions::default() };
+    PodSecurityContext {
+        fs_group: user,
+        run_as_group: group,
+        run_as_non_root: Some(true),
+        run_as_user: user,
+        se_linux_options: settings.selinux_type.clone().map(label),
+        seccomp_profile: Some(SeccompProfile { type_: "RuntimeDefault".into(), ..SeccompProfile::default() }),
+        ..PodSecurityContext::default()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The pods that the driver makes, word for word, and the rules of the `restricted` pod security standard.
 //! `UPDATE_GOLDEN=1 cargo test -p fusefs-csi-driver --test kube golden` writes the files anew.
 
-use fusefs_csi_driver::kube::{PodSettings, Seat, fuse_pod};
+use fusefs_csi_driver::kube::{PodSettings, PodUser, Seat, fuse_pod};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -155,4 +155,17 @@ fn pods_are_restricted() {
         assert_eq!(spec["automountServiceAccountToken"], false);
         assert_eq!(spec["enableServiceLinks"], false);
     }
+}
+
+#[test]
+fn a_pod_has_the_user_and_the_selinux_type_that_a_strict_cluster_wants() {
+    let seat = Seat { node: "n".into(), volume: "v".into(), number: 1, memory: None, disk_cache: None, claim: None };
+    let security = |user, label: Option<&str>| {
+        let settings = PodSettings { user, selinux_type: label.map(String::from), ..plain() };
+        let pod = fuse_pod(&settings, &seat).spec.unwrap().security_context.unwrap();
+        assert_eq!(pod.run_as_non_root, Some(true));
+        ([pod.run_as_user, pod.run_as_group, pod.fs_group], pod.se_linux_options.and_then(|label| label.type_))
+    };
+    assert_eq!(security(PodUser::Assigned, Some("spc_t")), ([None; 3], Some("spc_t".into())));
+    assert_eq!(security(PodUser::Id(7), None), ([7, 0, 7].map(Some), None));
 }

@@ -31,6 +31,15 @@ log:
 # unprivileged DaemonSet. In both the node plugin mounts, and keeps every mount together with the keeper.
 runtime: pod
 
+# For strict clusters: docs/kubernetes/openshift.md.
+# User of servers, Jobs, CSI controller and fuse pods. Empty = 65532, or the servers' podSecurityContext. A number = that user, in the
+# group 0. auto = the pods name none, and the cluster assigns it.
+userId: ""
+# SELinux type of the pods that share sockets and files with the node: node plugin, keeper, mount daemon and fuse pods. spc_t on RHEL.
+seLinuxType: ""
+# Adds SecurityContextConstraints. Empty values above then mean auto and spc_t.
+openshift: false
+
 # The secret that all servers and the CSI driver share.
 token:
   # Name of an existing Secret; empty = the chart makes one.
@@ -152,6 +161,9 @@ metanodes:
 #   url: https://s3.example.com/bucket/prefix
 #   region: us-east-1
 #   virtualHosted: false
+#   # Server-side encryption of uploads: AES256, aws:kms, aws:kms:dsse or none; empty = as it is. A KMS key implies aws:kms.
+#   sse: ""
+#   sseKey: ""
 #   # Role of AWS whose keys mounts get, narrowed to their volume, and another service than AWS that makes such keys.
 #   role: ""
 #   sts: ""

@@ -10,7 +10,7 @@ use fusefs_csi_driver::{
     Cluster, Controller, Masters, Metrics,
     kube::{
         Attachments, Client, Collector, Election, FusePods, KubeEvents, KubeInstallation, KubePodFinder, KubePods,
-        PodSettings,
+        PodSettings, PodUser,
         cache::Pace,
         collect::{Rules, Tools},
         connect,
@@ -52,6 +52,8 @@ fn settings(a: &CsiPodArgs) -> Result<PodSettings> {
         service_account: a.fuse_service_account.clone().unwrap_or_default(),
         generation: a.fuse_generation,
         env: a.fuse_env.clone(),
+        user: a.fuse_user.unwrap_or(PodUser::Image),
+        selinux_type: a.fuse_selinux_type.clone(),
         ..PodSettings::new(namespace, image)
     })
 }

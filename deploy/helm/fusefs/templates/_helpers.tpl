@@ -286,10 +286,7 @@ enableServiceLinks: false
 restartPolicy: OnFailure
 {{- include "fusefs.pullSecrets" . | nindent 0 }}
 securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
+  {{- include "fusefs.podUser" . | nindent 2 }}
   seccompProfile: {type: RuntimeDefault}
 {{- end }}
 

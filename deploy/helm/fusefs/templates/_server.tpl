@@ -126,15 +126,19 @@ spec:
       {{- include "fusefs.pullSecrets" $root | nindent 6 }}
       {{- include "fusefs.placement" $v | nindent 6 }}
       {{- include "fusefs.spread" (merge (dict "affinity" $v.affinity) $ids) | nindent 6 }}
+      {{- $security := include "fusefs.serverSecurity" (dict "root" $root "own" $v.podSecurityContext) }}
       securityContext:
-        {{- toYaml $v.podSecurityContext | nindent 8 }}
+        {{- $security | nindent 8 }}
       {{- if eq $v.storage.type "hostPath" }}
+      {{- if or $root.Values.openshift (eq (include "fusefs.userId" $root) "auto") }}
+      {{- fail "storage.type hostPath needs root and a known user, so neither openshift nor userId: auto; use pvc" }}
+      {{- end }}
       initContainers:
         # kubelet does not give directories of the node to the pod's user.
         - name: own-data
           image: {{ include "fusefs.image" $root | quote }}
           imagePullPolicy: {{ $root.Values.image.pullPolicy }}
-          command: [/bin/chown, "{{ int64 $v.podSecurityContext.runAsUser }}:{{ int64 $v.podSecurityContext.runAsGroup }}", /data]
+          command: [/bin/chown, "{{ int64 (fromYaml $security).runAsUser }}:{{ int64 (fromYaml $security).runAsGroup }}", /data]
           securityContext:
             runAsUser: 0
             runAsNonRoot: false

@@ -37,10 +37,7 @@ spec:
       {{- include "fusefs.spread" (merge (dict "affinity" $v.affinity) $ids) | nindent 6 }}
       # One user for all: the socket lets only its owner connect.
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
+        {{- include "fusefs.podUser" . | nindent 8 }}
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: driver
@@ -73,6 +70,12 @@ spec:
             - --fuse-disk-cache={{ . }}
             {{- end }}
             - --fuse-cpu-request={{ .Values.fuse.cpuRequest }}
+            {{- with include "fusefs.userId" . }}
+            - --fuse-user={{ . }}
+            {{- end }}
+            {{- with include "fusefs.seLinuxType" . }}
+            - --fuse-selinux-type={{ . }}
+            {{- end }}
             {{- range .Values.fuse.env }}
             - {{ printf "--fuse-env=%s=%s" .name .value | replace "$" "$$" | quote }}
             {{- end }}

@@ -49,6 +49,7 @@ spec:
         runAsUser: 0
         runAsGroup: 0
         seccompProfile: {type: RuntimeDefault}
+        {{- include "fusefs.seLinuxOptions" . | nindent 8 }}
       containers:
         - name: driver
           image: {{ include "fusefs.image" . | quote }}

@@ -23,7 +23,7 @@ spec:
       annotations:
         {{- include "fusefs.staysOnNode" . | nindent 8 }}
     spec:
-      serviceAccountName: {{ $full }}-server
+      serviceAccountName: {{ include "fusefs.hostAccount" . }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       dnsPolicy: Default
@@ -39,6 +39,7 @@ spec:
         runAsUser: {{ int64 .Values.nodes.runAsUser }}
         runAsGroup: {{ int64 .Values.nodes.runAsGroup }}
         seccompProfile: {type: RuntimeDefault}
+        {{- include "fusefs.seLinuxOptions" . | nindent 8 }}
       containers:
         - name: keeper
           image: {{ include "fusefs.image" . | quote }}

@@ -31,7 +31,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      serviceAccountName: {{ $full }}-server
+      serviceAccountName: {{ include "fusefs.hostAccount" . }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ $v.terminationGracePeriodSeconds }}
@@ -46,6 +46,7 @@ spec:
         runAsUser: {{ int64 .Values.nodes.runAsUser }}
         runAsGroup: {{ int64 .Values.nodes.runAsGroup }}
         seccompProfile: {type: RuntimeDefault}
+        {{- include "fusefs.seLinuxOptions" . | nindent 8 }}
       containers:
         - name: mountd
           image: {{ include "fusefs.image" . | quote }}

@@ -25,9 +25,11 @@ metadata:
   name: {{ .Values.fuse.namespace }}
   labels:
     {{- include "fusefs.labels" (dict "root" $ "component" "fuse") | nindent 4 }}
-    pod-security.kubernetes.io/enforce: restricted
-    pod-security.kubernetes.io/audit: restricted
-    pod-security.kubernetes.io/warn: restricted
+    {{- /* The other levels allow only the SELinux types of ordinary containers. */}}
+    {{- $level := ternary "restricted" "privileged" (empty (include "fusefs.seLinuxType" .)) }}
+    pod-security.kubernetes.io/enforce: {{ $level }}
+    pod-security.kubernetes.io/audit: {{ $level }}
+    pod-security.kubernetes.io/warn: {{ $level }}
 {{- end }}
 {{- end }}
 {{- if .Values.quota.enabled }}

@@ -3,6 +3,7 @@
 {{- $accounts := list "server" }}
 {{- if .Values.masters.enabled }}{{ $accounts = append $accounts "master" }}{{ end }}
 {{- if .Values.csi.enabled }}{{ $accounts = concat $accounts (list "csi-controller" "csi-node") }}{{ end }}
+{{- if and .Values.csi.enabled .Values.openshift }}{{ $accounts = append $accounts "host" }}{{ end }}
 {{- range $accounts }}
 ---
 apiVersion: v1

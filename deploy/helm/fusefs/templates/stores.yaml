@@ -4,6 +4,9 @@
 {{- with .region }}{{ $args = append $args (printf "--region=%s" .) }}{{ end }}
 {{- if or .existingSecret .accessKey }}{{ $args = append $args (printf "--credential=%s" .name) }}{{ end }}
 {{- if .virtualHosted }}{{ $args = append $args "--virtual-hosted" }}{{ end }}
+{{- if and .sseKey (has .sse (list "none" "AES256")) }}{{ fail "sseKey of a store needs sse: aws:kms" }}{{ end }}
+{{- with .sse }}{{ $args = append $args (printf "--sse=%s" .) }}{{ end }}
+{{- with .sseKey }}{{ $args = append $args (printf "--sse-key=%s" .) }}{{ end }}
 {{- with .role }}{{ $args = append $args (printf "--role=%s" .) }}{{ end }}
 {{- with .sts }}{{ $args = append $args (printf "--sts=%s" .) }}{{ end }}
 {{- $content := include "fusefs.jobContent" (dict "root" $ "component" "store" "args" $args) }}
