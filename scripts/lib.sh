@@ -153,6 +153,19 @@ mount_debian() { # mount_debian DIRECTORY: what a machine has mounted. Call it i
   mkdir "$1/dev/shm" "$1/dev/pts"; mount -t tmpfs -o mode=1777 tmpfs "$1/dev/shm"; mount -t devpts devpts "$1/dev/pts"
 }
 
+# alone_with PROGRAM: runs this script again as the first process of new namespaces, with a scratch directory as its second argument.
+alone_with() {
+  if [ $$ = 1 ]; then
+    ip link set lo up
+    for dir in /run /var/lib; do mount -t tmpfs -o mode=755 tmpfs "$dir"; done
+    return
+  fi
+  work=$(mktemp -d "${FUSEFS_TEST_DIR:-/var/tmp}/fusefs-check-XXXXXX")
+  at_exit 'rm -rf --one-file-system "$work"'
+  HOME=$work unshare --mount --net --pid --fork --kill-child --mount-proc "scripts/${0##*/}" "$(realpath "$1")" "$work"
+  exit
+}
+
 has_no_hooks() { # has_no_hooks PROGRAM: a program for users has nothing by which tests change it
   [ -x "$1" ] || die "$1 was not built"
   if grep -qE 'FUSEFS_(PLANT|DIE|STATS|CSI_KILL)' "$1"; then die "$1 was built with test hooks"; fi

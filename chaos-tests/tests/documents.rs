@@ -27,3 +27,15 @@ fn the_package_is_installed_upgraded_and_removed_under_load() -> Result<()> {
     let xtask = std::env::current_exe()?.with_file_name("../xtask");
     passes("scripts/check-package", |command| command.arg("--binary").arg(program).env("FUSEFS_XTASK", xtask))
 }
+
+#[test]
+fn the_recipes_for_samba_and_an_s3_front_work() -> Result<()> {
+    let program = program()?;
+    passes("scripts/check-sharing", |command| command.arg(program))
+}
+
+#[test]
+fn every_documented_option_arrives_through_mount_8() -> Result<()> {
+    let program = program()?;
+    passes("scripts/check-mount-options", |command| command.arg(program))
+}

@@ -41,6 +41,13 @@ impl KernelOptions {
     pub fn take(&mut self, option: &str) -> bool {
         // mount(8) adds the name when an ordinary user mounts.
         let option = if option.starts_with("user=") { "user" } else { option };
+        // mount(8) keeps `suid` and `dev` to itself, so each has a second spelling. It also moves `nosuid` and `nodev`
+        // to the front, so these win wherever they stand.
+        let option = match option.strip_prefix("allow_") {
+            Some(lifted @ ("suid" | "dev")) if self.0.contains(format!("no{lifted}").as_str()) => return true,
+            Some(lifted @ ("suid" | "dev")) => lifted,
+            _ => option,
+        };
         let Some((_, set, taken_back)) = EFFECTS.iter().find(|(name, ..)| *name == option) else { return false };
         self.0.retain(|flag| !taken_back.contains(flag));
         self.0.extend(*set);
@@ -74,6 +81,7 @@ mod tests {
         assert_eq!(flags("dirsync"), "--no-delegations");
         assert_eq!(flags("ro,noexec,rw,exec,relatime"), "");
         assert_eq!(flags("suid,dev,nosuid"), "--dev --nosuid");
+        assert_eq!(flags("nosuid,allow_suid,allow_dev"), "--dev --nosuid");
         assert_eq!(flags("user,suid"), "--nodev --noexec --suid");
         assert_eq!(
             (flags("user"), flags("user=jane,exec")),
