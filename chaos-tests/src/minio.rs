@@ -16,6 +16,8 @@ pub const USER: &str = "fusefs-user";
 pub const SECRET: &str = "fusefs-user-secret";
 /// How long the keys are good that it makes, whatever is asked for. It makes none for a shorter time.
 pub const KEYS_LAST: Duration = Duration::from_secs(15 * 60);
+/// The only key of its built-in KMS.
+pub const KMS_KEY: &str = "fusefs-key";
 /// Why there is no server.
 pub const MISSING: &str = "minio and mc are not in PATH; `scripts/test --soak` installs them";
 
@@ -36,6 +38,11 @@ impl MinioServer {
     pub fn add_user(&self, user: &str, secret: &str) -> Result<()> {
         mc(&self.dir, &["admin", "user", "add", "t", user, secret])?;
         mc(&self.dir, &["admin", "policy", "attach", "t", "readwrite", "--user", user])
+    }
+
+    /// Runs MinIO's client as root, to which the server is `t`.
+    pub fn mc(&self, words: &[&str]) -> Result<()> {
+        mc(&self.dir, words)
     }
 
     /// Removes a user, and so ends all keys that were made with the user's own.
@@ -76,6 +83,7 @@ pub fn start(dir: &Path) -> Result<Option<MinioServer>> {
         .env("MINIO_ROOT_USER", ROOT.0)
         .env("MINIO_ROOT_PASSWORD", ROOT.1)
         .env("MINIO_STS_DURATION", format!("{}s", KEYS_LAST.as_secs()))
+        .env("MINIO_KMS_SECRET_KEY", format!("{KMS_KEY}:{}=", "A".repeat(43)))
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())

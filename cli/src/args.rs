@@ -57,7 +57,7 @@ pub use nodes::{NodeCommand, PartitionCommand};
 pub use quota::QuotaCommand;
 pub use read::read;
 pub use session::SessionCommand;
-pub use store::StoreCommand;
+pub use store::{SseArgs, StoreCommand};
 pub use tls::TlsCommand;
 pub use token::TokenCommand;
 pub use trash::{TrashArgs, TrashCommand};

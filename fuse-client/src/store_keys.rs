@@ -7,7 +7,7 @@ use fusefs_data_path::{
     object::{self, KeySource, NoKeys, StoreKeys},
 };
 use fusefs_meta_client::MetaClient;
-use fusefs_types::Clock;
+use fusefs_types::{Clock, cluster::StoreSse};
 use std::sync::{Arc, Weak};
 
 /// Asks the masters for a session.
@@ -19,9 +19,14 @@ struct SessionKeys {
 #[async_trait]
 impl KeySource for SessionKeys {
     async fn keys(&self) -> Result<StoreKeys, NoKeys> {
+        Ok(self.keys_and_sse().await?.0)
+    }
+
+    async fn keys_and_sse(&self) -> Result<(StoreKeys, Option<StoreSse>), NoKeys> {
         let ended = || NoKeys { unknown: false, text: "the mount has ended".into() };
         let meta = self.meta.upgrade().ok_or_else(ended)?;
-        Ok(StoreKeys::new(meta.store_keys().await?, self.clock.wall_ns()))
+        let (store, keys) = meta.store_access().await?;
+        Ok((StoreKeys::new(keys, self.clock.wall_ns()), Some(store.sse())))
     }
 }
 

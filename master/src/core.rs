@@ -540,10 +540,9 @@ impl Deref for Leading<'_> {
 }
 
 impl Leading<'_> {
-    /// Commits a command, and announces the change. Masters of earlier versions stop at a command that they do not
-    /// know: it is refused until all masters know it.
-    pub(crate) async fn commit(&self, command: ClusterCommand) -> HaltResult<ClusterOutcome> {
-        if command.level() > self.view(ClusterState::level) {
+    /// Refuses what needs a higher feature level than the masters have.
+    pub(crate) fn check_level(&self, level: u32) -> HaltResult<()> {
+        if level > self.view(ClusterState::level) {
             let after = lasting(self.settings.level_after_ms);
             return halt(
                 FsError::UpgradeNeeded,
@@ -553,6 +552,13 @@ impl Leading<'_> {
                 ),
             );
         }
+        Ok(())
+    }
+
+    /// Commits a command, and announces the change. Masters of earlier versions stop at a command that they do not
+    /// know: it is refused until all masters know it.
+    pub(crate) async fn commit(&self, command: ClusterCommand) -> HaltResult<ClusterOutcome> {
+        self.check_level(command.level())?;
         let outcome = self.log.propose(command).await??;
         self.announce();
         Ok(outcome)

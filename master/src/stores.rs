@@ -241,7 +241,7 @@ impl Stores {
         cluster: ClusterId,
         nonce: u64,
     ) -> Vec<ProbeCheck> {
-        let mut checks = self.probe_now(store, cluster, nonce).await;
+        let mut checks = store.sse().in_probe(&self.probe_now(store, cluster, nonce).await);
         if let Some(sts) = sts {
             let usable = probe::verdict(&checks).is_ok();
             let untried = || no_volume_keys("not tried, as the store cannot be used".into());
@@ -279,7 +279,7 @@ impl Stores {
         };
         let mut checks = probe::probe_record(store, &credentials, nonce).await;
         // A store that was accepted without a listing goes on serving volumes.
-        let is_new = store.probe.is_empty();
+        let is_new = !store.is_probed();
         checks.iter_mut().filter(|check| check.name == "list").for_each(|check| check.required = is_new);
         if probe::verdict(&checks).is_ok() {
             let claimed = match probe::open_prefix(store, &credentials) {

@@ -35,6 +35,8 @@ pub enum GateMode {
     Half,
     /// The server executes everything. Its answer is spoiled, unless the same was asked before.
     Spoils(Spoil),
+    /// A PUT whose head lacks this text is refused with this status and error code, as by a bucket's policy.
+    Demands(&'static str, u16, &'static str),
 }
 
 /// What happens to an answer.
@@ -328,6 +330,17 @@ impl GateState {
             if now == GateMode::Half && begins && self.tossed.fetch_add(1, Ordering::SeqCst).is_multiple_of(2) {
                 requests.rest(&mut client, &mut buf)?;
                 self.slow_down(&mut client)?;
+                continue;
+            }
+            if let GateMode::Demands(text, status, code) = now
+                && begins
+                && buf.starts_with(b"PUT ")
+                && !String::from_utf8_lossy(&buf[..n]).contains(text)
+            {
+                requests.rest(&mut client, &mut buf)?;
+                self.refused.fetch_add(1, Ordering::SeqCst);
+                let body = format!("<Error><Code>{code}</Code></Error>");
+                write!(client, "HTTP/1.1 {status} Refused\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
                 continue;
             }
             if begins {

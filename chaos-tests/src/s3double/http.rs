@@ -70,6 +70,17 @@ async fn handle(
         moved.headers_mut().insert("x-amz-bucket-region", http::HeaderValue::from_static(own));
         return Ok(moved);
     }
+    let lacks_md5 = req.method() == http::Method::PUT && !req.headers().contains_key("content-md5");
+    let is_named = req.uri().query().is_some_and(|query| query.contains("x-id="));
+    let refusal = match state.dialect() {
+        Some(Dialect::ObjectLock) if lacks_md5 => Some("MissingContentMD5"),
+        Some(Dialect::NoOperationNames) if is_named => Some("InvalidArgument"),
+        _ => None,
+    };
+    if let Some(code) = refusal {
+        c.add(&c.refused, 1);
+        return answer(req, 400, code).await;
+    }
     let is_get = req.method() == http::Method::GET;
     let deletes_many = req.method() == http::Method::POST && req.uri().query().is_some_and(|q| q.contains("delete"));
     if let Some(code) = fate.no_bulk_delete.filter(|_| deletes_many) {

@@ -70,6 +70,10 @@ pub enum Dialect {
     NoListing,
     /// Requests that are signed for another region are redirected to this one.
     Region(&'static str),
+    /// A put without Content-MD5 is refused, as under Object Lock by stores that know no other checksum.
+    ObjectLock,
+    /// The query parameter `x-id` is refused.
+    NoOperationNames,
 }
 
 /// What happened so far.

@@ -123,6 +123,9 @@ pub struct CopyArgs {
     /// Only this volume, with its source and clones.
     #[arg(long)]
     pub volume: Vec<String>,
+    /// Encryption of the destination.
+    #[command(flatten)]
+    pub sse: super::SseArgs,
     /// Addressing.
     #[command(flatten)]
     pub bucket: BucketArgs,
@@ -196,6 +199,9 @@ pub struct RestoreArgs {
     /// Use virtual-hosted addressing instead of path style.
     #[arg(long)]
     pub virtual_hosted: bool,
+    /// Encryption.
+    #[command(flatten)]
+    pub sse: super::SseArgs,
     /// Keys of mounts.
     #[command(flatten)]
     pub keys: VolumeKeysArgs,

@@ -1,6 +1,6 @@
 //! Arguments of `fusefs dev`.
 
-use super::{MountOptions, Output};
+use super::{MountOptions, Output, SseArgs};
 use clap::Args;
 use std::path::PathBuf;
 
@@ -35,6 +35,9 @@ pub struct DevArgs {
     /// Bucket region.
     #[arg(long, default_value = "us-east-1", env = "AWS_REGION", value_name = "REGION")]
     pub s3_region: String,
+    /// Encryption.
+    #[command(flatten)]
+    pub sse: SseArgs,
     /// Volume to create and mount.
     #[arg(long, default_value = "dev", value_name = "NAME")]
     pub volume: String,

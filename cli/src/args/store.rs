@@ -1,8 +1,9 @@
 //! `fusefs store`.
 
 use super::{ClusterArgs, Output};
+use crate::misuse::Misuse;
 use clap::{Args, Subcommand};
-use fusefs_types::cluster::StoreSts;
+use fusefs_types::cluster::{StoreRecord, StoreSse, StoreSts};
 
 /// Where mounts get keys that open only the objects of their volume.
 #[derive(Debug, Args)]
@@ -28,12 +29,42 @@ impl VolumeKeysArgs {
     }
 }
 
+/// Server-side encryption of uploads.
+#[derive(Debug, Args)]
+pub struct SseArgs {
+    /// Server-side encryption to request with each upload.
+    ///
+    /// AES256, aws:kms, aws:kms:dsse or none. Needed only if the bucket's policy demands the header, or its default
+    /// encryption is not the wanted one.
+    #[arg(long, value_name = "MODE")]
+    sse: Option<String>,
+    /// ID, alias or ARN of the KMS key; implies aws:kms.
+    #[arg(long, value_name = "KEY")]
+    sse_key: Option<String>,
+}
+
+impl SseArgs {
+    /// Whether either option is there.
+    pub fn is_given(&self) -> bool {
+        self.sse.is_some() || self.sse_key.is_some()
+    }
+
+    /// The record with what the options ask for.
+    pub fn apply(&self, record: StoreRecord) -> anyhow::Result<StoreRecord> {
+        let sse = StoreSse::given(self.sse.as_deref(), self.sse_key.as_deref()).map_err(Misuse::error)?;
+        let record = record.asking_for(sse.as_ref());
+        record.asked_sse().map_err(Misuse::error)?;
+        Ok(record)
+    }
+}
+
 /// `fusefs store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
     /// Add an object store.
     ///
-    /// It is probed first, and rejected if it is unreachable or unsafe.
+    /// It is probed first, and rejected if it is unreachable or unsafe. For a store that exists, --sse and
+    /// --sse-key change its encryption.
     Add {
         /// Name of the store.
         name: String,
@@ -52,6 +83,9 @@ pub enum StoreCommand {
         /// Use virtual-hosted addressing instead of path style.
         #[arg(long)]
         virtual_hosted: bool,
+        /// Encryption.
+        #[command(flatten)]
+        sse: SseArgs,
         /// Keys of mounts.
         #[command(flatten)]
         keys: VolumeKeysArgs,

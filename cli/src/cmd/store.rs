@@ -17,9 +17,9 @@ use fusefs_types::{
 /// Executes the command.
 pub async fn run(command: StoreCommand) -> Result<()> {
     match command {
-        StoreCommand::Add { name, url, region, credential, virtual_hosted, keys, cluster, output } => {
+        StoreCommand::Add { name, url, region, credential, virtual_hosted, sse, keys, cluster, output } => {
             let record = StoreRecord { name, region, credential, path_style: !virtual_hosted, ..parse_new_url(&url)? };
-            let store = add(&ClusterClient::new(&cluster)?, record, keys.given()).await?;
+            let store = add(&ClusterClient::new(&cluster)?, sse.apply(record)?, keys.given()).await?;
             if output.json {
                 return json(&show::store(&store));
             }
@@ -87,9 +87,22 @@ pub async fn run(command: StoreCommand) -> Result<()> {
 }
 
 pub(super) async fn add(cluster: &ClusterClient, record: StoreRecord, sts: Option<StoreSts>) -> Result<StoreRecord> {
+    let sse = record.asked_sse().ok().flatten();
+    let known = if sse.is_some() { list(cluster).await? } else { Vec::new() };
     let MasterReply::Store(store) = cluster.call(MasterCall::AddStore(record)).await? else {
         bail!("unexpected answer")
     };
+    ensure!(
+        sse.is_none_or(|sse| sse == store.sse()),
+        "store {} is added, but its masters do not know --sse; upgrade them, and repeat the command",
+        store.name
+    );
+    if known.iter().any(|old| old.id == store.id && old.sse() != store.sse()) {
+        eprintln!(
+            "stored objects keep their encryption; a running mount follows when the bucket refuses an upload, or \
+             after: fusefs upgrade MOUNTPOINT"
+        );
+    }
     let Some(sts) = sts else { return Ok(store) };
     let keyed = set_keys(cluster, &store.name, Some(sts)).await;
     keyed.with_context(|| format!("store {} is added, and its mounts get other keys than were asked for", store.name))

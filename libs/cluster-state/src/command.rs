@@ -277,6 +277,8 @@ pub enum ClusterCommand {
     SetEvictAfter((VolumeId, u64)),
     /// Ends a session for its silence, at this Unix time in ns. Its mount may return.
     LapseSession((SessionId, u64)),
+    /// The server-side encryption of a store's later uploads, as `StoreSse` writes it.
+    SetSse((StoreId, String)),
 }
 
 pack_struct!(RemoveStore { store, force });
@@ -340,6 +342,7 @@ pack_enum!(ClusterCommand {
     121 => SetStoreAddress(StoreRecord),
     122 => SetEvictAfter((VolumeId, u64)),
     123 => LapseSession((SessionId, u64)),
+    124 => SetSse((StoreId, String)),
 });
 
 impl ClusterCommand {
@@ -368,6 +371,8 @@ impl ClusterCommand {
     pub fn level(&self) -> u32 {
         match self {
             ClusterCommand::SetEvictAfter(_) | ClusterCommand::LapseSession(_) => level::EVICTION,
+            ClusterCommand::SetSse(_) => level::SSE,
+            ClusterCommand::AddStore(store) if store.sse().mode().is_some() => level::SSE,
             ClusterCommand::Growth(_) => level::GROWTH,
             ClusterCommand::SetStoreAddress(_) => level::STORE_ADDRESS,
             ClusterCommand::Backup(command) => command.level(),

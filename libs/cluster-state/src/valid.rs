@@ -69,6 +69,7 @@ pub fn store(s: &StoreRecord) -> Result<(), Reject> {
             return reject(FsError::Invalid, format!("the store's {what} is too long or has control characters"));
         }
     }
+    s.asked_sse().or_else(|why| reject(FsError::Invalid, why))?;
     let parts_ok = s.prefix.is_empty() || s.prefix.split('/').all(|p| !p.is_empty() && p != "." && p != "..");
     if !parts_ok {
         return reject(FsError::Invalid, "the store's prefix must look like 'a/b', without slashes at the ends");

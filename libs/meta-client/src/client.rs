@@ -27,7 +27,8 @@ use fusefs_types::{
     Clock, FsError, FsResult, Ino, PartitionId, Rng,
     answered::{AnsweredBatch, BatchAnswer},
     cluster::{
-        MasterCall, MasterRefusal, MasterReply, SessionGrant, SessionRequest, StoreCredentials, VolumeMap, VolumeSpace,
+        MasterCall, MasterRefusal, MasterReply, SessionGrant, SessionRequest, StoreCredentials, StoreRecord, VolumeMap,
+        VolumeSpace,
     },
     ids::{OpId, Origin},
     limits,
@@ -170,6 +171,10 @@ impl MetaClient {
     }
     /// The present keys of the volume's object store, from the masters. Those of the grant may have expired.
     pub async fn store_keys(&self) -> Result<StoreCredentials, MasterRefusal> {
+        Ok(self.store_access().await?.1)
+    }
+    /// The same with the store's present record.
+    pub async fn store_access(&self) -> Result<(StoreRecord, StoreCredentials), MasterRefusal> {
         self.inner.ask_keys().await
     }
 

@@ -12,7 +12,7 @@ use crate::{
 use bytes::Bytes;
 use fusefs_types::{
     FsError, VolumeId,
-    cluster::{MasterCall, MasterRefusal, MasterReply, SessionGrant, SessionRequest, StoreCredentials},
+    cluster::{MasterCall, MasterRefusal, MasterReply, SessionGrant, SessionRequest, StoreCredentials, StoreRecord},
 };
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -124,12 +124,12 @@ impl SessionState {
     }
 
     /// Asks the masters for the store's present keys.
-    pub async fn ask_keys(&self) -> Result<StoreCredentials, MasterRefusal> {
+    pub async fn ask_keys(&self) -> Result<(StoreRecord, StoreCredentials), MasterRefusal> {
         let call = MasterCall::StoreAccess(self.grant.volume.id);
         match self.master.call_within(call, KEYS_PATIENCE).await? {
-            MasterReply::StoreAccess(_, keys) => {
+            MasterReply::StoreAccess(store, keys) => {
                 self.take_keys(keys.clone());
-                Ok(keys)
+                Ok((store, keys))
             }
             _ => Err(refusal(FsError::Io, "the masters answered something else than was asked")),
         }

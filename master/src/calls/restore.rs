@@ -36,6 +36,14 @@ fn unreadable(store: &WholeStore, error: &StoreError) -> MasterRefusal {
     refuse(FsError::Io, format!("{}: {error}", store_place(&store.record)))
 }
 
+fn unwritable(store: &WholeStore, error: &StoreError) -> MasterRefusal {
+    let mut refusal = unreadable(store, error);
+    if matches!(error, StoreError::Denied(_)) {
+        refusal.message.push_str("; if the bucket's policy demands encryption, give --sse or --sse-key");
+    }
+    refusal
+}
+
 impl Leading<'_> {
     /// The credentials for a store that a caller names. Waiting does not cure a wrong name.
     pub(super) async fn keys_for(&self, store: &StoreRecord) -> HaltResult<StoreCredentials> {
@@ -53,6 +61,7 @@ impl Leading<'_> {
         let _one = self.restoring.lock().await;
         self.barrier().await?;
         self.raise_if_new().await;
+        self.check_sse_level(&order.store).await?;
         let store = self.stores.open_whole(order.store.clone()).await?;
         let plan = self.plan_restore(&store, order, choice).await?;
         let note = OwnerNote::read(&*store.objects).await.map_err(|e| unreadable(&store, &e))?;
@@ -135,7 +144,7 @@ impl Leading<'_> {
         }
         // The time tells restores from two copies of one bucket apart.
         let generation = highest.unwrap_or(0).max(marked).saturating_add(1).max(self.now_ns() / 1_000_000_000);
-        take_marker(&*store.objects, own, generation).await.map_err(|e| unreadable(store, &e))?;
+        take_marker(&*store.objects, own, generation).await.map_err(|e| unwritable(store, &e))?;
         tracing::warn!(store = store.record.name, generation, "this cluster takes the store over to restore it");
         Ok(generation)
     }

@@ -14,20 +14,25 @@ use fusefs_data_path::object::probe::check_address;
 use fusefs_types::{
     FsError, StoreId, VolumeId,
     auth::Principal,
-    cluster::{MasterReply, StoreKind, StoreRecord, StoreSts, VOLUME_KEYS_CHECK, VolumeState},
+    cluster::{MasterReply, StoreKind, StoreRecord, StoreSse, StoreSts, VOLUME_KEYS_CHECK, VolumeState},
     ops::Envelope,
 };
 
 impl Leading<'_> {
     pub(super) async fn add_store(&self, store: &StoreRecord) -> HaltResult<MasterReply> {
-        let mut store = StoreRecord { id: StoreId(0), probe: Vec::new(), ..store.clone() };
-        valid::store(&store)?;
+        valid::store(store)?;
+        let sse = store.asked_sse().ok().flatten();
+        let mut store = StoreRecord { id: StoreId(0), probe: store.sse().in_probe(&[]), ..store.clone() };
         let _one = self.adding.lock().await;
         self.barrier().await?;
+        self.check_sse_level(&store).await?;
         // The masters may have corrected the region when the same call came before.
         let known = self.view(|s| s.store_by_name(&store.name).map(|known| known.region.clone()));
         store.region = known.unwrap_or(store.region);
         if let Some(id) = self.view(|s| s.existing_store(&store))? {
+            if let Some(sse) = sse {
+                Box::pin(self.set_sse(&store.name, &sse)).await?;
+            }
             return self.store_reply(id);
         }
         // Here and not in `apply`: the log may have such stores from earlier versions. No other master adds one while
@@ -53,7 +58,7 @@ impl Leading<'_> {
         store.probe = self.stores.probe(&store, None, self.named().await?, self.rng.next_u64()).await;
         if let Some(region) = self.stores.other_region(&store).await {
             // Without a probe it counts as new, and gets its marker.
-            (store.region, store.probe) = (region, Vec::new());
+            (store.region, store.probe) = (region, store.sse().in_probe(&[]));
             valid::store(&store)?;
             store.probe = self.stores.probe(&store, None, self.named().await?, self.rng.next_u64()).await;
         }
@@ -63,6 +68,30 @@ impl Leading<'_> {
         self.try_own_sts(&mut store).await?;
         self.commit(ClusterCommand::AddStore(store)).await?;
         self.store_reply(id)
+    }
+
+    /// Refuses server-side encryption that not all masters know, before the bucket gets a marker.
+    pub(super) async fn check_sse_level(&self, store: &StoreRecord) -> HaltResult<()> {
+        if store.sse().mode().is_none() {
+            return Ok(());
+        }
+        self.raise_if_new().await;
+        self.check_level(level::SSE)
+    }
+
+    /// Changes the server-side encryption of later uploads, if the bucket takes them.
+    async fn set_sse(&self, name: &str, sse: &StoreSse) -> HaltResult<()> {
+        let old = self.view(|s| named(s, name))?;
+        if old.sse() == *sse {
+            return Ok(());
+        }
+        let (new, sts) = (old.with_sse(sse), self.view(|s| s.sts(old.id).cloned()));
+        let probe = self.stores.probe_alone(&new, sts.as_ref(), self.named().await?, self.rng.next_u64()).await;
+        if let Some(refusal) = unusable(&new, &probe) {
+            return Err(refusal.into());
+        }
+        self.commit(ClusterCommand::SetSse((old.id, sse.to_string()))).await?;
+        self.commit(ClusterCommand::SetProbe((old.id, probe))).await.map(drop)
     }
 
     /// Has mounts of a new store get keys that open only their volume, if it gives such keys itself, as MinIO does.

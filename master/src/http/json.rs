@@ -5,8 +5,8 @@ use fusefs_types::{
     FsError, RootDir, StoreId,
     cluster::{
         AccessStatus, ClusterInfo, Duty, MasterMember, MoveStatus, NodeFault, NodeStatus, PartitionStatus,
-        ReplicaStatus, SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpec,
-        VolumeState,
+        ReplicaStatus, SessionStatus, StoreKind, StoreRecord, StoreSse, VolumeMap, VolumeRecord, VolumeRemoval,
+        VolumeSpec, VolumeState,
     },
     root::{ROOT_LABEL, parse_mode, parse_owner},
 };
@@ -32,6 +32,10 @@ pub(super) struct NewStore {
     path_style: bool,
     #[serde(default)]
     credential: String,
+    #[serde(default)]
+    sse: Option<String>,
+    #[serde(default)]
+    sse_key: Option<String>,
 }
 
 impl NewStore {
@@ -42,7 +46,9 @@ impl NewStore {
             "memory" => StoreKind::Memory,
             other => return Err(refused(FsError::Invalid, format!("kind {other:?}: s3, dir or memory"))),
         };
-        Ok(StoreRecord {
+        let sse = StoreSse::given(self.sse.as_deref(), self.sse_key.as_deref());
+        let sse = sse.map_err(|why| refused(FsError::Invalid, why))?;
+        let record = StoreRecord {
             id: StoreId(0),
             name: self.name,
             kind,
@@ -53,7 +59,8 @@ impl NewStore {
             path_style: self.path_style,
             credential: self.credential,
             probe: Vec::new(),
-        })
+        };
+        Ok(record.asking_for(sse.as_ref()))
     }
 }
 

@@ -10,7 +10,7 @@ use fusefs_data_path::object::{
 use fusefs_jobs::{JobResult, Setback};
 use fusefs_types::{
     Clock, FsError, ObjectId, VolumeId,
-    cluster::{MasterCall, MasterReply, StoreCredentials, StoreKind, StoreRecord},
+    cluster::{MasterCall, MasterReply, StoreCredentials, StoreKind, StoreRecord, StoreSse},
 };
 use parking_lot::Mutex;
 use std::{
@@ -32,8 +32,8 @@ pub(crate) struct VolumeStores {
     only: Option<Arc<dyn ObjectStore>>,
     /// When the masters were asked last whether this node's replicas may delete objects (boot ns), and their answer.
     counted: Mutex<BTreeMap<VolumeId, (u64, bool)>>,
-    /// Endpoint and addressing style at which the marker was checked last.
-    checked: Mutex<BTreeMap<VolumeId, (String, bool)>>,
+    /// Endpoint, addressing style and encryption with which the marker was checked last.
+    checked: Mutex<BTreeMap<VolumeId, (String, bool, StoreSse)>>,
 }
 
 impl VolumeStores {
@@ -56,7 +56,7 @@ impl VolumeStores {
 
     /// Closes a store whose address may have changed: what is written must go where the marker was checked.
     fn follow(&self, volume: VolumeId, record: &StoreRecord) {
-        let address = (record.endpoint.clone(), record.path_style);
+        let address = (record.endpoint.clone(), record.path_style, record.sse());
         if self.checked.lock().insert(volume, address.clone()) != Some(address) {
             self.close(volume);
         }
@@ -80,8 +80,14 @@ struct MasterKeys {
 #[async_trait]
 impl KeySource for MasterKeys {
     async fn keys(&self) -> Result<StoreKeys, NoKeys> {
+        Ok(self.keys_and_sse().await?.0)
+    }
+
+    async fn keys_and_sse(&self) -> Result<(StoreKeys, Option<StoreSse>), NoKeys> {
         match self.outside.master(MasterCall::StoreAccess(self.volume)).await? {
-            MasterReply::StoreAccess(_, secrets) => Ok(StoreKeys::new(secrets, self.clock.wall_ns())),
+            MasterReply::StoreAccess(store, secrets) => {
+                Ok((StoreKeys::new(secrets, self.clock.wall_ns()), Some(store.sse())))
+            }
             _ => Err(NoKeys { unknown: false, text: "the masters answered something else than was asked".into() }),
         }
     }

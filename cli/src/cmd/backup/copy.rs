@@ -103,6 +103,7 @@ pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
     // A directory gets the files of all users.
     nix::sys::stat::umask(nix::sys::stat::Mode::S_IRWXG | nix::sys::stat::Mode::S_IRWXO);
     let to = BackupBucket::named(to, &a.bucket, destination_keys()?).await.context("the destination")?;
+    let to = to.encrypting(&a.sse)?;
     ensure_unowned(&to).await?;
     let (cluster, volumes, buckets) = match from {
         Some(url) => {

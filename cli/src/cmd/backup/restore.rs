@@ -42,6 +42,7 @@ const MEMORY_PART: u64 = 4;
 pub(super) async fn run(a: RestoreArgs) -> Result<()> {
     let RestoreArgs { name, region, credential, force, skip_damaged, point: points, .. } = a;
     let store = StoreRecord { name, region, credential, path_style: !a.virtual_hosted, ..parse_url(&a.url)? };
+    let store = a.sse.apply(store)?;
     let cluster = ClusterClient::new(&a.cluster)?;
     let mut order = RestoreOrder { store, dry_run: true, force, skip_damaged, points };
     let mut choice = RestoreChoice { volumes: a.volume, except: Vec::new(), generation: a.generation };
@@ -70,8 +71,8 @@ pub(super) async fn run(a: RestoreArgs) -> Result<()> {
         ask_for(&order.store.name, "Take the store over? The cluster that has used it can no longer do so.")?;
     }
     let begun = ask(&cluster, &RestoreOrder { dry_run: false, ..order.clone() }, &choice).await?;
-    if let Some(sts) = a.keys.given() {
-        store::add(&cluster, order.store, Some(sts)).await?;
+    if a.keys.given().is_some() || a.sse.is_given() {
+        store::add(&cluster, order.store, a.keys.given()).await?;
     }
     tell(&follow(&cluster, &begun).await?, a.output.json)?;
     left.extend(

@@ -1,7 +1,7 @@
 //! The buckets that the backup commands read.
 
 use crate::{
-    args::BucketArgs,
+    args::{BucketArgs, SseArgs},
     cluster::ClusterClient,
     cmd::store::{list, parse_url},
     show,
@@ -54,6 +54,12 @@ impl BackupBucket {
         };
         let keys = keys.context("no credentials for the bucket; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
         BackupBucket::open(record, keys, a.generation).await
+    }
+
+    /// The same bucket, for uploads with this encryption.
+    pub fn encrypting(self, sse: &SseArgs) -> Result<BackupBucket> {
+        let record = sse.apply(self.record)?;
+        Ok(BackupBucket { whole: object::open_whole(&record, &self.keys)?, record, ..self })
     }
 
     /// A store with the masters' keys.

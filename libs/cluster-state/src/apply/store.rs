@@ -3,7 +3,7 @@
 use crate::{ClusterState, command::*, valid};
 use fusefs_types::{
     FsError, StoreId,
-    cluster::{ProbeCheck, StoreRecord, StoreSts, VolumeState},
+    cluster::{ProbeCheck, StoreRecord, StoreSse, StoreSts, VolumeState},
 };
 
 /// Whether two records describe the same store; number and probe do not count.
@@ -90,11 +90,20 @@ impl ClusterState {
     pub(super) fn set_probe(&mut self, store: StoreId, probe: &[ProbeCheck]) -> Applied {
         match self.stores.get_mut(&store) {
             Some(s) => {
-                s.probe = probe.to_vec();
+                s.probe = s.sse().in_probe(probe); // the setting may have changed while the probe ran
                 Ok(ClusterOutcome::Ok)
             }
             None => reject(FsError::NotFound, format!("no store number {store}")),
         }
+    }
+
+    pub(super) fn set_sse(&mut self, store: StoreId, sse: &str) -> Applied {
+        let sse = StoreSse::parse(sse).or_else(|why| reject(FsError::Invalid, why))?;
+        let Some(record) = self.stores.get_mut(&store) else {
+            return reject(FsError::NotFound, format!("no store number {store}"));
+        };
+        record.probe = sse.in_probe(&record.probe);
+        Ok(ClusterOutcome::Ok)
     }
 
     pub(super) fn set_store_address(&mut self, new: &StoreRecord) -> Applied {

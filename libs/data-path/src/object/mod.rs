@@ -20,9 +20,13 @@ mod s3_body;
 #[cfg(feature = "s3")]
 mod s3_errors;
 #[cfg(feature = "s3")]
+mod s3_headers;
+#[cfg(feature = "s3")]
 mod s3_http;
 #[cfg(feature = "s3")]
 mod s3_meter;
+#[cfg(feature = "s3")]
+mod s3_query;
 pub(crate) mod sending;
 #[cfg(feature = "s3")]
 mod sts;
@@ -45,7 +49,7 @@ pub use watched::{Reporting, Watched};
 use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_types::{
-    cluster::{StoreCredentials, StoreKind, StoreRecord},
+    cluster::{StoreCredentials, StoreKind, StoreRecord, StoreSse},
     problems::Problems,
 };
 use std::{ops::Range, path::Path, sync::Arc, time::Duration};
@@ -225,8 +229,10 @@ pub fn open_renewed(
         return open_for(record, &keys.credentials, salt); // it has no keys
     }
     let bucket = record.clone();
-    let open = move |credentials: &StoreCredentials| open_root(&bucket, credentials, Timeouts::default());
-    Ok(layered(record, Arc::new(Renewed::new(open, keys, salt, source)?), salt))
+    let open = move |credentials: &StoreCredentials, sse: &StoreSse| {
+        open_root(&bucket.with_sse(sse), credentials, Timeouts::default())
+    };
+    Ok(layered(record, Arc::new(Renewed::with_sse(Box::new(open), (keys, record.sse()), salt, source)?), salt))
 }
 
 /// Opens everything below a record's prefix, with retries: for the marker, catalogs and images.

@@ -1,5 +1,7 @@
 //! Is a store usable, and whose is it? The masters ask before they add it, and show the answers to people.
 
+mod sse_advice;
+
 use super::{ObjectStore, Prefixed, PutMode, StoreError, Timeouts, open_root};
 use bytes::Bytes;
 use fusefs_types::{
@@ -32,10 +34,12 @@ pub fn open_prefix(r: &StoreRecord, c: &StoreCredentials) -> Result<Arc<dyn Obje
 
 /// Opens and probes a record; a record that cannot even be opened gives one failed check.
 pub async fn probe_record(r: &StoreRecord, c: &StoreCredentials, nonce: u64) -> Vec<ProbeCheck> {
-    match open_prefix(r, c) {
+    let mut checks = match open_prefix(r, c) {
         Ok(store) => probe(store, nonce).await,
         Err(e) => vec![check("open", true, Err(e))],
-    }
+    };
+    sse_advice::advise(&mut checks, r, c, nonce).await;
+    checks
 }
 
 /// Whether every required check passed; otherwise the reasons.

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_types::{
     FsError,
-    cluster::{MasterRefusal, StoreCredentials},
+    cluster::{MasterRefusal, StoreCredentials, StoreSse},
 };
 use parking_lot::{Mutex, RwLock};
 use std::{
@@ -30,6 +30,12 @@ const SPREAD: u32 = 64;
 pub trait KeySource: Send + Sync + 'static {
     /// The present keys. It ends by itself within a few seconds.
     async fn keys(&self) -> Result<StoreKeys, NoKeys>;
+
+    /// The same with the store's present server-side encryption, if the source knows it. A bucket's policy refuses
+    /// an outdated setting as it refuses outdated keys.
+    async fn keys_and_sse(&self) -> Result<(StoreKeys, Option<StoreSse>), NoKeys> {
+        Ok((self.keys().await?, None))
+    }
 }
 
 /// Why a source gave no keys.
@@ -76,20 +82,21 @@ impl StoreKeys {
 }
 
 /// Opens the store with other keys.
-type Open = dyn Fn(&StoreCredentials) -> Result<Arc<dyn ObjectStore>, StoreError> + Send + Sync;
+type Open = dyn Fn(&StoreCredentials, &StoreSse) -> Result<Arc<dyn ObjectStore>, StoreError> + Send + Sync;
 
 /// The store as one set of keys opens it.
 struct Keyed {
     store: Arc<dyn ObjectStore>,
     credentials: StoreCredentials,
+    sse: StoreSse,
     /// When to ask for new keys.
     due: Mutex<Option<Instant>>,
 }
 
 impl Keyed {
-    fn open(open: &Open, keys: StoreKeys, salt: u64) -> Result<Arc<Keyed>, StoreError> {
-        let (store, due) = (open(&keys.credentials)?, Mutex::new(keys.due(salt)));
-        Ok(Arc::new(Keyed { store, credentials: keys.credentials, due }))
+    fn open(open: &Open, (keys, sse): (StoreKeys, StoreSse), salt: u64) -> Result<Arc<Keyed>, StoreError> {
+        let (store, due) = (open(&keys.credentials, &sse)?, Mutex::new(keys.due(salt)));
+        Ok(Arc::new(Keyed { store, credentials: keys.credentials, sse, due }))
     }
 }
 
@@ -142,8 +149,9 @@ impl Renewal {
     }
 
     async fn ask(&self, old: &Keyed) -> Result<Option<Arc<Keyed>>, NoKeys> {
-        let newer = match self.source.keys().await {
-            Ok(keys) if keys.credentials == old.credentials => {
+        let told = self.source.keys_and_sse().await;
+        let newer = match told.map(|(keys, sse)| (keys, sse.unwrap_or_else(|| old.sse.clone()))) {
+            Ok((keys, sse)) if keys.credentials == old.credentials && sse == old.sse => {
                 *old.due.lock() = keys.due(self.salt);
                 return Ok(None);
             }
@@ -195,7 +203,16 @@ impl Renewed {
         salt: u64,
         source: Arc<dyn KeySource>,
     ) -> Result<Renewed, StoreError> {
-        let open: Box<Open> = Box::new(open);
+        Renewed::with_sse(Box::new(move |credentials, _| open(credentials)), (keys, StoreSse::default()), salt, source)
+    }
+
+    /// The same for a store that also follows changes of its server-side encryption.
+    pub(super) fn with_sse(
+        open: Box<Open>,
+        keys: (StoreKeys, StoreSse),
+        salt: u64,
+        source: Arc<dyn KeySource>,
+    ) -> Result<Renewed, StoreError> {
         let present = RwLock::new(Keyed::open(&*open, keys, salt)?);
         let (asked, ahead) = (tokio::sync::Mutex::default(), AtomicBool::new(false));
         Ok(Renewed(Arc::new(Renewal { open, source, salt, present, asked, ahead })))

@@ -5,10 +5,12 @@ use super::{
     body::BodyCutter,
     check_key,
     closing::ClosingStore,
-    s3_body::{Signing, crc_header, sdk_body},
+    s3_body::{Signing, sdk_body},
     s3_errors::{StoreNames, chain},
+    s3_headers::UploadHeaders,
     s3_http::{TokioTimer, http_client},
     s3_meter::UploadMeter,
+    s3_query::PlainQuery,
     sending::Sending,
 };
 use async_trait::async_trait;
@@ -88,6 +90,7 @@ pub struct S3Store {
     uploads: Headway,
     endpoint: String,
     signing: Signing,
+    headers: UploadHeaders,
     /// See [`StoreCredentials::authorities`].
     authorities: String,
     /// What the store said when it refused to delete in bulk.
@@ -152,6 +155,7 @@ impl S3Store {
             .force_path_style(r.path_style)
             .http_client(http_client(&r.endpoint, &c.authorities))
             .interceptor(ClosingStore::default())
+            .interceptor(PlainQuery)
             .sleep_impl(aws_sdk_s3::config::SharedAsyncSleep::new(TokioTimer))
             .retry_config(RetryConfig::disabled())
             .timeout_config(TimeoutConfig::builder().connect_timeout(t.connect).build())
@@ -170,6 +174,7 @@ impl S3Store {
             uploads: Headway::default(),
             endpoint: r.endpoint.clone(),
             signing: Signing::new(&r.endpoint),
+            headers: UploadHeaders::new(r)?,
             authorities: c.authorities.clone(),
             no_bulk: OnceLock::new(),
             versions: AtomicBool::new(false),
@@ -244,13 +249,27 @@ impl S3Store {
 
     async fn put_over(&self, line: &Arc<Line>, key: &str, body: ObjectBody, mode: PutMode) -> Result<(), StoreError> {
         let signed = self.signing.signs();
-        let done = self.put_signed(line, key, &body, mode, signed).await;
+        let done = self.put_checked(line, key, &body, mode, signed).await;
         if signed || !self.signing.may_insist(&done) {
             return done;
         }
-        let again = self.put_signed(line, key, &body, mode, true).await;
+        let again = self.put_checked(line, key, &body, mode, true).await;
         self.signing.insisted(again.is_ok());
         again
+    }
+
+    /// Repeats an upload that is refused for want of a checksum.
+    async fn put_checked(
+        &self,
+        line: &Arc<Line>,
+        key: &str,
+        body: &ObjectBody,
+        mode: PutMode,
+        signed: bool,
+    ) -> Result<(), StoreError> {
+        let put = || Box::pin(self.put_signed(line, key, body, mode, signed));
+        let done = put().await;
+        if self.headers.learn(&done) { put().await } else { done }
     }
 
     /// `signed`: the signature covers the payload, too. Then it is joined, and hashed.
@@ -268,9 +287,7 @@ impl S3Store {
         if mode == PutMode::IfAbsent {
             call = call.if_none_match("*");
         }
-        if self.endpoint.starts_with("http://") && !signed {
-            call = call.checksum_crc32_c(crc_header(body));
-        }
+        let call = self.headers.add(call, body, signed);
         let (body, own, begun) = (body.clone(), Headway::default(), Instant::now());
         let meter = UploadMeter { body, headways: [own.clone(), self.uploads.clone()], sending: Sending::current() };
         let mut call = call.customize().interceptor(meter);
