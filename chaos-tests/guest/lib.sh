@@ -27,6 +27,15 @@ stop_dev() {
   wait "$dev"
   if mount | grep -F " $point "; then fail "still mounted"; fi
 }
+# The NFS server below this supervisor.
+server_of() { pgrep -P "$1"; }
+# has_other_server SUPERVISOR SERVER
+has_other_server() { server_of "$1" | grep -qvx "$2"; }
+kill_server() {
+  local old; old=$(server_of "$1")
+  kill -9 "$old"
+  until_true has_other_server "$1" "$old"
+}
 
 # Works until the file `stop` exists, and counts its rounds in `rounds`. Each call fails if it is executed twice.
 load() {

@@ -48,7 +48,10 @@ before=$(written)
 dd if="$work/large" of="$second/uncommitted" bs=1M conv=fsync status=none &
 writer=$!
 until_true has_written $((before + size))
-kill -9 "$server"
+# Either would replace the other.
+both="$server $(server_of "$server")"
+kill -STOP $both
+kill -9 $both
 wait "$server" || true
 kill -CONT "$store"
 [ "$(stat -c %s "$first/uncommitted")" = 0 ] || fail "the data was committed before the kill"
@@ -80,14 +83,14 @@ step pauses of a server and of the store
 # Longer than the NFS client's timer, a session's lease and a request to the store.
 pause_both() {
   local rounds
-  kill -STOP "$server" "$store"
+  kill -STOP "$(server_of "$server")" "$store"
   dd if="$work/large" of="$first/paused" bs=1M conv=fsync status=none &
   writer=$!
   sleep 5
   rounds=$(wc -l <"$work/rounds")
   sleep 70
   [ "$(wc -l <"$work/rounds")" = "$rounds" ] && kill -0 "$writer" || fail "nothing has waited"
-  kill -CONT "$server" "$store"
+  kill -CONT "$(server_of "$server")" "$store"
   wait "$writer"
 }
 point=$second under_load 1 pause_both

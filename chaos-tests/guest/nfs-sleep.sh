@@ -13,11 +13,11 @@ for round in 1 2; do
   step "sleep $round"
   echo before >"$second/$round"
   has_sessions 2
-  kill -STOP "$server"
+  kill -STOP "$(server_of "$server")"
   until_true has_sessions 1
   other=$(sessions)
   echo meanwhile >>"$point/$round"
-  kill -CONT "$server"
+  kill -CONT "$(server_of "$server")"
   step awake
   echo after >>"$second/$round"
   [ "$(xargs <"$point/$round")" = "before meanwhile after" ]

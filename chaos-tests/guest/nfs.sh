@@ -53,7 +53,7 @@ if [ "$(uname -s)" = Linux ]; then
 fi
 
 step restarts under load
-restart() { kill -9 "$dev"; wait "$dev" || true; start_dev --nfs; }
+restart() { kill_server "$dev"; kill -9 "$dev"; wait "$dev" || true; start_dev --nfs; }
 under_load 4 restart
 
 step a new mount

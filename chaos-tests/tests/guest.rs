@@ -36,3 +36,13 @@ fn a_fuse_mount_survives_kills_of_its_client() -> Result<()> {
 fn an_nfs_mount_continues_after_its_session_has_expired() -> Result<()> {
     in_guest("nfs-sleep.sh")
 }
+
+#[test]
+fn a_killed_nfs_server_is_a_pause_for_git_and_a_closed_terminal_unmounts() -> Result<()> {
+    in_guest("nfs-restart.sh")
+}
+
+#[test]
+fn the_kernels_nfs_server_exports_a_mount_as_the_manual_says() -> Result<()> {
+    in_guest("export.sh")
+}

@@ -26,6 +26,8 @@ pub fn run_client<T>(client: impl Future<Output = T>) -> Result<T> {
 pub fn raise_descriptors() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
+        // macOS reports no hard limit, and refuses more than OPEN_MAX.
+        && let hard = if cfg!(target_os = "macos") { hard.min(10_240) } else { hard }
         && soft < hard
         && let Err(e) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard)
     {

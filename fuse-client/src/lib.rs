@@ -35,6 +35,7 @@ pub mod vfs;
 
 pub use direct::{DirectClient, DirectEnd};
 pub use meta::Meta;
+pub use nfs::UnmountedNfs;
 #[cfg(target_os = "linux")]
 pub use nfs::is_nfs_served;
 pub use session::{ClientError, ClientSettings};

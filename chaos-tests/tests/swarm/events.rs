@@ -1,13 +1,14 @@
 //! Faults, which strike while the programs run, and what an operator does between two rounds.
 
 use super::{
-    choices::{Event, pick},
+    choices::{Event, Setup, pick},
     oracle::{Picture, ensure_picture},
     world::{SOON, SwarmWorld, TREE},
 };
 use crate::{
     backup::{PointMount, json, lose_all_disks, url},
     eviction::{Application, TAKE_LOCK, is_stale},
+    strict_buckets::{DEMANDS_MD5, DEMANDS_SSE},
 };
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
@@ -98,6 +99,7 @@ impl SwarmWorld {
             }
             Event::RevokedToken => self.kill_without_token(seat, rng)?,
             Event::Probe => drop(self.run("store probe main")?),
+            Event::StrictBucket => self.tighten_bucket(time, rng)?,
             Event::Snapshot => drop(self.snapshot()?),
             Event::Clone => {
                 let (name, want) = self.snapshot()?;
@@ -212,6 +214,20 @@ impl SwarmWorld {
             self.run(line)?;
         }
         self.check_volume("deleted", &want).context("the undeleted volume")
+    }
+
+    /// The store gets `--sse`, and for a while its bucket demands that header or a checksum. The last release can
+    /// send neither, so beside it only the option changes.
+    fn tighten_bucket(&mut self, time: Duration, rng: &mut Rng) -> Result<()> {
+        let added = self.run(&format!("store add main {} --sse AES256", url(&self.stack)))?;
+        ensure!(added.contains("AES256"), "{added}");
+        if !self.has(Setup::LastRelease) {
+            self.gate.set(pick(rng, &[DEMANDS_SSE, DEMANDS_MD5]));
+        }
+        pause(time);
+        self.run("store probe main")?;
+        self.open_store();
+        Ok(())
     }
 
     /// Loses all machines, and goes on with what the bucket has.

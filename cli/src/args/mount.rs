@@ -176,10 +176,20 @@ pub struct MountOptions {
     pub close: CloseArg,
     /// Mount through a local NFS server (default on macOS).
     ///
-    /// For a machine without FUSE. File locks hold on this machine only. If the process is killed, applications wait
-    /// until the same command is run again.
+    /// For a machine without FUSE. File locks hold on this machine only. A killed server is restarted.
     #[arg(long)]
     pub nfs: bool,
+    /// On macOS, reach the NFS server through TCP.
+    ///
+    /// For a Mac that cannot mount through a Unix socket. Every user and program of the machine can then reach the
+    /// server, and may read and change the volume's files.
+    #[arg(long)]
+    pub nfs_tcp: bool,
+    /// With --nfs, treat names as on macOS (default there).
+    ///
+    /// `._` files are kept in extended attributes, and a name is found in either Unicode form.
+    #[arg(long)]
+    pub mac_names: bool,
     /// Attach generation (set by the CSI driver).
     #[arg(long, default_value_t = 0, value_name = "N", hide = true)]
     pub attach_generation: u64,
@@ -507,9 +517,14 @@ pub struct UmountArgs {
     pub mountpoint: PathBuf,
     /// Detach even if files are open.
     ///
-    /// Open files keep working until they are closed.
+    /// Open files keep working until they are closed. Linux only.
     #[arg(long, short = 'l')]
     pub lazy: bool,
+    /// On macOS, unmount even if files are open.
+    ///
+    /// Open files fail from then on, and what was written to them since their last fsync may be lost.
+    #[arg(long, conflicts_with = "lazy")]
+    pub force: bool,
     /// Output.
     #[command(flatten)]
     pub output: Output,

@@ -14,6 +14,7 @@ mod supervised;
 
 use super::{
     in_process, mount,
+    nfs_restart::{self, SupervisedServer},
     store::{parse_new_url, parse_url},
 };
 use crate::{
@@ -50,6 +51,7 @@ enum Servers {
 
 /// Runs until Ctrl-C or an unmount.
 pub async fn run(a: DevArgs) -> Result<()> {
+    crate::process::raise_descriptors();
     mount::check_memory(&a.options)?;
     mount::check_close(&a.options, a.options.can_be_supervised())?;
     in_process::check_nfs(&a.options)?;
@@ -66,6 +68,17 @@ pub async fn run(a: DevArgs) -> Result<()> {
         data_dir.display()
     );
     let shape = Shape { masters: a.masters as usize, metanodes: a.metanodes as usize };
+    let mut server = None;
+    if a.options.uses_nfs() {
+        let state = direct::nfs_state(&data_dir, &a.volume);
+        if !state.exists() {
+            ClusterDir::open(&data_dir, shape)?; // only an empty directory becomes a data directory
+        }
+        server = nfs_restart::enter(&a.mountpoint, &state, false).await?;
+        if server.is_none() {
+            return Ok(());
+        }
+    }
     let dir = ClusterDir::open(&data_dir, shape)?;
     #[cfg(target_os = "linux")]
     {
@@ -76,10 +89,10 @@ pub async fn run(a: DevArgs) -> Result<()> {
     let result = match &mut servers {
         Servers::Inproc(cluster) => tokio::select! {
             biased;
-            r = session(&a, &dir) => r,
+            r = session(&a, &dir, server.as_ref()) => r,
             e = cluster.failed() => Err(e),
         },
-        Servers::Processes(_) => session(&a, &dir).await,
+        Servers::Processes(_) => session(&a, &dir, server.as_ref()).await,
     };
     match servers {
         Servers::Inproc(cluster) => cluster.stop().await,
@@ -104,10 +117,14 @@ async fn start(dir: &ClusterDir, processes: bool) -> Result<Servers> {
 
 /// Mounts the volume. The result serves it until Ctrl-C or an unmount.
 #[cfg(target_os = "linux")]
-async fn attach(a: &DevArgs, dir: &ClusterDir) -> Result<impl Future<Output = Result<()>> + use<>> {
+async fn attach(
+    a: &DevArgs,
+    dir: &ClusterDir,
+    server: Option<&SupervisedServer>,
+) -> Result<impl Future<Output = Result<()>> + use<>> {
     use futures::future::Either;
     if !a.options.can_be_supervised() {
-        return Ok(Either::Right(direct::DevMount::start(a, dir).await?.serve()));
+        return Ok(Either::Right(direct::DevMount::start(a, dir, server).await?.serve()));
     }
     let error = match supervised::DevMount::start(a, dir).await {
         Ok(mount) => return Ok(Either::Left(mount.serve())),
@@ -120,21 +137,25 @@ async fn attach(a: &DevArgs, dir: &ClusterDir) -> Result<impl Future<Output = Re
     if has_journal || earlier::mounted_at(&a.mountpoint).is_some() || is_usable().is_err() {
         return Err(error);
     }
-    let Ok(mount) = direct::DevMount::start(a, dir).await else { return Err(error) };
+    let Ok(mount) = direct::DevMount::start(a, dir, server).await else { return Err(error) };
     eprintln!("fusefs: this mount has no journal and does not survive a kill: {error:#}");
     Ok(Either::Right(mount.serve()))
 }
 
 #[cfg(not(target_os = "linux"))]
-async fn attach(a: &DevArgs, dir: &ClusterDir) -> Result<impl Future<Output = Result<()>> + use<>> {
-    Ok(direct::DevMount::start(a, dir).await?.serve())
+async fn attach(
+    a: &DevArgs,
+    dir: &ClusterDir,
+    server: Option<&SupervisedServer>,
+) -> Result<impl Future<Output = Result<()>> + use<>> {
+    Ok(direct::DevMount::start(a, dir, server).await?.serve())
 }
 
 /// Store, volume, mount, until the end.
-async fn session(a: &DevArgs, dir: &ClusterDir) -> Result<()> {
+async fn session(a: &DevArgs, dir: &ClusterDir, server: Option<&SupervisedServer>) -> Result<()> {
     let cluster = ClusterClient::at(dir.master_addrs(), credential(Some(&dir.token_file()))?);
     let volume = volume(a, dir, &cluster).await?;
-    let serving = attach(a, dir).await?;
+    let serving = attach(a, dir, server).await?;
     let context = context(dir).await;
     if a.output.json {
         json(&ready(a, dir, volume.redundancy, context.is_some())?)?;
@@ -202,6 +223,9 @@ async fn volume(a: &DevArgs, dir: &ClusterDir, cluster: &ClusterClient) -> Resul
         bail!("unexpected answer")
     };
     if let Some(v) = volumes.into_iter().find(|v| v.name == a.volume) {
+        if a.sse.is_given() {
+            cluster.call_within(MasterCall::AddStore(store(a, dir)?), READY).await?;
+        }
         adopt_root(a, dir).await?;
         return Ok(v);
     }
@@ -267,7 +291,7 @@ fn store(a: &DevArgs, dir: &ClusterDir) -> Result<StoreRecord> {
         }
     };
     let name = if a.s3.is_some() { "s3" } else { "local" };
-    Ok(StoreRecord { name: name.into(), region: a.s3_region.clone(), ..record })
+    a.sse.apply(StoreRecord { name: name.into(), region: a.s3_region.clone(), ..record })
 }
 
 /// Whether a mount with a supervisor lies there. It may be waiting for its cluster, and so would a look at it.

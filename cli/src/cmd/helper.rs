@@ -46,7 +46,9 @@ const FLAGS: &[&str] = &[
     "inode32",
     "insecure",
     "local_locks",
+    "mac_names",
     "nfs",
+    "nfs_tcp",
     "no_delegations",
     "no_read_leases",
     "no_keeper",
@@ -123,8 +125,8 @@ fn translate(args: &[String]) -> Result<Vec<String>> {
                 bail!("mount.fusefs: `{o}` is no option; join several masters by +, as in master=HOST:PORT+HOST:PORT")
             }
             _ => bail!(
-                "mount.fusefs: unknown option `{o}`; known are ro, suid, dev, noexec, noatime, strictatime, sync, {}, \
-                 {}=",
+                "mount.fusefs: unknown option `{o}`; known are ro, allow_suid, allow_dev, noexec, noatime, \
+                 strictatime, sync, {}, {}=",
                 FLAGS.join(", "),
                 VALUES.join("=, ")
             ),

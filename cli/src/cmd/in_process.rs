@@ -1,10 +1,16 @@
 //! A mount that this process serves alone, without a journal: through NFS, or through FUSE.
 
-use super::unmounting::{unmount_when_idle, until_ended};
+use super::{
+    end_signals::EndSignals,
+    nfs_restart::SupervisedServer,
+    serve::shutdown,
+    unmounting::{unmount_when_idle, until_ended},
+};
 use crate::{args::MountOptions, cluster::components, misuse::Misuse};
 use anyhow::{Result, ensure};
 use fusefs_fuse_client::{ClientSettings, DirectClient, DirectEnd, root};
 use fusefs_mount_host::point::{Unmounter, nfs};
+use futures::future::Either;
 use std::{
     path::{Path, PathBuf},
     pin::pin,
@@ -12,6 +18,9 @@ use std::{
 
 /// Refuses options that the NFS client cannot honour.
 pub fn check_nfs(o: &MountOptions) -> Result<()> {
+    if (o.nfs_tcp || o.mac_names) && !o.uses_nfs() {
+        return Err(Misuse::error("--nfs-tcp and --mac-names need --nfs"));
+    }
     let all = [(o.allow_other, "--allow-other"), (o.inode32, "--inode32"), (o.exact_names, "--exact-names")];
     match all.into_iter().find(|(is_given, _)| *is_given && o.uses_nfs()) {
         Some((_, flag)) => Err(Misuse::error(format!("{flag} needs FUSE, and this mount uses NFS"))),
@@ -39,6 +48,14 @@ pub async fn attach(
         eprintln!("{note}");
     }
     Ok(client)
+}
+
+/// What asks for the unmount. Call it before the mount is announced, since a signal may follow at once.
+pub(super) fn end_of(server: Option<&SupervisedServer>, with_parent: bool) -> Result<impl Future<Output = ()> + use<>> {
+    Ok(EndSignals::new()?.or(match server {
+        Some(server) => Either::Left(server.serves()),
+        None => Either::Right(shutdown(with_parent)),
+    }))
 }
 
 /// Serves a mount until it is unmounted; `end` asks for that. This process does not go on for copies of a FUSE mount:

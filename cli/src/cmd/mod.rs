@@ -16,6 +16,7 @@ mod docs;
 mod doctor;
 #[cfg(target_os = "linux")]
 mod du;
+mod end_signals;
 mod ending;
 mod fsck;
 #[cfg(all(test, target_os = "linux"))]
@@ -37,6 +38,7 @@ mod mount;
 #[cfg(target_os = "linux")]
 mod mount_processes;
 mod mounted;
+mod nfs_restart;
 mod node;
 mod odd_settings;
 #[cfg(all(target_os = "linux", feature = "csi"))]

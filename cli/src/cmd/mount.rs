@@ -1,6 +1,6 @@
 //! `fusefs mount`.
 
-use super::{in_process, serve::shutdown};
+use super::{in_process, nfs_restart};
 use crate::{
     args::{CloseArg, MountArgs, MountOptions, SquashArg},
     cluster::{own_credential, token_source},
@@ -42,6 +42,8 @@ pub fn kernel_settings(volume: &str, mountpoint: &Path, o: &MountOptions) -> Mou
     mount.delegations = !o.no_delegations || o.delegations || mount.quick_close;
     mount.exact_names = o.exact_names;
     mount.local_locks = o.local_locks;
+    mount.mac_names |= o.mac_names;
+    mount.nfs_tcp = o.nfs_tcp;
     let squash = match o.squash {
         None => Squash::Off,
         Some(SquashArg::Root) => Squash::Root,
@@ -171,14 +173,10 @@ pub fn run(mut a: MountArgs, common: Vec<OsString>) -> Result<()> {
     if a.background {
         return background(&a);
     }
-    let credential = match &a.mount_token_file {
-        Some(file) => token_source(Some(file))?,
-        None => own_credential(a.cluster.token_file.as_deref())?,
-    };
     if !is_supervised {
-        check_cache(&a.options, &a.mountpoint)?;
-        return run_client(alone(a, credential))?;
+        return run_client(alone(a))?;
     }
+    credential(&a)?;
     #[cfg(target_os = "linux")]
     {
         use fusefs_mount_host::{point, supervisor, sys};
@@ -260,20 +258,38 @@ pub fn told(ended: &fusefs_mount_host::supervisor::MountEnd) -> Result<()> {
     )
 }
 
-/// One process, no journal.
-async fn alone(a: MountArgs, credential: CredentialSource) -> Result<()> {
+fn credential(a: &MountArgs) -> Result<CredentialSource> {
+    match &a.mount_token_file {
+        Some(file) => token_source(Some(file)),
+        None => own_credential(a.cluster.token_file.as_deref()),
+    }
+}
+
+/// One process serves, without a journal.
+async fn alone(a: MountArgs) -> Result<()> {
+    let mut server = None;
+    if a.options.uses_nfs() {
+        server = nfs_restart::enter(&a.mountpoint, &state_dir(&a)?, a.exit_with_parent).await?;
+        if server.is_none() {
+            return Ok(());
+        }
+    }
+    let credential = credential(&a)?;
+    check_cache(&a.options, &a.mountpoint)?;
     let settings = settings(&a.volume, &a.mountpoint, a.cluster.master.clone(), credential, &a.options);
     let client = in_process::attach(&settings, &a.options, || state_dir(&a))
         .await
         .with_context(|| format!("mounting {} at {}", a.volume, a.mountpoint.display()))?;
+    let end = in_process::end_of(server.as_ref(), a.exit_with_parent)?;
     eprintln!("{} is mounted at {}", a.volume, a.mountpoint.display());
     if a.announce {
         tell_parent(&a.volume, &a.mountpoint);
     }
     if a.output.json {
-        json(&mounted(&a, Some(std::process::id()), None))?;
+        let command = if server.is_some() { std::os::unix::process::parent_id() } else { std::process::id() };
+        json(&mounted(&a, Some(command), None))?;
     }
-    in_process::serve(client, shutdown(a.exit_with_parent)).await
+    in_process::serve(client, end).await
 }
 
 /// Tells the command that started this one in the background that the volume is mounted.

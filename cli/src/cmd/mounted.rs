@@ -2,7 +2,7 @@
 
 #[cfg(target_os = "linux")]
 use super::mount::FLUSH_TIMEOUT;
-use crate::{args::UmountArgs, done::Done, show::json};
+use crate::{args::UmountArgs, done::Done, misuse::Misuse, show::json};
 #[cfg(target_os = "linux")]
 use anyhow::bail;
 use anyhow::{Context, Result};
@@ -17,6 +17,8 @@ use std::path::{Path, PathBuf};
 #[cfg(target_os = "linux")]
 use std::time::Duration;
 
+const CAN_DETACH: bool = cfg!(target_os = "linux");
+const FORCE: &str = "--force, which loses what open files have not synced";
 /// How long an unmount waits after the flush for the end of the processes.
 #[cfg(target_os = "linux")]
 const END: Duration = Duration::from_secs(30);
@@ -25,6 +27,7 @@ const END: Duration = Duration::from_secs(30);
 /// processes are gone, or go on for a copy of the mount only.
 #[cfg(target_os = "linux")]
 pub fn umount(a: &UmountArgs) -> Result<()> {
+    check_manner(a, CAN_DETACH)?;
     if let Some((point, _)) = point::nfs::find(&a.mountpoint)? {
         unmount(&point, a.lazy)?;
         return told(a, (true, !a.lazy, Vec::new()), ""); // the NFS client commits each file that is closed
@@ -91,15 +94,26 @@ pub(super) fn check(end: &Unmounted) -> Result<()> {
 /// Unmounts a path.
 #[cfg(not(target_os = "linux"))]
 pub fn umount(a: &UmountArgs) -> Result<()> {
-    unmount(&a.mountpoint, a.lazy)?;
-    told(a, (true, false, Vec::new()), "")
+    check_manner(a, CAN_DETACH)?;
+    unmount(&a.mountpoint, a.force)?;
+    told(a, (true, false, Vec::new()), &if a.force { format!("unmounted with {FORCE}") } else { String::new() })
+}
+
+/// Refuses the option that this system does not have.
+fn check_manner(a: &UmountArgs, can_detach: bool) -> Result<()> {
+    match can_detach {
+        true if a.force => Err(Misuse::error("--force is for macOS; here --lazy detaches a busy mount without loss")),
+        false if a.lazy => Err(Misuse::error(format!("macOS has no lazy unmount; close the files, or use {FORCE}"))),
+        _ => Ok(()),
+    }
 }
 
 fn unmount(point: &Path, lazy: bool) -> Result<()> {
     let unmounter = Unmounter::new(point);
     let ended = if lazy { unmounter.detach() } else { unmounter.unmount() };
+    let (finder, option) = if CAN_DETACH { ("fuser -vm", "--lazy") } else { ("lsof", FORCE) };
     ended.with_context(|| {
-        format!("unmounting {0}; files open there? see: fuser -vm {0}, or use --lazy", point.display())
+        format!("unmounting {0}; files open there? see: {finder} {0}, or use {option}", point.display())
     })
 }
 
@@ -179,6 +193,17 @@ fn check_token(point: &Path) -> Result<()> {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mac_refuses_a_lazy_unmount_and_says_what_a_forced_one_loses() {
+        let check = |lazy, force, can_detach| {
+            let a = UmountArgs { mountpoint: "/m".into(), lazy, force, output: Default::default() };
+            check_manner(&a, can_detach).map_err(|e| e.to_string())
+        };
+        assert!(check(true, false, false).unwrap_err().contains("--force, which loses"));
+        assert!(check(false, true, true).unwrap_err().contains("--lazy"));
+        assert_eq!((check(false, true, false), check(true, false, true)), (Ok(()), Ok(())));
+    }
 
     #[test]
     fn mounts_of_others_are_refused_by_name() {

@@ -184,7 +184,7 @@ pub async fn shutdown(with_parent: bool) {
     }
 }
 
-async fn parent_gone() {
+pub(super) async fn parent_gone() {
     let (gone, wait) = oneshot::channel::<()>();
     std::thread::spawn(move || {
         outlive_parent();

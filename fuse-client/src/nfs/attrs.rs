@@ -34,6 +34,7 @@ pub(super) async fn setattr(cx: &NfsContext<'_>, args: SETATTR3args) -> FsResult
     {
         return Ok(None);
     }
+    let before = cx.before(ino).await.filter(|attr| attr.kind == FileKind::Regular);
     // Otherwise the change could wait in memory for the commit of these bytes.
     if cx.vfs.data().dirty_attr(ino).is_some() {
         cx.vfs.fsync(cx.rq, ino).await?;
@@ -42,12 +43,16 @@ pub(super) async fn setattr(cx: &NfsContext<'_>, args: SETATTR3args) -> FsResult
     if cx.vfs.data().dirty_attr(ino).is_some_and(|dirty| dirty.set.is_some()) {
         cx.vfs.fsync(cx.rq, ino).await?;
     }
-    Ok(Some(SETATTR3resok { obj_wcc: cx.handles.changed(Some(attr)) }))
+    Ok(Some(SETATTR3resok { obj_wcc: cx.handles.changed(before, Some(attr)) }))
 }
 
 /// macOS may send this in the place of GETATTR.
 pub(super) async fn access(cx: &NfsContext<'_>, args: ACCESS3args) -> FsResult<ACCESS3resok> {
-    let attr = named(cx, &args.object).await?;
+    rights(cx, named(cx, &args.object).await?, args.access).await
+}
+
+/// Those of the `asked` rights that the caller has.
+pub(super) async fn rights(cx: &NfsContext<'_>, attr: Attr, asked: u32) -> FsResult<ACCESS3resok> {
     let (write, search) = match attr.kind {
         FileKind::Directory => (ACCESS3_MODIFY | ACCESS3_EXTEND | ACCESS3_DELETE, ACCESS3_LOOKUP),
         _ => (ACCESS3_MODIFY | ACCESS3_EXTEND, ACCESS3_EXECUTE),
@@ -58,7 +63,7 @@ pub(super) async fn access(cx: &NfsContext<'_>, args: ACCESS3args) -> FsResult<A
             allowed |= bits;
         }
     }
-    Ok(ACCESS3resok { obj_attributes: cx.handles.after(Some(attr)), access: args.access & allowed })
+    Ok(ACCESS3resok { obj_attributes: cx.handles.after(Some(attr)), access: asked & allowed })
 }
 
 pub(super) async fn fsstat(cx: &NfsContext<'_>, args: FSSTAT3args) -> FsResult<FSSTAT3resok> {

@@ -5,10 +5,24 @@ use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino, Time, auth::same_byte
 use nfs3_types::{
     nfs3::{
         Nfs3Option, fattr3, ftype3, nfs_fh3, nfsstat3, nfstime3, post_op_attr, sattr3, set_atime, set_mtime, specdata3,
-        wcc_data,
+        wcc_attr, wcc_data,
     },
     xdr_codec::{Opaque, Pack, Unpack},
 };
+
+/// A file `._NAME` that is kept with NAME, its owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct SidecarId {
+    pub owner: Ino,
+    pub dir: Ino,
+}
+
+impl SidecarId {
+    /// Its inode number, from the end of the numbers, which no volume reaches.
+    pub(super) fn number(self) -> Ino {
+        Ino(!self.owner.0)
+    }
+}
 
 /// How one mount names and shows inodes. A handle is the mount's secret and the inode's number.
 #[derive(Clone, Copy)]
@@ -26,6 +40,16 @@ impl Handles {
     pub(super) fn ino(&self, handle: &[u8]) -> FsResult<Ino> {
         let (secret, number) = handle.split_last_chunk().ok_or(FsError::Stale)?;
         same_bytes(secret, &self.secret.to_be_bytes()).then(|| Ino(u64::from_be_bytes(*number))).ok_or(FsError::Stale)
+    }
+
+    /// The handle of a sidecar has its owner and its directory.
+    pub(super) fn of_sidecar(&self, id: SidecarId) -> nfs_fh3 {
+        nfs_fh3 { data: Opaque::owned([&self.of(id.owner).data[..], &id.dir.0.to_be_bytes()].concat()) }
+    }
+
+    pub(super) fn sidecar(&self, handle: &[u8]) -> Option<SidecarId> {
+        let (owner, dir) = handle.split_last_chunk()?;
+        Some(SidecarId { owner: self.ino(owner).ok()?, dir: Ino(u64::from_be_bytes(*dir)) })
     }
 
     pub(super) fn attributes(&self, attr: &Attr) -> fattr3 {
@@ -52,9 +76,10 @@ impl Handles {
         attr.map_or(Nfs3Option::None, |attr| Nfs3Option::Some(self.attributes(&attr)))
     }
 
-    /// The same for a change. Other mounts may have changed the inode too, so its state before is never claimed.
-    pub(super) fn changed(&self, attr: Option<Attr>) -> wcc_data {
-        wcc_data { before: Nfs3Option::None, after: self.after(attr) }
+    /// The same for a change. The client keeps its cache of a file if `before` is what it has seen last.
+    pub(super) fn changed(&self, before: Option<Attr>, after: Option<Attr>) -> wcc_data {
+        let brief = |a: Attr| Nfs3Option::Some(wcc_attr { size: a.size, mtime: time(a.mtime), ctime: time(a.ctime) });
+        wcc_data { before: before.map_or(Nfs3Option::None, brief), after: self.after(after) }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::context::NfsContext;
 use crate::vfs::DirItem;
+use bytes::Bytes;
 use fusefs_mount_host::point::IO_BYTES;
 use fusefs_types::{FsError, FsResult, Ino};
 use nfs3_types::{
@@ -42,10 +43,26 @@ async fn list<T: Pack>(
     Ok((entries.into_inner(), is_last?))
 }
 
+/// A name that an inode has in a directory.
+pub(super) async fn name_of(cx: &NfsContext<'_>, dir: Ino, ino: Ino) -> FsResult<Option<Bytes>> {
+    let mut cookie = 0;
+    loop {
+        let (List(entries), is_last) = list(cx, dir, (cookie, IO_BYTES), plain_entry).await?;
+        let found = entries.iter().find(|entry| entry.fileid == ino.0);
+        match entries.last() {
+            Some(last) if found.is_none() && !is_last => cookie = last.cookie,
+            _ => return Ok(found.map(|entry| Bytes::copy_from_slice(entry.name.as_ref()))),
+        }
+    }
+}
+
+fn plain_entry(item: DirItem) -> entry3<'static> {
+    entry3 { fileid: item.ino.0, name: item.name.to_vec().into(), cookie: item.offset }
+}
+
 pub(super) async fn readdir(cx: &NfsContext<'_>, args: READDIR3args) -> FsResult<READDIR3resok<'static>> {
     let dir = cx.ino(&args.dir)?;
-    let entry = |item: DirItem| entry3 { fileid: item.ino.0, name: item.name.to_vec().into(), cookie: item.offset };
-    let (entries, eof) = list(cx, dir, (args.cookie, args.count), entry).await?;
+    let (entries, eof) = list(cx, dir, (args.cookie, args.count), plain_entry).await?;
     let (dir_attributes, cookieverf) = (cx.after(dir).await, cookieverf3([0; NFS3_COOKIEVERFSIZE]));
     Ok(READDIR3resok { dir_attributes, cookieverf, reply: dirlist3 { entries, eof } })
 }

@@ -30,7 +30,7 @@ impl NfsFiles {
         NfsFiles { open: Mutex::default(), verifier }
     }
 
-    fn verifier(&self) -> writeverf3 {
+    pub(super) fn verifier(&self) -> writeverf3 {
         writeverf3(self.verifier.to_be_bytes())
     }
 
@@ -81,12 +81,15 @@ pub(super) async fn write(cx: &NfsContext<'_>, files: &NfsFiles, args: WRITE3arg
         stable_how::UNSTABLE => (0, stable_how::UNSTABLE),
         stable_how::DATA_SYNC | stable_how::FILE_SYNC => (libc::O_SYNC, stable_how::FILE_SYNC),
     };
+    let before = cx.before(ino).await;
     let count = cx.vfs.write(cx.rq, ino, *fh, args.offset, args.data.into_owned().into(), flags).await?;
-    Ok(WRITE3resok { file_wcc: cx.changed(ino).await, count, committed, verf: files.verifier() })
+    let file_wcc = cx.handles.changed(before, cx.attr(ino).await.ok());
+    Ok(WRITE3resok { file_wcc, count, committed, verf: files.verifier() })
 }
 
 pub(super) async fn commit(cx: &NfsContext<'_>, files: &NfsFiles, args: COMMIT3args) -> FsResult<COMMIT3resok> {
     let ino = cx.ino(&args.file)?;
+    let before = cx.before(ino).await;
     cx.vfs.fsync(cx.rq, ino).await?;
-    Ok(COMMIT3resok { file_wcc: cx.changed(ino).await, verf: files.verifier() })
+    Ok(COMMIT3resok { file_wcc: cx.handles.changed(before, cx.attr(ino).await.ok()), verf: files.verifier() })
 }

@@ -1,4 +1,5 @@
-//! Where the server listens: at an address that other local users cannot take, not even while it is dead.
+//! Where the server listens: at an address that other local users cannot take, not even while it is dead. The
+//! exception is `--nfs-tcp` on macOS.
 
 use fusefs_mount_host::point::{
     IO_BYTES,
@@ -26,12 +27,17 @@ pub(super) type NfsStream = Either<TcpStream, UnixStream>;
 /// See the module.
 pub(super) enum NfsListener {
     Port(TcpListener),
+    /// A port that any user can reach.
+    OpenPort(TcpListener),
     Socket(UnixListener),
 }
 
 impl NfsListener {
     /// Listens where this system's client can connect.
-    pub(super) async fn bind(state: &Path, export: &str) -> io::Result<(NfsListener, NfsAddress)> {
+    pub(super) async fn bind(state: &Path, export: &str, tcp: bool) -> io::Result<(NfsListener, NfsAddress)> {
+        if !cfg!(target_os = "linux") && tcp {
+            return NfsListener::open_port(export).await;
+        }
         if !cfg!(target_os = "linux") {
             let (listener, path) = private_socket(state)?;
             return Ok((NfsListener::Socket(listener), NfsAddress::Socket(path)));
@@ -40,13 +46,23 @@ impl NfsListener {
         Ok((NfsListener::Port(privileged_port(address).await?), NfsAddress::Loopback(address)))
     }
 
+    async fn open_port(export: &str) -> io::Result<(NfsListener, NfsAddress)> {
+        let address = nfs::open_address(export);
+        let listener = TcpListener::bind(address).await;
+        let listener =
+            listener.map_err(|e| io::Error::other(format!("the NFS server cannot listen at {address}: {e}")))?;
+        tracing::warn!(%address, "with --nfs-tcp, other users of this machine may read and change the volume's files");
+        Ok((NfsListener::OpenPort(listener), NfsAddress::Loopback(address)))
+    }
+
     /// The next connection. None: it is not from the kernel, which uses a privileged port, and is closed.
     pub(super) async fn accept(&self) -> io::Result<Option<NfsStream>> {
         match self {
-            NfsListener::Port(listener) => {
+            NfsListener::Port(listener) | NfsListener::OpenPort(listener) => {
                 let (stream, peer) = listener.accept().await?;
                 let _ = stream.set_nodelay(true); // if the peer is gone, the first read says so
-                Ok((peer.port() <= PRIVILEGED_PORT_MAX).then_some(Either::Left(stream)))
+                let is_open = matches!(self, NfsListener::OpenPort(_));
+                Ok((is_open || peer.port() <= PRIVILEGED_PORT_MAX).then_some(Either::Left(stream)))
             }
             NfsListener::Socket(listener) => {
                 let (stream, _) = listener.accept().await?;
@@ -73,7 +89,7 @@ async fn privileged_port(address: SocketAddrV4) -> io::Result<TcpListener> {
 
 /// A socket in a directory that only this user can enter. The caller has locked the state directory, so a socket that
 /// is there is that of a dead server.
-fn private_socket(state: &Path) -> io::Result<(UnixListener, PathBuf)> {
+pub(super) fn private_socket(state: &Path) -> io::Result<(UnixListener, PathBuf)> {
     let dir = std::path::absolute(state)?.join("socket");
     let path = dir.join("nfs");
     let refused = |why: &str| Err(io::Error::other(format!("the NFS server's socket {} {why}", path.display())));
@@ -109,6 +125,16 @@ mod tests {
         UnixStream::connect(&path).await.unwrap().write_u32(7).await.unwrap();
         let mut stream = NfsListener::Socket(listener).accept().await.unwrap().unwrap();
         assert_eq!(stream.read_u32().await.unwrap(), 7);
+    }
+
+    #[tokio::test]
+    async fn over_tcp_a_restarted_server_has_its_port_again_and_needs_no_privileged_peer() {
+        let export = format!("{:06x}", std::process::id());
+        let (_, dead) = NfsListener::open_port(&export).await.unwrap();
+        let (listener, address) = NfsListener::open_port(&export).await.unwrap();
+        assert_eq!(address, dead);
+        let _client = TcpStream::connect(nfs::open_address(&export)).await.unwrap();
+        assert!(listener.accept().await.unwrap().is_some());
     }
 
     #[tokio::test]

@@ -6,6 +6,8 @@
 //! | `listener`, `connection`, `rpc` | its address; which connection is served; the framing of calls and replies |
 //! | `server` | who may call, and which procedure runs |
 //! | `attrs`, `names`, `dirs`, `files`, `context` | the procedures, and what they share |
+//! | `sidecars` | the `._` files of a Mac |
+//! | `unmounted` | the server for a client in user space |
 //! | `replays`, `record` | exactly-once mutations; what a restarted server needs |
 //! | `convert` | handles, attributes and errors on the wire |
 
@@ -21,6 +23,10 @@ mod record;
 mod replays;
 mod rpc;
 mod server;
+mod sidecars;
+mod unmounted;
+
+pub use unmounted::UnmountedNfs;
 
 use crate::{
     Vfs,
@@ -108,7 +114,7 @@ impl NfsMount {
         let (mut identity, calls) =
             earlier.clone().unwrap_or_else(|| (MountIdentity::new(&settings.volume, &*components.rng), Vec::new()));
         let export = identity.export();
-        let (listener, address) = NfsListener::bind(state, &export).await.map_err(failed)?;
+        let (listener, address) = NfsListener::bind(state, &export, settings.mount.nfs_tcp).await.map_err(failed)?;
         if earlier.is_some() {
             nfs::check_address(&point, &address).map_err(failed)?;
         }
@@ -118,7 +124,8 @@ impl NfsMount {
         let replays = Replays::new(vfs.clone(), record, identity.incarnation, calls);
         let handles = Handles { secret: identity.secret, users: settings.mount.users };
         let offered = earlier.is_none().then(|| export.clone());
-        let server = Arc::new(NfsServer::new(vfs.clone(), handles, replays, offered, components.rng.next_u64()));
+        let (verifier, mac_names) = (components.rng.next_u64(), settings.mount.mac_names);
+        let server = Arc::new(NfsServer::new(vfs.clone(), handles, replays, offered, verifier, mac_names));
         *server.renewable.lock() = Some(meta.clone());
         let _accepting = AbortOnDropHandle::new(tokio::spawn(connection::accept(listener, server.clone())));
         let mount = NfsMount { meta, vfs, point, export, server, _accepting, origin };

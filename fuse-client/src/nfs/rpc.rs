@@ -3,9 +3,11 @@
 
 use bytes::{Buf, Bytes};
 use fusefs_mount_host::point::IO_BYTES;
+use fusefs_types::{FsError, FsResult};
 use nfs3_types::{
+    nfs3::nfsstat3,
     rpc::{RPC_VERSION_2, accept_stat_data, auth_flavor, fragment_header, msg_type, reply_stat},
-    xdr_codec::Pack,
+    xdr_codec::{Pack, Unpack},
 };
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -84,6 +86,18 @@ pub(super) fn packed(value: &impl Pack) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.packed_size());
     let _ = value.pack(&mut out); // it fails only for 4 GiB and more
     out
+}
+
+/// The arguments of a procedure.
+pub(super) fn decode<T: Unpack>(mut bytes: &[u8]) -> FsResult<T> {
+    T::unpack(&mut bytes).map(|(arguments, _)| arguments).map_err(|_| FsError::Invalid)
+}
+
+/// The reply of a procedure that has these results.
+pub(super) fn success(results: FsResult<impl Pack>) -> FsResult<Vec<u8>> {
+    let mut out = packed(&nfsstat3::NFS3_OK);
+    results?.pack(&mut out).map_err(|_| FsError::Io)?;
+    Ok(out)
 }
 
 /// The record that answers a call.

@@ -8,7 +8,8 @@ use super::{
     files::{self, NfsFiles},
     names,
     replays::Replays,
-    rpc::{RpcCall, RpcOutcome, opaque, packed},
+    rpc::{RpcCall, RpcOutcome, decode, opaque, packed, success},
+    sidecars::{self, SidecarTable},
 };
 use crate::vfs::{Request, Vfs};
 use fusefs_meta_client::MetaClient;
@@ -18,7 +19,6 @@ use nfs3_types::{
     mount::{self, MOUNT_PROGRAM, fhandle3, mountres3, mountres3_ok, mountstat3},
     nfs3::{self, NFS_PROGRAM, nfsstat3},
     rpc::{accept_stat_data, auth_flavor},
-    xdr_codec::{Pack, Unpack},
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -30,6 +30,8 @@ pub(super) struct NfsServer {
     handles: Handles,
     replays: Replays,
     files: NfsFiles,
+    /// None: names are bytes, and `._` files are ordinary ones.
+    sidecars: Option<SidecarTable>,
     /// The export, until it is mounted. From then on every local user can read its name.
     offered: Mutex<Option<String>>,
     /// The user whose mount it is.
@@ -48,6 +50,7 @@ impl NfsServer {
         replays: Replays,
         offered: Option<String>,
         verifier: u64,
+        mac_names: bool,
     ) -> NfsServer {
         let (files, owner) = (NfsFiles::new(verifier), nix::unistd::geteuid().as_raw());
         NfsServer {
@@ -55,6 +58,7 @@ impl NfsServer {
             handles,
             replays,
             files,
+            sidecars: mac_names.then(SidecarTable::default),
             offered: Mutex::new(offered),
             owner,
             turn: Arc::default(),
@@ -78,7 +82,8 @@ impl NfsServer {
     /// The arguments of every NFS procedure but NULL begin with a handle.
     pub(super) fn has_valid_handle(&self, call: &RpcCall) -> bool {
         let handle = opaque(&mut call.arguments.clone());
-        call.program == nfs3::PROGRAM && handle.is_some_and(|handle| self.handles.ino(&handle).is_ok())
+        let is_own = |handle: &[u8]| self.handles.ino(handle).is_ok() || self.handles.sidecar(handle).is_some();
+        call.program == nfs3::PROGRAM && handle.is_some_and(|handle| is_own(&handle))
     }
 
     pub(super) async fn answer(&self, call: &RpcCall) -> RpcOutcome {
@@ -140,12 +145,27 @@ impl NfsServer {
         if resent {
             self.vfs.register(&rq);
         }
+        if let Some(table) = &self.sidecars {
+            // Its steps depend on what it finds, so they must not use the operation IDs of a repeated call.
+            let ticket = self.replays.fresh();
+            let mut own = Request::new(ticket.number(), caller.uid, caller.gid);
+            (own.gids, own.by_handle) = (caller.gids.clone(), true);
+            let cx = self.context(&own);
+            let answer = sidecars::answer(&cx, (table, &self.files), procedure, &call.arguments, resent);
+            if let Some(reply) = Box::pin(answer).await? {
+                return Ok(reply);
+            }
+        }
         self.execute(procedure, &rq, &call.arguments).await
+    }
+
+    fn context<'a>(&'a self, rq: &'a Request) -> NfsContext<'a> {
+        NfsContext { vfs: &self.vfs, handles: self.handles, rq, folds_forms: self.sidecars.is_some() }
     }
 
     async fn execute(&self, procedure: NFS_PROGRAM, rq: &Request, bytes: &[u8]) -> FsResult<Vec<u8>> {
         use NFS_PROGRAM::*;
-        let cx = &NfsContext { vfs: &self.vfs, handles: self.handles, rq };
+        let cx = &self.context(rq);
         match procedure {
             NFSPROC3_NULL => Ok(Vec::new()),
             NFSPROC3_GETATTR => success(attrs::getattr(cx, decode(bytes)?).await),
@@ -191,16 +211,6 @@ fn runs_once(procedure: NFS_PROGRAM) -> bool {
             | NFSPROC3_RMDIR
             | NFSPROC3_RENAME
     )
-}
-
-fn decode<T: Unpack>(mut bytes: &[u8]) -> FsResult<T> {
-    T::unpack(&mut bytes).map(|(arguments, _)| arguments).map_err(|_| FsError::Invalid)
-}
-
-fn success(results: FsResult<impl Pack>) -> FsResult<Vec<u8>> {
-    let mut out = packed(&nfsstat3::NFS3_OK);
-    results?.pack(&mut out).map_err(|_| FsError::Io)?;
-    Ok(out)
 }
 
 /// The results of a procedure that failed: its status, and none of the attributes that are optional there.

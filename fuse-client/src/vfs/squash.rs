@@ -104,7 +104,9 @@ impl Vfs {
         if name.starts_with(TRUSTED) || is_list && self.shown_attr(ino).await?.uid != acting.uid {
             return Err(FsError::NotPermitted);
         }
-        if is_list { Ok(()) } else { self.permit(rq, ino, WRITE).await }
+        // Over NFS this is a `._` file, which a Mac also makes for a read-only file such as an object of git.
+        let is_own_sidecar = rq.by_handle && self.shown_attr(ino).await?.uid == acting.uid;
+        if is_list || is_own_sidecar { Ok(()) } else { self.permit(rq, ino, WRITE).await }
     }
 }
 

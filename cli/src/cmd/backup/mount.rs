@@ -23,8 +23,9 @@ pub(super) async fn run(a: &PointArgs) -> Result<()> {
         let mounted =
             spawn_blocking(move || fusefs_fuse_client::fuse::mount(&settings, reader.vfs, Handle::current())).await??;
         let (at, unmounter) = (mounted.mountpoint().to_owned(), mounted.unmounter());
+        let end = crate::cmd::end_signals::EndSignals::new()?.or(shutdown(false));
         eprintln!("{} is mounted read-only at {}; Ctrl-C unmounts", point.name, at.display());
-        Ok(until_ended(spawn_blocking(|| mounted.wait()), &at, Some(unmounter), shutdown(false)).await???)
+        Ok(until_ended(spawn_blocking(|| mounted.wait()), &at, Some(unmounter), end).await???)
     };
     let served = served.await;
     PinLease::end(pin).await;

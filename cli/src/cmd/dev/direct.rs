@@ -1,30 +1,38 @@
-//! The mount of `fusefs dev` where no supervisor can run: a client in this process, without a journal.
+//! The mount of `fusefs dev` through NFS, or where no keeper can run: a client in this process, without a journal.
 
 use crate::{
     args::DevArgs,
     cluster::credential,
-    cmd::{in_process, mount, serve::shutdown},
+    cmd::{in_process, mount, nfs_restart::SupervisedServer},
 };
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use fusefs_fuse_client::DirectClient;
 use fusefs_local_cluster::ClusterDir;
+use futures::{FutureExt, future::BoxFuture};
+use std::path::{Path, PathBuf};
 
-/// A mount that serves requests.
-pub struct DevMount(DirectClient);
+/// State directory of a volume's NFS mount.
+pub fn nfs_state(data_dir: &Path, volume: &str) -> PathBuf {
+    data_dir.join(format!("nfs-{volume}"))
+}
+
+/// A mount that serves requests, and what asks for its end.
+pub struct DevMount(DirectClient, BoxFuture<'static, ()>);
 
 impl DevMount {
     /// Mounts the volume.
-    pub async fn start(a: &DevArgs, dir: &ClusterDir) -> Result<DevMount> {
+    pub(super) async fn start(a: &DevArgs, dir: &ClusterDir, server: Option<&SupervisedServer>) -> Result<DevMount> {
+        ensure!(server.is_none_or(SupervisedServer::is_wanted), "{} was unmounted", a.mountpoint.display());
         let credential = credential(Some(&dir.token_file()))?;
         let settings = mount::settings(&a.volume, &a.mountpoint, dir.master_addrs(), credential, &a.options);
-        let client = in_process::attach(&settings, &a.options, || Ok(dir.root().join(format!("nfs-{}", a.volume))))
+        let client = in_process::attach(&settings, &a.options, || Ok(nfs_state(dir.root(), &a.volume)))
             .await
             .with_context(|| format!("mounting at {}", a.mountpoint.display()))?;
-        Ok(DevMount(client))
+        Ok(DevMount(client, in_process::end_of(server, false)?.boxed()))
     }
 
     /// Serves until Ctrl-C or an unmount.
     pub async fn serve(self) -> Result<()> {
-        in_process::serve(self.0, shutdown(false)).await
+        in_process::serve(self.0, self.1).await
     }
 }

@@ -4,7 +4,7 @@
 use super::{arguments, earlier, messages::MountMessages};
 use crate::{
     args::{Cli, DevArgs},
-    cmd::unmounting,
+    cmd::{end_signals::EndSignals, unmounting},
     process::common_args,
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -22,7 +22,6 @@ use std::{
     process::Stdio,
     time::Duration,
 };
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Between two looks at the mount. No event tells of its end: each of its processes may be replaced.
 const LOOK: Duration = Duration::from_millis(200);
@@ -31,7 +30,7 @@ const LOOK: Duration = Duration::from_millis(200);
 pub struct DevMount {
     point: PathBuf,
     state: PathBuf,
-    signals: Vec<Signal>,
+    signals: EndSignals,
     messages: MountMessages,
 }
 
@@ -39,7 +38,7 @@ impl DevMount {
     /// Resumes the mount that the same command has left, or makes one.
     pub async fn start(a: &DevArgs, dir: &ClusterDir) -> Result<DevMount> {
         // From here on a signal must not end this process before the mount.
-        let signals = end_signals().context("handling signals")?;
+        let signals = EndSignals::new()?;
         let what = || format!("mounting at {}", a.mountpoint.display());
         let state = arguments::state_dir(dir.root(), &a.volume);
         if earlier::resume(a, dir).await? {
@@ -55,9 +54,7 @@ impl DevMount {
     /// Returns after Ctrl-C or an unmount, when the mount's processes have written everything and are gone.
     pub async fn serve(self) -> Result<()> {
         let DevMount { point, state, mut signals, messages } = self;
-        let end = async {
-            futures::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
-        };
+        let end = signals.next();
         unmounting::until_ended(watch(&point, &state, messages), &point, Some(Unmounter::new(&point)), end).await?;
         ensure!(
             places::owner(&state).is_none(),
@@ -103,13 +100,4 @@ async fn watch(point: &Path, state: &Path, mut messages: MountMessages) {
             return;
         }
     }
-}
-
-/// The signals that unmount. A closed terminal does, too, or its mount would be left waiting; under nohup(1) it does
-/// not.
-fn end_signals() -> std::io::Result<Vec<Signal>> {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    let hangup = ignored.is_some_and(|mask| mask & 1 << (libc::SIGHUP - 1) == 0).then(SignalKind::hangup);
-    [SignalKind::terminate(), SignalKind::interrupt()].into_iter().chain(hangup).map(signal).collect()
 }

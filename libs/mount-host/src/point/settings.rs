@@ -65,6 +65,10 @@ pub struct MountSettings {
     /// close(2) returns when the journal has the file's bytes, and does not wait for their commit. Only the client
     /// keeps this.
     pub quick_close: bool,
+    /// The NFS server keeps `._` files in extended attributes, and finds names in either Unicode form.
+    pub mac_names: bool,
+    /// The NFS server listens at a TCP port also where the system's client could use a Unix socket.
+    pub nfs_tcp: bool,
 }
 
 impl MountSettings {
@@ -89,6 +93,8 @@ impl MountSettings {
             exact_names: false,
             local_locks: false,
             quick_close: false,
+            mac_names: cfg!(target_os = "macos"),
+            nfs_tcp: false,
         }
     }
 }

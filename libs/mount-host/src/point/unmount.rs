@@ -27,7 +27,8 @@ impl Unmounter {
         run("umount", &[], &self.point)
     }
 
-    /// Lazy unmount: the mount disappears from the tree now and ends with its last user.
+    /// Lazy unmount: the mount disappears from the tree now and ends with its last user. macOS has none: there
+    /// it is forced, and discards what the kernel has not written.
     pub fn detach(&self) -> std::io::Result<()> {
         #[cfg(target_os = "linux")]
         match nix::mount::umount2(&self.point, nix::mount::MntFlags::MNT_DETACH) {

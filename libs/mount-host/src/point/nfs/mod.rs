@@ -25,10 +25,14 @@ use std::{
 /// Privileged, assigned to no service, and below the ports from which the NFS client connects.
 const PORT: u16 = 288;
 
-/// Where the kernel finds the server. No other user can listen there, not even while the server is dead.
+/// Ports that need no privilege, below those that systems give to outgoing connections.
+const OPEN_PORTS: std::ops::Range<u16> = 12_000..32_000;
+
+/// Where the kernel finds the server. Except with `--nfs-tcp`, no other user can listen there, not even while the
+/// server is dead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NfsAddress {
-    /// A privileged port. The client of Linux has no other transport.
+    /// A port. The client of Linux has no other transport, and there it is privileged.
     Loopback(SocketAddrV4),
     /// A Unix socket in a private directory. On macOS no port is safe from other users.
     Socket(PathBuf),
@@ -52,6 +56,12 @@ pub fn loopback_address(export: &str) -> SocketAddrV4 {
     SocketAddrV4::new(Ipv4Addr::new(127, 64 + network % 128, high, low), PORT)
 }
 
+/// The address of an export with `--nfs-tcp` on macOS, which has only one loopback address.
+pub fn open_address(export: &str) -> SocketAddrV4 {
+    let random = loopback_address(export).ip().to_bits() as u16;
+    SocketAddrV4::new(Ipv4Addr::LOCALHOST, OPEN_PORTS.start + random % (OPEN_PORTS.end - OPEN_PORTS.start))
+}
+
 /// The path under which the server offers an export.
 pub fn export_path(export: &str) -> String {
     format!("/fusefs-{export}")
@@ -69,7 +79,9 @@ pub fn check_address(point: &Path, address: &NfsAddress) -> io::Result<()> {
     if source.starts_with(&format!("{address}:")) {
         return Ok(());
     }
-    Err(io::Error::other(format!("it waits for {source}, not for {address}; give the state directory that it had")))
+    Err(io::Error::other(format!(
+        "it waits for {source}, not for {address}; give the options and the state directory that it had"
+    )))
 }
 
 /// The mount point and the export of such a mount at `path`. It does not touch the mount, whose server may be dead.

@@ -1,0 +1,40 @@
+//! Sidecars: the AppleDouble files `._NAME`, in which a Mac keeps the extended attributes of NAME over NFS 3. As names
+//! in the volume they would break git, so each is stored in an extended attribute of NAME and is in no listing
+//! (`docs/internals/nfs.md`). An ordinary file of that name always comes first.
+
+mod by_handle;
+mod by_name;
+mod format;
+mod storage;
+
+use super::{
+    context::NfsContext,
+    files::NfsFiles,
+    rpc::{decode, opaque},
+};
+use bytes::Bytes;
+use fusefs_types::FsResult;
+use nfs3_types::nfs3::NFS_PROGRAM;
+use storage::SidecarStorage;
+pub(super) use storage::SidecarTable;
+
+/// The reply to a call that concerns a sidecar. None: the ordinary procedure is to run.
+pub(super) async fn answer(
+    cx: &NfsContext<'_>,
+    (table, files): (&SidecarTable, &NfsFiles),
+    procedure: NFS_PROGRAM,
+    arguments: &Bytes,
+    resent: bool,
+) -> FsResult<Option<Vec<u8>>> {
+    let storage = &SidecarStorage { cx, table };
+    if let Some(id) = opaque(&mut arguments.clone()).and_then(|handle| cx.handles.sidecar(&handle)) {
+        return by_handle::answer(storage, files, id, procedure, arguments).await.map(Some);
+    }
+    match procedure {
+        NFS_PROGRAM::NFSPROC3_LOOKUP => by_name::lookup(storage, decode(arguments)?).await,
+        NFS_PROGRAM::NFSPROC3_CREATE => by_name::create(storage, decode(arguments)?, resent).await,
+        NFS_PROGRAM::NFSPROC3_REMOVE => by_name::remove(storage, decode(arguments)?, resent).await,
+        NFS_PROGRAM::NFSPROC3_RENAME => by_name::rename(storage, decode(arguments)?, resent).await,
+        _ => Ok(None),
+    }
+}
