@@ -10,7 +10,7 @@ command=$!
 until_true grep -q "dev is mounted at $second" "$log"
 
 step kills under git
-# Each round commits a file that has a sidecar, as on a Mac, and fetches it on the second mount.
+# Each round commits a file that has a sidecar, as on a Mac, and stores it in a repository on the second mount.
 load() {
   local n=0
   git init -q --template= "$point/load"
@@ -20,8 +20,8 @@ load() {
     seq "$n" 2000 >"$point/load/$n"
     printf '\0\5\26\7%s' "$n" >"$point/load/._$n"
     git -C "$point/load" add .
-    git -C "$point/load" -c user.name=test -c user.email=test@localhost commit -q -m "$n"
-    git -C "$second/copy" fetch -q "$point/load" HEAD:fetched
+    git -C "$point/load" -c maintenance.auto=false -c user.name=test -c user.email=test@localhost commit -q -m "$n"
+    git -C "$second/copy" hash-object -w "$second/load/$n"
     echo "$n" >>"$work/rounds"
   done
 }
@@ -37,18 +37,34 @@ strike() {
 under_load 3 strike
 [ "$(grep -c 'restarting it' "$log")" -ge 3 ]
 git -C "$second/load" fsck --strict
-[ "$(git -C "$point/copy" ls-tree --name-only fetched | sort -n)" = "$(cat "$work/rounds")" ]
+[ "$(git -C "$point/copy" fsck --strict | grep -c blob)" = "$(wc -l <"$work/rounds")" ]
+[ "$(git -C "$second/load" ls-tree --name-only HEAD | sort -n)" = "$(cat "$work/rounds")" ]
 [ "$(tail -c 1 "$point/load/._2")" = 2 ]
 [ ! -e "$second/load/._2" ]
 
 step a wrong command does not displace the mount, and the right one does
-if "$fusefs" mount --nfs --token-file /none dev "$second"; then fail "it has mounted"; fi
+if "$fusefs" mount --nfs --background dev/load "$second"; then fail "it has mounted"; fi
 echo served >"$second/file"
 "$fusefs" mount --nfs --background dev "$second"
 is_gone() { ! pgrep -f "$1" >/dev/null; }
 until_true is_gone "mount --nfs dev $second$"
 "$fusefs" umount "$second"
 until_true is_gone "mount --nfs"
+
+step a restart after the context, the working directory and the mount point have changed
+mkdir -p "$work/here/mount"
+(cd "$work/here"; exec "$fusefs" mount --nfs dev mount >>"$log" 2>&1) &
+command=$!
+until_true grep -q "dev is mounted at $work/here" "$log"
+"$fusefs" context add other --master 127.0.0.1:1
+exec 3>"$work/here/mount/detached"
+"$fusefs" umount --lazy "$work/here/mount"
+rm -r "$work/here"
+kill_server "$command"
+echo kept >&3
+exec 3>&-
+wait "$command"
+[ "$(cat "$point/detached")" = kept ]
 stop_dev
 
 step a closed terminal

@@ -97,6 +97,30 @@ fn a_sidecar_follows_its_file_and_becomes_an_ordinary_file_rather_than_lose_byte
 }
 
 #[test]
+fn a_sidecar_that_is_a_file_keeps_its_handle_its_owner_and_its_privacy() -> Result<()> {
+    with_mounts(false, |mac, linux| {
+        let with_mode = |mode| sattr3 { mode: Nfs3Option::Some(mode), uid: Nfs3Option::Some(501), ..sattr3::default() };
+        mac.create("a", with_mode(0o644))?;
+        mac.write(&mac.create("._a", with_mode(0o600))?, 0, b"secret", FILE_SYNC)?;
+        assert_eq!(fs::metadata(linux.join("._a"))?.mode() & 0o777, 0o600);
+        mac.remove("._a")?;
+
+        mac.save("._a", &sidecar("replaced"))?;
+        mac.save("other", b"other")?;
+        mac.rename("other", "._a")?;
+        mac.rename("._a", "other")?;
+        ensure!(mac.lacks("._a") && mac.read("other")? == b"other");
+
+        let open = mac.save("._a", b"one")?;
+        mac.rename("._a", "moved")?;
+        mac.remove("a")?;
+        mac.write(&open, 3, b" two", FILE_SYNC)?;
+        ensure!(fs::read(linux.join("moved"))? == b"one two" && fs::metadata(linux.join("moved"))?.uid() == 501);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_write_lets_the_client_keep_its_cache_unless_another_mount_has_written() -> Result<()> {
     with_mounts(false, |mac, linux| {
         let file = mac.save("db", b"12345678")?;

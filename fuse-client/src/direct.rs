@@ -42,7 +42,17 @@ impl DirectClient {
         components: Components,
         state: &Path,
     ) -> Result<DirectClient, ClientError> {
-        let mount = NfsMount::start(settings, components, state).await?;
+        DirectClient::start_nfs(settings, components, state, true).await
+    }
+
+    /// The same. Without `may_mount` it only resumes, also a mount that was detached or moved.
+    pub async fn start_nfs(
+        settings: &ClientSettings,
+        components: Components,
+        state: &Path,
+        may_mount: bool,
+    ) -> Result<DirectClient, ClientError> {
+        let mount = NfsMount::start(settings, components, state, may_mount).await?;
         let (meta, vfs) = (mount.meta.clone(), mount.vfs.clone());
         Ok(DirectClient { meta, vfs, transport: DirectTransport::Nfs(mount), flush_timeout: settings.flush_timeout })
     }
@@ -97,6 +107,14 @@ impl DirectClient {
     /// Whether the system's NFS client has mounted it.
     pub fn is_nfs(&self) -> bool {
         matches!(self.transport, DirectTransport::Nfs(_))
+    }
+    /// The export of such a mount.
+    pub fn nfs_export(&self) -> Option<&str> {
+        match &self.transport {
+            #[cfg(any(target_os = "linux", feature = "macfuse"))]
+            DirectTransport::Fuse(_) => None,
+            DirectTransport::Nfs(mount) => Some(&mount.export),
+        }
     }
     /// A handle that unmounts from elsewhere.
     pub fn unmounter(&self) -> Option<Unmounter> {

@@ -2,7 +2,7 @@
 
 use super::{
     Cli, CliCommand, ClusterArgs, JournalCommand, MasterCommand, NodeCommand, PartitionCommand, SessionCommand,
-    StoreCommand, TokenCommand, VolumeCommand, groups::with_grouped_help,
+    SettledArgs, StoreCommand, TokenCommand, VolumeCommand, groups::with_grouped_help,
 };
 use crate::{misuse::Misuse, wires::speak};
 use anyhow::Result;
@@ -42,7 +42,9 @@ pub fn read(args: &[OsString]) -> Result<Option<Cli>> {
         a.settle(&matches)?;
     } else if let CliCommand::Quota(c) = &mut cli.command {
         c.at().settle(&matches)?;
-    } else if let Some(cluster) = cli.command.cluster() {
+    } else if SettledArgs::apply(&mut cli.command).is_none()
+        && let Some(cluster) = cli.command.cluster()
+    {
         cluster.settle(&matches)?;
     }
     if let Some(wires) = cli.command.wires() {

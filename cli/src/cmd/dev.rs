@@ -18,7 +18,7 @@ use super::{
     store::{parse_new_url, parse_url},
 };
 use crate::{
-    args::DevArgs,
+    args::{ClusterArgs, DevArgs, SettledArgs},
     cluster::{ClusterClient, credential},
     contexts::{Contexts, DEV, DevContext, SavedCluster},
     done::Done,
@@ -74,7 +74,8 @@ pub async fn run(a: DevArgs) -> Result<()> {
         if !state.exists() {
             ClusterDir::open(&data_dir, shape)?; // only an empty directory becomes a data directory
         }
-        server = nfs_restart::enter(&a.mountpoint, &state, false).await?;
+        let settled = SettledArgs::variable(&ClusterArgs::default(), &a.mountpoint, &data_dir, &a.options)?;
+        server = nfs_restart::enter(&a.mountpoint, &state, settled, false).await?;
         if server.is_none() {
             return Ok(());
         }
@@ -154,7 +155,7 @@ async fn attach(
 /// Store, volume, mount, until the end.
 async fn session(a: &DevArgs, dir: &ClusterDir, server: Option<&SupervisedServer>) -> Result<()> {
     let cluster = ClusterClient::at(dir.master_addrs(), credential(Some(&dir.token_file()))?);
-    let volume = volume(a, dir, &cluster).await?;
+    let volume = volume(a, dir, &cluster, !server.is_none_or(SupervisedServer::may_mount)).await?;
     let serving = attach(a, dir, server).await?;
     let context = context(dir).await;
     if a.output.json {
@@ -218,13 +219,14 @@ fn ready(a: &DevArgs, dir: &ClusterDir, redundancy: String, context: bool) -> Re
 }
 
 /// The volume of an earlier run, or a new one on a new store.
-async fn volume(a: &DevArgs, dir: &ClusterDir, cluster: &ClusterClient) -> Result<VolumeRecord> {
+async fn volume(a: &DevArgs, dir: &ClusterDir, cluster: &ClusterClient, is_restart: bool) -> Result<VolumeRecord> {
     let MasterReply::Volumes(volumes) = cluster.call_within(MasterCall::ListVolumes, READY).await? else {
         bail!("unexpected answer")
     };
     if let Some(v) = volumes.into_iter().find(|v| v.name == a.volume) {
-        if a.sse.is_given() {
-            cluster.call_within(MasterCall::AddStore(store(a, dir)?), READY).await?;
+        // An automatic restart must not undo what `store add` has set since.
+        if a.sse.is_given() && !is_restart {
+            super::store::add(cluster, store(a, dir)?, None).await?;
         }
         adopt_root(a, dir).await?;
         return Ok(v);

@@ -29,12 +29,14 @@ pub fn check_nfs(o: &MountOptions) -> Result<()> {
 }
 
 /// Mounts. Only NFS needs the state directory.
-pub async fn attach(
+pub(super) async fn attach(
     settings: &ClientSettings,
     o: &MountOptions,
     state: impl FnOnce() -> Result<PathBuf>,
+    server: Option<&SupervisedServer>,
 ) -> Result<DirectClient> {
-    let nfs = async { Ok(DirectClient::mount_nfs(settings, components(), &state()?).await?) };
+    let may_mount = server.is_none_or(SupervisedServer::may_mount);
+    let nfs = async { Ok(DirectClient::start_nfs(settings, components(), &state()?, may_mount).await?) };
     #[cfg(any(target_os = "linux", feature = "macfuse"))]
     let client: Result<DirectClient> =
         if o.uses_nfs() { nfs.await } else { Ok(DirectClient::mount(settings, components()).await?) };
@@ -71,7 +73,8 @@ pub async fn serve(client: DirectClient, end: impl Future<Output = ()>) -> Resul
 }
 
 async fn serve_nfs(client: DirectClient, point: &Path, end: impl Future<Output = ()>) -> DirectEnd {
-    let own = nfs::find(point).ok();
+    let own = client.nfs_export().map(String::from);
+    let is_there = || nfs::find(point).is_ok_and(|found| found.map(|(_, export)| export) == own);
     let mut running = pin!(client.run());
     tokio::select! {
         biased;
@@ -81,6 +84,6 @@ async fn serve_nfs(client: DirectClient, point: &Path, end: impl Future<Output =
     tokio::select! {
         biased;
         ended = &mut running => ended,
-        () = unmount_when_idle(Unmounter::new(point), || nfs::find(point).ok() == own) => running.await,
+        () = unmount_when_idle(Unmounter::new(point), is_there) => running.await,
     }
 }

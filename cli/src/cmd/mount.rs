@@ -2,7 +2,7 @@
 
 use super::{in_process, nfs_restart};
 use crate::{
-    args::{CloseArg, MountArgs, MountOptions, SquashArg},
+    args::{CloseArg, MountArgs, MountOptions, SettledArgs, SquashArg},
     cluster::{own_credential, token_source},
     done::Done,
     misuse::Misuse,
@@ -269,7 +269,9 @@ fn credential(a: &MountArgs) -> Result<CredentialSource> {
 async fn alone(a: MountArgs) -> Result<()> {
     let mut server = None;
     if a.options.uses_nfs() {
-        server = nfs_restart::enter(&a.mountpoint, &state_dir(&a)?, a.exit_with_parent).await?;
+        let state = state_dir(&a)?;
+        let settled = SettledArgs::variable(&a.cluster, &a.mountpoint, &state, &a.options)?;
+        server = nfs_restart::enter(&a.mountpoint, &state, settled, a.exit_with_parent).await?;
         if server.is_none() {
             return Ok(());
         }
@@ -277,7 +279,7 @@ async fn alone(a: MountArgs) -> Result<()> {
     let credential = credential(&a)?;
     check_cache(&a.options, &a.mountpoint)?;
     let settings = settings(&a.volume, &a.mountpoint, a.cluster.master.clone(), credential, &a.options);
-    let client = in_process::attach(&settings, &a.options, || state_dir(&a))
+    let client = in_process::attach(&settings, &a.options, || state_dir(&a), server.as_ref())
         .await
         .with_context(|| format!("mounting {} at {}", a.volume, a.mountpoint.display()))?;
     let end = in_process::end_of(server.as_ref(), a.exit_with_parent)?;

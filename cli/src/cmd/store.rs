@@ -99,8 +99,9 @@ pub(super) async fn add(cluster: &ClusterClient, record: StoreRecord, sts: Optio
     );
     if known.iter().any(|old| old.id == store.id && old.sse() != store.sse()) {
         eprintln!(
-            "stored objects keep their encryption; a running mount follows when the bucket refuses an upload, or \
-             after: fusefs upgrade MOUNTPOINT"
+            "encryption of new objects: {}; a running mount follows when the bucket refuses an upload, or after: \
+             fusefs upgrade MOUNTPOINT",
+            store.sse()
         );
     }
     let Some(sts) = sts else { return Ok(store) };

@@ -66,7 +66,7 @@ pub(crate) struct NfsMount {
     pub meta: Arc<MetaClient>,
     pub vfs: Arc<Vfs>,
     pub point: PathBuf,
-    export: String,
+    pub export: String,
     server: Arc<NfsServer>,
     _accepting: AbortOnDropHandle<()>,
     /// The arguments of its start.
@@ -83,13 +83,15 @@ impl KernelCaches for NoCaches {
 }
 
 impl NfsMount {
-    /// Mounts, or resumes the mount that a killed server with this state directory has left.
+    /// Mounts, or resumes the mount that a killed server with this state directory has left. Without `may_mount` it
+    /// only resumes, wherever that mount is by now.
     pub(crate) async fn start(
         settings: &ClientSettings,
         components: Components,
         state: &Path,
+        may_mount: bool,
     ) -> Result<NfsMount, ClientError> {
-        NfsMount::start_from(Arc::new((settings.clone(), components, state.to_owned())), true).await
+        NfsMount::start_from(Arc::new((settings.clone(), components, state.to_owned())), may_mount).await
     }
 
     async fn start_from(
@@ -104,6 +106,10 @@ impl NfsMount {
         let refused = |text: &str| Err(failed(io::Error::other(text)));
         let (point, earlier) = match (nfs::find(&given).map_err(failed)?, record.read()) {
             (Some((point, export)), Some(earlier)) if earlier.0.export() == export => (point, Some(earlier)),
+            // It was detached or moved.
+            (_, Some(own)) if !may_mount && nfs::is_in_use(&own.0.export()).map_err(failed)? => {
+                (given.clone(), Some(own))
+            }
             (Some(_), _) => return refused("it is mounted from another state directory; give that, or unmount it"),
             (None, Some((other, _))) if nfs::is_in_use(&other.export()).map_err(failed)? => {
                 return refused("a mount elsewhere waits for a server with this state directory; resume or unmount it");
@@ -114,8 +120,11 @@ impl NfsMount {
         let (mut identity, calls) =
             earlier.clone().unwrap_or_else(|| (MountIdentity::new(&settings.volume, &*components.rng), Vec::new()));
         let export = identity.export();
+        if !record::is_export_of(&export, &settings.volume) {
+            return refused("another volume or directory is mounted there; give its name as before, or unmount it");
+        }
         let (listener, address) = NfsListener::bind(state, &export, settings.mount.nfs_tcp).await.map_err(failed)?;
-        if earlier.is_some() {
+        if earlier.is_some() && may_mount {
             nfs::check_address(&point, &address).map_err(failed)?;
         }
         let (meta, vfs) = open_session(&settings, &components, &record, &mut identity, &failed).await?;
@@ -161,12 +170,12 @@ impl NfsMount {
                 return Some(self);
             }
             tracing::warn!("the session was ended while this mount was silent; it continues with a new one");
-            let (origin, point) = (self.origin.clone(), self.point.clone());
+            let (origin, export) = (self.origin.clone(), self.export.clone());
             drop(self);
             self = loop {
                 match NfsMount::start_from(origin.clone(), false).await {
                     Ok(next) => break next,
-                    Err(_) if matches!(nfs::find(&point), Ok(None)) => return None,
+                    Err(_) if matches!(nfs::is_in_use(&export), Ok(false)) => return None,
                     Err(error) => tracing::warn!(%error, "no new session yet; applications wait"),
                 }
                 tokio::time::sleep_until(tokio::time::Instant::now() + LOOK_EVERY).await;

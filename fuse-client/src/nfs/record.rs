@@ -49,7 +49,6 @@ fn volume_tag(volume: &str) -> u32 {
 }
 
 /// Whether an export was made for this volume.
-#[cfg(target_os = "linux")]
 pub(super) fn is_export_of(export: &str, volume: &str) -> bool {
     export.ends_with(&format!("{:08x}", volume_tag(volume)))
 }

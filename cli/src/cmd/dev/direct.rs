@@ -5,7 +5,7 @@ use crate::{
     cluster::credential,
     cmd::{in_process, mount, nfs_restart::SupervisedServer},
 };
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use fusefs_fuse_client::DirectClient;
 use fusefs_local_cluster::ClusterDir;
 use futures::{FutureExt, future::BoxFuture};
@@ -22,10 +22,9 @@ pub struct DevMount(DirectClient, BoxFuture<'static, ()>);
 impl DevMount {
     /// Mounts the volume.
     pub(super) async fn start(a: &DevArgs, dir: &ClusterDir, server: Option<&SupervisedServer>) -> Result<DevMount> {
-        ensure!(server.is_none_or(SupervisedServer::is_wanted), "{} was unmounted", a.mountpoint.display());
         let credential = credential(Some(&dir.token_file()))?;
         let settings = mount::settings(&a.volume, &a.mountpoint, dir.master_addrs(), credential, &a.options);
-        let client = in_process::attach(&settings, &a.options, || Ok(nfs_state(dir.root(), &a.volume)))
+        let client = in_process::attach(&settings, &a.options, || Ok(nfs_state(dir.root(), &a.volume)), server)
             .await
             .with_context(|| format!("mounting at {}", a.mountpoint.display()))?;
         Ok(DevMount(client, in_process::end_of(server, false)?.boxed()))

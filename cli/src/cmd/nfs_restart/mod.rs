@@ -12,11 +12,17 @@ use protocol::NfsRole;
 use std::path::Path;
 
 /// Some: this process is the server. None: it has nothing left to do. A supervisor ends with its last server's exit
-/// code. `with_parent`: the end of standard input unmounts.
-pub(super) async fn enter(point: &Path, state: &Path, with_parent: bool) -> Result<Option<SupervisedServer>> {
-    match NfsRole::of_this_process() {
-        Some(NfsRole::Server(export)) => SupervisedServer::begin(point, state, export).await,
-        Some(NfsRole::Heir(export)) => supervisor::run(point, state, Some(export), with_parent).await.map(|()| None),
-        None => supervisor::run(point, state, None, with_parent).await.map(|()| None),
-    }
+/// code. `settled`: a variable for its servers. `with_parent`: the end of standard input unmounts.
+pub(super) async fn enter(
+    point: &Path,
+    state: &Path,
+    settled: (&str, String),
+    with_parent: bool,
+) -> Result<Option<SupervisedServer>> {
+    let inherited = match NfsRole::of_this_process() {
+        Some(NfsRole::Server(export)) => return SupervisedServer::begin(point, state, export).await,
+        Some(NfsRole::Heir(export)) => Some(export),
+        None => None,
+    };
+    supervisor::run(&std::path::absolute(point)?, state, settled, inherited, with_parent).await.map(|()| None)
 }

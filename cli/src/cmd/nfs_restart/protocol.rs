@@ -62,7 +62,7 @@ pub(super) fn export_at(point: &Path) -> Option<String> {
     Some(nfs::find(point).ok()??.1)
 }
 
-/// Whether it is still mounted there. A mount table that cannot be read is no reason to abandon a mount.
-pub(super) fn is_mounted(export: &str, point: &Path) -> bool {
-    nfs::find(point).map_or(true, |found| found.is_some_and(|(_, there)| there == export))
+/// Whether the kernel still has it, also detached or moved. An unreadable mount table is no reason to abandon it.
+pub(super) fn is_mounted(export: &str) -> bool {
+    nfs::is_in_use(export).unwrap_or(true)
 }

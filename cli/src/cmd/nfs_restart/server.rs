@@ -46,12 +46,12 @@ impl SupervisedServer {
         while server.turn.try_lock().is_err() {
             ensure!(every.tick().await < deadline, "{}: another process serves this mount", state.display());
         }
-        Ok(server.is_wanted().then_some(server))
+        Ok(server.export.get().is_none_or(|export| is_mounted(export)).then_some(server))
     }
 
-    /// False: it was restarted for a mount that is gone, and must not make a new one.
-    pub(in crate::cmd) fn is_wanted(&self) -> bool {
-        self.export.get().is_none_or(|export| is_mounted(export, &self.point))
+    /// False: it was restarted, and must not make a new mount.
+    pub(in crate::cmd) fn may_mount(&self) -> bool {
+        self.export.get().is_none()
     }
 
     /// Tells the supervisor that the mount is served. The result waits until that asks for the unmount.
@@ -68,14 +68,13 @@ impl SupervisedServer {
     /// Replacing this process is no more than a kill of it, which the mount survives.
     fn watch_supervisor(&self) -> Result<()> {
         let (mut supervisor, program) = (self.supervisor.try_clone()?, std::env::current_exe()?);
-        let (export, ended, point) = (self.export.clone(), self.ended.clone(), self.point.clone());
+        let (export, ended) = (self.export.clone(), self.ended.clone());
         std::thread::Builder::new().spawn(move || {
             while supervisor.read_exact(&mut [0]).is_ok() {
                 ended.cancel();
             }
             let Some(export) = export.get() else { std::process::exit(1) };
-            // No other server could resume a mount that was detached.
-            if !ended.is_cancelled() && is_mounted(export, &point) {
+            if !ended.is_cancelled() && is_mounted(export) {
                 let error = NfsRole::Heir(export.clone()).command(&program).stdout(Stdio::null()).exec();
                 tracing::error!(%error, "the supervisor is gone, and nothing will restart this NFS server");
             }

@@ -30,6 +30,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 struct NfsSupervisor<'a> {
     point: &'a Path,
     program: PathBuf,
+    settled: (&'a str, String),
     /// See [`COMMAND_LOCK`]. An heir does not hold it, and makes way for a command that does.
     command: File,
     is_heir: bool,
@@ -44,7 +45,13 @@ struct NfsSupervisor<'a> {
 }
 
 /// Runs servers until the unmount. `inherited`: the export of an heir.
-pub(super) async fn run(point: &Path, state: &Path, inherited: Option<String>, with_parent: bool) -> Result<()> {
+pub(super) async fn run(
+    point: &Path,
+    state: &Path,
+    settled: (&str, String),
+    inherited: Option<String>,
+    with_parent: bool,
+) -> Result<()> {
     let (command, is_heir) = (lock_file(state, COMMAND_LOCK)?, inherited.is_some());
     if !is_heir {
         let (deadline, mut every) = (Instant::now() + TURN_MAX, interval(LOOK));
@@ -56,6 +63,7 @@ pub(super) async fn run(point: &Path, state: &Path, inherited: Option<String>, w
     let supervisor = NfsSupervisor {
         point,
         program: std::env::current_exe()?,
+        settled,
         command,
         is_heir,
         export: inherited,
@@ -81,7 +89,7 @@ impl NfsSupervisor<'_> {
             };
             // The first server may have mounted and not said so.
             self.export = self.export.take().or_else(|| export_at(self.point).filter(|_| earlier.is_none()));
-            if !self.export.as_ref().is_some_and(|export| is_mounted(export, self.point)) {
+            if !self.export.as_deref().is_some_and(is_mounted) {
                 return status.map_or(Ok(()), pass_on);
             }
             let is_removed = self.command.metadata().is_ok_and(|file| file.nlink() == 0);
@@ -113,7 +121,7 @@ impl NfsSupervisor<'_> {
         let (own, servers) = std::os::unix::net::UnixStream::pair()?;
         own.set_nonblocking(true)?;
         let mut command = NfsRole::Server(self.export.clone()).command(&self.program);
-        command.stdin(OwnedFd::from(servers));
+        command.stdin(OwnedFd::from(servers)).env(self.settled.0, &self.settled.1);
         if self.export.is_some() {
             command.stdout(Stdio::null()).process_group(0); // a script has read the announcement already
         }

@@ -26,7 +26,7 @@ metadata:
   labels:
     {{- include "fusefs.labels" (dict "root" $ "component" "fuse") | nindent 4 }}
     {{- /* The other levels allow only the SELinux types of ordinary containers. */}}
-    {{- $level := ternary "restricted" "privileged" (empty (include "fusefs.seLinuxType" .)) }}
+    {{- $level := ternary "restricted" "privileged" (has (include "fusefs.seLinuxType" .) (list "" "container_t")) }}
     pod-security.kubernetes.io/enforce: {{ $level }}
     pod-security.kubernetes.io/audit: {{ $level }}
     pod-security.kubernetes.io/warn: {{ $level }}

@@ -12,7 +12,7 @@ use crate::nfs::{
     names,
     rpc::{decode, success},
 };
-use fusefs_types::{Attr, FsError, FsResult, Ino};
+use fusefs_types::{FsError, FsResult, Ino};
 use nfs3_types::{
     nfs3::{NFS_PROGRAM::*, *},
     xdr_codec::Opaque,
@@ -33,8 +33,12 @@ pub(super) async fn answer(
         NFSPROC3_PATHCONF => success(Ok(PATHCONF3resok { obj_attributes, ..attrs::pathconf(cx, owner.into()).await? })),
         _ => {
             let alone = storage.lock(id).await;
-            attrs::getattr(cx, owner.into()).await?; // current attributes, and stale without a name
-            if let Some(sidecar) = storage.load(id).await? {
+            let found = match attrs::getattr(cx, owner.into()).await {
+                Ok(_) => storage.load(id).await?,
+                Err(FsError::Stale) => None, // a file that has moved out outlives its owner
+                Err(e) => return Err(e),
+            };
+            if let Some(sidecar) = found {
                 if let Some(reply) = in_attribute(storage, files, &sidecar, procedure, arguments).await? {
                     return Ok(reply);
                 }
@@ -119,8 +123,8 @@ async fn in_file(
     let changed = |wcc: wcc_data| wcc_data { after: renumbered(wcc.after), ..wcc };
     match procedure {
         NFSPROC3_GETATTR => {
-            let attr = Attr { ino: id.number(), ..cx.vfs.current_attr(cx.rq, ino).await? };
-            success(Ok(GETATTR3resok { obj_attributes: cx.handles.attributes(&attr) }))
+            let attr = attrs::getattr(cx, file.into()).await?.obj_attributes;
+            success(Ok(GETATTR3resok { obj_attributes: fattr3 { fileid, ..attr } }))
         }
         NFSPROC3_ACCESS => {
             let done = attrs::access(cx, ACCESS3args { object: file, ..decode(arguments)? }).await?;

@@ -56,10 +56,17 @@ pub(super) async fn create(storage: &SidecarStorage<'_>, args: CREATE3args<'_>, 
     if is_listed(cx, &args.where_).await? {
         return Ok(None);
     }
+    let readers = u32::from(cx.handles.users.shown(&cx.attr(id.owner).await?).mode & 0o044);
     let sidecar = match (storage.load(id).await?, &args.how) {
         (Some(_), createhow3::UNCHECKED(set)) if given(&set.size) == Some(0) => storage.save(id, Vec::new()).await?,
         (Some(found), how) if resent || matches!(how, createhow3::UNCHECKED(_)) => found,
         (Some(_), _) => return Err(FsError::Exists),
+        // A sidecar is as readable as its owner, which this file is not meant to be.
+        (None, createhow3::UNCHECKED(set) | createhow3::GUARDED(set))
+            if given(&set.mode).is_some_and(|mode| readers & !mode != 0) =>
+        {
+            return Ok(None);
+        }
         (None, _) => match storage.save(id, Vec::new()).await {
             // The caller may still have the right to make a name beside the owner.
             Err(FsError::AccessDenied | FsError::NotPermitted) => return Ok(None),
@@ -87,17 +94,15 @@ pub(super) async fn remove(storage: &SidecarStorage<'_>, args: REMOVE3args<'_>, 
 /// A Mac renames a file and then its sidecar, which has moved with the file. One that is renamed alone moves out.
 pub(super) async fn rename(storage: &SidecarStorage<'_>, args: RENAME3args<'_, '_>, resent: bool) -> OwnReply {
     let cx = storage.cx;
-    if owner_name(&args.from).is_none() || is_listed(cx, &args.from).await? {
-        return Ok(None);
-    }
     if let Some(id) = identify(storage, &args.from).await? {
         let _alone = storage.lock(id).await;
         if let Some(sidecar) = storage.load(id).await? {
-            storage.move_out(&sidecar).await?;
+            storage.move_out(&sidecar).await?; // only removes one that an ordinary file hides
         }
         return Ok(None);
     }
-    if find(storage, &args.to).await?.is_none() {
+    if owner_name(&args.from).is_none() || is_listed(cx, &args.from).await? || find(storage, &args.to).await?.is_none()
+    {
         return Ok(None);
     }
     let (from, (to, name)) = (cx.ino(&args.from.dir)?, cx.place(&args.to).await?);

@@ -1,7 +1,10 @@
 //! Where the bytes of a sidecar are: in its owner's extended attribute, or moved out to an ordinary file.
 
 use super::format::{self, XATTR};
-use crate::nfs::{context::NfsContext, convert::SidecarId, dirs};
+use crate::{
+    nfs::{context::NfsContext, convert::SidecarId, dirs},
+    vfs::Change,
+};
 use bytes::Bytes;
 use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino, ops::XattrMode};
 use lru::LruCache;
@@ -18,11 +21,17 @@ pub(in crate::nfs) struct SidecarTable {
     locks: [Mutex<()>; LOCKS],
     /// The owners' names, which save a listing. A handle has no room for one.
     names: parking_lot::Mutex<LruCache<SidecarId, Bytes>>,
+    /// The files that sidecars have become, which may be renamed while their old handles are in use.
+    moved: parking_lot::Mutex<LruCache<SidecarId, Ino>>,
 }
 
 impl Default for SidecarTable {
     fn default() -> SidecarTable {
-        SidecarTable { locks: Default::default(), names: LruCache::new(NAMES_MAX).into() }
+        SidecarTable {
+            locks: Default::default(),
+            names: LruCache::new(NAMES_MAX).into(),
+            moved: LruCache::new(NAMES_MAX).into(),
+        }
     }
 }
 
@@ -72,6 +81,7 @@ impl SidecarStorage<'_> {
     }
 
     pub(super) async fn remove(&self, id: SidecarId) -> FsResult<()> {
+        self.table.moved.lock().pop(&id);
         match self.cx.vfs.removexattr(self.cx.rq, id.owner, XATTR).await {
             Err(FsError::NoData) => Ok(()),
             removed => removed,
@@ -91,6 +101,9 @@ impl SidecarStorage<'_> {
 
     /// The ordinary file that a sidecar has become.
     pub(super) async fn file(&self, id: SidecarId) -> FsResult<Ino> {
+        if let Some(ino) = self.table.moved.lock().get(&id) {
+            return Ok(*ino);
+        }
         self.cx.child(id.dir, self.name(id).await?).await?.ok_or(FsError::Stale)
     }
 
@@ -104,12 +117,17 @@ impl SidecarStorage<'_> {
             if !sidecar.bytes.is_empty() {
                 vfs.write(rq, ino, open.fh, 0, sidecar.bytes.clone().into(), libc::O_SYNC).await?;
             }
+            if vfs.is_privileged(rq) {
+                let (uid, gid) = (Some(sidecar.owner.uid), Some(sidecar.owner.gid));
+                vfs.setattr(rq, ino, Change { uid, gid, ..Change::default() }).await?;
+            }
             vfs.link(rq, ino, id.dir, name).await
         };
         let linked = linked.await;
         vfs.release(rq, ino, open.fh).await;
         match linked {
-            Ok(_) | Err(FsError::Exists) => self.remove(id).await,
+            Ok(_) => self.remove(id).await.map(|()| _ = self.table.moved.lock().put(id, ino)),
+            Err(FsError::Exists) => self.remove(id).await,
             Err(e) => Err(e),
         }
     }
