@@ -49,7 +49,7 @@ echo served >"$second/file"
 is_gone() { ! pgrep -f "$1" >/dev/null; }
 until_true is_gone "mount --nfs dev $second$"
 "$fusefs" umount "$second"
-until_true is_gone "mount --nfs"
+until_true is_gone " mount --nfs"
 
 step a restart after the context, the working directory and the mount point have changed
 mkdir -p "$work/here/mount"
