@@ -34,7 +34,12 @@ const SOON: Duration = Duration::from_secs(60);
 fn with_volume_keys(endpoint: &str, bucket: &str, user: (&str, &str)) -> Result<(Stack, tempfile::TempDir)> {
     let keys = scratch()?;
     give_keys(&keys.path().join("narrow.toml"), user.0, user.1)?;
-    let env = [("FUSEFS_CREDENTIALS_DIR", keys.path().to_str().context("path")?), ("FUSEFS_OBJECT_GRACE_MS", "1000")];
+    // Restore points would keep objects whose deletion is checked.
+    let env = [
+        ("FUSEFS_CREDENTIALS_DIR", keys.path().to_str().context("path")?),
+        ("FUSEFS_OBJECT_GRACE_MS", "1000"),
+        ("FUSEFS_BACKUP_MS", "0"),
+    ];
     let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 3 }, &env)?;
     let added = stack.fusefs(&["store", "add", "narrow", &format!("{endpoint}/{bucket}"), "--credential", "narrow"])?;
     ensure!(added.contains("keys that open only the objects of its volume"), "{added}");
