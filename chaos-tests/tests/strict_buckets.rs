@@ -110,9 +110,11 @@ fn minio_with_a_policy_and_object_lock_serves_a_volume_its_copy_and_its_restore(
     let copies = |options: &[&str]| {
         let keys = [("AWS_ACCESS_KEY_ID", minio::USER), ("AWS_SECRET_ACCESS_KEY", minio::SECRET)];
         let mut copy = Command::new(stack.program());
-        copy.args(["backup", "copy", &keyed]).args(options).envs(stack.env()).envs(keys).status()
+        copy.args(["backup", "copy", &keyed]).args(options).envs(stack.env()).envs(keys).output()
     };
-    ensure!(!copies(&[])?.success() && copies(&["--sse-key", KMS_KEY])?.success());
+    let refused = copies(&[])?;
+    ensure!(!refused.status.success() && String::from_utf8_lossy(&refused.stdout).contains("--sse-key"), "{refused:?}");
+    ensure!(copies(&["--sse-key", KMS_KEY])?.status.success());
     lose_all_disks(&mut stack)?;
     let restore = format!("backup restore keyed {keyed} --credential strict --yes --force");
     refuses(&stack, &restore, "--sse-key")?;

@@ -175,7 +175,12 @@ impl FamilyCopy<'_> {
                 return Ok(None);
             }
             let size = body.len() as u64;
-            to.put(&key, body, PutMode::Any).await.with_context(|| format!("cannot write {key}"))?;
+            match to.put(&key, body, PutMode::Any).await {
+                Err(error @ StoreError::Denied(_)) if error.to_string().contains("403 AccessDenied") => {
+                    bail!("cannot write {key}: {error}; if the bucket demands encryption, give --sse or --sse-key")
+                }
+                sent => sent.with_context(|| format!("cannot write {key}"))?,
+            }
             Ok(Some((key, size)))
         };
         let (total, mut progress, mut sent) =
