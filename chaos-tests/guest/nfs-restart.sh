@@ -44,6 +44,7 @@ git -C "$second/load" fsck --strict
 
 step a wrong command does not displace the mount, and the right one does
 if "$fusefs" mount --nfs --background dev/load "$second"; then fail "it has mounted"; fi
+if "$fusefs" mount --nfs --background --read-only dev "$second"; then fail "it has become read-only"; fi
 echo served >"$second/file"
 "$fusefs" mount --nfs --background dev "$second"
 is_gone() { ! pgrep -f "$1" >/dev/null; }

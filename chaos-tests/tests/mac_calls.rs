@@ -121,6 +121,26 @@ fn a_sidecar_that_is_a_file_keeps_its_handle_its_owner_and_its_privacy() -> Resu
 }
 
 #[test]
+fn a_vanished_sidecar_replaces_nothing_and_a_link_may_be_repeated() -> Result<()> {
+    with_mounts(false, |mac, linux| {
+        mac.save("b", b"data")?;
+        mac.save("._b", &sidecar("hidden"))?;
+        mac.save("notes", b"only copy")?;
+        mac.rename("notes", "._b")?;
+        ensure!(mac.rename("a", "b").is_err() && mac.rename("._a", "._b").is_err());
+        ensure!(fs::read(linux.join("._b"))? == b"only copy");
+
+        mac.save("c", b"data")?;
+        let file = mac.save("._c", &sidecar("linked"))?;
+        let link =
+            |name| mac.call::<LINK3resok>(NFSPROC3_LINK, &LINK3args { file: file.clone(), link: mac.place(name)? });
+        link("link")?;
+        ensure!(link("b").is_err() && fs::read(linux.join("link"))? == sidecar("linked"));
+        Ok(())
+    })
+}
+
+#[test]
 fn a_write_lets_the_client_keep_its_cache_unless_another_mount_has_written() -> Result<()> {
     with_mounts(false, |mac, linux| {
         let file = mac.save("db", b"12345678")?;

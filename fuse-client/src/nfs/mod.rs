@@ -123,6 +123,10 @@ impl NfsMount {
         if !record::is_export_of(&export, &settings.volume) {
             return refused("another volume or directory is mounted there; give its name as before, or unmount it");
         }
+        let options = record::option_bits(&settings.mount);
+        if ![0, options].contains(&std::mem::replace(&mut identity.options, options)) {
+            return refused("the mount there differs in --read-only or --mac-names; give its options, or unmount it");
+        }
         let (listener, address) = NfsListener::bind(state, &export, settings.mount.nfs_tcp).await.map_err(failed)?;
         if earlier.is_some() && may_mount {
             nfs::check_address(&point, &address).map_err(failed)?;

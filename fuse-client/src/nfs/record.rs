@@ -1,6 +1,7 @@
 //! The file from which a restarted server resumes its mount (`docs/FORMATS.md`). It is never synced: a mount does not
 //! outlive its kernel.
 
+use fusefs_mount_host::point::MountSettings;
 use fusefs_types::{ClusterId, Ino, Rng, SessionId, VolumeId, ids::MountId};
 use std::{
     fs::{DirBuilder, File, TryLockError},
@@ -30,6 +31,8 @@ pub(super) struct MountIdentity {
     pub volume: (ClusterId, VolumeId),
     /// The mounted subdirectory.
     pub root: Option<Ino>,
+    /// See [`option_bits`]. 0 = not recorded.
+    pub options: u8,
 }
 
 /// A mutation that the NFS client may send again.
@@ -48,6 +51,11 @@ fn volume_tag(volume: &str) -> u32 {
     crc32c::crc32c(volume.as_bytes())
 }
 
+/// The options that the kernel's unwritten pages and its handles rely on.
+pub(super) fn option_bits(mount: &MountSettings) -> u8 {
+    1 | u8::from(mount.read_only) << 1 | u8::from(mount.mac_names) << 2
+}
+
 /// Whether an export was made for this volume.
 pub(super) fn is_export_of(export: &str, volume: &str) -> bool {
     export.ends_with(&format!("{:08x}", volume_tag(volume)))
@@ -57,7 +65,7 @@ impl MountIdentity {
     pub(super) fn new(volume: &str, rng: &dyn Rng) -> MountIdentity {
         let name = rng.next_u128() << u32::BITS | u128::from(volume_tag(volume));
         let (secret, mount, volume) = (rng.next_u128(), MountId(rng.next_u128()), (ClusterId(0), VolumeId(0)));
-        MountIdentity { name, secret, mount, session: SessionId(0), incarnation: 1, volume, root: None }
+        MountIdentity { name, secret, mount, session: SessionId(0), incarnation: 1, volume, root: None, options: 0 }
     }
 
     /// The last part of the export's path.
@@ -103,9 +111,10 @@ impl NfsRecord {
             return None;
         };
         let root = Some(Ino((volume >> 64) as u64)).filter(|root| root.0 != 0);
+        let options = (incarnation >> 32) as u8;
         let (incarnation, volume) = (incarnation as u32, (ClusterId(cluster), VolumeId(volume as u64)));
         let (mount, session) = (MountId(mount), SessionId(session));
-        let identity = MountIdentity { name, secret, mount, session, incarnation, volume, root };
+        let identity = MountIdentity { name, secret, mount, session, incarnation, volume, root, options };
         let calls = calls.iter().zip(0..).map(|(word, place)| RecordedCall {
             place,
             key: (word >> 64) as u64,
@@ -117,10 +126,11 @@ impl NfsRecord {
     }
 
     pub(super) fn write_identity(&self, identity: &MountIdentity) -> io::Result<()> {
-        let MountIdentity { name, secret, mount, session, incarnation, volume: (cluster, volume), root } = *identity;
+        let MountIdentity { name, secret, mount, session, incarnation, volume: (cluster, volume), root, options } =
+            *identity;
+        let incarnation = u128::from(options) << 32 | u128::from(incarnation);
         let volume = u128::from(root.map_or(0, |root| root.0)) << 64 | u128::from(volume.0);
-        let words: [u128; IDENTITY_WORDS] =
-            [MAGIC, name, secret, mount.0, session.0, incarnation.into(), cluster.0, volume];
+        let words: [u128; IDENTITY_WORDS] = [MAGIC, name, secret, mount.0, session.0, incarnation, cluster.0, volume];
         self.0.write_all_at(words.map(u128::to_le_bytes).as_flattened(), 0)
     }
 
@@ -145,8 +155,16 @@ mod tests {
         let record = NfsRecord::lock(dir.path()).unwrap();
         assert_eq!(record.read(), None);
         let (mount, session, volume) = (MountId(3), SessionId(4), (ClusterId(6), VolumeId(7)));
-        let identity =
-            MountIdentity { name: 1, secret: u128::MAX, mount, session, incarnation: 5, volume, root: Some(Ino(8)) };
+        let identity = MountIdentity {
+            name: 1,
+            secret: u128::MAX,
+            mount,
+            session,
+            incarnation: 5,
+            volume,
+            root: Some(Ino(8)),
+            options: 3,
+        };
         record.write_identity(&identity).unwrap();
         let calls: Vec<RecordedCall> =
             (1..=300).map(|number| RecordedCall { place: number as usize % CALLS_MAX, key: !number, number }).collect();

@@ -50,6 +50,19 @@ pub(super) async fn answer(
     }
 }
 
+/// The reply to a repeated LINK that finds its name taken.
+pub(super) async fn confirm_link(
+    storage: &SidecarStorage<'_>,
+    id: SidecarId,
+    args: LINK3args<'_>,
+) -> FsResult<Vec<u8>> {
+    let (dir, name) = storage.cx.place(&args.link).await?;
+    if storage.cx.child(dir, name).await? != Some(storage.file(id).await?) {
+        return Err(FsError::Exists);
+    }
+    success(Ok(LINK3resok { file_attributes: Nfs3Option::None, linkdir_wcc: storage.cx.changed(dir).await }))
+}
+
 /// None: the call needs an ordinary file.
 async fn in_attribute(
     storage: &SidecarStorage<'_>,

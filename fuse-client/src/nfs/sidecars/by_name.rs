@@ -101,13 +101,21 @@ pub(super) async fn rename(storage: &SidecarStorage<'_>, args: RENAME3args<'_, '
         }
         return Ok(None);
     }
-    if owner_name(&args.from).is_none() || is_listed(cx, &args.from).await? || find(storage, &args.to).await?.is_none()
-    {
+    let (from, stored) = cx.place(&args.from).await?;
+    if let Some(ino) = cx.child(from, stored).await? {
+        storage.table.renamed.lock().put((from, args.from.name.as_ref().to_vec()), ino);
         return Ok(None);
     }
-    let (from, (to, name)) = (cx.ino(&args.from.dir)?, cx.place(&args.to).await?);
+    let (Some(owner), Some(sidecar)) = (owner_name(&args.from), find(storage, &args.to).await?) else {
+        return Ok(None);
+    };
+    let (to, name) = cx.place(&args.to).await?;
     // That is the sidecar of the file that was replaced, unless the first copy of this call has put it there.
     if !resent && cx.child(to, name.clone()).await?.is_some() {
+        // Another machine may have removed the source, and then nothing was replaced.
+        if storage.table.renamed.lock().pop(&(from, owner.to_vec())) != Some(sidecar.id.owner) {
+            return Ok(None);
+        }
         cx.vfs.unlink(cx.rq, to, name).await?;
     }
     success(Ok(RENAME3resok { fromdir_wcc: cx.changed(from).await, todir_wcc: cx.changed(to).await })).map(Some)

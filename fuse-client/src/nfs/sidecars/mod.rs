@@ -13,7 +13,7 @@ use super::{
     rpc::{decode, opaque},
 };
 use bytes::Bytes;
-use fusefs_types::FsResult;
+use fusefs_types::{FsError, FsResult};
 use nfs3_types::nfs3::NFS_PROGRAM;
 use storage::SidecarStorage;
 pub(super) use storage::SidecarTable;
@@ -28,7 +28,12 @@ pub(super) async fn answer(
 ) -> FsResult<Option<Vec<u8>>> {
     let storage = &SidecarStorage { cx, table };
     if let Some(id) = opaque(&mut arguments.clone()).and_then(|handle| cx.handles.sidecar(&handle)) {
-        return by_handle::answer(storage, files, id, procedure, arguments).await.map(Some);
+        return match by_handle::answer(storage, files, id, procedure, arguments).await {
+            Err(FsError::Exists) if resent && matches!(procedure, NFS_PROGRAM::NFSPROC3_LINK) => {
+                by_handle::confirm_link(storage, id, decode(arguments)?).await.map(Some)
+            }
+            answer => answer.map(Some),
+        };
     }
     match procedure {
         NFS_PROGRAM::NFSPROC3_LOOKUP => by_name::lookup(storage, decode(arguments)?).await,

@@ -23,6 +23,8 @@ pub(in crate::nfs) struct SidecarTable {
     names: parking_lot::Mutex<LruCache<SidecarId, Bytes>>,
     /// The files that sidecars have become, which may be renamed while their old handles are in use.
     moved: parking_lot::Mutex<LruCache<SidecarId, Ino>>,
+    /// The inodes that this mount has renamed, by their former directories and names.
+    pub(super) renamed: parking_lot::Mutex<LruCache<(Ino, Vec<u8>), Ino>>,
 }
 
 impl Default for SidecarTable {
@@ -31,6 +33,7 @@ impl Default for SidecarTable {
             locks: Default::default(),
             names: LruCache::new(NAMES_MAX).into(),
             moved: LruCache::new(NAMES_MAX).into(),
+            renamed: LruCache::new(NAMES_MAX).into(),
         }
     }
 }
