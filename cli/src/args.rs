@@ -14,6 +14,7 @@ mod dev;
 mod doctor;
 mod fsck;
 mod groups;
+mod key;
 mod look;
 mod masters;
 #[cfg(all(test, target_os = "linux", feature = "csi"))]
@@ -46,6 +47,7 @@ pub use csi_pods::{CsiPodArgs, PullPolicyArg};
 pub use dev::DevArgs;
 pub use doctor::DoctorArgs;
 pub use fsck::FsckArgs;
+pub use key::KeyCommand;
 pub use look::{PathArgs, StatsArgs, TopArgs, TraceArgs, WarmArgs};
 pub use masters::MasterCommand;
 pub use mount::{
@@ -200,6 +202,9 @@ pub enum CliCommand {
     /// Create and renew the CA and TLS certificates.
     #[command(subcommand)]
     Tls(TlsCommand),
+    /// Create master keys for encrypted stores.
+    #[command(subcommand)]
+    Key(KeyCommand),
     /// Show cluster health and data redundancy.
     Status(StatusArgs),
     /// Diagnose this machine, its mounts and the cluster.

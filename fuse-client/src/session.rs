@@ -248,6 +248,7 @@ fn granted(
     data.conditional_put = grant.store.probe.iter().any(|c| c.name.starts_with("conditional") && c.ok);
     if let Some(disk) = &mut data.disk {
         disk.owner = CacheOwner { cluster: grant.cluster, volume: grant.volume.id, store: grant.store.id };
+        disk.key = fusefs_data_path::coding::data_key(&grant.store, &grant.credentials)?;
     }
     Ok((vfs_settings, store, data))
 }

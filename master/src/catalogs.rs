@@ -7,7 +7,7 @@ pub use lists::{SnapshotRow, backups_json, snapshot_rows};
 
 use bytes::Bytes;
 use fusefs_cluster_state::family::catalog::{self, CatalogError};
-use fusefs_data_path::{ObjectStore, StoreError, object::list_all};
+use fusefs_data_path::{ObjectStore, StoreError, coding::ENVELOPE_VERSION, object::list_all};
 use fusefs_types::{
     FamilyId,
     backup::{BackedVolume, VolumeBackups},
@@ -172,7 +172,10 @@ pub async fn get(store: &dyn ObjectStore, name: CatalogName, size: u64) -> Resul
     if size == 0 || size > catalog::BYTES_MAX as u64 {
         return Ok(Bytes::new());
     }
-    store.get(&name.key(), Some(0..size)).await
+    match store.get(&name.key(), Some(0..size)).await {
+        Err(StoreError::Damaged) => Ok(Bytes::new()),
+        read => read,
+    }
 }
 
 async fn read_newest(
@@ -182,12 +185,17 @@ async fn read_newest(
     let Some((newest, _)) = names.last_key_value() else { return Ok(None) };
     let mut found = StoredFamily { newest: *newest, family: None, damage: None, fork: None };
     for (name, size) in names.iter().rev() {
-        let bytes = get(store, *name, *size).await?;
+        let bytes = match get(store, *name, *size).await {
+            // Another key or a newer version may read it, so the catalog before it is not used.
+            Err(StoreError::Config(why)) => return Ok(Some(StoredFamily { damage: Some(why), ..found })),
+            read => read?,
+        };
         let why = match Family::decode_catalog(&bytes) {
             Ok(family) if family.catalog_name() == *name => {
                 return Ok(Some(StoredFamily { family: Some(family), ..found }));
             }
             Ok(_) => "has the content of another catalog".to_owned(),
+            Err(CatalogError::Newer(ENVELOPE_VERSION)) => return Err(crate::keyrings::lost()),
             // A restore from the catalog before it would delete points that a newer version can restore.
             Err(error @ CatalogError::Newer(_)) => {
                 return Ok(Some(StoredFamily { damage: Some(format!("the catalog {} {error}", name.key())), ..found }));

@@ -1,6 +1,6 @@
 //! What one master finds when it tests its keys of a store.
 
-use crate::{marker, stores::Stores};
+use crate::{marker, probes::result, stores::Stores};
 use fusefs_data_path::object::{check_part_keys, probe};
 use fusefs_types::{
     auth::hmac_sha256,
@@ -11,10 +11,6 @@ use fusefs_types::{
 pub(crate) const ACCESS_KEY: &str = "access-key";
 /// Name of the result whose detail changes with the secret, the CA or the address.
 const FINGERPRINT: &str = "fingerprint";
-
-pub(crate) fn result(name: &str, found: Result<String, String>) -> ProbeCheck {
-    ProbeCheck { name: name.into(), ok: found.is_ok(), required: true, detail: found.unwrap_or_else(|why| why) }
-}
 
 fn identity(store: &StoreRecord, keys: &StoreCredentials) -> Vec<ProbeCheck> {
     let is_lasting = keys.session_token.is_empty() && keys.expires_ns == 0;
@@ -41,7 +37,10 @@ pub(crate) async fn check(
     depth: CheckDepth,
     nonce: u64,
 ) -> Vec<ProbeCheck> {
-    let keys = match stores.credentials(store).await {
+    if let Some(failed) = stores.master_keys.check(store).filter(|check| !check.ok) {
+        return vec![failed];
+    }
+    let keys = match stores.bucket_credentials(store).await {
         Ok(keys) => keys,
         Err(refusal) => return vec![result("credentials", Err(refusal.message))],
     };

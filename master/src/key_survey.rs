@@ -1,10 +1,7 @@
 //! Which keys each master has for a store, and whether they work. Any master may lead next, and hands its keys to
 //! mounts and metanodes then.
 
-use crate::{
-    core::Core,
-    key_check::{ACCESS_KEY, result},
-};
+use crate::{core::Core, key_check::ACCESS_KEY, probes::result};
 use fusefs_data_path::object::probe;
 use fusefs_types::{
     VolumeId,
@@ -56,6 +53,11 @@ impl KeySurvey {
         }
     }
 
+    /// The masters without a result.
+    pub fn unheard(&self) -> Vec<&str> {
+        self.0.iter().filter(|(_, checks)| checks.is_none()).map(|(addr, _)| &**addr).collect()
+    }
+
     /// Whether a master that has responded both times has other keys now.
     pub fn has_changed_since(&self, earlier: &KeySurvey) -> bool {
         let mut pairs = self.0.iter().zip(&earlier.0);
@@ -77,11 +79,11 @@ impl KeySurvey {
 
 /// What the other masters add to the leader's probe of a store.
 pub(crate) async fn probe_others(core: &Core, store: &StoreRecord) -> Vec<ProbeCheck> {
-    if store.kind != StoreKind::S3 || core.masters().len() < 2 {
+    if (store.kind != StoreKind::S3 && !store.coding().is_encrypted()) || core.masters().len() < 2 {
         return Vec::new();
     }
     let survey = Box::pin(KeySurvey::take(core, store, CheckDepth::Load, CheckDepth::Probe)).await;
-    let unheard: Vec<&str> = survey.0.iter().filter(|(_, checks)| checks.is_none()).map(|(addr, _)| &**addr).collect();
+    let unheard = survey.unheard();
     let all = match survey.failure() {
         Some(why) => {
             core.stores.suspects.lock().insert(store.id);

@@ -19,7 +19,7 @@ impl OwnerNote {
     /// One that is missing or damaged says nothing.
     pub async fn read(store: &dyn ObjectStore) -> Result<OwnerNote, StoreError> {
         match store.get(KEY, None).await {
-            Err(StoreError::NotFound) => Ok(OwnerNote::default()),
+            Err(StoreError::NotFound | StoreError::Damaged) => Ok(OwnerNote::default()),
             read => read.map(|bytes| serde_json::from_slice(&bytes).unwrap_or_default()),
         }
     }

@@ -35,6 +35,10 @@ impl SharedProbes {
     }
 }
 
+pub(crate) fn result(name: &str, found: Result<String, String>) -> ProbeCheck {
+    ProbeCheck { name: name.into(), ok: found.is_ok(), required: true, detail: found.unwrap_or_else(|why| why) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,15 +1,22 @@
 //! Object stores: secrets by name, probes, markers. A secret is read when it is needed, and never logged or replicated
 //! (PROTOCOL 50). Only those that expire are kept, for a while ([`RoleKeys`]).
 
-use crate::{marker, probes::SharedProbes, role::RoleKeys, store_uses::StoreUses, volume_keys::VolumeKeys};
+use crate::{
+    marker, master_keys::MasterKeys, probes::SharedProbes, role::RoleKeys, store_uses::StoreUses,
+    volume_keys::VolumeKeys,
+};
 use async_trait::async_trait;
 use fusefs_data_path::{
     ObjectStore,
+    coding::data_key,
     object::{self, KeySource, NoKeys, StoreKeys, WRONG_REGION, probe},
 };
 use fusefs_types::{
     Clock, ClusterId, FsError, StoreId,
-    cluster::{MasterRefusal, ProbeCheck, StoreCredentials, StoreKind, StoreRecord, StoreSts, VOLUME_KEYS_CHECK},
+    cluster::{
+        CodingKey, MasterRefusal, ProbeCheck, StoreCoding, StoreCredentials, StoreKind, StoreRecord, StoreSts,
+        VOLUME_KEYS_CHECK,
+    },
 };
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -38,6 +45,7 @@ static CA_BUNDLE: LazyLock<String> = LazyLock::new(|| {
 #[derive(Clone)]
 pub struct Stores {
     credentials_dir: Option<PathBuf>,
+    pub(crate) master_keys: Arc<MasterKeys>,
     role: Arc<RoleKeys>,
     volume_keys: Arc<VolumeKeys>,
     probes: Arc<SharedProbes>,
@@ -108,6 +116,7 @@ impl Stores {
     pub fn new(credentials_dir: Option<PathBuf>, clock: Arc<dyn Clock>) -> Stores {
         let (role, volume_keys) = (RoleKeys::new(clock.clone()), VolumeKeys::new(clock.clone()));
         Stores {
+            master_keys: Arc::new(MasterKeys::new(credentials_dir.clone())),
             credentials_dir,
             role: Arc::new(role),
             volume_keys: Arc::new(volume_keys),
@@ -136,8 +145,14 @@ impl Stores {
         Ok(StoreKeys::new(self.credentials(store).await?, self.clock.wall_ns()))
     }
 
-    /// Secrets of a store: by name from the credentials directory, or the standard chain for an empty name.
+    /// All secrets of a store.
     pub async fn credentials(&self, store: &StoreRecord) -> Result<StoreCredentials, MasterRefusal> {
+        let key = self.master_keys.store_key(store).map_err(|e| refuse(format!("store {}: {e}", store.name)))?;
+        Ok(StoreCredentials { coding: key.map(CodingKey::Store), ..self.bucket_credentials(store).await? })
+    }
+
+    /// Secrets of its bucket: by name from the credentials directory, or the standard chain for an empty name.
+    pub(crate) async fn bucket_credentials(&self, store: &StoreRecord) -> Result<StoreCredentials, MasterRefusal> {
         if store.kind != StoreKind::S3 {
             return Ok(StoreCredentials::default());
         }
@@ -172,8 +187,9 @@ impl Stores {
         reads: bool,
     ) -> Result<StoreCredentials, MasterRefusal> {
         let own = self.credentials(part).await?;
-        let Some(sts) = sts else { return Ok(own) };
-        let made = self.volume_keys.get(part, own, sts, reads).await;
+        let coding = data_key(part, &own).map_err(|e| refuse(e.to_string()))?.map(CodingKey::Data);
+        let Some(sts) = sts else { return Ok(StoreCredentials { coding, ..own }) };
+        let made = self.volume_keys.get(part, own, sts, reads).await.map(|made| StoreCredentials { coding, ..made });
         made.map_err(|e| refuse(format!("keys of a volume on store {}: {e}", part.name)))
     }
 
@@ -202,7 +218,14 @@ impl Stores {
             let session_token = one("session_token").unwrap_or_default();
             let file = dir.join(name).join(fusefs_wire::CA_FILE);
             let authorities = if file.exists() { authorities(name, &file)? } else { String::new() };
-            return Ok(StoreCredentials { access_key, secret_key, session_token, expires_ns: 0, authorities });
+            return Ok(StoreCredentials {
+                access_key,
+                secret_key,
+                session_token,
+                expires_ns: 0,
+                authorities,
+                coding: None,
+            });
         }
         let file = dir.join(format!("{name}.toml"));
         let text = std::fs::read_to_string(&file)
@@ -214,6 +237,7 @@ impl Stores {
             secret_key: s.secret_key,
             session_token: s.session_token,
             expires_ns: 0,
+            coding: None,
             authorities: s.ca_file.map_or_else(|| Ok(String::new()), |file| authorities(name, &file))?,
         })
     }
@@ -241,12 +265,13 @@ impl Stores {
         cluster: ClusterId,
         nonce: u64,
     ) -> Vec<ProbeCheck> {
-        let mut checks = store.sse().in_probe(&self.probe_now(store, cluster, nonce).await);
+        let mut checks = store.settings_in(&self.probe_now(store, cluster, nonce).await);
         if let Some(sts) = sts {
             let usable = probe::verdict(&checks).is_ok();
             let untried = || no_volume_keys("not tried, as the store cannot be used".into());
             checks.push(if usable { self.check_sts(store, sts, nonce).await } else { untried() });
         }
+        checks.extend(self.master_keys.check(store));
         checks
     }
 
@@ -273,7 +298,7 @@ impl Stores {
 
     async fn probe_now(&self, store: &StoreRecord, cluster: ClusterId, nonce: u64) -> Vec<ProbeCheck> {
         let failed = |name: &str, detail: String| ProbeCheck { name: name.into(), ok: false, required: true, detail };
-        let credentials = match self.credentials(store).await {
+        let credentials = match self.bucket_credentials(store).await {
             Ok(c) => c,
             Err(r) => return vec![failed("credentials", r.message)],
         };
@@ -281,6 +306,9 @@ impl Stores {
         // A store that was accepted without a listing goes on serving volumes.
         let is_new = !store.is_probed();
         checks.iter_mut().filter(|check| check.name == "list").for_each(|check| check.required = is_new);
+        if is_new && probe::verdict(&checks).is_ok() {
+            checks.extend(Box::pin(self.plan_coding(store)).await.err().map(|why| failed("coding", why)));
+        }
         if probe::verdict(&checks).is_ok() {
             let claimed = match probe::open_prefix(store, &credentials) {
                 Ok(s) if is_new => probe::claim_marker(s.as_ref(), cluster).await,
@@ -295,6 +323,17 @@ impl Stores {
             });
         }
         checks
+    }
+
+    /// Everything below a store's prefix, as it is stored.
+    pub(crate) async fn open_raw(&self, store: &StoreRecord) -> Result<Arc<dyn ObjectStore>, String> {
+        let credentials = self.bucket_credentials(store).await.map_err(|r| r.message)?;
+        object::open_whole(&store.with_coding(&StoreCoding::default()), &credentials).map_err(|e| e.to_string())
+    }
+
+    /// See [`MasterKeys::plan`].
+    pub(crate) async fn plan_coding(&self, store: &StoreRecord) -> Result<StoreCoding, String> {
+        self.master_keys.plan(&*self.open_raw(store).await?, &store.coding()).await.map_err(|e| e.to_string())
     }
 
     /// Opens a store's space for this cluster.

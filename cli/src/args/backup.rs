@@ -86,6 +86,17 @@ pub struct BucketArgs {
     /// History to use if two clusters have continued a volume.
     #[arg(long)]
     pub generation: Option<u64>,
+    /// Master key of an encrypted store that a URL names.
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<std::path::PathBuf>,
+}
+
+impl BucketArgs {
+    /// A key file that is not used must not seem to be the right one.
+    pub fn check(&self, has_url: bool) -> anyhow::Result<()> {
+        let why = "--key-file needs the bucket's URL; through the cluster, the masters' key is used";
+        if has_url || self.key_file.is_none() { Ok(()) } else { Err(crate::misuse::Misuse::error(why)) }
+    }
 }
 
 /// `fusefs backup mount` and `export`.
@@ -202,6 +213,9 @@ pub struct RestoreArgs {
     /// Encryption.
     #[command(flatten)]
     pub sse: super::SseArgs,
+    /// Name of an encrypted store's key on the masters.
+    #[arg(long, value_name = "NAME")]
+    pub encrypt: Option<String>,
     /// Keys of mounts.
     #[command(flatten)]
     pub keys: VolumeKeysArgs,

@@ -38,6 +38,15 @@ pub struct DevArgs {
     /// Encryption.
     #[command(flatten)]
     pub sse: SseArgs,
+    /// Encrypt the store with the master key in this file.
+    ///
+    /// `fusefs key create` makes one. The data directory keeps a link to it. Names and small files in that directory
+    /// are not encrypted.
+    #[arg(long, value_name = "FILE")]
+    pub encrypt: Option<PathBuf>,
+    /// Compress the store's objects.
+    #[arg(long, value_name = "METHOD", value_parser = ["zstd"])]
+    pub compress: Option<String>,
     /// Volume to create and mount.
     #[arg(long, default_value = "dev", value_name = "NAME")]
     pub volume: String,

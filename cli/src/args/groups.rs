@@ -10,7 +10,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Manage storage", &["volume", "snapshot", "backup", "store", "fsck"]),
     ("Run servers", &["master", "metanode", "csi"]),
     ("Operate the cluster", &["node", "partition", "session"]),
-    ("Secure the cluster", &["token", "tls"]),
+    ("Secure the cluster", &["token", "tls", "key"]),
     ("Monitor and troubleshoot", &["status", "doctor", "top", "trace", "stats", "metrics", "bench"]),
     ("Set up the shell", &["completions", "man"]),
 ];

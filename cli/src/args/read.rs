@@ -83,6 +83,7 @@ impl CliCommand {
                 | StoreCommand::Show { cluster, .. }
                 | StoreCommand::Probe { cluster, .. }
                 | StoreCommand::Keys { cluster, .. }
+                | StoreCommand::Rekey { cluster, .. }
                 | StoreCommand::SetAddress { cluster, .. }
                 | StoreCommand::Remove { cluster, .. }
                 | StoreCommand::SetDefault { cluster, .. },

@@ -3,7 +3,7 @@
 use super::{ClusterArgs, Output};
 use crate::misuse::Misuse;
 use clap::{Args, Subcommand};
-use fusefs_types::cluster::{StoreRecord, StoreSse, StoreSts};
+use fusefs_types::cluster::{StoreCoding, StoreRecord, StoreSse, StoreSts};
 
 /// Where mounts get keys that open only the objects of their volume.
 #[derive(Debug, Args)]
@@ -58,13 +58,37 @@ impl SseArgs {
     }
 }
 
+/// Encryption and compression by fusefs.
+#[derive(Debug, Args)]
+pub struct CodingArgs {
+    /// Encrypt data and names with this master key.
+    ///
+    /// Each master reads NAME.key from its credentials directory; `fusefs key create` makes the file. It cannot be
+    /// turned on or off later.
+    #[arg(long, value_name = "NAME")]
+    encrypt: Option<String>,
+    /// Compress objects; cannot be changed later.
+    #[arg(long, value_name = "METHOD", value_parser = ["zstd"])]
+    compress: Option<String>,
+    /// If the store exists, change its key to this one.
+    #[arg(long, requires = "encrypt")]
+    pub rekey: bool,
+}
+
+impl CodingArgs {
+    /// What the options ask for.
+    pub fn given(&self) -> anyhow::Result<StoreCoding> {
+        StoreCoding::given(self.compress.as_deref(), self.encrypt.as_deref()).map_err(Misuse::error)
+    }
+}
+
 /// `fusefs store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
     /// Add an object store.
     ///
     /// It is probed first, and rejected if it is unreachable or unsafe. For a store that exists, --sse and
-    /// --sse-key change its encryption.
+    /// --sse-key change its server-side encryption.
     Add {
         /// Name of the store.
         name: String,
@@ -86,6 +110,9 @@ pub enum StoreCommand {
         /// Encryption.
         #[command(flatten)]
         sse: SseArgs,
+        /// Coding.
+        #[command(flatten)]
+        coding: CodingArgs,
         /// Keys of mounts.
         #[command(flatten)]
         keys: VolumeKeysArgs,
@@ -142,6 +169,22 @@ pub enum StoreCommand {
         /// Give mounts credentials for the whole store again.
         #[arg(long, conflicts_with_all = ["role", "sts"])]
         whole: bool,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Output.
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Change the master key of an encrypted store.
+    ///
+    /// All masters must run and have the new key. Mounts are not disturbed, and no data is rewritten, so this does not
+    /// end a leak: the old key and an old copy of the bucket open all data, also what is written later.
+    Rekey {
+        /// Name.
+        name: String,
+        /// Name of the new key.
+        key: String,
         /// Cluster.
         #[command(flatten)]
         cluster: ClusterArgs,

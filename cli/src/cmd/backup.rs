@@ -54,9 +54,10 @@ pub(super) fn age(point: &PointStatus) -> String {
 }
 
 async fn list(a: &BackupSourceArgs) -> Result<()> {
+    a.bucket.check(a.url.is_some())?;
     let mut volumes = match &a.url {
         None => list_for(&ClusterClient::new(&a.cluster)?, a.volume.as_deref()).await?,
-        Some(url) => BackupBucket::named(url, &a.bucket, None)
+        Some(url) => BackupBucket::named(url, &a.bucket)
             .await?
             .families(None)
             .await?

@@ -111,6 +111,7 @@ const NAMED: &[(&str, &str, NameKind)] = &[
     ("store show", "name", NameKind::Stores),
     ("store probe", "name", NameKind::Stores),
     ("store keys", "name", NameKind::Stores),
+    ("store rekey", "name", NameKind::Stores),
     ("store set-address", "name", NameKind::Stores),
     ("store remove", "name", NameKind::Stores),
     ("store set-default", "name", NameKind::Stores),

@@ -2,6 +2,7 @@
 
 #[cfg(target_os = "linux")]
 mod arguments;
+mod coding;
 mod direct;
 #[cfg(target_os = "linux")]
 mod earlier;
@@ -111,7 +112,8 @@ async fn start(dir: &ClusterDir, processes: bool) -> Result<Servers> {
     if !processes {
         return Ok(Servers::Inproc(Box::new(InprocCluster::start(dir, &Tuning::default()).await?)));
     }
-    let mut cluster = ProcessCluster::new(dir, &std::env::current_exe()?, &[])?;
+    let env = [(coding::VARIABLE.into(), coding::credentials_dir(dir, true).display().to_string())];
+    let mut cluster = ProcessCluster::new(dir, &std::env::current_exe()?, &env)?;
     let cluster = tokio::task::spawn_blocking(move || cluster.start().map(|()| cluster)).await??;
     Ok(Servers::Processes(cluster))
 }
@@ -225,14 +227,20 @@ async fn volume(a: &DevArgs, dir: &ClusterDir, cluster: &ClusterClient, is_resta
     };
     if let Some(v) = volumes.into_iter().find(|v| v.name == a.volume) {
         // An automatic restart must not undo what `store add` has set since.
-        if a.sse.is_given() && !is_restart {
-            super::store::add(cluster, store(a, dir)?, None).await?;
+        if !is_restart {
+            let own = super::store::list(cluster).await?.into_iter().find(|store| store.id == v.store);
+            let coding = coding::settle(a, dir, cluster, own).await?;
+            if a.sse.is_given() {
+                super::store::add(cluster, store(a, dir)?.with_coding(&coding), None).await?;
+            }
         }
         adopt_root(a, dir).await?;
         return Ok(v);
     }
     let record = store(a, dir)?;
     let name = record.name.clone();
+    let known = super::store::list(cluster).await?.into_iter().find(|store| store.name == name);
+    let record = record.with_coding(&coding::settle(a, dir, cluster, known).await?);
     cluster.call_within(MasterCall::AddStore(record), READY).await?;
     // The user who runs this command works in the volume: its root directory is theirs.
     let mut labels = Vec::new();

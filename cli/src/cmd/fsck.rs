@@ -333,6 +333,7 @@ async fn look_at(store: &dyn ObjectStore, id: &ObjectId, read_data: bool) -> Res
     let range = (!read_data).then_some(0..1);
     let body = store.get(&id.key(), range).await.map_err(|e| match e {
         StoreError::NotFound => Flaw::Missing,
+        StoreError::Damaged => Flaw::Damaged(e.to_string()),
         // Refused, unreachable, too slow: that says nothing about the object.
         other => Flaw::Unchecked(other.to_string()),
     })?;

@@ -549,6 +549,7 @@ fn of_clusters() -> Vec<(&'static str, Value)> {
         ("store show", show::store(&stores)),
         ("store probe", show::store(&stores)),
         ("store keys", show::store(&stores)),
+        ("store rekey", show::store(&stores)),
         ("store set-address", show::store(&stores)),
         ("store list", json!([store::in_list(&stores, StoreId(1))])),
         ("store remove", done(Done::StoreRemoved { store: "main".into(), removed: true })),

@@ -30,6 +30,7 @@ mod info;
 #[cfg(target_os = "linux")]
 mod journal;
 mod kernel_options;
+mod key;
 mod local;
 mod masters;
 #[cfg(target_os = "linux")]
@@ -109,6 +110,7 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
         CliCommand::Bench(a) => bench::run(&a).map(done),
         CliCommand::Doctor(a) => doctor::run(&a).map(done),
         CliCommand::Context(c) => context::run(c).map(done),
+        CliCommand::Key(c) => key::run(&c).map(done),
         CliCommand::Tls(c) => tls::run(c).map(done),
         CliCommand::Complete { words } => complete::run(words).map(done),
         CliCommand::Completions { shell } => {

@@ -1,5 +1,7 @@
 //! `fusefs store`: object stores of the cluster.
 
+pub(super) mod coding;
+
 use crate::{
     args::StoreCommand,
     cluster::ClusterClient,
@@ -17,15 +19,16 @@ use fusefs_types::{
 /// Executes the command.
 pub async fn run(command: StoreCommand) -> Result<()> {
     match command {
-        StoreCommand::Add { name, url, region, credential, virtual_hosted, sse, keys, cluster, output } => {
+        StoreCommand::Add { name, url, region, credential, virtual_hosted, sse, coding, keys, cluster, output } => {
             let record = StoreRecord { name, region, credential, path_style: !virtual_hosted, ..parse_new_url(&url)? };
-            let store = add(&ClusterClient::new(&cluster)?, sse.apply(record)?, keys.given()).await?;
-            if output.json {
-                return json(&show::store(&store));
+            let (record, cluster) = (sse.apply(record)?.with_coding(&coding.given()?), ClusterClient::new(&cluster)?);
+            if coding.rekey {
+                coding::follow_key(&cluster, &record).await?;
             }
-            println!("store {} added", store.name);
-            show::print_probe(&store.probe);
-            print_keys(&store);
+            print_added(&add(&cluster, record, keys.given()).await?, output.json)?;
+        }
+        StoreCommand::Rekey { name, key, cluster, output } => {
+            print_one(&coding::rekey(&ClusterClient::new(&cluster)?, &name, &key).await?, output.json)?;
         }
         StoreCommand::Keys { name, keys, whole, cluster, output } => {
             let sts = (!whole).then(|| keys.given().unwrap_or_default());
@@ -45,13 +48,7 @@ pub async fn run(command: StoreCommand) -> Result<()> {
             if output.json {
                 return json(&stores.iter().map(|s| in_list(s, default)).collect::<Vec<_>>());
             }
-            let mut table = Table::new(&["NAME", "KIND", "PROBE", "WHERE"]);
-            for s in &stores {
-                let probe = if s.probe.iter().all(|c| c.ok || !c.required) { "ok" } else { "FAILED" };
-                let place = format!("{}{}", show::place(s), if s.id == default { " (default)" } else { "" });
-                table.row([&s.name, &show::kind(s.kind), &probe, &place]);
-            }
-            table.print();
+            print_table(&stores, default);
         }
         StoreCommand::Show { name, cluster, output } => {
             let stores = list(&ClusterClient::new(&cluster)?).await?;
@@ -168,6 +165,29 @@ pub(super) fn in_list(store: &StoreRecord, default: StoreId) -> serde_json::Valu
     let mut value = show::store(store);
     value["default"] = (store.id == default).into();
     value
+}
+
+fn print_table(stores: &[StoreRecord], default: StoreId) {
+    let mut table = Table::new(&["NAME", "KIND", "PROBE", "WHERE"]);
+    for s in stores {
+        let probe = if s.probe.iter().all(|c| c.ok || !c.required) { "ok" } else { "FAILED" };
+        let place = format!("{}{}", show::place(s), if s.id == default { " (default)" } else { "" });
+        table.row([&s.name, &show::kind(s.kind), &probe, &place]);
+    }
+    table.print();
+}
+
+fn print_added(store: &StoreRecord, as_json: bool) -> Result<()> {
+    if store.coding().is_encrypted() {
+        eprintln!("{}", super::key::KEEP_IT);
+    }
+    if as_json {
+        return json(&show::store(store));
+    }
+    println!("store {} added", store.name);
+    show::print_probe(&store.probe);
+    print_keys(store);
+    Ok(())
 }
 
 fn print_one(store: &StoreRecord, as_json: bool) -> Result<()> {

@@ -164,6 +164,10 @@ metanodes:
 #   # Server-side encryption of uploads: AES256, aws:kms, aws:kms:dsse or none; empty = as it is. A KMS key implies aws:kms.
 #   sse: ""
 #   sseKey: ""
+#   # Encryption by fusefs: Secrets with a master key in the field `key`, newest first. Needs tls.mode: required. Keep a copy of the
+#   # key elsewhere. Neither this nor compression (zstd) can be turned on or off later.
+#   keySecrets: []
+#   compress: ""
 #   # Role of AWS whose keys mounts get, narrowed to their volume, and another service than AWS that makes such keys.
 #   role: ""
 #   sts: ""

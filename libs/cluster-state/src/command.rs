@@ -279,6 +279,8 @@ pub enum ClusterCommand {
     LapseSession((SessionId, u64)),
     /// The server-side encryption of a store's later uploads, as `StoreSse` writes it.
     SetSse((StoreId, String)),
+    /// An encrypted store has this record's key name and keyring.
+    Rekey(StoreRecord),
 }
 
 pack_struct!(RemoveStore { store, force });
@@ -343,6 +345,7 @@ pack_enum!(ClusterCommand {
     122 => SetEvictAfter((VolumeId, u64)),
     123 => LapseSession((SessionId, u64)),
     124 => SetSse((StoreId, String)),
+    125 => Rekey(StoreRecord),
 });
 
 impl ClusterCommand {
@@ -371,6 +374,8 @@ impl ClusterCommand {
     pub fn level(&self) -> u32 {
         match self {
             ClusterCommand::SetEvictAfter(_) | ClusterCommand::LapseSession(_) => level::EVICTION,
+            ClusterCommand::Rekey(_) => level::CODING,
+            ClusterCommand::AddStore(store) if !store.coding().is_plain() => level::CODING,
             ClusterCommand::SetSse(_) => level::SSE,
             ClusterCommand::AddStore(store) if store.sse().mode().is_some() => level::SSE,
             ClusterCommand::Growth(_) => level::GROWTH,

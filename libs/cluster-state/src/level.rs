@@ -3,7 +3,7 @@
 //! the next one. Until then the masters can go back to the version before.
 
 /// Newest level of log commands that this binary knows.
-pub const LEVEL: u32 = 13;
+pub const LEVEL: u32 = 14;
 /// Level of a new cluster.
 pub const FIRST: u32 = 1;
 /// From this one on replicas move, and the snapshot has what belongs to it.
@@ -38,3 +38,5 @@ pub const UNDELETE: u32 = 11;
 pub const EVICTION: u32 = 12;
 /// From this one on a store can ask for server-side encryption. Earlier masters would drop that with the next probe.
 pub const SSE: u32 = 13;
+/// From this one on a store can be encrypted or compressed.
+pub const CODING: u32 = 14;

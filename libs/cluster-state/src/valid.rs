@@ -70,6 +70,7 @@ pub fn store(s: &StoreRecord) -> Result<(), Reject> {
         }
     }
     s.asked_sse().or_else(|why| reject(FsError::Invalid, why))?;
+    s.asked_coding().or_else(|why| reject(FsError::Invalid, why))?;
     let parts_ok = s.prefix.is_empty() || s.prefix.split('/').all(|p| !p.is_empty() && p != "." && p != "..");
     if !parts_ok {
         return reject(FsError::Invalid, "the store's prefix must look like 'a/b', without slashes at the ends");

@@ -3,6 +3,7 @@
 //! - [`object`]: the [`ObjectStore`] trait and its stores: S3, a directory, memory; wrappers that inject faults, retry,
 //!   send late reads again and report a sick store; the probe.
 //! - [`layout`]: the object format (header, 64 KiB frames with CRCs), pure.
+//! - [`coding`]: encryption and compression, as a layer around a store.
 //! - [`reader`]: extents -> coalesced, verified range reads; block cache; read-ahead.
 //! - [`disk_cache`]: what was read or written, on a local disk.
 //! - [`writer`]: one queue per inode, uploads in parallel, commits in order.
@@ -74,7 +75,7 @@ pub use fusefs_deadline::Deadline;
 pub use journal::{AnswerRecords, AnswerRefusal};
 pub use memory::release_free_pages;
 pub use metadata::{ExtentMap, FileMetadata, ListedFile};
-pub use object::{ObjectStore, PutMode, StoreError};
+pub use object::{ObjectStore, PutMode, StoreError, coding};
 pub use path::{Barrier, DataParts, DataPath, MemoryCharge, Shutdown};
 pub use reader::{FileBytes, FirstExtents};
 pub use settings::DataSettings;

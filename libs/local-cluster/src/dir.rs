@@ -107,6 +107,10 @@ impl ClusterDir {
     pub fn objects_dir(&self) -> PathBuf {
         self.root.join("objects")
     }
+    /// Where its masters find named credentials and keys.
+    pub fn credentials_dir(&self) -> PathBuf {
+        self.root.join("credentials")
+    }
     /// File with the cluster token (0600).
     pub fn token_file(&self) -> PathBuf {
         self.root.join("token")

@@ -32,6 +32,7 @@ impl InprocCluster {
         for (i, addr) in dir.master_addrs().into_iter().enumerate() {
             let mut settings = fusefs_master::MasterSettings::new(dir.master_dir(i));
             settings.listen = addr;
+            settings.credentials_dir = Some(dir.credentials_dir());
             settings.peers = dir.master_addrs();
             settings.cluster_token_file = Some(dir.token_file());
             let components = fusefs_master::ServerComponents { clock: Arc::new(SystemClock), rng: Arc::new(SystemRng) };

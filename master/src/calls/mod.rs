@@ -4,6 +4,7 @@ mod backups;
 mod causes;
 mod clients;
 mod clone_room;
+mod coding;
 mod eviction;
 mod info;
 mod masters;
@@ -46,6 +47,7 @@ impl Leading<'_> {
             MasterCall::ProbeStore(name) => self.probe_store(name).await,
             MasterCall::RemoveStore(name, force) => self.remove_store(name, *force, ask).await,
             MasterCall::SetDefaultStore(name) => self.set_default_store(name).await,
+            MasterCall::RekeyStore(name, key) => Box::pin(self.rekey_store(name, key)).await,
             MasterCall::SetStoreAddress(store) => self.set_store_address(store).await,
             MasterCall::SetStoreSts(name, sts) => self.set_store_sts(name, sts.as_ref()).await,
             MasterCall::CreateVolume(spec) | MasterCall::CloneVolume(spec) => self.create_volume(spec, ask).await,

@@ -1,5 +1,6 @@
 //! Metanodes: register, heartbeat, and who may take replicas.
 
+use super::stores::check_program;
 use crate::{
     core::{Halt, HaltResult, Leading, halt},
     memory::Tally,
@@ -20,6 +21,7 @@ const ORDERS_WITH_ADVICE: u32 = 3;
 
 impl Leading<'_> {
     pub(super) async fn register(&self, envelope: &Envelope, node: &NodeRecord) -> HaltResult<MasterReply> {
+        self.view(|s| s.stores().try_for_each(|store| check_program(store, node.feature_level, "this metanode")))?;
         // It has just started, perhaps so quickly that it never counted as silent.
         self.memory.lock().heal.note_calm(false, self.clock.boot_ns());
         if self.view(|s| s.node(node.id) == Some(node)) {

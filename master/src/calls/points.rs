@@ -21,7 +21,14 @@ impl Leading<'_> {
                 self.create_snapshot(volume, name, *now, Some(*old)).await
             }
             PointCall::Pin(id, pin) => self.pin(*id, *pin).await,
-            PointCall::Access(store) => Ok(MasterReply::StoreAccess(store.clone(), self.keys_for(store).await?)),
+            PointCall::Access(store) => {
+                self.barrier().await?;
+                let store = Box::pin(self.with_keyring(store)).await?;
+                Ok(MasterReply::StoreAccess(
+                    self.stores.master_keys.checked(store.clone()),
+                    self.keys_for(&store).await?,
+                ))
+            }
             PointCall::Report(family, points, catalog) => Ok(self.note_damage(*family, points, *catalog)),
             PointCall::Restore(order, choice) => self.restore(order, Some(choice)).await,
         }

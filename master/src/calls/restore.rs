@@ -16,7 +16,7 @@ use fusefs_cluster_state::{
 };
 use fusefs_data_path::{
     StoreError,
-    object::probe::{read_ownership, take_marker, with_own_region},
+    object::probe::{read_ownership, take_marker},
 };
 use fusefs_types::{
     FamilyId, FsError, StoreId,
@@ -56,12 +56,13 @@ impl Leading<'_> {
         order: &RestoreOrder,
         choice: Option<&RestoreChoice>,
     ) -> HaltResult<MasterReply> {
-        let store = with_own_region(order.store.clone(), &self.keys_for(&order.store).await?).await;
+        let store = Box::pin(self.with_keyring(&StoreRecord { id: StoreId(0), ..order.store.clone() })).await?;
         let order = &RestoreOrder { store, ..order.clone() };
         let _one = self.restoring.lock().await;
         self.barrier().await?;
         self.raise_if_new().await;
         self.check_sse_level(&order.store).await?;
+        Box::pin(self.admit_coding(&order.store)).await?;
         let store = self.stores.open_whole(order.store.clone()).await?;
         let plan = self.plan_restore(&store, order, choice).await?;
         let note = OwnerNote::read(&*store.objects).await.map_err(|e| unreadable(&store, &e))?;
@@ -83,6 +84,7 @@ impl Leading<'_> {
                 _ => return halt(FsError::Io, "the store was not added"),
             },
         };
+        self.check_same_key(&order.store)?;
         for family in self.unknown(&found).filter_map(|stored| stored.family.as_ref()) {
             self.adopt(family, id, generation).await?;
         }
@@ -119,6 +121,7 @@ impl Leading<'_> {
             return halt(FsError::NotFound, format!("{} has no backups", store_place(&store.record)));
         }
         self.view(|s| s.store_at(&order.store).map_or_else(|| s.existing_store(&order.store).map(drop), |_| Ok(())))?;
+        self.check_same_key(&order.store)?;
         Ok(self.view(|s| RestorePlan::new(s, found, (order, choice), self.now_ns()))?)
     }
 

@@ -39,6 +39,9 @@ impl Leading<'_> {
         let resume = r.session.0 != 0;
         // A mount that gets no keys never learns of its session, and could not close it.
         let part = |s: &ClusterState| s.live_volume(&r.volume).and_then(|v| s.store_of(v.id, v.store));
+        if let Some(part) = self.view(part) {
+            super::stores::check_program(&part, envelope.feature_level, "this client")?;
+        }
         if let Some(part) = self.view(part).filter(|_| !resume) {
             self.stores.mount_credentials(&part, self.view(|s| sts_of(s, &part)), r.read_only).await?;
         }
@@ -163,7 +166,7 @@ impl Leading<'_> {
             credit: (credit(volume.capacity, usage.bytes), credit(volume.inodes, usage.inodes)),
             volume: volume.record(usage),
             map,
-            store,
+            store: store.without_keyring(),
             credentials,
             root: Ino::ROOT,
         })))

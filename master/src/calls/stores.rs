@@ -14,7 +14,7 @@ use fusefs_data_path::object::probe::check_address;
 use fusefs_types::{
     FsError, StoreId, VolumeId,
     auth::Principal,
-    cluster::{MasterReply, StoreKind, StoreRecord, StoreSse, StoreSts, VOLUME_KEYS_CHECK, VolumeState},
+    cluster::{CODING_LEVEL, MasterReply, StoreKind, StoreRecord, StoreSse, StoreSts, VOLUME_KEYS_CHECK, VolumeState},
     ops::Envelope,
 };
 
@@ -22,7 +22,7 @@ impl Leading<'_> {
     pub(super) async fn add_store(&self, store: &StoreRecord) -> HaltResult<MasterReply> {
         valid::store(store)?;
         let sse = store.asked_sse().ok().flatten();
-        let mut store = StoreRecord { id: StoreId(0), probe: store.sse().in_probe(&[]), ..store.clone() };
+        let mut store = StoreRecord { id: StoreId(0), probe: store.settings_in(&[]), ..store.clone() };
         let _one = self.adding.lock().await;
         self.barrier().await?;
         self.check_sse_level(&store).await?;
@@ -30,6 +30,7 @@ impl Leading<'_> {
         let known = self.view(|s| s.store_by_name(&store.name).map(|known| known.region.clone()));
         store.region = known.unwrap_or(store.region);
         if let Some(id) = self.view(|s| s.existing_store(&store))? {
+            self.check_key_file(&self.view(|s| named(s, &store.name))?)?;
             if let Some(sse) = sse {
                 Box::pin(self.set_sse(&store.name, &sse)).await?;
             }
@@ -50,6 +51,7 @@ impl Leading<'_> {
                 ),
             );
         }
+        store = Box::pin(self.begin_coding(&store)).await?;
         // The number is part of every key below the prefix, so it is taken before the probe; a failed probe wastes it.
         let ClusterOutcome::Store(id) = self.commit(ClusterCommand::ReserveStore).await? else {
             return halt(FsError::Io, "the masters' log answered something else than was asked");
@@ -58,13 +60,14 @@ impl Leading<'_> {
         store.probe = self.stores.probe(&store, None, self.named().await?, self.rng.next_u64()).await;
         if let Some(region) = self.stores.other_region(&store).await {
             // Without a probe it counts as new, and gets its marker.
-            (store.region, store.probe) = (region, store.sse().in_probe(&[]));
+            (store.region, store.probe) = (region, store.settings_in(&[]));
             valid::store(&store)?;
             store.probe = self.stores.probe(&store, None, self.named().await?, self.rng.next_u64()).await;
         }
         if let Some(refusal) = unusable(&store, &store.probe) {
             return Err(refusal.into());
         }
+        store = Box::pin(self.finish_coding(&store)).await?;
         self.try_own_sts(&mut store).await?;
         self.commit(ClusterCommand::AddStore(store)).await?;
         self.store_reply(id)
@@ -170,8 +173,8 @@ impl Leading<'_> {
         self.store_reply(old.id)
     }
 
-    fn store_reply(&self, id: StoreId) -> HaltResult<MasterReply> {
-        match self.view(|s| s.store(id).cloned()) {
+    pub(super) fn store_reply(&self, id: StoreId) -> HaltResult<MasterReply> {
+        match self.view(|s| s.store(id).map(StoreRecord::without_keyring)) {
             Some(store) => Ok(MasterReply::Store(store)),
             None => halt(FsError::NotFound, format!("no store number {id}")),
         }
@@ -181,7 +184,7 @@ impl Leading<'_> {
         self.barrier().await?;
         Ok(self.view(|s| {
             let default = s.default_store().map_or(StoreId(0), |store| store.id);
-            MasterReply::Stores(s.stores().cloned().collect(), default)
+            MasterReply::Stores(s.stores().map(StoreRecord::without_keyring).collect(), default)
         }))
     }
 
@@ -202,6 +205,10 @@ impl Leading<'_> {
             }
         }
         probe.extend(others);
+        if marker::is_there(&probe) {
+            let failure = Box::pin(self.tend_keyring(store.id)).await.err();
+            probe.extend(failure.map(|why| crate::probes::result("coding", Err(why.into_text()))));
+        }
         if marker::is_there(&probe) {
             let backup = &mut self.memory.lock().backup;
             backup.unmarked.remove(&store.id);
@@ -257,16 +264,17 @@ impl Leading<'_> {
         let store =
             self.view(|s| s.store_of(volume, s.volume(volume).filter(|v| v.state != VolumeState::Deleting)?.store));
         let Some(store) = store else { return halt(FsError::NotFound, format!("no volume number {volume}")) };
+        check_program(&store, envelope.feature_level, "this program")?;
         let credentials = match client {
             Some(session) => self.client_keys(session, &store).await?,
             None => self.stores.credentials(&store).await?, // metanodes serve all volumes
         };
-        Ok(MasterReply::StoreAccess(store, credentials))
+        Ok(MasterReply::StoreAccess(store.without_keyring(), credentials))
     }
 }
 
 /// The store of that name.
-fn named(s: &ClusterState, name: &str) -> Result<StoreRecord, Reject> {
+pub(super) fn named(s: &ClusterState, name: &str) -> Result<StoreRecord, Reject> {
     let message = || format!("no store named {}; `fusefs store list` shows them all", valid::clip(name));
     s.store_by_name(name).cloned().ok_or_else(|| Reject { error: FsError::NotFound, message: message() })
 }
@@ -291,4 +299,12 @@ pub(super) fn find_store(s: &ClusterState, name: &str) -> Result<StoreRecord, Re
                 .into(),
         }),
     }
+}
+
+/// Refuses a program that would write plain objects.
+pub(super) fn check_program(store: &StoreRecord, feature_level: u32, what: &str) -> HaltResult<()> {
+    if feature_level >= CODING_LEVEL || store.coding().is_plain() {
+        return Ok(());
+    }
+    halt(FsError::UpgradeNeeded, format!("store {} is encrypted or compressed; upgrade {what}", store.name))
 }

@@ -26,6 +26,7 @@ pub(super) fn routes() -> Router<Arc<Core>> {
         .route("/v1/tokens", get(tokens).post(create_token))
         .route("/v1/tokens/{id}", delete(revoke_token))
         .route("/v1/stores/{name}/address", post(set_address))
+        .route("/v1/stores/{name}/rekey", post(rekey))
         .route("/v1/stores/{name}/keys", post(set_keys).delete(unset_keys))
         .route("/v1/volumes/{name}/trash", post(set_trash))
         .route("/v1/volumes/{name}/evict-after", post(set_evict_after))
@@ -91,6 +92,18 @@ async fn set_address(
     let old = old.ok_or_else(|| refused(FsError::NotFound, "there is no store of this name"))?;
     let record = StoreRecord { endpoint: new.endpoint, path_style: new.path_style.unwrap_or(old.path_style), ..old };
     one_store(&core, &headers, &wait, MasterCall::SetStoreAddress(record)).await
+}
+
+/// Changes its master key to the one of this name, as `fusefs store rekey` does.
+async fn rekey(
+    State(core): State<Arc<Core>>,
+    headers: HeaderMap,
+    Query(wait): Query<Wait>,
+    Path(name): Path<String>,
+    body: Bytes,
+) -> HttpAnswer {
+    let new: json::NewKey = parse(&core, &headers, &wait, &body)?;
+    one_store(&core, &headers, &wait, MasterCall::RekeyStore(name, new.key)).await
 }
 
 /// Gives its mounts per-volume credentials from an STS, by default the store's own.

@@ -5,8 +5,8 @@ use fusefs_types::{
     FsError, RootDir, StoreId,
     cluster::{
         AccessStatus, ClusterInfo, Duty, MasterMember, MoveStatus, NodeFault, NodeStatus, PartitionStatus,
-        ReplicaStatus, SessionStatus, StoreKind, StoreRecord, StoreSse, VolumeMap, VolumeRecord, VolumeRemoval,
-        VolumeSpec, VolumeState,
+        ReplicaStatus, SessionStatus, StoreCoding, StoreKind, StoreRecord, StoreSse, VolumeMap, VolumeRecord,
+        VolumeRemoval, VolumeSpec, VolumeState,
     },
     root::{ROOT_LABEL, parse_mode, parse_owner},
 };
@@ -36,6 +36,10 @@ pub(super) struct NewStore {
     sse: Option<String>,
     #[serde(default)]
     sse_key: Option<String>,
+    #[serde(default)]
+    encrypt: Option<String>,
+    #[serde(default)]
+    compress: Option<String>,
 }
 
 impl NewStore {
@@ -60,7 +64,8 @@ impl NewStore {
             credential: self.credential,
             probe: Vec::new(),
         };
-        Ok(record.asking_for(sse.as_ref()))
+        let coding = StoreCoding::given(self.compress.as_deref(), self.encrypt.as_deref());
+        Ok(record.asking_for(sse.as_ref()).with_coding(&coding.map_err(|why| refused(FsError::Invalid, why))?))
     }
 }
 
@@ -175,6 +180,12 @@ pub(super) struct NewAddress {
     pub endpoint: String,
     #[serde(default)]
     pub path_style: Option<bool>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewKey {
+    pub key: String,
 }
 
 #[derive(Deserialize)]

@@ -8,7 +8,7 @@ use super::{
 use crate::stores::WholeStore;
 use async_trait::async_trait;
 use fusefs_cluster_state::family::{Branch, Family};
-use fusefs_data_path::object::list_all;
+use fusefs_data_path::{coding::SIZE_MODULUS, object::list_all};
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
 use fusefs_types::{
     FamilyId, StoreId,
@@ -106,9 +106,12 @@ fn note_images(cx: &JobContext<'_>, family: &Family, listing: &Listing) {
             parts.entry((chain, part)).or_insert((before, 0)).1 += size.saturating_sub(FRAMING_BYTES);
         }
     }
+    let is_compressed = cx.view(|s| s.store(family.store).is_some_and(|store| store.coding().is_compressed));
+    let known = |bytes: u64| if is_compressed { bytes % SIZE_MODULUS } else { bytes };
     let is_whole = |image: &PartitionImage| {
         let next = |(part, sum), _| parts.get(&(image.chain, part)).map(|(before, bytes)| (*before, sum + bytes));
-        (0..image.parts).try_fold((image.part, 0_u64), next) == Some((0, image.bytes))
+        let end = (0..image.parts).try_fold((image.part, 0_u64), next);
+        end.is_some_and(|(before, sum)| before == 0 && known(sum) == known(image.bytes))
     };
     let points = family.branches.values().flat_map(Branch::kept);
     let damaged: Vec<u64> = points.filter(|(_, p)| !p.images.iter().all(is_whole)).map(|(n, _)| n).collect();

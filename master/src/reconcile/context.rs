@@ -89,6 +89,10 @@ impl JobContext<'_> {
         self.leading.note_addresses().await;
     }
 
+    pub async fn tend_keyring(&self, store: &StoreRecord) -> HaltResult<()> {
+        Box::pin(self.leading.tend_keyring(store.id)).await
+    }
+
     pub async fn survey_keys(&self, store: &StoreRecord, depth: CheckDepth) -> KeySurvey {
         Box::pin(KeySurvey::take(&self.leading, store, depth, depth)).await
     }

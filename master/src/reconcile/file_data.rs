@@ -295,7 +295,7 @@ impl LossSearch<'_> {
         }
         match self.objects.get(&object.id.key(), Some(least - 1..least)).await {
             Ok(byte) => Ok(!byte.is_empty()),
-            Err(StoreError::NotFound) => Ok(false),
+            Err(StoreError::NotFound | StoreError::Damaged) => Ok(false),
             Err(e) => Err(failed(self.store, "read an object", &e).into()),
         }
     }

@@ -1,4 +1,4 @@
-//! Reports a store that refuses the keys of any master, also while nothing else uses it.
+//! Reports a store that refuses the keys of any master, also while nothing else uses it, and keeps its keyring.
 
 use super::{catalog::taken_over, context::JobContext};
 use crate::{key_survey::KeySurvey, marker};
@@ -20,6 +20,8 @@ const COMPARE_EVERY: Duration = Duration::from_secs(10);
 const TEST_EVERY: Duration = Duration::from_secs(2 * 3600);
 /// Keys that differ are being rotated, and the old ones may be deleted at any time.
 const TEST_UNEVEN_EVERY: Duration = Duration::from_secs(600);
+/// Between two checks of a keyring's copies, which cost six requests.
+const KEYRING_EVERY: Duration = Duration::from_secs(1800);
 
 #[derive(Default)]
 struct WatchedStore {
@@ -33,6 +35,8 @@ struct WatchedStore {
     recorded: Vec<ProbeCheck>,
     /// Keys whose probe could not delete its objects, when, and why. Each repetition would leave more.
     littering: Option<(KeySurvey, Instant, String)>,
+    /// The keyring that the bucket was last seen to have, and when.
+    keyring: Option<(Vec<u8>, Instant)>,
 }
 
 /// See the module.
@@ -52,7 +56,8 @@ impl BackgroundJob for StoreKeysJob<'_> {
     async fn step(&mut self, attempts: &Attempts) -> JobResult {
         let (cx, mut checks) = (self.cx, Vec::new());
         let suspects = std::mem::take(&mut *cx.stores.suspects.lock());
-        let ids: Vec<_> = cx.view(|s| s.stores().filter(|x| x.kind == StoreKind::S3).map(|x| x.id).collect());
+        let has_keys = |store: &&StoreRecord| store.kind == StoreKind::S3 || !store.coding().is_plain();
+        let ids: Vec<_> = cx.view(|s| s.stores().filter(has_keys).map(|x| x.id).collect());
         self.stores = ids.into_iter().map(|id| (id, self.stores.remove(&id).unwrap_or_default())).collect();
         cx.memory.lock().uneven_keys.retain(|id, _| self.stores.contains_key(id));
         for (id, watched) in &mut self.stores {
@@ -71,6 +76,23 @@ impl BackgroundJob for StoreKeysJob<'_> {
 impl WatchedStore {
     async fn check(&mut self, cx: JobContext<'_>, store: StoreRecord) -> JobResult {
         self.compared = None;
+        let tended = self.tend_keyring(cx, &store).await;
+        self.check_keys(cx, store).await.and(tended)?;
+        self.compared = Some(Instant::now());
+        Ok(())
+    }
+
+    async fn tend_keyring(&mut self, cx: JobContext<'_>, store: &StoreRecord) -> JobResult {
+        let logged = store.coding().keyring;
+        self.keyring.take_if(|(seen, at)| *seen != logged || at.elapsed() >= KEYRING_EVERY);
+        if self.keyring.is_none() && taken_over(&cx, store.id).is_none() {
+            cx.tend_keyring(store).await?;
+            self.keyring = Some((logged, Instant::now()));
+        }
+        Ok(())
+    }
+
+    async fn check_keys(&mut self, cx: JobContext<'_>, store: StoreRecord) -> JobResult {
         self.passed.take_if(|_| is_doubted_by_a_metanode(&cx, &store));
         let keys = cx.survey_keys(&store, CheckDepth::Load).await;
         let every = if keys.difference().is_some() { TEST_UNEVEN_EVERY } else { TEST_EVERY };
@@ -99,7 +121,6 @@ impl WatchedStore {
             }
             (self.passed, self.needs_probe) = (Some((keys, Instant::now())), false);
         }
-        self.compared = Some(Instant::now());
         Ok(())
     }
 }

@@ -64,7 +64,16 @@ impl<'a> OwnershipJob<'a> {
 }
 
 async fn renew(cx: &JobContext<'_>, record: StoreRecord, unsaved: Option<Vec<String>>) -> JobResult {
-    let store = cx.stores.open_whole(record).await.map_err(|r| r.message)?;
+    let store = match cx.stores.open_whole(record.clone()).await {
+        Ok(store) => store,
+        Err(refusal) => {
+            // A leader that lacks the master key must still notice a takeover.
+            if let Ok(raw) = cx.stores.open_whole(record.with_coding(&Default::default())).await {
+                check_marker(cx, &raw).await?;
+            }
+            return Err(refusal.message.into());
+        }
+    };
     check_marker(cx, &store).await?;
     let done = match unsaved {
         Some(unsaved) => {

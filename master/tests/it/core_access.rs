@@ -36,6 +36,7 @@ const TABLE: &[(&str, &str)] = &[
     ("set_default_store", "a"),
     ("set_store_sts", "a"),
     ("set_store_address", "a"),
+    ("rekey_store", "a"),
     ("create_volume", "a"),
     ("get_volume", "ao"),
     ("list_volumes", "aon"),

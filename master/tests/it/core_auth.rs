@@ -42,6 +42,7 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
         MasterCall::SetDefaultStore("st".into()),
         MasterCall::SetStoreSts("st".into(), None),
         MasterCall::SetStoreAddress(memory_store("st")),
+        MasterCall::RekeyStore("st".into(), "key".into()),
         MasterCall::CreateVolume(spec("evil")),
         MasterCall::GetVolume("vol".into()),
         MasterCall::ListVolumes,

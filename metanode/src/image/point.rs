@@ -36,12 +36,23 @@ impl LoadedPoint {
     /// A sentence that names the object at fault.
     pub async fn load(
         store: &dyn ObjectStore,
-        (family, images): (FamilyId, &[PartitionImage]),
+        point: (FamilyId, &[PartitionImage]),
         scratch: &Path,
+        loaded: impl FnMut(usize),
+    ) -> Result<LoadedPoint, String> {
+        LoadedPoint::load_into(store, point, Some(scratch), loaded).await
+    }
+
+    /// As [`LoadedPoint::load`]. Without `scratch`, small files stay in memory.
+    pub async fn load_into(
+        store: &dyn ObjectStore,
+        (family, images): (FamilyId, &[PartitionImage]),
+        scratch: Option<&Path>,
         mut loaded: impl FnMut(usize),
     ) -> Result<LoadedPoint, String> {
         let one = |image: PartitionImage| async move {
-            let blobs = BlobStore::open(Medium::Dir(scratch.join(image.partition.to_string())), SEGMENT_BYTES);
+            let medium = scratch.map_or(Medium::Memory, |dir| Medium::Dir(dir.join(image.partition.to_string())));
+            let blobs = BlobStore::open(medium, SEGMENT_BYTES);
             let state = load(store, (family, image), blobs.map_err(|e| e.to_string())?, false).await?;
             let rebirth = Rebirth { partitions: vec![(image.partition, image.partition)], ..Rebirth::default() };
             aside(false, move || state.into_machine(&rebirth).map_err(|e| e.to_string())).await?

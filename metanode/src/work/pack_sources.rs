@@ -65,7 +65,7 @@ async fn read_frames(cx: &ReplicaContext<'_>, id: ObjectId, run: Range<u32>) -> 
     let store = cx.store().open().await?;
     match store.get(&id.key(), Some(layout::byte_range(&run))).await {
         Ok(body) => Ok(layout::decode_frames(&id, &run, &body).unwrap_or_default()),
-        Err(StoreError::NotFound) => Ok(Vec::new()),
+        Err(StoreError::NotFound | StoreError::Damaged) => Ok(Vec::new()),
         Err(error) => Err(format!("cannot read object {}: {error}", id.key()).into()),
     }
 }

@@ -4,7 +4,7 @@ use crate::common::v1 as pb;
 use fusefs_types::{
     ClusterId, FsError, FsResult, Hlc, Incarnation, Ino, KeyRange, MountId, NodeId, ObjectId, RangeKey, ReplicaId,
     SessionId, StoreId, Token, VolumeId,
-    cluster::{Member, ProbeCheck, StoreCredentials, StoreKind, StoreRecord},
+    cluster::{CodingKey, Member, ProbeCheck, SecretKey, StoreCredentials, StoreKind, StoreRecord},
     ids::{AckRange, OpId, Origin},
     limits,
     ops::{Envelope, PartitionUsage, Refusal},
@@ -259,9 +259,9 @@ fn store_kind(k: StoreKind) -> i32 {
 
 fn from_store_kind(k: i32) -> FsResult<StoreKind> {
     match pb::StoreKind::try_from(k) {
-        Ok(pb::StoreKind::S3) => Ok(StoreKind::S3),
-        Ok(pb::StoreKind::Dir) => Ok(StoreKind::Dir),
-        Ok(pb::StoreKind::Memory) => Ok(StoreKind::Memory),
+        Ok(pb::StoreKind::S3 | pb::StoreKind::CodedS3) => Ok(StoreKind::S3),
+        Ok(pb::StoreKind::Dir | pb::StoreKind::CodedDir) => Ok(StoreKind::Dir),
+        Ok(pb::StoreKind::Memory | pb::StoreKind::CodedMemory) => Ok(StoreKind::Memory),
         Ok(pb::StoreKind::Unspecified) | Err(_) => Err(FsError::Invalid),
     }
 }
@@ -276,8 +276,19 @@ pub fn from_probe_check(c: pb::ProbeCheck) -> FsResult<ProbeCheck> {
     Ok(ProbeCheck { name: text(c.name)?, ok: c.ok, required: c.required, detail: text(c.detail)? })
 }
 
-/// Store record to the wire.
+/// Store record to the wire. Versions that would ignore its coding cannot decode it.
 pub fn store_record(s: &StoreRecord) -> pb::StoreRecord {
+    let kind = match s.kind {
+        _ if s.coding().is_plain() => return listed_store_record(s),
+        StoreKind::S3 => pb::StoreKind::CodedS3,
+        StoreKind::Dir => pb::StoreKind::CodedDir,
+        StoreKind::Memory => pb::StoreKind::CodedMemory,
+    };
+    pb::StoreRecord { kind: kind.into(), ..listed_store_record(s) }
+}
+
+/// Store record that is only shown. Every version can decode it.
+pub fn listed_store_record(s: &StoreRecord) -> pb::StoreRecord {
     pb::StoreRecord {
         id: s.id.0,
         name: s.name.clone(),
@@ -316,17 +327,27 @@ pub fn store_credentials(c: &StoreCredentials) -> pb::StoreCredentials {
         session_token: c.session_token.clone(),
         expires_ns: c.expires_ns,
         authorities: c.authorities.clone(),
+        coding: c.coding.as_ref().map(|key| match key {
+            CodingKey::Store(key) => pb::store_credentials::Coding::StoreKey(key.0.into_iter().collect()),
+            CodingKey::Data(key) => pb::store_credentials::Coding::DataKey(key.0.into_iter().collect()),
+        }),
     }
 }
 
 /// Store secrets from the wire.
 pub fn from_store_credentials(c: pb::StoreCredentials) -> FsResult<StoreCredentials> {
+    let key = |bytes: &[u8]| bytes.try_into().map(SecretKey).map_err(|_| FsError::Invalid);
     Ok(StoreCredentials {
         access_key: text(c.access_key)?,
         secret_key: text(c.secret_key)?,
         session_token: text(c.session_token)?,
         expires_ns: c.expires_ns,
         authorities: text(c.authorities)?,
+        coding: match c.coding {
+            Some(pb::store_credentials::Coding::StoreKey(bytes)) => Some(CodingKey::Store(key(&bytes)?)),
+            Some(pb::store_credentials::Coding::DataKey(bytes)) => Some(CodingKey::Data(key(&bytes)?)),
+            None => None,
+        },
     })
 }
 

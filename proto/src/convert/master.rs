@@ -19,8 +19,8 @@ pub use publish::*;
 pub use tokens::*;
 
 use super::common::{
-    cluster, code, from_code, from_store_credentials, from_store_record, from_token, id128, list, mount, need, session,
-    store_credentials, store_record, text, token,
+    cluster, code, from_code, from_store_credentials, from_store_record, from_token, id128, list, listed_store_record,
+    mount, need, session, store_credentials, store_record, text, token,
 };
 use crate::master::v1::{
     self as pb, WatchMapResponse, master_request::Call, master_response::Reply, watch_map_response::Reply as WatchReply,
@@ -70,9 +70,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::OpenSession(r) => Call::OpenSession(session_request(r)),
         MasterCall::RenewSession(s, t, f) => Call::RenewSession(renew_session(*s, *t, f)),
         MasterCall::AttachSession(s, p, t) => Call::AttachSession(attach_session(*s, *p, *t)),
-        MasterCall::CloseSession(s, t, leftovers) => {
-            Call::CloseSession(pb::CloseSession { session: id128(s.0), token: token(*t), leftovers: *leftovers })
-        }
+        MasterCall::CloseSession(s, t, leftovers) => Call::CloseSession(close_session(*s, *t, *leftovers)),
         MasterCall::RevokeSession(s) => Call::RevokeSession(id128(s.0).unwrap_or_default()),
         MasterCall::EndSession(s, force) => Call::EndSession(pb::EndSession { session: id128(s.0), force: *force }),
         MasterCall::SessionsOf(p) => Call::SessionsOf(p.0),
@@ -103,6 +101,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::SetTrash(v, s) => Call::SetTrash(pb::SetTrash { volume: v.clone(), seconds: *s }),
         MasterCall::Overview => Call::Overview(pb::Empty {}),
         MasterCall::SetStoreSts(store, sts) => Call::SetStoreSts(set_store_sts(store, sts.clone())),
+        MasterCall::RekeyStore(s, key) => Call::RekeyStore(pb::RekeyStore { store: s.clone(), key_name: key.clone() }),
         MasterCall::SetStoreAddress(s) => Call::SetStoreAddress(store_record(s)),
         MasterCall::CreateSnapshot(v, name, now) => Call::CreateSnapshot(backup::create_snapshot(v, name, *now)),
         MasterCall::DeleteSnapshot(name) => Call::DeleteSnapshot(name.clone()),
@@ -118,6 +117,10 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::MayReturn(r) => Call::MayReturn(session_request(r)),
         MasterCall::CheckStore(s, depth) => check_store(s, *depth),
     }
+}
+
+fn close_session(session: SessionId, closed: Token, leftovers: u64) -> pb::CloseSession {
+    pb::CloseSession { session: id128(session.0), token: token(closed), leftovers }
 }
 
 fn renew_session(session: SessionId, renewed: Token, faults: &[Fault]) -> pb::RenewSession {
@@ -201,6 +204,7 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::SetTrash(s) => MasterCall::SetTrash(text(s.volume)?, s.seconds),
         Call::Overview(_) => MasterCall::Overview,
         Call::SetStoreSts(s) => from_set_sts(s)?,
+        Call::RekeyStore(r) => MasterCall::RekeyStore(text(r.store)?, text(r.key_name)?),
         Call::SetStoreAddress(s) => MasterCall::SetStoreAddress(from_store_record(s)?),
         Call::CreateSnapshot(s) => MasterCall::CreateSnapshot(text(s.volume)?, text(s.name)?, s.now),
         Call::DeleteSnapshot(name) => MasterCall::DeleteSnapshot(text(name)?),
@@ -262,9 +266,9 @@ fn reply_to_wire(reply: &MasterReply) -> Reply {
             Reply::Registered(id128(c.0).unwrap_or(crate::common::v1::Id128 { hi: 0, lo: 0 }))
         }
         MasterReply::Info(i) => Reply::Info(cluster_info(i)),
-        MasterReply::Store(s) => Reply::Store(store_record(s)),
+        MasterReply::Store(s) => Reply::Store(listed_store_record(s)),
         MasterReply::Stores(s, default) => {
-            Reply::Stores(pb::Stores { stores: s.iter().map(store_record).collect(), default_store: default.0 })
+            Reply::Stores(pb::Stores { stores: s.iter().map(listed_store_record).collect(), default_store: default.0 })
         }
         MasterReply::Volume(v) => Reply::Volume(volume_record(v)),
         MasterReply::Volumes(v) => Reply::Volumes(pb::Volumes { volumes: v.iter().map(volume_record).collect() }),

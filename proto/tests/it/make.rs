@@ -762,6 +762,7 @@ impl Make {
                 session_token: self.text(),
                 expires_ns: self.u64(),
                 authorities: self.text(),
+                coding: None,
             },
         }
     }

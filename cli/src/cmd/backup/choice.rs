@@ -41,6 +41,7 @@ impl PointWish<'_> {
             [url, point, target] => (Some(url.to_str().ok_or_else(usage)?), point, target),
             _ => return Err(usage()),
         };
+        args.bucket.check(url.is_some())?;
         let mut parts = point.as_bytes().splitn(2, |byte| *byte == b'/');
         let source = parts.next().and_then(|name| CloneSource::parse(str::from_utf8(name).ok()?));
         let source = source.filter(|source| !matches!(source, CloneSource::Volume(_))).ok_or_else(usage)?;
@@ -74,7 +75,7 @@ impl PointWish<'_> {
 
     async fn buckets(&self) -> Result<(Option<Arc<ClusterClient>>, Vec<BackupBucket>)> {
         if let Some(url) = self.url {
-            return Ok((None, vec![BackupBucket::named(url, &self.args.bucket, None).await?]));
+            return Ok((None, vec![BackupBucket::named(url, &self.args.bucket).await?]));
         }
         let cluster = ClusterClient::new(&self.args.cluster)?;
         let listed = cluster.call(MasterCall::ListBackups).await.context("without a cluster, give the bucket's URL")?;

@@ -2,6 +2,7 @@
 
 mod family;
 mod history;
+mod keyring;
 mod receipt;
 
 use super::{DAMAGED, pin::UNPINNED, source::BackupBucket};
@@ -99,16 +100,17 @@ pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
         [from, to] => (Some(from), to),
         _ => return Err(Misuse::error("give [SOURCE] DESTINATION")),
     };
+    a.bucket.check(from.is_some())?;
     parse_new_url(to)?;
     // A directory gets the files of all users.
     nix::sys::stat::umask(nix::sys::stat::Mode::S_IRWXG | nix::sys::stat::Mode::S_IRWXO);
-    let to = BackupBucket::named(to, &a.bucket, destination_keys()?).await.context("the destination")?;
+    let to = BackupBucket::raw(to, &a.bucket, destination_keys()?).await.context("the destination")?;
     let to = to.encrypting(&a.sse)?;
     ensure_unowned(&to).await?;
     let (cluster, volumes, buckets) = match from {
         Some(url) => {
             eprintln!("{UNPINNED}");
-            let bucket = BackupBucket::named(url, &a.bucket, None).await?;
+            let bucket = BackupBucket::named(url, &a.bucket).await?;
             (None, bucket.families(None).await?.iter().flat_map(StoredFamily::status).collect(), vec![Ok(bucket)])
         }
         None => {
@@ -125,7 +127,10 @@ pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
         let copied = async {
             let from = buckets.iter().flatten().find(|bucket| volumes.iter().any(|v| v.store == bucket.record.id));
             let from = from.context("its store cannot be opened")?;
-            FamilyCopy { from, to: &to, id, args: a, report: &mut report }.run(cluster.as_ref()).await
+            let replaced = keyring::send(from, &to).await?;
+            let to = &to.coded_like(from)?;
+            FamilyCopy { from, to, id, args: a, report: &mut report }.run(cluster.as_ref()).await?;
+            keyring::retire(to, &replaced).await
         };
         let copied = copied.await;
         report.problems.extend(copied.err().map(|error| format!("{error:#}")));

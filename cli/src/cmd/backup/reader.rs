@@ -55,7 +55,7 @@ impl ChosenPoint {
         let images = &self.family.point(self.status.number).context("the catalog lacks the point")?.images;
         let bytes = images.iter().fold(0_u64, |sum, image| sum.saturating_add(image.bytes));
         eprintln!("loading {}, which is {} old ({} of metadata)", self.name, age(&self.status), show::bytes(bytes));
-        // No refusal: the images also have small files, which go to the disk.
+        // No refusal: the images also have small files, which go to the disk unless they are secret.
         if let Some(left) = memory_left().filter(|left| *left < bytes.saturating_mul(2)) {
             eprintln!("warning: {} of memory may be too little for it", show::bytes(left));
         }
@@ -64,7 +64,8 @@ impl ChosenPoint {
         let scratch = scratch.context("small files need a temporary directory; set TMPDIR")?;
         let mut progress = Progress::begin(("loaded", "partitions"), 0);
         let loaded = |done: usize| progress.at(done as u64, images.len() as u64);
-        match LoadedPoint::load(&*self.bucket.whole, (self.family.id, images), scratch.path(), loaded).await {
+        let spool = Some(scratch.path()).filter(|_| !self.bucket.record.coding().is_encrypted());
+        match LoadedPoint::load_into(&*self.bucket.whole, (self.family.id, images), spool, loaded).await {
             Ok(point) => Ok(point),
             Err(why) => {
                 self.ensure_kept().await?;

@@ -26,7 +26,7 @@ use fusefs_types::{
     FsError,
     backup::{BackedVolume, PointStatus, RestoreOrder, VolumeBackups},
     cluster::{
-        MasterCall, StoreRecord,
+        MasterCall, StoreCoding, StoreRecord,
         point_call::{PointCall, RestoreChoice},
     },
 };
@@ -42,7 +42,8 @@ const MEMORY_PART: u64 = 4;
 pub(super) async fn run(a: RestoreArgs) -> Result<()> {
     let RestoreArgs { name, region, credential, force, skip_damaged, point: points, .. } = a;
     let store = StoreRecord { name, region, credential, path_style: !a.virtual_hosted, ..parse_url(&a.url)? };
-    let store = a.sse.apply(store)?;
+    let coding = StoreCoding::given(None, a.encrypt.as_deref()).map_err(crate::misuse::Misuse::error)?;
+    let store = a.sse.apply(store)?.with_coding(&coding);
     let cluster = ClusterClient::new(&a.cluster)?;
     let mut order = RestoreOrder { store, dry_run: true, force, skip_damaged, points };
     let mut choice = RestoreChoice { volumes: a.volume, except: Vec::new(), generation: a.generation };
@@ -72,7 +73,8 @@ pub(super) async fn run(a: RestoreArgs) -> Result<()> {
     }
     let begun = ask(&cluster, &RestoreOrder { dry_run: false, ..order.clone() }, &choice).await?;
     if a.keys.given().is_some() || a.sse.is_given() {
-        store::add(&cluster, order.store, a.keys.given()).await?;
+        let coding = store::coding::known(&cluster, &order.store.name).await?.unwrap_or(coding);
+        store::add(&cluster, order.store.with_coding(&coding), a.keys.given()).await?;
     }
     tell(&follow(&cluster, &begun).await?, a.output.json)?;
     left.extend(

@@ -9,13 +9,20 @@ use crate::{
 use anyhow::{Context, Result, bail, ensure};
 use fusefs_data_path::{
     ObjectStore,
+    coding::MasterKey,
     object::{self, probe::with_own_region, standard_credentials},
 };
-use fusefs_master::catalogs::{self, Family, StoredFamily};
+use fusefs_master::{
+    catalogs::{self, Family, StoredFamily},
+    keyrings,
+};
 use fusefs_types::{
     FamilyId, FsError,
     backup::VolumeBackups,
-    cluster::{MasterCall, MasterReply, StoreCredentials, StoreKind, StoreRecord, point_call::PointCall},
+    cluster::{
+        CodingKey, MasterCall, MasterReply, StoreCoding, StoreCredentials, StoreKind, StoreRecord,
+        point_call::PointCall,
+    },
     limits,
 };
 use std::{path::Path, sync::Arc, time::Duration};
@@ -45,8 +52,29 @@ impl BackupBucket {
         Ok(BackupBucket { whole: object::open_whole(&record, &keys)?, record, keys, generation })
     }
 
-    /// The store at a URL. Without `keys`, they come from the environment.
-    pub async fn named(url: &str, a: &BucketArgs, keys: Option<StoreCredentials>) -> Result<BackupBucket> {
+    /// The store at a URL, opened with the key file if it needs one.
+    pub async fn named(url: &str, a: &BucketArgs) -> Result<BackupBucket> {
+        let master = a.key_file.as_deref().map(MasterKey::read).transpose()?;
+        let raw = BackupBucket::raw(url, a, None).await?;
+        let found = async { keyrings::unlock(&keyrings::sound(&*raw.whole).await?, master.as_ref(), "--key-file") };
+        match found.await.with_context(|| show::place(&raw.record))? {
+            Some((ring, key)) => raw.coded(&ring.coding("file"), key.map(CodingKey::Store)),
+            None => Ok(raw),
+        }
+    }
+
+    fn coded(&self, coding: &StoreCoding, key: Option<CodingKey>) -> Result<BackupBucket> {
+        let (record, keys) = (self.record.with_coding(coding), StoreCredentials { coding: key, ..self.keys.clone() });
+        Ok(BackupBucket { whole: object::open_whole(&record, &keys)?, record, keys, generation: self.generation })
+    }
+
+    /// The same bucket, for objects that are coded like those of another.
+    pub fn coded_like(&self, other: &BackupBucket) -> Result<BackupBucket> {
+        self.coded(&other.record.coding(), other.keys.coding.clone())
+    }
+
+    /// The objects at a URL, as they are stored. Without `keys`, they come from the environment.
+    pub async fn raw(url: &str, a: &BucketArgs, keys: Option<StoreCredentials>) -> Result<BackupBucket> {
         let record = StoreRecord { region: a.region.clone(), path_style: !a.virtual_hosted, ..parse_url(url)? };
         let keys = match keys {
             None if record.kind == StoreKind::S3 => standard_credentials().await?,
@@ -69,8 +97,8 @@ impl BackupBucket {
             Err(refusal) => bail!("{}", refusal.message),
             Ok(reply) => reply,
         };
-        let MasterReply::StoreAccess(_, keys) = reply else { bail!("unexpected answer") };
-        BackupBucket::open(store, keys, None).await
+        let MasterReply::StoreAccess(found, keys) = reply else { bail!("unexpected answer") };
+        BackupBucket::open(StoreRecord { probe: found.probe, ..store }, keys, None).await
     }
 
     /// The stores of these volumes.

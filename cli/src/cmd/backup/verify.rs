@@ -10,7 +10,11 @@ use crate::{
     show::json,
 };
 use anyhow::{Result, ensure};
-use fusefs_master::catalogs::{Family, RestorePoint, StoredFamily};
+use fusefs_data_path::coding::Keyring;
+use fusefs_master::{
+    catalogs::{Family, RestorePoint, StoredFamily},
+    keyrings,
+};
 use fusefs_types::{
     FamilyId,
     backup::VolumeBackups,
@@ -52,9 +56,10 @@ impl PointVerdict {
 
 pub(super) async fn run(a: &BackupSourceArgs) -> Result<ExitCode> {
     let (only, mut verdicts) = (a.volume.as_deref(), Vec::new());
+    a.bucket.check(a.url.is_some())?;
     match &a.url {
         Some(url) => {
-            let bucket = BackupBucket::named(url, &a.bucket, None).await?;
+            let bucket = BackupBucket::named(url, &a.bucket).await?;
             for stored in bucket.families(None).await? {
                 verdicts.extend(check_family(&bucket, &stored, only).await?.0);
             }
@@ -82,6 +87,7 @@ async fn check_cluster(cluster: &ClusterClient, only: Option<&str>) -> Result<Ve
     volumes.retain(|v| !v.points.is_empty() && only.is_none_or(|name| name == v.name));
     for bucket in BackupBucket::of_volumes(cluster, &volumes).await? {
         let bucket = bucket?;
+        verdicts.extend(key_trouble(&bucket).await?.map(|trouble| catalog_verdict("", trouble)));
         let (found, mut reports) = (bucket.families(None).await?, BTreeMap::<FamilyId, (Vec<u64>, bool)>::new());
         let later = expect_backups(cluster.call(MasterCall::ListBackups).await?)?;
         for stored in &found {
@@ -107,6 +113,21 @@ async fn check_cluster(cluster: &ClusterClient, only: Option<&str>) -> Result<Ve
         }
     }
     Ok(verdicts)
+}
+
+/// Why bucket and key file would not open a store whose key the masters have in memory.
+async fn key_trouble(bucket: &BackupBucket) -> Result<Option<String>> {
+    let (name, coding) = (&bucket.record.name, bucket.record.coding());
+    if coding.is_plain() {
+        return Ok(None);
+    }
+    if let Some(failed) = bucket.record.probe.iter().find(|check| check.name == keyrings::KEY_CHECK && !check.ok) {
+        return Ok(Some(format!("store {name}: {}", failed.detail)));
+    }
+    let (logged, copies) = (Keyring::decode(&coding.keyring)?, keyrings::list(&*bucket.whole).await?);
+    let mut rings = copies.iter().flat_map(|(_, ring)| ring);
+    let is_there = rings.any(|ring| ring.is_like(&logged) && ring.sequence >= logged.sequence);
+    Ok((!is_there).then(|| format!("store {name} has lost its keyring; write it again: fusefs store probe {name}")))
 }
 
 /// Whether the store lacks a point that the masters had both before and after it was read.

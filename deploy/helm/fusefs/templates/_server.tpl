@@ -233,6 +233,9 @@ spec:
             {{- if include "fusefs.mastersCheckNodes" $root }}
             {{- include "fusefs.apiMount" $root | nindent 12 }}
             {{- end }}
+            {{- range include "fusefs.keySecrets" $root | fromJsonArray }}
+            - {name: key-{{ sha256sum . | trunc 12 }}, mountPath: /etc/fusefs/credentials/{{ . }}, readOnly: true}
+            {{- end }}
             {{- range $root.Values.stores }}
             {{- if or .existingSecret .accessKey }}
             - {name: store-{{ .name }}, mountPath: /etc/fusefs/credentials/{{ .name }}, readOnly: true}
@@ -256,6 +259,14 @@ spec:
         {{- if eq $role "master" }}
         {{- if include "fusefs.mastersCheckNodes" $root }}
         {{- include "fusefs.apiVolume" $root | nindent 8 }}
+        {{- end }}
+        {{- range include "fusefs.keySecrets" $root | fromJsonArray }}
+        - name: key-{{ sha256sum . | trunc 12 }}
+          secret:
+            secretName: {{ quote . }}
+            defaultMode: 288 # 0440
+            items: [{key: key, path: key}]
+            optional: true # `fusefs status` names a key that is needed and missing
         {{- end }}
         {{- range $root.Values.stores }}
         {{- if or .existingSecret .accessKey }}
@@ -309,4 +320,12 @@ spec:
     matchLabels:
       {{- include "fusefs.selector" $ids | nindent 6 }}
 {{- end }}
+{{- end }}
+
+{{/* The Secrets with master keys, each once, as JSON. Sorted, so that a change of their order restarts no master. */}}
+{{- define "fusefs.keySecrets" -}}
+{{- $all := list }}
+{{- range .Values.stores }}{{ range .keySecrets }}{{ $all = append $all . }}{{ end }}{{ end }}
+{{- range .Values.stores }}{{ if has .name $all }}{{ fail "no Secret in keySecrets may have the name of a store" }}{{ end }}{{ end }}
+{{- $all | uniq | sortAlpha | toJson }}
 {{- end }}

@@ -7,6 +7,12 @@
 {{- if and .sseKey (has .sse (list "none" "AES256")) }}{{ fail "sseKey of a store needs sse: aws:kms" }}{{ end }}
 {{- with .sse }}{{ $args = append $args (printf "--sse=%s" .) }}{{ end }}
 {{- with .sseKey }}{{ $args = append $args (printf "--sse-key=%s" .) }}{{ end }}
+{{- with .compress }}{{ $args = append $args (printf "--compress=%s" .) }}{{ end }}
+{{- with .keySecrets }}
+{{- if ne $.Values.tls.mode "required" }}{{ fail "keySecrets of a store needs tls.mode: required" }}{{ end }}
+{{- $args = append $args (printf "--encrypt=%s" (first .)) }}
+{{- if rest . }}{{ $args = append $args "--rekey" }}{{ end }}
+{{- end }}
 {{- with .role }}{{ $args = append $args (printf "--role=%s" .) }}{{ end }}
 {{- with .sts }}{{ $args = append $args (printf "--sts=%s" .) }}{{ end }}
 {{- $content := include "fusefs.jobContent" (dict "root" $ "component" "store" "args" $args) }}

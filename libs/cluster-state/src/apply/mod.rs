@@ -34,6 +34,7 @@ impl ClusterState {
             ClusterCommand::AddStore(store) => self.add_store(store),
             ClusterCommand::SetStoreAddress(store) => self.set_store_address(store),
             ClusterCommand::SetProbe((store, probe)) => self.set_probe(*store, probe),
+            ClusterCommand::Rekey(store) => self.rekey(store),
             ClusterCommand::SetSse((store, sse)) => self.set_sse(*store, sse),
             ClusterCommand::RemoveStore(c) => self.remove_store(c),
             ClusterCommand::SetDefaultStore(store) => self.set_default_store(*store),

@@ -26,6 +26,10 @@ impl ClusterState {
     pub fn existing_store(&self, store: &StoreRecord) -> Result<Option<StoreId>, Reject> {
         match self.store_by_name(&store.name) {
             None => Ok(None),
+            Some(old) if same(old, store) && !old.coding().has_options_of(&store.coding()) => {
+                let remedy = "`fusefs store rekey` changes its key; other settings need a new store";
+                reject(FsError::Exists, format!("store {} exists with {}; {remedy}", old.name, old.coding()))
+            }
             Some(old) if same(old, store) => Ok(Some(old.id)),
             Some(old) => reject(
                 FsError::Exists,
@@ -90,7 +94,7 @@ impl ClusterState {
     pub(super) fn set_probe(&mut self, store: StoreId, probe: &[ProbeCheck]) -> Applied {
         match self.stores.get_mut(&store) {
             Some(s) => {
-                s.probe = s.sse().in_probe(probe); // the setting may have changed while the probe ran
+                s.probe = s.settings_in(probe); // the settings may have changed while the probe ran
                 Ok(ClusterOutcome::Ok)
             }
             None => reject(FsError::NotFound, format!("no store number {store}")),
@@ -106,12 +110,25 @@ impl ClusterState {
         Ok(ClusterOutcome::Ok)
     }
 
+    pub(super) fn rekey(&mut self, new: &StoreRecord) -> Applied {
+        let (Some(store), coding) = (self.stores.get_mut(&new.id), new.coding()) else {
+            return reject(FsError::NotFound, format!("no store number {}", new.id));
+        };
+        let old = store.coding();
+        if !old.is_encrypted() || !coding.is_encrypted() || old.is_compressed != coding.is_compressed {
+            return reject(FsError::Invalid, "a store's encryption and compression cannot change");
+        }
+        *store = store.with_coding(&coding);
+        Ok(ClusterOutcome::Ok)
+    }
+
     pub(super) fn set_store_address(&mut self, new: &StoreRecord) -> Applied {
         valid::store(new)?;
         let Some(store) = self.stores.get_mut(&new.id) else {
             return reject(FsError::NotFound, format!("no store number {}", new.id));
         };
-        (store.endpoint, store.path_style, store.probe) = (new.endpoint.clone(), new.path_style, new.probe.clone());
+        let probe = new.with_coding(&store.coding()).probe;
+        (store.endpoint, store.path_style, store.probe) = (new.endpoint.clone(), new.path_style, probe);
         Ok(ClusterOutcome::Ok)
     }
 

@@ -49,6 +49,8 @@ pub(super) struct Piece {
     pub data: Arc<File>,
     /// The run that it is a part of.
     pub key: RunKey,
+    /// Where the frames of that run end.
+    pub run_end: u64,
     pub at: u64,
     pub bytes: u64,
     pub frames: Range<u32>,
@@ -77,8 +79,8 @@ impl CacheFile {
         let frames = wanted.start..end.min(wanted.end);
         let skipped = u64::from(frames.start - key.1) * layout::STRIDE;
         let to = (u64::from(frames.end - key.1) * layout::STRIDE).min(run.bytes.into());
-        let (at, bytes) = (run.at + skipped, to - skipped);
-        Some(Piece { file: self.number, data: self.data.clone(), key, at, bytes, frames })
+        let (at, bytes, run_end) = (run.at + skipped, to - skipped, run.at + u64::from(run.bytes));
+        Some(Piece { file: self.number, data: self.data.clone(), key, run_end, at, bytes, frames })
     }
 }
 

@@ -9,13 +9,14 @@
 
 mod files;
 mod index;
+mod seals;
 #[cfg(test)]
 mod tests;
 mod writer;
 
 use crate::layout;
 use bytes::Bytes;
-use fusefs_types::{ClusterId, ObjectId, StoreId, VolumeId, limits};
+use fusefs_types::{ClusterId, ObjectId, StoreId, VolumeId, cluster::SecretKey, limits};
 use index::{Index, Piece, RUN_BYTES_MAX, RUN_COST};
 use parking_lot::Mutex;
 use std::{
@@ -75,6 +76,8 @@ pub struct DiskCacheSettings {
     pub memory: u64,
     /// The session's grant has it.
     pub owner: CacheOwner,
+    /// The data key of an encrypted store.
+    pub key: Option<SecretKey>,
     /// How long a read may take before the store is asked.
     pub patience: Duration,
     /// One part of so many of its disk stays free.
@@ -85,7 +88,12 @@ impl DiskCacheSettings {
     /// Of a directory. The rest is as usual.
     pub fn new(dir: impl Into<PathBuf>, bytes: u64, memory: u64) -> DiskCacheSettings {
         let (dir, bytes, owner) = (dir.into(), bytes.max(limits::DISK_CACHE_BYTES_MIN), CacheOwner::default());
-        DiskCacheSettings { dir, bytes, memory, owner, patience: PATIENCE, free_parts: FREE_PARTS }
+        DiskCacheSettings { dir, bytes, memory, owner, key: None, patience: PATIENCE, free_parts: FREE_PARTS }
+    }
+
+    /// What follows a run of so many frames.
+    fn seal_bytes(&self, frames: u32) -> u64 {
+        self.key.as_ref().map_or(0, |_| u64::from(frames) * crate::coding::SEAL_BYTES as u64)
     }
 
     fn queue_bytes(&self) -> u64 {
@@ -133,7 +141,7 @@ impl Shared {
 
     /// Size at which the next cache file begins. The largest object fits.
     fn file_bytes(&self) -> u64 {
-        (self.settings.bytes / FILES).max(RUN_BYTES_MAX)
+        (self.settings.bytes / FILES).max(RUN_BYTES_MAX + self.settings.seal_bytes(index::FRAMES_MAX))
     }
 
     /// Bytes that are used. The rest is for what moves on from the oldest file.
@@ -167,7 +175,7 @@ impl Shared {
     fn read(&self, id: ObjectId, pieces: Vec<Piece>) -> Vec<Bytes> {
         let mut out: Vec<Bytes> = Vec::new();
         for piece in pieces {
-            let Some(frames) = verified(&id, &piece) else {
+            let Some(frames) = verified(&id, &piece, self.settings.key.as_ref()) else {
                 self.index.lock().forget(piece.file, &piece.key);
                 if files::is_removed(&piece.data) {
                     break; // the node plugin empties the files that it evicts
@@ -188,12 +196,19 @@ impl Shared {
 
 /// Reads each frame into the memory that it keeps, since a slice of one buffer would pin the others, and checks it
 /// while it is in the processor's cache. The kernel's read-ahead makes large requests of these reads.
-fn verified(id: &ObjectId, piece: &Piece) -> Option<Vec<Bytes>> {
+fn verified(id: &ObjectId, piece: &Piece, key: Option<&SecretKey>) -> Option<Vec<Bytes>> {
     use std::os::unix::fs::FileExt;
+    let seals = match key {
+        Some(key) => Some(seals::RunSeals::read(key, piece)?),
+        None => None,
+    };
     let read = |frame: u32| {
         let skipped = u64::from(frame - piece.frames.start) * layout::STRIDE;
         let mut part = vec![0; piece.bytes.checked_sub(skipped)?.min(layout::STRIDE) as usize];
         piece.data.read_exact_at(&mut part, piece.at + skipped).ok()?;
+        if let Some(seals) = &seals {
+            seals.decrypt(frame, &mut part)?;
+        }
         layout::decode_frames(id, &(frame..frame + 1), &part.into()).ok()?.pop()
     };
     piece.frames.clone().map(read).collect()

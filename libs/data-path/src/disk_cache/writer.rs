@@ -199,9 +199,13 @@ impl CacheDir {
     }
 
     fn write(&mut self, shared: &Shared, key: RunKey, frames: &[Bytes]) -> io::Result<()> {
-        let bytes = frames.iter().map(|frame| frame.len() as u64).sum::<u64>();
+        let parts = match &shared.settings.key {
+            Some(secret) => &super::seals::encrypt(secret, key, frames).map_err(io::Error::other)?,
+            None => frames,
+        };
+        let bytes = parts.iter().map(|part| part.len() as u64).sum::<u64>();
         self.make_room(shared, bytes + RECORD as u64)?;
-        self.append(shared, key, frames.len() as u32, frames)
+        self.append(shared, key, frames.len() as u32, parts)
     }
 
     /// Writes frames behind the others, without a look at the room for them.
@@ -217,7 +221,8 @@ impl CacheDir {
             }
         };
         let file = self.current.insert(file);
-        let run = Run { at: file.at, bytes: u32::try_from(bytes).unwrap_or(u32::MAX), frames, used: false };
+        let frame_bytes = bytes.saturating_sub(shared.settings.seal_bytes(frames));
+        let run = Run { at: file.at, bytes: u32::try_from(frame_bytes).unwrap_or(u32::MAX), frames, used: false };
         if !run.is_sound(key.1) {
             return Ok(());
         }
@@ -269,9 +274,10 @@ impl CacheDir {
     fn keep_used(&mut self, shared: &Shared, old: CacheFile, spare: &mut u64) -> io::Result<u64> {
         let mut kept = 0;
         for (key, run) in old.runs.iter().filter(|(_, run)| run.used) {
-            let bytes = u64::from(run.bytes) + RECORD as u64;
+            let stored = u64::from(run.bytes) + shared.settings.seal_bytes(run.frames);
+            let bytes = stored + RECORD as u64;
             let Some(rest) = spare.checked_sub(bytes) else { break };
-            let mut body = vec![0; run.bytes as usize];
+            let mut body = vec![0; stored as usize];
             if old.data.read_exact_at(&mut body, run.at).is_ok() {
                 self.append(shared, *key, run.frames, &[body.into()])?;
                 (*spare, kept) = (rest, kept + bytes);

@@ -3,6 +3,7 @@
 mod body;
 #[cfg(feature = "s3")]
 mod closing;
+pub mod coding;
 pub mod dir;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod faulty;
@@ -48,6 +49,7 @@ pub use watched::{Reporting, Watched};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use coding::{coded_data, coded_metadata};
 use fusefs_types::{
     cluster::{StoreCredentials, StoreKind, StoreRecord, StoreSse},
     problems::Problems,
@@ -96,6 +98,9 @@ pub enum StoreError {
     /// A body was cut, or is not what was asked for or sent.
     #[error("broken answer: {0}")]
     Broken(String),
+    /// An encrypted or compressed object is not what was written under its key.
+    #[error("the object is damaged, cut or swapped")]
+    Damaged,
     /// Anything else that a retry does not cure.
     #[error("the store refused: {0}")]
     Refused(String),
@@ -164,7 +169,8 @@ pub trait ObjectStore: Send + Sync + 'static {
         None
     }
     /// Keys with the prefix and above `after`, in byte order, at most `limit`: (key, size). An archived object has the
-    /// size 0, since none of it can be read.
+    /// size 0, since none of it can be read. Of a compressed one the size only says whether it is cut
+    /// (`docs/internals/coding.md`).
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, u64)>, StoreError>;
 }
 
@@ -214,7 +220,7 @@ pub fn open_for(
     credentials: &StoreCredentials,
     salt: u64,
 ) -> Result<Arc<dyn ObjectStore>, StoreError> {
-    Ok(layered(record, open_root(record, credentials, Timeouts::default())?, salt))
+    coded_data(layered(record, open_root(record, credentials, Timeouts::default())?, salt), record, credentials)
 }
 
 /// As [`open_for`], for longer than its keys may last: when they expire, or the store refuses them, `source` has
@@ -232,13 +238,14 @@ pub fn open_renewed(
     let open = move |credentials: &StoreCredentials, sse: &StoreSse| {
         open_root(&bucket.with_sse(sse), credentials, Timeouts::default())
     };
-    Ok(layered(record, Arc::new(Renewed::with_sse(Box::new(open), (keys, record.sse()), salt, source)?), salt))
+    let root = Renewed::with_sse(Box::new(open), (keys.clone(), record.sse()), salt, source)?;
+    coded_data(layered(record, Arc::new(root), salt), record, &keys.credentials)
 }
 
 /// Opens everything below a record's prefix, with retries: for the marker, catalogs and images.
 pub fn open_whole(record: &StoreRecord, credentials: &StoreCredentials) -> Result<Arc<dyn ObjectStore>, StoreError> {
     let below = Prefixed::new(open_root(record, credentials, Timeouts::default())?, &record.prefix);
-    Ok(Arc::new(Retrying::new(Arc::new(below), RetryPolicy::default())))
+    coded_metadata(Arc::new(Retrying::new(Arc::new(below), RetryPolicy::default())), record, credentials)
 }
 
 /// All keys with a prefix, in byte order, with their sizes.

@@ -334,6 +334,7 @@ pub async fn standard_credentials() -> Result<Option<StoreCredentials>, StoreErr
         session_token: c.session_token().unwrap_or("").into(),
         expires_ns: expires.map_or(0, |d| d.as_nanos() as u64),
         authorities: String::new(),
+        coding: None,
     }))
 }
 

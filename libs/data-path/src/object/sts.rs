@@ -86,6 +86,7 @@ pub async fn part_keys(
         session_token: keys.session_token,
         expires_ns: u64::try_from(keys.expiration.as_nanos()).unwrap_or(0).max(1), // 0 would be "never"
         authorities: own.authorities.clone(),
+        coding: None,
     })
 }
 

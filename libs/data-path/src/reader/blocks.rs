@@ -297,17 +297,19 @@ impl Blocks {
         let mut wrong = FetchError::Short;
         for _ in 0..2 {
             self.stats.gets.fetch_add(1, Ordering::Relaxed);
-            let body = match self.store.get_parts(&id.key(), range.clone(), layout::STRIDE as usize).await {
-                Ok(b) => b,
+            wrong = match self.store.get_parts(&id.key(), range.clone(), layout::STRIDE as usize).await {
+                Ok(body) => {
+                    self.stats.get_bytes.fetch_add(body.len(), Ordering::Relaxed);
+                    match layout::decode_parts(&id, run, body.parts()) {
+                        Ok(f) if !f.is_empty() => return Ok((body, f)),
+                        Ok(_) => FetchError::Short,
+                        Err(_) => FetchError::Corrupt(layout::damage(&id, run, &body.join())),
+                    }
+                }
+                Err(StoreError::Damaged) => FetchError::Corrupt(Damage { bytes: range.clone(), expected: 0, found: 0 }),
                 Err(StoreError::NotFound) => return Err(FetchError::Missing),
                 Err(e) => return Err(FetchError::Store(e)),
             };
-            self.stats.get_bytes.fetch_add(body.len(), Ordering::Relaxed);
-            match layout::decode_parts(&id, run, body.parts()) {
-                Ok(f) if !f.is_empty() => return Ok((body, f)),
-                Ok(_) => wrong = FetchError::Short,
-                Err(_) => wrong = FetchError::Corrupt(layout::damage(&id, run, &body.join())),
-            }
             // If this repeats, the read fails, and the reader reports it.
             self.stats.corrupt.fetch_add(1, Ordering::Relaxed);
             if let Some(reporting) = self.reporting.upgrade() {

@@ -237,6 +237,8 @@ master_calls! {
     MayReturn(SessionRequest) { name: "may_return", may: (request) => Mount(request.token.attach) }
     /// The asked master tries its own keys of a store. Answer: Store, with the results as its probe.
     CheckStore(StoreRecord, CheckDepth) { name: "check_store", is: Local Slow }
+    /// Wraps a store's key with the master key of this name. Answer: Store.
+    RekeyStore(String, String) { name: "rekey_store", is: Slow }
 }
 
 /// Answer of cluster info.
@@ -273,7 +275,7 @@ pub enum MasterReply {
     Registered(ClusterId),
     /// Info.
     Info(ClusterInfo),
-    /// AddStore, ProbeStore, SetStoreSts, SetStoreAddress.
+    /// AddStore, ProbeStore, SetStoreSts, SetStoreAddress, RekeyStore.
     Store(StoreRecord),
     /// ListStores: all of them, and the one for new volumes that name none (0 = there is none).
     Stores(Vec<StoreRecord>, StoreId),

@@ -3,6 +3,7 @@
 
 pub mod backup;
 mod calls;
+mod coding;
 mod estimate;
 pub mod eviction;
 mod members;
@@ -11,6 +12,7 @@ mod overview;
 pub mod point_call;
 mod rights;
 mod room;
+mod secret_key;
 mod sessions;
 mod sse;
 mod stores;
@@ -24,11 +26,13 @@ pub use crate::{
     space::{LeaseGrant, VolumeSpace},
 };
 pub use calls::*;
+pub use coding::*;
 pub use members::*;
 pub use nodes::*;
 pub use overview::*;
 pub use rights::*;
 pub use room::*;
+pub use secret_key::*;
 pub use sessions::*;
 pub use sse::*;
 pub use stores::*;

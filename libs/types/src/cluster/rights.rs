@@ -56,6 +56,7 @@ impl MasterCall {
             | MasterCall::SetDefaultStore(_)
             | MasterCall::SetStoreSts(..)
             | MasterCall::SetStoreAddress(_)
+            | MasterCall::RekeyStore(..)
             | MasterCall::CreateVolume(_)
             | MasterCall::DeleteVolume(..)
             | MasterCall::SetTrash(..)

@@ -73,10 +73,16 @@ impl fmt::Display for StoreSse {
     }
 }
 
+/// Restores the setting's place in a probe.
+pub(super) fn put_first(mut probe: Vec<ProbeCheck>) -> Vec<ProbeCheck> {
+    probe.sort_by_key(|check| check.name != SSE_CHECK);
+    probe
+}
+
 impl StoreRecord {
     /// The record of a request, which has no probe. With None, a store that exists keeps its setting.
     pub fn asking_for(self, sse: Option<&StoreSse>) -> StoreRecord {
-        StoreRecord { probe: sse.map(StoreSse::check).into_iter().collect(), ..self }
+        StoreRecord { probe: sse.map(StoreSse::check).into_iter().chain(self.coding().in_probe(&[])).collect(), ..self }
     }
 
     /// What [`StoreRecord::asking_for`] was given, or the setting of a store.
@@ -100,7 +106,7 @@ impl StoreRecord {
 
     /// Whether it has the results of a probe.
     pub fn is_probed(&self) -> bool {
-        self.probe.iter().any(|check| check.name != SSE_CHECK)
+        self.probe.iter().any(|check| check.name != SSE_CHECK && !check.is_coding())
     }
 }
 

@@ -150,6 +150,8 @@ pub struct StoreCredentials {
     pub expires_ns: u64,
     /// Certificates (PEM) that speak for the store's own, besides those that a machine trusts anyway. No secret.
     pub authorities: String,
+    /// The key of an encrypted store.
+    pub coding: Option<super::CodingKey>,
 }
 
 impl std::fmt::Debug for StoreCredentials {

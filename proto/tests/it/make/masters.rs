@@ -172,7 +172,8 @@ impl Make {
             ),
             59 => MasterCall::Vouch(MountId(self.u128()), self.u64()),
             60 => MasterCall::MayReturn(self.session_request()),
-            61.. => self.check_store(),
+            61 => self.check_store(),
+            62.. => MasterCall::RekeyStore(self.text(), self.text()),
             later => self.backup_call(later - 47),
         }
     }
@@ -222,6 +223,7 @@ impl Make {
             session_token: self.text(),
             expires_ns: self.u64(),
             authorities: self.text(),
+            coding: None,
         }
     }
     fn session_grant(&mut self) -> SessionGrant {

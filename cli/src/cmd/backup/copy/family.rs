@@ -14,6 +14,7 @@ use crate::{args::CopyArgs, cluster::ClusterClient, progress::Progress, show};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use fusefs_data_path::{
     ObjectStore, PutMode, StoreError,
+    coding::SIZE_MODULUS,
     object::{list_all, read_marker},
 };
 use fusefs_master::catalogs::{self, CatalogName, Family};
@@ -153,7 +154,13 @@ impl FamilyCopy<'_> {
         let present: BTreeMap<String, u64> = list_all(&*to.whole, &prefix).await?.into_iter().collect();
         let mut keys = list_all(&*from.whole, &prefix).await?;
         keys.retain(|(key, _)| ChainId::of_key(family.id, key).is_some_and(|chain| chains.contains(&chain)));
-        keys.retain(|(key, size)| present.get(key).is_none_or(|there| there < size || (again && there == size)));
+        // Versions of zstd differ in their sizes.
+        let is_compressed = from.record.coding().is_compressed;
+        let is_due = |there: u64, size: u64| match is_compressed {
+            true => again || there == 0 || there % SIZE_MODULUS != size % SIZE_MODULUS,
+            false => there < size || (again && there == size),
+        };
+        keys.retain(|(key, size)| present.get(key).is_none_or(|there| is_due(*there, *size)));
         self.send(&*from.whole, &*to.whole, keys).await.map(drop)
     }
 
@@ -168,6 +175,10 @@ impl FamilyCopy<'_> {
             let body = match from.get(&key, None).await {
                 Ok(body) if body.len() as u64 >= least => body,
                 Ok(_) | Err(StoreError::NotFound) => return Ok(None),
+                Err(error @ StoreError::Damaged) => {
+                    eprintln!("warning: {key} is not copied: {error}");
+                    return Ok(None);
+                }
                 Err(error) => bail!("cannot read {key}: {error}"),
             };
             if let Some(Err(error)) = ObjectId::parse(&key).map(|id| crate::cmd::fsck::verify(&id, &body)) {

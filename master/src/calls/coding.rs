@@ -1,0 +1,165 @@
+//! Encrypted and compressed stores: their admission, their keyrings and key changes (`docs/internals/coding.md`).
+
+use super::stores::{check_program, named};
+use crate::{
+    core::{Halt, HaltResult, Leading, refuse},
+    key_survey::KeySurvey,
+    keyrings, marker,
+};
+use fusefs_cluster_state::{ClusterCommand, level, store_place, valid};
+use fusefs_data_path::{coding::Keyring, object::probe::with_own_region};
+use fusefs_types::{
+    FsError, StoreId,
+    cluster::{CheckDepth, MasterReply, StoreRecord},
+    hooks,
+};
+use std::{fmt::Display, path::Path};
+
+/// A refusal that waiting does not cure.
+fn unusable(store: &StoreRecord, why: impl Display) -> Halt {
+    refuse(FsError::Invalid, format!("store {} ({}): {why}", store.name, store_place(store))).into()
+}
+
+/// Ends the process once, if a test has made a file for this step.
+fn reach(step: &str) {
+    if hooks::variable("FUSEFS_PLANT_REKEY").is_some_and(|dir| std::fs::remove_file(Path::new(&dir).join(step)).is_ok())
+    {
+        std::process::exit(1);
+    }
+}
+
+impl Leading<'_> {
+    /// Checks that this cluster can use a coded store, before anything is written to it.
+    pub(super) async fn admit_coding(&self, store: &StoreRecord) -> HaltResult<()> {
+        if store.coding().is_plain() {
+            return Ok(());
+        }
+        self.raise_if_new().await;
+        self.check_level(level::CODING)?;
+        self.view(|s| {
+            s.nodes().try_for_each(|n| check_program(store, n.feature_level, &format!("metanode {}", n.addr)))
+        })?;
+        self.survey_key(store).await.map(drop)
+    }
+
+    /// Fails unless this master's key file opens the store.
+    pub(super) fn check_key_file(&self, store: &StoreRecord) -> HaltResult<()> {
+        let failed = self.stores.master_keys.check(store).filter(|check| !check.ok);
+        failed.map_or(Ok(()), |check| Err(unusable(store, check.detail)))
+    }
+
+    async fn survey_key(&self, store: &StoreRecord) -> HaltResult<KeySurvey> {
+        let survey = KeySurvey::take(self, store, CheckDepth::Load, CheckDepth::Load).await;
+        survey.failure().map_or(Ok(survey), |why| Err(unusable(store, why)))
+    }
+
+    /// A new store with a provisional keyring, by which all masters compare their key files.
+    pub(super) async fn begin_coding(&self, store: &StoreRecord) -> HaltResult<StoreRecord> {
+        let coding = self.stores.master_keys.wrap(&store.coding(), None, 0).map_err(|e| unusable(store, e))?;
+        let store = store.with_coding(&coding);
+        self.admit_coding(&store).await.map(|()| store)
+    }
+
+    /// The same after its probe, with the keyring that its bucket has from now on.
+    pub(super) async fn finish_coding(&self, store: &StoreRecord) -> HaltResult<StoreRecord> {
+        if store.coding().is_plain() {
+            return Ok(store.clone());
+        }
+        let store = store.with_coding(&self.stores.plan_coding(store).await.map_err(|e| unusable(store, e))?);
+        self.store_keyring(&store).await.map(|()| store)
+    }
+
+    /// A store that a caller names, with its keyring: from this cluster's record, or else from the bucket.
+    pub(super) async fn with_keyring(&self, asked: &StoreRecord) -> HaltResult<StoreRecord> {
+        valid::store(asked)?;
+        if let Some(coding) = self.view(|s| s.store(asked.id).map(StoreRecord::coding)) {
+            return Ok(asked.with_coding(&coding));
+        }
+        let keys = self.stores.bucket_credentials(asked).await.map_err(|r| refuse(FsError::Invalid, r.message))?;
+        let (store, coding) = (with_own_region(asked.clone(), &keys).await, asked.coding());
+        let master = self.stores.master_keys.read(&coding).map_err(|e| unusable(asked, e))?;
+        let rings = keyrings::sound(&*self.stores.open_raw(&store).await.map_err(|e| unusable(asked, e))?).await;
+        let rings = rings.map_err(|e| refuse(FsError::Io, format!("{}: {e}", store_place(asked))))?;
+        let found = keyrings::unlock(&rings, master.as_ref(), "--encrypt").map_err(|e| unusable(asked, e))?;
+        let name = coding.key_name.unwrap_or_default();
+        Ok(store.with_coding(&found.map(|(ring, _)| ring.coding(&name)).unwrap_or_default()))
+    }
+
+    /// Refuses restore points that were copied into a store of this cluster with another store key.
+    pub(super) fn check_same_key(&self, found: &StoreRecord) -> HaltResult<()> {
+        let identity =
+            |store: &StoreRecord| Keyring::decode(&store.coding().keyring).map(|r| (r.is_compressed, r.store));
+        match self.view(|s| s.store_at(found).or(s.store_by_name(&found.name)).cloned()) {
+            Some(known) if identity(&known) != identity(found) => Err(unusable(
+                &known,
+                "it has another keyring than these restore points; run `fusefs store remove` first",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    async fn store_keyring(&self, store: &StoreRecord) -> HaltResult<()> {
+        let cluster = self.named().await?;
+        let objects = self.stores.open_raw(store).await.map_err(|e| unusable(store, e))?;
+        let stored = async {
+            marker::confirm(&*objects, &store.name, cluster).await?;
+            keyrings::store(&*objects, &Keyring::decode(&store.coding().keyring)?).await
+        };
+        stored.await.map_err(|e| unusable(store, format!("cannot write its keyring: {e}")))
+    }
+
+    /// Leaves the logged keyring in the bucket, and no older one.
+    pub(crate) async fn tend_keyring(&self, id: StoreId) -> HaltResult<()> {
+        let Some(store) = self.view(|s| s.store(id).cloned()).filter(|store| !store.coding().is_plain()) else {
+            return Ok(());
+        };
+        let objects = self.stores.open_raw(&store).await.map_err(|e| unusable(&store, e))?;
+        // Listed ahead of the lock, so that a key change under way does not pass for an interrupted one.
+        let copies = keyrings::list(&*objects).await.map_err(|e| unusable(&store, e))?;
+        drop(self.adding.lock().await);
+        self.barrier().await?;
+        let Some(store) = self.view(|s| s.store(id).cloned()) else { return Ok(()) };
+        self.store_keyring(&store).await?;
+        let ring = Keyring::decode(&store.coding().keyring).map_err(|e| unusable(&store, e))?;
+        let is_rival = |other: &&Keyring| other.is_like(&ring) && other.sequence >= ring.sequence && **other != ring;
+        if let Some(rival) = copies.iter().flat_map(|(_, other)| other).find(is_rival) {
+            let remedy = "repeat `fusefs store rekey`, and keep both keys until then";
+            return Err(unusable(&store, format!("a change to the key {} is unfinished; {remedy}", rival.master)));
+        }
+        for key in keyrings::replaced(&copies, &ring) {
+            // An older one may be the last whose key exists.
+            self.check_key_file(&store)?;
+            let deleted = objects.delete(&[key]).await;
+            deleted.map_err(|e| unusable(&store, format!("the keyring of an earlier key cannot be deleted: {e}")))?;
+            reach("deleting");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn rekey_store(&self, name: &str, key_name: &str) -> HaltResult<MasterReply> {
+        let id = self.log_keyring(name, key_name).await?;
+        reach("logged");
+        self.tend_keyring(id).await?;
+        self.store_reply(id)
+    }
+
+    async fn log_keyring(&self, name: &str, key_name: &str) -> HaltResult<StoreId> {
+        let _one = self.adding.lock().await;
+        self.barrier().await?;
+        let (old, keys) = (self.view(|s| named(s, name))?, &self.stores.master_keys);
+        if !old.coding().is_encrypted() {
+            return Err(unusable(&old, "it is not encrypted; add a store with --encrypt, and copy the files"));
+        }
+        let objects = self.stores.open_raw(&old).await.map_err(|e| unusable(&old, e))?;
+        let new = old.with_coding(&keys.rewrap(&*objects, &old, key_name).await.map_err(|e| unusable(&old, e))?);
+        if let Some(addr) = self.survey_key(&new).await?.unheard().first() {
+            return Err(unusable(&old, format!("master {addr} does not respond, and may lack the key {key_name}")));
+        }
+        if !hooks::planted("keyring-after-log") {
+            self.store_keyring(&new).await?;
+        }
+        reach("stored");
+        self.commit(ClusterCommand::Rekey(new.clone())).await?;
+        self.commit(ClusterCommand::SetProbe((new.id, keys.checked(new).probe))).await.map(|_| old.id)
+    }
+}
