@@ -1,6 +1,7 @@
 //! The bucket is enough: restores after the loss of all disks, and damaged restore points. Real processes and a real
 //! S3 server. `backup/snapshots.rs` has snapshots and clones.
 
+pub mod coded;
 mod copies;
 mod deleted;
 mod mishaps;

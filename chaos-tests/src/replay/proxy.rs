@@ -122,6 +122,8 @@ struct GateState {
     answered_bytes: AtomicU64,
     /// Requests that came in [`GateMode::Half`].
     tossed: AtomicU64,
+    /// What clients have sent, while that is recorded.
+    tape: Mutex<Option<Vec<u8>>>,
     /// Requests that have had their spoiled answer since the mode was set.
     spoiled: Mutex<BTreeSet<String>>,
     /// See [`LATE_MAX`].
@@ -165,6 +167,7 @@ impl TcpGate {
             answered_bytes: AtomicU64::new(0),
             tossed: AtomicU64::new(0),
             spoiled: Mutex::default(),
+            tape: Mutex::default(),
             late_max,
             live: Mutex::default(),
         });
@@ -199,6 +202,10 @@ impl TcpGate {
     /// GETs and PUTs of file data so far, counted before any delay.
     pub fn data_requests(&self) -> [u64; 2] {
         self.state.data_requests.each_ref().map(|count| count.load(Ordering::SeqCst))
+    }
+    /// What clients have sent since the last call, which starts the recording.
+    pub fn record(&self) -> Vec<u8> {
+        self.state.tape.lock().replace(Vec::new()).unwrap_or_default()
     }
     /// Requests of any kind so far.
     pub fn requests(&self) -> u64 {
@@ -302,6 +309,7 @@ impl GateState {
             let n = client.read(&mut buf)?;
             let begins = n > 0 && requests.is_between();
             requests.pass(&buf[..n]);
+            self.tape.lock().iter_mut().for_each(|tape| tape.extend_from_slice(&buf[..n]));
             if begins {
                 self.requests.fetch_add(1, Ordering::SeqCst);
                 self.count(&buf[..n]);

@@ -1,5 +1,6 @@
 //! The heaviest load on a mount with little memory: the mount is slow, but the kernel never kills it for its size.
 
+use crate::backup::coded::{BOTH, KeyDir};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     limited::{Limited, resident},
@@ -62,15 +63,27 @@ fn read(file: &fs::File, at: u64, pages: &mut [Page]) -> Result<()> {
 
 #[test]
 fn a_mount_under_the_heaviest_load_stays_below_its_memory_limit() -> Result<()> {
+    stays_below_the_limit(None)
+}
+
+#[test]
+fn so_does_a_mount_that_encrypts_and_compresses() -> Result<()> {
+    stays_below_the_limit(Some(BOTH))
+}
+
+fn stays_below_the_limit(coding: Option<&str>) -> Result<()> {
     let group = Limited::new(&format!("fusefs-test-{}", std::process::id()), LIMIT);
-    let mut gate = None;
-    let mut stack = Stack::start_behind(Shape { masters: 1, metanodes: 1 }, &[], |endpoint| {
+    let (mut gate, keys, mut random) = (None, KeyDir::new()?, fusefs_chaos_tests::replay::Rng::new(1, 1));
+    // It is compressed, and stays large.
+    let data = &Vec::from_iter((0..WRITTEN).map(|_| random.below(80) as u8));
+    let mut stack = Stack::start_behind(Shape { masters: 1, metanodes: 1 }, &[keys.variable()], |endpoint| {
         let g = TcpGate::start(endpoint.trim_start_matches("http://"))?;
         let front = format!("http://{}", g.addr);
         gate = Some(g);
         Ok(front)
     })?;
     let gate = gate.context("no gate")?;
+    coding.map(|options| keys.replace_store(&stack, options)).transpose()?;
     stack.fusefs(&["volume", "create", "small"])?;
     let limit = LIMIT.to_string();
     let env: &[(&str, &str)] = if group.is_ok() { &[] } else { &[("FUSEFS_MOUNT_MEMORY", &limit)] };
@@ -83,7 +96,7 @@ fn a_mount_under_the_heaviest_load_stays_below_its_memory_limit() -> Result<()> 
     let at = stack.at(0).to_owned();
     for i in 0..READ_FILES {
         let mut file = fs::File::create(at.join(format!("read{i}")))?;
-        (0..READ_FILE / MIB).try_for_each(|n| file.write_all(&vec![n as u8; MIB as usize]))?;
+        (0..READ_FILE / MIB).try_for_each(|_| file.write_all(&data[..MIB as usize]))?;
         file.sync_all()?;
     }
     gate.set(GateMode::Slow(SLOW));
@@ -101,7 +114,7 @@ fn a_mount_under_the_heaviest_load_stays_below_its_memory_limit() -> Result<()> 
         });
         let writers = (0..WRITERS).map(|i| {
             let path = at.join(format!("written{i}"));
-            s.spawn(move || -> Result<()> { Ok(fs::File::create(path)?.write_all(&vec![i as u8; WRITTEN as usize])?) })
+            s.spawn(move || -> Result<()> { Ok(fs::File::create(path)?.write_all(data)?) })
         });
         let all: Vec<_> = scans.chain(writers).collect();
         let results: Vec<_> = all.into_iter().map(|t| t.join().expect("a thread panicked")).collect();

@@ -61,6 +61,11 @@ impl SwarmWorld {
                 Setup::Replicated => self.figure("volume show work", "/replicas")? == 3,
                 Setup::FarStore => self.gate.data_requests() != [0, 0],
                 Setup::FarMetanodes => self.distance.as_ref().is_some_and(|distance| distance.delayed() > 0),
+                Setup::Encrypted | Setup::Compressed => {
+                    let name = if setup == Setup::Encrypted { "encryption" } else { "compression" };
+                    ensure!(self.run("store show main")?.contains(name), "the store has lost its {name}");
+                    self.gate.data_requests() != [0, 0]
+                }
                 Setup::Quotas => self.quota_used()? > 0,
                 Setup::Backups => {
                     self.run("backup verify")?;

@@ -99,6 +99,7 @@ impl SwarmWorld {
             }
             Event::RevokedToken => self.kill_without_token(seat, rng)?,
             Event::Probe => drop(self.run("store probe main")?),
+            Event::Rekey => self.rekey()?,
             Event::StrictBucket => self.tighten_bucket(time, rng)?,
             Event::Snapshot => drop(self.snapshot()?),
             Event::Clone => {
@@ -197,8 +198,9 @@ impl SwarmWorld {
             let second = self.stack.tmp().join("second");
             fs::create_dir_all(&second)?;
             self.run(&format!("backup copy {}", second.display()))?;
-            self.run(&format!("backup verify {}", second.display()))?;
-            point = format!("{} {point}", second.display());
+            let key = self.key_option("--key-file", &self.keys.file(&self.key));
+            self.run(&format!("backup verify {}{key}", second.display()))?;
+            point = format!("{key} {} {point}", second.display()).trim_start().to_owned();
         }
         self.run(&format!("backup export {point} {}", out.path().display()))?;
         ensure_picture(out.path(), &want).context("the export")?;
@@ -216,10 +218,18 @@ impl SwarmWorld {
         self.check_volume("deleted", &want).context("the undeleted volume")
     }
 
+    /// The old key is destroyed. A master that has just been restarted may not count as up yet.
+    fn rekey(&mut self) -> Result<()> {
+        let new = format!("{}x", self.key);
+        let fingerprint = self.keys.create(&self.stack, &new)?;
+        eventually(SOON, || Ok(self.run(&format!("store rekey main {new}"))?.contains(&fingerprint)))?;
+        Ok(fs::remove_file(self.keys.file(&std::mem::replace(&mut self.key, new)))?)
+    }
+
     /// The store gets `--sse`, and for a while its bucket demands that header or a checksum. The last release can
     /// send neither, so beside it only the option changes.
     fn tighten_bucket(&mut self, time: Duration, rng: &mut Rng) -> Result<()> {
-        let added = self.run(&format!("store add main {} --sse AES256", url(&self.stack)))?;
+        let added = self.run(&format!("store add main {} --sse AES256{}", url(&self.stack), self.store_options()))?;
         ensure!(added.contains("AES256"), "{added}");
         if !self.has(Setup::LastRelease) {
             self.gate.set(pick(rng, &[DEMANDS_SSE, DEMANDS_MD5]));
@@ -236,7 +246,8 @@ impl SwarmWorld {
         self.snapshot()?;
         lose_all_disks(&mut self.stack)?;
         let mut orphans = self.stack.objects()?;
-        self.run(&format!("backup restore main {} --yes --force", url(&self.stack)))?;
+        let key = self.key_option("--encrypt", &self.key);
+        self.run(&format!("backup restore main {} --yes --force{key}", url(&self.stack)))?;
         let listed: Vec<String> = serde_json::from_value(json(&self.stack, "fsck work")?["unreferenced"].take())?;
         orphans.retain(|key| (was_killed || !before.contains(key)) && listed.iter().any(|end| key.ends_with(end)));
         self.unswept.extend(orphans);

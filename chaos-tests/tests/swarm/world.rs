@@ -6,7 +6,7 @@ use super::{
     idioms::DIRS,
     oracle::{Picture, Seat, ensure_picture, picture},
 };
-use crate::backup::{run, start_far};
+use crate::backup::{coded::KeyDir, run, start_far};
 use anyhow::{Context, Result};
 use fusefs_chaos_tests::{
     distance::{Distance, FAR_GROUP},
@@ -48,6 +48,9 @@ const BALLAST: usize = 1020;
 pub struct SwarmWorld {
     pub stack: Stack,
     pub gate: TcpGate,
+    pub keys: KeyDir,
+    /// Name of the master key.
+    pub key: String,
     pub wires: Wires,
     pub distance: Option<Distance>,
     pub setups: Vec<Setup>,
@@ -81,7 +84,8 @@ impl SwarmWorld {
         if has(Setup::EagerLeases) {
             plants.push_str(",eager-leases");
         }
-        let mut env = SHORT_GRACES.to_vec();
+        let (keys, key) = (KeyDir::new()?, "first".to_owned());
+        let mut env = [&SHORT_GRACES[..], &[keys.variable()]].concat();
         if is_crowded {
             env.extend(SMALL_PARTITIONS);
         } else if has(Setup::Spilled) {
@@ -94,9 +98,23 @@ impl SwarmWorld {
         let distance = has(Setup::FarMetanodes).then(far).transpose()?;
         let (wires, local) = (Wires::new(network, &stack.dir, &stack.store)?, stack.tmp().join("local"));
         let (seats, first_client, snapshots, unswept, tally) = Default::default();
-        let mut world =
-            SwarmWorld { stack, gate, wires, distance, setups, seats, first_client, local, snapshots, unswept, tally };
+        let mut world = SwarmWorld {
+            stack,
+            gate,
+            keys,
+            key,
+            wires,
+            distance,
+            setups,
+            seats,
+            first_client,
+            local,
+            snapshots,
+            unswept,
+            tally,
+        };
         world.open_store();
+        world.keys.replace_store(&world.stack, &world.store_options())?;
         world.make_volume(is_crowded)?;
         Ok(world)
     }
@@ -107,6 +125,15 @@ impl SwarmWorld {
 
     pub fn run(&self, line: &str) -> Result<String> {
         run(&self.stack, line)
+    }
+
+    /// This option if the store is encrypted.
+    pub fn key_option(&self, flag: &str, value: &str) -> String {
+        if self.has(Setup::Encrypted) { format!(" {flag} {value}") } else { String::new() }
+    }
+
+    pub fn store_options(&self) -> String {
+        self.key_option("--encrypt", &self.key) + if self.has(Setup::Compressed) { " --compress zstd" } else { "" }
     }
 
     pub fn open_store(&self) {
