@@ -9,6 +9,7 @@ eventually() { # eventually COMMAND...
   local end=$((SECONDS + 300))
   until "$@"; do [ "$SECONDS" -lt "$end" ] || die "not true within 5 minutes: $*"; sleep 2; done
 }
+has_no_attachments() { ! kubectl get volumeattachments -o yaml | grep -qF csi.fusefs.io; }
 
 start_s3() {
   kubectl create namespace $HELPERS
@@ -36,18 +37,21 @@ END
 chart() { # chart install|upgrade [HELM OPTION...]
   "$HELM" "$1" fusefs deploy/helm/fusefs -n fusefs ${FUSEFS_KUBE_VALUES:+-f "$FUSEFS_KUBE_VALUES"} "${@:2}" -f - >/dev/null <<END
 image: {repository: ${FUSEFS_KUBE_IMAGE%:*}, tag: "${FUSEFS_KUBE_IMAGE##*:}"}
-tls: {insecureStores: true}
+tls: {insecureStores: true${KEYS:+, mode: required, issuer: helm}}
 storageClasses: [{name: fusefs, parameters: {owner: "65532:65532", purge: "${PURGE:-false}", evictAfter: "${EVICT_AFTER:-off}"}}]
-stores: [{name: main, url: "$URL", region: us-east-1, existingSecret: s3-main}]
+stores: [{name: main, url: "$URL", region: us-east-1, existingSecret: s3-main${KEYS:+, compress: zstd, keySecrets: [$KEYS]}}]
 END
   local part
   for part in statefulset/fusefs-master statefulset/fusefs-metanode deployment/fusefs-csi-controller; do
     kubectl -n fusefs rollout status $part $WAIT | tail -n 1
   done
 }
+# With KEYS, the store is compressed, and encrypted with the files of these names in KEY_DIR.
+key_secret() { kubectl -n fusefs create secret generic "$1" --from-file=key="$KEY_DIR/$1"; }
 install() { # install [HELM OPTION...]
   kubectl create namespace fusefs
   kubectl -n fusefs create secret generic s3-main --from-literal=access_key=KEY --from-literal=secret_key=SECRET
+  [ -z "${KEYS:-}" ] || key_secret "$KEYS"
   chart install "$@"
 }
 

@@ -24,10 +24,17 @@ def has_mount_option(program: Path, option: str) -> bool:
 
 
 class Cluster(FileSystem):
-    """It has a master and a metanode for each replica."""
+    """It has a master and a metanode for each replica. `coding` has options of `store add`, which may name the key "key"."""
 
     def __init__(
-        self, scope: Scope, distance: Distance, program: Path, replicas: int = 3, capacity: str = "0", logs_requests: bool = False
+        self,
+        scope: Scope,
+        distance: Distance,
+        program: Path,
+        replicas: int = 3,
+        capacity: str = "0",
+        logs_requests: bool = False,
+        coding: tuple[str, ...] = (),
     ) -> None:
         super().__init__(scope, distance)
         self.program, self.token = program, os.urandom(16).hex()
@@ -36,6 +43,10 @@ class Cluster(FileSystem):
         token_file = scope.write("token", self.token)
         token_file.chmod(0o600)
         masters = [new_address() for _ in range(replicas)]
+        if coding:  # without TLS, only masters on loopback encrypt
+            masters = [f"127.0.0.1:{address.rpartition(':')[2]}" for address in masters]
+            scope.env.update(FUSEFS_CREDENTIALS_DIR=str(scope.mkdir("keys")))
+            self.fusefs("key", "create", scope.dir / "keys/key.key")
         peers = ",".join(masters)
         scope.env.update(FUSEFS_MASTER=peers, FUSEFS_TOKEN_FILE=str(token_file), FUSEFS_INSECURE="true")
         servers = [
@@ -45,7 +56,7 @@ class Cluster(FileSystem):
         self.metanode_addresses = [new_address() for _ in range(replicas)]
         self.metanodes = [self.start_metanode(n) for n in range(replicas)]
         scope.wait_for("fusefs", lambda: self.live_metanodes() == replicas, *servers, *self.metanodes)
-        self.fusefs("store", "add", "main", self.store.url)
+        self.fusefs("store", "add", "main", self.store.url, *coding)
         self.fusefs("volume", "create", VOLUME, "--replicas", str(replicas), "--capacity", capacity)
 
     def start_metanode(self, n: int) -> "subprocess.Popen[bytes]":
