@@ -247,11 +247,10 @@ impl Core {
     }
 
     pub(crate) async fn check_keys(&self, store: &StoreRecord, depth: CheckDepth) -> Vec<ProbeCheck> {
-        if let Some(failed) = crate::master_keys::exposure(&self.settings, store) {
-            return vec![failed];
-        }
         let sts = self.view(|s| s.sts(store.id).cloned());
-        Box::pin(key_check::check(&self.stores, store, sts, depth, self.rng.next_u64())).await
+        let mut checks = Box::pin(key_check::check(&self.stores, store, sts, depth, self.rng.next_u64())).await;
+        checks.extend(crate::master_keys::exposure(&self.settings, store));
+        checks
     }
 
     /// Authenticates the caller before anything else is looked at.

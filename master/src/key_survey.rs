@@ -53,6 +53,12 @@ impl KeySurvey {
         }
     }
 
+    /// The same without the checks of this name.
+    pub fn without(mut self, name: &str) -> KeySurvey {
+        self.0.iter_mut().flat_map(|(_, checks)| checks).for_each(|checks| checks.retain(|check| check.name != name));
+        self
+    }
+
     /// The masters without a result.
     pub fn unheard(&self) -> Vec<&str> {
         self.0.iter().filter(|(_, checks)| checks.is_none()).map(|(addr, _)| &**addr).collect()

@@ -16,6 +16,11 @@ use fusefs_types::{
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
+/// See [`exposure`].
+pub(crate) const EXPOSURE_CHECK: &str = "tls";
+const NO_RESTART: &str = "if that key is lost, restart no master: run `fusefs store rekey` with a new one";
+const RESCUE: &str = "if that key is lost, restart only the leading master, until one leads that has it in memory";
+
 /// Further stores need their key file for each use.
 const KEPT_MAX: usize = 4096;
 
@@ -68,10 +73,10 @@ impl MasterKeys {
     /// Whether the store would still open after a restart. None: it is not encrypted.
     pub fn check(&self, store: &StoreRecord) -> Option<ProbeCheck> {
         let found = self.load(store).transpose()?;
-        Some(result(
-            KEY_CHECK,
-            found.map(|(ring, _)| format!("fingerprint {}", ring.master)).map_err(|e| e.to_string()),
-        ))
+        let is_kept =
+            || Keyring::decode(&store.coding().keyring).is_ok_and(|ring| self.kept.lock().contains_key(&ring.store));
+        let explain = |error: StoreError| if is_kept() { format!("{error} ({NO_RESTART})") } else { error.to_string() };
+        Some(result(KEY_CHECK, found.map(|(ring, _)| format!("fingerprint {}", ring.master)).map_err(explain)))
     }
 
     /// The record with the present result of [`MasterKeys::check`].
@@ -107,7 +112,7 @@ impl MasterKeys {
         let stored = keyrings::list(place).await?.into_iter().flat_map(|(_, ring)| ring);
         let rings: Vec<_> = stored.filter(|ring| ring.is_like(&logged)).chain([logged.clone()]).collect();
         let key = match rings.iter().find_map(|ring| ring.open(master.as_ref()?).ok()) {
-            None => self.store_key(store)?,
+            None => self.store_key(store).map_err(|error| StoreError::Config(format!("{error}; {RESCUE}")))?,
             found => found,
         };
         self.wrap(&asked, key, keyrings::next_sequence(&rings))
@@ -136,5 +141,5 @@ impl MasterKeys {
 pub(crate) fn exposure(settings: &MasterSettings, store: &StoreRecord) -> Option<ProbeCheck> {
     let is_local = settings.listen.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_loopback());
     let why = "with --insecure, the keys of an encrypted store cross the network in plain text; require TLS";
-    (settings.insecure && !is_local && store.coding().is_encrypted()).then(|| result("tls", Err(why.into())))
+    (settings.insecure && !is_local && store.coding().is_encrypted()).then(|| result(EXPOSURE_CHECK, Err(why.into())))
 }

@@ -5,6 +5,7 @@ use crate::{
     core::{Halt, HaltResult, Leading, refuse},
     key_survey::KeySurvey,
     keyrings, marker,
+    master_keys::EXPOSURE_CHECK,
 };
 use fusefs_cluster_state::{ClusterCommand, level, store_place, valid};
 use fusefs_data_path::{coding::Keyring, object::probe::with_own_region};
@@ -18,6 +19,10 @@ use std::{fmt::Display, path::Path};
 /// A refusal that waiting does not cure.
 fn unusable(store: &StoreRecord, why: impl Display) -> Halt {
     refuse(FsError::Invalid, format!("store {} ({}): {why}", store.name, store_place(store))).into()
+}
+
+fn passed(store: &StoreRecord, survey: &KeySurvey) -> HaltResult<()> {
+    survey.failure().map_or(Ok(()), |why| Err(unusable(store, why)))
 }
 
 /// Ends the process once, if a test has made a file for this step.
@@ -39,7 +44,7 @@ impl Leading<'_> {
         self.view(|s| {
             s.nodes().try_for_each(|n| check_program(store, n.feature_level, &format!("metanode {}", n.addr)))
         })?;
-        self.survey_key(store).await.map(drop)
+        passed(store, &self.survey_key(store).await)
     }
 
     /// Fails unless this master's key file opens the store.
@@ -48,9 +53,8 @@ impl Leading<'_> {
         failed.map_or(Ok(()), |check| Err(unusable(store, check.detail)))
     }
 
-    async fn survey_key(&self, store: &StoreRecord) -> HaltResult<KeySurvey> {
-        let survey = KeySurvey::take(self, store, CheckDepth::Load, CheckDepth::Load).await;
-        survey.failure().map_or(Ok(survey), |why| Err(unusable(store, why)))
+    async fn survey_key(&self, store: &StoreRecord) -> KeySurvey {
+        KeySurvey::take(self, store, CheckDepth::Load, CheckDepth::Load).await
     }
 
     /// A new store with a provisional keyring, by which all masters compare their key files.
@@ -152,7 +156,13 @@ impl Leading<'_> {
         }
         let objects = self.stores.open_raw(&old).await.map_err(|e| unusable(&old, e))?;
         let new = old.with_coding(&keys.rewrap(&*objects, &old, key_name).await.map_err(|e| unusable(&old, e))?);
-        if let Some(addr) = self.survey_key(&new).await?.unheard().first() {
+        let key_of =
+            |s: &StoreRecord| (s.coding().key_name, Keyring::decode(&s.coding().keyring).map(|ring| ring.master));
+        // Dropping --insecure takes a restart, which a lost key would not survive.
+        let survey = self.survey_key(&new).await.without(EXPOSURE_CHECK);
+        passed(&new, &survey)?;
+        // A repetition after a failover must not refuse the change that has taken effect.
+        if let Some(addr) = survey.unheard().first().filter(|_| key_of(&new) != key_of(&old)) {
             return Err(unusable(&old, format!("master {addr} does not respond, and may lack the key {key_name}")));
         }
         if !hooks::planted("keyring-after-log") {

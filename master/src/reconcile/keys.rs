@@ -5,7 +5,7 @@ use crate::{key_survey::KeySurvey, marker};
 use async_trait::async_trait;
 use fusefs_cluster_state::{ClusterCommand, ClusterState};
 use fusefs_data_path::object::probe::verdict;
-use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
+use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
 use fusefs_types::{
     StoreId,
     cluster::{CheckDepth, ProbeCheck, StoreKind, StoreRecord},
@@ -77,7 +77,12 @@ impl WatchedStore {
     async fn check(&mut self, cx: JobContext<'_>, store: StoreRecord) -> JobResult {
         self.compared = None;
         let tended = self.tend_keyring(cx, &store).await;
-        self.check_keys(cx, store).await.and(tended)?;
+        match (self.check_keys(cx, store).await, tended) {
+            (Err(Setback::Failed(keys)), Err(Setback::Failed(keyring))) => {
+                return Err(format!("{keys}; {keyring}").into());
+            }
+            (keys, keyring) => keys.and(keyring)?,
+        }
         self.compared = Some(Instant::now());
         Ok(())
     }

@@ -80,6 +80,58 @@ fn a_destination_takes_the_copies_of_one_coding() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_key_that_another_store_needs_is_named_and_its_loss_spares_the_rest() -> Result<()> {
+    let (mut stack, _gate, keys) = start(ONE, BOTH, &[])?;
+    let bucket = url(&stack);
+    run(&stack, &format!("store add other {bucket}/other --encrypt first"))?;
+    for line in ["volume create rest --store other", "snapshot create rest one --now", "snapshot create work two --now"]
+    {
+        run(&stack, line)?;
+    }
+    keys.create(&stack, "second")?;
+    ends_with(&stack, 0, &format!("backup copy {bucket}/stale --volume work"))?;
+    says(&stack, 0, "store rekey main second", "store other still needs the key first")?;
+    ends_with(&stack, 0, &format!("backup copy {bucket}/fresh --volume work"))?;
+    let old = format!("{bucket}/fresh --key-file {}", keys.file("first"));
+    says(&stack, 4, &format!("backup copy {bucket}/stale {old}"), "has the later key")?;
+    ends_with(&stack, 1, &format!("backup list {old}"))?;
+
+    fs::remove_file(keys.file("first"))?;
+    eventually(SOON, || Ok(stack.status()?.contains("first.key")))?;
+    says(&stack, 4, &format!("backup copy {bucket}/rest --volume rest"), "no key may open this copy")?;
+    ensure!(stack.servers.masters[0].kill());
+    stack.servers.masters[0].start()?;
+    let said = ends_with(&stack, 4, "backup verify")?;
+    ensure!(said.contains("first.key") && said.contains("work@"), "{said}");
+    says(&stack, 1, "store rekey other second", "restart only the leading master")
+}
+
+#[test]
+fn an_insecure_master_refuses_a_new_store_but_rescues_one_whose_key_is_lost() -> Result<()> {
+    let (mut stack, _gate, keys) = start(ONE, BOTH, &[])?;
+    run(&stack, "snapshot create work saved --now")?;
+    let (addr, log) = (stack.dir.master_addrs().remove(0), stack.servers.masters[0].log().to_owned());
+    let (anywhere, dir) = (addr.replace("127.0.0.1", "0.0.0.0"), stack.dir.master_dir(0));
+    let line = format!("master --insecure --listen {anywhere} --advertise {addr} --data-dir {}", dir.display());
+    let args = line.split(' ').map(String::from).collect();
+    ensure!(stack.servers.masters[0].kill());
+    stack.servers.masters[0] = fusefs_local_cluster::Child::new("master", stack.program(), args, Some(&addr), &log)?
+        .env("FUSEFS_TOKEN_FILE", &stack.dir.token_file().display().to_string())
+        .env("AWS_ACCESS_KEY_ID", &stack.s3.access_key)
+        .env("AWS_SECRET_ACCESS_KEY", &stack.s3.secret_key)
+        .env(keys.variable().0, keys.variable().1);
+    stack.servers.masters[0].start()?;
+    says(&stack, 1, &format!("store add new {}/new --encrypt first", url(&stack)), "require TLS")?;
+    eventually(SOON, || Ok(stack.status()?.contains("in plain text; require TLS")))?;
+    fs::remove_file(keys.file("first"))?;
+    eventually(SOON, || Ok(stack.status()?.contains("restart no master")))?;
+    keys.create(&stack, "second")?;
+    run(&stack, "store rekey main second")?;
+    ensure!(opens(&stack, &keys, "second"));
+    Ok(())
+}
+
 /// Begins a change to the key named like `step`, at which the leader dies. Returns that master.
 fn die_in_rekey(stack: &mut Stack, keys: &KeyDir, steps: &Path, step: &str) -> Result<usize> {
     keys.create(stack, step)?;
@@ -115,7 +167,7 @@ fn an_interrupted_rescue_from_a_lost_key_can_be_repeated() -> Result<()> {
     fs::remove_file(keys.file("first"))?;
     die_in_rekey(&mut stack, &keys, steps.path(), "stored")?;
     stack.servers.masters[0].start()?;
-    eventually(SOON, || Ok(stack.status()?.contains("first.key")))?;
+    eventually(SOON, || stack.status().map(|said| said.contains("first.key") && said.contains("is unfinished")))?;
     let tree = fill(stack.at(0), "first")?;
     run(&stack, "store rekey main stored")?;
     ensure_volume(&mut stack, "work", &tree)
@@ -143,6 +195,7 @@ fn a_leader_may_die_or_pause_in_a_key_change_under_two_mounts() -> Result<()> {
     let (mut stack, gate, keys) = start(THREE, BOTH, &[("FUSEFS_PLANT_REKEY", steps.path().to_str().unwrap())])?;
     (0..2).try_for_each(|_| stack.mount_supervised("work", &["--no-protect"], &[]).map(drop))?;
     run(&stack, "snapshot create work empty --now")?;
+    keys.create(&stack, "spare")?;
     for (step, valid) in [("stored", "first"), ("logged", "logged"), ("deleting", "deleting")] {
         let dead = die_in_rekey(&mut stack, &keys, steps.path(), step)?;
         ensure!(opens(&stack, &keys, valid), "{step}");
@@ -154,7 +207,8 @@ fn a_leader_may_die_or_pause_in_a_key_change_under_two_mounts() -> Result<()> {
         })
         .with_context(|| format!("the next leader, after {step}"))?;
         ensure!(opens(&stack, &keys, valid), "{step}");
-        says(&stack, 1, "store rekey main first", "does not respond")?;
+        says(&stack, 1, "store rekey main spare", "does not respond")?;
+        run(&stack, &format!("store rekey main {valid}")).context("a repetition")?;
         stack.servers.masters[dead].start()?;
         eventually(SOON, || Ok(run(&stack, &format!("store rekey main {valid}")).is_ok()))?;
     }

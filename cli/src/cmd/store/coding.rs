@@ -12,10 +12,16 @@ pub async fn known(cluster: &ClusterClient, name: &str) -> Result<Option<StoreCo
 
 pub(super) async fn rekey(cluster: &ClusterClient, name: &str, key: &str) -> Result<StoreRecord> {
     StoreCoding::given(None, Some(key)).map_err(Misuse::error)?;
+    let before = list(cluster).await?;
     let MasterReply::Store(store) = cluster.call(MasterCall::RekeyStore(name.into(), key.into())).await? else {
         bail!("unexpected answer")
     };
     eprintln!("keep the old key until every copy of the bucket passes `fusefs backup verify` with the new one");
+    for other in before.iter().filter(|other| other.name != name) {
+        if let Some(needed) = other.coding().key_name.filter(|needed| needed != key) {
+            eprintln!("store {} still needs the key {needed}", other.name);
+        }
+    }
     Ok(store)
 }
 

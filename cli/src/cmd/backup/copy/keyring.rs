@@ -30,6 +30,11 @@ pub(super) async fn send(from: &BackupBucket, to: &BackupBucket) -> Result<Vec<S
     let fits =
         if sound.is_empty() { has_only(&*to.whole, &ring).await? } else { sound.iter().any(|r| r.is_like(&ring)) };
     ensure!(fits, OTHER_STORE);
+    if let Some(newer) =
+        sound.iter().find(|r| r.is_like(&ring) && r.sequence > ring.sequence && r.master != ring.master)
+    {
+        bail!("the destination has the later key {}; copy from the store that has changed its key", newer.master);
+    }
     let stored = keyrings::store(&*to.whole, &ring).await;
     stored.context("cannot write the keyring (a strict bucket needs --sse or --sse-key)")?;
     if sound.is_empty() && keyrings::list(&*to.whole).await?.iter().flat_map(|(_, r)| r).any(|r| !r.is_like(&ring)) {
