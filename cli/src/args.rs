@@ -14,6 +14,7 @@ mod dev;
 mod doctor;
 mod fsck;
 mod groups;
+mod import;
 mod key;
 mod look;
 mod masters;
@@ -47,6 +48,7 @@ pub use csi_pods::{CsiPodArgs, PullPolicyArg};
 pub use dev::DevArgs;
 pub use doctor::DoctorArgs;
 pub use fsck::FsckArgs;
+pub use import::{ImportArgs, NewSourceArgs, SourceArgs, SourceCommand};
 pub use key::KeyCommand;
 pub use look::{PathArgs, StatsArgs, TopArgs, TraceArgs, WarmArgs};
 pub use masters::MasterCommand;
@@ -81,6 +83,7 @@ const EXIT_CODES: &str = "Exit codes:
       `fusefs doctor`: no check failed, though some may warn.
   1   Failure; one line on standard error says why.
   2   `fusefs status`: the cluster is reachable but has problems.
+      `fusefs import`: keys were skipped.
   4   `fusefs fsck`: metadata or data is damaged, and not all of it was repaired.
       `fusefs backup`: a restore point is damaged.
   64  Usage error: the command line is invalid, or a setting is missing.";
@@ -166,13 +169,21 @@ pub enum CliCommand {
     /// Run the CSI driver for Kubernetes and other orchestrators.
     ///
     /// The driver serves the Container Storage Interface 1.12 as csi.fusefs.io. StorageClass parameters: store, inodes,
-    /// partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, close, localLocks. A volume ID is a
-    /// volume name, or VOLUME/DIRECTORY for a subdirectory.
+    /// partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, close, localLocks, import. A volume ID
+    /// is a volume name, or VOLUME/DIRECTORY for a subdirectory.
     #[cfg(feature = "csi")]
     Csi(Box<CsiArgs>),
     /// Add, probe and remove object stores.
     #[command(subcommand)]
     Store(StoreCommand),
+    /// Add, list and remove buckets to import from.
+    #[command(subcommand)]
+    Source(SourceCommand),
+    /// Make a bucket's objects files, without copying them.
+    ///
+    /// Repeat the command to resume it, or to refresh: missing files are created, and unedited ones follow their
+    /// objects.
+    Import(ImportArgs),
     /// Create, inspect, change and delete volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),

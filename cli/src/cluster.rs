@@ -3,6 +3,7 @@
 use crate::{args::ClusterArgs, wires::spoken};
 use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
+use fusefs_import::Importer;
 use fusefs_local_cluster::{SystemClock, SystemRng};
 use fusefs_meta_client::{CallError, Components, GrpcTransport, MasterClient, MetaSettings, Transport};
 use fusefs_types::{
@@ -45,6 +46,7 @@ pub struct ClusterClient {
     masters: MasterClient,
     transport: Arc<dyn Transport>,
     credential: CredentialSource,
+    settings: MetaSettings,
 }
 
 fn tokens(file: &Path) -> Result<Vec<ClusterToken>> {
@@ -133,7 +135,17 @@ impl ClusterClient {
         let Components { transport, rng, .. } = components;
         let mut settings = MetaSettings::showing(masters, credential.clone());
         settings.master_timeout = Duration::from_millis(limits::CLI_TIMEOUT_MS - 1000);
-        ClusterClient { masters: MasterClient::new(settings, transport.clone(), rng), transport, credential }
+        ClusterClient {
+            masters: MasterClient::new(settings.clone(), transport.clone(), rng),
+            transport,
+            credential,
+            settings,
+        }
+    }
+
+    /// For imports, and for what concerns their sources.
+    pub fn importer(&self) -> Importer {
+        Importer::new(self.settings.clone(), Components { transport: self.transport.clone(), ..components() })
     }
 
     /// What its calls show now.

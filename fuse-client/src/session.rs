@@ -245,6 +245,7 @@ fn granted(
     vfs_settings.resumed = attach.token.incarnation.0 > 1;
     let mut data = settings.data.clone();
     data.problems = Some(meta.problems().clone());
+    data.sources = Some(crate::store_keys::sources(meta));
     data.conditional_put = grant.store.probe.iter().any(|c| c.name.starts_with("conditional") && c.ok);
     if let Some(disk) = &mut data.disk {
         disk.owner = CacheOwner { cluster: grant.cluster, volume: grant.volume.id, store: grant.store.id };

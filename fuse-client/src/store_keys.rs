@@ -3,11 +3,14 @@
 
 use async_trait::async_trait;
 use fusefs_data_path::{
-    ObjectStore, StoreError,
-    object::{self, KeySource, NoKeys, StoreKeys},
+    ObjectStore, Sources, StoreError,
+    object::{self, KeySource, NoKeys, StoreKeys, sources::access_in},
 };
 use fusefs_meta_client::MetaClient;
-use fusefs_types::{Clock, cluster::StoreSse};
+use fusefs_types::{
+    Clock,
+    cluster::{MasterCall, StoreSse},
+};
 use std::sync::{Arc, Weak};
 
 /// Asks the masters for a session.
@@ -36,4 +39,13 @@ pub(crate) fn open_store(meta: &Arc<MetaClient>, clock: &Arc<dyn Clock>) -> Resu
     let keys = StoreKeys::new(grant.credentials.clone(), clock.wall_ns());
     let source = Arc::new(SessionKeys { meta: Arc::downgrade(meta), clock: clock.clone() });
     object::open_renewed(&grant.store, keys, grant.session.0 as u64, source)
+}
+
+/// The sources of the session's imported files.
+pub(crate) fn sources(meta: &Arc<MetaClient>) -> Arc<Sources> {
+    let (volume, meta) = (meta.grant().volume.id, Arc::downgrade(meta));
+    Sources::new(move |name| {
+        let meta = meta.upgrade().ok_or_else(|| NoKeys { unknown: false, text: "the mount has ended".into() });
+        async move { access_in(meta?.master(MasterCall::SourceAccess(volume, name)).await) }
+    })
 }

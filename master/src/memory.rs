@@ -134,6 +134,8 @@ pub struct Memory {
     pub without_limits: BTreeSet<NodeId>,
     /// Last renewal of sessions (boot ns).
     pub renewed: BTreeMap<SessionId, u64>,
+    /// The feature levels of their clients.
+    pub client_levels: BTreeMap<SessionId, u32>,
     /// Time since then in which this master could not have heard of them.
     deafness: deafness::Deafness,
     /// Who has waited or vouched for them since then.
@@ -369,6 +371,7 @@ impl Memory {
             sum.live_bytes += u.live_bytes;
             sum.trash_inodes += u.trash_inodes;
             sum.trash_bytes += u.trash_bytes;
+            sum.external_bytes = sum.external_bytes.saturating_add(u.external_bytes);
         }
         sum
     }

@@ -14,8 +14,8 @@ use fusefs_data_path::{
 use fusefs_types::{
     Clock, ClusterId, FsError, StoreId,
     cluster::{
-        CodingKey, MasterRefusal, ProbeCheck, StoreCoding, StoreCredentials, StoreKind, StoreRecord, StoreSts,
-        VOLUME_KEYS_CHECK,
+        CodingKey, MasterRefusal, ProbeCheck, SourceRecord, StoreCoding, StoreCredentials, StoreKind, StoreRecord,
+        StoreSts, VOLUME_KEYS_CHECK,
     },
 };
 use parking_lot::Mutex;
@@ -191,6 +191,17 @@ impl Stores {
         let Some(sts) = sts else { return Ok(StoreCredentials { coding, ..own }) };
         let made = self.volume_keys.get(part, own, sts, reads).await.map(|made| StoreCredentials { coding, ..made });
         made.map_err(|e| refuse(format!("keys of a volume on store {}: {e}", part.name)))
+    }
+
+    /// What the readers of a source get.
+    pub(crate) async fn source_credentials(&self, source: &SourceRecord) -> Result<StoreCredentials, MasterRefusal> {
+        if source.is_anonymous {
+            return Ok(StoreCredentials { authorities: CA_BUNDLE.clone(), ..StoreCredentials::default() });
+        }
+        let own = self.bucket_credentials(&source.place).await?;
+        let Some(sts) = source.sts.clone() else { return Ok(own) };
+        let made = self.volume_keys.of_source(source.place.clone(), own, sts).await;
+        made.map_err(|e| refuse(format!("keys of source {}: {e}", source.place.name)))
     }
 
     fn named(&self, name: &str) -> Result<StoreCredentials, MasterRefusal> {

@@ -1,6 +1,7 @@
 //! Keys for mounts that open only the objects of their volume: of each volume those that write, and those that read.
 
 use crate::role::RoleKeys;
+use fusefs_cluster_state::store_place;
 use fusefs_data_path::{StoreError, object};
 use fusefs_types::{
     Clock, StoreId,
@@ -56,6 +57,18 @@ impl VolumeKeys {
             let _turn = timeout(TURN_MAX, turns.acquire()).await.map_err(late)?;
             object::part_keys(&part, &own, &sts, reads).await.map(Some)
         });
+        asked.await?.ok_or_else(|| StoreError::Broken("the STS answers without keys".into()))
+    }
+
+    /// Read-only keys for a source.
+    pub(crate) async fn of_source(
+        &self,
+        place: StoreRecord,
+        own: StoreCredentials,
+        sts: StoreSts,
+    ) -> Result<StoreCredentials, StoreError> {
+        let keys = self.keys_for((StoreId(0), store_place(&place), true, sts.clone(), own.access_key.clone()));
+        let asked = keys.get(async move { object::source_keys(&place, &own, &sts).await.map(Some) });
         asked.await?.ok_or_else(|| StoreError::Broken("the STS answers without keys".into()))
     }
 

@@ -19,6 +19,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("libs/raft-host", &["types", "proto", "wire", "listener"]),
     ("libs/data-path", &["types", "deadline"]),
     ("libs/meta-client", &["types", "deadline", "proto", "wire"]),
+    ("libs/import", &["types", "data-path", "meta-client"]),
     ("libs/mount-host", &["types", "data-path"]),
     (
         "master",
@@ -47,6 +48,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "data-path",
             "listener",
             "csi-driver",
+            "import",
         ],
     ),
     (

@@ -47,6 +47,12 @@ pub struct DevArgs {
     /// Compress the store's objects.
     #[arg(long, value_name = "METHOD", value_parser = ["zstd"])]
     pub compress: Option<String>,
+    /// Show the objects of this bucket as files.
+    ///
+    /// The URL is as for --s3, or s3://BUCKET[/PREFIX]. The bucket is never written to. Without credentials it is read
+    /// as a public one. Once complete, the import is not repeated; `fusefs import` refreshes it.
+    #[arg(long, value_name = "URL")]
+    pub import: Option<String>,
     /// Volume to create and mount.
     #[arg(long, default_value = "dev", value_name = "NAME")]
     pub volume: String,

@@ -7,7 +7,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["dev", "context"]),
     ("Mount volumes", &["mount", "umount", "upgrade", "journal"]),
     ("Work with files", &["info", "du", "quota", "trash", "warm"]),
-    ("Manage storage", &["volume", "snapshot", "backup", "store", "fsck"]),
+    ("Manage storage", &["volume", "snapshot", "backup", "store", "source", "import", "fsck"]),
     ("Run servers", &["master", "metanode", "csi"]),
     ("Operate the cluster", &["node", "partition", "session"]),
     ("Secure the cluster", &["token", "tls", "key"]),

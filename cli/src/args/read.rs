@@ -75,6 +75,8 @@ impl CliCommand {
             CliCommand::Quota(c) => Some(&mut c.at().cluster),
             CliCommand::Fsck(a) => Some(&mut a.cluster),
             CliCommand::Snapshot(c) => Some(c.cluster()),
+            CliCommand::Source(c) => Some(c.cluster()),
+            CliCommand::Import(a) => Some(&mut a.cluster),
             CliCommand::Backup(c) => c.cluster(),
             CliCommand::Journal(JournalCommand::Replay { cluster, .. }) => Some(cluster),
             CliCommand::Store(
@@ -121,10 +123,8 @@ impl CliCommand {
                 | MasterCommand::Remove { cluster, .. }
                 | MasterCommand::Replace { cluster, .. } => Some(cluster),
             },
-            CliCommand::Session(SessionCommand::List { cluster, .. } | SessionCommand::End { cluster, .. }) => {
-                Some(cluster)
-            }
-            CliCommand::Token(
+            CliCommand::Session(SessionCommand::List { cluster, .. } | SessionCommand::End { cluster, .. })
+            | CliCommand::Token(
                 TokenCommand::Create { cluster, .. }
                 | TokenCommand::List { cluster, .. }
                 | TokenCommand::Revoke { cluster, .. },

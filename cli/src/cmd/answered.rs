@@ -36,7 +36,7 @@ fn write_words(write: &Write) -> String {
     match write {
         Write::Create(x) => {
             let what = match x.node {
-                NewNode::File => "file",
+                NewNode::File | NewNode::External(_) => "file",
                 NewNode::Directory => "directory",
                 NewNode::Symlink(_) => "symbolic link",
                 NewNode::Special(..) => "special file",

@@ -3,6 +3,7 @@
 mod choice;
 mod copy;
 mod export;
+mod imported;
 mod mount;
 mod needs;
 mod pin;
@@ -11,6 +12,8 @@ mod restore;
 mod room;
 mod source;
 mod verify;
+
+pub(super) use imported::points_needing;
 
 #[cfg(all(test, target_os = "linux"))]
 pub(super) use {copy::CopyReport, verify::PointVerdict};

@@ -12,7 +12,7 @@ use clap::{Arg, Command, CommandFactory};
 use clap_complete::Shell;
 use fusefs_types::{
     VolumeId,
-    cluster::{MasterCall, MasterReply},
+    cluster::{MasterCall, MasterReply, SourceCall},
 };
 use std::{collections::BTreeMap, ffi::OsString, time::Duration};
 
@@ -69,6 +69,7 @@ pub fn script(shell: Shell) {
 enum NameKind {
     Volumes,
     Stores,
+    Sources,
     Contexts,
     Mounts,
     Nodes,
@@ -115,6 +116,10 @@ const NAMED: &[(&str, &str, NameKind)] = &[
     ("store set-address", "name", NameKind::Stores),
     ("store remove", "name", NameKind::Stores),
     ("store set-default", "name", NameKind::Stores),
+    ("source show", "name", NameKind::Sources),
+    ("source remove", "name", NameKind::Sources),
+    ("import", "source", NameKind::Sources),
+    ("import", "volume", NameKind::Volumes),
     ("context use", "name", NameKind::Contexts),
     ("context remove", "name", NameKind::Contexts),
     ("umount", "mountpoint", NameKind::Mounts),
@@ -257,6 +262,10 @@ fn look(names: NameKind, given: &Given) -> Result<Vec<String>> {
         },
         NameKind::Partitions => match ask(given, MasterCall::ListPartitions(VolumeId(0)))? {
             Some(MasterReply::Partitions(all)) => Ok(all.into_iter().map(|p| p.id.to_string()).collect()),
+            _ => Ok(Vec::new()),
+        },
+        NameKind::Sources => match ask(given, MasterCall::Sources(SourceCall::List))? {
+            Some(MasterReply::Sources(all)) => Ok(all.into_iter().map(|s| s.record.place.name).collect()),
             _ => Ok(Vec::new()),
         },
         NameKind::Stores => match ask(given, MasterCall::ListStores)? {

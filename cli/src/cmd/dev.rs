@@ -6,6 +6,7 @@ mod coding;
 mod direct;
 #[cfg(target_os = "linux")]
 mod earlier;
+mod imported;
 #[cfg(target_os = "linux")]
 mod messages;
 #[cfg(target_os = "linux")]
@@ -56,6 +57,7 @@ pub async fn run(a: DevArgs) -> Result<()> {
     mount::check_memory(&a.options)?;
     mount::check_close(&a.options, a.options.can_be_supervised())?;
     in_process::check_nfs(&a.options)?;
+    imported::check(&a)?;
     if !is_supervised(&a.mountpoint) && fusefs_mount_host::point::nfs::find(&a.mountpoint)?.is_none() {
         prepare_mountpoint(&a.mountpoint)?;
     }
@@ -158,6 +160,10 @@ async fn attach(
 async fn session(a: &DevArgs, dir: &ClusterDir, server: Option<&SupervisedServer>) -> Result<()> {
     let cluster = ClusterClient::at(dir.master_addrs(), credential(Some(&dir.token_file()))?);
     let volume = volume(a, dir, &cluster, !server.is_none_or(SupervisedServer::may_mount)).await?;
+    if let Some(url) = &a.import {
+        imported::ensure(url, a, &cluster, &volume).await?;
+    }
+    super::externals::warn_of_access(&cluster).await;
     let serving = attach(a, dir, server).await?;
     let context = context(dir).await;
     if a.output.json {

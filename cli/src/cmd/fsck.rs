@@ -1,5 +1,6 @@
 //! `fusefs fsck`: metadata and objects against each other, while the volume is in use.
 
+mod imported;
 mod leaders;
 mod names;
 mod paths;
@@ -131,6 +132,10 @@ pub async fn run(a: FsckArgs) -> Result<ExitCode> {
     let mut report = objects.unwrap_or_else(|e| FsckFindings::without_objects(&e));
     if report.bodies.unchecked.is_empty() {
         checked.forget();
+    }
+    match imported::check(&cluster, &volume, &mut report.bodies.missing).await {
+        Ok(files) => report.files.extend(files),
+        Err(e) => report.bodies.unchecked.push(format!("imported files: {e:#}")),
     }
     match compared {
         Ok((corrections, unchecked)) => {

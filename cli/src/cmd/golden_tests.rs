@@ -2,6 +2,8 @@
 //! docs/CLI.md names it. `UPDATE_DOCS=1 cargo test -p fusefs-cli golden` writes the samples anew: fields may
 //! come, and none may go or change its type. `status.txt` and `bench.txt` are what people see of the same values.
 
+mod buckets;
+
 use super::{
     backup::{CopyReport, PointVerdict},
     doctor::finding::{self, Finding},
@@ -59,6 +61,7 @@ const USAGE: PartitionUsage = PartitionUsage {
     live_bytes: 8192,
     trash_inodes: 2,
     trash_bytes: 4096,
+    external_bytes: 0,
 };
 
 fn sample_store() -> StoreRecord {
@@ -97,47 +100,6 @@ fn sample_volume() -> VolumeRecord {
             held_bytes: 5 << 20,
         },
     }
-}
-
-/// What commands about restore points print.
-fn of_backups() -> Vec<(&'static str, Value)> {
-    let (volume, name) = (|| "home".to_owned(), || "before-upgrade".to_owned());
-    let point = PointStatus {
-        number: 17,
-        at_ns: 1_700_000_000_000_000_000,
-        volume: volume(),
-        snapshots: vec![name()],
-        is_backup: true,
-        capacity: 1 << 30,
-        bytes: 4096,
-    };
-    let backups =
-        VolumeBackups { name: volume(), held_bytes: 5 << 20, points: vec![point.clone()], ..Default::default() };
-    let row = SnapshotRow { name: name(), volume: volume(), point: Some(point) }.value();
-    let problems = vec!["the image KEY is missing".into()];
-    let verdict = PointVerdict { volume: volume(), point: Some(17), problems, before: Some(16) };
-    let deleted = serde_json::to_value(Done::SnapshotDeleted { snapshot: name(), deleted: true }).unwrap();
-    vec![
-        ("backup list", vec![backups_json(&backups)].into()),
-        ("backup restore", vec![backups_json(&backups)].into()),
-        ("backup verify", vec![verdict.value()].into()),
-        (
-            "backup copy",
-            serde_json::to_value([CopyReport {
-                volumes: vec![volume()],
-                points: 3,
-                objects: 12,
-                bytes: 5 << 20,
-                deleted: 2,
-                problems: vec![],
-            }])
-            .unwrap(),
-        ),
-        ("volume purge", serde_json::to_value(Done::VolumePurged { volume: volume(), purged: true }).unwrap()),
-        ("snapshot create", row.clone()),
-        ("snapshot list", vec![row].into()),
-        ("snapshot delete", deleted),
-    ]
 }
 
 fn sample_session() -> SessionStatus {
@@ -603,7 +565,12 @@ fn compare(path: &Path, value: &Value) {
 #[test]
 fn golden_samples_show_what_each_command_prints_for_scripts() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let of_places = of_looks().into_iter().chain(of_quotas()).chain(of_trash()).chain(of_backups());
+    let of_places = of_looks()
+        .into_iter()
+        .chain(of_quotas())
+        .chain(of_trash())
+        .chain(buckets::of_backups())
+        .chain(buckets::of_imports());
     let samples: BTreeMap<&str, Value> =
         here().into_iter().chain(of_moves()).chain(of_tokens()).chain(of_places).chain(of_clusters()).collect();
     let mut all = Vec::new();

@@ -13,6 +13,7 @@ use fusefs_meta_state::gc::packs::is_pack;
 use fusefs_types::{
     Attr, FileKind, FsResult, Ino, Name, ObjectId, SessionId, Source,
     cluster::{MasterCall, MasterReply, NodeCall, NodeReply, PartitionInfo, SessionStatus, VolumeMap, VolumeRecord},
+    external::ExternalObject,
     lock::{HeldLock, LOCK_END, LockSpace},
     ops::{Read, ReadReply},
 };
@@ -95,6 +96,9 @@ pub(super) struct Bytes {
     packed: u64,
     inline: u64,
     zeroes: u64,
+    external: u64,
+    /// The first external object.
+    origin: Option<ExternalObject>,
     /// There are more extents than were looked at.
     more: bool,
 }
@@ -104,12 +108,13 @@ impl Bytes {
         let (mut all, mut offset) = (Bytes::default(), 0);
         while offset < attr.size && !all.more {
             let question = Read::Extents { ino: attr.ino, offset, len: attr.size - offset, data: false };
-            let ReadReply::Extents { extents, end, .. } = read(cluster, map, attr.ino, &question).await? else {
+            let ReadReply::Extents { extents, inline, end, .. } = read(cluster, map, attr.ino, &question).await? else {
                 bail!("unexpected answer")
             };
             extents.iter().for_each(|extent| all.add(extent.source, extent.len));
             all.more = all.extents >= EXTENTS_MAX || end <= offset;
             offset = end;
+            all.origin = all.origin.or_else(|| ExternalObject::decode(&inline.first()?.1).ok());
         }
         Ok(all)
     }
@@ -124,6 +129,7 @@ impl Bytes {
             }
             Source::Inline { .. } => self.inline += len,
             Source::Zero => self.zeroes += len,
+            Source::External { .. } => self.external += len,
         }
     }
 }
@@ -255,6 +261,9 @@ pub(super) fn text(all: &Described) -> Result<String> {
         let rest = format!("{} with the metadata, {} zeroes", bytes(b.inline), bytes(b.zeroes));
         table.row([&"data", &format!("{more}{} extents: {objects}, {rest}", b.extents)]);
     }
+    if let Some(origin) = &b.origin {
+        table.row([&"external", &format!("{}, from {origin}", bytes(b.external))]);
+    }
     match &all.holders {
         Some(delegates) if a.kind == FileKind::Directory => {
             for id in delegates {
@@ -302,7 +311,8 @@ pub(super) fn value(all: &Described) -> Result<Value> {
     });
     value["data"] = j!({
         "extents": b.extents, "more": b.more, "objects": b.objects.iter().map(ObjectId::key).collect::<Vec<_>>(),
-        "object_bytes": b.in_objects, "packed_bytes": b.packed, "inline_bytes": b.inline, "zero_bytes": b.zeroes
+        "object_bytes": b.in_objects, "packed_bytes": b.packed, "inline_bytes": b.inline, "zero_bytes": b.zeroes,
+        "external_bytes": b.external
     });
     Ok(value)
 }

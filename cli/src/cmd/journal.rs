@@ -114,6 +114,8 @@ async fn check_target(dir: &Path, pending: &Summary, settings: &ClientSettings) 
     for file in &pending.files {
         replies.push((file, meta.read(Read::GetAttr { ino: file.ino }).await));
     }
+    let is_imported =
+        matches!(meta.read(Read::StatFs).await, Ok(fusefs_types::ops::ReadReply::StatFs(u)) if u.external_bytes > 0);
     let (cluster, target, volume) = (meta.grant().cluster, meta.grant().volume.id, &settings.volume);
     let _ = meta.close(0).await; // else the masters end the session in time
     if ![0, volume_mark(cluster, target)].contains(&pending.header.volume) {
@@ -131,14 +133,13 @@ async fn check_target(dir: &Path, pending: &Summary, settings: &ClientSettings) 
             "{refusal}, or is newer than its restore point; `fusefs journal export` saves the data"
         );
         // A clone of the restored volume passes too.
-        let copy = tempfile::Builder::new().prefix("exported-").tempdir_in(dir)?;
-        export(&files(dir, false)?, copy.path()).context("nothing was written: the data cannot be saved first")?;
-        rustix::fs::syncfs(File::open(copy.path())?)?;
-        let copy = copy.keep();
+        let copy = save(dir)?;
         eprintln!(
             "{volume} may not be the journal's volume; check it before you remove the copy in {}",
             copy.display()
         );
+    } else if is_imported && replies.iter().any(|(_, reply)| reply.is_err()) {
+        eprintln!("a refresh may have replaced files; check their writes before you remove {}", save(dir)?.display());
     }
     let mut gone = 0;
     for (FileSummary { ino, bytes, .. }, reply) in replies {
@@ -152,6 +153,14 @@ async fn check_target(dir: &Path, pending: &Summary, settings: &ClientSettings) 
         }
     }
     Ok(gone)
+}
+
+/// Exports a journal into a new directory below its own.
+fn save(dir: &Path) -> Result<std::path::PathBuf> {
+    let copy = tempfile::Builder::new().prefix("exported-").tempdir_in(dir)?;
+    export(&files(dir, false)?, copy.path()).context("nothing was written: the data cannot be saved first")?;
+    rustix::fs::syncfs(File::open(copy.path())?)?;
+    Ok(copy.keep())
 }
 
 /// The files, `journal.0` and up.

@@ -18,12 +18,14 @@ mod doctor;
 mod du;
 mod end_signals;
 mod ending;
+mod externals;
 mod fsck;
 #[cfg(all(test, target_os = "linux"))]
 mod golden_tests;
 #[cfg(target_os = "linux")]
 mod handed;
 mod helper;
+mod import;
 mod in_process;
 #[cfg(target_os = "linux")]
 mod info;
@@ -63,6 +65,7 @@ mod session;
 #[cfg(target_os = "linux")]
 mod signs;
 mod snapshot;
+mod source;
 #[cfg(target_os = "linux")]
 mod stats;
 mod status;
@@ -173,6 +176,8 @@ async fn run_async(command: CliCommand) -> Result<ExitCode> {
         CliCommand::Store(c) => store::run(c).await.map(done),
         CliCommand::Volume(c) => volume::run(c).await.map(done),
         CliCommand::Snapshot(c) => snapshot::run(c).await.map(done),
+        CliCommand::Source(c) => source::run(c).await.map(done),
+        CliCommand::Import(a) => import::run(a).await,
         CliCommand::Backup(c) => backup::run(c).await,
         CliCommand::Node(c) => node::run(c).await.map(done),
         CliCommand::Partition(c) => partition::run(c).await.map(done),

@@ -33,6 +33,9 @@ async fn create(
         .context("unexpected answer")?;
     let is_new = number(&row) != old;
     ensure!(is_new || !replace, "snapshot {name} was not replaced: its volume was deleted meanwhile");
+    if is_new {
+        super::externals::warn_of(cluster, &row.volume).await;
+    }
     Ok((row, is_new))
 }
 

@@ -137,7 +137,9 @@ async fn create(spec: VolumeSpec, cluster: &ClusterArgs, output: Output) -> Resu
         None => client.call(MasterCall::CreateVolume(spec)).await?,
         Some(_) => {
             let loads = |v: &VolumeBackups| v.name == name && v.state == BackedVolume::Loading;
-            super::points::await_call(&client, MasterCall::CloneVolume(spec), loads).await?
+            let made = super::points::await_call(&client, MasterCall::CloneVolume(spec), loads).await?;
+            super::externals::warn_of(&client, &name).await;
+            made
         }
     })?;
     if output.json {
@@ -396,6 +398,9 @@ async fn show_one(name: &str, cluster: &ClusterClient, as_json: bool) -> Result<
         show::bytes(live.min(stored)),
         show::bytes(stored.saturating_sub(live))
     );
+    if volume.usage.external_bytes > 0 {
+        println!("external:    {} that only a source has", show::bytes(volume.usage.external_bytes));
+    }
     println!();
     print_partitions(&map, &usage);
     print_sessions(&sessions);

@@ -2,6 +2,7 @@
 //! calls under way: every answer comes from the masters, so it may be restarted, run twice, or lose an answer at any
 //! time.
 
+mod imports;
 mod list;
 mod modify;
 mod pods;
@@ -23,6 +24,7 @@ use fusefs_proto::csi::{self, controller_service_capability as capability, *};
 use std::{sync::Arc, time::Duration};
 use tonic::{Request, Response, Status};
 
+pub use imports::VolumeImporter;
 pub use pods::{Claim, PodMaker};
 pub use publish::{ACCESS_READ, ACCESS_WRITE, PUBLISH_ACCESS, PUBLISH_ATTACH, PUBLISH_POD};
 pub use quotas::DirectoryQuotas;
@@ -59,6 +61,7 @@ pub struct Controller {
     pods: Option<Arc<dyn PodMaker>>,
     installation: Option<Arc<dyn Installation>>,
     quotas: Option<Arc<dyn DirectoryQuotas>>,
+    imports: imports::Imports,
 }
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -68,7 +71,16 @@ impl Controller {
     pub fn new(cluster: Arc<dyn Cluster>, settings: ControllerSettings) -> Controller {
         let (inflight, promises) = (Inflight::default(), pool::Promises::default());
         let masters = Masters::new(cluster);
-        Controller { masters, inflight, promises, settings, pods: None, installation: None, quotas: None }
+        Controller {
+            masters,
+            inflight,
+            promises,
+            settings,
+            pods: None,
+            installation: None,
+            quotas: None,
+            imports: Default::default(),
+        }
     }
 
     /// The same, with a fuse pod for each publication.
@@ -84,6 +96,11 @@ impl Controller {
     /// The same; directories that are volumes get the quota that their context names.
     pub fn with_quotas(self, quotas: Arc<dyn DirectoryQuotas>) -> Controller {
         Controller { quotas: Some(quotas), ..self }
+    }
+
+    /// The same; volumes of a StorageClass with the parameter `import` get their files.
+    pub fn with_importer(self, importer: Arc<dyn VolumeImporter>) -> Controller {
+        Controller { imports: imports::Imports::by(importer), ..self }
     }
 
     /// Calls that run now.

@@ -19,8 +19,9 @@ use fusefs_types::{
     FsError,
     backup::FROM_LABEL,
     cluster::eviction::evict_label,
-    cluster::{VolumeRecord, VolumeSpec, point_call::PURGE_LABEL},
+    cluster::{IMPORTED_LABEL, VolumeRecord, VolumeSpec, point_call::PURGE_LABEL},
     limits,
+    quota::Amount,
     trash::TRASH_LABEL,
     units,
 };
@@ -103,12 +104,19 @@ impl Controller {
         let source = source_label(r.volume_content_source.as_ref())?;
         let _busy = self.inflight.enter(name.as_str())?;
         step("controller.create.entered");
+        // A clone has the files of its origin.
+        let import = parameters.import.as_deref().filter(|_| source.is_none());
         let found = match self.masters.find(&name).await? {
             Some(v) => v,
             None => {
                 // Only for new volumes: the client of one that exists goes on with smaller caches.
                 let memory = self.memory_for(&parameters)?;
                 capabilities.iter().try_for_each(|c| c.options.fit(memory))?;
+                if let Some(from) = import {
+                    self.imports
+                        .admit(name.as_str(), from, Amount { bytes: range.choose(), inodes: parameters.inodes })
+                        .await?;
+                }
                 self.make(&name, r, range, parameters.clone()).await?
             }
         };
@@ -116,6 +124,9 @@ impl Controller {
         same(&found, &r.name, range, &parameters)?;
         if label(&found, FROM_LABEL) != source.as_deref() {
             return Err(Fault::exists("a volume of that name exists with another source"));
+        }
+        if let Some(from) = import.filter(|_| label(&found, IMPORTED_LABEL).is_none()) {
+            self.imports.fill(&found, from).await?;
         }
         let content_source = r.volume_content_source.clone();
         Ok(CreateVolumeResponse { volume: Some(Volume { content_source, ..shown(found.name.clone(), &found) }) })
@@ -184,8 +195,9 @@ impl Controller {
                 }
                 None => Err(Fault::aborted("the volume is being created; try again")),
             },
-            // NotFound means the object store here: the parameter that names it is wrong.
-            Err(refused) if refused.error == FsError::NotFound => Err(Fault::invalid(refused.message)),
+            // NotFound means the object store here. The chart's Job may be about to add it, and after
+            // INVALID_ARGUMENT the provisioner would wait 5 minutes.
+            Err(refused) if refused.error == FsError::NotFound => Err(Fault::precondition(refused.message)),
             Err(refused) => Err(refused.into()),
         }
     }

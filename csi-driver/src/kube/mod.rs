@@ -22,6 +22,7 @@ pub mod pod;
 pub mod reconcile;
 pub mod review;
 pub mod shortage;
+pub mod skipped;
 mod world;
 
 pub use ::kube::Client;

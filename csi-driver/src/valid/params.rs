@@ -33,6 +33,8 @@ const CLAIM_BYTES_MAX: usize = 253;
 pub const CLOSE: &str = "close";
 /// Parameter, and key of a volume's context: whether the node's kernel keeps its file locks.
 pub const LOCAL_LOCKS: &str = "localLocks";
+/// Longest parameter `import`. All parameters must fit a label.
+const IMPORT_BYTES_MAX: usize = 512;
 /// Most replicas per partition.
 const REPLICAS_MAX: u32 = 7;
 /// Most inodes of a volume.
@@ -86,6 +88,8 @@ pub struct Parameters {
     pub purge: bool,
     /// Seconds after which a silent mount that others wait for is evicted; 0 = never.
     pub evict_after: u64,
+    /// `SOURCE[/PREFIX]` whose objects are its first files.
+    pub import: Option<String>,
     /// The claim that the volume is for, for people to see: (label, value).
     pub claim: Vec<(String, String)>,
 }
@@ -112,6 +116,10 @@ impl Parameters {
                 "diskCache" => out.disk_cache = Some(quantity(key, value, limits::DISK_CACHE_BYTES_MIN)?),
                 "trash" => out.trash = trash(value)?,
                 "evictAfter" => out.evict_after = evict_after(value)?,
+                "import" if mutable.contains_key(key) => {
+                    return Err(Fault::invalid("only a StorageClass can have the parameter import"));
+                }
+                "import" => out.import = Some(import(value)?),
                 "purge" => out.purge = switch(key, value)?,
                 LOCAL_LOCKS => out.local_locks = switch(key, value)?,
                 CLOSE => out.quick_close = quick_close(value)?,
@@ -119,7 +127,8 @@ impl Parameters {
                 _ => {
                     return Err(Fault::invalid(format!(
                         "unknown parameter{} in the StorageClass; known are store, inodes, partitions, replicas, \
-                         minReplicas, owner, mode, memory, diskCache, trash, evictAfter, localLocks, purge and close",
+                         minReplicas, owner, mode, memory, diskCache, trash, evictAfter, localLocks, purge, import \
+                         and close",
                         shown(key)
                     )));
                 }
@@ -140,7 +149,9 @@ impl Parameters {
         let purge = if self.purge { " purge=true" } else { "" };
         let evict = if self.evict_after == 0 { String::new() } else { format!(" evictAfter={}", self.evict_after) };
         let locks = if self.local_locks { " localLocks=true" } else { "" };
-        let own = format!("{root}{memory}{least}{disk}{trash}{close}{purge}{evict}{locks}");
+        // Spaces separate the parameters.
+        let import = self.import.as_ref().map(|from| format!(" import={}", from.replace(' ', "+"))).unwrap_or_default();
+        let own = format!("{root}{memory}{least}{disk}{trash}{close}{purge}{evict}{locks}{import}");
         format!("store={store} inodes={inodes} partitions={partitions} replicas={replicas}{own}")
     }
 }
@@ -207,6 +218,17 @@ pub fn quick_close(value: &str) -> Result<bool, Fault> {
         "commit" => Ok(false),
         "journal" => Ok(true),
         _ => Err(Fault::invalid("the parameter close must be commit or journal")),
+    }
+}
+
+fn import(value: &str) -> Result<String, Fault> {
+    let source = value.split('/').next().unwrap_or_default();
+    let is_sound =
+        VolumeName::parse(source).is_ok() && value.len() <= IMPORT_BYTES_MAX && !value.contains(char::is_control);
+    if is_sound {
+        Ok(value.to_owned())
+    } else {
+        Err(Fault::invalid("the parameter import must be SOURCE or SOURCE/PREFIX"))
     }
 }
 

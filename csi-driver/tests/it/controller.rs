@@ -126,7 +126,10 @@ async fn parameters_become_settings() {
     assert_eq!(label("csi.fusefs.io/name"), Some("Ünïcode name / with .."));
     assert_eq!(label("csi.fusefs.io/claim"), Some("data"));
     let parameters = map(&[("store", "absent")]);
-    assert_eq!(code(rig.create(CreateVolumeRequest { parameters, ..request("pvc-2") }).await), Code::InvalidArgument);
+    assert_eq!(
+        code(rig.create(CreateVolumeRequest { parameters, ..request("pvc-2") }).await),
+        Code::FailedPrecondition
+    );
 }
 
 #[tokio::test]

@@ -182,6 +182,14 @@ metanodes:
 #   accessKey: ""
 #   secretKey: ""
 stores: []
+# Buckets that a StorageClass can import, with the parameter `import: NAME[/PREFIX]`. They are never written to. The fields are those of a
+# store, without encryption and compression. Mounts get these credentials, or with `role` or `sts` read-only ones.
+# - name: lake
+#   url: s3://my-data
+#   existingSecret: s3-lake
+#   # or, for a public bucket:
+#   anonymous: true
+sources: []
 storeJob:
   backoffLimit: 30
   resources:
@@ -334,7 +342,8 @@ mountd:
   terminationGracePeriodSeconds: 5
 
 # StorageClasses. Parameters: store, inodes, partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, purge, close,
-# localLocks, evictAfter (see docs/kubernetes/volumes.md). With `parameters: {evictAfter: 60s}` a dead node loses its locks in a minute.
+# localLocks, evictAfter, import (see docs/kubernetes/volumes.md).
+# With `parameters: {evictAfter: 60s}` a dead node loses its locks in a minute.
 storageClasses:
   - name: fusefs
     default: false

@@ -44,6 +44,8 @@ fn in_shadow(read: &Read) -> Option<Read> {
         | Read::Extents { .. }
         | Read::GetLock { .. }
         | Read::ListLocks { .. }
+        | Read::Pristine { .. }
+        | Read::Externals { .. }
         | Read::LockWaits { .. }
         | Read::ListTrash { .. }
         | Read::Leased { .. }

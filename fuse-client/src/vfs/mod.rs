@@ -272,7 +272,8 @@ impl Vfs {
         let open = Arc::new(open);
         let handles = lock_handles::HandleOwners::new(open.clone());
         let locks = locks::Locks::new((meta.clone(), data.clone()), handles, session, close_timeout, settings.resumed);
-        let listener = locks::Listener { open: open.clone(), locks: Arc::downgrade(&locks) };
+        let listener =
+            locks::Listener { open: open.clone(), locks: Arc::downgrade(&locks), data: Arc::downgrade(&data) };
         // Before the cluster asks its first question: a create that the kernel sends again may have made any inode.
         let resuming = settings.resumed.then(|| open.creating());
         meta.set_holders(Arc::new(listener));

@@ -163,6 +163,7 @@ impl ClusterState {
             next_point: 1,
             next_branch: 2,
             branches: BTreeMap::from([(1, self.new_branch(v))]),
+            sources: BTreeMap::new(),
         };
         self.backups.families.insert(id, family);
         self.backups.branches.insert(v.id, (id, 1));

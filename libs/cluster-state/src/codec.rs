@@ -8,8 +8,8 @@ use fusefs_types::{
     SessionId, StoreId, Token, VolumeId,
     auth::{AccessClaim, AccessRole},
     cluster::{
-        AccessMode, Duty, NodeRecord, ProbeCheck, Publication, PublishSpec, StoreKind, StoreRecord, StoreSts,
-        VolumeSpec, VolumeState,
+        AccessMode, Duty, NodeRecord, ProbeCheck, Publication, PublishSpec, SourceRecord, StoreKind, StoreRecord,
+        StoreSts, VolumeSpec, VolumeState,
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -188,15 +188,15 @@ impl<A: Pack, B: Pack> Pack for (A, B) {
     }
 }
 
-/// Packs a struct field by field, in the order given here.
+/// Packs a struct field by field, in the order given here. The owner of a field behind `without` stores it.
 macro_rules! pack_struct {
-    ($t:ty { $($field:ident),* $(,)? }) => {
+    ($t:ty { $($field:ident),* $(,)? } $(without $left:ident)?) => {
         impl $crate::codec::Pack for $t {
             fn put(&self, out: &mut Vec<u8>) {
                 $(self.$field.put(out);)*
             }
             fn take(from: &mut &[u8]) -> Result<Self, $crate::codec::MalformedPack> {
-                Ok(Self { $($field: $crate::codec::Pack::take(from)?),* })
+                Ok(Self { $($field: $crate::codec::Pack::take(from)?,)* $($left: Default::default())? })
             }
         }
     };
@@ -247,6 +247,7 @@ pack_struct!(KeyRange { start, end });
 pack_struct!(ProbeCheck { name, ok, required, detail });
 pack_struct!(StoreRecord { id, name, kind, endpoint, region, bucket, prefix, path_style, credential, probe });
 pack_struct!(StoreSts { endpoint, role });
+pack_struct!(SourceRecord { place, sts, is_anonymous });
 pack_struct!(NodeRecord { id, addr, host, capacity, memory, feature_level });
 pack_struct!(VolumeSpec { name, store, capacity, inodes, partitions, replicas, labels });
 

@@ -3,6 +3,7 @@
 
 pub mod backup;
 pub mod growth;
+pub mod sources;
 
 use crate::codec::{self, MalformedPack, pack_enum, pack_struct};
 use crate::{
@@ -281,6 +282,8 @@ pub enum ClusterCommand {
     SetSse((StoreId, String)),
     /// An encrypted store has this record's key name and keyring.
     Rekey(StoreRecord),
+    /// See there.
+    Source(sources::SourceCommand),
 }
 
 pack_struct!(RemoveStore { store, force });
@@ -346,6 +349,7 @@ pack_enum!(ClusterCommand {
     123 => LapseSession((SessionId, u64)),
     124 => SetSse((StoreId, String)),
     125 => Rekey(StoreRecord),
+    126 => Source(sources::SourceCommand),
 });
 
 impl ClusterCommand {
@@ -374,6 +378,7 @@ impl ClusterCommand {
     pub fn level(&self) -> u32 {
         match self {
             ClusterCommand::SetEvictAfter(_) | ClusterCommand::LapseSession(_) => level::EVICTION,
+            ClusterCommand::Source(_) => level::SOURCES,
             ClusterCommand::Rekey(_) => level::CODING,
             ClusterCommand::AddStore(store) if !store.coding().is_plain() => level::CODING,
             ClusterCommand::SetSse(_) => level::SSE,

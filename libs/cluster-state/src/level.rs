@@ -3,7 +3,7 @@
 //! the next one. Until then the masters can go back to the version before.
 
 /// Newest level of log commands that this binary knows.
-pub const LEVEL: u32 = 14;
+pub const LEVEL: u32 = 15;
 /// Level of a new cluster.
 pub const FIRST: u32 = 1;
 /// From this one on replicas move, and the snapshot has what belongs to it.
@@ -40,3 +40,5 @@ pub const EVICTION: u32 = 12;
 pub const SSE: u32 = 13;
 /// From this one on a store can be encrypted or compressed.
 pub const CODING: u32 = 14;
+/// From this one on the masters know sources, from which files are imported.
+pub const SOURCES: u32 = 15;

@@ -20,7 +20,7 @@ mod snapshot;
 pub mod valid;
 mod view;
 
-pub use apply::{CloneShape, GrowthBugs};
+pub use apply::{CloneShape, GrowthBugs, sources::path_below};
 pub use backups::CloneOrigin;
 pub use command::{Applied, ClusterCommand, ClusterOutcome, Reject};
 pub use family::BranchId;
@@ -31,7 +31,7 @@ pub use view::store_place;
 use codec::pack_struct;
 use fusefs_types::{
     ClusterId, NodeId, PartitionId, ReplicaId, SessionId, StoreId, VolumeId,
-    cluster::{Duty, NodeRecord, Publication, StoreRecord, StoreSts},
+    cluster::{Duty, NodeRecord, Publication, SourceRecord, StoreRecord, StoreSts},
     hooks::ForTests,
 };
 use record::{AccessRecord, Doomed, Move, Partition, PublicationKey, Session, Sweep, Volume};
@@ -82,6 +82,8 @@ pub struct ClusterState {
     point_notes: point_notes::PointNotes,
     /// Sessions that ended for their silence, oldest first. `snapshot.rs` leaves them out before [`level::EVICTION`].
     lapsed: Vec<(SessionId, VolumeId)>,
+    /// By name. `snapshot.rs` appends them from [`level::SOURCES`] on.
+    sources: BTreeMap<String, SourceRecord>,
     /// In no snapshot.
     #[doc(hidden)]
     pub planted: ForTests<GrowthBugs>,
@@ -117,7 +119,7 @@ pack_struct!(ClusterState {
     point_notes,
     lapsed,
     planted,
-});
+} without sources);
 
 impl Default for ClusterState {
     fn default() -> Self {
@@ -157,6 +159,7 @@ impl ClusterState {
             additions: record::Additions::default(),
             point_notes: point_notes::PointNotes::default(),
             lapsed: Vec::new(),
+            sources: BTreeMap::new(),
             planted: ForTests::default(),
         }
     }

@@ -8,8 +8,8 @@ use crate::{
     record::{AccessRecord, Additions, Move, PublicationKey},
 };
 use fusefs_types::{
-    NodeId, PartitionId, SessionId, StoreId, VolumeId,
-    cluster::{Duty, Publication, StoreSts},
+    FamilyId, NodeId, PartitionId, SessionId, StoreId, VolumeId,
+    cluster::{Duty, Publication, SourceRecord, StoreSts},
 };
 use std::{
     collections::BTreeMap,
@@ -17,8 +17,10 @@ use std::{
 };
 
 const MAGIC: &[u8; 4] = b"FFMS";
+/// Version 12 has at its end the [`SourceTables`]. It is written from [`level::SOURCES`] on.
+const VERSION: u8 = 12;
 /// Version 11 has at its end the sessions whose mounts may return. It is written from [`level::EVICTION`] on.
-const VERSION: u8 = 11;
+const VERSION_11: u8 = 11;
 /// Version 10 has at its end the pins and sizes of restore points. It is written from [`level::UNDELETE`] on.
 const VERSION_10: u8 = 10;
 /// Version 9 has at its end the partitions that volumes are to gain. It is written from [`level::GROWTH`] on.
@@ -42,6 +44,9 @@ const VERSION_2: u8 = 2;
 const VERSION_1: u8 = 1;
 /// A larger body is a damaged length field: a million sessions are about 150 MB.
 const BODY_MAX: u64 = 4 << 30;
+
+/// The sources of the cluster, and those of each family that has any.
+type SourceTables = (BTreeMap<String, SourceRecord>, Vec<(FamilyId, BTreeMap<String, SourceRecord>)>);
 
 /// Why a snapshot cannot be used.
 #[derive(Debug)]
@@ -78,8 +83,13 @@ impl ClusterState {
     /// Version and packed state.
     fn body(&self) -> (u8, Vec<u8>) {
         let mut body = codec::pack(self);
-        if self.level >= level::EVICTION {
+        if self.level >= level::SOURCES {
+            let linked = self.families().filter(|f| !f.sources.is_empty()).map(|f| (f.id, f.sources.clone()));
+            body.extend(codec::pack::<SourceTables>(&(self.sources.clone(), linked.collect())));
             return (VERSION, body);
+        }
+        if self.level >= level::EVICTION {
+            return (VERSION_11, body);
         }
         body.truncate(body.len().saturating_sub(codec::pack(&self.lapsed).len()));
         if self.level >= level::UNDELETE {
@@ -180,10 +190,13 @@ impl ClusterState {
         if head[4] < VERSION_10 {
             codec::Pack::put(&PointNotes::default(), &mut body);
         }
-        if head[4] < VERSION {
+        if head[4] < VERSION_11 {
             codec::Pack::put(&Vec::<(SessionId, VolumeId)>::new(), &mut body);
         }
-        let state: ClusterState = codec::unpack(&body).map_err(|_| SnapshotError::Damaged)?;
+        if head[4] < VERSION {
+            codec::Pack::put(&SourceTables::default(), &mut body);
+        }
+        let state = unpack(&body).ok_or(SnapshotError::Damaged)?;
         match state.level {
             newer if newer > level::LEVEL => Err(SnapshotError::LevelUnknown(newer)),
             known if version_at(known) != head[4].max(VERSION_3) => Err(SnapshotError::Damaged),
@@ -197,10 +210,21 @@ impl ClusterState {
     }
 }
 
+fn unpack(body: &[u8]) -> Option<ClusterState> {
+    let (mut state, (sources, linked)): (ClusterState, SourceTables) = codec::unpack(body).ok()?;
+    state.sources = sources;
+    for (family, sources) in linked {
+        state.backups.families.get_mut(&family)?.sources = sources;
+    }
+    Some(state)
+}
+
 /// The version follows from the level. At the first one it may also be an earlier one.
 fn version_at(known: u32) -> u8 {
-    if known >= level::EVICTION {
+    if known >= level::SOURCES {
         VERSION
+    } else if known >= level::EVICTION {
+        VERSION_11
     } else if known >= level::UNDELETE {
         VERSION_10
     } else if known >= level::GROWTH {

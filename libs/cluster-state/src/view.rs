@@ -235,7 +235,7 @@ impl Volume {
 }
 
 /// What tells two places apart: kind, endpoint without its ways to write the same, bucket, prefix.
-fn identity(s: &StoreRecord) -> (StoreKind, String, &str, &str) {
+pub(crate) fn identity(s: &StoreRecord) -> (StoreKind, String, &str, &str) {
     let endpoint = s.endpoint.trim_end_matches('/');
     let endpoint = match s.kind {
         StoreKind::S3 => {

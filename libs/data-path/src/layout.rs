@@ -116,6 +116,11 @@ pub(crate) fn encode_parts<'a>(
     out
 }
 
+/// A frame of these plain bytes, as a store would have it.
+pub(crate) fn framed(id: &ObjectId, number: u32, data: &[u8]) -> Bytes {
+    seal([&[0; FRAME_HEAD as usize], data].concat(), id, number, None)
+}
+
 /// Writes the head of a frame. `sum` = CRC of its data, if that is a known whole block.
 fn seal(mut frame: Vec<u8>, id: &ObjectId, number: u32, sum: Option<u32>) -> Bytes {
     let (head, data) = frame.split_at_mut(FRAME_HEAD as usize);

@@ -75,7 +75,7 @@ pub use fusefs_deadline::Deadline;
 pub use journal::{AnswerRecords, AnswerRefusal};
 pub use memory::release_free_pages;
 pub use metadata::{ExtentMap, FileMetadata, ListedFile};
-pub use object::{ObjectStore, PutMode, StoreError, coding};
+pub use object::{ObjectStore, PutMode, StoreError, coding, source::ExternalError, sources::Sources};
 pub use path::{Barrier, DataParts, DataPath, MemoryCharge, Shutdown};
 pub use reader::{FileBytes, FirstExtents};
 pub use settings::DataSettings;

@@ -1,8 +1,8 @@
 //! Settings of the data path, chosen once, when it starts.
 
-use crate::disk_cache::DiskCacheSettings;
+use crate::{disk_cache::DiskCacheSettings, object::sources::Sources};
 use fusefs_types::{limits, problems::Problems};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// Settings of one [`crate::DataPath`].
 #[derive(Clone, Debug)]
@@ -46,6 +46,8 @@ pub struct DataSettings {
     /// Where faults of the object store are reported while they last (key `store`); None = nowhere. See
     /// [`ObjectStore::report`](crate::ObjectStore::report).
     pub problems: Option<Problems>,
+    /// Where imported files are read; None = they cannot be.
+    pub sources: Option<Arc<Sources>>,
 }
 
 impl Default for DataSettings {
@@ -69,6 +71,7 @@ impl Default for DataSettings {
             io_timeout: None,
             conditional_put: false,
             problems: None,
+            sources: None,
         }
     }
 }

@@ -486,6 +486,7 @@ impl MetaClient {
             sum.live_bytes = sum.live_bytes.saturating_add(u.live_bytes);
             sum.trash_inodes = sum.trash_inodes.saturating_add(u.trash_inodes);
             sum.trash_bytes = sum.trash_bytes.saturating_add(u.trash_bytes);
+            sum.external_bytes = sum.external_bytes.saturating_add(u.external_bytes);
         }
         sum
     }

@@ -12,6 +12,7 @@ use fusefs_types::{
     check::Mend,
     command::{Body, Command},
     envelope::Caller,
+    external::IMPORT_LEVEL,
     ops::{
         ACL_LEVEL, DELEGATION_LEVEL, EVICTION_LEVEL, EXCHANGE_LEVEL, FEATURE_LEVEL, GROWTH_LEVEL, NewNode, Write,
         WriteReply,
@@ -43,6 +44,7 @@ pub fn level_of_write(write: &Write) -> u32 {
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn level_of_internal(internal: &Internal) -> u32 {
     match internal {
+        Internal::CopiesEnded { .. } => IMPORT_LEVEL,
         Internal::Revoke { .. } => DELEGATION_LEVEL,
         Internal::Quota(step) => match step {
             QuotaStep::Owner { .. } => OWNER_QUOTA_LEVEL,
@@ -57,11 +59,15 @@ fn level_of_internal(internal: &Internal) -> u32 {
         Internal::Txn(message) => match &message.step {
             TxnStep::Enlist(..) => QUOTA_LEVEL,
             // An earlier version would pass over the number, and decide something else.
-            TxnStep::Prepare(_) | TxnStep::Execute(_) if message.project != 0 => QUOTA_LEVEL,
+            TxnStep::Prepare(part) | TxnStep::Execute(part) if message.project != 0 => {
+                QUOTA_LEVEL.max(level_of_part(part))
+            }
             TxnStep::Prepare(part) | TxnStep::Execute(part) | TxnStep::Commit(part) => level_of_part(part),
             TxnStep::Abort(_) => 1,
         },
-        Internal::TxnBegin { write: Write::Create(x), .. } if x.node != NewNode::Directory => GROWTH_LEVEL,
+        Internal::TxnBegin { write: write @ Write::Create(x), .. } if x.node != NewNode::Directory => {
+            GROWTH_LEVEL.max(write.level())
+        }
         Internal::TxnBegin { write, .. } => write.level(),
         Internal::TermStart
         | Internal::GiveRoot(_)
@@ -89,6 +95,7 @@ fn level_of_internal(internal: &Internal) -> u32 {
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn level_of_part(part: &TxnPart) -> u32 {
     match part {
+        TxnPart::MakeFile { node: NewNode::External(_), .. } | TxnPart::Supersede { .. } => IMPORT_LEVEL,
         TxnPart::MakeFile { .. } => GROWTH_LEVEL,
         TxnPart::Discard { .. } | TxnPart::Recall { .. } => TRASH_LEVEL,
         TxnPart::Exchange { .. } | TxnPart::Whiteout { .. } => EXCHANGE_LEVEL,
@@ -184,6 +191,7 @@ impl Partition {
     fn internal(&mut self, cx: &mut Cx, internal: &Internal) -> FsResult<InternalReply> {
         match internal {
             Internal::TermStart => {}
+            Internal::CopiesEnded { inos, begun } => self.end_copies(inos, *begun),
             Internal::GrantRange { range, generation } => self.grant_range(*range, *generation)?,
             Internal::Credit { bytes, inodes } => self.meta.credit = (*bytes, *inodes),
             Internal::GiveRoot(to) => self.give_root(cx, *to)?,

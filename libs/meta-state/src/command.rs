@@ -6,6 +6,7 @@ use fusefs_types::{
     FsResult, Hlc, Ino, ObjectId,
     answered::BatchAnswer,
     envelope::Caller,
+    external::ExternalId,
     limits,
     ops::WriteReply,
     read_lease::InodeChange,
@@ -150,6 +151,8 @@ pub struct Cx {
     pub(crate) touched: BTreeSet<ObjectId>,
     /// Inline puts whose references changed.
     pub(crate) touched_blobs: BTreeSet<BlobKey>,
+    /// External objects that have lost references.
+    pub(crate) touched_externals: BTreeSet<ExternalId>,
     /// Stored records that the command may still remove on top of what it names (`limits::CUT_BATCH`).
     pub(crate) cuts: usize,
     /// The mutation's inline bytes are staged.
@@ -169,6 +172,7 @@ impl Cx {
             unlocked: BTreeSet::new(),
             touched: BTreeSet::new(),
             touched_blobs: BTreeSet::new(),
+            touched_externals: BTreeSet::new(),
             cuts: limits::CUT_BATCH,
             stages: false,
         }

@@ -287,6 +287,7 @@ impl Partition {
             | TxnPart::MakeFile { .. }
             | TxnPart::AddLink { .. }
             | TxnPart::DropLink { .. }
+            | TxnPart::Supersede { .. }
             | TxnPart::Recall { .. } => Vec::new(),
         }
     }

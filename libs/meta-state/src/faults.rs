@@ -54,6 +54,10 @@ pub struct Faults {
     pub late_changes: bool,
     /// Records say with the client's time when an answered operation was.
     pub told_order: bool,
+    /// An external object gets a record among those that the partition deletes.
+    pub owns_externals: bool,
+    /// A refresh takes a file for pristine if it begins with external data.
+    pub supersedes_written: bool,
     /// Instead of `limits::CUT_BATCH`; must be the same on all replicas, and at least 2.
     pub cut_batch: Option<usize>,
 }
@@ -84,6 +88,8 @@ impl Plant for Faults {
         past_refusals: false,
         late_changes: false,
         told_order: false,
+        owns_externals: false,
+        supersedes_written: false,
         cut_batch: None,
     };
 }

@@ -3,6 +3,7 @@
 //! Pure: the simulated cluster runs the same code.
 
 mod kept;
+mod withheld;
 
 use crate::{
     Faults, Partition, UnclaimedFiles,
@@ -118,6 +119,8 @@ pub struct Holders {
     creates: BTreeMap<u64, UnfinishedCreate>,
     /// Orphans that are being freed.
     doomed: BTreeSet<Ino>,
+    /// Imported files whose refresh is being logged.
+    withheld: BTreeSet<Ino>,
     unclaimed: UnclaimedFiles,
     /// Sessions that opened something since the last [`Holders::rest`].
     active: BTreeSet<SessionId>,
@@ -209,10 +212,13 @@ impl Holders {
     }
 
     /// A session opens an inode. The leader must call this before it reads the state, so that an unlink decided later
-    /// sees the open. Errors: NotFound for an orphan that is being freed.
+    /// sees the open. Errors: NotFound for an orphan that is being freed, Conflict for a withheld file.
     pub fn open(&mut self, session: SessionId, ino: Ino, order: u64) -> FsResult<Opened> {
         if self.doomed.contains(&ino) {
             return Err(FsError::NotFound);
+        }
+        if self.withheld.contains(&ino) {
+            return Err(FsError::Conflict);
         }
         let known = self.by_ino.contains(&(ino, session)) || self.blind.contains_key(&session) || !self.learned;
         let times = self.insert(session, ino, order);

@@ -100,6 +100,7 @@ fn directory_of(part: &TxnPart) -> Option<Ino> {
         | TxnPart::RemoveDirectory { .. }
         | TxnPart::AddLink { .. }
         | TxnPart::DropLink { .. }
+        | TxnPart::Supersede { .. }
         | TxnPart::Moved { .. }
         | TxnPart::Discard { .. }
         | TxnPart::Recall { .. } => None,

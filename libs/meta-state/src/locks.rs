@@ -4,7 +4,7 @@ use crate::{
     Partition,
     record::{Lock, LockKey, PartState, TxnState},
 };
-use fusefs_types::{FsError, FsResult, Ino, Name, txn::TxnId, txn::TxnPart};
+use fusefs_types::{FsError, FsResult, Ino, Name, external::IMPORT_LEVEL, ops::Write, txn::TxnId, txn::TxnPart};
 
 fn free(p: &Partition, key: LockKey) -> FsResult<()> {
     if p.t.locks.contains(&key) { Err(FsError::Conflict) } else { Ok(()) }
@@ -34,6 +34,18 @@ pub fn entries_exclusive(p: &Partition, dir: Ino) -> FsResult<()> {
 /// Conflict when a transaction changes the link count or parent of the inode.
 pub fn link_free(p: &Partition, ino: Ino) -> FsResult<()> {
     if p.t.locks.is_empty() { Ok(()) } else { free(p, LockKey::Link(ino)) }
+}
+
+/// Whether a refresh is about to free the file. It must be neither opened nor changed meanwhile.
+pub fn is_superseded(p: &Partition, ino: Ino) -> bool {
+    let holder = || p.t.locks.get(&LockKey::Link(ino))?.exclusive.filter(|txn| txn.coordinator == p.id);
+    may_supersede(p)
+        && holder().and_then(|txn| p.t.txns.get(&txn.seq)).is_some_and(|r| matches!(r.write, Write::Supersede(_)))
+}
+
+/// Whether that may hold for any file.
+pub fn may_supersede(p: &Partition) -> bool {
+    !p.t.locks.is_empty() && p.level() >= IMPORT_LEVEL
 }
 
 /// Conflict when a directory move holds the topology.
@@ -89,7 +101,10 @@ fn keys(part: &TxnPart) -> Vec<(LockKey, LockMode)> {
             ]
         }
         TxnPart::MakeDirectory { .. } | TxnPart::MakeFile { .. } => vec![],
-        TxnPart::AddLink { ino } | TxnPart::DropLink { ino } | TxnPart::Moved { ino, .. } => {
+        TxnPart::AddLink { ino }
+        | TxnPart::DropLink { ino }
+        | TxnPart::Supersede { ino, .. }
+        | TxnPart::Moved { ino, .. } => {
             vec![(LockKey::Link(*ino), LockMode::Exclusive)]
         }
         TxnPart::Discard { ino, directory: false, .. } => vec![(LockKey::Link(*ino), LockMode::Exclusive)],

@@ -4,9 +4,9 @@ use crate::{
     codec::{Get, Put},
     faults::Faults,
     record::{
-        Aged, Blob, Counted, Cover, Covered, Dead, Delegation, Dentry, FileLock, Inode, KeptInodes, Leaving, Lock,
-        Object, Orphan, OutboxItem, OwnerLimit, OwnerUse, Participant, Pin, Quota, Record, RecordHome, Removed,
-        Resting, Session, Stored, StoredExtent, StoredReply, Trash, TxnRecord, Unsorted, Xattr,
+        Aged, Blob, Counted, Cover, Covered, Dead, Delegation, Dentry, External, FileLock, Inode, KeptInodes, Leaving,
+        Lock, Object, Orphan, OutboxItem, OwnerLimit, OwnerUse, Participant, Pin, QueuedCopy, Quota, Record,
+        RecordHome, Removed, Resting, Session, Stored, StoredExtent, StoredReply, Trash, TxnRecord, Unsorted, Xattr,
         object::{get_id, put_id},
         quota::QUOTA_LEVEL,
         wire::Wire,
@@ -223,6 +223,10 @@ tables! {
     counted: Counted,
     /// What sessions have for themselves.
     delegations: Delegation,
+    /// Objects of sources.
+    externals: External,
+    /// Files whose external data the leader copies.
+    copies: QueuedCopy,
 }
 
 /// A partition. `Clone` is O(1) and shares everything until one side changes.
@@ -242,6 +246,8 @@ pub struct Partition {
     pub(crate) largest: u64,
     /// Bytes of [`Tables::objects`]; follows from them.
     pub(crate) stored: Stored,
+    /// Live bytes of [`Tables::externals`]; follows from them.
+    pub(crate) external_bytes: u64,
     /// Inodes without a name in [`Tables::removed`]; follows from them.
     pub(crate) kept: KeptInodes,
     /// This is what a client knows of a partition. It answers nothing about inodes that it has no record of.
@@ -297,6 +303,7 @@ impl Partition {
             repeated: 0,
             largest: 0,
             stored: Stored::default(),
+            external_bytes: 0,
             kept: KeptInodes::default(),
             partial: false,
             acting: 0,
@@ -351,6 +358,7 @@ impl Partition {
             live_bytes: self.stored.live,
             trash_inodes: self.kept.inodes,
             trash_bytes: self.kept.bytes,
+            external_bytes: self.external_bytes,
         }
     }
     /// Records that the largest command since this replica was opened has touched. Whatever the state holds, it is

@@ -54,6 +54,7 @@ impl ChangeAuthor {
                 | Internal::ObjectsDeleted { .. }
                 | Internal::OutboxDone { .. }
                 | Internal::BeginPack
+                | Internal::CopiesEnded { .. }
                 | Internal::Pack { .. }
                 | Internal::SetTrash { .. }
                 | Internal::AgeTrash { .. }

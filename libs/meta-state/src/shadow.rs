@@ -276,6 +276,8 @@ impl Shadow {
             | Write::Tmpfile(_)
             | Write::CopyRange(_)
             | Write::Reserve(_)
+            | Write::Supersede(_)
+            | Write::QueueCopy(_)
             | Write::Recall(_)
             | Write::SetAtimes(_)
             | Write::Delegate(_)

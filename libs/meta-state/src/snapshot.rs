@@ -173,6 +173,7 @@ impl Restoring {
         let mut p = self.0;
         p.stored = Stored::of(p.t.objects.iter().map(|(_, o)| o));
         p.kept = p.count_kept();
+        p.external_bytes = p.count_external();
         p
     }
     fn read(tables: Tables, from: &mut dyn Read) -> io::Result<Restoring> {

@@ -1,6 +1,6 @@
 //! Where file bytes live (PROTOCOL 30, 31).
 
-use crate::{Ino, SessionId, ids::Incarnation, limits};
+use crate::{Ino, SessionId, external::ExternalId, ids::Incarnation, limits};
 
 /// Name of an immutable object: unique by construction, because an incarnation number is never reused in a session.
 /// Objects that a metanode writes use (group, term, counter) in the same shape, with `session` = group id and the top
@@ -66,6 +66,13 @@ pub enum Source {
     },
     /// Allocated zeroes (fallocate); no bytes stored.
     Zero,
+    /// In an object of a source, which fusefs only reads.
+    External {
+        /// The object.
+        id: ExternalId,
+        /// First byte used.
+        skip: u64,
+    },
 }
 
 /// A run of file bytes `[offset, offset + len)` and where they are. Extents of a file never overlap.
@@ -97,6 +104,7 @@ impl Extent {
             Source::Object { id, home, skip } => Source::Object { id, home, skip: skip + d },
             Source::Inline { index, n, skip } => Source::Inline { index, n, skip: skip + d as u32 },
             Source::Zero => Source::Zero,
+            Source::External { id, skip } => Source::External { id, skip: skip + d },
         };
         Some(Extent { offset: a, len: b - a, codec: self.codec, source })
     }

@@ -15,6 +15,7 @@ pub mod env;
 pub mod envelope;
 pub mod error;
 pub mod extent;
+pub mod external;
 pub mod hlc;
 pub mod hooks;
 pub mod ids;

@@ -67,6 +67,8 @@ pub struct PartitionUsage {
     pub trash_inodes: u64,
     /// Bytes allocated by them.
     pub trash_bytes: u64,
+    /// Bytes of files that only a source has.
+    pub external_bytes: u64,
 }
 
 #[cfg(test)]

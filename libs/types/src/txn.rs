@@ -5,6 +5,7 @@ use crate::{
     Attr, Extent, FileKind, FsError, Hlc, Ino, Mode, Name, ObjectId, RootDir, Token,
     check::Mend,
     envelope::Caller,
+    external::ExternalFile,
     ids::{AckRange, PartitionId, SessionId},
     key::{KeyRange, RangeKey},
     ops::{NewNode, Write},
@@ -118,6 +119,13 @@ pub enum TxnPart {
         /// Default access control list of the parent, empty = none.
         default_acl: Bytes,
     },
+    /// A pristine file is freed, and a new inode may take its place. Always the coordinator's own part.
+    Supersede {
+        /// File.
+        ino: Ino,
+        /// Content of the new inode.
+        by: Option<Box<ExternalFile>>,
+    },
     /// One more name (link).
     AddLink {
         /// Inode.
@@ -174,6 +182,7 @@ impl TxnPart {
             TxnPart::MakeDirectory { near, .. } | TxnPart::MakeFile { near, .. } => *near,
             TxnPart::AddLink { ino }
             | TxnPart::DropLink { ino }
+            | TxnPart::Supersede { ino, .. }
             | TxnPart::RemoveDirectory { ino }
             | TxnPart::Moved { ino, .. }
             | TxnPart::Discard { ino, .. } => (*ino).into(),
@@ -266,6 +275,13 @@ pub struct PackedExtent {
 /// Commands of masters and leaders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Internal {
+    /// The leader has copied what it can of the external data of these files.
+    CopiesEnded {
+        /// Files.
+        inos: Vec<Ino>,
+        /// Stamp at which it began. A file that was queued again since stays queued.
+        begun: Hlc,
+    },
     /// First command of a new leader: later `prepare`s build on it; background work of the old term is void.
     TermStart,
     /// The master recorded (session, this partition); mutations of the session are accepted from now on.

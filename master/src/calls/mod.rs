@@ -18,6 +18,7 @@ pub(crate) mod replicas;
 mod restore;
 mod restore_plan;
 mod sessions;
+mod sources;
 mod store_faults;
 mod stores;
 mod tokens;
@@ -65,6 +66,8 @@ impl Leading<'_> {
             MasterCall::SessionsOf(partition) => self.sessions_of(*partition).await,
             MasterCall::ListSessions(volume) => self.seen_by(envelope, self.list_sessions(*volume).await?),
             MasterCall::StoreAccess(volume) => self.store_access(envelope, *volume).await,
+            MasterCall::Sources(call) => Box::pin(self.source_call(call)).await,
+            MasterCall::SourceAccess(volume, name) => Box::pin(self.source_access(envelope, *volume, name)).await,
             MasterCall::AddMounter(node) => self.add_mounter(node).await,
             MasterCall::PublishVolume(spec) => self.publish_volume(spec).await,
             MasterCall::UnpublishVolume(volume, part, node) => self.unpublish_volume(volume, part, node).await,

@@ -122,7 +122,10 @@ impl Leading<'_> {
         }
         self.view(|s| s.store_at(&order.store).map_or_else(|| s.existing_store(&order.store).map(drop), |_| Ok(())))?;
         self.check_same_key(&order.store)?;
-        Ok(self.view(|s| RestorePlan::new(s, found, (order, choice), self.now_ns()))?)
+        let plan = self.view(|s| RestorePlan::new(s, found, (order, choice), self.now_ns()))?;
+        self.view(|s| plan.chosen.iter().flat_map(|stored| &stored.family).try_for_each(|f| s.admit_sources(f)))?;
+        self.view(|s| s.check_no_source_in(&order.store))?;
+        Ok(plan)
     }
 
     /// Writes this cluster into the marker, and returns its generation, which is above that of all catalogs.

@@ -36,6 +36,7 @@ impl Leading<'_> {
         {
             return halt(FsError::Stale, why);
         }
+        self.check_reads_imports(envelope, &r.volume)?;
         let resume = r.session.0 != 0;
         // A mount that gets no keys never learns of its session, and could not close it.
         let part = |s: &ClusterState| s.live_volume(&r.volume).and_then(|v| s.store_of(v.id, v.store));
@@ -73,6 +74,7 @@ impl Leading<'_> {
                 if only.is_some_and(|only| volume.is_some_and(|v| v != only)) {
                     return halt(FsError::Fenced, WITHDRAWN); // another volume got the name in this moment
                 }
+                self.note_level(envelope, session);
                 self.grant(session, token).await
             }
             _ => halt(FsError::Io, "the masters' log answered something else than was asked"),
@@ -228,6 +230,7 @@ impl Leading<'_> {
             return halt(FsError::Fenced, "a newer incarnation or attachment of this session exists");
         }
         self.heard(session, faults);
+        self.note_level(envelope, session);
         let map_generation = volume.as_ref().map_or(0, |v| v.generation);
         let secret = volume.as_ref().map_or_else(Bytes::new, |v| self.session_secret(session, v.id));
         let stays = same_bytes(&secret, &envelope.credential) || self.waits_for_tokens();

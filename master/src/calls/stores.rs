@@ -12,7 +12,7 @@ use fusefs_cluster_state::{
 };
 use fusefs_data_path::object::probe::check_address;
 use fusefs_types::{
-    FsError, StoreId, VolumeId,
+    FsError, SessionId, StoreId, VolumeId,
     auth::Principal,
     cluster::{CODING_LEVEL, MasterReply, StoreKind, StoreRecord, StoreSse, StoreSts, VOLUME_KEYS_CHECK, VolumeState},
     ops::Envelope,
@@ -51,6 +51,7 @@ impl Leading<'_> {
                 ),
             );
         }
+        self.view(|s| s.check_no_source_in(&store))?;
         store = Box::pin(self.begin_coding(&store)).await?;
         // The number is part of every key below the prefix, so it is taken before the probe; a failed probe wastes it.
         let ClusterOutcome::Store(id) = self.commit(ClusterCommand::ReserveStore).await? else {
@@ -241,9 +242,8 @@ impl Leading<'_> {
         self.store_reply(store.id)
     }
 
-    /// For metanodes, and for clients whose keys expire or are refused. One whose session has ended gets none.
-    pub(super) async fn store_access(&self, envelope: &Envelope, volume: VolumeId) -> HaltResult<MasterReply> {
-        self.barrier().await?;
+    /// The session that asks for credentials; None = a server or an admin does.
+    pub(super) fn living_client(&self, envelope: &Envelope) -> HaltResult<Option<SessionId>> {
         let lives = |x: &Session| x.ending.is_none() && envelope.token >= x.token;
         let client = match self.authenticate(envelope) {
             // Its role was checked when the call was let in.
@@ -260,6 +260,13 @@ impl Leading<'_> {
                 return halt(FsError::Unauthenticated, text);
             }
         };
+        Ok(client)
+    }
+
+    /// For metanodes, and for clients whose keys expire or are refused. One whose session has ended gets none.
+    pub(super) async fn store_access(&self, envelope: &Envelope, volume: VolumeId) -> HaltResult<MasterReply> {
+        self.barrier().await?;
+        let client = self.living_client(envelope)?;
         // A pack that is made after the objects of a deleted volume were listed would stay in the store.
         let store =
             self.view(|s| s.store_of(volume, s.volume(volume).filter(|v| v.state != VolumeState::Deleting)?.store));

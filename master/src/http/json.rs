@@ -262,6 +262,7 @@ pub(super) fn volume(v: &VolumeRecord) -> Value {
             "inodes": u.inodes, "bytes": u.bytes, "inline_bytes": u.inline_bytes, "transactions": u.transactions,
             "operations": u.operations, "orphans": u.orphans, "objects": u.objects, "object_bytes": u.stored_bytes,
             "object_bytes_live": u.live_bytes, "trash_inodes": u.trash_inodes, "trash_bytes": u.trash_bytes,
+            "external_bytes": u.external_bytes,
         },
     })
 }

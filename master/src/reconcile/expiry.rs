@@ -4,7 +4,7 @@ use super::context::JobContext;
 use async_trait::async_trait;
 use fusefs_cluster_state::{level, record::Session};
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
-use fusefs_types::{PartitionId, SessionId, ops::EVICTION_LEVEL};
+use fusefs_types::{PartitionId, SessionId, cluster::IMPORTER, ops::EVICTION_LEVEL};
 use std::collections::BTreeMap;
 
 /// See the module.
@@ -43,7 +43,7 @@ impl BackgroundJob for ExpiryJob<'_> {
                 }
                 let again = |x: &Session| newest.get(&(x.volume, x.token.attach)).is_some_and(|at| *at > x.opened_ns);
                 let gone = |x: &Session| silent(x, ttl) && memory.unbroken_silence_ms(x.id, now) > lease.min(ttl);
-                let over = |x: &&Session| gone(x) || (silent(x, lease) && again(x));
+                let over = |x: &&Session| gone(x) || (silent(x, lease) && (again(x) || x.client == IMPORTER));
                 open().filter(over).map(|x| (x.id, again(x))).collect()
             })
         };

@@ -37,6 +37,8 @@ const TABLE: &[(&str, &str)] = &[
     ("set_store_sts", "a"),
     ("set_store_address", "a"),
     ("rekey_store", "a"),
+    ("sources", "a"),
+    ("source_access", "as"),
     ("create_volume", "a"),
     ("get_volume", "ao"),
     ("list_volumes", "aon"),

@@ -43,6 +43,8 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
         MasterCall::SetStoreSts("st".into(), None),
         MasterCall::SetStoreAddress(memory_store("st")),
         MasterCall::RekeyStore("st".into(), "key".into()),
+        MasterCall::Sources(fusefs_types::cluster::SourceCall::Access("lake".into())),
+        MasterCall::SourceAccess(volume, "lake".into()),
         MasterCall::CreateVolume(spec("evil")),
         MasterCall::GetVolume("vol".into()),
         MasterCall::ListVolumes,

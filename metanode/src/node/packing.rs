@@ -5,15 +5,18 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// Partitions of a node that pack at the same time: bytes that it holds, and bytes from other objects. After an
 /// upgrade all begin at once.
 const PACKING_MAX: [usize; 2] = [4, 1];
+/// Partitions of a node that copy imported data at the same time. A source that hangs holds up no other packing.
+const COPYING_MAX: usize = 4;
 
 /// See the module.
 pub(crate) struct NodePacking {
     turns: [Semaphore; 2],
+    pub(crate) copying: Semaphore,
 }
 
 impl Default for NodePacking {
     fn default() -> NodePacking {
-        NodePacking { turns: PACKING_MAX.map(Semaphore::new) }
+        NodePacking { turns: PACKING_MAX.map(Semaphore::new), copying: Semaphore::new(COPYING_MAX) }
     }
 }
 

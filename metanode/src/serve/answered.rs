@@ -202,9 +202,12 @@ async fn hold(replica: &Replica, session: SessionId, opened: &[Ino], order: u64)
     {
         let mut holders = replica.holders.lock();
         for ino in opened {
-            // Refused: the file is being freed. So this is a copy of an old batch, and the session has closed the file.
-            if let Ok(opened) = holders.open(session, *ino, order) {
-                stir = stir.max(opened.stir);
+            match holders.open(session, *ino, order) {
+                Ok(opened) => stir = stir.max(opened.stir),
+                // Withheld for a refresh, which the delegation will abort.
+                Err(FsError::Conflict) => return Err(FsError::Overloaded.into()),
+                // The file is being freed. So this is a copy of an old batch, and the session has closed the file.
+                Err(_) => {}
             }
         }
     }

@@ -28,7 +28,7 @@ impl Bounds {
         let Some(above) = &self.above else { return Ok(()) };
         let target = if let Write::Rename(rename) = write { Some(rename.new_parent) } else { None };
         // It does not see what is in the trash, either.
-        let recalls = matches!(write, Write::Recall(_));
+        let recalls = matches!(write, Write::Recall(_) | Write::Supersede(_));
         let outside = recalls || above.contains(&write.route().ino) || target.is_some_and(|dir| above.contains(&dir));
         if outside { Err(FsError::AccessDenied) } else { Ok(()) }
     }
@@ -79,7 +79,7 @@ impl Metanode {
             Read::Lookup { parent, name, .. } => (*parent, Some(name)),
             Read::ReadDir { ino, .. } => (*ino, None),
             // The trash is that of the whole volume.
-            Read::ListTrash { .. } if !self.limits(envelope).part.is_empty() => {
+            Read::ListTrash { .. } | Read::Externals { .. } if !self.limits(envelope).part.is_empty() => {
                 return Err(FsError::AccessDenied.into());
             }
             _ => return Ok(()),

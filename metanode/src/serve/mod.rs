@@ -18,4 +18,5 @@ mod reply;
 pub(crate) mod rpc;
 mod spill;
 pub(crate) mod stream;
+mod supersede;
 mod write;

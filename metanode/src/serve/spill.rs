@@ -5,6 +5,7 @@ use fusefs_meta_state::{Partition, WritePlan};
 use fusefs_types::{
     FileKind, FsError, PartitionId, RangeKey, SessionId, Token,
     cluster::{Fill, SpillTarget},
+    external::IMPORT_LEVEL,
     hooks,
     ops::{Create, Envelope, GROWTH_LEVEL, NewNode, Read, ReadReply, Refusal, Write, WriteReply},
     txn::{PartReply, TxnMessage, TxnPart, TxnStep},
@@ -32,7 +33,11 @@ impl Metanode {
 
     /// The partitions that take an inode for this one. None: the masters name none, because all are open.
     fn takers(&self, replica: &Replica, node: &NewNode) -> Option<Vec<SpillTarget>> {
-        let level = if *node == NewNode::Directory { 0 } else { GROWTH_LEVEL };
+        let level = match node {
+            NewNode::Directory => 0,
+            NewNode::External(_) => IMPORT_LEVEL,
+            _ => GROWTH_LEVEL,
+        };
         let fill = self.fill(replica);
         let mut targets = self.advice.targets(replica.volume, fill)?;
         let is_other = |target: &SpillTarget| target.partition != replica.id || fill == Fill::Open;

@@ -269,7 +269,12 @@ impl Metanode {
         let begin = Internal::TxnBegin { caller: caller.clone(), write: write.clone(), spill_to };
         let begun = {
             let _turn = replica.turns.take(caller.session, write.memory_bytes()).await?;
-            replica.internal(begin, envelope.hlc).await?
+            match write {
+                Write::Supersede(x) if running.is_none() => {
+                    Box::pin(self.supersede(replica, caller.clone(), x.clone())).await?
+                }
+                _ => replica.internal(begin, envelope.hlc).await?,
+            }
         };
         match begun {
             InternalReply::Answer { result, .. } => Ok(result?),

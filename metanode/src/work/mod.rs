@@ -4,6 +4,7 @@ mod ages;
 mod blockers;
 mod bodies;
 mod context;
+mod copies;
 mod covers;
 mod defragment;
 mod disk;
@@ -42,6 +43,7 @@ fn jobs<'a>(board: &'a JobBoard, cx: ReplicaContext<'a>) -> JobRunner<'a> {
         .with(JobKind::costly("pack"), move || packs::PackingJob::new(cx))
         .with(JobKind { fault: NOT_PACKED, ..JobKind::new("pack-staged") }, move || staged::StagedJob::new(cx))
         .with(JobKind::costly("defragment"), move || defragment::DefragmentJob::new(cx))
+        .with(JobKind::new("copy-imported"), move || copies::CopiesJob::new(cx))
 }
 
 impl Metanode {

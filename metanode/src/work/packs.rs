@@ -253,6 +253,13 @@ impl PackingJob<'_> {
 async fn write_pack(cx: &ReplicaContext<'_>, extents: Vec<PackedExtent>) -> JobResult {
     let begun = Instant::now();
     let (extents, plain) = read_extents(cx, &extents).await?;
+    store_pack(cx, extents, plain).await?;
+    rest(begun).await;
+    Ok(())
+}
+
+/// Makes a pack of bytes that were read for these extents.
+pub(super) async fn store_pack(cx: &ReplicaContext<'_>, extents: Vec<PackedExtent>, plain: Vec<Vec<u8>>) -> JobResult {
     if extents.is_empty() {
         return Ok(());
     }
@@ -274,7 +281,6 @@ async fn write_pack(cx: &ReplicaContext<'_>, extents: Vec<PackedExtent>) -> JobR
     }
     drop(turn);
     cx.replica.slow_wake.notify_one(); // there may be a dead object
-    rest(begun).await;
     Ok(())
 }
 

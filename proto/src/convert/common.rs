@@ -365,6 +365,7 @@ pub fn usage(u: &PartitionUsage) -> pb::PartitionUsage {
         live_bytes: u.live_bytes,
         trash_inodes: u.trash_inodes,
         trash_bytes: u.trash_bytes,
+        external_bytes: u.external_bytes,
     }
 }
 
@@ -382,6 +383,7 @@ pub fn from_usage(u: pb::PartitionUsage) -> PartitionUsage {
         live_bytes: u.live_bytes,
         trash_inodes: u.trash_inodes,
         trash_bytes: u.trash_bytes,
+        external_bytes: u.external_bytes,
     }
 }
 

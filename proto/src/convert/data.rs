@@ -4,7 +4,9 @@ use super::common::{self, list, need};
 use crate::metanode::v1 as pb;
 use bytes::Bytes;
 use fusefs_types::{
-    Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, Mode, Name, Source, Time, limits,
+    Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, Mode, Name, Source, Time,
+    external::ExternalId,
+    limits,
     ops::{Append, CopyRange, Piece, Replaced, Reserve, SetOnCommit, SetTime},
 };
 
@@ -149,6 +151,7 @@ pub fn extent(e: &Extent) -> pb::Extent {
         }
         Source::Inline { index, n, skip } => S::Inline(pb::InlineSource { index, n: u64::from(n), skip }),
         Source::Zero => S::Zero(pb::Empty {}),
+        Source::External { id, skip } => S::External(pb::ExternalSource { id: common::id128(id.0), skip }),
     };
     pb::Extent { offset: e.offset, len: e.len, codec: u32::from(e.codec), source: Some(source) }
 }
@@ -171,6 +174,10 @@ pub fn from_extent(e: pb::Extent) -> FsResult<Extent> {
             Source::Inline { index: i.index, n: u32::try_from(i.n).map_err(|_| FsError::Invalid)?, skip: i.skip }
         }
         S::Zero(_) => Source::Zero,
+        S::External(x) => {
+            x.skip.checked_add(e.len).ok_or(FsError::Invalid)?;
+            Source::External { id: ExternalId(common::from_id128(x.id)), skip: x.skip }
+        }
     };
     Ok(Extent { offset: e.offset, len: e.len, codec: u16::try_from(e.codec).map_err(|_| FsError::Invalid)?, source })
 }

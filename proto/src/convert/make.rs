@@ -1,6 +1,6 @@
 //! The parts of transactions that make inodes.
 
-use super::{common, data};
+use super::{common, data, external};
 use crate::metanode::v1::{self as pb, make_file_part::Node};
 use fusefs_types::{FileKind, FsError, FsResult, Ino, ops::NewNode, txn::TxnPart};
 
@@ -10,6 +10,7 @@ pub(super) fn node(node: &NewNode) -> Option<Node> {
         NewNode::File => Some(Node::File(pb::Empty {})),
         NewNode::Symlink(target) => Some(Node::Symlink(target.clone())),
         NewNode::Special(kind, rdev) => Some(Node::Special(pb::Special { kind: data::kind(*kind), rdev: *rdev })),
+        NewNode::External(x) => Some(Node::External(external::file(x))),
         NewNode::Directory => None,
     }
 }
@@ -17,6 +18,7 @@ pub(super) fn node(node: &NewNode) -> Option<Node> {
 pub(super) fn from_file(m: pb::MakeFilePart) -> FsResult<TxnPart> {
     let node = match m.node.ok_or(FsError::UpgradeNeeded)? {
         Node::File(_) => NewNode::File,
+        Node::External(x) => NewNode::External(external::from_file(&x)?),
         Node::Symlink(target) => NewNode::Symlink(data::from_target(target)?),
         Node::Special(s) => match data::from_kind(s.kind)? {
             FileKind::Regular | FileKind::Directory | FileKind::Symlink => return Err(FsError::Invalid),

@@ -9,6 +9,7 @@ mod overview;
 mod parts;
 mod publish;
 mod room;
+mod sources;
 mod tokens;
 pub use long::{ask, join, responses, whole};
 pub use masters::*;
@@ -62,9 +63,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::CreateVolume(s) => Call::CreateVolume(volume_spec(s)),
         MasterCall::GetVolume(name) => Call::GetVolume(name.clone()),
         MasterCall::ListVolumes => Call::ListVolumes(pb::Empty {}),
-        MasterCall::ExpandVolume(name, capacity, inodes) => {
-            Call::ExpandVolume(pb::ExpandVolume { name: name.clone(), capacity: *capacity, inodes: *inodes })
-        }
+        MasterCall::ExpandVolume(name, capacity, inodes) => expand_volume(name, *capacity, *inodes),
         MasterCall::DeleteVolume(v, force) => Call::DeleteVolume(pb::DeleteVolume { name: v.clone(), force: *force }),
         MasterCall::GetMap(v) => Call::GetMap(v.0),
         MasterCall::OpenSession(r) => Call::OpenSession(session_request(r)),
@@ -76,6 +75,8 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::SessionsOf(p) => Call::SessionsOf(p.0),
         MasterCall::ListSessions(v) => Call::ListSessions(v.0),
         MasterCall::StoreAccess(v) => Call::StoreAccess(v.0),
+        MasterCall::Sources(x) => Call::Sources(sources::call(x)),
+        MasterCall::SourceAccess(v, source) => Call::SourceAccess(sources::of_volume(source, *v)),
         MasterCall::AddMounter(node) => Call::AddMounter(node.clone()),
         MasterCall::PublishVolume(s) => Call::PublishVolume(publish_spec(s)),
         MasterCall::UnpublishVolume(volume, part, node) => Call::UnpublishVolume(unpublish(volume, part, node)),
@@ -117,6 +118,10 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::MayReturn(r) => Call::MayReturn(session_request(r)),
         MasterCall::CheckStore(s, depth) => check_store(s, *depth),
     }
+}
+
+fn expand_volume(name: &str, capacity: u64, inodes: u64) -> Call {
+    Call::ExpandVolume(pb::ExpandVolume { name: name.to_owned(), capacity, inodes })
 }
 
 fn close_session(session: SessionId, closed: Token, leftovers: u64) -> pb::CloseSession {
@@ -170,15 +175,15 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::GetMap(v) => MasterCall::GetMap(VolumeId(v)),
         Call::OpenSession(r) => MasterCall::OpenSession(from_session_request(r)?),
         Call::RenewSession(r) => MasterCall::RenewSession(session(r.session), from_token(r.token), faults(r.faults)?),
-        Call::AttachSession(a) => {
-            MasterCall::AttachSession(session(a.session), PartitionId(a.partition), from_token(a.token))
-        }
+        Call::AttachSession(a) => from_attach(a),
         Call::CloseSession(c) => MasterCall::CloseSession(session(c.session), from_token(c.token), c.leftovers),
         Call::RevokeSession(s) => MasterCall::RevokeSession(session(Some(s))),
         Call::EndSession(e) => MasterCall::EndSession(session(e.session), e.force),
         Call::SessionsOf(p) => MasterCall::SessionsOf(PartitionId(p)),
         Call::ListSessions(v) => MasterCall::ListSessions(VolumeId(v)),
         Call::StoreAccess(v) => MasterCall::StoreAccess(VolumeId(v)),
+        Call::Sources(x) => MasterCall::Sources(sources::from_call(x)?),
+        Call::SourceAccess(x) => MasterCall::SourceAccess(VolumeId(x.volume), text(x.source)?),
         Call::AddMounter(node) => MasterCall::AddMounter(text(node)?),
         Call::PublishVolume(s) => MasterCall::PublishVolume(from_publish_spec(s)?),
         Call::UnpublishVolume(u) => MasterCall::UnpublishVolume(text(u.volume)?, text(u.part)?, text(u.node)?),
@@ -220,6 +225,10 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::MayReturn(r) => MasterCall::MayReturn(from_session_request(r)?),
         Call::CheckStore(c) => from_check_store(c)?,
     })
+}
+
+fn from_attach(a: pb::AttachSession) -> MasterCall {
+    MasterCall::AttachSession(session(a.session), PartitionId(a.partition), from_token(a.token))
 }
 
 fn from_set_sts(s: pb::SetStoreSts) -> FsResult<MasterCall> {
@@ -307,6 +316,7 @@ fn reply_to_wire(reply: &MasterReply) -> Reply {
             Reply::Backups(pb::Backups { volumes: v.iter().map(backup::volume_backups).collect() })
         }
         MasterReply::Permit(p) => Reply::Permit(backup::permit(p)),
+        MasterReply::Sources(all) => Reply::Sources(sources::listing(all)),
     }
 }
 
@@ -360,6 +370,7 @@ fn from_reply(reply: Reply) -> FsResult<MasterReply> {
         Reply::Overview(o) => MasterReply::Overview(from_overview(o)?),
         Reply::Backups(b) => MasterReply::Backups(list(b.volumes, LIST_MAX, backup::from_volume_backups)?),
         Reply::Permit(p) => MasterReply::Permit(backup::from_permit(p)?),
+        Reply::Sources(all) => MasterReply::Sources(sources::from_listing(all)?),
     })
 }
 

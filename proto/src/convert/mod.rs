@@ -7,6 +7,7 @@ pub mod check;
 pub mod common;
 pub mod data;
 pub mod delegation;
+mod external;
 pub mod image;
 pub mod journaled;
 pub mod lock;

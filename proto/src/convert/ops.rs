@@ -4,13 +4,13 @@ pub use super::reads::{from_child, from_read, from_read_reply, read, read_reply}
 use super::{
     common::{self, list, need},
     data::{self, attr, from_attr, from_name, need_attr},
-    delegation, lock, read_lease, trash,
+    delegation, external, lock, read_lease, trash,
 };
 use crate::metanode::v1 as pb;
 use fusefs_types::{
     Attr, FsError, FsResult, Hlc, Ino, PartitionId, Time, limits,
     ops::{
-        Commit, CommitFile, Create, Envelope, Link, NewNode, Read, ReadReply, ReadTime, RemoveXattr, Rename,
+        Commit, CommitFile, Create, Envelope, Link, NewNode, QueueCopy, Read, ReadReply, ReadTime, RemoveXattr, Rename,
         RenameMode, Reply, ReplyHead, SetAtimes, SetAttr, SetXattr, Tmpfile, Unlink, Write, WriteReply, XattrMode,
     },
 };
@@ -47,6 +47,7 @@ fn create(c: &Create) -> pb::Create {
     use pb::create::Node as N;
     let node = match &c.node {
         NewNode::File => N::File(pb::Empty {}),
+        NewNode::External(x) => N::External(external::file(x)),
         NewNode::Directory => N::Directory(pb::Empty {}),
         NewNode::Symlink(target) => N::Symlink(target.clone()),
         NewNode::Special(kind, rdev) => N::Special(pb::Special { kind: data::kind(*kind), rdev: *rdev }),
@@ -68,6 +69,7 @@ fn from_create(c: pb::Create) -> FsResult<Create> {
     use pb::create::Node as N;
     let node = match c.node.ok_or(FsError::UpgradeNeeded)? {
         N::File(_) => NewNode::File,
+        N::External(x) => NewNode::External(external::from_file(&x)?),
         N::Directory(_) => NewNode::Directory,
         N::Symlink(target) => NewNode::Symlink(data::from_target(target)?),
         N::Special(s) => match data::from_kind(s.kind)? {
@@ -250,6 +252,8 @@ pub fn write(w: &Write) -> pb::WriteOp {
         }
         Write::CopyRange(x) => Op::CopyRange(data::copy_range(x)),
         Write::Reserve(x) => Op::Reserve(data::reserve(x)),
+        Write::Supersede(x) => Op::Supersede(external::supersede(x)),
+        Write::QueueCopy(x) => Op::QueueCopy(pb::Inos { inos: super::common::inos(&x.inos) }),
         Write::Recall(x) => Op::Recall(trash::recall(x)),
         Write::SetAtimes(x) => Op::SetAtimes(set_atimes(x)),
         Write::Delegate(x) => Op::Delegate(delegation::delegate(x)),
@@ -281,6 +285,8 @@ pub fn from_write(w: Option<pb::WriteOp>) -> FsResult<Write> {
         }
         Op::CopyRange(x) => Write::CopyRange(data::from_copy_range(x)?),
         Op::Reserve(x) => Write::Reserve(data::from_reserve(x)?),
+        Op::Supersede(x) => Write::Supersede(external::from_supersede(x)?),
+        Op::QueueCopy(x) => Write::QueueCopy(QueueCopy { inos: external::from_files(x.inos)? }),
         Op::Recall(x) => Write::Recall(trash::from_recall(x)?),
         Op::SetAtimes(x) => Write::SetAtimes(from_set_atimes(x)?),
         Op::Delegate(x) => Write::Delegate(delegation::from_delegate(x)),

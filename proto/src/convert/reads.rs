@@ -3,7 +3,7 @@
 use super::{
     common::{self, list},
     data::{self, attr, from_attr, from_name, need_attr},
-    lock, quota, trash,
+    external, lock, quota, trash,
 };
 use crate::metanode::v1 as pb;
 use fusefs_types::{
@@ -48,6 +48,8 @@ pub fn read(r: &Read) -> pb::ReadOp {
             let from = pb::RemovedId { ino: ino.0, removed: removed.0 };
             Op::ListTrash(pb::ListTrash { from: Some(from), uid: *uid, limit: *limit })
         }
+        Read::Pristine { ino } => Op::Pristine(ino.0),
+        Read::Externals { ino, offset } => Op::Externals(pb::FileOffset { ino: ino.0, offset: *offset }),
         Read::StatFs => Op::StatFs(pb::Empty {}),
         Read::Quotas { project } => Op::Quotas(pb::Quotas { project: *project }),
         Read::Owners { owners } => Op::Owners(quota::owners(owners)),
@@ -84,6 +86,8 @@ pub fn from_read(r: Option<pb::ReadOp>) -> FsResult<Read> {
         Op::ListLocks(l) => Read::ListLocks { ino: Ino(l.ino) },
         Op::LockWaits(w) => Read::LockWaits { owners: lock::from_holders(w.owners)? },
         Op::ListTrash(l) => trash::from_list_trash(l)?,
+        Op::Pristine(ino) => Read::Pristine { ino: Ino(ino) },
+        Op::Externals(at) => Read::Externals { ino: Ino(at.ino), offset: at.offset },
         Op::StatFs(_) => Read::StatFs,
         Op::Quotas(q) => Read::Quotas { project: q.project },
         Op::Owners(o) => Read::Owners { owners: quota::from_owners(o)? },
@@ -145,6 +149,7 @@ pub fn read_reply(r: &ReadReply) -> pb::ReadReply {
         ReadReply::Locks(all) => R::Locks(pb::HeldLocks { locks: all.iter().map(lock::held).collect() }),
         ReadReply::LockWaits(calls) => R::LockWaits(lock::waiting(calls)),
         ReadReply::Trash { names, next } => R::Trash(trash::names(names, *next)),
+        ReadReply::Externals { uses, next } => R::Externals(external::uses(uses, *next)),
         ReadReply::StatFs(u) => R::StatFs(common::usage(u)),
         ReadReply::Quotas(all) => R::Quotas(quota::trees(all)),
         ReadReply::Owners(all) => R::Owners(quota::owner_quotas(all)),
@@ -181,6 +186,7 @@ pub fn from_read_reply(r: pb::ReadReply) -> FsResult<ReadReply> {
         R::Locks(l) => ReadReply::Locks(list(l.locks, 2 * limits::LOCKS_PER_INODE_MAX, lock::from_held)?),
         R::LockWaits(w) => ReadReply::LockWaits(lock::from_waiting(w)?),
         R::Trash(t) => trash::from_names(t)?,
+        R::Externals(all) => external::from_uses(all)?,
         R::StatFs(u) => ReadReply::StatFs(common::from_usage(u)),
         R::Quotas(all) => ReadReply::Quotas(quota::from_trees(all)?),
         R::Owners(all) => ReadReply::Owners(quota::from_owner_quotas(all)?),

@@ -4,7 +4,7 @@ use super::{
     answered, check,
     common::{self, from_inos, inos, need},
     data::{self, from_name},
-    make, ops, quota, trash,
+    external, make, ops, quota, trash,
 };
 use crate::metanode::v1 as pb;
 use bytes::Bytes;
@@ -84,19 +84,21 @@ pub fn part(p: &TxnPart) -> pb::Part {
         }),
         TxnPart::AddLink { ino } => P::AddLink(one(ino)),
         TxnPart::DropLink { ino } => P::DropLink(one(ino)),
+        TxnPart::Supersede { ino, by } => {
+            P::Supersede(pb::SupersedePart { ino: ino.0, by: by.as_deref().map(external::file) })
+        }
         TxnPart::RemoveDirectory { ino } => P::RemoveDirectory(one(ino)),
         TxnPart::Moved { ino, parent } => P::Moved(pb::MovedPart { ino: ino.0, parent: parent.0 }),
-        TxnPart::Discard { ino, parent, name, directory } => P::Discard(pb::DiscardPart {
-            ino: ino.0,
-            parent: parent.0,
-            name: name.bytes().clone(),
-            directory: *directory,
-        }),
+        TxnPart::Discard { ino, parent, name, directory } => P::Discard(discard(*ino, *parent, name, *directory)),
         TxnPart::Recall { id, uid, parent } => {
             P::Recall(pb::RecallPart { id: Some(trash::id(*id)), uid: *uid, parent: parent.0 })
         }
     };
     pb::Part { part: Some(part) }
+}
+
+fn discard(ino: Ino, parent: Ino, name: &fusefs_types::Name, directory: bool) -> pb::DiscardPart {
+    pb::DiscardPart { ino: ino.0, parent: parent.0, name: name.bytes().clone(), directory }
 }
 
 /// Part from the wire.
@@ -136,6 +138,9 @@ pub fn from_part(p: pb::Part) -> FsResult<TxnPart> {
         P::MakeFile(m) => make::from_file(m)?,
         P::AddLink(i) => TxnPart::AddLink { ino: Ino(i.ino) },
         P::DropLink(i) => TxnPart::DropLink { ino: Ino(i.ino) },
+        P::Supersede(x) => {
+            TxnPart::Supersede { ino: Ino(x.ino), by: x.by.as_ref().map(external::from_file).transpose()? }
+        }
         P::RemoveDirectory(i) => TxnPart::RemoveDirectory { ino: Ino(i.ino) },
         P::Moved(m) => TxnPart::Moved { ino: Ino(m.ino), parent: Ino(m.parent) },
         P::Discard(d) => TxnPart::Discard {
@@ -322,6 +327,7 @@ pub fn internal(i: &Internal) -> pb::Internal {
             acks: acks.iter().map(common::ack).collect(),
         }),
         Internal::ClearCovers { inos: list } => C::ClearCovers(pb::Inos { inos: inos(list) }),
+        Internal::CopiesEnded { inos: x, begun } => C::CopiesEnded(pb::CopiesEnded { inos: inos(x), begun: begun.0 }),
         Internal::ObjectsDeleted { objects } => {
             C::ObjectsDeleted(pb::Objects { objects: objects.iter().map(common::object_id).collect() })
         }
@@ -382,6 +388,7 @@ pub fn from_internal(i: Option<pb::Internal>) -> FsResult<Internal> {
             acks: common::from_acks(a.acks)?,
         },
         C::ClearCovers(c) => Internal::ClearCovers { inos: from_inos(c.inos) },
+        C::CopiesEnded(c) => Internal::CopiesEnded { inos: external::from_files(c.inos)?, begun: Hlc(c.begun) },
         C::ObjectsDeleted(o) => {
             Internal::ObjectsDeleted { objects: o.objects.into_iter().map(common::from_object_id).collect() }
         }

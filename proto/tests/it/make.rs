@@ -1,6 +1,7 @@
 //! Values of every type on the wire: random ones by a seed, and full ones.
 
 mod backup;
+mod imports;
 mod masters;
 
 use bytes::Bytes;
@@ -34,15 +35,15 @@ pub struct Make {
 }
 
 impl Make {
-    pub const WRITES: usize = 17;
+    pub const WRITES: usize = 20;
     pub const WRITE_REPLIES: usize = 14;
     /// Kinds of both inside of other messages. These stay as they are, or the golden examples of those would change.
     const INNER_WRITES: usize = 16;
     const INNER_WRITE_REPLIES: usize = 13;
-    pub const READS: usize = 17;
-    pub const READ_REPLIES: usize = 16;
-    pub const INTERNALS: usize = 30;
-    pub const PARTS: usize = 13;
+    pub const READS: usize = 19;
+    pub const READ_REPLIES: usize = 18;
+    pub const INTERNALS: usize = 31;
+    pub const PARTS: usize = 14;
     pub const NODE_CALLS: usize = 21;
     pub const NODE_REPLIES: usize = 13;
     pub const SERVER_EVENTS: usize = 6;
@@ -395,6 +396,7 @@ impl Make {
                 len: self.raw() >> 2,
                 keep_size: self.bool(),
             }),
+            17.. => self.import_write(variant - 17),
             _ => Write::DelegateEmpty(DelegateEmpty { dirs: self.some(3, Make::ino), known: self.u64() }),
         }
     }
@@ -503,6 +505,8 @@ impl Make {
             13 => Read::Quotas { project: self.u32() },
             14 => Read::ListTrash { ino, removed: self.hlc(), uid: self.u32(), limit: self.u32() % 129 },
             15 => Read::LockWaits { owners: self.some(4, Make::lock_holder) },
+            17 => Read::Pristine { ino },
+            18 => Read::Externals { ino, offset: self.u64() },
             _ => Read::Owners { owners: self.some(4, Make::file_owner) },
         }
     }
@@ -542,6 +546,7 @@ impl Make {
             live_bytes: self.u64(),
             trash_inodes: self.u64(),
             trash_bytes: self.u64(),
+            external_bytes: self.state, // draws nothing, so later fields keep their numbers
         }
     }
     fn amount(&mut self) -> Amount {
@@ -593,6 +598,7 @@ impl Make {
             12 => ReadReply::Quotas(self.some(4, Make::tree)),
             13 => ReadReply::Trash { names: self.some(4, Make::removed_name), next: self.maybe(Make::removed_id) },
             14 => ReadReply::LockWaits(self.some(4, Make::waiting_call)),
+            16.. => self.import_reply(variant - 16),
             _ => ReadReply::Owners(self.some(4, Make::owner_quota)),
         }
     }
@@ -650,6 +656,7 @@ impl Make {
             }
             10 => TxnPart::Discard { ino, parent, name: self.name(), directory: self.bool() },
             11 => TxnPart::Recall { id: self.removed_id(), uid: self.u32(), parent },
+            13 => TxnPart::Supersede { ino: self.ino(), by: self.maybe(Make::external_file) },
             _ => TxnPart::MakeFile {
                 near: self.key(),
                 node: if self.bool() { NewNode::File } else { NewNode::Symlink(self.name().bytes().clone()) },
@@ -725,6 +732,7 @@ impl Make {
             26 => Internal::SetTrash { keep_ms: self.u64(), generation: self.u64() },
             27 => Internal::AgeTrash { term: self.u64(), ms: self.u64() },
             28 => Internal::ShrinkTrash { names: self.u64(), bytes: self.u64() },
+            30 => Internal::CopiesEnded { inos: self.inos(), begun: self.hlc() },
             _ => Internal::Revoke { delegation: self.u64(), term: self.u64() },
         }
     }

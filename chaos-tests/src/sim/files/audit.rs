@@ -100,7 +100,7 @@ impl FileClient {
 fn in_objects(extents: &[Extent]) -> Result<u64, String> {
     let part = |e: &Extent| match e.source {
         Source::Object { id, skip, .. } => Some((id, skip, e.len)),
-        Source::Inline { .. } | Source::Zero => None,
+        Source::Inline { .. } | Source::External { .. } | Source::Zero => None,
     };
     let mut parts: Vec<(ObjectId, u64, u64)> = extents.iter().filter_map(part).collect();
     parts.sort_unstable();

@@ -220,6 +220,7 @@ impl FileClient {
         for (n, e) in (0..).zip(extents) {
             let bytes = match e.source {
                 Source::Zero => continue,
+                Source::External { .. } => return Err(FsError::Corrupt),
                 Source::Inline { .. } => inline.iter().find(|(at, _)| *at == n).ok_or(FsError::Corrupt)?.1.clone(),
                 Source::Object { id, skip, .. } => {
                     let run = layout::frames_of(skip, e.len);

@@ -38,13 +38,15 @@ pub struct CopyReport {
     pub bytes: u64,
     /// Expired objects deleted at the destination.
     pub deleted: u64,
+    /// Bytes of the newest points that only sources have.
+    pub external_bytes: u64,
     /// Empty = all points are copied.
     pub problems: Vec<String>,
 }
 
 impl CopyReport {
     fn line(&self) -> String {
-        let CopyReport { volumes, points, objects, bytes, deleted, problems } = self;
+        let CopyReport { volumes, points, objects, bytes, deleted, problems, .. } = self;
         let failed = if problems.is_empty() { String::new() } else { format!("; FAILED: {}", problems.join("; ")) };
         let (volumes, bytes) = (volumes.join(", "), show::bytes(*bytes));
         plain(&format!("{volumes}: {points} point(s); {objects} object(s) sent ({bytes}), {deleted} deleted{failed}"))
@@ -116,6 +118,7 @@ pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
         None => {
             let cluster = ClusterClient::new(&a.cluster)?;
             let volumes = volumes_of(&cluster, &a.volume).await?;
+            crate::cmd::externals::ensure_outside(&cluster, &to.record).await?;
             let buckets = BackupBucket::of_volumes(&cluster, &volumes).await?;
             (Some(Arc::new(cluster)), volumes, buckets)
         }
@@ -130,6 +133,12 @@ pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
             let replaced = keyring::send(from, &to).await?;
             let to = &to.coded_like(from)?;
             FamilyCopy { from, to, id, args: a, report: &mut report }.run(cluster.as_ref()).await?;
+            // The destination's earlier keyring may be the last whose key exists.
+            if cluster.is_some()
+                && let Some(trouble) = super::verify::key_trouble(from).await?
+            {
+                bail!("no key may open this copy: {trouble}");
+            }
             keyring::retire(to, &replaced).await
         };
         let copied = copied.await;

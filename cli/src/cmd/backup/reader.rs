@@ -77,6 +77,8 @@ impl ChosenPoint {
     /// Loads the point. A read fails if the store has not answered within `io_timeout`.
     pub async fn open(&self, path: &[u8], io_timeout: Option<Duration>) -> Result<PointReader> {
         let meta = Arc::new(PointMeta(self.load().await?));
+        crate::cmd::externals::warn(&self.name, meta.0.usage().map(|usage| usage.external_bytes).sum());
+        let sources = Some(super::imported::sources_of(self.cluster.as_deref(), &self.family));
         let top = meta.resolve(path).with_context(|| format!("{}/{}", self.name, String::from_utf8_lossy(path)))?;
         let usual = crate::cmd::mount::settings("", Path::new("/"), Vec::new(), Bytes::new(), &MountOptions::default());
         let parts = VfsParts {
@@ -88,7 +90,7 @@ impl ChosenPoint {
             },
             meta: meta.clone(),
             store: self.bucket.data(&self.family)?,
-            data: DataSettings { io_timeout, available_memory: None, ..usual.data },
+            data: DataSettings { io_timeout, available_memory: None, sources, ..usual.data },
             clock: components().clock,
             session: SessionId(0),
             incarnation: Incarnation(1),

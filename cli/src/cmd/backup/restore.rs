@@ -76,7 +76,12 @@ pub(super) async fn run(a: RestoreArgs) -> Result<()> {
         let coding = store::coding::known(&cluster, &order.store.name).await?.unwrap_or(coding);
         store::add(&cluster, order.store.with_coding(&coding), a.keys.given()).await?;
     }
-    tell(&follow(&cluster, &begun).await?, a.output.json)?;
+    let restored = follow(&cluster, &begun).await?;
+    tell(&restored, a.output.json)?;
+    crate::cmd::externals::warn_of_access(&cluster).await;
+    for v in restored.iter().filter(|v| v.state == BackedVolume::Live) {
+        crate::cmd::externals::warn_of(&cluster, &v.name).await;
+    }
     left.extend(
         begun.into_iter().filter(|v| v.state == BackedVolume::Unreadable && !(skip_damaged && v.name.is_empty())),
     );

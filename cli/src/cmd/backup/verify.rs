@@ -2,6 +2,7 @@
 
 use super::{
     DAMAGED,
+    imported::SourceCheck,
     needs::{listed, needed, shortage},
     source::BackupBucket,
 };
@@ -37,12 +38,15 @@ pub struct PointVerdict {
     pub problems: Vec<String>,
     /// If it cannot: the newest earlier point that can.
     pub before: Option<u64>,
+    /// Bytes that only sources have.
+    pub external_bytes: u64,
 }
 
 impl PointVerdict {
     /// As JSON.
     pub fn value(&self) -> Value {
-        j!({"volume": self.volume, "point": self.point, "problems": self.problems, "sound_before": self.before})
+        j!({"volume": self.volume, "point": self.point, "problems": self.problems, "sound_before": self.before,
+            "external_bytes": self.external_bytes})
     }
 
     fn line(&self) -> String {
@@ -50,7 +54,9 @@ impl PointVerdict {
         let verdict =
             if self.problems.is_empty() { "ok".into() } else { format!("DAMAGED: {}", self.problems.join("; ")) };
         let offer = self.before.map(|before| format!("; the point before it, {}@{before}, is sound", self.volume));
-        format!("{}@{point}: {verdict}{}", self.volume, offer.unwrap_or_default())
+        let needs = (self.external_bytes > 0)
+            .then(|| format!("; it depends on its source for {}", crate::show::bytes(self.external_bytes)));
+        format!("{}@{point}: {verdict}{}{}", self.volume, needs.unwrap_or_default(), offer.unwrap_or_default())
     }
 }
 
@@ -61,7 +67,7 @@ pub(super) async fn run(a: &BackupSourceArgs) -> Result<ExitCode> {
         Some(url) => {
             let bucket = BackupBucket::named(url, &a.bucket).await?;
             for stored in bucket.families(None).await? {
-                verdicts.extend(check_family(&bucket, &stored, only).await?.0);
+                verdicts.extend(check_family(None, &bucket, &stored, only).await?.0);
             }
         }
         None => verdicts = check_cluster(&ClusterClient::new(&a.cluster)?, only).await?,
@@ -78,7 +84,7 @@ pub(super) async fn run(a: &BackupSourceArgs) -> Result<ExitCode> {
 }
 
 fn catalog_verdict(volume: &str, trouble: String) -> PointVerdict {
-    PointVerdict { volume: volume.to_owned(), point: None, problems: vec![trouble], before: None }
+    PointVerdict { volume: volume.to_owned(), point: None, problems: vec![trouble], before: None, external_bytes: 0 }
 }
 
 /// Also compares the catalogs with the masters' volumes, and has the masters replace what is damaged.
@@ -86,12 +92,18 @@ async fn check_cluster(cluster: &ClusterClient, only: Option<&str>) -> Result<Ve
     let (mut volumes, mut verdicts) = (expect_backups(cluster.call(MasterCall::ListBackups).await?)?, Vec::new());
     volumes.retain(|v| !v.points.is_empty() && only.is_none_or(|name| name == v.name));
     for bucket in BackupBucket::of_volumes(cluster, &volumes).await? {
-        let bucket = bucket?;
+        let bucket = match bucket {
+            Ok(bucket) => bucket,
+            Err(error) => {
+                verdicts.push(catalog_verdict("", format!("{error:#}")));
+                continue;
+            }
+        };
         verdicts.extend(key_trouble(&bucket).await?.map(|trouble| catalog_verdict("", trouble)));
         let (found, mut reports) = (bucket.families(None).await?, BTreeMap::<FamilyId, (Vec<u64>, bool)>::new());
         let later = expect_backups(cluster.call(MasterCall::ListBackups).await?)?;
         for stored in &found {
-            let (checked, unloadable) = check_family(&bucket, stored, only).await?;
+            let (checked, unloadable) = check_family(Some(cluster), &bucket, stored, only).await?;
             if only.is_none() || !unloadable.is_empty() || stored.damage.is_some() {
                 reports.insert(stored.id(), (unloadable, stored.damage.is_some()));
             }
@@ -116,7 +128,7 @@ async fn check_cluster(cluster: &ClusterClient, only: Option<&str>) -> Result<Ve
 }
 
 /// Why bucket and key file would not open a store whose key the masters have in memory.
-async fn key_trouble(bucket: &BackupBucket) -> Result<Option<String>> {
+pub(super) async fn key_trouble(bucket: &BackupBucket) -> Result<Option<String>> {
     let (name, coding) = (&bucket.record.name, bucket.record.coding());
     if coding.is_plain() {
         return Ok(None);
@@ -148,6 +160,7 @@ fn points<'a>(family: &'a Family, only: Option<&'a str>) -> impl Iterator<Item =
 
 /// Also returns the points whose images cannot be loaded.
 async fn check_family(
+    cluster: Option<&ClusterClient>,
     bucket: &BackupBucket,
     stored: &StoredFamily,
     only: Option<&str>,
@@ -158,9 +171,10 @@ async fn check_family(
     };
     let (present, total) = (listed(&*bucket.data(family)?).await?, points(family, only).count() as u64);
     let (mut checked, mut unloadable) = (BTreeMap::new(), Vec::new());
+    let mut sources = SourceCheck::of(cluster, family);
     let mut progress = Progress::begin(("verified", "restore points"), 0);
     for (done, (volume, number, point)) in (1..).zip(points(family, only)) {
-        let mut problems = Vec::new();
+        let (mut problems, mut external_bytes) = (Vec::new(), 0);
         for image in &point.images {
             let outcome = match checked.entry((image.chain, image.part)) {
                 Entry::Occupied(known) => known.into_mut(),
@@ -170,10 +184,13 @@ async fn check_family(
             };
             unloadable.extend(outcome.is_err().then_some(number));
             problems.extend(outcome.clone().unwrap_or_else(Some));
+            if let Some(sources) = &mut sources {
+                external_bytes += sources.image(bucket, (family.id, *image), &mut problems).await;
+            }
         }
         let sound = found.iter().rfind(|other| other.volume == volume && other.problems.is_empty());
         let before = sound.and_then(|other| other.point).filter(|_| !problems.is_empty());
-        found.push(PointVerdict { volume: volume.to_owned(), point: Some(number), problems, before });
+        found.push(PointVerdict { volume: volume.to_owned(), point: Some(number), problems, before, external_bytes });
         progress.at(done, total);
     }
     if found.iter().any(|verdict| !verdict.problems.is_empty()) {

@@ -3,6 +3,8 @@
 #[cfg(target_os = "linux")]
 mod identity;
 #[cfg(target_os = "linux")]
+mod imports;
+#[cfg(target_os = "linux")]
 mod node;
 #[cfg(target_os = "linux")]
 mod orchestrator;
@@ -54,6 +56,9 @@ pub async fn run(a: CsiArgs) -> Result<()> {
             Some(attending) => attending.join(&a, controller, &metrics)?,
             None => controller,
         };
+        #[cfg(target_os = "linux")]
+        let controller = controller
+            .with_importer(imports::ClaimImporter::of(&a.cluster, attending.as_ref().map(|a| a.client.clone()))?);
         plugin = plugin.controller(controller);
     }
     #[cfg(target_os = "linux")]

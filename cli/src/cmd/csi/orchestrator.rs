@@ -70,7 +70,7 @@ enum Candidacy {
 pub struct Attending {
     candidacy: Candidacy,
     masters: Masters,
-    client: Client,
+    pub client: Client,
     standing: Arc<Standing>,
 }
 

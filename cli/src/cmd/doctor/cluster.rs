@@ -38,6 +38,8 @@ const FAULTS: &[(&[&str], bool, &str)] = &[
     (&["silent"], false, "restart that machine or its mount, or end the session"),
     (&["store"], true, "check the object store; to see which requests fail: fusefs store probe NAME"),
     (&["data-lost"], true, "fusefs fsck VOLUME; get the files back from a second bucket"),
+    (&["source"], true, "check the bucket that was imported; `fusefs source add` corrects its address"),
+    (&["source-lost"], true, "fusefs fsck VOLUME names the files; `fusefs import` refreshes them"),
     (&["token", "node-token"], true, "give all servers the same token file, and restart those with another one"),
     (&["tls-files"], false, "fusefs tls renew; then give that server ca.crt, tls.crt and tls.key, all three"),
     (&["token-late", "token-file"], false, "put the new token file there before the token changes again"),

@@ -56,6 +56,11 @@ pub async fn hurt_files(
             found.into_iter().for_each(|(object, ino)| files.entry(ino).or_default().push(object.key()));
         }
     }
+    Ok((with_paths(leaders, files).await?, is_cut))
+}
+
+/// Each name of these files, with the objects that they have lost.
+pub async fn with_paths(leaders: &mut VolumeLeaders<'_>, files: BTreeMap<Ino, Vec<String>>) -> Result<Vec<HurtFile>> {
     let links = links_above(leaders, files.keys().copied().collect()).await?;
     let mut hurt = Vec::new();
     for (ino, objects) in files {
@@ -67,7 +72,7 @@ pub async fn hurt_files(
         hurt.extend(paths.into_iter().map(|path| HurtFile { path, ino, objects: objects.clone() }));
     }
     hurt.sort();
-    Ok((hurt, is_cut))
+    Ok(hurt)
 }
 
 /// The links of these inodes and of all directories above them. Each level of the tree is one pass over all names.

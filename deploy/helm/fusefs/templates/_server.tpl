@@ -236,7 +236,7 @@ spec:
             {{- range include "fusefs.keySecrets" $root | fromJsonArray }}
             - {name: key-{{ sha256sum . | trunc 12 }}, mountPath: /etc/fusefs/credentials/{{ . }}, readOnly: true}
             {{- end }}
-            {{- range $root.Values.stores }}
+            {{- range include "fusefs.buckets" $root | fromJsonArray }}
             {{- if or .existingSecret .accessKey }}
             - {name: store-{{ .name }}, mountPath: /etc/fusefs/credentials/{{ .name }}, readOnly: true}
             {{- end }}
@@ -268,7 +268,7 @@ spec:
             items: [{key: key, path: key}]
             optional: true # `fusefs status` names a key that is needed and missing
         {{- end }}
-        {{- range $root.Values.stores }}
+        {{- range include "fusefs.buckets" $root | fromJsonArray }}
         {{- if or .existingSecret .accessKey }}
         - name: store-{{ .name }}
           secret:
@@ -326,6 +326,16 @@ spec:
 {{- define "fusefs.keySecrets" -}}
 {{- $all := list }}
 {{- range .Values.stores }}{{ range .keySecrets }}{{ $all = append $all . }}{{ end }}{{ end }}
-{{- range .Values.stores }}{{ if has .name $all }}{{ fail "no Secret in keySecrets may have the name of a store" }}{{ end }}{{ end }}
+{{- range include "fusefs.buckets" . | fromJsonArray }}{{ if has .name $all }}{{ fail "no Secret in keySecrets may have the name of a store" }}{{ end }}{{ end }}
 {{- $all | uniq | sortAlpha | toJson }}
+{{- end }}
+
+{{/* Stores and sources, as JSON. Their credentials share a directory of the masters. */}}
+{{- define "fusefs.buckets" -}}
+{{- $all := concat list (.Values.stores | default list) }}
+{{- range $source := .Values.sources }}
+{{- range $all }}{{ if eq .name $source.name }}{{ fail "a source has the name of a store or of another source" }}{{ end }}{{ end }}
+{{- $all = append $all (merge (dict "command" "source") $source) }}
+{{- end }}
+{{- $all | default list | toJson }}
 {{- end }}

@@ -35,7 +35,7 @@ type: Opaque
 stringData:
   token: {{ $token | default (randAlphaNum 44) | quote }}
 {{- end }}
-{{- range .Values.stores }}
+{{- range include "fusefs.buckets" . | fromJsonArray }}
 {{- if .accessKey }}
 ---
 apiVersion: v1

@@ -1,6 +1,7 @@
 {{- $full := include "fusefs.fullname" . }}
-{{- range .Values.stores }}
-{{- $args := list "store" "add" .name .url }}
+{{- range include "fusefs.buckets" . | fromJsonArray }}
+{{- $args := list (.command | default "store") "add" .name .url }}
+{{- if .anonymous }}{{ $args = append $args "--anonymous" }}{{ end }}
 {{- with .region }}{{ $args = append $args (printf "--region=%s" .) }}{{ end }}
 {{- if or .existingSecret .accessKey }}{{ $args = append $args (printf "--credential=%s" .name) }}{{ end }}
 {{- if .virtualHosted }}{{ $args = append $args "--virtual-hosted" }}{{ end }}

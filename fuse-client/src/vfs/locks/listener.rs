@@ -2,6 +2,7 @@
 
 use super::Locks;
 use crate::{meta::Holders, vfs::handle::OpenTable};
+use fusefs_data_path::DataPath;
 use fusefs_types::{Ino, lock::LockTurn};
 use std::sync::{Arc, Weak};
 
@@ -10,17 +11,34 @@ pub(in crate::vfs) struct Listener {
     pub open: Arc<OpenTable>,
     /// Weak: the metadata client keeps this, and the locks keep the metadata client.
     pub locks: Weak<Locks>,
+    pub data: Weak<DataPath>,
+}
+
+impl Listener {
+    /// A closed file counts as open until its data is committed, or a refresh could replace it (PROTOCOL 107). Its
+    /// close is told then.
+    fn defers(&self, ino: Ino) -> bool {
+        let is_dirty = self.data.upgrade().is_some_and(|data| data.dirty_attr(ino).is_some());
+        if is_dirty {
+            self.open.not_open(ino);
+        }
+        is_dirty
+    }
 }
 
 impl Holders for Listener {
     fn holds(&self, ino: Ino) -> bool {
-        self.open.holds(ino)
+        self.open.holds(ino) || self.defers(ino)
     }
     fn open_files(&self, after: u64) -> Result<Vec<Ino>, u64> {
-        self.open.open_files(after)
+        let mut all = self.open.open_files(after)?;
+        all.extend(self.data.upgrade().iter().flat_map(|data| data.dirty_files()).filter(|ino| self.defers(*ino)));
+        all.sort_unstable();
+        all.dedup();
+        Ok(all)
     }
     fn closed(&self) -> Vec<Ino> {
-        self.open.take_closed()
+        self.open.take_closed().into_iter().filter(|ino| !self.defers(*ino)).collect()
     }
     fn released(&self, inos: &[Ino]) {
         inos.iter().for_each(|ino| self.open.not_open(*ino));

@@ -148,10 +148,12 @@ impl ClusterState {
         let Some(mut family) = read.filter(|f| f.generation < generation && self.store(store).is_some()) else {
             return reject(FsError::Conflict, "the restore was interrupted; try again");
         };
+        self.admit_sources(&family)?;
         self.backups.staged = Vec::new();
         if self.family(family.id).is_some() {
             return Ok(());
         }
+
         let volumes = family.branches.values().map(|branch| branch.volume).chain([family.place.part]);
         let highest = volumes.max().unwrap_or_default().0.min(1 << 62);
         self.next_volume = self.next_volume.max(highest + NUMBERS_SKIPPED);
@@ -162,6 +164,9 @@ impl ClusterState {
         (family.store, family.generation) = (store, generation);
         family.changed();
         family.fold(self.level);
+        for (name, source) in &mut family.sources {
+            *source = self.sources.entry(name.clone()).or_insert_with(|| source.clone()).clone();
+        }
         self.backups.families.insert(family.id, family);
         Ok(())
     }

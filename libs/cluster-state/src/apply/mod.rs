@@ -9,6 +9,7 @@ mod points;
 mod publish;
 mod retire;
 mod session;
+pub(crate) mod sources;
 mod store;
 mod tokens;
 mod undelete;
@@ -46,9 +47,7 @@ impl ClusterState {
             ClusterCommand::DeleteDetached(c) => self.delete_detached(c),
             ClusterCommand::VolumeGone(volume) => self.volume_gone(*volume),
             ClusterCommand::ReplicasDestroyed(replicas) => {
-                replicas.iter().for_each(|r| {
-                    self.doomed.remove(r);
-                });
+                replicas.iter().for_each(|r| _ = self.doomed.remove(r));
                 Ok(ClusterOutcome::Ok)
             }
             ClusterCommand::RaiseNumbers((partition, replica)) => {
@@ -87,6 +86,7 @@ impl ClusterState {
             ClusterCommand::SetTrash((volume, seconds)) => self.set_trash(*volume, *seconds),
             ClusterCommand::SetSts((store, sts)) => self.set_sts(*store, sts.as_ref()),
             ClusterCommand::Backup(command) => self.backup(command),
+            ClusterCommand::Source(command) => self.change_sources(command),
             ClusterCommand::Growth(command) => self.grow(command),
             ClusterCommand::SetEvictAfter((volume, seconds)) => self.set_evict_after(*volume, *seconds),
             ClusterCommand::LapseSession((session, at_ns)) => self.lapse_session(*session, *at_ns),

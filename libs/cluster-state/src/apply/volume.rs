@@ -4,7 +4,7 @@ use crate::{ClusterState, command::*, record::*, valid};
 use fusefs_types::{
     FsError, Ino, KeyRange, NodeId, PartitionId, ReplicaId, StoreId, VolumeId,
     cluster::eviction::{EVICT_LABEL, EVICT_SET_LABEL},
-    cluster::{VolumeSpec, VolumeState, point_call::UNDELETED_LABEL},
+    cluster::{IMPORTED_LABEL, VolumeSpec, VolumeState, point_call::UNDELETED_LABEL},
     limits,
     trash::{TRASH_LABEL, TRASH_SET_LABEL},
     units,
@@ -27,7 +27,9 @@ impl ClusterState {
         let Some(v) = self.live_volume(&spec.name) else { return Ok(None) };
         let sorted = |s: &VolumeSpec| {
             let mut s = s.clone();
-            s.labels.retain(|(key, _)| ![TRASH_SET_LABEL, EVICT_SET_LABEL, UNDELETED_LABEL].contains(&key.as_str()));
+            s.labels.retain(|(key, _)| {
+                ![TRASH_SET_LABEL, EVICT_SET_LABEL, UNDELETED_LABEL, IMPORTED_LABEL].contains(&key.as_str())
+            });
             s.labels.sort();
             s
         };

@@ -13,6 +13,8 @@ use std::fmt;
 const CATALOG: &[u8; 4] = b"FFCT";
 const LEDGER: &[u8; 4] = b"FFLG";
 const VERSION: u8 = 1;
+/// Of a catalog that ends with the sources of its family.
+const WITH_SOURCES: u8 = 2;
 /// Largest catalog that is read.
 pub const BYTES_MAX: usize = 128 << 20;
 
@@ -68,19 +70,19 @@ impl CatalogName {
     }
 }
 
-fn seal(magic: &[u8; 4], value: &impl Pack) -> Vec<u8> {
-    let mut out = [&magic[..], &[VERSION]].concat();
+fn seal(magic: &[u8; 4], version: u8, value: &impl Pack) -> Vec<u8> {
+    let mut out = [&magic[..], &[version]].concat();
     value.put(&mut out);
     crc32c::crc32c(&out).put(&mut out);
     out
 }
 
-fn unseal<T: Pack>(magic: &[u8; 4], bytes: &[u8]) -> Result<T, CatalogError> {
+fn unseal<T: Pack>(magic: &[u8; 4], known: u8, bytes: &[u8]) -> Result<T, CatalogError> {
     let (body, crc) = bytes.split_last_chunk::<4>().ok_or(CatalogError::Damaged)?;
     let body = body.strip_prefix(magic).filter(|_| crc32c::crc32c(body) == u32::from_le_bytes(*crc));
     match body.and_then(<[u8]>::split_first) {
-        Some((&VERSION, packed)) => codec::unpack(packed).map_err(|_| CatalogError::Damaged),
-        Some((&version, _)) if version > VERSION => Err(CatalogError::Newer(version)),
+        Some((&version, packed)) if version == known => codec::unpack(packed).map_err(|_| CatalogError::Damaged),
+        Some((&version, _)) if version > known => Err(CatalogError::Newer(version)),
         _ => Err(CatalogError::Damaged),
     }
 }
@@ -92,12 +94,12 @@ pub fn page_key(family: FamilyId, chain: ChainId, position: usize, page: u32) ->
 
 /// A page of a ledger.
 pub fn encode_page(objects: Vec<ObjectLife>) -> Vec<u8> {
-    seal(LEDGER, &objects)
+    seal(LEDGER, VERSION, &objects)
 }
 
 /// Reads what [`encode_page`] wrote.
 pub fn decode_page(bytes: &[u8]) -> Result<Vec<ObjectLife>, CatalogError> {
-    unseal(LEDGER, bytes)
+    unseal(LEDGER, VERSION, bytes)
 }
 
 impl Family {
@@ -122,12 +124,21 @@ impl Family {
         let points = || family.branches.values().flat_map(|branch| &branch.points);
         let clock_ms = points().map(|(_, point)| point.made_ms).max().unwrap_or(0);
         let next_point = points().map(|(number, _)| number.saturating_add(1)).max().unwrap_or(1);
-        seal(CATALOG, &Family { clock_ms, next_point, ..family })
+        let family = Family { clock_ms, next_point, ..family };
+        match self.sources.is_empty() {
+            true => seal(CATALOG, VERSION, &family),
+            false => seal(CATALOG, WITH_SOURCES, &(family, self.sources.clone())),
+        }
     }
 
     /// Reads what [`Family::encode_catalog`] wrote.
     pub fn decode_catalog(bytes: &[u8]) -> Result<Family, CatalogError> {
-        let family: Family = unseal(CATALOG, bytes)?;
+        let family: Family = match unseal(CATALOG, VERSION, bytes) {
+            Err(CatalogError::Newer(_)) => {
+                unseal(CATALOG, WITH_SOURCES, bytes).map(|(family, sources)| Family { sources, ..family })?
+            }
+            plain => plain?,
+        };
         let counters = [family.generation, family.sequence, family.next_point, family.next_branch];
         let mut points = family.branches.values().flat_map(|branch| branch.points.values());
         let is_sound = counters.iter().all(|n| *n < 1 << 62)

@@ -4,7 +4,7 @@ use crate::codec::pack_struct;
 use fusefs_types::{
     FamilyId, KeyRange, StoreId, VolumeId,
     backup::{BackupSchedule, ChainId, PartitionImage, PointNeeds},
-    cluster::{StoreRecord, VolumeSpec, point_call::UNDELETED_LABEL},
+    cluster::{SourceRecord, StoreRecord, VolumeSpec, point_call::UNDELETED_LABEL},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,6 +48,8 @@ pub struct Family {
     pub next_branch: u64,
     /// Its volumes, living and deleted.
     pub branches: BTreeMap<u64, Branch>,
+    /// The sources that its files may use, by name.
+    pub sources: BTreeMap<String, SourceRecord>,
 }
 
 /// One volume of a family.
@@ -151,7 +153,7 @@ pack_struct!(Family {
     next_point,
     next_branch,
     branches,
-});
+} without sources);
 pack_struct!(Branch {
     volume,
     spec,

@@ -51,7 +51,7 @@ fn a_catalog_that_is_cut_changed_or_newer_is_refused() {
         assert_eq!(Family::decode_catalog(&sound[..at]), Err(CatalogError::Damaged), "cut at {at}");
     }
     let mut newer = sound[..sound.len() - 4].to_vec();
-    newer[4] = 2;
+    newer[4] = 3;
     newer.extend(crc32c::crc32c(&newer).to_le_bytes());
-    assert_eq!(Family::decode_catalog(&newer), Err(CatalogError::Newer(2)));
+    assert_eq!(Family::decode_catalog(&newer), Err(CatalogError::Newer(3)));
 }

@@ -9,6 +9,7 @@ mod history;
 mod moves;
 mod plan;
 mod recover;
+mod sources;
 mod spread;
 mod steps;
 mod tokens;

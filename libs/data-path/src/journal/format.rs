@@ -546,6 +546,7 @@ fn encode_source(source: &Source, out: &mut Vec<u8>) {
             out.extend(skip.to_le_bytes());
         }
         Source::Zero => out.push(3),
+        Source::External { .. } => out.push(0), // no commit has one, and no reader takes this tag
     }
 }
 

@@ -29,6 +29,8 @@ mod s3_meter;
 #[cfg(feature = "s3")]
 mod s3_query;
 pub(crate) mod sending;
+pub mod source;
+pub mod sources;
 #[cfg(feature = "s3")]
 mod sts;
 pub mod watched;
@@ -44,7 +46,7 @@ pub use probe::{claim_marker, open_prefix, probe, probe_record, read_marker, rem
 pub use renewed::{KeySource, NoKeys, Renewed, StoreKeys};
 pub use retry::{RetryPolicy, Retrying};
 #[cfg(feature = "s3")]
-pub use sts::{check_part_keys, part_keys};
+pub use sts::{check_part_keys, part_keys, source_keys};
 pub use watched::{Reporting, Watched};
 
 use async_trait::async_trait;
@@ -326,6 +328,16 @@ pub async fn part_keys(
     _: bool,
 ) -> Result<StoreCredentials, StoreError> {
     Err(StoreError::Config("this build has no S3 support; build with --features s3".into()))
+}
+
+/// Nor has any source.
+#[cfg(not(feature = "s3"))]
+pub async fn source_keys(
+    place: &StoreRecord,
+    own: &StoreCredentials,
+    sts: &fusefs_types::cluster::StoreSts,
+) -> Result<StoreCredentials, StoreError> {
+    part_keys(place, own, sts, true).await
 }
 
 /// The same for their check.

@@ -1,5 +1,7 @@
 //! S3 and everything that speaks its API. Single attempts: [`super::Retrying`] is the only retry loop.
 
+pub(super) mod source;
+
 use super::{
     Kept, ObjectBody, ObjectStore, PutMode, StoreError, Timeouts,
     body::BodyCutter,
@@ -129,6 +131,10 @@ impl Wait<'_> {
 impl S3Store {
     /// Opens the bucket of a record; nothing is sent yet. An endpoint without a scheme is refused.
     pub fn open(r: &StoreRecord, c: &StoreCredentials, t: Timeouts) -> Result<S3Store, StoreError> {
+        S3Store::connect(r, c, t, false)
+    }
+
+    fn connect(r: &StoreRecord, c: &StoreCredentials, t: Timeouts, may_be_public: bool) -> Result<S3Store, StoreError> {
         let plain = r.endpoint.starts_with("http://");
         if !r.endpoint.is_empty() && !plain && !r.endpoint.starts_with("https://") {
             return Err(StoreError::Config(format!(
@@ -139,7 +145,7 @@ impl S3Store {
         if r.bucket.is_empty() {
             return Err(StoreError::Config("the store has no bucket name".into()));
         }
-        if c.access_key.is_empty() {
+        if c.access_key.is_empty() && !may_be_public {
             return Err(StoreError::Config(
                 "no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for the masters, or name a \
                  credential with `fusefs store add --credential`"
@@ -150,7 +156,6 @@ impl S3Store {
         let region = if r.region.is_empty() { "us-east-1" } else { &r.region };
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
-            .credentials_provider(Credentials::new(&c.access_key, &c.secret_key, token, None, "fusefs"))
             .region(Region::new(region.to_string()))
             .force_path_style(r.path_style)
             .http_client(http_client(&r.endpoint, &c.authorities))
@@ -162,6 +167,10 @@ impl S3Store {
             .stalled_stream_protection(StalledStreamProtectionConfig::disabled())
             .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
             .response_checksum_validation(ResponseChecksumValidation::WhenRequired);
+        config = match c.access_key.is_empty() {
+            true => config.allow_no_auth(),
+            false => config.credentials_provider(Credentials::new(&c.access_key, &c.secret_key, token, None, "fusefs")),
+        };
         if !r.endpoint.is_empty() {
             config = config.endpoint_url(&r.endpoint);
         }
@@ -375,6 +384,11 @@ impl S3Store {
         Ok(kept)
     }
 
+    fn wait_on<'a>(&'a self, line: &'a Arc<Line>) -> Wait<'a> {
+        // Reads that waited on the old connections begin their retries within this time after those were given up.
+        Wait { store: self, line, new: line.since.elapsed() < 2 * self.silence, headway: Headway::default() }
+    }
+
     /// An object or a range of it, in parts of `part` bytes.
     async fn read(&self, key: &str, range: Option<Range<u64>>, part: usize) -> Result<ObjectBody, StoreError> {
         check_key(key)?;
@@ -386,13 +400,7 @@ impl S3Store {
             }
             call = call.range(format!("bytes={}-{}", r.start, r.end - 1));
         }
-        // Reads that waited on the old connections begin their retries within this time after those were given up.
-        let wait = Wait {
-            store: self,
-            line: &line,
-            new: line.since.elapsed() < 2 * self.silence,
-            headway: Headway::default(),
-        };
+        let wait = self.wait_on(&line);
         let read = self.while_moving(&line, &wait.headway, async {
             let answer = match wait.next(call.send()).await? {
                 Ok(a) => a,

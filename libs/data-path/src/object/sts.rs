@@ -29,7 +29,11 @@ const CHECK_MAX: Duration = Duration::from_secs(8);
 /// What keys may do: reach the objects of a record ([`super::open`]), and list them. Keys that may not list cannot tell
 /// a missing object from a refused one. `reads`: no more than that.
 fn policy(record: &StoreRecord, sts: &StoreSts, reads: bool) -> Result<String, StoreError> {
-    let (bucket, root) = (&record.bucket, join_prefix(&record.prefix, &record.id.to_string()));
+    policy_below(record, &join_prefix(&record.prefix, &record.id.to_string()), sts, reads)
+}
+
+fn policy_below(record: &StoreRecord, root: &str, sts: &StoreSts, reads: bool) -> Result<String, StoreError> {
+    let (bucket, root) = (&record.bucket, if root.is_empty() { String::new() } else { format!("{root}/") });
     // In a policy these mean more than themselves, or end the text.
     if let Some(odd) = bucket.chars().chain(root.chars()).find(|c| "*?$\"\\".contains(*c)) {
         return Err(StoreError::Config(format!("no keys can be made for a bucket or prefix with the character {odd}")));
@@ -42,9 +46,9 @@ fn policy(record: &StoreRecord, sts: &StoreSts, reads: bool) -> Result<String, S
     let kms = if record.is_aws() { kms } else { "" };
     Ok(format!(
         r#"{{"Version":"2012-10-17","Statement":[
-{{"Effect":"Allow","Action":[{actions}],"Resource":["{arn}/{root}/*"]}},
+{{"Effect":"Allow","Action":[{actions}],"Resource":["{arn}/{root}*"]}},
 {{"Effect":"Allow","Action":["s3:ListBucket"],"Resource":["{arn}"],
-"Condition":{{"StringLike":{{"s3:prefix":["{root}/*"]}}}}}}{kms}]}}"#
+"Condition":{{"StringLike":{{"s3:prefix":["{root}*"]}}}}}}{kms}]}}"#
     ))
 }
 
@@ -55,7 +59,27 @@ pub async fn part_keys(
     sts: &StoreSts,
     reads: bool,
 ) -> Result<StoreCredentials, StoreError> {
-    let policy = policy(record, sts, reads)?;
+    assume_role(record, own, sts, policy(record, sts, reads)?).await
+}
+
+/// Keys that only read and list a source, with its versions.
+pub async fn source_keys(
+    place: &StoreRecord,
+    own: &StoreCredentials,
+    sts: &StoreSts,
+) -> Result<StoreCredentials, StoreError> {
+    let policy = policy_below(place, &place.prefix, sts, true)?
+        .replace(r#""s3:GetObject""#, r#""s3:GetObject","s3:GetObjectVersion""#)
+        .replace(r#""s3:ListBucket""#, r#""s3:ListBucket","s3:ListBucketVersions""#);
+    assume_role(place, own, sts, policy).await
+}
+
+async fn assume_role(
+    record: &StoreRecord,
+    own: &StoreCredentials,
+    sts: &StoreSts,
+    policy: String,
+) -> Result<StoreCredentials, StoreError> {
     // AWS has its STS at another address than S3, which the SDK knows.
     let endpoint = if sts.endpoint.is_empty() && !record.is_aws() { &record.endpoint } else { &sts.endpoint };
     let token = (!own.session_token.is_empty()).then(|| own.session_token.clone());

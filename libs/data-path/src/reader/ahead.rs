@@ -4,6 +4,7 @@
 use super::{
     DataReader, ReadPlan,
     blocks::OBJECT_FRAMES,
+    external::is_external,
     loan::{self, Loan},
     pack_reads::PackReads,
     streams::{FetchAhead, FileRead, Pattern, ReadAhead},
@@ -12,7 +13,7 @@ use super::{
     wanted::WantedBytes,
 };
 use crate::{Deadline, layout, memory::COPIES, settings::DataSettings};
-use fusefs_types::{Extent, Ino, ObjectId, Source, limits};
+use fusefs_types::{Extent, FsResult, Ino, ObjectId, Source, limits};
 use parking_lot::Mutex;
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::{
@@ -99,7 +100,7 @@ impl Planners {
 pub(super) fn coalesce<'a>(extents: impl Iterator<Item = &'a Extent>) -> Vec<(ObjectId, Range<u32>)> {
     let frames = extents.enumerate().filter_map(|(place, x)| match x.source {
         Source::Object { id, skip, .. } => Some((id, layout::frames_of(skip, x.len), place)),
-        Source::Inline { .. } | Source::Zero => None,
+        Source::Inline { .. } | Source::Zero | Source::External { .. } => None,
     });
     let mut runs: Vec<_> = frames.collect();
     runs.sort_unstable_by_key(|(id, frames, _)| (*id, frames.start));
@@ -197,7 +198,7 @@ impl DataReader {
             Source::Object { id, skip, .. } => {
                 id.is_pack() && wanted.narrow(id, layout::frames_of(skip, x.len)).is_none()
             }
-            Source::Inline { .. } | Source::Zero => false,
+            Source::Inline { .. } | Source::Zero | Source::External { .. } => false,
         })
     }
 
@@ -323,6 +324,16 @@ impl DataReader {
         }
     }
 
+    /// External extents need their records, which only a whole map has.
+    async fn locate(&self, FilePart { ino, range }: &FilePart) -> FsResult<Vec<Extent>> {
+        let extents = self.metadata.locate(*ino, range.start, range.end - range.start).await?;
+        if !extents.iter().any(is_external) {
+            return Ok(extents);
+        }
+        let map = self.metadata.extents(*ino, range.start, range.end - range.start).await?;
+        Ok(self.blocks.externals.present(map)?.extents)
+    }
+
     /// Begins the requests for the parts of a sweep. Their extents are not cached: each open brings them anyway.
     async fn fetch_parts(&self, mut parts: Vec<FilePart>) {
         parts.dedup_by(|next, part| {
@@ -331,7 +342,7 @@ impl DataReader {
             joins
         });
         for some in parts.chunks(LOCATED_AT_ONCE) {
-            let asked = some.iter().map(|p| self.metadata.locate(p.ino, p.range.start, p.range.end - p.range.start));
+            let asked = some.iter().map(|part| self.locate(part));
             let Some(found) = Deadline::after(METADATA_WAIT).wait(futures::future::join_all(asked)).await else {
                 return;
             };

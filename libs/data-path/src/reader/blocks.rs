@@ -1,11 +1,13 @@
 //! Frames of objects: verified, cached by bytes, and fetched once for all readers that want them at the same time. What
 //! this mount writes is cached, too, so that reading it back costs no request.
 
+use super::external::{Externals, WindowError, is_window};
 use crate::{
     disk_cache::DiskCache,
     layout::{self, Damage},
     memory::{COPIES, Room},
     object::{ObjectBody, ObjectStore, Reporting, StoreError},
+    settings::DataSettings,
 };
 use bytes::Bytes;
 use fusefs_types::{ObjectId, limits};
@@ -47,6 +49,8 @@ pub(crate) enum FetchError {
     Corrupt(Damage),
     /// The store failed.
     Store(StoreError),
+    /// They are in a source.
+    External(WindowError),
 }
 
 /// Frames `start..` of one object.
@@ -103,6 +107,7 @@ pub(crate) struct Blocks {
     bodies: Arc<Room>,
     runtime: Handle,
     pub stats: ReadStats,
+    pub externals: Externals,
 }
 
 impl Blocks {
@@ -110,12 +115,11 @@ impl Blocks {
         store: Arc<dyn ObjectStore>,
         reporting: Weak<Reporting>,
         disk: Option<Arc<DiskCache>>,
-        budget: u64,
-        fetches: usize,
-        fetch_bytes: u64,
+        settings: &DataSettings,
         bodies: Arc<Room>,
         runtime: Handle,
     ) -> Arc<Blocks> {
+        let (budget, fetches, fetch_bytes) = (settings.cache_bytes, settings.fetches_max, settings.fetch_bytes);
         let inner = FrameCache { frames: LruCache::unbounded(), bytes: 0, flights: HashMap::new() };
         Arc::new(Blocks {
             store,
@@ -132,6 +136,7 @@ impl Blocks {
             bodies,
             runtime,
             stats: ReadStats::default(),
+            externals: Externals::new(settings),
         })
     }
 
@@ -266,9 +271,7 @@ impl Blocks {
 
     /// Frames from the disk, and from the store those behind them.
     async fn fetch(&self, id: ObjectId, run: &Range<u32>, tries_disk: bool) -> Result<Vec<Bytes>, FetchError> {
-        // The semaphore is never closed.
-        let _permit = self.permits.acquire().await;
-        let _room = self.room_for(run).await;
+        let _room = self.room_for(id, run).await;
         let mut found = match &self.disk {
             Some(disk) if tries_disk => disk.read(id, run).await,
             _ => Vec::new(),
@@ -284,15 +287,29 @@ impl Blocks {
         Ok(found)
     }
 
-    /// Memory for a body with these frames.
-    async fn room_for(&self, run: &Range<u32>) -> Option<SemaphorePermit<'_>> {
+    /// The turn of a request, and memory for a body with these frames. No semaphore is ever closed.
+    async fn room_for(&self, id: ObjectId, run: &Range<u32>) -> [Option<SemaphorePermit<'_>>; 3] {
         let range = layout::byte_range(run);
-        self.bodies.take((range.end - range.start) * COPIES).await
+        let bytes = (range.end - range.start) * COPIES;
+        [self.externals.turn(id, bytes).await, self.permits.acquire().await.ok(), self.bodies.take(bytes).await]
+    }
+
+    /// As [`Blocks::get`], from a source. Only a disk cache needs the body.
+    async fn get_window(&self, id: ObjectId, run: &Range<u32>) -> Result<(ObjectBody, Vec<Bytes>), FetchError> {
+        self.stats.gets.fetch_add(1, Ordering::Relaxed);
+        let frames = self.externals.frames(id, run).await.map_err(FetchError::External)?;
+        self.stats.get_bytes.fetch_add(frames.iter().map(|frame| frame.len() as u64).sum(), Ordering::Relaxed);
+        let kept = run.clone().zip(&frames).filter(|_| self.disk.is_some());
+        let body = ObjectBody::new(kept.map(|(number, data)| layout::framed(&id, number, data)).collect());
+        if frames.is_empty() { Err(FetchError::Short) } else { Ok((body, frames)) }
     }
 
     /// Frames from the store: the body, and the verified frames in it. Each is a part of its own: a slice of a joined
     /// body would pin all of it while a single frame is in use.
     async fn get(&self, id: ObjectId, run: &Range<u32>) -> Result<(ObjectBody, Vec<Bytes>), FetchError> {
+        if is_window(id) {
+            return Box::pin(self.get_window(id, run)).await;
+        }
         let range = layout::byte_range(run);
         let mut wrong = FetchError::Short;
         for _ in 0..2 {
@@ -328,8 +345,8 @@ impl Blocks {
             let range = layout::byte_range(&run);
             // First the disk, so that its slowness holds nothing that reads need.
             let Some(room) = disk.room_for(range.end - range.start).await else { break };
-            let _permit = self.permits.acquire().await;
-            let _room = self.room_for(&run).await;
+
+            let _room = self.room_for(id, &run).await;
             let (body, _) = self.get(id, &run).await?;
             fetched += body.len();
             disk.keep_in(room, id, run.start, body.parts().to_vec());

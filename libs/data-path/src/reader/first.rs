@@ -28,7 +28,8 @@ impl FirstExtents {
     /// The answer brought these, from the beginning of the file on. A few small pieces of many are not kept: the first
     /// read asks for the whole window, and the next ones, wherever they are in it, for nothing.
     pub fn arrived(mut self, map: ExtentMap) {
-        self.answer = Some(map).filter(|map| map.end >= map.attr.size.min(WINDOW_FIRST));
+        let map = self.reader.blocks.externals.present(map).ok();
+        self.answer = map.filter(|map| map.end >= map.attr.size.min(WINDOW_FIRST));
     }
 }
 

@@ -19,21 +19,32 @@ pub(super) struct LossReport(Arc<Mutex<Option<Instant>>>);
 
 impl LossReport {
     pub(super) fn note(&self, problems: &Problems, runtime: &Handle, ino: Ino) {
-        let mut end = self.0.lock();
         let text = format!("the store has lost data of inode {ino}; `fusefs fsck --read-data` names the files");
-        problems.set(DATA_LOST, "", text);
-        if end.replace(Instant::now() + SHOWN_FOR).is_none() {
-            runtime.spawn(clear_at(self.0.clone(), problems.clone()));
+        self.show(problems, runtime, (DATA_LOST, SHOWN_FOR), text);
+    }
+
+    /// Sets a fault for so long. One report is for one key.
+    pub(super) fn show(
+        &self,
+        problems: &Problems,
+        runtime: &Handle,
+        (key, time): (&'static str, Duration),
+        text: String,
+    ) {
+        let mut end = self.0.lock();
+        problems.set(key, "", text);
+        if end.replace(Instant::now() + time).is_none() {
+            runtime.spawn(clear_at(self.0.clone(), problems.clone(), key));
         }
     }
 }
 
-async fn clear_at(end: Arc<Mutex<Option<Instant>>>, problems: Problems) {
+async fn clear_at(end: Arc<Mutex<Option<Instant>>>, problems: Problems, key: &'static str) {
     loop {
         let at = {
             let mut end = end.lock();
             end.take_if(|at| *at <= Instant::now());
-            let Some(at) = *end else { return problems.clear(DATA_LOST, "") };
+            let Some(at) = *end else { return problems.clear(key, "") };
             at
         };
         sleep_until(at).await;

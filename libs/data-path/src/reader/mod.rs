@@ -19,6 +19,7 @@
 mod ahead;
 mod answer;
 mod blocks;
+mod external;
 mod first;
 mod loan;
 mod losses;
@@ -41,7 +42,7 @@ use crate::{
     layout::{self, Damage},
     memory::Room,
     metadata::{ExtentMap, FileMetadata},
-    object::{ObjectBody, ObjectStore, Reporting},
+    object::{ObjectBody, ObjectStore, Reporting, source::ExternalError},
     pace,
     settings::DataSettings,
     writer::{CommitListener, Overlay},
@@ -50,7 +51,10 @@ use ahead::Planners;
 use answer::Layers;
 use blocks::FetchError;
 use bytes::Bytes;
-use fusefs_types::{Attr, Extent, FsError, FsResult, Ino, ObjectId, SessionId, Source, limits};
+use external::WindowError;
+use fusefs_types::{
+    Attr, Extent, FsError, FsResult, Ino, ObjectId, SessionId, Source, external::ExternalObject, limits,
+};
 use maps::{MapCache, MapPart, MapView};
 use std::{
     ops::Range,
@@ -87,6 +91,8 @@ pub struct DataReader {
 enum Trouble {
     Broken(Broken),
     Fs(FsError),
+    /// A newer map may help: it brings the records of external objects, or shows that their data was copied.
+    OldMap,
 }
 
 /// Bytes that the extent map names and the store does not have.
@@ -101,6 +107,7 @@ enum Flaw {
     /// Fewer bytes than the extent says.
     Short,
     Damaged(Damage),
+    External(Arc<ExternalObject>, ExternalError),
 }
 
 impl Trouble {
@@ -115,6 +122,7 @@ impl Broken {
         let object = self.object.map_or("(inline)".into(), |id| id.key());
         match &self.flaw {
             Flaw::Missing => tracing::error!(%ino, object, "an object with file data is missing in the object store"),
+            Flaw::External(..) => {} // reported with its key
             Flaw::Short => tracing::error!(%ino, object, "file data in the store ends before its extent"),
             Flaw::Damaged(Damage { bytes, expected, found }) => tracing::error!(
                 %ino,
@@ -148,12 +156,12 @@ impl DataReader {
         session: SessionId,
     ) -> Arc<DataReader> {
         let (runtime, cancel) = (Handle::current(), CancellationToken::new());
-        let (budget, fetches) = (settings.cache_bytes, settings.fetches_max);
+
         let disk = settings.disk.clone().and_then(|disk| DiskCache::open(disk, runtime.clone()));
         Arc::new(DataReader {
             metadata,
             maps: MapCache::new(settings.map_bytes),
-            blocks: Blocks::new(store, reporting, disk, budget, fetches, settings.fetch_bytes, bodies, runtime.clone()),
+            blocks: Blocks::new(store, reporting, disk, &settings, bodies, runtime.clone()),
             planners: Planners::new(&settings),
             losses: Default::default(),
             waiting: Room::new(settings.reads_bytes),
@@ -241,15 +249,18 @@ impl DataReader {
             return Ok(b);
         }
         // What arrives for a part of the answer is held until the last part is there.
-        let Some(_room) = deadline.wait(self.waiting.take(len as u64)).await else {
-            return Err(FsError::Io);
-        };
+        let mut room = deadline.wait(self.waiting.take(len as u64)).await.ok_or(FsError::Io)?;
         let (mut before, mut is_crowded): (Option<Broken>, bool) = (None, false);
-        for _ in 0..RESTARTS_MAX {
+        let mut restarts = 0;
+        while restarts < RESTARTS_MAX {
             if before.is_some() {
                 self.maps.drop_file(ino);
             }
             let plan = self.plan(ino, offset, len, over, deadline).await?;
+            if plan.parts.iter().filter_map(|part| object_frames(part, over)).any(|(id, _)| external::is_window(id)) {
+                drop(room);
+                room = deadline.wait(self.blocks.externals.waiting.take(len as u64)).await.ok_or(FsError::Io)?;
+            }
             if before.is_none() {
                 let mut frames = plan.parts.iter().filter_map(|part| object_frames(part, over));
                 let missed = frames.any(|(id, frames)| self.blocks.lacks(id, &frames));
@@ -270,8 +281,13 @@ impl DataReader {
                     }
                 },
                 Err(Trouble::Fs(e)) => return Err(e),
+                Err(Trouble::OldMap) => {
+                    self.maps.drop_file(ino);
+                    continue;
+                }
                 Err(Trouble::Broken(broken)) => broken,
             };
+            restarts += 1;
             // The map was fetched after this object failed before, and still names it.
             let again = before.is_some_and(|b| b.object == broken.object);
             before = Some(broken);
@@ -282,7 +298,9 @@ impl DataReader {
         self.blocks.stats.lost.fetch_add(1, Ordering::Relaxed);
         if let Some(broken) = before {
             broken.log(ino);
-            if let Some(problems) = &self.settings.problems {
+            if let Flaw::External(object, error) = &broken.flaw {
+                self.blocks.externals.report(&self.runtime, object, error);
+            } else if let Some(problems) = &self.settings.problems {
                 self.losses.note(problems, &self.runtime, ino);
             }
         }
@@ -325,6 +343,7 @@ impl DataReader {
             let mut guard = Fetching { maps: &self.maps, ino, offset: start, turn, answer: None };
             self.blocks.stats.maps.fetch_add(1, Ordering::Relaxed);
             let map = pace::meta(deadline, || self.metadata.extents(ino, start, window)).await?;
+            let map = self.blocks.externals.present(map)?;
             let view = view_of(&map, offset, len);
             guard.answer = Some(map);
             if view.end > offset {
@@ -357,6 +376,10 @@ impl DataReader {
                     None => return Err(Trouble::Fs(FsError::Io)),
                     Some(Ok(f)) => return Ok(f),
                     Some(Err(FetchError::Store(e))) => e,
+                    Some(Err(FetchError::External(WindowError::Failed(object, e)))) if !e.is_transient() => {
+                        return Err(Trouble::broken(id, Flaw::External(object, e)));
+                    }
+                    Some(Err(FetchError::External(_))) => return Err(Trouble::OldMap),
                     Some(Err(FetchError::Missing)) => return Err(Trouble::broken(id, Flaw::Missing)),
                     Some(Err(FetchError::Short)) => return Err(Trouble::broken(id, Flaw::Short)),
                     Some(Err(FetchError::Corrupt(d))) => return Err(Trouble::broken(id, Flaw::Damaged(d))),
@@ -520,7 +543,7 @@ fn assemble(plan: &ReadPlan, frames: &[Vec<Bytes>], over: &Overlay) -> Result<Fi
         match (x.source, inline) {
             (Source::Zero, _) => {}
             (Source::Inline { .. }, Some(b)) if b.len() as u64 == x.len => layers.lay(x.offset, b),
-            (Source::Inline { .. }, _) => return Err(None),
+            (Source::Inline { .. } | Source::External { .. }, _) => return Err(None),
             (Source::Object { .. }, _) if hidden(x, over) => {}
             (Source::Object { id, skip, .. }, _) => {
                 let (mut at, mut left, mut cut) = (x.offset, x.len, (skip % layout::FRAME) as usize);

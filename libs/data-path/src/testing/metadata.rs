@@ -220,7 +220,7 @@ impl ModelMetadata {
         let mut out = vec![0; attr.size as usize];
         for x in extents.iter().filter_map(|x| x.slice(0, attr.size)) {
             let bytes = match x.source {
-                Source::Zero => continue,
+                Source::Zero | Source::External { .. } => continue,
                 Source::Inline { index, skip, .. } => m.inline[&index].slice(skip as usize..),
                 Source::Object { id, home, skip } => {
                     assert_eq!(home, ino, "home of an object is its inode");

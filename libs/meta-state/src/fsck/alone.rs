@@ -5,7 +5,7 @@
 use super::sums::{differing, mix};
 use crate::{
     Partition,
-    record::{AgedKey, BlobKey, DeadKey, Inode, RecordHome, Stored},
+    record::{AgedKey, BlobKey, DeadKey, External, Inode, RecordHome, Stored},
 };
 use fusefs_types::{FileKind, Ino, ObjectId, Source, limits, name::name_hash};
 use std::collections::BTreeMap;
@@ -20,6 +20,7 @@ const PARTS: &[Part] = &[
     Partition::check_extents,
     Partition::check_objects,
     Partition::check_blobs,
+    Partition::check_externals,
     Partition::check_lists,
     Partition::check_replies,
     Partition::check_trash,
@@ -184,6 +185,27 @@ impl Partition {
         let living = living.map(|key| format!("object {}: on the work list, but not dead", key.id.key()));
         problems.extend(living.take(limits::FSCK_PROBLEMS_MAX));
     }
+    fn check_externals(&self, problems: &mut Vec<String>) {
+        let used = || {
+            self.references().filter_map(|(source, len)| match source {
+                Source::External { id, .. } => Some((id, len)),
+                _ => None,
+            })
+        };
+        let live = || self.t.externals.iter().map(|(id, record)| (id, record.live));
+        for (id, (used, live)) in differing(used, live, |id| id.0 as u64) {
+            problems.push(format!("external object {:x}: {live} live bytes, extents say {used}", id.0));
+        }
+        let stray = self.t.externals.iter().filter(|(id, record)| match External::empty_file(*id) {
+            Some(ino) => !self.t.inodes.contains(&ino),
+            None => record.live == 0 || record.object.id() != *id,
+        });
+        let stray = stray.map(|(_, record)| format!("{}: a record that is no file's", record.object));
+        problems.extend(stray.take(limits::FSCK_PROBLEMS_MAX));
+        if self.count_external() != self.external_bytes {
+            problems.push(format!("external counter {}, records say {}", self.external_bytes, self.count_external()));
+        }
+    }
     fn check_blobs(&self, problems: &mut Vec<String>) {
         let used = || {
             self.references().filter_map(|(source, len)| match source {
@@ -221,7 +243,8 @@ impl Partition {
         }
         let orphans = self.t.orphans.iter().map(|(ino, _)| (ino, "orphan row"));
         let covered = self.t.covered.iter().map(|(ino, _)| (ino, "covers"));
-        let lost = orphans.chain(covered).filter(|(ino, _)| !self.t.inodes.contains(ino));
+        let queued = self.t.copies.keys().map(|ino| (ino, "queued copy"));
+        let lost = orphans.chain(covered).chain(queued).filter(|(ino, _)| !self.t.inodes.contains(ino));
         let lost = lost.map(|(ino, what)| format!("inode {ino}: {what} without an inode"));
         problems.extend(lost.take(limits::FSCK_PROBLEMS_MAX));
     }

@@ -89,6 +89,7 @@ pub(super) fn finish(p: &mut Partition, cx: &mut Cx, id: ObjectId, extents: &[Pa
     for PackedExtent { ino, extent } in extents {
         let source = Source::Object { id, home, skip };
         skip += extent.len;
+        p.isolate_window(*ino, extent);
         let key = ExtentKey { ino: *ino, offset: extent.offset };
         let Some(stored) = p.t.extents.get(&key).filter(|stored| is_same(p, stored, extent)) else { continue };
         put_moved(p, key, StoredExtent { source, ..stored });
@@ -135,7 +136,7 @@ impl Partition {
             let asked = match e.source {
                 Source::Inline { .. } => wanted.objects.is_empty() && packed < PACKED_MAX,
                 Source::Object { id, .. } => wanted.objects.contains(&id),
-                Source::Zero => false,
+                Source::Zero | Source::External { .. } => false,
             };
             let fits = e.birth <= wanted.until && e.len <= limits::OBJECT_BYTES_MAX as u64;
             let asked = asked && fits && !self.is_covered(key.ino, key.offset);
@@ -158,7 +159,8 @@ impl Partition {
         let stored = self.t.extents.range(&ExtentKey { ino: from.0, offset: from.1 });
         let mut stored = stored.take_while(|(key, _)| key.ino <= last);
         let found = stored.by_ref().take(LOOKS);
-        let found = found.filter(|(key, e)| e.source != Source::Zero && !self.is_covered(key.ino, key.offset));
+        let found = found.filter(|(_, e)| !matches!(e.source, Source::Zero | Source::External { .. }));
+        let found = found.filter(|(key, _)| !self.is_covered(key.ino, key.offset));
         let found = found.map(|(key, e)| (PackedExtent { ino: key.ino, extent: e.at(key.offset) }, e.birth)).collect();
         (found, stored.next().map(|(key, _)| (key.ino, key.offset)))
     }

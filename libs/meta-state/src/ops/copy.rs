@@ -46,6 +46,7 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &CopyRange) -> FsResult<W
     let len = to.saturating_sub(x.skip);
     if len > 0 {
         let end = x.offset + len;
+        let is_external = extents.iter().any(|e| matches!(e.source, Source::External { .. }));
         p.cut_extents(cx, x.ino, &mut inode, x.offset, end);
         for e in extents {
             p.lay_extent(cx, x.ino, &mut inode, Extent { offset: e.offset - x.skip + x.offset, ..e });
@@ -54,6 +55,9 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &CopyRange) -> FsResult<W
         inode.size = inode.size.max(end);
         inode.touch_data(cx.stamp);
         p.put_file(x.ino, &mut inode);
+        if is_external {
+            p.queue_edited(cx, x.ino);
+        }
     }
     Ok(WriteReply::Copied { len, attr: inode.attr(x.ino) })
 }
@@ -71,7 +75,7 @@ fn shared(p: &Partition, x: &CopyRange, mut to: u64) -> FsResult<(Vec<Extent>, u
         Source::Inline { index, n, .. } => {
             p.t.blobs.get(&BlobKey { index, n }).is_some_and(|blob| blob.live > INLINE_SHARED_MAX)
         }
-        Source::Object { .. } | Source::Zero => false,
+        Source::Object { .. } | Source::External { .. } | Source::Zero => false,
     };
     if extents.iter().any(crowded) { Err(FsError::CrossDevice) } else { Ok((extents, to)) }
 }

@@ -56,7 +56,8 @@ pub(crate) fn whiteout(cx: &Cx, parent: &Inode, uid: u32, gid: u32) -> Inode {
 /// A new inode, without what it gets from its directory.
 pub(crate) fn blank(cx: &Cx, node: &NewNode, mode: Mode, (uid, gid): (u32, u32)) -> FsResult<Inode> {
     let kind = match node {
-        NewNode::File => FileKind::Regular,
+        NewNode::External(file) if !file.object.is_valid() => return Err(FsError::Invalid),
+        NewNode::File | NewNode::External(_) => FileKind::Regular,
         NewNode::Directory => FileKind::Directory,
         NewNode::Symlink(target) if target.is_empty() => return Err(FsError::NotFound),
         NewNode::Symlink(target) if target.len() > limits::SYMLINK_MAX => return Err(FsError::NameTooLong),
@@ -73,7 +74,7 @@ pub(crate) fn blank(cx: &Cx, node: &NewNode, mode: Mode, (uid, gid): (u32, u32))
             inode.target = target.clone();
         }
         NewNode::Special(FileKind::CharDevice | FileKind::BlockDevice, rdev) => inode.rdev = *rdev,
-        NewNode::File | NewNode::Directory | NewNode::Special(..) => {}
+        NewNode::File | NewNode::Directory | NewNode::Special(..) | NewNode::External(_) => {}
     }
     Ok(inode)
 }
@@ -118,6 +119,9 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Create) -> FsResult<Writ
     p.can_alloc()?;
     let ino = p.new_inode(&inode)?;
     acl::store_inherited(p, &default, ino, &inode);
+    if let NewNode::External(file) = &x.node {
+        p.fill_external(cx, ino, &mut inode, file);
+    }
     p.add_name(key, &x.name, ino, inode.kind);
     let parent = p.touch_dir(cx, x.parent, i32::from(inode.is_dir()))?;
     Ok(WriteReply::Created { attr: inode.attr(ino), existed: false, parent })

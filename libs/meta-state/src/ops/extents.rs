@@ -93,6 +93,7 @@ impl Partition {
                     self.t.blobs.put(&key, &blob);
                 }
             }
+            Source::External { id, .. } => self.recount_external(cx, id, len, 0),
             Source::Zero => {}
         }
     }
@@ -125,6 +126,7 @@ impl Partition {
                     cx.touched_blobs.insert(key);
                 }
             }
+            Source::External { id, .. } => self.recount_external(cx, id, 0, len),
             Source::Zero => {}
         }
     }
@@ -136,6 +138,7 @@ impl Partition {
     }
     /// End of a command: what lost its last reference dies. Not earlier: a later piece of the same command may name it.
     pub(crate) fn settle(&mut self, cx: &mut Cx) {
+        self.settle_externals(cx);
         for id in std::mem::take(&mut cx.touched) {
             let Some(mut object) = self.t.objects.get(&id) else { continue };
             if object.live == 0 && object.dead.is_none() {

@@ -45,7 +45,7 @@ impl Partition {
             return;
         }
         let fixed = |e: &Extent| match e.source {
-            Source::Object { .. } => true,
+            Source::Object { .. } | Source::External { .. } => true,
             Source::Zero => e.end() > end,
             Source::Inline { .. } => BlobKey::is_staged(e.source),
         };

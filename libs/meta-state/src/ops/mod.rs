@@ -5,9 +5,11 @@ mod append;
 pub(crate) mod atimes;
 mod commit;
 pub(crate) mod copy;
+pub mod copy_queue;
 pub(crate) mod covers;
 pub(crate) mod create;
 pub mod extents;
+mod external;
 pub(crate) mod flock;
 mod join;
 mod link;
@@ -22,15 +24,19 @@ mod setattr;
 mod unlink;
 mod xattr;
 
-use crate::{Cx, Partition, WritePlan, delegate};
+use crate::{Cx, Partition, WritePlan, delegate, locks};
 use fusefs_types::{
-    FsResult,
+    FsError, FsResult,
     ops::{Write, WriteReply},
 };
 
 /// Executes a client's mutation. Errors change nothing; Conflict also means "not local: plan again".
 pub(crate) fn write(p: &mut Partition, cx: &mut Cx, write: &Write) -> FsResult<WriteReply> {
+    if locks::may_supersede(p) && write.inodes().into_iter().any(|ino| locks::is_superseded(p, ino)) {
+        return Err(FsError::Conflict);
+    }
     cx.stages = write.is_staged();
+    let edited = p.newly_edited(write);
     let reply = match write {
         Write::Create(x) => create::apply(p, cx, x),
         Write::Link(x) => link::apply(p, cx, x),
@@ -49,7 +55,10 @@ pub(crate) fn write(p: &mut Partition, cx: &mut Cx, write: &Write) -> FsResult<W
         Write::Reserve(x) => reserve::apply(p, cx, x),
         Write::Delegate(x) => delegate::give(p, cx, x),
         Write::DelegateEmpty(x) => delegate::give_empty(p, cx, x),
+        Write::Supersede(_) => Err(FsError::Conflict),
+        Write::QueueCopy(x) => Ok(copy_queue::apply(p, cx, x)),
     }?;
+    edited.into_iter().for_each(|ino| p.queue_edited(cx, ino));
     if write.creates_file()
         && let Some(caller) = &cx.caller
     {
@@ -67,6 +76,7 @@ impl Partition {
             Write::Unlink(x) => unlink::plan(self, x),
             Write::Rename(x) => rename::plan(self, x),
             Write::Recall(x) => recall::plan(self, x),
+            Write::Supersede(_) => WritePlan::Transaction,
             _ => WritePlan::Local,
         }
     }

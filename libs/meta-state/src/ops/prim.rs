@@ -160,6 +160,7 @@ impl Partition {
             }
         }
         self.drop_inode_locks(cx, ino);
+        self.forget_imported(ino);
         self.remove_inode(ino);
         self.t.orphans.remove(&ino);
     }

@@ -13,7 +13,7 @@
 use super::{flock, owners, quota, xattr};
 use crate::{
     Partition, locks,
-    record::{BlobKey, DentryKey},
+    record::{BlobKey, DentryKey, ExtentKey},
 };
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Ino, Name, SessionId, Source, limits,
@@ -55,6 +55,7 @@ impl Partition {
             }
             Read::Open { ino, write, name, beyond } => {
                 self.may_open(session, *ino)?;
+                wait(locks::is_superseded(self, *ino))?;
                 if let Some((parent, name)) = name {
                     self.leads_to(session, *parent, name, *ino)?;
                 }
@@ -97,6 +98,8 @@ impl Partition {
                 let (names, next) = self.list_trash(RemovedId { ino: *ino, removed: *removed }, *uid, *limit);
                 Ok(ReadReply::Trash { names, next })
             }
+            Read::Pristine { ino } => self.read_pristine(*ino),
+            Read::Externals { ino, offset } => Ok(self.read_externals(ExtentKey { ino: *ino, offset: *offset })),
             Read::StatFs => Ok(ReadReply::StatFs(self.usage())),
             Read::Quotas { project } => Ok(ReadReply::Quotas(quota::list(self, *project))),
             Read::Owners { owners } => Ok(ReadReply::Owners(owners::list(self, owners))),
@@ -172,16 +175,20 @@ impl Partition {
         }
         let found = self.extents_in(ino, from, to).filter_map(|e| e.slice(from, to));
         let (mut extents, mut left, mut end) = (Vec::new(), room.bytes, to);
+        let mut inline = Vec::new();
         for e in found {
+            let record = self.record_of(e.source);
             let bytes = if data && matches!(e.source, Source::Inline { .. }) { e.len } else { 0 };
+            let bytes = record.as_ref().map_or(bytes, |record| record.len() as u64);
             // The first extent goes along unless it is staged: other puts are small. Any put fits into FULL_ROOM.
             if extents.len() == room.extents || bytes > left && (!extents.is_empty() || BlobKey::is_staged(e.source)) {
                 end = e.offset;
                 break;
             }
             left = left.saturating_sub(bytes);
+            inline.extend(record.map(|record| (extents.len() as u32, record)));
             extents.push(e);
         }
-        Ok(ReadReply::Extents { attr: inode.attr(ino), extents, inline: Vec::new(), end })
+        Ok(ReadReply::Extents { attr: inode.attr(ino), extents, inline, end })
     }
 }

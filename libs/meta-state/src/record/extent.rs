@@ -2,7 +2,9 @@
 
 use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
-use fusefs_types::{Extent, FsError, FsResult, Hlc, Ino, ObjectId, SessionId, Source, ids::Incarnation};
+use fusefs_types::{
+    Extent, FsError, FsResult, Hlc, Ino, ObjectId, SessionId, Source, external::ExternalId, ids::Incarnation,
+};
 
 const VERSION: u8 = 1;
 
@@ -57,6 +59,7 @@ impl Record for StoredExtent {
             }
             Source::Inline { index, n, skip } => out.u8(2).u64(index).u32(n).u32(skip),
             Source::Zero => out.u8(3),
+            Source::External { id, skip } => out.u8(4).u128(id.0).u64(skip),
         };
     }
     fn decode(bytes: &[u8]) -> FsResult<StoredExtent> {
@@ -71,6 +74,7 @@ impl Record for StoredExtent {
             },
             2 => Source::Inline { index: g.u64()?, n: g.u32()?, skip: g.u32()? },
             3 => Source::Zero,
+            4 => Source::External { id: ExternalId(g.u128()?), skip: g.u64()? },
             _ => return Err(FsError::Corrupt),
         };
         if len == 0 {

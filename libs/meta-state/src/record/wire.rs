@@ -4,12 +4,13 @@ use crate::codec::{Get, Put};
 use bytes::Bytes;
 use fusefs_types::{
     Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, Name, ObjectId, RangeKey, SessionId, Source, Time, Token,
+    external::{ExternalFile, ExternalId, ExternalObject},
     ids::{Incarnation, MountId, OpId, Origin},
     lock::{HeldLock, LockOp, LockOwner, LockSpace, SetLock},
     ops::{
-        Append, Commit, CopyRange, Create, Delegate, DelegateEmpty, Delegated, Link, NewNode, Piece, ReadTime, Recall,
-        RemoveXattr, Rename, RenameMode, Reserve, SetAtimes, SetAttr, SetTime, SetXattr, Tmpfile, Unlink, Write,
-        WriteReply, XattrMode,
+        Append, Commit, CopyRange, Create, Delegate, DelegateEmpty, Delegated, Link, NewNode, Piece, QueueCopy,
+        ReadTime, Recall, RemoveXattr, Rename, RenameMode, Reserve, SetAtimes, SetAttr, SetTime, SetXattr, Supersede,
+        Tmpfile, Unlink, Write, WriteReply, XattrMode,
     },
     trash::RemovedId,
     txn::{PartReply, TxnId, TxnPart},
@@ -66,7 +67,7 @@ macro_rules! newtype {
         fn get(g: &mut Get<'_>) -> FsResult<Self> { Ok($t(g.$put()?)) }
     })* };
 }
-newtype! { Ino, u64; Hlc, u64; SessionId, u128; MountId, u128; Incarnation, u32; }
+newtype! { Ino, u64; Hlc, u64; SessionId, u128; MountId, u128; Incarnation, u32; ExternalId, u128; }
 
 impl Wire for bool {
     fn put(&self, out: &mut Vec<u8>) {
@@ -130,6 +131,16 @@ impl Wire for Name {
     }
     fn get(g: &mut Get<'_>) -> FsResult<Self> {
         Name::new(g.blob()?).map_err(|_| FsError::Corrupt)
+    }
+}
+impl Wire for Box<ExternalFile> {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.blob(&self.object.encode());
+        self.mtime.put(out);
+    }
+    fn get(g: &mut Get<'_>) -> FsResult<Self> {
+        let object = ExternalObject::decode(&g.blob()?).map_err(|_| FsError::Corrupt)?;
+        Ok(Box::new(ExternalFile { object, mtime: Wire::get(g)? }))
     }
 }
 impl Wire for FsError {
@@ -237,6 +248,8 @@ wire! { struct CopyRange { ino, offset, from, skip, len } }
 wire! { struct Reserve { ino, offset, len, keep_size } }
 wire! { struct SetXattr { ino, name, value, mode } without kill_set_gid }
 wire! { struct RemoveXattr { ino, name } }
+wire! { struct Supersede { ino, entry, expected, by } without term }
+wire! { struct QueueCopy { inos } }
 wire! { struct Delegate { dir, known } }
 wire! { struct DelegateEmpty { dirs, known } }
 wire! { struct Delegated { attr, depth, delegation, mark, level, numbers } }
@@ -250,14 +263,14 @@ wire! { struct SetLock { ino, owner, start, end, op, pid, wait } }
 wire! { struct HeldLock { session, owner, start, end, write, pid } }
 wire! { struct TxnId { coordinator, seq } }
 wire! { enum Origin { 0 Fuse, 1 Journal, 2 Internal, } }
-wire! { enum NewNode { 0 File, 1 Directory, 2 Symlink(target), 3 Special(kind, rdev), } }
+wire! { enum NewNode { 0 File, 1 Directory, 2 Symlink(target), 3 Special(kind, rdev), 4 External(file), } }
 wire! { enum RenameMode { 0 Replace, 1 NoReplace, 2 Exchange, 3 Whiteout { uid, gid, no_replace }, } }
 wire! { enum SetTime { 0 Now, 1 At(t), } }
 wire! { enum LockSpace { 0 Posix, 1 Flock, } }
 wire! { enum LockOp { 0 Read, 1 Write, 2 Unlock, } }
 wire! { enum XattrMode { 0 Any, 1 Create, 2 Replace, } }
 wire! { enum Piece { 0 Extent(e), 1 Inline { offset, bytes }, 2 Hole { offset, len }, } }
-wire! { enum Source { 1 Object { id, home, skip }, 2 Inline { index, n, skip }, 3 Zero, } }
+wire! { enum Source { 1 Object { id, home, skip }, 2 Inline { index, n, skip }, 3 Zero, 4 External { id, skip }, } }
 /// The tags of operations are in the table of `types::ops`.
 macro_rules! wire_writes {
     (Write { $($(#[$doc:meta])* $tag:literal $op:ident $row:tt)* } Read $reads:tt) => {
@@ -278,6 +291,7 @@ wire! { enum TxnPart {
     8 Exchange { parent, name, had, child, kind }, 9 Whiteout { parent, name, child, kind, uid, gid },
     22 Discard { ino, parent, name, directory }, 23 Recall { id, uid, parent },
     24 MakeFile { near, node, mode, uid, gid, project, default_acl },
+    60 Supersede { ino, by },
 } }
 
 use fusefs_types::PartitionId;
@@ -303,6 +317,7 @@ mod tests {
         let (ino, parent, name, none) = (Ino(2), Ino(1), Name::new("n").unwrap(), Bytes::new());
         let owner = LockOwner { space: LockSpace::Posix, id: 0 };
         let (mode, masked, uid, gid) = (0o644, 0o22, 1, 1);
+        let entry = Unlink { parent, name: name.clone(), directory: false };
         let writes = [
             Write::Create(Create {
                 parent,
@@ -315,7 +330,7 @@ mod tests {
                 exclusive: true,
             }),
             Write::Link(Link { ino, parent, name: name.clone() }),
-            Write::Unlink(Unlink { parent, name: name.clone(), directory: false }),
+            Write::Unlink(entry.clone()),
             Write::Rename(Rename {
                 parent,
                 name: name.clone(),
@@ -342,8 +357,10 @@ mod tests {
             Write::SetAtimes(SetAtimes { times: Vec::new() }),
             Write::Delegate(Delegate { dir: ino, known: 0 }),
             Write::DelegateEmpty(DelegateEmpty { dirs: vec![ino], known: 1 }),
+            Write::Supersede(Supersede { ino, entry, expected: ExternalId(1), by: None, term: 0 }),
+            Write::QueueCopy(QueueCopy { inos: vec![ino] }),
         ];
-        for (write, tag) in writes.iter().zip((0u8..=10).chain([16, 17, 23, 35, 50, 51])) {
+        for (write, tag) in writes.iter().zip((0u8..=10).chain([16, 17, 23, 35, 50, 51, 60, 61])) {
             let mut stored = Vec::new();
             write.put(&mut stored);
             assert_eq!(stored[0], tag, "{write:?}");

@@ -43,6 +43,9 @@ pub(crate) fn begin(
     if p.meta.next_txn - floor(p) >= limits::TXN_WINDOW_MAX {
         return Err(FsError::Overloaded);
     }
+    if matches!(write, Write::Supersede(x) if x.term != cx.at.term) {
+        return Err(FsError::Conflict); // another leader may have let sessions open the file
+    }
     let parts = match derive::parts(p, write, spill_to) {
         Ok(Derived::Parts(parts)) => parts,
         Ok(Derived::Nothing(reply)) => return at_once(p, caller, print, Ok(reply)),
@@ -354,6 +357,8 @@ fn abort(p: &mut Partition, seq: u64, mut r: TxnRecord, error: Option<FsError>) 
     keep_or_remove(p, seq, &r);
     let result = match error {
         None => reply::no_op(&r),
+        // The name may be another file's by now, and then no repetition would succeed.
+        Some(FsError::Conflict) if matches!(r.write, Write::Supersede(_)) => Err(FsError::WouldBlock),
         Some(e) => Err(e),
     };
     session::finished(p, r.session, r.op, &result);

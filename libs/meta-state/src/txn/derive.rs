@@ -29,6 +29,7 @@ pub(crate) fn parts(p: &Partition, write: &Write, spill_to: Option<RangeKey>) ->
         Write::Recall(x) => recall(x),
         Write::Unlink(x) => unlink(p, x),
         Write::Rename(x) => rename(p, x),
+        Write::Supersede(x) => super::supersede::parts(p, x).map(Derived::Parts),
         _ => Err(FsError::Invalid),
     }
 }

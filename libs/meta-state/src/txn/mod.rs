@@ -4,6 +4,7 @@ pub mod coordinator;
 mod derive;
 mod participant;
 mod reply;
+mod supersede;
 pub mod work;
 
 pub(crate) use coordinator::end_session;

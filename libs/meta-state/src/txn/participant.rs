@@ -145,6 +145,10 @@ fn validate(p: &mut Partition, cx: &mut Cx, part: &TxnPart) -> FsResult<PartRepl
             // The number is taken now and lost if the transaction aborts; the inode appears with the commit.
             reply.attr = Some(inode.attr(p.alloc_ino()?));
         }
+        TxnPart::Supersede { ino, by } => {
+            let old = named(p, *ino)?;
+            reply.attr = Some(old.attr(if by.is_some() { p.alloc_ino()? } else { *ino }));
+        }
         TxnPart::AddLink { ino } => {
             let inode = p.inode(*ino)?;
             p.can_link(*ino, &inode)?;
@@ -293,6 +297,9 @@ pub(crate) fn commit(
             Some(inode.attr(ino))
         }
         TxnPart::MakeDirectory { .. } | TxnPart::MakeFile { .. } => Some(make_inode(p, cx, part, prepared)?),
+        TxnPart::Supersede { ino, by } => {
+            Some(super::supersede::commit(p, cx, *ino, prepared.attr.map(|new| new.ino).zip(by.as_deref()))?)
+        }
         TxnPart::AddLink { ino } => Some(p.add_link(cx, *ino)?),
         TxnPart::DropLink { ino } | TxnPart::RemoveDirectory { ino } => Some(p.drop_link(cx, *ino, None)?),
         TxnPart::Discard { ino, parent, name, .. } => Some(p.drop_link(cx, *ino, Some((*parent, name)))?),
@@ -321,9 +328,12 @@ fn new_inode<'a>(cx: &Cx, part: &'a TxnPart) -> FsResult<(Inode, &'a Bytes)> {
     Ok((inode, default_acl))
 }
 
-fn make_inode(p: &mut Partition, cx: &Cx, part: &TxnPart, prepared: &PartReply) -> FsResult<fusefs_types::Attr> {
-    let ((inode, default_acl), ino) = (new_inode(cx, part)?, prepared.attr.ok_or(FsError::Corrupt)?.ino);
+fn make_inode(p: &mut Partition, cx: &mut Cx, part: &TxnPart, prepared: &PartReply) -> FsResult<fusefs_types::Attr> {
+    let ((mut inode, default_acl), ino) = (new_inode(cx, part)?, prepared.attr.ok_or(FsError::Corrupt)?.ino);
     p.put_inode(ino, &inode);
     acl::store_inherited(p, default_acl, ino, &inode);
+    if let TxnPart::MakeFile { node: NewNode::External(file), .. } = part {
+        p.fill_external(cx, ino, &mut inode, file);
+    }
     Ok(inode.attr(ino))
 }

@@ -16,7 +16,7 @@ fn attr(r: &TxnRecord, wanted: impl Fn(&TxnPart) -> bool) -> FsResult<Attr> {
 }
 
 fn is_maker(part: &TxnPart) -> bool {
-    matches!(part, TxnPart::MakeDirectory { .. } | TxnPart::MakeFile { .. })
+    matches!(part, TxnPart::MakeDirectory { .. } | TxnPart::MakeFile { .. } | TxnPart::Supersede { .. })
 }
 
 /// At the decision: the insert learns the number of a new inode and the type of an inode that it names, and the
@@ -26,7 +26,9 @@ pub(crate) fn complete(r: &mut TxnRecord) {
     let other = answer(r, |part| matches!(part, TxnPart::Exchange { had: Ino(0), .. })).and_then(|r| r.existing);
     for (part, _) in &mut r.parts {
         match (part, known, other) {
-            (TxnPart::Insert { child, kind, .. }, Ok(attr), _) => (*child, *kind) = (attr.ino, attr.kind),
+            (TxnPart::Insert { child, kind, .. } | TxnPart::Exchange { child, kind, .. }, Ok(attr), _) => {
+                (*child, *kind) = (attr.ino, attr.kind)
+            }
             (TxnPart::Exchange { had, child, kind, .. }, _, Some(other)) if had.0 != 0 => (*child, *kind) = other,
             _ => {}
         }
@@ -50,6 +52,7 @@ pub(crate) fn build(r: &TxnRecord) -> FsResult<WriteReply> {
             attr: attr(r, |part| matches!(part, TxnPart::AddLink { .. } | TxnPart::Recall { .. }))?,
             parent: attr(r, insert)?,
         }),
+        Write::Supersede(_) => attr(r, is_maker).map(WriteReply::Attr),
         Write::Unlink(_) => {
             let dropped = |part: &TxnPart| {
                 matches!(part, TxnPart::DropLink { .. } | TxnPart::RemoveDirectory { .. } | TxnPart::Discard { .. })

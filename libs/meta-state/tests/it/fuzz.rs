@@ -31,7 +31,7 @@ fn wire<W: Wire>(bytes: &[u8]) {
     }
 }
 
-fn all(bytes: &[u8]) {
+fn tables(bytes: &[u8]) {
     // Every table by its name: with a new one this compiles only when its records are tried, too.
     let Tables {
         inodes,
@@ -63,6 +63,8 @@ fn all(bytes: &[u8]) {
         owner_limits,
         counted,
         delegations,
+        externals,
+        copies,
     } = Tables::default();
     record(&inodes, bytes);
     record(&dentries, bytes);
@@ -93,6 +95,12 @@ fn all(bytes: &[u8]) {
     record(&owner_limits, bytes);
     record(&counted, bytes);
     record(&delegations, bytes);
+    record(&externals, bytes);
+    record(&copies, bytes);
+}
+
+fn all(bytes: &[u8]) {
+    tables(bytes);
     wire::<Attr>(bytes);
     wire::<Write>(bytes);
     wire::<WriteReply>(bytes);

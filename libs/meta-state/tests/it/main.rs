@@ -8,6 +8,7 @@ mod data;
 mod delegations;
 mod flock;
 mod fuzz;
+mod imports;
 mod lock_queue;
 mod merge;
 mod model;

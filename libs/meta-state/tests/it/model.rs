@@ -160,7 +160,7 @@ impl Model {
             };
         }
         let kind = match node {
-            NewNode::File => FileKind::Regular,
+            NewNode::File | NewNode::External(_) => FileKind::Regular,
             NewNode::Directory => FileKind::Directory,
             NewNode::Symlink(_) => FileKind::Symlink,
             NewNode::Special(k, _) => *k,

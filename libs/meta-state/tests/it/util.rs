@@ -214,6 +214,7 @@ impl Rig {
             }
             Source::Object { id, skip, .. } => object_byte(&id, skip + i),
             Source::Inline { index, n, skip } => self.blobs[&BlobKey { index, n }][skip as usize + i as usize],
+            Source::External { id, skip } => object_byte(&object(id.0 as u64), skip + i),
             Source::Zero => 0,
         }
     }

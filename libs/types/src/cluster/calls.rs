@@ -8,6 +8,7 @@ use super::{
     overview::Overview,
     point_call::PointCall,
     sessions::{SessionGrant, SessionRequest, SessionStatus},
+    sources::{SourceCall, SourceStatus},
     stores::{CheckDepth, StoreCredentials, StoreRecord, StoreSts},
     tokens::{AccessSpec, AccessStatus},
     volumes::{Member, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpec},
@@ -239,6 +240,10 @@ master_calls! {
     CheckStore(StoreRecord, CheckDepth) { name: "check_store", is: Local Slow }
     /// Wraps a store's key with the master key of this name. Answer: Store.
     RekeyStore(String, String) { name: "rekey_store", is: Slow }
+    /// See [`SourceCall`].
+    Sources(SourceCall) { name: "sources", is: Slow }
+    /// As StoreAccess, for a source that is linked to the volume. An anonymous one has empty credentials.
+    SourceAccess(VolumeId, String) { name: "source_access", may: (volume, _) => SessionsOf(*volume) }
 }
 
 /// Answer of cluster info.
@@ -317,6 +322,8 @@ pub enum MasterReply {
     Backups(Vec<VolumeBackups>),
     /// PermitDeletion.
     Permit(DeletePermit),
+    /// [`SourceCall::List`].
+    Sources(Vec<SourceStatus>),
 }
 
 /// A refused master call: errno-shaped code and a sentence that says what to do.

@@ -57,6 +57,7 @@ impl MasterCall {
             | MasterCall::SetStoreSts(..)
             | MasterCall::SetStoreAddress(_)
             | MasterCall::RekeyStore(..)
+            | MasterCall::Sources(_)
             | MasterCall::CreateVolume(_)
             | MasterCall::DeleteVolume(..)
             | MasterCall::SetTrash(..)
@@ -74,7 +75,7 @@ impl MasterCall {
             | MasterCall::ListTokens
             | MasterCall::RevokeToken(_) => ADMIN,
             // `fusefs fsck` looks at objects, and corrects what partitions know of sessions.
-            MasterCall::StoreAccess(_) | MasterCall::AttachSession(..) => ADMIN,
+            MasterCall::StoreAccess(_) | MasterCall::SourceAccess(..) | MasterCall::AttachSession(..) => ADMIN,
             MasterCall::OpenSession(_) | MasterCall::MayReturn(_) => &[Admin, AccessRole::Volume],
             // The random ID of the mount is the proof: no call lists it.
             MasterCall::Vouch(..) => &[Admin, AccessRole::Volume, Node],
@@ -113,6 +114,7 @@ impl MasterCall {
             // Mounts and metanodes make the latter two, all the time.
             MasterCall::ListTokens | MasterCall::StoreAccess(_) | MasterCall::AttachSession(..) => false,
             MasterCall::Points(super::point_call::PointCall::Pin(..)) => false,
+            MasterCall::SourceAccess(..) | MasterCall::Sources(super::sources::SourceCall::List) => false,
             MasterCall::PublishVolume(_)
             | MasterCall::UnpublishVolume(..)
             | MasterCall::RevokeSession(_)

@@ -7,6 +7,7 @@
 
 mod attrs;
 mod data;
+mod imports;
 mod names;
 mod properties;
 pub mod read_lease;
@@ -19,6 +20,7 @@ pub use crate::{
 };
 pub use attrs::*;
 pub use data::*;
+pub use imports::*;
 pub use names::*;
 pub use properties::*;
 pub use replies::*;
@@ -77,6 +79,10 @@ macro_rules! operations {
                 50 Delegate { name: "delegate", key: |x| x.dir }
                 /// the same for several directories, as far as they are empty
                 51 DelegateEmpty { name: "delegateempty", key: |x| x.dirs.first().copied().unwrap_or(Ino(0)) }
+                /// refresh of an imported file
+                60 Supersede { name: "supersede", key: |x| x.ino }
+                /// copy imported files into the store
+                61 QueueCopy { name: "queuecopy", key: |x| x.inos.first().copied().unwrap_or(Ino(0)) }
             }
             Read {
                 /// Name in a directory. NotFound is a cacheable negative answer; it still carries the directory's
@@ -200,6 +206,18 @@ macro_rules! operations {
                     uid: u32,
                     /// Most names wanted, at most TRASH_NAMES_MAX.
                     limit: u32,
+                } }
+                /// The object of a pristine file: one with a single name, whose content is a whole external object.
+                Pristine { name: "pristine", key: ino, fields: {
+                    /// Inode.
+                    ino: Ino,
+                } }
+                /// External data of a partition's files, in their order.
+                Externals { name: "externals", key: ino, fields: {
+                    /// First file.
+                    ino: Ino,
+                    /// First byte in that.
+                    offset: u64,
                 } }
                 /// Usage of this partition.
                 StatFs { name: "statfs" }

@@ -1,6 +1,6 @@
 //! Operations on names: create, link, unlink, rename.
 
-use crate::{FileKind, Ino, Mode, Name, trash::RemovedId};
+use crate::{FileKind, Ino, Mode, Name, external::ExternalFile, trash::RemovedId};
 use bytes::Bytes;
 
 /// What a new inode is.
@@ -14,6 +14,8 @@ pub enum NewNode {
     Symlink(Bytes),
     /// FIFO, socket, character or block device with its device number.
     Special(FileKind, u32),
+    /// Regular file whose data is an object of a source. Its maker does not have it open.
+    External(Box<ExternalFile>),
 }
 
 /// create, mknod, mkdir, symlink: a new inode and its first name. 1 RPC, 1 commit (spilled directories: a transaction).

@@ -8,11 +8,11 @@ use super::{
     Append, Commit, CommitFile, Create, DELEGATE_EMPTY_LEVEL, DELEGATION_LEVEL, NewNode, Piece, Rename, RenameMode,
     SET_ON_COMMIT_LEVEL, Unlink, Write,
 };
-use crate::{Hlc, Ino, Name, limits, trash::TRASH_LEVEL};
+use crate::{Hlc, Ino, Name, external::IMPORT_LEVEL, limits, trash::TRASH_LEVEL};
 
 /// Newest feature level of partitions that this binary executes. Clients send it in every envelope. The masters' log
 /// has separate levels, in `cluster-state`.
-pub const FEATURE_LEVEL: u32 = 14;
+pub const FEATURE_LEVEL: u32 = 15;
 /// Feature level from which a partition exchanges names across partitions, and leaves whiteouts.
 pub const EXCHANGE_LEVEL: u32 = 4;
 /// Feature level from which a partition has access control lists and the flags of chattr(1).
@@ -83,6 +83,9 @@ impl Write {
     pub fn level(&self) -> u32 {
         match self {
             Write::Commit(_) | Write::Append(_) if self.is_staged() => STAGING_LEVEL,
+            Write::Create(Create { node: NewNode::External(_), .. }) | Write::Supersede(_) | Write::QueueCopy(_) => {
+                IMPORT_LEVEL
+            }
             Write::Recall(_) => TRASH_LEVEL,
             Write::Rename(x) => match x.mode {
                 RenameMode::Whiteout { .. } => EXCHANGE_LEVEL,
@@ -144,12 +147,14 @@ impl Write {
             | Write::Reserve(_)
             | Write::SetAtimes(_)
             | Write::Delegate(_)
+            | Write::QueueCopy(_)
             | Write::DelegateEmpty(_) => StateGrowth::Refusable,
             Write::Unlink(_)
             | Write::Rename(_)
             | Write::SetAttr(_)
             | Write::RemoveXattr(_)
             | Write::SetLock(_)
+            | Write::Supersede(_)
             | Write::Recall(_) => StateGrowth::Negligible,
         }
     }
@@ -176,6 +181,8 @@ impl Write {
             | Write::Reserve(_)
             | Write::Recall(_)
             | Write::Delegate(_)
+            | Write::Supersede(_)
+            | Write::QueueCopy(_)
             | Write::DelegateEmpty(_) => 0,
         };
         size_of::<Write>() + more
@@ -189,6 +196,9 @@ impl Write {
         match self {
             // The leader must be able to refuse it: staged bytes are bounded.
             Write::Commit(_) | Write::Append(_) if self.is_staged() => WriteBehind::Refused,
+            Write::Create(Create { node: NewNode::External(_), .. }) | Write::Supersede(_) | Write::QueueCopy(_) => {
+                WriteBehind::Refused
+            }
             Write::Create(_)
             | Write::Link(_)
             | Write::Unlink(_)
@@ -216,6 +226,8 @@ impl Write {
             Write::Link(x) => WriteEffect::AddsName(x.parent),
             Write::Recall(x) => x.to.as_ref().map_or(WriteEffect::Other, |(dir, _)| WriteEffect::AddsName(*dir)),
             Write::Unlink(x) => WriteEffect::RemovesName(x),
+            Write::Supersede(x) => WriteEffect::RemovesName(&x.entry),
+            Write::QueueCopy(_) => WriteEffect::Other,
             Write::Rename(x) => WriteEffect::MovesName(x),
             Write::SetAttr(x) => WriteEffect::ChangesInode(x.ino),
             Write::SetXattr(x) => WriteEffect::ChangesInode(x.ino),
@@ -244,6 +256,8 @@ impl Write {
             Write::Tmpfile(x) => vec![x.parent],
             Write::CopyRange(x) => vec![x.ino, x.from],
             Write::Reserve(x) => vec![x.ino],
+            Write::Supersede(x) => vec![x.ino],
+            Write::QueueCopy(x) => x.inos.clone(),
             Write::SetAtimes(x) => x.times.iter().map(|time| time.ino).collect(),
             Write::Recall(x) => vec![x.id.ino],
             Write::Create(_) | Write::Unlink(_) | Write::Rename(_) | Write::Delegate(_) | Write::DelegateEmpty(_) => {

@@ -3,6 +3,7 @@
 use super::read_lease::{ChangePosition, InodeChange};
 use crate::{
     Attr, Extent, FileKind, Ino, Name,
+    external::ExternalUse,
     lock::{HeldLock, WaitingCall},
     quota::{OwnerQuota, TreeQuota},
     space::PartitionUsage,
@@ -199,7 +200,7 @@ pub enum ReadReply {
         attr: Attr,
         /// Extents, sliced to the asked range.
         extents: Vec<Extent>,
-        /// Bytes of inline extents: (index into `extents`, bytes).
+        /// Bytes of inline extents: (index into `extents`, bytes). An external extent has its encoded object here.
         inline: Vec<(u32, Bytes)>,
         /// Complete up to here.
         end: u64,
@@ -221,6 +222,13 @@ pub enum ReadReply {
         names: Vec<RemovedName>,
         /// Where to go on; None = there are no more.
         next: Option<RemovedId>,
+    },
+    /// pristine, externals
+    Externals {
+        /// What was found.
+        uses: Vec<ExternalUse>,
+        /// File and offset with which to go on; None = there is no more.
+        next: Option<(Ino, u64)>,
     },
     /// statfs
     StatFs(PartitionUsage),

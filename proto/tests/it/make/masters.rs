@@ -16,7 +16,7 @@ use fusefs_types::{
 
 impl Make {
     pub const MASTER_CALLS: usize = MasterCall::NAMES.len();
-    pub const MASTER_REPLIES: usize = 26;
+    pub const MASTER_REPLIES: usize = 27;
 
     pub fn volume(&mut self) -> VolumeId {
         VolumeId(self.u64())
@@ -173,7 +173,9 @@ impl Make {
             59 => MasterCall::Vouch(MountId(self.u128()), self.u64()),
             60 => MasterCall::MayReturn(self.session_request()),
             61 => self.check_store(),
-            62.. => MasterCall::RekeyStore(self.text(), self.text()),
+            62 => MasterCall::RekeyStore(self.text(), self.text()),
+            63 => MasterCall::Sources(self.source_call()),
+            64.. => MasterCall::SourceAccess(self.volume(), self.text()),
             later => self.backup_call(later - 47),
         }
     }
@@ -394,6 +396,7 @@ impl Make {
             22 => MasterReply::Overview(self.overview()),
             23 => MasterReply::Backups(self.some(2, Make::volume_backups)),
             24 => MasterReply::Permit(self.permit()),
+            26 => MasterReply::Sources(self.some(2, Make::source_status)),
             _ => MasterReply::Advice(fusefs_types::cluster::RoomAdvice {
                 fills: self.some(3, |m| (m.partition(), fusefs_types::cluster::Fill::ALL[m.below(6)])),
                 targets: self.some(3, |m| fusefs_types::cluster::SpillTarget {

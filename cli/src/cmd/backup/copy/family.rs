@@ -103,6 +103,7 @@ impl FamilyCopy<'_> {
             self.to.whole.put(&name.key(), catalog.into(), PutMode::Any).await?;
         }
         self.report.points = sound;
+        self.report.external_bytes = super::super::imported::warn_of_newest(self.to, &family).await?;
         // A restore that has begun meanwhile may have read an earlier catalog.
         ensure_unowned(self.to).await?;
         self.prune(&family, &before, unneeded).await.context("expired objects stay at the destination")

@@ -1,0 +1,130 @@
+//! The imported files of restore points, whose data no point has.
+
+use super::source::BackupBucket;
+use crate::{cluster::ClusterClient, cmd::externals};
+use anyhow::{Context, Result, anyhow};
+use fusefs_data_path::{
+    Sources,
+    object::{NoKeys, sources::SourceAccess, standard_credentials},
+};
+use fusefs_master::catalogs::{Family, RestorePoint};
+use fusefs_metanode::read_image;
+use fusefs_types::{
+    FamilyId,
+    backup::{PartitionImage, VolumeBackups},
+    cluster::{SourceRecord, StoreCredentials},
+    external::ExternalId,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Lost objects that are named for each image.
+const NAMED_MAX: usize = 20;
+
+async fn own_access(source: Option<SourceRecord>) -> Result<SourceAccess> {
+    let source = source.context("the catalog does not have this source")?;
+    let mut keys = match ["SOURCE_ACCESS_KEY_ID", "SOURCE_SECRET_ACCESS_KEY"].map(|name| std::env::var(name).ok()) {
+        [Some(access_key), Some(secret_key)] => StoreCredentials { access_key, secret_key, ..Default::default() },
+        _ if source.is_anonymous => StoreCredentials::default(),
+        _ => standard_credentials().await?.context("set SOURCE_ACCESS_KEY_ID and SOURCE_SECRET_ACCESS_KEY")?,
+    };
+    keys.authorities = fusefs_wire::aws_ca_bundle().ok().flatten().unwrap_or_default();
+    Ok((source.place, keys))
+}
+
+/// The sources of a family, with the masters' credentials or else those of the environment.
+pub(super) fn sources_of(cluster: Option<&ClusterClient>, family: &Family) -> Arc<Sources> {
+    let known = family.sources.clone();
+    let own = move |name: String| {
+        let access = own_access(known.get(&name).cloned());
+        async { access.await.map_err(|error| NoKeys { unknown: false, text: format!("{error:#}") }) }
+    };
+    cluster.map_or_else(|| Sources::new(own), |cluster| cluster.importer().sources().clone())
+}
+
+/// The external bytes of a point, in one source or in all.
+async fn bytes_in(bucket: &BackupBucket, family: FamilyId, point: &RestorePoint, source: Option<&str>) -> Result<u64> {
+    let mut sum = 0_u64;
+    for image in &point.images {
+        let partition = read_image(&*bucket.whole, family, *image).await.map_err(|why| anyhow!(why))?;
+        let own = partition.externals().filter(|(object, _)| source.is_none_or(|name| name == object.source));
+        sum = own.fold(sum, |sum, (_, bytes)| sum.saturating_add(bytes));
+    }
+    Ok(sum)
+}
+
+/// Each point of the families of these volumes, with the bytes that it has in a source.
+pub async fn points_needing(
+    cluster: &ClusterClient,
+    volumes: &[VolumeBackups],
+    source: &str,
+) -> Result<Vec<(String, u64)>> {
+    let mut all = Vec::new();
+    for bucket in BackupBucket::of_volumes(cluster, volumes).await? {
+        let bucket = bucket?;
+        for id in BTreeSet::from_iter(volumes.iter().filter(|v| v.store == bucket.record.id).map(|v| v.family)) {
+            let family = bucket.family(id).await?;
+            let has_points = volumes.iter().any(|v| v.family == id && !v.points.is_empty());
+            anyhow::ensure!(family.is_some() || !has_points, "a catalog cannot be read; see: fusefs backup verify");
+            for (number, point) in family.iter().flat_map(|f| f.branches.values()).flat_map(|branch| &branch.points) {
+                let name = point.names.first().map_or(format!("{}@{number}", point.volume), |name| format!("@{name}"));
+                let bytes = bytes_in(&bucket, id, point, Some(source)).await;
+                if bytes.is_ok() || bucket.family(id).await?.is_some_and(|now| now.point(*number).is_some()) {
+                    all.push((name, bytes?));
+                }
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// Says what the newest point of each volume in a bucket lacks. Returns the sum.
+pub(super) async fn warn_of_newest(bucket: &BackupBucket, family: &Family) -> Result<u64> {
+    let mut sum = 0_u64;
+    for branch in family.branches.values().filter(|_| !family.sources.is_empty()) {
+        let Some(point) = family.newest(branch).and_then(|number| family.point(number)) else { continue };
+        let bytes = bytes_in(bucket, family.id, point, None).await?;
+        externals::warn(&format!("the copy of {}", branch.spec.name), bytes);
+        sum = sum.saturating_add(bytes);
+    }
+    Ok(sum)
+}
+
+/// Asks the sources of a family for the objects of its images, for each object once.
+pub(super) struct SourceCheck {
+    sources: Arc<Sources>,
+    /// With what is wrong.
+    asked: BTreeMap<ExternalId, Option<String>>,
+}
+
+impl SourceCheck {
+    /// None: the family has imported nothing.
+    pub fn of(cluster: Option<&ClusterClient>, family: &Family) -> Option<SourceCheck> {
+        (!family.sources.is_empty())
+            .then(|| SourceCheck { sources: sources_of(cluster, family), asked: BTreeMap::new() })
+    }
+
+    /// Returns the external bytes of an image, and adds its problems. The caller reports one that cannot be loaded.
+    pub async fn image(
+        &mut self,
+        bucket: &BackupBucket,
+        (family, image): (FamilyId, PartitionImage),
+        problems: &mut Vec<String>,
+    ) -> u64 {
+        let Ok(partition) = read_image(&*bucket.whole, family, image).await else { return 0 };
+        let objects = || partition.externals().map(|(object, _)| object);
+        match externals::lost(&self.sources, objects().filter(|object| !self.asked.contains_key(&object.id()))).await {
+            Ok(lost) => {
+                self.asked.extend(lost.iter().map(|(object, why)| (object.id(), Some(format!("{object}: {why}")))));
+                let mut all = objects().filter_map(|object| self.asked.entry(object.id()).or_default().clone());
+                problems.extend(all.by_ref().take(NAMED_MAX));
+                problems
+                    .extend(Some(all.count()).filter(|more| *more > 0).map(|more| format!("{more} more such keys")));
+            }
+            Err(error) => problems.push(format!("{error:#}")),
+        }
+        partition.usage().external_bytes
+    }
+}

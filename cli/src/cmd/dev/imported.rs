@@ -1,0 +1,50 @@
+//! `--import` of `fusefs dev`. The source is named like the volume.
+
+use crate::{
+    args::DevArgs,
+    cluster::ClusterClient,
+    cmd::{externals, import, store::parse_new_url},
+};
+use anyhow::{Result, ensure};
+use fusefs_data_path::object::standard_credentials;
+use fusefs_import::{ImportError, ImportOrder};
+use fusefs_types::cluster::{IMPORTED_LABEL, MasterCall, SourceCall, SourceRecord, StoreRecord, VolumeRecord};
+
+/// Refuses a store around the source, before its probe writes there.
+pub(super) fn check(a: &DevArgs) -> Result<()> {
+    if let (Some(store), Some(source)) = (&a.s3, &a.import) {
+        let is_apart = fusefs_master::path_below(&parse_new_url(store)?, &parse_new_url(source)?).is_none();
+        ensure!(is_apart, "--import lies in the store of --s3, which is written to; give that a prefix of its own");
+    }
+    Ok(())
+}
+
+/// Imports the bucket, unless an earlier run has completed that: files that were deleted since must not come back.
+pub(super) async fn ensure(url: &str, a: &DevArgs, cluster: &ClusterClient, volume: &VolumeRecord) -> Result<()> {
+    let (name, call) = (&volume.name, |call| cluster.call(MasterCall::Sources(call)));
+    let place = StoreRecord { name: name.clone(), region: a.s3_region.clone(), ..parse_new_url(url)? };
+    let mut source = SourceRecord { place, sts: None, is_anonymous: false };
+    let known = match cluster.importer().find(name).await {
+        Err(ImportError::Refused(_)) => None,
+        found => Some(found?),
+    };
+    if let Some(other) = known.as_ref().filter(|known| !known.record.is_like(&source)) {
+        ensure!(other.families.is_empty(), "volume {name} has imported another bucket; choose another --volume");
+        call(SourceCall::Remove(name.clone(), Vec::new())).await?;
+    }
+    let is_complete = volume.labels.iter().any(|(key, _)| key == IMPORTED_LABEL);
+    if !is_complete || known.is_some_and(|known| known.record.place.endpoint != source.place.endpoint) {
+        source.is_anonymous = !matches!(standard_credentials().await, Ok(Some(_)));
+        if source.is_anonymous {
+            eprintln!("there are no AWS credentials, so the bucket is read as a public one");
+        }
+        call(SourceCall::Add(source)).await?;
+    }
+    if !is_complete {
+        let order = ImportOrder { is_once: true, ..ImportOrder::parse(name, name).map_err(anyhow::Error::msg)? };
+        eprintln!("{}", import::line(&import::follow(cluster, &order).await?));
+        externals::warn_of(cluster, name).await;
+    }
+    eprintln!("to refresh the imported files: fusefs import {name} {name}");
+    Ok(())
+}

@@ -1,0 +1,82 @@
+//! What several commands find out and say about data that only a source has.
+
+use crate::{cluster::ClusterClient, show};
+use anyhow::{Context, Result, bail};
+use fusefs_data_path::{ExternalError, Sources};
+use fusefs_types::{
+    cluster::{MasterCall, MasterReply, SourceCall, StoreRecord},
+    external::ExternalObject,
+};
+use futures::{StreamExt, stream};
+
+/// Objects that are asked for at a time.
+const AT_ONCE: usize = 32;
+
+/// Says on standard error how much of something is not in its store.
+pub(super) fn warn(what: &str, bytes: u64) {
+    if bytes > 0 {
+        eprintln!(
+            "{what} depends on its source for {}, which no snapshot, backup or encryption covers",
+            show::bytes(bytes)
+        );
+    }
+}
+
+/// The external bytes of a volume, as its partitions count them now.
+pub(super) async fn bytes_of(cluster: &ClusterClient, volume: &str) -> Result<u64> {
+    let MasterReply::Volume(v) = cluster.call(MasterCall::GetVolume(volume.to_owned())).await? else {
+        bail!("unexpected answer")
+    };
+    let MasterReply::Map(map) = cluster.call(MasterCall::GetMap(v.id)).await? else { bail!("unexpected answer") };
+    let all = cluster.partition_usage(&map).await.into_iter().map(|usage| Some(usage?.external_bytes));
+    all.sum::<Option<u64>>().with_context(|| format!("a partition of {volume} does not respond"))
+}
+
+/// Whether the cluster has a source. Masters of earlier versions refuse the question.
+pub(super) async fn may_exist(cluster: &ClusterClient) -> bool {
+    cluster.importer().list().await.is_ok_and(|all| !all.is_empty())
+}
+
+/// [`warn`] for a volume, after a command that has succeeded in any case.
+pub(super) async fn warn_of(cluster: &ClusterClient, volume: &str) {
+    if may_exist(cluster).await {
+        match bytes_of(cluster, volume).await {
+            Ok(bytes) => warn(&format!("volume {volume}"), bytes),
+            Err(error) => eprintln!("volume {volume} may depend on a source: {error:#}"),
+        }
+    }
+}
+
+/// Names the sources for which the masters have no credentials.
+pub(super) async fn warn_of_access(cluster: &ClusterClient) {
+    for name in cluster.importer().list().await.into_iter().flatten().map(|source| source.record.place.name) {
+        if let Err(error) = cluster.call(MasterCall::Sources(SourceCall::Access(name.clone()))).await {
+            eprintln!("warning: reads from source {name} will wait: {error:#}; see: fusefs source add --help");
+        }
+    }
+}
+
+/// Refuses to write to a place in a source.
+pub(super) async fn ensure_outside(cluster: &ClusterClient, place: &StoreRecord) -> Result<()> {
+    let mut sources = cluster.importer().list().await.into_iter().flatten().map(|source| source.record.place);
+    match sources.find(|source| fusefs_master::path_below(source, place).is_some()) {
+        Some(source) => bail!("the destination lies in source {}, which is never written to", source.name),
+        None => Ok(()),
+    }
+}
+
+/// Those objects that their sources no longer have, with the causes. One byte of each is read.
+pub(super) async fn lost(
+    sources: &Sources,
+    objects: impl Iterator<Item = ExternalObject>,
+) -> Result<Vec<(ExternalObject, ExternalError)>> {
+    let probe = |object: ExternalObject| async move { (sources.read(&object, 0..1).await, object) };
+    let (mut probes, mut found) = (stream::iter(objects).map(probe).buffered(AT_ONCE), Vec::new());
+    while let Some((read, object)) = probes.next().await {
+        match read {
+            Err(error) if error.is_loss() => found.push((object, error)),
+            read => _ = read.with_context(|| format!("cannot read {object}"))?,
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,43 @@
+//! Imported files whose sources no longer have their objects.
+
+use super::{
+    FINDINGS_MAX,
+    leaders::VolumeLeaders,
+    paths::{HurtFile, with_paths},
+};
+use crate::{cluster::ClusterClient, cmd::externals, progress::Progress};
+use anyhow::{Result, ensure};
+use fusefs_types::{Ino, cluster::VolumeRecord};
+use futures::TryStreamExt;
+use std::{collections::BTreeMap, pin::pin};
+
+/// Returns the files, and adds a line for each object to `missing`.
+pub async fn check(cluster: &ClusterClient, volume: &VolumeRecord, missing: &mut Vec<String>) -> Result<Vec<HurtFile>> {
+    if volume.usage.external_bytes == 0 && !externals::may_exist(cluster).await {
+        return Ok(Vec::new());
+    }
+    let (importer, mut files) = (cluster.importer(), BTreeMap::<Ino, Vec<String>>::new());
+    let session = importer.session(&volume.name, true).await?;
+    let walk = async {
+        let (mut pages, mut done) = (pin!(session.externals()), 0_u64);
+        let mut progress = Progress::begin(("found in sources", "MiB"), 0);
+        while let Some(mut page) = pages.try_next().await? {
+            done = page.iter().fold(done, |sum, x| sum.saturating_add(x.bytes));
+            page.dedup_by(|a, b| (a.ino, &a.object) == (b.ino, &b.object));
+            let objects = BTreeMap::from_iter(page.iter().map(|x| (x.object.id(), x.object.clone())));
+            for (object, why) in externals::lost(importer.sources(), objects.into_values()).await? {
+                for x in page.iter().filter(|x| x.object == object) {
+                    files.entry(x.ino).or_default().push(format!("{}/{}", object.source, object.key));
+                }
+                missing.push(format!("{object}: {why}"));
+            }
+            ensure!(files.len() < FINDINGS_MAX, "there are too many findings");
+            progress.at(done >> 20, volume.usage.external_bytes >> 20);
+        }
+        Ok(())
+    };
+    let walked = walk.await;
+    session.close().await;
+    walked?;
+    with_paths(&mut VolumeLeaders::of(cluster, volume.id).await?, files).await
+}

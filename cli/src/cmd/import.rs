@@ -1,0 +1,82 @@
+//! `fusefs import`.
+
+mod copy;
+
+use super::externals;
+use crate::{
+    args::ImportArgs,
+    cluster::ClusterClient,
+    misuse::Misuse,
+    progress::Progress,
+    show::{self, json},
+};
+use anyhow::Result;
+use fusefs_import::{ImportCounts, ImportOrder, KeyOutcome};
+use parking_lot::Mutex;
+use serde_json::{Value, json as j};
+use std::process::ExitCode;
+
+/// Exit code when keys were skipped.
+const SKIPPED: u8 = 2;
+
+/// For scripts.
+pub(super) fn value(c: &ImportCounts, external_bytes: u64) -> Value {
+    j!({
+        "created": c.created, "replaced": c.replaced, "unchanged": c.unchanged, "deleted": c.deleted, "kept": c.kept,
+        "skipped": c.skipped, "bytes": c.bytes, "memory_bytes": c.memory, "external_bytes": external_bytes,
+    })
+}
+
+/// For people.
+pub(super) fn line(c: &ImportCounts) -> String {
+    let ImportCounts { created, replaced, unchanged, deleted, kept, skipped, .. } = c;
+    let rest = format!("{unchanged} unchanged, {deleted} deleted, {kept} kept, {skipped} skipped");
+    format!("{created} created and {replaced} replaced ({}), {rest}", show::bytes(c.bytes))
+}
+
+/// Imports, with progress and a line for each key that is not as in the source.
+pub(super) async fn follow(cluster: &ClusterClient, order: &ImportOrder) -> Result<ImportCounts> {
+    let state = Mutex::new((ImportCounts::default(), Progress::begin(("imported", "keys"), 0)));
+    let observer = |key: &str, outcome: &KeyOutcome| {
+        let (counts, progress) = &mut *state.lock();
+        counts.add(key, outcome);
+        match outcome {
+            KeyOutcome::Skipped(why) => progress.say(&format!("skipped {key:?}: {why}")),
+            KeyOutcome::Kept => {
+                progress.say(&format!("kept {key:?}: it is edited, copied, linked or of another origin"))
+            }
+            _ => {}
+        }
+        progress.tell(|_| line(counts));
+    };
+    let done = cluster.importer().run(order, &observer).await;
+    let (counts, progress) = state.into_inner();
+    if done.is_err() && counts != ImportCounts::default() {
+        progress.say(&format!("so far: {}", line(&counts)));
+    }
+    Ok(done.map(|()| counts)?)
+}
+
+/// Executes the command.
+pub async fn run(a: ImportArgs) -> Result<ExitCode> {
+    let order = ImportOrder::parse(&a.source, &a.volume).map_err(Misuse::error)?;
+    let order = ImportOrder { owner: a.owner, mode: a.mode, is_dry_run: a.dry_run, deletes: a.delete, ..order };
+    if a.copy_only && !order.directory.is_empty() {
+        return Err(Misuse::error("--copy-only takes a whole volume; choose its files with SOURCE/PREFIX"));
+    }
+    let cluster = ClusterClient::new(&a.cluster)?;
+    let mut counts = if a.copy_only { ImportCounts::default() } else { follow(&cluster, &order).await? };
+    if a.copy || a.copy_only {
+        counts.skipped += copy::run(&cluster, &order).await?;
+    }
+    let external = externals::bytes_of(&cluster, &order.volume).await?;
+    if a.output.json {
+        json(&value(&counts, external))?;
+    } else if a.dry_run {
+        println!("dry run: {}; about {} more memory for each replica", line(&counts), show::bytes(counts.memory));
+    } else if !a.copy_only {
+        println!("{}", line(&counts));
+    }
+    externals::warn(&format!("volume {}", order.volume), external);
+    Ok(if counts.skipped == 0 { ExitCode::SUCCESS } else { ExitCode::from(SKIPPED) })
+}

@@ -1,0 +1,98 @@
+//! `fusefs import --copy`: queues the files at their leaders, and waits. The leaders go on without this command.
+
+use crate::{cluster::ClusterClient, cmd::externals, progress::Progress, show};
+use anyhow::{Context, Result};
+use fusefs_data_path::Sources;
+use fusefs_import::{ImportOrder, ImportSession};
+use fusefs_types::{FsError, external::ExternalUse};
+use futures::TryStreamExt;
+use std::{pin::pin, time::Duration};
+use tokio::time::{Instant, sleep_until};
+
+/// Shortest pause between two passes. A pass reads all extents, so it also takes at most a fifth of the time.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// Returns the number of objects that could not be copied.
+pub(super) async fn run(cluster: &ClusterClient, order: &ImportOrder) -> Result<u64> {
+    let importer = cluster.importer();
+    importer.find(&order.source).await?;
+    loop {
+        let session = importer.session(&order.volume, false).await?;
+        let done = CopyWatch { session: &session, sources: importer.sources(), order }.finish().await;
+        session.close().await;
+        // The session expires while this process is paused.
+        if !matches!(done.as_ref().err().and_then(|e| e.downcast_ref()), Some(FsError::Stale | FsError::Fenced)) {
+            return done.context("the copy continues when it can; the same command waits for it");
+        }
+    }
+}
+
+struct CopyWatch<'a> {
+    session: &'a ImportSession,
+    sources: &'a Sources,
+    order: &'a ImportOrder,
+}
+
+impl CopyWatch<'_> {
+    /// Calls `visit` for each page of the data that is asked for, and sums its results.
+    async fn pass(&self, mut visit: impl AsyncFnMut(Vec<ExternalUse>) -> Result<u64>) -> Result<u64> {
+        let (mut pages, mut sum) = (pin!(self.session.externals()), 0_u64);
+        while let Some(mut page) = pages.try_next().await? {
+            page.retain(|x| x.object.source == self.order.source && x.object.key.starts_with(&self.order.prefix));
+            sum = sum.saturating_add(visit(page).await?);
+        }
+        Ok(sum)
+    }
+
+    async fn finish(&self) -> Result<u64> {
+        let queue = async |page: Vec<ExternalUse>| {
+            self.session.queue_copy(page.iter().map(|x| x.ino).collect()).await?;
+            Ok(page.iter().map(|x| x.bytes).sum())
+        };
+        let (total, mut left) = (self.pass(queue).await?, 0);
+        if total == 0 {
+            eprintln!("no file of {} depends on {}/{}", self.order.volume, self.order.source, self.order.prefix);
+        }
+        self.wait(total).await?;
+        let report = async |mut page: Vec<ExternalUse>| {
+            left += page.iter().map(|x| x.bytes).sum::<u64>();
+            page.dedup_by(|a, b| a.object == b.object);
+            let lost = externals::lost(self.sources, page.iter().map(|x| x.object.clone())).await?;
+            for x in &page {
+                let why = lost.iter().find(|(object, _)| *object == x.object).map(|(_, why)| why.to_string());
+                eprintln!("not copied: {:?}: {}", x.object.key, why.as_deref().unwrap_or("a new file uses it; repeat"));
+            }
+            Ok(page.len() as u64)
+        };
+        let failed = self.pass(report).await?;
+        if failed > 0 {
+            eprintln!("for the new content of a replaced object, import again; delete its file first if that is kept");
+        }
+        eprintln!("{} copied; those files are no longer refreshed", show::bytes(total.saturating_sub(left)));
+        eprintln!("clones and restore points may still need the source; see: fusefs source show {}", self.order.source);
+        Ok(failed)
+    }
+
+    async fn wait(&self, total: u64) -> Result<()> {
+        let (mut progress, mut before) = (Progress::begin(("copied", "MiB"), 0), u64::MAX);
+        loop {
+            let (begun, mut sample) = (Instant::now(), None);
+            let count = async |page: Vec<ExternalUse>| {
+                let queued = || page.iter().filter(|x| x.is_queued);
+                sample = sample.take().or_else(|| queued().next().cloned());
+                Ok(queued().map(|x| x.bytes).sum())
+            };
+            let left = self.pass(count).await?;
+            let Some(ExternalUse { ino, object: sample, .. }) = sample else { return Ok(()) };
+            if left == std::mem::replace(&mut before, left)
+                && let Err(error) = self.sources.read(&sample, 0..1).await
+            {
+                anyhow::ensure!(error.is_loss() || error.is_transient(), "cannot read {sample}: {error}");
+                progress.tell(|_| format!("waiting for {sample}: {error}"));
+                self.session.queue_copy(vec![ino]).await?; // after an edit, it would wait for a lost object
+            }
+            progress.at(total.saturating_sub(left) >> 20, total >> 20);
+            sleep_until(Instant::now() + (4 * begun.elapsed()).clamp(LOOK, 60 * LOOK)).await;
+        }
+    }
+}

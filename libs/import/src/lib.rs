@@ -1,0 +1,17 @@
+//! Makes the objects of a bucket files of a volume, and refreshes them (`docs/internals/import.md`).
+//!
+//! An import keeps no state of its own: each file appears whole, so a repetition continues where it was interrupted.
+
+mod allowance;
+mod directories;
+mod files;
+mod importer;
+mod keys;
+mod listing;
+mod order;
+mod prune;
+mod session;
+
+pub use importer::Importer;
+pub use order::{ImportCounts, ImportError, ImportObserver, ImportOrder, ImportResult, KeyOutcome};
+pub use session::ImportSession;

@@ -1,0 +1,84 @@
+//! The listing of a source, with versions if it has them.
+
+use crate::{
+    keys::flaw_in,
+    order::{ImportError, ImportOrder, ImportResult, KeyOutcome},
+};
+use fusefs_data_path::{
+    ExternalError, Sources,
+    object::source::{ListCursor, ListedObject, SourcePage},
+};
+use fusefs_types::ObjectId;
+use std::time::Duration;
+
+/// How long a source may fail before the import stops.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// Objects that are tried to see whether the source can be read.
+const SAMPLES: usize = 3;
+
+/// Whether the store at this prefix has written a key. Users may have objects there, too.
+fn is_of_store(key: &str, store: &str) -> bool {
+    let below = key.strip_prefix(store).and_then(|rest| rest.strip_prefix('/')).unwrap_or_default();
+    below.starts_with("fusefs-") || below.split_once('/').is_some_and(|(_, name)| ObjectId::parse(name).is_some())
+}
+
+/// See the module.
+pub(crate) struct SourceListing<'a> {
+    pub sources: &'a Sources,
+    pub order: &'a ImportOrder,
+    /// Prefixes that belong to stores.
+    pub stores: Vec<String>,
+}
+
+impl SourceListing<'_> {
+    /// The first page that has a key. Fails if there is none, or objects cannot be read.
+    pub async fn first(&self) -> ImportResult<SourcePage> {
+        let ImportOrder { source, prefix, .. } = self.order;
+        let versions = self.sources.insist((source, PATIENCE), |s| async move { s.has_versions(prefix).await }).await?;
+        let pinned = if versions { Some(self.page(&ListCursor::Versions(None, None)).await) } else { None };
+        let mut page = match pinned.filter(|page| page.as_ref().err().is_none_or(ExternalError::is_transient)) {
+            Some(page) => page?,
+            None => self.page(&ListCursor::Objects(None)).await?,
+        };
+        while page.objects.is_empty() {
+            let empty = || ImportError::Refused(format!("source {source} has no objects below {prefix:?}"));
+            page = self.page(&page.next.ok_or_else(empty)?).await?;
+        }
+        let samples = page.objects.iter().filter(|listed| self.verdict(listed).is_none() && listed.object.size > 0);
+        let mut refusal = None;
+        for listed in samples.take(SAMPLES).collect::<Vec<_>>() {
+            match self.sources.read(&listed.object, 0..1).await {
+                Err(error) if !error.is_loss() => refusal = Some(error),
+                _ => return Ok(page),
+            }
+        }
+        refusal.map_or(Ok(page), |error| Err(error.into()))
+    }
+
+    pub async fn page(&self, from: &ListCursor) -> Result<SourcePage, ExternalError> {
+        let ImportOrder { source, prefix, .. } = self.order;
+        let mut page = self.sources.insist((source, PATIENCE), |s| async move { s.list(prefix, from).await }).await?;
+
+        page.objects.retain(|ListedObject { object, .. }| {
+            (object.key != *prefix || object.size > 0)
+                && !self.stores.iter().any(|store| is_of_store(&object.key, store))
+        });
+        Ok(page)
+    }
+
+    /// What a key is if it is no file.
+    pub fn verdict(&self, ListedObject { object, flaw, .. }: &ListedObject) -> Option<KeyOutcome> {
+        let skipped = |why: Option<&'static str>| why.map(KeyOutcome::Skipped);
+        match object.key.strip_suffix('/') {
+            _ if !object.key.starts_with(&self.order.prefix) => skipped(flaw.or(Some("it lacks the prefix"))),
+            Some(_) if object.size > 0 => skipped(Some("it ends with a slash, but has content")),
+            Some(path) => skipped(flaw_in(path)).or(Some(KeyOutcome::Directory)),
+            None => skipped(flaw_in(&object.key).or(*flaw).or((!object.is_valid()).then_some("it is too long"))),
+        }
+    }
+
+    /// Whether the source says that it has no such key.
+    pub async fn lacks(&self, key: &str) -> ImportResult<bool> {
+        Ok(self.sources.insist((&self.order.source, PATIENCE), |s| async move { s.lacks(key).await }).await?)
+    }
+}
