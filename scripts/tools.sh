@@ -17,6 +17,7 @@ tool_source() {
     actionlint)    echo "go github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 actionlint=1.7.12";;
     minio)         echo "go github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c minio-server=2025.01.20.14.49.07";;
     mc)            echo "go github.com/minio/mc@v0.0.0-20250313080218-cf909e1063a9 minio-client=2025.08.13.08.35.41";;
+    rclone)        echo "go github.com/rclone/rclone@v1.73.3 rclone=1.73.3";;
     fusefs-12efeeca) echo "release 12efeeca";;
     fusefs-9895f1cd) echo "release 9895f1cd+s3";;
     *) die "no such tool: $1";;

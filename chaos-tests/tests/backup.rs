@@ -4,6 +4,7 @@
 pub mod coded;
 mod copies;
 mod deleted;
+pub mod imported;
 mod mishaps;
 mod reading;
 mod snapshots;
@@ -112,7 +113,7 @@ fn command(stack: &Stack, line: &str) -> Command {
 }
 
 /// All that it says, if it ends with this code.
-fn ends_with(stack: &Stack, code: i32, line: &str) -> Result<String> {
+pub fn ends_with(stack: &Stack, code: i32, line: &str) -> Result<String> {
     let out = command(stack, line).output()?;
     let said = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
     ensure!(out.status.code() == Some(code), "`fusefs {line}` ends with {}: {said}", out.status);

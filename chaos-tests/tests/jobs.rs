@@ -46,7 +46,7 @@ fn every_job_reports(bug: &str, cause: &str, counter: &str) -> Result<()> {
     let manual = include_str!("../../docs/operations.md");
     for (server, addr, count) in [
         (&stack.servers.masters[0], &stack.dir.master_addrs()[0], 22),
-        (&stack.servers.metanodes[0], &stack.dir.metanode_addrs()[0], 8),
+        (&stack.servers.metanodes[0], &stack.dir.metanode_addrs()[0], 9),
     ] {
         let metrics = http_get(addr, "/metrics")?;
         let failing = metrics.lines().filter_map(|line| line.strip_prefix("fusefs_job_failing{name=\""));

@@ -8,6 +8,7 @@ mod choices;
 mod ending;
 mod events;
 mod idioms;
+mod imports;
 mod oracle;
 mod races;
 mod rounds;

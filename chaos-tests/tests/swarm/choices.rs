@@ -37,7 +37,7 @@ choices! {
     Setup {
         Spilled 50, Paged 50, Bursts 50, Replicated 50, FarStore 40, FarMetanodes 30, Trash 40, Quotas 40, Backups 50,
         ExactNames 25, CloseJournal 25, NoDelegations 25, DiskCache 30, LastRelease 20, EagerLeases 60,
-        LocalLocks 40, NodeCache 60, Encrypted 55, Compressed 50,
+        LocalLocks 40, NodeCache 60, Encrypted 55, Compressed 50, Imported 70,
     }
     Size { Inline 80, Staged 50, Large 40 }
     Idiom {
@@ -48,13 +48,18 @@ choices! {
     Event {
         KillClient 80, KillKeeper 25, KillSupervisor 25, KillMetanode 40, KillMaster 30, PauseMount 35,
         PauseMetanode 30, PauseStore 30, Cut 35, Snapshot 35, Clone 30, Restore 25, Export 35, Undelete 35,
-        SecondBucket 35, Eviction 30, RevokedToken 45, Probe 45, StrictBucket 70, Rekey 80,
+        SecondBucket 35, Eviction 30, RevokedToken 45, Probe 45, StrictBucket 70, Rekey 80, ChangeSource 85,
     }
 }
 
 /// The last release is refused with these.
-const CODING: [Choice; 3] =
-    [Choice::Setup(Setup::Encrypted), Choice::Setup(Setup::Compressed), Choice::Event(Event::Rekey)];
+const UNRELEASED: [Choice; 5] = [
+    Choice::Setup(Setup::Encrypted),
+    Choice::Setup(Setup::Compressed),
+    Choice::Setup(Setup::Imported),
+    Choice::Event(Event::Rekey),
+    Choice::Event(Event::ChangeSource),
+];
 
 pub type Choices = BTreeSet<Choice>;
 
@@ -68,10 +73,12 @@ pub fn draw(seed: u64) -> Choices {
     };
     let mut choices: Choices = ALL.iter().filter(is_drawn).map(|(choice, _)| *choice).collect();
     if choices.contains(&Setup::LastRelease.into()) {
-        choices.retain(|choice| !CODING.contains(choice));
+        choices.retain(|choice| !UNRELEASED.contains(choice));
     }
-    if !choices.contains(&Setup::Encrypted.into()) {
-        choices.remove(&Event::Rekey.into());
+    for (setup, event) in [(Setup::Encrypted, Event::Rekey), (Setup::Imported, Event::ChangeSource)] {
+        if !choices.contains(&setup.into()) {
+            choices.remove(&event.into());
+        }
     }
     choices.extend(Size::among(&choices).is_empty().then_some(Choice::from(Size::Inline)));
     choices.extend(Idiom::among(&choices).is_empty().then_some(Choice::from(Idiom::SaveByRename)));
@@ -115,7 +122,7 @@ pub struct Coverage {
 
 fn all_pairs() -> impl Iterator<Item = (Choice, Choice)> {
     let all = ALL.iter().enumerate().flat_map(|(at, (one, _))| ALL[at + 1..].iter().map(|(other, _)| (*one, *other)));
-    all.filter(|(one, other)| *one != Setup::LastRelease.into() || !CODING.contains(other))
+    all.filter(|(one, other)| *one != Setup::LastRelease.into() || !UNRELEASED.contains(other))
 }
 
 impl Coverage {

@@ -35,6 +35,9 @@ impl SwarmWorld {
         self.count_setups()?;
         self.remove_all()?;
         self.run("fsck work")?;
+        if let Some(lake) = &self.lake {
+            self.tally.note(Setup::Imported, lake.reads()? as u64);
+        }
         self.stack.servers.all().try_for_each(|server| {
             ensure!(server.exited().is_none(), "{} has ended: {}", server.name(), server.log_tail());
             let log = fs::read_to_string(server.log())?;

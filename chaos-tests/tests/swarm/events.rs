@@ -6,7 +6,7 @@ use super::{
     world::{SOON, SwarmWorld, TREE},
 };
 use crate::{
-    backup::{PointMount, json, lose_all_disks, url},
+    backup::{PointMount, ends_with, json, lose_all_disks, url},
     eviction::{Application, TAKE_LOCK, is_stale},
     strict_buckets::{DEMANDS_MD5, DEMANDS_SSE},
 };
@@ -100,6 +100,7 @@ impl SwarmWorld {
             Event::RevokedToken => self.kill_without_token(seat, rng)?,
             Event::Probe => drop(self.run("store probe main")?),
             Event::Rekey => self.rekey()?,
+            Event::ChangeSource => self.change_source(seat, time)?,
             Event::StrictBucket => self.tighten_bucket(time, rng)?,
             Event::Snapshot => drop(self.snapshot()?),
             Event::Clone => {
@@ -199,10 +200,10 @@ impl SwarmWorld {
             fs::create_dir_all(&second)?;
             self.run(&format!("backup copy {}", second.display()))?;
             let key = self.key_option("--key-file", &self.keys.file(&self.key));
-            self.run(&format!("backup verify {}{key}", second.display()))?;
+            ends_with(&self.stack, 0, &format!("backup verify {}{key}", second.display()))?;
             point = format!("{key} {} {point}", second.display()).trim_start().to_owned();
         }
-        self.run(&format!("backup export {point} {}", out.path().display()))?;
+        ends_with(&self.stack, 0, &format!("backup export {point} {}", out.path().display()))?;
         ensure_picture(out.path(), &want).context("the export")?;
         ensure_picture(&PointMount::start(&self.stack, &point)?.at, &want).context("the mounted point")?;
         self.run("snapshot delete exported").map(drop)

@@ -12,7 +12,7 @@ use std::{collections::VecDeque, fs};
 
 /// The first one may be paged.
 pub const DIRS: [&str; 3] = ["a", "b", "c"];
-const FILES: [&str; 3] = ["a/f", "a/g", "b/h"];
+pub const FILES: [&str; 3] = ["a/f", "a/g", "b/h"];
 /// Calls that the history keeps, and how many of them a failure prints.
 const HISTORY: (usize, usize) = (2000, 40);
 /// A log that has outgrown this is rotated.

@@ -21,7 +21,7 @@ use std::{
 };
 
 /// Races of a seed, at most.
-pub const RACES_MAX: usize = 27;
+pub const RACES_MAX: usize = 28;
 /// Further queues while a client is killed. Each has one create in flight, which the kill may hit.
 const MORE_QUEUES: usize = 3;
 /// Rounds without an event, for seeds with events and for those without.

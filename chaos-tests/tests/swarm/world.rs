@@ -2,11 +2,11 @@
 
 use super::{
     calls::FILLER,
-    choices::{Choices, Setup, Tally},
+    choices::{Choices, Setup, Size, Tally},
     idioms::DIRS,
     oracle::{Picture, Seat, ensure_picture, picture},
 };
-use crate::backup::{coded::KeyDir, run, start_far};
+use crate::backup::{coded::KeyDir, imported::bucket::SourceBucket, run, start_far};
 use anyhow::{Context, Result};
 use fusefs_chaos_tests::{
     distance::{Distance, FAR_GROUP},
@@ -51,6 +51,7 @@ pub struct SwarmWorld {
     pub keys: KeyDir,
     /// Name of the master key.
     pub key: String,
+    pub lake: Option<SourceBucket>,
     pub wires: Wires,
     pub distance: Option<Distance>,
     pub setups: Vec<Setup>,
@@ -103,6 +104,7 @@ impl SwarmWorld {
             gate,
             keys,
             key,
+            lake: None,
             wires,
             distance,
             setups,
@@ -116,6 +118,9 @@ impl SwarmWorld {
         world.open_store();
         world.keys.replace_store(&world.stack, &world.store_options())?;
         world.make_volume(is_crowded)?;
+        if world.has(Setup::Imported) {
+            world.import(&Size::among(choices))?;
+        }
         Ok(world)
     }
 

@@ -1,0 +1,123 @@
+//! Kills, pauses and outages.
+
+use super::*;
+use fusefs_chaos_tests::replay::{mounted::metric, nemesis::pause};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+
+/// Starts an import, and returns when it has used the source so many times.
+fn under_way(stack: &Stack, lake: &SourceBucket, line: &str, requests: u64) -> Result<Child> {
+    let (before, child) = (lake.gate.requests(), command(stack, line).spawn()?);
+    eventually(SOON, || Ok(lake.gate.requests() >= before + requests)).map(|()| child)
+}
+
+#[test]
+fn random_writes_on_two_mounts_survive_copies_and_kills() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, Shape { masters: 3, metanodes: 3 }, ENV)?;
+    let (mut rng, mut local) = (Rng::new(1, 1), Vec::from_iter((0..12).map(|n| random(n, 9 << 20))));
+    (0..2).try_for_each(|_| stack.mount("work", &[]).map(drop))?;
+    lake.gate.set(GateMode::Late(Duration::from_millis(400)));
+    for round in 0..3 {
+        (4 * round..4 * round + 4).try_for_each(|n| lake.put(&format!("d/{n}"), &local[n]))?;
+        run(&stack, "import lake work")?;
+        let mut copy = under_way(&stack, &lake, "import lake work --copy", 5)?;
+        for step in 0..60 {
+            let (n, at) = (4 * round + rng.below(4) as usize, rng.below(7 << 20) as usize);
+            let (path, data) = (stack.at(step % 2).join(format!("d/{n}")), random(rng.next(), 1 << rng.below(20)));
+            edit(&path, at as u64, &data)?;
+            local[n][at..][..data.len()].copy_from_slice(&data);
+            if rng.chance(10) {
+                local[n].resize(rng.between(8 << 20, 10 << 20) as usize, 0);
+                File::options().write(true).open(path)?.set_len(local[n].len() as u64)?;
+            }
+            if step == 3 {
+                ensure!(copy.try_wait()?.is_none(), "the copy has ended too early");
+                copy.kill()?;
+                copy.wait()?;
+                let leads = |addr: &String| metric(addr, "fusefs_replica_leader").is_ok_and(|groups| groups > 0);
+                let addresses = stack.dir.metanode_addrs();
+                let leaders = stack.servers.metanodes.iter_mut().zip(&addresses).filter(|(_, addr)| leads(addr));
+                for server in
+                    Vec::from_iter(leaders.map(|(server, _)| server).chain([&mut stack.servers.masters[round]]))
+                {
+                    ensure!(server.kill());
+                    server.start()?;
+                }
+            }
+        }
+    }
+    lake.gate.set(GateMode::Open);
+    ensure!(json(&stack, "import lake work --copy")?["external_bytes"] == 0);
+    lake.reads()?;
+    drop(lake);
+    stack.mount("work", &[])?;
+    for (mount, n) in (0..3).flat_map(|mount| (0..12).map(move |n| (mount, n))) {
+        ensure!(fs::read(stack.at(mount).join(format!("d/{n}")))? == local[n], "file {n} on mount {mount}");
+    }
+    run(&stack, "fsck work --read-data").map(drop)
+}
+
+#[test]
+fn an_importer_may_die_or_pause_and_readers_outwait_an_outage() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[])?;
+    lake.put("[1-7]/[1-300]", "data")?;
+    lake.gate.set(GateMode::Late(Duration::from_secs(1)));
+    let mut killed = under_way(&stack, &lake, "import lake work", 4)?;
+    killed.kill()?;
+    ensure!(killed.wait()?.code().is_none(), "it had ended");
+    let mut paused = under_way(&stack, &lake, "import lake work", 5)?;
+    kill(Pid::from_raw(paused.id() as i32), Signal::SIGSTOP)?;
+    let has_importers = || run(&stack, "session list").map(|all| all.contains("fusefs import"));
+    let (was_open, expired) = (has_importers(), eventually(4 * SOON, || Ok(!has_importers()?)));
+    kill(Pid::from_raw(paused.id() as i32), Signal::SIGCONT)?;
+    ensure!(paused.wait()?.success() && was_open?);
+    expired?;
+    says(&stack, 0, "import lake work", "2100 unchanged")?;
+
+    stack.mount("work", &[])?;
+    lake.gate.set(GateMode::Unavailable);
+    let mut reader = Command::new("grep").args(["-q", "data"]).arg(stack.at(0).join("7/300")).spawn()?;
+    eventually(2 * SOON, || Ok(stack.status()?.contains("reads wait for key \"7/300\"")))?;
+    write(&stack.at(0).join("own"), &random(1, 5 << 20))?;
+    pause(Duration::from_secs(35));
+    lake.gate.set(GateMode::Open);
+    ensure!(reader.wait()?.success());
+    run(&stack, "fsck work").map(drop)
+}
+
+#[test]
+fn mounts_and_leaders_follow_a_source_that_moves_or_lacks_an_object_for_a_while() -> Result<()> {
+    let ((mut stack, old), new) = (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, SourceBucket::start(S3Kind::Versitygw)?);
+    [&old, &new].iter().try_for_each(|lake| lake.put("{a,b,c}/f", "data"))?;
+    run(&stack, "import lake work")?;
+    stack.mount("work", &[])?;
+    ensure!(fs::read(stack.at(0).join("a/f"))? == b"data");
+    old.delete("{b,c}/f")?;
+    edit(&stack.at(0).join("b/f"), 4, b"+")?;
+    eventually(SOON, || Ok(stack.status()?.contains("cannot copy key \"b/f\"")))?;
+    run(&stack, &format!("source add lake {}", new.url()))?;
+    eventually(SOON, || Ok(external_bytes(&stack, &stack.at(0).join("b/f"))? == 0))?;
+    assert_eq!(sh(stack.at(0), "cat", &["b/f", "c/f"])?, "data+data");
+    Ok(())
+}
+
+#[test]
+fn a_missing_credential_is_named_and_waited_for() -> Result<()> {
+    let keys = coded::KeyDir::new()?;
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[keys.variable()])?;
+    let shell = |line| sh(Path::new(keys.variable().1), "sh", &["-ec", line]);
+    shell("mkdir reader; printf rootkey >reader/access_key; printf rootsecret >reader/secret_key")?;
+    lake.put("file", "data")?;
+    run(&stack, &format!("source add lake {} --credential reader", lake.url()))?;
+    run(&stack, "import lake work")?;
+    shell("mv reader away")?;
+    stack.mount("work", &[])?;
+    let mut reader = Command::new("grep").args(["-q", "data"]).arg(stack.at(0).join("file")).spawn()?;
+    says(&stack, 1, "fsck work", "reader")?;
+    eventually(SOON, || stack.status().map(|said| said.contains("reads wait for") && said.contains("reader")))?;
+    shell("mv away reader")?;
+    ensure!(reader.wait()?.success());
+    Ok(())
+}

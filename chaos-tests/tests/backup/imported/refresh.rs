@@ -1,0 +1,106 @@
+//! A source that changes.
+
+use super::*;
+use fusefs_chaos_tests::{replay::mounted::metric, stack::MountedClient};
+use nix::sys::signal::Signal;
+
+#[test]
+fn a_refresh_follows_the_source_and_keeps_what_users_made() -> Result<()> {
+    for plant in ["", "files-apart"] {
+        let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[("FUSEFS_PLANT", plant)])?;
+        lake.keep_versions()?;
+        lake.put("d/{changed,edited,gone,kept,linked,moved,open,same}", "old ")?;
+        (0..2).try_for_each(|_| stack.mount("work", &[]).map(drop))?;
+        run(&stack, "import lake/d work/in --owner 5:6 --mode 640")?;
+        let writes = || metric(&stack.dir.metanode_addrs()[0], "fusefs_writes_total");
+        let before = writes()?;
+        says(&stack, 0, "import lake/d work/in --delete", "8 unchanged")?;
+        ensure!(before >= 8 && writes()? == before, "an unchanged refresh has sent a mutation");
+        let shell = |mount: usize, line| sh(&stack.at(mount).join("in"), "sh", &["-ec", line]);
+        shell(1, "cat changed gone; ls -l")?;
+        shell(
+            0,
+            "printf '+ ' | tee -a edited kept; ln linked x; mv moved y; cp gone z; setfattr -n user.a -v b changed",
+        )?;
+        let open = File::options().write(true).open(stack.at(1).join("in/open"))?;
+        lake.put("d/{added,changed,edited,linked,open}", "new ")?;
+        lake.delete("d/{gone,kept,moved}")?;
+        for option in [" --dry-run", ""] {
+            let (code, words) = if option.is_empty() { (2, "1 deleted, 2 kept, 1 skipped") } else { (0, "1 deleted") };
+            says(&stack, code, &format!("import lake/d work/in --delete{option}"), words)?;
+        }
+        open.write_all_at(b"c", 0)?;
+        drop(open);
+        for mount in 0..2 {
+            let all = shell(mount, "cat added changed edited kept linked open same x y z; ! cat gone")?;
+            assert_eq!(all, "new new old + old + old cld old old old old ");
+            assert_eq!(
+                shell(mount, "stat -c %a:%u:%g . changed; getfattr --only-values -n user.a changed")?,
+                "750:5:6\n640:5:6\nb"
+            );
+        }
+        run(&stack, "fsck work --read-data")?;
+        lake.reads()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_paused_writer_keeps_its_file_through_a_failover_unless_a_bug_is_planted() -> Result<()> {
+    for bug in ["", "supersedes-open"] {
+        let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[("FUSEFS_PLANT", bug)])?;
+        lake.keep_versions()?;
+        lake.put("file", "old")?;
+        run(&stack, "import lake work")?;
+        stack.mount_supervised("work", &["--no-protect"], &[])?;
+        let (mut writer, mount) = (crate::eviction::Application::start(stack.at(0))?, stack.clients[0].serving()?);
+        writer.does("file = open('file', O_RDWR)")?;
+        MountedClient::signal(&mount, Signal::SIGSTOP)?;
+        ensure!(stack.servers.metanodes[0].kill());
+        stack.servers.metanodes[0].start()?;
+        lake.put("file", "new")?;
+        let refreshed = ends_with(&stack, if bug.is_empty() { 2 } else { 0 }, "import lake work");
+        MountedClient::signal(&mount, Signal::SIGCONT)?;
+        refreshed?;
+        writer.tries("write(file, b'c'); close(file)")?;
+        stack.mount("work", &[])?;
+        assert_eq!(fs::read(stack.at(1).join("file"))? == b"cld", bug.is_empty());
+    }
+    Ok(())
+}
+
+#[test]
+fn a_replaced_object_gives_old_bytes_or_eio_unless_a_bug_is_planted() -> Result<()> {
+    for kind in [S3Kind::Versitygw, S3Kind::Minio, S3Kind::Rclone] {
+        let ((mut stack, lake), [old, new]) =
+            (start(kind, ONE, NO_BACKUPS)?, [1, 2].map(|seed| random(seed, 40 << 20)));
+        lake.put("d/file", &old)?;
+        run(&stack, "import lake work")?;
+        run(&stack, "snapshot create work saved --now")?;
+        for bug in ["", "ignores-etags"] {
+            lake.put("d/file", &old)?;
+            let mount = stack.mount_supervised("work", &["--no-protect"], &[("FUSEFS_PLANT", bug)])?;
+            let (file, mut page, mut failed, mut wrong) =
+                (File::open(stack.at(mount).join("d/file"))?, [0; 4096], 0, 0);
+            file.read_exact_at(&mut page, 0)?;
+            lake.put("d/file", &new)?;
+            for at in (0..old.len()).step_by(3 << 20) {
+                match file.read_exact_at(&mut page, at as u64) {
+                    Ok(()) => wrong += usize::from(!old[at..].starts_with(&page)),
+                    Err(error) if error.raw_os_error() == Some(libc::EIO) => failed += 1,
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            assert_eq!((failed > 0, wrong == 0), (bug.is_empty(), bug.is_empty()));
+        }
+        eventually(SOON, || Ok(stack.status()?.contains("\"d/file\" of source lake: the object was replaced")))?;
+        for line in ["fsck work", "fsck work --repair", "backup verify", "import lake work --copy-only"] {
+            let said = refusal(&stack, line)?;
+            ensure!(said.contains("d/file") && said.contains("was replaced"), "{line}: {said}");
+        }
+        says(&stack, 0, "import lake work", "1 replaced")?;
+        ensure!(fs::read(stack.at(0).join("d/file"))? == new);
+        lake.reads()?;
+    }
+    Ok(())
+}

@@ -1,0 +1,94 @@
+//! Imports beside limits, restores, credentials, earlier releases and `fusefs dev`.
+
+use super::*;
+
+#[test]
+fn limits_stop_an_import_and_a_restore_brings_its_source_back() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.put("[1-9]", random(1, 1 << 20))?;
+    run(&stack, "volume create small --capacity 4MiB")?;
+    stack.mount("work", &[])?;
+    fs::create_dir(stack.at(0).join("tight"))?;
+    run(&stack, &format!("quota set {}/tight --bytes 2MiB", stack.at(0).display()))?;
+    for (line, words) in [
+        ("import lake small", "the volume is full"),
+        ("import lake work/tight", "quota is reached"),
+        ("import pond work", "no source is named pond"),
+        ("import lake/typo work --delete", "has no objects"),
+        (&format!("source add lake {}/other", lake.url()), "choose another name"),
+        (&format!("source add pond {}x", lake.url()), "cannot be listed"),
+        (&format!("store add new {}", lake.url()), "would lie in store"),
+        (&format!("backup copy {}/copy", lake.url()), "lies in source lake"),
+        (&format!("dev m --import {0} --s3 {0}", lake.url()), "lies in the store"),
+    ] {
+        says(&stack, 1, line, words)?;
+    }
+    run(&stack, "import lake work")?;
+    let tree = stack.mount("work", &[]).and_then(|mount| manifest(stack.at(mount)))?;
+    run(&stack, "snapshot create work saved --now")?;
+    let copy = format!("{}/copy", url(&stack));
+    says(&stack, 0, &format!("backup copy {copy} --volume work"), "depends on its source")?;
+    lose_all_disks(&mut stack)?;
+    ensure_tree(&PointMount::start(&stack, &format!("{copy} saved"))?.at, &tree)?;
+    says(&stack, 0, &format!("backup restore main {copy} --yes --force"), "depends on its source")?;
+    ensure_volume(&mut stack, "work", &tree)?;
+    says(&stack, 0, "import lake work", "9 unchanged")?;
+    says(&stack, 0, "source show lake", "@saved")?;
+    says(&stack, 64, "import lake work/tight --copy-only", "whole volume")?;
+    lake.reads()?;
+    lake.put("inner/mine", "data")?;
+    run(&stack, &format!("store add inner {}/inner", lake.url()))?;
+    says(&stack, 0, "import lake work", "1 created")
+}
+
+#[test]
+fn minio_pins_versions_and_issues_temporary_credentials() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Minio, ONE, NO_BACKUPS)?;
+    let sts = &lake.minio.as_ref().context("no MinIO")?.endpoint;
+    lake.keep_versions()?;
+    lake.put("d/{replaced,deleted}", "old")?;
+    run(&stack, &format!("source add part {}/d --sts {sts}", lake.url()))?;
+    run(&stack, "import part work")?;
+    lake.put("d/replaced", "new")?;
+    lake.delete("d/deleted")?;
+    lake.reads()?;
+    stack.mount("work", &[])?;
+    assert_eq!(sh(stack.at(0), "cat", &["replaced", "deleted"])?, "oldold");
+    says(&stack, 0, "import part work --delete", "1 replaced (3 B), 0 unchanged, 1 deleted")?;
+    let tape = String::from_utf8(lake.gate.record())?;
+    ensure!(tape.contains("x-amz-security-token") && !tape.contains("rootkey"), "{tape}");
+    Ok(())
+}
+
+#[test]
+fn the_last_release_never_meets_an_imported_file() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.put("file", "data")?;
+    stack.mount_program = Some("fusefs-9895f1cd".into());
+    stack.mount("work", &[])?;
+    says(&stack, 1, "import lake work", "upgrade these mounts first")?;
+    ensure!(stack.servers.masters[0].kill());
+    stack.servers.masters[0].start()?;
+    says(&stack, 1, "import lake work", "mount").context("after a failover")?;
+    stack.clients[0].stop()?;
+    run(&stack, "import lake work")?;
+    let refused = stack.mount("work", &[]).map_err(|error| format!("{error:#}"));
+    ensure!(refused.as_ref().is_err_and(|said| said.contains("upgrade this client")), "{refused:?}");
+    Ok(())
+}
+
+#[test]
+fn dev_imports_once() -> Result<()> {
+    let (lake, dir) = (SourceBucket::start(S3Kind::Versitygw)?, fusefs_chaos_tests::stack::scratch()?);
+    lake.put("{kept,removed}", "data")?;
+    let script = r#"mkdir m; export HOME=$PWD AWS_ACCESS_KEY_ID=rootkey AWS_SECRET_ACCESS_KEY=rootsecret
+        for want in datadata data; do
+            "$0" dev m --data-dir d --import "$1" >log 2>&1 &
+            until grep -qs "$PWD/m " /proc/mounts; do kill -0 $! || { cat log; exit 1; }; sleep .1; done
+            [ "$(cat m/*)" = $want ]; rm -f m/removed
+            until "$0" umount m; do sleep .1; done; wait
+        done"#;
+    let program = fusefs_chaos_tests::stack::program()?;
+    sh(dir.path(), "bash", &["-exc", script, program.to_str().unwrap(), &lake.url()])?;
+    lake.reads().map(drop)
+}
