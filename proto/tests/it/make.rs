@@ -506,7 +506,7 @@ impl Make {
             14 => Read::ListTrash { ino, removed: self.hlc(), uid: self.u32(), limit: self.u32() % 129 },
             15 => Read::LockWaits { owners: self.some(4, Make::lock_holder) },
             17 => Read::Pristine { ino },
-            18 => Read::Externals { ino, offset: self.u64() },
+            18.. => Read::Externals { ino, offset: self.u64() },
             _ => Read::Owners { owners: self.some(4, Make::file_owner) },
         }
     }
@@ -656,7 +656,7 @@ impl Make {
             }
             10 => TxnPart::Discard { ino, parent, name: self.name(), directory: self.bool() },
             11 => TxnPart::Recall { id: self.removed_id(), uid: self.u32(), parent },
-            13 => TxnPart::Supersede { ino: self.ino(), by: self.maybe(Make::external_file) },
+            13.. => TxnPart::Supersede { ino: self.ino(), by: self.maybe(Make::external_file) },
             _ => TxnPart::MakeFile {
                 near: self.key(),
                 node: if self.bool() { NewNode::File } else { NewNode::Symlink(self.name().bytes().clone()) },
@@ -732,7 +732,7 @@ impl Make {
             26 => Internal::SetTrash { keep_ms: self.u64(), generation: self.u64() },
             27 => Internal::AgeTrash { term: self.u64(), ms: self.u64() },
             28 => Internal::ShrinkTrash { names: self.u64(), bytes: self.u64() },
-            30 => Internal::CopiesEnded { inos: self.inos(), begun: self.hlc() },
+            30.. => Internal::CopiesEnded { inos: self.inos(), begun: self.hlc() },
             _ => Internal::Revoke { delegation: self.u64(), term: self.u64() },
         }
     }

@@ -77,10 +77,11 @@ fn an_importer_may_die_or_pause_and_readers_outwait_an_outage() -> Result<()> {
     says(&stack, 0, "import lake work", "2100 unchanged")?;
 
     stack.mount("work", &[])?;
-    lake.gate.set(GateMode::Unavailable);
+    lake.gate.set(GateMode::Hold);
     let mut reader = Command::new("grep").args(["-q", "data"]).arg(stack.at(0).join("7/300")).spawn()?;
     eventually(2 * SOON, || Ok(stack.status()?.contains("reads wait for key \"7/300\"")))?;
     write(&stack.at(0).join("own"), &random(1, 5 << 20))?;
+    lake.gate.set(GateMode::Unavailable);
     pause(Duration::from_secs(35));
     lake.gate.set(GateMode::Open);
     ensure!(reader.wait()?.success());

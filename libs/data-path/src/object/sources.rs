@@ -130,7 +130,7 @@ impl Sources {
     ) -> Result<T, ExternalError> {
         let (deadline, mut tries) = (Deadline::after(patience), 0);
         loop {
-            match self.attempt(name, &request).await {
+            match deadline.count(self.attempt(name, &request)).await {
                 Err(error) if !error.is_transient() => return Err(error),
                 Err(error) => {
                     if !deadline.back_off(RetryPolicy::default().backoff(tries, 0)).await {

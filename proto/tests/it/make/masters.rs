@@ -396,7 +396,7 @@ impl Make {
             22 => MasterReply::Overview(self.overview()),
             23 => MasterReply::Backups(self.some(2, Make::volume_backups)),
             24 => MasterReply::Permit(self.permit()),
-            26 => MasterReply::Sources(self.some(2, Make::source_status)),
+            26.. => MasterReply::Sources(self.some(2, Make::source_status)),
             _ => MasterReply::Advice(fusefs_types::cluster::RoomAdvice {
                 fills: self.some(3, |m| (m.partition(), fusefs_types::cluster::Fill::ALL[m.below(6)])),
                 targets: self.some(3, |m| fusefs_types::cluster::SpillTarget {
