@@ -40,7 +40,8 @@ fn planted(stack: &Stack, bug: &str, line: &str) -> Result<()> {
 }
 
 fn a_source_is_only_read(kind: S3Kind) -> Result<()> {
-    let ((mut stack, lake), large) = (start(kind, ONE, NO_BACKUPS)?, random(1, 9 << 20));
+    let env = [NO_BACKUPS, &[("FUSEFS_PLANT", "packs-early")]].concat();
+    let ((mut stack, lake), large) = (start(kind, ONE, &env)?, random(1, 9 << 20));
     for (key, body) in
         [("d/large", &large[..]), ("d/e/f[1-20]", &large[..70_000]), ("a%20%2B%C3%A4", b"odd"), ("empty", b"")]
     {
@@ -69,14 +70,14 @@ fn a_source_is_only_read(kind: S3Kind) -> Result<()> {
     // The packs become sparse, and are compacted.
     let packs = stack.objects()?;
     sh(&root, "sh", &["-ec", "rm d/e/f1?; truncate -s 100K d/large"])?;
-    eventually(SOON, || Ok(stack.objects()?.iter().any(|key| !packs.contains(key))))?;
+    eventually(SOON, || Ok(stack.objects()?.iter().any(|key| !packs.contains(key)))).context("no compaction")?;
     stack.clients[0].stop()?;
     for line in ["fsck clone --repair", "volume delete clone --yes --wait", "snapshot delete saved"] {
         says(&stack, 1, "source remove lake", "need source lake")?;
         run(&stack, line)?;
     }
     run(&stack, "volume delete work --yes --wait")?;
-    eventually(SOON, || Ok(stack.objects()?.is_empty()))?;
+    eventually(SOON, || Ok(stack.objects()?.is_empty())).context("objects are left")?;
     lake.reads()?;
     run(&stack, "volume create last --partitions 1")?;
     planted(&stack, "writes-source", "import lake last --dry-run")?;

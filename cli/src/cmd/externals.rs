@@ -4,7 +4,7 @@ use crate::{cluster::ClusterClient, show};
 use anyhow::{Context, Result, bail};
 use fusefs_data_path::{ExternalError, Sources};
 use fusefs_types::{
-    cluster::{MasterCall, MasterReply, SourceCall, StoreRecord},
+    cluster::{MasterCall, MasterReply, SourceCall, SourceRecord, StoreRecord},
     external::ExternalObject,
 };
 use futures::{StreamExt, stream};
@@ -57,9 +57,8 @@ pub(super) async fn warn_of_access(cluster: &ClusterClient) {
 }
 
 /// Refuses to write to a place in a source.
-pub(super) async fn ensure_outside(cluster: &ClusterClient, place: &StoreRecord) -> Result<()> {
-    let mut sources = cluster.importer().list().await.into_iter().flatten().map(|source| source.record.place);
-    match sources.find(|source| fusefs_master::path_below(source, place).is_some()) {
+pub(super) fn ensure_outside(sources: impl Iterator<Item = SourceRecord>, place: &StoreRecord) -> Result<()> {
+    match sources.map(|source| source.place).find(|source| fusefs_master::path_below(source, place).is_some()) {
         Some(source) => bail!("the destination lies in source {}, which is never written to", source.name),
         None => Ok(()),
     }

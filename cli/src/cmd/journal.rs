@@ -63,7 +63,10 @@ pub fn run(command: JournalCommand) -> Result<()> {
             if output.json {
                 return json(&Done::Replayed { dir, volume, bytes });
             }
-            println!("{} written to {volume}; {} may be removed", show::bytes(bytes), dir.display());
+            let mut entries = std::fs::read_dir(&dir).into_iter().flatten().flatten();
+            let has_export = entries.any(|entry| entry.file_name().to_string_lossy().starts_with("exported-"));
+            let when = if has_export { " once you have checked the export in it" } else { "" };
+            println!("{} written to {volume}; {} may be removed{when}", show::bytes(bytes), dir.display());
             Ok(())
         }
         JournalCommand::Discard { dir, yes, output } => {

@@ -277,7 +277,7 @@ const WITHOUT_ROUTE: &[(&[&str], &str)] = &[
     (&["Restore"], "`fusefs backup restore` takes several calls, and shows its plan before it takes a bucket over."),
     (&["Access", "Pin", "Report", "StoreAccess", "AttachSession"], "Steps of `fusefs backup` and `fusefs fsck`."),
     (&["Sources", "SourceAccess"], "Steps of `fusefs source` and `fusefs import`, and of reading imported files."),
-(&["OpenSession", "RenewSession", "CloseSession", "Vouch", "MayReturn"], "Made by mounts."),
+    (&["OpenSession", "RenewSession", "CloseSession", "Vouch", "MayReturn"], "Made by mounts."),
     (
         &[
             "AddMounter",

@@ -78,9 +78,8 @@ impl WatchedStore {
         self.compared = None;
         let tended = self.tend_keyring(cx, &store).await;
         match (self.check_keys(cx, store).await, tended) {
-            (Err(Setback::Failed(keys)), Err(Setback::Failed(keyring))) => {
-                return Err(format!("{keys}; {keyring}").into());
-            }
+            // Its remedy also cures a lost key, and a report has no room for both.
+            (_, Err(Setback::Failed(why))) if why.contains("is unfinished") => return Err(why.into()),
             (keys, keyring) => keys.and(keyring)?,
         }
         self.compared = Some(Instant::now());
@@ -114,7 +113,11 @@ impl WatchedStore {
         self.passed.take_if(|(passed, at)| self.needs_probe || *passed != keys || at.elapsed() >= every);
         if self.passed.is_none() {
             let depth = if self.needs_probe { CheckDepth::Probe } else { CheckDepth::Read };
-            if let Some(why) = cx.survey_keys(&store, depth).await.failure() {
+            let survey = cx.survey_keys(&store, depth).await;
+            // A report has room for few stores, and must keep some for a lost key.
+            let is_first = cx.view(|s| s.stores().find(|x| x.coding().is_encrypted()).map(|x| x.id)) == Some(store.id);
+            let survey = if is_first { survey } else { survey.without(crate::master_keys::EXPOSURE_CHECK) };
+            if let Some(why) = survey.failure() {
                 if marker::is_missed_in(&why) && cx.view(|s| marker::is_used(s, store.id)) {
                     cx.memory.lock().backup.unmarked.insert(store.id);
                 }

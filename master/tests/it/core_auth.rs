@@ -145,9 +145,10 @@ async fn strangers_get_nothing_and_sessions_only_their_own() {
     let (credential, session) = (mine.secret.clone(), mine.session);
     let own = Envelope { credential, session, volume: v.id, token: mine.token, ..Envelope::default() };
     let next = VolumeId(v.id.0 + 1);
-    let others = [MasterCall::GetMap(next), MasterCall::StoreAccess(next)];
+    let source = |volume| MasterCall::SourceAccess(volume, "lake".into());
+    let others = [MasterCall::GetMap(next), MasterCall::StoreAccess(next), source(next)];
     for call in every_call(v.id, other.session).into_iter().chain(others) {
-        if [MasterCall::GetMap(v.id), MasterCall::StoreAccess(v.id)].contains(&call) {
+        if [MasterCall::GetMap(v.id), MasterCall::StoreAccess(v.id), source(v.id)].contains(&call) {
             continue;
         }
         let r = rig.core.call(own.clone(), call.clone(), 0).await;

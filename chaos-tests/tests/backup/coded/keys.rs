@@ -167,7 +167,7 @@ fn an_interrupted_rescue_from_a_lost_key_can_be_repeated() -> Result<()> {
     fs::remove_file(keys.file("first"))?;
     die_in_rekey(&mut stack, &keys, steps.path(), "stored")?;
     stack.servers.masters[0].start()?;
-    eventually(SOON, || stack.status().map(|said| said.contains("first.key") && said.contains("is unfinished")))?;
+    eventually(SOON, || Ok(stack.status()?.contains("is unfinished")))?;
     let tree = fill(stack.at(0), "first")?;
     run(&stack, "store rekey main stored")?;
     ensure_volume(&mut stack, "work", &tree)

@@ -29,6 +29,7 @@ fn limits_stop_an_import_and_a_restore_brings_its_source_back() -> Result<()> {
     let copy = format!("{}/copy", url(&stack));
     says(&stack, 0, &format!("backup copy {copy} --volume work"), "depends on its source")?;
     lose_all_disks(&mut stack)?;
+    says(&stack, 4, &format!("backup copy {copy} {}", lake.url()), "lies in source lake")?;
     ensure_tree(&PointMount::start(&stack, &format!("{copy} saved"))?.at, &tree)?;
     says(&stack, 0, &format!("backup restore main {copy} --yes --force"), "depends on its source")?;
     ensure_volume(&mut stack, "work", &tree)?;

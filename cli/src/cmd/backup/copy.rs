@@ -9,7 +9,7 @@ use super::{DAMAGED, pin::UNPINNED, source::BackupBucket};
 use crate::{
     args::CopyArgs,
     cluster::ClusterClient,
-    cmd::{points::expect_backups, store::parse_new_url},
+    cmd::{externals::ensure_outside, points::expect_backups, store::parse_new_url},
     misuse::Misuse,
     out::plain,
     show::{self, json},
@@ -118,7 +118,7 @@ pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
         None => {
             let cluster = ClusterClient::new(&a.cluster)?;
             let volumes = volumes_of(&cluster, &a.volume).await?;
-            crate::cmd::externals::ensure_outside(&cluster, &to.record).await?;
+            ensure_outside(cluster.importer().list().await.into_iter().flatten().map(|s| s.record), &to.record)?;
             let buckets = BackupBucket::of_volumes(&cluster, &volumes).await?;
             (Some(Arc::new(cluster)), volumes, buckets)
         }
@@ -130,9 +130,14 @@ pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
         let copied = async {
             let from = buckets.iter().flatten().find(|bucket| volumes.iter().any(|v| v.store == bucket.record.id));
             let from = from.context("its store cannot be opened")?;
-            let replaced = keyring::send(from, &to).await?;
-            let to = &to.coded_like(from)?;
+            ensure_outside(
+                from.family(id).await.into_iter().flatten().flat_map(|f| f.sources.into_values()),
+                &to.record,
+            )?;
+            keyring::prepare(from, &to).await?;
+            let (raw, to) = (&to, &to.coded_like(from)?);
             FamilyCopy { from, to, id, args: a, report: &mut report }.run(cluster.as_ref()).await?;
+            let replaced = keyring::send(from, raw).await?;
             // The destination's earlier keyring may be the last whose key exists.
             if cluster.is_some()
                 && let Some(trouble) = super::verify::key_trouble(from).await?

@@ -18,33 +18,50 @@ async fn has_only(to: &dyn ObjectStore, ring: &Keyring) -> Result<bool> {
     Ok(store_of_envelope(&to.get(&key, Some(0..ENVELOPE_HEAD_BYTES as u64)).await?) == Some(ring.store))
 }
 
-/// Stores the keyring ahead of all that needs it, and returns the copies that it replaces. `to` decodes nothing.
-pub(super) async fn send(from: &BackupBucket, to: &BackupBucket) -> Result<Vec<String>> {
+async fn store(to: &BackupBucket, ring: &Keyring) -> Result<()> {
+    keyrings::store(&*to.whole, ring)
+        .await
+        .context("cannot write the keyring (a strict bucket needs --sse or --sse-key)")
+}
+
+/// Makes sure that some keyring there opens what is about to be copied. `to` decodes nothing.
+pub(super) async fn prepare(from: &BackupBucket, to: &BackupBucket) -> Result<()> {
     let (coding, copies) = (from.record.coding(), keyrings::list(&*to.whole).await?);
     if coding.is_plain() {
         ensure!(copies.is_empty(), OTHER_STORE);
-        return Ok(Vec::new());
+        return Ok(());
     }
     let ring = Keyring::decode(&coding.keyring)?;
     let sound: Vec<_> = copies.iter().flat_map(|(_, other)| other).collect();
-    let fits =
-        if sound.is_empty() { has_only(&*to.whole, &ring).await? } else { sound.iter().any(|r| r.is_like(&ring)) };
-    ensure!(fits, OTHER_STORE);
-    if let Some(newer) =
-        sound.iter().find(|r| r.is_like(&ring) && r.sequence > ring.sequence && r.master != ring.master)
-    {
-        bail!("the destination has the later key {}; copy from the store that has changed its key", newer.master);
+    if sound.iter().any(|r| r.is_like(&ring)) {
+        return Ok(());
     }
-    let stored = keyrings::store(&*to.whole, &ring).await;
-    stored.context("cannot write the keyring (a strict bucket needs --sse or --sse-key)")?;
-    if sound.is_empty() && keyrings::list(&*to.whole).await?.iter().flat_map(|(_, r)| r).any(|r| !r.is_like(&ring)) {
+    ensure!(sound.is_empty() && has_only(&*to.whole, &ring).await?, OTHER_STORE);
+    store(to, &ring).await?;
+    if keyrings::list(&*to.whole).await?.iter().flat_map(|(_, r)| r).any(|r| !r.is_like(&ring)) {
         to.whole.delete(&ring.object_keys()).await?; // another store's first copy has come between
         bail!(OTHER_STORE);
     }
-    Ok(keyrings::replaced(&copies, &ring))
+    Ok(())
 }
 
-/// Called once the source is known to continue the destination.
+/// Stores the present keyring, and returns the copies that it replaces. Called once the source is known to continue
+/// the destination.
+pub(super) async fn send(from: &BackupBucket, to: &BackupBucket) -> Result<Vec<String>> {
+    let coding = from.record.coding();
+    if coding.is_plain() {
+        return Ok(Vec::new());
+    }
+    let (ring, copies) = (Keyring::decode(&coding.keyring)?, keyrings::list(&*to.whole).await?);
+    let is_later = |r: &&Keyring| r.is_like(&ring) && r.sequence >= ring.sequence && r.master != ring.master;
+    if let Some(later) = copies.iter().flat_map(|(_, other)| other).find(is_later) {
+        let (key, times) = (later.master, u64::from(later.sequence - ring.sequence) + 1);
+        bail!("the destination has the later key {key}; to replace it, run `fusefs store rekey` {times} time(s)");
+    }
+    store(to, &ring).await.map(|()| keyrings::replaced(&copies, &ring))
+}
+
+/// Deletes those.
 pub(super) async fn retire(to: &BackupBucket, replaced: &[String]) -> Result<()> {
     if replaced.is_empty() {
         return Ok(());
