@@ -70,6 +70,12 @@ impl KeySurvey {
         pairs.any(|((a, now), (b, then))| a == b && now.is_some() && then.is_some() && now != then)
     }
 
+    /// Whether all masters that respond have the same keys.
+    pub fn is_uniform(&self) -> bool {
+        let mut all = self.0.iter().flat_map(|(_, checks)| checks);
+        all.next().is_none_or(|first| all.all(|other| other == first))
+    }
+
     /// Each master's access key, if they differ.
     pub fn difference(&self) -> Option<String> {
         let keys = self.0.iter().filter_map(|(addr, checks)| {

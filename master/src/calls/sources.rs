@@ -1,6 +1,9 @@
 //! Sources of imported files (`docs/internals/import.md`).
 
-use crate::core::{HaltResult, Leading, halt, refuse};
+use crate::{
+    core::{HaltResult, Leading, halt, refuse},
+    key_survey::KeySurvey,
+};
 use fusefs_cluster_state::{ClusterCommand, ClusterState, command::sources::SourceCommand, level, store_place, valid};
 use fusefs_data_path::{
     ExternalError,
@@ -12,7 +15,7 @@ use fusefs_data_path::{
 };
 use fusefs_types::{
     FsError, SessionId, StoreId, VolumeId,
-    cluster::{IMPORTER, MasterReply, SourceCall, SourceRecord},
+    cluster::{CheckDepth, IMPORTER, MasterReply, SourceCall, SourceRecord, StoreRecord},
     external::IMPORT_LEVEL,
     ops::Envelope,
 };
@@ -64,6 +67,9 @@ impl Leading<'_> {
         self.check_level(level::SOURCES)?;
         self.view(|s| s.check_source(&source))?;
         let keys = self.stores.source_credentials(&source).await.map_err(|r| refuse(FsError::Invalid, r.message))?;
+        if !source.is_anonymous {
+            self.check_on_all_masters(&source.place).await?;
+        }
         let mut access = (source.place.clone(), keys);
         let mut listed = probe(&access).await;
         if listed.as_ref().is_err_and(|why| why.contains(WRONG_REGION))
@@ -75,6 +81,16 @@ impl Leading<'_> {
         match listed {
             Ok(()) => Ok(SourceRecord { place: access.0, ..source }),
             Err(why) => halt(FsError::Invalid, format!("{} cannot be listed: {why}", store_place(&source.place))),
+        }
+    }
+
+    /// Any master may lead next. Keys from the environment may be each machine's own.
+    async fn check_on_all_masters(&self, place: &StoreRecord) -> HaltResult<()> {
+        let survey = Box::pin(KeySurvey::take(self, place, CheckDepth::Load, CheckDepth::Load)).await;
+        match survey.failure() {
+            Some(why) => halt(FsError::Invalid, why),
+            None if place.credential.is_empty() || survey.is_uniform() => Ok(()),
+            None => halt(FsError::Invalid, format!("the credential {} differs between the masters", place.credential)),
         }
     }
 

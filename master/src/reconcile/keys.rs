@@ -1,4 +1,5 @@
 //! Reports a store that refuses the keys of any master, also while nothing else uses it, and keeps its keyring.
+//! Reports a source whose credential any master lacks.
 
 use super::{catalog::taken_over, context::JobContext};
 use crate::{key_survey::KeySurvey, marker};
@@ -43,11 +44,31 @@ struct WatchedStore {
 pub(super) struct StoreKeysJob<'a> {
     cx: JobContext<'a>,
     stores: BTreeMap<StoreId, WatchedStore>,
+    /// When all masters last had the credential of a source.
+    sources: BTreeMap<String, Instant>,
 }
 
 impl<'a> StoreKeysJob<'a> {
     pub(super) fn new(cx: JobContext<'a>) -> Self {
-        Self { cx, stores: BTreeMap::new() }
+        Self { cx, stores: BTreeMap::new(), sources: BTreeMap::new() }
+    }
+
+    async fn check_sources(&mut self, attempts: &Attempts) {
+        let cx = self.cx;
+        self.sources.retain(|_, at| at.elapsed() < COMPARE_EVERY);
+        let mut due = cx.view(ClusterState::source_list);
+        due.retain(|source| !source.record.is_anonymous && !self.sources.contains_key(&source.record.place.name));
+        let checks = due.into_iter().map(|source| async move {
+            let (place, mut passed) = (source.record.place, None);
+            let check = async {
+                cx.survey_keys(&place, CheckDepth::Load).await.failure().map_or(Ok(()), Err)?;
+                passed = Some((place.name.clone(), Instant::now()));
+                Ok(())
+            };
+            attempts.tend(format!("source {}", place.name), check).await;
+            passed
+        });
+        self.sources.extend(join_all(checks).await.into_iter().flatten());
     }
 }
 
@@ -69,6 +90,7 @@ impl BackgroundJob for StoreKeysJob<'_> {
             }
         }
         join_all(checks).await;
+        self.check_sources(attempts).await;
         Ok(())
     }
 }
