@@ -69,7 +69,9 @@ impl BackgroundJob for CopiesJob<'_> {
             cx.replica.internal(Internal::CopiesEnded { inos, begun }, Hlc(0)).await?;
             cx.replica.slow_wake.notify_one();
         }
-        pass.failure.map_or(Ok(()), |(object, error)| Err(format!("cannot copy {object}: {error}").into()))
+        let Some((object, error)) = pass.failure else { return Ok(()) };
+        let remedy = if error.is_loss() { "; put it back, or give it up with `fusefs import --copy-only`" } else { "" };
+        Err(format!("cannot copy {object}: {error}{remedy}").into())
     }
 }
 
