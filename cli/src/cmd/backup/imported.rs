@@ -22,6 +22,8 @@ use std::{
 
 /// Lost objects that are named for each image.
 const NAMED_MAX: usize = 20;
+/// Objects whose results are kept from one image  to the next.
+const ASKED_MAX: usize = 5_000_000;
 
 async fn own_access(source: Option<SourceRecord>) -> Result<SourceAccess> {
     let source = source.context("the catalog does not have this source")?;
@@ -92,7 +94,7 @@ pub(super) async fn warn_of_newest(bucket: &BackupBucket, family: &Family) -> Re
     Ok(sum)
 }
 
-/// Asks the sources of a family for the objects of its images, for each object once.
+/// Asks the sources of a family for the objects of its images, for each object once while the results fit.
 pub(super) struct SourceCheck {
     sources: Arc<Sources>,
     /// With what is wrong.
@@ -114,6 +116,9 @@ impl SourceCheck {
         problems: &mut Vec<String>,
     ) -> u64 {
         let Ok(partition) = read_image(&*bucket.whole, family, image).await else { return 0 };
+        if self.asked.len() > ASKED_MAX {
+            self.asked.clear();
+        }
         let objects = || partition.externals().map(|(object, _)| object);
         match externals::lost(&self.sources, objects().filter(|object| !self.asked.contains_key(&object.id()))).await {
             Ok(lost) => {
