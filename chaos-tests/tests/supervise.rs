@@ -764,7 +764,7 @@ fn the_keeper_starts_again_what_it_watches() -> Result<()> {
 }
 
 /// Ends the sessions of a volume, as an administrator does, or the masters after a session's time-out.
-fn revoke_all(stack: &Stack, volume: &str) -> Result<()> {
+pub fn revoke_all(stack: &Stack, volume: &str) -> Result<()> {
     let token = ClusterToken::new(&fs::read(stack.dir.token_file())?).map_err(|_| anyhow::anyhow!("token"))?;
     let (transport, rng) = (Arc::new(GrpcTransport::new()), Arc::new(SystemRng));
     let masters = MasterClient::new(MetaSettings::new(stack.dir.master_addrs(), token.credential()), transport, rng);

@@ -111,6 +111,10 @@ fn a_key_that_another_store_needs_is_named_and_its_loss_spares_the_rest() -> Res
 fn an_insecure_master_refuses_a_new_store_but_rescues_one_whose_key_is_lost() -> Result<()> {
     let (mut stack, _gate, keys) = start(ONE, BOTH, &[])?;
     run(&stack, "snapshot create work saved --now")?;
+    keys.create(&stack, "others")?;
+    for name in ["a1", "a2", "a3", "a4"] {
+        run(&stack, &format!("store add {name} {}/{name} --encrypt others", url(&stack)))?;
+    }
     let (addr, log) = (stack.dir.master_addrs().remove(0), stack.servers.masters[0].log().to_owned());
     let (anywhere, dir) = (addr.replace("127.0.0.1", "0.0.0.0"), stack.dir.master_dir(0));
     let line = format!("master --insecure --listen {anywhere} --advertise {addr} --data-dir {}", dir.display());
@@ -130,6 +134,23 @@ fn an_insecure_master_refuses_a_new_store_but_rescues_one_whose_key_is_lost() ->
     run(&stack, "store rekey main second")?;
     ensure!(opens(&stack, &keys, "second"));
     Ok(())
+}
+
+#[test]
+fn a_refused_copy_from_a_restored_cluster_leaves_the_key_of_its_destination() -> Result<()> {
+    let (mut stack, _gate, keys) = start(ONE, BOTH, &[])?;
+    let bucket = url(&stack);
+    for name in ["early", "late"] {
+        run(&stack, &format!("snapshot create work {name} --now"))?;
+        ends_with(&stack, 0, &format!("backup copy {bucket}/{name}"))?;
+    }
+    lose_all_disks(&mut stack)?;
+    run(&stack, &format!("backup restore main {bucket}/early --encrypt first --yes --force"))?;
+    keys.create(&stack, "drill")?;
+    run(&stack, "store rekey main drill")?;
+    ends_with(&stack, 4, &format!("backup copy {bucket}/late"))?;
+    ends_with(&stack, 1, &format!("backup list {bucket}/late --key-file {}", keys.file("drill")))?;
+    says(&stack, 0, &format!("backup verify {bucket}/late --key-file {}", keys.file("first")), "0 damaged")
 }
 
 /// Begins a change to the key named like `step`, at which the leader dies. Returns that master.

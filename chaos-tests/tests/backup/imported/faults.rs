@@ -114,11 +114,64 @@ fn a_missing_credential_is_named_and_waited_for() -> Result<()> {
     run(&stack, &format!("source add lake {} --credential reader", lake.url()))?;
     run(&stack, "import lake work")?;
     shell("mv reader away")?;
+    eventually(SOON, || Ok(stack.status()?.contains("source lake"))).context("while nobody reads")?;
     stack.mount("work", &[])?;
     let mut reader = Command::new("grep").args(["-q", "data"]).arg(stack.at(0).join("file")).spawn()?;
     says(&stack, 1, "fsck work", "reader")?;
     eventually(SOON, || stack.status().map(|said| said.contains("reads wait for") && said.contains("reader")))?;
     shell("mv away reader")?;
     ensure!(reader.wait()?.success());
+    Ok(())
+}
+
+#[test]
+fn the_lost_object_of_an_edited_file_in_the_trash_can_be_given_up() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.put("{lost,kept}", "data")?;
+    run(&stack, "volume set work --trash 1h")?;
+    run(&stack, "import lake work")?;
+    stack.mount("work", &[])?;
+    lake.delete("lost")?;
+    edit(&stack.at(0).join("lost"), 4, b"+")?;
+    pause(Duration::from_secs(11)); // the trash skips younger files
+    fs::remove_file(stack.at(0).join("lost"))?;
+    eventually(SOON, || Ok(stack.status()?.contains("give it up with `fusefs import --copy-only`")))?;
+    ensure!(refusal(&stack, "import lake work --copy-only")?.contains("\"lost\""));
+    eventually(SOON, || Ok(!stack.status()?.contains("cannot copy"))).context("the job still fails")
+}
+
+#[test]
+fn a_source_that_hangs_spares_other_files() -> Result<()> {
+    let ((mut stack, lake), own) = (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, random(1, 9 << 20));
+    stack.mount("work", &[])?;
+    write(&stack.at(0).join("own"), &own)?;
+    lake.put("d/[1-100]", "data")?;
+    run(&stack, "import lake work")?;
+    stack.mount("work", &[])?;
+
+    lake.gate.set(GateMode::Hold);
+    let all = "ls | xargs -P 100 -I {} dd if={} bs=4k iflag=direct status=none of=/dev/null";
+    let mut readers = Command::new("sh").args(["-c", all]).current_dir(stack.at(1).join("d")).spawn()?;
+    eventually(2 * SOON, || Ok(stack.status()?.contains("reads wait for key")))?;
+    ensure!(fs::read(stack.at(1).join("own"))? == own && readers.try_wait()?.is_none());
+    lake.gate.set(GateMode::Open);
+    ensure!(readers.wait()?.success());
+    Ok(())
+}
+
+#[test]
+fn a_removal_of_the_source_beside_an_import_leaves_no_unreadable_file() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.put("file", "data")?;
+    run(&stack, "import lake work --copy")?;
+    lake.put("later", "data")?;
+    lake.gate.set(GateMode::Late(Duration::from_secs(5)));
+    let mut importer = command(&stack, "import lake work").spawn()?;
+    eventually(SOON, || Ok(run(&stack, "session list")?.contains("fusefs import")))?;
+    says(&stack, 1, "source remove lake", "an import may be using")?;
+    lake.gate.set(GateMode::Open);
+    ensure!(importer.wait()?.success());
+    stack.mount("work", &[])?;
+    ensure!(fs::read(stack.at(0).join("later"))? == b"data");
     Ok(())
 }

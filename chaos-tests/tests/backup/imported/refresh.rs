@@ -104,3 +104,48 @@ fn a_replaced_object_gives_old_bytes_or_eio_unless_a_bug_is_planted() -> Result<
     }
     Ok(())
 }
+
+#[test]
+fn a_replaced_file_does_not_take_the_writes_of_a_dead_mount_with_it() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.put("file", "old")?;
+    run(&stack, "import lake work")?;
+    stack.mount_supervised("work", &["--no-protect"], &[])?;
+    let mut writer = crate::eviction::Application::start(stack.at(0))?;
+    writer.does("file = open('file', O_RDWR)")?;
+    stack.servers.metanodes[0].signal(Signal::SIGSTOP)?;
+    writer.does("write(file, b'unsent')")?;
+    stack.clients[0].kill();
+    drop(writer);
+    ensure!(stack.servers.metanodes[0].kill());
+    stack.servers.metanodes[0].start()?;
+    crate::supervise::revoke_all(&stack, "work")?;
+    lake.put("file", "new")?;
+    eventually(SOON, || Ok(says(&stack, 0, "import lake work", "1 replaced").is_ok()))?;
+    let journal = stack.state_dir(0);
+    says(&stack, 0, &format!("journal replay {} work --yes", journal.display()), "checked the export")?;
+    sh(&journal, "sh", &["-c", "grep -r unsent exported-*"]).map(drop)
+}
+
+#[test]
+fn a_replaced_object_leaves_an_open_file_in_a_delegated_directory_alone() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.keep_versions()?;
+    lake.put("d/file", "old")?;
+    run(&stack, "import lake work")?;
+    stack.mount_supervised("work", &["--no-protect"], &[])?;
+    let (dir, mut made) = (stack.at(0).join("d"), 0);
+    lake.put("d/file", "new")?;
+    eventually(SOON, || {
+        made += 1;
+        (0..20).try_for_each(|n| fs::write(dir.join(format!("{made}-{n}")), ""))?;
+        Ok(metric(&stack.dir.metanode_addrs()[0], "fusefs_answered_total")? > 0)
+    })?;
+    let open = File::options().write(true).open(dir.join("file"))?;
+    says(&stack, 2, "import lake work", "1 skipped")?;
+    open.write_all_at(b"c", 0)?;
+    drop(open);
+    stack.mount("work", &[])?;
+    ensure!(fs::read(stack.at(1).join("d/file"))? == b"cld");
+    Ok(())
+}

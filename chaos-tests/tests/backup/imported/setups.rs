@@ -1,6 +1,7 @@
 //! Imports beside limits, restores, credentials, earlier releases and `fusefs dev`.
 
 use super::*;
+use nix::sys::signal::Signal;
 
 #[test]
 fn limits_stop_an_import_and_a_restore_brings_its_source_back() -> Result<()> {
@@ -68,9 +69,14 @@ fn the_last_release_never_meets_an_imported_file() -> Result<()> {
     stack.mount_program = Some("fusefs-9895f1cd".into());
     stack.mount("work", &[])?;
     says(&stack, 1, "import lake work", "upgrade these mounts first")?;
+
+    stack.clients[0].child.signal(Signal::SIGSTOP)?;
     ensure!(stack.servers.masters[0].kill());
     stack.servers.masters[0].start()?;
-    says(&stack, 1, "import lake work", "mount").context("after a failover")?;
+    let paused = says(&stack, 1, "import lake work", "may be too old");
+    stack.clients[0].child.signal(Signal::SIGCONT)?;
+    paused?;
+    says(&stack, 1, "import lake work", "upgrade these mounts first").context("after a failover")?;
     stack.clients[0].stop()?;
     run(&stack, "import lake work")?;
     let refused = stack.mount("work", &[]).map_err(|error| format!("{error:#}"));
@@ -92,4 +98,50 @@ fn dev_imports_once() -> Result<()> {
     let program = fusefs_chaos_tests::stack::program()?;
     sh(dir.path(), "bash", &["-exc", script, program.to_str().unwrap(), &lake.url()])?;
     lake.reads().map(drop)
+}
+
+#[test]
+fn a_new_source_needs_its_credential_on_every_master() -> Result<()> {
+    let (most, one) = (coded::KeyDir::new()?, coded::KeyDir::new()?);
+    let (mut stack, lake) = start(S3Kind::Versitygw, Shape { masters: 3, metanodes: 1 }, &[most.variable()])?;
+    let give = |dir: &coded::KeyDir, secret| {
+        let line = "mkdir -p reader; printf rootkey >reader/access_key; printf $0 >reader/secret_key";
+        sh(Path::new(dir.variable().1), "sh", &["-ec", line, secret])
+    };
+    give(&most, "rootsecret")?;
+    let mut follower = stack.servers.masters.remove(2).env(one.variable().0, one.variable().1);
+    ensure!(follower.kill());
+    run(&stack, "source remove lake")?;
+    follower.start()?;
+    stack.servers.masters.push(follower);
+    let add = format!("source add lake {} --credential reader", lake.url());
+    let missing = format!("on master {}", stack.dir.master_addrs()[2]);
+    // A master counts once the leader has heard from it.
+    eventually(SOON, || Ok(says(&stack, 1, &add, &missing).is_ok()))?;
+    give(&one, "mistyped")?;
+    says(&stack, 1, &add, "differs between the masters")?;
+    give(&one, "rootsecret")?;
+    run(&stack, &add)?;
+    eventually(SOON, || Ok(!stack.status()?.contains(&missing)))?;
+    fs::remove_dir_all(Path::new(one.variable().1).join("reader"))?;
+    eventually(SOON, || Ok(stack.status()?.contains(&missing)))
+}
+
+/// The archive has a source, the stopped `fusefs dev` that imported it, and its tree as `files`, which a snapshot has
+/// too. The copy of an edited file is still queued. Its records name /srv and the source's port.
+#[test]
+fn the_first_imports_are_read() -> Result<()> {
+    let script = r#"tar --xattrs -xf "$1/tests/fixtures/imported-1.tar.xz"; mount --bind . /srv; cd /srv
+        export HOME=$PWD AWS_ACCESS_KEY_ID=rootkey AWS_SECRET_ACCESS_KEY=rootsecret; trap 'kill $(jobs -p); wait' EXIT
+        versitygw --port 127.0.0.1:9731 -a rootkey -s rootsecret \
+            posix --versioning-dir /srv/versions /srv/s3 >s3.log 2>&1 &
+        "$0" dev m --data-dir d >log 2>&1 &
+        until grep -qs " /srv/m " /proc/mounts; do kill -0 $! || { cat log; exit 1; }; sleep .1; done
+        diff -r files m
+        "$0" backup export /srv/d/objects saved out; diff -r files out
+        until "$0" info m/edited --json | grep '"external_bytes": 0'; do [ $SECONDS -lt 200 ]; sleep 1; done
+        "$0" fsck dev --read-data"#;
+    let (program, dir) = (fusefs_chaos_tests::stack::program()?, fusefs_chaos_tests::stack::scratch()?);
+    let line = ["--mount", "bash", "-exc", script, program.to_str().unwrap(), env!("CARGO_MANIFEST_DIR")];
+    sh(dir.path(), "unshare", &line).map(drop)
 }
