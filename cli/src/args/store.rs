@@ -217,7 +217,7 @@ pub enum StoreCommand {
     Remove {
         /// Name.
         name: String,
-        /// Remove it even if leftover objects may remain.
+        /// Remove it even if leftover objects may remain, or its key is lost.
         ///
         /// The masters will then not delete the objects that ended mounts have left.
         #[arg(long)]

@@ -226,6 +226,10 @@ impl Leading<'_> {
         self.barrier().await?;
         match self.view(|s| named(s, name)) {
             Ok(store) => {
+                if !force && let Some(failed) = self.stores.master_keys.check(&store).filter(|check| !check.ok) {
+                    let why = "its backups and copies could not be opened again; --force gives them up";
+                    return halt(FsError::InUse, format!("store {name}: {}. If it is removed, {why}", failed.detail));
+                }
                 self.commit(ClusterCommand::RemoveStore(RemoveStore { store: store.id, force })).await?;
                 Ok(MasterReply::Ok)
             }

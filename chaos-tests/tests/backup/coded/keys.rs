@@ -153,6 +153,26 @@ fn a_refused_copy_from_a_restored_cluster_leaves_the_key_of_its_destination() ->
     says(&stack, 0, &format!("backup verify {bucket}/late --key-file {}", keys.file("first")), "0 damaged")
 }
 
+#[test]
+fn an_empty_store_with_a_lost_key_stays_for_the_rescue_of_its_copies() -> Result<()> {
+    let (stack, _gate, keys) = start(ONE, BOTH, &[])?;
+    let copy = format!("{}/copy", url(&stack));
+    for line in [
+        "snapshot create work saved --now",
+        &format!("backup copy {copy}"),
+        "snapshot delete saved",
+        "volume delete work --yes --wait",
+    ] {
+        ends_with(&stack, 0, line)?;
+    }
+    fs::remove_file(keys.file("first"))?;
+    says(&stack, 1, "store remove main", "could not be opened again")?;
+    keys.create(&stack, "second")?;
+    run(&stack, "store rekey main second")?;
+    fusefs_chaos_tests::shell::sh(&stack.bucket_dir(), "cp", &["-a", "fusefs-meta/keys", "copy/fusefs-meta"])?;
+    says(&stack, 0, &format!("backup verify {copy} --key-file {}", keys.file("second")), "1 checked, 0 damaged")
+}
+
 /// Begins a change to the key named like `step`, at which the leader dies. Returns that master.
 fn die_in_rekey(stack: &mut Stack, keys: &KeyDir, steps: &Path, step: &str) -> Result<usize> {
     keys.create(stack, step)?;
