@@ -29,8 +29,10 @@ fn limits_stop_an_import_and_a_restore_brings_its_source_back() -> Result<()> {
     run(&stack, "snapshot create work saved --now")?;
     let copy = format!("{}/copy", url(&stack));
     says(&stack, 0, &format!("backup copy {copy} --volume work"), "depends on its source")?;
+    run(&stack, "volume create native --partitions 1")?;
+    run(&stack, "snapshot create native own --now")?;
     lose_all_disks(&mut stack)?;
-    says(&stack, 4, &format!("backup copy {copy} {}", lake.url()), "lies in source lake")?;
+    says(&stack, 1, &format!("backup copy {} {} --volume native", url(&stack), lake.url()), "lies in source lake")?;
     ensure_tree(&PointMount::start(&stack, &format!("{copy} saved"))?.at, &tree)?;
     says(&stack, 0, &format!("backup restore main {copy} --yes --force"), "depends on its source")?;
     ensure_volume(&mut stack, "work", &tree)?;

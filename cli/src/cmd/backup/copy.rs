@@ -113,7 +113,12 @@ pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
         Some(url) => {
             eprintln!("{UNPINNED}");
             let bucket = BackupBucket::named(url, &a.bucket).await?;
-            (None, bucket.families(None).await?.iter().flat_map(StoredFamily::status).collect(), vec![Ok(bucket)])
+            let families = bucket.families(None).await?;
+            ensure_outside(
+                families.iter().flat_map(|x| &x.family).flat_map(|f| f.sources.values().cloned()),
+                &to.record,
+            )?;
+            (None, families.iter().flat_map(StoredFamily::status).collect(), vec![Ok(bucket)])
         }
         None => {
             let cluster = ClusterClient::new(&a.cluster)?;
@@ -130,10 +135,7 @@ pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
         let copied = async {
             let from = buckets.iter().flatten().find(|bucket| volumes.iter().any(|v| v.store == bucket.record.id));
             let from = from.context("its store cannot be opened")?;
-            ensure_outside(
-                from.family(id).await.into_iter().flatten().flat_map(|f| f.sources.into_values()),
-                &to.record,
-            )?;
+
             keyring::prepare(from, &to).await?;
             let (raw, to) = (&to, &to.coded_like(from)?);
             FamilyCopy { from, to, id, args: a, report: &mut report }.run(cluster.as_ref()).await?;
