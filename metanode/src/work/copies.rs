@@ -70,7 +70,11 @@ impl BackgroundJob for CopiesJob<'_> {
             cx.replica.slow_wake.notify_one();
         }
         let Some((object, error)) = pass.failure else { return Ok(()) };
-        let remedy = if error.is_loss() { "; put it back, or give it up with `fusefs import --copy-only`" } else { "" };
+        let remedy = if error.is_loss() {
+            "; put it back, or give it up: fusefs import SOURCE/KEY VOLUME --copy-only"
+        } else {
+            ""
+        };
         Err(format!("cannot copy {object}: {error}{remedy}").into())
     }
 }

@@ -135,8 +135,9 @@ fn the_lost_object_of_an_edited_file_in_the_trash_can_be_given_up() -> Result<()
     edit(&stack.at(0).join("lost"), 4, b"+")?;
     pause(Duration::from_secs(11)); // the trash skips younger files
     fs::remove_file(stack.at(0).join("lost"))?;
-    eventually(SOON, || Ok(stack.status()?.contains("give it up with `fusefs import --copy-only`")))?;
-    ensure!(refusal(&stack, "import lake work --copy-only")?.contains("\"lost\""));
+    eventually(SOON, || Ok(stack.status()?.contains("give it up: fusefs import SOURCE/KEY VOLUME --copy-only")))?;
+    says(&stack, 2, "import lake/lost work --copy-only", "not copied: \"lost\"")?;
+    ensure!(external_bytes(&stack, &stack.at(0).join("kept"))? == 4);
     eventually(SOON, || Ok(!stack.status()?.contains("cannot copy"))).context("the job still fails")
 }
 

@@ -38,7 +38,9 @@ impl CopyWatch<'_> {
     async fn pass(&self, mut visit: impl AsyncFnMut(Vec<ExternalUse>) -> Result<u64>) -> Result<u64> {
         let (mut pages, mut sum) = (pin!(self.session.externals()), 0_u64);
         while let Some(mut page) = pages.try_next().await? {
-            page.retain(|x| x.object.source == self.order.source && x.object.key.starts_with(&self.order.prefix));
+            let ImportOrder { source, prefix, .. } = self.order;
+            let is_named = |key: &str| key.starts_with(prefix) || prefix.strip_suffix('/') == Some(key);
+            page.retain(|x| x.object.source == *source && is_named(&x.object.key));
             sum = sum.saturating_add(visit(page).await?);
         }
         Ok(sum)
