@@ -56,6 +56,7 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &CopyRange) -> FsResult<W
         inode.touch_data(cx.stamp);
         p.put_file(x.ino, &mut inode);
         if is_external {
+            p.mark_copy(x.ino);
             p.queue_edited(cx, x.ino);
         }
     }

@@ -34,6 +34,15 @@ impl Partition {
         self.put_file(ino, inode);
     }
 
+    /// Keeps a user's copy from being pristine. It gets the record of an empty import, whose data is all edits.
+    pub(super) fn mark_copy(&mut self, ino: Ino) {
+        let first = self.extents_in(ino, 0, 1).next().and_then(|e| self.object_of(e.source));
+        if let Some(object) = first {
+            let record = External { object: ExternalObject { size: 0, ..object }, live: 0 };
+            self.t.externals.put(&External::key_of_empty(ino), &record);
+        }
+    }
+
     /// Counts bytes that begin or cease to reference an object.
     pub(super) fn recount_external(&mut self, cx: &mut Cx, id: ExternalId, more: u64, less: u64) {
         let Some(mut record) = self.t.externals.get(&id) else { return };
@@ -82,10 +91,13 @@ impl Partition {
     /// The object of a file that has one name, and just that object as its content.
     pub fn pristine(&self, ino: Ino) -> FsResult<Option<ExternalObject>> {
         let (inode, mut extents) = (self.inode(ino)?, self.extents_in(ino, 0, u64::MAX));
+        let empty = self.t.externals.get(&External::key_of_empty(ino)).map(|x| x.object);
         let object = match (extents.next(), extents.next()) {
             (Some(first), _) if self.faults.supersedes_written => return Ok(self.object_of(first.source)),
-            (Some(Extent { offset: 0, len, source, .. }), None) if len == inode.size => self.object_of(source),
-            (None, _) if inode.trunc_seq == 0 => self.t.externals.get(&External::key_of_empty(ino)).map(|x| x.object),
+            (Some(Extent { offset: 0, len, source, .. }), None) if len == inode.size && empty.is_none() => {
+                self.object_of(source)
+            }
+            (None, _) if inode.trunc_seq == 0 => empty,
             _ => None,
         };
         Ok(object.filter(|object| object.size == inode.size && inode.nlink == 1))

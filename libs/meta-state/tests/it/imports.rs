@@ -108,15 +108,20 @@ fn no_external_object_is_ever_deleted_unless_a_bug_is_planted() {
 
 #[test]
 fn a_refresh_discards_no_write_unless_a_bug_is_planted() {
-    let edits: [fn(&mut Rig, Ino) -> bool; 3] = [
+    let edits: [fn(&mut Rig, Ino) -> bool; 4] = [
         |r, ino| r.commit(ino, 0, vec![inline(9, b"mine")]).is_ok(),
         |r, ino| r.truncate(ino, 9).is_ok() && r.truncate(ino, SIZE).is_ok(),
         |r, ino| r.link(ino, ROOT, "b").is_ok(),
+        |r, ino| {
+            let from = r.create(ROOT, "saved", NewNode::External(version("a", 1))).unwrap().ino;
+            r.write(Write::CopyRange(CopyRange { ino, offset: 0, from, skip: 0, len: SIZE })).is_ok()
+        },
     ];
     for (edit, supersedes_written) in edits.into_iter().flat_map(|edit| [(edit, false), (edit, true)]) {
         let mut r = rig(Faults { supersedes_written, ..Faults::default() });
         let ino = import(&mut r, "a");
         assert!(edit(&mut r, ino));
+        r.clean();
         assert_eq!(refresh(&mut r, ino, 1).is_ok(), supersedes_written);
     }
 }
