@@ -174,7 +174,8 @@ impl SourceStore for S3Source {
             s3.within(&line, async { Ok(call.await.map_err(|e| s3.names.explain(e))?.status.is_some()) }).await;
         if let Err(StoreError::Denied(_)) = found {
             let first = self.versions(format!("{}{prefix}", self.prefix), None, None).await;
-            found = first.map(|page| page.objects.iter().any(|listed| !listed.object.version.is_empty()));
+            // Any later page may have the first object that was written with versioning.
+            found = first.map(|page| page.next.is_some() || page.objects.iter().any(|x| !x.object.version.is_empty()));
         }
         match found {
             Err(error) if error.is_transient() => Err(error.into()),
