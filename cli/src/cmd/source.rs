@@ -15,6 +15,10 @@ use fusefs_types::{
 };
 use futures::TryStreamExt;
 use serde_json::{Value, json as j};
+use std::time::Duration;
+
+/// Looks at restore points that are being written, and the time between two.
+const LOOKS: (u32, Duration) = (120, Duration::from_millis(500));
 
 /// Volumes and restore points, each with the bytes that only the source has.
 type Dependents = [(String, u64)];
@@ -83,12 +87,30 @@ async fn volumes_needing(cluster: &ClusterClient, volumes: &[VolumeBackups], nam
     Ok(all)
 }
 
+/// Waits for the restore points that are being written now.
+async fn await_points(cluster: &ClusterClient, name: &str) -> Result<()> {
+    let (mut left, mut looks) = (cluster.importer().find(name).await?.unsaved, 0..LOOKS.0);
+    while let Some(point) = left.first() {
+        ensure!(
+            looks.next().is_some(),
+            "{point} is still being written, and may need source {name}; see: fusefs status"
+        );
+        tokio::time::sleep(LOOKS.1).await;
+        let unsaved = cluster.importer().find(name).await?.unsaved;
+        left.retain(|point| unsaved.contains(point));
+    }
+    Ok(())
+}
+
 /// The volumes first: a point that is taken later needs no more than they do.
 async fn dependents(cluster: &ClusterClient, source: &SourceStatus) -> Result<Vec<(String, u64)>> {
     let (name, mut volumes) =
         (&source.record.place.name, expect_backups(cluster.call(MasterCall::ListBackups).await?)?);
     volumes.retain(|v| source.families.contains(&v.family));
     let mut all = volumes_needing(cluster, &volumes, name).await?;
+    if all.iter().all(|(_, bytes)| *bytes == 0) {
+        await_points(cluster, name).await?;
+    }
     all.extend(points_needing(cluster, &volumes, name).await?);
     if all.iter().all(|(_, bytes)| *bytes == 0) {
         all = volumes_needing(cluster, &volumes, name).await?; // the points take long enough for a whole import

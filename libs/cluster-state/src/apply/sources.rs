@@ -33,6 +33,20 @@ fn is_linked(family: &Family, source: &SourceRecord) -> bool {
     family.sources.contains_key(&source.place.name)
 }
 
+/// See [`SourceStatus::unsaved`]. The last backup of a deleted volume keeps its name through all attempts.
+fn unsaved(family: &Family) -> Vec<String> {
+    let mut all = Vec::new();
+    for branch in family.branches.values() {
+        let mut unpublished = branch.kept().filter(|(_, point)| point.made_in > family.published).map(|(n, _)| n);
+        if !branch.deleted {
+            all.extend(unpublished.chain(branch.open).map(|n| format!("{}@{n}", branch.spec.name)));
+        } else if branch.is_saving() || unpublished.next().is_some() {
+            all.push(format!("the last backup of {}", branch.spec.name));
+        }
+    }
+    all
+}
+
 impl ClusterState {
     /// The source of that name.
     pub fn source(&self, name: &str) -> Result<&SourceRecord, Reject> {
@@ -46,6 +60,7 @@ impl ClusterState {
             record: source.clone(),
             families: self.families().filter(|family| is_linked(family, source)).map(|family| family.id).collect(),
             stores: self.stores().filter_map(|store| path_below(&source.place, store)).map(str::to_owned).collect(),
+            unsaved: self.families().filter(|family| is_linked(family, source)).flat_map(unsaved).collect(),
         };
         self.sources.values().map(status).collect()
     }

@@ -38,6 +38,8 @@ pub struct SourceStatus {
     pub families: Vec<FamilyId>,
     /// Prefixes below it that are stores of this cluster.
     pub stores: Vec<String>,
+    /// Restore points of those families whose content is fixed, but that are in no catalog yet.
+    pub unsaved: Vec<String>,
 }
 
 /// What an admin asks about sources.

@@ -55,6 +55,7 @@ pub(super) fn listing(all: &[SourceStatus]) -> pb::Sources {
         record: Some(record(&x.record)),
         families: x.families.iter().map(|id| id.0).collect(),
         stores: x.stores.clone(),
+        unsaved: x.unsaved.clone(),
     };
     pb::Sources { sources: all.iter().map(one).collect() }
 }
@@ -62,7 +63,7 @@ pub(super) fn listing(all: &[SourceStatus]) -> pb::Sources {
 pub(super) fn from_listing(all: pb::Sources) -> FsResult<Vec<SourceStatus>> {
     let one = |x: pb::SourceStatus| {
         let families = x.families.into_iter().map(FamilyId).collect();
-        Ok(SourceStatus { record: from_record(need(x.record)?)?, families, stores: x.stores })
+        Ok(SourceStatus { record: from_record(need(x.record)?)?, families, stores: x.stores, unsaved: x.unsaved })
     };
     all.sources.into_iter().map(one).collect()
 }

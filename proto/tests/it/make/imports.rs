@@ -46,7 +46,12 @@ impl Make {
     }
     pub(super) fn source_status(&mut self) -> SourceStatus {
         let families = self.some(2, |m| FamilyId(m.u64()));
-        SourceStatus { record: self.source(), families, stores: self.some(2, Make::text) }
+        SourceStatus {
+            record: self.source(),
+            families,
+            stores: self.some(2, Make::text),
+            unsaved: self.some(2, Make::text),
+        }
     }
     pub(super) fn source_call(&mut self) -> SourceCall {
         match self.below(6) {
