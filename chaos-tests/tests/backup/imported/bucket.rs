@@ -79,6 +79,10 @@ impl SourceBucket {
         self.send("DELETE", &format!("/{key}"), b"")
     }
 
+    pub fn remove(&self) -> Result<()> {
+        self.send("DELETE", "", b"")
+    }
+
     pub fn keep_versions(&self) -> Result<()> {
         self.send("PUT", "?versioning=", b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>")
     }

@@ -176,3 +176,30 @@ fn a_removal_of_the_source_beside_an_import_leaves_no_unreadable_file() -> Resul
     ensure!(fs::read(stack.at(0).join("later"))? == b"data");
     Ok(())
 }
+
+#[test]
+fn a_source_stays_for_the_pending_last_backup_of_a_deleted_volume() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[])?;
+    lake.put("file", "data")?;
+    run(&stack, "import lake work")?;
+    stack.servers.metanodes[0].signal(Signal::SIGSTOP)?;
+    run(&stack, "volume delete work --yes")?;
+    says(&stack, 1, "source remove lake", "the last backup of work is still being written")?;
+    stack.servers.metanodes[0].signal(Signal::SIGCONT)?;
+    says(&stack, 1, "source remove lake", "restore points need source lake")?;
+    run(&stack, "volume undelete work")?;
+    stack.mount("work", &[])?;
+    ensure!(fs::read(stack.at(0).join("file"))? == b"data");
+    Ok(())
+}
+
+#[test]
+fn the_files_of_a_deleted_bucket_are_named_and_stay() -> Result<()> {
+    let (stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.put("lost", "data")?;
+    run(&stack, "import lake work")?;
+    lake.delete("lost").and_then(|()| lake.remove())?;
+    says(&stack, 1, "import lake work --delete", "no such bucket")?;
+    says(&stack, 2, "import lake work --copy-only", "not copied: \"lost\"")?;
+    says(&stack, 4, "fsck work", "/lost")
+}

@@ -17,7 +17,7 @@ pub enum ExternalError {
     /// InvalidObjectState.
     #[error("the object is archived")]
     Archived,
-    /// This says nothing about the object.
+    /// A fault of the whole source.
     #[error(transparent)]
     Source(#[from] StoreError),
 }
@@ -25,7 +25,10 @@ pub enum ExternalError {
 impl ExternalError {
     /// Whether the source no longer has the recorded bytes.
     pub fn is_loss(&self) -> bool {
-        !matches!(self, ExternalError::Source(_))
+        match self {
+            ExternalError::Source(error) => matches!(error, StoreError::NoBucket(_)),
+            _ => true,
+        }
     }
 
     /// Whether waiting may cure it.
@@ -66,7 +69,7 @@ pub struct SourcePage {
 /// Single attempts at a source. Keys are relative to its prefix.
 #[async_trait]
 pub trait SourceStore: Send + Sync + 'static {
-    /// Whether the bucket is known to keep versions.
+    /// Whether the bucket may have versions that can be listed.
     async fn has_versions(&self, prefix: &str) -> Result<bool, ExternalError>;
     /// The next page of the keys with a prefix.
     async fn list(&self, prefix: &str, from: &ListCursor) -> Result<SourcePage, ExternalError>;
