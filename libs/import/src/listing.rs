@@ -6,9 +6,12 @@ use crate::{
 };
 use fusefs_data_path::{
     ExternalError, Sources,
-    object::source::{ListCursor, ListedObject, SourcePage},
+    object::{
+        probe::MARKER,
+        source::{ListCursor, ListedObject, SourcePage},
+    },
 };
-use fusefs_types::ObjectId;
+use fusefs_types::{ObjectId, cluster::META_DIR};
 use std::time::Duration;
 
 /// How long a source may fail before the import stops.
@@ -19,7 +22,8 @@ const SAMPLES: usize = 3;
 /// Whether the store at this prefix has written a key. Users may have objects there, too.
 fn is_of_store(key: &str, store: &str) -> bool {
     let below = key.strip_prefix(store).and_then(|rest| rest.strip_prefix('/')).unwrap_or_default();
-    below.starts_with("fusefs-") || below.split_once('/').is_some_and(|(_, name)| ObjectId::parse(name).is_some())
+    let Some((top, rest)) = below.split_once('/') else { return below == MARKER };
+    [META_DIR, "fusefs-probe"].contains(&top) || top.starts_with("fusefs-volume-") || ObjectId::parse(rest).is_some()
 }
 
 /// See the module.

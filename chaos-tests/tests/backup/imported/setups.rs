@@ -20,6 +20,7 @@ fn limits_stop_an_import_and_a_restore_brings_its_source_back() -> Result<()> {
         (&format!("source add pond {}x", lake.url()), "cannot be listed"),
         (&format!("store add new {}", lake.url()), "would lie in store"),
         (&format!("backup copy {}/copy", lake.url()), "lies in source lake"),
+        (&format!("backup copy {}", lake.url().replace("127.0.0.1", "localhost")), "lies in source lake"),
         (&format!("dev m --import {0} --s3 {0}", lake.url()), "lies in the store"),
     ] {
         says(&stack, 1, line, words)?;
@@ -40,15 +41,19 @@ fn limits_stop_an_import_and_a_restore_brings_its_source_back() -> Result<()> {
     says(&stack, 0, "source show lake", "@saved")?;
     says(&stack, 64, "import lake work/tight --copy-only", "whole volume")?;
     lake.reads()?;
-    lake.put("inner/mine", "data")?;
+    lake.put("inner/{mine,fusefs-notes/mine}", "data")?;
     run(&stack, &format!("store add inner {}/inner", lake.url()))?;
-    says(&stack, 0, "import lake work", "1 created")
+    run(&stack, "volume create within --store inner --partitions 1")?;
+    stack.mount("within", &[]).and_then(|mount| write(&stack.at(mount).join("own"), &random(2, 5 << 20)))?;
+    run(&stack, "snapshot create within inner --now")?;
+    says(&stack, 0, "import lake work", "2 created")
 }
 
 #[test]
 fn minio_pins_versions_and_issues_temporary_credentials() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Minio, ONE, NO_BACKUPS)?;
     let sts = &lake.minio.as_ref().context("no MinIO")?.endpoint;
+    lake.put("d/before/[0-1000]", "")?; // a whole page without versions
     lake.keep_versions()?;
     lake.put("d/{replaced,deleted}", "old")?;
     run(&stack, &format!("source add part {}/d --sts {sts}", lake.url()))?;
@@ -58,7 +63,7 @@ fn minio_pins_versions_and_issues_temporary_credentials() -> Result<()> {
     lake.reads()?;
     stack.mount("work", &[])?;
     assert_eq!(sh(stack.at(0), "cat", &["replaced", "deleted"])?, "oldold");
-    says(&stack, 0, "import part work --delete", "1 replaced (3 B), 0 unchanged, 1 deleted")?;
+    says(&stack, 0, "import part work --delete", "1 replaced (3 B), 1001 unchanged, 1 deleted")?;
     let tape = String::from_utf8(lake.gate.record())?;
     ensure!(tape.contains("x-amz-security-token") && !tape.contains("rootkey"), "{tape}");
     Ok(())
