@@ -217,7 +217,7 @@ pub enum StoreCommand {
     Remove {
         /// Name.
         name: String,
-        /// Remove it even if leftover objects may remain, or its key is lost.
+        /// Remove it despite leftover objects or a lost key.
         ///
         /// The masters will then not delete the objects that ended mounts have left.
         #[arg(long)]
