@@ -117,8 +117,6 @@ async fn check_target(dir: &Path, pending: &Summary, settings: &ClientSettings) 
     for file in &pending.files {
         replies.push((file, meta.read(Read::GetAttr { ino: file.ino }).await));
     }
-    let is_imported =
-        matches!(meta.read(Read::StatFs).await, Ok(fusefs_types::ops::ReadReply::StatFs(u)) if u.external_bytes > 0);
     let (cluster, target, volume) = (meta.grant().cluster, meta.grant().volume.id, &settings.volume);
     let _ = meta.close(0).await; // else the masters end the session in time
     if ![0, volume_mark(cluster, target)].contains(&pending.header.volume) {
@@ -141,8 +139,8 @@ async fn check_target(dir: &Path, pending: &Summary, settings: &ClientSettings) 
             "{volume} may not be the journal's volume; check it before you remove the copy in {}",
             copy.display()
         );
-    } else if is_imported && replies.iter().any(|(_, reply)| reply.is_err()) {
-        eprintln!("a refresh may have replaced files; check their writes before you remove {}", save(dir)?.display());
+    } else if replies.iter().any(|(_, reply)| matches!(reply, Err(FsError::NotFound))) {
+        eprintln!("files were deleted or replaced; check their writes before you remove {}", save(dir)?.display());
     }
     let mut gone = 0;
     for (FileSummary { ino, bytes, .. }, reply) in replies {

@@ -122,6 +122,7 @@ fn a_replaced_file_does_not_take_the_writes_of_a_dead_mount_with_it() -> Result<
     crate::supervise::revoke_all(&stack, "work")?;
     lake.put("file", "new")?;
     eventually(SOON, || Ok(says(&stack, 0, "import lake work", "1 replaced").is_ok()))?;
+    run(&stack, "import lake work --copy-only")?;
     let journal = stack.state_dir(0);
     says(&stack, 0, &format!("journal replay {} work --yes", journal.display()), "checked the export")?;
     sh(&journal, "sh", &["-c", "grep -r unsent exported-*"]).map(drop)
