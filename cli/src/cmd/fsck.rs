@@ -133,7 +133,7 @@ pub async fn run(a: FsckArgs) -> Result<ExitCode> {
     if report.bodies.unchecked.is_empty() {
         checked.forget();
     }
-    match imported::check(&cluster, &volume, &mut report.bodies.missing).await {
+    match imported::check(&cluster, &volume, &mut report.bodies.missing, &mut report.bodies.unchecked).await {
         Ok(files) => report.files.extend(files),
         Err(e) => report.bodies.unchecked.push(format!("imported files: {e:#}")),
     }

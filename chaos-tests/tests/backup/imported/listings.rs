@@ -6,7 +6,8 @@ use std::{
     net::TcpListener,
 };
 
-/// Serves a public bucket that lists these keys, which are as in a URL. Any key can be read, and has `x`.
+/// Serves a public bucket that lists these keys, which are as in a URL. Any key but `denied` can be read, and has `x`
+/// unless it is `grown`.
 fn serve(keys: &[&str]) -> Result<String> {
     let row = |key: &&str| {
         let (size, etag) = (u8::from(*key != "marker/"), if *key == "untagged" { "" } else { "e" });
@@ -23,9 +24,10 @@ fn serve(keys: &[&str]) -> Result<String> {
         for mut client in listener.incoming().flatten() {
             let head: String =
                 BufReader::new(&client).lines().map_while(|line| line.ok().filter(|l| !l.is_empty())).collect();
-            let bodies = [("list-type", &*listing), ("?versioning", "<VersioningConfiguration/>")];
+            let bodies = [("list-type", &*listing), ("?versioning", "<VersioningConfiguration/>"), ("/grown", "xx")];
             let body = bodies.iter().find(|(word, _)| head.contains(word)).map_or("x", |(_, body)| body);
-            let (status, len) = (if head.contains("Signature") { 403 } else { 200 }, body.len());
+            let (status, len) =
+                (if head.contains("Signature") || head.contains("/denied") { 403 } else { 200 }, body.len());
             let _ = write!(
                 client,
                 "HTTP/1.1 {status} X\r\netag: e\r\nconnection: close\r\ncontent-length: {len}\r\n\r\n{body}"
@@ -60,5 +62,16 @@ fn odd_keys_are_named_and_a_short_listing_deletes_nothing_unless_a_bug_is_plante
         planted(&stack, bug, "import lake work --delete")?;
         assert_eq!(fs::read(stack.at(0).join("a/b")).is_ok(), bug.is_empty());
     }
+    Ok(())
+}
+
+#[test]
+fn a_denied_key_hides_no_lost_one() -> Result<()> {
+    let stack = Stack::start(ONE)?;
+    for line in [&serve(&["a", "denied", "grown"])?, "volume create work --partitions 1", "import lake work"] {
+        run(&stack, line)?;
+    }
+    let said = refusal(&stack, "fsck work")?;
+    ensure!(said.contains("cannot read key \"denied\"") && said.contains("/grown"), "{said}");
     Ok(())
 }

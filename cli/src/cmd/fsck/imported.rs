@@ -11,8 +11,13 @@ use fusefs_types::{Ino, cluster::VolumeRecord};
 use futures::TryStreamExt;
 use std::{collections::BTreeMap, pin::pin};
 
-/// Returns the files, and adds a line for each object to `missing`.
-pub async fn check(cluster: &ClusterClient, volume: &VolumeRecord, missing: &mut Vec<String>) -> Result<Vec<HurtFile>> {
+/// Returns the files, and adds a line for each object to `missing` or `unchecked`.
+pub async fn check(
+    cluster: &ClusterClient,
+    volume: &VolumeRecord,
+    missing: &mut Vec<String>,
+    unchecked: &mut Vec<String>,
+) -> Result<Vec<HurtFile>> {
     if volume.usage.external_bytes == 0 && !externals::may_exist(cluster).await {
         return Ok(Vec::new());
     }
@@ -25,7 +30,8 @@ pub async fn check(cluster: &ClusterClient, volume: &VolumeRecord, missing: &mut
             done = page.iter().fold(done, |sum, x| sum.saturating_add(x.bytes));
             page.dedup_by(|a, b| (a.ino, &a.object) == (b.ino, &b.object));
             let objects = BTreeMap::from_iter(page.iter().map(|x| (x.object.id(), x.object.clone())));
-            for (object, why) in externals::lost(importer.sources(), objects.into_values()).await? {
+            for (object, why) in externals::lost_or_denied(importer.sources(), objects.into_values(), unchecked).await?
+            {
                 for x in page.iter().filter(|x| x.object == object) {
                     files.entry(x.ino).or_default().push(format!("{}/{}", object.source, object.key));
                 }
