@@ -99,7 +99,7 @@ impl Importer {
                 );
             }
             let Some(next) = page.next else { return Ok(()) };
-            page = listing.page(&next).await?;
+            page = listing.after(&page.objects, &next).await?;
         }
     }
 
@@ -133,7 +133,7 @@ impl Importer {
         let (top, is_new) = directories.at(&order.directory).await?.map_err(unusable)?;
         while let Some(SourcePage { objects, next }) = page {
             objects.iter().filter(|_| order.deletes).for_each(|one| listed.add(&one.object.key));
-            let next = OptionFuture::from(next.as_ref().map(|from| listing.page(from)));
+            let next = OptionFuture::from(next.as_ref().map(|from| listing.after(&objects, from)));
             let (next, done) = tokio::join!(next, put_all((target, &directories), &listing, &objects));
             done?;
             page = next.transpose()?;

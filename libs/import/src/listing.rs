@@ -59,7 +59,14 @@ impl SourceListing<'_> {
         refusal.map_or(Ok(page), |error| Err(error.into()))
     }
 
-    pub async fn page(&self, from: &ListCursor) -> Result<SourcePage, ExternalError> {
+    /// The page that follows these objects. versitygw lists the last of them again.
+    pub async fn after(&self, objects: &[ListedObject], from: &ListCursor) -> Result<SourcePage, ExternalError> {
+        let mut page = self.page(from).await?;
+        page.objects.retain(|listed| Some(listed) != objects.last());
+        Ok(page)
+    }
+
+    async fn page(&self, from: &ListCursor) -> Result<SourcePage, ExternalError> {
         let ImportOrder { source, prefix, .. } = self.order;
         let mut page = self.sources.insist((source, PATIENCE), |s| async move { s.list(prefix, from).await }).await?;
 
