@@ -6,12 +6,7 @@ use crate::{
     order::{ImportResult, KeyOutcome},
     session::at_name,
 };
-use fusefs_types::{
-    FileKind, FsError, Ino, Name,
-    external::EXTERNAL_TEXT_MAX,
-    hooks, limits,
-    ops::{Read, ReadReply},
-};
+use fusefs_types::{FileKind, Ino, Name, external::EXTERNAL_TEXT_MAX, hooks};
 use futures::{StreamExt, stream};
 use std::hash::{DefaultHasher, Hasher};
 
@@ -48,13 +43,8 @@ pub(crate) async fn prune(
     listed.0.sort_unstable();
     let mut left = vec![(top, 0, target.order.prefix.clone())];
     while let Some((ino, after, prefix)) = left.pop() {
-        let read = Read::ReadDir { ino, after, limit: limits::READDIR_ENTRIES_MAX as u32, plus: false };
-        let (entries, end) = match target.session.meta.read(read).await {
-            Ok(ReadReply::Entries { entries, end, .. }) => (entries, end),
-            Err(FsError::NotFound) => continue,
-            other => return Err(other.err().unwrap_or(FsError::Io).into()),
-        };
-        left.extend(entries.last().filter(|_| !end).map(|last| (ino, last.cookie, prefix.clone())));
+        let (entries, next) = target.session.entries(ino, after).await?;
+        left.extend(next.map(|after| (ino, after, prefix.clone())));
         let mut unlisted = Vec::new();
         for entry in entries {
             let Ok(key) = str::from_utf8(entry.name.as_bytes()).map(|name| format!("{prefix}{name}")) else { continue };

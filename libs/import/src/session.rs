@@ -6,7 +6,8 @@ use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Incarnation, Ino, MountId, Name, SessionId, Token,
     cluster::{IMPORTER, SessionRequest},
     external::{ExternalFile, ExternalObject, ExternalUse},
-    ops::{QueueCopy, Read, ReadReply, Supersede, Unlink, Write},
+    limits,
+    ops::{DirEntry, QueueCopy, Read, ReadReply, Supersede, Unlink, Write},
 };
 use futures::{Stream, stream};
 use std::sync::Arc;
@@ -72,6 +73,36 @@ impl ImportSession {
             places.extend(next);
             Ok(Some((uses, places)))
         })
+    }
+
+    /// The files in the tree at a path from the root, sorted.
+    pub async fn files_below(&self, path: &str) -> FsResult<Vec<Ino>> {
+        let mut top = Ino::ROOT;
+        for name in path.split_terminator('/') {
+            top = self.lookup(top, &Name::new(name.to_owned())?).await?.ok_or(FsError::NotFound)?.0;
+        }
+        let (mut left, mut files) = (vec![(top, 0)], Vec::new());
+        while let Some((ino, after)) = left.pop() {
+            let (entries, next) = self.entries(ino, after).await?;
+            left.extend(next.map(|after| (ino, after)));
+            left.extend(entries.iter().filter(|x| x.kind == FileKind::Directory).map(|x| (x.ino, 0)));
+            files.extend(entries.iter().filter(|x| x.kind == FileKind::Regular).map(|x| x.ino));
+        }
+        files.sort_unstable();
+        Ok(files)
+    }
+
+    /// A page of a directory, and the cookie to go on from. A deleted directory is empty.
+    pub(crate) async fn entries(&self, ino: Ino, after: u64) -> FsResult<(Vec<DirEntry>, Option<u64>)> {
+        match self.meta.read(Read::ReadDir { ino, after, limit: limits::READDIR_ENTRIES_MAX as u32, plus: false }).await
+        {
+            Ok(ReadReply::Entries { entries, end, .. }) => {
+                let next = entries.last().filter(|_| !end).map(|last| last.cookie);
+                Ok((entries, next))
+            }
+            Err(FsError::NotFound) => Ok((Vec::new(), None)),
+            other => Err(other.err().unwrap_or(FsError::Io)),
+        }
     }
 
     /// Has the leader copy these files of one page.

@@ -4,7 +4,7 @@ use crate::{cluster::ClusterClient, cmd::externals, progress::Progress, show};
 use anyhow::{Context, Result};
 use fusefs_data_path::Sources;
 use fusefs_import::{ImportOrder, ImportSession};
-use fusefs_types::{FsError, external::ExternalUse};
+use fusefs_types::{FsError, Ino, external::ExternalUse};
 use futures::TryStreamExt;
 use std::{pin::pin, time::Duration};
 use tokio::time::{Instant, sleep_until};
@@ -18,7 +18,12 @@ pub(super) async fn run(cluster: &ClusterClient, order: &ImportOrder) -> Result<
     importer.find(&order.source).await?;
     loop {
         let session = importer.session(&order.volume, false).await?;
-        let done = CopyWatch { session: &session, sources: importer.sources(), order }.finish().await;
+        let copy = async {
+            let only =
+                if order.directory.is_empty() { None } else { Some(session.files_below(&order.directory).await?) };
+            CopyWatch { session: &session, sources: importer.sources(), order, only }.finish().await
+        };
+        let done = copy.await;
         session.close().await;
         // The session expires while this process is paused.
         if !matches!(done.as_ref().err().and_then(|e| e.downcast_ref()), Some(FsError::Stale | FsError::Fenced)) {
@@ -31,6 +36,8 @@ struct CopyWatch<'a> {
     session: &'a ImportSession,
     sources: &'a Sources,
     order: &'a ImportOrder,
+    /// The files of the order's directory, if it has one; sorted.
+    only: Option<Vec<Ino>>,
 }
 
 impl CopyWatch<'_> {
@@ -41,6 +48,7 @@ impl CopyWatch<'_> {
             let ImportOrder { source, prefix, .. } = self.order;
             let is_named = |key: &str| key.starts_with(prefix) || prefix.strip_suffix('/') == Some(key);
             page.retain(|x| x.object.source == *source && is_named(&x.object.key));
+            page.retain(|x| self.only.as_ref().is_none_or(|only| only.binary_search(&x.ino).is_ok()));
             sum = sum.saturating_add(visit(page).await?);
         }
         Ok(sum)
