@@ -1,5 +1,7 @@
 //! `fusefs source`: the buckets from which files are imported.
 
+mod warnings;
+
 use super::{backup::points_needing, points::expect_backups, store::parse_new_url};
 use crate::{
     args::{NewSourceArgs, SourceArgs, SourceCommand},
@@ -16,6 +18,7 @@ use fusefs_types::{
 use futures::TryStreamExt;
 use serde_json::{Value, json as j};
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 
 /// Looks at restore points that are being written, and the time between two.
 const LOOKS: (u32, Duration) = (120, Duration::from_millis(500));
@@ -62,8 +65,12 @@ async fn add(cluster: &ClusterClient, a: NewSourceArgs) -> Result<()> {
         StoreRecord { name: name.clone(), region, credential, path_style: !a.virtual_hosted, ..parse_new_url(&a.url)? };
     let sts = Some(StoreSts { endpoint: sts.unwrap_or_default(), role: role.unwrap_or_default() });
     let source = SourceRecord { place, sts: sts.filter(|sts| *sts != StoreSts::default()), is_anonymous: a.anonymous };
+    let before = cluster.importer().find(&name).await.ok();
     cluster.call(MasterCall::Sources(SourceCall::Add(source))).await?;
     let added = cluster.importer().find(&name).await?.record;
+    if let Some(before) = before.filter(|before| before.record.place.endpoint != added.place.endpoint) {
+        warnings::of_move(cluster, &before).await;
+    }
     if added.sts.is_none() && !added.is_anonymous {
         eprintln!("mounts of volumes that import from it get these credentials; they should be read-only");
     }
@@ -95,7 +102,7 @@ async fn await_points(cluster: &ClusterClient, name: &str) -> Result<()> {
             looks.next().is_some(),
             "{point} is still being written, and may need source {name}; see: fusefs status"
         );
-        tokio::time::sleep(LOOKS.1).await;
+        sleep_until(Instant::now() + LOOKS.1).await;
         let unsaved = cluster.importer().find(name).await?.unsaved;
         left.retain(|point| unsaved.contains(point));
     }
@@ -122,6 +129,7 @@ async fn dependents(cluster: &ClusterClient, source: &SourceStatus) -> Result<Ve
 async fn inspect(cluster: &ClusterClient, a: SourceArgs, removes: bool) -> Result<()> {
     let (name, source) = (&a.name, cluster.importer().find(&a.name).await?);
     let all = dependents(cluster, &source).await?;
+    warnings::of_neighbours(cluster, &source).await?;
     if removes {
         ensure!(all.is_empty(), "volumes or restore points need source {name}; see: fusefs source show {name}");
         cluster.call(MasterCall::Sources(SourceCall::Remove(name.clone(), source.families))).await?;

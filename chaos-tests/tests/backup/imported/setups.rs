@@ -152,3 +152,33 @@ fn the_first_imports_are_read() -> Result<()> {
     let line = ["--mount", "bash", "-exc", script, program.to_str().unwrap(), env!("CARGO_MANIFEST_DIR")];
     sh(dir.path(), "unshare", &line).map(drop)
 }
+
+#[test]
+fn commands_name_all_that_still_needs_a_bucket() -> Result<()> {
+    let ((mut stack, lake), other) =
+        (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, SourceBucket::start(S3Kind::Versitygw)?);
+    lake.put("d/file", "data")?;
+    run(&stack, "import lake work/live")?;
+    run(&stack, "import lake work/old/frozen --copy")?;
+    stack.mount("work", &[])?;
+    for (path, bytes) in [("live/d/file", 4), ("old/frozen/d/file", 0)] {
+        assert_eq!(external_bytes(&stack, &stack.at(0).join(path))?, bytes, "{path}");
+    }
+    says(&stack, 0, &format!("source add lake {}", other.url()), "volume work cannot read key \"d/file\"")?;
+    ensure!(!ends_with(&stack, 0, &format!("source add lake {}", lake.url()))?.contains("warning"));
+    run(&stack, &format!("source add part {}/d", lake.url()))?;
+    says(&stack, 0, "source remove part", "source lake may have the same objects")?;
+    for line in ["snapshot create work early --now", "import lake work --copy-only", "snapshot create work late --now"]
+    {
+        run(&stack, line)?;
+    }
+    says(&stack, 0, &format!("backup copy {}/copy", url(&stack)), "depends on its source for 4 B")
+}
+
+#[test]
+fn a_key_that_two_pages_have_counts_once() -> Result<()> {
+    let (stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.put("[0-1000]", "")?;
+    lake.keep_versions()?;
+    says(&stack, 0, "import lake work --dry-run", "1001 created")
+}

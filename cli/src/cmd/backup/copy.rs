@@ -38,7 +38,7 @@ pub struct CopyReport {
     pub bytes: u64,
     /// Expired objects deleted at the destination.
     pub deleted: u64,
-    /// Bytes of the newest points that only sources have.
+    /// Bytes that only sources have, of each volume's newest point that has any.
     pub external_bytes: u64,
     /// Empty = all points are copied.
     pub problems: Vec<String>,

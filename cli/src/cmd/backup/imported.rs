@@ -82,14 +82,19 @@ pub async fn points_needing(
     Ok(all)
 }
 
-/// Says what the newest point of each volume in a bucket lacks. Returns the sum.
+/// Says, for each volume in a bucket, what the newest of its points that need a source lacks. Returns the sum.
 pub(super) async fn warn_of_newest(bucket: &BackupBucket, family: &Family) -> Result<u64> {
     let mut sum = 0_u64;
     for branch in family.branches.values().filter(|_| !family.sources.is_empty()) {
-        let Some(point) = family.newest(branch).and_then(|number| family.point(number)) else { continue };
-        let bytes = bytes_in(bucket, family.id, point, None).await?;
-        externals::warn(&format!("the copy of {}", branch.spec.name), bytes);
-        sum = sum.saturating_add(bytes);
+        let numbers = BTreeSet::from_iter(branch.kept().map(|(number, _)| number).chain(family.newest(branch)));
+        for (number, point) in numbers.into_iter().rev().filter_map(|number| Some((number, family.point(number)?))) {
+            let bytes = bytes_in(bucket, family.id, point, None).await?;
+            if bytes > 0 {
+                externals::warn(&format!("the copy of {}@{number}", branch.spec.name), bytes);
+                sum = sum.saturating_add(bytes);
+                break;
+            }
+        }
     }
     Ok(sum)
 }
