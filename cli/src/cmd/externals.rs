@@ -3,8 +3,10 @@
 use crate::{cluster::ClusterClient, show};
 use anyhow::{Context, Result, anyhow, bail};
 use fusefs_data_path::{ExternalError, Sources, object::StoreError};
+use fusefs_import::{ImportError, ImportResult};
 use fusefs_types::{
-    cluster::{MasterCall, MasterReply, SourceCall, SourceRecord, StoreRecord},
+    FsError,
+    cluster::{MasterCall, MasterReply, SourceCall, SourceRecord, SourceStatus, StoreRecord},
     external::ExternalObject,
 };
 use futures::{StreamExt, stream};
@@ -34,14 +36,22 @@ pub(super) async fn bytes_of(cluster: &ClusterClient, volume: &str) -> Result<u6
     all.sum::<Option<u64>>().with_context(|| format!("a partition of {volume} does not respond"))
 }
 
-/// Whether the cluster has a source. Masters of earlier versions refuse the question.
-pub(super) async fn may_exist(cluster: &ClusterClient) -> bool {
-    cluster.importer().list().await.is_ok_and(|all| !all.is_empty())
+/// The cluster's sources.
+pub(super) async fn sources(cluster: &ClusterClient) -> ImportResult<Vec<SourceStatus>> {
+    none_if_unknown(cluster.importer().list().await)
+}
+
+/// Masters of earlier versions have no sources, and refuse the question. No other failure says that there are none.
+fn none_if_unknown(listed: ImportResult<Vec<SourceStatus>>) -> ImportResult<Vec<SourceStatus>> {
+    match listed {
+        Err(ImportError::Masters(refusal)) if refusal.error == FsError::UpgradeNeeded => Ok(Vec::new()),
+        listed => listed,
+    }
 }
 
 /// [`warn`] for a volume, after a command that has succeeded in any case.
 pub(super) async fn warn_of(cluster: &ClusterClient, volume: &str) {
-    if may_exist(cluster).await {
+    if sources(cluster).await.is_ok_and(|all| !all.is_empty()) {
         match bytes_of(cluster, volume).await {
             Ok(bytes) => warn(&format!("volume {volume}"), bytes),
             Err(error) => eprintln!("volume {volume} may depend on a source: {error:#}"),
@@ -97,4 +107,17 @@ pub(super) async fn lost_or_denied(
         }
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fusefs_types::cluster::MasterRefusal;
+
+    #[test]
+    fn masters_that_do_not_respond_are_not_taken_for_a_cluster_without_sources() {
+        let refused = |error| Err(ImportError::Masters(MasterRefusal { error, message: String::new(), leader: None }));
+        assert!(none_if_unknown(refused(FsError::UpgradeNeeded)).unwrap().is_empty());
+        assert!(none_if_unknown(refused(FsError::Unavailable)).is_err());
+    }
 }

@@ -69,7 +69,6 @@ impl SourceListing<'_> {
     async fn page(&self, from: &ListCursor) -> Result<SourcePage, ExternalError> {
         let ImportOrder { source, prefix, .. } = self.order;
         let mut page = self.sources.insist((source, PATIENCE), |s| async move { s.list(prefix, from).await }).await?;
-
         page.objects.retain(|ListedObject { object, .. }| {
             (object.key != *prefix || object.size > 0)
                 && !self.stores.iter().any(|store| is_of_store(&object.key, store))

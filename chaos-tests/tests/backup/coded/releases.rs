@@ -35,7 +35,10 @@ fn earlier_releases_are_refused_before_any_upload() -> Result<()> {
     let add = format!("store add main {}/old", stack.tmp().display());
     says(&stack, 1, &format!("{add}{BOTH}"), "newer version")?;
     ensure!(fs::read_dir(stack.tmp().join("old"))?.count() == 0);
-    run(&stack, &add).map(drop)
+    run(&stack, &add)?;
+    // They refuse the question for sources, too, which is no failure of a check.
+    run(&stack, "volume create plain --partitions 1")?;
+    run(&stack, "fsck plain").map(drop)
 }
 
 /// The archive has a key, the tree `files`, and a store of each coding with a snapshot of that tree.

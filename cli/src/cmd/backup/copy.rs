@@ -9,7 +9,11 @@ use super::{DAMAGED, pin::UNPINNED, source::BackupBucket};
 use crate::{
     args::CopyArgs,
     cluster::ClusterClient,
-    cmd::{externals::ensure_outside, points::expect_backups, store::parse_new_url},
+    cmd::{
+        externals::{self, ensure_outside},
+        points::expect_backups,
+        store::parse_new_url,
+    },
     misuse::Misuse,
     out::plain,
     show::{self, json},
@@ -123,7 +127,7 @@ pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
         None => {
             let cluster = ClusterClient::new(&a.cluster)?;
             let volumes = volumes_of(&cluster, &a.volume).await?;
-            ensure_outside(cluster.importer().list().await.into_iter().flatten().map(|s| s.record), &to.record)?;
+            ensure_outside(externals::sources(&cluster).await?.into_iter().map(|s| s.record), &to.record)?;
             let buckets = BackupBucket::of_volumes(&cluster, &volumes).await?;
             (Some(Arc::new(cluster)), volumes, buckets)
         }
@@ -135,7 +139,6 @@ pub(super) async fn run(a: &CopyArgs) -> Result<ExitCode> {
         let copied = async {
             let from = buckets.iter().flatten().find(|bucket| volumes.iter().any(|v| v.store == bucket.record.id));
             let from = from.context("its store cannot be opened")?;
-
             keyring::prepare(from, &to).await?;
             let (raw, to) = (&to, &to.coded_like(from)?);
             FamilyCopy { from, to, id, args: a, report: &mut report }.run(cluster.as_ref()).await?;

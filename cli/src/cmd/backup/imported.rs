@@ -22,7 +22,7 @@ use std::{
 
 /// Lost objects that are named for each image.
 const NAMED_MAX: usize = 20;
-/// Objects whose results are kept from one image  to the next.
+/// Objects whose results are kept from one image to the next.
 const ASKED_MAX: usize = 5_000_000;
 
 async fn own_access(source: Option<SourceRecord>) -> Result<SourceAccess> {

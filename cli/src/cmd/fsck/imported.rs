@@ -18,7 +18,7 @@ pub async fn check(
     missing: &mut Vec<String>,
     unchecked: &mut Vec<String>,
 ) -> Result<Vec<HurtFile>> {
-    if volume.usage.external_bytes == 0 && !externals::may_exist(cluster).await {
+    if volume.usage.external_bytes == 0 && externals::sources(cluster).await?.is_empty() {
         return Ok(Vec::new());
     }
     let (importer, mut files) = (cluster.importer(), BTreeMap::<Ino, Vec<String>>::new());
