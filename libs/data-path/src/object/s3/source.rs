@@ -8,7 +8,10 @@ use crate::object::{
 use async_trait::async_trait;
 use aws_sdk_s3::{
     error::{ProvideErrorMetadata, SdkError},
-    operation::get_object::{GetObjectError, GetObjectOutput},
+    operation::{
+        get_object::{GetObjectError, GetObjectOutput},
+        list_object_versions::ListObjectVersionsOutput,
+    },
     types::EncodingType,
 };
 use aws_smithy_types::DateTime;
@@ -49,6 +52,13 @@ fn decoded(key: &str, encoding: Option<&EncodingType>) -> Option<String> {
         return Some(key.to_owned());
     }
     percent_encoding::percent_decode_str(&key.replace('+', " ")).decode_utf8().ok().map(Into::into)
+}
+
+/// Whether a page has the current version or delete marker of the key at which it ends.
+fn has_latest_of_marker(page: &ListObjectVersionsOutput) -> bool {
+    let versions = page.versions().iter().map(|o| (o.key(), o.is_latest));
+    let mut rows = versions.chain(page.delete_markers().iter().map(|o| (o.key(), o.is_latest)));
+    rows.any(|row| row == (page.next_key_marker(), Some(true)))
 }
 
 /// Compares a response with the record. If-Match would not do: some servers ignore it.
@@ -112,12 +122,13 @@ impl S3Source {
     async fn versions(
         &self,
         prefix: String,
-        key: Option<String>,
+        from: Option<String>,
         id: Option<String>,
     ) -> Result<SourcePage, StoreError> {
         let (s3, line) = (&self.s3, self.s3.line());
-        let call = line.client.list_object_versions().bucket(&s3.names.bucket).prefix(prefix).set_key_marker(key);
-        let call = call.set_version_id_marker(id).encoding_type(EncodingType::Url).max_keys(LIST_PAGE as i32).send();
+        let call = line.client.list_object_versions().bucket(&s3.names.bucket).prefix(prefix);
+        let call = call.set_key_marker(from.clone()).set_version_id_marker(id);
+        let call = call.encoding_type(EncodingType::Url).max_keys(LIST_PAGE as i32).send();
         let page = s3.within(&line, async { call.await.map_err(|e| s3.names.explain(e)) }).await?;
         let rows = page.versions().iter().filter(|o| o.is_latest == Some(true)).map(|o| {
             let (class, version) = (o.storage_class().map(|class| class.as_str()), o.version_id());
@@ -125,7 +136,10 @@ impl S3Source {
         });
         let objects = rows.map(|row| self.listed(&row, page.encoding_type())).collect();
         let key = page.next_key_marker().and_then(|key| decoded(key, page.encoding_type()));
-        let next = ListCursor::Versions(key, page.next_version_id_marker.filter(|id| !id.is_empty()));
+        // Older versions are of no use, and versitygw leaves keys out after some version markers. It also begins with
+        // the marker's key, so one that fills a page by itself keeps its marker.
+        let is_done = key != from && has_latest_of_marker(&page);
+        let next = ListCursor::Versions(key, page.next_version_id_marker.filter(|id| !id.is_empty() && !is_done));
         Ok(SourcePage { objects, next: (page.is_truncated == Some(true)).then_some(next) })
     }
 
