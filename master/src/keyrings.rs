@@ -45,6 +45,14 @@ pub(crate) async fn in_use(store: &dyn ObjectStore) -> Result<Vec<Option<Fingerp
     Ok(all)
 }
 
+/// Whether catalogs need the logged keyring, and the store has neither it nor a later one.
+pub(crate) async fn is_missed(store: &dyn ObjectStore, logged: &[u8]) -> Result<bool, StoreError> {
+    let (ring, copies) = (Keyring::decode(logged)?, list(store).await?);
+    let mut others = copies.iter().flat_map(|(_, other)| other);
+    let is_there = others.any(|other| other.is_like(&ring) && other.sequence >= ring.sequence);
+    Ok(!is_there && in_use(store).await?.contains(&Some(ring.store)))
+}
+
 /// The sequence of a keyring that replaces all of these.
 pub(crate) fn next_sequence<'a>(rings: impl IntoIterator<Item = &'a Keyring>) -> u32 {
     rings.into_iter().map(|ring| ring.sequence).max().unwrap_or(0).saturating_add(1)

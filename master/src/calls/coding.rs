@@ -8,13 +8,16 @@ use crate::{
     master_keys::EXPOSURE_CHECK,
 };
 use fusefs_cluster_state::{ClusterCommand, level, store_place, valid};
-use fusefs_data_path::{coding::Keyring, object::probe::with_own_region};
+use fusefs_data_path::{StoreError, coding::Keyring, object::probe::with_own_region};
 use fusefs_types::{
     FsError, StoreId,
     cluster::{CheckDepth, MasterReply, StoreRecord},
     hooks,
 };
-use std::{fmt::Display, path::Path};
+use std::{fmt::Display, path::Path, time::Duration};
+
+/// How long a store that does not respond may hold up its removal.
+const LEAVE_MAX: Duration = Duration::from_secs(10);
 
 /// A refusal that waiting does not cure.
 fn unusable(store: &StoreRecord, why: impl Display) -> Halt {
@@ -110,6 +113,23 @@ impl Leading<'_> {
             keyrings::store(&*objects, &Keyring::decode(&store.coding().keyring)?).await
         };
         stored.await.map_err(|e| unusable(store, format!("cannot write its keyring: {e}")))
+    }
+
+    /// Replaces a lost keyring before the store's record goes, which is then its last copy.
+    pub(super) async fn leave_keyring(&self, store: &StoreRecord) -> HaltResult<()> {
+        if store.coding().is_plain() {
+            return Ok(());
+        }
+        let replace = async {
+            let objects = self.stores.open_raw(store).await.map_err(|e| unusable(store, e))?;
+            match keyrings::is_missed(&*objects, &store.coding().keyring).await {
+                Ok(true) => self.store_keyring(store).await,
+                Ok(false) | Err(StoreError::NoBucket(_)) => Ok(()),
+                Err(error) => Err(unusable(store, format!("cannot look for its keyring: {error}"))),
+            }
+        };
+        let silent = |_| Err(unusable(store, "cannot look for its keyring: it does not respond"));
+        tokio::time::timeout(LEAVE_MAX, replace).await.unwrap_or_else(silent)
     }
 
     /// Leaves the logged keyring in the bucket, and no older one.

@@ -230,6 +230,10 @@ impl Leading<'_> {
                     let why = "its backups and copies could not be opened again; --force gives them up";
                     return halt(FsError::InUse, format!("store {name}: {}. If it is removed, {why}", failed.detail));
                 }
+                if let Some(why) = Box::pin(self.leave_keyring(&store)).await.err().filter(|_| !force) {
+                    let risk = "If it is removed, its backups may not open again; --force accepts that";
+                    return halt(FsError::InUse, format!("{}. {risk}", why.into_text()));
+                }
                 self.commit(ClusterCommand::RemoveStore(RemoveStore { store: store.id, force })).await?;
                 Ok(MasterReply::Ok)
             }

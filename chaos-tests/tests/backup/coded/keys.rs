@@ -154,6 +154,18 @@ fn a_refused_copy_from_a_restored_cluster_leaves_the_key_of_its_destination() ->
 }
 
 #[test]
+fn a_removed_store_keeps_the_keyring_of_its_backups() -> Result<()> {
+    let (mut stack, _gate, keys) = start(ONE, BOTH, ENV)?;
+    let tree = stack.mount("work", &[]).and_then(|mount| fill(stack.at(mount), "first"))?;
+    stack.clients[0].stop()?;
+    run(&stack, "volume delete work --yes")?;
+    fs::remove_dir_all(stack.bucket_dir().join("fusefs-meta/keys"))?;
+    ensure!(!opens(&stack, &keys, "first"));
+    eventually(SOON, || says(&stack, 0, "store remove main", "stay in the bucket").map(|()| true))?;
+    ensure_export(&stack, &format!("--key-file {} {} work", keys.file("first"), url(&stack)), &tree)
+}
+
+#[test]
 fn an_empty_store_with_a_lost_key_stays_for_the_rescue_of_its_copies() -> Result<()> {
     let (stack, _gate, keys) = start(ONE, BOTH, &[])?;
     let copy = format!("{}/copy", url(&stack));
