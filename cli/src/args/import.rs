@@ -106,8 +106,8 @@ pub struct ImportArgs {
     pub delete: bool,
     /// Then copy the data into the volume's store.
     ///
-    /// This covers all files of the volume with data from SOURCE/PREFIX. They stay in use meanwhile, and are not
-    /// refreshed afterwards.
+    /// This covers the files below VOLUME/DIRECTORY that have data from SOURCE/PREFIX. They stay in use meanwhile,
+    /// and are not refreshed afterwards.
     #[arg(long)]
     pub copy: bool,
     /// As --copy, but import nothing first.

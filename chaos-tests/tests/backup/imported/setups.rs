@@ -159,7 +159,8 @@ fn commands_name_all_that_still_needs_a_bucket() -> Result<()> {
         (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, SourceBucket::start(S3Kind::Versitygw)?);
     lake.put("d/file", "data")?;
     run(&stack, "import lake work/live")?;
-    run(&stack, "import lake work/old/frozen --copy")?;
+    says(&stack, 0, "import lake work/old/frozen --copy", "files outside that directory")?;
+    says(&stack, 0, "import lake work/old/frozen --copy", "no file in work/old/frozen/ depends")?;
     stack.mount("work", &[])?;
     for (path, bytes) in [("live/d/file", 4), ("old/frozen/d/file", 0)] {
         assert_eq!(external_bytes(&stack, &stack.at(0).join(path))?, bytes, "{path}");

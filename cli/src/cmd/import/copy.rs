@@ -60,8 +60,9 @@ impl CopyWatch<'_> {
             Ok(page.iter().map(|x| x.bytes).sum())
         };
         let (total, mut left) = (self.pass(queue).await?, 0);
+        let ImportOrder { source, prefix, volume, directory, .. } = self.order;
         if total == 0 {
-            eprintln!("no file of {} depends on {}/{}", self.order.volume, self.order.source, self.order.prefix);
+            eprintln!("no file in {volume}/{directory} depends on {source}/{prefix}");
         }
         self.wait(total).await?;
         let report = async |mut page: Vec<ExternalUse>| {
@@ -79,7 +80,8 @@ impl CopyWatch<'_> {
             eprintln!("for the new content of a replaced object, import again; delete its file first if that is kept");
         }
         eprintln!("{} copied; those files are no longer refreshed", show::bytes(total.saturating_sub(left)));
-        eprintln!("clones and restore points may still need the source; see: fusefs source show {}", self.order.source);
+        let others = if directory.is_empty() { "clones" } else { "files outside that directory, clones" };
+        eprintln!("{others} and restore points may still need the source; see: fusefs source show {source}");
         Ok(failed)
     }
 
