@@ -42,7 +42,7 @@ mod volume_keys;
 
 pub use crate::core::Core;
 pub use access::NodeProofs;
-pub use fusefs_cluster_state::path_below;
+pub use fusefs_cluster_state::path_below_alias;
 pub use machine::MasterMachine;
 pub use metrics::metric_list;
 pub use outbound::GrpcOutside;

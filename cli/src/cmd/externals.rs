@@ -68,10 +68,9 @@ pub(super) async fn warn_of_access(cluster: &ClusterClient) {
     }
 }
 
-/// Refuses to write to a place in a source. Endpoints are not compared, since a server may have many names.
+/// Refuses to write to a place in a source, under any name of its server.
 pub(super) fn ensure_outside(sources: impl Iterator<Item = SourceRecord>, place: &StoreRecord) -> Result<()> {
-    let mut aliases = sources.map(|source| StoreRecord { endpoint: place.endpoint.clone(), ..source.place });
-    match aliases.find(|source| fusefs_master::path_below(source, place).is_some()) {
+    match sources.map(|source| source.place).find(|source| fusefs_master::path_below_alias(source, place).is_some()) {
         Some(source) => {
             bail!("by its bucket and prefix, the destination lies in source {}, which is never written to", source.name)
         }

@@ -20,7 +20,7 @@ mod snapshot;
 pub mod valid;
 mod view;
 
-pub use apply::{CloneShape, GrowthBugs, sources::path_below};
+pub use apply::{CloneShape, GrowthBugs, sources::path_below_alias};
 pub use backups::CloneOrigin;
 pub use command::{Applied, ClusterCommand, ClusterOutcome, Reject};
 pub use family::BranchId;

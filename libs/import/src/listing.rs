@@ -21,7 +21,8 @@ const SAMPLES: usize = 3;
 
 /// Whether the store at this prefix has written a key. Users may have objects there, too.
 fn is_of_store(key: &str, store: &str) -> bool {
-    let below = key.strip_prefix(store).and_then(|rest| rest.strip_prefix('/')).unwrap_or_default();
+    let slash = if store.is_empty() { "" } else { "/" };
+    let below = key.strip_prefix(store).and_then(|rest| rest.strip_prefix(slash)).unwrap_or_default();
     let Some((top, rest)) = below.split_once('/') else { return below == MARKER };
     [META_DIR, "fusefs-probe"].contains(&top) || top.starts_with("fusefs-volume-") || ObjectId::parse(rest).is_some()
 }

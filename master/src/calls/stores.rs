@@ -51,7 +51,7 @@ impl Leading<'_> {
                 ),
             );
         }
-        self.view(|s| s.check_no_source_in(&store))?;
+        self.view(|s| s.check_no_source_in_alias(&store))?;
         store = Box::pin(self.begin_coding(&store)).await?;
         // The number is part of every key below the prefix, so it is taken before the probe; a failed probe wastes it.
         let ClusterOutcome::Store(id) = self.commit(ClusterCommand::ReserveStore).await? else {

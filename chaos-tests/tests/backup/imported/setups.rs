@@ -11,6 +11,7 @@ fn limits_stop_an_import_and_a_restore_brings_its_source_back() -> Result<()> {
     stack.mount("work", &[])?;
     fs::create_dir(stack.at(0).join("tight"))?;
     run(&stack, &format!("quota set {}/tight --bytes 2MiB", stack.at(0).display()))?;
+    let alias = lake.url().replace("127.0.0.1", "localhost");
     for (line, words) in [
         ("import lake small", "the volume is full"),
         ("import lake work/tight", "quota is reached"),
@@ -19,9 +20,10 @@ fn limits_stop_an_import_and_a_restore_brings_its_source_back() -> Result<()> {
         (&format!("source add lake {}/other", lake.url()), "choose another name"),
         (&format!("source add pond {}x", lake.url()), "cannot be listed"),
         (&format!("store add new {}", lake.url()), "would lie in store"),
+        (&format!("store add new {alias}"), "would lie in store"),
         (&format!("backup copy {}/copy", lake.url()), "lies in source lake"),
-        (&format!("backup copy {}", lake.url().replace("127.0.0.1", "localhost")), "lies in source lake"),
-        (&format!("dev m --import {0} --s3 {0}", lake.url()), "lies in the store"),
+        (&format!("backup copy {alias}"), "lies in source lake"),
+        (&format!("dev m --import {} --s3 {alias}", lake.url()), "lies in the store"),
     ] {
         says(&stack, 1, line, words)?;
     }
@@ -46,6 +48,8 @@ fn limits_stop_an_import_and_a_restore_brings_its_source_back() -> Result<()> {
     run(&stack, "volume create within --store inner --partitions 1")?;
     stack.mount("within", &[]).and_then(|mount| write(&stack.at(mount).join("own"), &random(2, 5 << 20)))?;
     run(&stack, "snapshot create within inner --now")?;
+    run(&stack, &format!("source add lake {alias}"))?;
+    says(&stack, 0, "source show lake", "may lie below \"inner\"")?;
     says(&stack, 0, "import lake work", "2 created")
 }
 

@@ -13,7 +13,7 @@ use fusefs_types::cluster::{IMPORTED_LABEL, MasterCall, SourceCall, SourceRecord
 /// Refuses a store around the source, before its probe writes there.
 pub(super) fn check(a: &DevArgs) -> Result<()> {
     if let (Some(store), Some(source)) = (&a.s3, &a.import) {
-        let is_apart = fusefs_master::path_below(&parse_new_url(store)?, &parse_new_url(source)?).is_none();
+        let is_apart = fusefs_master::path_below_alias(&parse_new_url(store)?, &parse_new_url(source)?).is_none();
         ensure!(is_apart, "--import lies in the store of --s3, which is written to; give that a prefix of its own");
     }
     Ok(())

@@ -6,10 +6,10 @@ use crate::{
     show,
 };
 use anyhow::{Result, bail};
-use fusefs_master::path_below;
+use fusefs_master::path_below_alias;
 use fusefs_types::{
     backup::BackedVolume,
-    cluster::{MasterCall, SourceStatus, StoreRecord},
+    cluster::{MasterCall, SourceStatus},
 };
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
@@ -20,8 +20,8 @@ const SAMPLES: usize = 32;
 pub(super) async fn of_neighbours(cluster: &ClusterClient, source: &SourceStatus) -> Result<()> {
     let own = &source.record.place;
     for other in cluster.importer().list().await? {
-        let other = StoreRecord { endpoint: own.endpoint.clone(), ..other.record.place };
-        if other.name != own.name && path_below(own, &other).or(path_below(&other, own)).is_some() {
+        let other = other.record.place;
+        if other.name != own.name && path_below_alias(own, &other).or(path_below_alias(&other, own)).is_some() {
             eprintln!(
                 "warning: source {0} may have the same objects; before you delete any: fusefs source show {0}",
                 other.name
@@ -29,7 +29,7 @@ pub(super) async fn of_neighbours(cluster: &ClusterClient, source: &SourceStatus
         }
     }
     for prefix in &source.stores {
-        eprintln!("warning: a store of this cluster lies below {prefix:?} in it; do not delete that");
+        eprintln!("warning: a store of this cluster may lie below {prefix:?} in it; do not delete that");
     }
     Ok(())
 }

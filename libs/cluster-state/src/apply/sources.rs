@@ -14,11 +14,16 @@ use fusefs_types::{
 };
 
 /// The path of `inner` below `outer`, if it lies there. Empty for the same place.
-pub fn path_below<'a>(outer: &StoreRecord, inner: &'a StoreRecord) -> Option<&'a str> {
+fn path_below<'a>(outer: &StoreRecord, inner: &'a StoreRecord) -> Option<&'a str> {
     let (a, b) = (identity(outer), identity(inner));
     let is_same_bucket = (a.0, a.2) == (b.0, b.2) && (a.1 == b.1 || outer.is_aws() && inner.is_aws());
     let rest = inner.prefix.strip_prefix(&outer.prefix).filter(|_| is_same_bucket)?;
     if rest.is_empty() || outer.prefix.is_empty() { Some(rest) } else { rest.strip_prefix('/') }
+}
+
+/// The same at any two endpoints, since a server may have many names.
+pub fn path_below_alias<'a>(outer: &StoreRecord, inner: &'a StoreRecord) -> Option<&'a str> {
+    path_below(&StoreRecord { endpoint: inner.endpoint.clone(), ..outer.clone() }, inner)
 }
 
 fn check_apart(store: &StoreRecord, source: &StoreRecord) -> Result<(), Reject> {
@@ -59,7 +64,11 @@ impl ClusterState {
         let status = |source: &SourceRecord| SourceStatus {
             record: source.clone(),
             families: self.families().filter(|family| is_linked(family, source)).map(|family| family.id).collect(),
-            stores: self.stores().filter_map(|store| path_below(&source.place, store)).map(str::to_owned).collect(),
+            stores: self
+                .stores()
+                .filter_map(|store| path_below_alias(&source.place, store))
+                .map(str::to_owned)
+                .collect(),
             unsaved: self.families().filter(|family| is_linked(family, source)).flat_map(unsaved).collect(),
         };
         self.sources.values().map(status).collect()
@@ -68,6 +77,19 @@ impl ClusterState {
     /// Refuses a new store that would contain a source.
     pub fn check_no_source_in(&self, store: &StoreRecord) -> Result<(), Reject> {
         self.sources.values().try_for_each(|source| check_apart(store, &source.place))
+    }
+
+    /// The same by bucket and prefix alone, for a store that can still be given another prefix.
+    pub fn check_no_source_in_alias(&self, store: &StoreRecord) -> Result<(), Reject> {
+        let Some(source) = self.sources.values().find(|source| path_below_alias(store, &source.place).is_some()) else {
+            return Ok(());
+        };
+        let (inner, outer) = (&source.place.name, &store.name);
+        let remedy = "which is written to; give the store a prefix of its own";
+        reject(
+            FsError::Invalid,
+            format!("by its bucket and prefix, source {inner} would lie in store {outer}, {remedy}"),
+        )
     }
 
     /// Refuses a source that cannot be added, before anything is contacted.
