@@ -1,7 +1,7 @@
 //! What several commands find out and say about data that only a source has.
 
 use crate::{cluster::ClusterClient, show};
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use fusefs_data_path::{ExternalError, Sources, object::StoreError};
 use fusefs_import::{ImportError, ImportResult};
 use fusefs_types::{
@@ -13,8 +13,6 @@ use futures::{StreamExt, stream};
 
 /// Objects that are asked for at a time.
 const AT_ONCE: usize = 32;
-/// More refusals than these are taken for a fault of the credential.
-const DENIED_MAX: usize = 20;
 
 /// Says on standard error how much of something is not in its store.
 pub(super) fn warn(what: &str, bytes: u64) {
@@ -78,29 +76,17 @@ pub(super) fn ensure_outside(sources: impl Iterator<Item = SourceRecord>, place:
     }
 }
 
-/// Those objects that their sources no longer have, with the causes. One byte of each is read.
-pub(super) async fn lost(
+/// Reads one byte of each object, and returns the lost and the denied ones. A source that does not respond is an error.
+pub(super) async fn unreadable(
     sources: &Sources,
     objects: impl Iterator<Item = ExternalObject>,
-) -> Result<Vec<(ExternalObject, ExternalError)>> {
-    let mut denied = Vec::new();
-    let found = lost_or_denied(sources, objects, &mut denied).await?;
-    denied.into_iter().next().map_or(Ok(found), |why| Err(anyhow!(why)))
-}
-
-/// As [`lost`], but a few objects to which access is denied are only noted.
-pub(super) async fn lost_or_denied(
-    sources: &Sources,
-    objects: impl Iterator<Item = ExternalObject>,
-    denied: &mut Vec<String>,
 ) -> Result<Vec<(ExternalObject, ExternalError)>> {
     let probe = |object: ExternalObject| async move { (sources.read(&object, 0..1).await, object) };
     let (mut probes, mut found) = (stream::iter(objects).map(probe).buffered(AT_ONCE), Vec::new());
     while let Some((read, object)) = probes.next().await {
         match read {
-            Err(error) if error.is_loss() => found.push((object, error)),
-            Err(error @ ExternalError::Source(StoreError::Denied(_))) if denied.len() < DENIED_MAX => {
-                denied.push(format!("cannot read {object}: {error}"))
+            Err(error) if error.is_loss() || matches!(error, ExternalError::Source(StoreError::Denied(_))) => {
+                found.push((object, error))
             }
             read => _ = read.with_context(|| format!("cannot read {object}"))?,
         }

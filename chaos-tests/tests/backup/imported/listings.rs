@@ -68,10 +68,16 @@ fn odd_keys_are_named_and_a_short_listing_deletes_nothing_unless_a_bug_is_plante
 #[test]
 fn a_denied_key_hides_no_lost_one() -> Result<()> {
     let stack = Stack::start(ONE)?;
-    for line in [&serve(&["a", "denied", "grown"])?, "volume create work --partitions 1", "import lake work"] {
+    let denied = Vec::from_iter((0..60).map(|n| format!("denied{n}")));
+    let keys = Vec::from_iter(["a"].into_iter().chain(denied.iter().map(String::as_str)).chain(["grown"]));
+    for line in
+        [&serve(&keys)?, "volume create work --partitions 1", "import lake work", "snapshot create work saved --now"]
+    {
         run(&stack, line)?;
     }
     let said = refusal(&stack, "fsck work")?;
-    ensure!(said.contains("cannot read key \"denied\"") && said.contains("/grown"), "{said}");
+    ensure!(said.contains("cannot read key \"denied") && said.contains("/grown"), "{said}");
+    let said = ends_with(&stack, 4, "backup verify")?;
+    ensure!(said.contains("\"grown\"") && said.contains("40 more denied keys"), "{said}");
     Ok(())
 }

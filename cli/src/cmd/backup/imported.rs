@@ -4,7 +4,7 @@ use super::source::BackupBucket;
 use crate::{cluster::ClusterClient, cmd::externals};
 use anyhow::{Context, Result, anyhow};
 use fusefs_data_path::{
-    Sources,
+    ExternalError, Sources,
     object::{NoKeys, sources::SourceAccess, standard_credentials},
 };
 use fusefs_master::catalogs::{Family, RestorePoint};
@@ -20,7 +20,7 @@ use std::{
     sync::Arc,
 };
 
-/// Lost objects that are named for each image.
+/// Lost objects that are named for each image, and denied ones.
 const NAMED_MAX: usize = 20;
 /// Objects whose results are kept from one image to the next.
 const ASKED_MAX: usize = 5_000_000;
@@ -103,7 +103,7 @@ pub(super) async fn warn_of_newest(bucket: &BackupBucket, family: &Family) -> Re
 pub(super) struct SourceCheck {
     sources: Arc<Sources>,
     /// With what is wrong.
-    asked: BTreeMap<ExternalId, Option<String>>,
+    asked: BTreeMap<ExternalId, Option<Arc<ExternalError>>>,
 }
 
 impl SourceCheck {
@@ -125,13 +125,19 @@ impl SourceCheck {
             self.asked.clear();
         }
         let objects = || partition.externals().map(|(object, _)| object);
-        match externals::lost(&self.sources, objects().filter(|object| !self.asked.contains_key(&object.id()))).await {
-            Ok(lost) => {
-                self.asked.extend(lost.iter().map(|(object, why)| (object.id(), Some(format!("{object}: {why}")))));
-                let mut all = objects().filter_map(|object| self.asked.entry(object.id()).or_default().clone());
-                problems.extend(all.by_ref().take(NAMED_MAX));
-                problems
-                    .extend(Some(all.count()).filter(|more| *more > 0).map(|more| format!("{more} more such keys")));
+        let new = objects().filter(|object| !self.asked.contains_key(&object.id()));
+        match externals::unreadable(&self.sources, new).await {
+            Ok(found) => {
+                self.asked.extend(found.into_iter().map(|(object, why)| (object.id(), Some(Arc::new(why)))));
+                for (is_loss, kind) in [(true, "such"), (false, "denied")] {
+                    let mut all = objects().filter_map(|object| {
+                        let why = self.asked.entry(object.id()).or_default().as_ref()?;
+                        (why.is_loss() == is_loss).then(|| format!("{object}: {why}"))
+                    });
+                    problems.extend(all.by_ref().take(NAMED_MAX));
+                    let more = Some(all.count()).filter(|more| *more > 0);
+                    problems.extend(more.map(|more| format!("{more} more {kind} keys")));
+                }
             }
             Err(error) => problems.push(format!("{error:#}")),
         }

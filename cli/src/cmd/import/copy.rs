@@ -68,7 +68,7 @@ impl CopyWatch<'_> {
         let report = async |mut page: Vec<ExternalUse>| {
             left += page.iter().map(|x| x.bytes).sum::<u64>();
             page.dedup_by(|a, b| a.object == b.object);
-            let lost = externals::lost(self.sources, page.iter().map(|x| x.object.clone())).await?;
+            let lost = externals::unreadable(self.sources, page.iter().map(|x| x.object.clone())).await?;
             for x in &page {
                 let why = lost.iter().find(|(object, _)| *object == x.object).map(|(_, why)| why.to_string());
                 eprintln!("not copied: {:?}: {}", x.object.key, why.as_deref().unwrap_or("a new file uses it; repeat"));

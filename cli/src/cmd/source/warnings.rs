@@ -53,7 +53,7 @@ async fn sample(cluster: &ClusterClient, source: &SourceStatus) -> Result<()> {
         let own = all.try_filter(|object| ready(object.source == source.record.place.name));
         let some: Result<Vec<_>> = own.take(SAMPLES).try_collect().await;
         session.close().await;
-        if let Some((object, why)) = externals::lost(importer.sources(), some?.into_iter()).await?.pop() {
+        if let Some((object, why)) = externals::unreadable(importer.sources(), some?.into_iter()).await?.pop() {
             bail!("volume {} cannot read {object}: {why}", v.name);
         }
     }
