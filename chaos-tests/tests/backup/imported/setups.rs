@@ -198,29 +198,21 @@ fn no_key_is_left_out_after_a_page_that_ends_at_an_old_version() -> Result<()> {
     says(&stack, 0, "import lake work --dry-run", "610 created")
 }
 
+/// Without later backups, a restore starts from that point.
 #[test]
-fn the_base_of_a_clone_needs_its_source_until_both_volumes_have_later_backups() -> Result<()> {
-    let (mut stack, lake) =
-        start(S3Kind::Versitygw, ONE, &[NO_BACKUPS, &[("FUSEFS_BACKUP_KEEP_MS", "1000")]].concat())?;
+fn a_source_stays_for_the_base_of_a_clone() -> Result<()> {
+    let (stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.put("file", "data")?;
     for line in ["import lake work", "volume create clone --from work"] {
         run(&stack, line)?;
     }
     for volume in ["work", "clone"] {
         run(&stack, &format!("import lake {volume} --copy-only"))?;
-    }
-    for volume in ["work", "clone"] {
-        says(&stack, 0, "source show lake", "work@")?;
         let before = newest(&stack, volume)?;
         run(&stack, &format!("volume set {volume} --backup 1s"))?;
         eventually(SOON, || Ok(newest(&stack, volume)?["taken_ms"] != before["taken_ms"]))?;
     }
-    eventually(SOON, || Ok(run(&stack, "source remove lake").is_ok()))?;
-    lake.delete("file")?;
-    says(&stack, 0, "backup verify", "0 damaged")?;
-    lose_all_disks(&mut stack)?;
-    run(&stack, &format!("backup restore main {} --yes --force", url(&stack)))?;
-    let mount = stack.mount("clone", &[])?;
-    assert_eq!(fs::read(stack.at(mount).join("file"))?, b"data");
-    Ok(())
+    says(&stack, 1, "source remove lake", "need source lake")?;
+    run(&stack, "volume delete clone --yes --wait")?;
+    eventually(SOON, || Ok(run(&stack, "source remove lake").is_ok()))
 }

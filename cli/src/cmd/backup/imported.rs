@@ -70,8 +70,7 @@ pub async fn points_needing(
             let family = bucket.family(id).await?;
             let has_points = volumes.iter().any(|v| v.family == id && !v.points.is_empty());
             anyhow::ensure!(family.is_some() || !has_points, "a catalog cannot be read; see: fusefs backup verify");
-            let points = family.iter().flat_map(|f| f.branches.values()).flat_map(|branch| &branch.points);
-            for (number, point) in points.filter(|(n, _)| !family.as_ref().is_some_and(|f| f.is_spent_base(**n))) {
+            for (number, point) in family.iter().flat_map(|f| f.branches.values()).flat_map(|branch| &branch.points) {
                 let name = point.names.first().map_or(format!("{}@{number}", point.volume), |name| format!("@{name}"));
                 let bytes = bytes_in(&bucket, id, point, Some(source)).await;
                 if bytes.is_ok() || bucket.family(id).await?.is_some_and(|now| now.point(*number).is_some()) {
@@ -88,8 +87,7 @@ pub(super) async fn warn_of_newest(bucket: &BackupBucket, family: &Family) -> Re
     let mut sum = 0_u64;
     for branch in family.branches.values().filter(|_| !family.sources.is_empty()) {
         let numbers = BTreeSet::from_iter(branch.kept().map(|(number, _)| number).chain(family.newest(branch)));
-        let numbers = numbers.into_iter().rev().filter(|number| !family.is_spent_base(*number));
-        for (number, point) in numbers.filter_map(|number| Some((number, family.point(number)?))) {
+        for (number, point) in numbers.into_iter().rev().filter_map(|number| Some((number, family.point(number)?))) {
             let bytes = bytes_in(bucket, family.id, point, None).await?;
             if bytes > 0 {
                 externals::warn(&format!("the copy of {}@{number}", branch.spec.name), bytes);

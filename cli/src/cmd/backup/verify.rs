@@ -184,7 +184,7 @@ async fn check_family(
             };
             unloadable.extend(outcome.is_err().then_some(number));
             problems.extend(outcome.clone().unwrap_or_else(Some));
-            if let Some(sources) = sources.as_mut().filter(|_| !family.is_spent_base(number)) {
+            if let Some(sources) = &mut sources {
                 external_bytes += sources.image(bucket, (family.id, *image), &mut problems).await;
             }
         }

@@ -31,19 +31,6 @@ impl Family {
         branch.kept().next_back().map(|(number, _)| number).or(branch.base)
     }
 
-    /// Whether a point stays only to tell which objects a clone shares with its origin. Both have backups or are
-    /// deleted, so no restore starts from it.
-    pub fn is_spent_base(&self, number: u64) -> bool {
-        let is_unwanted = |point: &RestorePoint| !point.is_backup && point.names.is_empty();
-        let may_start = |b: &Branch| {
-            let is_bare = (!b.deleted || b.is_saving()) && b.backups().all(|(backup, _)| backup < number);
-            b.seed == Some(number) || is_bare && (b.base == Some(number) || b.points.contains_key(&number))
-        };
-        self.point(number).is_some_and(is_unwanted)
-            && self.branches.values().any(|b| b.base == Some(number))
-            && !self.branches.values().any(may_start)
-    }
-
     /// What must stay of the objects of a branch's partition at this position of its map.
     pub fn needs(&self, branch: &Branch, position: usize) -> PointNeeds {
         let stamp = |point: &RestorePoint| point.images.get(position).map(|image| image.stamp);
