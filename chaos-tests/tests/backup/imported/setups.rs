@@ -195,6 +195,9 @@ fn no_key_is_left_out_after_a_page_that_ends_at_an_old_version() -> Result<()> {
     lake.keep_versions()?;
     lake.put("[1000-1549]", "")?;
     lake.put("[2000-2009]", "")?;
+    says(&stack, 0, "import lake work --dry-run", "610 created")?;
+    // With its first version, this key fills a page by itself.
+    lake.put("1599?unused=[1-999]", "")?;
     says(&stack, 0, "import lake work --dry-run", "610 created")
 }
 

@@ -54,11 +54,19 @@ fn decoded(key: &str, encoding: Option<&EncodingType>) -> Option<String> {
     percent_encoding::percent_decode_str(&key.replace('+', " ")).decode_utf8().ok().map(Into::into)
 }
 
-/// Whether a page has the current version or delete marker of the key at which it ends.
-fn has_latest_of_marker(page: &ListObjectVersionsOutput) -> bool {
-    let versions = page.versions().iter().map(|o| (o.key(), o.is_latest));
-    let mut rows = versions.chain(page.delete_markers().iter().map(|o| (o.key(), o.is_latest)));
-    rows.any(|row| row == (page.next_key_marker(), Some(true)))
+/// The version from which a listing goes on. After the marker `null`, versitygw leaves keys out, so that is avoided.
+///
+/// A key whose current version is on the page needs no marker, unless it `fills` the page: versitygw would begin with
+/// it again. Any other of its versions on the page does as well as `null`.
+fn next_version_marker(page: &ListObjectVersionsOutput, fills: bool) -> Option<&str> {
+    let versions = page.versions().iter().map(|o| (o.key(), o.version_id(), o.is_latest));
+    let markers = page.delete_markers().iter().map(|o| (o.key(), o.version_id(), o.is_latest));
+    let rows = markers.chain(versions).filter(|(key, ..)| *key == page.next_key_marker());
+    match page.next_version_id_marker().filter(|id| !id.is_empty())? {
+        _ if !fills && rows.clone().any(|(.., is_latest)| is_latest == Some(true)) => None,
+        "null" => rows.filter_map(|(_, id, _)| id).rfind(|id| *id != "null").or(Some("null")),
+        id => Some(id),
+    }
 }
 
 /// Compares a response with the record. If-Match would not do: some servers ignore it.
@@ -136,10 +144,8 @@ impl S3Source {
         });
         let objects = rows.map(|row| self.listed(&row, page.encoding_type())).collect();
         let key = page.next_key_marker().and_then(|key| decoded(key, page.encoding_type()));
-        // Older versions are of no use, and versitygw leaves keys out after some version markers. It also begins with
-        // the marker's key, so one that fills a page by itself keeps its marker.
-        let is_done = key != from && has_latest_of_marker(&page);
-        let next = ListCursor::Versions(key, page.next_version_id_marker.filter(|id| !id.is_empty() && !is_done));
+        let id = next_version_marker(&page, key == from).map(str::to_owned);
+        let next = ListCursor::Versions(key, id);
         Ok(SourcePage { objects, next: (page.is_truncated == Some(true)).then_some(next) })
     }
 
