@@ -43,7 +43,7 @@ impl Leading<'_> {
             MasterCall::Register(node) => self.register(envelope, node).await,
             MasterCall::Heartbeat(h) => self.heartbeat(envelope, h).await,
             MasterCall::Info => self.info().await,
-            MasterCall::AddStore(store) => self.add_store(store).await,
+            MasterCall::AddStore(store) => self.add_store(store, false).await,
             MasterCall::ListStores => self.list_stores().await,
             MasterCall::ProbeStore(name) => self.probe_store(name).await,
             MasterCall::RemoveStore(name, force) => self.remove_store(name, *force, ask).await,

@@ -79,7 +79,7 @@ impl Leading<'_> {
         let RestorePlan { chosen: found, left_out, .. } = self.plan_restore(&store, order, choice).await?;
         let id = match self.view(|s| s.store_at(&order.store).map(|known| known.id)) {
             Some(id) => id,
-            None => match self.add_store(&order.store).await? {
+            None => match self.add_store(&order.store, true).await? {
                 MasterReply::Store(added) => added.id,
                 _ => return halt(FsError::Io, "the store was not added"),
             },

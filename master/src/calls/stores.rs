@@ -19,7 +19,8 @@ use fusefs_types::{
 };
 
 impl Leading<'_> {
-    pub(super) async fn add_store(&self, store: &StoreRecord) -> HaltResult<MasterReply> {
+    /// `is_restored`: the store has backups, so it cannot be given another prefix.
+    pub(super) async fn add_store(&self, store: &StoreRecord, is_restored: bool) -> HaltResult<MasterReply> {
         valid::store(store)?;
         let sse = store.asked_sse().ok().flatten();
         let mut store = StoreRecord { id: StoreId(0), probe: store.settings_in(&[]), ..store.clone() };
@@ -51,7 +52,7 @@ impl Leading<'_> {
                 ),
             );
         }
-        self.view(|s| s.check_no_source_in_alias(&store))?;
+        self.view(|s| if is_restored { s.check_no_source_in(&store) } else { s.check_no_source_in_alias(&store) })?;
         store = Box::pin(self.begin_coding(&store)).await?;
         // The number is part of every key below the prefix, so it is taken before the probe; a failed probe wastes it.
         let ClusterOutcome::Store(id) = self.commit(ClusterCommand::ReserveStore).await? else {

@@ -219,3 +219,16 @@ fn a_source_stays_for_the_base_of_a_clone() -> Result<()> {
     run(&stack, "volume delete clone --yes --wait")?;
     eventually(SOON, || Ok(run(&stack, "source remove lake").is_ok()))
 }
+
+#[test]
+fn a_store_with_the_bucket_name_of_a_source_is_restored() -> Result<()> {
+    let mut stack = Stack::start_with(ONE, NO_BACKUPS)?;
+    let (own, lake) = (SourceBucket::start(S3Kind::Versitygw)?, SourceBucket::start(S3Kind::Versitygw)?);
+    run(&stack, &format!("store add two {}", own.url()))?;
+    run(&stack, "volume create work --store two --partitions 1")?;
+    run(&stack, "snapshot create work saved --now")?;
+    lose_all_disks(&mut stack)?;
+    run(&stack, &format!("source add lake {}", lake.url()))?;
+    run(&stack, &format!("backup restore two {} --yes --force", own.url()))?;
+    says(&stack, 0, "snapshot list", "saved")
+}
