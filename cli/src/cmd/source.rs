@@ -139,7 +139,7 @@ async fn inspect(cluster: &ClusterClient, a: SourceArgs, removes: bool) -> Resul
     }
     println!("source {name}{}: {}", if removes { " is removed" } else { "" }, show::place(&source.record.place));
     if all.is_empty() {
-        println!("no volume or restore point of this cluster needs it; copies made by `fusefs backup copy` may");
+        println!("no volume or restore point of this cluster needs it; backups in copies or in removed stores may");
         return Ok(());
     }
     let mut table = Table::new(&["NEEDED BY", ">BYTES"]);

@@ -188,6 +188,7 @@ async fn undelete(a: UndeleteArgs) -> Result<()> {
     let loads = |v: &VolumeBackups| (v.name == name || name.contains('/')) && v.state == BackedVolume::Loading;
     let (cluster, call) = (ClusterClient::new(&a.cluster)?, MasterCall::Points(PointCall::Undelete(wish)));
     let back = expect_volume(super::points::await_call(&cluster, call, loads).await?)?;
+    super::externals::warn_of(&cluster, &back.name).await;
     if a.output.json {
         return json(&show::volume(&back));
     }

@@ -201,6 +201,18 @@ fn no_key_is_left_out_after_a_page_that_ends_at_an_old_version() -> Result<()> {
     says(&stack, 0, "import lake work --dry-run", "610 created")
 }
 
+#[test]
+fn the_backups_of_a_removed_store_are_said_to_need_their_source() -> Result<()> {
+    let (stack, lake) = start(S3Kind::Versitygw, ONE, ENV)?;
+    lake.put("file", "data")?;
+    run(&stack, "import lake work")?;
+    run(&stack, "volume delete work --yes")?;
+    eventually(SOON, || says(&stack, 0, "store remove main", "may depend on source lake").map(|()| true))?;
+    says(&stack, 0, "source remove lake", "in removed stores")?;
+    run(&stack, &format!("backup restore main {} --yes", url(&stack)))?;
+    says(&stack, 0, "volume undelete work", "depends on its source for 4 B")
+}
+
 /// Without later backups, a restore starts from that point.
 #[test]
 fn a_source_stays_for_the_base_of_a_clone() -> Result<()> {
