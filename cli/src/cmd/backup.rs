@@ -13,7 +13,7 @@ mod room;
 mod source;
 mod verify;
 
-pub(super) use imported::points_needing;
+pub(super) use imported::{points_needing, unrestored};
 
 #[cfg(all(test, target_os = "linux"))]
 pub(super) use {copy::CopyReport, verify::PointVerdict};

@@ -244,3 +244,26 @@ fn a_store_with_the_bucket_name_of_a_source_is_restored() -> Result<()> {
     run(&stack, &format!("backup restore two {} --yes --force", own.url()))?;
     says(&stack, 0, "snapshot list", "saved")
 }
+
+#[test]
+fn neither_a_damaged_catalog_nor_a_partial_restore_hides_what_needs_a_source() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.put("file", "data")?;
+    for line in ["volume create native --partitions 1", "snapshot create native own --now"] {
+        run(&stack, line)?;
+    }
+    for line in ["snapshot create work empty --now", "import lake work", "snapshot create work saved --now"] {
+        run(&stack, line)?;
+    }
+    run(&stack, "import lake work --copy-only")?;
+    let catalog = meta_files(&stack, "catalogs")?.pop().context("no catalog")?;
+    let whole = fs::read(&catalog)?;
+    flip_a_bit(&catalog)?;
+    says(&stack, 1, "source remove lake", "catalog cannot be read")?;
+    fs::write(&catalog, whole)?;
+
+    lose_all_disks(&mut stack)?;
+    run(&stack, &format!("backup restore main {} --volume native --yes --force", url(&stack)))?;
+    run(&stack, &format!("source add lake {}", lake.url()))?;
+    says(&stack, 0, "source show lake", "volume work in store main is not restored")
+}

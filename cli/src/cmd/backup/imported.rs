@@ -1,7 +1,10 @@
 //! The imported files of restore points, whose data no point has.
 
 use super::source::BackupBucket;
-use crate::{cluster::ClusterClient, cmd::externals};
+use crate::{
+    cluster::ClusterClient,
+    cmd::{externals, points::expect_backups},
+};
 use anyhow::{Context, Result, anyhow};
 use fusefs_data_path::{
     ExternalError, Sources,
@@ -12,7 +15,7 @@ use fusefs_metanode::read_image;
 use fusefs_types::{
     FamilyId,
     backup::{PartitionImage, VolumeBackups},
-    cluster::{SourceRecord, StoreCredentials},
+    cluster::{MasterCall, SourceRecord, SourceStatus, StoreCredentials},
     external::ExternalId,
 };
 use std::{
@@ -57,6 +60,37 @@ async fn bytes_in(bucket: &BackupBucket, family: FamilyId, point: &RestorePoint,
     Ok(sum)
 }
 
+/// The catalog of a family, with all points that the masters list. A damaged one would be read as the one before it.
+async fn current_catalog(cluster: &ClusterClient, bucket: &BackupBucket, id: FamilyId) -> Result<Option<Family>> {
+    let listed = async || {
+        let volumes = expect_backups(cluster.call(MasterCall::ListBackups).await?)?;
+        let points = volumes.into_iter().filter(|v| v.family == id).flat_map(|v| v.points);
+        anyhow::Ok(BTreeSet::from_iter(points.map(|point| point.number)))
+    };
+    let (mut missing, family) = (listed().await?, bucket.family(id).await?);
+    missing.retain(|number| family.as_ref().is_none_or(|family| family.point(*number).is_none()));
+    // A point may have expired meanwhile.
+    let is_current = missing.is_empty() || missing.is_disjoint(&listed().await?);
+    anyhow::ensure!(is_current, "the newest catalog cannot be read; see: fusefs backup verify");
+    Ok(family)
+}
+
+/// Volumes that have imported from a source and have restore points in a store, but that the cluster does not have.
+pub async fn unrestored(cluster: &ClusterClient, source: &SourceStatus) -> Result<Vec<String>> {
+    let (volumes, mut all) = (expect_backups(cluster.call(MasterCall::ListBackups).await?)?, Vec::new());
+    for bucket in BackupBucket::of_volumes(cluster, &volumes).await? {
+        let bucket = bucket?;
+        for family in bucket.families(None).await?.into_iter().filter_map(|stored| stored.family) {
+            let is_linked = family.sources.values().any(|own| own.is_like(&source.record));
+            if is_linked && !source.families.contains(&family.id) {
+                let saved = family.branches.values().filter(|branch| !branch.points.is_empty());
+                all.extend(saved.map(|branch| format!("{} in store {}", branch.spec.name, bucket.record.name)));
+            }
+        }
+    }
+    Ok(all)
+}
+
 /// Each point of the families of these volumes, with the bytes that it has in a source.
 pub async fn points_needing(
     cluster: &ClusterClient,
@@ -67,9 +101,7 @@ pub async fn points_needing(
     for bucket in BackupBucket::of_volumes(cluster, volumes).await? {
         let bucket = bucket?;
         for id in BTreeSet::from_iter(volumes.iter().filter(|v| v.store == bucket.record.id).map(|v| v.family)) {
-            let family = bucket.family(id).await?;
-            let has_points = volumes.iter().any(|v| v.family == id && !v.points.is_empty());
-            anyhow::ensure!(family.is_some() || !has_points, "a catalog cannot be read; see: fusefs backup verify");
+            let family = current_catalog(cluster, &bucket, id).await?;
             for (number, point) in family.iter().flat_map(|f| f.branches.values()).flat_map(|branch| &branch.points) {
                 let name = point.names.first().map_or(format!("{}@{number}", point.volume), |name| format!("@{name}"));
                 let bytes = bytes_in(&bucket, id, point, Some(source)).await;

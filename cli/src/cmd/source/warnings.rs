@@ -2,7 +2,8 @@
 
 use crate::{
     cluster::ClusterClient,
-    cmd::{externals, points::expect_backups},
+    cmd::{backup::unrestored, externals, points::expect_backups},
+    out::plain,
     show,
 };
 use anyhow::{Result, bail};
@@ -16,7 +17,7 @@ use futures::{StreamExt, TryStreamExt, future::ready, stream};
 /// Imported objects of each volume that are looked for at a new endpoint.
 const SAMPLES: usize = 32;
 
-/// Names the other sources and the stores that have objects in the same place.
+/// Names the other sources and the stores that have objects in the same place, and backups that are not restored.
 pub(super) async fn of_neighbours(cluster: &ClusterClient, source: &SourceStatus) -> Result<()> {
     let own = &source.record.place;
     for other in cluster.importer().list().await? {
@@ -30,6 +31,12 @@ pub(super) async fn of_neighbours(cluster: &ClusterClient, source: &SourceStatus
     }
     for prefix in &source.stores {
         eprintln!("warning: a store of this cluster may lie below {prefix:?} in it; do not delete that");
+    }
+    match unrestored(cluster, source).await {
+        Ok(all) => all.iter().for_each(|volume| {
+            eprintln!("warning: volume {} is not restored, and its backups may need the source", plain(volume));
+        }),
+        Err(error) => eprintln!("warning: backups that are not restored may need the source: {error:#}"),
     }
     Ok(())
 }
