@@ -77,7 +77,8 @@ fn a_destination_takes_the_copies_of_one_coding() -> Result<()> {
         ends_with(&stack, 0, &format!("{copy} {first}"))?;
         says(&stack, 4, &format!("{copy} {second}"), "other encryption")?;
     }
-    Ok(())
+    fs::remove_dir_all(stack.bucket_dir().join("work/fusefs-meta/keys"))?;
+    says(&stack, 4, &format!("backup copy {}/work --volume open", url(&stack)), "other encryption")
 }
 
 #[test]

@@ -12,10 +12,10 @@ use fusefs_types::cluster::META_DIR;
 const OTHER_STORE: &str = "the destination has objects with other encryption or compression; give each store its own \
                            prefix, and choose its volumes with --volume";
 
-/// Whether images there, which a copy writes first, are coded with this keyring.
-async fn has_only(to: &dyn ObjectStore, ring: &Keyring) -> Result<bool> {
+/// Whether images there, which a copy writes first, are coded with this keyring, or are plain without one.
+async fn has_only(to: &dyn ObjectStore, ring: Option<&Keyring>) -> Result<bool> {
     let Some((key, _)) = to.list(&format!("{META_DIR}/images/"), None, 1).await?.pop() else { return Ok(true) };
-    Ok(store_of_envelope(&to.get(&key, Some(0..ENVELOPE_HEAD_BYTES as u64)).await?) == Some(ring.store))
+    Ok(store_of_envelope(&to.get(&key, Some(0..ENVELOPE_HEAD_BYTES as u64)).await?) == ring.map(|ring| ring.store))
 }
 
 async fn store(to: &BackupBucket, ring: &Keyring) -> Result<()> {
@@ -28,7 +28,8 @@ async fn store(to: &BackupBucket, ring: &Keyring) -> Result<()> {
 pub(super) async fn prepare(from: &BackupBucket, to: &BackupBucket) -> Result<()> {
     let (coding, copies) = (from.record.coding(), keyrings::list(&*to.whole).await?);
     if coding.is_plain() {
-        ensure!(copies.is_empty(), OTHER_STORE);
+        // An image that cannot be read must not stop the copy that repairs it.
+        ensure!(copies.is_empty() && has_only(&*to.whole, None).await.unwrap_or(true), OTHER_STORE);
         return Ok(());
     }
     let ring = Keyring::decode(&coding.keyring)?;
@@ -36,7 +37,7 @@ pub(super) async fn prepare(from: &BackupBucket, to: &BackupBucket) -> Result<()
     if sound.iter().any(|r| r.is_like(&ring)) {
         return Ok(());
     }
-    ensure!(sound.is_empty() && has_only(&*to.whole, &ring).await?, OTHER_STORE);
+    ensure!(sound.is_empty() && has_only(&*to.whole, Some(&ring)).await?, OTHER_STORE);
     store(to, &ring).await?;
     if keyrings::list(&*to.whole).await?.iter().flat_map(|(_, r)| r).any(|r| !r.is_like(&ring)) {
         to.whole.delete(&ring.object_keys()).await?; // another store's first copy has come between
