@@ -2,6 +2,8 @@
 
 #[path = "mounts/memory.rs"]
 mod memory;
+#[path = "mounts/sizes.rs"]
+mod sizes;
 
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{

@@ -23,7 +23,9 @@ struct CachedInode {
     shown: Hlc,
     /// Size and mtime that the kernel was told last. When it is told others, it drops its pages by itself.
     seen: Option<(u64, Time)>,
-    /// Other mounts may have changed the file since then.
+    /// The size in the kernel is at least this. It follows what the kernel is told, its writes, and short reads.
+    kernel_size: u64,
+    /// Other mounts may have changed the file since `seen`.
     foreign: bool,
     /// Version since which only this mount has changed the inode, as far as known.
     own_since: Hlc,
@@ -51,6 +53,7 @@ impl CachedInode {
             pages,
             shown,
             seen: None,
+            kernel_size: 0,
             foreign: false,
             own_since,
             no_capability,
@@ -238,7 +241,7 @@ impl InodeCache {
     pub(crate) fn told(&self, attr: &Attr, name: Option<(Ino, Name, u64)>) -> bool {
         let mut shard = self.shard(attr.ino).lock();
         let Some(node) = shard.peek_mut(&attr.ino) else { return false };
-        node.shown = node.shown.max(attr.change);
+        (node.shown, node.kernel_size) = (node.shown.max(attr.change), attr.size);
         if let Some((dir, name, until)) = name {
             node.removed.take_if(|removed| (removed.0, &removed.1) == (dir, &name));
             node.given = (Some((dir, name)), until);
@@ -253,6 +256,18 @@ impl InodeCache {
     /// Version of the newest attributes that the kernel was told; None = not known.
     pub(crate) fn shown(&self, ino: Ino) -> Option<Hlc> {
         self.shard(ino).lock().peek(&ino).map(|n| n.shown).filter(|h| h.0 != 0)
+    }
+
+    /// The least size that the kernel may have of a file.
+    pub(crate) fn kernel_size(&self, ino: Ino) -> u64 {
+        self.shard(ino).lock().peek(&ino).map_or(0, |node| node.kernel_size)
+    }
+
+    /// The kernel has changed that size without being told attributes.
+    pub(crate) fn change_kernel_size(&self, ino: Ino, change: impl FnOnce(u64) -> u64) {
+        if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
+            node.kernel_size = change(node.kernel_size);
+        }
     }
 
     /// Name by which the kernel was told of the inode last.

@@ -27,6 +27,7 @@ pub(super) use listener::Listener;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashSet},
+    num::NonZeroU64,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -79,6 +80,8 @@ pub trait KernelCaches: Send + Sync + 'static {
     async fn inval_inode(&self, ino: Ino);
     /// As [`KernelCaches::inval_inode`] for the attributes only; takes no lock that a request may wait for.
     async fn inval_attr(&self, ino: Ino);
+    /// Raises the size that the kernel has of a file, if it has a smaller one. Waits for the lock of the last page.
+    async fn raise_size(&self, _ino: Ino, _size: NonZeroU64) {}
     /// Ends the validity of a name, if that can be done. Waits for the directory's lock, which a request may hold.
     async fn expire_name(&self, _dir: Ino, _name: Name) {}
     /// Whether [`KernelCaches::expire_name`] has an effect.
@@ -533,12 +536,12 @@ impl Vfs {
 
     /// Drops what is cached of another version than the one under the lock.
     async fn granted(&self, attr: &Attr, sent: u64) {
-        self.learn_attr(attr, sent);
+        let shown = self.learn_attr(attr, sent);
         if self.inodes.pages(attr.ino) == Some(attr.change) {
             return;
         }
         if let Some(kernel) = self.locks.kernel().await {
-            kernel.inval_inode(attr.ino).await;
+            self.show_growth(&*kernel, &shown).await;
             self.inodes.set_pages(attr.ino, attr.change);
         }
     }

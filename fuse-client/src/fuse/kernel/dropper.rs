@@ -5,13 +5,14 @@
 //! successor gives the answer, and the successor waits for the journal, which the dead client holds: for ever. This
 //! process has nothing that a successor needs, and little memory. It ends when its client has ended.
 
+use super::withheld;
 use fusefs_mount_host::sys;
 use nix::sys::socket::{Shutdown, shutdown};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
     fs::File,
-    io::{self, Write},
+    io,
     os::{
         fd::{AsFd, AsRawFd, OwnedFd},
         unix::process::CommandExt,
@@ -79,8 +80,8 @@ impl Served {
                 // If it fails, this thread comes back.
                 let _ = thread::Builder::new().stack_size(STACK).spawn(move || next.serve());
             }
-            let error = match (&self.kernel).write(&question[NUMBER..len]) {
-                Ok(_) => 0,
+            let error = match withheld::write(&self.kernel, &question[NUMBER..len]) {
+                Ok(()) => 0,
                 Err(e) => e.raw_os_error().unwrap_or(libc::EIO),
             };
             let answer = [&question[..NUMBER], &error.to_ne_bytes()].concat();

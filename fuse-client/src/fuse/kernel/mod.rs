@@ -32,6 +32,7 @@ mod standby;
 mod stats;
 mod trace;
 mod vfs_locks;
+mod withheld;
 
 pub use init::{InitOptions, InitRecord, InitRequest, handshake, handshake_in_slots, handshake_with};
 pub(crate) use live::Counter;

@@ -5,9 +5,11 @@ use super::dropper::PageDropper;
 use super::encode::Root;
 use super::init::resend;
 use super::reply::KernelLink;
+use super::withheld;
 use bytes::Bytes;
 use fusefs_types::Ino;
 use std::io::{self, IoSlice, Write};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
@@ -42,6 +44,13 @@ pub enum Notification {
         offset: u64,
         /// Bytes.
         data: Bytes,
+    },
+    /// The file has at least this size. No page changes.
+    Grown {
+        /// Inode.
+        ino: Ino,
+        /// Size.
+        size: NonZeroU64,
     },
     /// A name was removed: the kernel tells processes that watch it with inotify.
     Delete {
@@ -121,6 +130,13 @@ impl Notifier {
             Notification::Store { ino, offset, data } => {
                 out.u64(self.root.node(*ino)).u64(*offset).u32(data.len() as u32).u32(0);
                 return self.parts(&mut out, abi::notify::STORE, &[data]);
+            }
+            Notification::Grown { ino, size } => {
+                out.u64(self.root.node(*ino)).u64(size.get() - 1).u32(1).u32(0);
+                let message = out.finish(abi::notify::STORE, 0, 1);
+                // The kernel locks the last page.
+                let sent = self.dropper.as_ref().and_then(|dropper| dropper.send(message));
+                return sent.unwrap_or_else(|| withheld::write(&self.link.device, message));
             }
             Notification::Delete { parent, child, name } => {
                 out.u64(self.root.node(*parent)).u64(self.root.node(*child)).u32(name.len() as u32).u32(0);

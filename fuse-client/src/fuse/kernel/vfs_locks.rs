@@ -5,6 +5,7 @@ use super::notify::{Notification, Notifier};
 use crate::vfs::{KernelCaches, Request, Vfs, VfsLock};
 use async_trait::async_trait;
 use fusefs_types::{FsError, FsResult, Ino, Name, lock::LockOp};
+use std::num::NonZeroU64;
 
 /// Offset and length of "the whole file" in an invalidation.
 const WHOLE: (i64, i64) = (0, 0);
@@ -57,6 +58,13 @@ impl KernelCaches for Notifier {
     }
     async fn inval_attr(&self, ino: Ino) {
         inval(self, ino, NO_PAGES).await;
+    }
+    async fn raise_size(&self, ino: Ino, size: NonZeroU64) {
+        let this = self.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || this.send(&Notification::Grown { ino, size })).await
+        {
+            tracing::warn!(%ino, %error, "the kernel could not be told the size of a file that has grown");
+        }
     }
     async fn expire_name(&self, parent: Ino, name: Name) {
         if self.expires_names() {
