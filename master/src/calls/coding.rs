@@ -8,7 +8,10 @@ use crate::{
     master_keys::EXPOSURE_CHECK,
 };
 use fusefs_cluster_state::{ClusterCommand, level, store_place, valid};
-use fusefs_data_path::{coding::Keyring, object::probe::with_own_region};
+use fusefs_data_path::{
+    coding::Keyring,
+    object::probe::{read_marker, with_own_region},
+};
 use fusefs_types::{
     FsError, StoreId,
     cluster::{CheckDepth, MasterReply, StoreRecord},
@@ -124,7 +127,12 @@ impl Leading<'_> {
             let objects = self.stores.open_raw(store).await.map_err(|e| unusable(store, e))?;
             match keyrings::is_missed(&*objects, &store.coding().keyring).await {
                 Ok(true) => self.store_keyring(store).await,
-                Ok(false) => Ok(()),
+                Ok(false) => match keyrings::list(&*objects).await {
+                    Ok(copies) if copies.is_empty() && matches!(read_marker(&*objects).await, Ok(None)) => {
+                        Err(unusable(store, "it has neither its marker nor a keyring, as if it is on another disk"))
+                    }
+                    _ => Ok(()),
+                },
                 Err(error) => Err(unusable(store, format!("cannot look for its keyring: {error}"))),
             }
         };

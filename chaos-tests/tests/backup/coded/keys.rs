@@ -303,3 +303,16 @@ fn dev_keeps_its_settings_and_asks_for_its_key() -> Result<()> {
     let program = fusefs_chaos_tests::stack::program()?;
     fusefs_chaos_tests::shell::sh(scratch()?.path(), "bash", &["-exc", script, program.to_str().unwrap()]).map(drop)
 }
+
+#[test]
+fn a_coded_store_on_an_empty_mount_point_is_not_removed() -> Result<()> {
+    let ((stack, _gate, _keys), disks) = (start(ONE, BOTH, &[])?, scratch()?);
+    let (place, away) = (disks.path().join("store"), disks.path().join("away"));
+    fs::create_dir(&place)?;
+    run(&stack, &format!("store add disk {} --encrypt first", place.display()))?;
+    fs::rename(&place, &away)?;
+    fs::create_dir(&place)?;
+    says(&stack, 1, "store remove disk", "as if it is on another disk")?;
+    fs::rename(&away, &place)?;
+    run(&stack, "store remove disk").map(drop)
+}
