@@ -54,6 +54,14 @@ fn decoded(key: &str, encoding: Option<&EncodingType>) -> Option<String> {
     percent_encoding::percent_decode_str(&key.replace('+', " ")).decode_utf8().ok().map(Into::into)
 }
 
+/// The key from which a listing goes on. For the folder object `a/`, versitygw gives `a`, which lies before `a-1`.
+fn next_key_marker(page: &ListObjectVersionsOutput) -> Option<String> {
+    let marker = decoded(page.next_key_marker()?, page.encoding_type())?;
+    let keys = page.versions().iter().map(|o| o.key()).chain(page.delete_markers().iter().map(|o| o.key()));
+    let mut keys = keys.filter_map(|key| decoded(key?, page.encoding_type()));
+    keys.find(|key| key.strip_suffix('/') == Some(&marker)).or(Some(marker))
+}
+
 /// The version from which a listing goes on. After the marker `null`, versitygw leaves keys out, so that is avoided.
 ///
 /// A key whose current version is on the page needs no marker, unless it `fills` the page: versitygw would begin with
@@ -143,7 +151,7 @@ impl S3Source {
             ListingRow { key: o.key(), size: o.size, etag: o.e_tag(), version, class, mtime: o.last_modified }
         });
         let objects = rows.map(|row| self.listed(&row, page.encoding_type())).collect();
-        let key = page.next_key_marker().and_then(|key| decoded(key, page.encoding_type()));
+        let key = next_key_marker(&page);
         let id = next_version_marker(&page, key == from).map(str::to_owned);
         let next = ListCursor::Versions(key, id);
         Ok(SourcePage { objects, next: (page.is_truncated == Some(true)).then_some(next) })
