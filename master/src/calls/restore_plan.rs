@@ -7,7 +7,7 @@ use crate::{
 use fusefs_cluster_state::{
     ClusterState,
     family::{Branch, Family},
-    valid,
+    store_place, valid,
 };
 use fusefs_types::{
     FsError,
@@ -50,7 +50,7 @@ impl RestorePlan {
         let (mut plan, mut first) =
             (RestorePlan { chosen: Vec::new(), left_out: Vec::new(), generation, newest_ns }, None);
         for stored in found {
-            let Some(refusal) = obstacle(s, &stored, order) else {
+            let Some(refusal) = obstacle(s, &stored, order).or_else(|| source_clash(s, &stored, &plan.chosen)) else {
                 plan.chosen.push(stored);
                 continue;
             };
@@ -140,4 +140,20 @@ fn obstacle(s: &ClusterState, stored: &StoredFamily, order: &RestoreOrder) -> Op
     let mut snapshots = stored.branches().flat_map(|branch| branch.points.values()).flat_map(|point| &point.names);
     let volume = volumes.find(|name| s.live_volume(name).is_some()).map(|name| taken("volume", name));
     volume.or_else(|| snapshots.find(|name| s.snapshot(name).is_some()).map(|name| taken("snapshot", name)))
+}
+
+/// Files name their source, so one name cannot stand for two. `chosen`: the newer families of this restore.
+fn source_clash(s: &ClusterState, stored: &StoredFamily, chosen: &[StoredFamily]) -> Option<MasterRefusal> {
+    let family = stored.family.as_ref().filter(|family| s.family(family.id).is_none())?;
+    let coming = || chosen.iter().flat_map(|other| &other.family).filter(|other| s.family(other.id).is_none());
+    let (name, own) = family.sources.iter().find(|(name, own)| {
+        let mut others = coming().filter_map(|other| other.sources.get(*name)).chain(s.source(name).ok());
+        others.any(|other| !other.is_like(own))
+    })?;
+    let remedy = "restore onto a new cluster with --volume, or use `fusefs backup export`";
+    let text = format!(
+        "it had the source {name} at {}, but another source named {name} comes first; {remedy}",
+        store_place(&own.place)
+    );
+    Some(refuse(FsError::Exists, text))
 }
