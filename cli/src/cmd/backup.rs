@@ -11,9 +11,11 @@ mod reader;
 mod restore;
 mod room;
 mod source;
+mod succession;
 mod verify;
 
 pub(super) use imported::{points_needing, unrestored};
+pub(super) use succession::check_replacement;
 
 #[cfg(all(test, target_os = "linux"))]
 pub(super) use {copy::CopyReport, verify::PointVerdict};

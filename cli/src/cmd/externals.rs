@@ -47,14 +47,17 @@ fn none_if_unknown(listed: ImportResult<Vec<SourceStatus>>) -> ImportResult<Vec<
     }
 }
 
-/// [`warn`] for a volume, after a command that has succeeded in any case.
-pub(super) async fn warn_of(cluster: &ClusterClient, volume: &str) {
-    if sources(cluster).await.is_ok_and(|all| !all.is_empty()) {
-        match bytes_of(cluster, volume).await {
-            Ok(bytes) => warn(&format!("volume {volume}"), bytes),
-            Err(error) => eprintln!("volume {volume} may depend on a source: {error:#}"),
-        }
+/// [`warn`] for a volume, after a command that has succeeded in any case. Returns whether it has warned.
+pub(super) async fn warn_of(cluster: &ClusterClient, volume: &str) -> bool {
+    if !sources(cluster).await.is_ok_and(|all| !all.is_empty()) {
+        return false;
     }
+    let bytes = bytes_of(cluster, volume).await;
+    match &bytes {
+        Ok(bytes) => warn(&format!("volume {volume}"), *bytes),
+        Err(error) => eprintln!("volume {volume} may depend on a source: {error:#}"),
+    }
+    !matches!(bytes, Ok(0))
 }
 
 /// Names the sources for which the masters have no credentials.

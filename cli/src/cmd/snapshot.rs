@@ -1,7 +1,7 @@
 //! `fusefs snapshot`.
 
 use super::{
-    backup::age,
+    backup::{age, check_replacement},
     points::{await_call, expect_backups, list_for},
 };
 use crate::{
@@ -26,7 +26,10 @@ async fn create(
     let number = |row: &SnapshotRow| row.point.as_ref().map(|point| point.number);
     let old = find(cluster.call(MasterCall::ListBackups).await?)?.as_ref().and_then(number);
     let call = match old.filter(|_| replace) {
-        Some(old) => MasterCall::Points(PointCall::ReplaceSnapshot(volume, name.to_owned(), now, old)),
+        Some(old) => {
+            check_replacement(cluster, &volume, (name, old)).await?;
+            MasterCall::Points(PointCall::ReplaceSnapshot(volume, name.to_owned(), now, old))
+        }
         None => MasterCall::CreateSnapshot(volume, name.to_owned(), now),
     };
     let row = find(await_call(cluster, call, |v| v.pending.iter().any(|n| n == name)).await?)?

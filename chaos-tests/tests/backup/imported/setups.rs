@@ -267,3 +267,74 @@ fn neither_a_damaged_catalog_nor_a_partial_restore_hides_what_needs_a_source() -
     run(&stack, &format!("source add lake {}", lake.url()))?;
     says(&stack, 0, "source show lake", "volume work in store main is not restored")
 }
+
+#[test]
+fn a_listing_goes_on_behind_a_folder_object() -> Result<()> {
+    let (stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.keep_versions()?;
+    for key in ["data-[10-46]?unused=[1-27]", "data/", "data/a", "z"] {
+        lake.put(key, "")?;
+    }
+    says(&stack, 0, "import lake work --dry-run", "39 created")
+}
+
+#[test]
+fn a_complete_point_does_not_give_way_to_one_with_a_lost_object() -> Result<()> {
+    let ((mut stack, lake), out) = (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, tempfile::tempdir()?);
+    let (copy, replace) =
+        (format!("backup copy {}", out.path().display()), "snapshot create work nightly --now --replace");
+    lake.put("first", "data")?;
+    for line in ["import lake work --copy", replace, &copy] {
+        run(&stack, line)?;
+    }
+    let complete = stack.mount("work", &[]).and_then(|mount| manifest(stack.at(mount)))?;
+    stack.clients[0].stop()?;
+    lake.put("second", "data")?;
+    run(&stack, "import lake work")?;
+    lake.put("second", "other")?;
+    says(&stack, 1, replace, "key \"second\"")?;
+    ensure_export(&stack, "nightly", &complete)?;
+    for line in ["snapshot create work damaged --now", "snapshot delete nightly"] {
+        run(&stack, line)?;
+    }
+    says(&stack, 4, &copy, "keeps its earlier points")?;
+    ensure_export(&stack, &format!("{} nightly", out.path().display()), &complete)?;
+    run(&stack, &format!("{copy} --skip-damaged"))?;
+
+    // A point that is damaged itself gives way.
+    run(&stack, "import lake work")?;
+    lake.put("second", "third")?;
+    for line in ["snapshot create work damaged --now --replace", &copy] {
+        run(&stack, line)?;
+    }
+    lose_all_disks(&mut stack)?;
+    says(&stack, 0, &format!("backup restore main {} --yes --force", url(&stack)), "`fusefs fsck work` names")
+}
+
+#[test]
+fn a_source_name_that_was_used_twice_leaves_out_only_the_older_volume() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    let copy = format!("{}/copy", url(&stack));
+    lake.put("sub/file", "data")?;
+    for line in [
+        "import lake work --copy",
+        "snapshot create work old --now",
+        &format!("backup copy {copy}"),
+        "snapshot delete old",
+        "volume delete work --yes --wait",
+        "source remove lake",
+        &format!("source add lake {}/sub", lake.url()),
+        "volume create later --partitions 1",
+        "import lake later",
+        "snapshot create later new --now",
+        &format!("backup copy {copy}"),
+    ] {
+        ends_with(&stack, 0, line)?;
+    }
+    lose_all_disks(&mut stack)?;
+    let said = ends_with(&stack, 1, &format!("backup restore main {copy} --yes --force"))?;
+    ensure!(said.contains("not restored: work") && said.contains("another source named lake"), "{said}");
+    let mount = stack.mount("later", &[])?;
+    assert_eq!(fs::read(stack.at(mount).join("file"))?, b"data");
+    Ok(())
+}

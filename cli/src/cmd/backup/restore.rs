@@ -80,7 +80,9 @@ pub(super) async fn run(a: RestoreArgs) -> Result<()> {
     tell(&restored, a.output.json)?;
     crate::cmd::externals::warn_of_access(&cluster).await;
     for v in restored.iter().filter(|v| v.state == BackedVolume::Live) {
-        crate::cmd::externals::warn_of(&cluster, &v.name).await;
+        if crate::cmd::externals::warn_of(&cluster, &v.name).await {
+            eprintln!("the source was not asked; `fusefs fsck {}` names files whose objects are lost", plain(&v.name));
+        }
     }
     left.extend(
         begun.into_iter().filter(|v| v.state == BackedVolume::Unreadable && !(skip_damaged && v.name.is_empty())),

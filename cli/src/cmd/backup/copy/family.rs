@@ -74,12 +74,12 @@ impl FamilyCopy<'_> {
         let found = found.await;
         PinLease::end(wide).await;
         let (pin, family) = found?;
-        let copied = self.copy(family).await;
+        let copied = self.copy(cluster.map(Arc::as_ref), family).await;
         PinLease::end(pin).await;
         copied
     }
 
-    async fn copy(&mut self, mut family: Family) -> Result<()> {
+    async fn copy(&mut self, cluster: Option<&ClusterClient>, mut family: Family) -> Result<()> {
         let (name, before) = (family.catalog_name(), catalogs::list(&*self.to.whole, Some(self.id)).await?);
         let receipt = Receipt { from: &*self.from.whole, to: &*self.to.whole, family: self.id };
         if let Some(last) = before.keys().next_back() {
@@ -89,7 +89,11 @@ impl FamilyCopy<'_> {
         let token = if before.contains_key(&name) { None } else { receipt.issue().await };
         let filled = async {
             super::history::recheck(self.from, &family, &receipt).await?;
-            self.fill(&mut family).await
+            let filled = self.fill(&mut family).await?;
+            if !self.args.skip_damaged {
+                super::super::succession::check_copy(cluster, self.to, &family).await?;
+            }
+            anyhow::Ok(filled)
         };
         let filled = filled.await;
         match token {

@@ -1,0 +1,143 @@
+//! Keeps a restore point from giving way to one whose imported objects are lost.
+//!
+//! Only objects that one of the two needs and the other does not are asked for. So a check costs what a refresh has
+//! changed, and a source that changes all the time, which leaves no point complete, stops nothing.
+
+use super::{imported::sources_of, source::BackupBucket};
+use crate::{
+    cluster::ClusterClient,
+    cmd::{externals, points::expect_backups},
+    out::plain,
+};
+use anyhow::{Context, Result, anyhow, bail};
+use fusefs_data_path::Sources;
+use fusefs_master::catalogs::Family;
+use fusefs_metanode::read_image;
+use fusefs_types::{
+    cluster::MasterCall,
+    external::{ExternalId, ExternalObject},
+};
+use futures::TryStreamExt;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Objects that are asked for before the search may end at a lost one.
+const BATCH: usize = 1024;
+
+type ExternalSet = BTreeMap<ExternalId, ExternalObject>;
+
+async fn needed_by_point(bucket: &BackupBucket, family: &Family, number: u64) -> Result<ExternalSet> {
+    let mut all = ExternalSet::new();
+    for image in &family.point(number).context("the point has expired")?.images {
+        let partition = read_image(&*bucket.whole, family.id, *image).await.map_err(|why| anyhow!(why))?;
+        all.extend(partition.externals().map(|(object, _)| (object.id(), object)));
+    }
+    Ok(all)
+}
+
+async fn needed_by_volume(cluster: &ClusterClient, volume: &str) -> Result<ExternalSet> {
+    let session = cluster.importer().session(volume, true).await?;
+    let all = session.externals().try_fold(ExternalSet::new(), async |mut all, page| {
+        all.extend(page.into_iter().map(|used| (used.object.id(), used.object)));
+        Ok(all)
+    });
+    let all = all.await;
+    session.close().await;
+    Ok(all?)
+}
+
+/// Looks for lost objects, and does not ask again for those that it has found present.
+struct LossProbe<'a> {
+    sources: &'a Sources,
+    present: BTreeSet<ExternalId>,
+}
+
+impl LossProbe<'_> {
+    /// A lost object that `own` has and `other` has not.
+    async fn first(&mut self, own: &ExternalSet, other: &ExternalSet) -> Result<Option<String>> {
+        let asked = Vec::from_iter(own.iter().filter(|(id, _)| !other.contains_key(id) && !self.present.contains(id)));
+        for batch in asked.chunks(BATCH) {
+            let found = externals::unreadable(self.sources, batch.iter().map(|(_, object)| (*object).clone())).await?;
+            match found.iter().find(|(_, why)| why.is_loss()).or(found.first()) {
+                Some((object, why)) if why.is_loss() => return Ok(Some(format!("{object}: {why}"))),
+                Some((object, why)) => bail!("cannot read {object}: {why}"),
+                None => self.present.extend(batch.iter().map(|(id, _)| **id)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// A lost object by which `new` is worse than `old`.
+    async fn setback(&mut self, new: &ExternalSet, old: &ExternalSet) -> Result<Option<String>> {
+        let Some(lost) = self.first(new, old).await? else { return Ok(None) };
+        Ok(self.first(old, new).await?.is_none().then_some(lost))
+    }
+}
+
+/// A source that cannot be asked must not stop the backups of a volume's own data.
+fn or_warn(found: Result<Option<String>>) -> Option<String> {
+    let warn = |error| eprintln!("warning: imported files were not checked: {}", plain(&format!("{error:#}")));
+    found.map_err(warn).ok().flatten()
+}
+
+/// Fails if this catalog would take a point from a copy that is better than the newest one of its volume.
+pub(super) async fn check_copy(cluster: Option<&ClusterClient>, to: &BackupBucket, family: &Family) -> Result<()> {
+    if family.sources.is_empty() {
+        return Ok(());
+    }
+    let Some(copied) = to.family(family.id).await? else { return Ok(()) };
+    let sources = sources_of(cluster, family);
+    let mut probe = LossProbe { sources: &sources, present: BTreeSet::new() };
+    for (number, branch) in &family.branches {
+        let (Some(before), Some(newest)) = (copied.branches.get(number), family.newest(branch)) else { continue };
+        let kept = BTreeSet::from_iter(branch.kept().map(|(number, _)| number));
+        let dropped = Vec::from_iter(before.kept().map(|(number, _)| number).filter(|number| !kept.contains(number)));
+        if dropped.is_empty() {
+            continue;
+        }
+        let found = async {
+            let new = needed_by_point(to, family, newest).await?;
+            for number in dropped.into_iter().rev().filter(|_| !new.is_empty()) {
+                let Ok(old) = needed_by_point(to, &copied, number).await else { continue };
+                if let Some(lost) = probe.setback(&new, &old).await? {
+                    return Ok(Some(lost));
+                }
+            }
+            Ok(None)
+        };
+        if let Some(lost) = or_warn(found.await) {
+            bail!(
+                "{}@{newest}: {lost}; the destination keeps its earlier points. Refresh or delete the files that \
+                 `fusefs fsck` names and wait for a backup, or give --skip-damaged",
+                branch.spec.name
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a new snapshot of a volume would be worse than this point, which it is to replace.
+pub async fn check_replacement(cluster: &ClusterClient, volume: &str, (snapshot, old): (&str, u64)) -> Result<()> {
+    let found = async {
+        let linked = Vec::from_iter(externals::sources(cluster).await?.into_iter().flat_map(|source| source.families));
+        if linked.is_empty() {
+            return Ok(None);
+        }
+        let mut volumes = expect_backups(cluster.call(MasterCall::ListBackups).await?)?;
+        volumes.retain(|v| v.points.iter().any(|point| point.snapshots.iter().any(|name| name == snapshot)));
+        let Some(own) = volumes.first().filter(|v| v.name == volume && linked.contains(&v.family)) else {
+            return Ok(None);
+        };
+        let bucket = BackupBucket::of_volumes(cluster, &volumes).await?.pop().context("its store is gone")??;
+        let family = bucket.family(own.family).await?.context("its catalog cannot be read")?;
+        let (old, new) = (needed_by_point(&bucket, &family, old).await?, needed_by_volume(cluster, volume).await?);
+        let sources = sources_of(Some(cluster), &family);
+        LossProbe { sources: &sources, present: BTreeSet::new() }.setback(&new, &old).await
+    };
+    match or_warn(found.await) {
+        Some(lost) => bail!(
+            "snapshot {snapshot} is kept, as a new one would be damaged: {lost}. Refresh or delete the files that \
+             `fusefs fsck {volume}` names, or use another name"
+        ),
+        None => Ok(()),
+    }
+}
