@@ -1,12 +1,16 @@
 //! Calls that stop at the kernel's size of a file, without asking for its attributes.
 
 use anyhow::{Result, ensure};
-use fusefs_chaos_tests::stack::Stack;
+use fusefs_chaos_tests::{replay::nemesis::pause, stack::Stack};
 use rustix::fs::{FlockOperation, copy_file_range, flock, sendfile};
 use std::{
     fs::{self, File},
+    io::{self, Seek, SeekFrom, Write},
     os::unix::fs::FileExt,
     path::Path,
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
 };
 
 /// Sizes that grow within a page, to its end, by the first byte of a new one, by many, and that shrink in between.
@@ -23,12 +27,17 @@ fn copied(from: &File, to: &Path, by_sendfile: bool) -> Result<Vec<u8>> {
     Ok(fs::read(to)?)
 }
 
-#[test]
-fn copies_in_the_kernel_get_the_size_of_the_open_or_the_lock() -> Result<()> {
+fn two_mounts() -> Result<Stack> {
     let mut stack = Stack::start(super::ONE)?;
     stack.fusefs(&["volume", "create", "home", "--partitions", "1"])?;
     // However slow the machine, the kernel still trusts the old size.
     (0..2).try_for_each(|_| stack.mount("home", &["--attr-validity", "60000"]).map(drop))?;
+    Ok(stack)
+}
+
+#[test]
+fn copies_in_the_kernel_get_the_size_of_the_open_or_the_lock() -> Result<()> {
+    let stack = two_mounts()?;
     let (here, there, copy) = (stack.at(0).join("f"), stack.at(1).join("f"), stack.at(0).join("copy"));
     fs::write(&here, b"")?;
     for (by_sendfile, by_lock) in [(false, false), (true, false), (false, true), (true, true)] {
@@ -51,4 +60,80 @@ fn copies_in_the_kernel_get_the_size_of_the_open_or_the_lock() -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn append(path: &Path, bytes: &[u8]) -> Result<File> {
+    let mut file = File::options().append(true).open(path)?;
+    file.write_all(bytes)?;
+    Ok(file)
+}
+
+#[test]
+fn uncommitted_appends_hide_nothing_from_an_open() -> Result<()> {
+    let stack = two_mounts()?;
+    let (here, there) = (stack.at(0).join("f"), stack.at(1).join("f"));
+    fs::write(&here, b"head ")?;
+    fs::read(&there)?;
+    let _logger = append(&here, b"own ")?;
+    append(&there, b"theirs ")?;
+    let seen = String::from_utf8(copied(&File::open(&here)?, &stack.at(0).join("copy"), true)?)?;
+    ensure!(["head theirs own ", "head own theirs "].contains(&&*seen), "{seen:?}");
+    Ok(())
+}
+
+/// Repeats a round while other threads do something.
+fn amid<T>(others: impl Fn() -> io::Result<T> + Sync, round: impl FnMut(usize) -> Result<()>) -> Result<()> {
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    others().unwrap();
+                    pause(Duration::from_micros(300));
+                }
+            });
+        }
+        let done = (0..400).try_for_each(round);
+        is_over.store(true, Ordering::Relaxed);
+        done
+    })
+}
+
+#[test]
+fn opens_of_others_undo_no_truncation() -> Result<()> {
+    let stack = two_mounts()?;
+    let (here, there) = (stack.at(0).join("f"), stack.at(1).join("f"));
+    let mut own = File::create(&here)?;
+    let truncate = |round| {
+        append(&there, &[b'x'; 5000])?;
+        pause(Duration::from_micros(round as u64 * 37 % 1000));
+        own.set_len(0)?;
+        for written in 0..10 {
+            let end = own.seek(SeekFrom::End(0))?;
+            ensure!(end == written, "round {round}: after a truncation and {written} bytes, the file ends at {end}");
+            own.write_all(b"y")?;
+        }
+        Ok(own.sync_all()?)
+    };
+    amid(|| File::open(&here), truncate)
+}
+
+#[test]
+fn opens_of_others_spoil_no_copy() -> Result<()> {
+    let stack = two_mounts()?;
+    let (here, there, copy) = (stack.at(0).join("f"), stack.at(1).join("f"), stack.tmp().join("copy"));
+    fs::write(&here, b"")?;
+    let replace = |round: usize| {
+        let (want, theirs) =
+            (vec![round as u8; [5000, 5000, 9000, 3000][round % 4]], File::options().write(true).open(&there)?);
+        theirs.write_all_at(&want, 0)?;
+        if theirs.metadata()?.len() > want.len() as u64 {
+            theirs.set_len(want.len() as u64)?;
+        }
+        drop(theirs);
+        let got = copied(&File::open(&here)?, &copy, true)?;
+        ensure!(got == want, "round {round}: {} of {} bytes, ending in {:?}", got.len(), want.len(), got.last());
+        Ok(())
+    };
+    amid(|| fs::read(&here), replace)
 }

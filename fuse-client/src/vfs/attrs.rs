@@ -222,6 +222,8 @@ impl Vfs {
         let held = self.data.truncate_barrier(ino, size).await?;
         let done = self.setattr_now(rq, ino, change).await?;
         held.truncated(done.0.trunc_seq);
+        drop(held);
+        self.news.await_raise(ino).await;
         self.quotas.cut();
         if size == 0 {
             self.forget_lost_data(ino);

@@ -3,18 +3,17 @@
 use super::chattr::{check_open, check_write};
 use super::handle::Handle;
 use super::privileges::is_set_id;
-use super::{KernelCaches, OpenAnswer, Request, Vfs, check_size, lost_data::UntakenPages, unexpected};
+use super::{OpenAnswer, Request, Vfs, check_size, lost_data::UntakenPages, unexpected};
 use crate::meta::Settle;
 use bytes::Bytes;
 use fusefs_data_path::{Deadline, DirtyAttr, ExtentMap, FileBytes, FirstExtents, WriteContext};
 use fusefs_types::{
-    Attr, FsError, FsResult, Ino, Mode,
+    FsError, FsResult, Ino, Mode,
     ids::OpId,
     limits::INLINE_COMMIT_BYTES_MAX,
     ops::ReadReply,
     users::{READ, WRITE},
 };
-use std::num::NonZeroU64;
 
 /// Rights that an open needs.
 pub(super) fn rights(flags: i32) -> Mode {
@@ -108,46 +107,15 @@ impl Vfs {
         if is_set_id(&attr) && self.inodes.shown(ino) == Some(attr.change) && !self.open.has_handle(ino) {
             self.inodes.accept_set_id(ino);
         }
-        self.show_anew(&attr, &shown).await;
         let unseen = rights(flags) & READ != 0 && self.atimes.must_see(&shown, flags);
         let keep_cache = self.inodes.pages(ino) == Some(attr.change) && !unseen;
+        self.show_anew(&attr).await;
         if !keep_cache {
             self.inodes.set_pages(ino, attr.change);
         }
         let opened = self.opened(rq, &attr, flags, keep_cache, true);
         opening.keep();
         Ok(opened)
-    }
-
-    /// Reading stops at the size that the kernel knows, and stat shows the times that it knows: so it must drop the
-    /// attributes of an older version before the open is answered. 0 RPCs; one message to the kernel when the file
-    /// changed, and two when it has grown. `shown` has the dirty size.
-    async fn show_anew(&self, attr: &Attr, shown: &Attr) {
-        if self.inodes.shown(attr.ino) == Some(attr.change) {
-            return;
-        }
-        if let Some(kernel) = self.locks.kernel().await {
-            match self.size_news(shown) {
-                Some(_) => self.show_growth(&*kernel, shown).await,
-                None => kernel.inval_attr(attr.ino).await,
-            }
-            self.inodes.told(attr, None); // the open drops old pages
-        }
-    }
-
-    /// The size of a file, if the kernel may have a smaller one.
-    fn size_news(&self, attr: &Attr) -> Option<NonZeroU64> {
-        NonZeroU64::new(attr.size).filter(|size| size.get() > self.inodes.kernel_size(attr.ino))
-    }
-
-    /// Drops the kernel's pages and attributes, and then raises its size: `sendfile`, `splice`, `copy_file_range` and
-    /// mappings stop there without asking for attributes. In the other order, the old last page would show its zeroes.
-    pub(super) async fn show_growth(&self, kernel: &dyn KernelCaches, attr: &Attr) {
-        kernel.inval_inode(attr.ino).await;
-        if let Some(size) = self.size_news(attr) {
-            kernel.raise_size(attr.ino, size).await;
-            self.inodes.change_kernel_size(attr.ino, |known| known.max(size.get()));
-        }
     }
 
     /// The last reference to a handle is gone. 0 RPCs unless its locks must be released: the client tells the cluster
@@ -215,9 +183,7 @@ impl Vfs {
     pub async fn write(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, data: Bytes, flags: i32) -> FsResult<u32> {
         let mut pages = UntakenPages { open: &self.open, of: rq.is_mapped().then_some(ino) };
         let written = self.take_write(rq, (ino, fh), offset, data, flags).await;
-        if let Ok(len @ 1..) = written {
-            self.inodes.change_kernel_size(ino, |known| known.max(offset.saturating_add(len.into())));
-        }
+        self.note_written(ino, offset, written.unwrap_or(0));
         // A full volume is left to `msync`, as on a local disk.
         let is_loss = |error: &FsError| matches!(error.errno(), libc::ESTALE | libc::EIO | libc::ETIMEDOUT);
         pages.of.take_if(|_| !written.as_ref().is_err_and(is_loss));

@@ -23,8 +23,9 @@ struct CachedInode {
     shown: Hlc,
     /// Size and mtime that the kernel was told last. When it is told others, it drops its pages by itself.
     seen: Option<(u64, Time)>,
-    /// The size in the kernel is at least this. It follows what the kernel is told, its writes, and short reads.
-    kernel_size: u64,
+    /// The size in the kernel is at least this. Replies only lower it, since the kernel may discard them, except
+    /// for the one from which it makes its inode. None = there was none yet.
+    kernel_size: Option<u64>,
     /// Other mounts may have changed the file since `seen`.
     foreign: bool,
     /// Version since which only this mount has changed the inode, as far as known.
@@ -53,7 +54,7 @@ impl CachedInode {
             pages,
             shown,
             seen: None,
-            kernel_size: 0,
+            kernel_size: None,
             foreign: false,
             own_since,
             no_capability,
@@ -220,6 +221,11 @@ impl InodeCache {
         self.shard(ino).lock().peek(&ino).map(|n| n.pages).filter(|h| h.0 != 0)
     }
 
+    /// Whether other mounts may have changed the file since that version.
+    pub(crate) fn has_foreign_change(&self, ino: Ino) -> bool {
+        self.shard(ino).lock().peek(&ino).is_some_and(|node| node.pages != Hlc(0) && node.pages < node.own_since)
+    }
+
     /// Remembers that version. What is known to be newer by now may be missing in the pages.
     pub(crate) fn set_pages(&self, ino: Ino, change: Hlc) {
         if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
@@ -231,7 +237,7 @@ impl InodeCache {
     /// The kernel dropped the inode, and its pages with it.
     pub(crate) fn forget_pages(&self, ino: Ino) {
         if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
-            (node.pages, node.foreign) = (Hlc(0), false);
+            (node.pages, node.foreign, node.kernel_size) = (Hlc(0), false, None);
         }
     }
 
@@ -241,7 +247,8 @@ impl InodeCache {
     pub(crate) fn told(&self, attr: &Attr, name: Option<(Ino, Name, u64)>) -> bool {
         let mut shard = self.shard(attr.ino).lock();
         let Some(node) = shard.peek_mut(&attr.ino) else { return false };
-        (node.shown, node.kernel_size) = (node.shown.max(attr.change), attr.size);
+        node.shown = node.shown.max(attr.change);
+        node.kernel_size = Some(node.kernel_size.map_or(attr.size, |size| size.min(attr.size)));
         if let Some((dir, name, until)) = name {
             node.removed.take_if(|removed| (removed.0, &removed.1) == (dir, &name));
             node.given = (Some((dir, name)), until);
@@ -260,13 +267,13 @@ impl InodeCache {
 
     /// The least size that the kernel may have of a file.
     pub(crate) fn kernel_size(&self, ino: Ino) -> u64 {
-        self.shard(ino).lock().peek(&ino).map_or(0, |node| node.kernel_size)
+        self.shard(ino).lock().peek(&ino).and_then(|node| node.kernel_size).unwrap_or(0)
     }
 
     /// The kernel has changed that size without being told attributes.
     pub(crate) fn change_kernel_size(&self, ino: Ino, change: impl FnOnce(u64) -> u64) {
         if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
-            node.kernel_size = change(node.kernel_size);
+            node.kernel_size = Some(change(node.kernel_size.unwrap_or(0)));
         }
     }
 

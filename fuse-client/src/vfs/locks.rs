@@ -536,14 +536,8 @@ impl Vfs {
 
     /// Drops what is cached of another version than the one under the lock.
     async fn granted(&self, attr: &Attr, sent: u64) {
-        let shown = self.learn_attr(attr, sent);
-        if self.inodes.pages(attr.ino) == Some(attr.change) {
-            return;
-        }
-        if let Some(kernel) = self.locks.kernel().await {
-            self.show_growth(&*kernel, &shown).await;
-            self.inodes.set_pages(attr.ino, attr.change);
-        }
+        self.learn_attr(attr, sent);
+        self.show_under_lock(attr).await;
     }
 
     /// FLUSH: a process closed a descriptor of the inode, so all its fcntl locks on it go, after the flush of the data.

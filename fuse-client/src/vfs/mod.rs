@@ -33,6 +33,7 @@ mod mount_point;
 mod moved;
 mod name_log;
 mod names;
+mod news;
 mod pauses;
 mod privileges;
 mod quota;
@@ -212,6 +213,7 @@ pub struct Vfs {
     refused_moves: lost_data::RefusedMoves,
     misplaced: misplaced::MisplacedEntries,
     moved: moved::MovedNames,
+    news: news::NewsTurns,
     pauses: pauses::Pauses,
     strays: stray::Strays,
     second_tries: Arc<second_try::SecondTries>,
@@ -305,6 +307,7 @@ impl Vfs {
             locks,
             misplaced: misplaced::MisplacedEntries::default(),
             strays: stray::Strays::default(),
+            news: news::NewsTurns::default(),
             second_tries: second_try::SecondTries::new(),
             resuming: Mutex::new(resuming),
             writes: Arc::default(),

@@ -136,6 +136,12 @@ impl Vfs {
         to: (Ino, u64, u64),
         len: u64,
     ) -> FsResult<u32> {
+        let copied = self.copy_range(rq, from, to, len).await?;
+        self.note_written(to.0, to.2, copied);
+        Ok(copied)
+    }
+
+    async fn copy_range(&self, rq: &Request, from: (Ino, u64), to: (Ino, u64, u64), len: u64) -> FsResult<u32> {
         self.gate_change().await?;
         let (ino, fh, offset) = to;
         Handle::unpack(fh).filter(|h| !h.appends()).ok_or(FsError::BadHandle)?;
