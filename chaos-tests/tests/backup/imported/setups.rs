@@ -305,8 +305,12 @@ fn a_complete_point_does_not_give_way_to_one_with_a_lost_object() -> Result<()> 
     run(&stack, "import lake work")?;
     lake.put("second", "third")?;
     for line in ["snapshot create work damaged --now --replace", &copy] {
-        run(&stack, line)?;
+        says(&stack, 0, line, "unreadable files, as the old one had")?;
     }
+    lake.put("more[1-2]", "data")?;
+    run(&stack, "import lake work")?;
+    lake.delete("more[1-2]")?;
+    says(&stack, 1, "snapshot create work damaged --now --replace", "is kept")?;
     lose_all_disks(&mut stack)?;
     says(&stack, 0, &format!("backup restore main {} --yes --force", url(&stack)), "`fusefs fsck work` names")
 }

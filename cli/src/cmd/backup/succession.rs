@@ -9,7 +9,7 @@ use crate::{
     cmd::{externals, points::expect_backups},
     out::plain,
 };
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use fusefs_data_path::Sources;
 use fusefs_master::catalogs::Family;
 use fusefs_metanode::read_image;
@@ -20,8 +20,8 @@ use fusefs_types::{
 use futures::TryStreamExt;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Objects that are asked for before the search may end at a lost one.
-const BATCH: usize = 1024;
+/// How a volume gets rid of lost objects.
+const REMEDY: &str = "Refresh the files that `fusefs fsck` names, or delete them, from the trash too";
 
 type ExternalSet = BTreeMap<ExternalId, ExternalObject>;
 
@@ -45,31 +45,43 @@ async fn needed_by_volume(cluster: &ClusterClient, volume: &str) -> Result<Exter
     Ok(all?)
 }
 
-/// Looks for lost objects, and does not ask again for those that it has found present.
+/// Asks for each object once.
 struct LossProbe<'a> {
     sources: &'a Sources,
-    present: BTreeSet<ExternalId>,
+    /// With the reason, if it is lost.
+    asked: BTreeMap<ExternalId, Option<String>>,
 }
 
 impl LossProbe<'_> {
-    /// A lost object that `own` has and `other` has not.
-    async fn first(&mut self, own: &ExternalSet, other: &ExternalSet) -> Result<Option<String>> {
-        let asked = Vec::from_iter(own.iter().filter(|(id, _)| !other.contains_key(id) && !self.present.contains(id)));
-        for batch in asked.chunks(BATCH) {
-            let found = externals::unreadable(self.sources, batch.iter().map(|(_, object)| (*object).clone())).await?;
-            match found.iter().find(|(_, why)| why.is_loss()).or(found.first()) {
-                Some((object, why)) if why.is_loss() => return Ok(Some(format!("{object}: {why}"))),
-                Some((object, why)) => bail!("cannot read {object}: {why}"),
-                None => self.present.extend(batch.iter().map(|(id, _)| **id)),
+    /// The number of lost objects that `own` has and `other` has not, and one of them.
+    async fn losses(&mut self, own: &ExternalSet, other: &ExternalSet) -> Result<(usize, Option<String>)> {
+        let only = || own.iter().filter(|(id, _)| !other.contains_key(id));
+        let new = only().filter(|(id, _)| !self.asked.contains_key(id)).map(|(_, object)| object.clone());
+        for (object, why) in externals::unreadable(self.sources, new).await? {
+            ensure!(why.is_loss(), "cannot read {object}: {why}");
+            self.asked.insert(object.id(), Some(why.to_string()));
+        }
+        let (mut count, mut first) = (0, None);
+        for (id, object) in only() {
+            if let Some(why) = self.asked.entry(*id).or_default() {
+                first.get_or_insert_with(|| format!("{object}: {why}"));
+                count += 1;
             }
         }
-        Ok(None)
+        Ok((count, first))
     }
 
-    /// A lost object by which `new` is worse than `old`.
+    /// A lost object of `new`, if it has lost more of them than `old`.
     async fn setback(&mut self, new: &ExternalSet, old: &ExternalSet) -> Result<Option<String>> {
-        let Some(lost) = self.first(new, old).await? else { return Ok(None) };
-        Ok(self.first(old, new).await?.is_none().then_some(lost))
+        let (count, Some(lost)) = self.losses(new, old).await? else { return Ok(None) };
+        Ok((self.losses(old, new).await?.0 < count).then_some(lost))
+    }
+
+    /// For a point that takes the place of one that is no better.
+    fn warn_of_losses(&self, new: &ExternalSet) {
+        if let Some((object, why)) = new.iter().find_map(|(id, object)| Some((object, self.asked.get(id)?.as_ref()?))) {
+            eprintln!("warning: the new point has unreadable files, as the old one had: {object}: {why}");
+        }
     }
 }
 
@@ -86,7 +98,7 @@ pub(super) async fn check_copy(cluster: Option<&ClusterClient>, to: &BackupBucke
     }
     let Some(copied) = to.family(family.id).await? else { return Ok(()) };
     let sources = sources_of(cluster, family);
-    let mut probe = LossProbe { sources: &sources, present: BTreeSet::new() };
+    let mut probe = LossProbe { sources: &sources, asked: BTreeMap::new() };
     for (number, branch) in &family.branches {
         let (Some(before), Some(newest)) = (copied.branches.get(number), family.newest(branch)) else { continue };
         let kept = BTreeSet::from_iter(branch.kept().map(|(number, _)| number));
@@ -102,12 +114,14 @@ pub(super) async fn check_copy(cluster: Option<&ClusterClient>, to: &BackupBucke
                     return Ok(Some(lost));
                 }
             }
+            probe.warn_of_losses(&new);
             Ok(None)
         };
         if let Some(lost) = or_warn(found.await) {
+            let remedy =
+                if branch.deleted { "Give".into() } else { format!("{REMEDY}, and wait for a backup; or give") };
             bail!(
-                "{}@{newest}: {lost}; the destination keeps its earlier points. Refresh or delete the files that \
-                 `fusefs fsck` names and wait for a backup, or give --skip-damaged",
+                "{}@{newest}: {lost}; the destination keeps its earlier points. {remedy} --skip-damaged",
                 branch.spec.name
             );
         }
@@ -131,13 +145,17 @@ pub async fn check_replacement(cluster: &ClusterClient, volume: &str, (snapshot,
         let family = bucket.family(own.family).await?.context("its catalog cannot be read")?;
         let (old, new) = (needed_by_point(&bucket, &family, old).await?, needed_by_volume(cluster, volume).await?);
         let sources = sources_of(Some(cluster), &family);
-        LossProbe { sources: &sources, present: BTreeSet::new() }.setback(&new, &old).await
+        let mut probe = LossProbe { sources: &sources, asked: BTreeMap::new() };
+        let lost = probe.setback(&new, &old).await?;
+        if lost.is_none() {
+            probe.warn_of_losses(&new);
+        }
+        Ok(lost)
     };
     match or_warn(found.await) {
-        Some(lost) => bail!(
-            "snapshot {snapshot} is kept, as a new one would be damaged: {lost}. Refresh or delete the files that \
-             `fusefs fsck {volume}` names, or use another name"
-        ),
+        Some(lost) => {
+            bail!("snapshot {snapshot} is kept, as a new one would be damaged: {lost}. {REMEDY}; or use another name")
+        }
         None => Ok(()),
     }
 }
