@@ -2,11 +2,11 @@
 
 use anyhow::{Result, ensure};
 use fusefs_chaos_tests::{replay::nemesis::pause, stack::Stack};
-use rustix::fs::{FlockOperation, copy_file_range, flock, sendfile};
+use rustix::fs::{FlockOperation, Timespec, Timestamps, UTIME_NOW, copy_file_range, flock, futimens, sendfile};
 use std::{
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io::{self, Seek, SeekFrom, Write},
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, PermissionsExt},
     path::Path,
     sync::atomic::{AtomicBool, Ordering},
     thread,
@@ -15,6 +15,7 @@ use std::{
 
 /// Sizes that grow within a page, to its end, by the first byte of a new one, by many, and that shrink in between.
 const SIZES: [usize; 9] = [10, 100, 4096, 4097, 300_000, 5000, 9000, 0, 1];
+const NOW: Timespec = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
 
 /// What a loop of one of the two calls copies from the start of a file.
 fn copied(from: &File, to: &Path, by_sendfile: bool) -> Result<Vec<u8>> {
@@ -71,13 +72,26 @@ fn append(path: &Path, bytes: &[u8]) -> Result<File> {
 #[test]
 fn uncommitted_appends_hide_nothing_from_an_open() -> Result<()> {
     let stack = two_mounts()?;
-    let (here, there) = (stack.at(0).join("f"), stack.at(1).join("f"));
-    fs::write(&here, b"head ")?;
-    fs::read(&there)?;
-    let _logger = append(&here, b"own ")?;
-    append(&there, b"theirs ")?;
-    let seen = String::from_utf8(copied(&File::open(&here)?, &stack.at(0).join("copy"), true)?)?;
-    ensure!(["head theirs own ", "head own theirs "].contains(&&*seen), "{seen:?}");
+    for name in ["untouched", "chmod"] {
+        let (here, there) = (stack.at(0).join(name), stack.at(1).join(name));
+        fs::write(&there, b"head ")?;
+        let logger = append(&here, b"own ")?;
+        append(&there, b"theirs ")?;
+        if name == "chmod" {
+            logger.set_permissions(Permissions::from_mode(0o700))?;
+        }
+        let seen = String::from_utf8(copied(&File::open(&here)?, &stack.at(0).join("copy"), true)?)?;
+        ensure!(["head theirs own ", "head own theirs "].contains(&&*seen), "{name}: {seen:?}");
+    }
+    for round in 0..20 {
+        let (here, there) = (stack.at(0).join(round.to_string()), stack.at(1).join(round.to_string()));
+        fs::write(&there, [b'o'; 5000])?;
+        let logger = append(&here, b"own")?;
+        File::options().write(true).open(&there)?.set_len(2)?;
+        futimens(&logger, &Timestamps { last_access: NOW, last_modification: NOW })?;
+        let seen = fs::read(&here)?;
+        ensure!(seen == b"ooown" || seen == b"oo", "{} bytes after a truncation", seen.len());
+    }
     Ok(())
 }
 

@@ -1,12 +1,13 @@
 //! Brings the kernel's attributes, pages and size of a file up to date, before an open or a lock is answered.
 //!
 //! `sendfile`, `splice`, `copy_file_range` and mappings ask for no attributes, so invalid ones are not enough for them:
-//! old pages must be gone, and the size must not be too small. One that is too large ends at a short read.
+//! old pages must be gone, and the size must not be too small. One that is too large ends at a short read,
+//! unless a local write makes the kernel disregard that.
 //!
-//! 0 RPCs. No message to the kernel for a version that it has, one for a changed file, and two for one that has grown.
+//! No message to the kernel for a version that it has, one for a changed file, and two for one that has grown.
 
 use super::{KernelCaches, Vfs, attrs::overlay};
-use fusefs_types::{Attr, Ino};
+use fusefs_types::{Attr, Hlc, Ino};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -19,6 +20,8 @@ use tokio::time::timeout;
 /// How long a truncation waits for a size on its way. A message that waits for a page has set the size already, and
 /// that page may be waiting for the truncation.
 const RAISE_WAIT: Duration = Duration::from_secs(5);
+/// How long an open or a lock waits for the commit of appends, which may need a store that is down.
+const APPENDS_WAIT: Duration = Duration::from_secs(1);
 
 /// Orders the messages about one file.
 #[derive(Default)]
@@ -55,12 +58,12 @@ impl Vfs {
     /// For an open that has found this version. The open itself drops pages too late for another one beside it.
     pub(super) async fn show_anew(&self, attr: &Attr) {
         let ino = attr.ino;
-        let has_old_data = || self.inodes.has_foreign_change(ino) || self.larger_size(ino).is_some();
-        let has_old_attr = || self.inodes.shown(ino).is_none_or(|shown| shown < attr.change);
+        let has_old_data = || self.inodes.has_foreign_change(ino) || self.has_grown(ino);
+        let version = self.place_appends(attr).await;
+        let has_old_attr = || self.inodes.shown(ino).is_none_or(|shown| shown < version);
         if !has_old_attr() && !has_old_data() {
             return;
         }
-        self.place_appends(attr).await;
         let Some(kernel) = self.locks.kernel().await else { return };
         let turn = self.news.of(ino);
         let _telling = turn.telling.lock().await;
@@ -75,7 +78,7 @@ impl Vfs {
 
     /// For a lock that was granted at this version.
     pub(super) async fn show_under_lock(&self, attr: &Attr) {
-        let is_old = || self.inodes.pages(attr.ino) != Some(attr.change) || self.larger_size(attr.ino).is_some();
+        let is_old = || self.inodes.pages(attr.ino) != Some(attr.change) || self.has_grown(attr.ino);
         if !is_old() {
             return;
         }
@@ -84,7 +87,7 @@ impl Vfs {
         let turn = self.news.of(attr.ino);
         let _telling = turn.telling.lock().await;
         if is_old() {
-            self.renew_data(&*kernel, &turn, attr).await;
+            self.renew_data(&*kernel, &turn, &self.with_dirty_size(attr.ino).unwrap_or(*attr)).await;
         }
     }
 
@@ -95,14 +98,17 @@ impl Vfs {
         }
     }
 
-    /// Uncommitted appends are read where the file ended, and would hide what another mount has appended there.
-    async fn place_appends(&self, attr: &Attr) {
-        let dirty = self.data.dirty_attr(attr.ino).filter(|dirty| dirty.appends);
-        if dirty.is_some_and(|dirty| dirty.size.saturating_sub(dirty.bytes) < attr.size)
-            && self.inodes.has_foreign_change(attr.ino)
-        {
-            let _ = self.data.flush(attr.ino).await; // their writer gets the same error
+    /// Uncommitted appends are read where the file ended. They would hide what another mount has appended there, or lie
+    /// behind zeroes after its truncation. So they are committed, once for each version. Returns the version then.
+    async fn place_appends(&self, attr: &Attr) -> Hlc {
+        let ino = attr.ino;
+        let Some(dirty) = self.data.dirty_attr(ino).filter(|dirty| dirty.appends) else { return attr.change };
+        let is_in_place = self.inodes.newest(ino).is_none_or(|now| now.size == dirty.size.saturating_sub(dirty.bytes));
+        if is_in_place || self.inodes.pages(ino) == Some(attr.change) {
+            return attr.change;
         }
+        let _ = timeout(APPENDS_WAIT, self.data.flush(ino)).await; // their writer gets any error
+        self.inodes.newest(ino).map_or(attr.change, |now| now.change)
     }
 
     fn with_dirty_size(&self, ino: Ino) -> Option<Attr> {
@@ -110,21 +116,24 @@ impl Vfs {
         Some(overlay(self.inodes.newest(ino)?, untold))
     }
 
-    /// The size of a file now, if the kernel may have a smaller one.
-    fn larger_size(&self, ino: Ino) -> Option<NonZeroU64> {
-        NonZeroU64::new(self.with_dirty_size(ino)?.size).filter(|size| size.get() > self.inodes.kernel_size(ino))
+    /// Whether the kernel may have a smaller size of a file.
+    fn has_grown(&self, ino: Ino) -> bool {
+        self.with_dirty_size(ino).is_some_and(|attr| attr.size > self.inodes.kernel_size(ino))
     }
 
-    /// Drops pages and attributes, and then raises the size. In the other order, the old last page would show zeroes.
+    /// Drops pages and attributes, and then raises the size to that of a version which was known before the drop. Any
+    /// other order would show the zeroes at the end of an older last page.
     async fn renew_data(&self, kernel: &dyn KernelCaches, turn: &NewsTurn, attr: &Attr) {
-        kernel.inval_inode(attr.ino).await;
+        let ino = attr.ino;
+        kernel.inval_inode(ino).await;
         let _raising = turn.raising.lock().await;
-        if let Some(size) = self.larger_size(attr.ino) {
-            kernel.raise_size(attr.ino, size).await;
-            // A truncation may have ended meanwhile.
-            let now = self.with_dirty_size(attr.ino).map_or(0, |now| now.size);
-            self.inodes.change_kernel_size(attr.ino, |known| known.max(size.get()).min(now));
+        // A truncation may end at any moment.
+        let left = || self.with_dirty_size(ino).map_or(attr.size, |now| now.size.min(attr.size));
+        if let Some(size) = NonZeroU64::new(left()).filter(|size| size.get() > self.inodes.kernel_size(ino)) {
+            kernel.raise_size(ino, size).await;
+            let size = left().min(size.get());
+            self.inodes.change_kernel_size(ino, |_| size);
         }
-        self.inodes.set_pages(attr.ino, attr.change);
+        self.inodes.set_pages(ino, attr.change);
     }
 }
