@@ -342,3 +342,21 @@ fn a_source_name_that_was_used_twice_leaves_out_only_the_older_volume() -> Resul
     assert_eq!(fs::read(stack.at(mount).join("file"))?, b"data");
     Ok(())
 }
+
+#[test]
+fn a_copy_keeps_a_snapshot_whose_replacement_has_lost_an_object() -> Result<()> {
+    let ((stack, lake), out) = (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, tempfile::tempdir()?);
+    let (copy, replace) =
+        (format!("backup copy {}", out.path().display()), "snapshot create work nightly --now --replace");
+    lake.put("file", "data")?;
+    for line in [replace, &copy, "import lake work", replace] {
+        run(&stack, line)?;
+    }
+    lake.put("file", "other")?;
+    for line in ["import lake work", "snapshot create work newest --now"] {
+        run(&stack, line)?;
+    }
+    says(&stack, 4, &copy, "replace snapshot nightly")?;
+    run(&stack, replace)?;
+    run(&stack, &copy).map(drop)
+}

@@ -11,7 +11,7 @@ use crate::{
 };
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use fusefs_data_path::Sources;
-use fusefs_master::catalogs::Family;
+use fusefs_master::catalogs::{Branch, Family};
 use fusefs_metanode::read_image;
 use fusefs_types::{
     cluster::MasterCall,
@@ -91,7 +91,20 @@ fn or_warn(found: Result<Option<String>>) -> Option<String> {
     found.map_err(warn).ok().flatten()
 }
 
-/// Fails if this catalog would take a point from a copy that is better than the newest one of its volume.
+/// The points of a copy that a branch no longer has, newest first, by the point that takes their place: the branch's
+/// newest one, and a snapshot of the same name.
+fn successions(family: &Family, branch: &Branch, copied: &Branch) -> BTreeMap<u64, Vec<u64>> {
+    let mut all = BTreeMap::<u64, Vec<u64>>::new();
+    for (old, point) in copied.kept().rev().filter(|(old, _)| branch.kept().all(|(kept, _)| kept != *old)) {
+        let namesakes = branch.kept().filter(|(_, new)| new.names.iter().any(|name| point.names.contains(name)));
+        for new in BTreeSet::from_iter(namesakes.map(|(new, _)| new).chain(family.newest(branch))) {
+            all.entry(new).or_default().push(old);
+        }
+    }
+    all
+}
+
+/// Fails if this catalog would take a point from a copy that is better than its successor.
 pub(super) async fn check_copy(cluster: Option<&ClusterClient>, to: &BackupBucket, family: &Family) -> Result<()> {
     if family.sources.is_empty() {
         return Ok(());
@@ -100,30 +113,27 @@ pub(super) async fn check_copy(cluster: Option<&ClusterClient>, to: &BackupBucke
     let sources = sources_of(cluster, family);
     let mut probe = LossProbe { sources: &sources, asked: BTreeMap::new() };
     for (number, branch) in &family.branches {
-        let (Some(before), Some(newest)) = (copied.branches.get(number), family.newest(branch)) else { continue };
-        let kept = BTreeSet::from_iter(branch.kept().map(|(number, _)| number));
-        let dropped = Vec::from_iter(before.kept().map(|(number, _)| number).filter(|number| !kept.contains(number)));
-        if dropped.is_empty() {
-            continue;
-        }
-        let found = async {
-            let new = needed_by_point(to, family, newest).await?;
-            for number in dropped.into_iter().rev().filter(|_| !new.is_empty()) {
-                let Ok(old) = needed_by_point(to, &copied, number).await else { continue };
-                if let Some(lost) = probe.setback(&new, &old).await? {
-                    return Ok(Some(lost));
+        let Some(before) = copied.branches.get(number) else { continue };
+        for (successor, dropped) in successions(family, branch, before) {
+            let found = async {
+                let new = needed_by_point(to, family, successor).await?;
+                for number in dropped.into_iter().filter(|_| !new.is_empty()) {
+                    let Ok(old) = needed_by_point(to, &copied, number).await else { continue };
+                    if let Some(lost) = probe.setback(&new, &old).await? {
+                        return Ok(Some(lost));
+                    }
                 }
-            }
-            probe.warn_of_losses(&new);
-            Ok(None)
-        };
-        if let Some(lost) = or_warn(found.await) {
-            let remedy =
-                if branch.deleted { "Give".into() } else { format!("{REMEDY}, and wait for a backup; or give") };
-            bail!(
-                "{}@{newest}: {lost}; the destination keeps its earlier points. {remedy} --skip-damaged",
-                branch.spec.name
-            );
+                probe.warn_of_losses(&new);
+                Ok(None)
+            };
+            let Some(lost) = or_warn(found.await) else { continue };
+            let remedy = match family.point(successor).and_then(|point| point.names.first()) {
+                _ if branch.deleted => "Give".to_owned(),
+                Some(name) => format!("{REMEDY}, and replace snapshot {name}; or give"),
+                None => format!("{REMEDY}, and wait for a backup; or give"),
+            };
+            let name = &branch.spec.name;
+            bail!("{name}@{successor}: {lost}; the destination keeps its earlier points. {remedy} --skip-damaged");
         }
     }
     Ok(())
