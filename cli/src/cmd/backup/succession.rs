@@ -1,7 +1,7 @@
 //! Keeps a restore point from giving way to one whose imported objects are lost.
 //!
-//! Only objects that one of the two needs and the other does not are asked for. So a check costs what a refresh has
-//! changed, and a source that changes all the time, which leaves no point complete, stops nothing.
+//! Only objects in which the two differ are asked for. So a check costs what a refresh has changed, and a source
+//! that changes all the time, which leaves no point complete, rarely stops anything.
 
 use super::{imported::sources_of, source::BackupBucket};
 use crate::{
