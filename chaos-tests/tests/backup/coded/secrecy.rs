@@ -38,8 +38,9 @@ fn leaks(options: &str) -> Result<[Vec<&'static str>; 2]> {
         for n in $(seq 100); do printf x | dd of=large bs=1 seek=${n}001 conv=notrunc,fsync status=none; done";
     sh(stack.at(0), "sh", &["-ec", script])?;
     run(&stack, "snapshot create marked-volume marked-snapshot --now")?;
+    // The 100 single bytes leave last, in a pack that the cache must get too.
     let is_packed =
-        || anyhow::Ok(json(&stack, "volume show marked-volume")?["usage"]["inline_bytes"].as_u64() < Some(1000));
+        || anyhow::Ok(json(&stack, "volume show marked-volume")?["usage"]["inline_bytes"].as_u64() < Some(100));
     eventually(SOON, || Ok(is_packed()? && stack.objects()?.iter().any(|key| key.contains("/8000"))))
         .context("a pack")?;
     run(&stack, &format!("warm {}", stack.at(0).display()))?;
