@@ -79,4 +79,4 @@ pub use object::{ObjectStore, PutMode, StoreError, coding, source::ExternalError
 pub use path::{Barrier, DataParts, DataPath, MemoryCharge, Shutdown};
 pub use reader::{FileBytes, FirstExtents};
 pub use settings::DataSettings;
-pub use writer::{Credits, DirtyAttr, Replay, WriteContext};
+pub use writer::{AppendPart, Credits, DirtyAttr, Replay, WriteContext};

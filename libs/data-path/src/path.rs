@@ -9,7 +9,7 @@ use crate::{
     object::{ObjectStore, Reporting},
     reader::{Blocks, DataReader, FileBytes, FirstExtents, ReadStats},
     settings::DataSettings,
-    writer::{Credits, DirtyAttr, Replay, Unlimited, WriteContext, WriteLog, WriteStats, WriterParts},
+    writer::{AppendPart, Credits, DirtyAttr, Replay, Unlimited, WriteContext, WriteLog, WriteStats, WriterParts},
 };
 use bytes::Bytes;
 use fusefs_types::{
@@ -160,7 +160,27 @@ impl DataPath {
         data: &Bytes,
         cx: WriteContext,
     ) -> FsResult<bool> {
-        self.log.queue_append(ino, end, data, cx).await
+        self.queue_append_part(ino, end, data, cx, AppendPart::Whole).await
+    }
+    /// As [`DataPath::queue_append`], for what may be a part of the application's write. Both parts are committed
+    /// together, unless the rest is very late or finds no room.
+    pub async fn queue_append_part(
+        &self,
+        ino: Ino,
+        end: impl Fn() -> u64,
+        data: &Bytes,
+        cx: WriteContext,
+        part: AppendPart,
+    ) -> FsResult<bool> {
+        self.log.queue_append(ino, end, data, cx, part).await
+    }
+    /// Whether an [`AppendPart::Rest`] would join a first part.
+    pub fn awaits_rest(&self, ino: Ino) -> bool {
+        self.log.awaits_rest(ino)
+    }
+    /// No rest follows from this writer, with None from any: commits need not wait for one.
+    pub fn write_ended(&self, ino: Ino, writer: Option<u64>) {
+        self.log.write_ended(ino, writer);
     }
     /// O_APPEND that waits: the partition assigns the offset, which is returned with the attributes; durable when it
     /// returns. `op` is the operation of the kernel's request, the same when the kernel sends it again.

@@ -37,7 +37,8 @@ impl Aging {
         self.insert(since + self.age.min(SET_AGE), since, ino);
     }
 
-    fn insert(&self, due: Instant, since: Instant, ino: Ino) {
+    /// A batch is due at this time.
+    pub fn insert(&self, due: Instant, since: Instant, ino: Ino) {
         let mut opened = self.opened.lock();
         let is_first = opened.first().is_none_or(|(first, ..)| due < *first);
         opened.insert((due, since, ino));

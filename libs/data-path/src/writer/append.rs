@@ -1,7 +1,8 @@
 //! Mutations that do not wait in the queue: appends that wait for the partition instead, holes, allocations.
 
 use super::{
-    CommitListener, WriteContext, WriteLog, backlog::Backlog, files::Visit, segments::Segments, upload::Uploader,
+    AppendPart, CommitListener, WriteContext, WriteLog, backlog::Backlog, files::Visit, segments::Segments,
+    upload::Uploader,
 };
 use crate::{Deadline, metadata::FileMetadata, object::StoreError, pace};
 use bytes::Bytes;
@@ -23,14 +24,15 @@ impl WriteLog {
         end: impl Fn() -> u64,
         data: &Bytes,
         cx: WriteContext,
+        part: AppendPart,
     ) -> FsResult<bool> {
         let deadline = self.io_deadline();
         self.records.leave_reader().await;
         loop {
-            if let Some(done) = self.buffer(ino, end(), data, &cx, false) {
+            if let Some(done) = self.buffer(ino, end(), data, &cx, part, false) {
                 return done.map(|()| true);
             }
-            if self.goes_aside(ino, data.len(), &cx) {
+            if self.goes_aside(ino, data.len(), &cx, part) {
                 return Ok(false);
             }
             self.wait_room(ino, data.len() as u64, &deadline).await?;
@@ -76,12 +78,12 @@ impl WriteLog {
     /// answer: the kernel would send it again, and nothing would tell that it is known. Where others append, too,
     /// readers here would see bytes that move when they are committed. And a crash must find an append in the journal
     /// whole, or not at all.
-    pub(super) fn goes_aside(&self, ino: Ino, len: usize, cx: &WriteContext) -> bool {
+    pub(super) fn goes_aside(&self, ino: Ino, len: usize, cx: &WriteContext, part: AppendPart) -> bool {
         cx.resent
             || cx.sync
             || len > self.records.part_max()
             || self.records.is_synchronous()
-            || self.files.is_shared(ino)
+            || (part == AppendPart::Whole && self.files.is_shared(ino))
     }
 
     /// Commits holes or allocated zeroes. The caller holds the file ([`WriteLog::hold`]), so that nothing is queued. A

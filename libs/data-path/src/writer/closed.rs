@@ -34,9 +34,9 @@ impl WriteLog {
         let waits = !self.records.is_recording() || self.backlog.is_failing() || self.late.load(Ordering::Acquire);
         self.avoid_busy(&file);
         self.records.leave_reader().await;
+        self.seal_whole(&file).await;
         {
             let mut st = file.state.lock();
-            self.committer.seal(&file, &mut st);
             st.closed_to = st.next_seq;
             if waits {
                 st.told_to = st.closed_to; // by this call

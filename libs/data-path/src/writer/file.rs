@@ -3,6 +3,7 @@
 use super::{
     DirtyAttr, Overlay, WriteContext,
     segments::{Frozen, Segments},
+    split::AwaitedRest,
 };
 use crate::{
     journal::{QUICK, RecordPlace, outside},
@@ -94,6 +95,7 @@ pub(super) struct OpenBatch {
     /// When it was opened, or got its first attributes.
     pub since: Instant,
     pub logged: Logged,
+    pub rest: Option<AwaitedRest>,
 }
 
 impl OpenBatch {
@@ -107,6 +109,7 @@ impl OpenBatch {
             set: None,
             since: Instant::now(),
             logged: Logged::default(),
+            rest: None,
         }
     }
 }

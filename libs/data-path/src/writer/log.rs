@@ -1,7 +1,7 @@
 //! What callers do with the write log: write, wait for commits, hold writes back.
 
 use super::{
-    DirtyAttr, Overlay, WriteContext, WriteLog,
+    AppendPart, DirtyAttr, Overlay, WriteContext, WriteLog,
     file::{File, FileQueue, Goal, Stamp, Status, recording},
 };
 use crate::{
@@ -30,7 +30,7 @@ impl WriteLog {
         if data.len() > self.records.part_max() || self.records.is_synchronous() || self.records.is_slow() {
             return None;
         }
-        self.buffer(ino, offset, data, &cx, true)
+        self.buffer(ino, offset, data, &cx, AppendPart::Whole, true)
     }
 
     /// Buffers a write; waits while the buffer is full or a barrier is held. Returns the bytes taken: fewer than there
@@ -244,6 +244,7 @@ impl WriteLog {
         offset: u64,
         data: &Bytes,
         cx: &WriteContext,
+        part: AppendPart,
         at_once: bool,
     ) -> Option<FsResult<()>> {
         if self.backlog.is_fenced() {
@@ -252,7 +253,7 @@ impl WriteLog {
         if self.records.has_write(offset, data, cx) {
             return Some(Ok(()));
         }
-        if cx.append && self.goes_aside(ino, data.len(), cx) {
+        if cx.append && self.goes_aside(ino, data.len(), cx, part) {
             return None;
         }
         let len = data.len() as u64;
@@ -260,7 +261,7 @@ impl WriteLog {
             return None;
         }
         let file = self.files.get(ino);
-        let done = self.buffer_into(&file, offset, data, cx, at_once);
+        let done = self.buffer_into(&file, offset, data, cx, part, at_once);
         if !matches!(done, Some(Ok(()))) {
             self.files.tidy(file);
         }
@@ -274,6 +275,7 @@ impl WriteLog {
         offset: u64,
         data: &Bytes,
         cx: &WriteContext,
+        part: AppendPart,
         at_once: bool,
     ) -> Option<FsResult<()>> {
         let len = data.len() as u64;
@@ -288,11 +290,17 @@ impl WriteLog {
         if let Err(e) = self.backlog.take_space(len) {
             return Some(Err(e));
         }
-        let offset = if cx.append { offset.max(st.end()) } else { offset };
+        let awaited = st.awaited_rest();
+        let (is_rest, is_due) = (part == AppendPart::Rest, awaited.is_some_and(|rest| rest.is_due));
+        let offset = match &st.open {
+            Some(open) if is_rest && awaited.is_some() => open.segments.end(),
+            _ if cx.append => offset.max(st.end()),
+            _ => offset,
+        };
         // Truncations wait for what this process appended, or drop it: the partition must not.
         let trunc_seq = if cx.append { u64::MAX } else { cx.trunc_seq };
         let batch = WriteContext { trunc_seq, ..*cx };
-        if st.must_seal(offset, len, &batch) {
+        if (is_due && !is_rest) || st.must_seal(offset, len + part.room(), &batch) {
             self.committer.seal(file, &mut st);
         }
         let record = || self.records.write(file.ino, offset, data, cx, self.now(), at_once);
@@ -305,8 +313,13 @@ impl WriteLog {
             return None;
         };
         self.put(file.ino, &mut st, offset, data, &batch, stamp);
-        if st.open.as_ref().is_some_and(|o| o.segments.bytes() >= limits::OBJECT_BYTES_MAX as u64) {
+        st.note_part(part);
+        let is_full = st.open.as_ref().is_some_and(|o| o.segments.bytes() >= limits::OBJECT_BYTES_MAX as u64);
+        if is_full || (is_rest && (is_due || self.files.is_shared(file.ino))) {
             self.committer.seal(file, &mut st);
+        }
+        if is_due {
+            file.changed.notify_waiters();
         }
         Some(Ok(()))
     }
@@ -340,7 +353,7 @@ impl WriteLog {
         deadline: &Deadline,
     ) -> FsResult<()> {
         loop {
-            if let Some(done) = self.buffer(ino, offset, part, cx, false) {
+            if let Some(done) = self.buffer(ino, offset, part, cx, AppendPart::Whole, false) {
                 return done;
             }
             self.wait_room(ino, part.len() as u64, deadline).await?;
@@ -392,7 +405,10 @@ impl WriteLog {
             let Some(file) = self.files.peek(ino) else { continue };
             let mut st = file.state.lock();
             if st.open.as_ref().is_some_and(|o| o.since == since) {
-                self.committer.seal(&file, &mut st);
+                match now.and_then(|_| st.seal_after_rest()) {
+                    Some(until) => self.aging.insert(until, since, ino),
+                    None => self.committer.seal(&file, &mut st),
+                }
             }
         }
     }
@@ -404,9 +420,9 @@ impl WriteLog {
 
     /// As [`WriteLog::drain`] for the batches below a number.
     async fn drain_to(&self, file: &Arc<File>, deadline: &Deadline, target: fn(&FileQueue) -> u64) -> FsResult<()> {
+        self.seal_whole(file).await;
         let goal = {
             let mut st = file.state.lock();
-            self.committer.seal(file, &mut st);
             let done_to = target(&st);
             st.aim(done_to)
         };

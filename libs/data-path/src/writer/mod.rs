@@ -16,7 +16,7 @@
 //! | `Background` (`background`) | tasks, which end with the log |
 //!
 //! `replay` and `reboot` bring back what an earlier client process left in its journal. `closed` is for mounts where
-//! close(2) does not wait: other calls do it later.
+//! close(2) does not wait: other calls do it later. `split` joins appends that the kernel has sent in two parts.
 //!
 //! # Locks
 //!
@@ -59,11 +59,13 @@ mod log;
 mod reboot;
 mod replay;
 mod segments;
+mod split;
 mod upload;
 mod window;
 
 pub use api::{CommitListener, Credits, DirtyAttr, Overlay, Unlimited, WriteContext, WriteStats};
 pub use replay::Replay;
+pub use split::AppendPart;
 
 use crate::{
     Deadline,

@@ -2,7 +2,7 @@
 
 use crate::rig::{F, Rig, append, body, fresh_op};
 use fusefs_data_path::{
-    DataSettings, FileMetadata, WriteContext,
+    AppendPart, DataSettings, FileMetadata, WriteContext,
     testing::{MetadataFaults, OtherClient},
 };
 use fusefs_types::{
@@ -76,6 +76,40 @@ async fn appends_move_behind_what_others_have_appended() {
             want = [&want[..at], &body(70, 4), &want[at..]].concat();
             assert!(r.committed() == want);
         }
+    }
+}
+
+async fn append_part(r: &Rig, seed: u8, part: AppendPart) {
+    let (data, cx) = (body(100, seed).into(), WriteContext { append: true, ..r.cx() });
+    let end = || r.committed().len() as u64;
+    assert!(r.path.queue_append_part(F, end, &data, cx, part).await.expect("append"), "it is queued");
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_commit_parts_an_append_that_the_kernel_has_split() {
+    let (r, mut want) = (Rig::new(DataSettings::default()), Vec::new());
+    // In the second round the other client is known.
+    for _ in 0..2 {
+        append_part(&r, 1, AppendPart::First(7)).await;
+        let rest = async {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            r.cold().append(F, body(70, 2).into(), fresh_op()).await.expect("another client");
+            r.path.write_ended(F, Some(8));
+            append_part(&r, 3, AppendPart::Rest).await;
+        };
+        tokio::join!(r.path.flush(F), rest).0.expect("flush");
+        want.extend([body(70, 2), body(100, 1), body(100, 3)].concat());
+        assert!(r.committed() == want);
+    }
+    for is_ended in [false, true] {
+        let start = tokio::time::Instant::now();
+        append_part(&r, 4, AppendPart::First(7)).await;
+        if is_ended {
+            r.path.write_ended(F, Some(7));
+        }
+        r.path.flush(F).await.expect("flush");
+        want.extend(body(100, 4));
+        assert!(r.committed() == want && (start.elapsed().as_millis() < 250) == is_ended);
     }
 }
 
