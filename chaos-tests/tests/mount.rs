@@ -2,6 +2,8 @@
 
 #[path = "mounts/memory.rs"]
 mod memory;
+#[path = "mounts/page_cache.rs"]
+mod page_cache;
 #[path = "mounts/sizes.rs"]
 mod sizes;
 

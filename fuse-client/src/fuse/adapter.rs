@@ -294,7 +294,10 @@ impl Filesystem for Adapter {
         reply: ReplyData,
     ) {
         let ino = self.root.ino(ino);
-        let op = |vfs: Arc<Vfs>, rq: Arc<Request>| async move { vfs.read(&rq, ino, fh.0, offset, size).await };
+        let op = |vfs: Arc<Vfs>, rq: Arc<Request>| {
+            vfs.read_came(&rq, ino, offset);
+            async move { vfs.read(&rq, ino, fh.0, offset, size).await }
+        };
         self.run(rq, op, move |r| match r {
             Ok(data) => reply.data(&data),
             Err(e) => reply.error(errno(e)),
@@ -330,8 +333,9 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn flush(&self, rq: &fuser::Request, ino: INodeNo, _fh: FileHandle, _owner: LockOwner, reply: ReplyEmpty) {
+    fn flush(&self, rq: &fuser::Request, ino: INodeNo, fh: FileHandle, _owner: LockOwner, reply: ReplyEmpty) {
         let ino = self.root.ino(ino);
+        self.vfs.data().write_ended(ino, Some(fh.0));
         let op = |vfs: Arc<Vfs>, rq: Arc<Request>| async move { vfs.flush(&rq, ino).await };
         self.run(rq, op, empty(reply));
     }

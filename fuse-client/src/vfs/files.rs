@@ -2,11 +2,12 @@
 
 use super::chattr::{check_open, check_write};
 use super::handle::Handle;
+use super::page_cache::{is_cached_append, without_padding};
 use super::privileges::is_set_id;
 use super::{OpenAnswer, Request, Vfs, check_size, lost_data::UntakenPages, unexpected};
 use crate::meta::Settle;
 use bytes::Bytes;
-use fusefs_data_path::{Deadline, DirtyAttr, ExtentMap, FileBytes, FirstExtents, WriteContext};
+use fusefs_data_path::{AppendPart, Deadline, DirtyAttr, ExtentMap, FileBytes, FirstExtents, WriteContext};
 use fusefs_types::{
     FsError, FsResult, Ino, Mode,
     ids::OpId,
@@ -153,7 +154,7 @@ impl Vfs {
     /// Reads at most `len` bytes. 0 metadata RPCs while attributes are valid and the extents are known; 0 requests to
     /// the store and 0 copies for what this mount has written or read before, as far as its cache goes. Waits for
     /// writes to this range that came before, if the kernel keeps the answer.
-    pub async fn read_parts(&self, _rq: &Request, ino: Ino, fh: u64, offset: u64, len: u32) -> FsResult<FileBytes> {
+    pub async fn read_parts(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, len: u32) -> FsResult<FileBytes> {
         self.gate().await?;
         let handle = Handle::unpack(fh).ok_or(FsError::BadHandle)?;
         // Bounds how long a reader may go on with an old extent map.
@@ -168,6 +169,9 @@ impl Vfs {
             // The extents were older than the attributes. The kernel would show zeroes up to the size that it knows.
             self.data.invalidate(ino);
             bytes = self.data.read_parts(ino, offset, len as usize).await?;
+        }
+        if bytes.is_empty() && offset > attr.size && !handle.is_direct() {
+            self.await_lower_reads(rq, ino, offset).await;
         }
         if bytes.len() < len as usize {
             self.inodes.change_kernel_size(ino, |known| known.min(offset.saturating_add(bytes.len() as u64)));
@@ -206,13 +210,18 @@ impl Vfs {
         let append = (flags & libc::O_APPEND != 0).then(|| rq.next_op(self.settings.mount));
         // The journal needs the version behind these changes, or a replay would take them for another client's.
         let mut attr = self.strip(rq, attr).await?;
+        let cached = is_cached_append(rq, fh, flags).then(|| offset..offset.saturating_add(len.into()));
+        let part = cached.as_ref().map_or(AppendPart::Whole, |written| self.append_part(ino, fh, written));
+        let data = if rq.is_mapped() { without_padding(data, offset, attr.size) } else { data };
+        let padding = len - data.len() as u32;
         let offset = if append.is_some() { attr.size } else { offset };
         check_size(offset, u64::from(len))?;
         // A partition drops capabilities when it appends. Stores into a mapping keep them, as on a local disk.
         if append.is_none() && !rq.is_mapped() {
             attr = self.drop_capability(attr).await?;
         }
-        let sync = self.settings.sync || flags & (libc::O_SYNC | libc::O_DSYNC) != 0;
+        // Linux follows the last part of a cached write with an fsync.
+        let sync = self.settings.sync || (flags & (libc::O_SYNC | libc::O_DSYNC) != 0 && part == AppendPart::Whole);
         let cx = WriteContext {
             trunc_seq: attr.trunc_seq,
             kill_priv: append.is_some() && rq.kills_privileges(),
@@ -222,12 +231,16 @@ impl Vfs {
             append: append.is_some(),
             sync,
         };
-        let taken = match (self.data.try_write(ino, offset, &data, cx), append) {
+        let at_once = if part == AppendPart::Whole { self.data.try_write(ino, offset, &data, cx) } else { None };
+        let taken = match (at_once, append) {
             (Some(done), _) => done.map(|()| len)?,
-            (None, Some(op)) => self.append(rq, ino, data, cx, (offset, op)).await.map(|()| len)?,
-            (None, None) => self.data.write(ino, offset, data, cx).await.map(|n| n as u32)?, // at most `len`
+            (None, Some(op)) => self.append(rq, ino, (data, part), cx, (offset, op)).await.map(|()| len)?,
+            (None, None) => self.data.write(ino, offset, data, cx).await.map(|n| n as u32 + padding)?, // at most `len`
         };
         rq.landed();
+        if let Some(written) = cached.filter(|written| written.start > offset) {
+            self.drop_misplaced(ino, &written).await;
+        }
         // The file outgrows what a delegate commits by itself, so its create can be replicated while it is written.
         if (offset..offset + u64::from(len)).contains(&(INLINE_COMMIT_BYTES_MAX as u64)) {
             self.meta.hurry(ino);
@@ -246,12 +259,12 @@ impl Vfs {
         &self,
         rq: &Request,
         ino: Ino,
-        data: Bytes,
+        (data, part): (Bytes, AppendPart),
         cx: WriteContext,
         (at, op): (u64, OpId),
     ) -> FsResult<()> {
         let end = || self.inodes.newest(ino).map_or(at, |attr| attr.size);
-        if self.data.queue_append(ino, end, &data, cx).await? {
+        if self.data.queue_append_part(ino, end, &data, cx, part).await? {
             return Ok(());
         }
         let (_, after) = self.data.append(ino, data, op).await?;
@@ -338,6 +351,7 @@ impl Vfs {
     /// fsync(2), fdatasync(2): commits. Does not wait for the bytes of other files, which may take long.
     pub async fn fsync(&self, _rq: &Request, ino: Ino) -> FsResult<()> {
         self.gate().await?;
+        self.data.write_ended(ino, None); // the kernel has the inode's lock
         self.data.fsync(ino).await?;
         self.meta.settle(Some(ino), Settle::Sync).await
     }

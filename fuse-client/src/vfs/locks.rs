@@ -80,6 +80,8 @@ pub trait KernelCaches: Send + Sync + 'static {
     async fn inval_inode(&self, ino: Ino);
     /// As [`KernelCaches::inval_inode`] for the attributes only; takes no lock that a request may wait for.
     async fn inval_attr(&self, ino: Ino);
+    /// As [`KernelCaches::inval_inode`] for the pages in a range.
+    async fn inval_pages(&self, _ino: Ino, _range: std::ops::Range<u64>) {}
     /// Raises the size that the kernel has of a file, if it has a smaller one. Waits for the lock of the last page.
     async fn raise_size(&self, _ino: Ino, _size: NonZeroU64) {}
     /// Ends the validity of a name, if that can be done. Waits for the directory's lock, which a request may hold.
@@ -436,6 +438,7 @@ impl Vfs {
     /// lock is granted (PROTOCOL 38). Errors: WouldBlock (without `wait`), Interrupted (nothing was granted), Deadlock,
     /// NoLocks, Stale, those of fsync.
     pub async fn setlk(&self, rq: &Request, ino: Ino, fh: u64, lock: VfsLock, flock: bool, wait: bool) -> FsResult<()> {
+        self.data.write_ended(ino, Some(fh));
         self.withdraw(rq);
         let owner = LockOwner { space: space(flock), id: lock.owner };
         let end = lock.end.min(LOCK_END);

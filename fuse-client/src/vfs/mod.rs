@@ -34,6 +34,7 @@ mod moved;
 mod name_log;
 mod names;
 mod news;
+mod page_cache;
 mod pauses;
 mod privileges;
 mod quota;
@@ -221,6 +222,8 @@ pub struct Vfs {
     /// Kept until everything that the kernel sends again has been read: any of it may be a create.
     resuming: Mutex<Option<Creating>>,
     writes: Arc<WritesUnderWay>,
+    /// First bytes of the reads that the kernel has no answer to yet.
+    reads: Arc<WritesUnderWay>,
     corrections: tokio::task::JoinHandle<()>,
     /// Whether the kernel checks permissions by access control lists.
     acls: AtomicBool,
@@ -311,6 +314,7 @@ impl Vfs {
             second_tries: second_try::SecondTries::new(),
             resuming: Mutex::new(resuming),
             writes: Arc::default(),
+            reads: Arc::default(),
             corrections,
             acls: AtomicBool::new(true),
             has_privilege_flags: AtomicBool::new(false),

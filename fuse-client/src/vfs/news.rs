@@ -1,8 +1,7 @@
 //! Brings the kernel's attributes, pages and size of a file up to date, before an open or a lock is answered.
 //!
 //! `sendfile`, `splice`, `copy_file_range` and mappings ask for no attributes, so invalid ones are not enough for them:
-//! old pages must be gone, and the size must not be too small. One that is too large ends at a short read,
-//! unless a local write makes the kernel disregard that.
+//! old pages must be gone, and the size must not be too small. For one that is too large, see `page_cache`.
 //!
 //! No message to the kernel for a version that it has, one for a changed file, and two for one that has grown.
 

@@ -91,7 +91,7 @@ pub struct Request {
     registered: AtomicBool,
     /// While a request of an earlier process is under way, any inode may be one that it made.
     maker: Mutex<Option<Creating>>,
-    /// Until the bytes of this write are in the file, reads wait for them.
+    /// Until the bytes of this write are in the file, reads wait for them. A read is under way until its reply.
     write: Mutex<Option<WriteUnderWay>>,
 }
 
@@ -124,6 +124,9 @@ impl Request {
     }
     pub(super) fn set_under_way(&self, write: WriteUnderWay) {
         *self.write.lock() = Some(write);
+    }
+    pub(super) fn is_under_way(&self) -> bool {
+        self.write.lock().is_some()
     }
     /// Reads see the bytes of this write. One that fails ends with its request.
     pub(super) fn landed(&self) {

@@ -59,6 +59,9 @@ impl KernelCaches for Notifier {
     async fn inval_attr(&self, ino: Ino) {
         inval(self, ino, NO_PAGES).await;
     }
+    async fn inval_pages(&self, ino: Ino, range: std::ops::Range<u64>) {
+        inval(self, ino, (range.start as i64, (range.end - range.start) as i64)).await;
+    }
     async fn raise_size(&self, ino: Ino, size: NonZeroU64) {
         let this = self.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || this.send(&Notification::Grown { ino, size })).await

@@ -28,6 +28,7 @@ pub(super) fn open(server: &Arc<KernelServer>, job: Job, ino: Ino, flags: i32) {
 
 pub(super) fn read(server: &Arc<KernelServer>, job: Job, ino: Ino, args: ReadIn) {
     let (vfs, rq) = parts(server, &job);
+    vfs.read_came(&rq, ino, args.offset);
     let work = async move { vfs.read_parts(&rq, ino, args.fh, args.offset, args.size).await };
     server.run(job, Class::Query, work, |reply, r| match r {
         Ok(data) => reply.parts(&data.parts().map(|part| &part[..]).collect::<Vec<_>>()),
@@ -70,6 +71,7 @@ pub(super) fn write(server: &Arc<KernelServer>, job: Job, ino: Ino, args: &Write
 
 pub(super) fn flush(server: &Arc<KernelServer>, job: Job, ino: Ino, fh: u64) {
     let ((vfs, rq), locks) = (parts(server, &job), server.locks.clone());
+    vfs.data().write_ended(ino, Some(fh));
     let work = async move {
         let flushed = vfs.flush(&rq, ino).await;
         vfs.descriptor_closed(&rq, ino, fh).await;
