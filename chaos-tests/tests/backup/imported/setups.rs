@@ -360,3 +360,17 @@ fn a_copy_keeps_a_snapshot_whose_replacement_has_lost_an_object() -> Result<()> 
     run(&stack, replace)?;
     run(&stack, &copy).map(drop)
 }
+
+#[test]
+fn a_source_that_does_not_respond_hides_no_loss_of_another() -> Result<()> {
+    let ((stack, lake), pond) = (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, SourceBucket::start(S3Kind::Versitygw)?);
+    let replace = "snapshot create work nightly --now --replace";
+    lake.put("lost", "data")?;
+    pond.put("unknown", "data")?;
+    for line in [replace, &format!("source add pond {}", pond.url()), "import lake work", "import pond work"] {
+        run(&stack, line)?;
+    }
+    lake.put("lost", "other")?;
+    pond.gate.set(GateMode::Unavailable);
+    says(&stack, 1, replace, "key \"lost\"")
+}

@@ -9,7 +9,7 @@ use crate::{
     cmd::{externals, points::expect_backups},
     out::plain,
 };
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail};
 use fusefs_data_path::Sources;
 use fusefs_master::catalogs::{Branch, Family};
 use fusefs_metanode::read_image;
@@ -53,13 +53,21 @@ struct LossProbe<'a> {
 }
 
 impl LossProbe<'_> {
+    /// Notes the lost ones of some objects, also if others are denied.
+    async fn ask(&mut self, objects: Vec<ExternalObject>) -> Result<()> {
+        let found = externals::unreadable(self.sources, objects.into_iter()).await?;
+        let (lost, denied): (Vec<_>, Vec<_>) = found.into_iter().partition(|(_, why)| why.is_loss());
+        self.asked.extend(lost.into_iter().map(|(object, why)| (object.id(), Some(why.to_string()))));
+        denied.first().map_or(Ok(()), |(object, why)| bail!("cannot read {object}: {why}"))
+    }
+
     /// The number of lost objects that `own` has and `other` has not, and one of them.
-    async fn losses(&mut self, own: &ExternalSet, other: &ExternalSet) -> Result<(usize, Option<String>)> {
+    async fn losses(&mut self, own: &ExternalSet, other: &ExternalSet) -> (usize, Option<String>) {
         let only = || own.iter().filter(|(id, _)| !other.contains_key(id));
-        let new = only().filter(|(id, _)| !self.asked.contains_key(id)).map(|(_, object)| object.clone());
-        for (object, why) in externals::unreadable(self.sources, new).await? {
-            ensure!(why.is_loss(), "cannot read {object}: {why}");
-            self.asked.insert(object.id(), Some(why.to_string()));
+        for source in BTreeSet::from_iter(only().map(|(_, object)| &object.source)) {
+            let new = only().filter(|(id, object)| object.source == *source && !self.asked.contains_key(id));
+            let new = Vec::from_iter(new.map(|(_, object)| object.clone()));
+            or_warn(self.ask(new).await.map(|()| None));
         }
         let (mut count, mut first) = (0, None);
         for (id, object) in only() {
@@ -68,13 +76,13 @@ impl LossProbe<'_> {
                 count += 1;
             }
         }
-        Ok((count, first))
+        (count, first)
     }
 
     /// A lost object of `new`, if it has lost more of them than `old`.
-    async fn setback(&mut self, new: &ExternalSet, old: &ExternalSet) -> Result<Option<String>> {
-        let (count, Some(lost)) = self.losses(new, old).await? else { return Ok(None) };
-        Ok((self.losses(old, new).await?.0 < count).then_some(lost))
+    async fn setback(&mut self, new: &ExternalSet, old: &ExternalSet) -> Option<String> {
+        let (count, Some(lost)) = self.losses(new, old).await else { return None };
+        (self.losses(old, new).await.0 < count).then_some(lost)
     }
 
     /// For a point that takes the place of one that is no better.
@@ -119,7 +127,7 @@ pub(super) async fn check_copy(cluster: Option<&ClusterClient>, to: &BackupBucke
                 let new = needed_by_point(to, family, successor).await?;
                 for number in dropped.into_iter().filter(|_| !new.is_empty()) {
                     let Ok(old) = needed_by_point(to, &copied, number).await else { continue };
-                    if let Some(lost) = probe.setback(&new, &old).await? {
+                    if let Some(lost) = probe.setback(&new, &old).await {
                         return Ok(Some(lost));
                     }
                 }
@@ -156,7 +164,7 @@ pub async fn check_replacement(cluster: &ClusterClient, volume: &str, (snapshot,
         let (old, new) = (needed_by_point(&bucket, &family, old).await?, needed_by_volume(cluster, volume).await?);
         let sources = sources_of(Some(cluster), &family);
         let mut probe = LossProbe { sources: &sources, asked: BTreeMap::new() };
-        let lost = probe.setback(&new, &old).await?;
+        let lost = probe.setback(&new, &old).await;
         if lost.is_none() {
             probe.warn_of_losses(&new);
         }
