@@ -26,6 +26,17 @@ pub struct WriteContext {
     pub sync: bool,
 }
 
+/// What an append is of the application's write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AppendPart {
+    /// All of it.
+    Whole,
+    /// Perhaps only its beginning. The number names the writer for [`DataPath::write_ended`](crate::DataPath::write_ended).
+    First(u64),
+    /// Perhaps what follows such a beginning.
+    Rest,
+}
+
 /// What attribute replies must overlay while a file has uncommitted bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DirtyAttr {

@@ -3,7 +3,6 @@
 use super::{
     DirtyAttr, Overlay, WriteContext,
     segments::{Frozen, Segments},
-    split::AwaitedRest,
 };
 use crate::{
     journal::{QUICK, RecordPlace, outside},
@@ -96,6 +95,15 @@ pub(super) struct OpenBatch {
     pub since: Instant,
     pub logged: Logged,
     pub rest: Option<AwaitedRest>,
+}
+
+/// An open batch ends with what may be the first part of an append.
+#[derive(Clone, Copy)]
+pub(super) struct AwaitedRest {
+    pub writer: u64,
+    pub until: Instant,
+    /// A task wants the batch closed.
+    pub is_due: bool,
 }
 
 impl OpenBatch {

@@ -63,9 +63,8 @@ mod split;
 mod upload;
 mod window;
 
-pub use api::{CommitListener, Credits, DirtyAttr, Overlay, Unlimited, WriteContext, WriteStats};
+pub use api::{AppendPart, CommitListener, Credits, DirtyAttr, Overlay, Unlimited, WriteContext, WriteStats};
 pub use replay::Replay;
-pub use split::AppendPart;
 
 use crate::{
     Deadline,

@@ -5,8 +5,8 @@
 //! write that happens to end with a page, so it is buffered like any other, and its batch stays open for a moment.
 
 use super::{
-    WriteLog,
-    file::{File, FileQueue},
+    AppendPart, WriteLog,
+    file::{AwaitedRest, File, FileQueue},
 };
 use crate::pace;
 use fusefs_types::Ino;
@@ -18,31 +18,11 @@ const REST_WAIT: Duration = Duration::from_millis(250);
 /// Room that the batch of a first part has for the rest.
 const REST_MAX: u64 = 1 << 20;
 
-/// What an append is of the application's write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AppendPart {
-    /// All of it.
-    Whole,
-    /// Perhaps only its beginning. The number names the writer for [`DataPath::write_ended`](crate::DataPath).
-    First(u64),
-    /// Perhaps what follows such a beginning.
-    Rest,
-}
-
 impl AppendPart {
     /// Bytes that may have to follow in the same batch.
     pub(super) fn room(self) -> u64 {
         if matches!(self, AppendPart::First(_)) { REST_MAX } else { 0 }
     }
-}
-
-/// An open batch ends with a first part.
-#[derive(Clone, Copy)]
-pub(super) struct AwaitedRest {
-    writer: u64,
-    until: Instant,
-    /// A task wants the batch closed.
-    pub is_due: bool,
 }
 
 impl FileQueue {
