@@ -10,9 +10,10 @@ use fusefs_chaos_tests::{
 use rustix::fs::{FlockOperation, flock};
 use std::{
     fs::{self, File},
-    io::{self, Write},
+    io::{self, Seek, SeekFrom, Write},
     os::{fd::AsRawFd, unix::fs::OpenOptionsExt},
     path::Path,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::Duration,
 };
@@ -92,6 +93,39 @@ fn a_mapping_does_not_extend_a_file_that_was_cut() -> Result<()> {
     let stored = fs::read(stack.at(2).join("f"))?;
     ensure!(stored == b"\0\0!", "{} bytes are stored", stored.len());
     Ok(())
+}
+
+fn pass_lock(path: &Path, is_over: &AtomicBool) -> io::Result<()> {
+    let file = File::options().append(true).create(true).open(path)?;
+    while !is_over.load(Relaxed) {
+        for step in [FlockOperation::LockExclusive, FlockOperation::Unlock] {
+            flock(&file, step)?;
+            pause(Duration::from_micros(200));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn locks_of_other_files_hide_no_foreign_truncation() -> Result<()> {
+    let ((stack, _gate), is_over) = (three_mounts()?, AtomicBool::new(false));
+    let (here, there) = (stack.at(0).join("f"), stack.at(1).join("f"));
+    let round = |round| {
+        fs::write(&here, [b'x'; 3000])?;
+        File::options().write(true).open(&there)?.set_len(100)?;
+        let end = File::open(&here)?.seek(SeekFrom::End(0))?;
+        ensure!(end == 100, "round {round}: the file ends at {end}");
+        Ok(())
+    };
+    thread::scope(|scope| {
+        for n in 0..8 {
+            let (path, is_over) = (stack.at(n % 2).join(format!("lock{}", n / 2)), &is_over);
+            scope.spawn(move || pass_lock(&path, is_over).unwrap());
+        }
+        let done = (0..500).try_for_each(round);
+        is_over.store(true, Relaxed);
+        done
+    })
 }
 
 fn append_records(path: &Path, letter: u8, len: usize, flags: i32) -> io::Result<()> {

@@ -54,6 +54,10 @@ impl Vfs {
             Err(e) => (self.ghost(ino, e).map_err(|e| self.by_number(ino, e))?, self.attr_until(self.now())),
         };
         self.recall_before_rename(rq, ino).await;
+        if !rq.by_handle && self.inodes.is_cut(ino, self.now()) {
+            self.told_for_once(&attr, None);
+            return Ok(self.keep_linked(attr, Duration::ZERO));
+        }
         self.told(&attr, None);
         Ok(self.keep_linked(attr, self.kernel_attr_ttl(ino, left(until, self.now()))))
     }
@@ -146,6 +150,12 @@ impl Vfs {
     /// Notes what the kernel is told of an inode, perhaps by a name. The kernel drops its pages of a changed file only
     /// when size or mtime are others. `cp -p` and `rsync -t` may leave both as they were: then it gets a message.
     pub(super) fn told(&self, attr: &Attr, name: Option<(Ino, &Name)>) {
+        self.inodes.with_cut(attr.ino, |cut| cut.is_uncached = false);
+        self.told_for_once(attr, name);
+    }
+
+    /// The same if the kernel does not keep the attributes.
+    fn told_for_once(&self, attr: &Attr, name: Option<(Ino, &Name)>) {
         if let Some((parent, name)) = name.filter(|_| attr.kind == FileKind::Directory && attr.nlink > 0) {
             self.moved.directories.note(attr.ino, parent, name);
             self.has_name(attr);

@@ -205,12 +205,17 @@ impl Vfs {
         self.take_range(rq, ino, ((flags & libc::O_APPEND == 0).then_some(offset), len.into()), len.into()).await?;
         // What the write is relative to must not be older than the validity: a commit is clipped by truncations that
         // it did not know of.
-        let (attr, _) = self.attr(ino).await?;
+        let (mut attr, _) = self.attr(ino).await?;
+        let cached = is_cached_append(rq, fh, flags).then(|| offset..offset.saturating_add(len.into()));
+        if let Some(written) = cached.as_ref().filter(|written| written.start > attr.size) {
+            self.drop_misplaced(ino, written).await;
+            self.gate_change().await?;
+            (attr, _) = self.attr(ino).await?;
+        }
         check_write(rq, &attr, false)?;
         let append = (flags & libc::O_APPEND != 0).then(|| rq.next_op(self.settings.mount));
         // The journal needs the version behind these changes, or a replay would take them for another client's.
         let mut attr = self.strip(rq, attr).await?;
-        let cached = is_cached_append(rq, fh, flags).then(|| offset..offset.saturating_add(len.into()));
         let part = cached.as_ref().map_or(AppendPart::Whole, |written| self.append_part(ino, fh, written));
         let data = if rq.is_mapped() { without_padding(data, offset, attr.size) } else { data };
         let padding = len - data.len() as u32;
@@ -238,9 +243,6 @@ impl Vfs {
             (None, None) => self.data.write(ino, offset, data, cx).await.map(|n| n as u32 + padding)?, // at most `len`
         };
         rq.landed();
-        if let Some(written) = cached.filter(|written| written.start > offset) {
-            self.drop_misplaced(ino, &written).await;
-        }
         // The file outgrows what a delegate commits by itself, so its create can be replicated while it is written.
         if (offset..offset + u64::from(len)).contains(&(INLINE_COMMIT_BYTES_MAX as u64)) {
             self.meta.hurry(ino);

@@ -81,7 +81,8 @@ impl Vfs {
         let Some(kernel) = self.locks.kernel().await else { return };
         // A lookup brings new attributes, but an open file needs none.
         for ino in self.open.inodes() {
-            if ino != locked && (settings.resumed || self.inodes.get(ino, now).is_some()) {
+            let is_spared = ino == locked || self.inodes.with_cut(ino, |cut| cut.is_uncached) == Some(true);
+            if !is_spared && (settings.resumed || self.inodes.get(ino, now).is_some()) {
                 kernel.inval_attr(ino).await;
             }
         }

@@ -1,5 +1,6 @@
 //! Inode cache: attributes with a validity time, least recently used out first.
 
+use super::foreign_cut::ForeignCut;
 use super::name_log::{GivenName, NameLog};
 use super::privileges::{SetIdOrigin, is_set_id};
 use fusefs_types::{Attr, Hlc, Ino, Name, Time, limits, ops::ReadTime};
@@ -26,6 +27,8 @@ struct CachedInode {
     /// The size in the kernel is at least this. Replies only lower it, since the kernel may discard them, except
     /// for the one from which it makes its inode. None = there was none yet.
     kernel_size: Option<u64>,
+    /// The size in the kernel may be too large.
+    cut: Option<Box<ForeignCut>>,
     /// Other mounts may have changed the file since `seen`.
     foreign: bool,
     /// Version since which only this mount has changed the inode, as far as known.
@@ -55,6 +58,7 @@ impl CachedInode {
             shown,
             seen: None,
             kernel_size: None,
+            cut: None,
             foreign: false,
             own_since,
             no_capability,
@@ -147,6 +151,9 @@ impl InodeCache {
             }
             if foreign && attr.change > node.attr.change {
                 (node.foreign, node.own_since) = (true, attr.change);
+                if node.kernel_size.is_some_and(|size| attr.size < size.max(node.attr.size)) {
+                    node.cut = Some(Box::default());
+                }
             }
             let until = if until < node.stale { 0 } else { until };
             let same = node.attr.change == attr.change;
@@ -275,6 +282,19 @@ impl InodeCache {
         if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
             node.kernel_size = Some(change(node.kernel_size.unwrap_or(0)));
         }
+    }
+
+    /// Looks at a file that another mount has cut. None = it has not.
+    pub(super) fn with_cut<T>(&self, ino: Ino, look: impl FnOnce(&mut ForeignCut) -> T) -> Option<T> {
+        self.shard(ino).lock().peek_mut(&ino)?.cut.as_deref_mut().map(look)
+    }
+
+    /// The kernel asks for attributes. True = it must not keep them, because of such a cut.
+    pub(super) fn is_cut(&self, ino: Ino, now: u64) -> bool {
+        let mut shard = self.shard(ino).lock();
+        let Some(node) = shard.peek_mut(&ino) else { return false };
+        node.cut.take_if(|cut| cut.is_settled(now));
+        node.cut.is_some()
     }
 
     /// Name by which the kernel was told of the inode last.

@@ -15,6 +15,7 @@ mod dir_version;
 mod dirs;
 mod file_metadata;
 mod files;
+mod foreign_cut;
 mod ghosts;
 pub mod handle;
 mod handle_file;

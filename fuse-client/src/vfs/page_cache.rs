@@ -14,8 +14,8 @@ use tokio::time::{sleep, timeout};
 const PAGE: u64 = 4096;
 /// How long a read beyond the end waits for others that the kernel has sent with it to be seen.
 const READ_SPREAD: Duration = Duration::from_millis(20);
-/// How long a write waits for its pages to be dropped. Old kernels, and those with larger pages, may have them locked
-/// until the answer.
+/// How long a write waits for its pages to be dropped. One of them may be locked by a read that waits for the write,
+/// or until the answer by a kernel that is old or has larger pages.
 const DROP_WAIT: Duration = Duration::from_secs(1);
 
 /// Whether Linux has put this write into its pages, at the end of the file as it knows it.
@@ -66,7 +66,8 @@ impl Vfs {
         }
     }
 
-    /// For an append that has landed before the place where the kernel has cached it.
+    /// For an append that will land before the place where the kernel has cached it. Once it has landed, its answer
+    /// must not wait: the journal could forget it first, and a restarted client would repeat it.
     pub(super) async fn drop_misplaced(&self, ino: Ino, written: &Range<u64>) {
         if let (Some(pages), Some(kernel)) = (unlocked_pages(written), self.locks.kernel().await) {
             let _ = timeout(DROP_WAIT, kernel.inval_pages(ino, pages)).await; // the drop goes on

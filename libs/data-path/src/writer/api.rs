@@ -31,7 +31,7 @@ pub struct WriteContext {
 pub enum AppendPart {
     /// All of it.
     Whole,
-    /// Perhaps only its beginning. The number names the writer for [`DataPath::write_ended`](crate::DataPath::write_ended).
+    /// Perhaps only its beginning. The number names the writer for [`crate::DataPath::write_ended`].
     First(u64),
     /// Perhaps what follows such a beginning.
     Rest,
