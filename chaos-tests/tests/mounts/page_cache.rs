@@ -95,6 +95,44 @@ fn a_mapping_does_not_extend_a_file_that_was_cut() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_read_beyond_the_end_leaves_no_zeroes_where_an_append_lands() -> Result<()> {
+    let ((stack, _gate), added) = (three_mounts()?, Rng::new(2, 0).bytes(40_000));
+    for round in 0..10 {
+        let (name, sink) = (round.to_string(), File::create(stack.tmp().join("sink"))?);
+        let (file, content) = cut_elsewhere(&stack, &name, (60_000, 10_000), true)?;
+        thread::scope(|scope| {
+            scope.spawn(|| rustix::fs::sendfile(&sink, &file, Some(&mut 32_768), 4096).unwrap());
+            pause(Duration::from_millis(5));
+            (&file).write_all(&added)
+        })?;
+        store_mapped(&file, 33_000, || Ok(()))?;
+        let mut want = [&content[..], &added].concat();
+        want[33_000] = b'!';
+        ensure!(fs::read(stack.at(2).join(name))? == want, "round {round}: wrong bytes are stored");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_lock_shows_the_size_of_an_open_file_that_was_renamed() -> Result<()> {
+    let (stack, _gate) = three_mounts()?;
+    let at = |mount, name| stack.at(mount).join(name);
+    let (own_lock, their_lock) = (File::create(at(0, "lock"))?, File::open(at(1, "lock"))?);
+    let (mut own, mut theirs) = (File::create(at(0, "f"))?, File::options().write(true).open(at(1, "f"))?);
+    flock(&own_lock, FlockOperation::LockExclusive)?;
+    assert_eq!(own.metadata()?.len(), 0);
+    fs::rename(at(0, "f"), at(0, "g"))?;
+    flock(&own_lock, FlockOperation::Unlock)?;
+    flock(&their_lock, FlockOperation::LockExclusive)?;
+    theirs.write_all(b"theirs")?;
+    theirs.sync_all()?;
+    flock(&their_lock, FlockOperation::Unlock)?;
+    flock(&own_lock, FlockOperation::LockExclusive)?;
+    assert_eq!(own.seek(SeekFrom::End(0))?, 6);
+    Ok(())
+}
+
 fn pass_lock(path: &Path, is_over: &AtomicBool) -> io::Result<()> {
     let file = File::options().append(true).create(true).open(path)?;
     while !is_over.load(Relaxed) {

@@ -170,8 +170,9 @@ impl Vfs {
             self.data.invalidate(ino);
             bytes = self.data.read_parts(ino, offset, len as usize).await?;
         }
-        if bytes.is_empty() && offset > attr.size && !handle.is_direct() {
-            self.await_lower_reads(rq, ino, offset).await;
+        if bytes.is_empty() && offset > attr.size && !handle.is_direct() && rq.is_under_way() {
+            self.await_lower_reads(ino, offset).await;
+            bytes = self.data.read_parts(ino, offset, len as usize).await?; // a write may have landed there
         }
         if bytes.len() < len as usize {
             self.inodes.change_kernel_size(ino, |known| known.min(offset.saturating_add(bytes.len() as u64)));
@@ -208,7 +209,7 @@ impl Vfs {
         let (mut attr, _) = self.attr(ino).await?;
         let cached = is_cached_append(rq, fh, flags).then(|| offset..offset.saturating_add(len.into()));
         if let Some(written) = cached.as_ref().filter(|written| written.start > attr.size) {
-            self.drop_misplaced(ino, written).await;
+            self.drop_misplaced(ino, written, attr.size).await;
             self.gate_change().await?;
             (attr, _) = self.attr(ino).await?;
         }

@@ -82,7 +82,7 @@ impl Vfs {
         // A lookup brings new attributes, but an open file needs none.
         for ino in self.open.inodes() {
             let is_spared = ino == locked || self.inodes.with_cut(ino, |cut| cut.is_uncached) == Some(true);
-            if !is_spared && (settings.resumed || self.inodes.get(ino, now).is_some()) {
+            if !is_spared && (settings.resumed || self.inodes.may_be_kept(ino, now)) {
                 kernel.inval_attr(ino).await;
             }
         }

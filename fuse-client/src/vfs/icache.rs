@@ -127,6 +127,11 @@ impl InodeCache {
         next.filter(wanted).collect()
     }
 
+    /// Whether the kernel may still use attributes, also those that have expired here or were evicted.
+    pub(super) fn may_be_kept(&self, ino: Ino, now: u64) -> bool {
+        self.shard(ino).lock().peek(&ino).is_none_or(|node| node.used_lately(now))
+    }
+
     /// The newest attributes seen, valid or not.
     pub(crate) fn newest(&self, ino: Ino) -> Option<Attr> {
         self.shard(ino).lock().peek(&ino).map(|n| n.attr)

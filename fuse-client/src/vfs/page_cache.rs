@@ -8,7 +8,7 @@ use bytes::Bytes;
 use fusefs_data_path::AppendPart;
 use fusefs_types::Ino;
 use std::{ops::Range, time::Duration};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// The smallest page of Linux.
 const PAGE: u64 = 4096;
@@ -36,10 +36,12 @@ pub(super) fn without_padding(mut pages: Bytes, offset: u64, size: u64) -> Bytes
     pages
 }
 
-/// The pages of a write that the kernel has unlocked. A partly written last one may be locked, and is not valid then.
-fn unlocked_pages(written: &Range<u64>) -> Option<Range<u64>> {
-    let (first, end) = (written.start / PAGE * PAGE, written.end / PAGE * PAGE);
-    (end > first && (written.start == first || written.end > first + PAGE)).then_some(first..end)
+/// The pages from the real `end` of a file to those of a write that the kernel has cached behind it. A partly written
+/// last one is left out: it may be locked, and is not valid then.
+fn misplaced_pages(end: u64, written: &Range<u64>) -> Range<u64> {
+    let first = written.start / PAGE * PAGE;
+    let is_part_of_one = written.start > first && written.end <= first + PAGE;
+    end / PAGE * PAGE..if is_part_of_one { first } else { written.end / PAGE * PAGE }
 }
 
 impl Vfs {
@@ -50,11 +52,9 @@ impl Vfs {
 
     /// Holds back the empty answer to a read beyond the end. Of short reads that are under way together, the kernel
     /// takes its size from the first to be answered, and shows zeroes up to there.
-    pub(super) async fn await_lower_reads(&self, rq: &Request, ino: Ino, offset: u64) {
-        if rq.is_under_way() {
-            sleep(READ_SPREAD).await;
-            self.reads.landed(ino, 0..offset).await;
-        }
+    pub(super) async fn await_lower_reads(&self, ino: Ino, offset: u64) {
+        sleep_until(Instant::now() + READ_SPREAD).await;
+        self.reads.landed(ino, 0..offset).await;
     }
 
     /// What a cached append of this range in the kernel may be of the application's write.
@@ -68,8 +68,9 @@ impl Vfs {
 
     /// For an append that will land before the place where the kernel has cached it. Once it has landed, its answer
     /// must not wait: the journal could forget it first, and a restarted client would repeat it.
-    pub(super) async fn drop_misplaced(&self, ino: Ino, written: &Range<u64>) {
-        if let (Some(pages), Some(kernel)) = (unlocked_pages(written), self.locks.kernel().await) {
+    pub(super) async fn drop_misplaced(&self, ino: Ino, written: &Range<u64>, end: u64) {
+        let pages = misplaced_pages(end, written);
+        if let Some(kernel) = self.locks.kernel().await.filter(|_| !pages.is_empty()) {
             let _ = timeout(DROP_WAIT, kernel.inval_pages(ino, pages)).await; // the drop goes on
         }
     }
@@ -81,11 +82,8 @@ mod tests {
 
     #[test]
     fn a_page_that_may_be_locked_is_not_dropped() {
-        for written in [0..100, 100..4096, 5000..6000] {
-            assert_eq!(unlocked_pages(&written), None, "{written:?}");
-        }
-        for (written, pages) in [(0..4096, 0..4096), (100..4097, 0..4096), (5000..20_000, 4096..16_384)] {
-            assert_eq!(unlocked_pages(&written), Some(pages));
+        for (written, end) in [(100..4096, 0), (5000..6000, 4096), (4096..8192, 8192), (5000..20_000, 16_384)] {
+            assert_eq!(misplaced_pages(50, &written), 0..end, "{written:?}");
         }
     }
 

@@ -92,7 +92,7 @@ async fn no_commit_parts_an_append_that_the_kernel_has_split() {
     for _ in 0..2 {
         append_part(&r, 1, AppendPart::First(7)).await;
         let rest = async {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep_until(tokio::time::Instant::now() + Duration::from_millis(100)).await;
             r.cold().append(F, body(70, 2).into(), fresh_op()).await.expect("another client");
             r.path.write_ended(F, Some(8));
             append_part(&r, 3, AppendPart::Rest).await;
