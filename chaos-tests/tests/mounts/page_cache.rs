@@ -144,25 +144,47 @@ fn pass_lock(path: &Path, is_over: &AtomicBool) -> io::Result<()> {
     Ok(())
 }
 
-#[test]
-fn locks_of_other_files_hide_no_foreign_truncation() -> Result<()> {
-    let ((stack, _gate), is_over) = (three_mounts()?, AtomicBool::new(false));
-    let (here, there) = (stack.at(0).join("f"), stack.at(1).join("f"));
-    let round = |round| {
-        fs::write(&here, [b'x'; 3000])?;
-        File::options().write(true).open(&there)?.set_len(100)?;
-        let end = File::open(&here)?.seek(SeekFrom::End(0))?;
-        ensure!(end == 100, "round {round}: the file ends at {end}");
-        Ok(())
-    };
+/// Runs rounds while four locks pass between the first two mounts.
+fn beside_other_locks(stack: &Stack, rounds: u64, round: impl FnMut(u64) -> Result<()>) -> Result<()> {
+    let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         for n in 0..8 {
             let (path, is_over) = (stack.at(n % 2).join(format!("lock{}", n / 2)), &is_over);
             scope.spawn(move || pass_lock(&path, is_over).unwrap());
         }
-        let done = (0..500).try_for_each(round);
+        let done = (0..rounds).try_for_each(round);
         is_over.store(true, Relaxed);
         done
+    })
+}
+
+#[test]
+fn locks_of_other_files_hide_no_foreign_truncation() -> Result<()> {
+    let (stack, _gate) = three_mounts()?;
+    let (here, there) = (stack.at(0).join("f"), stack.at(1).join("f"));
+    beside_other_locks(&stack, 500, |round| {
+        fs::write(&here, [b'x'; 3000])?;
+        File::options().write(true).open(&there)?.set_len(100)?;
+        let end = File::open(&here)?.seek(SeekFrom::End(0))?;
+        ensure!(end == 100, "round {round}: the file ends at {end}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_lock_file_shows_the_size_of_an_open_file_beside_other_locks() -> Result<()> {
+    let (stack, _gate) = three_mounts()?;
+    let open = |mount, name| File::options().append(true).create(true).open(stack.at(mount).join(name));
+    let (locks, files) = ([open(0, "guard")?, open(1, "guard")?], [open(0, "f")?, open(1, "f")?]);
+    let mut size = 0;
+    beside_other_locks(&stack, 300, |round| {
+        let (lock, mut file) = (&locks[round as usize % 2], &files[round as usize % 2]);
+        flock(lock, FlockOperation::LockExclusive)?;
+        let end = file.seek(SeekFrom::End(0))?;
+        ensure!(end == size, "round {round}: the file of {size} bytes ends at {end}");
+        size = [100, 3000, 9000][round as usize % 3] + round;
+        file.set_len(size)?;
+        Ok(flock(lock, FlockOperation::Unlock)?)
     })
 }
 

@@ -1,6 +1,6 @@
 //! getattr, setattr, statfs.
 
-use super::{Change, EntryAnswer, FsStat, Request, Vfs, atimes::LastRead, left, unexpected};
+use super::{Change, EntryAnswer, FsStat, Request, Vfs, atimes::LastRead, unexpected};
 use fusefs_data_path::DirtyAttr;
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Hlc, Ino, Mode, Name, Time,
@@ -54,12 +54,8 @@ impl Vfs {
             Err(e) => (self.ghost(ino, e).map_err(|e| self.by_number(ino, e))?, self.attr_until(self.now())),
         };
         self.recall_before_rename(rq, ino).await;
-        if !rq.by_handle && self.inodes.is_cut(ino, self.now()) {
-            self.told_for_once(&attr, None);
-            return Ok(self.keep_linked(attr, Duration::ZERO));
-        }
         self.told(&attr, None);
-        Ok(self.keep_linked(attr, self.kernel_attr_ttl(ino, left(until, self.now()))))
+        Ok(self.keep_linked(attr, self.kernel_attr_ttl(ino, self.give_attr(ino, until))))
     }
 
     /// Attributes as the partition has them now, with dirty size and mtime. 1 RPC.
@@ -142,7 +138,7 @@ impl Vfs {
         self.told(&shown, name);
         EntryAnswer {
             attr: shown,
-            attr_ttl: left(self.attr_until(sent), now),
+            attr_ttl: self.give_attr(attr.ino, self.attr_until(sent)),
             entry_ttl: self.handovers.name_ttl(self.entry_until(sent), now),
         }
     }
@@ -150,12 +146,6 @@ impl Vfs {
     /// Notes what the kernel is told of an inode, perhaps by a name. The kernel drops its pages of a changed file only
     /// when size or mtime are others. `cp -p` and `rsync -t` may leave both as they were: then it gets a message.
     pub(super) fn told(&self, attr: &Attr, name: Option<(Ino, &Name)>) {
-        self.inodes.with_cut(attr.ino, |cut| cut.is_uncached = false);
-        self.told_for_once(attr, name);
-    }
-
-    /// The same if the kernel does not keep the attributes.
-    fn told_for_once(&self, attr: &Attr, name: Option<(Ino, &Name)>) {
         if let Some((parent, name)) = name.filter(|_| attr.kind == FileKind::Directory && attr.nlink > 0) {
             self.moved.directories.note(attr.ino, parent, name);
             self.has_name(attr);
@@ -264,7 +254,7 @@ impl Vfs {
         let untold = self.untold(ino);
         let shown = overlay(self.inodes.newest(ino).unwrap_or(known), untold);
         self.told(&shown, None);
-        Some((shown, left(until, self.now())))
+        Some((shown, self.give_attr(ino, until)))
     }
 
     async fn setattr_now(&self, rq: &Request, ino: Ino, change: Change) -> FsResult<(Attr, Duration)> {
@@ -302,7 +292,7 @@ impl Vfs {
                     self.inodes.accept_set_id(ino);
                 }
                 self.told(&shown, None);
-                Ok((shown, left(self.attr_until(sent), self.now())))
+                Ok((shown, self.give_attr(ino, self.attr_until(sent))))
             }
             _ => Err(unexpected("setattr")),
         }

@@ -1,9 +1,7 @@
 //! lookup, forget and directory streams.
 
 use super::handle::{Handle, HandleKind};
-use super::{
-    DirItem, EntryAnswer, Lookup, OpenAnswer, Request, Vfs, attrs::overlay, dcache::KnownName, left, unexpected,
-};
+use super::{DirItem, EntryAnswer, Lookup, OpenAnswer, Request, Vfs, attrs::overlay, dcache::KnownName, unexpected};
 use crate::meta::Settle;
 use bytes::Bytes;
 use fusefs_types::{
@@ -412,7 +410,7 @@ impl Vfs {
         let (attr, attr_until) = self.known_attr(ino, now).filter(is_usable)?;
         Some(EntryAnswer {
             attr: overlay(attr, untold),
-            attr_ttl: left(attr_until, now),
+            attr_ttl: self.give_attr(ino, attr_until),
             entry_ttl: self.handovers.name_ttl(until, now),
         })
     }

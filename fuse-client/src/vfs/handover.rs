@@ -4,7 +4,7 @@
 //! needs the directory's lock, and detaches mounts below it on older kernels. So the grant waits until the kernel's
 //! names have expired, and the kernel gets no more to keep while locks go back and forth. Only the first one waits.
 
-use super::{Vfs, left, ns};
+use super::{KernelCaches, Vfs, left, ns};
 use fusefs_types::Ino;
 use std::{
     sync::atomic::{AtomicU64, Ordering::SeqCst},
@@ -30,6 +30,8 @@ pub(super) struct Handovers {
     uncached_until: AtomicU64,
     /// All names that the kernel keeps expire by this time.
     kernel_until: AtomicU64,
+    /// Held while attributes are invalidated: a grant must not overtake a message on which it relies.
+    revoking: tokio::sync::Mutex<()>,
 }
 
 impl Handovers {
@@ -66,6 +68,25 @@ impl Handovers {
 }
 
 impl Vfs {
+    /// The kernel gets attributes that are valid until then. Returns how long it may keep them.
+    pub(super) fn give_attr(&self, ino: Ino, until: u64) -> Duration {
+        let (is_open, now) = (self.open.has_handle(ino), self.now());
+        let is_kept = self.inodes.with_kernel_attrs(ino, |attrs| attrs.give(until, is_open, now)) != Some(false);
+        // A concurrent handover either revokes them or is seen here.
+        if is_kept && until > self.handovers.attr_horizon(now) { left(until, now) } else { Duration::ZERO }
+    }
+
+    /// A lookup brings new attributes, but an open file needs none.
+    async fn revoke_attrs(&self, kernel: &dyn KernelCaches, locked: Ino) {
+        let _turn = self.handovers.revoking.lock().await;
+        let expired = self.now().saturating_sub(ns(KERNEL_TICKS));
+        for ino in self.open.inodes().into_iter().filter(|ino| *ino != locked) {
+            if self.inodes.with_kernel_attrs(ino, |attrs| attrs.revoke(expired)) != Some(false) {
+                kernel.inval_attr(ino).await;
+            }
+        }
+    }
+
     /// A lock on `locked` was granted, and no other session had given up one there for `quiet`. Returns when no cache
     /// has anything from before that. 0 RPCs, and nothing at all if that is longer ago than the validities.
     pub(super) async fn take_over_lock(&self, locked: Ino, quiet: Duration) {
@@ -79,13 +100,7 @@ impl Vfs {
         handovers.attrs_void.fetch_max(self.attr_until(released), SeqCst);
         handovers.stop_kernel_caching(now);
         let Some(kernel) = self.locks.kernel().await else { return };
-        // A lookup brings new attributes, but an open file needs none.
-        for ino in self.open.inodes() {
-            let is_spared = ino == locked || self.inodes.with_cut(ino, |cut| cut.is_uncached) == Some(true);
-            if !is_spared && (settings.resumed || self.inodes.may_be_kept(ino, now)) {
-                kernel.inval_attr(ino).await;
-            }
-        }
+        self.revoke_attrs(&*kernel, locked).await;
         if settings.entry_validity <= VALIDITY_MAX {
             let expired = handovers.kernel_until.load(SeqCst).min(self.entry_until(released));
             let wait = left(expired.saturating_add(ns(KERNEL_TICKS)), self.now());

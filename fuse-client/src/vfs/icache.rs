@@ -1,6 +1,6 @@
 //! Inode cache: attributes with a validity time, least recently used out first.
 
-use super::foreign_cut::ForeignCut;
+use super::kernel_attrs::KernelAttrs;
 use super::name_log::{GivenName, NameLog};
 use super::privileges::{SetIdOrigin, is_set_id};
 use fusefs_types::{Attr, Hlc, Ino, Name, Time, limits, ops::ReadTime};
@@ -27,8 +27,7 @@ struct CachedInode {
     /// The size in the kernel is at least this. Replies only lower it, since the kernel may discard them, except
     /// for the one from which it makes its inode. None = there was none yet.
     kernel_size: Option<u64>,
-    /// The size in the kernel may be too large.
-    cut: Option<Box<ForeignCut>>,
+    kernel_attrs: KernelAttrs,
     /// Other mounts may have changed the file since `seen`.
     foreign: bool,
     /// Version since which only this mount has changed the inode, as far as known.
@@ -58,7 +57,7 @@ impl CachedInode {
             shown,
             seen: None,
             kernel_size: None,
-            cut: None,
+            kernel_attrs: KernelAttrs::default(),
             foreign: false,
             own_since,
             no_capability,
@@ -127,11 +126,6 @@ impl InodeCache {
         next.filter(wanted).collect()
     }
 
-    /// Whether the kernel may still use attributes, also those that have expired here or were evicted.
-    pub(super) fn may_be_kept(&self, ino: Ino, now: u64) -> bool {
-        self.shard(ino).lock().peek(&ino).is_none_or(|node| node.used_lately(now))
-    }
-
     /// The newest attributes seen, valid or not.
     pub(crate) fn newest(&self, ino: Ino) -> Option<Attr> {
         self.shard(ino).lock().peek(&ino).map(|n| n.attr)
@@ -156,8 +150,8 @@ impl InodeCache {
             }
             if foreign && attr.change > node.attr.change {
                 (node.foreign, node.own_since) = (true, attr.change);
-                if node.kernel_size.is_some_and(|size| attr.size < size.max(node.attr.size)) {
-                    node.cut = Some(Box::default());
+                if node.kernel_size.is_some_and(|size| attr.size < size || attr.size != node.attr.size) {
+                    node.kernel_attrs.resized();
                 }
             }
             let until = if until < node.stale { 0 } else { until };
@@ -289,17 +283,9 @@ impl InodeCache {
         }
     }
 
-    /// Looks at a file that another mount has cut. None = it has not.
-    pub(super) fn with_cut<T>(&self, ino: Ino, look: impl FnOnce(&mut ForeignCut) -> T) -> Option<T> {
-        self.shard(ino).lock().peek_mut(&ino)?.cut.as_deref_mut().map(look)
-    }
-
-    /// The kernel asks for attributes. True = it must not keep them, because of such a cut.
-    pub(super) fn is_cut(&self, ino: Ino, now: u64) -> bool {
-        let mut shard = self.shard(ino).lock();
-        let Some(node) = shard.peek_mut(&ino) else { return false };
-        node.cut.take_if(|cut| cut.is_settled(now));
-        node.cut.is_some()
+    /// Looks at what the kernel keeps of an inode. None = not known.
+    pub(super) fn with_kernel_attrs<T>(&self, ino: Ino, look: impl FnOnce(&mut KernelAttrs) -> T) -> Option<T> {
+        self.shard(ino).lock().peek_mut(&ino).map(|node| look(&mut node.kernel_attrs))
     }
 
     /// Name by which the kernel was told of the inode last.

@@ -2,7 +2,7 @@
 //! file, which opens check ([`super::stray`]). Any other is a *surplus* link: it has no validity, and each call that
 //! uses it looks it up at its partition.
 
-use super::{EntryAnswer, Request, Vfs, handover::KERNEL_TICKS, left, lost_names::GRACE, ns};
+use super::{EntryAnswer, Request, Vfs, handover::KERNEL_TICKS, lost_names::GRACE, ns};
 use fusefs_types::{Attr, FileKind, FsResult, Ino, Name};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -57,7 +57,7 @@ impl Vfs {
         }
         self.told(&attr, None);
         self.strays.lost.found_by(rq.pid, attr.ino, self.now());
-        Ok(EntryAnswer { attr, attr_ttl: left(until.0, self.now()), entry_ttl: Duration::ZERO })
+        Ok(EntryAnswer { attr, attr_ttl: self.give_attr(attr.ino, until.0), entry_ttl: Duration::ZERO })
     }
 
     /// Before the refusal of an open that may have come by a surplus link: its retry may lock the directory, which the

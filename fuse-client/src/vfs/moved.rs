@@ -148,7 +148,7 @@ impl Vfs {
         let now = self.now();
         self.strays.lost.found_by(rq.pid, attr.ino, now);
         let entry_ttl = if is_only_name { self.handovers.name_ttl(until.1, now) } else { Duration::ZERO };
-        Ok(EntryAnswer { attr, attr_ttl: left(until.0, now), entry_ttl })
+        Ok(EntryAnswer { attr, attr_ttl: self.give_attr(attr.ino, until.0), entry_ttl })
     }
 
     pub(super) async fn outwait_grace(&self, ino: Ino) {

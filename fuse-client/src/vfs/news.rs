@@ -5,7 +5,7 @@
 //!
 //! No message to the kernel for a version that it has, one for a changed file, and two for one that has grown.
 
-use super::{KernelCaches, Vfs, attrs::overlay, foreign_cut::ForeignCut};
+use super::{KernelCaches, Vfs, attrs::overlay};
 use fusefs_types::{Attr, Hlc, Ino};
 use parking_lot::Mutex;
 use std::{
@@ -70,7 +70,7 @@ impl Vfs {
         if has_old_data() {
             self.renew_data(&*kernel, &turn, &newest).await;
         } else if has_old_attr() {
-            self.inodes.with_cut(ino, ForeignCut::invalidated);
+            self.inodes.with_kernel_attrs(ino, |attrs| attrs.renewed(self.now()));
             kernel.inval_attr(ino).await;
         }
         self.inodes.told(&newest, None); // the open drops old pages
@@ -125,7 +125,7 @@ impl Vfs {
     /// other order would show the zeroes at the end of an older last page.
     async fn renew_data(&self, kernel: &dyn KernelCaches, turn: &NewsTurn, attr: &Attr) {
         let ino = attr.ino;
-        self.inodes.with_cut(ino, ForeignCut::invalidated);
+        self.inodes.with_kernel_attrs(ino, |attrs| attrs.renewed(self.now()));
         kernel.inval_inode(ino).await;
         let _raising = turn.raising.lock().await;
         // A truncation may end at any moment.
