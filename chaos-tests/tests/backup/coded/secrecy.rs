@@ -38,11 +38,12 @@ fn leaks(options: &str) -> Result<[Vec<&'static str>; 2]> {
         for n in $(seq 100); do printf x | dd of=large bs=1 seek=${n}001 conv=notrunc,fsync status=none; done";
     sh(stack.at(0), "sh", &["-ec", script])?;
     run(&stack, "snapshot create marked-volume marked-snapshot --now")?;
-    // The 100 single bytes leave last, in a pack that the cache must get too.
-    let is_packed =
-        || anyhow::Ok(json(&stack, "volume show marked-volume")?["usage"]["inline_bytes"].as_u64() < Some(100));
-    eventually(SOON, || Ok(is_packed()? && stack.objects()?.iter().any(|key| key.contains("/8000"))))
-        .context("a pack")?;
+    // The cache must get their packs too. The volume's usage would not tell, as it lags.
+    for name in ["staged", "large"] {
+        let info = format!("info {}", stack.at(0).join(name).display());
+        eventually(SOON, || Ok(json(&stack, &info)?["data"]["inline_bytes"] == 0)).context("a pack")?;
+    }
+    ensure!(stack.objects()?.iter().any(|key| key.contains("/8000")), "no pack is stored");
     run(&stack, &format!("warm {}", stack.at(0).display()))?;
     let tree = manifest(stack.at(0))?;
     stack.clients[0].stop()?;
