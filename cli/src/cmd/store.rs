@@ -113,8 +113,10 @@ async fn remove(cluster: &ClusterClient, name: &str, force: bool) -> Result<()> 
         cluster.call(MasterCall::ListBackups).await.and_then(super::points::expect_backups).unwrap_or_default();
     let sources = super::externals::sources(cluster).await?;
     cluster.call(MasterCall::RemoveStore(name.to_owned(), force)).await?;
-    for v in volumes.iter().filter(|v| Some(v.store) == id && !v.points.is_empty()) {
-        eprintln!("the backups of the deleted volume {} stay in the bucket, and no longer expire", v.name);
+    for v in volumes.iter().filter(|v| Some(v.store) == id) {
+        // Its last backup may have ended after the listing.
+        let which = if v.points.is_empty() { "any" } else { "the" };
+        eprintln!("{which} backups of the deleted volume {} stay in the bucket, and no longer expire", v.name);
         for source in sources.iter().filter(|source| source.families.contains(&v.family)) {
             let source = &source.record.place.name;
             eprintln!("warning: they may depend on source {source}, which `fusefs source show` can no longer tell");
