@@ -10,11 +10,16 @@ use crate::{
     progress::Progress,
     show::{self, json},
 };
-use anyhow::Result;
+use anyhow::{Context, Result};
 use fusefs_import::{ImportCounts, ImportOrder, KeyOutcome};
 use parking_lot::Mutex;
 use serde_json::{Value, json as j};
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
+use tokio::time::{Instant, sleep_until};
+
+/// How long the final count waits for a partition's failover.
+const COUNT_WAIT: Duration = Duration::from_secs(60);
+const COUNT_PAUSE: Duration = Duration::from_millis(250);
 
 /// Exit code when keys were skipped.
 const SKIPPED: u8 = 2;
@@ -57,6 +62,16 @@ pub(super) async fn follow(cluster: &ClusterClient, order: &ImportOrder) -> Resu
     Ok(done.map(|()| counts)?)
 }
 
+async fn await_external_bytes(cluster: &ClusterClient, volume: &str) -> Result<u64> {
+    let deadline = Instant::now() + COUNT_WAIT;
+    loop {
+        match externals::bytes_of(cluster, volume).await {
+            Err(_) if Instant::now() < deadline => sleep_until(Instant::now() + COUNT_PAUSE).await,
+            counted => return counted,
+        }
+    }
+}
+
 /// Executes the command.
 pub async fn run(a: ImportArgs) -> Result<ExitCode> {
     let order = ImportOrder::parse(&a.source, &a.volume).map_err(Misuse::error)?;
@@ -69,7 +84,8 @@ pub async fn run(a: ImportArgs) -> Result<ExitCode> {
     if a.copy || a.copy_only {
         counts.skipped += copy::run(&cluster, &order).await?;
     }
-    let external = externals::bytes_of(&cluster, &order.volume).await?;
+    let uncounted = || format!("{}; but what still depends on the source is not known", line(&counts));
+    let external = await_external_bytes(&cluster, &order.volume).await.with_context(uncounted)?;
     if a.output.json {
         json(&value(&counts, external))?;
     } else if a.dry_run {

@@ -89,6 +89,23 @@ fn an_importer_may_die_or_pause_and_readers_outwait_an_outage() -> Result<()> {
 }
 
 #[test]
+fn an_import_outwaits_a_partition_that_only_its_final_count_needs() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, Shape { masters: 1, metanodes: 3 }, NO_BACKUPS)?;
+    lake.put("file", "data")?;
+    run(&stack, "volume create spread --replicas 1 --partitions 3")?;
+    run(&stack, "import lake spread")?;
+    for node in 0..3 {
+        ensure!(stack.servers.metanodes[node].kill());
+        let mut import = command(&stack, "import lake spread").spawn()?;
+        pause(Duration::from_secs(5));
+        let early = import.try_wait()?;
+        stack.servers.metanodes[node].start()?;
+        ensure!(early.is_none() && import.wait()?.success(), "metanode {node}: {early:?}");
+    }
+    Ok(())
+}
+
+#[test]
 fn mounts_and_leaders_follow_a_source_that_moves_or_lacks_an_object_for_a_while() -> Result<()> {
     let ((mut stack, old), new) = (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, SourceBucket::start(S3Kind::Versitygw)?);
     [&old, &new].iter().try_for_each(|lake| lake.put("{a,b,c}/f", "data"))?;

@@ -71,7 +71,8 @@ impl CopyWatch<'_> {
             let lost = externals::unreadable(self.sources, page.iter().map(|x| x.object.clone())).await?;
             for x in &page {
                 let why = lost.iter().find(|(object, _)| *object == x.object).map(|(_, why)| why.to_string());
-                eprintln!("not copied: {:?}: {}", x.object.key, why.as_deref().unwrap_or("a new file uses it; repeat"));
+                let why = why.as_deref().unwrap_or("it is readable now, or a new file uses it; repeat");
+                eprintln!("not copied: {:?}: {why}", x.object.key);
             }
             Ok(page.len() as u64)
         };
