@@ -4,7 +4,7 @@
 //! needs the directory's lock, and detaches mounts below it on older kernels. So the grant waits until the kernel's
 //! names have expired, and the kernel gets no more to keep while locks go back and forth. Only the first one waits.
 
-use super::{KernelCaches, Vfs, left, ns};
+use super::{KernelCaches, Vfs, kernel_attrs::KernelAttrs, left, ns};
 use fusefs_types::Ino;
 use std::{
     sync::atomic::{AtomicU64, Ordering::SeqCst},
@@ -16,6 +16,8 @@ use tokio::time::{Instant, sleep_until};
 const UNCACHED: Duration = Duration::from_secs(30);
 /// The kernel rounds a validity up to its timer ticks, which are up to 10 ms long.
 pub(super) const KERNEL_TICKS: Duration = Duration::from_millis(25);
+/// How long a handover waits for the kernel to apply a size that it got before locks began to pass.
+const LANDING: Duration = Duration::from_millis(25);
 /// A grant does not wait for names with a longer validity than this.
 pub(super) const VALIDITY_MAX: Duration = Duration::from_secs(2);
 
@@ -55,15 +57,18 @@ impl Handovers {
         self.uncached_until.fetch_max(now.saturating_add(ns(UNCACHED)), SeqCst);
     }
 
+    fn is_uncached(&self, now: u64) -> bool {
+        now < self.uncached_until.load(SeqCst)
+    }
+
     /// How long the kernel may keep a name that is valid until then.
     pub(super) fn name_ttl(&self, until: u64, now: u64) -> Duration {
-        let is_uncached = || now < self.uncached_until.load(SeqCst);
-        if is_uncached() {
+        if self.is_uncached(now) {
             return Duration::ZERO;
         }
         // A concurrent handover either waits for this name or is seen by the second check.
         self.kernel_until.fetch_max(until, SeqCst);
-        if is_uncached() { Duration::ZERO } else { left(until, now) }
+        if self.is_uncached(now) { Duration::ZERO } else { left(until, now) }
     }
 }
 
@@ -71,7 +76,14 @@ impl Vfs {
     /// The kernel gets attributes that are valid until then. Returns how long it may keep them.
     pub(super) fn give_attr(&self, ino: Ino, until: u64) -> Duration {
         let (is_open, now) = (self.open.has_handle(ino), self.now());
-        let is_kept = self.inodes.with_kernel_attrs(ino, |attrs| attrs.give(until, is_open, now)) != Some(false);
+        let give = |attrs: &mut KernelAttrs| {
+            let is_withheld = is_open && attrs.settle(now) && self.handovers.is_uncached(now);
+            if !is_withheld {
+                attrs.keep(until);
+            }
+            !is_withheld
+        };
+        let is_kept = self.inodes.with_kernel_attrs(ino, give) != Some(false);
         // A concurrent handover either revokes them or is seen here.
         if is_kept && until > self.handovers.attr_horizon(now) { left(until, now) } else { Duration::ZERO }
     }
@@ -79,8 +91,13 @@ impl Vfs {
     /// A lookup brings new attributes, but an open file needs none.
     async fn revoke_attrs(&self, kernel: &dyn KernelCaches, locked: Ino) {
         let _turn = self.handovers.revoking.lock().await;
-        let expired = self.now().saturating_sub(ns(KERNEL_TICKS));
-        for ino in self.open.inodes().into_iter().filter(|ino| *ino != locked) {
+        let (mut others, now) = (self.open.inodes(), self.now());
+        others.retain(|ino| *ino != locked);
+        if others.iter().any(|ino| self.inodes.with_kernel_attrs(*ino, |x| x.may_be_landing(now)) == Some(true)) {
+            sleep_until(Instant::now() + LANDING).await;
+        }
+        let expired = now.saturating_sub(ns(KERNEL_TICKS));
+        for ino in others {
             if self.inodes.with_kernel_attrs(ino, |attrs| attrs.revoke(expired)) != Some(false) {
                 kernel.inval_attr(ino).await;
             }

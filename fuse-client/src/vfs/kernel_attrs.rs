@@ -1,8 +1,8 @@
 //! Whether the kernel keeps the attributes of an inode.
 //!
 //! The kernel disregards a size if the inode was invalidated since it asked, and goes on with its old one. So a lock
-//! handover invalidates only attributes that the kernel keeps, and it gets none to keep while it may lack a size that
-//! another mount has set.
+//! handover invalidates only attributes that the kernel keeps. While locks pass between mounts, it gets none to keep
+//! of an open file whose size it may lack.
 
 /// So long after the first answer, the kernel has applied it.
 const SETTLED: u64 = 1_000_000_000;
@@ -39,14 +39,20 @@ impl KernelAttrs {
         }
     }
 
-    /// The kernel gets attributes that are valid `until` then. Returns whether it may keep them.
-    pub fn give(&mut self, until: u64, is_open: bool, now: u64) -> bool {
-        if is_open && self.is_unsettled(now) {
-            self.unsettled_until = self.unsettled_until.min(now.saturating_add(SETTLED));
-            return false;
-        }
+    /// The kernel gets attributes of an open file. Returns whether it may lack their size.
+    pub fn settle(&mut self, now: u64) -> bool {
+        self.unsettled_until = self.unsettled_until.min(now.saturating_add(SETTLED));
+        self.is_unsettled(now)
+    }
+
+    /// The kernel gets attributes to keep `until` then.
+    pub fn keep(&mut self, until: u64) {
         self.kept_until = if self.kept_until == UNKNOWN { until } else { self.kept_until.max(until) };
-        true
+    }
+
+    /// Whether attributes to keep, with a new size, may be on their way to the kernel.
+    pub fn may_be_landing(&self, now: u64) -> bool {
+        self.is_unsettled(now) && self.unsettled_until != UNKNOWN && now < self.kept_until
     }
 
     /// Returns whether the kernel may keep attributes beyond `time`. The caller must invalidate them then.
@@ -63,18 +69,23 @@ mod tests {
     fn attributes_are_revoked_once_and_only_while_they_are_kept() {
         let mut attrs = KernelAttrs::default();
         assert_eq!([attrs.revoke(5), attrs.revoke(5)], [true, false]);
-        assert!(attrs.give(20, true, 10) && attrs.give(15, true, 11));
+        attrs.keep(20);
+        attrs.keep(15);
         assert_eq!([attrs.revoke(19), attrs.revoke(19)], [true, false]);
-        assert!(attrs.give(30, true, 20) && !attrs.revoke(30));
+        attrs.keep(30);
+        assert!(!attrs.revoke(30));
     }
 
     #[test]
-    fn a_new_size_of_an_open_file_is_not_kept_until_it_has_settled() {
+    fn a_new_size_settles_after_the_first_answer() {
         let (mut attrs, asked) = (KernelAttrs::default(), 9 * SETTLED);
+        assert!(!attrs.settle(1));
         attrs.resized();
-        assert!(attrs.give(asked + 5, false, 1));
         attrs.renewed(asked);
-        assert!(!attrs.give(asked + 5, true, asked) && !attrs.revoke(asked));
-        assert_eq!([SETTLED - 1, SETTLED].map(|later| attrs.give(20 * SETTLED, true, asked + later)), [false, true]);
+        assert!(attrs.settle(asked) && !attrs.may_be_landing(asked));
+        attrs.keep(20 * SETTLED);
+        for (later, is_unsettled) in [(SETTLED - 1, true), (SETTLED, false)] {
+            assert_eq!([attrs.settle(asked + later), attrs.may_be_landing(asked + later)], [is_unsettled; 2]);
+        }
     }
 }
