@@ -4,12 +4,14 @@ use fusefs_chaos_tests::replay::Rng;
 use nix::{
     errno::Errno,
     fcntl::{FcntlArg, fcntl},
+    sys::wait::{WaitPidFlag, WaitStatus, waitpid},
+    unistd::Pid,
 };
 use std::{
     collections::BTreeSet,
     fs::{self, File},
     io::{self, Write},
-    os::{fd::AsRawFd, unix::fs::MetadataExt},
+    os::{fd::IntoRawFd, unix::fs::MetadataExt},
     path::Path,
 };
 
@@ -140,23 +142,37 @@ pub fn write(path: &Path, how: Writing, bytes: &[u8], syncs: bool) -> io::Result
     Ok(nix::unistd::close(file)?)
 }
 
-/// ftruncate, mmap, close, store, munmap.
+/// ftruncate, mmap, close, store, munmap, in a child with an address space of its own.
+///
+/// munmap locks the address space until the mount has taken the pages. In this process that would stop the relays
+/// through which the mount reaches its servers. The child shares the descriptors: copies would keep others' files open.
 #[allow(unsafe_code)] // a mapping has no safe interface
 fn write_mapped(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let (file, len, access) = (open_or_create(path)?, bytes.len(), libc::PROT_READ | libc::PROT_WRITE);
     file.set_len(len as u64)?;
-    // SAFETY: a new mapping of `len` bytes of a file that is as long. It is checked, used only here, and unmapped once.
-    unsafe {
-        let start = libc::mmap(std::ptr::null_mut(), len, access, libc::MAP_SHARED, file.as_raw_fd(), 0);
-        if start == libc::MAP_FAILED {
-            return Err(io::Error::last_os_error());
+    // SAFETY: like fork. The child only makes system calls and copies bytes, and never returns.
+    let child =
+        Errno::result(unsafe { libc::syscall(libc::SYS_clone, libc::CLONE_FILES, 0usize, 0usize, 0usize, 0usize) })?;
+    let fd = file.into_raw_fd(); // the child closes it
+    if child == 0 {
+        // SAFETY: a new mapping of `len` bytes of a file that is as long. It is checked, and unmapped once.
+        unsafe {
+            let start = libc::mmap(std::ptr::null_mut(), len, access, libc::MAP_SHARED, fd, 0);
+            let errno = Errno::last_raw();
+            libc::close(fd);
+            if start == libc::MAP_FAILED {
+                libc::_exit(errno);
+            }
+            std::ptr::copy_nonoverlapping(bytes.as_ptr(), start.cast(), len);
+            libc::munmap(start, len);
+            libc::_exit(0);
         }
-        libc::madvise(start, len, libc::MADV_DONTFORK);
-        drop(file);
-        std::ptr::copy_nonoverlapping(bytes.as_ptr(), start.cast(), len);
-        libc::munmap(start, len);
     }
-    Ok(())
+    match waitpid(Pid::from_raw(child as libc::pid_t), Some(WaitPidFlag::__WALL))? {
+        WaitStatus::Exited(_, 0) => Ok(()),
+        WaitStatus::Exited(_, errno) => Err(io::Error::from_raw_os_error(errno)),
+        status => Err(io::Error::other(format!("a store through a mapping ended with {status:?}"))),
+    }
 }
 
 /// An exclusive lock on a whole file.
