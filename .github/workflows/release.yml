@@ -1,4 +1,4 @@
-# A tag vVERSION makes a draft release, which a maintainer publishes: docs/releasing.md.
+# A tag vVERSION makes a draft release, which a maintainer publishes: docs/design/releasing.md.
 name: release
 on:
   push:

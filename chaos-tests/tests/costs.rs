@@ -859,7 +859,7 @@ async fn remove(rig: &Rig, dir: Ino, names: impl Iterator<Item = String>) -> Res
     Ok((removed.since(&before), rig.counts().since(&before), state))
 }
 
-/// The costs in `docs/internals/metadata.md`.
+/// The costs in `docs/design/metadata.md`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_trash_adds_no_commit_to_a_removal_and_few_bytes_to_what_it_keeps() -> Result<()> {
     const NAMES: u64 = 300;

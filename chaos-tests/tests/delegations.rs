@@ -1,5 +1,5 @@
 //! Delegations with real servers and mounts: what they and `--close journal` save, and that applications
-//! notice nothing else, whoever dies (`docs/internals/delegations.md`).
+//! notice nothing else, whoever dies (`docs/design/delegations.md`).
 //!
 //! `FUSEFS_SEED=n` repeats the moments at which clients are killed.
 

@@ -1,4 +1,4 @@
-//! `fusefs mount --exact-names` with real servers and mounts (`docs/internals/delegations.md`).
+//! `fusefs mount --exact-names` with real servers and mounts (`docs/design/delegations.md`).
 //!
 //! `FUSEFS_NAMES_SECONDS=3600` counts outdated names for an hour. `FUSEFS_SEED=n` repeats the choice of faults.
 

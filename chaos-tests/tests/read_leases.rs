@@ -1,4 +1,4 @@
-//! Read leases on real mounts with default timeouts and a slow store (`docs/internals/read-leases.md`).
+//! Read leases on real mounts with default timeouts and a slow store (`docs/design/read-leases.md`).
 
 #![cfg(target_os = "linux")]
 

@@ -1,4 +1,4 @@
-//! What many small files cost, and a file that is overwritten in small pieces (`docs/internals/client.md`).
+//! What many small files cost, and a file that is overwritten in small pieces (`docs/design/client.md`).
 //! Servers and store are processes; the client is in this one, without a kernel. Times are printed, counts asserted.
 //!
 //! `FUSEFS_SMALL_FILES=10000000`, `FUSEFS_INODES=10000000` and `FUSEFS_OVERWRITTEN_MIB=1024` are the long forms. They

@@ -1,5 +1,5 @@
 //! The whole product from outside: each seed draws a configuration, idioms and events, runs them on three mounts, and
-//! compares every result with a local directory (docs/TESTING.md).
+//! compares every result with a local directory (docs/design/TESTING.md).
 
 #![cfg(target_os = "linux")]
 

@@ -1,5 +1,5 @@
 //! What commands that change something print with `--json`. Scripts rely on these names: fields may come, and none may
-//! go or change its type. docs/CLI.md describes them.
+//! go or change its type. docs/reference/CLI.md describes them.
 
 use serde::Serialize;
 use std::path::PathBuf;

@@ -479,9 +479,9 @@ fn text(file: &str) -> String {
     fs::read_to_string(path).unwrap_or_else(|e| panic!("{file}: {e}"))
 }
 
-/// Metrics in an expression that are not in docs/METRICS.md.
+/// Metrics in an expression that are not in docs/reference/METRICS.md.
 fn unknown_metrics(expression: &str) -> Vec<&str> {
-    let document = text("docs/METRICS.md");
+    let document = text("docs/reference/METRICS.md");
     let mut known = BTreeSet::new();
     for (metric, kind) in document.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | ")) {
         let name = metric.split('{').next().unwrap_or_default();

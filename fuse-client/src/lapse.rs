@@ -1,4 +1,4 @@
-//! What a mount asks the masters when its session has ended (`docs/internals/eviction.md`).
+//! What a mount asks the masters when its session has ended (`docs/design/eviction.md`).
 
 use crate::session::{Attach, ClientSettings, session_request};
 use fusefs_meta_client::{Components, MasterClient, MetaClient};

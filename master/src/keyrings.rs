@@ -1,4 +1,4 @@
-//! The keyrings in a bucket (`docs/internals/coding.md`). `store` is opened at its prefix.
+//! The keyrings in a bucket (`docs/design/coding.md`). `store` is opened at its prefix.
 
 use fusefs_cluster_state::family::catalog::CatalogName;
 use fusefs_data_path::{

@@ -1,4 +1,4 @@
-//! The object by which a cluster shows that it still runs (docs/FORMATS.md). A restore reads it.
+//! The object by which a cluster shows that it still runs (docs/reference/FORMATS.md). A restore reads it.
 
 use fusefs_data_path::{ObjectStore, StoreError};
 use serde::{Deserialize, Serialize};

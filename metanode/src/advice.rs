@@ -1,4 +1,4 @@
-//! What the masters have said last about the room in this node's partitions (`docs/internals/growth.md`).
+//! What the masters have said last about the room in this node's partitions (`docs/design/growth.md`).
 
 use fusefs_types::{
     PartitionId, VolumeId,

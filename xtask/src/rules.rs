@@ -1,12 +1,12 @@
-//! Every rule that the tree cites is in docs/PROTOCOL.md, and every rule there names the files that hold it and the
-//! tests that would fail without it.
+//! Every rule that the tree cites is in docs/design/PROTOCOL.md, and every rule there names the files that hold it and
+//! the tests that would fail without it.
 
 use crate::ops::{all_text, has_test};
 use anyhow::Result;
 use std::{collections::BTreeSet, path::Path};
 
 /// Where the rules are.
-const RULES: &str = "docs/PROTOCOL.md";
+const RULES: &str = "docs/design/PROTOCOL.md";
 /// A citation is one of these words and a number.
 const WORDS: &[&str] = &["PROTOCOL", "DELEGATIONS"];
 /// Files that are read for citations.

@@ -1,7 +1,7 @@
 //! Three masters under virtual time: the real replicated log and state, on simulated disks and a simulated network.
 //! They lose power, connections and, one at a time, their disks. What was acknowledged stays, and no number is given
 //! twice. A master with an empty disk takes part only when it is ordered to, and reports what it waits for
-//! (docs/internals/replication.md). It is refilled, or a new one takes its place (docs/internals/replication.md).
+//! (docs/design/replication.md). It is refilled, or a new one takes its place (docs/design/replication.md).
 
 use crate::sim::{
     SimOutcome,

@@ -1,5 +1,5 @@
 //! Test: scripts can rely on what commands print with `--json`. `tests/golden` has a sample for each command, and
-//! docs/CLI.md names it. `UPDATE_DOCS=1 cargo test -p fusefs-cli golden` writes the samples anew: fields may
+//! docs/reference/CLI.md names it. `UPDATE_DOCS=1 cargo test -p fusefs-cli golden` writes the samples anew: fields may
 //! come, and none may go or change its type. `status.txt` and `bench.txt` are what people see of the same values.
 
 mod buckets;
@@ -440,8 +440,8 @@ fn top_of_a_cluster() -> Value {
 fn the_top_of_a_cluster_has_a_sample_too() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     compare(&root.join("tests/golden/top-cluster.json"), &top_of_a_cluster());
-    let doc = fs::read_to_string(root.join("../docs/CLI.md")).unwrap();
-    assert!(doc.contains("(../cli/tests/golden/top-cluster.json)"));
+    let doc = fs::read_to_string(root.join("../docs/reference/CLI.md")).unwrap();
+    assert!(doc.contains("(../../cli/tests/golden/top-cluster.json)"));
 }
 
 /// A row that ran beside a local directory and two other file systems, one of which cannot do it.
@@ -577,11 +577,12 @@ fn golden_samples_show_what_each_command_prints_for_scripts() {
     commands(&Cli::command(), "", &mut all);
     all.sort();
     assert_eq!(all, samples.keys().copied().collect::<Vec<_>>(), "each command with --json has a sample here");
-    let doc = fs::read_to_string(root.join("../docs/CLI.md")).unwrap();
+    let doc = fs::read_to_string(root.join("../docs/reference/CLI.md")).unwrap();
     for (command, value) in samples {
         let name = format!("{}.json", command.replace(' ', "-"));
         let path = root.join("tests/golden").join(&name);
         compare(&path, &value);
-        assert!(doc.contains(&format!("[`{command}`](../cli/tests/golden/{name})")), "docs/CLI.md names no {command}");
+        let link = format!("[`{command}`](../../cli/tests/golden/{name})");
+        assert!(doc.contains(&link), "docs/reference/CLI.md names no {command}");
     }
 }

@@ -1,6 +1,6 @@
-//! Tests: docs/SETTINGS.md, docs/HTTP.md, docs/METRICS.md and the settings files of the Debian package are what the
-//! code says, and the manual quotes messages as the code has them. `UPDATE_DOCS=1 cargo test -p fusefs-cli
-//! pages` regenerates the pages and files.
+//! Tests: docs/reference/SETTINGS.md, docs/reference/HTTP.md, docs/reference/METRICS.md and the settings files of the
+//! Debian package are what the code says, and the manual quotes messages as the code has them. `UPDATE_DOCS=1 cargo
+//! test -p fusefs-cli pages` regenerates the pages and files.
 
 use super::serve::{MASTER_ENV, METANODE_ENV, master_keys, metanode_keys};
 use crate::args::{Cli, CliCommand};
@@ -31,7 +31,7 @@ fn read(file: &str) -> String {
 /// Compares a page with what the code says, or writes it.
 fn check(page: &str, title: &str, text: &str) {
     let text = format!("# {title}\n\n<!-- Written from the code by: {UPDATE} -->\n\n{text}");
-    check_file(&format!("docs/{page}"), &text);
+    check_file(&format!("docs/reference/{page}"), &text);
 }
 
 /// The same for the whole text of a file.
@@ -187,7 +187,7 @@ fn the_page_of_settings_is_what_the_code_says() {
     let text = format!(
         "A flag overrides its environment variable, the variable overrides the settings file, and the file overrides \
          the default.\n\
-         `--config` or `FUSEFS_CONFIG` names the settings file ([example](install.md#run-the-servers-as-services)). \
+         `--config` or `FUSEFS_CONFIG` names the settings file ([example](../install.md#run-the-servers-as-services)). \
          It is TOML;\nan unknown key is an error.\n\n\
          ## `fusefs master`\n\n{}\n## `fusefs metanode`\n\n{}\n## Variables of other commands\n\n{}",
         settings("master", "master/src/settings.rs", "MasterSettings", &master, MASTER_ENV),
@@ -319,7 +319,7 @@ fn the_page_of_http_is_what_the_code_says() {
         "A server has a single port, set by `--listen`. The default is `{}` for masters and `{}` for metanodes.\n\n\
          ## Masters\n\n\
          Any master serves any request. Unless the table says otherwise, requests authenticate with the cluster token \
-         or an\n[access token](security.md#access-tokens). Pass it to curl on standard input, because other users can \
+         or an\n[access token](../security.md#access-tokens). Pass it to curl on standard input, because other users can \
          see a command line:\n\n\
          ```\nsed 's/^/Authorization: Bearer /;q' /etc/fusefs/token | curl -H @- http://10.0.0.1:7000/v1/cluster\n\
          ```\n\n\
@@ -331,7 +331,7 @@ fn the_page_of_http_is_what_the_code_says() {
          ### Tokens and settings\n\n{}\n\
          ### Calls without a route\n\n| call | reason |\n|---|---|\n{}\n\
          ## The masters' page\n\n\
-         Every master serves a [status page](operations.md#the-masters-page) at `/ui`. Logging in exchanges a token \
+         Every master serves a [status page](../operations.md#the-masters-page) at `/ui`. Logging in exchanges a token \
          for a cookie that is\nvalid only for this page and expires after 12 hours. The page loads nothing but these \
          routes.\n\n\
          {}\n\
@@ -365,9 +365,9 @@ fn the_page_of_metrics_is_what_the_code_says() {
     mounts.push(super::metrics::JOURNALS_LEFT);
     let text = format!(
         "`GET /metrics` returns the Prometheus text format. Counters start at 0 when the process starts.\n\
-         See [monitoring](operations.md#monitoring) for the scrape configuration and \
-         [alerts](troubleshooting.md#alerts) for the runbooks.\n\n\
-         ## Masters\n\nAuthenticate with an [access token](security.md#access-tokens) of the role `metrics`, or with \
+         See [monitoring](../operations.md#monitoring) for the scrape configuration and \
+         [alerts](../troubleshooting.md#alerts) for the runbooks.\n\n\
+         ## Masters\n\nAuthenticate with an [access token](../security.md#access-tokens) of the role `metrics`, or with \
          the cluster token.\n\n{}\n\
          ## Metanodes\n\nThe same tokens work. While no master is reachable, a metanode keeps accepting the access \
          tokens that it has already verified.\n\n{}\n\

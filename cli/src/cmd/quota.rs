@@ -1,4 +1,4 @@
-//! `fusefs quota`: limits of directory trees, users and groups (`docs/internals/metadata.md`).
+//! `fusefs quota`: limits of directory trees, users and groups (`docs/design/metadata.md`).
 
 use super::{
     fsck::VolumeLeaders,

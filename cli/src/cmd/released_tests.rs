@@ -1,8 +1,8 @@
 //! Tests: nothing that a release offered to programs has gone. `tests/released` has a list for each release, one name
 //! per line, written by `scripts/record-interface`. The same lines are made here from the current code. New ones pass.
 //!
-//! Routes come from docs/HTTP.md and the keys of `--json` from `tests/golden`. `pages_tests` and `golden_tests` hold
-//! these files to the code.
+//! Routes come from docs/reference/HTTP.md and the keys of `--json` from `tests/golden`. `pages_tests` and
+//! `golden_tests` hold these files to the code.
 
 use super::{
     helper::from_mount_helper,
@@ -51,7 +51,7 @@ struct Interface {
     cli: Command,
     /// Default settings by server, and the keys that variables set.
     settings: BTreeMap<&'static str, (Value, Vec<&'static str>)>,
-    /// docs/HTTP.md.
+    /// docs/reference/HTTP.md.
     http: String,
     /// The source of the masters' answers.
     answers: String,
@@ -73,7 +73,7 @@ impl Interface {
                 ("master", (to_value(MasterSettings::new("DIR")).unwrap(), MASTER_ENV.to_vec())),
                 ("metanode", (to_value(MetanodeSettings::new("DIR")).unwrap(), METANODE_ENV.to_vec())),
             ]),
-            http: read("docs/HTTP.md"),
+            http: read("docs/reference/HTTP.md"),
             answers: texts("master/src/http", ".rs").into_values().collect(),
             samples: texts("cli/tests/golden", ".json").into_iter().map(|(name, text)| (name, json(&text))).collect(),
             metrics: BTreeMap::from([

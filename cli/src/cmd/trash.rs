@@ -1,4 +1,4 @@
-//! `fusefs trash`: what was removed from a directory and is still kept (`docs/internals/metadata.md`). All of it goes
+//! `fusefs trash`: what was removed from a directory and is still kept (`docs/design/metadata.md`). All of it goes
 //! through the mount, so that the kernel checks what the user may do there.
 
 use crate::{

@@ -1,4 +1,4 @@
-//! A mount whose session has ended for its silence continues with a new one (`docs/internals/eviction.md`). Each step
+//! A mount whose session has ended for its silence continues with a new one (`docs/design/eviction.md`). Each step
 //! is a client process of its own, so that a kill only repeats it.
 
 use super::{

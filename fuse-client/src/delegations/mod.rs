@@ -1,4 +1,4 @@
-//! Delegations (`docs/internals/delegations.md`): a mount that is alone in a directory answers for its partition, and
+//! Delegations (`docs/design/delegations.md`): a mount that is alone in a directory answers for its partition, and
 //! tells it of many operations in one command.
 //!
 //! [`Delegations`] is a [`Meta`] around the client's own one. The file system above it does not know who answers. The

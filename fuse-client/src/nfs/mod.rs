@@ -1,4 +1,4 @@
-//! A local NFS 3 server, which the system's NFS client mounts (`docs/internals/nfs.md`). It needs nothing but
+//! A local NFS 3 server, which the system's NFS client mounts (`docs/design/nfs.md`). It needs nothing but
 //! the kernel, so it is how a Mac mounts.
 //!
 //! | file | job |

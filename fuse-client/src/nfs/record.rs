@@ -1,5 +1,5 @@
-//! The file from which a restarted server resumes its mount (`docs/FORMATS.md`). It is never synced: a mount does not
-//! outlive its kernel.
+//! The file from which a restarted server resumes its mount (`docs/reference/FORMATS.md`). It is never synced: a mount
+//! does not outlive its kernel.
 
 use fusefs_mount_host::point::MountSettings;
 use fusefs_types::{ClusterId, Ino, Rng, SessionId, VolumeId, ids::MountId};

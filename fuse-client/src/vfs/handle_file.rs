@@ -1,9 +1,9 @@
 //! The file behind the table of open handles: a memfd that the keeper holds, so that a new client process knows what is
 //! open (PROTOCOL 45: a handle itself needs no table; the cluster's holder questions do).
 //!
-//! Format (docs/FORMATS.md): 64 bytes of header, then slots of 32 bytes: inode, `unique` of the request that opened it,
-//! handle, check word; all little-endian. A free slot is all zero. Written with pwrite, never mapped: a slot is one
-//! copy inside the kernel, which a SIGKILL does not cut. Cost: one pwrite of 32 bytes per open and per release.
+//! Format (docs/reference/FORMATS.md): 64 bytes of header, then slots of 32 bytes: inode, `unique` of the request that
+//! opened it, handle, check word; all little-endian. A free slot is all zero. Written with pwrite, never mapped: a slot
+//! is one copy inside the kernel, which a SIGKILL does not cut. Cost: one pwrite of 32 bytes per open and per release.
 
 use bytes::Buf;
 use fusefs_types::SessionId;

@@ -1,4 +1,4 @@
-//! Calls in several partitions that wait for each other's locks (`docs/internals/metadata.md`). No leader sees such
+//! Calls in several partitions that wait for each other's locks (`docs/design/metadata.md`). No leader sees such
 //! a circle as a whole, so the clients of the calls look for it. Pure: the caller asks the partitions, and this judges
 //! the answers.
 //!

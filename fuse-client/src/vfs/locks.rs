@@ -1,4 +1,4 @@
-//! flock(2) and fcntl(2) locks across clients (`docs/internals/metadata.md`, PROTOCOL 10-18, 38).
+//! flock(2) and fcntl(2) locks across clients (`docs/design/metadata.md`, PROTOCOL 10-18, 38).
 //!
 //! The partition decides. The client waits for its turn, retries, and remembers which owners may hold a lock, so that a
 //! close without locks costs nothing. Every attempt is a task of its own: it ends with a definite answer even when the

@@ -1,8 +1,8 @@
 //! The names of files that the kernel was given last, for the next client process. The kernel trusts them across a
 //! restart, and an open by one of them must still be checked ([`super::stray`]).
 //!
-//! A ring of records in the table of open handles (docs/FORMATS.md). The check word of each of their slots is zero, so
-//! the table takes them for free. Cost: one pwrite for each name.
+//! A ring of records in the table of open handles (docs/reference/FORMATS.md). The check word of each of their slots is
+//! zero, so the table takes them for free. Cost: one pwrite for each name.
 
 use super::{handle::OpenTable, handle_file::SLOT};
 use bytes::{Buf, BufMut, Bytes};

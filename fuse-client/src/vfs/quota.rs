@@ -1,4 +1,4 @@
-//! Limits of the volume, of directory trees, users and groups (`docs/internals/metadata.md`): what would exceed one is
+//! Limits of the volume, of directory trees, users and groups (`docs/design/metadata.md`): what would exceed one is
 //! refused here, before it is acknowledged, and never later.
 //!
 //! - A mount takes what it needs from a *window*: a sixteenth of what was free when the partitions were last asked, or

@@ -1,4 +1,4 @@
-//! Removed names that the volume still keeps (`docs/internals/metadata.md`). Each has a hidden name in every directory,
+//! Removed names that the volume still keeps (`docs/design/metadata.md`). Each has a hidden name in every directory,
 //! which no listing shows: rename(2) from there gives it back, unlink(2) and rmdir(2) give it up.
 
 use super::{EntryAnswer, Lookup, Request, Vfs, unexpected};

@@ -1,4 +1,4 @@
-//! Hand-packed little-endian records (docs/FORMATS.md). Fields are written in order without tags;
+//! Hand-packed little-endian records (docs/reference/FORMATS.md). Fields are written in order without tags;
 //! the version byte in front of a command or snapshot says which order that is. Decoding random bytes returns
 //! [`MalformedPack`], never panics, and never allocates more than the input's length justifies.
 

@@ -1,5 +1,5 @@
 //! Rates partitions by how full they are, chooses where new inodes go instead, and says which volumes need another
-//! partition (`docs/internals/growth.md`). Nothing of this is replicated.
+//! partition (`docs/design/growth.md`). Nothing of this is replicated.
 
 use crate::{
     ClusterState,

@@ -1,4 +1,4 @@
-//! The object format (PROTOCOL 30; table in `docs/FORMATS.md`). Pure: bytes in, bytes out.
+//! The object format (PROTOCOL 30; table in `docs/reference/FORMATS.md`). Pure: bytes in, bytes out.
 //!
 //! An object is a 64-byte header and frames of 64 KiB plain data (the last one may be shorter). Each frame has its
 //! length and a CRC32C seeded by its frame id (object id, frame index) in front of its data, so a range read needs no

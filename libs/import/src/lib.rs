@@ -1,4 +1,4 @@
-//! Makes the objects of a bucket files of a volume, and refreshes them (`docs/internals/import.md`).
+//! Makes the objects of a bucket files of a volume, and refreshes them (`docs/design/import.md`).
 //!
 //! An import keeps no state of its own: each file appears whole, so a repetition continues where it was interrupted.
 

@@ -6,7 +6,7 @@ use tonic::{
     codegen::http::{HeaderMap, HeaderValue, Response, StatusCode, header::CONTENT_TYPE},
 };
 
-const NO_ROUTE: &str = r#"{"error":"NotFound","message":"no such route; docs/HTTP.md lists them"}"#;
+const NO_ROUTE: &str = r#"{"error":"NotFound","message":"no such route; docs/reference/HTTP.md lists them"}"#;
 
 /// 404, except for gRPC, whose errors all have the status 200.
 pub async fn unknown_route(headers: HeaderMap) -> Response<Body> {

@@ -1,5 +1,5 @@
 //! The task that renews the session's lease (PROTOCOL 12, 13). A lease comes from a server that would know of the
-//! session's end: a master, or the leader of a partition in which the session is known (docs/internals/replication.md).
+//! session's end: a master, or the leader of a partition in which the session is known (docs/design/replication.md).
 
 use crate::{reopen::Opener, state::SessionState};
 use fusefs_types::{

@@ -1,5 +1,5 @@
 //! Delegated directories that requests of other sessions wait for: what a partition's leader remembers in its term
-//! (`docs/internals/delegations.md`). It is not replicated, and says which delegates to ask for what, and which
+//! (`docs/design/delegations.md`). It is not replicated, and says which delegates to ask for what, and which
 //! delegations to revoke. Pure: the simulated cluster runs the same code.
 //!
 //! - A silent delegate may hold acknowledged changes, and the leader cannot tell. So a delegation is revoked only if a

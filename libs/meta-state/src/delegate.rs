@@ -1,4 +1,4 @@
-//! Delegations (`docs/internals/delegations.md`): a session changes the names in some directories alone, and its
+//! Delegations (`docs/design/delegations.md`): a session changes the names in some directories alone, and its
 //! client answers that by itself. `crate::answered` hears of it later.
 //!
 //! - A directory has the number of its delegation. When that ends, its directories are free at once: the number names a

@@ -1,5 +1,5 @@
 //! Which sessions have which inodes open: what a leader remembers in its term (PROTOCOL 22,
-//! `docs/internals/metadata.md`). It is not replicated; what the leader does not know for sure, it asks the sessions.
+//! `docs/design/metadata.md`). It is not replicated; what the leader does not know for sure, it asks the sessions.
 //! Pure: the simulated cluster runs the same code.
 
 mod kept;

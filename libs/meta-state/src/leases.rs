@@ -1,4 +1,4 @@
-//! Leases on the names of directories (PROTOCOL 53 to 57, `docs/internals/delegations.md`), as a partition's leader
+//! Leases on the names of directories (PROTOCOL 53 to 57, `docs/design/delegations.md`), as a partition's leader
 //! keeps them. Pure: time comes in as milliseconds of a clock that never goes back.
 //!
 //! A session with a lease answers lookups in the directory from its memory. So a command of another session that

@@ -1,5 +1,5 @@
 //! Calls that wait for application locks, first come, first served: what a partition's leader remembers in its term
-//! (`docs/internals/metadata.md`). It is not replicated, and grants nothing: it says whose turn it is, and `apply`
+//! (`docs/design/metadata.md`). It is not replicated, and grants nothing: it says whose turn it is, and `apply`
 //! decides. Pure: the tests of the client run the same code.
 //!
 //! - A call waits for the locks in its way, and for earlier calls whose locks exclude its own.

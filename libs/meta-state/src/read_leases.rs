@@ -1,4 +1,4 @@
-//! Read leases as a leader keeps them (PROTOCOL 99, `docs/internals/read-leases.md`): a name lease that covers the
+//! Read leases as a leader keeps them (PROTOCOL 99, `docs/design/read-leases.md`): a name lease that covers the
 //! whole partition. Pure: time comes in as milliseconds of a clock that never goes back.
 
 use crate::{Partition, leases::LeasedDir};

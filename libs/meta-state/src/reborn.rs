@@ -1,4 +1,4 @@
-//! A partition in a restore point, and as the start of another volume (`docs/internals/backup.md`).
+//! A partition in a restore point, and as the start of another volume (`docs/design/backup.md`).
 
 use crate::{
     LogPos, Partition,

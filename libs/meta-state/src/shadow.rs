@@ -1,4 +1,4 @@
-//! What a client knows of a partition in which it has directories for itself (`docs/internals/delegations.md`): a
+//! What a client knows of a partition in which it has directories for itself (`docs/design/delegations.md`): a
 //! part of the partition's state, under the same code. So the client answers as the partition will when it hears of
 //! the operation.
 //!

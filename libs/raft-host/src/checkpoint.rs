@@ -3,7 +3,7 @@
 //! A file is a sequence of frames {length u32, crc u32, bytes}; the CRC of each frame is seeded with the one before, so
 //! that frames cannot be swapped or dropped. They make up parts: the first frame of a part says what it is, an empty
 //! frame ends it. The first part has a whole state. In version 2 others may follow, each with the changes since the one
-//! before (`docs/internals/replication.md`).
+//! before (`docs/design/replication.md`).
 //!
 //! The name of a file has the log index of its last part, and gets it when that part is durable. What lies behind that
 //! part was cut short by a crash, and does not count.

@@ -1,4 +1,4 @@
-//! What a host knows about its sleeping groups without a look at them (`docs/internals/replication.md`).
+//! What a host knows about its sleeping groups without a look at them (`docs/design/replication.md`).
 //!
 //! A replica's state is spread over the heap, so one look at it costs a microsecond or two of cache misses. Heartbeats
 //! and timers come 30 times a second. They read and write these tables instead, and a replica takes what concerns it

@@ -1,4 +1,4 @@
-//! openraft's runtime: tokio, with a timer that rests while its group sleeps (`docs/internals/replication.md`).
+//! openraft's runtime: tokio, with a timer that rests while its group sleeps (`docs/design/replication.md`).
 //!
 //! openraft has a task for each replica that ticks for ever, also when ticks are switched off. That task is the only
 //! caller of `sleep_until` in openraft 0.9, so this is where it can be held.

@@ -1,4 +1,4 @@
-//! Which replicas of a disk write a checkpoint now (`docs/internals/replication.md`): decisions only.
+//! Which replicas of a disk write a checkpoint now (`docs/design/replication.md`): decisions only.
 //!
 //! A checkpoint may have the whole state, so it is reckoned by the size of that. It saves the time that a restart would
 //! take to execute the commands behind the last one again. The host has measured that time when it executed them first.

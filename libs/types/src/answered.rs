@@ -1,4 +1,4 @@
-//! Operations that a client has answered by itself, because it has a delegation (`docs/internals/delegations.md`),
+//! Operations that a client has answered by itself, because it has a delegation (`docs/design/delegations.md`),
 //! and what their partition says when it hears of them.
 
 use crate::{

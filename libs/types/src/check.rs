@@ -1,5 +1,5 @@
 //! What `fusefs fsck` asks the partitions of a volume to compare them, and how it corrects what it finds
-//! (`docs/internals/metadata.md`). `meta-state` answers, compares and corrects.
+//! (`docs/design/metadata.md`). `meta-state` answers, compares and corrects.
 
 use crate::{FileKind, Hlc, Ino, Name, SessionId};
 

@@ -1,4 +1,4 @@
-//! Objects of other buckets that hold the data of imported files (`docs/internals/import.md`).
+//! Objects of other buckets that hold the data of imported files (`docs/design/import.md`).
 
 use crate::{FsError, FsResult, Ino, Time, limits};
 use sha2::{Digest, Sha256};
@@ -31,7 +31,7 @@ pub struct ExternalObject {
 }
 
 impl ExternalObject {
-    /// Its form in records and on the wire (`docs/FORMATS.md`).
+    /// Its form in records and on the wire (`docs/reference/FORMATS.md`).
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.size.to_le_bytes().to_vec();
         for text in [&self.source, &self.key, &self.etag, &self.version] {

@@ -1,4 +1,4 @@
-//! Advisory locks of applications: flock(2) and fcntl(2) POSIX locks (`docs/internals/metadata.md`).
+//! Advisory locks of applications: flock(2) and fcntl(2) POSIX locks (`docs/design/metadata.md`).
 
 use crate::{Ino, PartitionId, ids::SessionId};
 
@@ -55,7 +55,7 @@ pub struct SetLock {
     /// Process, as the client's kernel names it; only shown (F_GETLK).
     pub pid: u32,
     /// The caller waits: it has a place in the leader's queue, and is refused while earlier callers come first
-    /// (`docs/internals/metadata.md`). A flock that is being converted is dropped when the new one is not free, as
+    /// (`docs/design/metadata.md`). A flock that is being converted is dropped when the new one is not free, as
     /// in Linux; otherwise two owners that convert theirs would wait for each other for ever.
     pub wait: bool,
 }

@@ -1,4 +1,4 @@
-//! Metrics as tables. `/metrics` shows what is in them, and docs/METRICS.md is written from them.
+//! Metrics as tables. `/metrics` shows what is in them, and docs/reference/METRICS.md is written from them.
 
 use std::fmt::{Display, Write};
 

@@ -1,4 +1,4 @@
-//! Quotas: limits of directory trees, and of what users and groups own (`docs/internals/metadata.md`). The directory
+//! Quotas: limits of directory trees, and of what users and groups own (`docs/design/metadata.md`). The directory
 //! with the limit is the *top* of its tree, and all inodes in the tree have its number,
 //! [`Attr::project`](crate::Attr::project).
 

@@ -1,4 +1,4 @@
-//! Names that were removed, and that a volume keeps for a time (`docs/internals/metadata.md`).
+//! Names that were removed, and that a volume keeps for a time (`docs/design/metadata.md`).
 //!
 //! In a mount each of them has a hidden name, and it has it in every directory. rename(2) gives it a name again, and
 //! unlink(2) and rmdir(2) give it up: so the kernel checks the caller's rights to the directory, and its caches stay

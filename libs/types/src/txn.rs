@@ -1,5 +1,5 @@
 //! Commands that no client issues: sessions and fences, cross-partition transactions, garbage, ranges.
-//! The protocol is described in `docs/internals/metadata.md`.
+//! The protocol is described in `docs/design/metadata.md`.
 
 use crate::{
     Attr, Extent, FileKind, FsError, Hlc, Ino, Mode, Name, ObjectId, RootDir, Token,

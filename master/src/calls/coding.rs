@@ -1,4 +1,4 @@
-//! Encrypted and compressed stores: their admission, their keyrings and key changes (`docs/internals/coding.md`).
+//! Encrypted and compressed stores: their admission, their keyrings and key changes (`docs/design/coding.md`).
 
 use super::stores::{check_program, named};
 use crate::{

@@ -1,4 +1,4 @@
-//! The calls around the eviction of silent sessions (`docs/internals/eviction.md`).
+//! The calls around the eviction of silent sessions (`docs/design/eviction.md`).
 
 use crate::core::{HaltResult, Leading};
 use fusefs_cluster_state::ClusterCommand;

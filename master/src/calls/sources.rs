@@ -1,4 +1,4 @@
-//! Sources of imported files (`docs/internals/import.md`).
+//! Sources of imported files (`docs/design/import.md`).
 
 use crate::{
     core::{HaltResult, Leading, halt, refuse},

@@ -1,4 +1,4 @@
-//! Silent sessions that others wait for, and when they are evicted (`docs/internals/eviction.md`).
+//! Silent sessions that others wait for, and when they are evicted (`docs/design/eviction.md`).
 
 use super::Memory;
 use fusefs_types::{

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 const EVERY_NS: u64 = 3_000_000_000_000;
 /// The same while catalogs change: new backups would build on a lost image.
 const BUSY_EVERY_NS: u64 = 600_000_000_000;
-/// Header and checksum of each object of an image (docs/FORMATS.md).
+/// Header and checksum of each object of an image (docs/reference/FORMATS.md).
 const FRAMING_BYTES: u64 = 10;
 
 /// Sizes by key.

@@ -1,4 +1,4 @@
-//! Schedules the work for restore points (`docs/internals/backup.md`). Jobs run concurrently, so that a large volume or
+//! Schedules the work for restore points (`docs/design/backup.md`). Jobs run concurrently, so that a large volume or
 //! a slow store delays no other backup.
 
 use super::{

@@ -1,4 +1,4 @@
-//! Adds partitions to the volumes that need them (`docs/internals/growth.md`).
+//! Adds partitions to the volumes that need them (`docs/design/growth.md`).
 
 use super::{
     context::{JobContext, volume_item},

@@ -1,4 +1,4 @@
-//! Rates how full partitions are (`docs/internals/growth.md`).
+//! Rates how full partitions are (`docs/design/growth.md`).
 
 use super::context::JobContext;
 use crate::memory::LeaderReport;

@@ -1,4 +1,4 @@
-//! The trash (`docs/internals/metadata.md`): partitions are told for how long they keep what is removed, and to keep
+//! The trash (`docs/design/metadata.md`): partitions are told for how long they keep what is removed, and to keep
 //! less when their volume is nearly full.
 
 use super::context::JobContext;

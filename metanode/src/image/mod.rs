@@ -1,4 +1,4 @@
-//! Images: the state of a partition in the object store, as part of a restore point (`docs/internals/backup.md`).
+//! Images: the state of a partition in the object store, as part of a restore point (`docs/design/backup.md`).
 
 mod objects;
 mod pipe;

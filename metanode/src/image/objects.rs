@@ -1,5 +1,5 @@
-//! The objects of an image (docs/FORMATS.md). An image is a chain of parts, and each part is cut into objects named
-//! `<part>-<part before>.<n>`: a listing of the chain's directory gives their order.
+//! The objects of an image (docs/reference/FORMATS.md). An image is a chain of parts, and each part is cut into objects
+//! named `<part>-<part before>.<n>`: a listing of the chain's directory gives their order.
 
 use bytes::{BufMut, Bytes};
 use fusefs_data_path::{ObjectStore, StoreError, object::list_all};

@@ -1,5 +1,5 @@
 //! Partition maps on this node's disk: after a restart without masters, transactions still find the other partitions.
-//! One file per volume with a replica here, `maps/<volume>` in the data directory; see docs/FORMATS.md.
+//! One file per volume with a replica here, `maps/<volume>` in the data directory; see docs/reference/FORMATS.md.
 
 use crate::identity::replace;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! What a partition's leader remembers of its term about delegations (`docs/internals/delegations.md`): who has been
+//! What a partition's leader remembers of its term about delegations (`docs/design/delegations.md`): who has been
 //! heard of, and which directories others want ([`CallBacks`]). Only requests that a delegation is in the way of come
 //! here, and those of delegates.
 //!

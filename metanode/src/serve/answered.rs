@@ -1,4 +1,4 @@
-//! What clients have answered by themselves under a delegation (`docs/internals/delegations.md`), on its way into the
+//! What clients have answered by themselves under a delegation (`docs/design/delegations.md`), on its way into the
 //! log. The partition counts the operations of a delegation. So a batch may come again, by another way or to another
 //! leader.
 

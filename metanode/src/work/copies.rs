@@ -1,4 +1,4 @@
-//! Copies the external data of queued files into packs (`docs/internals/import.md`).
+//! Copies the external data of queued files into packs (`docs/design/import.md`).
 
 use super::{context::ReplicaContext, packs::store_pack};
 use async_trait::async_trait;

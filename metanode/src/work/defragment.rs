@@ -1,4 +1,4 @@
-//! Rewrites the fragmented parts of idle files into packs, in file order (`docs/internals/client.md`).
+//! Rewrites the fragmented parts of idle files into packs, in file order (`docs/design/client.md`).
 
 use super::{
     context::ReplicaContext,

@@ -1,4 +1,4 @@
-//! The leader's round about inodes without a name (PROTOCOL 22, `docs/internals/metadata.md`). Its table says which
+//! The leader's round about inodes without a name (PROTOCOL 22, `docs/design/metadata.md`). Its table says which
 //! sessions hold them, or it asks the sessions; it frees the rest.
 
 use super::context::ReplicaContext;

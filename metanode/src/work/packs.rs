@@ -1,4 +1,4 @@
-//! Packs (`docs/internals/client.md`): when a partition has many bytes of small files, its leader puts the
+//! Packs (`docs/design/client.md`): when a partition has many bytes of small files, its leader puts the
 //! cold ones into shared objects, so that there is room for new ones. When much of its objects is dead, it copies what
 //! is left of them. Nothing runs here while neither is the case.
 

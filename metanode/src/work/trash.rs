@@ -1,4 +1,4 @@
-//! The leader's part in the trash (`docs/internals/metadata.md`): it says how much time has passed, and when this node
+//! The leader's part in the trash (`docs/design/metadata.md`): it says how much time has passed, and when this node
 //! lacks room.
 
 use super::context::ReplicaContext;

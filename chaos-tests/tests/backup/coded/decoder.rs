@@ -1,4 +1,4 @@
-//! Reads coded objects by docs/FORMATS.md alone, with no code of fusefs.
+//! Reads coded objects by docs/reference/FORMATS.md alone, with no code of fusefs.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use crc32c::crc32c;

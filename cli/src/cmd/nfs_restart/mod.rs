@@ -1,4 +1,4 @@
-//! Keeps an NFS mount served when one of its two processes is killed (`docs/internals/nfs.md`). The command becomes a
+//! Keeps an NFS mount served when one of its two processes is killed (`docs/design/nfs.md`). The command becomes a
 //! supervisor, and runs itself again as the server. A server that loses its supervisor becomes one.
 
 mod protocol;

@@ -2222,7 +2222,7 @@ metadata:
     team: storage
     release: prometheus
 spec:
-  # Alerts on the metrics of docs/METRICS.md. `runbook` says what to do. In Prometheus' own configuration this is one of its
+  # Alerts on the metrics of docs/reference/METRICS.md. `runbook` says what to do. In Prometheus' own configuration this is one of its
   # `rule_files`; the chart makes a PrometheusRule of it. The masters of a cluster are one `job`, and its metanodes another one.
   groups:
     - name: fusefs

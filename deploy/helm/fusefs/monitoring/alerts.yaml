@@ -1,4 +1,4 @@
-# Alerts on the metrics of docs/METRICS.md. `runbook` says what to do. In Prometheus' own configuration this is one of its
+# Alerts on the metrics of docs/reference/METRICS.md. `runbook` says what to do. In Prometheus' own configuration this is one of its
 # `rule_files`; the chart makes a PrometheusRule of it. The masters of a cluster are one `job`, and its metanodes another one.
 groups:
   - name: fusefs

@@ -1,4 +1,4 @@
-//! The kernel's side of a mount that outlives its session (`docs/internals/eviction.md`).
+//! The kernel's side of a mount that outlives its session (`docs/design/eviction.md`).
 
 use super::{
     abi::{self, IN_HEADER, Out, REQUEST_BYTES, fattr, op},

@@ -1,5 +1,5 @@
-//! A sidecar as the value of an extended attribute (`docs/FORMATS.md`). The usual one has 4 KiB, nearly all zeros, and
-//! metanodes hold it in memory.
+//! A sidecar as the value of an extended attribute (`docs/reference/FORMATS.md`). The usual one has 4 KiB, nearly all
+//! zeros, and metanodes hold it in memory.
 
 use bytes::Bytes;
 

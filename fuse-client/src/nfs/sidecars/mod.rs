@@ -1,6 +1,6 @@
 //! Sidecars: the AppleDouble files `._NAME`, in which a Mac keeps the extended attributes of NAME over NFS 3. As names
 //! in the volume they would break git, so each is stored in an extended attribute of NAME and is in no listing
-//! (`docs/internals/nfs.md`). An ordinary file of that name always comes first.
+//! (`docs/design/nfs.md`). An ordinary file of that name always comes first.
 
 mod by_handle;
 mod by_name;

@@ -1,4 +1,4 @@
-//! What the end of a session means for open handles (`docs/internals/eviction.md`): which of them held locks, and which
+//! What the end of a session means for open handles (`docs/design/eviction.md`): which of them held locks, and which
 //! are stale. Both are marks in the upper bits of a slot's request number.
 
 use super::{HandleHeader, HandleSlot, OpenHandle, OpenInodes, OpenTable, generations::GENERATION};

@@ -1,4 +1,4 @@
-//! FUSE generations (`docs/internals/eviction.md`). A file that is open when a session ends gets a new one, so that its
+//! FUSE generations (`docs/design/eviction.md`). A file that is open when a session ends gets a new one, so that its
 //! old descriptors and mappings share no page with new ones. All other files keep their inodes in the kernel.
 
 use super::{HandleSlot, OpenInodes, OpenTable};

@@ -1,4 +1,4 @@
-//! Sessions that end for their silence, and whose mounts may therefore return (`docs/internals/eviction.md`).
+//! Sessions that end for their silence, and whose mounts may therefore return (`docs/design/eviction.md`).
 
 use crate::{ClusterState, command::*, record::Session};
 use fusefs_types::{

@@ -1,4 +1,4 @@
-//! Commands with which a volume gains partitions (`docs/internals/growth.md`).
+//! Commands with which a volume gains partitions (`docs/design/growth.md`).
 
 use crate::codec::{pack_enum, pack_struct};
 use fusefs_types::{NodeId, PartitionId, VolumeId};

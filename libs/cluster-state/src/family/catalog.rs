@@ -1,5 +1,5 @@
-//! What the masters write into the object store (docs/FORMATS.md): catalogs, and the pages of ledgers. Each is a magic
-//! number, a version byte, a packed value and the CRC32C of all that.
+//! What the masters write into the object store (docs/reference/FORMATS.md): catalogs, and the pages of ledgers. Each
+//! is a magic number, a version byte, a packed value and the CRC32C of all that.
 
 use super::{Branch, Family};
 use crate::codec::{self, Pack, pack_struct};

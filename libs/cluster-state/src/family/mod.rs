@@ -1,4 +1,4 @@
-//! A family: a volume and its clones, with their restore points (`docs/internals/backup.md`). This module decides which
+//! A family: a volume and its clones, with their restore points (`docs/design/backup.md`). This module decides which
 //! points stay and which objects they need; `catalog` is the form in which the object store has a family.
 
 pub mod catalog;

@@ -1,4 +1,4 @@
-//! Which backups expire (`docs/internals/backup.md`).
+//! Which backups expire (`docs/design/backup.md`).
 
 use super::{Branch, Family};
 use crate::level;

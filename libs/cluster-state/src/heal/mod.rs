@@ -1,5 +1,5 @@
 //! Which replicas are to move, as a function of the masters' state and of what the leading master has heard
-//! (docs/internals/replication.md). It only proposes, and `apply` checks each move again. What to do for a move
+//! (docs/design/replication.md). It only proposes, and `apply` checks each move again. What to do for a move
 //! that has begun is in [`step()`].
 
 mod even;

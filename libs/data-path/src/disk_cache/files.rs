@@ -1,4 +1,4 @@
-//! The files of the cache and their bytes (table in `docs/FORMATS.md`).
+//! The files of the cache and their bytes (table in `docs/reference/FORMATS.md`).
 //!
 //! A cache file is two: `NUMBER.data` has frames as they lie in objects, `NUMBER.index` says which. Nothing in them is
 //! trusted: what is not as it should be is no part of the cache.

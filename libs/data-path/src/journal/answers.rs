@@ -1,4 +1,4 @@
-//! Operations that a client has answered under a delegation (`docs/internals/delegations.md`), until their partitions
+//! Operations that a client has answered under a delegation (`docs/design/delegations.md`), until their partitions
 //! have applied them and nothing can ask for their answers again.
 //!
 //! They are records like those of writes: in the page cache before the application hears of them, and copied to the end

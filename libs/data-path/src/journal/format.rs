@@ -1,4 +1,4 @@
-//! Bytes of the journal: headers and records, pure. The tables are in `docs/FORMATS.md`.
+//! Bytes of the journal: headers and records, pure. The tables are in `docs/reference/FORMATS.md`.
 //!
 //! Every record's header CRC is seeded with the mount id, the number of its segment and its position, so that neither
 //! remains of an earlier use of the file nor bytes that an application wrote can pass for a record.

@@ -1,5 +1,5 @@
 //! Persistent journal: every acknowledged write survives SIGKILL of the client (PROTOCOL 36-41,
-//! `docs/internals/client.md`).
+//! `docs/design/client.md`).
 //!
 //! Preallocated files form a ring of segments. A record goes to the page cache with one pwritev before the write is
 //! acknowledged; no record is synced, so a crash of the machine may lose what the application did not fsync. The index

@@ -172,7 +172,7 @@ pub trait ObjectStore: Send + Sync + 'static {
     }
     /// Keys with the prefix and above `after`, in byte order, at most `limit`: (key, size). An archived object has the
     /// size 0, since none of it can be read. Of a compressed one the size only says whether it is cut
-    /// (`docs/internals/coding.md`).
+    /// (`docs/design/coding.md`).
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, u64)>, StoreError>;
 }
 

@@ -1,4 +1,4 @@
-//! The client's side of read leases (PROTOCOL 100 to 102, `docs/internals/read-leases.md`). Pure: time comes in as
+//! The client's side of read leases (PROTOCOL 100 to 102, `docs/design/read-leases.md`). Pure: time comes in as
 //! boot nanoseconds, and `leased_reads` sends the RPCs.
 
 mod ahead;

@@ -1,5 +1,5 @@
 //! Finds records that cannot be true together, and corrects what is safe
-//! (`docs/internals/metadata.md`).
+//! (`docs/design/metadata.md`).
 //!
 //! - [`Partition::fsck_alone`](crate::Partition::fsck_alone): what no other partition has a part in.
 //! - [`VolumeCheck`]: names, link counts and parents across all partitions, while clients work. It says what to ask the

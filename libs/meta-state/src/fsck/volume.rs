@@ -1,5 +1,5 @@
 //! Compares the partitions of a volume while clients work: which question comes next, and what follows from the answers
-//! (`docs/internals/metadata.md`).
+//! (`docs/design/metadata.md`).
 //!
 //! The first look adds up links and names of many inodes at a time ([`FirstLook`]). It also follows directories
 //! upwards that could be inside each other ([`Climb`]). What does not fit may have changed while it was read. So it is

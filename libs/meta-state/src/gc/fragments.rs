@@ -1,4 +1,4 @@
-//! Which parts of a file are worth rewriting in order (`docs/internals/client.md`).
+//! Which parts of a file are worth rewriting in order (`docs/design/client.md`).
 //!
 //! A file is judged in aligned windows of one object's size. The thresholds bound the write amplification: a window is
 //! rewritten only after some dozens of writes to it.

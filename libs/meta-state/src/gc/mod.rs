@@ -1,4 +1,4 @@
-//! Orphans, covered extents, dead objects (`docs/internals/metadata.md`), packs and the trash.
+//! Orphans, covered extents, dead objects (`docs/design/metadata.md`), packs and the trash.
 
 pub mod fragments;
 mod list;

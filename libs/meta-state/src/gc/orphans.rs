@@ -1,4 +1,4 @@
-//! Orphans: which sessions may hold them, and when they are freed (`docs/internals/metadata.md`).
+//! Orphans: which sessions may hold them, and when they are freed (`docs/design/metadata.md`).
 //!
 //! Which files are open, the leader keeps in memory ([`crate::Holders`]). The log has what outlives the leader: the
 //! orphans, and what is held by sessions at rest, which have opened nothing for a while.

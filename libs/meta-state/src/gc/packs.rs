@@ -1,4 +1,4 @@
-//! Packs (`docs/internals/client.md`): objects into which the leader puts bytes of many files. It packs
+//! Packs (`docs/design/client.md`): objects into which the leader puts bytes of many files. It packs
 //! inline bytes, so that there is room for new ones, and what is left of objects that are mostly dead.
 //!
 //! A pack has its name in the log before it is uploaded, and until it is finished the next leader gives it up. So no

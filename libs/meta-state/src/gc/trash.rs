@@ -1,4 +1,4 @@
-//! The trash (`docs/internals/metadata.md`): names that were removed are kept for a time, and so are their inodes.
+//! The trash (`docs/design/metadata.md`): names that were removed are kept for a time, and so are their inodes.
 //!
 //! An inode without a name that the trash keeps is no orphan. So no session is asked whether it has the inode open, and
 //! nothing frees it. When the trash gives up the last name, the inode becomes an orphan, which never has a name again:

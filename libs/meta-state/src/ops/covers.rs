@@ -1,5 +1,5 @@
 //! Cutting and laying with a bound: no command removes more than CUT_BATCH stored extents, however many lie in its
-//! range (`docs/internals/metadata.md`).
+//! range (`docs/design/metadata.md`).
 //!
 //! What a command cannot cut any more it covers: from then on the range of a [`Cover`] reads as a hole or as the new
 //! data, whatever is stored below it. The leader's background work cuts below covers, a batch per command. When nothing

@@ -1,4 +1,4 @@
-//! Imported files: the records of their objects, and what is asked about them (`docs/internals/import.md`). These
+//! Imported files: the records of their objects, and what is asked about them (`docs/design/import.md`). These
 //! objects are in no table from which anything is deleted in a store (PROTOCOL 105).
 
 use crate::{

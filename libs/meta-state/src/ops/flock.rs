@@ -1,4 +1,4 @@
-//! flock(2) and fcntl(2) locks (`docs/internals/metadata.md`).
+//! flock(2) and fcntl(2) locks (`docs/design/metadata.md`).
 //!
 //! - Owner = (session, family, number of the client's kernel). Owners of different families never conflict; of the same
 //!   family two locks conflict when they overlap, belong to different owners and one is exclusive.

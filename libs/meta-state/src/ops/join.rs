@@ -1,5 +1,5 @@
 //! Small writes coalesce: what a chunk of a file has in many inline puts becomes one
-//! (`docs/internals/metadata.md`).
+//! (`docs/design/metadata.md`).
 //!
 //! A chunk is JOIN_CHUNK bytes of a file, aligned; an extent belongs to the chunk of its first byte. When a command
 //! writes inline bytes or a hole into a chunk with more than JOIN_AFTER extents, those between two objects become one:

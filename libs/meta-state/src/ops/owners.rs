@@ -1,4 +1,4 @@
-//! What users and groups have in a volume, and what they may have (`docs/internals/metadata.md`).
+//! What users and groups have in a volume, and what they may have (`docs/design/metadata.md`).
 //!
 //! - Each inode counts for its user and its group, in the command that changes it, but not in the trash: as for a tree.
 //! - That begins when the group is at [`OWNER_QUOTA_LEVEL`]. Inodes that are there by then are counted in the order of

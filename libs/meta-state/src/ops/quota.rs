@@ -1,4 +1,4 @@
-//! Directory trees with a quota (`docs/internals/metadata.md`): which inodes are in a tree, and what they use.
+//! Directory trees with a quota (`docs/design/metadata.md`): which inodes are in a tree, and what they use.
 //!
 //! - An inode has the number of its tree, 0 = none: that of the directory in which it is made. Names and links stay in
 //!   their tree, else CrossDevice.

@@ -1,4 +1,4 @@
-//! Sessions, fences, stored replies (`docs/internals/metadata.md`).
+//! Sessions, fences, stored replies (`docs/design/metadata.md`).
 
 pub mod acks;
 mod leave;

@@ -1,4 +1,4 @@
-//! Operations over several partitions (`docs/internals/metadata.md`).
+//! Operations over several partitions (`docs/design/metadata.md`).
 
 pub mod coordinator;
 mod derive;

@@ -1,5 +1,5 @@
 //! While the client does not respond, a process of the supervisor tells the masters that this machine is alive
-//! (`docs/internals/eviction.md`). The supervisor itself knows no cluster.
+//! (`docs/design/eviction.md`). The supervisor itself knows no cluster.
 
 use super::{
     child::start_voucher,

@@ -1,4 +1,4 @@
-//! When a group sleeps (PROTOCOL 25, `docs/internals/replication.md`): decisions only, without clock and network.
+//! When a group sleeps (PROTOCOL 25, `docs/design/replication.md`): decisions only, without clock and network.
 //!
 //! Time is counted in heartbeats that a leader's node sends to the other nodes. After some of them without work, they
 //! ask the group's other members whether these have all that the leader has. When a quorum has, the group sleeps, and

@@ -1,4 +1,4 @@
-//! Checkpoints of one replica, and how much of its log stays behind them (`docs/internals/replication.md`).
+//! Checkpoints of one replica, and how much of its log stays behind them (`docs/design/replication.md`).
 //! `schedule.rs` says whose turn it is.
 
 use super::GroupShared;

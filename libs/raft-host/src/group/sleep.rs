@@ -1,4 +1,4 @@
-//! A group that has no work sleeps (PROTOCOL 25, `docs/internals/replication.md`): openraft's timers rest, and the
+//! A group that has no work sleeps (PROTOCOL 25, `docs/design/replication.md`): openraft's timers rest, and the
 //! heartbeats between the nodes speak for the leader. `hibernation.rs` decides; this is its edge.
 //!
 //! A lock rule: no caller of [`GroupShared::wake`] or [`GroupShared::hear_answers`] may hold the lock of openraft's

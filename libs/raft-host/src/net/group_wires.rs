@@ -2,7 +2,7 @@
 //!
 //! openraft counts the leader's copy at once (see `store.rs`), so a leader hears "stored up to i" from a follower only
 //! after its own disk holds i too, or a quorum of other disks does: this wait is what makes a commit mean "on a
-//! quorum's disks" while the leader's sync runs in parallel with replication. `docs/internals/replication.md` argues
+//! quorum's disks" while the leader's sync runs in parallel with replication. `docs/design/replication.md` argues
 //! why the leader's may be missing.
 
 use super::{

@@ -1,4 +1,4 @@
-//! Appends that leave before openraft asks for them (`docs/internals/replication.md`; Ongaro's thesis, 10.2.2).
+//! Appends that leave before openraft asks for them (`docs/design/replication.md`; Ongaro's thesis, 10.2.2).
 //!
 //! openraft sends a follower the next entries when it has answered those before. Where that takes long, the wire sends
 //! what the leader appends meanwhile, and keeps the answers for the time when openraft asks. These are ordinary appends

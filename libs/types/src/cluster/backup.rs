@@ -1,5 +1,5 @@
 //! Restore points: the state of all partitions of a volume at one instant, kept in the object store
-//! (`docs/internals/backup.md`). A backup is a point that expires, a snapshot is one with a name, and a clone is a
+//! (`docs/design/backup.md`). A backup is a point that expires, a snapshot is one with a name, and a clone is a
 //! volume that starts from one.
 
 use super::stores::{META_DIR, StoreCredentials, StoreRecord};

@@ -1,4 +1,4 @@
-//! The coding of a store: whether fusefs compresses and encrypts its objects (`docs/internals/coding.md`).
+//! The coding of a store: whether fusefs compresses and encrypts its objects (`docs/design/coding.md`).
 //!
 //! Like [`super::StoreSse`], the settings are checks of the store's probe, so earlier versions can list the store.
 

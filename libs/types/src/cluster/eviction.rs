@@ -1,4 +1,4 @@
-//! Eviction: the end of a silent session that others wait for (`docs/internals/eviction.md`).
+//! Eviction: the end of a silent session that others wait for (`docs/design/eviction.md`).
 
 use crate::{SessionId, units};
 use std::ops::RangeInclusive;

@@ -1,4 +1,4 @@
-//! How full partitions and metanodes are, and where new inodes go instead (`docs/internals/growth.md`).
+//! How full partitions and metanodes are, and where new inodes go instead (`docs/design/growth.md`).
 
 use crate::{PartitionId, RangeKey, VolumeId};
 

@@ -147,7 +147,7 @@ pub const DELEGATION_LEVEL: u32 = 7;
 pub const MERGE_LEVEL: u32 = 10;
 
 /// The session wants to change the names in a directory alone, and to answer that by itself
-/// (`docs/internals/delegations.md`). Reply: [`Delegated`](super::Delegated). From feature level [`DELEGATION_LEVEL`]
+/// (`docs/design/delegations.md`). Reply: [`Delegated`](super::Delegated). From feature level [`DELEGATION_LEVEL`]
 /// on. Errors: NotFound, NotDirectory, Conflict (another session has the directory), NotSupported and NoSpace (the
 /// client goes on without a delegation), DelegationLost (so it does until it has sent all that it has answered: the
 /// delegation that it knows has ended, or the answer is a late one). The client reads the names behind the grant,

@@ -1,4 +1,4 @@
-//! What a read and its reply carry for a read lease (`docs/internals/read-leases.md`).
+//! What a read and its reply carry for a read lease (`docs/design/read-leases.md`).
 
 use crate::{Hlc, Ino, Time, ops::Read};
 

@@ -1,5 +1,5 @@
 //! Copies one family: images, file data, then the catalog. Only then does it delete what earlier catalogs alone needed
-//! (`docs/internals/backup.md`).
+//! (`docs/design/backup.md`).
 
 use super::{
     super::{

@@ -1,4 +1,4 @@
-//! Disk caches that live on the node and outlast their pods (docs/internals/csi.md#node-cache). Clients fill them. The
+//! Disk caches that live on the node and outlast their pods (docs/design/csi.md#node-cache). Clients fill them. The
 //! plugin decides which directory a mount gets, keeps all of them under one limit, and removes them.
 
 mod content;

@@ -1,5 +1,5 @@
-//! Encryption and compression (`docs/internals/coding.md`; formats in `docs/FORMATS.md`). Callers of a coded store see
-//! the objects of a plain one.
+//! Encryption and compression (`docs/design/coding.md`; formats in `docs/reference/FORMATS.md`). Callers of a coded
+//! store see the objects of a plain one.
 
 mod block;
 mod cipher;

@@ -1,4 +1,4 @@
-//! Clients that have directories for themselves and answer there at once (`docs/internals/delegations.md`). The
+//! Clients that have directories for themselves and answer there at once (`docs/design/delegations.md`). The
 //! shadow and the table of the leader are the product's. What a client and a metanode do around them is here once more,
 //! as short as it can be.
 //!
