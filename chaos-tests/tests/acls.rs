@@ -57,6 +57,7 @@ fn kill_client(stack: &Stack, mount: usize) -> Result<()> {
     Ok(kill(Pid::from_raw(stack.clients[mount].client()? as i32), Signal::SIGKILL)?)
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn access_control_lists_hold_on_every_mount_and_new_files_get_them() -> Result<()> {
     let stack = stack()?;
@@ -97,6 +98,7 @@ const ORIGINAL: &str = "mkdir -p original/d; cd original; echo one >f; ln f d/ha
     touch -d '2001-02-03 04:05:06.123456789' . d p sparse d/long
     touch -hd '1969-02-03 04:05:06.789' d/soft f";
 
+/// Checks: SEMANTICS posix.
 #[test]
 fn tar_and_rsync_bring_back_all_that_they_have_put_on_a_volume() -> Result<()> {
     const TAR: &str = "tar --xattrs --xattrs-include='*' --acls --sparse --numeric-owner --format=posix";
@@ -122,6 +124,7 @@ fn tar_and_rsync_bring_back_all_that_they_have_put_on_a_volume() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn flags_of_chattr_hold_on_every_mount() -> Result<()> {
     let stack = stack()?;

@@ -207,6 +207,7 @@ fn load(dir: &Path, done: &AtomicUsize, stop: &AtomicBool) -> Result<()> {
     Ok(())
 }
 
+/// Checks: PROTOCOL 90, 91; SEMANTICS backups.
 #[test]
 fn all_but_the_bucket_is_erased_under_load_and_restored() -> Result<()> {
     let (mut stack, gate) = start_far(Shape { masters: 3, metanodes: 3 }, ENV)?;
@@ -275,6 +276,7 @@ fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
+/// Checks: PROTOCOL 90; SEMANTICS backups.
 #[test]
 fn a_damaged_image_is_named_and_the_point_before_is_offered() -> Result<()> {
     let (mut stack, first) = lost_with_two_points()?;
@@ -293,6 +295,7 @@ fn a_damaged_image_is_named_and_the_point_before_is_offered() -> Result<()> {
     ensure_volume(&mut stack, "work", &first)
 }
 
+/// Checks: SEMANTICS backups.
 #[test]
 fn a_cut_catalog_is_named_and_the_one_before_is_offered() -> Result<()> {
     let (mut stack, first) = lost_with_two_points()?;
@@ -308,6 +311,7 @@ fn a_cut_catalog_is_named_and_the_one_before_is_offered() -> Result<()> {
     ensure_volume(&mut stack, "work", &first)
 }
 
+/// Checks: PROTOCOL 89, 90.
 #[test]
 fn a_cluster_whose_store_was_taken_over_deletes_nothing_of_it() -> Result<()> {
     let mut old = Stack::start_with(ONE, ENV)?;
@@ -334,6 +338,7 @@ fn a_cluster_whose_store_was_taken_over_deletes_nothing_of_it() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS backups.
 #[test]
 fn an_idle_volume_makes_no_request() -> Result<()> {
     let (mut stack, gate) = start_far(ONE, ENV)?;

@@ -101,6 +101,7 @@ fn umount(options: &[&str], point: &Path) -> Result<(Option<i32>, String)> {
     Ok((out.status.code(), text(&out)))
 }
 
+/// Checks: SEMANTICS unmounting.
 #[test]
 fn umount_returns_when_pending_changes_are_in_the_volume() -> Result<()> {
     let _helper = with_helper()?;
@@ -127,6 +128,7 @@ fn umount_returns_when_pending_changes_are_in_the_volume() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS unmounting.
 #[test]
 fn umount_fails_and_names_the_journal_when_the_flush_fails() -> Result<()> {
     let _helper = with_helper()?;

@@ -33,6 +33,7 @@ fn two_mounts() -> Result<(Stack, PathBuf, PathBuf)> {
     Ok((stack, a, b))
 }
 
+/// Checks: SEMANTICS removed-directories.
 #[test]
 fn a_removed_open_directory_takes_mode_owner_and_times() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -50,6 +51,7 @@ fn a_removed_open_directory_takes_mode_owner_and_times() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS data-under-a-lock.
 #[test]
 fn a_rename_under_a_lock_is_committed_by_the_unlock() -> Result<()> {
     let (mut stack, a, b) = two_mounts()?;
@@ -83,6 +85,7 @@ fn a_rename_under_a_lock_is_committed_by_the_unlock() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS new-names.
 #[test]
 fn a_name_that_another_mount_has_made_is_found_at_once() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -99,6 +102,7 @@ fn a_name_that_another_mount_has_made_is_found_at_once() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS new-names.
 #[test]
 fn sqlite_rolls_back_what_a_program_on_another_mount_left_unfinished() -> Result<()> {
     const FILL: &str = "CREATE TABLE t(state, pad); \
@@ -117,6 +121,7 @@ fn sqlite_rolls_back_what_a_program_on_another_mount_left_unfinished() -> Result
     Ok(())
 }
 
+/// Checks: SEMANTICS data-under-a-lock.
 #[test]
 fn the_next_holder_of_a_lock_sees_names_and_attributes_as_the_last_one_left_them() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -142,6 +147,7 @@ fn the_next_holder_of_a_lock_sees_names_and_attributes_as_the_last_one_left_them
     Ok(())
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[test]
 fn a_lock_file_that_its_holder_removes_loses_no_count() -> Result<()> {
     const COUNTS: u32 = 50;
@@ -173,6 +179,7 @@ fn a_lock_file_that_its_holder_removes_loses_no_count() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS concurrent-renames.
 #[test]
 fn only_one_mount_claims_a_job_by_rename() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;

@@ -490,6 +490,7 @@ fn leader_of(rig: &Rig, ino: Ino, counts: &Counts) -> Option<(usize, u64)> {
     counts.reign.get(&owner.id.0).copied()
 }
 
+/// Checks: PROTOCOL 21.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_create_is_one_rpc_and_one_commit_and_parallel_creates_share_fsyncs() -> Result<()> {
     const EACH: u64 = 20;
@@ -598,6 +599,7 @@ async fn extract(rig: &Rig, round: u64) -> Result<Option<(Counts, u64)>> {
 }
 
 /// The attributes of a small file go with its bytes.
+/// Checks: SEMANTICS deferred-attributes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_tar_is_two_rpcs_a_file() -> Result<()> {
     const ROUNDS: u64 = 20;
@@ -720,6 +722,7 @@ async fn a_walk_keeps_memory_bounded() -> Result<()> {
 
 /// 5 MiB in bulk, then 700 records of 16 KiB that are synced one by one: more inline bytes than a gRPC message may
 /// have.
+/// Checks: SEMANTICS file-sizes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_file_of_many_synced_records_is_read_by_another_client() -> Result<()> {
     use fusefs_fuse_client::vfs::{SEEK_DATA, SEEK_HOLE};
@@ -786,6 +789,7 @@ async fn read_ones(rig: &Rig, meta: &MetaClient, vfs: &Vfs, ino: Ino, size: u64)
 }
 
 /// Reading back costs no request to the store; another client asks for whole objects once it is sure of what it needs.
+/// Checks: SEMANTICS caches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_file_that_was_written_here_is_read_without_the_store() -> Result<()> {
     const MIB: u64 = 64;
@@ -808,6 +812,7 @@ async fn a_file_that_was_written_here_is_read_without_the_store() -> Result<()> 
 }
 
 /// What `cp` does inside a partition: the copy has the objects of the original.
+/// Checks: SEMANTICS copies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_copied_file_is_not_stored_again() -> Result<()> {
     const MIB: u64 = 64;
@@ -924,6 +929,7 @@ async fn a_trash_adds_no_commit_to_a_removal_and_few_bytes_to_what_it_keeps() ->
 }
 
 /// What a client has read is on its disk when the next one starts.
+/// Checks: SEMANTICS caches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_client_that_starts_again_reads_its_disk_cache_and_not_the_store() -> Result<()> {
     const SIZE: u64 = 12 << 20;

@@ -274,6 +274,7 @@ fn a_tree_that_an_earlier_mount_has_made_costs_fewer_calls_and_commits_with_dele
 }
 
 /// Both mounts keep nothing in their caches, so what they show is what there is.
+/// Checks: PROTOCOL 64; SEMANTICS new-names.
 #[test]
 fn two_mounts_see_each_others_new_names_at_once_and_work_in_one_directory() -> Result<()> {
     const ROUNDS: u64 = 10;
@@ -356,6 +357,7 @@ fn under_kills(mount: &Mounted, rng: &mut Rng, program: &str, args: &[&str]) -> 
     Ok(kills)
 }
 
+/// Checks: PROTOCOL 60; SEMANTICS metadata-changes.
 #[test]
 fn tar_and_rm_notice_nothing_when_the_client_is_killed_again_and_again() -> Result<()> {
     /// During `tar x`, and during `rm -rf`.
@@ -510,6 +512,7 @@ fn leader(stack: &Stack, path: &Path) -> Result<usize> {
     stack.dir.metanode_addrs().iter().position(|addr| leader["addr"] == *addr).context("a metanode of ours")
 }
 
+/// Checks: PROTOCOL 60; SEMANTICS metadata-changes.
 #[test]
 fn what_was_answered_survives_its_leader_and_then_the_loss_of_everything() -> Result<()> {
     let mut stack = stack(3)?;
@@ -549,6 +552,7 @@ fn freeze_with_pending_changes(stack: &mut Stack, work: impl FnOnce() -> Result<
 }
 
 /// The pause lasts until `fusefs status` reports the wait, which takes 15 s.
+/// Checks: PROTOCOL 65; SEMANTICS paused-mounts.
 #[test]
 fn a_frozen_mount_loses_nothing_while_another_one_waits_for_its_directory() -> Result<()> {
     let mut stack = stack(1)?;
@@ -591,6 +595,7 @@ fn changes_without_revocation(stack: &Stack, i: usize, dir: &Path) -> Result<()>
     Ok(())
 }
 
+/// Checks: SEMANTICS paused-mounts.
 #[test]
 fn an_unmount_returns_its_directories_even_if_its_session_stays_open() -> Result<()> {
     let mut stack = stack(1)?;
@@ -606,6 +611,7 @@ fn an_unmount_returns_its_directories_even_if_its_session_stays_open() -> Result
     changes_without_revocation(&stack, other, &dir)
 }
 
+/// Checks: SEMANTICS paused-mounts.
 #[test]
 fn a_restarted_client_whose_journal_has_failed_returns_the_directories_of_the_last_one() -> Result<()> {
     let mut stack = stack(1)?;
@@ -626,6 +632,7 @@ fn a_restarted_client_whose_journal_has_failed_returns_the_directories_of_the_la
 }
 
 /// Two mounts die with changes of which no partition has heard. One of them loses its journal, too, as in a power cut.
+/// Checks: PROTOCOL 63, 65; SEMANTICS metadata-changes, late-changes.
 #[test]
 fn a_dead_mount_is_waited_for_once_and_what_was_synced_needs_no_journal() -> Result<()> {
     const SYNCED: u64 = 100;
@@ -732,6 +739,7 @@ fn seen(top: &Path) -> Result<Manifest> {
     Ok(all)
 }
 
+/// Checks: PROTOCOL 59; SEMANTICS posix.
 #[test]
 fn git_sqlite_tar_and_rm_do_what_they_do_in_a_local_directory() -> Result<()> {
     let mut stack = stack(3)?;

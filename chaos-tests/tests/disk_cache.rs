@@ -64,6 +64,7 @@ fn stack(cache: &Path, size: &str) -> Result<Stack> {
     Ok(stack)
 }
 
+/// Checks: SEMANTICS caches.
 #[test]
 fn clients_that_are_killed_while_they_fill_their_disk_cache_read_no_wrong_byte() -> Result<()> {
     fusefs_chaos_tests::needs::root("small file systems")?;
@@ -114,6 +115,7 @@ fn warmed_files_are_all_there_although_something_had_to_go_for_them() -> Result<
     Ok(())
 }
 
+/// Checks: SEMANTICS caches.
 #[test]
 fn a_disk_cache_leaves_a_part_of_its_disk_free() -> Result<()> {
     fusefs_chaos_tests::needs::root("small file systems")?;

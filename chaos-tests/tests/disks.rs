@@ -81,6 +81,7 @@ fn replicas_run(stack: &Stack) -> Result<bool> {
     Ok(status.contains("no problems"))
 }
 
+/// Checks: SEMANTICS full-servers.
 #[test]
 fn full_disks_refuse_growth_and_heal() -> Result<()> {
     fusefs_chaos_tests::needs::root("small file systems")?;

@@ -94,6 +94,7 @@ pub fn is_stale(path: &Path) -> bool {
     fs::read_dir(path).is_err_and(|e| e.raw_os_error() == Some(libc::ESTALE))
 }
 
+/// Checks: SEMANTICS eviction.
 #[test]
 fn a_standby_gets_lock_and_directory_of_a_dead_machine_across_a_failover() -> Result<()> {
     let (mut stack, _gate) = two_mounts(3, &[], ("--partitions 3 --evict-after 60s", &[]))?;
@@ -116,6 +117,7 @@ fn a_standby_gets_lock_and_directory_of_a_dead_machine_across_a_failover() -> Re
     judge(&stack)
 }
 
+/// Checks: SEMANTICS eviction.
 #[test]
 fn a_stopped_client_keeps_its_lock_while_its_supervisor_lives() -> Result<()> {
     let (mut stack, _gate) = start_far(Shape { masters: 3, metanodes: 1 }, &[])?;

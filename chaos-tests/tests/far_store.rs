@@ -150,6 +150,7 @@ fn largest(stack: &Stack, name: &str) -> u64 {
     stack.dir.metanode_addrs().iter().filter_map(|addr| metric(addr, name).ok()).max().unwrap_or(0)
 }
 
+/// Checks: SEMANTICS closed-files.
 #[test]
 fn four_hundred_files_wait_for_no_store_and_cost_few_requests() -> Result<()> {
     let mut rig = FarRig::start(1, "1000")?;
@@ -175,6 +176,7 @@ fn a_file_with_thousands_of_extents_is_read_with_few_requests_once_it_was_idle()
     run(&rig.stack, "fsck work --read-data").map(drop)
 }
 
+/// Checks: PROTOCOL 94.
 #[test]
 fn a_volume_that_is_deleted_while_a_pack_is_uploaded_leaves_no_object() -> Result<()> {
     // The root's partition is emptied first, and goes on packing while the others are.
@@ -251,6 +253,7 @@ fn kills_of_the_client_lose_nothing() -> Result<()> {
     nothing_is_lost(|stack| Ok(kill(Pid::from_raw(stack.clients[0].client()? as i32), Signal::SIGKILL)?))
 }
 
+/// Checks: PROTOCOL 94; SEMANTICS closed-files.
 #[test]
 fn kills_of_the_leader_lose_nothing() -> Result<()> {
     nothing_is_lost(|stack| {

@@ -74,6 +74,7 @@ fn errno<T>(result: io::Result<T>) -> Option<i32> {
     result.err().and_then(|e| e.raw_os_error())
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn set_id_programs_and_devices_count_only_when_root_asks_for_them() -> Result<()> {
     let stack = stack()?;
@@ -95,6 +96,7 @@ fn set_id_programs_and_devices_count_only_when_root_asks_for_them() -> Result<()
     Ok(())
 }
 
+/// Checks: SEMANTICS set-id-bits.
 #[test]
 fn every_change_of_a_file_clears_the_privileges_that_another_mount_has_set() -> Result<()> {
     let stack = stack()?;
@@ -105,6 +107,7 @@ fn every_change_of_a_file_clears_the_privileges_that_another_mount_has_set() -> 
     Ok(())
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn squashed_root_has_the_rights_of_an_ordinary_user() -> Result<()> {
     let stack = stack()?;
@@ -130,6 +133,7 @@ fn squashed_root_has_the_rights_of_an_ordinary_user() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn a_mount_for_one_user_shows_all_files_as_theirs() -> Result<()> {
     let stack = stack()?;

@@ -31,6 +31,7 @@ const RELEASED: &str = "formats-3.tar.xz";
 /// The archive of release 9895f1cd, which also has a volume with restore points. The module `points` reads it.
 const WITH_POINTS: &str = "formats-4.tar.xz";
 
+/// Checks: SEMANTICS earlier-releases.
 #[test]
 fn what_earlier_versions_have_written_is_read() -> Result<()> {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");

@@ -188,6 +188,7 @@ impl Filling {
     }
 }
 
+/// Checks: SEMANTICS full-servers.
 #[test]
 fn a_full_cluster_takes_nearly_as_much_again_when_three_metanodes_join() -> Result<()> {
     let mut f = Filling::new(Layout::Deep)?;
@@ -223,6 +224,7 @@ fn doubled(layout: Layout) -> Result<Filling> {
     Ok(f)
 }
 
+/// Checks: PROTOCOL 96; SEMANTICS full-servers.
 #[test]
 fn files_double_in_one_directory() -> Result<()> {
     doubled(Layout::Flat)?.check()
@@ -245,6 +247,7 @@ fn files_double_in_a_deep_tree_and_a_lost_metanode_is_rebuilt() -> Result<()> {
     f.check()
 }
 
+/// Checks: SEMANTICS full-servers.
 #[test]
 fn a_follower_with_less_memory_than_its_leader_stays_within_it() -> Result<()> {
     let mut stack = start(2, &[("FUSEFS_MEMORY", &(4 * MEMORY).to_string()), ("FUSEFS_BALANCE_LEADERS", "false")])?;
@@ -411,6 +414,7 @@ fn a_removed_spilled_file_stays_open(plant: &str) -> Result<bool> {
     Ok(used.is_ok() && read == *b"kept")
 }
 
+/// Checks: PROTOCOL 96.
 #[test]
 fn a_spilled_file_stays_while_its_creator_has_it_open() -> Result<()> {
     ensure!(a_removed_spilled_file_stays_open("files-apart")?);

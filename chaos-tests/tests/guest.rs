@@ -32,6 +32,7 @@ fn a_fuse_mount_survives_kills_of_its_client() -> Result<()> {
     in_guest("fuse.sh")
 }
 
+/// Checks: SEMANTICS suspended-machines.
 #[test]
 fn an_nfs_mount_continues_after_its_session_has_expired() -> Result<()> {
     in_guest("nfs-sleep.sh")
@@ -42,6 +43,7 @@ fn a_killed_nfs_server_is_a_pause_for_git_and_a_closed_terminal_unmounts() -> Re
     in_guest("nfs-restart.sh")
 }
 
+/// Checks: SEMANTICS file-handles.
 #[test]
 fn the_kernels_nfs_server_exports_a_mount_as_the_manual_says() -> Result<()> {
     in_guest("export.sh")

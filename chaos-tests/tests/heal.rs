@@ -308,6 +308,7 @@ pub fn under_load(mut stack: Stack, phases: impl FnOnce(&mut Stack, &Load) -> Re
     Ok(())
 }
 
+/// Checks: SEMANTICS server-failures.
 #[test]
 fn lost_drained_and_restarted_servers_are_no_matter_for_applications() -> Result<()> {
     let inodes = std::env::var("FUSEFS_HEAL_INODES").map_or(Ok(INODES), |n| n.parse())?;

@@ -89,6 +89,7 @@ async fn flood_with_unfinished(
     Ok(kept.len())
 }
 
+/// Checks: SEMANTICS token-scope.
 #[test]
 fn a_stolen_mount_token_costs_a_bounded_amount_of_memory_while_other_mounts_go_on() -> Result<()> {
     // A session whose lease expires gives way to a newer one of its attachment, so a slow run would be granted more.

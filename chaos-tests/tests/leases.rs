@@ -109,6 +109,7 @@ fn disturb(stack: &Stack, mounts: &[Mounted], board: &Board) -> Result<(u64, u64
     Ok((kills, hand_overs))
 }
 
+/// Checks: SEMANTICS exact-names.
 #[test]
 fn no_mount_with_exact_names_shows_a_name_as_it_was_before_another_one_changed_it() -> Result<()> {
     let stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;

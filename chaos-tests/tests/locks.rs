@@ -120,6 +120,7 @@ async fn create_volume(dir: &ClusterDir, credential: Bytes) -> Result<()> {
     }
 }
 
+/// Checks: SEMANTICS locks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_clients_lock_each_other_out_and_wake_each_other() -> Result<()> {
     let tmp = scratch()?;

@@ -116,6 +116,7 @@ fn partitions(stack: &Stack, volume: &str) -> Result<Vec<(u64, u64, u64)>> {
     list.iter().map(|p| Ok((n(p, "id")?, n(p, "operations")?, n(p, "transactions")?))).collect()
 }
 
+/// Checks: SEMANTICS metadata-changes, closed-files.
 #[test]
 fn main_job_survives_the_loss_of_everything() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 3, metanodes: 3 })?;
@@ -167,6 +168,7 @@ fn main_job_survives_the_loss_of_everything() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS server-failures.
 #[test]
 fn losing_one_master_and_one_metanode_is_invisible() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 3, metanodes: 3 })?;
@@ -239,6 +241,7 @@ impl Drop for Makers {
 
 /// One metanode's clock is 5 s behind, then an hour ahead. Then all of them are an hour ahead, which no metanode can
 /// notice.
+/// Checks: PROTOCOL 3; SEMANTICS clocks.
 #[test]
 fn a_wrong_clock_stops_nothing_and_is_named() -> Result<()> {
     let clocks = fusefs_chaos_tests::stack::scratch()?;

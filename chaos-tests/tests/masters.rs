@@ -195,6 +195,7 @@ fn phases(stack: &mut Stack, load: &Load) -> Result<Vec<String>> {
     Ok(vec!["--master".into(), left])
 }
 
+/// Checks: PROTOCOL 73.
 #[test]
 fn masters_are_added_replaced_and_removed_and_applications_notice_nothing() -> Result<()> {
     let stack = Stack::start_with(SHAPE, ENV)?;

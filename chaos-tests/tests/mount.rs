@@ -83,6 +83,7 @@ fn pjdfstest(stack: &Stack) -> Result<()> {
     anyhow::bail!("pjdfstest could not run at either path length")
 }
 
+/// Checks: SEMANTICS posix.
 #[test]
 fn pjdfstest_passes() -> Result<()> {
     let mut stack = stack("posix", 0, &[])?;
@@ -96,6 +97,7 @@ fn partition(path: &Path) -> Result<u64> {
     Ok(fs::metadata(path)?.ino() / limits::RANGE_INOS)
 }
 
+/// Checks: SEMANTICS posix.
 #[test]
 fn pjdfstest_passes_where_no_directory_is_in_the_partition_of_its_parent() -> Result<()> {
     let mut stack = stack("apart", 0, &[("FUSEFS_PLANT", "directories-apart")])?;
@@ -113,6 +115,7 @@ fn pjdfstest_passes_where_no_directory_is_in_the_partition_of_its_parent() -> Re
     pjdfstest(&stack)
 }
 
+/// Checks: PROTOCOL 96.
 #[test]
 fn pjdfstest_passes_where_no_file_is_in_the_partition_of_its_name() -> Result<()> {
     let mut stack = stack("apart", 0, &[("FUSEFS_PLANT", "files-apart")])?;
@@ -149,6 +152,7 @@ fn alternate(link: &Path, paths: [PathBuf; 2], process: &mut Child) -> Result<us
 }
 
 /// With each second seed two clients take turns: fsx closes its file now and then, and opens it again through a link.
+/// Checks: SEMANTICS posix.
 #[test]
 fn fsx_is_clean() -> Result<()> {
     let number = |name: &str, usual: u64| std::env::var(name).map_or(Ok(usual), |n| n.parse().context(name.to_owned()));
@@ -171,6 +175,7 @@ fn fsx_is_clean() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[test]
 fn open_after_close_shows_the_new_data_and_names_age_within_their_validity() -> Result<()> {
     let stack = stack("two", 2, &[])?;
@@ -203,6 +208,7 @@ fn open_after_close_shows_the_new_data_and_names_age_within_their_validity() -> 
     Ok(())
 }
 
+/// Checks: PROTOCOL 35; SEMANTICS quotas.
 #[test]
 fn a_full_volume_refuses_writes_until_it_is_expanded() -> Result<()> {
     const SIZE: u64 = 16 << 20;
@@ -246,6 +252,7 @@ fn a_full_volume_refuses_writes_until_it_is_expanded() -> Result<()> {
 }
 
 /// What `cp -p` and `rsync -t` do: the kernel of another mount sees neither another size nor another mtime.
+/// Checks: SEMANTICS other-changes.
 #[test]
 fn an_open_file_shows_what_another_client_wrote_under_the_old_times() -> Result<()> {
     let stack = stack("times", 2, &[])?;
@@ -292,6 +299,7 @@ impl Drop for MergedDir {
 /// What container builds do: files of the image are changed, removed, renamed and replaced by directories.
 const BUILD: &str = "echo new >f; rm g; rm -r d; mkdir d; echo y >d/y; mv old moved; ln f hard; echo t >a; mv a moved";
 
+/// Checks: SEMANTICS posix.
 #[test]
 fn an_overlay_has_its_upper_layer_on_a_volume() -> Result<()> {
     let stack = stack("overlay", 2, &[])?;
@@ -326,6 +334,7 @@ fn an_overlay_has_its_upper_layer_on_a_volume() -> Result<()> {
     Ok(())
 }
 
+/// Checks: PROTOCOL 38; SEMANTICS appends.
 #[test]
 fn appends_of_two_clients_never_overwrite_each_other() -> Result<()> {
     let stack = stack("append", 2, &[])?;
@@ -360,6 +369,7 @@ fn appends_of_two_clients_never_overwrite_each_other() -> Result<()> {
 }
 
 /// Who reads at the end of a log that a writer had opened before sees each line whole and in its place.
+/// Checks: SEMANTICS following-a-file.
 #[test]
 fn a_log_is_followed_while_it_grows() -> Result<()> {
     const LINES: usize = 20_000;
@@ -389,6 +399,7 @@ fn a_log_is_followed_while_it_grows() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS file-sizes.
 #[test]
 fn sparse_large_and_unlinked_files_work() -> Result<()> {
     let stack = stack("files", 1, &[])?;
@@ -433,6 +444,7 @@ const SHORT: &[(&str, &str)] = &[
     ("FUSEFS_SESSION_TTL_MS", "5000"),
 ];
 
+/// Checks: SEMANTICS garbage-collection.
 #[test]
 fn the_bucket_is_empty_after_files_and_volumes_are_deleted() -> Result<()> {
     let mut stack = stack("gone", 1, SHORT)?;
@@ -449,6 +461,7 @@ fn the_bucket_is_empty_after_files_and_volumes_are_deleted() -> Result<()> {
         .with_context(|| format!("left after volume delete: {:?}", stack.objects()))
 }
 
+/// Checks: PROTOCOL 33; SEMANTICS garbage-collection.
 #[test]
 fn a_killed_client_leaves_no_unreferenced_object() -> Result<()> {
     let mut stack = stack("sweep", 1, SHORT)?;
@@ -472,6 +485,7 @@ fn a_killed_client_leaves_no_unreferenced_object() -> Result<()> {
         .with_context(|| format!("left: {:?}", stack.objects()))
 }
 
+/// Checks: SEMANTICS network-failures.
 #[test]
 fn wrong_addresses_names_and_keys_are_told_within_15_seconds() -> Result<()> {
     let keys = scratch()?;

@@ -21,6 +21,7 @@ fn cluster_with_volume() -> Result<Stack> {
     Ok(stack)
 }
 
+/// Checks: SEMANTICS write-errors.
 #[test]
 fn a_copy_at_two_megabits_succeeds_and_sends_its_bytes_once() -> Result<()> {
     let mut stack = cluster_with_volume()?;
@@ -76,6 +77,7 @@ fn write_small_files(mut stack: Stack, addr: &str, threads: usize, file_bytes: u
     Ok(())
 }
 
+/// Checks: SEMANTICS write-errors.
 #[test]
 fn many_small_files_reach_a_metanode_at_five_megabits() -> Result<()> {
     [32, 64].into_iter().try_for_each(|threads| {
@@ -85,6 +87,7 @@ fn many_small_files_reach_a_metanode_at_five_megabits() -> Result<()> {
     })
 }
 
+/// Checks: SEMANTICS write-errors.
 #[test]
 fn many_small_files_reach_the_store_at_five_megabits() -> Result<()> {
     let stack = cluster_with_volume()?;

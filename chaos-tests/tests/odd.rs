@@ -56,6 +56,7 @@ fn errno<T>(result: io::Result<T>) -> Option<i32> {
     result.err().and_then(|e| e.raw_os_error())
 }
 
+/// Checks: SEMANTICS timestamps.
 #[test]
 fn times_of_any_year_travel_exactly_and_a_root_is_as_old_as_its_volume() -> Result<()> {
     let around = Duration::from_secs(1);
@@ -84,6 +85,7 @@ fn times_of_any_year_travel_exactly_and_a_root_is_as_old_as_its_volume() -> Resu
     Ok(())
 }
 
+/// Checks: SEMANTICS access-times.
 #[test]
 fn reading_changes_the_access_time_here_at_once_and_elsewhere_after_the_mount() -> Result<()> {
     let mut stack = stack("read")?;
@@ -169,6 +171,7 @@ fn enable_verity(file: &File) -> Option<i32> {
     if done == 0 { None } else { io::Error::last_os_error().raw_os_error() }
 }
 
+/// Checks: SEMANTICS file-sizes.
 #[test]
 fn files_have_any_size_and_name_and_what_cannot_be_is_refused() -> Result<()> {
     const END: u64 = i64::MAX as u64;
@@ -253,6 +256,7 @@ pub fn replace_client(stack: &Stack, i: usize) -> Result<()> {
     eventually(SOON, || Ok(client().is_some_and(|now| now != before))).context("no successor")
 }
 
+/// Checks: SEMANTICS removed-directories, file-handles.
 #[test]
 fn files_are_found_by_number_and_removed_directories_go_on_after_a_kill() -> Result<()> {
     fusefs_chaos_tests::needs::root("handles of files")?;
@@ -308,6 +312,7 @@ fn files_are_found_by_number_and_removed_directories_go_on_after_a_kill() -> Res
     Ok(())
 }
 
+/// Checks: SEMANTICS file-handles.
 #[test]
 fn a_mount_with_inode32_shows_small_numbers_that_differ() -> Result<()> {
     let mut stack = Stack::start(ONE)?;
@@ -446,6 +451,7 @@ fn print_memory(stack: &Stack, when: &str) -> Result<()> {
 
 /// The long form, with all figures beside those of the local file system:
 /// `FUSEFS_LARGE_DIRECTORY=1000000 cargo test -p fusefs-chaos-tests --test cluster odd::a_listing -- --nocapture`.
+/// Checks: SEMANTICS listings.
 #[test]
 fn a_listing_of_a_large_directory_shows_each_entry_once_while_others_change() -> Result<()> {
     let (count, whole) = (large()?, std::env::var_os("FUSEFS_LARGE_DIRECTORY").is_some());

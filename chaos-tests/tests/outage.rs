@@ -7,6 +7,7 @@ use fusefs_chaos_tests::{replay::nemesis::pause, shell::sh, stack::Stack};
 use fusefs_local_cluster::Shape;
 use std::{fs, path::Path, time::Duration};
 
+/// Checks: SEMANTICS df.
 #[test]
 fn df_shows_the_last_known_figures_without_a_cluster() -> Result<()> {
     let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_LEASE_MS", "3000")])?;

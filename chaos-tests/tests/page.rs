@@ -155,6 +155,7 @@ impl Drop for Browser {
     }
 }
 
+/// Checks: SEMANTICS token-scope.
 #[test]
 fn a_browser_shows_how_the_cluster_is_and_asks_no_other_server() -> Result<()> {
     let mut stack = Stack::start_with(SHAPE, ENV)?;

@@ -38,6 +38,7 @@ fn is_in(task: impl std::fmt::Display, call: libc::c_long) -> Result<bool> {
     Ok(fs::read_to_string(format!("/proc/{task}/syscall"))?.starts_with(&format!("{call} ")))
 }
 
+/// Checks: SEMANTICS suspended-machines.
 #[test]
 fn a_close_outlasts_a_freeze_that_is_longer_than_its_timeouts() -> Result<()> {
     const TIMEOUT: u64 = 8;
@@ -70,6 +71,7 @@ fn a_close_outlasts_a_freeze_that_is_longer_than_its_timeouts() -> Result<()> {
 }
 
 /// Linux sends no INTERRUPT for direct I/O.
+/// Checks: SEMANTICS signals.
 #[test]
 fn sigkill_ends_a_direct_reader_while_the_store_hangs() -> Result<()> {
     let mut stack = stack()?;

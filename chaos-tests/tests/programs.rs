@@ -92,6 +92,7 @@ impl Drop for Postgres<'_> {
     }
 }
 
+/// Checks: SEMANTICS posix.
 #[test]
 fn postgresql_notices_no_kill_of_the_client() -> Result<()> {
     const DONE: &str = "SELECT count(*) FROM pgbench_history";
@@ -130,6 +131,7 @@ fn postgresql_notices_no_kill_of_the_client() -> Result<()> {
     })
 }
 
+/// Checks: SEMANTICS posix.
 #[test]
 fn npm_installs_what_it_installs_locally() -> Result<()> {
     const INSTALL: &str = "mkdir app; cd app; echo {} >package.json
@@ -146,6 +148,7 @@ fn npm_installs_what_it_installs_locally() -> Result<()> {
     })
 }
 
+/// Checks: SEMANTICS posix.
 #[test]
 fn pip_installs_files_with_the_checksums_of_their_packages() -> Result<()> {
     const VERIFY: &str = "
@@ -166,6 +169,7 @@ assert len(files) > 400, len(files)
     })
 }
 
+/// Checks: SEMANTICS posix.
 #[test]
 fn dbench_finds_no_error() -> Result<()> {
     on_volume(|stack, seconds| {
@@ -187,6 +191,7 @@ const STRESSORS: &str = "access chattr chdir chmod chown copy-file dentry dir di
 const SIZES: &str = "--hdd-bytes 16M --fallocate-bytes 16M --copy-file-bytes 128M --sync-file-bytes 16M \
     --readahead-bytes 16M --revio-bytes 16M --seek-size 16M --chdir-dirs 64 --dir-dirs 64";
 
+/// Checks: SEMANTICS posix.
 #[test]
 fn stress_ng_verifies_what_it_does() -> Result<()> {
     on_volume(|stack, seconds| {
@@ -200,6 +205,7 @@ fn stress_ng_verifies_what_it_does() -> Result<()> {
     })
 }
 
+/// Checks: SEMANTICS posix.
 #[test]
 fn what_is_written_through_io_uring_is_read_on_another_mount() -> Result<()> {
     on_volume(|stack, _| {

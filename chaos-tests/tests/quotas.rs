@@ -69,6 +69,7 @@ fn errno<T>(done: io::Result<T>) -> Option<i32> {
     done.err().and_then(|e| e.raw_os_error())
 }
 
+/// Checks: SEMANTICS quotas.
 #[test]
 fn two_mounts_keep_to_a_quota_and_files_come_and_go_by_copy() -> Result<()> {
     let mut stack = Stack::start_with(SHAPE, ENV)?;
@@ -141,6 +142,7 @@ fn work(dir: &Path, rounds: &AtomicU64) -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS quotas.
 #[test]
 fn killed_clients_and_metanodes_do_not_shift_the_count() -> Result<()> {
     let mut stack = Stack::start_with(SHAPE, ENV)?;
@@ -179,6 +181,7 @@ fn killed_clients_and_metanodes_do_not_shift_the_count() -> Result<()> {
     eventually(SOON, || stack.fusefs(&["fsck", "home"]).map(|_| true))
 }
 
+/// Checks: SEMANTICS quotas.
 #[test]
 fn a_volume_has_no_more_inodes_than_it_may() -> Result<()> {
     let mut stack = Stack::start_with(SHAPE, ENV)?;
@@ -216,6 +219,7 @@ fn owned_by(dir: &Path, uid: u32) -> Result<(u64, u64)> {
     Ok(sum)
 }
 
+/// Checks: SEMANTICS quotas.
 #[test]
 fn a_user_keeps_to_a_limit_on_all_mounts_and_others_write_on() -> Result<()> {
     const ANN: u32 = 2_000_001;
@@ -289,6 +293,7 @@ fn fill_all(homes: &[PathBuf; 3], uid: u32, bytes: u64, refusal: i32) -> Result<
     homes.iter().try_fold((0, 0), |sum, home| owned_by(home, uid).map(|own| (sum.0 + own.0, sum.1 + own.1)))
 }
 
+/// Checks: SEMANTICS reservations.
 #[test]
 fn three_mounts_end_within_their_windows_of_each_limit_and_write_what_was_reserved() -> Result<()> {
     const BYTES: u64 = 32 * MIB;

@@ -78,6 +78,7 @@ fn await_inodes(stack: &Stack, right: u64) -> Result<()> {
     })
 }
 
+/// Checks: SEMANTICS read-leases.
 #[test]
 fn a_scan_needs_few_rpcs_and_sees_what_another_mount_has_closed() -> Result<()> {
     let (mut stack, _gate) = start(1)?;
@@ -99,6 +100,7 @@ fn a_scan_needs_few_rpcs_and_sees_what_another_mount_has_closed() -> Result<()> 
     judge(&stack)
 }
 
+/// Checks: SEMANTICS open-files.
 #[test]
 fn a_file_opened_without_an_rpc_outlasts_its_removal_a_pause_a_failover_and_a_kill() -> Result<()> {
     let (mut stack, _gate) = start(3)?;
@@ -196,6 +198,7 @@ fn a_killed_client_leaves_no_kept_file_open_although_its_successor_is_idle() -> 
     eventually(SOON, || Ok(!holders()?)).context("the file stays open")
 }
 
+/// Checks: SEMANTICS open-files.
 #[test]
 fn a_paused_reader_costs_no_capacity_or_quota_when_its_kept_file_grows_and_is_removed() -> Result<()> {
     // Before and after the log has the reader's files.

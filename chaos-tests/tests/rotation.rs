@@ -221,11 +221,13 @@ fn mount_tokens_are_renewed(runtime: Runtime) -> Result<()> {
     rig.delete(&volume)
 }
 
+/// Checks: SEMANTICS rotation.
 #[test]
 fn mount_tokens_are_renewed_by_plugins_that_start_mounts() -> Result<()> {
     mount_tokens_are_renewed(Runtime::Process)
 }
 
+/// Checks: SEMANTICS rotation.
 #[test]
 fn mount_tokens_are_renewed_by_plugins_that_hand_mounts_over() -> Result<()> {
     mount_tokens_are_renewed(Runtime::Mountd)

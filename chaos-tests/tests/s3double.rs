@@ -114,6 +114,7 @@ async fn faults_on_the_wire_are_hidden_by_retries() {
 
 /// Stores that want a Content-MD5 or have no DeleteObjects: the client sends one request per object, and from the
 /// second call on it does not try DeleteObjects again.
+/// Checks: SEMANTICS garbage-collection.
 #[tokio::test]
 async fn stores_that_refuse_to_delete_in_bulk_are_served_one_by_one() {
     for code in ["MissingContentMD5", "NotImplemented", "MethodNotAllowed", "InvalidRequest"] {
@@ -136,6 +137,7 @@ async fn stores_that_refuse_to_delete_in_bulk_are_served_one_by_one() {
     }
 }
 
+/// Checks: SEMANTICS garbage-collection.
 #[tokio::test]
 async fn an_object_that_cannot_be_deleted_holds_back_no_other() {
     for no_bulk_delete in [None, Some("NotImplemented")] {
@@ -168,6 +170,7 @@ async fn a_body_without_end_is_cut_off() {
 }
 
 /// Whatever a mount has to do works with the keys of its volume, and they open nothing else.
+/// Checks: PROTOCOL 50; SEMANTICS token-scope.
 #[tokio::test]
 async fn keys_of_a_volume_open_only_its_objects() {
     let (s3, sts) = (S3Double::memory().await.expect("start"), StoreSts::default());

@@ -121,6 +121,7 @@ fn sim_a_seed_replays() {
 
 /// The cost of a command depends on no state that has grown: neither on a file's extents nor on sessions that have
 /// ended.
+/// Checks: PROTOCOL 9.
 #[test]
 fn sim_large_files_and_ended_sessions_make_no_command_large() {
     trace();
@@ -136,6 +137,7 @@ fn sim_large_files_and_ended_sessions_make_no_command_large() {
     println!("a command without a bound: caught by seed {seed}: {why}");
 }
 
+/// Checks: PROTOCOL 73.
 #[test]
 fn sim_masters_that_lose_their_disks_forget_nothing() {
     trace();
@@ -152,6 +154,7 @@ fn sim_masters_that_lose_their_disks_forget_nothing() {
     }
 }
 
+/// Checks: SEMANTICS network-failures, master-outages.
 #[test]
 fn sim_no_cut_wire_stops_what_could_go_on() {
     trace();
@@ -198,6 +201,7 @@ fn some_of(many: u64, share: u64) -> (u64, u64) {
     number("FUSEFS_SIM_SEED").map_or((1, all.div_ceil(share)), |seed| (seed, 1))
 }
 
+/// Checks: PROTOCOL 11, 13.
 #[test]
 fn sim_after_a_fence_nothing_is_acknowledged_and_open_files_stay_before() {
     trace();
@@ -217,6 +221,7 @@ fn sim_after_a_fence_nothing_is_acknowledged_and_open_files_stay_before() {
     }
 }
 
+/// Checks: PROTOCOL 12.
 #[test]
 fn sim_masters_that_nobody_reaches_end_no_living_session() {
     trace();
@@ -229,6 +234,7 @@ fn sim_masters_that_nobody_reaches_end_no_living_session() {
     assert!(counts.get("renewals") > 0);
 }
 
+/// Checks: SEMANTICS server-failures.
 #[test]
 fn sim_replicas_that_move_lose_nothing_and_leave_nothing() {
     trace();
@@ -246,6 +252,7 @@ fn sim_replicas_that_move_lose_nothing_and_leave_nothing() {
     assert!(counts.get("histories too hard to judge") * 20 <= count, "the search gives up too often");
 }
 
+/// Checks: PROTOCOL 87.
 #[test]
 fn sim_restore_points_survive_moves_and_deposed_masters() {
     trace();
@@ -260,6 +267,7 @@ fn sim_restore_points_survive_moves_and_deposed_masters() {
     }
 }
 
+/// Checks: PROTOCOL 95.
 #[test]
 fn sim_volumes_gain_partitions_under_moves_and_restore_points() {
     trace();
@@ -277,6 +285,7 @@ fn sim_volumes_gain_partitions_under_moves_and_restore_points() {
 
 /// An order to change members names the place in the log of those that it was made from. A group that does not look at
 /// it gets members that the masters do not know.
+/// Checks: PROTOCOL 71.
 #[test]
 fn sim_late_orders_to_change_members_are_caught() {
     let late = fusefs_raft_host::Planted { late_orders: true, ..fusefs_raft_host::Planted::default() };
@@ -285,6 +294,7 @@ fn sim_late_orders_to_change_members_are_caught() {
     println!("late orders: caught by seed {seed}: {}", why.lines().next().unwrap_or_default());
 }
 
+/// Checks: PROTOCOL 98; SEMANTICS eviction.
 #[test]
 fn sim_a_dead_machine_is_evicted_and_a_paused_one_is_not() {
     trace();
@@ -294,6 +304,7 @@ fn sim_a_dead_machine_is_evicted_and_a_paused_one_is_not() {
     }
 }
 
+/// Checks: PROTOCOL 98.
 #[test]
 fn sim_an_eviction_without_a_fence_is_caught() {
     // In these seeds one partition hears of the end late.
@@ -394,6 +405,7 @@ fn sim_bugs_of_objects_the_trash_and_delegations_are_caught() {
     }
 }
 
+/// Checks: PROTOCOL 53; SEMANTICS exact-names.
 #[test]
 fn sim_lookups_under_leases_are_linearizable() {
     trace();
@@ -453,6 +465,7 @@ fn sim_pauses_beyond_a_short_delegation_timeout_are_caught() {
     println!("a timeout of 10 s: caught by seed {seed}: {why}");
 }
 
+/// Checks: PROTOCOL 15.
 #[test]
 fn sim_dedupe_off_is_caught() {
     is_caught(
@@ -462,12 +475,14 @@ fn sim_dedupe_off_is_caught() {
     );
 }
 
+/// Checks: PROTOCOL 6.
 #[test]
 fn sim_trusted_prepare_is_caught() {
     let state = Faults { no_locks: true, ..Faults::default() };
     is_caught("apply trusts prepare", 200, Planted { state, ..Planted::default() });
 }
 
+/// Checks: PROTOCOL 23.
 #[test]
 fn sim_resumed_leader_is_caught() {
     let mut planted = Planted::default();
@@ -507,6 +522,7 @@ fn sim_unheard_and_stale_disk_faults_are_caught() {
     is_caught("a disk fault that stays", 200, raft(stays));
 }
 
+/// Checks: PROTOCOL 102; SEMANTICS read-leases.
 #[test]
 fn sim_readers_under_read_leases_see_nothing_outdated_and_lose_no_open_file() {
     trace();
@@ -527,6 +543,7 @@ fn sim_readers_under_read_leases_see_nothing_outdated_and_lose_no_open_file() {
     }
 }
 
+/// Checks: PROTOCOL 99, 101.
 #[test]
 fn sim_bugs_of_read_leases_are_caught() {
     let sound = Planted::default();

@@ -113,6 +113,7 @@ impl Application {
     }
 }
 
+/// Checks: PROTOCOL 42; SEMANTICS client-kills.
 #[test]
 fn any_one_process_may_be_killed_and_applications_see_a_pause() -> Result<()> {
     let stack = stack("crash", &[], &[])?;
@@ -196,6 +197,7 @@ fn the_supervisor_may_die_in_the_middle_of_an_upgrade() -> Result<()> {
 }
 
 /// A stopped keeper holds open the moment between the death of a supervisor and the start of the next.
+/// Checks: SEMANTICS client-kills.
 #[test]
 fn upgrade_and_umount_wait_for_a_supervisor_that_is_being_restarted() -> Result<()> {
     let stack = stack("between", &[], &[])?;
@@ -227,6 +229,7 @@ fn upgrade_and_umount_wait_for_a_supervisor_that_is_being_restarted() -> Result<
     Ok(())
 }
 
+/// Checks: SEMANTICS client-kills.
 #[test]
 fn a_stopped_keeper_does_not_stop_a_new_client() -> Result<()> {
     let stack = stack("stoppedkeeper", &[], &[])?;
@@ -252,6 +255,7 @@ fn a_stopped_keeper_does_not_stop_a_new_client() -> Result<()> {
 /// If the disk refuses even the journal's header, the mount goes on without a journal, and the supervisor does not
 /// start the client again and again. Data that is in the journal only is neither lost nor passed over: the mount
 /// answers ESTALE until the next mount writes that data.
+/// Checks: SEMANTICS journal-disks.
 #[test]
 fn a_journal_whose_header_is_refused_stops_only_a_mount_that_needs_it() -> Result<()> {
     const PENDING: usize = 100_000;
@@ -364,6 +368,7 @@ fn the_keeper_stays_below_5_mib() -> Result<()> {
     ends_cleanly(&stack, 0)
 }
 
+/// Checks: PROTOCOL 41; SEMANTICS client-kills.
 #[test]
 fn a_client_may_die_at_every_step_of_its_start() -> Result<()> {
     let tmp = fusefs_chaos_tests::stack::scratch()?;
@@ -387,6 +392,7 @@ fn a_client_may_die_at_every_step_of_its_start() -> Result<()> {
     ends_cleanly(&stack, 0)
 }
 
+/// Checks: SEMANTICS client-kills.
 #[test]
 fn an_upgrade_under_load_swaps_the_client_and_a_bad_one_is_rolled_back() -> Result<()> {
     let tmp = fusefs_chaos_tests::stack::scratch()?;
@@ -441,6 +447,7 @@ fn an_upgrade_under_load_swaps_the_client_and_a_bad_one_is_rolled_back() -> Resu
     ends_cleanly(&stack, 0)
 }
 
+/// Checks: PROTOCOL 48.
 #[test]
 fn a_stopped_client_is_replaced_unless_the_watchdog_is_off() -> Result<()> {
     let mut stack = stack("stopped", &[], &[])?;
@@ -465,6 +472,7 @@ fn a_stopped_client_is_replaced_unless_the_watchdog_is_off() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS unmounting.
 #[test]
 fn after_the_death_of_everybody_the_next_mount_detaches_the_dead_one() -> Result<()> {
     let mut stack = stack("dead", &[], &[])?;
@@ -490,6 +498,7 @@ fn after_the_death_of_everybody_the_next_mount_detaches_the_dead_one() -> Result
     ends_cleanly(&stack, 0)
 }
 
+/// Checks: PROTOCOL 51; SEMANTICS unmounting.
 #[test]
 fn the_directory_underneath_refuses_writes_while_the_mount_is_gone() -> Result<()> {
     let mut stack = Stack::start(ONE)?;
@@ -605,6 +614,7 @@ fn open_files_survive_a_lazy_unmount_and_a_kill() -> Result<()> {
 }
 
 /// A file that a killed client held is freed at its last close, not at the unmount.
+/// Checks: SEMANTICS client-kills.
 #[test]
 fn an_open_unlinked_file_of_a_killed_client_is_freed_by_its_last_close() -> Result<()> {
     let stack = stack("orphans", &[], &[])?;
@@ -637,6 +647,7 @@ fn an_open_unlinked_file_of_a_killed_client_is_freed_by_its_last_close() -> Resu
     ends_cleanly(&stack, 0)
 }
 
+/// Checks: SEMANTICS temporary-files.
 #[test]
 fn a_file_without_a_name_gets_one_or_goes_although_the_client_is_killed() -> Result<()> {
     let stack = stack("nameless", &[], &[])?;
@@ -702,6 +713,7 @@ fn keeper() -> Result<Keeper> {
     Ok(keeper)
 }
 
+/// Checks: PROTOCOL 42.
 #[test]
 fn the_keeper_keeps_what_it_confirmed_and_survives_rubbish() -> Result<()> {
     use std::os::fd::AsFd;
@@ -840,6 +852,7 @@ fn a_mount_for_reading_writes_what_an_earlier_mount_left() -> Result<()> {
     ends_cleanly(&stack, reader)
 }
 
+/// Checks: PROTOCOL 40.
 #[test]
 fn a_journal_of_an_ended_session_is_put_aside_and_can_be_replayed() -> Result<()> {
     let mut stack = stack("parked", &[], &[])?;

@@ -142,6 +142,7 @@ fn an_eavesdropper_gets_neither_token_nor_key_nor_data() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS authentication.
 #[test]
 fn a_store_in_plain_text_off_loopback_is_a_problem_unless_it_is_wanted() -> Result<()> {
     for wanted in [false, true] {

@@ -70,6 +70,7 @@ fn seen(top: &Path) -> Result<Manifest> {
     Ok(all)
 }
 
+/// Checks: SEMANTICS trash.
 #[test]
 fn a_removed_tree_comes_back_whoever_is_killed() -> Result<()> {
     let mut stack = stack(3)?;

@@ -40,6 +40,7 @@ fn stop(dev: Running) -> Result<String> {
     Ok(said)
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn whoever_runs_dev_works_in_it() -> Result<()> {
     let machine = UserMachine::new(&["ann"])?;
@@ -121,6 +122,7 @@ impl Shared {
     }
 }
 
+/// Checks: SEMANTICS client-kills.
 #[test]
 fn two_users_have_a_mount_each_and_permissions_between_them() -> Result<()> {
     let world = Shared::start(&["ann", "bob"], &["--mode", "1777"])?;
@@ -210,6 +212,7 @@ const JOB: &str = "set -e; exec 3<>m/held; mkdir src; cp -r /etc/init.d src; seq
         git -C m/repo -c user.name=a -c user.email=a@b commit -qm $i; git -C m/repo fsck --strict
     done; echo $i rounds without an error";
 
+/// Checks: SEMANTICS client-kills.
 #[test]
 fn a_users_mount_survives_kills_an_upgrade_and_the_logout() -> Result<()> {
     let world = Shared::start(&["ann"], &[])?;
@@ -246,6 +249,7 @@ fn a_users_mount_survives_kills_an_upgrade_and_the_logout() -> Result<()> {
 }
 
 /// A small run of the suite `kill_replay`, whose processes all belong to an ordinary user.
+/// Checks: SEMANTICS client-kills.
 #[test]
 fn kills_are_pauses_for_ordinary_users() -> Result<()> {
     const TEST: &str = "a_hundred_kills_are_pauses_when_the_kernel_resends";

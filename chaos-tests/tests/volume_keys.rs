@@ -101,6 +101,7 @@ fn present_keys_end(runtime: &tokio::runtime::Runtime, stack: &Stack, end: impl 
 }
 
 /// The server is our own: others give no keys for less than 15 minutes.
+/// Checks: SEMANTICS token-scope.
 #[test]
 fn keys_of_volumes_are_renewed_under_load_and_open_no_other_volume() -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
@@ -134,6 +135,7 @@ fn keys_of_volumes_are_renewed_under_load_and_open_no_other_volume() -> Result<(
 
 /// The keys of the volume end because their user is replaced. With `FUSEFS_MINIO_EXPIRY=1` that happens three times,
 /// and they expire three times, which takes 45 minutes.
+/// Checks: SEMANTICS token-scope.
 #[test]
 fn keys_of_minio_are_renewed_under_load_and_open_no_other_volume() -> Result<()> {
     let (tmp, runtime) = (scratch()?, tokio::runtime::Runtime::new()?);

@@ -469,6 +469,7 @@ fn with_applications(stack: &mut Stack, gate: &TcpGate, wires: Wires, planted: [
     Ok(())
 }
 
+/// Checks: SEMANTICS network-failures, master-outages.
 #[test]
 fn cut_wires_are_pauses_and_are_named() -> Result<()> {
     let network = Network::enter()?.context("a network of its own needs root")?;

@@ -120,6 +120,7 @@ fn take_locks(dir: &Path) -> [Result<(), ErrorKind>; 5] {
     all.map(|taken| taken.map_err(|e| e.kind()))
 }
 
+/// Checks: SEMANTICS paused-mounts.
 #[test]
 fn locks_that_are_made_of_names_are_granted_once() -> Result<()> {
     let mut stack = two_mounts(cluster(None)?)?;
@@ -135,6 +136,7 @@ fn locks_that_are_made_of_names_are_granted_once() -> Result<()> {
     judge(&stack)
 }
 
+/// Checks: SEMANTICS late-changes.
 #[test]
 fn after_the_timeout_late_changes_merge_and_a_conflict_keeps_both_files() -> Result<()> {
     let mut stack = two_mounts(cluster(Some(REVOKE_AFTER_MS))?)?;
@@ -178,6 +180,7 @@ fn after_the_timeout_late_changes_merge_and_a_conflict_keeps_both_files() -> Res
     judge(&stack)
 }
 
+/// Checks: SEMANTICS paused-mounts.
 #[test]
 fn a_pause_of_the_metanode_is_no_silence_of_the_delegate() -> Result<()> {
     let stack = two_mounts(cluster(Some(REVOKE_AFTER_MS))?)?;
@@ -214,6 +217,7 @@ fn a_pause_of_the_metanode_revokes_no_delegate_that_was_never_recalled() -> Resu
     judge(&stack)
 }
 
+/// Checks: SEMANTICS rejected-changes.
 #[test]
 fn a_refused_change_is_an_error_once_however_often_the_client_is_killed() -> Result<()> {
     let mut stack = two_mounts(cluster(Some(REVOKE_AFTER_MS))?)?;
@@ -237,6 +241,7 @@ fn a_refused_change_is_an_error_once_however_often_the_client_is_killed() -> Res
     Ok(())
 }
 
+/// Checks: SEMANTICS bursts.
 #[test]
 fn a_mount_that_dies_between_bursts_is_not_waited_for() -> Result<()> {
     let mut stack = two_mounts(cluster(None)?)?;
@@ -299,6 +304,7 @@ impl Drop for Disk {
     }
 }
 
+/// Checks: SEMANTICS journal-disks.
 #[test]
 fn a_stalled_journal_disk_holds_up_changes_and_no_reader() -> Result<()> {
     let stack = cluster(None)?;

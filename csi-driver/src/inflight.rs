@@ -121,6 +121,7 @@ mod tests {
         assert_eq!(inflight.len(), 1);
     }
 
+    /// Checks: SEMANTICS csi.
     #[tokio::test(start_paused = true)]
     async fn a_call_waits_for_upkeep_but_not_for_a_call() {
         let inflight = Inflight::default();

@@ -589,6 +589,7 @@ fn servers_have_a_certificate_or_the_word_that_plain_text_is_wanted() {
     assert_eq!(seen.len(), 2);
 }
 
+/// Checks: PROTOCOL 50.
 #[test]
 fn secrets_are_in_no_argument_and_no_variable() {
     for o in objects() {

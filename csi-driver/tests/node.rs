@@ -314,6 +314,7 @@ async fn inner_codes() {
     b.assert_clean();
 }
 
+/// Checks: SEMANTICS driver-kills.
 #[tokio::test]
 #[ignore = "needs a mount namespace"]
 async fn inner_total_loss() {
@@ -367,6 +368,7 @@ async fn inner_total_loss() {
     b.assert_clean();
 }
 
+/// Checks: PROTOCOL 51.
 #[tokio::test]
 #[ignore = "needs a mount namespace"]
 async fn inner_silent() {
@@ -463,6 +465,7 @@ async fn inner_group() {
     b.assert_clean();
 }
 
+/// Checks: SEMANTICS detaching.
 #[tokio::test]
 #[ignore = "needs a mount namespace"]
 async fn inner_half_done() {
@@ -516,6 +519,7 @@ async fn inner_half_done() {
     b.assert_clean();
 }
 
+/// Checks: SEMANTICS detaching.
 #[tokio::test]
 #[ignore = "needs a mount namespace"]
 async fn inner_poisoned() {
@@ -547,6 +551,7 @@ async fn inner_poisoned() {
     b.assert_clean();
 }
 
+/// Checks: SEMANTICS detaching.
 #[tokio::test]
 #[ignore = "needs a mount namespace"]
 async fn inner_retired() {

@@ -45,6 +45,7 @@ fn helper_process() {
     helper::answer(&std::env::args().next_back().unwrap_or_default());
 }
 
+/// Checks: SEMANTICS driver-kills, token-scope.
 #[test]
 fn real_mounts_survive_the_plugin_and_come_back_after_total_loss() {
     assert!(std::env::var_os("FUSEFS_BINARY").is_some(), "FUSEFS_BINARY is not set; run this through scripts/test");

@@ -37,6 +37,7 @@ fn helper_process() {
     helper::answer(&std::env::args().next_back().unwrap_or_default());
 }
 
+/// Checks: PROTOCOL 51; SEMANTICS csi.
 #[test]
 fn statistics_never_wait_for_a_hung_mount() {
     in_namespace("inner_hung");

@@ -138,6 +138,7 @@ mod tests {
         StoreCredentials { access_key: name.into(), expires_ns, ..StoreCredentials::default() }
     }
 
+    /// Checks: SEMANTICS rotation.
     #[tokio::test]
     async fn keys_of_a_role_are_shared_and_outlast_a_provider_that_is_away() {
         let clock = Arc::<At>::default();

@@ -346,6 +346,7 @@ pub fn loopback(listen: &str) -> bool {
 mod tests {
     use super::*;
 
+    /// Checks: PROTOCOL 50.
     #[test]
     fn only_loopback_goes_without_a_token() {
         for (listen, ok) in [

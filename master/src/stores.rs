@@ -401,6 +401,7 @@ mod tests {
         }
     }
 
+    /// Checks: SEMANTICS rotation.
     #[test]
     fn keys_that_are_missing_are_waited_for() {
         let dir = tempfile::tempdir().unwrap();

@@ -125,6 +125,7 @@ mod tests {
         }
     }
 
+    /// Checks: PROTOCOL 1.
     #[test]
     fn a_directory_has_one_owner_and_one_cluster() {
         let dir = tempfile::tempdir().unwrap();

@@ -156,6 +156,7 @@ mod tests {
         assert_eq!(peak.used(650, 450), 650, "there were some at the peak, too");
     }
 
+    /// Checks: SEMANTICS full-servers.
     #[test]
     fn growth_is_refused_until_enough_is_freed() {
         let (room, problems) = (Room::default(), Problems::new(Arc::new(Still)));

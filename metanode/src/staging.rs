@@ -86,6 +86,7 @@ mod tests {
     const EMPTY: StagedLoad = StagedLoad { staged: 0, inline: 0 };
     const HALF: usize = IN_FLIGHT_BYTES / 2;
 
+    /// Checks: PROTOCOL 94.
     #[tokio::test(start_paused = true)]
     async fn each_bound_refuses_by_itself() {
         let staging = Staging::new(None);

@@ -15,6 +15,7 @@ fn replicate(stack: &Stack) -> Result<()> {
     eventually(SOON, || sh(&stack.bucket_dir(), "sh", &["-c", "cp -a * ../second"]).map(|_| true))
 }
 
+/// Checks: PROTOCOL 97; SEMANTICS backups.
 #[test]
 fn servers_and_bucket_are_lost_and_the_copy_restores() -> Result<()> {
     let (mut stack, gate, first) = filled(NO_BACKUPS)?;
@@ -93,6 +94,7 @@ fn a_reused_name_or_missing_data_in_a_replica_blocks_no_other_volume() -> Result
     ensure_volume(&mut stack, "work", &first)
 }
 
+/// Checks: PROTOCOL 97.
 #[test]
 fn a_cluster_that_was_restored_from_an_older_copy_spares_a_newer_one() -> Result<()> {
     let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
@@ -119,6 +121,7 @@ fn a_cluster_that_was_restored_from_an_older_copy_spares_a_newer_one() -> Result
     ends_with(&stack, 0, &format!("backup verify {second}")).map(drop)
 }
 
+/// Checks: PROTOCOL 97.
 #[test]
 fn a_source_that_was_reverted_to_a_disk_snapshot_never_replaces_its_copy() -> Result<()> {
     let (mut stack, _gate, _) = filled(NO_BACKUPS)?;

@@ -7,6 +7,7 @@ fn is_empty(stack: &Stack) -> Result<bool> {
     Ok(stack.objects()?.is_empty() && json(stack, "backup list")? == Value::Array(Vec::new()))
 }
 
+/// Checks: SEMANTICS backups.
 #[test]
 fn a_deleted_volume_comes_back_until_it_expires_or_is_purged() -> Result<()> {
     let (mut stack, gate, tree) = filled(&[("FUSEFS_OBJECT_GRACE_MS", "200")])?;

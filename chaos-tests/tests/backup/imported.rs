@@ -85,16 +85,19 @@ fn a_source_is_only_read(kind: S3Kind) -> Result<()> {
     run(&stack, "source remove lake").map(drop)
 }
 
+/// Checks: PROTOCOL 105; SEMANTICS imported-files.
 #[test]
 fn versitygw_is_only_read() -> Result<()> {
     a_source_is_only_read(S3Kind::Versitygw)
 }
 
+/// Checks: SEMANTICS imported-files.
 #[test]
 fn minio_is_only_read() -> Result<()> {
     a_source_is_only_read(S3Kind::Minio)
 }
 
+/// Checks: SEMANTICS imported-files.
 #[test]
 fn rclone_is_only_read() -> Result<()> {
     a_source_is_only_read(S3Kind::Rclone)

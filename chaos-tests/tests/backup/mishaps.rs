@@ -14,6 +14,7 @@ fn status_has(stack: &Stack, words: &str) -> Result<()> {
     eventually(SOON, || Ok(stack.status()?.contains(words))).with_context(|| stack.status().unwrap_or_default())
 }
 
+/// Checks: SEMANTICS backups.
 #[test]
 fn lost_images_and_catalogs_are_noticed_and_replaced() -> Result<()> {
     let (mut stack, gate, tree) = filled(ENV)?;
@@ -168,6 +169,7 @@ fn a_volume_without_replicas_is_deleted_and_comes_back() -> Result<()> {
     ensure_volume(&mut stack, "work", &tree)
 }
 
+/// Checks: SEMANTICS backups.
 #[test]
 fn a_removed_store_keeps_the_backups_of_deleted_volumes() -> Result<()> {
     let (mut stack, _gate, tree) = filled(ENV)?;

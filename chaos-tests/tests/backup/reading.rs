@@ -25,6 +25,7 @@ fn write_object(stack: &Stack, name: &str) -> Result<PathBuf> {
     objects.max_by_key(|path| path.metadata().map_or(0, |m| m.len())).context("no object")
 }
 
+/// Checks: SEMANTICS backups.
 #[test]
 fn files_come_out_of_the_bucket_without_a_cluster() -> Result<()> {
     let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
@@ -122,6 +123,7 @@ fn a_resumed_export_compares_holes_and_counts_only_what_it_writes() -> Result<()
     ensure_tree(&out, &tree)
 }
 
+/// Checks: SEMANTICS backups.
 #[test]
 fn an_export_amid_renames_across_partitions_has_each_file_once() -> Result<()> {
     let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0"), ("FUSEFS_PLANT", "files-apart")])?;

@@ -11,6 +11,7 @@ use fusefs_local_cluster::Shape;
 use nix::sys::signal::Signal;
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
+/// Checks: PROTOCOL 92; SEMANTICS clones.
 #[test]
 fn snapshots_and_clones_outlive_their_sources_and_leave_nothing() -> Result<()> {
     let (mut stack, _gate) = start_far(ONE, &[ENV, &[("FUSEFS_BACKUP_KEEP_MS", "1000")]].concat())?;
@@ -49,6 +50,7 @@ fn snapshots_and_clones_outlive_their_sources_and_leave_nothing() -> Result<()> 
     eventually(SOON, || Ok(stack.objects()?.is_empty() && (!meta.exists() || meta_files(&stack, "")?.is_empty())))
 }
 
+/// Checks: PROTOCOL 89.
 #[test]
 fn a_snapshot_survives_a_pause_of_the_store_and_kills_of_all_servers() -> Result<()> {
     let (mut stack, gate) = start_far(Shape { masters: 1, metanodes: 3 }, &[("FUSEFS_BACKUP_MS", "0")])?;
@@ -75,6 +77,7 @@ fn a_snapshot_survives_a_pause_of_the_store_and_kills_of_all_servers() -> Result
     ensure_volume(&mut stack, "copy", &tree)
 }
 
+/// Checks: PROTOCOL 91.
 #[test]
 fn a_point_after_a_restart_and_a_clone_that_grows_keep_the_small_files() -> Result<()> {
     let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0")])?;
@@ -112,6 +115,7 @@ fn a_point_after_a_restart_and_a_clone_that_grows_keep_the_small_files() -> Resu
     ensure_volume(&mut stack, "copy", &tree)
 }
 
+/// Checks: PROTOCOL 92.
 #[test]
 fn no_sweep_deletes_the_objects_of_a_deleted_volume_s_snapshot() -> Result<()> {
     let sweeps = [("FUSEFS_SWEEP_GRACE_MS", "1000"), ("FUSEFS_SECOND_SWEEP_MS", "3000")];
@@ -130,6 +134,7 @@ fn no_sweep_deletes_the_objects_of_a_deleted_volume_s_snapshot() -> Result<()> {
     ensure_volume(&mut stack, "copy", &tree)
 }
 
+/// Checks: PROTOCOL 89.
 #[test]
 fn a_snapshot_is_acknowledged_with_its_catalog_and_goes_only_where_the_marker_is() -> Result<()> {
     let (mut stack, gate) = start_far(ONE, &[("FUSEFS_BACKUP_MS", "0")])?;

@@ -19,6 +19,7 @@ use std::{
     time::Duration,
 };
 
+/// Checks: SEMANTICS mappings.
 #[test]
 fn stores_into_a_mapping_that_outlives_its_descriptor_are_seen_after_a_rename() -> Result<()> {
     let (mut stack, _gate) = start_far(Shape { masters: 1, metanodes: 1 }, &[])?;
@@ -38,6 +39,7 @@ fn stores_into_a_mapping_that_outlives_its_descriptor_are_seen_after_a_rename() 
     Ok(())
 }
 
+/// Checks: SEMANTICS mappings.
 #[test]
 fn every_rename_that_moves_a_mapped_file_waits_for_a_slow_store() -> Result<()> {
     let (mut stack, gate) = start_far(Shape { masters: 1, metanodes: 1 }, &[])?;
@@ -69,6 +71,7 @@ fn every_rename_that_moves_a_mapped_file_waits_for_a_slow_store() -> Result<()> 
     Ok(())
 }
 
+/// Checks: SEMANTICS lock-release.
 #[test]
 fn a_lock_is_free_when_its_last_descriptor_is_closed() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;

@@ -58,6 +58,7 @@ fn ensure_kept(a: &Path, b: &Path, name: &str, between: impl FnOnce(&Path) -> Re
     Ok(())
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[test]
 fn a_write_does_not_reach_a_spilled_file_that_was_renamed_away() -> Result<()> {
     let (mut stack, a) = spilling()?;
@@ -65,6 +66,7 @@ fn a_write_does_not_reach_a_spilled_file_that_was_renamed_away() -> Result<()> {
     (0..5).try_for_each(|n| ensure_kept(&a, &b, &format!("report{n}"), |_| Ok(())))
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[test]
 fn a_write_does_not_reach_a_renamed_file_whose_new_name_was_seen() -> Result<()> {
     let (mut stack, a, b) = two_mounts()?;
@@ -76,6 +78,7 @@ fn a_write_does_not_reach_a_renamed_file_whose_new_name_was_seen() -> Result<()>
     Ok(())
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[test]
 fn a_write_does_not_reach_a_renamed_file_after_a_client_restart() -> Result<()> {
     let (stack, a, b) = two_mounts()?;
@@ -90,6 +93,7 @@ fn a_write_does_not_reach_a_renamed_file_after_a_client_restart() -> Result<()> 
     })
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[test]
 fn an_open_that_waits_out_a_pause_does_not_reach_a_renamed_file() -> Result<()> {
     let (stack, a, _) = two_mounts()?;
@@ -126,6 +130,7 @@ fn an_open_that_waits_out_a_pause_does_not_reach_a_renamed_file() -> Result<()> 
 }
 
 /// The kernel asks for the file's capabilities between its path and the truncation.
+/// Checks: SEMANTICS replaced-files.
 #[test]
 fn a_truncation_that_waits_for_a_metanode_does_not_reach_a_renamed_file() -> Result<()> {
     let (stack, a, b) = two_mounts()?;
@@ -155,6 +160,7 @@ fn a_truncation_that_waits_for_a_metanode_does_not_reach_a_renamed_file() -> Res
     Ok(())
 }
 
+/// Checks: SEMANTICS new-names.
 #[test]
 fn a_spilled_file_that_is_saved_by_rename_appears_with_its_size() -> Result<()> {
     let (mut stack, a) = spilling()?;
@@ -169,6 +175,7 @@ fn a_spilled_file_that_is_saved_by_rename_appears_with_its_size() -> Result<()> 
     Ok(())
 }
 
+/// Checks: SEMANTICS concurrent-renames.
 #[test]
 fn a_rename_by_a_cached_name_shows_the_inode_that_it_has_moved() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -187,6 +194,7 @@ fn a_rename_by_a_cached_name_shows_the_inode_that_it_has_moved() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[test]
 fn no_thread_of_several_reaches_a_renamed_file() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -210,6 +218,7 @@ fn no_thread_of_several_reaches_a_renamed_file() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[test]
 fn hard_links_do_not_lead_to_a_renamed_file() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -236,6 +245,7 @@ fn hard_links_do_not_lead_to_a_renamed_file() -> Result<()> {
     })
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[test]
 fn a_kept_version_survives_while_its_file_gets_many_links() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -270,6 +280,7 @@ fn a_kept_version_survives_while_its_file_gets_many_links() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[test]
 fn a_replaced_link_is_not_followed_while_its_directory_is_locked() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -339,6 +350,7 @@ fn a_file_can_replace_another_when_both_were_just_renamed() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[test]
 fn a_truncation_does_not_reach_a_renamed_file() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -348,6 +360,7 @@ fn a_truncation_does_not_reach_a_renamed_file() -> Result<()> {
     })
 }
 
+/// Checks: SEMANTICS new-names.
 #[test]
 fn a_file_that_is_replaced_before_a_long_listing_is_found() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -369,6 +382,7 @@ fn a_file_that_is_replaced_before_a_long_listing_is_found() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS concurrent-renames.
 #[test]
 fn a_directory_that_another_mount_has_moved_can_be_moved() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -383,6 +397,7 @@ fn a_directory_that_another_mount_has_moved_can_be_moved() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS concurrent-renames.
 #[test]
 fn a_mount_point_follows_a_directory_that_another_mount_has_moved() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
@@ -394,6 +409,7 @@ fn a_mount_point_follows_a_directory_that_another_mount_has_moved() -> Result<()
     Ok(())
 }
 
+/// Checks: SEMANTICS new-names.
 #[test]
 fn a_distant_mount_finds_a_spilled_file_that_is_replaced_all_the_time() -> Result<()> {
     let network = Network::enter()?.context("a network of its own needs root")?;
@@ -417,6 +433,7 @@ fn a_distant_mount_finds_a_spilled_file_that_is_replaced_all_the_time() -> Resul
     reader.join().ok().context("a panic")?
 }
 
+/// Checks: SEMANTICS exactly-once.
 #[test]
 fn a_spilled_file_is_created_once_although_its_client_is_killed() -> Result<()> {
     let (mut stack, a) = spilling()?;

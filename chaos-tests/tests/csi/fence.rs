@@ -64,6 +64,7 @@ fn attach_once(rig: &Rig, staged: &Staged, node: usize) -> Result<Result<String,
 }
 
 /// The table of access modes, between nodes and on one, with real mounts, also after both plugins were killed.
+/// Checks: SEMANTICS access-modes.
 pub fn access_modes_hold_between_nodes() -> Result<()> {
     on(2, |rig| {
         for (i, row) in TABLE.iter().enumerate() {
@@ -118,6 +119,7 @@ fn signal(pids: &BTreeSet<u32>, signal: Signal) -> Result<()> {
 
 /// The processes of the old node's mount are stopped. The node loses the volume by force, and they go on after the new
 /// node has written: nothing that they write may land.
+/// Checks: PROTOCOL 14; SEMANTICS access-modes.
 pub fn a_detached_node_that_comes_back_cannot_write() -> Result<()> {
     on(2, |rig| {
         let volume = rig.create("fenced", Mode::SingleNodeMultiWriter)?;

@@ -146,6 +146,7 @@ fn warm(rig: &Rig) -> Result<Vec<usize>> {
 /// Data that was written and not synced is in the journal on the node's disk. After the death of all processes that had
 /// the mount it is there again, as long as the session lives. The journal of a session that has ended is parked as a
 /// whole, and the volume can be used.
+/// Checks: SEMANTICS driver-kills.
 pub fn handed_over_journals_are_replayed_or_parked() -> Result<()> {
     on_runtime(Runtime::Mountd, 1, |rig| {
         let fds = warm(rig)?;
@@ -198,6 +199,7 @@ fn parked(dirty: &mut Dirty<'_>) -> Result<()> {
 /// The kernel's INIT is answered once. If a mount host dies after its client has answered, and before the keeper knows
 /// the answer, no successor can serve the mount. Applications have not used it yet, so the plugin, or its successor,
 /// takes the mount away and makes a new one.
+/// Checks: SEMANTICS driver-kills.
 pub fn a_host_that_dies_before_it_serves_leaves_no_mount() -> Result<()> {
     on_runtime(Runtime::Mountd, 1, |rig| {
         let fds = warm(rig)?;

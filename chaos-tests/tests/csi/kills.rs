@@ -103,6 +103,7 @@ fn life(rig: &Rig, node: usize, i: u64) -> Result<()> {
 
 /// 64 SIGKILLs over plugin, controller, keeper, supervisor and client, alone and in pairs, while four pods on two nodes
 /// work, other volumes come and go, and wires are cut.
+/// Checks: SEMANTICS driver-kills.
 pub fn pods_notice_nothing_while_everything_is_killed() -> Result<()> {
     run(Runtime::Process, seed(501), kills(64), KINDS)
 }
@@ -110,6 +111,7 @@ pub fn pods_notice_nothing_while_everything_is_killed() -> Result<()> {
 /// 40 SIGKILLs over plugin, controller, node keeper, mountd alone and with all mount hosts, supervisor and client: any
 /// two of plugin, keeper and mount host at once, while four pods on two nodes work, other volumes come and go, and
 /// wires are cut.
+/// Checks: PROTOCOL 47; SEMANTICS driver-kills.
 pub fn handed_over_pods_notice_nothing_while_everything_is_killed() -> Result<()> {
     run(Runtime::Mountd, seed(503), kills(40), KINDS_HANDED_OVER)
 }

@@ -240,12 +240,14 @@ impl<'a> Place<'a> {
 /// Loses all processes of a node's mounts, also with the plugin, also with its records. Everything is back in less than
 /// 60 s and nothing is stacked. Pods that see the directory of their target with HostToContainer write again without a
 /// restart.
+/// Checks: SEMANTICS driver-kills.
 pub fn total_loss_converges() -> Result<()> {
     converges(Runtime::Process, seed(502), LOSSES)
 }
 
 /// The same where mounts are handed over. As long as one of plugin, keeper and mount hosts survives, nothing is lost:
 /// no pod is started again, and the first access works.
+/// Checks: PROTOCOL 47; SEMANTICS driver-kills.
 pub fn handed_over_total_loss_converges() -> Result<()> {
     converges(Runtime::Mountd, seed(504), LOSSES_HANDED_OVER)
 }

@@ -126,6 +126,7 @@ fn lose(rig: &Rig, published: &Published, records: bool) -> Result<()> {
 }
 
 /// Each step of each call once: the call converges, its result is right, and at the end nothing is left.
+/// Checks: SEMANTICS driver-kills.
 pub fn every_step_of_every_call_may_be_the_last() -> Result<()> {
     on(1, |rig| {
         let mut todo = Todo::new()?;

@@ -32,6 +32,7 @@ fn stage_with_death_at(rig: &Rig, message: u32) -> Result<()> {
 }
 
 /// kubelet's repetition of NodeStageVolume succeeds, whatever part of the mount the keeper has.
+/// Checks: PROTOCOL 47.
 pub fn a_plugin_may_die_while_it_transfers_a_mount() -> Result<()> {
     on_runtime(Runtime::Mountd, 1, |rig| {
         let stage = |message| stage_with_death_at(rig, message).with_context(|| format!("killed at message {message}"));

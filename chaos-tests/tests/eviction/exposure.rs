@@ -2,6 +2,7 @@
 
 use super::*;
 
+/// Checks: SEMANTICS bursts.
 #[test]
 fn a_slow_writer_gets_no_directory_and_no_writer_a_shared_root() -> Result<()> {
     let (mut stack, _gate) = two_mounts(1, &[], ("", &[]))?;

@@ -34,6 +34,7 @@ fn stays_out(stack: &Stack) -> Result<()> {
     Ok(())
 }
 
+/// Checks: PROTOCOL 98; SEMANTICS suspended-machines.
 #[test]
 fn old_descriptors_and_mappings_fail_and_unwritten_data_is_parked() -> Result<()> {
     let (stack, gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
@@ -70,6 +71,7 @@ fn old_descriptors_and_mappings_fail_and_unwritten_data_is_parked() -> Result<()
     Ok(())
 }
 
+/// Checks: SEMANTICS suspended-machines.
 #[test]
 fn the_mount_is_stale_until_each_descriptor_that_held_a_lock_is_closed() -> Result<()> {
     let (mut stack, gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--recovery", "slots"]))?;
@@ -94,6 +96,7 @@ fn the_mount_is_stale_until_each_descriptor_that_held_a_lock_is_closed() -> Resu
 }
 
 /// Otherwise the next open would get a new inode from the kernel, and with it a lock that the holder still has.
+/// Checks: SEMANTICS local-locks.
 #[test]
 fn the_mount_with_local_locks_is_stale_until_its_files_are_closed() -> Result<()> {
     let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--local-locks"]))?;
@@ -105,6 +108,7 @@ fn the_mount_with_local_locks_is_stale_until_its_files_are_closed() -> Result<()
     recovers(&stack)
 }
 
+/// Checks: SEMANTICS suspended-machines.
 #[test]
 fn the_mount_stays_out_if_names_were_lost() -> Result<()> {
     let (mut stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;

@@ -51,6 +51,7 @@ fn read_until_it_borrows(path: &Path, client: u32) -> Result<u64> {
     anyhow::bail!("nothing was borrowed: that needs 4 GiB of available memory, and no cgroup limit")
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[test]
 fn borrowed_memory_serves_no_old_bytes_after_a_pause_and_ends_under_a_new_limit() -> Result<()> {
     let group = Limited::new(&format!("fusefs-borrowing-{}", std::process::id()), 4096 * MIB)?;

@@ -45,6 +45,7 @@ fn content(name: &str, len: usize) -> Vec<u8> {
     name.as_bytes().repeat(len.div_ceil(name.len()))[..len].to_vec()
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[test]
 fn spilled_files_are_fetched_ahead_and_partial_readers_waste_little() -> Result<()> {
     let env = [("FUSEFS_PLANT", "files-apart"), ("FUSEFS_BACKUP_MS", "0")];

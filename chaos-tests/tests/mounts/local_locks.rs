@@ -27,6 +27,7 @@ fn commits(stack: &Stack, mount: usize) -> Result<u64> {
     })
 }
 
+/// Checks: SEMANTICS local-locks.
 #[test]
 fn local_locks_exclude_processes_through_kills_and_upgrades_without_a_commit() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;

@@ -61,6 +61,7 @@ fn read(file: &fs::File, at: u64, pages: &mut [Page]) -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS memory.
 #[test]
 fn a_mount_under_the_heaviest_load_stays_below_its_memory_limit() -> Result<()> {
     stays_below_the_limit(None)

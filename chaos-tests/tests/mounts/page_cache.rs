@@ -55,6 +55,7 @@ fn cut_elsewhere(stack: &Stack, name: &str, (from, to): (usize, usize), appends:
     Ok((file, content[..to].to_vec()))
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[test]
 fn an_append_after_a_foreign_truncation_is_not_cached_at_the_old_end() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
@@ -71,6 +72,7 @@ fn an_append_after_a_foreign_truncation_is_not_cached_at_the_old_end() -> Result
     Ok(())
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[test]
 fn a_copy_after_a_foreign_truncation_ends_with_the_file() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
@@ -82,6 +84,7 @@ fn a_copy_after_a_foreign_truncation_ends_with_the_file() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[test]
 fn a_mapping_does_not_extend_a_file_that_was_cut() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
@@ -95,6 +98,7 @@ fn a_mapping_does_not_extend_a_file_that_was_cut() -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[test]
 fn a_read_beyond_the_end_leaves_no_zeroes_where_an_append_lands() -> Result<()> {
     let ((stack, _gate), added) = (three_mounts()?, Rng::new(2, 0).bytes(40_000));
@@ -114,6 +118,7 @@ fn a_read_beyond_the_end_leaves_no_zeroes_where_an_append_lands() -> Result<()> 
     Ok(())
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[test]
 fn a_lock_shows_the_size_of_an_open_file_that_was_renamed() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
@@ -158,6 +163,7 @@ fn beside_other_locks(stack: &Stack, rounds: u64, round: impl FnMut(u64) -> Resu
     })
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[test]
 fn locks_of_other_files_hide_no_foreign_truncation() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
@@ -197,6 +203,7 @@ fn append_records(path: &Path, letter: u8, len: usize, flags: i32) -> io::Result
     file.sync_all()
 }
 
+/// Checks: SEMANTICS appends.
 #[test]
 fn records_of_two_mounts_stay_whole_beside_readers() -> Result<()> {
     let (stack, _gate) = three_mounts()?;

@@ -36,6 +36,7 @@ fn two_mounts() -> Result<Stack> {
     Ok(stack)
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[test]
 fn copies_in_the_kernel_get_the_size_of_the_open_or_the_lock() -> Result<()> {
     let stack = two_mounts()?;
@@ -69,6 +70,7 @@ fn append(path: &Path, bytes: &[u8]) -> Result<File> {
     Ok(file)
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[test]
 fn uncommitted_appends_hide_nothing_from_an_open() -> Result<()> {
     let stack = two_mounts()?;
@@ -113,6 +115,7 @@ fn amid<T>(others: impl Fn() -> io::Result<T> + Sync, round: impl FnMut(usize) -
     })
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[test]
 fn opens_of_others_undo_no_truncation() -> Result<()> {
     let stack = two_mounts()?;
@@ -132,6 +135,7 @@ fn opens_of_others_undo_no_truncation() -> Result<()> {
     amid(|| File::open(&here), truncate)
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[test]
 fn opens_of_others_spoil_no_copy() -> Result<()> {
     let stack = two_mounts()?;

@@ -213,6 +213,7 @@ fn files_apart(stack: &Stack) -> Result<[String; 2]> {
     bail!("100 directories are in one partition")
 }
 
+/// Checks: SEMANTICS lock-order, deadlocks.
 #[test]
 fn locks_are_handed_over_in_order_whatever_dies() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;

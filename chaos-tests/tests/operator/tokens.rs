@@ -17,6 +17,7 @@ fn survives_a_kill(stack: &Stack, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS rotation.
 #[test]
 fn a_mount_outlives_its_token_and_says_so() -> Result<()> {
     let mut stack = Stack::start(ONE)?;
@@ -52,6 +53,7 @@ fn a_mount_outlives_its_token_and_says_so() -> Result<()> {
     eventually(SOON, || Ok(!run(&stack, "status")?.contains("token")))
 }
 
+/// Checks: SEMANTICS rotation.
 #[test]
 fn no_token_is_sent_to_a_tls_cluster_without_its_ca() -> Result<()> {
     let encrypt = |dir: &ClusterDir| Ok(fusefs_wire::init(dir.root())?);

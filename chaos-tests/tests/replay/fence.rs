@@ -121,6 +121,7 @@ async fn old_commit_lands(rig: &Rig, seed: u64) -> Result<bool> {
 }
 
 /// The gate holds an upload of the old client until the next client has taken over and written.
+/// Checks: PROTOCOL 10; SEMANTICS client-kills.
 pub fn without_a_fence_an_old_commit_lands() -> Result<()> {
     let seed = seed(304);
     println!("seed {seed}");

@@ -40,25 +40,30 @@ fn under_load(wish: &Wish<'_>, seed: u64, n: u64, roles: &[Role], expect: Expect
     Ok(())
 }
 
+/// Checks: PROTOCOL 44; SEMANTICS journaled-writes, client-kills.
 pub fn a_hundred_kills_are_pauses_when_the_kernel_resends() -> Result<()> {
     // Under delegations few requests have a stored reply; the next test has them.
     let expect = Expect { repeated: false, answered: true, ..Expect::RESEND };
     under_load(&Wish::default(), seed(101), kills(), &[Role::Client], expect, true)
 }
 
+/// Checks: PROTOCOL 44; SEMANTICS client-kills.
 pub fn a_hundred_kills_are_pauses_with_request_slots() -> Result<()> {
     let wish = Wish { options: &["--recovery", "slots", "--no-delegations"], ..Wish::default() };
     under_load(&wish, seed(102), kills(), &[Role::Client], Expect::SLOTS, true)
 }
 
+/// Checks: SEMANTICS client-kills.
 pub fn the_keeper_may_be_killed() -> Result<()> {
     under_load(&Wish::default(), seed(103), 15, &[Role::Keeper], Expect::NOTHING, false)
 }
 
+/// Checks: SEMANTICS client-kills.
 pub fn the_supervisor_may_be_killed() -> Result<()> {
     under_load(&Wish::default(), seed(104), 8, &[Role::Supervisor], Expect::NOTHING, false)
 }
 
+/// Checks: SEMANTICS client-kills.
 pub fn keeper_and_client_may_be_killed_in_turn() -> Result<()> {
     let roles = [Role::Keeper, Role::Client, Role::Client, Role::Supervisor];
     let expect = Expect { replayed: false, repeated: false, ..Expect::RESEND };
@@ -67,11 +72,13 @@ pub fn keeper_and_client_may_be_killed_in_turn() -> Result<()> {
 
 /// The mount answers changes in new directories by itself, and its client dies with some of which no partition has
 /// heard.
+/// Checks: PROTOCOL 60; SEMANTICS metadata-changes.
 pub fn a_client_that_answers_for_partitions_may_be_killed() -> Result<()> {
     under_load(&Wish::default(), seed(111), 12, &[Role::Client], Expect { answered: true, ..Expect::NOTHING }, false)
 }
 
 /// Files are closed before the cluster has them.
+/// Checks: SEMANTICS deferred-close.
 pub fn a_client_whose_closes_do_not_wait_may_be_killed() -> Result<()> {
     let wish = Wish { options: &["--close", "journal"], ..Wish::default() };
     under_load(&wish, seed(112), 12, &[Role::Client], Expect { answered: true, ..Expect::NOTHING }, false)
@@ -106,15 +113,18 @@ fn at_every_step(options: &[&str], seed: u64, expect: Expect) -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS client-kills.
 pub fn every_step_of_a_resume_may_be_the_last() -> Result<()> {
     at_every_step(&[], seed(106), Expect { replayed: false, repeated: false, ..Expect::RESEND })
 }
 
+/// Checks: SEMANTICS client-kills.
 pub fn every_step_of_a_resume_from_slots_may_be_the_last() -> Result<()> {
     at_every_step(&["--recovery", "slots"], seed(107), Expect { replayed: false, repeated: false, ..Expect::SLOTS })
 }
 
 /// Upgrades to a copy of the binary and back, with kills in between and during.
+/// Checks: SEMANTICS client-kills.
 pub fn upgrades_under_load_are_pauses() -> Result<()> {
     let seed = seed(108);
     println!("seed {seed}");
@@ -146,6 +156,7 @@ pub fn upgrades_under_load_are_pauses() -> Result<()> {
 }
 
 /// Another application sees a part of the volume through a bind mount in its own mount namespace.
+/// Checks: SEMANTICS client-kills.
 pub fn an_application_in_a_private_mount_namespace_notices_nothing() -> Result<()> {
     fusefs_chaos_tests::needs::root("mount namespaces")?;
     let seed = seed(109);

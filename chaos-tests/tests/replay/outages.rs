@@ -33,11 +33,13 @@ use std::{
 const SLOTS: &[&str] = &["--recovery", "slots"];
 
 /// The leader of a partition and the client die at the same moment.
+/// Checks: SEMANTICS client-kills.
 pub fn a_leader_and_the_client_may_die_together() -> Result<()> {
     leaders_die(201, 4, &[])
 }
 
 /// The same without RESEND.
+/// Checks: SEMANTICS client-kills.
 pub fn a_leader_and_the_client_may_die_together_with_request_slots() -> Result<()> {
     leaders_die(205, 2, SLOTS)
 }
@@ -72,11 +74,13 @@ fn leaders_die(default_seed: u64, deaths: u32, options: &[&str]) -> Result<()> {
 }
 
 /// The store answers 503 for ten seconds, and clients are killed meanwhile.
+/// Checks: SEMANTICS store-outages.
 pub fn ten_seconds_without_the_store_are_a_pause() -> Result<()> {
     without_the_store(202, Duration::from_secs(10), &[])
 }
 
 /// The same without RESEND, and shorter.
+/// Checks: SEMANTICS store-outages.
 pub fn five_seconds_without_the_store_are_a_pause_with_request_slots() -> Result<()> {
     without_the_store(206, Duration::from_secs(5), SLOTS)
 }
@@ -107,6 +111,7 @@ fn without_the_store(default_seed: u64, outage: Duration, options: &[&str]) -> R
 
 /// If an outage is longer than `--close-timeout`, each close fails exactly once, with EIO. Every byte is there
 /// afterwards, although the client was killed meanwhile.
+/// Checks: SEMANTICS store-outages.
 pub fn past_the_close_timeout_each_close_fails_once_and_nothing_is_lost() -> Result<()> {
     const FILES: u64 = 6;
     const SIZE: usize = fusefs_types::limits::STAGE_UP_TO_BYTES + 1;
@@ -149,6 +154,7 @@ pub fn past_the_close_timeout_each_close_fails_once_and_nothing_is_lost() -> Res
 }
 
 /// The client is stopped for longer than its lease lasts.
+/// Checks: PROTOCOL 12; SEMANTICS suspended-machines.
 pub fn a_client_that_was_stopped_past_its_lease_goes_on() -> Result<()> {
     const LEASE_MS: &str = "3000";
     let seed = seed(204);
@@ -182,6 +188,7 @@ fn ends(mut child: Child, limit: Duration, what: &str) -> Result<()> {
 }
 
 /// An application that waits for a dead store, or for a lock, can be killed.
+/// Checks: SEMANTICS signals.
 pub fn blocked_applications_can_be_killed() -> Result<()> {
     const CLOSE: Duration = Duration::from_secs(3);
     let world = World::start(&Wish { gate: true, options: &["--close-timeout", "3"], ..Wish::default() })?;
@@ -222,6 +229,7 @@ pub fn blocked_applications_can_be_killed() -> Result<()> {
 }
 
 /// The masters fence the session of a mount: it answers ESTALE, also after its client was killed, and can be unmounted.
+/// Checks: SEMANTICS unmounting.
 pub fn a_fenced_mount_answers_estale_and_unmounts() -> Result<()> {
     let mut world = World::start(&Wish { servers: &[("FUSEFS_LEASE_MS", "3000")], ..Wish::default() })?;
     fs::write(world.mount.point.join("file"), b"before")?;

@@ -26,6 +26,7 @@ fn way(round: u8) -> (usize, bool, bool) {
     (n % 3, n / 3 % 2 == 1, (n + n / 6) % 2 == 1)
 }
 
+/// Checks: SEMANTICS journal-replay.
 pub fn remounts_at_once_lose_nothing() -> Result<()> {
     let seed = seed(301);
     println!("seed {seed}");

@@ -96,6 +96,7 @@ fn change_all(stack: &Stack, bucket: &KeyedBucket, change: usize, mut kill: impl
     renew_certificate(&stack.dir, kill)
 }
 
+/// Checks: SEMANTICS rotation.
 pub fn each_secret_changes_three_times_while_the_mount_is_killed() -> Result<()> {
     let seed = seed(113);
     println!("seed {seed}");

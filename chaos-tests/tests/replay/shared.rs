@@ -19,6 +19,7 @@ use std::fs;
 const KILLS: u64 = 15;
 
 /// Processes on both mounts add to one counter under an fcntl lock, while the clients of both are killed.
+/// Checks: SEMANTICS locks.
 pub fn locks_between_two_mounts_survive_kills_of_both() -> Result<()> {
     let seed = seed(401);
     println!("seed {seed}");

@@ -48,6 +48,7 @@ impl Drop for Container {
     }
 }
 
+/// Checks: SEMANTICS unmounting.
 #[test]
 fn an_unmount_returns_although_there_is_a_copy() -> Result<()> {
     let mut all = Remounts::start(&["copied"])?;

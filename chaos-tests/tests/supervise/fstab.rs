@@ -34,6 +34,7 @@ fn run_helper(all: &Remounts, first: &[&str], point: &Path, options: &str) -> Re
     Ok((out.status.success(), said))
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn restrictions_in_fstab_hold_and_mounting_all_again_succeeds() -> Result<()> {
     let mut all = Remounts::start(&["listed"])?;
@@ -98,6 +99,7 @@ fn a_remount_changes_what_the_kernel_enforces_and_refuses_the_rest() -> Result<(
 }
 
 /// The directory underneath is unwritable only while a volume is, or should be, mounted there.
+/// Checks: SEMANTICS unmounting.
 #[test]
 fn a_mount_point_is_usable_after_every_end_of_a_mount() -> Result<()> {
     let mut all = Remounts::start(&["deleted", "kept"])?;

@@ -16,6 +16,7 @@ const FILES: &[&str] = &["a", "b", "c"];
 const SOON: Duration = Duration::from_secs(20);
 
 /// `umount M; fusefs mount V M` at once.
+/// Checks: SEMANTICS journal-replay.
 #[test]
 fn a_mount_waits_for_an_earlier_one_that_still_writes() -> Result<()> {
     let mut all = Remounts::start(&["again"])?;
@@ -40,6 +41,7 @@ fn a_mount_waits_for_an_earlier_one_that_still_writes() -> Result<()> {
 }
 
 /// A mount is killed with data that is in its journal only; the next one has another mount point or state directory.
+/// Checks: SEMANTICS journal-replay.
 #[test]
 fn a_journal_is_found_wherever_it_lies() -> Result<()> {
     let mut all = Remounts::start(&["found", "other"])?;
@@ -80,6 +82,7 @@ fn a_journal_is_found_wherever_it_lies() -> Result<()> {
 }
 
 /// A detached mount that is still in use keeps its state directory, so the next mount at the same place has another.
+/// Checks: SEMANTICS journal-replay.
 #[test]
 fn a_journal_of_a_second_mount_at_one_place_is_found() -> Result<()> {
     let mut all = Remounts::start(&["second"])?;
@@ -98,6 +101,7 @@ fn a_journal_of_a_second_mount_at_one_place_is_found() -> Result<()> {
 }
 
 /// A mount that fails leaves the journal to the next one.
+/// Checks: SEMANTICS journal-replay.
 #[test]
 fn a_failed_mount_leaves_the_journal_alone() -> Result<()> {
     let mut all = Remounts::start(&["failed"])?;
@@ -116,6 +120,7 @@ fn a_failed_mount_leaves_the_journal_alone() -> Result<()> {
 }
 
 /// Two mounts of one volume: what the living one wrote after the death of the other is newer.
+/// Checks: SEMANTICS journal-replay.
 #[test]
 fn a_dead_mounts_bytes_never_replace_what_another_mount_wrote_since() -> Result<()> {
     // The living mount has to outwait the dead one's delegation.

@@ -48,6 +48,7 @@ fn hangs(name: &str) -> Result<bool> {
 
 /// An application reads a page that the store does not deliver. Another one sets the file's times, for which the client
 /// has the kernel write and drop its pages: the process that waits there for the page cannot be killed.
+/// Checks: PROTOCOL 45.
 #[test]
 fn a_client_that_is_killed_while_the_kernel_drops_pages_has_a_successor() -> Result<()> {
     const SIZE: usize = 1 << 20;

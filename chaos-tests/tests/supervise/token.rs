@@ -11,6 +11,7 @@ const LOG_MAX: u64 = 64 << 10;
 /// A log file of so many bytes starts over (`cli/src/logging/file.rs`).
 const FILE_MAX: u64 = 16 << 20;
 
+/// Checks: SEMANTICS rotation.
 #[test]
 fn a_mount_that_the_servers_refuse_reads_its_token_file_again() -> Result<()> {
     let mut stack = stack("token", &[], &[])?;

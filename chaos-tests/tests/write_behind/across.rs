@@ -41,6 +41,7 @@ fn merge(stack: &mut Stack, [x, y]: [&String; 2], [before, late, meanwhile]: [&s
     judge(stack)
 }
 
+/// Checks: SEMANTICS late-changes.
 #[test]
 fn a_removed_directory_returns_into_a_parent_in_another_partition() -> Result<()> {
     let (mut stack, dirs) = spread()?;
@@ -54,6 +55,7 @@ fn a_removed_directory_returns_into_a_parent_in_another_partition() -> Result<()
     Ok(())
 }
 
+/// Checks: SEMANTICS late-changes.
 #[test]
 fn the_source_of_a_copy_stays_if_another_partition_has_left_the_copy_out() -> Result<()> {
     let (mut stack, dirs) = spread()?;

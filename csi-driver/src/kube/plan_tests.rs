@@ -113,6 +113,7 @@ fn created(seats: &[Seat]) -> Vec<Action> {
     seats.iter().cloned().map(Action::Create).collect()
 }
 
+/// Checks: SEMANTICS fuse-pods.
 #[test]
 fn new_pods_start_a_few_at_a_time_on_each_node_for_the_longest_waiting_first() {
     let mut seats = seats(7);
@@ -142,6 +143,7 @@ fn of_publications_that_came_together_the_oldest_volume_is_first() {
     assert_eq!(scene.look(Instant::now()), created(&seats[..STARTING_MAX]));
 }
 
+/// Checks: SEMANTICS fuse-pods.
 #[test]
 fn a_pod_that_does_not_get_ready_holds_up_others_for_a_minute_at_most() {
     let (now, seats) = (Instant::now(), seats(STARTING_MAX as u64 + 1));
@@ -172,6 +174,7 @@ fn pods_that_wait_for_more_than_their_start_hold_up_no_others() {
     }
 }
 
+/// Checks: SEMANTICS fuse-pods.
 #[test]
 fn a_pod_that_served_is_made_again_at_once() {
     let (now, old, seats) = (Instant::now(), seat("a", 99), seats(STARTING_MAX as u64 + 1));

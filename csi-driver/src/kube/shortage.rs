@@ -392,6 +392,7 @@ mod tests {
         BTreeMap::from([("u".to_owned(), ClaimNews { namespace: "n".into(), name: "c".into(), words })])
     }
 
+    /// Checks: SEMANTICS provisioning.
     #[tokio::test(start_paused = true)]
     async fn a_claim_is_told_only_of_what_lasts() {
         let mut book = ClaimBook { says: BTreeMap::from([("u".to_owned(), None)]), ..ClaimBook::default() };

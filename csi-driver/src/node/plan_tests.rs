@@ -102,6 +102,7 @@ fn the_table_of_access_modes() {
     }
 }
 
+/// Checks: PROTOCOL 49.
 #[test]
 fn staging_by_what_is_mounted() {
     use MountHealth::{Alive, Dead, Poisoned, Silent};
@@ -173,6 +174,7 @@ fn unstaging_by_what_is_mounted() {
     assert_eq!(answer(&published, std::slice::from_ref(&live), Alive), Ok(UnstagePlan::Unmount)); // nothing is there
 }
 
+/// Checks: PROTOCOL 51.
 #[test]
 fn publishing_by_what_is_mounted() {
     use MountHealth::{Alive, Dead, Poisoned, Silent};
@@ -225,6 +227,7 @@ fn unpublishing_takes_every_layer_and_nothing_foreign() {
     assert_eq!(answer(&[ours_at(STAGING, "0:9")], STAGING), Err(Code::FailedPrecondition));
 }
 
+/// Checks: PROTOCOL 51.
 #[test]
 fn recovery_remounts_only_what_is_proven_dead() {
     use MountHealth::{Alive, Dead, Poisoned, Silent};

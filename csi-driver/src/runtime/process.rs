@@ -471,6 +471,7 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(20), ended).await.expect("its words were taken");
     }
 
+    /// Checks: PROTOCOL 49.
     #[tokio::test]
     async fn an_unmount_that_takes_too_long_parks() {
         let dir = tempfile::tempdir().unwrap();

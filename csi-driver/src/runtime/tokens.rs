@@ -255,6 +255,7 @@ mod tests {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
+    /// Checks: SEMANTICS rotation.
     #[tokio::test]
     async fn a_mount_gets_another_token_at_half_time_whatever_plugin_runs_then() {
         let dir = tempfile::tempdir().unwrap();

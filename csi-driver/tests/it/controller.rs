@@ -22,6 +22,7 @@ use tonic::Code;
 
 const GIB: i64 = 1 << 30;
 
+/// Checks: SEMANTICS csi.
 #[tokio::test]
 async fn wrong_requests_are_refused_before_anybody_is_asked() {
     let rig = Rig::new().await;
@@ -314,6 +315,7 @@ async fn a_class_with_local_locks_makes_volumes_for_one_node_only() {
     assert_eq!(rig.create(with("false", Mode::MultiNodeMultiWriter)).await.expect("off").volume_context, map(&[]));
 }
 
+/// Checks: SEMANTICS provisioning.
 #[tokio::test]
 async fn a_volume_waits_for_its_metanodes_unless_its_class_takes_fewer() {
     let rig = Rig::new().await;
@@ -337,6 +339,7 @@ async fn a_volume_waits_for_its_metanodes_unless_its_class_takes_fewer() {
 }
 
 /// The call goes on when a metanode comes back meanwhile.
+/// Checks: SEMANTICS provisioning.
 #[tokio::test]
 async fn a_waiting_call_ends_with_the_volume() {
     let settings =
@@ -404,6 +407,7 @@ async fn a_claim_of_a_few_bytes_is_refused_with_the_least_size() {
     rig.create(sized(1 << 20)).await.expect("small, and allowed");
 }
 
+/// Checks: SEMANTICS csi.
 #[tokio::test]
 async fn a_cluster_that_is_away_gives_codes_that_are_tried_again() {
     let rig = Rig::new().await;
@@ -449,6 +453,7 @@ impl PodMaker for Pods {
     }
 }
 
+/// Checks: PROTOCOL 49.
 #[tokio::test]
 async fn whoever_makes_pods_is_told_and_never_waited_for() {
     let pods = Arc::new(Pods::default());

@@ -8,6 +8,7 @@ use tonic::Code;
 /// New volumes while one list is read; more would make it endless with pages of one.
 const NEW: i32 = 40;
 
+/// Checks: SEMANTICS csi.
 #[tokio::test]
 async fn pages_neither_repeat_nor_hide_under_churn() {
     let rig = Rig::new().await;

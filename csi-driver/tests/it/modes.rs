@@ -22,6 +22,7 @@ fn single(m: Mode) -> bool {
     !matches!(m, Mode::MultiNodeReaderOnly | Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter)
 }
 
+/// Checks: SEMANTICS access-modes.
 #[tokio::test]
 async fn every_pair_of_modes_on_one_and_two_nodes() {
     let rig = Rig::new().await;
@@ -50,6 +51,7 @@ async fn every_pair_of_modes_on_one_and_two_nodes() {
     }
 }
 
+/// Checks: SEMANTICS csi.
 #[tokio::test]
 async fn codes_of_attach_and_detach() {
     let rig = Rig::new().await;
@@ -79,6 +81,7 @@ async fn codes_of_attach_and_detach() {
     assert_eq!(code(rig.get("absent").await), Code::NotFound);
 }
 
+/// Checks: PROTOCOL 14; SEMANTICS access-modes.
 #[tokio::test]
 async fn a_detached_node_is_fenced_before_another_one_gets_the_volume() {
     let rig = Rig::new().await;

@@ -16,6 +16,7 @@ const GIB: i64 = 1 << 30;
 /// How long an answer may take, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// Checks: SEMANTICS csi.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_64_calls_on_one_volume_one_works_and_the_others_are_aborted() {
     let rig = Arc::new(Rig::new().await);

@@ -163,6 +163,7 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|v| v.parse().ok())
 }
 
+/// Checks: SEMANTICS fuse-pods.
 #[tokio::test]
 async fn pods_are_as_published_whatever_happens() {
     let counts = Counts::default();

@@ -186,6 +186,7 @@ impl Bench {
     }
 }
 
+/// Checks: SEMANTICS provisioning.
 #[tokio::test]
 async fn only_what_nobody_needs_or_has_used_is_removed() {
     let b = Bench::new().await;
@@ -211,6 +212,7 @@ async fn only_what_nobody_needs_or_has_used_is_removed() {
     assert!(metrics.ends_with("\nfusefs_forgotten_volumes 1\n"), "the used one: {metrics}");
 }
 
+/// Checks: SEMANTICS provisioning.
 #[tokio::test]
 async fn nothing_is_removed_unless_asked_for() {
     let b = Bench::new().await;
@@ -223,6 +225,7 @@ async fn nothing_is_removed_unless_asked_for() {
 }
 
 /// A list that cannot be read to its end counts for nothing, however long that lasts.
+/// Checks: SEMANTICS provisioning.
 #[tokio::test]
 async fn a_part_of_the_truth_removes_nothing() {
     for kind in ["namespaces", "persistentvolumes", "persistentvolumeclaims"] {
@@ -237,6 +240,7 @@ async fn a_part_of_the_truth_removes_nothing() {
     }
 }
 
+/// Checks: SEMANTICS provisioning.
 #[tokio::test]
 async fn a_claim_and_a_call_under_way_keep_a_volume() {
     let b = Bench::new().await;

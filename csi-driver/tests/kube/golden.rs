@@ -55,6 +55,7 @@ fn pods_are_as_in_the_golden_files() {
     golden("fuse-pod-everything.json", &fuse_pod(&everything(), &seat()));
 }
 
+/// Checks: SEMANTICS fuse-pods.
 #[test]
 fn nothing_is_dropped_on_the_way_through_the_api_types() {
     for settings in [plain(), everything()] {
@@ -113,6 +114,7 @@ fn people_find_a_pod_by_volume_claim_and_node() {
 }
 
 /// The rules of the pod security standard `restricted`, version 1.36.
+/// Checks: SEMANTICS fuse-pods.
 #[test]
 fn pods_are_restricted() {
     for settings in [plain(), everything()] {

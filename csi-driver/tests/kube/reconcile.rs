@@ -142,6 +142,7 @@ fn owners(node: &str) -> Value {
     json!([{ "apiVersion": "v1", "kind": "Node", "name": node, "uid": format!("uid-of-{node}"), "controller": true }])
 }
 
+/// Checks: SEMANTICS fuse-pods.
 #[tokio::test]
 async fn pods_come_and_go_with_publications() {
     let rig = Rig::new().await;
@@ -168,6 +169,7 @@ async fn pods_come_and_go_with_publications() {
     rig.crimes.none("");
 }
 
+/// Checks: SEMANTICS fuse-pods.
 #[tokio::test]
 async fn a_deleted_pod_is_back_in_a_fraction_of_a_second() {
     let rig = Rig::new().await;
@@ -198,6 +200,7 @@ async fn a_deleted_pod_is_back_in_a_fraction_of_a_second() {
     rig.crimes.none("");
 }
 
+/// Checks: SEMANTICS fuse-pods.
 #[tokio::test]
 async fn the_next_pod_of_a_node_is_made_as_soon_as_one_is_ready() {
     let rig = Rig::new().await;
@@ -223,6 +226,7 @@ async fn the_next_pod_of_a_node_is_made_as_soon_as_one_is_ready() {
     rig.crimes.none("");
 }
 
+/// Checks: PROTOCOL 48.
 #[tokio::test]
 async fn broken_pods_are_replaced() {
     let rig = Rig::new().await;
@@ -272,6 +276,7 @@ async fn a_pod_without_room_on_its_node_is_made_again_without_requests() {
     rig.crimes.none("");
 }
 
+/// Checks: SEMANTICS fuse-pods.
 #[tokio::test]
 async fn nothing_is_removed_on_doubt() {
     let rig = Rig::new().await;
@@ -310,6 +315,7 @@ async fn nothing_is_removed_on_doubt() {
 }
 
 /// The fence may wait for metanodes, and these for the memory of this pod.
+/// Checks: SEMANTICS detaching.
 #[tokio::test]
 async fn a_pod_goes_while_its_node_is_being_fenced() {
     let rig = Rig::new().await;
@@ -349,6 +355,7 @@ async fn pods_are_kept_through_detaching_and_attaching() {
     rig.crimes.none("");
 }
 
+/// Checks: PROTOCOL 48.
 #[tokio::test]
 async fn images_change_one_pod_at_a_time() {
     let rig = Rig::new().await;
@@ -432,6 +439,7 @@ async fn no_second_image_changes_while_the_first_change_is_under_way() {
     assert!(asked.iter().all(|path| path.ends_with(&pod_of("node-a", 1))), "{asked:?}");
 }
 
+/// Checks: PROTOCOL 48.
 #[tokio::test]
 async fn a_new_leader_leaves_running_pods_alone_for_a_while() {
     let rig = Rig::new().await;
@@ -488,6 +496,7 @@ async fn running_pods_get_a_new_image_after_the_node_plugins() {
     rig.crimes.none("");
 }
 
+/// Checks: SEMANTICS fuse-pods.
 #[tokio::test]
 async fn two_controllers_do_no_harm() {
     let rig = Rig::new().await;

@@ -144,6 +144,7 @@ fn event(kind: &str, reason: &str, claim: &str) -> [String; 3] {
     [kind, reason, claim].map(str::to_owned)
 }
 
+/// Checks: SEMANTICS provisioning.
 #[tokio::test]
 async fn a_claim_is_told_once_that_replicas_are_missing_and_once_that_they_are_back() {
     let b = Bench::new(1).await;
@@ -213,6 +214,7 @@ async fn a_claim_whose_answer_was_lost_hears_that_replicas_are_back() {
     until(&b.served, "the claim knows", || b.has(1, "True")).await;
 }
 
+/// Checks: SEMANTICS provisioning.
 #[tokio::test]
 async fn only_the_elected_controller_tells_and_only_the_right_claims() {
     let b = Bench::new(3).await;

@@ -593,6 +593,7 @@ mod tests {
         state.answered(&sent, &BatchAnswer { mark, over, ..BatchAnswer::default() }, at(0))
     }
 
+    /// Checks: PROTOCOL 63; SEMANTICS metadata-changes.
     #[test]
     fn a_removal_comes_last() {
         let mut state = delegate([make(), make(), remove(), make()]);
@@ -617,6 +618,7 @@ mod tests {
     }
 
     /// What a record is there for ends only when the partition has applied the operation.
+    /// Checks: PROTOCOL 63; SEMANTICS metadata-changes.
     #[test]
     fn nothing_behind_the_mark_counts_as_applied() {
         let mut state = delegate([make(), make(), make()]);
@@ -681,6 +683,7 @@ mod tests {
     }
 
     /// Two delegates may ask for what the other one has.
+    /// Checks: PROTOCOL 64.
     #[test]
     fn a_delegation_ends_while_the_partition_is_asked_for_one_more_directory() {
         let mut state = delegate([]);
@@ -695,6 +698,7 @@ mod tests {
     }
 
     /// The page was read before the flag was set, and arrives behind the answer that has it.
+    /// Checks: PROTOCOL 67.
     #[test]
     fn a_flag_that_is_told_while_names_are_read_keeps_them() {
         const KEY: [u8; 16] = [3; 16];
@@ -751,6 +755,7 @@ mod tests {
         assert!(!state.is_recovering() && state.is_over());
     }
 
+    /// Checks: PROTOCOL 65.
     #[test]
     fn a_shadow_is_true_for_as_long_as_the_leader_waits() {
         let mut state = delegate([]);

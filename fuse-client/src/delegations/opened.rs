@@ -88,6 +88,7 @@ mod tests {
         }
     }
 
+    /// Checks: PROTOCOL 67.
     #[test]
     fn a_close_is_told_behind_the_open() {
         let (opened, none) = (OpenedFiles::default(), Closed(Vec::new()));
@@ -120,6 +121,7 @@ mod tests {
         }
     }
 
+    /// Checks: PROTOCOL 68.
     #[test]
     fn a_batch_names_no_more_files_than_it_may() {
         let opened = OpenedFiles::default();

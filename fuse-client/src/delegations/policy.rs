@@ -437,6 +437,7 @@ mod tests {
         assert!(!policy.wants_removed(Ino(12), P, 2_800));
     }
 
+    /// Checks: PROTOCOL 68.
     #[test]
     fn a_directory_that_others_change_is_left_to_all() {
         let mut policy = Policy::new(true, 0);
@@ -451,6 +452,7 @@ mod tests {
         assert!(!removes(&mut policy, 10, 19_100) && removes(&mut policy, 10, 19_200));
     }
 
+    /// Checks: PROTOCOL 68.
     #[test]
     fn a_directory_that_did_not_pay_needs_a_longer_row() {
         let mut policy = Policy::new(true, 0);
@@ -467,6 +469,7 @@ mod tests {
         assert_eq!(rows, [2, 8, 32, 32]);
     }
 
+    /// Checks: PROTOCOL 68.
     #[test]
     fn two_writers_in_turns_cost_one_return_in_ever_longer_pauses() {
         let mut policy = Policy::new(true, 0);
@@ -502,6 +505,7 @@ mod tests {
         assert_eq!(policy.wants(&create(10, NewNode::File), PartitionId(4), 0), [Ino(10)], "others may give some");
     }
 
+    /// Checks: PROTOCOL 68.
     #[test]
     fn idle_directories_go_and_the_idlest_first_where_memory_is_short() {
         let dirs = || (0..8).map(|n| (Ino(n), n * 10_000));

@@ -114,6 +114,7 @@ impl NeededRecords {
 mod tests {
     use super::*;
 
+    /// Checks: PROTOCOL 60.
     #[test]
     fn a_record_goes_when_its_operation_is_applied_and_acknowledged() {
         let id = |number, step| OpId { origin: Origin::Fuse, number, step, ..OpId::default() };

@@ -70,6 +70,7 @@ impl AnswerClock {
 mod tests {
     use super::*;
 
+    /// Checks: PROTOCOL 62.
     #[test]
     fn stamps_follow_the_partition_and_never_go_back() {
         let (mut clock, second) = (AnswerClock::default(), 1_000_000_000);

@@ -200,6 +200,7 @@ mod tests {
         assert_eq!(xattr_mode(0, 4096), Err(FsError::NotSupported));
     }
 
+    /// Checks: PROTOCOL 43.
     #[test]
     fn no_error_becomes_enosys() {
         for e in FsError::ALL {
@@ -207,6 +208,7 @@ mod tests {
         }
     }
 
+    /// Checks: PROTOCOL 2.
     #[test]
     fn a_subdirectory_root_is_node_one() {
         let root = Root(Ino(77), MountUsers::default());

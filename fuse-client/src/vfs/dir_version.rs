@@ -292,6 +292,7 @@ mod tests {
         assert!(!d.answers(0));
     }
 
+    /// Checks: PROTOCOL 53.
     #[test]
     fn a_lease_counts_only_where_no_own_change_may_have_overtaken_it() {
         let renames: [fn(&mut DirVersion); 2] = [|d| d.end_changed(5, None, 0), DirVersion::end_unknown];

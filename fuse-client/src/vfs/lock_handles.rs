@@ -89,6 +89,7 @@ mod tests {
         assert!(t.inodes.is_empty());
     }
 
+    /// Checks: SEMANTICS lock-release.
     #[test]
     fn the_next_process_knows_who_locked_through_which_handle() {
         let table = tempfile::tempfile().unwrap();

@@ -250,6 +250,7 @@ mod tests {
     use nix::fcntl::{FcntlArg, fcntl};
     use std::sync::mpsc;
 
+    /// Checks: PROTOCOL 52.
     #[test]
     fn only_a_wait_for_a_lock_of_a_process_is_one() {
         let whole = libc::flock { l_type: libc::F_WRLCK as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };

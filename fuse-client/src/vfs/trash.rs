@@ -150,6 +150,7 @@ impl Vfs {
 mod tests {
     use super::*;
 
+    /// Checks: PROTOCOL 52.
     #[test]
     fn the_user_of_a_waiting_thread_is_known() {
         let own = nix::unistd::gettid().as_raw().unsigned_abs();

@@ -48,6 +48,7 @@ fn raised() -> Arc<Cluster> {
 }
 
 /// The kernel asks for the list whenever it checks permissions, and for capabilities before each write.
+/// Checks: SEMANTICS permissions.
 #[tokio::test]
 async fn an_inode_without_a_list_is_never_asked_for_one() {
     let a = raised().client();
@@ -81,6 +82,7 @@ async fn the_umask_counts_only_without_a_default_list() {
     assert!(get(&a, made.ino, name(AclKind::Access)).await.is_ok());
 }
 
+/// Checks: SEMANTICS permissions.
 #[tokio::test]
 async fn squashed_root_has_the_rights_that_a_list_gives() {
     let cluster = raised();
@@ -99,6 +101,7 @@ async fn squashed_root_has_the_rights_that_a_list_gives() {
     assert_eq!(b.get("f").await, Err(FsError::AccessDenied));
 }
 
+/// Checks: SEMANTICS permissions.
 #[tokio::test]
 async fn a_mount_shows_no_list_with_rights_that_its_umask_hides() {
     let cluster = raised();
@@ -124,6 +127,7 @@ async fn an_inode_that_is_gone_has_no_list() {
 }
 
 /// The kernel still has the mode in which the mask of the list stood for the group's rights.
+/// Checks: SEMANTICS permissions.
 #[tokio::test]
 async fn when_a_list_goes_the_group_never_has_the_rights_of_its_mask() {
     let cluster = raised();
@@ -137,6 +141,7 @@ async fn when_a_list_goes_the_group_never_has_the_rights_of_its_mask() {
 }
 
 /// As fuser has it, and mounts whose INIT an earlier version answered on a kernel without lists.
+/// Checks: SEMANTICS permissions.
 #[tokio::test]
 async fn lists_are_refused_where_the_kernel_does_not_check_them() {
     let cluster = raised();
@@ -150,6 +155,7 @@ async fn lists_are_refused_where_the_kernel_does_not_check_them() {
     assert_eq!(b.vfs.listxattr(&b.rq(), ino).await, Ok(Bytes::new()));
 }
 
+/// Checks: SEMANTICS permissions.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn names_have_the_classes_that_linux_knows() {
@@ -167,6 +173,7 @@ async fn names_have_the_classes_that_linux_knows() {
     assert_eq!(names, Ok(Bytes::from_static(b"security.selinux\0user.a\0")), "trusted names are root's");
 }
 
+/// Checks: SEMANTICS permissions.
 #[tokio::test]
 async fn flags_forbid_writes_and_only_root_sets_them() {
     let cluster = raised();

@@ -21,6 +21,7 @@ async fn end(c: &Client) -> u64 {
     c.meta.take_counts().get("setatimes").copied().unwrap_or(0)
 }
 
+/// Checks: SEMANTICS access-times.
 #[tokio::test]
 async fn reading_changes_access_times_after_a_change_and_once_a_day() {
     let cluster = Cluster::new();
@@ -61,6 +62,7 @@ async fn reading_changes_access_times_after_a_change_and_once_a_day() {
     assert!(keeps_pages(&b).await);
 }
 
+/// Checks: SEMANTICS access-times.
 #[tokio::test]
 async fn mounts_and_programs_choose_whether_reading_counts() {
     let cluster = Cluster::new();
@@ -95,6 +97,7 @@ async fn mounts_and_programs_choose_whether_reading_counts() {
 }
 
 /// `tar --atime-preserve` sets the time back that it has found. What was read before that never replaces it.
+/// Checks: PROTOCOL 37; SEMANTICS access-times.
 #[tokio::test]
 async fn a_time_that_was_set_stays_whoever_has_read_before() {
     for back in [false, true] {
@@ -119,6 +122,7 @@ async fn a_time_that_was_set_stays_whoever_has_read_before() {
 }
 
 /// Another mount sets the time, and this one writes before it has heard of that.
+/// Checks: SEMANTICS access-times.
 #[tokio::test]
 async fn an_own_commit_does_not_hide_that_others_have_set_the_time() {
     let cluster = Cluster::new();
@@ -138,6 +142,7 @@ async fn an_own_commit_does_not_hide_that_others_have_set_the_time() {
 }
 
 /// One mount reads a mailbox, another one delivers to it: what was read must not look unread a minute later.
+/// Checks: SEMANTICS access-times.
 #[tokio::test]
 async fn what_was_read_again_after_a_change_by_others_counts() {
     let cluster = Cluster::new();
@@ -156,6 +161,7 @@ async fn what_was_read_again_after_a_change_by_others_counts() {
     }
 }
 
+/// Checks: SEMANTICS access-times.
 #[tokio::test(start_paused = true)]
 async fn the_cluster_hears_of_many_reads_once_a_minute() {
     const FILES: usize = 50;

@@ -82,6 +82,7 @@ pub fn kill_with(
     (cluster.successor_with(dead, change), copy)
 }
 
+/// Checks: SEMANTICS deferred-attributes.
 #[tokio::test(start_paused = true)]
 async fn attributes_of_a_small_file_go_with_its_bytes() {
     let (cluster, a, b, _journal) = two();
@@ -119,6 +120,7 @@ async fn attributes_are_exact_where_the_clock_of_a_server_is_ahead() {
 }
 
 /// No program has to close the file for it.
+/// Checks: SEMANTICS deferred-attributes.
 #[tokio::test(start_paused = true)]
 async fn attributes_wait_no_longer_than_others_may_notice() {
     let (cluster, a, b, _journal) = two();
@@ -131,6 +133,7 @@ async fn attributes_wait_no_longer_than_others_may_notice() {
     assert_eq!(seen(&attr(&b, ino).await).0, 0o644);
 }
 
+/// Checks: SEMANTICS deferred-attributes.
 #[tokio::test(start_paused = true)]
 async fn attributes_set_before_a_kill_are_there_after_it() {
     let (cluster, mut a, b, mut journal) = two();
@@ -147,6 +150,7 @@ async fn attributes_set_before_a_kill_are_there_after_it() {
 }
 
 /// The client dies before the kernel has its answer: the kernel asks again, and another client has been faster.
+/// Checks: PROTOCOL 15; SEMANTICS deferred-attributes.
 #[tokio::test(start_paused = true)]
 async fn a_change_of_attributes_that_comes_again_undoes_nothing() {
     for committed in [false, true] {
@@ -169,6 +173,7 @@ async fn a_change_of_attributes_that_comes_again_undoes_nothing() {
 }
 
 /// Others must not go on with rights that were taken, however soon the bytes are committed.
+/// Checks: SEMANTICS deferred-attributes.
 #[tokio::test(start_paused = true)]
 async fn a_mode_that_takes_rights_away_goes_out_at_once() {
     let (cluster, a, b, _journal) = two();
@@ -191,6 +196,7 @@ async fn a_mode_that_takes_rights_away_goes_out_at_once() {
     assert_eq!(seen(&attr(&b, ino).await).2, GROUP);
 }
 
+/// Checks: SEMANTICS deferred-attributes.
 #[tokio::test(start_paused = true)]
 async fn what_others_set_later_stays() {
     let (cluster, a, b, _journal) = two();
@@ -212,6 +218,7 @@ async fn what_others_set_later_stays() {
     assert_eq!(seen(&attr(&b, ino).await).0, 0o644);
 }
 
+/// Checks: PROTOCOL 37.
 #[tokio::test(start_paused = true)]
 async fn later_changes_find_the_attributes_that_were_set_before() {
     let (cluster, a, b, _journal) = two();
@@ -235,6 +242,7 @@ async fn later_changes_find_the_attributes_that_were_set_before() {
 
 /// A partition of an earlier version would leave the attributes out. And without a journal they would die with the
 /// client.
+/// Checks: SEMANTICS deferred-attributes.
 #[tokio::test(start_paused = true)]
 async fn attributes_go_alone_where_they_could_be_lost() {
     for journaled in [false, true] {

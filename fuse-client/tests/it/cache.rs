@@ -151,6 +151,7 @@ async fn small_caches_forget_but_stay_right() {
 }
 
 /// Linux asks before each write.
+/// Checks: SEMANTICS set-id-bits.
 #[tokio::test]
 async fn a_file_with_an_attribute_is_asked_for_capabilities_once_in_each_version() {
     let cluster = Cluster::new();
@@ -299,6 +300,7 @@ async fn create_write_close_is_two_rpcs_under_a_lease() {
     assert!(cluster.store.list("", None, 10).await.unwrap().is_empty(), "small data rides inline");
 }
 
+/// Checks: PROTOCOL 13; SEMANTICS suspended-machines.
 #[tokio::test]
 async fn past_the_lease_nothing_is_answered_from_memory() {
     let cluster = Cluster::new();
@@ -351,6 +353,7 @@ async fn a_complete_listing_voids_what_was_believed_before() {
     assert_eq!(b.rpcs(), 0);
 }
 
+/// Checks: SEMANTICS df.
 #[tokio::test]
 async fn df_waits_for_no_partition() {
     let a = Cluster::new().client();
@@ -361,6 +364,7 @@ async fn df_waits_for_no_partition() {
     assert_eq!(a.rpcs(), 0);
 }
 
+/// Checks: PROTOCOL 35; SEMANTICS quotas.
 #[tokio::test]
 async fn a_full_volume_refuses_writes_and_asks_for_the_count() {
     let a = Cluster::new().client();

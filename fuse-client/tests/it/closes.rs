@@ -63,6 +63,7 @@ async fn waits<T>(client: &Client, call: impl Future<Output = T>) -> T {
     call.await
 }
 
+/// Checks: SEMANTICS deferred-close.
 #[tokio::test(start_paused = true)]
 async fn a_close_does_not_wait_for_the_cluster() {
     ends(async {
@@ -80,6 +81,7 @@ async fn a_close_does_not_wait_for_the_cluster() {
     .await;
 }
 
+/// Checks: SEMANTICS deferred-close.
 #[tokio::test(start_paused = true)]
 async fn fsync_keeps_what_was_closed_before() {
     ends(async {
@@ -98,6 +100,7 @@ async fn fsync_keeps_what_was_closed_before() {
     .await;
 }
 
+/// Checks: PROTOCOL 63; SEMANTICS removals-after-close.
 #[tokio::test(start_paused = true)]
 async fn a_removal_waits_for_what_was_closed_before() {
     ends(async {
@@ -127,6 +130,7 @@ async fn a_removal_waits_for_what_was_closed_before() {
 }
 
 /// A full disk, or a store that does not answer: people must be able to remove files.
+/// Checks: SEMANTICS removals-after-close.
 #[tokio::test(start_paused = true)]
 async fn what_is_not_committed_in_time_is_told_once_and_then_to_its_writer() {
     ends(async {
@@ -151,6 +155,7 @@ async fn what_is_not_committed_in_time_is_told_once_and_then_to_its_writer() {
 }
 
 /// Ctrl-C at `rm`, which waits: nobody has heard that the copy is not safe.
+/// Checks: SEMANTICS removals-after-close.
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_removal_leaves_its_error_to_the_next_one() {
     ends(async {
@@ -166,6 +171,7 @@ async fn an_interrupted_removal_leaves_its_error_to_the_next_one() {
     .await;
 }
 
+/// Checks: SEMANTICS deferred-close.
 #[tokio::test(start_paused = true)]
 async fn closed_files_survive_the_client_and_removals_wait_for_them_in_the_next_one() {
     ends(async {
@@ -181,6 +187,7 @@ async fn closed_files_survive_the_client_and_removals_wait_for_them_in_the_next_
     .await;
 }
 
+/// Checks: SEMANTICS deferred-close.
 #[tokio::test(start_paused = true)]
 async fn a_close_waits_without_a_journal_and_where_it_ends_a_lock() {
     ends(async {
@@ -202,6 +209,7 @@ async fn a_close_waits_without_a_journal_and_where_it_ends_a_lock() {
 }
 
 /// `cp old d/e/copy && : > old`, and the power goes. The mount has answered the copy by itself.
+/// Checks: SEMANTICS removals-after-close.
 #[tokio::test(start_paused = true)]
 async fn a_truncation_leaves_behind_small_copies_that_were_closed_before() {
     ends(async {
@@ -236,6 +244,7 @@ async fn cut_power(original: &str, bytes: &[u8], calls: u64) -> bool {
 }
 
 /// The partition answers the removal, or the mount does that by itself, too.
+/// Checks: PROTOCOL 63; SEMANTICS removals-after-close.
 #[tokio::test(start_paused = true)]
 async fn a_power_cut_never_takes_a_copy_and_its_original() {
     const SMALL: &[u8] = b"old";

@@ -33,6 +33,7 @@ async fn appends_cost_no_rpc_unless_others_append_too() {
     a.close(ino, fh).await.unwrap();
 }
 
+/// Checks: SEMANTICS following-a-file.
 #[tokio::test]
 async fn appends_follow_the_end_of_a_file_that_others_cut() {
     let cluster = Cluster::new();
@@ -52,6 +53,7 @@ async fn appends_follow_the_end_of_a_file_that_others_cut() {
 }
 
 /// Else the partition would not know after a kill that what the journal brings back was cut.
+/// Checks: PROTOCOL 36.
 #[tokio::test]
 async fn the_partition_hears_of_each_truncation_that_cuts_something() {
     let cluster = Cluster::new();
@@ -65,6 +67,7 @@ async fn the_partition_hears_of_each_truncation_that_cuts_something() {
     a.close(attr.ino, fh).await.unwrap();
 }
 
+/// Checks: SEMANTICS copies.
 #[tokio::test]
 async fn a_copy_inside_a_partition_stores_nothing() {
     const SIZE: usize = 5 << 20;
@@ -108,6 +111,7 @@ async fn a_copy_inside_a_partition_stores_nothing() {
     }
 }
 
+/// Checks: SEMANTICS permissions, quotas.
 #[tokio::test]
 async fn a_copy_keeps_to_a_quota_and_to_the_flags_of_its_file() {
     const MIB: u64 = 1 << 20;

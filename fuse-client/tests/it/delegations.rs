@@ -76,6 +76,7 @@ async fn changes_in_a_new_directory_are_one_command() {
     .await;
 }
 
+/// Checks: PROTOCOL 64; SEMANTICS new-names.
 #[tokio::test(start_paused = true)]
 async fn a_name_is_seen_elsewhere_when_it_was_answered() {
     ends(async {
@@ -96,6 +97,7 @@ async fn a_name_is_seen_elsewhere_when_it_was_answered() {
 }
 
 /// Owner, mode and times are set before the file is closed, as `tar` does.
+/// Checks: SEMANTICS metadata-changes.
 #[tokio::test(start_paused = true)]
 async fn a_small_file_with_its_attributes_is_one_command() {
     ends(async {
@@ -126,6 +128,7 @@ async fn a_small_file_with_its_attributes_is_one_command() {
     .await;
 }
 
+/// Checks: PROTOCOL 63; SEMANTICS metadata-changes.
 #[tokio::test(start_paused = true)]
 async fn fsync_of_a_directory_keeps_every_earlier_name() {
     ends(async {
@@ -143,6 +146,7 @@ async fn fsync_of_a_directory_keeps_every_earlier_name() {
     .await;
 }
 
+/// Checks: PROTOCOL 60; SEMANTICS metadata-changes.
 #[tokio::test(start_paused = true)]
 async fn answered_names_survive_the_client_and_are_answered_once() {
     ends(async {
@@ -167,6 +171,7 @@ async fn answered_names_survive_the_client_and_are_answered_once() {
     .await;
 }
 
+/// Checks: PROTOCOL 62.
 #[tokio::test(start_paused = true)]
 async fn a_file_in_a_directory_that_was_changed_long_ago_has_the_present_time() {
     ends(async {
@@ -208,6 +213,7 @@ async fn a_close_does_not_move_the_time_of_a_write_back() {
 }
 
 /// The session has ended, so a replay by hand has to find out by itself what the volume lacks.
+/// Checks: SEMANTICS late-changes.
 #[tokio::test(start_paused = true)]
 async fn only_what_has_left_no_trace_in_the_volume_counts_as_lacking() {
     ends(async {
@@ -235,6 +241,7 @@ async fn only_what_has_left_no_trace_in_the_volume_counts_as_lacking() {
 }
 
 /// A client that is killed again before the partition has heard anything leaves the same to the next one.
+/// Checks: SEMANTICS metadata-changes.
 #[tokio::test(start_paused = true)]
 async fn answered_names_survive_several_clients() {
     ends(async {
@@ -288,6 +295,7 @@ async fn changes_after_a_power_cut(synced: usize, answered: usize, lost: std::op
     states.iter().position(|state| *state == found).unwrap_or_else(|| panic!("{lost:?}: no prefix leaves {found:?}"))
 }
 
+/// Checks: SEMANTICS metadata-changes.
 #[tokio::test(start_paused = true)]
 async fn a_power_cut_takes_a_suffix_of_the_changes_that_were_not_synced() {
     ends(async {
@@ -307,6 +315,7 @@ async fn a_power_cut_takes_a_suffix_of_the_changes_that_were_not_synced() {
     .await;
 }
 
+/// Checks: SEMANTICS exactly-once.
 #[tokio::test(start_paused = true)]
 async fn a_batch_whose_answer_is_lost_counts_once() {
     ends(async {
@@ -323,6 +332,7 @@ async fn a_batch_whose_answer_is_lost_counts_once() {
     .await;
 }
 
+/// Checks: PROTOCOL 61; SEMANTICS rejected-changes.
 #[tokio::test(start_paused = true)]
 async fn what_the_partition_refuses_is_an_error_once_and_kept() {
     ends(async {
@@ -366,6 +376,7 @@ async fn idle(ms: u64) {
     tokio::time::sleep_until(tokio::time::Instant::now() + Duration::from_millis(ms)).await;
 }
 
+/// Checks: SEMANTICS bursts.
 #[tokio::test(start_paused = true)]
 async fn only_a_burst_is_delegated_and_only_while_it_lasts() {
     ends(async {
@@ -424,6 +435,7 @@ async fn after_a_revocation_both_mounts_keep_their_files() {
 }
 
 /// Neither fsync nor other clients wait for ever.
+/// Checks: SEMANTICS rejected-changes.
 #[tokio::test(start_paused = true)]
 async fn a_partition_that_goes_on_refusing_is_an_error_after_a_time() {
     ends(async {
@@ -459,6 +471,7 @@ async fn bytes_that_the_partition_has_refused_are_not_read() {
     .await;
 }
 
+/// Checks: SEMANTICS rejected-changes.
 #[tokio::test(start_paused = true)]
 async fn bytes_of_a_file_that_was_never_made_fail_each_fsync() {
     ends(async {
@@ -474,6 +487,7 @@ async fn bytes_of_a_file_that_was_never_made_fail_each_fsync() {
     .await;
 }
 
+/// Checks: SEMANTICS rejected-changes.
 #[tokio::test(start_paused = true)]
 async fn a_commit_that_waits_for_a_lost_create_keeps_its_bytes() {
     ends(async {
@@ -509,6 +523,7 @@ async fn a_file_that_is_removed_while_it_is_open_stays_until_its_last_close() {
 
 /// A file in the shadow has all its names in one directory: then the return of that is the moment from which others can
 /// find it.
+/// Checks: PROTOCOL 67; SEMANTICS new-names.
 #[tokio::test(start_paused = true)]
 async fn a_link_into_another_directory_is_the_partitions() {
     ends(async {
@@ -638,6 +653,7 @@ async fn threads_that_remove_old_directories_do_not_take_turns() {
     .await;
 }
 
+/// Checks: PROTOCOL 67.
 #[tokio::test(start_paused = true)]
 async fn a_file_with_names_in_two_directories_loses_one_of_them() {
     ends(async {
@@ -658,6 +674,7 @@ async fn a_file_with_names_in_two_directories_loses_one_of_them() {
 }
 
 /// Others set flags by the number of a file, which needs no directory back.
+/// Checks: PROTOCOL 67; SEMANTICS permissions.
 #[tokio::test(start_paused = true)]
 async fn a_file_that_another_mount_makes_immutable_is_not_removed() {
     ends(async {

@@ -29,6 +29,7 @@ fn kill(mut child: Child) -> std::process::ExitStatus {
     ended.unwrap()
 }
 
+/// Checks: SEMANTICS signals.
 #[test]
 fn a_killed_application_ends_while_the_cluster_is_away() {
     needs_fuse();
@@ -67,6 +68,7 @@ fn a_killed_application_ends_while_the_cluster_is_away() {
 
 /// The client of a mount that another process made, perhaps in another pid namespace, does not take "no such process"
 /// for the end of an application: only time decides.
+/// Checks: PROTOCOL 52; SEMANTICS signals.
 #[test]
 fn numbers_of_foreign_processes_mean_nothing() {
     needs_fuse();
@@ -97,6 +99,7 @@ fn numbers_of_foreign_processes_mean_nothing() {
 extern "C" fn nothing(_: libc::c_int) {}
 
 /// A signal that a program handles does not make its calls fail while the cluster answers soon.
+/// Checks: SEMANTICS signals.
 #[test]
 #[allow(unsafe_code)]
 fn a_handled_signal_ends_a_question_only_after_a_patience() {

@@ -16,6 +16,7 @@ fn exact(cluster: &Arc<Cluster>) -> Client {
     cluster.client_with(|s| s.exact_names = true)
 }
 
+/// Checks: PROTOCOL 53.
 #[tokio::test(start_paused = true)]
 async fn under_a_lease_names_cost_no_question_and_the_kernel_keeps_none() {
     let cluster = Cluster::new();
@@ -70,6 +71,7 @@ async fn outdated(seed: u64, ignores_leases: bool) -> (u64, u64) {
     counts
 }
 
+/// Checks: PROTOCOL 53; SEMANTICS exact-names.
 #[tokio::test(start_paused = true)]
 async fn mounts_with_exact_names_never_show_an_outdated_one() {
     let (mut free, mut planted) = (0, 0);

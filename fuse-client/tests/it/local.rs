@@ -227,6 +227,7 @@ async fn compare(seed: u64, inodes: Option<u64>, endings: &mut Endings) {
     assert_same(seed, &tree_of_vfs(&client()).await, &want);
 }
 
+/// Checks: PROTOCOL 59; SEMANTICS posix.
 #[tokio::test]
 async fn random_operations_do_what_a_local_directory_does() {
     let (seeds, mut endings) = (sequences(3000), Endings::default());
@@ -237,6 +238,7 @@ async fn random_operations_do_what_a_local_directory_does() {
 }
 
 /// Time is paused: a refusal waits for what was removed.
+/// Checks: SEMANTICS quotas.
 #[tokio::test(start_paused = true)]
 async fn random_operations_are_refused_exactly_at_a_quota() {
     let (seeds, mut endings) = (sequences(60), Endings::default());
@@ -287,6 +289,7 @@ async fn large_sparse_and_preallocated_files_have_the_right_bytes() {
     assert!(all(&bytes[5 + (1 << 20)..5 + (2 << 20)], 0));
 }
 
+/// Checks: SEMANTICS file-sizes.
 #[tokio::test]
 async fn a_file_may_end_at_the_last_byte_that_there_is() {
     use fusefs_fuse_client::vfs::{SEEK_DATA, SEEK_HOLE};
@@ -337,6 +340,7 @@ async fn a_large_directory_is_listed_once_each_whatever_changes_around() {
 
 /// A file written in bulk, then in records that are synced one by one: a database's log, a mailbox, a queue. All of its
 /// inline bytes together are more than a message may have.
+/// Checks: SEMANTICS file-sizes.
 #[tokio::test]
 async fn a_file_of_many_synced_records_is_read_sought_and_copied() {
     use fusefs_fuse_client::vfs::{SEEK_DATA, SEEK_HOLE};

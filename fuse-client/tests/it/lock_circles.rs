@@ -251,6 +251,7 @@ fn run(steps: &[[u8; 4]]) -> usize {
 proptest! {
     // A failing case prints its steps, shrunk; replay: paste them into a call of `run`.
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
+    /// Checks: PROTOCOL 77; SEMANTICS deadlocks.
     #[test]
     fn no_call_is_refused_over_partitions_that_would_not_wait_for_ever(
         steps in prop::collection::vec(any::<[u8; 4]>(), 1..800),
@@ -294,6 +295,7 @@ fn refused_in(world: &mut World, rounds: usize) -> Vec<usize> {
     refused
 }
 
+/// Checks: SEMANTICS deadlocks.
 #[test]
 fn one_of_the_processes_in_a_circle_over_partitions_is_refused() {
     for processes in 2..=PARTS {
@@ -316,6 +318,7 @@ fn one_of_the_processes_in_a_circle_over_partitions_is_refused() {
     }
 }
 
+/// Checks: SEMANTICS deadlocks.
 #[test]
 fn processes_that_wait_in_nearly_a_circle_wait_on() {
     let mut world = World::new();

@@ -59,6 +59,7 @@ async fn quiet() {
     }
 }
 
+/// Checks: SEMANTICS locks.
 #[tokio::test(start_paused = true)]
 async fn a_waiter_is_woken_by_the_unlock_of_another_client() {
     let cluster = Cluster::new();
@@ -79,6 +80,7 @@ async fn a_waiter_is_woken_by_the_unlock_of_another_client() {
     }
 }
 
+/// Checks: PROTOCOL 7; SEMANTICS locks.
 #[tokio::test(start_paused = true)]
 async fn a_lost_event_costs_at_most_a_second() {
     let cluster = Cluster::new();
@@ -98,6 +100,7 @@ async fn a_lost_event_costs_at_most_a_second() {
     assert!(since.elapsed() <= Duration::from_secs(1), "{:?}", since.elapsed());
 }
 
+/// Checks: SEMANTICS lock-order.
 #[tokio::test(start_paused = true)]
 async fn waiters_of_two_mounts_are_served_in_order_and_without_a_herd() {
     const WAITERS: u64 = 40;
@@ -131,6 +134,7 @@ async fn waiters_of_two_mounts_are_served_in_order_and_without_a_herd() {
     }
 }
 
+/// Checks: SEMANTICS lock-order.
 #[tokio::test(start_paused = true)]
 async fn a_waiter_that_has_gone_holds_up_no_other() {
     let cluster = Cluster::new();
@@ -157,6 +161,7 @@ async fn a_waiter_that_has_gone_holds_up_no_other() {
     }
 }
 
+/// Checks: SEMANTICS lock-order.
 #[tokio::test(start_paused = true)]
 async fn a_call_that_goes_on_after_a_signal_keeps_its_place() {
     let cluster = Cluster::new();
@@ -179,6 +184,7 @@ async fn a_call_that_goes_on_after_a_signal_keeps_its_place() {
     second.await.unwrap().unwrap();
 }
 
+/// Checks: SEMANTICS lock-order.
 #[tokio::test(start_paused = true)]
 async fn waiters_come_again_to_a_new_leader() {
     let cluster = Cluster::new();
@@ -228,6 +234,7 @@ fn wait_in(thread: u32, client: &Arc<Client>, ino: Ino, lock: VfsLock) -> JoinHa
     tokio::spawn(async move { client.vfs.setlk(&rq, ino, 0, lock, false, true).await })
 }
 
+/// Checks: SEMANTICS deadlocks.
 #[cfg(target_os = "linux")]
 #[tokio::test(start_paused = true)]
 async fn one_of_two_processes_that_wait_for_each_other_gets_edeadlk() {
@@ -261,6 +268,7 @@ async fn one_of_two_processes_that_wait_for_each_other_gets_edeadlk() {
 }
 
 /// Another thread is in close(2) or fcntl(2) meanwhile: the lock goes as soon as the data is committed.
+/// Checks: PROTOCOL 77.
 #[cfg(target_os = "linux")]
 #[tokio::test(start_paused = true)]
 async fn no_call_gets_edeadlk_while_its_process_gives_the_lock_up() {
@@ -291,6 +299,7 @@ async fn no_call_gets_edeadlk_while_its_process_gives_the_lock_up() {
     }
 }
 
+/// Checks: SEMANTICS locks.
 #[tokio::test(start_paused = true)]
 async fn an_interrupt_ends_a_wait_and_nothing_is_granted() {
     let cluster = Cluster::new();
@@ -345,6 +354,7 @@ async fn a_grant_that_races_an_interrupt_counts_or_is_taken_back() {
     assert_eq!(cluster.locks(ino).len(), 1);
 }
 
+/// Checks: PROTOCOL 16.
 #[tokio::test(start_paused = true)]
 async fn a_waiting_request_holds_no_acknowledgement_back() {
     let cluster = Cluster::new();
@@ -359,6 +369,7 @@ async fn a_waiting_request_holds_no_acknowledgement_back() {
     assert!(b.meta.replied.lock().contains(&rq.unique), "it issues nothing under its own number");
 }
 
+/// Checks: SEMANTICS lock-release.
 #[tokio::test(start_paused = true)]
 async fn a_close_drops_the_locks_of_its_process_only_and_costs_nothing_without() {
     let cluster = Cluster::new();
@@ -398,6 +409,7 @@ async fn getlk_names_the_holder() {
     assert_eq!(get(&b, part(P, 8, 9, LockOp::Write)).await, None);
 }
 
+/// Checks: SEMANTICS locks.
 #[tokio::test(start_paused = true)]
 async fn the_locks_of_a_killed_client_go_with_its_session() {
     let cluster = Cluster::new();
@@ -415,6 +427,7 @@ async fn the_locks_of_a_killed_client_go_with_its_session() {
     assert_eq!(since.elapsed(), Duration::ZERO);
 }
 
+/// Checks: SEMANTICS locks.
 #[tokio::test(start_paused = true)]
 async fn a_takeover_keeps_the_locks_and_finds_them_again() {
     let cluster = Cluster::new();
@@ -448,6 +461,7 @@ async fn a_takeover_keeps_the_locks_and_finds_them_again() {
 }
 
 /// F_OFD_SETLK: the owner is the open file, and the kernel does not say when it goes.
+/// Checks: SEMANTICS lock-release.
 #[tokio::test(start_paused = true)]
 async fn locks_of_an_open_file_end_with_it() {
     let cluster = Cluster::new();
@@ -491,6 +505,7 @@ impl KernelCaches for Caches {
     async fn inval_attr(&self, _ino: Ino) {}
 }
 
+/// Checks: PROTOCOL 38; SEMANTICS data-under-a-lock.
 #[tokio::test(start_paused = true)]
 async fn what_was_written_under_a_lock_is_read_under_the_next() {
     let cluster = Cluster::new();
@@ -525,6 +540,7 @@ async fn what_was_written_under_a_lock_is_read_under_the_next() {
     }
 }
 
+/// Checks: SEMANTICS data-under-a-lock.
 #[tokio::test(start_paused = true)]
 async fn only_a_lock_that_comes_from_another_mount_costs_the_caches() {
     let cluster = Cluster::new();
@@ -573,6 +589,7 @@ impl KernelCaches for Mapping {
     async fn inval_attr(&self, _ino: Ino) {}
 }
 
+/// Checks: PROTOCOL 38; SEMANTICS data-under-a-lock.
 #[tokio::test(start_paused = true)]
 async fn what_was_stored_into_a_mapping_under_a_lock_is_read_under_the_next() {
     let cluster = Cluster::new();
@@ -601,6 +618,7 @@ async fn what_was_stored_into_a_mapping_under_a_lock_is_read_under_the_next() {
 }
 
 /// The kernel compares size and mtime, which `cp -p` and `rsync -t` may leave as they were.
+/// Checks: SEMANTICS other-changes.
 #[tokio::test(start_paused = true)]
 async fn bytes_that_others_changed_under_the_old_times_reach_an_open_file() {
     let cluster = Cluster::new();
@@ -651,6 +669,7 @@ async fn a_grant_after_a_resume_waits_for_the_way_to_the_kernels_pages() {
     assert_eq!((since.elapsed(), kernel.0.lock().clone()), (Duration::ZERO, vec![ino]));
 }
 
+/// Checks: PROTOCOL 38; SEMANTICS data-under-a-lock.
 #[tokio::test(start_paused = true)]
 async fn closing_keeps_the_lock_until_the_data_is_committed() {
     let cluster = Cluster::new();
@@ -670,6 +689,7 @@ async fn closing_keeps_the_lock_until_the_data_is_committed() {
     assert_eq!(b.get("f").await.unwrap(), b"new");
 }
 
+/// Checks: SEMANTICS locks.
 #[tokio::test(start_paused = true)]
 async fn many_clients_count_exactly() {
     const CLIENTS: usize = 4;

@@ -201,6 +201,7 @@ fn a_small_write_is_one_request() {
 }
 
 /// What only our own transport can say: birth times, masks, permission checks with access control lists asked for.
+/// Checks: PROTOCOL 43.
 #[test]
 fn the_negotiated_extras_work() {
     use std::os::unix::process::CommandExt;
@@ -226,6 +227,7 @@ fn the_negotiated_extras_work() {
 
 /// What the kernel leaves to us, or does not tell: privileges behind its page cache, locks of open files, times and
 /// mappings, directories that are gone.
+/// Checks: SEMANTICS timestamps, removed-directories, set-id-bits.
 #[test]
 fn the_kernels_gaps_are_filled() {
     use std::os::unix::process::CommandExt;
@@ -282,6 +284,7 @@ fn store_mapped(f: &std::fs::File, then: impl FnOnce()) {
 }
 
 /// The stored byte is in no file yet when its lock goes: only the kernel has it.
+/// Checks: SEMANTICS data-under-a-lock.
 #[test]
 fn a_store_into_a_mapping_under_a_lock_is_read_on_another_mount_under_the_next() {
     needs_fuse();
@@ -328,6 +331,7 @@ fn a_store_into_a_mapping_under_a_lock_is_read_on_another_mount_under_the_next()
 }
 
 /// Opens a file, locks it and closes it, several times; the kernel may give each the same lock owner.
+/// Checks: SEMANTICS lock-release.
 #[test]
 fn a_lock_of_an_open_file_goes_with_it() {
     needs_fuse();
@@ -366,6 +370,7 @@ fn a_lock_of_an_open_file_goes_with_it() {
     serving.wait().unwrap();
 }
 
+/// Checks: PROTOCOL 46; SEMANTICS posix.
 #[test]
 fn random_operations_through_the_kernel_do_what_a_local_directory_does() {
     needs_fuse();
@@ -408,6 +413,7 @@ fn random_operations_through_the_kernel_do_what_a_local_directory_does() {
     endings.assert_varied(seeds.len());
 }
 
+/// Checks: SEMANTICS close-to-open, replaced-files.
 #[test]
 fn two_mounts_are_close_to_open_consistent() {
     needs_fuse();

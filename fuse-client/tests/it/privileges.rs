@@ -22,6 +22,7 @@ fn mode(mode: u16) -> Change {
 }
 
 /// As the mount of a fuse pod, whose kernel clears only the bits that it knows.
+/// Checks: SEMANTICS set-id-bits.
 #[test]
 fn a_portable_mount_clears_bits_that_were_set_while_the_file_was_open() {
     needs_fuse();
@@ -98,6 +99,7 @@ async fn chown_through_nfs_drops_capabilities_and_a_chown_of_nothing_clears_no_b
 }
 
 /// The cached attributes from the time of the open are gone, so the handle must tell which bits are new.
+/// Checks: SEMANTICS set-id-bits.
 #[tokio::test]
 async fn bits_that_were_set_while_the_file_was_open_are_cleared_after_a_restart_and_after_an_eviction() {
     for is_restart in [true, false] {

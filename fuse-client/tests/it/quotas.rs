@@ -20,6 +20,7 @@ const MIB: u64 = 1 << 20;
 /// What is cached here has gone by then.
 const LATER_MS: u64 = 2000;
 
+/// Checks: PROTOCOL 35; SEMANTICS quotas.
 #[tokio::test]
 async fn each_client_exceeds_a_limit_by_a_window_at_most() {
     let cluster = Cluster::new();
@@ -60,6 +61,7 @@ async fn fill(client: &Client, dir: &str) -> (u32, FsError) {
     }
 }
 
+/// Checks: SEMANTICS quotas.
 #[tokio::test]
 async fn one_client_keeps_to_the_last_inode() {
     let cluster = Cluster::new();
@@ -76,6 +78,7 @@ async fn one_client_keeps_to_the_last_inode() {
     assert_eq!(fill(&a, "").await, (2, FsError::NoSpace));
 }
 
+/// Checks: SEMANTICS quotas.
 #[tokio::test(start_paused = true)]
 async fn a_write_waits_for_the_space_of_what_was_removed_a_moment_ago() {
     let cluster = Cluster::new();
@@ -103,6 +106,7 @@ async fn a_write_waits_for_the_space_of_what_was_removed_a_moment_ago() {
     assert_eq!(since.elapsed(), Duration::ZERO, "nothing is about to become free");
 }
 
+/// Checks: SEMANTICS quotas.
 #[tokio::test]
 async fn df_in_a_tree_shows_its_quota() {
     let cluster = Cluster::new();
@@ -136,6 +140,7 @@ fn limit(cluster: &Cluster, owner: FileOwner, bytes: u64, inodes: u64) {
     cluster.internal(Internal::Quota(QuotaStep::Owner { owner, limit: Some(Amount { bytes, inodes }) }));
 }
 
+/// Checks: SEMANTICS quotas.
 #[tokio::test]
 async fn the_limit_of_a_user_counts_for_what_belongs_to_him() {
     let cluster = Cluster::new();
@@ -166,6 +171,7 @@ async fn the_limit_of_a_user_counts_for_what_belongs_to_him() {
     a.close(ino, fh).await.unwrap();
 }
 
+/// Checks: SEMANTICS quotas.
 #[tokio::test]
 async fn a_file_comes_to_a_full_group_only_by_root() {
     let cluster = Cluster::new();
@@ -216,6 +222,7 @@ async fn limited_file(cluster: &Cluster, clients: [&Client; 2], kind: &str) -> F
     if kind == "volume" { FsError::NoSpace } else { FsError::Quota }
 }
 
+/// Checks: PROTOCOL 35; SEMANTICS reservations.
 #[tokio::test]
 async fn what_fallocate_has_reserved_counts_and_is_written_at_every_limit() {
     for kind in ["volume", "tree", "user", "group"] {
@@ -270,6 +277,7 @@ async fn two_fallocates_of_one_mount_do_not_get_the_same_space() {
     assert_eq!((first, second), (Ok(()), Err(full)));
 }
 
+/// Checks: SEMANTICS reservations.
 #[tokio::test]
 async fn fallocate_keeps_what_others_write_meanwhile() {
     const RECORDS: u64 = 600;

@@ -41,6 +41,7 @@ async fn names_need_no_lookup_until_another_mount_changes_their_directory() {
     assert_eq!(lookups_of_all(&here).await, FILES);
 }
 
+/// Checks: SEMANTICS other-changes.
 #[tokio::test]
 async fn a_renewed_name_is_never_older_than_its_validity() {
     for own_change in ["none", "create", "rename"] {
@@ -82,6 +83,7 @@ async fn the_name_in_a_stored_reply_is_not_renewed() {
     assert!(!here.exists("d/x").await);
 }
 
+/// Checks: SEMANTICS other-changes.
 #[tokio::test]
 async fn a_stored_reply_hides_no_change_of_another_mount() {
     for is_listed in [true, false] {

@@ -152,6 +152,7 @@ fn at_work(slots: bool, seed: u64, deaths: u64, dedupe: bool) -> io::Result<()> 
     seen
 }
 
+/// Checks: SEMANTICS client-kills.
 #[test]
 fn a_client_that_dies_again_and_again_is_not_noticed() {
     needs_fuse();

@@ -212,6 +212,7 @@ fn verify(root: &Path, written: &File) {
     assert!(meta("last1/dir").unwrap().is_dir() && meta("last2/dir").unwrap().is_dir());
 }
 
+/// Checks: SEMANTICS client-kills.
 #[test]
 fn requests_of_a_dead_process_are_finished_by_the_next() {
     needs_fuse();
@@ -235,6 +236,7 @@ fn without_the_stored_replies_applications_see_ghosts() {
 }
 
 /// INIT was read, and its reader died before or after it kept the record.
+/// Checks: PROTOCOL 42; SEMANTICS client-kills.
 #[test]
 fn an_unanswered_init_is_answered_by_the_next() {
     needs_fuse();
@@ -297,6 +299,7 @@ fn readers_that_fail_are_told_from_an_unmount() {
     kept.unmount().unwrap();
 }
 
+/// Checks: PROTOCOL 41; SEMANTICS unmounting.
 #[test]
 fn a_mount_that_cannot_go_on_answers_estale_and_unmounts() {
     needs_fuse();
@@ -337,6 +340,7 @@ fn a_mount_that_cannot_go_on_answers_estale_and_unmounts() {
     }
 }
 
+/// Checks: PROTOCOL 45.
 #[test]
 fn notifications_reach_the_kernel() {
     needs_fuse();

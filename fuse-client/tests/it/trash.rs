@@ -71,6 +71,7 @@ async fn a_removed_tree_comes_back_with_the_same_inodes() {
     assert_eq!(cluster.usage().trash_inodes, 0);
 }
 
+/// Checks: SEMANTICS trash.
 #[tokio::test]
 async fn no_name_is_replaced_by_a_removed_one() {
     let (_, c) = old_files(&["old", "new"]).await;
@@ -85,6 +86,7 @@ async fn no_name_is_replaced_by_a_removed_one() {
     assert_eq!((c.get("old").await.unwrap(), c.get("d/old").await.unwrap()), (b"new".to_vec(), b"old".to_vec()));
 }
 
+/// Checks: SEMANTICS trash.
 #[tokio::test]
 async fn the_trash_of_a_user_is_closed_to_others() {
     let (cluster, c) = old_files(&["f"]).await;
@@ -108,6 +110,7 @@ async fn the_trash_of_a_user_is_closed_to_others() {
     assert_eq!(c.unlink(&name).await, Err(NOT_FOUND));
 }
 
+/// Checks: SEMANTICS quotas.
 #[tokio::test(start_paused = true)]
 async fn what_comes_back_needs_room_as_what_is_new() {
     let (cluster, c) = old_files(&["d/old"]).await;

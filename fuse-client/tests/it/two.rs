@@ -14,6 +14,7 @@ use fusefs_types::{
 };
 use std::sync::Arc;
 
+/// Checks: SEMANTICS close-to-open.
 #[tokio::test]
 async fn open_after_close_sees_the_new_bytes() {
     let cluster = Cluster::new();
@@ -31,6 +32,7 @@ async fn open_after_close_sees_the_new_bytes() {
 
 /// The kernel asks for a name once more when a file that it knew by number is gone; that answer must be the new file,
 /// also while another client still has the old one open.
+/// Checks: SEMANTICS replaced-files.
 #[tokio::test]
 async fn a_file_that_was_replaced_is_not_found_under_its_name_again() {
     let cluster = Cluster::new();
@@ -47,6 +49,7 @@ async fn a_file_that_was_replaced_is_not_found_under_its_name_again() {
     c.close(ino, fh).await.unwrap();
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[tokio::test]
 async fn a_reader_opens_a_file_that_is_replaced_again_during_its_second_try() {
     let cluster = Cluster::new();
@@ -90,6 +93,7 @@ async fn a_reader_opens_a_file_that_is_replaced_again_during_its_second_try() {
     assert_eq!(cluster.usage().orphans, 0, "a second try holds nothing behind its open");
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[tokio::test]
 async fn a_create_opens_the_file_that_it_finds_only_where_the_kernel_has_nothing_to_check() {
     let cluster = Cluster::new();
@@ -108,6 +112,7 @@ async fn a_create_opens_the_file_that_it_finds_only_where_the_kernel_has_nothing
     assert_eq!(create(0, libc::O_WRONLY).await.err(), Some(FsError::Stale));
 }
 
+/// Checks: SEMANTICS special-renames.
 #[tokio::test]
 async fn exchanged_names_and_whiteouts_are_what_both_clients_see() {
     let cluster = Cluster::new();
@@ -134,6 +139,7 @@ async fn exchanged_names_and_whiteouts_are_what_both_clients_see() {
     }
 }
 
+/// Checks: SEMANTICS replaced-files.
 #[tokio::test]
 async fn a_file_is_not_opened_by_a_name_that_it_has_lost() {
     let cluster = Cluster::new();
@@ -174,6 +180,7 @@ async fn a_file_is_not_opened_by_a_name_that_it_has_lost() {
     assert_eq!(cluster.usage().orphans, 0, "opens that failed hold nothing");
 }
 
+/// Checks: SEMANTICS write-errors.
 #[tokio::test]
 async fn every_close_after_a_fence_tells_that_data_was_dropped() {
     let cluster = Cluster::new();
@@ -194,6 +201,7 @@ async fn every_close_after_a_fence_tells_that_data_was_dropped() {
     assert_eq!(a.vfs.sync_all().await, Err(FsError::Stale));
 }
 
+/// Checks: SEMANTICS closed-files.
 #[tokio::test]
 async fn others_see_each_write_of_a_sync_mount_at_once() {
     let cluster = Cluster::new();
@@ -205,6 +213,7 @@ async fn others_see_each_write_of_a_sync_mount_at_once() {
     }
 }
 
+/// Checks: PROTOCOL 37; SEMANTICS timestamps.
 #[tokio::test]
 async fn what_is_not_committed_yet_is_told_as_it_will_be() {
     let cluster = Cluster::new();
@@ -289,6 +298,7 @@ async fn squashed_root_may_repeat_a_rename_that_was_not_answered() {
     }
 }
 
+/// Checks: SEMANTICS set-id-bits.
 #[tokio::test]
 async fn a_strangers_write_takes_what_makes_a_file_privileged() {
     let cluster = Cluster::new();
@@ -324,6 +334,7 @@ async fn a_strangers_write_takes_what_makes_a_file_privileged() {
     assert_eq!(a.walk("f").await.unwrap().mode, 0o777);
 }
 
+/// Checks: SEMANTICS removed-directories.
 #[tokio::test]
 async fn a_directory_that_was_removed_goes_on_for_who_stands_in_it() {
     for by_another in [false, true] {
@@ -371,6 +382,7 @@ async fn the_kernel_keeps_its_pages_only_of_an_unchanged_file() {
     assert!(!open(&b).await, "the kernel dropped them");
 }
 
+/// Checks: PROTOCOL 57; SEMANTICS other-changes.
 #[tokio::test]
 async fn names_and_attributes_are_never_older_than_their_validity() {
     for seed in seeds(10) {
@@ -457,6 +469,7 @@ async fn a_file_that_was_replaced_elsewhere_is_stale_not_absent() {
     assert_eq!(b.get("f").await.unwrap(), b"new");
 }
 
+/// Checks: SEMANTICS open-files.
 #[tokio::test]
 async fn an_unlinked_file_lives_as_long_as_it_is_open_anywhere() {
     let cluster = Cluster::new();
@@ -493,6 +506,7 @@ async fn soon(what: &str, reached: impl Fn() -> bool) {
 }
 
 /// While a create is under way its client claims to hold every inode it is asked about: any may be the new one.
+/// Checks: SEMANTICS client-kills.
 #[tokio::test]
 async fn what_a_killed_client_claimed_to_hold_is_freed_by_its_successor() {
     for sent_again in [false, true] {
@@ -537,6 +551,7 @@ async fn what_a_killed_client_claimed_to_hold_is_freed_by_its_successor() {
     }
 }
 
+/// Checks: SEMANTICS client-kills.
 #[tokio::test]
 async fn a_handle_of_which_the_kernel_did_not_hear_is_nobodys() {
     let cluster = Cluster::new();
@@ -586,6 +601,7 @@ async fn explicit_times_survive_later_commits_and_dirty_sizes_are_shown() {
     }
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[tokio::test]
 async fn a_truncation_by_one_is_not_undone_by_the_other() {
     let cluster = Cluster::new();

@@ -27,6 +27,7 @@ async fn soon<T>(work: impl Future<Output = T>) -> T {
     timeout(DEADLINE, work).await.expect("it waits for the write")
 }
 
+/// Checks: SEMANTICS following-a-file.
 #[tokio::test]
 async fn a_read_has_the_bytes_of_the_writes_that_came_before_it() {
     let cluster = Cluster::new();
@@ -95,6 +96,7 @@ impl Drop for Mapped {
 }
 
 /// The kernel has the new bytes in its page, drops it, and reads it again before the write is answered.
+/// Checks: SEMANTICS following-a-file.
 #[test]
 fn a_page_that_is_dropped_during_a_write_comes_back_with_its_bytes() {
     needs_fuse();

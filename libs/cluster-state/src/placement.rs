@@ -263,6 +263,7 @@ mod tests {
         named.map(|(zone, i)| Candidate { zone: (*zone).into(), ..node(i, &format!("h{i}")) }).collect()
     }
 
+    /// Checks: SEMANTICS placement.
     #[test]
     fn spreads_over_zones_first_and_says_what_a_lost_zone_costs() {
         let table: &[(&[&str], u32, &str)] = &[

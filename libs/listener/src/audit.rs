@@ -182,6 +182,7 @@ mod tests {
         }
     }
 
+    /// Checks: SEMANTICS audit-log.
     #[test]
     fn the_audit_log_is_rotated_and_bounded() {
         let dir = tempfile::tempdir().unwrap();

@@ -98,6 +98,7 @@ pub(super) async fn answer(mut stream: TcpStream) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    /// Checks: SEMANTICS server-failures.
     #[test]
     fn a_process_without_progress_is_reported() {
         assert_eq!(report(Duration::from_secs(29)).0, "200 OK");

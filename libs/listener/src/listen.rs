@@ -176,6 +176,7 @@ mod tests {
 
     /// The runtime's only thread is blocked: the port's own thread answers `/healthz` all the same, and other
     /// connections wait for the server.
+    /// Checks: SEMANTICS server-failures.
     #[tokio::test]
     async fn health_is_told_while_the_runtime_is_busy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -202,6 +203,7 @@ mod tests {
         TcpListener::bind(addr).await.expect("the port is free again");
     }
 
+    /// Checks: SEMANTICS server-failures.
     #[tokio::test(start_paused = true)]
     async fn a_process_without_descriptors_waits_instead_of_spinning() {
         let (tries, begun) = (Arc::new(AtomicU32::new(0)), Instant::now());

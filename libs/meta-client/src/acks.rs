@@ -367,6 +367,7 @@ mod tests {
         assert!(acks.counters.values().map(|c| c.outstanding.len()).sum::<usize>() == 1);
     }
 
+    /// Checks: PROTOCOL 16; SEMANTICS exactly-once.
     #[test]
     fn a_successor_acknowledges_nothing_before_it_knows_what_is_sent_again() {
         let mut acks = Acks::new(MountId(7), true, Duration::ZERO);

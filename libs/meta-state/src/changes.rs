@@ -74,6 +74,7 @@ mod tests {
         inos.map(|ino| InodeChange { ino: Ino(ino), atime: None }).collect()
     }
 
+    /// Checks: PROTOCOL 100.
     #[test]
     fn a_reader_gets_all_changes_since_its_count_or_no_list() {
         let (mut ring, most) = (ChangeRing::default(), CHANGES_MAX as u64);

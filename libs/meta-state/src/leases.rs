@@ -201,6 +201,7 @@ mod tests {
     }
 
     proptest! {
+        /// Checks: PROTOCOL 56.
         #[test]
         fn a_change_waits_for_the_last_lease_of_another_session_and_no_longer(
             grants in prop::collection::vec((1u128..5, 1u64..100), 0..12),
@@ -213,6 +214,7 @@ mod tests {
         }
     }
 
+    /// Checks: PROTOCOL 56.
     #[test]
     fn a_directory_gets_no_lease_while_it_changes_nor_soon_after_a_change_has_waited() {
         let mut leases = NameLeases::default();
@@ -235,6 +237,7 @@ mod tests {
         assert!(!leases.is_open(DIR, 4 + NAME_LEASE_PAUSE_MS) && leases.is_open(DIR, 5 + NAME_LEASE_PAUSE_MS));
     }
 
+    /// Checks: PROTOCOL 56.
     #[test]
     fn a_full_table_grants_no_more_and_forgets_only_what_has_run_out() {
         let mut leases = NameLeases::default();

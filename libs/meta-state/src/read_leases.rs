@@ -172,6 +172,7 @@ mod tests {
         ChangeAuthor { session, token: Some(token(incarnation)) }
     }
 
+    /// Checks: PROTOCOL 99.
     #[test]
     fn other_sessions_and_earlier_clients_wait_for_a_read_lease() {
         let mut leases = PartitionLeases::new(READ_LEASE_QUIET_MS);
@@ -180,6 +181,7 @@ mod tests {
         assert_eq!(authors.map(|author| leases.begin(author, 10)), [10, 10, 300, 300]);
     }
 
+    /// Checks: PROTOCOL 99.
     #[test]
     fn no_read_lease_is_granted_while_a_command_may_be_unapplied() {
         let mut leases = PartitionLeases::new(0);
@@ -190,6 +192,7 @@ mod tests {
         assert!(leases.is_open(READER, u64::MAX, || true, |_| false));
     }
 
+    /// Checks: SEMANTICS read-leases.
     #[test]
     fn a_periodic_writer_waits_for_a_busy_reader_a_few_times_in_an_hour() {
         for (period_s, right) in [(1, 1), (15, 1), (60, 3), (300, 5), (400, 9)] {

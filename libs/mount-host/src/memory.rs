@@ -254,6 +254,7 @@ mod tests {
         PROCESS + threads * READER + parts.iter().sum::<u64>()
     }
 
+    /// Checks: SEMANTICS memory.
     #[test]
     fn options_beyond_the_limit_are_refused_with_both_numbers() {
         let gib = Some(1 << 30);

@@ -284,6 +284,7 @@ mod tests {
     }
 
     /// With the connection alone it would keep a mount alive that no plugin can take over and no client can serve.
+    /// Checks: PROTOCOL 47.
     #[test]
     fn a_holder_has_the_connection_only_with_everything_else() {
         let mut store = Store::default();

@@ -104,6 +104,7 @@ impl Changes for Crashing {
     }
 }
 
+/// Checks: SEMANTICS server-disks.
 #[test]
 fn a_part_that_is_cut_short_does_not_count() {
     for seed in 0..8 {
@@ -128,6 +129,7 @@ fn a_part_with_torn_sectors_does_not_count() {
     }
 }
 
+/// Checks: SEMANTICS server-disks.
 #[test]
 fn a_part_that_finds_no_room_gives_back_what_it_took() {
     let (disk, written) = two_parts();

@@ -155,6 +155,7 @@ mod tests {
         assert!(entries.is_empty());
     }
 
+    /// Checks: PROTOCOL 29.
     #[tokio::test(start_paused = true)]
     async fn a_purge_waits_for_deferred_entries() {
         let (mut store, entries) = long_run().await;

@@ -145,6 +145,7 @@ async fn vote(host: &Arc<Host<Nothing>>) -> VoteReply {
 }
 
 /// PROTOCOL 23: the promise not to vote for another replica while the leader's lease may run survives a restart.
+/// Checks: PROTOCOL 23.
 #[test]
 fn a_follower_that_restarts_inside_a_lease_keeps_its_promise() {
     run(async {
@@ -178,6 +179,7 @@ async fn order(host: &Arc<Host<Nothing>>, term: u64, last: u64) -> bool {
 }
 
 /// A leader's order to take over counts in its term, and only while it has not gone on.
+/// Checks: PROTOCOL 24.
 #[test]
 fn a_late_order_to_take_over_deposes_no_leader() {
     run(async {
@@ -207,6 +209,7 @@ fn a_late_order_to_take_over_deposes_no_leader() {
 }
 
 /// PROTOCOL 23: a stored leadership of this node itself is demoted.
+/// Checks: PROTOCOL 23.
 #[test]
 fn a_restarted_leader_is_no_leader() {
     run(async {
@@ -222,6 +225,7 @@ fn a_restarted_leader_is_no_leader() {
 }
 
 /// PROTOCOL 1: a destroyed replica leaves a tombstone and its id is not used again.
+/// Checks: PROTOCOL 1.
 #[test]
 fn a_destroyed_replica_stays_destroyed() {
     run(async {
@@ -313,6 +317,7 @@ fn a_copy_that_would_fill_the_disk_does_not_begin() {
 }
 
 /// PROTOCOL 28: a second sync would succeed without the bytes that the first one has dropped.
+/// Checks: PROTOCOL 28.
 #[test]
 fn a_copy_begins_anew_after_a_failed_sync() {
     const CHUNK: u64 = 256 << 10;

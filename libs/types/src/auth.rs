@@ -200,6 +200,7 @@ mod tests {
         assert_eq!(authenticate(None, &Envelope::default()), Ok(Principal::Cluster));
     }
 
+    /// Checks: SEMANTICS authentication.
     #[test]
     fn a_refusal_names_server_and_token_without_telling_the_token() {
         let (token, other) = (ClusterToken::new(b"0123456789abcdef").unwrap(), ClusterToken::new(b"0123456789abcdeX"));

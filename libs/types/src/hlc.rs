@@ -42,6 +42,7 @@ mod tests {
     const NOW: u64 = 1_700_000_000_000_000_000;
     const HOUR: u64 = 3_600_000_000_000;
 
+    /// Checks: PROTOCOL 3; SEMANTICS clocks.
     #[test]
     fn a_stamp_from_the_future_is_taken_for_half_a_second_and_never_refused() {
         let mut clock = HlcClock::default();
@@ -53,6 +54,7 @@ mod tests {
         }
     }
 
+    /// Checks: PROTOCOL 3.
     #[test]
     fn a_partition_whose_last_stamp_is_ahead_goes_on_in_single_steps() {
         let mut clock = HlcClock::new(Hlc(NOW + HOUR));

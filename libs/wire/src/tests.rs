@@ -170,6 +170,7 @@ async fn a_mount_is_told_whether_servers_may_still_speak_plain_text() {
     }
 }
 
+/// Checks: SEMANTICS authentication.
 #[test]
 fn off_loopback_a_server_needs_all_its_files_or_the_word_that_plain_text_is_wanted() {
     let made = cluster();

@@ -124,6 +124,7 @@ async fn ask(rig: &Rig, credential: &Bytes, call: MasterCall) -> Result<MasterRe
     rig.core.call(envelope, call, 0).await.map_err(|r| r.error)
 }
 
+/// Checks: PROTOCOL 50; SEMANTICS token-scope.
 #[tokio::test(start_paused = true)]
 async fn every_call_is_allowed_exactly_where_the_table_says() {
     for holder in ['c', 'a', 'o', 'v', 'r', 'n', 's', 'm'] {
@@ -164,6 +165,7 @@ async fn every_call_is_allowed_exactly_where_the_table_says() {
     }
 }
 
+/// Checks: SEMANTICS token-scope.
 #[tokio::test(start_paused = true)]
 async fn an_access_token_ends_when_it_is_revoked_or_its_time_is_over() {
     let rig = cluster().await;
@@ -204,6 +206,7 @@ async fn an_access_token_ends_when_it_is_revoked_or_its_time_is_over() {
     assert!(refusal.message.contains("expired with a rotation"), "{}", refusal.message);
 }
 
+/// Checks: SEMANTICS token-scope.
 #[tokio::test(start_paused = true)]
 async fn the_user_of_a_volume_mounts_that_volume_and_no_other() {
     let rig = cluster().await;
@@ -248,6 +251,7 @@ impl NodeProofs for OneProof {
     }
 }
 
+/// Checks: SEMANTICS token-scope.
 #[tokio::test(start_paused = true)]
 async fn a_node_gets_a_token_for_its_proof_and_sees_only_what_is_published_there() {
     let rig = cluster().await;

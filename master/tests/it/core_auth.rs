@@ -122,6 +122,7 @@ fn strangers_try_every_call() {
     assert_eq!(tried, all);
 }
 
+/// Checks: PROTOCOL 50; SEMANTICS authentication, ended-sessions.
 #[tokio::test(start_paused = true)]
 async fn strangers_get_nothing_and_sessions_only_their_own() {
     let token = ClusterToken::new(b"a-token-of-this-cluster").unwrap();
@@ -202,6 +203,7 @@ async fn open(
     }
 }
 
+/// Checks: PROTOCOL 50; SEMANTICS access-modes, token-scope.
 #[tokio::test(start_paused = true)]
 async fn a_mount_token_opens_sessions_of_its_attachment_and_nothing_else() {
     let token = ClusterToken::new(b"a-token-of-this-cluster").unwrap();
@@ -276,6 +278,7 @@ async fn a_mount_token_opens_sessions_of_its_attachment_and_nothing_else() {
     assert_eq!(open(&rig, &mount, |r| r.token = with(fresh)).await.map(drop), denied);
 }
 
+/// Checks: SEMANTICS token-scope.
 #[tokio::test(start_paused = true)]
 async fn the_secret_of_a_session_says_what_its_publication_does_not_allow() {
     let token = ClusterToken::new(b"a-token-of-this-cluster").unwrap();

@@ -42,6 +42,7 @@ async fn detached(rig: &Rig, node: &str) {
     assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
 }
 
+/// Checks: PROTOCOL 14; SEMANTICS detaching.
 #[tokio::test(start_paused = true)]
 async fn detaching_needs_no_metanode_and_the_next_node_waits_for_the_fence() {
     let (rig, mode) = (rig().await, AccessMode::SingleNodeWriter);
@@ -75,6 +76,7 @@ async fn the_next_writer_among_many_readers_waits_for_the_fence() {
     assert!(next.writer);
 }
 
+/// Checks: SEMANTICS detaching.
 #[tokio::test(start_paused = true)]
 async fn a_detached_volume_is_deleted_while_metanodes_are_away() {
     let rig = rig().await;
@@ -106,6 +108,7 @@ async fn no_node_has_a_volume_that_is_deleted_by_force() {
 }
 
 /// A power cut: the node's session is silent, and the mount that the node makes anew gets another one.
+/// Checks: PROTOCOL 12.
 #[tokio::test(start_paused = true)]
 async fn a_mount_that_is_made_anew_ends_the_silent_sessions_before_it() {
     let (rig, mode) = (rig().await, AccessMode::MultiNodeMultiWriter);
@@ -134,6 +137,7 @@ async fn a_mount_that_is_made_anew_ends_the_silent_sessions_before_it() {
 }
 
 /// Its journal lies in another directory: the new mount finds it only when it has a session of its own.
+/// Checks: PROTOCOL 12.
 #[tokio::test(start_paused = true)]
 async fn a_mount_that_is_made_anew_may_first_take_over_the_session_before_it() {
     let rig = rig().await;

@@ -62,6 +62,7 @@ async fn info(rig: &Rig) -> ClusterInfo {
     info
 }
 
+/// Checks: PROTOCOL 95.
 #[tokio::test(start_paused = true)]
 async fn a_partition_enters_the_map_with_a_range_of_its_own_the_level_and_the_trash_retention() {
     let rig = cluster().await;
@@ -84,6 +85,7 @@ async fn a_partition_enters_the_map_with_a_range_of_its_own_the_level_and_the_tr
     assert_eq!((starts.len(), pending(&rig)), (6, None));
 }
 
+/// Checks: PROTOCOL 95.
 #[tokio::test(start_paused = true)]
 async fn a_partition_that_does_not_come_up_is_placed_anew_with_another_range() {
     let rig = cluster().await;

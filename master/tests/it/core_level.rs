@@ -64,6 +64,7 @@ async fn cluster() -> (Rig, Arc<Three>) {
     (rig, log)
 }
 
+/// Checks: PROTOCOL 4.
 #[tokio::test(start_paused = true)]
 async fn nothing_new_is_logged_while_a_master_does_not_know_it() {
     let (rig, log) = cluster().await;
@@ -101,6 +102,7 @@ async fn nothing_new_is_logged_while_a_master_does_not_know_it() {
     rig.until("the next level", |r| level(r) == LEVEL).await;
 }
 
+/// Checks: PROTOCOL 4.
 #[tokio::test(start_paused = true)]
 async fn a_new_cluster_waits_only_for_its_masters() {
     let (rig, _) = cluster().await;
@@ -112,6 +114,7 @@ async fn a_new_cluster_waits_only_for_its_masters() {
     assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
 }
 
+/// Checks: PROTOCOL 4.
 #[tokio::test(start_paused = true)]
 async fn masters_may_go_back_for_ten_minutes() {
     let (rig, log) = cluster().await;
@@ -148,6 +151,7 @@ fn feature_levels(rig: &Rig) -> Vec<u32> {
 }
 
 /// A transaction has steps in several partitions: it must not begin while a metanode cannot read them.
+/// Checks: PROTOCOL 4.
 #[tokio::test(start_paused = true)]
 async fn partitions_of_a_volume_get_a_feature_level_when_all_its_metanodes_know_it() {
     let rig = Rig::start(&["a", "b", "c"], quick_settings(), None).await;

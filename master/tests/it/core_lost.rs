@@ -21,6 +21,7 @@ async fn problems(rig: &Rig) -> String {
     }
 }
 
+/// Checks: SEMANTICS server-disks.
 #[tokio::test(start_paused = true)]
 async fn a_tombstone_stays_until_its_own_node_confirms_it() {
     let rig = Rig::start(&["a", "b", "c"], quick_settings(), None).await;
@@ -42,6 +43,7 @@ async fn a_tombstone_stays_until_its_own_node_confirms_it() {
     assert!(rig.nodes.0.lock().nodes.values().all(|n| n.replicas.is_empty()));
 }
 
+/// Checks: PROTOCOL 1; SEMANTICS server-disks.
 #[tokio::test(start_paused = true)]
 async fn replicas_that_the_masters_do_not_know_are_kept_and_named_and_their_numbers_never_given_out() {
     let rig = Rig::start(&["a", "b", "c"], quick_settings(), None).await;
@@ -91,6 +93,7 @@ async fn a_node_that_was_a_member_and_is_not_known_is_refused_with_the_remedy() 
     assert!(rig.call(MasterCall::Register(record(7, "x:7401"))).await.is_ok(), "a new one names no cluster yet");
 }
 
+/// Checks: SEMANTICS network-failures.
 #[tokio::test(start_paused = true)]
 async fn heartbeats_are_answered_with_the_addresses_that_changed() {
     let rig = Rig::start(&["a", "b"], quick_settings(), None).await;
@@ -201,6 +204,7 @@ async fn deleted_files_that_wait_are_named_when_they_are_many_or_old() {
     }
 }
 
+/// Checks: PROTOCOL 8.
 #[tokio::test(start_paused = true)]
 async fn replicas_that_differ_are_named() {
     let rig = Rig::start(&["a", "b", "c"], quick_settings(), None).await;

@@ -177,6 +177,7 @@ async fn one_master_becomes_three_and_each_of_them_is_replaced() {
     assert_eq!(c.voters(), set(&["m1:7000", "m2:7000", "m3:7000"]));
 }
 
+/// Checks: PROTOCOL 73.
 #[tokio::test(start_paused = true)]
 async fn what_could_make_two_clusters_or_none_is_refused() {
     let mut c = Cluster::start(&[], FakeRaft::default()).await;
@@ -196,6 +197,7 @@ async fn what_could_make_two_clusters_or_none_is_refused() {
 }
 
 /// A failing seed is printed; replay it by a range of one.
+/// Checks: PROTOCOL 73.
 #[tokio::test(start_paused = true)]
 async fn masters_are_those_that_were_named_whatever_dies_meanwhile() {
     let (mut done, mut refused) = (0, 0);

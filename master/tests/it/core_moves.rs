@@ -119,6 +119,7 @@ fn notices(info: &ClusterInfo) -> String {
     lines.collect()
 }
 
+/// Checks: SEMANTICS server-failures.
 #[tokio::test(start_paused = true)]
 async fn a_lost_metanode_is_replaced_after_the_grace_and_not_before() {
     let rig = cluster(&["a", "b", "c", "d"], 0).await;
@@ -139,6 +140,7 @@ async fn a_lost_metanode_is_replaced_after_the_grace_and_not_before() {
     assert_eq!(info(&rig).await.problems, Vec::<String>::new());
 }
 
+/// Checks: SEMANTICS server-failures.
 #[tokio::test(start_paused = true)]
 async fn a_metanode_that_returns_in_time_keeps_its_replicas() {
     let rig = cluster(&["a", "b", "c", "d"], 0).await;
@@ -196,6 +198,7 @@ async fn another_target_is_chosen_when_the_first_one_has_no_room() {
 }
 
 /// A master may die before it sends an order, and before it hears the answer.
+/// Checks: PROTOCOL 71.
 #[tokio::test(start_paused = true)]
 async fn the_next_leading_master_goes_on_wherever_the_last_one_was() {
     for halves in [false, true] {
@@ -243,6 +246,7 @@ async fn deposed(planted: bool) -> (bool, String) {
     (learns, info(&rig).await.problems.join("\n"))
 }
 
+/// Checks: PROTOCOL 71.
 #[tokio::test(start_paused = true)]
 async fn orders_of_a_deposed_master_come_too_late() {
     let named = "its group has other members than the masters know";
@@ -388,6 +392,7 @@ async fn replicas_that_differ_are_not_taken_from_a_drained_metanode() {
     whole_without(&rig, 3, &[old]).await;
 }
 
+/// Checks: PROTOCOL 8.
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_differs_from_all_others_is_made_anew_and_its_data_is_kept_for_a_day() {
     let rig = cluster(&["a", "b", "c", "d", "e"], 1).await;

@@ -16,6 +16,7 @@ async fn pass(d: Duration) {
     sleep_until(Instant::now() + d).await;
 }
 
+/// Checks: PROTOCOL 10.
 #[tokio::test(start_paused = true)]
 async fn a_repeated_open_is_one_session_and_newer_incarnations_take_over() {
     let rig = Rig::start(&["a"], quick_settings(), None).await;
@@ -48,6 +49,7 @@ async fn a_repeated_open_is_one_session_and_newer_incarnations_take_over() {
     rig.ok(MasterCall::RenewSession(g.session, token(1, 1), vec![])).await;
 }
 
+/// Checks: PROTOCOL 11.
 #[tokio::test(start_paused = true)]
 async fn revoke_answers_when_every_attached_partition_knows() {
     let rig = Rig::start(&["a", "b", "c"], quick_settings(), None).await;
@@ -72,6 +74,7 @@ async fn revoke_answers_when_every_attached_partition_knows() {
     assert!(!ended.contains(&(p2, g.session)));
 }
 
+/// Checks: PROTOCOL 12; SEMANTICS ended-sessions.
 #[tokio::test(start_paused = true)]
 async fn a_dead_clients_session_is_ended_by_hand_and_a_living_one_only_by_force() {
     let rig = Rig::start(&["a"], quick_settings(), None).await;
@@ -113,6 +116,7 @@ async fn a_clean_close_leaves_nothing_to_sweep() {
     }
 }
 
+/// Checks: PROTOCOL 12.
 #[tokio::test(start_paused = true)]
 async fn sessions_expire_and_a_new_leader_first_grants_everyone_a_full_lease() {
     let rig = Rig::start(&["a"], quick_settings(), None).await;
@@ -155,6 +159,7 @@ async fn a_master_without_a_leader_says_so_in_time() {
     assert!(before.elapsed() <= Duration::from_secs(15));
 }
 
+/// Checks: PROTOCOL 33.
 #[tokio::test(start_paused = true)]
 async fn what_a_killed_client_had_uploaded_is_swept_while_its_session_lives() {
     let rig = Rig::start(&["a"], quick_settings(), None).await;
@@ -282,6 +287,7 @@ impl Attached {
     }
 }
 
+/// Checks: PROTOCOL 12.
 #[tokio::test(start_paused = true)]
 async fn silence_does_not_count_while_the_masters_hear_no_metanode() {
     let x = Attached::among(&["a", "b", "c"]).await;
@@ -297,6 +303,7 @@ async fn silence_does_not_count_while_the_masters_hear_no_metanode() {
     assert!(!x.is_open_after(15).await, "the silence before the outage counts");
 }
 
+/// Checks: PROTOCOL 12.
 #[tokio::test(start_paused = true)]
 async fn masters_that_hear_no_majority_of_the_metanodes_end_no_session() {
     let x = Attached::among(&["a", "b", "c", "d", "e", "f", "g"]).await;
@@ -306,6 +313,7 @@ async fn masters_that_hear_no_majority_of_the_metanodes_end_no_session() {
     assert!(!x.is_open_after(65).await);
 }
 
+/// Checks: PROTOCOL 12.
 #[tokio::test(start_paused = true)]
 async fn a_session_stays_while_the_leader_of_one_of_its_partitions_is_not_heard() {
     let x = Attached::among(&["a", "b", "c", "d", "e"]).await;

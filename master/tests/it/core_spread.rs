@@ -82,6 +82,7 @@ async fn a_new_metanode_gets_replicas_when_all_has_been_in_order_for_long() {
     }
 }
 
+/// Checks: SEMANTICS placement.
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_is_well_stays_when_another_one_is_lost() {
     let rig = cluster(3, 12, MasterSettings { heal_grace_ms: 60_000, ..quick_settings() }).await;
@@ -107,6 +108,7 @@ fn led(rig: &Rig) -> Vec<usize> {
     rig.view(|s| s.nodes().map(|n| s.partitions().filter(|p| leads(p, n.id)).count()).collect())
 }
 
+/// Checks: SEMANTICS placement.
 #[tokio::test(start_paused = true)]
 async fn leaders_are_spread_again_after_a_restart() {
     for balance_leaders in [true, false] {

@@ -50,6 +50,7 @@ async fn volumes_without_a_store_get_the_default_one_and_a_removed_store_is_free
     assert!(rig.store("aa").await.id > b.id, "the same bucket again, under a new number");
 }
 
+/// Checks: PROTOCOL 1.
 #[tokio::test(start_paused = true)]
 async fn unusable_stores_are_refused_with_the_reason() {
     let rig = Rig::start(&[], quick_settings(), None).await;
@@ -88,6 +89,7 @@ async fn only_stores_with_keys_have_an_sts() {
     assert!(!store.has_volume_keys());
 }
 
+/// Checks: PROTOCOL 50.
 #[tokio::test(start_paused = true)]
 async fn named_credentials_come_from_the_masters_directory() {
     let dir = tempfile::tempdir().unwrap();

@@ -18,6 +18,7 @@ async fn is_late(rig: &Rig, token: &ClusterToken) -> bool {
     info.problems.iter().any(|line| line.starts_with("metanode a:7401") && line.contains("newest cluster token"))
 }
 
+/// Checks: SEMANTICS rotation.
 #[tokio::test(start_paused = true)]
 async fn sessions_and_metanodes_outlive_changes_of_the_cluster_token() {
     let [a, b, c] = [b"the-token-number-a", b"the-token-number-b", b"the-token-number-c"]

@@ -115,6 +115,7 @@ async fn a_dead_node_is_replaced_during_creation_and_cleaned_when_it_returns() {
     assert_eq!(live, 9, "no replica leaked");
 }
 
+/// Checks: SEMANTICS permissions.
 #[tokio::test(start_paused = true)]
 async fn the_root_has_its_owner_before_the_volume_is_ready() {
     let rig = Rig::start(&["a", "b", "c"], quick_settings(), None).await;
@@ -166,6 +167,7 @@ async fn a_capacity_without_its_unit_is_refused() {
     assert_eq!(rig.refused(MasterCall::ExpandVolume("vol".into(), 20, 0)).await.error, FsError::Invalid);
 }
 
+/// Checks: SEMANTICS garbage-collection.
 #[tokio::test(start_paused = true)]
 async fn after_a_deletion_only_the_marker_is_left() {
     let rig = Rig::start(&["a", "b", "c"], quick_settings(), None).await;
@@ -198,6 +200,7 @@ async fn after_a_deletion_only_the_marker_is_left() {
     assert!(rig.nodes.0.lock().ended.contains(&(p, g.session)));
 }
 
+/// Checks: PROTOCOL 33; SEMANTICS garbage-collection.
 #[tokio::test(start_paused = true)]
 async fn the_sweep_takes_only_what_nobody_references() {
     let rig = Rig::start(&["a"], quick_settings(), None).await;
@@ -229,6 +232,7 @@ async fn the_sweep_takes_only_what_nobody_references() {
     assert_eq!(left, kept);
 }
 
+/// Checks: PROTOCOL 2.
 #[tokio::test(start_paused = true)]
 async fn ranges_are_granted_ahead_of_need() {
     let rig = Rig::start(&["a"], quick_settings(), None).await;

@@ -77,6 +77,7 @@ async fn later(by: Duration) {
     sleep_until(Instant::now() + by).await;
 }
 
+/// Checks: SEMANTICS token-scope.
 #[tokio::test(start_paused = true)]
 async fn a_browser_without_a_valid_cookie_sees_nothing_but_the_form() {
     let rig = cluster().await;
@@ -103,6 +104,7 @@ async fn a_browser_without_a_valid_cookie_sees_nothing_but_the_form() {
     }
 }
 
+/// Checks: SEMANTICS token-scope.
 #[tokio::test(start_paused = true)]
 async fn a_login_is_a_cookie_that_opens_the_page_and_nothing_else() {
     let rig = cluster().await;
@@ -139,6 +141,7 @@ async fn a_login_is_a_cookie_that_opens_the_page_and_nothing_else() {
     assert_eq!(get(&rig, "/ui/data", login.cookie()).await.status, 200);
 }
 
+/// Checks: SEMANTICS token-scope.
 #[tokio::test(start_paused = true)]
 async fn an_address_with_many_wrong_logins_has_to_wait() {
     let rig = cluster().await;

@@ -284,6 +284,7 @@ fn losing_a_master_is_invisible_to_callers() {
     assert!(nodes.0.lock().ended.iter().any(|(_, s)| *s == attached.session));
 }
 
+/// Checks: SEMANTICS server-failures.
 #[test]
 fn a_master_that_is_stopped_in_order_has_another_one_lead_first() {
     let dir = tempfile::tempdir().unwrap();
@@ -325,6 +326,7 @@ fn two_of_three_masters_gone_is_said_within_the_deadline() {
     assert!(told.is_some_and(|fault| peers[1..].iter().all(|peer| fault.text.contains(peer))), "{own:?}");
 }
 
+/// Checks: SEMANTICS authentication.
 #[test]
 fn people_use_http_and_strangers_get_nothing() {
     let dir = tempfile::tempdir().unwrap();
@@ -465,6 +467,7 @@ fn people_use_http_and_strangers_get_nothing() {
     runtime.block_on(strangers_on_grpc(addr));
 }
 
+/// Checks: SEMANTICS audit-log.
 #[test]
 fn administrative_calls_are_in_the_audit_log_and_monitoring_has_a_token_of_its_own() {
     let (dir, peers) = (tempfile::tempdir().unwrap(), free_ports(1));
@@ -547,6 +550,7 @@ fn a_map_watch_follows_the_leader_and_every_change() {
 }
 
 /// Masters a, b, c; c is away while a volume is created; a and b die, and b's disk is replaced by an empty one.
+/// Checks: SEMANTICS server-disks.
 #[test]
 fn a_master_with_an_empty_disk_forgets_nothing_for_the_cluster() {
     let dir = tempfile::tempdir().unwrap();
@@ -594,6 +598,7 @@ fn a_master_with_an_empty_disk_forgets_nothing_for_the_cluster() {
     assert_eq!(nodes.0.lock().destroyed, [], "a replica was destroyed");
 }
 
+/// Checks: SEMANTICS authentication.
 #[tokio::test]
 async fn off_loopback_a_master_does_not_begin_in_plain_text_by_itself() {
     let dir = tempfile::tempdir().unwrap();

@@ -79,6 +79,7 @@ impl Replica {
 mod tests {
     use super::*;
 
+    /// Checks: PROTOCOL 87.
     #[tokio::test(start_paused = true)]
     async fn a_hold_waits_for_proposals_in_flight_and_ends_by_itself() {
         let (gate, begun) = (ProposalGate::default(), Instant::now());

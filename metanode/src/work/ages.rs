@@ -49,6 +49,7 @@ mod tests {
 
     const S: u64 = 1_000_000_000;
 
+    /// Checks: PROTOCOL 32; SEMANTICS clocks.
     #[test]
     fn no_clock_but_that_since_boot_makes_anything_old() {
         let mut ages = Ages::new(20_000);

@@ -74,6 +74,7 @@ pub(super) async fn renew_permission(
 mod tests {
     use super::*;
 
+    /// Checks: PROTOCOL 88.
     #[test]
     fn held_objects_are_looked_at_again_from_the_first_point_that_went() {
         let needs =

@@ -23,6 +23,7 @@ use fusefs_types::{
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 use tonic::{Code, Request, metadata::MetadataValue};
 
+/// Checks: SEMANTICS authentication.
 #[tokio::test(start_paused = true)]
 async fn strangers_and_wrong_sessions_are_refused_before_anything_else() {
     let token = ClusterToken::new(b"0123456789abcdef0123").unwrap();
@@ -53,6 +54,7 @@ async fn strangers_and_wrong_sessions_are_refused_before_anything_else() {
 }
 
 /// The token file has reached one of two metanodes. Each leads one of the partitions, so they need each other.
+/// Checks: SEMANTICS rotation.
 #[tokio::test(start_paused = true)]
 async fn metanodes_with_the_old_and_the_new_token_work_together() {
     let [old, new] = [b"0123456789abcdef-old", b"0123456789abcdef-new"].map(|t| ClusterToken::new(t).unwrap());
@@ -74,6 +76,7 @@ fn access_token(token: &ClusterToken, id: u64, role: AccessRole, expires_s: u64)
     token.access_token(&AccessClaim { id, role, volume: VolumeId(0), read_only: false, node: String::new(), expires_s })
 }
 
+/// Checks: SEMANTICS token-scope.
 #[tokio::test(start_paused = true)]
 async fn monitoring_goes_on_without_masters_with_a_token_that_they_took_last() {
     let token = ClusterToken::new(b"0123456789abcdef0123").unwrap();
@@ -270,6 +273,7 @@ async fn ask_all_services(addr: &str, asker: &Envelope) -> Vec<(&'static str, bo
     all
 }
 
+/// Checks: PROTOCOL 50; SEMANTICS token-scope.
 #[tokio::test]
 async fn every_service_of_a_metanode_is_open_exactly_where_the_table_says() {
     let dir = tempfile::tempdir().unwrap();

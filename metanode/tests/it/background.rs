@@ -109,6 +109,7 @@ async fn files_that_were_closed_are_freed_without_asking() {
 
 /// Two clients have written in the same directories when everything dies. One of them comes back and makes and removes
 /// files; the other one never says a word again, and its session is not ended.
+/// Checks: PROTOCOL 22; SEMANTICS open-files.
 #[tokio::test(start_paused = true)]
 async fn a_silent_session_keeps_nothing_that_was_born_after_its_last_word() {
     let world = World::new(1, 1).await;
@@ -132,6 +133,7 @@ async fn a_silent_session_keeps_nothing_that_was_born_after_its_last_word() {
     assert_eq!(usage(&world, 1).await.inodes, 25, "for 25 names");
 }
 
+/// Checks: SEMANTICS open-files.
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_asks_and_a_silent_session_keeps_its_orphans_until_its_end() {
     let world = World::new(1, 1).await;
@@ -157,6 +159,7 @@ async fn a_new_leader_asks_and_a_silent_session_keeps_its_orphans_until_its_end(
     assert_eq!(client.create(Ino::ROOT, "late", NewNode::File).await.unwrap_err(), FsError::Stale);
 }
 
+/// Checks: SEMANTICS open-files.
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_knows_what_a_resting_session_holds() {
     let world = World::new(1, 1).await;
@@ -183,6 +186,7 @@ async fn a_new_leader_knows_what_a_resting_session_holds() {
     assert!(client.getattr(late).await.is_ok());
 }
 
+/// Checks: SEMANTICS client-kills.
 #[tokio::test(start_paused = true)]
 async fn a_new_process_of_a_session_is_asked_again_what_it_holds() {
     let world = World::new(1, 1).await;
@@ -241,6 +245,7 @@ async fn stored(client: &Client<'_>, text: &str, id: ObjectId) {
     client.write(Write::Commit(Commit { files: vec![file] })).await.unwrap();
 }
 
+/// Checks: PROTOCOL 32.
 #[tokio::test(start_paused = true)]
 async fn bodies_of_dead_objects_are_deleted_after_the_grace() {
     let world = World::new(1, 1).await;
@@ -265,6 +270,7 @@ async fn bodies_of_dead_objects_are_deleted_after_the_grace() {
 
 /// The masters may have had the partition go on without this replica, which lives behind a cut wire. What is dead to it
 /// may be in use there.
+/// Checks: PROTOCOL 32.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_the_masters_word_deletes_no_object() {
     let world = World::new(1, 1).await;
@@ -286,6 +292,7 @@ async fn a_leader_without_the_masters_word_deletes_no_object() {
 }
 
 /// An object lock in the bucket: all other objects go, the fault is told while it lasts, and then this object goes.
+/// Checks: SEMANTICS garbage-collection.
 #[tokio::test(start_paused = true)]
 async fn an_object_that_cannot_be_deleted_holds_back_no_other() {
     let world = World::new(1, 1).await;

@@ -109,6 +109,7 @@ async fn called_back(stream: &mut EventStream) -> CallBack {
     }
 }
 
+/// Checks: PROTOCOL 62.
 #[tokio::test(start_paused = true)]
 async fn a_delegate_of_an_idle_partition_hears_the_present_time() {
     let world = world(1, 1).await;
@@ -120,6 +121,7 @@ async fn a_delegate_of_an_idle_partition_hears_the_present_time() {
     assert!(stamp < next && next.0 - stamp.0 < 1_000_000_000, "{stamp:?}, then {next:?}");
 }
 
+/// Checks: PROTOCOL 64.
 #[tokio::test(start_paused = true)]
 async fn others_see_what_was_answered_as_soon_as_the_directory_is_returned() {
     let world = world(3, 1).await;
@@ -140,6 +142,7 @@ async fn others_see_what_was_answered_as_soon_as_the_directory_is_returned() {
     assert_eq!(world.fsck().await, Vec::<String>::new());
 }
 
+/// Checks: PROTOCOL 65.
 #[tokio::test(start_paused = true)]
 async fn a_silent_delegate_is_waited_for_once_and_loses_only_what_others_have_changed() {
     let world = world(1, 1).await;
@@ -167,6 +170,7 @@ async fn a_silent_delegate_is_waited_for_once_and_loses_only_what_others_have_ch
     assert_eq!(b.lookup(others[1], "lost").await, Ok(None));
 }
 
+/// Checks: PROTOCOL 65.
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_counts_the_silence_of_a_delegate_before_any_request_waits() {
     let world = world(1, 1).await;
@@ -180,6 +184,7 @@ async fn a_new_leader_counts_the_silence_of_a_delegate_before_any_request_waits(
     assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
 }
 
+/// Checks: PROTOCOL 65.
 #[tokio::test(start_paused = true)]
 async fn a_late_batch_recalls_the_directory_from_its_next_delegate() {
     let world = World::new(1, 1).await;
@@ -217,6 +222,7 @@ async fn create_patiently(client: &Client<'_>, dir: Ino, text: &str) -> FsResult
     }
 }
 
+/// Checks: PROTOCOL 65; SEMANTICS paused-mounts.
 #[tokio::test(start_paused = true)]
 async fn a_delegate_that_pauses_for_five_minutes_loses_nothing_and_no_name_is_created_twice() {
     let world = patient_world().await;
@@ -236,6 +242,7 @@ async fn a_delegate_that_pauses_for_five_minutes_loses_nothing_and_no_name_is_cr
     assert_eq!(b.lookup(dir, "f").await, Ok(Some(Ino(given.numbers[0].0 + 1))));
 }
 
+/// Checks: SEMANTICS paused-mounts.
 #[tokio::test(start_paused = true)]
 async fn the_wait_for_a_silent_delegate_ends_with_its_session_or_after_ten_minutes() {
     for (ended_after_s, waited_s) in [(30, 30), (3_600, 600)] {
@@ -259,6 +266,7 @@ async fn the_wait_for_a_silent_delegate_ends_with_its_session_or_after_ten_minut
 }
 
 /// Others would wait for as long as it likes.
+/// Checks: PROTOCOL 65.
 #[tokio::test(start_paused = true)]
 async fn only_its_delegate_keeps_a_delegation_alive() {
     let world = world(1, 1).await;
@@ -347,6 +355,7 @@ async fn to_say_that_it_lives_costs_a_delegate_no_commit() {
     assert_eq!((answer.mark, answer.over, proposed()), (1, None, before));
 }
 
+/// Checks: PROTOCOL 64.
 #[tokio::test(start_paused = true)]
 async fn a_delegate_without_an_event_stream_hears_with_the_next_answer_that_others_wait() {
     let world = world(1, 1).await;
@@ -374,6 +383,7 @@ async fn a_delegate_without_an_event_stream_hears_with_the_next_answer_that_othe
 }
 
 /// Its answer is lost with the leader. The next one gets it again, by another way.
+/// Checks: PROTOCOL 61.
 #[tokio::test(start_paused = true)]
 async fn a_batch_that_comes_again_counts_once() {
     let world = world(3, 1).await;
@@ -399,6 +409,7 @@ async fn a_batch_that_comes_again_counts_once() {
 }
 
 /// The batch makes the file, opens it and removes its name. All that is known of it elsewhere comes with the batch.
+/// Checks: PROTOCOL 67.
 #[tokio::test(start_paused = true)]
 async fn a_file_that_a_batch_opens_and_removes_stays_until_it_is_closed() {
     for held in [true, false] {
@@ -420,6 +431,7 @@ async fn a_file_that_a_batch_opens_and_removes_stays_until_it_is_closed() {
 }
 
 /// It may have opened the file by itself before it fell silent. The next leader has only the log.
+/// Checks: PROTOCOL 65; SEMANTICS late-changes.
 #[tokio::test(start_paused = true)]
 async fn a_file_that_others_remove_from_the_directory_of_a_silent_delegate_waits_for_its_word() {
     let world = world(1, 1).await;
@@ -443,6 +455,7 @@ async fn a_file_that_others_remove_from_the_directory_of_a_silent_delegate_waits
     eventually("it is freed", || async { usage(&world, 1).await.orphans == 0 }).await;
 }
 
+/// Checks: PROTOCOL 64.
 #[tokio::test(start_paused = true)]
 async fn a_rename_from_another_partition_has_the_directory_returned() {
     let world = world(1, 2).await;

@@ -16,6 +16,7 @@ async fn pause(ms: u64) {
 }
 
 /// Two metanodes with one partition each, so that every transaction goes over the network.
+/// Checks: SEMANTICS atomic-operations.
 #[tokio::test(start_paused = true)]
 async fn an_answer_that_cannot_be_read_is_no_verdict() {
     let world = World::apart().await;
@@ -35,6 +36,7 @@ async fn an_answer_that_cannot_be_read_is_no_verdict() {
 }
 
 /// The other metanode can be reached all the time, so only the time tells that its answer will not come.
+/// Checks: SEMANTICS atomic-operations.
 #[tokio::test(start_paused = true)]
 async fn a_lost_step_is_sent_again_before_clients_give_up() {
     let world = World::apart().await;
@@ -51,6 +53,7 @@ async fn a_lost_step_is_sent_again_before_clients_give_up() {
     assert!(begin.elapsed() < Duration::from_secs(5), "it took {:?}", begin.elapsed());
 }
 
+/// Checks: PROTOCOL 21; SEMANTICS server-failures.
 #[tokio::test(start_paused = true)]
 async fn directories_are_not_put_where_nobody_answers() {
     let world = World::new(3, 2).await;
@@ -73,6 +76,7 @@ async fn directories_are_not_put_where_nobody_answers() {
     assert!(seen[0] > 0 && seen[1] > 0, "the others are still used: {seen:?}");
 }
 
+/// Checks: SEMANTICS atomic-operations.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_was_cut_off_takes_no_close() {
     let world = World::new(3, 1).await;
@@ -94,6 +98,7 @@ async fn a_leader_that_was_cut_off_takes_no_close() {
     assert_eq!(client.read(close).await, Ok(ReadReply::Closed));
 }
 
+/// Checks: SEMANTICS network-failures.
 #[tokio::test(start_paused = true)]
 async fn a_node_learns_from_the_masters_who_moved() {
     let world = World::new(1, 1).await;
@@ -107,6 +112,7 @@ async fn a_node_learns_from_the_masters_who_moved() {
 }
 
 /// The nodes here take themselves to be newer than what their replicas know: an upgraded leader among older followers.
+/// Checks: PROTOCOL 4.
 #[tokio::test(start_paused = true)]
 async fn a_newer_leader_says_nothing_that_stops_older_followers() {
     let world = World::new(3, 1).await;

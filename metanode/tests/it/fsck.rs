@@ -46,6 +46,7 @@ async fn moved(client: &Client<'_>, (two, one): (Ino, Ino), text: &str) {
     client.write(Write::Rename(rename)).await.unwrap();
 }
 
+/// Checks: PROTOCOL 72.
 #[tokio::test(start_paused = true)]
 async fn damage_across_partitions_is_found_and_corrected() {
     let world = World::new(3, 2).await;

@@ -41,6 +41,7 @@ async fn overtakes(client: &Client<'_>, write: Write, end: Instant) -> bool {
     Instant::now() < end
 }
 
+/// Checks: PROTOCOL 54; SEMANTICS exact-names.
 #[tokio::test(start_paused = true)]
 async fn only_changes_of_names_by_others_wait_for_a_lease_and_then_there_is_none_for_a_time() {
     let world = World::new(3, 1).await;
@@ -56,6 +57,7 @@ async fn only_changes_of_names_by_others_wait_for_a_lease_and_then_there_is_none
     lease(&holder, dir).await;
 }
 
+/// Checks: PROTOCOL 54.
 #[tokio::test(start_paused = true)]
 async fn a_delegation_waits_for_a_lease_and_no_lease_is_granted_beside_it() {
     let world = World::new(1, 1).await;
@@ -70,6 +72,7 @@ async fn a_delegation_waits_for_a_lease_and_no_lease_is_granted_beside_it() {
     assert!(may_lease(&other) && !may_lease(&holder));
 }
 
+/// Checks: PROTOCOL 54.
 #[tokio::test(start_paused = true)]
 async fn a_rename_between_partitions_waits_for_the_leases_of_both() {
     let world = World::apart().await;
@@ -118,6 +121,7 @@ async fn next_leader_overtakes(nodes: usize, breaks_promise: bool) -> bool {
     overtakes(&other, create(Ino::ROOT, "f", NewNode::File), end).await
 }
 
+/// Checks: PROTOCOL 55.
 #[tokio::test(start_paused = true)]
 async fn no_leader_is_elected_before_the_leases_of_the_last_one_have_ended() {
     for nodes in [1, 3] {

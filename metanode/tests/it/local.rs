@@ -111,6 +111,7 @@ async fn delegations_wait_until_all_replicas_know_them() {
     assert_eq!(answer.map_err(|refusal| refusal.error), Err(FsError::NotSupported));
 }
 
+/// Checks: PROTOCOL 34.
 #[tokio::test(start_paused = true)]
 async fn state_and_inline_bytes_survive_restarts_from_log_and_from_checkpoint() {
     let world = World::new(1, 1).await;
@@ -189,6 +190,7 @@ async fn one_attach_serves_all_concurrent_requests_of_a_session() {
     assert_eq!(ended.create(Ino::ROOT, "x", NewNode::File).await.unwrap_err(), FsError::Stale);
 }
 
+/// Checks: PROTOCOL 15; SEMANTICS exactly-once.
 #[tokio::test(start_paused = true)]
 async fn a_retry_with_the_same_op_id_gets_the_stored_reply() {
     let world = World::new(1, 1).await;
@@ -204,6 +206,7 @@ async fn a_retry_with_the_same_op_id_gets_the_stored_reply() {
     assert_eq!(client.write_as(op, other).await, Err(FsError::FingerprintMismatch));
 }
 
+/// Checks: PROTOCOL 17.
 #[tokio::test(start_paused = true)]
 async fn keys_of_others_and_strange_volumes_are_wrong_range() {
     let world = World::new(1, 2).await;
@@ -222,6 +225,7 @@ async fn keys_of_others_and_strange_volumes_are_wrong_range() {
     assert_eq!(statfs(9).await.unwrap_err().error, FsError::WrongRange);
 }
 
+/// Checks: PROTOCOL 15; SEMANTICS exactly-once.
 #[tokio::test(start_paused = true)]
 async fn another_replica_takes_over_and_knows_the_replies() {
     let world = World::new(3, 1).await;

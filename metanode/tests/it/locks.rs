@@ -60,6 +60,7 @@ fn turn(ino: Ino) -> Option<Vec<LockTurn>> {
     Some(vec![LockTurn { ino, owner: Some(OWNER) }])
 }
 
+/// Checks: SEMANTICS data-under-a-lock.
 #[tokio::test(start_paused = true)]
 async fn a_grant_says_how_long_ago_another_session_gave_up_a_lock() {
     let world = World::new(1, 1).await;
@@ -77,6 +78,7 @@ async fn a_grant_says_how_long_ago_another_session_gave_up_a_lock() {
     assert!(matches!(quiet[..], [(4..), (4..), 0]), "{quiet:?} s");
 }
 
+/// Checks: PROTOCOL 77.
 #[tokio::test(start_paused = true)]
 async fn each_lock_that_goes_is_told_to_the_next_caller_only() {
     const CALLERS: u128 = 8;
@@ -146,6 +148,7 @@ async fn a_caller_that_never_comes_back_loses_its_turn() {
 }
 
 /// An attempt that is kept back is refused for good: its copy may arrive when the lock is free, and the caller gone.
+/// Checks: PROTOCOL 77.
 #[tokio::test(start_paused = true)]
 async fn a_late_copy_of_an_attempt_that_was_kept_back_gets_no_lock() {
     let world = World::new(1, 1).await;
@@ -163,6 +166,7 @@ async fn a_late_copy_of_an_attempt_that_was_kept_back_gets_no_lock() {
     assert!(lock(&a, ino, LockOp::Write, false).await, "the lock is free");
 }
 
+/// Checks: PROTOCOL 77.
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_knows_the_locks_and_hears_of_the_waiters_from_themselves() {
     let world = World::new(1, 1).await;

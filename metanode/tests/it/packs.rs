@@ -51,6 +51,7 @@ pub async fn sleep(secs: u64) {
     tokio::time::sleep_until(Instant::now() + Duration::from_secs(secs)).await;
 }
 
+/// Checks: PROTOCOL 34; SEMANTICS file-sizes.
 #[tokio::test(start_paused = true)]
 async fn a_hundred_small_files_cost_one_upload_and_their_object_goes_with_the_last() {
     let world = World::new(1, 1).await;
@@ -95,6 +96,7 @@ async fn a_hundred_small_files_cost_one_upload_and_their_object_goes_with_the_la
     assert_eq!(raw.keys().len(), 0);
 }
 
+/// Checks: PROTOCOL 32.
 #[tokio::test(start_paused = true)]
 async fn what_is_left_of_mostly_dead_objects_moves_and_they_go() {
     const OBJECTS: u64 = 17; // together they waste 64 MiB

@@ -28,6 +28,7 @@ fn spec() -> ReplicaSpec {
     }
 }
 
+/// Checks: SEMANTICS server-disks.
 #[tokio::test(start_paused = true)]
 async fn a_replica_is_made_once_and_never_from_a_number_that_means_something_else() {
     let world = World::new(1, 2).await;
@@ -186,6 +187,7 @@ async fn write_after_a_move(joins_unfenced: bool) -> FsResult<()> {
     client.create(Ino::ROOT, "after", NewNode::File).await.map(drop)
 }
 
+/// Checks: PROTOCOL 14.
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_joined_refuses_sessions_that_had_ended_before() {
     assert_eq!(write_after_a_move(false).await, Err(FsError::Stale));

@@ -46,6 +46,7 @@ async fn a_full_node_takes_the_commit_steps_of_transactions() {
     assert!(!a_transaction_ends_on_a_full_node(true).await, "the injected bug is not noticed");
 }
 
+/// Checks: SEMANTICS full-servers.
 #[tokio::test(start_paused = true)]
 async fn a_full_node_refuses_growth_and_takes_what_frees() {
     let world = World::new(1, 1).await;

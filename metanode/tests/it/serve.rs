@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until};
 const ONE: PartitionId = PartitionId(1);
 const ROOT: Read = Read::GetAttr { ino: Ino::ROOT };
 
+/// Checks: PROTOCOL 13.
 #[tokio::test(start_paused = true)]
 async fn only_a_partition_that_knows_the_living_session_proves_it() {
     let world = World::new(1, 1).await;
@@ -43,6 +44,7 @@ async fn only_a_partition_that_knows_the_living_session_proves_it() {
     assert_eq!(lease(Envelope { token: newer, ..asks(true) }).await, Err(FsError::Fenced));
 }
 
+/// Checks: PROTOCOL 11; SEMANTICS ended-sessions.
 #[tokio::test(start_paused = true)]
 async fn a_session_reads_nothing_when_its_end_is_over_everywhere() {
     let world = World::new(1, 1).await;
@@ -60,6 +62,7 @@ async fn a_session_reads_nothing_when_its_end_is_over_everywhere() {
     assert_eq!(client.getattr(Ino::ROOT).await.unwrap_err(), FsError::Fenced);
 }
 
+/// Checks: PROTOCOL 11; SEMANTICS ended-sessions.
 #[tokio::test(start_paused = true)]
 async fn reads_wait_for_no_master_that_is_away() {
     let world = World::new(1, 1).await;
@@ -92,6 +95,7 @@ async fn reads_wait_for_no_master_that_is_away() {
     panic!("a session that has ended still reads");
 }
 
+/// Checks: PROTOCOL 50; SEMANTICS token-scope.
 #[tokio::test(start_paused = true)]
 async fn a_session_stays_within_the_limits_of_its_secret() {
     let token = ClusterToken::new(b"a-token-of-this-cluster").unwrap();
@@ -146,6 +150,7 @@ async fn a_session_stays_within_the_limits_of_its_secret() {
 }
 
 /// The masters answered a detaching orchestrator although the partition could not log the end of the session.
+/// Checks: PROTOCOL 14.
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_heard_of_a_sessions_end_does_not_serve_it_when_it_leads() {
     let world = World::new(3, 1).await;

@@ -241,6 +241,7 @@ async fn one_port_serves_clients_masters_and_people_across_a_restart() {
 }
 
 /// The first ones go over gRPC, until a connection without HTTP is there.
+/// Checks: PROTOCOL 50.
 #[tokio::test]
 async fn operations_of_a_mount_do_without_http_and_mean_the_same() {
     let dir = tempfile::tempdir().unwrap();
@@ -273,6 +274,7 @@ async fn operations_of_a_mount_do_without_http_and_mean_the_same() {
 }
 
 /// As `fusefs fsck` does. What the masters do is not for people, whatever their role is.
+/// Checks: PROTOCOL 50.
 #[tokio::test]
 async fn admins_check_partitions_with_access_tokens_that_the_masters_know() {
     let dir = tempfile::tempdir().unwrap();
@@ -313,6 +315,7 @@ async fn admins_check_partitions_with_access_tokens_that_the_masters_know() {
     running.end().await.unwrap();
 }
 
+/// Checks: SEMANTICS audit-log.
 #[tokio::test]
 async fn corrections_of_fsck_are_in_the_audit_log_and_orders_of_the_masters_are_not() {
     let dir = tempfile::tempdir().unwrap();
@@ -365,6 +368,7 @@ async fn corrections_of_fsck_are_in_the_audit_log_and_orders_of_the_masters_are_
 }
 
 /// The masters ended a session while its partition's metanode was away.
+/// Checks: PROTOCOL 14.
 #[tokio::test]
 async fn a_metanode_that_returns_serves_no_session_that_ended_meanwhile() {
     let dir = tempfile::tempdir().unwrap();
@@ -401,6 +405,7 @@ async fn last_words(settings: MetanodeSettings) -> String {
     ended.unwrap_err().to_string()
 }
 
+/// Checks: SEMANTICS authentication.
 #[tokio::test]
 async fn what_cannot_work_says_why() {
     let dir = tempfile::tempdir().unwrap();

@@ -8,6 +8,7 @@ use fusefs_types::{
     ops::{Append, NewNode, Piece, Write},
 };
 
+/// Checks: SEMANTICS file-sizes.
 #[tokio::test(start_paused = true)]
 async fn joined_puts_survive_checkpoints_and_replays() {
     for seed in 1..=6 {

@@ -34,6 +34,7 @@ async fn all_are_packed(world: &World) {
     eventually("all are packed", || async { usage(world, 1).await.inline_bytes == 0 }).await;
 }
 
+/// Checks: PROTOCOL 94.
 #[tokio::test(start_paused = true)]
 async fn staged_files_are_packed_soon_also_by_the_next_leader() {
     let world = World::new(3, 1).await;
@@ -64,6 +65,7 @@ async fn staged_files_are_packed_soon_also_by_the_next_leader() {
     assert_eq!(world.fsck().await, Vec::<String>::new());
 }
 
+/// Checks: PROTOCOL 29.
 #[tokio::test(start_paused = true)]
 async fn a_checkpoint_waits_until_staged_data_is_packed() {
     const FILES: usize = 360; // twice as many are just over the log between two checkpoints
@@ -91,6 +93,7 @@ async fn a_checkpoint_waits_until_staged_data_is_packed() {
     }
 }
 
+/// Checks: PROTOCOL 94.
 #[tokio::test(start_paused = true)]
 async fn a_full_partition_refuses_staging_for_good_under_that_operation_and_makes_room() {
     const MOST: u64 = 2 << 20;

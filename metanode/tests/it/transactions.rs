@@ -122,6 +122,7 @@ async fn every_kind_on_one_node() {
 }
 
 /// The way through a third node, and the direct one as well, late: a step is executed once.
+/// Checks: PROTOCOL 18.
 #[tokio::test(start_paused = true)]
 async fn every_kind_with_each_step_passed_on_and_sent_again() {
     let world = World::apart_beside_a_third().await;
@@ -130,6 +131,7 @@ async fn every_kind_with_each_step_passed_on_and_sent_again() {
     assert!(world.net.relayed.load(Ordering::Relaxed) > 0);
 }
 
+/// Checks: PROTOCOL 20.
 #[tokio::test(start_paused = true)]
 async fn every_kind_across_three_nodes() {
     let world = World::new(3, 3).await;
@@ -138,6 +140,7 @@ async fn every_kind_across_three_nodes() {
 
 /// A coordinator that dies in the middle: the next leader finishes the transaction, and the client's retry gets its
 /// reply.
+/// Checks: PROTOCOL 7.
 #[tokio::test(start_paused = true)]
 async fn a_transaction_survives_its_coordinator() {
     let world = World::new(3, 2).await;
@@ -160,6 +163,7 @@ async fn a_transaction_survives_its_coordinator() {
     at_rest(&world).await;
 }
 
+/// Checks: PROTOCOL 19.
 #[tokio::test(start_paused = true)]
 async fn colliding_renames_end_without_locks() {
     let world = World::new(1, 2).await;
@@ -185,6 +189,7 @@ async fn colliding_renames_end_without_locks() {
 
 /// Files, directories, links and pipes; in one directory, in two of one partition, and in two partitions. The second
 /// exchange of a pair finds each inode in another partition than its name.
+/// Checks: SEMANTICS special-renames.
 #[tokio::test(start_paused = true)]
 async fn every_pair_of_names_changes_places() {
     let world = World::new(3, 3).await;
@@ -215,6 +220,7 @@ async fn every_pair_of_names_changes_places() {
     at_rest(&world).await;
 }
 
+/// Checks: SEMANTICS special-renames.
 #[tokio::test(start_paused = true)]
 async fn impossible_exchanges_are_refused() {
     let world = World::new(1, 3).await;
@@ -239,6 +245,7 @@ async fn impossible_exchanges_are_refused() {
 }
 
 /// A metanode of an earlier version would stop its replica at a command that it does not know.
+/// Checks: SEMANTICS special-renames.
 #[tokio::test(start_paused = true)]
 async fn whiteouts_wait_until_all_replicas_know_them() {
     let world = World::new(3, 2).await;
@@ -297,6 +304,7 @@ async fn what_other_partitions_have_of_a_directory_counts_for_its_quota() {
 }
 
 /// The masters raise the partitions of a volume one after the other, and those of earlier versions not at all.
+/// Checks: SEMANTICS special-renames.
 #[tokio::test(start_paused = true)]
 async fn an_exchange_with_a_partition_that_does_not_know_it_is_refused_and_locks_nothing() {
     let world = World::apart().await;
@@ -319,6 +327,7 @@ async fn an_exchange_with_a_partition_that_does_not_know_it_is_refused_and_locks
 
 /// Wherever its inode is: in the partition of the old name, in that of the new one, or in a third one. While there may
 /// be replicas of the earlier version, only the first case takes one round.
+/// Checks: SEMANTICS atomic-operations.
 #[tokio::test(start_paused = true)]
 async fn a_file_moves_to_another_partition_in_one_round_of_steps() {
     const ROUND_MS: u64 = 1_000;
@@ -372,6 +381,7 @@ async fn more_transactions_than_steps_may_be_under_way_all_end() {
 }
 
 /// The ctime of a file elsewhere is noted while another partition refuses its new name.
+/// Checks: SEMANTICS atomic-operations.
 #[tokio::test(start_paused = true)]
 async fn a_refused_move_of_a_file_that_lives_elsewhere_leaves_nothing_locked() {
     let world = World::three_apart().await;

@@ -32,6 +32,7 @@ async fn unlink(client: &Client<'_>, text: &str) {
     client.write(Write::Unlink(unlink)).await.unwrap();
 }
 
+/// Checks: SEMANTICS trash.
 #[tokio::test(start_paused = true)]
 async fn removed_files_are_kept_for_their_time_whoever_leads() {
     let world = World::new(1, 1).await;

@@ -294,6 +294,7 @@ fn names_are_checked_on_the_way_in() {
     }
 }
 
+/// Checks: PROTOCOL 4.
 #[test]
 fn what_a_newer_binary_sends_asks_for_an_upgrade() {
     // Field 9000 of the oneof: unknown here, so the oneof is empty.

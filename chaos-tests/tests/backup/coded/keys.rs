@@ -200,6 +200,7 @@ fn die_in_rekey(stack: &mut Stack, keys: &KeyDir, steps: &Path, step: &str) -> R
     ended.and(dead.context("no master has died"))
 }
 
+/// Checks: PROTOCOL 104.
 #[test]
 fn a_logged_key_opens_the_bucket_unless_a_bug_is_planted() -> Result<()> {
     for bug in ["", "keyring-after-log"] {
@@ -243,6 +244,7 @@ fn points_that_are_copied_into_a_new_store_keep_their_own_key() -> Result<()> {
     ensure_volume(&mut stack, "work", &tree)
 }
 
+/// Checks: PROTOCOL 104.
 #[test]
 fn a_leader_may_die_or_pause_in_a_key_change_under_two_mounts() -> Result<()> {
     let steps = scratch()?;

@@ -3,6 +3,7 @@
 use super::*;
 use fusefs_chaos_tests::{shell::sh, stack::program};
 
+/// Checks: PROTOCOL 103.
 #[test]
 fn earlier_releases_are_refused_before_any_upload() -> Result<()> {
     let (mut stack, gate, _keys) = start(ONE, BOTH, &[])?;

@@ -62,6 +62,7 @@ fn leaks(options: &str) -> Result<[Vec<&'static str>; 2]> {
     Ok([marks_in(&gate.record()), marks_in(&contents(&cache)?)])
 }
 
+/// Checks: PROTOCOL 103.
 #[test]
 fn marked_text_is_in_no_request_and_no_cache_file() -> Result<()> {
     assert_eq!(leaks(" --encrypt first")?, [[""; 0]; 2]);
@@ -91,6 +92,7 @@ fn a_decoder_from_the_manual_opens_stored_objects() -> Result<()> {
     Ok(())
 }
 
+/// Checks: PROTOCOL 104.
 #[test]
 fn no_key_is_on_a_disk_or_in_any_output_unless_a_bug_is_planted() -> Result<()> {
     for bug in ["", "key-in-log"] {

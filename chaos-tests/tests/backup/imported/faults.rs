@@ -13,6 +13,7 @@ fn under_way(stack: &Stack, lake: &SourceBucket, line: &str, requests: u64) -> R
     eventually(SOON, || Ok(lake.gate.requests() >= before + requests)).map(|()| child)
 }
 
+/// Checks: SEMANTICS imported-files.
 #[test]
 fn random_writes_on_two_mounts_survive_copies_and_kills() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, Shape { masters: 3, metanodes: 3 }, ENV)?;

@@ -37,6 +37,7 @@ fn serve(keys: &[&str]) -> Result<String> {
     Ok(add)
 }
 
+/// Checks: PROTOCOL 107.
 #[test]
 fn odd_keys_are_named_and_a_short_listing_deletes_nothing_unless_a_bug_is_planted() -> Result<()> {
     let (mut stack, long) = (Stack::start(ONE)?, "n".repeat(256));

@@ -4,6 +4,7 @@ use super::*;
 use fusefs_chaos_tests::{replay::mounted::metric, stack::MountedClient};
 use nix::sys::signal::Signal;
 
+/// Checks: SEMANTICS imported-files.
 #[test]
 fn a_refresh_follows_the_source_and_keeps_what_users_made() -> Result<()> {
     for plant in ["", "files-apart"] {
@@ -45,6 +46,7 @@ fn a_refresh_follows_the_source_and_keeps_what_users_made() -> Result<()> {
     Ok(())
 }
 
+/// Checks: PROTOCOL 107.
 #[test]
 fn a_paused_writer_keeps_its_file_through_a_failover_unless_a_bug_is_planted() -> Result<()> {
     for bug in ["", "supersedes-open"] {
@@ -69,6 +71,7 @@ fn a_paused_writer_keeps_its_file_through_a_failover_unless_a_bug_is_planted() -
     Ok(())
 }
 
+/// Checks: PROTOCOL 106; SEMANTICS imported-files.
 #[test]
 fn a_replaced_object_gives_old_bytes_or_eio_unless_a_bug_is_planted() -> Result<()> {
     for kind in [S3Kind::Versitygw, S3Kind::Minio, S3Kind::Rclone] {

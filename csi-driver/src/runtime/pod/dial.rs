@@ -42,6 +42,7 @@ mod tests {
     use super::*;
     use fusefs_mount_host::sys;
 
+    /// Checks: PROTOCOL 47; SEMANTICS fuse-pods.
     #[test]
     fn a_pod_cannot_lead_us_elsewhere() {
         let dir = tempfile::tempdir().unwrap();

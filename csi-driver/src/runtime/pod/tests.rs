@@ -92,6 +92,7 @@ fn asked(listener: &OwnedFd) -> Channel {
     }
 }
 
+/// Checks: SEMANTICS fuse-pods.
 #[tokio::test(flavor = "current_thread")]
 async fn a_stopped_fuse_pod_holds_up_no_other_call() {
     let dir = tempfile::tempdir().unwrap();
@@ -190,6 +191,7 @@ async fn no_journal_is_put_aside_while_the_masters_know_its_session() {
 }
 
 /// Each new journal takes room on the node's disk, and the pod alone says when it needs one.
+/// Checks: PROTOCOL 47.
 #[tokio::test]
 async fn a_pod_gets_no_endless_number_of_journals() {
     let dir = tempfile::tempdir().unwrap();

@@ -179,6 +179,7 @@ mod tests {
         pages.iter().filter(|p| **p & 1 == 1).count()
     }
 
+    /// Checks: PROTOCOL 44.
     #[test]
     fn a_reader_buffer_is_resident_from_the_start_and_usable() {
         let mut b = Pinned::new(16 * PAGE).unwrap();

@@ -194,6 +194,7 @@ fn exercise_and_keep(bytes: &[u8]) {
     }
 }
 
+/// Checks: PROTOCOL 46.
 #[test]
 fn every_opcode_becomes_what_it_says() {
     let samples = samples();

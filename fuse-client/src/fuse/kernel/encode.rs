@@ -283,6 +283,7 @@ mod tests {
         assert_eq!((&plus[..ENTRY], plus.len()), (&[0u8; ENTRY][..], 160));
     }
 
+    /// Checks: SEMANTICS file-handles.
     #[test]
     fn numbers_of_32_bits_differ_until_a_partition_has_used_its_share() {
         let root = Root(Ino(1), MountUsers::default(), true);
@@ -296,6 +297,7 @@ mod tests {
         assert!([1 << 32, (1 << 32) + 1].iter().all(|ino| root.shown(Ino(*ino)) > 1));
     }
 
+    /// Checks: PROTOCOL 43.
     #[test]
     fn no_error_becomes_enosys() {
         for e in FsError::ALL {

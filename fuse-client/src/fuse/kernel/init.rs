@@ -338,6 +338,7 @@ mod tests {
         InitIn { major: 7, minor: 45, max_readahead: 128 << 10, flags }
     }
 
+    /// Checks: PROTOCOL 43.
     #[test]
     fn only_what_the_kernel_has_is_taken_and_the_reply_has_its_size() {
         let InitAnswer::Record(record) = negotiate(&ask(u64::MAX), InitOptions::default()) else { panic!() };
@@ -389,6 +390,7 @@ mod tests {
     }
 
     /// Released clients resume records of version 1 only.
+    /// Checks: PROTOCOL 43.
     #[test]
     fn only_a_record_that_older_clients_refuse_leaves_privileges_to_the_client() {
         let negotiated = |offered, portable| {

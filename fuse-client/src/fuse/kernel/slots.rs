@@ -371,6 +371,7 @@ mod tests {
         slots.occupied().unwrap().iter().map(|h| (h.message().len(), h.kept_reply().is_some())).collect()
     }
 
+    /// Checks: PROTOCOL 44.
     #[test]
     fn a_request_stays_until_it_is_answered_and_its_reply_is_kept() {
         let file = SlotFile::create().unwrap();

@@ -2,6 +2,7 @@
 
 use super::*;
 
+/// Checks: PROTOCOL 45.
 #[test]
 fn handles_survive_packing() {
     for flags in [0, libc::O_RDWR | libc::O_APPEND, libc::O_WRONLY | libc::O_DIRECT | libc::O_SYNC, i32::MIN, -1] {
@@ -28,6 +29,7 @@ fn an_inode_is_held_from_first_open_to_last_close() {
     assert!(!t.release(Ino(5), c), "nobody asked");
 }
 
+/// Checks: SEMANTICS following-a-file.
 #[test]
 fn what_bypasses_the_page_cache_never_makes_a_file_longer_that_is_read_through_it() {
     const READ: i32 = libc::O_RDONLY;
@@ -154,6 +156,7 @@ fn a_removed_directory_is_known_to_the_next_process_until_it_is_forgotten() {
     assert!(t.release(Ino(5), fh));
 }
 
+/// Checks: PROTOCOL 45; SEMANTICS client-kills.
 #[test]
 fn handles_survive_the_process_and_a_resent_open_is_one_open() {
     let file = tempfile::tempfile().unwrap();

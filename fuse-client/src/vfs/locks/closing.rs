@@ -78,6 +78,7 @@ impl Locks {
 mod tests {
     use super::*;
 
+    /// Checks: SEMANTICS lock-release.
     #[test]
     fn the_children_of_a_holder_announce_few_closes() {
         let (process, other) = (std::process::id(), std::os::unix::process::parent_id());

@@ -17,6 +17,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<World, String> {
     world.delete_everything().map(|()| world)
 }
 
+/// Checks: PROTOCOL 88, 89, 92, 93; SEMANTICS clones.
 #[test]
 fn no_needed_object_is_deleted_and_none_is_left() {
     let mut seen = std::collections::BTreeMap::<&str, u64>::new();

@@ -602,6 +602,7 @@ proptest! {
     }
 }
 
+/// Checks: PROTOCOL 4.
 #[test]
 fn newer_snapshots_ask_for_an_upgrade() {
     let mut bytes = Vec::new();

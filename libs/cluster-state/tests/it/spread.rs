@@ -82,6 +82,7 @@ fn replicas_in_one_zone_are_taken_apart_once_all_metanodes_have_a_zone() {
     assert_eq!(next(&s, &facts), None);
 }
 
+/// Checks: SEMANTICS placement.
 #[test]
 fn a_metanode_without_a_zone_brings_no_replicas_closer_together() {
     let mut s = roomy(3, 12, 3);
@@ -108,6 +109,7 @@ fn replicas_on_one_host_are_taken_apart() {
     assert_eq!(next(&s, &facts), None);
 }
 
+/// Checks: SEMANTICS placement.
 #[test]
 fn nothing_is_spread_while_anything_else_is_to_be_done() {
     let mut s = roomy(5, 2, 3);
@@ -243,6 +245,7 @@ fn leaders_are_spread_over_zones_and_hosts_where_metanodes_stay_as_even() {
     assert_eq!(led(&s, &facts), [3, 3, 3]);
 }
 
+/// Checks: SEMANTICS placement.
 #[test]
 fn no_leader_hands_over_to_an_unfit_metanode() {
     let mut s = roomy(3, 9, 3);
@@ -266,6 +269,7 @@ fn no_leader_hands_over_to_an_unfit_metanode() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
 
+    /// Checks: SEMANTICS placement.
     #[test]
     fn spreading_comes_to_an_end_and_never_goes_back(
         places in vec((0..4u8, 0..6u8), 3..8), sizes in vec(0..4096u64, 1..20), replicas in 1..4u32, away in 1..4u128

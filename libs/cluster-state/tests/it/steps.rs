@@ -100,6 +100,7 @@ fn sweeps_have_two_rounds_and_clean_closes_none() {
     assert_eq!(s.sweeps().count(), 0);
 }
 
+/// Checks: PROTOCOL 2.
 #[test]
 fn a_grant_that_has_not_arrived_is_not_granted_twice() {
     let mut s = ready();
@@ -113,6 +114,7 @@ fn a_grant_that_has_not_arrived_is_not_granted_twice() {
     assert_eq!(next, Ok(ClusterOutcome::Range(KeyRange::inos(3 << 40, 4 << 40), generation + 1)));
 }
 
+/// Checks: PROTOCOL 10.
 #[test]
 fn attach_generations_grow_and_are_unique_in_a_volume() {
     let mut s = ready();
@@ -154,6 +156,7 @@ fn open_attached(session: u128, attach: u64) -> ClusterCommand {
     ClusterCommand::OpenSession(OpenSession { token: Token { attach, ..Token::default() }, ..c })
 }
 
+/// Checks: PROTOCOL 14.
 #[test]
 fn a_volume_for_one_node_moves_only_after_the_fence() {
     let mut s = with_nodes();

@@ -188,6 +188,7 @@ fn damage(dir: &Path, state: &mut u64) {
 }
 
 /// Whatever happens to the files, each byte that comes back is right. `FUSEFS_SEED` repeats a run.
+/// Checks: SEMANTICS caches.
 #[test]
 fn random_damage_never_gives_a_wrong_byte() {
     const OBJECTS: u64 = 12;
@@ -224,6 +225,7 @@ fn random_damage_never_gives_a_wrong_byte() {
 }
 
 /// The thread that waits for the disk stays behind, and the reader goes on.
+/// Checks: SEMANTICS caches.
 #[tokio::test]
 async fn a_read_that_takes_too_long_is_given_up_and_the_disk_rests() {
     let dir = tempfile::tempdir().expect("a directory");

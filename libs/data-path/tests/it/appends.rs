@@ -50,6 +50,7 @@ async fn appends_and_other_writes_of_one_client_keep_their_order() {
 }
 
 /// What others append in between comes first: nothing is overwritten, and the client reads what is there.
+/// Checks: PROTOCOL 38; SEMANTICS appends.
 #[tokio::test(start_paused = true)]
 async fn appends_move_behind_what_others_have_appended() {
     for len in [100, 40_000] {
@@ -114,6 +115,7 @@ async fn no_commit_parts_an_append_that_the_kernel_has_split() {
 }
 
 /// The client has heard that the file grew, and its extents are from before that: their end must not read as zeroes.
+/// Checks: SEMANTICS following-a-file.
 #[tokio::test(start_paused = true)]
 async fn what_others_appended_before_is_not_read_as_zeroes() {
     let r = Rig::new(DataSettings::default());
@@ -127,6 +129,7 @@ async fn what_others_appended_before_is_not_read_as_zeroes() {
     assert_eq!(r.metadata.count("commit"), 1, "still not committed");
 }
 
+/// Checks: SEMANTICS appends.
 #[tokio::test(start_paused = true)]
 async fn records_of_two_clients_are_whole_and_in_order() {
     const LEN: usize = 100;

@@ -11,6 +11,7 @@ fn down() -> StoreError {
     StoreError::Unreachable("connection refused".into())
 }
 
+/// Checks: PROTOCOL 39.
 #[tokio::test(start_paused = true)]
 async fn a_transient_failure_makes_fsync_wait() {
     let r = Rig::new(DataSettings::default());
@@ -25,6 +26,7 @@ async fn a_transient_failure_makes_fsync_wait() {
     assert!(r.faulty.counters.outages.load(Relaxed) > 10);
 }
 
+/// Checks: PROTOCOL 39; SEMANTICS write-errors.
 #[tokio::test(start_paused = true)]
 async fn a_permanent_failure_fails_every_fsync_until_a_retry_succeeds() {
     for error in [StoreError::Denied("403".into()), StoreError::NoBucket("gone".into())] {
@@ -122,6 +124,7 @@ async fn a_truncation_that_is_not_done_drops_nothing() {
     }
 }
 
+/// Checks: PROTOCOL 39; SEMANTICS write-errors.
 #[tokio::test(start_paused = true)]
 async fn close_waits_no_longer_than_its_timeout_and_keeps_the_data() {
     let r = Rig::new(DataSettings::default());
@@ -213,6 +216,7 @@ async fn data_of_a_vanished_file_is_dropped_and_its_objects_deleted() {
     assert_eq!((r.path.dirty_bytes(), r.store.keys().len()), (0, 0));
 }
 
+/// Checks: PROTOCOL 31.
 #[tokio::test(start_paused = true)]
 async fn a_taken_object_name_is_not_overwritten() {
     let r = Rig::new(DataSettings { conditional_put: true, ..DataSettings::default() });

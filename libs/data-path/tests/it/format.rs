@@ -14,6 +14,7 @@ fn encode_whole(id: &ObjectId, plain: &[u8]) -> Bytes {
 }
 
 /// These bytes are the format: a change here is a new version.
+/// Checks: PROTOCOL 30.
 #[test]
 fn golden_object() {
     let b = encode_whole(&id(9), b"fusefs");

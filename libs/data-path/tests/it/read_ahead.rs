@@ -64,6 +64,7 @@ pub fn shuffled(count: u64) -> impl Iterator<Item = u64> {
     all.into_iter()
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn strided_reads_fetch_their_records_ahead_and_little_else() {
     for step in [MIB / 2, MIB, 2 * MIB] {
@@ -140,6 +141,7 @@ fn borrower(available: fn() -> u64) -> Rig {
     r
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn a_mapped_file_of_many_times_the_cache_is_fetched_once_into_borrowed_memory() {
     let r = borrower(|| 4096 * MIB);
@@ -147,6 +149,7 @@ async fn a_mapped_file_of_many_times_the_cache_is_fetched_once_into_borrowed_mem
     assert!(cost.trips <= 128 * 2 / 3 && cost.bytes < 540 * MIB, "{cost:?}");
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn borrowed_memory_is_a_part_of_what_is_available_and_is_returned_when_the_program_stops() {
     let r = borrower(|| 240 * MIB);
@@ -156,6 +159,7 @@ async fn borrowed_memory_is_a_part_of_what_is_available_and_is_returned_when_the
     assert!(r.path.cached_bytes() <= 32 * MIB);
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn borrowed_memory_is_returned_when_the_machine_needs_it() {
     static AVAILABLE: AtomicU64 = AtomicU64::new(4096 * MIB);
@@ -165,6 +169,7 @@ async fn borrowed_memory_is_returned_when_the_machine_needs_it() {
     assert!(r.path.cached_bytes() < 40 * MIB, "{} bytes", r.path.cached_bytes());
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn reading_the_same_bytes_again_and_again_keeps_no_borrowed_memory() {
     let r = in_debt(|| 4096 * MIB).await;
@@ -261,6 +266,7 @@ async fn cost_of_files(r: &Rig, order: impl Iterator<Item = u64>) -> ReadCost {
     cost(r, order.map(|n| (file(n), 0, SIZE)), content).await
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn siblings_are_fetched_ahead_in_any_order_and_only_while_they_are_used() {
     let r = directory(DataSettings::default()).await;

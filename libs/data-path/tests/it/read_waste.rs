@@ -83,6 +83,7 @@ async fn pause(seconds: u64) {
     sleep_until(Instant::now() + Duration::from_secs(seconds)).await;
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn a_share_of_a_directory_in_order_or_at_a_stride_costs_at_most_three_times_its_bytes() {
     for (first, step, threads) in [(0, 1, 1), (320, 1, 8), (1, 2, 1), (5, 16, 1)] {
@@ -92,6 +93,7 @@ async fn a_share_of_a_directory_in_order_or_at_a_stride_costs_at_most_three_time
     }
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn a_shuffled_share_costs_at_most_three_times_its_bytes_from_the_second_directory_on() {
     for (size, seconds) in [(300_000, 60), (128 * KIB, 0)] {
@@ -104,6 +106,7 @@ async fn a_shuffled_share_costs_at_most_three_times_its_bytes_from_the_second_di
     }
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn a_program_that_reads_only_the_heads_of_files_fetches_little_else() {
     let set = Dataset::new(3, 60, 3 * MIB).await;
@@ -114,6 +117,7 @@ async fn a_program_that_reads_only_the_heads_of_files_fetches_little_else() {
     assert!(with_full_credit.bytes <= 30 * MIB, "{with_full_credit:?}");
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn files_are_fetched_in_one_round_again_when_a_program_reads_beyond_their_heads() {
     let set = Dataset::new(63, 1, 3 * MIB).await;

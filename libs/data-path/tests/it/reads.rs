@@ -114,6 +114,7 @@ async fn sequential_reads_are_fetched_ahead() {
 }
 
 /// Also when it was committed long ago: nothing is asked of the store, and no byte is copied.
+/// Checks: SEMANTICS caches.
 #[tokio::test(start_paused = true)]
 async fn what_was_written_here_is_read_from_memory() {
     let r = Rig::new(DataSettings::default());
@@ -207,6 +208,7 @@ async fn rounds(r: &Rig, path: &DataPath, all: &[u8]) -> u64 {
     begin.elapsed().as_secs()
 }
 
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn a_file_of_some_mebibytes_is_read_in_one_round() {
     let (r, all) = filled(DataSettings::default(), 3 << 20).await;
@@ -252,6 +254,7 @@ impl ObjectStore for Holding {
 }
 
 /// The kernel reads 128 KiB after the other. What the whole file needs is asked for before the first answer comes.
+/// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn two_mebibytes_cost_one_round_trip_of_the_store() {
     let (r, all) = filled(DataSettings::default(), 2 << 20).await;
@@ -318,6 +321,7 @@ async fn put_object(r: &Rig, id: ObjectId, plain: &[u8]) -> Extent {
 }
 
 /// Another client replaced the data and the old object was deleted: the new map is fetched, no error.
+/// Checks: PROTOCOL 30.
 #[tokio::test(start_paused = true)]
 async fn a_missing_object_refetches_the_map() {
     let (r, _) = filled(DataSettings { readahead_bytes: 0, ..DataSettings::default() }, 200_000).await;
@@ -333,6 +337,7 @@ async fn a_missing_object_refetches_the_map() {
     assert_eq!(r.path.read(F, 0, 10).await, Err(FsError::Io));
 }
 
+/// Checks: PROTOCOL 30.
 #[tokio::test(start_paused = true)]
 async fn swapped_and_short_bodies_are_errors() {
     let (r, _) = filled(DataSettings { readahead_bytes: 0, ..DataSettings::default() }, 10).await;
@@ -385,6 +390,7 @@ impl Subscriber for Lines {
     fn exit(&self, _: &Id) {}
 }
 
+/// Checks: PROTOCOL 30.
 #[tokio::test(start_paused = true)]
 async fn a_checksum_that_stays_wrong_is_reported_once() {
     let (r, all) = filled(DataSettings { readahead_bytes: 0, ..DataSettings::default() }, 200_000).await;

@@ -103,6 +103,7 @@ fn open(world: &Arc<World>) -> Renewed {
     Renewed::new(open, world.keys(), 7, Arc::new(Masters(world.clone()))).unwrap()
 }
 
+/// Checks: SEMANTICS rotation.
 #[tokio::test(start_paused = true)]
 async fn requests_that_are_refused_go_on_with_new_keys() {
     let world = Arc::<World>::default();
@@ -124,6 +125,7 @@ async fn requests_that_are_refused_go_on_with_new_keys() {
     }
 }
 
+/// Checks: SEMANTICS rotation.
 #[tokio::test(start_paused = true)]
 async fn keys_that_expire_are_replaced_before_their_end() {
     let life = Duration::from_secs(20);
@@ -158,6 +160,7 @@ async fn a_store_that_refuses_for_good_costs_the_masters_a_question_a_second() {
 }
 
 /// An election of masters, or a machine that wakes up with keys that have expired: applications wait, and get no error.
+/// Checks: SEMANTICS rotation.
 #[tokio::test(start_paused = true)]
 async fn a_refusal_is_not_final_while_no_master_says_whether_there_are_newer_keys() {
     let world = Arc::<World>::default();

@@ -18,6 +18,7 @@ fn puts(r: &Rig) -> u64 {
     r.faulty.counters.puts.load(Relaxed)
 }
 
+/// Checks: SEMANTICS closed-files.
 #[tokio::test(start_paused = true)]
 async fn a_small_file_is_one_commit_and_no_put() {
     let r = Rig::new(DataSettings::default());
@@ -62,6 +63,7 @@ async fn sequential_writes_fill_whole_objects() {
     assert!(r.cold().read(F, 0, 21 << 20).await.expect("read") == all);
 }
 
+/// Checks: PROTOCOL 36; SEMANTICS write-order.
 #[tokio::test(start_paused = true)]
 async fn uploads_are_parallel_and_commits_are_in_order() {
     let r = Rig::new(DataSettings::default());
@@ -82,6 +84,7 @@ async fn uploads_are_parallel_and_commits_are_in_order() {
     assert_eq!(offsets, (0..12).collect::<Vec<u64>>());
 }
 
+/// Checks: PROTOCOL 37; SEMANTICS journaled-writes.
 #[tokio::test(start_paused = true)]
 async fn dirty_data_is_committed_within_five_seconds() {
     let r = Rig::new(DataSettings::default());
@@ -144,6 +147,7 @@ async fn cancelled_objects_are_deleted() {
     assert_eq!(r.path.shutdown(Duration::from_secs(5)).await.leftovers, 0);
 }
 
+/// Checks: PROTOCOL 36.
 #[tokio::test(start_paused = true)]
 async fn a_barrier_holds_writes_back() {
     let r = Rig::new(DataSettings::default());
@@ -165,6 +169,7 @@ async fn a_barrier_holds_writes_back() {
     assert!(r.path.try_write(F, 0, &Bytes::from_static(b"x"), r.cx()).is_some());
 }
 
+/// Checks: PROTOCOL 37.
 #[tokio::test(start_paused = true)]
 async fn commits_carry_the_mtime_until_an_explicit_one_is_set() {
     let r = Rig::new(DataSettings::default());
@@ -206,6 +211,7 @@ async fn an_explicit_mtime_waits_for_commits_on_their_way() {
     assert!(r.metadata.count("lost") > 3);
 }
 
+/// Checks: SEMANTICS close-to-open.
 #[tokio::test(start_paused = true)]
 async fn writes_that_saw_an_older_truncation_are_clipped() {
     let r = Rig::new(DataSettings::default());
@@ -220,6 +226,7 @@ async fn writes_that_saw_an_older_truncation_are_clipped() {
     assert_eq!(r.committed(), [&body(5, 3), &body(100, 1)[5..50], &body(100, 2)[..10]].concat());
 }
 
+/// Checks: PROTOCOL 34.
 #[tokio::test(start_paused = true)]
 async fn an_exhausted_inline_budget_falls_back_to_objects() {
     let r = Rig::new(DataSettings::default());
@@ -234,6 +241,7 @@ async fn an_exhausted_inline_budget_falls_back_to_objects() {
     assert_eq!(r.committed(), [body(1000, 1), body(1000, 2), body(500, 3)].concat());
 }
 
+/// Checks: PROTOCOL 38.
 #[tokio::test(start_paused = true)]
 async fn appends_get_their_offset_from_the_partition() {
     let r = Rig::new(DataSettings::default());
@@ -324,6 +332,7 @@ impl Credits for Lender {
     }
 }
 
+/// Checks: PROTOCOL 35.
 #[tokio::test(start_paused = true)]
 async fn space_is_taken_at_the_write_and_settled_once() {
     let r = Rig::new(DataSettings::default());

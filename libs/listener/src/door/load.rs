@@ -210,6 +210,7 @@ mod tests {
         CredentialOwner::Session(SessionId(n))
     }
 
+    /// Checks: SEMANTICS token-scope.
     #[test]
     fn a_greedy_caller_leaves_room_for_the_others() {
         let mut loads = Loads::default();

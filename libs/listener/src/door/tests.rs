@@ -71,6 +71,7 @@ async fn send(guest: &Arc<Guest>, head: Option<&Envelope>, finds: Option<Envelop
     std::str::from_utf8(&text).unwrap().parse().unwrap()
 }
 
+/// Checks: PROTOCOL 50.
 #[tokio::test]
 async fn a_long_body_is_read_only_for_a_caller_that_has_shown_a_credential() {
     let (door, long) = (door(), 8 << 20);
@@ -107,6 +108,7 @@ impl Service<Request<Body>> for Answers {
     }
 }
 
+/// Checks: PROTOCOL 50.
 #[test]
 fn a_caller_with_too_much_under_way_is_refused_while_others_are_served() {
     const ASKED: usize = 5000;
@@ -241,6 +243,7 @@ async fn ask_over_http(stream: &mut TcpStream) {
     }
 }
 
+/// Checks: PROTOCOL 50.
 #[tokio::test]
 async fn a_stranger_that_does_not_finish_its_greeting_or_head_is_sent_away() {
     let (listener, door) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), door());
@@ -326,6 +329,7 @@ async fn ask(caller: &Caller, kind: u8) -> Result<Bytes, CallFault> {
     caller.call(Message::new(kind, 0, |_| ())).await
 }
 
+/// Checks: PROTOCOL 50.
 #[tokio::test]
 async fn only_mounts_and_servers_are_served_without_http() {
     let addr = port().await;

@@ -100,6 +100,7 @@ fn a_kept_file_opens_only_by_its_name_and_is_closed_after_a_minute() {
     assert_eq!(reader.cached(&open(10)), None);
 }
 
+/// Checks: PROTOCOL 102.
 #[test]
 fn neither_a_close_nor_a_holder_answer_overtakes_a_batched_open() {
     let mut reader = Reader::new();
@@ -113,6 +114,7 @@ fn neither_a_close_nor_a_holder_answer_overtakes_a_batched_open() {
     assert_eq!(reader.closes(&[], 0), [13]);
 }
 
+/// Checks: PROTOCOL 102.
 #[test]
 fn the_files_of_a_batch_without_a_reply_are_closed() {
     let mut reader = Reader::new();
@@ -122,6 +124,7 @@ fn the_files_of_a_batch_without_a_reply_are_closed() {
     assert_eq!(reader.closes(&[], 0), (11..20).collect::<Vec<_>>());
 }
 
+/// Checks: PROTOCOL 100.
 #[test]
 fn an_overtaken_reply_is_not_cached_and_an_access_time_evicts_nothing() {
     let mut reader = Reader::new();
@@ -133,6 +136,7 @@ fn an_overtaken_reply_is_not_cached_and_an_access_time_evicts_nothing() {
     assert_eq!(reader.cached(&second), Some(ReadReply::Attr(Attr { atime: Time(5), ..attr(16) })));
 }
 
+/// Checks: PROTOCOL 101.
 #[test]
 fn a_grant_that_overlaps_an_own_mutation_does_not_count() {
     let (mut reader, read) = (Reader::new(), Read::GetAttr { ino: Ino(10) });
@@ -147,6 +151,7 @@ fn a_grant_that_overlaps_an_own_mutation_does_not_count() {
     assert!(reader.0.request(PARTITION, &read, LOCAL, SECOND_NS).is_none(), "its outcome is unknown");
 }
 
+/// Checks: SEMANTICS open-files.
 #[test]
 fn kept_files_take_a_hundredth_of_the_volume_and_of_each_quota() {
     let owner = Limited::Owner(fusefs_types::quota::FileOwner::Group(0));

@@ -130,6 +130,7 @@ async fn an_election_of_masters_is_no_fault() {
 }
 
 /// A cluster whose token is being changed refuses mounts here and there.
+/// Checks: SEMANTICS rotation.
 #[tokio::test(start_paused = true)]
 async fn a_refused_mount_waits_and_asks_once_a_second() {
     let fake = Fake::new();

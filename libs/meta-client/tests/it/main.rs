@@ -188,6 +188,7 @@ async fn a_lost_reply_is_asked_for_again_under_the_same_id() {
     assert_eq!(executed[&client.fuse_op(4)], 2, "the partition saw a retry, its reply table answers it");
 }
 
+/// Checks: PROTOCOL 17.
 #[tokio::test(start_paused = true)]
 async fn wrong_range_fetches_the_map_and_retries_the_same_id() {
     let fake = Fake::new();
@@ -209,6 +210,7 @@ async fn wrong_range_fetches_the_map_and_retries_the_same_id() {
 }
 
 /// As after a long sleep: no metanode of the old map is left that could name a newer one.
+/// Checks: SEMANTICS suspended-machines.
 #[tokio::test(start_paused = true)]
 async fn a_client_whose_map_names_only_dead_metanodes_gets_a_newer_one() {
     let fake = Fake::new();
@@ -325,6 +327,7 @@ async fn operations_wait_for_ever_unless_told_otherwise() {
     assert_eq!(begin.elapsed().as_secs(), 9);
 }
 
+/// Checks: PROTOCOL 13.
 #[tokio::test(start_paused = true)]
 async fn the_lease_is_kept_lost_and_won_back() {
     let (fake, clock) = (Fake::new(), TestClock::new());
@@ -442,6 +445,7 @@ async fn acknowledgements_of_a_lost_call_are_sent_again() {
     assert!(floor > 200);
 }
 
+/// Checks: PROTOCOL 16.
 #[tokio::test(start_paused = true)]
 async fn a_number_acknowledged_too_early_runs_under_another_id() {
     let fake = Fake::new();
@@ -500,6 +504,7 @@ impl Holders for Odd {
     }
 }
 
+/// Checks: PROTOCOL 7.
 #[tokio::test(start_paused = true)]
 async fn freed_locks_and_broken_streams_are_told() {
     let fake = Fake::new();
@@ -516,6 +521,7 @@ async fn freed_locks_and_broken_streams_are_told() {
     assert_eq!(*odd.0.lock(), ["freed 7,9".to_owned(), format!("broken {}", NODES[0])]);
 }
 
+/// Checks: PROTOCOL 45.
 #[tokio::test(start_paused = true)]
 async fn holder_questions_are_answered_and_broken_streams_come_back() {
     let fake = Fake::new();

@@ -63,6 +63,7 @@ async fn a_session_whose_secret_is_refused_is_opened_again_with_the_token_read_a
     assert!(client.problems().list().is_empty(), "{:?}", client.problems());
 }
 
+/// Checks: SEMANTICS rotation.
 #[tokio::test(start_paused = true)]
 async fn masters_that_refuse_all_of_it_are_asked_less_and_less() {
     let (fake, (file, settings)) = (Fake::new(), from_file());

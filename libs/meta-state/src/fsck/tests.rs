@@ -225,6 +225,7 @@ fn a_sound_volume_has_no_contradictions() {
     assert_eq!(v.found(), []);
 }
 
+/// Checks: SEMANTICS fsck.
 #[test]
 fn each_kind_of_damage_is_found_and_corrected_if_that_is_safe() {
     for (damage, texts, corrected) in CASES {
@@ -262,6 +263,7 @@ fn the_name_of_a_lost_directory_stays() {
 }
 
 /// An empty file comes back, too: what was written to it may still be in the journal of a client.
+/// Checks: SEMANTICS fsck.
 #[test]
 fn what_comes_back_is_for_its_owner_alone() {
     for size in [0, 5] {
@@ -290,6 +292,7 @@ fn below_level_3_a_link_count_that_is_right_counts_as_corrected() {
 }
 
 /// Two repairs have found the same file without a name, and a user removes it as soon as it is back.
+/// Checks: PROTOCOL 72.
 #[test]
 fn only_one_of_two_repairs_names_a_lost_file() {
     let mut v = MadeUp::new();
@@ -312,6 +315,7 @@ fn only_one_of_two_repairs_names_a_lost_file() {
 }
 
 /// Otherwise the names of all its files would be removed.
+/// Checks: PROTOCOL 72.
 #[test]
 fn a_partition_whose_ranges_the_masters_do_not_know_is_not_lost() {
     let mut v = MadeUp::new();
@@ -321,6 +325,7 @@ fn a_partition_whose_ranges_the_masters_do_not_know_is_not_lost() {
     assert_eq!(v.found().len(), 1);
 }
 
+/// Checks: PROTOCOL 72.
 #[test]
 fn a_correction_is_refused_when_its_reason_has_changed() {
     let mut v = MadeUp::new();
@@ -344,6 +349,7 @@ fn a_correction_is_refused_when_its_reason_has_changed() {
 }
 
 /// The new link makes the link count the one that the correction wants, and it is still one too low.
+/// Checks: PROTOCOL 72.
 #[test]
 fn a_correction_that_meets_a_new_hard_link_is_refused() {
     let mut v = MadeUp::new();
@@ -360,6 +366,7 @@ fn a_correction_that_meets_a_new_hard_link_is_refused() {
 
 /// A repair has given a lost file the link for its new name, and the name is still on its way. A user makes a hard
 /// link, and a second repair finds one name and two links. If both went on, the file would go with one of two names.
+/// Checks: PROTOCOL 72.
 #[test]
 fn a_lowered_link_count_meets_no_late_name() {
     for name_first in [true, false] {
@@ -379,6 +386,7 @@ fn a_lowered_link_count_meets_no_late_name() {
 }
 
 /// An inode that changes between any two questions may have gained and lost names meanwhile.
+/// Checks: PROTOCOL 72.
 #[test]
 fn nothing_is_said_about_an_inode_that_changes_all_the_time() {
     let mut v = MadeUp::new();
@@ -418,6 +426,7 @@ fn found_while_a_name_moves_to_a_new_partition(keeps_map: bool) -> Vec<Contradic
     found
 }
 
+/// Checks: PROTOCOL 95.
 #[test]
 fn a_name_that_moves_to_a_new_partition_is_no_damage() {
     assert_eq!(found_while_a_name_moves_to_a_new_partition(false), []);
@@ -425,6 +434,7 @@ fn a_name_that_moves_to_a_new_partition_is_no_damage() {
 }
 
 /// Files that come and go while the check reads inodes and names at different times.
+/// Checks: SEMANTICS fsck.
 #[test]
 fn new_and_deleted_files_are_no_damage() {
     let mut v = MadeUp::new();

@@ -172,6 +172,7 @@ mod tests {
     use crate::PartitionConfig;
     use fusefs_types::{KeyRange, PartitionId, VolumeId};
 
+    /// Checks: PROTOCOL 5.
     #[test]
     fn the_seventeenth_collision_is_enospc() {
         let mut p = Partition::new(PartitionConfig {

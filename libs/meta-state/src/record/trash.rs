@@ -200,6 +200,7 @@ mod tests {
     use super::*;
 
     /// A command may count time that has passed before a name was removed, and commands may come late.
+    /// Checks: PROTOCOL 86.
     #[test]
     fn no_name_is_given_up_before_its_time_whenever_the_clock_moves() {
         for keep_ms in [60_000, 3_600_000, 30 * 24 * 3_600_000] {

@@ -61,6 +61,7 @@ fn create(parent: Ino, s: &str, node: NewNode, mode: u16, masked: u16) -> Write 
     Write::Create(Create { parent, name: name(s), node, mode, masked, uid: 1, gid: 2, exclusive: true })
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn new_inodes_get_the_default_list_of_their_directory_whatever_the_umask() {
     let mut r = raised(config());
@@ -99,6 +100,7 @@ fn new_inodes_get_the_default_list_of_their_directory_whatever_the_umask() {
     r.clean();
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn a_directory_that_is_made_in_another_partition_gets_the_list_too() {
     let far = 1 << 20;
@@ -123,6 +125,7 @@ fn a_directory_that_is_made_in_another_partition_gets_the_list_too() {
 }
 
 /// Replicas of earlier versions refuse lists. All must answer the same.
+/// Checks: SEMANTICS permissions.
 #[test]
 fn there_are_no_lists_and_flags_below_feature_level_5() {
     let mut r = Rig::new();
@@ -137,6 +140,7 @@ fn there_are_no_lists_and_flags_below_feature_level_5() {
     assert_eq!(levels, [1, 5]);
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn what_is_immutable_stays_and_what_only_grows_loses_nothing() {
     let mut r = raised(config());

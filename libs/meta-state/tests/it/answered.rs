@@ -114,6 +114,7 @@ fn counts_once(faults: Faults) -> bool {
     marks == [2, 2, 3, 3, 3, 3] && names(&r, d) == ["b"]
 }
 
+/// Checks: PROTOCOL 61.
 #[test]
 fn an_operation_counts_once_however_often_it_is_sent() {
     assert!(counts_once(Faults::default()));
@@ -136,6 +137,7 @@ fn loses_a_suffix(faults: Faults) -> bool {
         && by(&mut r, OTHER, token(), create(d, "b")).is_ok()
 }
 
+/// Checks: PROTOCOL 61.
 #[test]
 fn a_refused_operation_takes_all_behind_it_along() {
     assert!(loses_a_suffix(Faults::default()));
@@ -198,6 +200,7 @@ fn parts(d: Ino, e: Ino, x: Ino) -> Vec<TxnPart> {
     ]
 }
 
+/// Checks: PROTOCOL 58.
 #[test]
 fn a_directory_that_a_session_has_for_itself_waits_for_its_return() {
     let (mut r, d, given) = lent(Faults::default());
@@ -245,6 +248,7 @@ fn a_directory_that_a_session_has_for_itself_waits_for_its_return() {
     r.clean();
 }
 
+/// Checks: PROTOCOL 58.
 #[test]
 fn other_sessions_hear_of_no_name_in_a_delegated_directory_and_of_all_else() {
     let (mut r, d, given) = lent(Faults::default());
@@ -271,6 +275,7 @@ fn other_sessions_hear_of_no_name_in_a_delegated_directory_and_of_all_else() {
     by(&mut r, OTHER, token(), tmpfile).unwrap();
 }
 
+/// Checks: PROTOCOL 58.
 #[test]
 fn a_partition_without_the_guard_has_two_owners_of_a_name() {
     let (mut r, d, _) = lent(Faults { no_guard: true, ..Faults::default() });
@@ -309,6 +314,7 @@ fn late_operations_of_a_revoked_delegate_count_where_no_other_session_has_change
     assert!(!late(Faults { any_term: true, ..Faults::default() }).0);
 }
 
+/// Checks: PROTOCOL 62.
 #[test]
 fn versions_do_not_go_back_when_late_operations_come() {
     let (mut r, d, given) = lent(Faults::default());
@@ -330,6 +336,7 @@ fn old_file(r: &mut Rig) -> (Ino, Ino, Delegated) {
     (d, f, ask(r, d, 0).unwrap())
 }
 
+/// Checks: PROTOCOL 67.
 #[test]
 fn a_delegate_removes_and_moves_a_file_that_others_change_meanwhile() {
     let mut r = raised(Faults::default());
@@ -370,6 +377,7 @@ fn survives_late_removal(faults: Faults, write: impl Fn(Ino) -> Write, is_change
 }
 
 /// They saw the file and wrote to it, when the delegate was given up.
+/// Checks: PROTOCOL 65.
 #[test]
 fn a_late_removal_takes_no_bytes_that_others_have_written_since() {
     let replace = |d| {
@@ -384,6 +392,7 @@ fn a_late_removal_takes_no_bytes_that_others_have_written_since() {
 }
 
 /// Others have written to a file that it moves. What the delegate has made itself is no news of theirs.
+/// Checks: PROTOCOL 65.
 #[test]
 fn a_late_operation_on_a_changed_file_costs_none_of_those_behind_it() {
     let mut r = raised(Faults::default());
@@ -411,6 +420,7 @@ fn a_late_operation_on_a_changed_file_costs_none_of_those_behind_it() {
     r.clean();
 }
 
+/// Checks: PROTOCOL 59.
 #[test]
 fn a_number_is_for_one_inode_and_for_one_delegation() {
     let (mut r, d, given) = lent(Faults::default());
@@ -446,6 +456,7 @@ fn a_new_inode_gets_no_number_but_the_one_that_the_application_has_seen() {
     assert_eq!((answer.refused, names(&r, d)), (Some(FsError::NoSpace), vec![]));
 }
 
+/// Checks: PROTOCOL 59.
 #[test]
 fn an_answer_that_differs_from_what_the_application_was_told_is_named_and_nothing_is_lost() {
     let (mut r, d, given) = lent(Faults::default());
@@ -476,6 +487,7 @@ fn is_kept_for_late_sessions(faults: Faults) -> bool {
     r.p.may_open(third, f).is_ok()
 }
 
+/// Checks: PROTOCOL 62.
 #[test]
 fn a_removal_is_dated_by_the_partition_so_that_open_files_stay() {
     assert!(is_kept_for_late_sessions(Faults::default()));
@@ -541,6 +553,7 @@ fn grants_wait(faults: Faults) -> bool {
     refused && ask(&mut r, d, 0).is_ok()
 }
 
+/// Checks: PROTOCOL 58.
 #[test]
 fn only_directories_that_a_client_can_answer_for_are_delegated() {
     assert!(grants_wait(Faults::default()));
@@ -563,6 +576,7 @@ fn only_directories_that_a_client_can_answer_for_are_delegated() {
     assert_eq!(err(ask(&mut r, Ino(999), 0)), FsError::NotFound);
 }
 
+/// Checks: PROTOCOL 68.
 #[test]
 fn a_session_has_one_delegation_and_late_batches_hear_what_became_of_earlier_ones() {
     let (mut r, d, first) = lent(Faults::default());
@@ -647,6 +661,7 @@ fn a_quota_calls_the_next_directory_back() {
     r.clean();
 }
 
+/// Checks: PROTOCOL 58.
 #[test]
 fn directories_that_a_delegate_makes_are_its_own() {
     let (mut r, d, given) = lent(Faults::default());
@@ -671,6 +686,7 @@ fn fsck_knows_that_a_delegate_may_make_new_inodes() {
     assert!(marks.free.contains(&given.numbers[0]));
 }
 
+/// Checks: PROTOCOL 58.
 #[test]
 fn only_empty_and_free_directories_are_given_ahead_and_none_is_called_back() {
     let (mut r, _, given) = lent(Faults::default());
@@ -696,6 +712,7 @@ fn only_empty_and_free_directories_are_given_ahead_and_none_is_called_back() {
     assert_eq!(ask(&mut r), [empty], "a stored answer names only what is still given");
 }
 
+/// Checks: PROTOCOL 58.
 #[test]
 fn a_directory_of_a_revoked_delegate_is_not_given_ahead() {
     let (mut r, d, given) = lent(Faults::default());

@@ -41,6 +41,7 @@ fn extents(r: &Rig, ino: Ino) -> usize {
     }
 }
 
+/// Checks: PROTOCOL 9; SEMANTICS file-sizes.
 #[test]
 fn a_truncation_of_many_extents_cuts_a_batch_and_hides_the_rest() {
     let mut r = Rig::new();
@@ -65,6 +66,7 @@ fn a_truncation_of_many_extents_cuts_a_batch_and_hides_the_rest() {
     r.clean();
 }
 
+/// Checks: SEMANTICS file-sizes.
 #[test]
 fn holes_and_new_data_over_many_extents_are_bounded_too() {
     let mut r = Rig::new();

@@ -43,6 +43,7 @@ fn neighbours_join() {
     r.clean();
 }
 
+/// Checks: PROTOCOL 32.
 #[test]
 fn objects_die_with_their_last_byte() {
     let mut r = Rig::new();
@@ -68,6 +69,7 @@ fn err_of(r: &Rig, counter: u64) -> bool {
     probe.commit(f, 0, vec![piece(0, 1, counter, 0)]) == Err(FsError::Invalid)
 }
 
+/// Checks: PROTOCOL 33.
 #[test]
 fn only_own_objects() {
     let mut r = Rig::new();
@@ -84,6 +86,7 @@ fn only_own_objects() {
     r.commit(f, 0, vec![at(7, ROOT, 0)]).unwrap();
 }
 
+/// Checks: PROTOCOL 36.
 #[test]
 fn truncation_clips_older_bytes() {
     let mut r = Rig::new();
@@ -133,6 +136,7 @@ fn times_and_sizes_of_commits() {
     assert_eq!((a.mtime, a.ctime), (r.stamp().into(), r.stamp().into()), "clamped to now");
 }
 
+/// Checks: PROTOCOL 37; SEMANTICS deferred-attributes.
 #[test]
 fn attributes_that_were_set_behind_the_bytes_come_last() {
     let mut r = Rig::new();
@@ -214,6 +218,7 @@ fn appends_get_offsets() {
 
 /// The client was killed between the append and its answer: the next one sends the same request with its bytes in
 /// another object, or inline, and must get the same answer.
+/// Checks: PROTOCOL 15.
 #[test]
 fn a_repeated_append_may_bring_its_bytes_in_another_shape() {
     let mut r = Rig::new();
@@ -306,6 +311,7 @@ fn copy(r: &mut Rig, to: (Ino, u64), from: (Ino, u64), len: u64) -> FsResult<(u6
     }
 }
 
+/// Checks: PROTOCOL 32; SEMANTICS copies.
 #[test]
 fn a_copy_shares_all_bytes_and_they_die_with_the_last_file() {
     let mut r = Rig::new();
@@ -384,6 +390,7 @@ fn inline_bytes_are_freed_as_a_whole() {
     r.clean();
 }
 
+/// Checks: PROTOCOL 34.
 #[test]
 fn one_commit_of_many_files() {
     let mut r = Rig::new();
@@ -420,6 +427,7 @@ fn reserve(r: &mut Rig, ino: Ino, offset: u64, len: u64, keep_size: bool) -> FsR
     }
 }
 
+/// Checks: SEMANTICS reservations.
 #[test]
 fn what_is_reserved_behind_the_end_stays_until_a_truncation() {
     let mut r = Rig::new();

@@ -406,6 +406,7 @@ fn levels() -> Vec<(u32, u32)> {
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
+    /// Checks: PROTOCOL 59.
     #[test]
     fn a_client_answers_as_the_partition_would(steps in prop::collection::vec(any::<Raw>(), 1..80)) {
         let levels = levels();
@@ -470,6 +471,7 @@ fn small_writes_are_joined_at_the_client_and_in_the_partition() {
 }
 
 /// Each of these has a wrong errno behind it: half a state looks like a whole one.
+/// Checks: PROTOCOL 59.
 #[test]
 fn what_a_client_does_not_know_is_no_error() {
     let mut r = Rig::new();
@@ -515,6 +517,7 @@ fn what_a_client_does_not_know_is_no_error() {
     assert!(matches!(shadow.read(SESSION, &open), Some(Ok(ReadReply::Attr(_)))));
 }
 
+/// Checks: PROTOCOL 59.
 #[test]
 fn what_others_have_a_part_in_is_left_to_the_partition() {
     let mut p = Pair::new((LEVEL, LEVEL), false);
@@ -584,6 +587,7 @@ fn a_create_among_ten_thousand_names_copies_little() {
 }
 
 /// `rm -r`, `mv` and `git checkout` in a tree that was there before.
+/// Checks: PROTOCOL 67.
 #[test]
 fn files_that_others_have_made_are_removed_and_moved_by_name() {
     let mut p = Pair::new((LEVEL, LEVEL), true);
@@ -612,6 +616,7 @@ fn files_that_others_have_made_are_removed_and_moved_by_name() {
     p.r.clean();
 }
 
+/// Checks: PROTOCOL 67.
 #[test]
 fn a_name_that_a_flag_keeps_is_left_to_the_partition() {
     let mut r = Rig::new();

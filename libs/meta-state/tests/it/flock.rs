@@ -329,6 +329,7 @@ fn op(byte: u8) -> LockOp {
 proptest! {
     // A failing case prints its steps, shrunk; replay: paste them into a call of `run`.
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
+    /// Checks: SEMANTICS locks.
     #[test]
     fn locks_do_what_a_table_of_bytes_does(steps in prop::collection::vec((any::<[u8; 5]>(), any::<bool>()), 1..60)) {
         run(&steps);

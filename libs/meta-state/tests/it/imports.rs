@@ -95,6 +95,7 @@ proptest! {
     }
 }
 
+/// Checks: PROTOCOL 105.
 #[test]
 fn no_external_object_is_ever_deleted_unless_a_bug_is_planted() {
     for owns_externals in [false, true] {
@@ -106,6 +107,7 @@ fn no_external_object_is_ever_deleted_unless_a_bug_is_planted() {
     }
 }
 
+/// Checks: PROTOCOL 107.
 #[test]
 fn a_refresh_discards_no_write_unless_a_bug_is_planted() {
     let edits: [fn(&mut Rig, Ino) -> bool; 4] = [

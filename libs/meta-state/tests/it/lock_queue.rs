@@ -61,6 +61,7 @@ impl Line {
     }
 }
 
+/// Checks: SEMANTICS lock-order.
 #[test]
 fn waiters_are_served_in_order_and_readers_together() {
     let mut l = Line::new();
@@ -119,6 +120,7 @@ fn a_place_lapses_when_its_client_asks_no_more() {
 }
 
 /// A job has a shared lock, and waits for a part of itself that takes the same lock.
+/// Checks: SEMANTICS lock-order.
 #[test]
 fn a_writer_steps_aside_when_one_lock_does_not_go() {
     let mut l = Line::new();
@@ -139,6 +141,7 @@ fn a_writer_steps_aside_when_one_lock_does_not_go() {
     assert_eq!(l.attempt(&whole(&l, 5, false)), None, "another lock is in its way now: it has patience again");
 }
 
+/// Checks: SEMANTICS deadlocks.
 #[test]
 fn a_circle_of_processes_ends_for_one_of_them() {
     let mut l = Line::new();
@@ -368,6 +371,7 @@ proptest! {
     fn turns_are_those_of_a_line_of_people(steps in prop::collection::vec(any::<[u8; 5]>(), 1..STEPS)) {
         run(&steps);
     }
+    /// Checks: PROTOCOL 77; SEMANTICS deadlocks.
     #[test]
     fn no_call_is_refused_that_would_not_wait_for_ever(steps in prop::collection::vec(any::<[u8; 4]>(), 1..400)) {
         run_processes(&steps);

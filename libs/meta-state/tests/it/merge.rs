@@ -143,6 +143,7 @@ fn a_file_that_others_have_written_stays_beside_the_last_version_of_the_delegate
     assert_eq!(names(&p.r, p.dir), [("state".into(), old), (conflict("state", last), last)].into());
 }
 
+/// Checks: SEMANTICS late-changes.
 #[test]
 fn no_file_is_removed_once_its_replacement_is_gone() {
     let mut p = Paused::new(&["new", "old", "other"]);
@@ -179,6 +180,7 @@ fn the_source_of_a_copy_stays_if_others_have_removed_the_copy() {
     }
 }
 
+/// Checks: SEMANTICS late-changes.
 #[test]
 fn late_data_does_not_overwrite_what_others_have_written() {
     for (theirs, refused) in [(&b"theirs"[..], Some(FsError::DelegationLost)), (&b""[..], None)] {
@@ -196,6 +198,7 @@ fn late_data_does_not_overwrite_what_others_have_written() {
     }
 }
 
+/// Checks: SEMANTICS late-changes.
 #[test]
 fn late_attributes_give_way_only_to_newer_values() {
     let mut p = Paused::new(&[]);
@@ -216,6 +219,7 @@ fn late_attributes_give_way_only_to_newer_values() {
     assert_eq!(values, ["newer", "late"].map(|value| Ok(ReadReply::Xattr(value.into()))));
 }
 
+/// Checks: SEMANTICS late-changes.
 #[test]
 fn a_removed_directory_returns_for_the_files_that_the_delegate_has_made_in_it() {
     for keep_ms in [0, 60_000] {
@@ -267,6 +271,7 @@ fn a_removal_that_an_older_client_has_recorded_is_not_guessed_at() {
     assert_eq!(p.send().refused, Some(FsError::DelegationLost));
 }
 
+/// Checks: SEMANTICS late-changes.
 #[test]
 fn a_late_rename_leaves_a_file_that_others_have_written_where_it_is() {
     for level in [MERGE_LEVEL, EVICTION_LEVEL] {
@@ -286,6 +291,7 @@ fn a_late_rename_leaves_a_file_that_others_have_written_where_it_is() {
     }
 }
 
+/// Checks: PROTOCOL 98.
 #[test]
 fn the_final_fence_stops_a_session_and_releases_nothing() {
     let mut p = Paused::new(&[]);
@@ -349,11 +355,13 @@ fn a_partition_that_does_not_merge_is_noticed() {
 }
 
 proptest! {
+    /// Checks: PROTOCOL 65; SEMANTICS late-changes.
     #[test]
     fn a_merge_keeps_the_files_of_both_sides(own in steps(0..4), theirs in steps(0..4)) {
         prop_assert!(keeps_both(&own, &theirs, Faults::default()));
     }
 
+    /// Checks: SEMANTICS late-changes.
     #[test]
     fn changes_of_other_names_merge_without_a_conflict(own in steps(0..3), theirs in steps(3..6)) {
         let (mut p, mut in_order) = (Paused::new(&["a", "b", "d"]), Paused::new(&["a", "b", "d"]));

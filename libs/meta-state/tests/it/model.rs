@@ -920,6 +920,7 @@ fn random(length: usize, sequences: u64, test: impl Fn(Vec<Raw>)) {
     }
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn sequences_behave_like_the_model() {
     random(80, 2000, |steps| {
@@ -934,6 +935,7 @@ fn sequences_behave_like_the_model() {
 }
 
 /// Many directories with quotas. What is counted for each tree is compared with its inodes by fsck.
+/// Checks: SEMANTICS quotas.
 #[test]
 fn trees_with_quotas_behave_like_the_model() {
     random(80, 1000, |steps| {
@@ -948,6 +950,7 @@ fn trees_with_quotas_behave_like_the_model() {
 }
 
 /// The same with a trash: names come back, also into another tree.
+/// Checks: SEMANTICS quotas.
 #[test]
 fn removed_names_come_back_as_in_the_model() {
     random(80, 1000, |steps| {
@@ -970,6 +973,7 @@ fn removed_names_come_back_as_in_the_model() {
 
 /// With commands that cut next to nothing, what they leave to later ones is never seen: compared after every step, with
 /// background work and restarts in between.
+/// Checks: SEMANTICS file-sizes.
 #[test]
 fn what_a_command_leaves_to_cut_is_never_seen() {
     let covered = std::cell::Cell::new(0);

@@ -159,6 +159,7 @@ fn setattr_fields() {
 }
 
 /// ext4 ends at 65,000.
+/// Checks: SEMANTICS file-sizes.
 #[test]
 fn a_file_may_have_more_than_65000_names() {
     let mut r = Rig::new();
@@ -173,6 +174,7 @@ fn a_file_may_have_more_than_65000_names() {
 }
 
 /// What reading does: nothing but the access time changes, and a time that an application has set stays.
+/// Checks: SEMANTICS access-times.
 #[test]
 fn access_times_of_reading_change_nothing_else() {
     let mut r = Rig::new();
@@ -246,6 +248,7 @@ fn xattrs() {
     r.clean();
 }
 
+/// Checks: PROTOCOL 2.
 #[test]
 fn numbers_run_out_and_are_granted() {
     let mut r = Rig::with(fusefs_meta_state::PartitionConfig { ranges: vec![KeyRange::inos(0, 4)], ..config() });
@@ -264,6 +267,7 @@ fn numbers_run_out_and_are_granted() {
     r.clean();
 }
 
+/// Checks: PROTOCOL 6, 21.
 #[test]
 fn foreign_keys_are_wrong_range_and_plans_say_where() {
     let mut r = Rig::new();
@@ -317,6 +321,7 @@ fn a_retry_gets_the_stored_reply() {
     assert_eq!(r.p.usage().inodes, 2);
 }
 
+/// Checks: SEMANTICS temporary-files.
 #[test]
 fn a_file_without_a_name_lives_until_its_last_close_or_gets_one() {
     let mut r = Rig::new();
@@ -358,6 +363,7 @@ fn a_file_without_a_name_lives_until_its_last_close_or_gets_one() {
     r.clean();
 }
 
+/// Checks: SEMANTICS permissions.
 #[test]
 fn a_new_root_is_given_to_its_owner_once() {
     let jane = fusefs_types::RootDir { uid: 1000, gid: 100, mode: 0o750 };

@@ -90,6 +90,7 @@ fn limits_of_users_and_groups_are_where_the_root_is() {
 }
 
 /// The volume is older than the level. Its inodes change while they are counted.
+/// Checks: SEMANTICS quotas.
 #[test]
 fn inodes_that_were_there_before_are_counted_a_batch_at_a_time() {
     let mut r = Rig::new();
@@ -119,6 +120,7 @@ fn inodes_that_were_there_before_are_counted_a_batch_at_a_time() {
 }
 
 /// A delegation has the level that the group had when it began.
+/// Checks: SEMANTICS quotas.
 #[test]
 fn what_a_client_has_answered_at_an_earlier_level_counts_too() {
     let mut r = Rig::new();
@@ -248,6 +250,7 @@ impl Run {
 proptest! {
     // A failing case prints its steps, shrunk.
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    /// Checks: SEMANTICS quotas.
     #[test]
     fn users_and_groups_have_what_a_recount_finds(
         steps in prop::collection::vec((0u8..100, any::<[u8; 4]>()), 1..100),

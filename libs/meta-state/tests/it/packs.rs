@@ -192,6 +192,7 @@ fn check(r: &Rig, files: &[Ino], want: &[Vec<u8>]) -> Result<(), String> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.min(2_000) / 12, ..Default::default() })]
     /// Bytes, attributes, counters and the list of dead objects are right, whatever happens between reading and moving.
+    /// Checks: PROTOCOL 32; SEMANTICS file-sizes, copies.
     #[test]
     fn packs_change_no_file_and_lose_no_byte(steps in prop::collection::vec(step(), 1..50)) {
         let mut r = follow(&steps, Faults::default()).map_err(TestCaseError::fail)?;
@@ -207,6 +208,7 @@ proptest! {
     }
 }
 
+/// Checks: PROTOCOL 34; SEMANTICS file-sizes.
 #[test]
 fn bytes_that_were_overwritten_meanwhile_stay_and_the_planted_bug_is_caught() {
     let small = || Step::Small { file: 0, at: 0, len: 100 };
@@ -215,6 +217,7 @@ fn bytes_that_were_overwritten_meanwhile_stay_and_the_planted_bug_is_caught() {
     assert!(follow(&steps, Faults { blind_packs: true, ..Faults::default() }).is_err());
 }
 
+/// Checks: PROTOCOL 34.
 #[test]
 fn a_pack_that_was_given_up_is_never_named_and_the_planted_bug_is_caught() {
     let small = Step::Small { file: 0, at: 0, len: 100 };
@@ -226,6 +229,7 @@ fn a_pack_that_was_given_up_is_never_named_and_the_planted_bug_is_caught() {
     assert!(follow(&steps, Faults { late_packs: true, ..Faults::default() }).is_err());
 }
 
+/// Checks: PROTOCOL 93.
 #[test]
 fn a_recovery_deletes_nothing_that_a_point_needs() {
     let mut r = Rig::new();
@@ -239,6 +243,7 @@ fn a_recovery_deletes_nothing_that_a_point_needs() {
     assert_eq!(r.p.dead_objects(None), []);
 }
 
+/// Checks: PROTOCOL 91.
 #[test]
 fn a_clone_never_gives_up_a_pack_of_its_source() {
     let mut r = Rig::new();
@@ -279,6 +284,7 @@ fn a_thousand_small_files_become_one_object_and_it_dies_with_the_last() {
     r.clean();
 }
 
+/// Checks: SEMANTICS file-sizes.
 #[test]
 fn a_slow_log_does_not_end_up_with_a_pack_for_each_record() {
     let mut r = Rig::new();

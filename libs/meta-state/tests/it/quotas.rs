@@ -98,6 +98,7 @@ fn names_and_links_stay_in_their_tree() {
 }
 
 /// The leader sorts four entries at a time. Meanwhile names change within the directory, and the replica restarts.
+/// Checks: SEMANTICS quotas.
 #[test]
 fn what_leaves_a_directory_before_its_turn_comes_into_the_tree_first() {
     let faults = Faults { cut_batch: Some(4), ..Faults::default() };

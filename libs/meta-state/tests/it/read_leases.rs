@@ -49,6 +49,7 @@ impl Witness {
     }
 }
 
+/// Checks: PROTOCOL 100.
 #[test]
 #[should_panic(expected = "is not listed")]
 fn a_change_that_is_not_listed_is_caught() {
@@ -58,6 +59,7 @@ fn a_change_that_is_not_listed_is_caught() {
     witness.after(&r.p, &body, &[]);
 }
 
+/// Checks: PROTOCOL 99.
 #[test]
 fn no_read_lease_is_granted_beside_the_delegation_of_another_session() {
     let mut r = Rig::new();
@@ -70,6 +72,7 @@ fn no_read_lease_is_granted_beside_the_delegation_of_another_session() {
     assert_eq!(r.read(Read::Leased { ino: dir, read: Box::new(read.clone()), request: Box::default() }), r.read(read));
 }
 
+/// Checks: PROTOCOL 102.
 #[test]
 fn a_session_rests_with_all_its_kept_files_and_is_asked_for_those_of_a_killed_client() {
     let (mut r, mut holders) = (Rig::new(), Holders::default());

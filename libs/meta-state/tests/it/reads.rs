@@ -20,6 +20,7 @@ fn list(r: &Rig, ino: Ino, mut after: u64, limit: u32) -> Vec<DirEntry> {
     }
 }
 
+/// Checks: PROTOCOL 5.
 #[test]
 fn every_entry_once_through_any_page_size() {
     let mut r = Rig::new();
@@ -36,6 +37,7 @@ fn every_entry_once_through_any_page_size() {
     assert!(entries.iter().all(|e| e.cookie > 2) && entries.windows(2).all(|w| w[0].cookie < w[1].cookie));
 }
 
+/// Checks: PROTOCOL 5; SEMANTICS listings.
 #[test]
 fn cookies_survive_changes_and_restarts() {
     let mut r = Rig::new();

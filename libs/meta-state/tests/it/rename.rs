@@ -62,6 +62,7 @@ fn same_inode_is_nothing() {
     r.clean();
 }
 
+/// Checks: SEMANTICS atomic-operations.
 #[test]
 fn directories_do_not_swallow_themselves() {
     let mut r = Rig::new();
@@ -79,6 +80,7 @@ fn directories_do_not_swallow_themselves() {
     r.clean();
 }
 
+/// Checks: SEMANTICS special-renames.
 #[test]
 fn a_whiteout_takes_the_old_name() {
     let mut r = Rig::new();

@@ -51,6 +51,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.min(2_000) / 4, ..Default::default() })]
     /// Bytes, size and links of counters stay right, and no chunk has more than a few extents.
+    /// Checks: SEMANTICS file-sizes.
     #[test]
     fn a_file_of_small_writes_is_a_byte_vector_with_few_extents(steps in prop::collection::vec(step(), 1..250)) {
         let mut r = Rig::new();
@@ -92,6 +93,7 @@ proptest! {
 }
 
 /// A log that is written line by line.
+/// Checks: SEMANTICS file-sizes.
 #[test]
 fn appended_records_cost_one_extent_per_chunk() {
     const RECORDS: u64 = 20_000;

@@ -50,6 +50,7 @@ pub fn sample() -> Rig {
     r
 }
 
+/// Checks: PROTOCOL 29.
 #[test]
 fn round_trips_and_goes_on_equally() {
     let mut r = sample();
@@ -107,6 +108,7 @@ fn a_frozen_copy_stays() {
     round_trip(&frozen);
 }
 
+/// Checks: PROTOCOL 8.
 #[test]
 fn digests_do_not_depend_on_history() {
     let (mut a, mut b) = (Rig::new(), Rig::new());
@@ -140,6 +142,7 @@ fn blocks_that_come_twice_or_out_of_order_are_an_error() {
     assert_eq!([read(&frames), read(&twice), read(&swapped)], [true, false, false]);
 }
 
+/// Checks: PROTOCOL 29.
 #[test]
 fn every_damage_is_an_error() {
     let mut bytes = vec![];

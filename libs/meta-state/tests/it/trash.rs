@@ -259,6 +259,7 @@ impl History {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
 
+    /// Checks: PROTOCOL 86; SEMANTICS trash.
     #[test]
     fn what_lives_or_is_kept_is_never_freed_and_all_the_rest_is(steps in vec(any::<(u8, [u8; 5])>(), 0..80)) {
         let mut history = History::new();
@@ -307,6 +308,7 @@ fn without_a_trash_removed_files_are_orphans_at_once() {
     assert_eq!((r.p.usage().orphans, r.p.names_in_trash()), (2, 0));
 }
 
+/// Checks: PROTOCOL 86.
 #[test]
 fn an_order_that_comes_late_does_not_empty_the_trash() {
     let mut r = Rig::new();
@@ -322,6 +324,7 @@ fn an_order_that_comes_late_does_not_empty_the_trash() {
 }
 
 /// A large file is freed in many commands, and cannot come back after the first one.
+/// Checks: PROTOCOL 86; SEMANTICS trash.
 #[test]
 fn a_marked_name_never_comes_back() {
     let mut r = Rig::new();
@@ -444,6 +447,7 @@ impl Pair {
     }
 }
 
+/// Checks: PROTOCOL 86.
 #[test]
 fn names_come_back_over_partitions() {
     let mut pair = Pair::new();

@@ -67,6 +67,7 @@ mod tests {
     use super::*;
     use nix::fcntl::{FallocateFlags, fallocate};
 
+    /// Checks: PROTOCOL 47.
     #[test]
     fn a_pod_cannot_fill_the_disk_through_its_journal() {
         let state = tempfile::tempdir().unwrap();

@@ -107,6 +107,7 @@ mod tests {
 
     const YES: [(u64, bool); 2] = [(2, true), (3, true)];
 
+    /// Checks: PROTOCOL 25.
     #[test]
     fn a_group_without_work_sleeps_when_a_quorum_has_everything() {
         assert_eq!(Leader::of(&[1, 2, 3]).falls_asleep(&YES), Some(IDLE + 2));

@@ -224,6 +224,7 @@ fn clean(state: State) -> State {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
+    /// Checks: SEMANTICS server-disks.
     #[test]
     fn every_crash_finds_a_prefix_that_holds_all_that_was_durable(ops in prop::collection::vec(op(), 1..80)) {
         run(async {
@@ -476,6 +477,7 @@ fn entries_of_an_idle_group_are_copied_a_few_at_a_time() {
     });
 }
 
+/// Checks: PROTOCOL 28.
 #[test]
 fn a_failed_sync_stops_the_log_for_good() {
     run(async {
@@ -515,6 +517,7 @@ fn the_committer_ends_with_the_last_handle_even_if_two_go_at_once() {
     }
 }
 
+/// Checks: PROTOCOL 28.
 #[test]
 fn a_full_disk_waits_for_room() {
     run(async {

@@ -117,6 +117,7 @@ mod tests {
         }
     }
 
+    /// Checks: PROTOCOL 25.
     #[test]
     fn only_news_of_a_commit_wait_and_only_where_the_entries_are() {
         assert!(Carried::by(&append(7, 0, 7)).is_none());

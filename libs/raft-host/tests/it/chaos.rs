@@ -328,6 +328,7 @@ async fn history(seed: u64, planted: Planted, changes: Changes) -> (u64, usize, 
     (book.trace.finish(), book.acked.len(), book.reads, book.leased)
 }
 
+/// Checks: PROTOCOL 26; SEMANTICS atomic-operations.
 #[test]
 fn chaos_loses_nothing_and_reads_nothing_stale() {
     let histories = match number("FUSEFS_SEED") {

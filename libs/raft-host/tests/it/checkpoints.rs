@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// In real time, as the host measures how long commands take.
+/// Checks: PROTOCOL 29.
 #[tokio::test]
 async fn groups_with_short_logs_write_checkpoints_while_a_restart_would_take_long() {
     const GROUPS: u64 = 12;
@@ -73,6 +74,7 @@ async fn catches_up(missed: usize) -> (u64, u64) {
     (c.net.sent_bytes() - before, c.group(l).checkpoint_bytes())
 }
 
+/// Checks: PROTOCOL 29.
 #[test]
 fn a_follower_that_restarts_gets_the_log_that_it_has_missed_unless_that_is_long() {
     simulate(async {
@@ -83,6 +85,7 @@ fn a_follower_that_restarts_gets_the_log_that_it_has_missed_unless_that_is_long(
     });
 }
 
+/// Checks: PROTOCOL 29.
 #[test]
 fn a_checkpoint_waits_for_transient_bytes_only_while_the_disk_has_room_for_them() {
     const BYTES: u64 = 400 << 10;

@@ -43,6 +43,7 @@ fn faults(c: &Cluster, i: usize) -> Vec<String> {
     c.host(i).problems().list().iter().map(|f| f.line("")).collect()
 }
 
+/// Checks: SEMANTICS server-disks.
 #[test]
 fn a_full_disk_is_reported_and_no_replica_stops() {
     simulate(async {
@@ -69,6 +70,7 @@ fn a_full_disk_is_reported_and_no_replica_stops() {
 }
 
 /// Latency is that of the median disk: neither a slow leader nor a slow follower is waited for.
+/// Checks: SEMANTICS server-disks.
 #[test]
 fn one_slow_or_hung_disk_delays_nobody() {
     for (seed, fault) in [(4, SimFault::Slow(1000)), (6, HUNG)] {
@@ -123,6 +125,7 @@ fn a_checkpoint_that_is_ordered_while_an_older_one_is_written_follows_it() {
 }
 
 /// Nothing is acknowledged that is on one disk only.
+/// Checks: SEMANTICS server-disks.
 #[test]
 fn with_one_disk_hung_and_one_node_down_nobody_is_told_ok() {
     simulate(async {
@@ -136,6 +139,7 @@ fn with_one_disk_hung_and_one_node_down_nobody_is_told_ok() {
 }
 
 /// Flips one byte in the log of a node that is down; only the replica that it hits is rebuilt.
+/// Checks: SEMANTICS server-disks.
 #[test]
 fn a_damaged_record_costs_no_more_than_its_replica() {
     const OTHER: PartitionId = PartitionId(8);
@@ -217,6 +221,7 @@ fn an_unreadable_end_of_the_log_is_damage() {
     });
 }
 
+/// Checks: SEMANTICS server-disks.
 #[test]
 fn a_damaged_checkpoint_is_replaced_by_the_peers() {
     simulate(async {

@@ -130,6 +130,7 @@ fn a_member_whose_founding_was_cut_short_is_on_the_roll_of_the_others() {
 }
 
 /// The case that lost volumes: c is away, an entry is committed by a and b, both die, and b's disk is replaced.
+/// Checks: SEMANTICS server-disks.
 #[test]
 fn an_empty_disk_does_not_elect_anybody_without_the_one_that_knows() {
     for lost in [1, 0] {
@@ -165,6 +166,7 @@ fn an_empty_disk_does_not_elect_anybody_without_the_one_that_knows() {
     }
 }
 
+/// Checks: SEMANTICS server-disks.
 #[test]
 fn a_lost_member_is_refilled_while_the_leader_lives() {
     for seed in 0..4 {
@@ -221,6 +223,7 @@ fn a_blank_beginning_is_an_order_of_its_own() {
 }
 
 /// Two of the listed members have left their group, and all three disks are empty. The others still count the third in.
+/// Checks: PROTOCOL 73.
 #[test]
 fn nothing_is_founded_while_a_group_calls() {
     simulate(async {
@@ -255,6 +258,7 @@ fn nothing_is_founded_while_a_group_calls() {
 
 /// Two members have lost their disks and came back under new numbers. No call of theirs reaches the third, which has
 /// lost its disk, too.
+/// Checks: PROTOCOL 73.
 #[test]
 fn members_under_other_numbers_are_no_empty_disks() {
     simulate(async {
@@ -279,6 +283,7 @@ fn members_under_other_numbers_are_no_empty_disks() {
     });
 }
 
+/// Checks: PROTOCOL 73.
 #[test]
 fn a_disk_that_is_to_join_founds_nothing() {
     simulate(async {

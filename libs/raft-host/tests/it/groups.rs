@@ -6,6 +6,7 @@ use fusefs_raft_host::{MemNetSettings, ProposeError};
 use fusefs_types::{ReplicaId, limits};
 use std::time::Duration;
 
+/// Checks: PROTOCOL 24.
 #[test]
 fn a_single_voter_elects_itself_and_survives_a_restart() {
     simulate(async {
@@ -50,6 +51,7 @@ fn three_nodes_replicate_and_batch() {
 }
 
 /// News of a commit go along with the next command, and on their own when there is none.
+/// Checks: PROTOCOL 25.
 #[test]
 fn a_command_is_one_message_to_each_follower() {
     simulate(async {
@@ -96,6 +98,7 @@ fn commands_that_no_follower_can_take_yet_share_an_entry() {
     });
 }
 
+/// Checks: PROTOCOL 24, 25; SEMANTICS server-failures.
 #[test]
 fn leader_loss_heals_within_two_seconds() {
     for seed in 0..20 {
@@ -158,6 +161,7 @@ fn a_lagging_follower_gets_a_snapshot_and_survives_a_restart() {
     });
 }
 
+/// Checks: PROTOCOL 29.
 #[test]
 fn a_restart_replays_only_the_log_after_the_checkpoint() {
     simulate(async {
@@ -183,6 +187,7 @@ fn a_restart_replays_only_the_log_after_the_checkpoint() {
     });
 }
 
+/// Checks: PROTOCOL 29.
 #[test]
 fn a_damaged_checkpoint_refuses_to_serve() {
     simulate(async {
@@ -206,6 +211,7 @@ fn a_damaged_checkpoint_refuses_to_serve() {
     });
 }
 
+/// Checks: PROTOCOL 28.
 #[test]
 fn a_failed_disk_stops_the_groups_on_it_and_the_others_go_on() {
     simulate(async {
@@ -226,6 +232,7 @@ fn a_failed_disk_stops_the_groups_on_it_and_the_others_go_on() {
     });
 }
 
+/// Checks: PROTOCOL 4.
 #[test]
 fn a_machine_that_stops_stops_its_replica() {
     simulate(async {
@@ -239,6 +246,7 @@ fn a_machine_that_stops_stops_its_replica() {
     });
 }
 
+/// Checks: PROTOCOL 26.
 #[test]
 fn a_leader_without_quorum_says_so_and_reads_share_rounds() {
     simulate(async {
@@ -288,6 +296,7 @@ fn reads_that_wait_for_a_round_are_limited() {
 }
 
 /// The first read may find no lease; from then on heartbeats keep it, without a write.
+/// Checks: PROTOCOL 25, 26.
 #[test]
 fn a_group_that_is_read_keeps_its_lease_without_writes() {
     simulate(async {

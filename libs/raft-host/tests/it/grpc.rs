@@ -181,6 +181,7 @@ async fn three_nodes_over_grpc() {
     }
 }
 
+/// Checks: PROTOCOL 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_has_one_owner() {
     let dir = tempfile::tempdir().unwrap();
@@ -251,6 +252,7 @@ impl Running {
 }
 
 /// A node comes back on another port: its peers remember the old one, also after they were restarted themselves.
+/// Checks: SEMANTICS network-failures.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_moved_is_found_by_its_peers() {
     let dir = tempfile::tempdir().unwrap();

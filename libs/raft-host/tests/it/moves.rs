@@ -130,6 +130,7 @@ async fn judge(c: &Cluster, voters: &[u64], acked: &[String]) {
     }
 }
 
+/// Checks: PROTOCOL 71.
 #[test]
 fn a_dead_replica_is_replaced_under_writes() {
     for seed in 0..12 {
@@ -426,6 +427,7 @@ async fn whole_log(seed: u64, planted: Planted) {
     assert!(c.group(3).checkpoint_bytes() > 0, "seed {seed}: it began with the first entry of the log");
 }
 
+/// Checks: PROTOCOL 71.
 #[test]
 fn a_replica_joins_with_a_checkpoint_however_short_the_log() {
     for seed in 0..6 {
@@ -449,6 +451,7 @@ async fn late_order(seed: u64, planted: Planted) {
     judge(&c, &[1, 2, 3], &[]).await;
 }
 
+/// Checks: PROTOCOL 71.
 #[test]
 fn an_order_for_members_that_have_changed_is_refused() {
     for seed in 0..6 {

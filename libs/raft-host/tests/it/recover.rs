@@ -51,6 +51,7 @@ async fn recover(c: &Cluster, left: usize) {
     }
 }
 
+/// Checks: PROTOCOL 71.
 #[test]
 fn one_of_three_goes_on_and_the_others_count_for_nothing_when_they_return() {
     for seed in 0..12 {
@@ -121,6 +122,7 @@ fn a_follower_goes_on_although_its_lone_leader_lives() {
 }
 
 /// The masters remember the last leader that reported. They took it for the present one.
+/// Checks: PROTOCOL 71.
 #[test]
 fn the_term_is_above_those_that_only_the_lost_replicas_knew() {
     simulate(async {

@@ -9,6 +9,7 @@ fn term(c: &Cluster) -> u64 {
     c.up().into_iter().map(|i| c.group(i).status().term).max().unwrap()
 }
 
+/// Checks: PROTOCOL 24.
 #[test]
 fn a_leader_that_should_not_lead_hands_over_within_a_second() {
     for seed in 0..20 {
@@ -103,6 +104,7 @@ fn a_lost_successor_costs_no_more_than_the_silence() {
 }
 
 /// A firewall in front of the leader's port: its own connections work, so it would lead on.
+/// Checks: PROTOCOL 24; SEMANTICS network-failures.
 #[test]
 fn a_leader_that_nobody_reaches_hands_over_and_takes_nothing_back() {
     for seed in 0..20 {

@@ -57,6 +57,7 @@ fn a_command_and_a_read_find_a_sleeping_group_as_quick_as_any() {
     });
 }
 
+/// Checks: PROTOCOL 25.
 #[test]
 fn a_sleeping_group_replaces_a_dead_leader_within_two_seconds() {
     for seed in 0..20 {
@@ -73,6 +74,7 @@ fn a_sleeping_group_replaces_a_dead_leader_within_two_seconds() {
 }
 
 /// The node answers heartbeats all the time, or is back before its peers miss it.
+/// Checks: PROTOCOL 25.
 #[test]
 fn a_sleeping_group_misses_a_leader_whose_node_lives() {
     for (seed, restarts) in (0..10).flat_map(|seed| [(seed, true), (seed, false)]) {
@@ -91,6 +93,7 @@ fn a_sleeping_group_misses_a_leader_whose_node_lives() {
 }
 
 /// Heartbeats lend no lease: the followers promise nothing in their answers.
+/// Checks: PROTOCOL 25.
 #[test]
 fn a_sleeping_leader_answers_no_read_by_itself() {
     for seed in 0..10 {
@@ -109,6 +112,7 @@ fn a_sleeping_leader_answers_no_read_by_itself() {
     }
 }
 
+/// Checks: PROTOCOL 25.
 #[test]
 fn a_group_sleeps_without_a_dead_member_and_wakes_when_it_is_back() {
     for seed in 0..10 {

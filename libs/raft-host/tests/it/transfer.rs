@@ -49,6 +49,7 @@ async fn hand_over(c: &Cluster, from: usize, to: Option<ReplicaId>) -> (usize, u
     }
 }
 
+/// Checks: PROTOCOL 24; SEMANTICS server-failures.
 #[test]
 fn a_leader_that_hands_over_is_missed_for_some_round_trips() {
     for (seed, voters) in (0..20).flat_map(|seed| [(seed, 2), (seed, 3)]) {
@@ -74,6 +75,7 @@ fn a_leader_that_hands_over_is_missed_for_some_round_trips() {
 }
 
 /// The leader and its successor are no majority of five: the others' promises run out first.
+/// Checks: SEMANTICS server-failures.
 #[test]
 fn five_voters_are_handed_over_by_silence() {
     for seed in 0..10 {
@@ -89,6 +91,7 @@ fn five_voters_are_handed_over_by_silence() {
 }
 
 /// After the refusal the leader has no lease. It does not stay like that.
+/// Checks: PROTOCOL 24.
 #[test]
 fn voters_of_the_earlier_version_are_handed_over_by_silence() {
     for (seed, voters) in (0..10).flat_map(|seed| [(seed, 2), (seed, 3)]) {
@@ -142,6 +145,7 @@ async fn write_once(groups: Vec<Group<Journal>>, text: String) {
     }
 }
 
+/// Checks: SEMANTICS server-failures.
 #[test]
 fn commands_that_meet_a_hand_over_are_executed_exactly_once() {
     for seed in 0..10 {
@@ -240,6 +244,7 @@ async fn reads_old_state(seed: u64, broken_after: u64, planted: Planted) -> bool
     false
 }
 
+/// Checks: PROTOCOL 26.
 #[test]
 fn no_read_is_old_wherever_the_wire_breaks_during_a_hand_over() {
     let old_reads = |planted: Planted| {
@@ -259,6 +264,7 @@ fn no_read_is_old_wherever_the_wire_breaks_during_a_hand_over() {
     assert!(!caught.is_empty(), "a leader that keeps its lease was not noticed");
 }
 
+/// Checks: SEMANTICS server-failures.
 #[test]
 fn a_node_that_ends_leads_nothing_and_takes_nothing_back() {
     for seed in 0..5 {

@@ -141,6 +141,7 @@ mod tests {
         }
     }
 
+    /// Checks: PROTOCOL 50; SEMANTICS rotation.
     #[test]
     fn the_token_before_stays_good_until_the_next_change() {
         let [a, b, c] = ["token-a-0123456789", "token-b-0123456789", "token-c-0123456789"].map(token);

@@ -305,6 +305,7 @@ mod tests {
     use super::*;
     use crate::{Incarnation, SessionId};
 
+    /// Checks: PROTOCOL 88.
     #[test]
     fn a_point_needs_the_objects_that_were_in_use_at_its_stamp() {
         let needs = PointNeeds { floor: Hlc(5), stamps: vec![Hlc(10), Hlc(20)] };

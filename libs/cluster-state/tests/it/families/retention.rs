@@ -149,6 +149,7 @@ fn random_schedule(level: u32, mut seed: u64) -> Result<(), String> {
     })
 }
 
+/// Checks: SEMANTICS backups.
 #[test]
 fn each_instant_of_the_retention_has_a_backup_at_most_one_step_older() {
     for seed in 0..200 {
@@ -157,6 +158,7 @@ fn each_instant_of_the_retention_has_a_backup_at_most_one_step_older() {
     assert!((0..10).any(|seed| random_schedule(level::RETENTION - 1, seed).is_err()), "the oracle sees nothing");
 }
 
+/// Checks: SEMANTICS backups.
 #[test]
 fn the_state_of_an_idle_week_outlasts_a_mistake_by_the_retention() {
     let upgrade = |t: &mut Timeline| drop(log(&mut t.s, ClusterCommand::SetLevel(LEVEL)));

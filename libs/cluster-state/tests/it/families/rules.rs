@@ -62,6 +62,7 @@ fn backups_age_by_measured_time_and_not_by_wall_clocks() {
     assert_eq!(kept(&s), [41], "the newest never expires");
 }
 
+/// Checks: PROTOCOL 93.
 #[test]
 fn a_recovery_aborts_the_open_point_and_keeps_all_objects_of_earlier_ones() {
     let mut s = state();

@@ -199,6 +199,7 @@ fn a_keyring_opens_with_its_key_file_however_that_was_saved() {
     assert!(ring.open(&master).is_err(), "its settings are authenticated");
 }
 
+/// Checks: PROTOCOL 103.
 #[test]
 fn planted_bugs_of_the_coding_are_caught() {
     for (bug, test) in [

@@ -150,6 +150,7 @@ async fn two_lives(at: u64, torn: Torn) -> u64 {
     writes
 }
 
+/// Checks: PROTOCOL 60.
 #[tokio::test(start_paused = true)]
 async fn a_kill_at_every_write_loses_no_answered_operation() {
     let all = two_lives(u64::MAX / 2, Torn::All).await;

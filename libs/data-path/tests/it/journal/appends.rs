@@ -42,6 +42,7 @@ async fn die_unanswered(life: &Life) {
     tokio::select! { biased; () = disk.died.notified() => {}, r = life.path.fsync(F) => panic!("{r:?}") }
 }
 
+/// Checks: PROTOCOL 38; SEMANTICS appends.
 #[tokio::test(start_paused = true)]
 async fn an_executed_append_is_not_executed_again() {
     for len in [500, 50_000] {
@@ -71,6 +72,7 @@ async fn an_executed_append_is_not_executed_again() {
 }
 
 /// The journal says where the end of the file was when the bytes were appended; others have appended since.
+/// Checks: SEMANTICS appends.
 #[tokio::test(start_paused = true)]
 async fn replayed_appends_go_to_the_end_that_the_file_has_now() {
     let mut life = begin();
@@ -88,6 +90,7 @@ async fn replayed_appends_go_to_the_end_that_the_file_has_now() {
 }
 
 /// What the kernel sends again is in the journal, or it is not, and the partition may know it.
+/// Checks: SEMANTICS appends.
 #[tokio::test(start_paused = true)]
 async fn a_repeated_append_happens_once() {
     let mut life = begin();
@@ -103,6 +106,7 @@ async fn a_repeated_append_happens_once() {
 }
 
 /// Answered after its commit, when the journal may have no record of it any more: the partition must know the request.
+/// Checks: SEMANTICS appends.
 #[tokio::test(start_paused = true)]
 async fn a_synced_append_that_is_repeated_happens_once() {
     let mut life = begin();
@@ -118,6 +122,7 @@ async fn a_synced_append_that_is_repeated_happens_once() {
 
 /// Killed when the file was truncated and the journal does not say so. The kernel has the truncation's answer from the
 /// next client process; what was appended before must not come back.
+/// Checks: SEMANTICS appends.
 #[tokio::test(start_paused = true)]
 async fn appends_before_a_truncation_do_not_come_back() {
     let mut life = begin();

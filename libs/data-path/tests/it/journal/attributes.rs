@@ -81,6 +81,7 @@ async fn attributes_are_committed_soon() {
 }
 
 /// Dies at each step of the commit. Another client changes the mode when it is executed.
+/// Checks: SEMANTICS deferred-attributes.
 #[tokio::test(start_paused = true)]
 async fn attributes_are_set_once_whenever_the_client_dies() {
     for step in 0..4 {

@@ -34,6 +34,7 @@ async fn put(life: &Life, ino: u64, bytes: usize) -> FsResult<()> {
 }
 
 /// A partition may take no bytes inline, and then each of them is an object.
+/// Checks: SEMANTICS deferred-close.
 #[tokio::test(start_paused = true)]
 async fn tiny_files_that_were_closed_count_with_the_memory_that_they_take() {
     let (life, faulty) = begin(DataSettings { dirty_bytes_max: 1 << 20, inline_bytes: 0, ..DataSettings::default() });
@@ -51,6 +52,7 @@ async fn tiny_files_that_were_closed_count_with_the_memory_that_they_take() {
 }
 
 /// The store is away. Small files go to their partition all the same, and say nothing about it.
+/// Checks: SEMANTICS removals-after-close.
 #[tokio::test(start_paused = true)]
 async fn closes_wait_until_everything_is_committed_that_has_failed_a_removal() {
     let (life, faulty) = begin(DataSettings::default());
@@ -71,6 +73,7 @@ async fn closes_wait_until_everything_is_committed_that_has_failed_a_removal() {
     timeout(SECOND, put(&life, 5, LARGE)).await.expect("closes do not wait again").expect("close");
 }
 
+/// Checks: SEMANTICS removals-after-close.
 #[tokio::test(start_paused = true)]
 async fn a_removal_waits_for_as_long_as_a_slow_store_takes_something() {
     let (life, faulty) = begin(DataSettings { uploads_max: 1, ..DataSettings::default() });

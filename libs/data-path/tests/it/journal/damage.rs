@@ -39,6 +39,7 @@ fn replay(life: &mut Life, image: Vec<Vec<u8>>) -> Result<ReplayStats, JournalEr
     life.restart_on(image).map(|()| life.path.replayed())
 }
 
+/// Checks: PROTOCOL 40.
 #[test]
 fn a_record_torn_at_any_byte_ends_the_replay() {
     runtime().block_on(async {
@@ -147,6 +148,7 @@ fn remains_of_records_do_not_pass_for_records() {
 }
 
 /// With a disk that takes no header, only the end of the header's file makes a journal void.
+/// Checks: SEMANTICS journal-disks.
 #[test]
 fn a_journal_is_not_void_before_its_header_is_gone() {
     runtime().block_on(async {

@@ -441,6 +441,7 @@ fn script(seed: u64) -> Vec<Op> {
 }
 
 /// One kill at every write to the journal's files (records, segment heads, headers), before it, within it, after it.
+/// Checks: PROTOCOL 40.
 #[test]
 fn a_kill_at_every_write() {
     let ops = script(0);

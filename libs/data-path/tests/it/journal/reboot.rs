@@ -78,6 +78,7 @@ async fn a_lost_end_of_the_journal_brings_no_old_bytes_back() {
     }
 }
 
+/// Checks: PROTOCOL 40.
 #[tokio::test(start_paused = true)]
 async fn a_file_that_somebody_changed_stays_in_the_journal() {
     let mut life = begin();
@@ -133,6 +134,7 @@ async fn a_second_try_after_a_reboot_is_as_careful_as_the_first() {
 }
 
 /// The disk does not know the newest client processes of before a power loss, whether they served or replayed.
+/// Checks: PROTOCOL 31.
 #[tokio::test(start_paused = true)]
 async fn no_number_of_a_client_process_comes_twice_after_a_power_loss() {
     let mut life = begin();

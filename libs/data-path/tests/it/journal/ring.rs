@@ -261,6 +261,7 @@ async fn a_fenced_session_leaves_its_bytes_in_the_journal() {
 }
 
 /// The planted bug of the kill tests does what it says; without it truncated bytes stay away.
+/// Checks: PROTOCOL 36.
 #[tokio::test(start_paused = true)]
 async fn truncated_bytes_come_back_only_with_the_planted_bug() {
     for plant in [false, true] {

@@ -15,6 +15,7 @@ use std::{
 const NEVER: Duration = Duration::from_secs(20);
 const BYTES: Bytes = Bytes::from_static(b"on a slow disk");
 
+/// Checks: SEMANTICS journal-disks.
 #[test]
 fn a_hung_disk_stops_neither_readers_nor_the_runtime() {
     let rt = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("runtime");
@@ -68,6 +69,7 @@ fn a_hung_disk_stops_neither_readers_nor_the_runtime() {
 
 /// The first reader of the kernel's requests waits for the disk with the file's queue locked. Questions about the file
 /// must not cost the second one.
+/// Checks: SEMANTICS journal-disks.
 #[test]
 fn a_file_whose_write_hangs_holds_up_no_reader() {
     let rt = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("runtime");

@@ -111,6 +111,7 @@ fn lock_holder() {
     let _ = std::io::stdin().read(&mut [0; 1]); // until the parent kills us or ends
 }
 
+/// Checks: PROTOCOL 41.
 #[test]
 fn the_lock_is_free_when_its_holder_is_dead() {
     let dir = tempfile::tempdir_in("/var/tmp").expect("tempdir");

@@ -152,6 +152,7 @@ fn config(cases: u32) -> ProptestConfig {
 
 proptest! {
     #![proptest_config(config(2000))]
+    /// Checks: PROTOCOL 18; SEMANTICS atomic-operations, garbage-collection.
     #[test]
     fn partitions_behave_like_one_tree(seed in any::<u64>(), scripts in scripts()) {
         if let Err(e) = run(seed, &scripts, Faults::default()) {
@@ -162,12 +163,14 @@ proptest! {
 
 proptest! {
     #![proptest_config(config(1000))]
+    /// Checks: PROTOCOL 20.
     #[test]
     fn reads_are_linearizable(seed in any::<u64>(), scripts in narrow_scripts()) {
         if let Err(e) = run(seed, &scripts, Faults::default()) {
             panic!("seed {seed:#x}: {e}");
         }
     }
+    /// Checks: PROTOCOL 19.
     #[test]
     fn directories_move_safely(seed in any::<u64>(), scripts in move_scripts()) {
         if let Err(e) = run(seed, &scripts, Faults::default()) {
@@ -178,6 +181,7 @@ proptest! {
 
 proptest! {
     #![proptest_config(config(1000))]
+    /// Checks: SEMANTICS atomic-operations.
     #[test]
     fn partitions_at_the_newest_level_behave_like_one_tree(seed in any::<u64>(), scripts in scripts()) {
         if let Err(e) = run_raised(seed, &scripts, Faults::default()) {
@@ -188,6 +192,7 @@ proptest! {
 
 proptest! {
     #![proptest_config(config(2000))]
+    /// Checks: SEMANTICS special-renames.
     #[test]
     fn names_change_places_over_partitions(seed in any::<u64>(), scripts in exchange_scripts()) {
         if let Err(e) = run_raised(seed, &scripts, Faults::default()) {
@@ -244,6 +249,7 @@ fn quota_scripts() -> impl Strategy<Value = Vec<Vec<Step>>> {
 
 proptest! {
     #![proptest_config(config(2000))]
+    /// Checks: SEMANTICS quotas.
     #[test]
     fn inodes_are_in_the_tree_of_their_directory(seed in any::<u64>(), scripts in quota_scripts()) {
         if let Err(e) = run_raised(seed, &scripts, Faults::default()) {
@@ -267,6 +273,7 @@ fn quotas_come_and_go_over_partitions() {
 }
 
 /// Trees, quotas, answers and open files are the same with a trash, and nothing is left when it is empty.
+/// Checks: SEMANTICS trash.
 #[test]
 fn partitions_that_keep_removed_names_behave_like_one_tree() {
     let mut kept = 0;
@@ -289,6 +296,7 @@ fn run_checked(seed: u64, scripts: &[Vec<Step>]) -> Result<BTreeMap<String, u64>
 
 proptest! {
     #![proptest_config(config(1000))]
+    /// Checks: PROTOCOL 72; SEMANTICS fsck.
     #[test]
     fn a_sound_volume_is_never_found_damaged(seed in any::<u64>(), scripts in prop_oneof![scripts(), move_scripts()]) {
         if let Err(e) = run_checked(seed, &scripts) {
@@ -425,21 +433,25 @@ fn dedupe_off_is_caught() {
     is_caught(Faults { no_dedupe: true, ..Faults::default() }, 200);
 }
 
+/// Checks: PROTOCOL 18.
 #[test]
 fn ignored_floor_is_caught() {
     is_caught(Faults { ignore_floor: true, ..Faults::default() }, 400);
 }
 
+/// Checks: PROTOCOL 6.
 #[test]
 fn trusting_prepare_is_caught() {
     is_caught(Faults { no_locks: true, ..Faults::default() }, 400);
 }
 
+/// Checks: PROTOCOL 20; SEMANTICS atomic-operations.
 #[test]
 fn reading_undecided_state_is_caught() {
     is_caught_by(Faults { no_block: true, ..Faults::default() }, 3000, narrow_scripts());
 }
 
+/// Checks: PROTOCOL 19; SEMANTICS atomic-operations.
 #[test]
 fn unchecked_directory_moves_are_caught() {
     is_caught(Faults { no_ancestry: true, ..Faults::default() }, 400);
@@ -461,6 +473,7 @@ fn holding_scripts() -> impl Strategy<Value = Vec<Vec<Step>>> {
 
 proptest! {
     #![proptest_config(config(1000))]
+    /// Checks: PROTOCOL 22; SEMANTICS open-files.
     #[test]
     fn open_files_stay_and_others_go(seed in any::<u64>(), scripts in holding_scripts()) {
         if let Err(e) = run(seed, &scripts, Faults::default()) {
@@ -469,11 +482,13 @@ proptest! {
     }
 }
 
+/// Checks: PROTOCOL 22.
 #[test]
 fn forgetful_leaders_are_caught() {
     is_caught_by(Faults { forgetful: true, ..Faults::default() }, 1000, holding_scripts());
 }
 
+/// Checks: PROTOCOL 22.
 #[test]
 fn orders_of_deposed_leaders_are_caught() {
     is_caught_by(Faults { any_term: true, ..Faults::default() }, 3000, holding_scripts());
@@ -490,6 +505,7 @@ fn opens_without_a_word_in_the_log_are_caught() {
 }
 
 /// About one random case in 5,000 has a list that is late enough. This is one.
+/// Checks: PROTOCOL 22.
 #[test]
 fn a_rest_before_the_attachment_is_caught() {
     let make = |name| Step::Make { dir: 0, name, directory: false };
@@ -564,6 +580,7 @@ fn run_delegating(
 
 proptest! {
     #![proptest_config(config(1000))]
+    /// Checks: PROTOCOL 58.
     #[test]
     fn delegates_and_others_see_one_tree(seed in any::<u64>(), scripts in delegate_scripts()) {
         if let Err(e) = run_delegating(seed, &scripts, (Faults::default(), None)) {
@@ -573,6 +590,7 @@ proptest! {
 }
 
 /// The cases of `delegates_and_others_see_one_tree` reach what they are meant to reach.
+/// Checks: PROTOCOL 68.
 #[test]
 fn delegations_begin_and_end_in_all_ways() {
     let mut all: BTreeMap<String, u64> = BTreeMap::new();
@@ -616,11 +634,13 @@ fn is_noticed(bugs: (Faults, Option<Bug>)) {
     assert_eq!(found, Some(Ok(())), "{bugs:?} was not noticed, or a case fails without it");
 }
 
+/// Checks: PROTOCOL 70.
 #[test]
 fn changes_by_others_in_a_delegated_directory_are_noticed() {
     is_noticed((Faults { no_guard: true, ..Faults::default() }, None));
 }
 
+/// Checks: PROTOCOL 70.
 #[test]
 fn a_grant_over_the_locks_of_a_transaction_is_noticed() {
     is_noticed((Faults { rash_grants: true, ..Faults::default() }, None));
@@ -631,56 +651,67 @@ fn a_directory_with_names_that_is_given_as_empty_is_noticed() {
     is_noticed((Faults { gives_full: true, ..Faults::default() }, None));
 }
 
+/// Checks: PROTOCOL 61.
 #[test]
 fn operations_that_count_behind_a_gap_are_noticed() {
     is_noticed((Faults { takes_gaps: true, ..Faults::default() }, None));
 }
 
+/// Checks: PROTOCOL 61.
 #[test]
 fn a_mark_that_is_not_kept_is_noticed() {
     is_noticed((Faults { forgets_mark: true, ..Faults::default() }, None));
 }
 
+/// Checks: PROTOCOL 61.
 #[test]
 fn operations_behind_a_refused_one_are_noticed() {
     is_noticed((Faults { past_refusals: true, ..Faults::default() }, None));
 }
 
+/// Checks: PROTOCOL 65.
 #[test]
 fn late_changes_over_those_of_others_are_noticed() {
     is_noticed((Faults { late_changes: true, ..Faults::default() }, None));
 }
 
+/// Checks: PROTOCOL 65.
 #[test]
 fn deposed_leaders_that_revoke_delegations_are_noticed() {
     is_noticed((Faults { any_term: true, ..Faults::default() }, None));
 }
 
+/// Checks: PROTOCOL 60.
 #[test]
 fn a_successor_that_does_not_send_first_is_noticed() {
     is_noticed((Faults::default(), Some(Bug::NoGate)));
 }
 
+/// Checks: PROTOCOL 64.
 #[test]
 fn answers_from_a_returned_directory_are_noticed() {
     is_noticed((Faults::default(), Some(Bug::KeepsReturned)));
 }
 
+/// Checks: PROTOCOL 65.
 #[test]
 fn a_delegate_that_believes_for_too_long_is_noticed() {
     is_noticed((Faults::default(), Some(Bug::Believes)));
 }
 
+/// Checks: PROTOCOL 67.
 #[test]
 fn a_leader_that_hears_too_late_of_open_files_is_noticed() {
     is_noticed((Faults::default(), Some(Bug::LateOpens)));
 }
 
+/// Checks: PROTOCOL 59.
 #[test]
 fn names_that_were_read_before_the_grant_are_noticed() {
     is_noticed((Faults::default(), Some(Bug::ListsBefore)));
 }
 
+/// Checks: PROTOCOL 70.
 #[test]
 fn a_number_that_is_used_twice_is_noticed() {
     is_noticed((Faults::default(), Some(Bug::NumbersTwice)));

@@ -19,12 +19,14 @@ fn clones(skew: u32) -> Vec<Result<u64, String>> {
     (0..CASES).map(case).collect()
 }
 
+/// Checks: PROTOCOL 87, 91; SEMANTICS backups.
 #[test]
 fn a_point_at_any_instant_becomes_a_sound_volume() {
     let running: u64 = clones(0).into_iter().map(Result::unwrap).sum();
     assert!(running > 100, "only {running} partitions had a transaction");
 }
 
+/// Checks: PROTOCOL 87.
 #[test]
 fn partitions_that_are_captured_at_different_instants_are_caught() {
     assert!(clones(200).iter().any(|case| case.as_ref().is_err_and(|why| why.starts_with("seed"))));

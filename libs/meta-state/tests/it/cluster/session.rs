@@ -51,6 +51,7 @@ fn a_retry_gets_the_stored_answer() {
     assert_eq!(r.p.reply_of(SESSION, op(1)), Some(Admission::Done(first)));
 }
 
+/// Checks: PROTOCOL 16.
 #[test]
 fn acknowledged_operations_never_run_again() {
     let mut r = Rig::new();
@@ -64,6 +65,7 @@ fn acknowledged_operations_never_run_again() {
     assert_eq!(r.lookup(ROOT, "d"), None);
 }
 
+/// Checks: PROTOCOL 16.
 #[test]
 fn the_reply_table_is_bounded() {
     let mut r = Rig::new();
@@ -102,6 +104,7 @@ fn gone() -> fusefs_types::ops::Unlink {
     fusefs_types::ops::Unlink { parent: ROOT, name: name("x"), directory: false }
 }
 
+/// Checks: PROTOCOL 11.
 #[test]
 fn only_attached_sessions_mutate() {
     let mut r = Rig::new();
@@ -113,6 +116,7 @@ fn only_attached_sessions_mutate() {
     send(&mut r, stranger, create("a")).unwrap();
 }
 
+/// Checks: PROTOCOL 10.
 #[test]
 fn older_tokens_are_fenced() {
     let mut r = Rig::new();
@@ -125,6 +129,7 @@ fn older_tokens_are_fenced() {
     assert_eq!(err(r.internal(Internal::Attach { session: SESSION, token: newer })), FsError::Fenced);
 }
 
+/// Checks: PROTOCOL 11.
 #[test]
 fn an_ended_session_stays_ended() {
     let mut r = Rig::new();
@@ -214,6 +219,7 @@ fn the_last_word_about_a_resting_session_counts() {
     assert!(!r.p.is_resting(SESSION) && r.p.earlier_sessions(r.stamp()).is_empty());
 }
 
+/// Checks: SEMANTICS open-files.
 #[test]
 fn the_end_of_a_session_releases_its_orphans() {
     let mut r = Rig::new();
