@@ -32,4 +32,4 @@ bench dir:
 
 # fusefs beside MooseFS, JuiceFS and bare FUSE on this machine, as root
 bench-peers:
-    scripts/bench-peers
+    scripts/bench peers

@@ -5,7 +5,7 @@ export AWS_ACCESS_KEY_ID=KEY AWS_SECRET_ACCESS_KEY=SECRET ROOT_ACCESS_KEY=KEY RO
 mkdir -p "$work/s3/bucket" "$work/sidecar" "$second" "$third" "$fourth"
 versitygw --quiet --keep-alive --port 127.0.0.1:7071 posix --sidecar "$work/sidecar" "$work/s3" &
 store=$!
-"$(dirname "$0")/../../scripts/bench-proxy" "$work/counts" 127.0.0.1:7070 127.0.0.1:7071 100 &
+"$(dirname "$0")/../../scripts/bench" proxy "$work/counts" 127.0.0.1:7070 127.0.0.1:7071 100 &
 accepts() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 until_true accepts 7071
 until_true accepts 7070

@@ -9,7 +9,7 @@ import sys
 import time
 from pathlib import Path
 
-from . import ROOT
+from . import COMMAND, ROOT
 from .sandbox import Scope
 from .tables import Figure, Results, markdown, number
 
@@ -44,8 +44,7 @@ def commit(scope: Scope) -> str:
 
 def command() -> str:
     variables = [f"{name}={os.environ[name]}" for name in ("FUSEFS_BIN", "FUSEFS_BENCH_DIR", "FUSEFS_MOUNT_MEMORY") if name in os.environ]
-    script = os.environ.get("FUSEFS_BENCH_SCRIPT", f"scripts/{Path(sys.argv[0]).name}")
-    return shlex.join([*variables, script, *sys.argv[1:]])
+    return shlex.join([*variables, *COMMAND.split(), *sys.argv[1:]])
 
 
 class Report:

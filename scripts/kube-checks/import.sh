@@ -1,12 +1,9 @@
-#!/usr/bin/env bash
 # Checks docs/operations/import.md on a cluster of two nodes without fusefs, and leaves the release installed: a claim of an importing
-# StorageClass serves a Parquet data set to a pod on each node. The DuckDB image has duckdb, bash, sleep and curl.
+# StorageClass serves a Parquet data set to a pod on each node.
 #
-# Usage: KUBECONFIG=... FUSEFS_KUBE_{IMAGE,TOOLBOX,S3_IMAGE,DUCKDB_IMAGE}=... scripts/check-kube-import
-. "$(dirname "$0")/lib.sh"
-case "${1:-}" in -h|--help) sed -n '2,5s/^# \{0,1\}//p' scripts/check-kube-import; exit 0;; esac
-. scripts/kube-lib.sh
-: "${FUSEFS_KUBE_DUCKDB_IMAGE:?}"
+# Usage: scripts/kube import
+#   FUSEFS_KUBE_DUCKDB_IMAGE   image with duckdb, bash, sleep and curl
+need_variables FUSEFS_KUBE_DUCKDB_IMAGE
 
 start_pod() { # start_pod NAME NODE VOLUME
   kubectl apply -f - <<END

@@ -1,12 +1,8 @@
-#!/usr/bin/env bash
 # Checks on a Kubernetes cluster without fusefs that a full volume grows when metanodes.replicas is raised from 3 to 6. The metanodes have
 # a memory limit of 128 MiB, and a pod fills a claim with long symbolic links. Leaves the release installed.
 #
-# Usage: KUBECONFIG=... FUSEFS_KUBE_IMAGE=... FUSEFS_KUBE_TOOLBOX=... FUSEFS_KUBE_S3_IMAGE=... scripts/check-kube-growth
-#   FUSEFS_KUBE_VALUES, FUSEFS_KUBE_SIX_VALUES   optional: one more file with values, and the one for six metanodes
-. "$(dirname "$0")/lib.sh"
-case "${1:-}" in -h|--help) sed -n '2,6s/^# \{0,1\}//p' scripts/check-kube-growth; exit 0;; esac
-. scripts/kube-lib.sh
+# Usage: scripts/kube growth
+#   FUSEFS_KUBE_SIX_VALUES   optional: replaces FUSEFS_KUBE_VALUES for six metanodes
 SMALL=(--set metanodes.resources.limits.memory=128Mi --set metanodes.resources.requests.memory=128Mi --set metanodes.resources.requests.cpu=10m)
 
 # Makes links until the volume has had no room for 20 s, and prints how many it has. Any other error ends the check.
@@ -27,19 +23,7 @@ END
 start_s3
 install "${SMALL[@]}"
 claim links
-kubectl apply -f - <<END
-apiVersion: v1
-kind: Pod
-metadata: {name: filler}
-spec:
-  volumes: [{name: data, persistentVolumeClaim: {claimName: links}}, {name: tmp, emptyDir: {}}]
-  containers:
-    - name: filler
-      image: $FUSEFS_KUBE_TOOLBOX
-      command: [sleep, infinity]
-      volumeMounts: [{name: data, mountPath: /data}, {name: tmp, mountPath: /tmp}]
-END
-kubectl wait pod/filler --for=condition=Ready $WAIT
+idle_pod filler links
 three=$(fill)
 FUSEFS_KUBE_VALUES=${FUSEFS_KUBE_SIX_VALUES:-${FUSEFS_KUBE_VALUES:-}} chart upgrade "${SMALL[@]}" --set metanodes.replicas=6
 six=$(fill)

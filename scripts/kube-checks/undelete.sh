@@ -1,11 +1,6 @@
-#!/usr/bin/env bash
 # Deletes a claim and gets it back as docs/backup/undelete.md says, on a cluster without fusefs. Leaves the release installed.
 #
-# Usage: KUBECONFIG=... FUSEFS_KUBE_IMAGE=... FUSEFS_KUBE_TOOLBOX=... FUSEFS_KUBE_S3_IMAGE=... scripts/check-kube-undelete
-#   FUSEFS_KUBE_VALUES   optional: one more file with values, such as the storage of the servers
-. "$(dirname "$0")/lib.sh"
-case "${1:-}" in -h|--help) sed -n '2,5s/^# \{0,1\}//p' scripts/check-kube-undelete; exit 0;; esac
-. scripts/kube-lib.sh
+# Usage: scripts/kube undelete
 
 on_claim() { # on_claim COMMAND
   kubectl apply -f - <<END
@@ -21,7 +16,7 @@ END
   kubectl delete pod once $WAIT
 }
 block() { sed -n '/^## A deleted claim/,/^## /p' docs/backup/undelete.md | sed -n "/^\`\`\`$1/,/^\`\`\`\$/p" | grep -v '^```'; }
-is_gone() { [ "$(fusefs volume list --json | tr -d ' \n')" = '[]' ] && [ -z "$(kubectl get pv "$volume" --ignore-not-found)" ]; }
+is_gone() { lists_nothing volume && [ -z "$(kubectl get pv "$volume" --ignore-not-found)" ]; }
 
 start_s3
 install

@@ -1,24 +1,8 @@
-#!/usr/bin/env bash
 # Checks docs/security/encryption.md on a cluster without fusefs, and leaves the release installed: an encrypted and compressed store, a
 # key change through the chart, then the deletion of the namespace and of the old key, a new installation and a restore.
 #
-# Usage: KUBECONFIG=... FUSEFS_KUBE_IMAGE=... FUSEFS_KUBE_TOOLBOX=... FUSEFS_KUBE_S3_IMAGE=... scripts/check-kube-encryption
-. "$(dirname "$0")/lib.sh"
-case "${1:-}" in -h|--help) sed -n '2,5s/^# \{0,1\}//p' scripts/check-kube-encryption; exit 0;; esac
-. scripts/kube-lib.sh
+# Usage: scripts/kube encryption
 
-start_pod() {
-  kubectl apply -f - <<END
-apiVersion: v1
-kind: Pod
-metadata: {name: secret}
-spec:
-  terminationGracePeriodSeconds: 1
-  containers: [{name: shell, image: "$FUSEFS_KUBE_TOOLBOX", command: [sleep, 1d], volumeMounts: [{name: data, mountPath: /data}]}]
-  volumes: [{name: data, persistentVolumeClaim: {claimName: secret}}]
-END
-  kubectl wait pod/secret --for=condition=Ready $WAIT
-}
 fill() { kubectl exec secret -- bash -ec "seq 2000000 >/data/$1.text; head -c 9M /dev/urandom >/data/$1.random; echo $1 >/data/$1"; }
 sums() { kubectl exec secret -- bash -ec 'sha256sum /data/*'; }
 has_key() { [[ $(fusefs store show main) =~ encryption\ +ok:\ $1 ]]; }
@@ -27,7 +11,7 @@ KEY_DIR=$(mktemp -d); at_exit 'rm -r "$KEY_DIR"'
 for key in first second; do head -c 32 /dev/urandom | base64 >"$KEY_DIR/$key"; done
 start_s3
 KEYS=first install
-claim secret; start_pod; fill first
+claim secret; idle_pod secret secret; fill first
 has_key first
 
 say "the key changes under a running pod"
@@ -46,7 +30,7 @@ rm "$KEY_DIR/first"
 KEYS=second install
 [[ $(fusefs backup restore main "$URL" --credential main --yes --force 2>&1) = *"the store is encrypted"* ]] || die "no key is asked for"
 eventually fusefs backup restore main "$URL" --credential main --encrypt second --yes --force
-start_pod
+idle_pod secret secret
 [ "$(sums)" = "$written" ] || die "the restored files differ"
 fill third
 fusefs fsck "$volume" --read-data

@@ -1,15 +1,10 @@
-#!/usr/bin/env bash
 # Checks docs/backup/restore.md and the snapshots of docs/kubernetes/volumes.md on a cluster without fusefs, and leaves the release
 # installed: a snapshot and a clone of a running PostgreSQL, then the deletion of the namespace, a new installation and a restore.
 #
-# Usage: KUBECONFIG=... FUSEFS_KUBE_IMAGE=... FUSEFS_KUBE_TOOLBOX=... FUSEFS_KUBE_S3_IMAGE=... scripts/check-kube-backup
+# Usage: scripts/kube backup
 #   FUSEFS_KUBE_POSTGRES_IMAGE   image with sh and PostgreSQL's programs in PATH, and with a user 65532
 #   FUSEFS_KUBE_SNAPSHOTS_UP     command that installs the CRDs and the controller of external-snapshotter v8; run after the chart
-#   FUSEFS_KUBE_VALUES           optional: one more file with values
-. "$(dirname "$0")/lib.sh"
-case "${1:-}" in -h|--help) sed -n '2,8s/^# \{0,1\}//p' scripts/check-kube-backup; exit 0;; esac
-: "${FUSEFS_KUBE_POSTGRES_IMAGE:?}" "${FUSEFS_KUBE_SNAPSHOTS_UP:?}"
-. scripts/kube-lib.sh
+need_variables FUSEFS_KUBE_POSTGRES_IMAGE FUSEFS_KUBE_SNAPSHOTS_UP
 
 database() { # database CLAIM: a pod of this name runs PostgreSQL on it
   kubectl apply -f - <<END
@@ -76,7 +71,7 @@ has_transactions live $((saved + 1)) || die "the load has stopped"
 kubectl delete namespace fusefs $WAIT
 kubectl delete pod live --wait=false
 install
-[ "$(fusefs volume list --json | tr -d ' \n')" = '[]' ] || die "the servers have kept their disks"
+lists_nothing volume || die "the servers have kept their disks"
 fusefs backup restore main "$URL" --credential main --yes --force
 eventually has_no_attachments
 kubectl wait pod/live --for=delete $WAIT
@@ -87,6 +82,5 @@ for volume in $(kubectl get pvc live restored cloned again -o jsonpath='{.items[
 
 say "everything is deleted"
 kubectl delete pvc/live volumesnapshot/monday pvc/restored pvc/cloned pvc/again $WAIT
-has_no_points() { [ "$(fusefs backup list --json | tr -d ' \n')" = '[]' ]; }
-eventually has_no_points
+eventually lists_nothing backup
 say "backup on Kubernetes: clean"

@@ -1,26 +1,17 @@
-#!/usr/bin/env bash
 # Executes the commands of the pages in docs/kubernetes as they stand there, in the order at the end of this file, on one
 # Kubernetes cluster, and removes everything at the end. The cluster needs DNS and a default StorageClass, as users have.
 #
-# Usage: FUSEFS_KUBE_DOCS=1 KUBECONFIG=... FUSEFS_KUBE_IMAGE=... FUSEFS_KUBE_TOOLBOX=... FUSEFS_KUBE_S3_IMAGE=... \
-#            scripts/check-kube-docs [--keep]        every variable: chaos-tests/src/kube/mod.rs; --keep removes nothing
+# Usage: scripts/kube docs [--keep]      --keep removes nothing
 #
 # Shell blocks run and YAML blocks are applied, each of them, and so are the commands in running text that `SPOKEN` lists. A
 # block without a language is what the commands before it must have said. Names of images, of the store and of its keys are
 # the cluster's own (`as_here`), and `before` and `after` do what a reader would do around a command. A block directly below
 # the line `<!-- not run: REASON -->` is skipped.
-. "$(dirname "$0")/lib.sh"
-case "${1:-}" in -h|--help) sed -n '2,11s/^# \{0,1\}//p' scripts/check-kube-docs; exit 0;; esac
-missing=''
-for name in FUSEFS_KUBE_DOCS KUBECONFIG FUSEFS_KUBE_IMAGE FUSEFS_KUBE_TOOLBOX FUSEFS_KUBE_S3_IMAGE; do
-  [ -n "${!name:-}" ] || missing+=" $name"
-done
-if [ -n "$missing" ]; then say "SKIPPED check-kube-docs: not set:$missing (see scripts/check-kube-docs --help)"; exit 0; fi
 
 repository=$PWD image=$FUSEFS_KUBE_IMAGE next=${FUSEFS_KUBE_IMAGE_NEXT:-$FUSEFS_KUBE_IMAGE-next} toolbox=$FUSEFS_KUBE_TOOLBOX
 HELPERS=fusefs-docs                       # namespace of the S3 server
 S3=http://s3.$HELPERS.svc.cluster.local:7070
-BLOCK_SECONDS=900 WAIT=--timeout=5m
+BLOCK_SECONDS=900
 # Commands in running text, by their beginnings. Each must be in a document.
 SPOKEN=(
   'fusefs volume create home'
@@ -30,7 +21,6 @@ SPOKEN=(
 )
 declare -A heard
 
-if [ -n "${FUSEFS_HELM:-}" ]; then HELM=$FUSEFS_HELM; else need_helm; fi
 default='{.items[*].metadata.annotations.storageclass\.kubernetes\.io/is-default-class}'
 case "$("${FUSEFS_KUBECTL:-kubectl}" get storageclass -o jsonpath="$default")" in
   *true*) ;;
@@ -161,7 +151,7 @@ block() { # block PLACE KIND TEXT
       if grep -q '^kind: StorageClass' <<<"$text"; then run "$place" 'kubectl delete storageclass fusefs'; fi
       apply "$place" <<<"$text"
       if grep -q 'claimRef: .*home-jane' <<<"$text"; then once "$place" "$(claimed home-jane)" 'echo hello >/data/a'; fi;;
-    yaml:*) die "$place: these are neither objects nor volumes of a pod; scripts/check-kube-docs has to know what to do";;
+    yaml:*) die "$place: these are neither objects nor volumes of a pod; scripts/kube-checks/docs.sh has to know what to do";;
     :*) grep -qxF -- "$text" "$dir/said" || { cat "$dir/said" >&2; die "$place: the command before says something else"; };;
     *) return 0;; # policies and Dockerfiles are not for this cluster
   esac
@@ -198,33 +188,10 @@ document() { # document FILE
   done
 }
 
-cat <<END | apply 'the S3 server'
-apiVersion: v1
-kind: Namespace
-metadata: {name: $HELPERS}
----
-apiVersion: v1
-kind: Service
-metadata: {name: s3, namespace: $HELPERS}
-spec: {selector: {app: s3}, ports: [{port: 7070}]}
----
-apiVersion: v1
-kind: Pod
-metadata: {name: s3, namespace: $HELPERS, labels: {app: s3}}
-spec:
-  volumes: [{name: data, emptyDir: {}}]
-  initContainers:
-    - {name: bucket, image: "$toolbox", command: [mkdir, -p, /data/my-bucket], volumeMounts: [{name: data, mountPath: /data}]}
-  containers:
-    - name: s3
-      image: $FUSEFS_KUBE_S3_IMAGE
-      args: [--port, ":7070", posix, /data]
-      env: [{name: ROOT_ACCESS_KEY, value: KEY}, {name: ROOT_SECRET_KEY, value: SECRET}]
-      volumeMounts: [{name: data, mountPath: /data}]
-END
+s3_objects | apply 'the S3 server'
 run 'the S3 server' "kubectl -n $HELPERS wait pod/s3 --for=condition=Ready $WAIT"
 for file in install volumes operations upgrading scaling security nodes faults uninstall; do document "docs/kubernetes/$file.md"; done
 for start in "${SPOKEN[@]}"; do
-  [ -n "${heard[$start]:-}" ] || die "no document says \`$start\` any more: change SPOKEN in scripts/check-kube-docs"
+  [ -n "${heard[$start]:-}" ] || die "no document says \`$start\` any more: change SPOKEN in scripts/kube-checks/docs.sh"
 done
 say "documents of Kubernetes: clean"

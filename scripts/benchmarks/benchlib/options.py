@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from . import ROOT
+from . import COMMAND, ROOT
 
 
 def executable(text: str) -> Path:
@@ -47,7 +47,8 @@ def add_choice(parser: argparse.ArgumentParser, flag: str, names: list[str]) -> 
 
 
 def new_parser(description: str | None) -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False)
+    formatter = argparse.RawDescriptionHelpFormatter
+    parser = argparse.ArgumentParser(COMMAND, description=description, formatter_class=formatter, allow_abbrev=False)
     program = os.environ.get("FUSEFS_BIN") or str(ROOT / "target/release/fusefs")
     parser.add_argument("--program", type=executable, default=program, metavar="FILE", help="default: FUSEFS_BIN, or the release build")
     parser.add_argument("--output", type=Path, metavar="FILE", help="for the results in JSON (default: target/bench-NAME.json)")

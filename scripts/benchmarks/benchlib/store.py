@@ -15,7 +15,7 @@ SETTLED_S = 35
 
 
 class Traffic(NamedTuple):
-    """Requests for file data, as scripts/bench-proxy counts them."""
+    """Requests for file data, as scripts/bench proxy counts them."""
 
     gets: int
     puts: int
@@ -31,7 +31,7 @@ class Store:
 
     def __init__(self, scope: Scope, latency_ms: float | None = None, logs_requests: bool = False) -> None:
         if not shutil.which("versitygw"):
-            raise Failure("versitygw is missing; scripts/bench-peers and scripts/test install it")
+            raise Failure("versitygw is missing; scripts/bench peers and scripts/test install it")
         self.bucket, self.counts, self.access_log = scope.mkdir(f"s3/{BUCKET}"), scope.dir / "counts", scope.dir / "requests"
         scope.env.update(AWS_ACCESS_KEY_ID=ACCESS_KEY, AWS_SECRET_ACCESS_KEY=SECRET_KEY, AWS_REGION="us-east-1")
         scope.env.update(ROOT_ACCESS_KEY=ACCESS_KEY, ROOT_SECRET_KEY=SECRET_KEY)
@@ -40,7 +40,7 @@ class Store:
         scope.serve(near, "versitygw", "--quiet", "--keep-alive", "--port", near, *log, "posix", self.bucket.parent)
         if latency_ms is not None:
             address = new_address()
-            scope.serve(address, sys.executable, ROOT / "scripts/bench-proxy", self.counts, address, near, str(latency_ms))
+            scope.serve(address, sys.executable, ROOT / "scripts/benchmarks/proxy", self.counts, address, near, str(latency_ms))
         self.endpoint, self.url, self.process = f"http://{address}", f"http://{address}/{BUCKET}", f"versitygw {near}"
 
     def traffic(self) -> Traffic:

@@ -1,13 +1,9 @@
-#!/usr/bin/env bash
 # Cuts the power of a node whose pod holds a lock, and measures when a standby on another node gets it. Needs a Kubernetes
 # cluster without fusefs, and leaves the release installed and the node off.
 #
-# Usage: KUBECONFIG=... FUSEFS_KUBE_IMAGE=... FUSEFS_KUBE_TOOLBOX=... FUSEFS_KUBE_S3_IMAGE=... scripts/check-kube-eviction NODE COMMAND...
+# Usage: scripts/kube eviction NODE COMMAND...
 #   COMMAND cuts the power of NODE.
-#   FUSEFS_KUBE_VALUES   optional: one more file with values, such as the storage of the servers
-. "$(dirname "$0")/lib.sh"
-case "${1:--h}" in -h|--help) sed -n '2,7s/^# \{0,1\}//p' scripts/check-kube-eviction; exit 0;; esac
-. scripts/kube-lib.sh
+[ $# -ge 2 ] || die "name a node and a command; see scripts/kube eviction --help"
 node=$1
 
 contender() { # contender NAME NODE

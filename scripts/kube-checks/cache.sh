@@ -1,28 +1,12 @@
-#!/usr/bin/env bash
 # Checks the node cache: a pod that is scheduled again reads its model with no GET, and the cache goes with its volume. Needs a
 # Kubernetes cluster with two nodes and without fusefs, and leaves the release installed.
 #
-# Usage: KUBECONFIG=... FUSEFS_KUBE_IMAGE=... FUSEFS_KUBE_TOOLBOX=... FUSEFS_KUBE_S3_IMAGE=... scripts/check-kube-cache NODE NODE [HELM OPTION...]
-#   FUSEFS_KUBE_VALUES   optional: one more file with values, such as the storage of the servers
+# Usage: scripts/kube cache NODE NODE [HELM OPTION...]
 #   FUSEFS_MODEL_MIB     size of the model (default: 2048)
-. "$(dirname "$0")/lib.sh"
-case "${1:--h}" in -h|--help) sed -n '2,7s/^# \{0,1\}//p' scripts/check-kube-cache; exit 0;; esac
-. scripts/kube-lib.sh
-reader=$1 writer=${2:?name two nodes} mib=${FUSEFS_MODEL_MIB:-2048}
+[ $# -ge 2 ] || die "name two nodes; see scripts/kube cache --help"
+reader=$1 writer=$2 mib=${FUSEFS_MODEL_MIB:-2048}
 
-schedule() { # schedule NODE
-  kubectl apply -f - <<END
-apiVersion: v1
-kind: Pod
-metadata: {name: app}
-spec:
-  nodeName: "$1"
-  terminationGracePeriodSeconds: 1
-  volumes: [{name: data, persistentVolumeClaim: {claimName: models}}]
-  containers: [{name: main, image: "$FUSEFS_KUBE_TOOLBOX", command: [sleep, "3600"], volumeMounts: [{name: data, mountPath: /data}]}]
-END
-  kubectl wait pod/app --for=condition=Ready $WAIT
-}
+schedule() { idle_pod app models "$1"; } # schedule NODE
 is_detached() { [ -z "$(kubectl -n fusefs-fuse get pods,volumeattachments -o name)" ]; }
 unschedule() { kubectl delete pod app; eventually is_detached; }
 plugin() { # plugin NODE COMMAND...

@@ -1,28 +1,33 @@
-# Shared by checks that install the chart on a Kubernetes cluster without fusefs. Sourced after lib.sh, not run.
-: "${KUBECONFIG:?}" "${FUSEFS_KUBE_IMAGE:?}" "${FUSEFS_KUBE_TOOLBOX:?}" "${FUSEFS_KUBE_S3_IMAGE:?}"
+# What the checks of scripts/kube share. Sourced after lib.sh, not run.
+need_variables() { # need_variables NAME...
+  local name
+  for name in "$@"; do [ -n "${!name:-}" ] || die "$name is not set; see scripts/kube --help, and --help of the check"; done
+}
+need_variables KUBECONFIG FUSEFS_KUBE_IMAGE FUSEFS_KUBE_TOOLBOX FUSEFS_KUBE_S3_IMAGE
 if [ -n "${FUSEFS_HELM:-}" ]; then HELM=$FUSEFS_HELM; else need_helm; fi
 WAIT=--timeout=5m HELPERS=fusefs-check
-! kubectl get namespace fusefs >/dev/null 2>&1 || die "this cluster has a namespace fusefs, which the check would delete"
 
 fusefs() { kubectl -n fusefs exec fusefs-master-0 -- fusefs "$@" --master 127.0.0.1:7000; }
 eventually() { # eventually COMMAND...
   local end=$((SECONDS + 300))
   until "$@"; do [ "$SECONDS" -lt "$end" ] || die "not true within 5 minutes: $*"; sleep 2; done
 }
+lists_nothing() { [ "$(fusefs "$1" list --json | tr -d ' \n')" = '[]' ]; } # lists_nothing volume|backup
 has_no_attachments() { ! kubectl get volumeattachments -o yaml | grep -qF csi.fusefs.io; }
 
-start_s3() {
-  kubectl create namespace $HELPERS
-  kubectl -n $HELPERS apply -f - <<END
-{apiVersion: v1, kind: Service, metadata: {name: s3}, spec: {selector: {app: s3}, ports: [{port: 7070}]}}
+s3_objects() {
+  cat <<END
+{apiVersion: v1, kind: Namespace, metadata: {name: $HELPERS}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: s3, namespace: $HELPERS}, spec: {selector: {app: s3}, ports: [{port: 7070}]}}
 ---
 apiVersion: v1
 kind: Pod
-metadata: {name: s3, labels: {app: s3}}
+metadata: {name: s3, namespace: $HELPERS, labels: {app: s3}}
 spec:
   volumes: [{name: data, emptyDir: {}}]
   initContainers:
-    - {name: bucket, image: "$FUSEFS_KUBE_TOOLBOX", command: [mkdir, /data/my-bucket], volumeMounts: [{name: data, mountPath: /data}]}
+    - {name: bucket, image: "$FUSEFS_KUBE_TOOLBOX", command: [mkdir, -p, /data/my-bucket], volumeMounts: [{name: data, mountPath: /data}]}
   containers:
     - name: s3
       image: $FUSEFS_KUBE_S3_IMAGE
@@ -30,6 +35,9 @@ spec:
       env: [{name: ROOT_ACCESS_KEY, value: KEY}, {name: ROOT_SECRET_KEY, value: SECRET}, {name: VGW_KEEP_ALIVE, value: "true"}]
       volumeMounts: [{name: data, mountPath: /data}]
 END
+}
+start_s3() {
+  s3_objects | kubectl create -f -
   kubectl -n $HELPERS wait pod/s3 --for=condition=Ready $WAIT
   URL=http://$(kubectl -n $HELPERS get service s3 -o jsonpath='{.spec.clusterIP}'):7070/my-bucket/fusefs
 }
@@ -62,4 +70,22 @@ kind: PersistentVolumeClaim
 metadata: {name: $1}
 spec: {storageClassName: fusefs, accessModes: [ReadWriteMany], resources: {requests: {storage: ${CLAIM_SIZE:-2Gi}}}${2:+, dataSource: $2}}
 END
+}
+
+idle_pod() { # idle_pod NAME CLAIM [NODE]: a toolbox with the claim at /data
+  kubectl apply -f - <<END
+apiVersion: v1
+kind: Pod
+metadata: {name: $1}
+spec:
+  nodeName: "${3:-}"
+  terminationGracePeriodSeconds: 1
+  volumes: [{name: data, persistentVolumeClaim: {claimName: $2}}, {name: tmp, emptyDir: {}}]
+  containers:
+    - name: main
+      image: $FUSEFS_KUBE_TOOLBOX
+      command: [sleep, 1d]
+      volumeMounts: [{name: data, mountPath: /data}, {name: tmp, mountPath: /tmp}]
+END
+  kubectl wait "pod/$1" --for=condition=Ready $WAIT
 }
