@@ -3,12 +3,20 @@ on: [push, pull_request]
 jobs:
   all:
     runs-on: ubuntu-24.04
-    timeout-minutes: 75
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
         with: { go-version: stable }
+      # The runners have no micromamba, so they compile every pinned tool. The scripts replace a tool whose version has changed.
+      - uses: actions/cache@v4
+        with:
+          path: target/tools
+          key: tools-ubuntu-24.04-${{ hashFiles('scripts/tools.sh', 'scripts/lib.sh', 'scripts/test') }}
+          restore-keys: tools-ubuntu-24.04-
       - run: sudo -E env "PATH=$PATH" bash .ci/run
+      # The cache is saved without root.
+      - run: sudo chown -R "$USER" target/tools
   mac:
     runs-on: macos-latest
     timeout-minutes: 45
