@@ -195,7 +195,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
 }
 
 /// A heading's visible text in lower case, with a hyphen for each space and without other punctuation.
-fn slug(heading: &str) -> String {
+pub fn slug(heading: &str) -> String {
     let mut parts = heading.split("](");
     let first = parts.next();
     let visible = first.into_iter().chain(parts.map(|part| part.split_once(')').map_or(part, |(_, behind)| behind)));

@@ -7,7 +7,7 @@ mod links;
 mod measure;
 mod modules;
 mod ops;
-mod rules;
+mod promises;
 mod sizes;
 mod source;
 mod style;
@@ -16,7 +16,7 @@ use anyhow::{Result, bail};
 use std::path::{Path, PathBuf};
 
 const USAGE: &str = "usage:
-  cargo xtask tidy      check sizes, crates, modules, purity, op coverage, protocol rules, style and links
+  cargo xtask tidy      check sizes, crates, modules, purity, op coverage, promises, style and links
   cargo xtask measure   print the tree's size, shape and words in figures
   cargo xtask ratchet   lower the numbers of xtask/ratchet.toml to the sizes in the tree
   cargo xtask dist [--target-dir DIR] [--binary FILE] [--target TRIPLE]
@@ -52,7 +52,7 @@ fn tidy() -> Result<()> {
     problems.extend(edges::check(&root)?);
     problems.extend(modules::check(&root)?);
     problems.extend(ops::check(&root)?);
-    problems.extend(rules::check(&root)?);
+    problems.extend(promises::check(&root)?);
     problems.extend(style::check(&root)?);
     problems.extend(links::check(&root)?);
     problems.extend(measure::check(&root)?);

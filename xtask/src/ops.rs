@@ -1,5 +1,5 @@
-//! Tests of meta-state name each operation, CONTRIBUTING.md names each place that a new row in a table of `types`
-//! touches, and the tests that SEMANTICS.md names for its promises exist.
+//! Tests of meta-state name each operation, and CONTRIBUTING.md names each place that a new row in a table of `types`
+//! touches.
 
 use crate::source::is_product;
 use anyhow::{Result, anyhow};
@@ -10,8 +10,6 @@ use std::path::Path;
 const OPERATIONS: &str = "libs/types/src/ops/mod.rs";
 /// Where people read what they must touch.
 const GUIDE: &str = "CONTRIBUTING.md";
-/// Where the promises are.
-const PROMISES: &str = "docs/SEMANTICS.md";
 /// Parts of the guide that list all places.
 const PARTS: &[&str] = &["How to add an operation", "How to add a call to the masters"];
 
@@ -37,7 +35,7 @@ fn rows(tokens: TokenStream, head: &str) -> Option<Vec<String>> {
 }
 
 /// All Rust sources below `dir`, one after the other.
-pub fn all_text(dir: &Path) -> Result<String> {
+fn all_text(dir: &Path) -> Result<String> {
     let mut out = String::new();
     if dir.exists() {
         for file in crate::rust_files(dir)? {
@@ -65,7 +63,6 @@ pub fn check(root: &Path) -> Result<Vec<String>> {
         }
     }
     out.extend(guide(root)?);
-    out.extend(promises(root)?);
     Ok(out)
 }
 
@@ -122,37 +119,6 @@ fn guide(root: &Path) -> Result<Vec<String>> {
     Ok(PARTS.iter().flat_map(problems).collect())
 }
 
-/// Whether the sources have a test of this name, which may be given with its module.
-pub fn has_test(sources: &str, test: &str) -> bool {
-    let name = test.rsplit("::").next().unwrap_or(test);
-    sources.contains(&format!("fn {name}("))
-}
-
-/// Tests that the promises name, with their lines: below a promise is an item "Tests:" with names in backticks.
-fn promised(text: &str) -> Vec<(usize, &str)> {
-    let (mut out, mut among) = (Vec::new(), false);
-    for (line, number) in text.lines().zip(1_usize..) {
-        let begins = line.is_empty() || line.trim_start().starts_with("- ");
-        among = if begins { line.starts_with("  - Tests:") } else { among };
-        if among {
-            out.extend(line.split('`').skip(1).step_by(2).map(|test| (number, test)));
-        }
-    }
-    out
-}
-
-/// The tests that SEMANTICS.md names must exist somewhere in the tree.
-fn promises(root: &Path) -> Result<Vec<String>> {
-    let path = root.join(PROMISES);
-    let Ok(text) = std::fs::read_to_string(path) else { return Ok(vec![format!("{PROMISES} is missing")]) };
-    let (all, named) = (all_text(root)?, promised(&text));
-    if named.is_empty() {
-        return Ok(vec![format!("{PROMISES} names no test: below each promise belongs \"  - Tests: `NAME`\"")]);
-    }
-    let gone = named.into_iter().filter(|(_, test)| !has_test(&all, test));
-    Ok(gone.map(|(line, test)| format!("{PROMISES}:{line}: test `{test}` does not exist")).collect())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -192,11 +158,5 @@ mod tests {
         let how = HowTo::read(GUIDE, "Add").unwrap();
         assert!(how.is_in("    X::Small(y) => 1,"));
         assert!(!how.is_in("    // Small\nSmaller, SMALL, small_Small"));
-    }
-
-    #[test]
-    fn promises_name_tests_in_an_item_of_their_own() {
-        let text = "- `fsync` waits.\n  - Tests: `one` `two`\n    `a::three`\n- `close`\n  waits.\n\n`four`\n";
-        assert_eq!(promised(text), [(2, "one"), (2, "two"), (3, "a::three")]);
     }
 }

@@ -319,8 +319,8 @@ fn the_page_of_http_is_what_the_code_says() {
         "A server has a single port, set by `--listen`. The default is `{}` for masters and `{}` for metanodes.\n\n\
          ## Masters\n\n\
          Any master serves any request. Unless the table says otherwise, requests authenticate with the cluster token \
-         or an\n[access token](../security.md#access-tokens). Pass it to curl on standard input, because other users can \
-         see a command line:\n\n\
+         or an\n[access token](../security.md#access-tokens). Pass it to curl on standard input, because other users \
+         can see a command line:\n\n\
          ```\nsed 's/^/Authorization: Bearer /;q' /etc/fusefs/token | curl -H @- http://10.0.0.1:7000/v1/cluster\n\
          ```\n\n\
          Request and response bodies are JSON. An error is `{{\"error\": NAME, \"message\": TEXT}}`, with a matching \
@@ -367,8 +367,8 @@ fn the_page_of_metrics_is_what_the_code_says() {
         "`GET /metrics` returns the Prometheus text format. Counters start at 0 when the process starts.\n\
          See [monitoring](../operations.md#monitoring) for the scrape configuration and \
          [alerts](../troubleshooting.md#alerts) for the runbooks.\n\n\
-         ## Masters\n\nAuthenticate with an [access token](../security.md#access-tokens) of the role `metrics`, or with \
-         the cluster token.\n\n{}\n\
+         ## Masters\n\nAuthenticate with an [access token](../security.md#access-tokens) of the role `metrics`, or \
+         with the cluster token.\n\n{}\n\
          ## Metanodes\n\nThe same tokens work. While no master is reachable, a metanode keeps accepting the access \
          tokens that it has already verified.\n\n{}\n\
          ## CSI driver\n\nServed on `--metrics-port`, without authentication. If the cluster uses TLS, the driver \

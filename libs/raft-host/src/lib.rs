@@ -2,7 +2,8 @@
 //! The only crate that names openraft and the log.
 //!
 //! [`Host::open`] finds the groups on a [`Disk`] and runs them; [`Group::propose`] replicates a command to the
-//! [`Machine`], [`Group::read_barrier`] makes the next [`Group::read`] linearizable. See PROTOCOL §6 for the rules.
+//! [`Machine`], [`Group::read_barrier`] makes the next [`Group::read`] linearizable.
+//! The rules are in `docs/design/replication.md`.
 
 mod api;
 #[cfg(feature = "test-hooks")]

@@ -1,4 +1,15 @@
 //! Decides which directories and large files get a [`Sweep`], and shares the memory among them. Pure.
+//!
+//! Known limits:
+//!
+//! - A random sample of a directory looks like the start of a full read, so a mount's first one can fetch 17 times its
+//!   bytes. So can samples of several directories that are read side by side.
+//! - Waste is judged per mount, not per program. After a wasteful program, the next full read of a directory in random
+//!   order can take almost three times as long.
+//! - A program that moves forward and skips most files at irregular distances waits for the store for many of them.
+//! - Nothing is fetched ahead of the jumps in a file that exceeds 16 GiB, or while its unread part exceeds both 3.5
+//!   times the cache and the machine's available memory. With a memory limit or a set cache size, only the cache
+//!   counts.
 
 use super::sweep::{FilePart, Sweep, SweepMemory};
 use crate::metadata::ListedFile;
