@@ -1,6 +1,8 @@
 //! The crash-proof mount as processes. The tests kill, upgrade and stop keeper, supervisor and client one at a time;
 //! applications see a pause.
 
+#[path = "supervise/conflicts.rs"]
+mod conflicts;
 #[path = "supervise/copies.rs"]
 mod copies;
 #[path = "supervise/fstab.rs"]

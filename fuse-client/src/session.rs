@@ -333,7 +333,7 @@ pub(crate) struct Unfit {
     pub names: bool,
 }
 
-/// Opens only the data path, over a journal of an earlier boot; see [`Vfs::after_reboot`].
+/// Opens only the data path, over the journal of an earlier mount; see [`Vfs::after_reboot`].
 #[cfg(target_os = "linux")]
 pub(crate) async fn after_reboot(
     settings: &ClientSettings,
@@ -352,7 +352,8 @@ pub(crate) async fn after_reboot(
             !names_written(settings, settled).await? // files first, then their bytes
         }
     };
-    let (data, changed) = Vfs::after_reboot(parts).await;
+    let screened = Deadline::after(settings.flush_timeout).wait(Vfs::after_reboot(parts)).await;
+    let (data, changed) = screened.ok_or(ClientError::Unwritten(1))?;
     Ok((data, Unfit { files: changed.len(), names }))
 }
 

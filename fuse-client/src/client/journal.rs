@@ -127,12 +127,11 @@ impl Files {
 
     /// Writes what an earlier mount left to the volume, through that mount's session, and formats the journal for this
     /// mount. Park = its session has ended, others changed its files, or the journal is damaged: only an administrator
-    /// can decide then. Any other error may pass, and everything is still in the journal. `shared`: see [`replay`].
+    /// can decide then. Any other error may pass, and everything is still in the journal.
     pub(crate) async fn replay_left(
         self,
         header: JournalHeader,
         mount: MountId,
-        shared: bool,
         settings: &ClientSettings,
         components: Components,
     ) -> Result<FoundJournal, ProcessError> {
@@ -148,7 +147,7 @@ impl Files {
             return Err(ProcessError::Park(header.session));
         }
         let journal = self.open().map_err(ClientError::Journal)?;
-        let written = replay(journal, header.session, shared, settings, components).await;
+        let written = replay(journal, header.session, true, settings, components).await;
         match written {
             Ok(bytes) => tracing::warn!(bytes, session = %header.session, "what an earlier mount left was written"),
             Err(ClientError::Master(r)) if super::ends_session(r.error) => {
@@ -186,12 +185,13 @@ pub(super) async fn end_session(header: &JournalHeader, settings: &ClientSetting
 
 /// Writes everything pending in a journal to the volume: as the mount and session that it names (`session`), or in a
 /// new session (0). The journal is empty afterwards. Returns the bytes that were pending. Must be called inside a tokio
-/// runtime; the caller holds the lock. `shared`: other mounts may have written since, so only files that are as the
-/// journal's mount left them get their bytes; for others this returns an error, and their bytes stay in the journal.
+/// runtime; the caller holds the lock. Files that others have changed since do not get their bytes: this returns an
+/// error then, and the bytes stay in the journal. Without `checked` they are overwritten, unless the machine has
+/// rebooted or the session is new.
 pub async fn replay(
     journal: Journal,
     session: SessionId,
-    shared: bool,
+    checked: bool,
     settings: &ClientSettings,
     components: Components,
 ) -> Result<u64, ClientError> {
@@ -212,9 +212,8 @@ pub async fn replay(
     let clock = components.clock.clone();
     let meta = open_session(settings, components, attach).await?;
     let journal = JournalSettings { mode, ..JournalSettings::new(journal) };
-    // Others may have written since, when the machine was down or when the session had ended.
     let (data, unfit) = match mode {
-        _ if shared || session.0 == 0 => after_reboot(settings, &meta, clock, attach, journal).await?,
+        _ if checked || session.0 == 0 => after_reboot(settings, &meta, clock, attach, journal).await?,
         RecoveryMode::Prefix => after_reboot(settings, &meta, clock, attach, journal).await?,
         RecoveryMode::SameBoot => {
             let kept = Kept { journal: Some(journal), ..Kept::default() };
@@ -231,7 +230,9 @@ pub async fn replay(
         let message = "the cluster ended the session".into(); // in the middle: the rest is in the journal
         return Err(ClientError::Master(MasterRefusal { error: FsError::Stale, message, leader: None }));
     }
-    if session.0 == 0 && (unfit.names || unfit.files > 0) {
+    // Only conflicts are left. The mount's locks must not wait for an administrator to look at them.
+    let is_done = mode == RecoveryMode::SameBoot && unfit.files > 0 && !unfit.names && end.unflushed == 0;
+    if is_done || (session.0 == 0 && (unfit.names || unfit.files > 0)) {
         let _ = meta.close(end.leftovers.max(1)).await; // no later try resumes it; else the masters end it in time
     }
     let stays = |text: String| Err(ClientError::Journal(JournalError::Io(io::Error::other(text))));

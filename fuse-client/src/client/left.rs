@@ -43,7 +43,6 @@ pub(crate) async fn write_left(
     settings: &ClientSettings,
     components: &Components,
 ) -> Result<(), ClientError> {
-    own.into_iter().for_each(places::unmark_shared);
     for dir in journals().await {
         if own.is_some_and(|own| places::same(own, &dir)) {
             continue;
@@ -57,14 +56,11 @@ pub(crate) async fn write_left(
             Ok(Some((claim, files))) => {
                 write(Left { dir, header, files, _claim: claim }, settings, components).await?;
             }
-            Ok(None) if header.volume == volume => {
-                if places::elsewhere(&dir) {
-                    let dir = dir.display();
-                    eprintln!(
-                        "fusefs: {dir} is of a mount on another machine; if that is gone permanently: rm {dir}/machine"
-                    );
-                }
-                [Some(dir.as_path()), own].into_iter().flatten().for_each(places::mark_shared);
+            Ok(None) if header.volume == volume && places::elsewhere(&dir) => {
+                let dir = dir.display();
+                eprintln!(
+                    "fusefs: {dir} is of a mount on another machine; if that is gone permanently: rm {dir}/machine"
+                );
             }
             Ok(None) => {}
             Err(e) if e.kind() == io::ErrorKind::NotFound => {} // another mount has written it meanwhile
@@ -116,9 +112,8 @@ async fn write(left: Left, settings: &ClientSettings, components: &Components) -
     if header.session.0 == 0 || detached {
         return set_aside(&dir, &header, "its session is over");
     }
-    let shared = header.volume == 0 || places::is_shared(&dir);
     let written = match Journal::open(files) {
-        Ok(journal) => replay(journal, header.session, shared, settings, components.clone()).await,
+        Ok(journal) => replay(journal, header.session, true, settings, components.clone()).await,
         Err(e) => Err(e.into()),
     };
     match written {

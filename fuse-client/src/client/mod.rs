@@ -39,7 +39,6 @@ use connections::{Alive, ProcessConnections};
 use fusefs_data_path::journal::{FILES, Journal, JournalError, JournalSettings};
 use fusefs_meta_client::{Components, MetaClient};
 use fusefs_mount_host::{
-    dirs::places,
     items::{ClientRecord, EXIT_PARK, EndRecord, LEFT_DUE, Phase, SLOTS_MODE, names},
     keeper::Store,
     point::MountSettings,
@@ -414,14 +413,11 @@ impl ClientProcess {
         if !resumed && !self.hosted() {
             self.processes.put(names::LEFT, LEFT_DUE.to_vec()).map_err(step("telling the keeper"))?;
         }
-        let shared = self.state().is_some_and(places::is_shared);
         let journal = match found {
-            FoundJournal::Left(header) => {
-                match self.files.replay_left(header, mount, shared, settings, components).await {
-                    Err(ProcessError::Park(session)) => return self.park(session),
-                    other => other?,
-                }
-            }
+            FoundJournal::Left(header) => match self.files.replay_left(header, mount, settings, components).await {
+                Err(ProcessError::Park(session)) => return self.park(session),
+                other => other?,
+            },
             other => self.journal_for_next_session(mount, other)?,
         };
         let mut journal = match journal {

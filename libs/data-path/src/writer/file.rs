@@ -10,7 +10,7 @@ use crate::{
 };
 use bytes::Bytes;
 use fusefs_types::{
-    FsError, Ino, ObjectId, Time, limits,
+    FsError, Hlc, Ino, ObjectId, Time, limits,
     ops::{CommitFile, SetOnCommit},
 };
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
@@ -162,6 +162,9 @@ pub(super) struct FileQueue {
     pub resend: VecDeque<Sending>,
     /// Intent of the commit on its way.
     pub intent: Option<RecordPlace>,
+    /// Version of the inode after the last commit. Later records and copies name it, because the segment with the
+    /// commit's own record may be freed before they are.
+    pub known: Hlc,
     /// Appends of this client that wait for the partition, and in no queue.
     pub aside: u32,
     /// Batches below this number may lie behind one that did.

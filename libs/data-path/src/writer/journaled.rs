@@ -80,7 +80,7 @@ pub(super) struct Journaled {
 impl Journaled {
     /// Also returns what has to come back into the queues.
     pub fn from_replay(replay: Replay) -> (Journaled, Recovered) {
-        let Replay { journal, mut recovered } = replay;
+        let Replay { journal, mut recovered, .. } = replay;
         let journaled = Journaled {
             payload_max: journal.payload_max(),
             journal,
@@ -322,6 +322,7 @@ impl Records {
         s: &Sending,
         answer: Result<Hlc, FsError>,
     ) -> (QueueGuard<'a>, bool) {
+        st.known = st.known.max(answer.unwrap_or_default());
         let intent = st.intent.take();
         let (Some(j), Some(place)) = (&self.journaled, intent) else { return (st, s.place.is_none()) };
         if j.mode.get() == JournalMode::Synchronous {
@@ -445,7 +446,8 @@ impl Records {
             if old.is_empty() {
                 continue;
             }
-            let (mut st, (new, stopped)) = recording(st, || copy_records(&j.journal, &old));
+            let version = st.known;
+            let (mut st, (new, stopped)) = recording(st, || copy_records(&j.journal, &old, version));
             st.places().filter(|(p, _)| p.seq == seq).zip(new).for_each(|((place, _), new)| *place = new);
             drop(st);
             if !j.has_copied(stopped) {
@@ -480,12 +482,16 @@ impl Records {
 
 /// Copies records to the end of the journal, without their mtimes where these were dropped. Returns the new places, and
 /// why it stopped before the last record.
-fn copy_records(journal: &Journal, old: &[(RecordPlace, bool)]) -> (Vec<RecordPlace>, Option<AppendError>) {
+fn copy_records(
+    journal: &Journal,
+    old: &[(RecordPlace, bool)],
+    version: Hlc,
+) -> (Vec<RecordPlace>, Option<AppendError>) {
     let mut new = Vec::with_capacity(old.len());
     for (place, drop_mtime) in old {
         let change = |r: &mut Record| {
-            if *drop_mtime && let RecordKind::Write { mtime, .. } = &mut r.kind {
-                *mtime = None;
+            if let RecordKind::Write { mtime, known, .. } = &mut r.kind {
+                (*mtime, *known) = (mtime.filter(|_| !*drop_mtime), version.max(*known));
             }
         };
         match journal.copy(place, change) {

@@ -303,7 +303,8 @@ impl WriteLog {
         if (is_due && !is_rest) || st.must_seal(offset, len + part.room(), &batch) {
             self.committer.seal(file, &mut st);
         }
-        let record = || self.records.write(file.ino, offset, data, cx, self.now(), at_once);
+        let seen = WriteContext { change: cx.change.max(st.known), ..*cx };
+        let record = || self.records.write(file.ino, offset, data, &seen, self.now(), at_once);
         let (mut st, recorded) = recording(st, record);
         // An append that is repeated after a crash would be in the file twice.
         let needed = at_once || cx.append;

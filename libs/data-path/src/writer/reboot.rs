@@ -1,49 +1,62 @@
-//! A journal that outlived its machine.
+//! A journal that outlived its mount, so that other clients may have written its files since.
+//!
+//! If the machine kept running and the session lives, the journal is complete. Its writes are replayed unless they
+//! could replace what another client has written. The inode's version alone cannot tell that: the mount's own renames,
+//! links and changes of attributes raise it too, and the journal does not record them.
 //!
 //! After a power loss any of its pages may be missing, also those that say that a write was committed long ago and
 //! overwritten since. Such a write must not be replayed. So a write counts only if the inode is still the version that
-//! the journal knows: the newest that a writer had seen, or that a commit of the journal made.
+//! the journal knows: the newest that a writer had seen, or that a commit of the journal made. The same holds in a new
+//! session, where the partitions do not recognise the journal's commits.
 
 use super::Replay;
-use crate::{Deadline, metadata::FileMetadata, pace};
-use fusefs_types::{FsError, Hlc, Ino};
+use crate::{
+    Deadline,
+    journal::{Pending, PendingWrite},
+    metadata::FileMetadata,
+    pace,
+};
+use fusefs_types::{Attr, FsError, FsResult, Hlc, Ino, Time, ops::CommitFile};
+
+/// What becomes of the pending changes of a file.
+enum ReplayVerdict {
+    Replay,
+    /// No acknowledged write is missing from the volume.
+    Skip,
+    /// They stay in the journal.
+    Conflict,
+}
 
 impl Replay {
-    /// For a journal of an earlier boot, and when other mounts may have written since. Finishes the commits that were
-    /// on their way, and takes out the inodes that have changed: their bytes stay in the journal. Returns these inodes.
+    /// Takes out the inodes that others have changed: their bytes stay in the journal. Returns these inodes.
     /// `metadata` is the one that the data path gets. It must go by the journal's session and mount id, which are not
     /// in use yet.
     pub async fn screen(&mut self, metadata: &dyn FileMetadata) -> Vec<Ino> {
         let recovered = &mut self.recovered;
         let numbers: Vec<u64> = recovered.pending.values().flat_map(|p| p.intents.iter().map(|i| i.number)).collect();
         metadata.resume_commits(&numbers);
-        let (mut left, never) = (Vec::new(), Deadline::never());
-        let pending = std::mem::take(&mut recovered.pending);
-        for (ino, mut p) in pending {
-            let mut known = p.known;
-            for intent in std::mem::take(&mut p.intents) {
-                let (number, file) = (intent.number, &intent.file);
-                let answer = match intent.append {
-                    true => pace::meta(&never, || metadata.commit_appended(number, file.clone())).await,
-                    false => pace::meta(&never, || metadata.commit(number, file.clone())).await,
+        let is_complete = self.is_complete;
+        let mut checks = Vec::new();
+        for (ino, mut p) in std::mem::take(&mut recovered.pending) {
+            checks.push(async move {
+                let verdict = match is_complete {
+                    true => attributes(metadata, ino).await.map(|attr| check_complete(&p, &attr)),
+                    false => check_version(metadata, ino, &mut p).await,
                 };
-                match answer {
-                    Ok(attr) => known = known.max(attr.change),
-                    Err(FsError::TooOld) => {} // executed; what it made of the file is not known
-                    Err(_) => continue,        // refused: its writes are as pending as the others
-                }
-                p.writes.retain(|w| w.lsn > intent.covers);
-                p.sets.retain(|s| s.lsn > intent.covers);
-            }
-            if p.writes.is_empty() && p.sets.is_empty() {
-                continue;
-            }
-            match pace::meta(&never, || metadata.extents(ino, 0, 0)).await {
-                Ok(map) if known != Hlc(0) && map.attr.change == known => _ = recovered.pending.insert(ino, p),
-                Ok(_) => {
+                (ino, p, verdict)
+            });
+        }
+        let mut left = Vec::new();
+        for (ino, p, verdict) in futures::future::join_all(checks).await {
+            match verdict {
+                Ok(ReplayVerdict::Replay) => _ = recovered.pending.insert(ino, p),
+                Ok(ReplayVerdict::Skip) => {}
+                Ok(ReplayVerdict::Conflict) => {
                     tracing::warn!(%ino, "the file changed since: its uncommitted bytes stay in the journal");
                     left.push(ino);
                 }
+                // The commit finds that out again, and records it.
+                Err(FsError::NotFound) if is_complete => _ = recovered.pending.insert(ino, p),
                 Err(FsError::NotFound) => tracing::info!(%ino, "the file is gone"),
                 Err(error) => {
                     tracing::warn!(%ino, %error, "the file cannot be asked for: its bytes stay in the journal");
@@ -52,5 +65,77 @@ impl Replay {
             }
         }
         left
+    }
+}
+
+async fn attributes(metadata: &dyn FileMetadata, ino: Ino) -> FsResult<Attr> {
+    pace::meta(&Deadline::never(), || metadata.extents(ino, 0, 0)).await.map(|map| map.attr)
+}
+
+/// The verdict for a journal that lacks no record.
+fn check_complete(p: &Pending, attr: &Attr) -> ReplayVerdict {
+    // Appends replace nothing, and the partition drops what a later truncation has cut off.
+    let is_harmless = |w: &PendingWrite| w.append || (w.trunc_seq < attr.trunc_seq && w.offset >= attr.size);
+    if !is_written_by_others(p, attr) {
+        ReplayVerdict::Replay
+    } else if p.writes.is_empty() && p.sets.is_empty() {
+        ReplayVerdict::Skip // only a commit of fallocate or copy_file_range, whose caller got no reply
+    } else if p.writes.iter().all(is_harmless) && p.intents.iter().all(|intent| intent.append) {
+        ReplayVerdict::Replay
+    } else {
+        ReplayVerdict::Conflict
+    }
+}
+
+/// The verdict for a journal that may lack records. Finishes the commits that were in flight.
+async fn check_version(metadata: &dyn FileMetadata, ino: Ino, p: &mut Pending) -> FsResult<ReplayVerdict> {
+    let never = Deadline::never();
+    let is_foreign = !p.intents.is_empty() && is_written_by_others(p, &attributes(metadata, ino).await?);
+    for intent in std::mem::take(&mut p.intents) {
+        let (number, file) = (intent.number, &intent.file);
+        let answer = match intent.append {
+            true => pace::meta(&never, || metadata.commit_appended(number, file.clone())).await,
+            false if is_foreign => continue, // if it never arrived, it would replace their bytes now
+            false => pace::meta(&never, || metadata.commit(number, file.clone())).await,
+        };
+        match answer {
+            Ok(attr) => p.known = p.known.max(attr.change),
+            Err(FsError::TooOld) => {} // executed; what it made of the file is not known
+            Err(_) => continue,        // refused: its writes are as pending as the others
+        }
+        p.writes.retain(|w| w.lsn > intent.covers);
+        p.sets.retain(|s| s.lsn > intent.covers);
+    }
+    if p.writes.is_empty() && p.sets.is_empty() {
+        return Ok(ReplayVerdict::Skip);
+    }
+    let is_unchanged = !is_foreign && p.known != Hlc(0) && attributes(metadata, ino).await?.change == p.known;
+    Ok(if is_unchanged { ReplayVerdict::Replay } else { ReplayVerdict::Conflict })
+}
+
+/// Whether another client has written to the file since the version that the journal knows.
+///
+/// A commit dates the ctime back to its write, while every other change sets it to the new version. So if the last
+/// change was a commit, that shows whatever the writer's clock says. Behind a later rename or chmod the mtime shows it.
+fn is_written_by_others(p: &Pending, attr: &Attr) -> bool {
+    if attr.change <= p.known || p.intents.iter().any(|intent| is_last_write(&intent.file, p.known, attr)) {
+        return false;
+    }
+    let has_set_mtime = p.writes.iter().any(|w| w.mtime.is_none());
+    attr.ctime != Time::from(attr.change) || (!has_set_mtime && has_newer_mtime(attr, p.known))
+}
+
+/// Whether the mtime is that of a write after `version`. A time in the future was set, not written.
+fn has_newer_mtime(attr: &Attr, version: Hlc) -> bool {
+    attr.mtime > Time::from(version) && attr.mtime <= Time::from(attr.change)
+}
+
+/// Whether the file has the mtime that this commit gives it.
+fn is_last_write(commit: &CommitFile, known: Hlc, attr: &Attr) -> bool {
+    match (commit.set.and_then(|set| set.mtime), commit.mtime) {
+        (Some(explicit), _) => attr.mtime == explicit,
+        // The partition limits the time of a write to its own clock.
+        (None, Some(time)) => attr.mtime == time || (attr.mtime < time && attr.ctime == Time::from(attr.change)),
+        (None, None) => !has_newer_mtime(attr, known),
     }
 }

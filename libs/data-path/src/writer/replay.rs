@@ -6,7 +6,10 @@ use super::{
     segments::Segments,
 };
 use crate::{
-    journal::{AnswerRecords, Journal, JournalError, JournalSettings, Pending, PendingWrite, Recovered, Unfinished},
+    journal::{
+        AnswerRecords, Journal, JournalError, JournalSettings, Pending, PendingWrite, Recovered, RecoveryMode,
+        Unfinished,
+    },
     sums::BlockSums,
 };
 use fusefs_types::{Ino, SessionId};
@@ -16,6 +19,8 @@ use std::sync::Arc;
 pub struct Replay {
     pub(super) journal: Arc<Journal>,
     pub(super) recovered: Recovered,
+    /// No record is missing, and the partitions recognise the commits: the boot and the session are the writer's.
+    pub(super) is_complete: bool,
 }
 
 impl Replay {
@@ -34,7 +39,8 @@ impl Replay {
                 journal.release(&[intent.place]);
             }
         }
-        Ok(Replay { journal: Arc::new(journal), recovered })
+        let is_complete = mode == RecoveryMode::SameBoot && before == session;
+        Ok(Replay { journal: Arc::new(journal), recovered, is_complete })
     }
 }
 
@@ -66,6 +72,7 @@ impl WriteLog {
     fn restore(&self, ino: Ino, mut pending: Pending) {
         let file = self.files.get(ino);
         let mut st = file.state.lock();
+        st.known = pending.known;
         let mut marks = std::mem::take(&mut pending.mtime_marks).into_iter().peekable();
         for write in std::mem::take(&mut pending.writes) {
             self.restore_before(write.lsn, &file, &mut st, &mut pending);

@@ -41,8 +41,7 @@ const LOOK_MS: u8 = 20;
 const TELL_MS: u64 = 1_000;
 /// Names of parked journals begin like this.
 const PARKED: &str = "parked-";
-/// File beside a journal: another mount of its volume served on this machine while the journal was in use. What is in
-/// the journal may be older than what that mount wrote.
+/// Earlier releases left this file beside a journal whose volume was mounted twice on the machine.
 const SHARED: &str = "shared";
 /// File in a state directory: see [`mark_private`].
 const PRIVATE: &str = "private";
@@ -294,23 +293,6 @@ pub fn same(a: &Path, b: &Path) -> bool {
     identity(a).is_some_and(|a| Some(a) == identity(b))
 }
 
-/// Notes that two mounts of one volume are served on this machine at the same time.
-pub fn mark_shared(state: &Path) {
-    if let Err(error) = File::create(state.join(SHARED)) {
-        tracing::warn!(%error, dir = %state.display(), "cannot note that another mount of the volume is served here");
-    }
-}
-
-/// Whether what lies in this journal may be older than what another mount on this machine wrote.
-pub fn is_shared(dir: &Path) -> bool {
-    is_parked(dir) || dir.join(SHARED).exists()
-}
-
-/// Removes that note.
-pub fn unmark_shared(state: &Path) {
-    let _ = std::fs::remove_file(state.join(SHARED)); // mostly there is none
-}
-
 /// Makes a state directory whose journals no mount with another state directory replays. It is for a cluster that
 /// may be copied: the copy has the same identity, and would take the journal from the original.
 pub fn mark_private(state: &Path) -> io::Result<()> {
@@ -341,7 +323,7 @@ pub fn remove_journal(dir: &Path) {
     // The space is free at once, although a process may still have the files open.
     open(dir).into_iter().flatten().for_each(|f| drop(f.set_len(0)));
     journal::remove(dir);
-    unmark_shared(dir);
+    let _ = std::fs::remove_file(dir.join(SHARED)); // mostly there is none
     if is_parked(dir) {
         for file in [paths::LOCK, DAYS] {
             let _ = std::fs::remove_file(dir.join(file)); // else its directory stays
