@@ -31,6 +31,7 @@ use fusefs_types::{
     ops::Envelope,
     problems::{NO_QUORUM, Problems, lasting},
 };
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, ops::Deref, sync::Arc, time::Duration};
 use tokio::{
@@ -198,31 +199,36 @@ impl Core {
 
     /// Answers one call. `forwarded` = hops between masters so far. Ends by the envelope's deadline (15 s if it has
     /// none), with a sentence that says what was missing.
-    pub async fn call(
+    ///
+    /// The future is boxed, or the compiler would prove all of its calls `Send` again for each layer of each HTTP
+    /// route, which doubles this crate's compile time.
+    pub fn call(
         &self,
         envelope: Envelope,
         call: MasterCall,
         forwarded: u32,
-    ) -> Result<MasterReply, MasterRefusal> {
-        let name = call.name();
-        let result = match self.admit(&envelope, &call) {
-            Ok(()) if call.is(CallKind::Local) => self.local(&call).await,
-            Ok(()) => {
-                if let MasterCall::Heartbeat(beat) = &call {
-                    self.strangers.forget(beat.node);
+    ) -> BoxFuture<'_, Result<MasterReply, MasterRefusal>> {
+        Box::pin(async move {
+            let name = call.name();
+            let result = match self.admit(&envelope, &call) {
+                Ok(()) if call.is(CallKind::Local) => self.local(&call).await,
+                Ok(()) => {
+                    if let MasterCall::Heartbeat(beat) = &call {
+                        self.strangers.forget(beat.node);
+                    }
+                    self.answer(envelope, call, forwarded).await
                 }
-                self.answer(envelope, call, forwarded).await
-            }
-            Err(refusal) => {
-                if refusal.error == FsError::Unauthenticated {
-                    self.refused(&envelope, &call);
+                Err(refusal) => {
+                    if refusal.error == FsError::Unauthenticated {
+                        self.refused(&envelope, &call);
+                    }
+                    Err(refusal)
                 }
-                Err(refusal)
-            }
-        };
-        let code = result.as_ref().err().map_or(0, |r| r.error.code());
-        *self.counters.lock().calls.entry((name, code)).or_default() += 1;
-        result
+            };
+            let code = result.as_ref().err().map_or(0, |r| r.error.code());
+            *self.counters.lock().calls.entry((name, code)).or_default() += 1;
+            result
+        })
     }
 
     /// Answers a call that is [`CallKind::Local`].

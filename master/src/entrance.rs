@@ -14,6 +14,7 @@ use fusefs_types::{
     limits,
     ops::Envelope,
 };
+use futures::future::BoxFuture;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -150,30 +151,32 @@ impl Core {
     ///
     /// # Errors
     /// Those of [`Core::call`].
-    pub async fn call_from(
+    pub fn call_from(
         &self,
         from: Option<SocketAddr>,
         envelope: Envelope,
         call: MasterCall,
         forwarded: u32,
-    ) -> Result<MasterReply, MasterRefusal> {
-        let proves = from.filter(|_| matches!(call, MasterCall::ProveNode(_))).map(|addr| addr.ip());
-        if proves.is_some_and(|from| self.access.refused.are_many(from, self.clock.boot_ns())) {
-            let text = "too many proofs from this address were refused; try again in a minute";
-            return Err(refuse(FsError::Overloaded, text));
-        }
-        // Also what another master passes on: each sender can say that of its call.
-        let entry = self.entry(from, &envelope, &call, forwarded > 0);
-        let result = self.call(envelope, call, forwarded).await;
-        if let (Some(from), Err(refusal)) = (proves, &result)
-            && refusal.error == FsError::Unauthenticated
-        {
-            self.access.refused.note(from, self.clock.boot_ns());
-        }
-        if let Some(entry) = entry {
-            entry.end(result.as_ref().err().map(|refusal| format!("{:?}: {}", refusal.error, refusal.message)));
-        }
-        result
+    ) -> BoxFuture<'_, Result<MasterReply, MasterRefusal>> {
+        Box::pin(async move {
+            let proves = from.filter(|_| matches!(call, MasterCall::ProveNode(_))).map(|addr| addr.ip());
+            if proves.is_some_and(|from| self.access.refused.are_many(from, self.clock.boot_ns())) {
+                let text = "too many proofs from this address were refused; try again in a minute";
+                return Err(refuse(FsError::Overloaded, text));
+            }
+            // Also what another master passes on: each sender can say that of its call.
+            let entry = self.entry(from, &envelope, &call, forwarded > 0);
+            let result = self.call(envelope, call, forwarded).await;
+            if let (Some(from), Err(refusal)) = (proves, &result)
+                && refusal.error == FsError::Unauthenticated
+            {
+                self.access.refused.note(from, self.clock.boot_ns());
+            }
+            if let Some(entry) = entry {
+                entry.end(result.as_ref().err().map(|refusal| format!("{:?}: {}", refusal.error, refusal.message)));
+            }
+            result
+        })
     }
 
     fn entry(

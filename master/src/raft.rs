@@ -16,6 +16,7 @@ use fusefs_types::{
     cluster::{MasterMember, Member, MemberChange, MembersAt},
     problems::Problems,
 };
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
@@ -94,47 +95,51 @@ impl RaftLog {
     /// masters. With an empty disk they are all masters, in the same order everywhere, and this one joins them later,
     /// when they or `orders` allow it; until then it answers only questions of the other masters, for which the caller
     /// must serve [`RaftLog::host`].
-    pub async fn start(
+    ///
+    /// The future is boxed so that it is compiled once, in this crate, and not in each one that awaits it.
+    pub fn start(
         peers: Vec<String>,
         own: MasterIdentity,
         timers: Timers,
         components: HostComponents,
         orders: Orders,
-    ) -> Result<Arc<RaftLog>, HostError> {
-        let fresh = ReplicaId(components.rng.next_u64() | JOINED);
-        let mut settings = HostSettings { timers, ..HostSettings::new(MASTERS, own.node) };
-        if components.disk.simulated().is_some() {
-            settings.segment_bytes = SIMULATED_SEGMENT_BYTES;
-        }
-        let host = Host::open(settings, components, Arc::new(|_: &GroupSpec| MasterMachine::default())).await?;
-        let held = host.replica_of(PartitionId::MASTER);
-        let (is_new, joins) = (held.is_none(), held.is_none() && orders.ask() == JoinOrder::Join);
-        let spec = match held {
-            Some(held) => spec_of(held.replica, held.members),
-            None => first_spec(&peers, &own, fresh, joins)?,
-        };
-        let slot = GroupHandle::default();
-        let status = watch::Sender::new(Leadership::default());
-        let founds_alone = is_new && !joins && spec.members.len() == 1;
-        if founds_alone || (!is_new && !host.lost(spec.group, spec.replica)) {
-            let group = host.create_group(spec.clone()).await?;
-            check_place(&group.members(), &peers, &own)?;
-            status.send_replace(leadership(&group.status()));
-            *slot.write() = Some(group);
-        }
-        let members = slot.read().as_ref().map_or_else(|| spec.members.clone(), Group::members);
-        if !joins && are_listed(&members, &peers, &own) {
-            peers.iter().enumerate().for_each(|(i, addr)| host.set_address(master_node(i), addr.clone()));
-        }
-        host.set_address(own.node, own.addr.clone());
-        let joining = Joining { host: host.clone(), spec, orders: orders.clone(), joins, status: status.clone() };
-        let seeking = seek(host.clone(), slot.clone(), peers.clone(), own.clone());
-        let living = live(joining, slot.clone());
-        let follow = tokio::spawn(async move {
-            tokio::join!(living, seeking);
-        });
-        let nothing = ClusterState::new();
-        Ok(Arc::new(RaftLog { host, group: slot, own, peers, orders, fresh, status, follow, nothing }))
+    ) -> BoxFuture<'static, Result<Arc<RaftLog>, HostError>> {
+        Box::pin(async move {
+            let fresh = ReplicaId(components.rng.next_u64() | JOINED);
+            let mut settings = HostSettings { timers, ..HostSettings::new(MASTERS, own.node) };
+            if components.disk.simulated().is_some() {
+                settings.segment_bytes = SIMULATED_SEGMENT_BYTES;
+            }
+            let host = Host::open(settings, components, Arc::new(|_: &GroupSpec| MasterMachine::default())).await?;
+            let held = host.replica_of(PartitionId::MASTER);
+            let (is_new, joins) = (held.is_none(), held.is_none() && orders.ask() == JoinOrder::Join);
+            let spec = match held {
+                Some(held) => spec_of(held.replica, held.members),
+                None => first_spec(&peers, &own, fresh, joins)?,
+            };
+            let slot = GroupHandle::default();
+            let status = watch::Sender::new(Leadership::default());
+            let founds_alone = is_new && !joins && spec.members.len() == 1;
+            if founds_alone || (!is_new && !host.lost(spec.group, spec.replica)) {
+                let group = host.create_group(spec.clone()).await?;
+                check_place(&group.members(), &peers, &own)?;
+                status.send_replace(leadership(&group.status()));
+                *slot.write() = Some(group);
+            }
+            let members = slot.read().as_ref().map_or_else(|| spec.members.clone(), Group::members);
+            if !joins && are_listed(&members, &peers, &own) {
+                peers.iter().enumerate().for_each(|(i, addr)| host.set_address(master_node(i), addr.clone()));
+            }
+            host.set_address(own.node, own.addr.clone());
+            let joining = Joining { host: host.clone(), spec, orders: orders.clone(), joins, status: status.clone() };
+            let seeking = seek(host.clone(), slot.clone(), peers.clone(), own.clone());
+            let living = live(joining, slot.clone());
+            let follow = tokio::spawn(async move {
+                tokio::join!(living, seeking);
+            });
+            let nothing = ClusterState::new();
+            Ok(Arc::new(RaftLog { host, group: slot, own, peers, orders, fresh, status, follow, nothing }))
+        })
     }
 
     fn group(&self) -> Result<Group<MasterMachine>, LogError> {

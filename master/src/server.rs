@@ -14,6 +14,7 @@ use fusefs_raft_host::{
 };
 use fusefs_types::{Clock, NodeId, Rng, auth::ClusterTokens};
 use fusefs_wire::Wires;
+use futures::future::BoxFuture;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use tonic::{Request, Status, service::interceptor::InterceptedService};
@@ -71,50 +72,52 @@ impl Server {
 
     /// The same on a listener that is bound already. With an empty `advertise`, the bound address is the one that
     /// others dial.
-    pub async fn bind_on(
+    pub fn bind_on(
         listener: TcpListener,
         mut settings: MasterSettings,
         components: ServerComponents,
-    ) -> Result<Server, StartError> {
-        let tokens = settings.tokens()?;
-        let bound = listener.local_addr().map_err(|e| StartError::Bind(settings.listen.clone(), e))?;
-        if tokens.is_empty() && !bound.ip().is_loopback() {
-            return Err(token_needed(&bound.to_string()).into());
-        }
-        let wires = Wires::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
-        let wires = wires.map_err(SettingsError::Invalid)?;
-        if settings.advertise.is_empty() && settings.listen.ends_with(":0") {
-            settings.advertise = bound.to_string();
-        }
-        let dir = settings.data_dir.clone();
-        let host = |e| StartError::Host(dir.clone(), e);
-        let disk = RealDisk::open(dir.join("raft")).map_err(|e| host(HostError::Io(e)))?;
-        let own = identify(&settings, &*disk, &*components.rng)?;
-        let peers = if settings.peers.is_empty() { vec![own.addr.clone()] } else { settings.peers.clone() };
-        let net = GrpcNet::new(GrpcSettings {
-            cluster: MASTERS,
-            node: own.node,
-            address: own.addr.clone(),
-            tokens: tokens.clone(),
-            wires: wires.clone(),
-        });
-        let raft = fusefs_raft_host::HostComponents {
-            disk,
-            net,
-            clock: components.clock.clone(),
-            rng: components.rng.clone(),
-        };
-        let orders = settings.orders();
-        let log = RaftLog::start(peers, own, Timers::default(), raft, orders).await.map_err(host)?;
-        let core = Core::new(
-            settings.clone(),
-            tokens.clone(),
-            log.clone(),
-            Arc::new(GrpcOutside::over(wires.clone())),
-            components.clock,
-            components.rng,
-        );
-        Ok(Server { settings, listener, tokens, wires, log, core })
+    ) -> BoxFuture<'static, Result<Server, StartError>> {
+        Box::pin(async move {
+            let tokens = settings.tokens()?;
+            let bound = listener.local_addr().map_err(|e| StartError::Bind(settings.listen.clone(), e))?;
+            if tokens.is_empty() && !bound.ip().is_loopback() {
+                return Err(token_needed(&bound.to_string()).into());
+            }
+            let wires = Wires::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
+            let wires = wires.map_err(SettingsError::Invalid)?;
+            if settings.advertise.is_empty() && settings.listen.ends_with(":0") {
+                settings.advertise = bound.to_string();
+            }
+            let dir = settings.data_dir.clone();
+            let host = |e| StartError::Host(dir.clone(), e);
+            let disk = RealDisk::open(dir.join("raft")).map_err(|e| host(HostError::Io(e)))?;
+            let own = identify(&settings, &*disk, &*components.rng)?;
+            let peers = if settings.peers.is_empty() { vec![own.addr.clone()] } else { settings.peers.clone() };
+            let net = GrpcNet::new(GrpcSettings {
+                cluster: MASTERS,
+                node: own.node,
+                address: own.addr.clone(),
+                tokens: tokens.clone(),
+                wires: wires.clone(),
+            });
+            let raft = fusefs_raft_host::HostComponents {
+                disk,
+                net,
+                clock: components.clock.clone(),
+                rng: components.rng.clone(),
+            };
+            let orders = settings.orders();
+            let log = RaftLog::start(peers, own, Timers::default(), raft, orders).await.map_err(host)?;
+            let core = Core::new(
+                settings.clone(),
+                tokens.clone(),
+                log.clone(),
+                Arc::new(GrpcOutside::over(wires.clone())),
+                components.clock,
+                components.rng,
+            );
+            Ok(Server { settings, listener, tokens, wires, log, core })
+        })
     }
 
     /// The bound address.
@@ -129,6 +132,15 @@ impl Server {
 
     /// Serves until `shutdown` resolves, then ends in order.
     pub async fn run(self, shutdown: impl Future<Output = ()> + Send + 'static) -> Result<(), StartError> {
+        self.run_boxed(Box::pin(shutdown)).await
+    }
+
+    /// The future is boxed so that it is compiled once, in this crate, and not in each one that awaits it.
+    fn run_boxed(self, shutdown: BoxFuture<'static, ()>) -> BoxFuture<'static, Result<(), StartError>> {
+        Box::pin(self.serve(shutdown))
+    }
+
+    async fn serve(self, shutdown: BoxFuture<'static, ()>) -> Result<(), StartError> {
         let host = self.log.host().clone();
         let services = CallServices::default();
         let _ = services.peers.set(Box::new(PeerService::new(MASTERS, host.clone())));

@@ -18,6 +18,7 @@ use fusefs_types::{
     problems::Problems,
 };
 use fusefs_wire::Wires;
+use futures::future::BoxFuture;
 use std::{
     net::SocketAddr,
     sync::{Arc, OnceLock},
@@ -64,40 +65,45 @@ pub struct Server {
 
 impl Server {
     /// Checks the settings, locks the data directory and binds the port.
-    pub async fn bind(settings: MetanodeSettings, components: ServerComponents) -> Result<Server, StartError> {
-        let tokens = settings.tokens()?;
-        if settings.masters.is_empty() {
-            return Err(StartError::Settings("no master address is given: set --master HOST:PORT,...".into()));
-        }
-        if settings.zone.len() > limits::ZONE_BYTES_MAX || settings.zone.chars().any(char::is_control) {
-            let max = limits::ZONE_BYTES_MAX;
-            return Err(StartError::Settings(format!("--zone has at most {max} bytes, and no control characters")));
-        }
-        if settings.delegation_timeout_ms < limits::REVOKE_AFTER_MS {
-            let least = limits::REVOKE_AFTER_MS;
-            return Err(StartError::Settings(format!("delegation_timeout_ms must be at least {least}")));
-        }
-        let identity = Arc::new(Identity::open(&settings.data_dir, &*components.rng)?);
-        let bind = |e| StartError::Bind(settings.listen.clone(), e);
-        let listener = TcpListener::bind(&settings.listen).await.map_err(bind)?;
-        let bound = listener.local_addr().map_err(bind)?;
-        if tokens.is_empty() && !bound.ip().is_loopback() {
-            return Err(token_needed(&settings.listen));
-        }
-        let wires = Wires::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
-        let wires = wires.map_err(StartError::Settings)?;
-        let addr = if settings.advertise.is_empty() { bound.to_string() } else { settings.advertise.clone() };
-        let known = known::with_remembered(&settings.data_dir, &settings.masters);
-        let mut masters = fusefs_meta_client::MetaSettings::showing(known, tokens.clone().into());
-        masters.master_timeout = Duration::from_secs(5);
-        let audit =
-            Audit::start(&settings.data_dir).inspect_err(|error| tracing::error!(%error, "there is no audit log"));
-        let audit = audit.ok().map(Arc::new);
-        let metrics_token_file = settings.metrics_token_file.clone();
-        let slot = NodeSlot { node: Arc::default(), peers: Arc::default(), tokens, metrics_token_file, audit };
-        let transport: Arc<dyn Transport> = Arc::new(GrpcTransport::of_server(wires.clone()));
-        let peers = Arc::default();
-        Ok(Server { settings, components, identity, listener, addr, slot, peers, wires, masters, transport })
+    pub fn bind(
+        settings: MetanodeSettings,
+        components: ServerComponents,
+    ) -> BoxFuture<'static, Result<Server, StartError>> {
+        Box::pin(async move {
+            let tokens = settings.tokens()?;
+            if settings.masters.is_empty() {
+                return Err(StartError::Settings("no master address is given: set --master HOST:PORT,...".into()));
+            }
+            if settings.zone.len() > limits::ZONE_BYTES_MAX || settings.zone.chars().any(char::is_control) {
+                let max = limits::ZONE_BYTES_MAX;
+                return Err(StartError::Settings(format!("--zone has at most {max} bytes, and no control characters")));
+            }
+            if settings.delegation_timeout_ms < limits::REVOKE_AFTER_MS {
+                let least = limits::REVOKE_AFTER_MS;
+                return Err(StartError::Settings(format!("delegation_timeout_ms must be at least {least}")));
+            }
+            let identity = Arc::new(Identity::open(&settings.data_dir, &*components.rng)?);
+            let bind = |e| StartError::Bind(settings.listen.clone(), e);
+            let listener = TcpListener::bind(&settings.listen).await.map_err(bind)?;
+            let bound = listener.local_addr().map_err(bind)?;
+            if tokens.is_empty() && !bound.ip().is_loopback() {
+                return Err(token_needed(&settings.listen));
+            }
+            let wires = Wires::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
+            let wires = wires.map_err(StartError::Settings)?;
+            let addr = if settings.advertise.is_empty() { bound.to_string() } else { settings.advertise.clone() };
+            let known = known::with_remembered(&settings.data_dir, &settings.masters);
+            let mut masters = fusefs_meta_client::MetaSettings::showing(known, tokens.clone().into());
+            masters.master_timeout = Duration::from_secs(5);
+            let audit =
+                Audit::start(&settings.data_dir).inspect_err(|error| tracing::error!(%error, "there is no audit log"));
+            let audit = audit.ok().map(Arc::new);
+            let metrics_token_file = settings.metrics_token_file.clone();
+            let slot = NodeSlot { node: Arc::default(), peers: Arc::default(), tokens, metrics_token_file, audit };
+            let transport: Arc<dyn Transport> = Arc::new(GrpcTransport::of_server(wires.clone()));
+            let peers = Arc::default();
+            Ok(Server { settings, components, identity, listener, addr, slot, peers, wires, masters, transport })
+        })
     }
 
     /// The bound address.
@@ -131,9 +137,14 @@ impl Server {
             shutdown.await;
             stop.send_replace(true);
         });
-        let result = self.serve(stopped).await;
+        let result = self.serve_boxed(stopped).await;
         signal.abort();
         result
+    }
+
+    /// The future is boxed so that it is compiled once, in this crate, and not in each one that awaits it.
+    fn serve_boxed(self, stopped: watch::Receiver<bool>) -> BoxFuture<'static, Result<(), StartError>> {
+        Box::pin(self.serve(stopped))
     }
 
     async fn serve(self, mut stopped: watch::Receiver<bool>) -> Result<(), StartError> {

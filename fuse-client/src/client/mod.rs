@@ -52,6 +52,7 @@ use fusefs_types::{
     ids::{Incarnation, MountId},
     users::Squash,
 };
+use futures::future::LocalBoxFuture;
 use journal::{Files, FoundJournal};
 use session_record::SessionRecord;
 use std::{
@@ -209,7 +210,17 @@ impl ClientProcess {
     }
 
     /// Serves until the unmount, flushes, closes the session. Must be called inside a multi-threaded tokio runtime.
-    pub async fn serve(self, settings: &ClientSettings, components: Components) -> Result<EndRecord, ProcessError> {
+    ///
+    /// The future is boxed so that it is compiled in this crate, with optimisation, and not in the one that awaits it.
+    pub fn serve(
+        self,
+        settings: &ClientSettings,
+        components: Components,
+    ) -> LocalBoxFuture<'_, Result<EndRecord, ProcessError>> {
+        Box::pin(self.serve_to_end(settings, components))
+    }
+
+    async fn serve_to_end(self, settings: &ClientSettings, components: Components) -> Result<EndRecord, ProcessError> {
         let clock = components.clock.clone();
         let mut prepared = match self.prepare(settings, components.clone()).await? {
             Ok(prepared) => prepared,

@@ -5,6 +5,7 @@ use crate::{
     checkpoint,
     clocks::{ClockVerdict, Clocks},
     disk::{Disk, blocking},
+    erased,
     fitness::{Fitness, Unfit},
     group::{Group, GroupParts},
     hard_state::{HardState, ReplicaKey},
@@ -20,10 +21,10 @@ use crate::{
         window::SendWindows,
     },
     pace::Pace,
-    raft::{PeerNode, Raft},
+    raft::PeerNode,
     reach::{Reach, StrayCalls},
     retry::Retry,
-    roster, runtime,
+    roster,
     store::LogStore,
     superblock::Superblock,
 };
@@ -309,10 +310,9 @@ impl<M: Machine> Host<M> {
             ack_before_sync: planted.ack_before_sync.into(),
         });
         let config = raft_config(&self.settings)?;
-        let sm = Sm(Arc::clone(&cell));
         let asleep = watch::Sender::new(false);
-        let raft = Raft::new(key.replica.0, config, Factory(Arc::clone(&links)), store, sm);
-        let raft = runtime::resting(asleep.subscribe(), raft).await.map_err(|e| HostError::Stopped(e.to_string()))?;
+        let (network, machine) = (Factory(Arc::clone(&links)), Box::new(Sm(Arc::clone(&cell))));
+        let raft = erased::start_raft(key.replica.0, config, network, store, machine, asleep.subscribe()).await?;
         let joined = self.log.state(key).joined;
         let first = spec.members.first().is_some_and(|m| m.replica == spec.replica);
         let founds = if joined { planted.joiner_founds } else { first };

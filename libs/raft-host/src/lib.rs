@@ -14,6 +14,7 @@ mod checkpoint;
 mod clocks;
 mod codec;
 mod disk;
+mod erased;
 mod fitness;
 mod found;
 mod group;

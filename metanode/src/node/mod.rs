@@ -42,6 +42,7 @@ use fusefs_types::{
     cluster::{MasterCall, MasterRefusal, MasterReply},
     ops::{Envelope, Refusal},
 };
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use std::{
     collections::BTreeMap,
@@ -154,67 +155,71 @@ fn host_settings(settings: &MetanodeSettings, identity: &NodeIdentity, timers: T
 impl Metanode {
     /// Opens the data directory: every replica comes back from its checkpoint and the log, and its background work
     /// starts. Registering and reporting is [`Metanode::report`].
-    pub async fn open(
+    ///
+    /// The future is boxed so that it is compiled once, in this crate, and not in each one that awaits it.
+    pub fn open(
         settings: MetanodeSettings,
         identity: NodeIdentity,
         components: MetanodeComponents,
-    ) -> Result<Arc<Metanode>, HostError> {
-        let (views, marks): (Views, Arc<AllMarks>) = Default::default();
-        let make = machine_maker(&settings, components.blob_dir.clone(), views.clone(), marks.clone());
-        let raft = host_settings(&settings, &identity, components.timers);
-        let rng = components.raft.rng.clone();
-        let host = Host::open(raft, components.raft, make).await?;
-        let clock = host.clock();
-        let problems = host.problems().clone();
-        let kept = components.blob_dir.as_ref().map(|blobs| blobs.with_file_name("maps"));
-        let (maps, written) = match kept.clone() {
-            Some(dir) => tokio::task::spawn_blocking(move || map_files::load(&dir)).await.unwrap_or_default(),
-            None => Default::default(),
-        };
-        let node = Arc::new(Metanode {
-            jobs: JobBoard::new(clock.clone(), problems.clone()),
-            staging: Staging::new(settings.planted.staged_max),
-            settings,
-            identity,
-            host,
-            outside: Arc::new(Outside::new(
-                components.transport,
-                components.masters.noting_detours(problems.clone()),
-                components.tokens.clone(),
-            )),
-            clock,
-            rng,
-            tokens: components.tokens,
-            groups: RwLock::default(),
-            owners: RwLock::default(),
-            maps: Maps::stored(maps),
-            health: PartitionHealth::default(),
-            room: Room::default(),
-            advice: Advice::default(),
-            stores: stores::VolumeStores::new(components.store),
-            packing: packing::NodePacking::default(),
-            images: Default::default(),
-            events: Events::default(),
-            rpcs: Default::default(),
-            sessions: sessions::NodeSessions::default(),
-            counting: tokio::sync::Semaphore::new(COUNTING_MAX),
-            parts: parts::Parts::default(),
-            people: people::People::default(),
-            problems,
-            tasks: TaskTracker::new(),
-            blob_dir: components.blob_dir,
-            changing: tokio::sync::Mutex::new(()),
-            views,
-            marks,
-            opened: (Mutex::new(Instant::now()), AtomicBool::new(false)),
-            stopping: tokio::sync::watch::Sender::new(false),
-        });
-        for group in node.host.groups().into_iter().filter(|group| !node.host.is_loading(group.spec().group)) {
-            node.adopt(group);
-        }
-        node.meet();
-        node.start_node_work(kept.map(|dir| (dir, written)));
-        Ok(node)
+    ) -> BoxFuture<'static, Result<Arc<Metanode>, HostError>> {
+        Box::pin(async move {
+            let (views, marks): (Views, Arc<AllMarks>) = Default::default();
+            let make = machine_maker(&settings, components.blob_dir.clone(), views.clone(), marks.clone());
+            let raft = host_settings(&settings, &identity, components.timers);
+            let rng = components.raft.rng.clone();
+            let host = Host::open(raft, components.raft, make).await?;
+            let clock = host.clock();
+            let problems = host.problems().clone();
+            let kept = components.blob_dir.as_ref().map(|blobs| blobs.with_file_name("maps"));
+            let (maps, written) = match kept.clone() {
+                Some(dir) => tokio::task::spawn_blocking(move || map_files::load(&dir)).await.unwrap_or_default(),
+                None => Default::default(),
+            };
+            let node = Arc::new(Metanode {
+                jobs: JobBoard::new(clock.clone(), problems.clone()),
+                staging: Staging::new(settings.planted.staged_max),
+                settings,
+                identity,
+                host,
+                outside: Arc::new(Outside::new(
+                    components.transport,
+                    components.masters.noting_detours(problems.clone()),
+                    components.tokens.clone(),
+                )),
+                clock,
+                rng,
+                tokens: components.tokens,
+                groups: RwLock::default(),
+                owners: RwLock::default(),
+                maps: Maps::stored(maps),
+                health: PartitionHealth::default(),
+                room: Room::default(),
+                advice: Advice::default(),
+                stores: stores::VolumeStores::new(components.store),
+                packing: packing::NodePacking::default(),
+                images: Default::default(),
+                events: Events::default(),
+                rpcs: Default::default(),
+                sessions: sessions::NodeSessions::default(),
+                counting: tokio::sync::Semaphore::new(COUNTING_MAX),
+                parts: parts::Parts::default(),
+                people: people::People::default(),
+                problems,
+                tasks: TaskTracker::new(),
+                blob_dir: components.blob_dir,
+                changing: tokio::sync::Mutex::new(()),
+                views,
+                marks,
+                opened: (Mutex::new(Instant::now()), AtomicBool::new(false)),
+                stopping: tokio::sync::watch::Sender::new(false),
+            });
+            for group in node.host.groups().into_iter().filter(|group| !node.host.is_loading(group.spec().group)) {
+                node.adopt(group);
+            }
+            node.meet();
+            node.start_node_work(kept.map(|dir| (dir, written)));
+            Ok(node)
+        })
     }
 
     /// Takes a group of the host into service and starts its background work.
