@@ -20,7 +20,6 @@ pub mod runner;
 pub mod s3double;
 pub mod secrets;
 pub mod shell;
-pub mod sim;
 pub mod stack;
 pub mod tree;
 #[cfg(target_os = "linux")]

@@ -22,8 +22,10 @@ fn dev(programs: &[(&str, &str)], args: &[&str]) -> Result<String> {
 
 #[test]
 fn on_a_mac_the_first_command_needs_only_rust_and_its_linker() -> Result<()> {
-    let said = dev(&[("xcode-select", "true"), ("cargo", "echo cargo \"$@\"")], &["--build"])?;
-    ensure!(said.ends_with("cargo build --profile quick -p fusefs-cli --no-default-features\n"), "{said}");
+    let said = dev(&[("xcode-select", "true"), ("cargo", "echo cargo \"$@\""), ("ln", "true")], &["--build"])?;
+    let build =
+        "cargo build --config .cargo/quick.toml --target-dir target/quick -p fusefs-cli --no-default-features\n";
+    ensure!(said.ends_with(build), "{said}");
     let said = dev(&[("fusefs", "echo \"$@\"")], &["/Users/ann/fusefs"])?;
     ensure!(said == "dev /Users/ann/fusefs\n", "{said}");
     let said = dev(&[("xcode-select", "exit 2")], &[])?;

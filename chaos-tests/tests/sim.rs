@@ -1,14 +1,17 @@
-//! The seeded cluster simulation (see `fusefs_chaos_tests::sim`). Replay: `FUSEFS_SIM_SEED=n scripts/test
+//! The seeded cluster simulation (see `simulation/mod.rs`). Replay: `FUSEFS_SIM_SEED=n scripts/test
 //! --full sim`; more seeds: `FUSEFS_SIM_SEEDS=2000`; what happened inside: `RUST_LOG=debug`.
 
-use fusefs_chaos_tests::sim::{
+#[path = "simulation/mod.rs"]
+mod sim;
+
+use fusefs_meta_state::Faults;
+use fusefs_metanode::MetanodeSettings;
+use sim::{
     FAULTS, GRAY, INTERRUPTIONS, MOVES, PACES, Planted, ReadLeaseBug, SICKNESSES, Sabotage, SimOutcome, SimPlan,
     SimWork, Situation, WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_eviction, run_fences, run_growth,
     run_masters, run_moves, run_pending, run_points, run_read_leases, run_sessions, run_situation,
     run_unfenced_eviction, run_wires,
 };
-use fusefs_meta_state::Faults;
-use fusefs_metanode::MetanodeSettings;
 use std::sync::{
     Mutex,
     atomic::{AtomicU64, Ordering},
