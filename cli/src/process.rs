@@ -6,9 +6,13 @@ use std::{ffi::OsString, time::Duration};
 /// How long threads may still wait for a disk when all else of a process has ended.
 pub const THREADS_MAX: Duration = Duration::from_secs(2);
 
+/// Unoptimised code, as the masters are outside a release build, needs more than the usual 2 MiB. Pages of a stack that
+/// are never touched cost no memory.
+const STACK_BYTES: usize = 8 << 20;
+
 /// What the asynchronous part of a process runs on.
 pub fn runtime() -> Result<tokio::runtime::Runtime> {
-    Ok(tokio::runtime::Builder::new_multi_thread().enable_all().build()?)
+    Ok(tokio::runtime::Builder::new_multi_thread().thread_stack_size(STACK_BYTES).enable_all().build()?)
 }
 
 /// Runs the client of a mount. Threads that still wait for the disk of its cache at the end are left behind: an unmount
