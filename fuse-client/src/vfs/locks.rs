@@ -7,6 +7,7 @@
 
 mod closing;
 mod listener;
+mod ranges;
 
 use super::{
     Request, Vfs,
@@ -103,6 +104,8 @@ struct Owner {
     /// One of its locks is exclusive, or was.
     exclusive: AtomicBool,
     origin: Mutex<closing::LockOrigin>,
+    /// The bytes that it may have locked. Incomplete after a resume, until [`Locks::learn`] has run.
+    ranges: Mutex<ranges::LockedRanges>,
 }
 
 impl Owner {
@@ -113,6 +116,7 @@ impl Owner {
         self.may_hold.store(holds, Ordering::Release);
         if !holds {
             self.exclusive.store(false, Ordering::Release);
+            *self.ranges.lock() = Default::default();
         }
     }
     fn set_exclusive(&self) {
@@ -142,11 +146,6 @@ pub(super) struct Locks {
     pub(super) bells: Bells,
     kernel: watch::Sender<Option<Arc<dyn KernelCaches>>>,
     resumed: bool,
-}
-
-/// Whether a request removes everything that its owner has on the inode.
-fn whole(x: &SetLock) -> bool {
-    x.op == LockOp::Unlock && x.start == 0 && x.end == LOCK_END
 }
 
 fn all_of(ino: Ino, owner: LockOwner) -> SetLock {
@@ -258,6 +257,7 @@ impl Locks {
         for lock in held.iter().filter(|l| l.session == self.session) {
             let owner = s.owners.entry((ino, lock.owner)).or_default();
             owner.set(true);
+            owner.ranges.lock().add(lock.start, lock.end);
             if lock.write {
                 owner.set_exclusive();
             }
@@ -282,7 +282,8 @@ impl Locks {
             let turn = owner.turn.lock().await;
             // If the receiver has gone already, the lock is not asked for; an unlock is done all the same.
             if x.op == LockOp::Unlock || !answer.is_closed() {
-                let fresh = locks.known(x.ino) && !owner.holds();
+                let is_known = locks.known(x.ino);
+                let fresh = is_known && !owner.holds();
                 owner.set(owner.holds() || x.op != LockOp::Unlock);
                 if x.op == LockOp::Write {
                     owner.set_exclusive();
@@ -293,9 +294,10 @@ impl Locks {
                 } else {
                     locks.meta.write_internal(Write::SetLock(x.clone())).await
                 };
+                let holds_none = owner.ranges.lock().record(&x, &result);
                 let lost = match &result {
                     Ok(WriteReply::LockBlocked(_)) => fresh || (x.wait && x.owner.space == LockSpace::Flock),
-                    Ok(_) => whole(&x),
+                    Ok(_) => ranges::whole(&x) || (is_known && holds_none),
                     // The partition has refused for good; with other errors the outcome is not known.
                     Err(e) => fresh && e.code() < 1000,
                 };

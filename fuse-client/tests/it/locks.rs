@@ -493,6 +493,25 @@ async fn locks_of_an_open_file_end_with_it() {
     assert_eq!(cluster.locks(ino).len(), 1);
 }
 
+/// An evicted mount recovers only when it holds no lock.
+#[tokio::test(start_paused = true)]
+async fn an_owner_that_has_unlocked_each_of_its_ranges_holds_nothing() {
+    let cluster = Cluster::new();
+    let (a, b) = two(&cluster);
+    let ino = a.put("f", b"x").await.unwrap();
+    b.setlk(ino, part(P, 20, 20, LockOp::Write), false).await.unwrap();
+    for (start, end) in [(5, 5), (10, 12)] {
+        a.setlk(ino, part(P, start, end, LockOp::Write), false).await.unwrap();
+    }
+    assert_eq!(a.setlk(ino, part(P, 20, 20, LockOp::Write), false).await, Err(FsError::WouldBlock));
+    for (start, end, owners) in [(11, 11, 1), (5, 10, 1), (12, 12, 0)] {
+        a.setlk(ino, part(P, start, end, LockOp::Unlock), false).await.unwrap();
+        quiet().await;
+        assert_eq!(a.vfs.lock_owners(), owners, "after unlocking {start}..={end}");
+    }
+    assert_eq!(cluster.locks(ino).len(), 1);
+}
+
 /// Counts invalidations, and looks at what is cached when they come.
 #[derive(Default)]
 struct Caches(Mutex<Vec<Ino>>);
