@@ -3,6 +3,7 @@
 #![cfg(target_os = "linux")]
 
 mod closes;
+mod growth;
 mod renames;
 
 use anyhow::{Context, Result, ensure};

@@ -3,7 +3,7 @@
 #[path = "mounts/memory.rs"]
 mod memory;
 #[path = "mounts/page_cache.rs"]
-mod page_cache;
+pub(crate) mod page_cache;
 #[path = "mounts/sizes.rs"]
 mod sizes;
 

@@ -28,7 +28,7 @@ fn three_mounts() -> Result<(Stack, TcpGate)> {
 
 /// Stores `!`, and does something while the page is dirty.
 #[allow(unsafe_code)] // a mapping has no safe interface
-fn store_mapped(file: &File, at: usize, meanwhile: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+pub(crate) fn store_mapped(file: &File, at: usize, meanwhile: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let (len, access) = (at + 1, libc::PROT_READ | libc::PROT_WRITE);
     // SAFETY: a new mapping of `len` bytes of a file that is as long. It is checked, used only here, and unmapped once.
     unsafe {

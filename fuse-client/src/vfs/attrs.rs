@@ -38,6 +38,10 @@ impl Vfs {
 
     /// Attributes and how long they may be used. 0 RPCs while valid, else 1.
     pub async fn getattr(&self, rq: &Request, ino: Ino) -> FsResult<(Attr, Duration)> {
+        self.attr_reply(rq, ino, false).await
+    }
+
+    async fn attr_reply(&self, rq: &Request, ino: Ino, is_truncation: bool) -> FsResult<(Attr, Duration)> {
         self.refuse_if_misplaced(rq, ino)?;
         let _open = self.expect_open(ino);
         self.gate_below_root(ino).await?;
@@ -54,6 +58,9 @@ impl Vfs {
             Err(e) => (self.ghost(ino, e).map_err(|e| self.by_number(ino, e))?, self.attr_until(self.now())),
         };
         self.recall_before_rename(rq, ino).await;
+        if !is_truncation {
+            self.show_growth_before_query(&attr).await;
+        }
         self.told(&attr, None);
         Ok(self.keep_linked(attr, self.kernel_attr_ttl(ino, self.give_attr(ino, until))))
     }
@@ -156,6 +163,7 @@ impl Vfs {
         if let Some((_, _, until)) = name {
             self.watch_for_pauses(until);
         }
+        self.inodes.set_permissions(attr);
         if self.inodes.told(attr, name) && attr.kind == FileKind::Regular && self.open.has_handle(attr.ino) {
             self.locks.drop_pages(attr.ino);
         }
@@ -170,7 +178,7 @@ impl Vfs {
     async fn change_attr(&self, rq: &Request, ino: Ino, change: Change) -> FsResult<(Attr, Duration)> {
         self.gate_change().await?;
         if rq.resent && self.data.has_answered(rq.unique) {
-            return self.getattr(rq, ino).await;
+            return self.attr_reply(rq, ino, change.size.is_some()).await;
         }
         if let Some(done) = self.change_ghost(ino, &change) {
             return Ok(done);
@@ -253,6 +261,7 @@ impl Vfs {
         }
         let untold = self.untold(ino);
         let shown = overlay(self.inodes.newest(ino).unwrap_or(known), untold);
+        self.show_growth(&shown).await;
         self.told(&shown, None);
         Some((shown, self.give_attr(ino, until)))
     }
@@ -290,6 +299,11 @@ impl Vfs {
                 let shown = self.learn_own_attr(&attr, sent);
                 if change.mode.is_some() {
                     self.inodes.accept_set_id(ino);
+                }
+                if change.size.is_some() {
+                    self.inodes.set_growth_shown(&shown);
+                } else {
+                    self.show_growth(&shown).await;
                 }
                 self.told(&shown, None);
                 Ok((shown, self.give_attr(ino, self.attr_until(sent))))

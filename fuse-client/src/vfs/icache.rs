@@ -3,7 +3,7 @@
 use super::kernel_attrs::KernelAttrs;
 use super::name_log::{GivenName, NameLog};
 use super::privileges::{SetIdOrigin, is_set_id};
-use fusefs_types::{Attr, Hlc, Ino, Name, Time, limits, ops::ReadTime};
+use fusefs_types::{Attr, Hlc, Ino, Mode, Name, Time, limits, ops::ReadTime};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::num::NonZeroUsize;
@@ -28,6 +28,12 @@ struct CachedInode {
     /// for the one from which it makes its inode. None = there was none yet.
     kernel_size: Option<u64>,
     kernel_attrs: KernelAttrs,
+    /// The newest version in which another mount may have extended the file.
+    grown: Hlc,
+    /// Replies may show the size of this version without dropping the kernel's pages first.
+    growth_shown: Hlc,
+    /// Mode, owner and group in the last reply.
+    permissions: Option<(Mode, u32, u32)>,
     /// Other mounts may have changed the file since `seen`.
     foreign: bool,
     /// Version since which only this mount has changed the inode, as far as known.
@@ -58,6 +64,9 @@ impl CachedInode {
             seen: None,
             kernel_size: None,
             kernel_attrs: KernelAttrs::default(),
+            grown: attr.change,
+            growth_shown: Hlc(0),
+            permissions: None,
             foreign: false,
             own_since,
             no_capability,
@@ -153,6 +162,10 @@ impl InodeCache {
                 if node.kernel_size.is_some_and(|size| attr.size < size || attr.size != node.attr.size) {
                     node.kernel_attrs.resized();
                 }
+            }
+            // The reply to an own commit can be the first to show another mount's append.
+            if attr.size > node.attr.size && (foreign || attr.size > node.kernel_size.unwrap_or(0)) {
+                node.grown = attr.change;
             }
             let until = if until < node.stale { 0 } else { until };
             let same = node.attr.change == attr.change;
@@ -280,6 +293,34 @@ impl InodeCache {
     pub(crate) fn change_kernel_size(&self, ino: Ino, change: impl FnOnce(u64) -> u64) {
         if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
             node.kernel_size = Some(change(node.kernel_size.unwrap_or(0)));
+        }
+    }
+
+    /// Whether a reply with these attributes could be the first to show the kernel another mount's growth of the file.
+    pub(super) fn is_growth_unshown(&self, attr: &Attr) -> bool {
+        let is_unshown = |node: &CachedInode| {
+            attr.size > node.kernel_size.unwrap_or(0) && node.grown > node.pages.max(node.growth_shown)
+        };
+        self.shard(attr.ino).lock().peek(&attr.ino).is_none_or(is_unshown)
+    }
+
+    /// Replies may show the size of this version from now on.
+    pub(super) fn set_growth_shown(&self, attr: &Attr) {
+        if let Some(node) = self.shard(attr.ino).lock().peek_mut(&attr.ino) {
+            node.growth_shown = node.growth_shown.max(attr.change);
+        }
+    }
+
+    /// Whether the last reply had another mode, owner or group.
+    pub(super) fn has_other_permissions(&self, attr: &Attr) -> bool {
+        let replied = self.shard(attr.ino).lock().peek(&attr.ino).and_then(|node| node.permissions);
+        replied.is_some_and(|replied| replied != (attr.mode, attr.uid, attr.gid))
+    }
+
+    /// A reply carries these attributes.
+    pub(super) fn set_permissions(&self, attr: &Attr) {
+        if let Some(node) = self.shard(attr.ino).lock().peek_mut(&attr.ino) {
+            node.permissions = Some((attr.mode, attr.uid, attr.gid));
         }
     }
 

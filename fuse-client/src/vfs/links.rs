@@ -55,6 +55,7 @@ impl Vfs {
         if self.claim_found_name(rq, &attr, name).await {
             return self.give_name(rq, attr, name, until).await;
         }
+        self.show_growth_before_query(&attr).await;
         self.told(&attr, None);
         self.strays.lost.found_by(rq.pid, attr.ino, self.now());
         Ok(EntryAnswer { attr, attr_ttl: self.give_attr(attr.ino, until.0), entry_ttl: Duration::ZERO })

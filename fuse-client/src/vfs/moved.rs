@@ -137,6 +137,7 @@ impl Vfs {
         (parent, name): (Ino, &Name),
         until: (u64, u64),
     ) -> FsResult<EntryAnswer> {
+        self.show_growth_before_query(&attr).await;
         if attr.kind == FileKind::Directory && !rq.by_handle {
             self.prepare_retry(rq, attr.ino, parent, name).await;
         }
@@ -202,13 +203,15 @@ impl Vfs {
         let _ = timeout(left(until, self.now()).min(VALIDITY_MAX) + KERNEL_TICKS, expired).await;
     }
 
-    /// An item of a listing without its attributes, if they would give the kernel a second name of a moved inode.
+    /// An item of a listing without its attributes, if they would give the kernel a second name of a moved inode, or
+    /// extend an open file over stale pages.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux can leave them out
     pub(crate) fn withhold_if_moved(&self, dir: Ino, item: DirItem) -> DirItem {
         // A listing does not tell whether the kernel could move its entry: another thread may hold the rename lock.
         let is_directory = item.kind == FileKind::Directory && !matches!(&item.name[..], b"." | b"..");
         if (is_directory && self.moved.directories.outside(item.ino, dir).is_some())
             || self.grace_left(item.ino).is_some()
+            || item.entry.is_some_and(|entry| self.exposes_padding(&entry.attr))
         {
             return DirItem { entry: None, ..item };
         }

@@ -269,6 +269,7 @@ impl Vfs {
                 let target = Some((attr.ino, attr.kind));
                 mutation.done(Some(&dir), &[(&name, target)], self.entry_until(sent), self.attr_until(sent));
                 self.learn_attr(&dir, sent);
+                self.show_growth(&self.learn_attr(&attr, sent)).await;
                 if self.has_links(&attr) {
                     return Ok(EntryAnswer { entry_ttl: Duration::ZERO, ..self.entry(&attr, sent, None) });
                 }

@@ -6,7 +6,7 @@
 //! No message to the kernel for a version that it has, one for a changed file, and two for one that has grown.
 
 use super::{KernelCaches, Vfs, attrs::overlay};
-use fusefs_types::{Attr, Hlc, Ino};
+use fusefs_types::{Attr, FileKind, Hlc, Ino};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -91,6 +91,37 @@ impl Vfs {
         }
     }
 
+    /// Whether a reply with these attributes would extend an open file over pages that end in stale zeroes. Linux
+    /// raises the size before it drops the pages. Meanwhile the zeroes are read, and written back if they are dirty.
+    pub(super) fn exposes_padding(&self, attr: &Attr) -> bool {
+        attr.kind == FileKind::Regular && self.inodes.is_growth_unshown(attr) && self.open.has_handle(attr.ino)
+    }
+
+    /// [`Vfs::show_growth`] before a GETATTR or LOOKUP reply. The kernel discards such a reply after an invalidation,
+    /// and would check permissions against its old mode and owner. So a reply that changes those is sent as it is.
+    pub(super) async fn show_growth_before_query(&self, attr: &Attr) {
+        if self.exposes_padding(attr) && self.inodes.has_other_permissions(attr) {
+            self.inodes.set_growth_shown(attr);
+        }
+        self.show_growth(attr).await;
+    }
+
+    /// Drops the pages of an open file that another mount has extended, and then raises its size. Must precede a reply
+    /// with these attributes, except that of a truncation, which blocks the writeback that the drop may need.
+    pub(super) async fn show_growth(&self, attr: &Attr) {
+        if !self.exposes_padding(attr) {
+            return;
+        }
+        let Some(kernel) = self.locks.kernel().await else { return self.inodes.set_growth_shown(attr) };
+        let turn = self.news.of(attr.ino);
+        let _telling = turn.telling.lock().await;
+        if self.exposes_padding(attr) {
+            let newest = self.with_dirty_size(attr.ino).unwrap_or(*attr);
+            self.drop_then_raise(&*kernel, &turn, &newest).await;
+            self.inodes.set_growth_shown(&newest);
+        }
+    }
+
     /// The kernel raises its size by itself for the bytes of a write or a copy.
     pub(super) fn note_written(&self, ino: Ino, offset: u64, len: u32) {
         if len > 0 {
@@ -121,9 +152,14 @@ impl Vfs {
         self.with_dirty_size(ino).is_some_and(|attr| attr.size > self.inodes.kernel_size(ino))
     }
 
+    async fn renew_data(&self, kernel: &dyn KernelCaches, turn: &NewsTurn, attr: &Attr) {
+        self.drop_then_raise(kernel, turn, attr).await;
+        self.inodes.set_pages(attr.ino, attr.change);
+    }
+
     /// Drops pages and attributes, and then raises the size to that of a version which was known before the drop. Any
     /// other order would show the zeroes at the end of an older last page.
-    async fn renew_data(&self, kernel: &dyn KernelCaches, turn: &NewsTurn, attr: &Attr) {
+    async fn drop_then_raise(&self, kernel: &dyn KernelCaches, turn: &NewsTurn, attr: &Attr) {
         let ino = attr.ino;
         self.inodes.with_kernel_attrs(ino, |attrs| attrs.renewed(self.now()));
         kernel.inval_inode(ino).await;
@@ -135,6 +171,5 @@ impl Vfs {
             let size = left().min(size.get());
             self.inodes.change_kernel_size(ino, |_| size);
         }
-        self.inodes.set_pages(ino, attr.change);
     }
 }
