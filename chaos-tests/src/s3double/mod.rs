@@ -5,6 +5,7 @@
 mod api;
 mod http;
 mod sts;
+pub mod vendors;
 
 use fusefs_data_path::object::{DirStore, MemoryStore, ObjectStore, StoreError};
 use fusefs_types::{

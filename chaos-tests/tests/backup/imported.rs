@@ -3,6 +3,7 @@
 pub mod bucket;
 mod faults;
 mod listings;
+mod paging;
 mod refresh;
 mod setups;
 

@@ -139,10 +139,15 @@ impl DirStore {
                 Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => continue,
                 Err(e) => return Err(fault(&path, &e)),
             };
-            for entry in entries.flatten() {
+            for entry in entries {
+                let entry = entry.map_err(|e| fault(&path, &e))?;
                 let Some(name) = entry.file_name().to_str().map(str::to_string) else { continue };
                 let key = super::join_prefix(&dir, &name);
-                let Ok(meta) = entry.metadata() else { continue }; // deleted meanwhile
+                let meta = match entry.metadata() {
+                    Ok(meta) => meta,
+                    Err(e) if e.kind() == ErrorKind::NotFound => continue, // deleted meanwhile
+                    Err(e) => return Err(fault(&entry.path(), &e)),
+                };
                 if meta.is_dir() {
                     if name != TMP && (key.starts_with(prefix) || prefix.starts_with(&format!("{key}/"))) {
                         todo.push(key);

@@ -50,6 +50,11 @@ impl ObjectStore for Prefixed {
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, u64)>, StoreError> {
         let after = after.map(|a| self.full(a));
         let found = self.inner.list(&self.full(prefix), after.as_deref(), limit).await?;
-        Ok(found.into_iter().filter_map(|(k, n)| Some((k.strip_prefix(&self.prefix)?.to_string(), n))).collect())
+        // Dropping a stray key would shorten the page, which callers take for the end of the listing.
+        let relative = |(key, size): (String, u64)| match key.strip_prefix(&self.prefix) {
+            Some(key) => Ok((key.to_owned(), size)),
+            None => Err(StoreError::Refused(format!("its listing of {:?} has the key {key:?}", self.prefix))),
+        };
+        found.into_iter().map(relative).collect()
     }
 }

@@ -1,5 +1,6 @@
 //! S3 and everything that speaks its API. Single attempts: [`super::Retrying`] is the only retry loop.
 
+mod paging;
 pub(super) mod source;
 
 use super::{
@@ -527,8 +528,11 @@ impl ObjectStore for S3Store {
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, u64)>, StoreError> {
         let mut found: Vec<(String, u64)> = Vec::new();
-        let (mut after, mut token) = (after.map(str::to_string), None);
+        let (start, mut after, mut token) = (after, after.map(str::to_string), None::<String>);
         while found.len() < limit {
+            if let Some(marker) = token.as_deref().or(after.as_deref()) {
+                paging::check_intact(marker.strip_prefix(prefix).unwrap_or(marker))?;
+            }
             let page = LIST_PAGE.min(limit - found.len());
             let line = self.line();
             let call = line
@@ -552,7 +556,7 @@ impl ObjectStore for S3Store {
                 let is_archived = o.storage_class().is_some_and(|class| ARCHIVES.contains(&class.as_str()));
                 found.push((key.to_string(), o.size().filter(|_| !is_archived).unwrap_or(0).max(0) as u64));
             }
-            if !answer.is_truncated().unwrap_or(false) {
+            if !paging::is_truncated(answer.is_truncated, answer.next_continuation_token()) {
                 break;
             }
             // A page may be empty although more follow.
@@ -564,6 +568,10 @@ impl ObjectStore for S3Store {
             (after, token) = next;
         }
         found.truncate(limit);
+        // A server that ignores `start-after` would give its caller the same full page for ever.
+        if found.len() == limit && found.last().is_some_and(|(key, _)| Some(key.as_str()) == start) {
+            return Err(StoreError::Broken("a listing does not get any further".into()));
+        }
         Ok(found)
     }
 }

@@ -97,6 +97,17 @@ async fn lists(s: &Arc<dyn ObjectStore>, dir: &str) {
     assert_eq!(paged, want, "paging loses and repeats nothing");
     assert_eq!(s.list(&format!("{dir}/nothing"), None, 5).await, Ok(vec![]));
     s.delete(&keys).await.expect("delete");
+
+    // Each of these keys ends a page, and would sort elsewhere if it were encoded or decoded once too often.
+    let keys = ["a b", "a%20b", "a%3A", "a&b", "a+b", "a:", "a=b", "ä"].map(|name| format!("{dir}/e/{name}"));
+    for key in &keys {
+        s.put(key, body(1, 0), PutMode::Any).await.expect("put");
+    }
+    for (at, key) in keys.iter().enumerate() {
+        let page = s.list(&format!("{dir}/e/"), Some(key), 1).await.expect("page");
+        assert_eq!(page.first().map(|(next, _)| next), keys.get(at + 1), "after {key}");
+    }
+    s.delete(&keys).await.expect("delete");
 }
 
 async fn big_and_empty(s: &Arc<dyn ObjectStore>, dir: &str) {

@@ -1,6 +1,9 @@
 //! A source in S3. It shares the connections and timeouts of a store.
 
-use super::{ARCHIVES, LIST_PAGE, S3Store};
+use super::{
+    ARCHIVES, LIST_PAGE, S3Store,
+    paging::{check_intact, decoded, is_truncated, next_markers},
+};
 use crate::object::{
     ObjectBody, ObjectStore, StoreError, Timeouts,
     source::{ExternalError, ListCursor, ListedObject, SourcePage, SourceStore},
@@ -8,10 +11,7 @@ use crate::object::{
 use async_trait::async_trait;
 use aws_sdk_s3::{
     error::{ProvideErrorMetadata, SdkError},
-    operation::{
-        get_object::{GetObjectError, GetObjectOutput},
-        list_object_versions::ListObjectVersionsOutput,
-    },
+    operation::get_object::{GetObjectError, GetObjectOutput},
     types::EncodingType,
 };
 use aws_smithy_types::DateTime;
@@ -44,37 +44,6 @@ struct ListingRow<'a> {
 /// Some servers quote ETags in one kind of response only.
 fn unquoted(etag: Option<&str>) -> &str {
     etag.unwrap_or_default().trim_start_matches("W/").trim_matches('"')
-}
-
-/// Some servers ignore the request to encode keys.
-fn decoded(key: &str, encoding: Option<&EncodingType>) -> Option<String> {
-    if encoding != Some(&EncodingType::Url) {
-        return Some(key.to_owned());
-    }
-    percent_encoding::percent_decode_str(&key.replace('+', " ")).decode_utf8().ok().map(Into::into)
-}
-
-/// The key from which a listing goes on. For the folder object `a/`, versitygw gives `a`, which lies before `a-1`.
-fn next_key_marker(page: &ListObjectVersionsOutput) -> Option<String> {
-    let marker = decoded(page.next_key_marker()?, page.encoding_type())?;
-    let keys = page.versions().iter().map(|o| o.key()).chain(page.delete_markers().iter().map(|o| o.key()));
-    let mut keys = keys.filter_map(|key| decoded(key?, page.encoding_type()));
-    keys.find(|key| key.strip_suffix('/') == Some(&marker)).or(Some(marker))
-}
-
-/// The version from which a listing goes on. After the marker `null`, versitygw leaves keys out, so that is avoided.
-///
-/// A key whose current version is on the page needs no marker, unless it `fills` the page: versitygw would begin with
-/// it again. Any other of its versions on the page does as well as `null`.
-fn next_version_marker(page: &ListObjectVersionsOutput, fills: bool) -> Option<&str> {
-    let versions = page.versions().iter().map(|o| (o.key(), o.version_id(), o.is_latest));
-    let markers = page.delete_markers().iter().map(|o| (o.key(), o.version_id(), o.is_latest));
-    let rows = markers.chain(versions).filter(|(key, ..)| *key == page.next_key_marker());
-    match page.next_version_id_marker().filter(|id| !id.is_empty())? {
-        _ if !fills && rows.clone().any(|(.., is_latest)| is_latest == Some(true)) => None,
-        "null" => rows.filter_map(|(_, id, _)| id).rfind(|id| *id != "null").or(Some("null")),
-        id => Some(id),
-    }
 }
 
 /// Compares a response with the record. If-Match would not do: some servers ignore it.
@@ -131,8 +100,12 @@ impl S3Source {
             ListingRow { key: o.key(), size: o.size, etag: o.e_tag(), version: None, class, mtime: o.last_modified }
         });
         let objects = rows.map(|row| self.listed(&row, page.encoding_type())).collect();
-        let next = ListCursor::Objects(page.next_continuation_token.filter(|token| !token.is_empty()));
-        Ok(SourcePage { objects, next: (page.is_truncated == Some(true)).then_some(next) })
+        let token = page.next_continuation_token().filter(|token| !token.is_empty());
+        if !is_truncated(page.is_truncated, token) {
+            return Ok(SourcePage { objects, next: None });
+        }
+        token.filter(|_| page.encoding_type().is_none()).map_or(Ok(()), check_intact)?;
+        Ok(SourcePage { objects, next: Some(ListCursor::Objects(token.map(str::to_owned))) })
     }
 
     async fn versions(
@@ -151,10 +124,11 @@ impl S3Source {
             ListingRow { key: o.key(), size: o.size, etag: o.e_tag(), version, class, mtime: o.last_modified }
         });
         let objects = rows.map(|row| self.listed(&row, page.encoding_type())).collect();
-        let key = next_key_marker(&page);
-        let id = next_version_marker(&page, key == from).map(str::to_owned);
-        let next = ListCursor::Versions(key, id);
-        Ok(SourcePage { objects, next: (page.is_truncated == Some(true)).then_some(next) })
+        if !is_truncated(page.is_truncated, page.next_key_marker()) {
+            return Ok(SourcePage { objects, next: None });
+        }
+        let (key, id) = next_markers(&page, from.as_deref())?;
+        Ok(SourcePage { objects, next: Some(ListCursor::Versions(key, id)) })
     }
 
     /// The outer error is a failure of the source, the inner one a fact about the object.
