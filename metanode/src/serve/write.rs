@@ -7,7 +7,10 @@ use crate::{
     staging::StagedLoad,
 };
 use bytes::Bytes;
-use fusefs_meta_state::{Asked, InternalReply, Partition, WantedLock, WritePlan, level_of_write, session::Admission};
+use fusefs_meta_state::{
+    Asked, InternalReply, Partition, WantedLock, WritePlan, level_of_write, ops::copy_queue::Uncopied,
+    session::Admission,
+};
 use fusefs_types::{
     FsError, Hlc, Ino, SessionId,
     auth::Principal,
@@ -143,6 +146,17 @@ fn asks_for_shared_root(replica: &Replica, caller: &Caller, write: &Write) -> bo
         && replica.group.read(|m| m.partition().is_ok_and(is_refused))
 }
 
+/// A copy that shared imported data would be lost with the source's object. When refused, the client copies the bytes.
+fn shares_imported_data(replica: &Replica, caller: &Caller, write: &Write) -> bool {
+    let Write::CopyRange(x) = write else { return false };
+    let is_refused = |p: &Partition| {
+        p.usage().external_bytes > 0
+            && p.reply_of(caller.session, caller.op).is_none()
+            && matches!(p.uncopied(x.from, x.skip), Uncopied::Data(e, _) if e.offset < x.skip.saturating_add(x.len))
+    };
+    replica.group.read(|m| m.partition().is_ok_and(is_refused))
+}
+
 /// The answer to an attempt at a lock that earlier calls come before: as if a lock was in the way.
 fn kept_back(wanted: &WantedLock) -> WriteReply {
     WriteReply::LockBlocked(wanted.as_held())
@@ -221,7 +235,8 @@ impl Metanode {
         write: &Write,
         end: Instant,
     ) -> Result<WriteReply, Refusal> {
-        if level_of_write(write) > replica.shared.level() || asks_for_shared_root(replica, caller, write) {
+        let is_unsafe = asks_for_shared_root(replica, caller, write) || shares_imported_data(replica, caller, write);
+        if level_of_write(write) > replica.shared.level() || is_unsafe {
             return Err(refuse_unknown(replica, caller, write).await);
         }
         let (plan, running) = replica.group.read(|m| {

@@ -153,3 +153,25 @@ fn a_replaced_object_leaves_an_open_file_in_a_delegated_directory_alone() -> Res
     ensure!(fs::read(stack.at(1).join("d/file"))? == b"cld");
     Ok(())
 }
+
+#[test]
+fn a_synced_copy_of_an_imported_file_outlives_its_object() -> Result<()> {
+    let ((mut stack, lake), old) = (start(S3Kind::Versitygw, ONE, &[])?, random(1, 5 << 20));
+    lake.put("{whole,edited}", &old)?;
+    run(&stack, "volume create one --partitions 1")?;
+    run(&stack, "import lake one")?;
+    stack.mount_supervised("one", &["--no-protect"], &[])?;
+    edit(&stack.at(0).join("edited"), 0, &old[..4096])?;
+    for name in ["whole", "edited"] {
+        let copy = stack.at(0).join(format!("{name}-copy"));
+        fs::copy(stack.at(0).join(name), &copy)?; // uses copy_file_range, as cp does
+        File::open(&copy)?.sync_all()?;
+        ensure!(external_bytes(&stack, &copy)? == 0, "the copy of {name} depends on the source");
+    }
+    lake.put("{whole,edited}", "new")?;
+    stack.mount_supervised("one", &["--no-protect"], &[])?;
+    for name in ["whole-copy", "edited-copy"] {
+        ensure!(fs::read(stack.at(1).join(name))? == old, "{name} differs");
+    }
+    Ok(())
+}
