@@ -5,14 +5,25 @@ use anyhow::Result;
 use libtest_mimic::{Arguments, Trial};
 use std::process::ExitCode;
 
-/// A test and its name.
-pub type NamedTest = (&'static str, fn() -> Result<()>);
+/// A test of such an executable.
+pub struct NamedTest {
+    /// Its path, as `module::function`.
+    pub name: &'static str,
+    /// The text of its `#[ignore]` attribute, which names its tier, or an empty string.
+    pub ignore: &'static str,
+    /// The test itself.
+    pub run: fn() -> Result<()>,
+}
 
-/// Lists tests as `module::function`.
+/// Lists tests as `module::function`, each with an optional `#[ignore = "TIER: REASON"]`.
 #[macro_export]
 macro_rules! named_tests {
-    ($($module:ident :: $name:ident,)*) => {
-        &[$((concat!(stringify!($module), "::", stringify!($name)), $module::$name as fn() -> anyhow::Result<()>),)*]
+    ($($(#[ignore = $reason:literal])? $module:ident :: $name:ident,)*) => {
+        &[$($crate::runner::NamedTest {
+            name: concat!(stringify!($module), "::", stringify!($name)),
+            ignore: concat!($($reason)?),
+            run: $module::$name,
+        },)*]
     };
 }
 
@@ -36,6 +47,8 @@ fn run(tests: &[NamedTest]) -> Result<ExitCode> {
     if !arguments.list {
         Network::enter()?;
     }
-    let trial = |&(name, test): &NamedTest| Trial::test(name, move || test().map_err(|e| format!("{e:#}").into()));
+    let trial = |&NamedTest { name, ignore, run }: &NamedTest| {
+        Trial::test(name, move || run().map_err(|e| format!("{e:#}").into())).with_ignored_flag(!ignore.is_empty())
+    };
     Ok(libtest_mimic::run(&arguments, tests.iter().map(trial).collect()).exit_code())
 }

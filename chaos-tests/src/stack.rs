@@ -1,8 +1,5 @@
 //! A real deployment on loopback: masters, metanodes and clients as processes of the `fusefs` binary, file data in a
 //! real S3 server. Everything that it starts dies with it, and everything that it mounts is unmounted.
-//!
-//! `FUSEFS_TEST_DELEGATIONS=1` gives each mount of a test run a journal, and with it delegations:
-//! see [`Stack::delegations`].
 
 use crate::{
     versitygw,
@@ -26,7 +23,7 @@ use std::{
 };
 
 /// Bucket that the stack creates.
-pub const BUCKET: &str = "fusefs-test";
+pub const BUCKET: &str = crate::s3double::BUCKET;
 
 /// Token with which tests read the metrics of all servers.
 pub const METRICS_TOKEN: &str = "a-token-that-reads-metrics";
@@ -51,8 +48,6 @@ pub struct Stack {
     pub s3: versitygw::S3Server,
     /// `host:port` of the store, or of what stands before it, as the cluster knows it.
     pub store: String,
-    /// Also [`Stack::mount`] gives delegations from now on. At first: whether `FUSEFS_TEST_DELEGATIONS` is 1.
-    pub delegations: bool,
     /// Mounts run this binary from now on, instead of the one under test.
     pub mount_program: Option<PathBuf>,
     /// Their processes have this primary group from now on.
@@ -142,14 +137,12 @@ impl Stack {
         servers.start()?;
         let endpoint = front(&s3.endpoint)?;
         let store = endpoint.trim_start_matches("http://").to_owned();
-        let delegations = std::env::var_os("FUSEFS_TEST_DELEGATIONS").is_some_and(|set| set == "1");
         let stack = Stack {
             clients: Vec::new(),
             servers,
             dir,
             s3,
             store,
-            delegations,
             mount_program: None,
             mount_group: None,
             program,
@@ -214,12 +207,13 @@ impl Stack {
         out
     }
 
-    /// Mounts `volume` with a single process, whose death ends the mount; returns the index in `clients`. A mount with
-    /// [`Stack::delegations`] has all three processes.
+    /// Mounts `volume` as users do, with a journal and delegations, and returns the index in `clients`.
     pub fn mount(&mut self, volume: &str, options: &[&str]) -> Result<usize> {
-        if self.delegations {
-            return self.mount_supervised(volume, &[&["--no-protect"], options].concat(), &[]);
-        }
+        self.mount_supervised(volume, &[&["--no-protect"], options].concat(), &[])
+    }
+
+    /// Mounts `volume` with `--no-keeper`: one process without a journal or delegations, whose death ends the mount.
+    pub fn mount_without_keeper(&mut self, volume: &str, options: &[&str]) -> Result<usize> {
         self.mount_as(volume, &[&["--no-keeper"], options].concat(), &[], false)
     }
 

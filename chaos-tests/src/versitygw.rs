@@ -72,7 +72,7 @@ impl S3Server {
     }
 }
 
-/// The binary: $FUSEFS_VERSITYGW, PATH, $HOME/go/bin.
+/// The binary: $FUSEFS_VERSITYGW, PATH, $HOME/go/bin. The quick tier, which needs no Go, names `s3-double` there.
 pub fn find() -> Option<PathBuf> {
     if let Some(path) = std::env::var_os("FUSEFS_VERSITYGW") {
         return Some(path.into());

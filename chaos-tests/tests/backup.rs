@@ -56,7 +56,7 @@ fn write(path: &Path, bytes: &[u8]) -> Result<()> {
 }
 
 /// Writes or overwrites the same files with contents that depend on `version`. Returns the whole tree.
-fn fill(root: &Path, version: &str) -> Result<Manifest> {
+pub fn fill(root: &Path, version: &str) -> Result<Manifest> {
     for n in 0..FILES {
         let dir = root.join(format!("d{}", n % 3));
         fs::create_dir_all(&dir)?;
@@ -65,7 +65,7 @@ fn fill(root: &Path, version: &str) -> Result<Manifest> {
     manifest(root)
 }
 
-fn ensure_tree(root: &Path, want: &Manifest) -> Result<()> {
+pub fn ensure_tree(root: &Path, want: &Manifest) -> Result<()> {
     let changed = differences(want, &manifest(root)?);
     ensure!(changed.is_empty(), "{changed:#?}");
     Ok(())
@@ -126,7 +126,7 @@ fn says(stack: &Stack, code: i32, line: &str, words: &str) -> Result<()> {
     Ok(())
 }
 
-fn ensure_export(stack: &Stack, point: &str, want: &Manifest) -> Result<()> {
+pub fn ensure_export(stack: &Stack, point: &str, want: &Manifest) -> Result<()> {
     let out = tempfile::tempdir_in(stack.tmp())?;
     ends_with(stack, 0, &format!("backup export {point} {}", out.path().display()))?;
     ensure_tree(out.path(), want)

@@ -45,6 +45,7 @@ mod rotation;
 mod s3double;
 mod small_disk;
 mod small_files;
+mod smoke;
 mod soak;
 mod strangers;
 mod strict_buckets;

@@ -674,6 +674,7 @@ async fn walk(rig: &Rig, limit: usize) -> Result<Walked> {
 
 /// The long form: `FUSEFS_WALK_FILES=1000000 cargo test -p fusefs-chaos-tests --test cluster walk -- --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "full: counts over thousands of operations"]
 async fn a_walk_keeps_memory_bounded() -> Result<()> {
     const CACHE: usize = 2_000;
     const PER_DIR: u64 = 1_000;
@@ -866,6 +867,7 @@ async fn remove(rig: &Rig, dir: Ino, names: impl Iterator<Item = String>) -> Res
 
 /// The costs in `docs/design/metadata.md`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "full: counts over thousands of operations"]
 async fn a_trash_adds_no_commit_to_a_removal_and_few_bytes_to_what_it_keeps() -> Result<()> {
     const NAMES: u64 = 300;
     const AT_ONCE: usize = 64;

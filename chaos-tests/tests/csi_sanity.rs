@@ -445,6 +445,7 @@ async fn every_spec_of_what_we_offer_passes_also_when_the_plugins_are_killed() -
 /// The node plugin mounts, hands the mounts over, and finds them again after each kill.
 /// Checks: SEMANTICS csi.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: repeats csi-sanity with the other runtime"]
 async fn every_spec_passes_with_mounts_that_are_handed_over() -> Result<()> {
     passes(true).await
 }

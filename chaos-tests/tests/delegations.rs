@@ -187,6 +187,7 @@ fn compare_costs(rows: &[(&str, u64)], without: &[Spent], with: &[Spent]) -> Res
 }
 
 #[test]
+#[ignore = "full: works through a large tree"]
 fn a_tree_that_a_mount_makes_costs_fewer_calls_and_commits_with_delegations() -> Result<()> {
     let stack = stack(1)?;
     let local = scratch()?;
@@ -234,6 +235,7 @@ const WIDE_REPOSITORY: &str = r#"
 const AUTHOR: &str = "export GIT_AUTHOR_NAME=t GIT_AUTHOR_EMAIL=t@t GIT_COMMITTER_NAME=t GIT_COMMITTER_EMAIL=t@t\n";
 
 #[test]
+#[ignore = "full: works through a large tree"]
 fn a_tree_that_an_earlier_mount_has_made_costs_fewer_calls_and_commits_with_delegations() -> Result<()> {
     const MODES: [(&str, &[&str]); 2] = [("without", NO_DELEGATIONS), ("with", DELEGATIONS)];
     let stack = stack(1)?;
@@ -276,6 +278,7 @@ fn a_tree_that_an_earlier_mount_has_made_costs_fewer_calls_and_commits_with_dele
 /// Both mounts keep nothing in their caches, so what they show is what there is.
 /// Checks: PROTOCOL 64; SEMANTICS new-names.
 #[test]
+#[ignore = "full: works through a large tree"]
 fn two_mounts_see_each_others_new_names_at_once_and_work_in_one_directory() -> Result<()> {
     const ROUNDS: u64 = 10;
     const TURNS: usize = 40;
@@ -359,6 +362,7 @@ fn under_kills(mount: &Mounted, rng: &mut Rng, program: &str, args: &[&str]) -> 
 
 /// Checks: PROTOCOL 60; SEMANTICS metadata-changes.
 #[test]
+#[ignore = "full: works through a large tree"]
 fn tar_and_rm_notice_nothing_when_the_client_is_killed_again_and_again() -> Result<()> {
     /// During `tar x`, and during `rm -rf`.
     const KILLS: [u64; 2] = [6, 3];
@@ -634,6 +638,7 @@ fn a_restarted_client_whose_journal_has_failed_returns_the_directories_of_the_la
 /// Two mounts die with changes of which no partition has heard. One of them loses its journal, too, as in a power cut.
 /// Checks: PROTOCOL 63, 65; SEMANTICS metadata-changes, late-changes.
 #[test]
+#[ignore = "full: waits for a dead delegate"]
 fn a_dead_mount_is_waited_for_once_and_what_was_synced_needs_no_journal() -> Result<()> {
     const SYNCED: u64 = 100;
     let timeout = [("FUSEFS_DELEGATION_TIMEOUT_MS", &*REVOKE_AFTER_MS.to_string())];
@@ -741,6 +746,7 @@ fn seen(top: &Path) -> Result<Manifest> {
 
 /// Checks: PROTOCOL 59; SEMANTICS posix.
 #[test]
+#[ignore = "full: works through a large tree"]
 fn git_sqlite_tar_and_rm_do_what_they_do_in_a_local_directory() -> Result<()> {
     let mut stack = stack(3)?;
     stack.mount_supervised("home", DELEGATIONS, &[])?;

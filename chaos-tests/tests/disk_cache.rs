@@ -66,6 +66,7 @@ fn stack(cache: &Path, size: &str) -> Result<Stack> {
 
 /// Checks: SEMANTICS caches.
 #[test]
+#[ignore = "full: fills a cache or its disk repeatedly"]
 fn clients_that_are_killed_while_they_fill_their_disk_cache_read_no_wrong_byte() -> Result<()> {
     fusefs_chaos_tests::needs::root("small file systems")?;
     let disk = Disk::new("size=400m")?;
@@ -117,6 +118,7 @@ fn warmed_files_are_all_there_although_something_had_to_go_for_them() -> Result<
 
 /// Checks: SEMANTICS caches.
 #[test]
+#[ignore = "full: fills a cache or its disk repeatedly"]
 fn a_disk_cache_leaves_a_part_of_its_disk_free() -> Result<()> {
     fusefs_chaos_tests::needs::root("small file systems")?;
     let disk = Disk::new("size=36m")?;
@@ -138,6 +140,7 @@ fn a_disk_cache_leaves_a_part_of_its_disk_free() -> Result<()> {
 
 /// Others take all of the disk: its blocks, and then its inodes, of which a look at the free space tells nothing.
 #[test]
+#[ignore = "full: fills a cache or its disk repeatedly"]
 fn a_disk_that_others_fill_costs_readers_no_error_and_is_used_again_later() -> Result<()> {
     fusefs_chaos_tests::needs::root("small file systems")?;
     let disk = Disk::new("size=36m,nr_inodes=200")?;

@@ -22,6 +22,7 @@ fn the_commands_of_the_manual_work() -> Result<()> {
 
 /// Needs a mirror of Debian.
 #[test]
+#[ignore = "full: installs the package in a clean Debian"]
 fn the_package_is_installed_upgraded_and_removed_under_load() -> Result<()> {
     let program = program()?;
     let xtask = std::env::current_exe()?.with_file_name("../xtask");
@@ -29,12 +30,14 @@ fn the_package_is_installed_upgraded_and_removed_under_load() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: needs Samba and rclone"]
 fn the_recipes_for_samba_and_an_s3_front_work() -> Result<()> {
     let program = program()?;
     passes("scripts/check-sharing", |command| command.arg(program))
 }
 
 #[test]
+#[ignore = "full: mounts once for each option"]
 fn every_documented_option_arrives_through_mount_8() -> Result<()> {
     let program = program()?;
     passes("scripts/check-mount-options", |command| command.arg(program))

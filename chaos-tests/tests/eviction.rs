@@ -96,6 +96,7 @@ pub fn is_stale(path: &Path) -> bool {
 
 /// Checks: SEMANTICS eviction.
 #[test]
+#[ignore = "full: waits out --evict-after"]
 fn a_standby_gets_lock_and_directory_of_a_dead_machine_across_a_failover() -> Result<()> {
     let (mut stack, _gate) = two_mounts(3, &[], ("--partitions 3 --evict-after 60s", &[]))?;
     let (mut holder, mut standby) = (Application::start(stack.at(0))?, Application::start(stack.at(1))?);
@@ -119,6 +120,7 @@ fn a_standby_gets_lock_and_directory_of_a_dead_machine_across_a_failover() -> Re
 
 /// Checks: SEMANTICS eviction.
 #[test]
+#[ignore = "full: waits out --evict-after"]
 fn a_stopped_client_keeps_its_lock_while_its_supervisor_lives() -> Result<()> {
     let (mut stack, _gate) = start_far(Shape { masters: 3, metanodes: 1 }, &[])?;
     run(&stack, "volume create home")?;

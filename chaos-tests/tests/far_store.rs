@@ -165,6 +165,7 @@ fn four_hundred_files_wait_for_no_store_and_cost_few_requests() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: moves much data through a slow store"]
 fn a_file_with_thousands_of_extents_is_read_with_few_requests_once_it_was_idle() -> Result<()> {
     let mut rig = FarRig::start(1, "1000")?;
     rig.tree.create("pages".into(), 32 << 20)?;
@@ -178,6 +179,7 @@ fn a_file_with_thousands_of_extents_is_read_with_few_requests_once_it_was_idle()
 
 /// Checks: PROTOCOL 94.
 #[test]
+#[ignore = "full: moves much data through a slow store"]
 fn a_volume_that_is_deleted_while_a_pack_is_uploaded_leaves_no_object() -> Result<()> {
     // The root's partition is emptied first, and goes on packing while the others are.
     let mut rig = FarRig::with_partitions(1, "1000", 4)?;
@@ -249,12 +251,14 @@ fn nothing_is_lost(fault: impl Fn(&mut Stack) -> Result<()>) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: waits out faults beside a slow store"]
 fn kills_of_the_client_lose_nothing() -> Result<()> {
     nothing_is_lost(|stack| Ok(kill(Pid::from_raw(stack.clients[0].client()? as i32), Signal::SIGKILL)?))
 }
 
 /// Checks: PROTOCOL 94; SEMANTICS closed-files.
 #[test]
+#[ignore = "full: waits out faults beside a slow store"]
 fn kills_of_the_leader_lose_nothing() -> Result<()> {
     nothing_is_lost(|stack| {
         let node = leader(stack)?;
@@ -265,12 +269,14 @@ fn kills_of_the_leader_lose_nothing() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: waits out faults beside a slow store"]
 fn kills_of_the_store_lose_nothing() -> Result<()> {
     nothing_is_lost(|stack| stack.s3.kill_and_restart(&stack.tmp().join("s3")))
 }
 
 /// The pause outlasts the upload of a pack and the grace of dead objects.
 #[test]
+#[ignore = "full: waits out faults beside a slow store"]
 fn pauses_of_the_leader_lose_nothing() -> Result<()> {
     nothing_is_lost(|stack| {
         let paused = &stack.servers.metanodes[leader(stack)?];

@@ -190,6 +190,7 @@ impl Filling {
 
 /// Checks: SEMANTICS full-servers.
 #[test]
+#[ignore = "full: fills the memory of metanodes"]
 fn a_full_cluster_takes_nearly_as_much_again_when_three_metanodes_join() -> Result<()> {
     let mut f = Filling::new(Layout::Deep)?;
     // Buffers that are freed at the last moment make room again.
@@ -226,16 +227,19 @@ fn doubled(layout: Layout) -> Result<Filling> {
 
 /// Checks: PROTOCOL 96; SEMANTICS full-servers.
 #[test]
+#[ignore = "full: fills the memory of metanodes"]
 fn files_double_in_one_directory() -> Result<()> {
     doubled(Layout::Flat)?.check()
 }
 
 #[test]
+#[ignore = "full: fills the memory of metanodes"]
 fn files_double_in_a_tree_of_hashed_names() -> Result<()> {
     doubled(Layout::Hashed)?.check()
 }
 
 #[test]
+#[ignore = "full: fills the memory of metanodes"]
 fn files_double_in_a_deep_tree_and_a_lost_metanode_is_rebuilt() -> Result<()> {
     let mut f = doubled(Layout::Deep)?;
     let lost = f.stack.dir.metanode_addrs().remove(0);
@@ -249,6 +253,7 @@ fn files_double_in_a_deep_tree_and_a_lost_metanode_is_rebuilt() -> Result<()> {
 
 /// Checks: SEMANTICS full-servers.
 #[test]
+#[ignore = "full: fills the memory of metanodes"]
 fn a_follower_with_less_memory_than_its_leader_stays_within_it() -> Result<()> {
     let mut stack = start(2, &[("FUSEFS_MEMORY", &(4 * MEMORY).to_string()), ("FUSEFS_BALANCE_LEADERS", "false")])?;
     add_metanode(&mut stack, MEMORY)?;
@@ -270,6 +275,7 @@ fn a_follower_with_less_memory_than_its_leader_stays_within_it() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: fills the memory of metanodes"]
 fn a_change_of_all_inodes_makes_no_second_state() -> Result<()> {
     let mut f = Filling::on(start(1, &[("FUSEFS_MEMORY", &MEMORY.to_string())])?, Layout::Deep)?;
     while f.made.len() < 13_000 {
@@ -340,6 +346,7 @@ impl FarGrowth {
 }
 
 #[test]
+#[ignore = "full: fills the memory of metanodes"]
 fn two_mounts_grow_a_volume_on_a_far_store_through_long_pauses() -> Result<()> {
     let env = [("FUSEFS_PARTITION_BYTES", "16384"), ("FUSEFS_LEVEL_AFTER_MS", "1000")];
     let (mut stack, _gate) = start_far(Shape { masters: 1, metanodes: 3 }, &env)?;

@@ -70,6 +70,7 @@ fn every_job_reports(bug: &str, cause: &str, counter: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: waits for the backoff of background jobs"]
 fn every_job_reports_an_error_and_backs_off() -> Result<()> {
     every_job_reports("jobs-fail", "injected by a test", "fusefs_job_failures_total")
 }
@@ -80,6 +81,7 @@ fn every_job_reports_a_panic_and_is_restarted() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: waits for the backoff of background jobs"]
 fn status_names_a_store_that_backups_and_packing_cannot_use() -> Result<()> {
     let env = [("FUSEFS_BACKUP_MS", "1000"), ("FUSEFS_OBJECT_GRACE_MS", "200")];
     let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &env)?;
@@ -100,6 +102,7 @@ fn status_names_a_store_that_backups_and_packing_cannot_use() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: waits for the backoff of background jobs"]
 fn status_names_a_store_that_hangs() -> Result<()> {
     let (stack, gate) = crate::backup::start_far(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_BACKUP_MS", "0")])?;
     stack.fusefs(&["volume", "create", "home"])?;

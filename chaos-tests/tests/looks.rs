@@ -116,7 +116,7 @@ fn a_mount_and_its_cluster_tell_what_they_do_under_load() -> Result<()> {
 fn a_mount_without_keeper_tells_too_and_leaves_nothing() -> Result<()> {
     let mut stack = Stack::start(TWO)?;
     stack.fusefs(&["volume", "create", "home"])?;
-    stack.mount("home", &[])?;
+    stack.mount_without_keeper("home", &[])?;
     eventually(SOON, || Ok(stack.fusefs_raw(&["stats", &at(&stack)])?.status.success()))?;
     let point = stack.at(0).canonicalize()?;
     ensure!(dirs::find(&point).is_empty(), "it has neither keeper nor supervisor");
@@ -180,6 +180,7 @@ fn each_call_is_told_with_process_path_and_result_also_by_the_next_client() -> R
 }
 
 #[test]
+#[ignore = "full: overflows the buffer of a trace"]
 #[allow(clippy::disallowed_methods)] // prints how long calls take with a reader and without one
 fn a_slow_reader_holds_up_no_application_and_learns_what_it_has_lost() -> Result<()> {
     let mut stack = stack()?;

@@ -29,6 +29,7 @@ fn names(dir: &Path) -> Result<String> {
 }
 
 #[test]
+#[ignore = "full: runs git beside an NFS client"]
 fn sidecars_do_not_disturb_git_on_linux() -> Result<()> {
     with_mounts(false, |mac, linux| {
         let script = "git init -q --template= r; cd r; echo a >a; ln -s a b; git add .

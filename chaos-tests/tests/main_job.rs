@@ -118,6 +118,7 @@ fn partitions(stack: &Stack, volume: &str) -> Result<Vec<(u64, u64, u64)>> {
 
 /// Checks: SEMANTICS metadata-changes, closed-files.
 #[test]
+#[ignore = "full: copies and compares a large source tree"]
 fn main_job_survives_the_loss_of_everything() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 3, metanodes: 3 })?;
     stack.fusefs(&["volume", "create", "work"])?;
@@ -170,10 +171,10 @@ fn main_job_survives_the_loss_of_everything() -> Result<()> {
 
 /// Checks: SEMANTICS server-failures.
 #[test]
+#[ignore = "full: copies and compares a large source tree"]
 fn losing_one_master_and_one_metanode_is_invisible() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 3, metanodes: 3 })?;
     stack.fusefs(&["volume", "create", "work"])?;
-    stack.delegations = true;
     let client = stack.mount("work", &[])?;
     let source = fusefs_chaos_tests::stack::scratch()?;
     source_tree(source.path(), 1_500)?;

@@ -204,6 +204,7 @@ fn masters_are_added_replaced_and_removed_and_applications_notice_nothing() -> R
 }
 
 #[test]
+#[ignore = "full: waits for the replacement of a master"]
 fn the_only_master_may_be_switched_off_as_soon_as_it_is_replaced() -> Result<()> {
     let mut stack = Stack::start_with(SHAPE, ENV)?;
     stack.fusefs(&["volume", "create", "work", "--capacity", "100MiB"])?;

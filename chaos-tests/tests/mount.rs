@@ -87,7 +87,6 @@ fn pjdfstest(stack: &Stack) -> Result<()> {
 #[test]
 fn pjdfstest_passes() -> Result<()> {
     let mut stack = stack("posix", 0, &[])?;
-    stack.delegations = true; // as users have it; the next test is without them
     stack.mount("posix", &[])?;
     pjdfstest(&stack)
 }
@@ -99,10 +98,10 @@ fn partition(path: &Path) -> Result<u64> {
 
 /// Checks: SEMANTICS posix.
 #[test]
+#[ignore = "full: repeats pjdfstest across partitions"]
 fn pjdfstest_passes_where_no_directory_is_in_the_partition_of_its_parent() -> Result<()> {
     let mut stack = stack("apart", 0, &[("FUSEFS_PLANT", "directories-apart")])?;
-    stack.delegations = false; // such a mount makes directories without asking
-    stack.mount("apart", &[])?;
+    stack.mount_without_keeper("apart", &[])?; // a delegate would create the directories in its own partition
     let (mut dir, mut used) = (stack.at(0).to_owned(), BTreeSet::new());
     for _ in 0..40 {
         let above = partition(&dir)?;
@@ -117,9 +116,9 @@ fn pjdfstest_passes_where_no_directory_is_in_the_partition_of_its_parent() -> Re
 
 /// Checks: PROTOCOL 96.
 #[test]
+#[ignore = "full: repeats pjdfstest across partitions"]
 fn pjdfstest_passes_where_no_file_is_in_the_partition_of_its_name() -> Result<()> {
     let mut stack = stack("apart", 0, &[("FUSEFS_PLANT", "files-apart")])?;
-    stack.delegations = true;
     stack.mount("apart", &[])?;
     crate::growth::create_spilled(&stack.at(0).join("first"))?;
     for path in (0..100).map(|n| stack.at(0).join(n.to_string())) {

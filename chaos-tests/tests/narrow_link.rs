@@ -79,6 +79,7 @@ fn write_small_files(mut stack: Stack, addr: &str, threads: usize, file_bytes: u
 
 /// Checks: SEMANTICS write-errors.
 #[test]
+#[ignore = "full: waits for a link of 5 Mbit/s"]
 fn many_small_files_reach_a_metanode_at_five_megabits() -> Result<()> {
     [32, 64].into_iter().try_for_each(|threads| {
         let stack = cluster_with_volume()?;
@@ -89,6 +90,7 @@ fn many_small_files_reach_a_metanode_at_five_megabits() -> Result<()> {
 
 /// Checks: SEMANTICS write-errors.
 #[test]
+#[ignore = "full: waits for a link of 5 Mbit/s"]
 fn many_small_files_reach_the_store_at_five_megabits() -> Result<()> {
     let stack = cluster_with_volume()?;
     let store = stack.store.clone();

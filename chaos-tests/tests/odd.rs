@@ -453,6 +453,7 @@ fn print_memory(stack: &Stack, when: &str) -> Result<()> {
 /// `FUSEFS_LARGE_DIRECTORY=1000000 cargo test -p fusefs-chaos-tests --test cluster odd::a_listing -- --nocapture`.
 /// Checks: SEMANTICS listings.
 #[test]
+#[ignore = "full: fills a large directory"]
 fn a_listing_of_a_large_directory_shows_each_entry_once_while_others_change() -> Result<()> {
     let (count, whole) = (large()?, std::env::var_os("FUSEFS_LARGE_DIRECTORY").is_some());
     let stack = stack("large")?;

@@ -157,6 +157,7 @@ impl Drop for Browser {
 
 /// Checks: SEMANTICS token-scope.
 #[test]
+#[ignore = "full: renders many pages in Chromium"]
 fn a_browser_shows_how_the_cluster_is_and_asks_no_other_server() -> Result<()> {
     let mut stack = Stack::start_with(SHAPE, ENV)?;
     stack.fusefs(&["volume", "create", "work", "--partitions", "8"])?;
@@ -244,6 +245,7 @@ fn a_browser_shows_whose_disk_is_full_until_there_is_room_again() -> Result<()> 
 }
 
 #[test]
+#[ignore = "full: renders many pages in Chromium"]
 fn a_browser_shows_how_200_volumes_are_and_one_cause_as_one_problem() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;
     let create = |n: usize| stack.fusefs(&["volume", "create", &format!("pvc-{n:03}-{n:028x}"), "--partitions", "1"]);

@@ -94,6 +94,7 @@ impl Drop for Postgres<'_> {
 
 /// Checks: SEMANTICS posix.
 #[test]
+#[ignore = "soak: runs a third-party program at length"]
 fn postgresql_notices_no_kill_of_the_client() -> Result<()> {
     const DONE: &str = "SELECT count(*) FROM pgbench_history";
     const BALANCED: &str = "SELECT count(DISTINCT s) FROM (SELECT sum(abalance) s FROM pgbench_accounts \
@@ -133,6 +134,7 @@ fn postgresql_notices_no_kill_of_the_client() -> Result<()> {
 
 /// Checks: SEMANTICS posix.
 #[test]
+#[ignore = "soak: runs a third-party program at length"]
 fn npm_installs_what_it_installs_locally() -> Result<()> {
     const INSTALL: &str = "mkdir app; cd app; echo {} >package.json
         npm install --cache ../cache --ignore-scripts --no-audit --no-fund --silent express@4.21.2 lodash@4.17.21";
@@ -150,6 +152,7 @@ fn npm_installs_what_it_installs_locally() -> Result<()> {
 
 /// Checks: SEMANTICS posix.
 #[test]
+#[ignore = "soak: runs a third-party program at length"]
 fn pip_installs_files_with_the_checksums_of_their_packages() -> Result<()> {
     const VERIFY: &str = "
 import base64, hashlib, importlib.metadata, pygments.lexers, requests
@@ -171,6 +174,7 @@ assert len(files) > 400, len(files)
 
 /// Checks: SEMANTICS posix.
 #[test]
+#[ignore = "soak: runs a third-party program at length"]
 fn dbench_finds_no_error() -> Result<()> {
     on_volume(|stack, seconds| {
         let said = script(stack.at(0), &format!("dbench --xattr --directory . --timelimit {seconds} 4 2>&1"))?;
@@ -193,6 +197,7 @@ const SIZES: &str = "--hdd-bytes 16M --fallocate-bytes 16M --copy-file-bytes 128
 
 /// Checks: SEMANTICS posix.
 #[test]
+#[ignore = "soak: runs a third-party program at length"]
 fn stress_ng_verifies_what_it_does() -> Result<()> {
     on_volume(|stack, seconds| {
         for stressor in STRESSORS.split_whitespace() {
@@ -207,6 +212,7 @@ fn stress_ng_verifies_what_it_does() -> Result<()> {
 
 /// Checks: SEMANTICS posix.
 #[test]
+#[ignore = "soak: runs a third-party program at length"]
 fn what_is_written_through_io_uring_is_read_on_another_mount() -> Result<()> {
     on_volume(|stack, _| {
         for direct in [0, 1] {

@@ -144,6 +144,7 @@ fn work(dir: &Path, rounds: &AtomicU64) -> Result<()> {
 
 /// Checks: SEMANTICS quotas.
 #[test]
+#[ignore = "full: counts usage under kills or contention"]
 fn killed_clients_and_metanodes_do_not_shift_the_count() -> Result<()> {
     let mut stack = Stack::start_with(SHAPE, ENV)?;
     stack.fusefs(&["volume", "create", "home"])?;
@@ -295,6 +296,7 @@ fn fill_all(homes: &[PathBuf; 3], uid: u32, bytes: u64, refusal: i32) -> Result<
 
 /// Checks: SEMANTICS reservations.
 #[test]
+#[ignore = "full: counts usage under kills or contention"]
 fn three_mounts_end_within_their_windows_of_each_limit_and_write_what_was_reserved() -> Result<()> {
     const BYTES: u64 = 32 * MIB;
     const INODES: u64 = 300;

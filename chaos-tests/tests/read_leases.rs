@@ -102,6 +102,7 @@ fn a_scan_needs_few_rpcs_and_sees_what_another_mount_has_closed() -> Result<()> 
 
 /// Checks: SEMANTICS open-files.
 #[test]
+#[ignore = "full: pauses for more than a minute"]
 fn a_file_opened_without_an_rpc_outlasts_its_removal_a_pause_a_failover_and_a_kill() -> Result<()> {
     let (mut stack, _gate) = start(3)?;
     let (reader, other) = (stack.mount_supervised("home", &[], &[])?, stack.mount_supervised("home", &[], &[])?);
@@ -133,6 +134,7 @@ fn a_file_opened_without_an_rpc_outlasts_its_removal_a_pause_a_failover_and_a_ki
 }
 
 #[test]
+#[ignore = "full: a rare case of kept files"]
 fn a_copy_that_sets_modes_as_acls_needs_no_rpc_for_them() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
     run(&stack, "volume create home --partitions 1")?;
@@ -161,6 +163,7 @@ fn a_copy_that_sets_modes_as_acls_needs_no_rpc_for_them() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare case of kept files"]
 fn a_reader_of_one_file_in_sixteen_opens_few_others_and_no_empty_one() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
     run(&stack, "volume create home --partitions 1")?;
@@ -184,6 +187,7 @@ fn a_reader_of_one_file_in_sixteen_opens_few_others_and_no_empty_one() -> Result
 }
 
 #[test]
+#[ignore = "full: a rare case of kept files"]
 fn a_killed_client_leaves_no_kept_file_open_although_its_successor_is_idle() -> Result<()> {
     let (mut stack, _gate) = start(1)?;
     let reader = stack.mount_supervised("home", &[], &[])?;
@@ -200,6 +204,7 @@ fn a_killed_client_leaves_no_kept_file_open_although_its_successor_is_idle() -> 
 
 /// Checks: SEMANTICS open-files.
 #[test]
+#[ignore = "full: a rare case of kept files"]
 fn a_paused_reader_costs_no_capacity_or_quota_when_its_kept_file_grows_and_is_removed() -> Result<()> {
     // Before and after the log has the reader's files.
     [0, 25].into_iter().try_for_each(|wait| remove_beside_paused_reader(Duration::from_secs(wait)))

@@ -223,6 +223,7 @@ fn mount_tokens_are_renewed(runtime: Runtime) -> Result<()> {
 
 /// Checks: SEMANTICS rotation.
 #[test]
+#[ignore = "full: waits for tokens to expire"]
 fn mount_tokens_are_renewed_by_plugins_that_start_mounts() -> Result<()> {
     mount_tokens_are_renewed(Runtime::Process)
 }

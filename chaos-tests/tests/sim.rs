@@ -126,6 +126,7 @@ fn sim_a_seed_replays() {
 /// ended.
 /// Checks: PROTOCOL 9.
 #[test]
+#[ignore = "full: a long simulation"]
 fn sim_large_files_and_ended_sessions_make_no_command_large() {
     trace();
     let one = number("FUSEFS_SIM_SEED");
@@ -159,6 +160,7 @@ fn sim_masters_that_lose_their_disks_forget_nothing() {
 
 /// Checks: SEMANTICS network-failures, master-outages.
 #[test]
+#[ignore = "full: a long simulation"]
 fn sim_no_cut_wire_stops_what_could_go_on() {
     trace();
     let one = number("FUSEFS_SIM_SEED");
@@ -176,6 +178,7 @@ fn sim_no_cut_wire_stops_what_could_go_on() {
 }
 
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_leaders_and_sessions_that_depend_on_one_wire_are_caught() {
     let deaf = fusefs_raft_host::Planted { leads_deaf: true, ..fusefs_raft_host::Planted::default() };
     for (what, planted) in [
@@ -290,6 +293,7 @@ fn sim_volumes_gain_partitions_under_moves_and_restore_points() {
 /// it gets members that the masters do not know.
 /// Checks: PROTOCOL 71.
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_late_orders_to_change_members_are_caught() {
     let late = fusefs_raft_host::Planted { late_orders: true, ..fusefs_raft_host::Planted::default() };
     let (_, failed) = seeds(1_000, 400, |seed| run_moves(seed, raft(late)));
@@ -309,6 +313,7 @@ fn sim_a_dead_machine_is_evicted_and_a_paused_one_is_not() {
 
 /// Checks: PROTOCOL 98.
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_an_eviction_without_a_fence_is_caught() {
     // In these seeds one partition hears of the end late.
     let found = [2, 5, 8].into_iter().find_map(|seed| run_unfenced_eviction(seed).err());
@@ -317,6 +322,7 @@ fn sim_an_eviction_without_a_fence_is_caught() {
 
 /// Each bug of moves is caught for what it does. Without it the same situation is none.
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_bugs_of_moves_are_caught() {
     trace();
     let none = fusefs_raft_host::Planted::default();
@@ -339,6 +345,7 @@ fn sim_bugs_of_moves_are_caught() {
 
 /// Each wrong way around a cut wire is caught for what it does, and not by chance.
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_wrong_ways_around_cut_wires_are_caught() {
     let fences = |sabotage| move |seed| run_fences(SimPlan { sabotage, ..SimPlan::new(seed) });
     for (sabotage, what) in [
@@ -368,6 +375,7 @@ fn is_caught_as(sabotage: Sabotage, what: &str, within: u64, play: impl Fn(u64) 
 
 /// A voter that has forgotten its votes: a bug of every system in which a server with an empty disk may vote at once.
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_voters_without_memory_are_caught() {
     for (who, run) in [
         ("a master", (|seed| run_masters(seed, true)) as fn(u64) -> Result<SimOutcome, String>),
@@ -389,6 +397,7 @@ fn is_caught(what: &str, within: u64, planted: Planted) {
 
 /// Each is caught for what it does.
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_bugs_of_objects_the_trash_and_delegations_are_caught() {
     let none = Faults::default();
     for (work, state, what) in [
@@ -459,6 +468,7 @@ fn sim_pauses_with_pending_changes_lose_nothing_and_grant_nothing_twice() {
 
 /// A leader that waits only 10 s for a silent delegate gives its names to others.
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_pauses_beyond_a_short_delegation_timeout_are_caught() {
     let play = |seed| run_pending(SimPlan { delegation_timeout_ms: 10_000, ..SimPlan::new(seed) });
     let (seed, why) = seeds(1_000, 24, play).1.expect("a timeout of 10 s is not noticed within 24 seeds");
@@ -487,6 +497,7 @@ fn sim_trusted_prepare_is_caught() {
 
 /// Checks: PROTOCOL 23.
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_resumed_leader_is_caught() {
     let mut planted = Planted::default();
     planted.raft.resume_leader = true;
@@ -505,6 +516,7 @@ fn raft(planted: fusefs_raft_host::Planted) -> Planted {
 }
 
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_unheard_and_stale_clock_faults_are_caught() {
     let planted = fusefs_raft_host::Planted::default();
     is_caught("clocks that nobody compares", 60, raft(fusefs_raft_host::Planted { lone_clock: true, ..planted }));
@@ -514,6 +526,7 @@ fn sim_unheard_and_stale_clock_faults_are_caught() {
 }
 
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_unheard_and_stale_disk_faults_are_caught() {
     let planted = fusefs_raft_host::Planted::default();
     is_caught(
@@ -548,6 +561,7 @@ fn sim_readers_under_read_leases_see_nothing_outdated_and_lose_no_open_file() {
 
 /// Checks: PROTOCOL 99, 101.
 #[test]
+#[ignore = "full: searches many seeds for planted bugs"]
 fn sim_bugs_of_read_leases_are_caught() {
     let sound = Planted::default();
     for (planted, bug, symptom) in [

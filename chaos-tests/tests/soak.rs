@@ -121,6 +121,7 @@ fn short_sessions(stack: &mut Stack, end: std::time::Duration, since: &dyn Fn() 
 }
 
 #[test]
+#[ignore = "full: watches memory and tables over time"]
 #[allow(clippy::disallowed_methods)] // real processes live in real time
 fn nothing_grows_with_time() -> Result<()> {
     let seconds = std::env::var("FUSEFS_SOAK_SECONDS").ok().and_then(|s| s.parse().ok()).unwrap_or(SECONDS);

@@ -85,6 +85,7 @@ fn deny(server: &MinioServer, dir: &Path, bucket: &str, condition: &Value) -> Re
 }
 
 #[test]
+#[ignore = "full: needs MinIO or rclone"]
 fn minio_with_a_policy_and_object_lock_serves_a_volume_its_copy_and_its_restore() -> Result<()> {
     let dir = scratch()?;
     let server = minio::start(dir.path())?.context(minio::MISSING)?;

@@ -150,6 +150,7 @@ fn pid(p: &Processes, i: usize) -> Option<u32> {
 
 /// Kills the keeper, and then the supervisor: while it hands everything to the next keeper, or just before or after.
 #[test]
+#[ignore = "full: kills or stops a process at rare steps"]
 fn the_supervisor_may_die_in_the_middle_of_a_hand_over() -> Result<()> {
     const GAPS_MS: [u64; 8] = [0, 2, 5, 10, 15, 20, 30, 60];
     let stack = stack("handover", &[], &[])?;
@@ -233,6 +234,7 @@ fn upgrade_and_umount_wait_for_a_supervisor_that_is_being_restarted() -> Result<
 
 /// Checks: SEMANTICS client-kills.
 #[test]
+#[ignore = "full: kills or stops a process at rare steps"]
 fn a_stopped_keeper_does_not_stop_a_new_client() -> Result<()> {
     let stack = stack("stoppedkeeper", &[], &[])?;
     let client = &stack.clients[0];
@@ -372,6 +374,7 @@ fn the_keeper_stays_below_5_mib() -> Result<()> {
 
 /// Checks: PROTOCOL 41; SEMANTICS client-kills.
 #[test]
+#[ignore = "full: kills or stops a process at rare steps"]
 fn a_client_may_die_at_every_step_of_its_start() -> Result<()> {
     let tmp = fusefs_chaos_tests::stack::scratch()?;
     let file = tmp.path().join("die");

@@ -4,7 +4,7 @@
 #![cfg(target_os = "linux")]
 
 pub mod calls;
-mod choices;
+pub mod choices;
 mod ending;
 mod events;
 mod idioms;
@@ -32,7 +32,7 @@ fn number(variable: &str) -> Result<Option<u64>> {
 }
 
 /// Runs seeds for as long as `next` has one.
-fn run_seeds(mut next: impl FnMut(&Coverage) -> Option<u64>) -> Result<Coverage> {
+pub fn run_seeds(mut next: impl FnMut(&Coverage) -> Option<u64>) -> Result<Coverage> {
     let network = Network::enter()?.context("a network of its own needs root")?;
     let mut coverage = Coverage::default();
     while let Some(seed) = next(&coverage) {
@@ -64,6 +64,7 @@ fn seeds_give_only_answers_that_the_semantics_allow() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: runs up to 24 seeds"]
 fn every_pair_of_choices_is_exercised() -> Result<()> {
     let mut candidates: Vec<u64> = (0..CANDIDATES.0).collect();
     let coverage = run_seeds(|coverage| {

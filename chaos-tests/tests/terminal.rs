@@ -219,6 +219,7 @@ fn people_see_who_does_what_and_get_their_terminal_back() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: repeats the confirmation for backups, in tmux"]
 fn a_snapshot_is_deleted_only_when_its_name_is_typed() -> Result<()> {
     let stack = Stack::start(TWO)?;
     stack.fusefs(&["volume", "create", "home"])?;
@@ -235,6 +236,7 @@ fn a_snapshot_is_deleted_only_when_its_name_is_typed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: repeats the confirmation for backups, in tmux"]
 fn backups_are_dropped_only_when_the_name_of_their_volume_is_typed() -> Result<()> {
     let stack = Stack::start(TWO)?;
     stack.fusefs(&["volume", "create", "home"])?;

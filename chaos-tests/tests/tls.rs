@@ -179,6 +179,7 @@ fn restart(stack: &mut Stack, load: &Load) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: restarts each server several times"]
 fn a_cluster_goes_over_to_tls_and_renews_its_certificates_under_load() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 3, metanodes: 3 })?;
     stack.fusefs(&["volume", "create", VOLUME])?;

@@ -113,6 +113,7 @@ fn a_removed_tree_comes_back_whoever_is_killed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare case of the trash, on a cluster of its own"]
 fn names_that_are_taken_stay_and_the_trash_can_be_emptied() -> Result<()> {
     let stack = stack(1)?;
     let (root, point) = (stack.at(0).to_owned(), stack.at(0).display().to_string());
@@ -140,6 +141,7 @@ fn names_that_are_taken_stay_and_the_trash_can_be_emptied() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare case of the trash, on a cluster of its own"]
 fn a_full_volume_gives_up_the_oldest_names_and_refuses_by_living_bytes() -> Result<()> {
     let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_OBJECT_GRACE_MS", "500")])?;
     stack.fusefs(&["volume", "create", "home", "--capacity", "32MiB"])?;
@@ -186,6 +188,7 @@ fn list(dir: &Path) -> Result<Vec<RemovedName>> {
 }
 
 #[test]
+#[ignore = "full: a rare case of the trash, on a cluster of its own"]
 fn users_restore_their_own_files_and_no_others() -> Result<()> {
     const ANN: u32 = 2_000_001;
     const BOB: u32 = 2_000_002;

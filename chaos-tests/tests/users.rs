@@ -251,6 +251,7 @@ fn a_users_mount_survives_kills_an_upgrade_and_the_logout() -> Result<()> {
 /// A small run of the suite `kill_replay`, whose processes all belong to an ordinary user.
 /// Checks: SEMANTICS client-kills.
 #[test]
+#[ignore = "full: repeats the kills of kill_replay as a user"]
 fn kills_are_pauses_for_ordinary_users() -> Result<()> {
     const TEST: &str = "a_hundred_kills_are_pauses_when_the_kernel_resends";
     const KILLS: &str = "15";

@@ -137,6 +137,7 @@ fn keys_of_volumes_are_renewed_under_load_and_open_no_other_volume() -> Result<(
 /// and they expire three times, which takes 45 minutes.
 /// Checks: SEMANTICS token-scope.
 #[test]
+#[ignore = "full: needs MinIO or rclone"]
 fn keys_of_minio_are_renewed_under_load_and_open_no_other_volume() -> Result<()> {
     let (tmp, runtime) = (scratch()?, tokio::runtime::Runtime::new()?);
     let server = minio::start(tmp.path())?.context(minio::MISSING)?;

@@ -122,6 +122,7 @@ fn take_locks(dir: &Path) -> [Result<(), ErrorKind>; 5] {
 
 /// Checks: SEMANTICS paused-mounts.
 #[test]
+#[ignore = "full: waits out pauses or deaths of delegates"]
 fn locks_that_are_made_of_names_are_granted_once() -> Result<()> {
     let mut stack = two_mounts(cluster(None)?)?;
     let prepare = |dir: &Path| ["ticket", "job"].iter().try_for_each(|name| fs::write(dir.join(name), ""));
@@ -182,6 +183,7 @@ fn after_the_timeout_late_changes_merge_and_a_conflict_keeps_both_files() -> Res
 
 /// Checks: SEMANTICS paused-mounts.
 #[test]
+#[ignore = "full: waits out pauses or deaths of delegates"]
 fn a_pause_of_the_metanode_is_no_silence_of_the_delegate() -> Result<()> {
     let stack = two_mounts(cluster(Some(REVOKE_AFTER_MS))?)?;
     let Paused { processes, there, .. } = pause(&stack, |_| Ok(()), |dir| fs::create_dir(dir.join("lock")))?;
@@ -196,6 +198,7 @@ fn a_pause_of_the_metanode_is_no_silence_of_the_delegate() -> Result<()> {
 
 /// No batch waits in the metanode's socket here, so the request of the other mount is the first that it hears.
 #[test]
+#[ignore = "full: waits out pauses or deaths of delegates"]
 fn a_pause_of_the_metanode_revokes_no_delegate_that_was_never_recalled() -> Result<()> {
     let stack = two_mounts(cluster(Some(REVOKE_AFTER_MS))?)?;
     let [here, there] = [0, 1].map(|n| stack.at(n).join("a/b/c"));
@@ -219,6 +222,7 @@ fn a_pause_of_the_metanode_revokes_no_delegate_that_was_never_recalled() -> Resu
 
 /// Checks: SEMANTICS rejected-changes.
 #[test]
+#[ignore = "full: waits out pauses or deaths of delegates"]
 fn a_refused_change_is_an_error_once_however_often_the_client_is_killed() -> Result<()> {
     let mut stack = two_mounts(cluster(Some(REVOKE_AFTER_MS))?)?;
     let Paused { processes, here, there, .. } = pause(&stack, |_| Ok(()), |dir| fs::create_dir(dir.join("late")))?;
@@ -243,6 +247,7 @@ fn a_refused_change_is_an_error_once_however_often_the_client_is_killed() -> Res
 
 /// Checks: SEMANTICS bursts.
 #[test]
+#[ignore = "full: waits out pauses or deaths of delegates"]
 fn a_mount_that_dies_between_bursts_is_not_waited_for() -> Result<()> {
     let mut stack = two_mounts(cluster(None)?)?;
     let [here, there] = [0, 1].map(|n| stack.at(n).join("a/b/c"));
@@ -256,6 +261,7 @@ fn a_mount_that_dies_between_bursts_is_not_waited_for() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: waits out pauses or deaths of delegates"]
 fn a_dead_mount_is_not_waited_for_again_in_each_partition() -> Result<()> {
     let timeout = REVOKE_AFTER_MS.to_string();
     let stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_DELEGATION_TIMEOUT_MS", &timeout)])?;
@@ -306,6 +312,7 @@ impl Drop for Disk {
 
 /// Checks: SEMANTICS journal-disks.
 #[test]
+#[ignore = "full: waits out pauses or deaths of delegates"]
 fn a_stalled_journal_disk_holds_up_changes_and_no_reader() -> Result<()> {
     let stack = cluster(None)?;
     let disk = Disk::new(&stack.state_dir(0))?;

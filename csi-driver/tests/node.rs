@@ -39,8 +39,8 @@ use tonic::Code;
 
 /// The disposable process of these tests is this executable.
 #[test]
-#[ignore = "started by the other tests"]
-fn helper_process() {
+#[ignore = "child: started by the other tests"]
+fn child_helper() {
     helper::answer(&std::env::args().next_back().unwrap_or_default());
 }
 
@@ -52,29 +52,29 @@ macro_rules! namespaced {
 
 namespaced! {
     /// Every call, each twice, over a restart of the plugin.
-    a_volume_lives_and_leaves_nothing => inner_life;
+    a_volume_lives_and_leaves_nothing => child_life;
     /// Refusals by what was promised before.
-    promises_are_kept_over_a_restart => inner_codes;
+    promises_are_kept_over_a_restart => child_codes;
     /// Everything was lost: mounted again, bound again, nothing stacked.
-    total_loss_converges => inner_total_loss;
+    total_loss_converges => child_total_loss;
     /// Slow is not dead.
-    a_silent_mount_is_left_alone => inner_silent;
+    a_silent_mount_is_left_alone => child_silent;
     /// Subdirectories stay beneath the volume.
-    subdirectories_do_not_lead_out => inner_subdir;
+    subdirectories_do_not_lead_out => child_subdir;
     /// What pods make belongs to the volume mount group.
-    a_group_gets_what_is_made => inner_group;
+    a_group_gets_what_is_made => child_group;
     /// Crashes between a record and its effect.
-    half_done_work_is_finished => inner_half_done;
+    half_done_work_is_finished => child_half_done;
     /// Records were lost: rights to mount, mountinfo and kubelet's files give them back.
-    lost_records_are_found_again => inner_found;
+    lost_records_are_found_again => child_found;
     /// The cluster ended the session of a mount that is still wanted.
-    a_mount_that_only_answers_errors_is_made_anew => inner_poisoned;
+    a_mount_that_only_answers_errors_is_made_anew => child_poisoned;
     /// A node returns after its volumes were taken from it.
-    what_a_node_lost_leaves_nothing_and_is_mounted_again => inner_retired;
+    what_a_node_lost_leaves_nothing_and_is_mounted_again => child_retired;
     /// The scheduler sends no more pods with volumes to a node that has as many as it takes.
-    a_node_says_when_it_has_room_for_few_more_volumes => inner_nearly_full;
+    a_node_says_when_it_has_room_for_few_more_volumes => child_nearly_full;
     /// What is over lies beside a mount that serves, or below it.
-    a_mount_that_serves_is_never_taken_for_one_that_is_over => inner_serving;
+    a_mount_that_serves_is_never_taken_for_one_that_is_over => child_serving;
 }
 
 #[derive(Default)]
@@ -214,8 +214,8 @@ fn poisoned(point: &Path) -> JoinHandle<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_life() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_life() {
     let mut b = Bench::new();
     let stage = b.stage();
     b.unstage().await.unwrap(); // never staged
@@ -266,8 +266,8 @@ async fn inner_life() {
 }
 
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_nearly_full() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_nearly_full() {
     let b = Bench::new();
     let settings = NodeSettings { max_volumes: 1, ..NodeSettings::new("node-a", b.root.join("records")) };
     let node = NodeEngine::open(settings, b.runtime.clone(), helpers(), b.events.clone()).unwrap();
@@ -283,8 +283,8 @@ async fn inner_nearly_full() {
 }
 
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_codes() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_codes() {
     let mut b = Bench::new();
     let one = |r: PublishRequest| PublishRequest { capability: capability(AccessMode::SingleNodeSingleWriter), ..r };
     assert_eq!(code(b.node.publish(&b.pod("a")).await), Code::FailedPrecondition); // not staged
@@ -316,8 +316,8 @@ async fn inner_codes() {
 
 /// Checks: SEMANTICS driver-kills.
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_total_loss() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_total_loss() {
     let mut b = Bench::new();
     let stage = b.stage();
     b.node.stage(&stage).await.unwrap();
@@ -370,8 +370,8 @@ async fn inner_total_loss() {
 
 /// Checks: PROTOCOL 51.
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_silent() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_silent() {
     let b = Bench::new();
     let stage = b.stage();
     b.node.stage(&stage).await.unwrap();
@@ -401,8 +401,8 @@ async fn inner_silent() {
 }
 
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_subdir() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_subdir() {
     let b = Bench::new();
     let stage = b.stage();
     b.node.stage(&stage).await.unwrap();
@@ -429,8 +429,8 @@ async fn inner_subdir() {
 }
 
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_group() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_group() {
     use std::os::unix::fs::MetadataExt;
     let of = |path: &Path| fs::metadata(path).map(|m| (m.gid(), m.mode() & 0o7777)).unwrap();
     let b = Bench::new();
@@ -467,8 +467,8 @@ async fn inner_group() {
 
 /// Checks: SEMANTICS detaching.
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_half_done() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_half_done() {
     use fusefs_csi_driver::node::records::{Phase, Records, StageRecord, TargetRecord};
     let mut b = Bench::new();
     let (stage, pod) = (b.stage(), PublishRequest { readonly: true, ..b.pod("a") });
@@ -521,8 +521,8 @@ async fn inner_half_done() {
 
 /// Checks: SEMANTICS detaching.
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_poisoned() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_poisoned() {
     let b = Bench::new();
     let stage = b.stage();
     b.node.stage(&stage).await.unwrap();
@@ -553,8 +553,8 @@ async fn inner_poisoned() {
 
 /// Checks: SEMANTICS detaching.
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_retired() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_retired() {
     let b = Bench::new();
     let stage = b.stage();
     let right = |generation| Attachment {
@@ -609,8 +609,8 @@ async fn inner_retired() {
 }
 
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_serving() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_serving() {
     let b = Bench::new();
     let stage = b.stage();
     b.node.stage(&stage).await.unwrap();
@@ -656,8 +656,8 @@ impl Attachments for Attached {
 }
 
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_found() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_found() {
     let mut b = Bench::new();
     let kubelet = |name: &str| {
         let dir = b.root.join("kubelet").join(name);

@@ -40,8 +40,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The disposable process of these tests is this executable.
 #[test]
-#[ignore = "started by the other tests"]
-fn helper_process() {
+#[ignore = "child: started by the other tests"]
+fn child_helper() {
     helper::answer(&std::env::args().next_back().unwrap_or_default());
 }
 
@@ -49,7 +49,7 @@ fn helper_process() {
 #[test]
 fn real_mounts_survive_the_plugin_and_come_back_after_total_loss() {
     assert!(std::env::var_os("FUSEFS_BINARY").is_some(), "FUSEFS_BINARY is not set; run this through scripts/test");
-    in_namespace("inner");
+    in_namespace("child_life");
 }
 
 /// A complete cluster with the volume `vol-a`.
@@ -188,8 +188,8 @@ impl Bench {
 }
 
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_life() {
     let binary = PathBuf::from(std::env::var_os("FUSEFS_BINARY").unwrap());
     let cluster = Cluster::start(&binary);
     let masters = cluster.masters();

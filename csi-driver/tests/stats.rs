@@ -32,15 +32,15 @@ const AT_ONCE: Duration = Duration::from_secs(5);
 
 /// The disposable process of these tests is this executable.
 #[test]
-#[ignore = "started by the other tests"]
-fn helper_process() {
+#[ignore = "child: started by the other tests"]
+fn child_helper() {
     helper::answer(&std::env::args().next_back().unwrap_or_default());
 }
 
 /// Checks: PROTOCOL 51; SEMANTICS csi.
 #[test]
 fn statistics_never_wait_for_a_hung_mount() {
-    in_namespace("inner_hung");
+    in_namespace("child_hung");
 }
 
 struct Tmpfs;
@@ -131,8 +131,8 @@ impl Bench {
 }
 
 #[tokio::test]
-#[ignore = "needs a mount namespace"]
-async fn inner_hung() {
+#[ignore = "child: runs in a mount namespace of its own"]
+async fn child_hung() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().canonicalize().unwrap();
     let settings = NodeSettings::new("node-a", root.join("records"));

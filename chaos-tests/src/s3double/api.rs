@@ -193,10 +193,11 @@ impl S3 for Api {
         let more = found.len() > max;
         found.truncate(max);
         let next = if more { found.last().map(|(k, _)| k.clone()) } else { None };
-        let contents: Vec<Object> = found
-            .into_iter()
-            .map(|(k, n)| Object { key: Some(k), size: Some(n as i64), ..Default::default() })
-            .collect();
+        let mut contents = Vec::new();
+        for (key, size) in found {
+            let e_tag = self.0.store.get(&key, None).await.ok().map(|body| etag(&body));
+            contents.push(Object { key: Some(key), size: Some(size as i64), e_tag, ..Default::default() });
+        }
         Ok(S3Response::new(ListObjectsV2Output {
             name: Some(input.bucket),
             prefix: input.prefix,

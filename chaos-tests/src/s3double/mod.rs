@@ -23,11 +23,11 @@ use std::{
 use tokio::{net::TcpListener, task::JoinHandle};
 
 /// Bucket of a double.
-pub const BUCKET: &str = "double";
+pub const BUCKET: &str = "fusefs-test";
 /// Access key of a double.
-pub const ACCESS_KEY: &str = "doublekey";
+pub const ACCESS_KEY: &str = "rootkey";
 /// Secret key of a double.
-pub const SECRET_KEY: &str = "doublesecret";
+pub const SECRET_KEY: &str = "rootsecret";
 
 /// What may go wrong, switchable while it runs. Chances are per mille of requests.
 #[derive(Clone, Debug, Default)]

@@ -48,6 +48,7 @@ fn servers_and_bucket_are_lost_and_the_copy_restores() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare conflict between a cluster and its copy"]
 fn a_drill_on_a_replica_does_not_hide_later_backups() -> Result<()> {
     let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
     let restore = format!("backup restore copy {} --yes --force", second_bucket(&stack)?.1);
@@ -68,6 +69,7 @@ fn a_drill_on_a_replica_does_not_hide_later_backups() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare conflict between a cluster and its copy"]
 fn a_reused_name_or_missing_data_in_a_replica_blocks_no_other_volume() -> Result<()> {
     let (mut stack, _gate, first) = filled(NO_BACKUPS)?;
     let (dir, second) = second_bucket(&stack)?;
@@ -96,6 +98,7 @@ fn a_reused_name_or_missing_data_in_a_replica_blocks_no_other_volume() -> Result
 
 /// Checks: PROTOCOL 97.
 #[test]
+#[ignore = "full: a rare conflict between a cluster and its copy"]
 fn a_cluster_that_was_restored_from_an_older_copy_spares_a_newer_one() -> Result<()> {
     let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
     let (older, second) = (tempfile::tempdir_in(stack.tmp())?, second_bucket(&stack)?.1);
@@ -123,6 +126,7 @@ fn a_cluster_that_was_restored_from_an_older_copy_spares_a_newer_one() -> Result
 
 /// Checks: PROTOCOL 97.
 #[test]
+#[ignore = "full: a rare conflict between a cluster and its copy"]
 fn a_source_that_was_reverted_to_a_disk_snapshot_never_replaces_its_copy() -> Result<()> {
     let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
     let second = second_bucket(&stack)?.1;
@@ -149,6 +153,7 @@ fn a_source_that_was_reverted_to_a_disk_snapshot_never_replaces_its_copy() -> Re
 }
 
 #[test]
+#[ignore = "full: a rare conflict between a cluster and its copy"]
 fn a_source_that_is_reverted_during_a_copy_gets_no_receipt() -> Result<()> {
     let (stack, gate, _) = filled(NO_BACKUPS)?;
     let (dir, second) = second_bucket(&stack)?;
@@ -169,6 +174,7 @@ fn a_source_that_is_reverted_during_a_copy_gets_no_receipt() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare conflict between a cluster and its copy"]
 fn a_copy_that_was_overtaken_leaves_the_receipt_of_the_newer_one() -> Result<()> {
     let (stack, gate, _) = filled(NO_BACKUPS)?;
     let (dir, second) = second_bucket(&stack)?;
@@ -193,6 +199,7 @@ fn a_copy_that_was_overtaken_leaves_the_receipt_of_the_newer_one() -> Result<()>
 }
 
 #[test]
+#[ignore = "full: a rare conflict between a cluster and its copy"]
 fn a_snapshot_that_is_replaced_during_a_copy_stays_at_the_destination() -> Result<()> {
     let (stack, gate, _) = filled(NO_BACKUPS)?;
     let (dir, second) = second_bucket(&stack)?;
@@ -228,6 +235,7 @@ fn a_snapshot_that_is_replaced_during_a_copy_stays_at_the_destination() -> Resul
 }
 
 #[test]
+#[ignore = "full: a rare conflict between a cluster and its copy"]
 fn a_damaged_object_is_copied_only_when_it_is_repaired() -> Result<()> {
     let (stack, _gate, tree) = filled(NO_BACKUPS)?;
     let second = second_bucket(&stack)?.1;
@@ -249,6 +257,7 @@ fn a_damaged_object_is_copied_only_when_it_is_repaired() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare conflict between a cluster and its copy"]
 fn a_copy_goes_on_after_a_lossless_restore_and_hides_no_later_volume_of_a_name() -> Result<()> {
     let (mut stack, _gate, _) = filled(NO_BACKUPS)?;
     let second = second_bucket(&stack)?.1;

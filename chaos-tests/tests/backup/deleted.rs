@@ -75,6 +75,7 @@ fn http_has_snapshots_clones_and_deleted_volumes() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mishap with backups, on a cluster of its own"]
 fn a_volume_comes_back_with_the_replicas_that_it_had_last() -> Result<()> {
     let stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;
     for line in ["volume create work --partitions 1", "volume set work --replicas 1", "volume delete work --yes"] {

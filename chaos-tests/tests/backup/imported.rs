@@ -94,12 +94,14 @@ fn versitygw_is_only_read() -> Result<()> {
 
 /// Checks: SEMANTICS imported-files.
 #[test]
+#[ignore = "full: needs MinIO or rclone"]
 fn minio_is_only_read() -> Result<()> {
     a_source_is_only_read(S3Kind::Minio)
 }
 
 /// Checks: SEMANTICS imported-files.
 #[test]
+#[ignore = "full: needs rclone"]
 fn rclone_is_only_read() -> Result<()> {
     a_source_is_only_read(S3Kind::Rclone)
 }

@@ -16,6 +16,7 @@ fn status_has(stack: &Stack, words: &str) -> Result<()> {
 
 /// Checks: SEMANTICS backups.
 #[test]
+#[ignore = "full: a rare mishap with backups, on a cluster of its own"]
 fn lost_images_and_catalogs_are_noticed_and_replaced() -> Result<()> {
     let (mut stack, gate, tree) = filled(ENV)?;
     newest_after_rest(&stack, &gate)?;
@@ -50,6 +51,7 @@ fn rewrite_catalog(stack: &Stack, change: impl FnOnce(&mut Family)) -> Result<u6
 }
 
 #[test]
+#[ignore = "full: a rare mishap with backups, on a cluster of its own"]
 fn the_largest_catalog_is_restored() -> Result<()> {
     let (mut stack, first) = lost_with_two_points()?;
     let bytes = rewrite_catalog(&stack, |family| {
@@ -67,6 +69,7 @@ fn the_largest_catalog_is_restored() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mishap with backups, on a cluster of its own"]
 fn a_restore_spares_a_quiet_cluster_and_claims_nothing_on_a_living_one() -> Result<()> {
     let (mut old, gate, _) = filled(NO_BACKUPS)?;
     run(&old, "volume create logs")?;
@@ -88,6 +91,7 @@ fn a_restore_spares_a_quiet_cluster_and_claims_nothing_on_a_living_one() -> Resu
 }
 
 #[test]
+#[ignore = "full: a rare mishap with backups, on a cluster of its own"]
 fn a_clone_without_backups_returns_as_it_was_cloned() -> Result<()> {
     let (mut stack, gate, _) = filled(NO_BACKUPS)?;
     run(&stack, "snapshot create work older --now")?;
@@ -103,6 +107,7 @@ fn a_clone_without_backups_returns_as_it_was_cloned() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mishap with backups, on a cluster of its own"]
 fn failovers_do_not_postpone_the_first_backup() -> Result<()> {
     let (mut stack, _gate, _) = filled(&[("FUSEFS_BACKUP_MS", "10000")])?;
     eventually(SOON, || {
@@ -113,6 +118,7 @@ fn failovers_do_not_postpone_the_first_backup() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mishap with backups, on a cluster of its own"]
 fn an_overfull_volume_is_cloned_at_its_capacity() -> Result<()> {
     let mut stack = Stack::start_with(ONE, NO_BACKUPS)?;
     run(&stack, "volume create work --capacity 64MiB")?;
@@ -129,6 +135,7 @@ fn an_overfull_volume_is_cloned_at_its_capacity() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mishap with backups, on a cluster of its own"]
 fn a_clone_or_restore_that_does_not_fit_is_refused() -> Result<()> {
     let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0"), ("FUSEFS_MEMORY", "419430400")])?;
     run(&stack, "volume create work --partitions 2")?;
@@ -155,6 +162,7 @@ fn a_clone_or_restore_that_does_not_fit_is_refused() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mishap with backups, on a cluster of its own"]
 fn a_volume_without_replicas_is_deleted_and_comes_back() -> Result<()> {
     let (mut stack, gate, tree) = filled(ENV)?;
     newest_after_rest(&stack, &gate)?;
@@ -171,6 +179,7 @@ fn a_volume_without_replicas_is_deleted_and_comes_back() -> Result<()> {
 
 /// Checks: SEMANTICS backups.
 #[test]
+#[ignore = "full: a rare mishap with backups, on a cluster of its own"]
 fn a_removed_store_keeps_the_backups_of_deleted_volumes() -> Result<()> {
     let (mut stack, _gate, tree) = filled(ENV)?;
     stack.clients[0].stop()?;

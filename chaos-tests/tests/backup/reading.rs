@@ -64,6 +64,7 @@ fn files_come_out_of_the_bucket_without_a_cluster() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: repeats an export under faults"]
 fn an_export_survives_a_kill_the_retention_and_a_damaged_object() -> Result<()> {
     let (mut stack, gate, _) = filled(ENV)?;
     let hurt = write_object(&stack, "hurt")?;
@@ -96,6 +97,7 @@ fn an_export_survives_a_kill_the_retention_and_a_damaged_object() -> Result<()> 
 }
 
 #[test]
+#[ignore = "full: repeats an export under faults"]
 fn a_resumed_export_compares_holes_and_counts_only_what_it_writes() -> Result<()> {
     let (stack, _gate, _) = filled(NO_BACKUPS)?;
     sh(stack.at(0), "sh", &["-ec", "truncate -s 3M early; echo z >>early; echo z >late; truncate -s 3M late; sync *"])?;
@@ -125,6 +127,7 @@ fn a_resumed_export_compares_holes_and_counts_only_what_it_writes() -> Result<()
 
 /// Checks: SEMANTICS backups.
 #[test]
+#[ignore = "full: repeats an export under faults"]
 fn an_export_amid_renames_across_partitions_has_each_file_once() -> Result<()> {
     let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0"), ("FUSEFS_PLANT", "files-apart")])?;
     run(&stack, "volume create work --partitions 3")?;

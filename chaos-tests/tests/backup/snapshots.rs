@@ -52,6 +52,7 @@ fn snapshots_and_clones_outlive_their_sources_and_leave_nothing() -> Result<()> 
 
 /// Checks: PROTOCOL 89.
 #[test]
+#[ignore = "full: waits for restarts or sweeps"]
 fn a_snapshot_survives_a_pause_of_the_store_and_kills_of_all_servers() -> Result<()> {
     let (mut stack, gate) = start_far(Shape { masters: 1, metanodes: 3 }, &[("FUSEFS_BACKUP_MS", "0")])?;
     run(&stack, "volume create work --partitions 3")?;
@@ -79,6 +80,7 @@ fn a_snapshot_survives_a_pause_of_the_store_and_kills_of_all_servers() -> Result
 
 /// Checks: PROTOCOL 91.
 #[test]
+#[ignore = "full: waits for restarts or sweeps"]
 fn a_point_after_a_restart_and_a_clone_that_grows_keep_the_small_files() -> Result<()> {
     let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0")])?;
     let settings = stack.tmp().join("metanode.toml");
@@ -117,6 +119,7 @@ fn a_point_after_a_restart_and_a_clone_that_grows_keep_the_small_files() -> Resu
 
 /// Checks: PROTOCOL 92.
 #[test]
+#[ignore = "full: waits for restarts or sweeps"]
 fn no_sweep_deletes_the_objects_of_a_deleted_volume_s_snapshot() -> Result<()> {
     let sweeps = [("FUSEFS_SWEEP_GRACE_MS", "1000"), ("FUSEFS_SECOND_SWEEP_MS", "3000")];
     let mut stack = Stack::start_with(ONE, &[ENV, &sweeps].concat())?;
@@ -136,6 +139,7 @@ fn no_sweep_deletes_the_objects_of_a_deleted_volume_s_snapshot() -> Result<()> {
 
 /// Checks: PROTOCOL 89.
 #[test]
+#[ignore = "full: waits for restarts or sweeps"]
 fn a_snapshot_is_acknowledged_with_its_catalog_and_goes_only_where_the_marker_is() -> Result<()> {
     let (mut stack, gate) = start_far(ONE, &[("FUSEFS_BACKUP_MS", "0")])?;
     run(&stack, "volume create work")?;

@@ -41,6 +41,7 @@ fn stores_into_a_mapping_that_outlives_its_descriptor_are_seen_after_a_rename() 
 
 /// Checks: SEMANTICS mappings.
 #[test]
+#[ignore = "full: provokes a rare race between two mounts"]
 fn every_rename_that_moves_a_mapped_file_waits_for_a_slow_store() -> Result<()> {
     let (mut stack, gate) = start_far(Shape { masters: 1, metanodes: 1 }, &[])?;
     stack.fusefs(&["volume", "create", "home"])?;

@@ -95,6 +95,7 @@ fn a_write_does_not_reach_a_renamed_file_after_a_client_restart() -> Result<()> 
 
 /// Checks: SEMANTICS replaced-files.
 #[test]
+#[ignore = "full: provokes a rare race between two mounts"]
 fn an_open_that_waits_out_a_pause_does_not_reach_a_renamed_file() -> Result<()> {
     let (stack, a, _) = two_mounts()?;
     for round in 0..16 {
@@ -132,6 +133,7 @@ fn an_open_that_waits_out_a_pause_does_not_reach_a_renamed_file() -> Result<()> 
 /// The kernel asks for the file's capabilities between its path and the truncation.
 /// Checks: SEMANTICS replaced-files.
 #[test]
+#[ignore = "full: provokes a rare race between two mounts"]
 fn a_truncation_that_waits_for_a_metanode_does_not_reach_a_renamed_file() -> Result<()> {
     let (stack, a, b) = two_mounts()?;
     for round in 0..6 {
@@ -196,6 +198,7 @@ fn a_rename_by_a_cached_name_shows_the_inode_that_it_has_moved() -> Result<()> {
 
 /// Checks: SEMANTICS replaced-files.
 #[test]
+#[ignore = "full: provokes a rare race between two mounts"]
 fn no_thread_of_several_reaches_a_renamed_file() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     for round in 0..60 {
@@ -247,6 +250,7 @@ fn hard_links_do_not_lead_to_a_renamed_file() -> Result<()> {
 
 /// Checks: SEMANTICS replaced-files.
 #[test]
+#[ignore = "full: provokes a rare race between two mounts"]
 fn a_kept_version_survives_while_its_file_gets_many_links() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     for round in 0..40 {
@@ -411,6 +415,7 @@ fn a_mount_point_follows_a_directory_that_another_mount_has_moved() -> Result<()
 
 /// Checks: SEMANTICS new-names.
 #[test]
+#[ignore = "full: provokes a rare race between two mounts"]
 fn a_distant_mount_finds_a_spilled_file_that_is_replaced_all_the_time() -> Result<()> {
     let network = Network::enter()?.context("a network of its own needs root")?;
     let (mut stack, a) = spilling()?;
@@ -435,6 +440,7 @@ fn a_distant_mount_finds_a_spilled_file_that_is_replaced_all_the_time() -> Resul
 
 /// Checks: SEMANTICS exactly-once.
 #[test]
+#[ignore = "full: provokes a rare race between two mounts"]
 fn a_spilled_file_is_created_once_although_its_client_is_killed() -> Result<()> {
     let (mut stack, a) = spilling()?;
     let b = mount(&mut stack)?;

@@ -41,7 +41,7 @@ const VERIFY: Duration = Duration::from_secs(60);
 /// Parts that are killed where mounts have processes of their own.
 const KINDS: &[&str] = &["plugin", "controller", "keeper", "supervisor", "client"];
 /// Parts that are killed where mounts are handed over.
-const KINDS_HANDED_OVER: &[&str] =
+pub const KINDS_HANDED_OVER: &[&str] =
     &["plugin", "controller", "node keeper", "mountd", "mountd with all hosts", "supervisor", "client"];
 
 /// Number of kills: `FUSEFS_CSI_KILLS`, or the default.
@@ -116,7 +116,7 @@ pub fn handed_over_pods_notice_nothing_while_everything_is_killed() -> Result<()
     run(Runtime::Mountd, seed(503), kills(40), KINDS_HANDED_OVER)
 }
 
-fn run(runtime: Runtime, seed: u64, kills: u64, kinds: &[&str]) -> Result<()> {
+pub fn run(runtime: Runtime, seed: u64, kills: u64, kinds: &[&str]) -> Result<()> {
     println!("seed {seed}, {kills} kills; replay: FUSEFS_CSI_SEED={seed} FUSEFS_CSI_KILLS={kills}");
     on_runtime(runtime, 2, |rig| scenario(rig, seed, kills, kinds))
 }

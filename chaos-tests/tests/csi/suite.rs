@@ -8,6 +8,7 @@ mod handed;
 mod kills;
 mod locks;
 mod loss;
+mod smoke;
 mod steps;
 mod transfer;
 
@@ -21,19 +22,28 @@ use fusefs_chaos_tests::{
 use std::process::ExitCode;
 
 const TESTS: &[NamedTest] = named_tests! {
+    smoke::pods_notice_nothing_while_each_part_of_the_driver_is_killed,
     kills::pods_notice_nothing_while_everything_is_killed,
+    #[ignore = "full: repeats a test with the other runtime"]
     kills::handed_over_pods_notice_nothing_while_everything_is_killed,
     loss::total_loss_converges,
+    #[ignore = "full: repeats a test with the other runtime"]
     loss::handed_over_total_loss_converges,
     handed::handed_over_journals_are_replayed_or_parked,
+    #[ignore = "full: repeats a test with the other runtime"]
     handed::a_host_that_dies_before_it_serves_leaves_no_mount,
+    #[ignore = "full: kills a plugin at every step of every call"]
     steps::every_step_of_every_call_may_be_the_last,
     transfer::a_plugin_may_die_while_it_transfers_a_mount,
+    #[ignore = "full: tries every access mode"]
     fence::access_modes_hold_between_nodes,
     fence::a_detached_node_that_comes_back_cannot_write,
+    #[ignore = "full: waits out an eviction"]
     eviction::only_a_frozen_node_is_evicted_and_its_pods_get_their_mount_back,
     cache::a_pod_that_is_scheduled_again_reads_its_model_with_no_get,
+    #[ignore = "full: fills the node cache"]
     cache::volumes_share_one_limit_and_take_their_caches_with_them,
+    #[ignore = "full: a rare option of a claim"]
     locks::local_locks_are_for_volumes_of_one_node,
     groups::a_pod_with_a_group_starts_after_one_without,
 };

@@ -36,6 +36,7 @@ fn a_rename_that_waits_for_a_silent_mount_blocks_no_other_rename() -> Result<()>
 }
 
 #[test]
+#[ignore = "full: waits for a revocation"]
 fn the_wait_for_a_dead_delegate_ends_although_its_leader_keeps_restarting() -> Result<()> {
     let (mut stack, _gate) = two_mounts(1, &[("FUSEFS_DELEGATION_TIMEOUT_MS", "25000")], ("", &[]))?;
     delegate(&stack)?;
@@ -54,6 +55,7 @@ fn the_wait_for_a_dead_delegate_ends_although_its_leader_keeps_restarting() -> R
 }
 
 #[test]
+#[ignore = "full: waits for a revocation"]
 fn the_files_that_are_made_after_a_revocation_are_freed() -> Result<()> {
     let (mut stack, _gate) = two_mounts(1, &[("FUSEFS_DELEGATION_TIMEOUT_MS", "10000")], ("", &[]))?;
     delegate(&stack)?;

@@ -73,6 +73,7 @@ fn old_descriptors_and_mappings_fail_and_unwritten_data_is_parked() -> Result<()
 
 /// Checks: SEMANTICS suspended-machines.
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_mount_is_stale_until_each_descriptor_that_held_a_lock_is_closed() -> Result<()> {
     let (mut stack, gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--recovery", "slots"]))?;
     let mut holder = Application::start(stack.at(0))?;
@@ -98,6 +99,7 @@ fn the_mount_is_stale_until_each_descriptor_that_held_a_lock_is_closed() -> Resu
 /// Otherwise the next open would get a new inode from the kernel, and with it a lock that the holder still has.
 /// Checks: SEMANTICS local-locks.
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_mount_with_local_locks_is_stale_until_its_files_are_closed() -> Result<()> {
     let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--local-locks"]))?;
     let mut holder = Application::start(stack.at(0))?;
@@ -110,6 +112,7 @@ fn the_mount_with_local_locks_is_stale_until_its_files_are_closed() -> Result<()
 
 /// Checks: SEMANTICS suspended-machines.
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_mount_stays_out_if_names_were_lost() -> Result<()> {
     let (mut stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
     let paused = crate::write_behind::pause(&stack, |_| Ok(()), |dir| fs::create_dir(dir.join("lost")))?;
@@ -120,6 +123,7 @@ fn the_mount_stays_out_if_names_were_lost() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_mount_stays_out_of_a_new_volume_with_its_name() -> Result<()> {
     let (mut stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
     oversleep(&stack, || {
@@ -132,6 +136,7 @@ fn the_mount_stays_out_of_a_new_volume_with_its_name() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_mount_stays_out_if_a_quickly_closed_file_was_lost() -> Result<()> {
     let (stack, gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--close", "journal"]))?;
     gate.set(GateMode::Hold);
@@ -142,6 +147,7 @@ fn the_mount_stays_out_if_a_quickly_closed_file_was_lost() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_export_has_the_data_that_write_behind_commits_carry() -> Result<()> {
     let (mut stack, _gate) = two_mounts(1, &[], ("", &["--close", "journal"]))?;
     let save = |dir: &Path| fs::write(dir.join("tmp"), "saved").and(fs::rename(dir.join("tmp"), dir.join("file")));
@@ -158,6 +164,7 @@ fn the_export_has_the_data_that_write_behind_commits_carry() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_lost_stores_of_a_mapping_fail_its_next_fsync_or_rename() -> Result<()> {
     let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
     let mut saver = Application::start(stack.at(0))?;
@@ -186,6 +193,7 @@ fn the_lost_stores_of_a_mapping_fail_its_next_fsync_or_rename() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_rename_after_a_refused_link_fails_too_and_a_rewritten_file_is_sound() -> Result<()> {
     let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
     let mut saver = Application::start(stack.at(0))?;
@@ -207,6 +215,7 @@ fn the_rename_after_a_refused_link_fails_too_and_a_rewritten_file_is_sound() -> 
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn stores_whose_writeback_has_timed_out_fail_the_rename_of_their_file() -> Result<()> {
     let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--io-timeout", "2", "--no-delegations"]))?;
     let mut saver = Application::start(stack.at(0))?;
@@ -223,6 +232,7 @@ fn stores_whose_writeback_has_timed_out_fail_the_rename_of_their_file() -> Resul
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_inode_of_an_old_mapping_is_not_opened_again() -> Result<()> {
     let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--attr-validity", "600000"]))?;
     let mut old = Application::start(stack.at(0))?;
@@ -238,6 +248,7 @@ fn the_inode_of_an_old_mapping_is_not_opened_again() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn bind_mounts_of_closed_files_stay_valid_and_new_ones_survive_a_kill() -> Result<()> {
     let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
     let shell = |script: &str| sh(stack.tmp(), "sh", &["-ec", script]);
@@ -255,6 +266,7 @@ fn bind_mounts_of_closed_files_stay_valid_and_new_ones_survive_a_kill() -> Resul
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_mount_returns_while_the_only_master_that_it_was_given_is_down() -> Result<()> {
     let (mut stack, _gate) = start_far(Shape { masters: 3, metanodes: 1 }, SHORT_SESSIONS)?;
     run(&stack, "volume create home")?;
@@ -268,11 +280,13 @@ fn the_mount_returns_while_the_only_master_that_it_was_given_is_down() -> Result
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_mount_waits_for_room_for_a_small_second_journal() -> Result<()> {
     waits_for_room(false)
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_removal_of_a_parked_journal_makes_room_for_the_next() -> Result<()> {
     waits_for_room(true)
 }
@@ -305,6 +319,7 @@ fn waits_for_room(removes_parked: bool) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
 fn the_client_of_an_upgrade_restarts_keeper_and_supervisor_with_its_own_program() -> Result<()> {
     let (stack, _gate) = two_mounts(1, &[], ("", &[]))?;
     let (mount, newer) = (&stack.clients[0], stack.tmp().join("newer"));

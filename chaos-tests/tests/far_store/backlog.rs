@@ -30,6 +30,7 @@ fn kill_and_start_metanodes(stack: &mut Stack) -> Result<()> {
 /// While the store is silent, the logs are the only copies of the data.
 /// Checks: PROTOCOL 94.
 #[test]
+#[ignore = "full: waits out faults beside a slow store"]
 fn metanodes_that_are_all_killed_while_their_checkpoint_waits_lose_nothing() -> Result<()> {
     let files: usize = std::env::var("FUSEFS_STAGED_FILES").map_or(Ok(700), |n| n.parse()).context("a number")?;
     let mut rig = FarRig::start(3, "1000")?;

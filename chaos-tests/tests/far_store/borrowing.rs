@@ -53,6 +53,7 @@ fn read_until_it_borrows(path: &Path, client: u32) -> Result<u64> {
 
 /// Checks: SEMANTICS read-ahead.
 #[test]
+#[ignore = "full: waits out faults beside a slow store"]
 fn borrowed_memory_serves_no_old_bytes_after_a_pause_and_ends_under_a_new_limit() -> Result<()> {
     let group = Limited::new(&format!("fusefs-borrowing-{}", std::process::id()), 4096 * MIB)?;
     let (mut stack, gate) = start_far(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_BACKUP_MS", "0")])?;

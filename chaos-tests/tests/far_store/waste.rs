@@ -47,6 +47,7 @@ fn content(name: &str, len: usize) -> Vec<u8> {
 
 /// Checks: SEMANTICS read-ahead.
 #[test]
+#[ignore = "full: moves much data through a slow store"]
 fn spilled_files_are_fetched_ahead_and_partial_readers_waste_little() -> Result<()> {
     let env = [("FUSEFS_PLANT", "files-apart"), ("FUSEFS_BACKUP_MS", "0")];
     let (mut stack, gate) = start_far(Shape { masters: 1, metanodes: 1 }, &env)?;

@@ -121,6 +121,7 @@ impl FullVolume {
 }
 
 #[test]
+#[ignore = "full: opens a large fixture"]
 fn a_full_metanode_restarts_within_its_memory_and_its_volume_grows() -> Result<()> {
     let mut volume = FullVolume::filled_by(&program()?)?;
     let early = fusefs(&volume.dir, &program()?, "snapshot create dev early").err().context("the levels have risen")?;
@@ -130,6 +131,7 @@ fn a_full_metanode_restarts_within_its_memory_and_its_volume_grows() -> Result<(
 }
 
 #[test]
+#[ignore = "full: builds an earlier release"]
 fn a_mount_of_the_last_release_works_on_when_its_full_volume_grows() -> Result<()> {
     let tools = std::env::var_os("FUSEFS_TOOLS").context("FUSEFS_TOOLS is not set; run: scripts/test --full")?;
     let mut volume = FullVolume::filled_by(&Path::new(&tools).join("bin/fusefs-12efeeca"))?;

@@ -54,11 +54,13 @@ pub(super) fn compare_family(dir: &ClusterDir, program: &Path, round: &str) -> R
 }
 
 #[test]
+#[ignore = "full: opens a large fixture"]
 fn restore_points_spilled_files_and_staged_data_of_a_release_are_read() -> Result<()> {
     read(&archive())
 }
 
 #[test]
+#[ignore = "full: builds an earlier release"]
 fn a_mount_of_a_release_works_on_and_its_upgraded_cluster_keeps_the_past() -> Result<()> {
     let tools = std::env::var_os("FUSEFS_TOOLS").context("FUSEFS_TOOLS is not set; run: scripts/test --full")?;
     let (old, new) = (Path::new(&tools).join("bin/fusefs-9895f1cd"), program()?);

@@ -63,11 +63,13 @@ fn read(file: &fs::File, at: u64, pages: &mut [Page]) -> Result<()> {
 
 /// Checks: SEMANTICS memory.
 #[test]
+#[ignore = "full: sustains the heaviest load"]
 fn a_mount_under_the_heaviest_load_stays_below_its_memory_limit() -> Result<()> {
     stays_below_the_limit(None)
 }
 
 #[test]
+#[ignore = "full: sustains the heaviest load"]
 fn so_does_a_mount_that_encrypts_and_compresses() -> Result<()> {
     stays_below_the_limit(Some(BOTH))
 }

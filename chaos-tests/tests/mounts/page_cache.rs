@@ -57,6 +57,7 @@ fn cut_elsewhere(stack: &Stack, name: &str, (from, to): (usize, usize), appends:
 
 /// Checks: SEMANTICS close-to-open.
 #[test]
+#[ignore = "full: provokes a rare race with the kernel's cache"]
 fn an_append_after_a_foreign_truncation_is_not_cached_at_the_old_end() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
     for (name, from) in [("unaligned", 9392), ("aligned", 12_288)] {
@@ -74,6 +75,7 @@ fn an_append_after_a_foreign_truncation_is_not_cached_at_the_old_end() -> Result
 
 /// Checks: SEMANTICS close-to-open.
 #[test]
+#[ignore = "full: provokes a rare race with the kernel's cache"]
 fn a_copy_after_a_foreign_truncation_ends_with_the_file() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
     for size in (1001..390_000).step_by(16_000) {
@@ -86,6 +88,7 @@ fn a_copy_after_a_foreign_truncation_ends_with_the_file() -> Result<()> {
 
 /// Checks: SEMANTICS close-to-open.
 #[test]
+#[ignore = "full: provokes a rare race with the kernel's cache"]
 fn a_mapping_does_not_extend_a_file_that_was_cut() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
     let (here, there) = (stack.at(0).join("f"), stack.at(1).join("f"));
@@ -100,6 +103,7 @@ fn a_mapping_does_not_extend_a_file_that_was_cut() -> Result<()> {
 
 /// Checks: SEMANTICS close-to-open.
 #[test]
+#[ignore = "full: provokes a rare race with the kernel's cache"]
 fn a_read_beyond_the_end_leaves_no_zeroes_where_an_append_lands() -> Result<()> {
     let ((stack, _gate), added) = (three_mounts()?, Rng::new(2, 0).bytes(40_000));
     for round in 0..10 {
@@ -120,6 +124,7 @@ fn a_read_beyond_the_end_leaves_no_zeroes_where_an_append_lands() -> Result<()> 
 
 /// Checks: SEMANTICS close-to-open.
 #[test]
+#[ignore = "full: provokes a rare race with the kernel's cache"]
 fn a_lock_shows_the_size_of_an_open_file_that_was_renamed() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
     let at = |mount, name| stack.at(mount).join(name);
@@ -165,6 +170,7 @@ fn beside_other_locks(stack: &Stack, rounds: u64, round: impl FnMut(u64) -> Resu
 
 /// Checks: SEMANTICS close-to-open.
 #[test]
+#[ignore = "full: provokes a rare race with the kernel's cache"]
 fn locks_of_other_files_hide_no_foreign_truncation() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
     let (here, there) = (stack.at(0).join("f"), stack.at(1).join("f"));
@@ -178,6 +184,7 @@ fn locks_of_other_files_hide_no_foreign_truncation() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: provokes a rare race with the kernel's cache"]
 fn a_lock_file_shows_the_size_of_an_open_file_beside_other_locks() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
     let open = |mount, name| File::options().append(true).create(true).open(stack.at(mount).join(name));
@@ -205,6 +212,7 @@ fn append_records(path: &Path, letter: u8, len: usize, flags: i32) -> io::Result
 
 /// Checks: SEMANTICS appends.
 #[test]
+#[ignore = "full: provokes a rare race with the kernel's cache"]
 fn records_of_two_mounts_stay_whole_beside_readers() -> Result<()> {
     let (stack, _gate) = three_mounts()?;
     for (len, flags) in [(700, 0), (5000, 0), (3000, libc::O_SYNC)] {

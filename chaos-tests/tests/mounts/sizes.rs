@@ -117,6 +117,7 @@ fn amid<T>(others: impl Fn() -> io::Result<T> + Sync, round: impl FnMut(usize) -
 
 /// Checks: SEMANTICS close-to-open.
 #[test]
+#[ignore = "full: provokes a rare race with the kernel's cache"]
 fn opens_of_others_undo_no_truncation() -> Result<()> {
     let stack = two_mounts()?;
     let (here, there) = (stack.at(0).join("f"), stack.at(1).join("f"));
@@ -137,6 +138,7 @@ fn opens_of_others_undo_no_truncation() -> Result<()> {
 
 /// Checks: SEMANTICS close-to-open.
 #[test]
+#[ignore = "full: provokes a rare race with the kernel's cache"]
 fn opens_of_others_spoil_no_copy() -> Result<()> {
     let stack = two_mounts()?;
     let (here, there, copy) = (stack.at(0).join("f"), stack.at(1).join("f"), stack.tmp().join("copy"));

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use fusefs_chaos_tests::{
     replay::mounted::metric,
-    stack::{Stack, eventually},
+    stack::{MountedClient, Stack, eventually},
 };
 use fusefs_local_cluster::Shape;
 use fusefs_types::limits::RANGE_INOS;
@@ -127,7 +127,7 @@ fn a_killed_client_loses_its_turn(stack: &mut Stack) -> Result<()> {
     let mut line = Line::new(stack)?;
     line.enter(stack, 2, 1, 0)?;
     line.enter(stack, 1, 2, 1)?;
-    stack.clients[2].child.signal(Signal::SIGSTOP)?;
+    MountedClient::signal(&stack.clients[2].serving()?, Signal::SIGSTOP)?;
     line.holder = None;
     stack.clients[2].kill();
     let mut ended = [line.next()?, line.next()?];

@@ -30,6 +30,7 @@ fn keyed(masters: usize) -> Result<(S3Server, Stack, Vec<PathBuf>)> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
 fn a_probe_covers_the_keys_of_every_master() -> Result<()> {
     let (s3, mut stack, files) = keyed(3)?;
     let (masters, addrs) = (json(&stack, "master list")?, stack.dir.master_addrs());
@@ -56,6 +57,7 @@ fn a_probe_covers_the_keys_of_every_master() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
 fn a_failed_probe_of_an_idle_store_is_a_problem_until_its_keys_work() -> Result<()> {
     let (s3, mut stack, files) = keyed(1)?;
     s3.remove_user("old")?;
@@ -71,6 +73,7 @@ fn a_failed_probe_of_an_idle_store_is_a_problem_until_its_keys_work() -> Result<
 }
 
 #[test]
+#[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
 fn a_mount_that_gets_no_keys_leaves_no_session() -> Result<()> {
     let (_s3, stack, files) = keyed(1)?;
     replace(&files[0], "access_key = 'old'\nsecret_key = 'secret'\nregion = 'eu'\n")?;
@@ -84,6 +87,7 @@ fn a_mount_that_gets_no_keys_leaves_no_session() -> Result<()> {
 
 /// A master with TLS stands in for the store: the name in its certificate is checked only once the CA is known.
 #[test]
+#[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
 fn an_unknown_ca_of_a_store_names_its_remedy_and_aws_ca_bundle_counts() -> Result<()> {
     let stack = Stack::start_prepared(ONE, &[], |dir| Ok(fusefs_wire::init(dir.root())?), |s3| Ok(s3.to_owned()))?;
     let url = format!("https://{}/bucket", stack.dir.master_addrs()[0]);
@@ -96,6 +100,7 @@ fn an_unknown_ca_of_a_store_names_its_remedy_and_aws_ca_bundle_counts() -> Resul
 }
 
 #[test]
+#[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
 fn an_emptied_bucket_is_a_problem_that_no_command_hides() -> Result<()> {
     let mut stack = Stack::start(ONE)?;
     let bucket = stack.bucket_dir();
@@ -116,6 +121,7 @@ fn an_emptied_bucket_is_a_problem_that_no_command_hides() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
 fn a_store_that_was_on_another_disk_stays_a_problem_until_it_is_probed() -> Result<()> {
     let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0")])?;
     run(&stack, "volume create home")?;

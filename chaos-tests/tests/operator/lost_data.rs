@@ -34,6 +34,7 @@ fn lost_file_data_is_reported_without_a_read_until_it_is_back() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
 fn verify_a_probe_and_a_new_leader_check_the_store_at_once() -> Result<()> {
     let mut stack = Stack::start(ONE)?;
     run(&stack, "volume create home")?;

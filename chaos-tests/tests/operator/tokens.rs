@@ -19,6 +19,7 @@ fn survives_a_kill(stack: &Stack, name: &str) -> Result<()> {
 
 /// Checks: SEMANTICS rotation.
 #[test]
+#[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
 fn a_mount_outlives_its_token_and_says_so() -> Result<()> {
     let mut stack = Stack::start(ONE)?;
     run(&stack, "volume create home")?;
@@ -78,6 +79,7 @@ fn no_token_is_sent_to_a_tls_cluster_without_its_ca() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
 fn a_mount_is_not_upgraded_with_the_ca_of_another_cluster() -> Result<()> {
     let mut stack = Stack::start_prepared(ONE, &[], |dir| Ok(fusefs_wire::init(dir.root())?), |s3| Ok(s3.to_owned()))?;
     run(&stack, "volume create home")?;
@@ -94,6 +96,7 @@ fn a_mount_is_not_upgraded_with_the_ca_of_another_cluster() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
 fn a_mount_that_lacks_the_ca_of_its_restarted_cluster_names_the_file() -> Result<()> {
     let mut stack = Stack::start(ONE)?;
     run(&stack, "volume create home")?;

@@ -43,6 +43,7 @@ fn merge(stack: &mut Stack, [x, y]: [&String; 2], [before, late, meanwhile]: [&s
 
 /// Checks: SEMANTICS late-changes.
 #[test]
+#[ignore = "full: a rare conflict across partitions"]
 fn a_removed_directory_returns_into_a_parent_in_another_partition() -> Result<()> {
     let (mut stack, dirs) = spread()?;
     let (scratch, own) = (&dirs[0][0], &dirs[0][1]);
@@ -57,6 +58,7 @@ fn a_removed_directory_returns_into_a_parent_in_another_partition() -> Result<()
 
 /// Checks: SEMANTICS late-changes.
 #[test]
+#[ignore = "full: a rare conflict across partitions"]
 fn the_source_of_a_copy_stays_if_another_partition_has_left_the_copy_out() -> Result<()> {
     let (mut stack, dirs) = spread()?;
     let (to, from) = (&dirs[0][0], &dirs[1][0]);

@@ -97,6 +97,7 @@ fn lines(known: &Known) -> Vec<(bool, Vec<OsString>)> {
 }
 
 #[test]
+#[ignore = "full: starts the program for thousands of command lines"]
 fn no_command_line_makes_the_program_panic_or_babble() {
     let home = Home::new();
     let mut known = Vec::new();

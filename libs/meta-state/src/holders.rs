@@ -541,6 +541,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full: fills a large table"]
     fn a_full_table_costs_questions_only() {
         let mut h = leader(vec![]);
         h.open(B, Ino(1), 1).unwrap();

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "full: damages each kind of object in turn"]
 fn damaged_objects_give_eio_and_a_path_and_damaged_points_are_noticed() -> Result<()> {
     for options in [BOTH, " --encrypt first", " --compress zstd"] {
         let (mut stack, _gate, _keys) = start(ONE, options, &[])?;

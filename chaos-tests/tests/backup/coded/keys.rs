@@ -14,6 +14,7 @@ fn opens(stack: &Stack, keys: &KeyDir, name: &str) -> bool {
 }
 
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn mistakes_with_keys_are_named_and_lose_nothing() -> Result<()> {
     let (mut stack, _gate, keys) = start(ONE, BOTH, &[])?;
     let (bucket, before) = (url(&stack), stack.objects()?);
@@ -63,6 +64,7 @@ fn mistakes_with_keys_are_named_and_lose_nothing() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn a_destination_takes_the_copies_of_one_coding() -> Result<()> {
     let (stack, _gate, keys) = start(ONE, BOTH, &[])?;
     run(&stack, &format!("store add plain {}/plain", url(&stack)))?;
@@ -82,6 +84,7 @@ fn a_destination_takes_the_copies_of_one_coding() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn a_key_that_another_store_needs_is_named_and_its_loss_spares_the_rest() -> Result<()> {
     let (mut stack, _gate, keys) = start(ONE, BOTH, &[])?;
     let bucket = url(&stack);
@@ -109,6 +112,7 @@ fn a_key_that_another_store_needs_is_named_and_its_loss_spares_the_rest() -> Res
 }
 
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn an_insecure_master_refuses_a_new_store_but_rescues_one_whose_key_is_lost() -> Result<()> {
     let (mut stack, _gate, keys) = start(ONE, BOTH, &[])?;
     run(&stack, "snapshot create work saved --now")?;
@@ -138,6 +142,7 @@ fn an_insecure_master_refuses_a_new_store_but_rescues_one_whose_key_is_lost() ->
 }
 
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn a_refused_copy_from_a_restored_cluster_leaves_the_key_of_its_destination() -> Result<()> {
     let (mut stack, _gate, keys) = start(ONE, BOTH, &[])?;
     let bucket = url(&stack);
@@ -155,6 +160,7 @@ fn a_refused_copy_from_a_restored_cluster_leaves_the_key_of_its_destination() ->
 }
 
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn a_removed_store_keeps_the_keyring_of_its_backups() -> Result<()> {
     let (mut stack, _gate, keys) = start(ONE, BOTH, ENV)?;
     let tree = stack.mount("work", &[]).and_then(|mount| fill(stack.at(mount), "first"))?;
@@ -167,6 +173,7 @@ fn a_removed_store_keeps_the_keyring_of_its_backups() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn an_empty_store_with_a_lost_key_stays_for_the_rescue_of_its_copies() -> Result<()> {
     let (stack, _gate, keys) = start(ONE, BOTH, &[])?;
     let copy = format!("{}/copy", url(&stack));
@@ -202,6 +209,7 @@ fn die_in_rekey(stack: &mut Stack, keys: &KeyDir, steps: &Path, step: &str) -> R
 
 /// Checks: PROTOCOL 104.
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn a_logged_key_opens_the_bucket_unless_a_bug_is_planted() -> Result<()> {
     for bug in ["", "keyring-after-log"] {
         let steps = scratch()?;
@@ -215,6 +223,7 @@ fn a_logged_key_opens_the_bucket_unless_a_bug_is_planted() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn an_interrupted_rescue_from_a_lost_key_can_be_repeated() -> Result<()> {
     let steps = scratch()?;
     let (mut stack, _gate, keys) = start(ONE, BOTH, &[("FUSEFS_PLANT_REKEY", steps.path().to_str().unwrap())])?;
@@ -229,6 +238,7 @@ fn an_interrupted_rescue_from_a_lost_key_can_be_repeated() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn points_that_are_copied_into_a_new_store_keep_their_own_key() -> Result<()> {
     let (mut stack, _gate, _keys) = start(ONE, BOTH, &[])?;
     stack.mount("work", &[])?;
@@ -246,6 +256,7 @@ fn points_that_are_copied_into_a_new_store_keep_their_own_key() -> Result<()> {
 
 /// Checks: PROTOCOL 104.
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn a_leader_may_die_or_pause_in_a_key_change_under_two_mounts() -> Result<()> {
     let steps = scratch()?;
     let (mut stack, gate, keys) = start(THREE, BOTH, &[("FUSEFS_PLANT_REKEY", steps.path().to_str().unwrap())])?;
@@ -289,6 +300,7 @@ fn a_leader_may_die_or_pause_in_a_key_change_under_two_mounts() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn dev_keeps_its_settings_and_asks_for_its_key() -> Result<()> {
     let script = r#"mkdir m; export HOME=$PWD; "$0" key create a; "$0" key create b
         serve() { "$0" dev m --data-dir d "$@" >log 2>&1 &
@@ -307,6 +319,7 @@ fn dev_keeps_its_settings_and_asks_for_its_key() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare mistake with keys, on a cluster of its own"]
 fn a_coded_store_on_an_empty_mount_point_is_not_removed() -> Result<()> {
     let ((stack, _gate, _keys), disks) = (start(ONE, BOTH, &[])?, scratch()?);
     let (place, away) = (disks.path().join("store"), disks.path().join("away"));

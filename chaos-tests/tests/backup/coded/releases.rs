@@ -5,6 +5,7 @@ use fusefs_chaos_tests::{shell::sh, stack::program};
 
 /// Checks: PROTOCOL 103.
 #[test]
+#[ignore = "full: builds an earlier release"]
 fn earlier_releases_are_refused_before_any_upload() -> Result<()> {
     let (mut stack, gate, _keys) = start(ONE, BOTH, &[])?;
     run(&stack, "snapshot create work saved --now")?;

@@ -64,6 +64,7 @@ fn leaks(options: &str) -> Result<[Vec<&'static str>; 2]> {
 
 /// Checks: PROTOCOL 103.
 #[test]
+#[ignore = "full: searches all requests, disks and output"]
 fn marked_text_is_in_no_request_and_no_cache_file() -> Result<()> {
     assert_eq!(leaks(" --encrypt first")?, [[""; 0]; 2]);
     assert_eq!(leaks("")?, [&MARKS[..], &["staged", "large"]]);
@@ -94,6 +95,7 @@ fn a_decoder_from_the_manual_opens_stored_objects() -> Result<()> {
 
 /// Checks: PROTOCOL 104.
 #[test]
+#[ignore = "full: searches all requests, disks and output"]
 fn no_key_is_on_a_disk_or_in_any_output_unless_a_bug_is_planted() -> Result<()> {
     for bug in ["", "key-in-log"] {
         let (mut stack, _gate, keys) = start(ONE, BOTH, &[("FUSEFS_PLANT", bug), ("FUSEFS_LOG", "debug")])?;

@@ -15,6 +15,7 @@ fn under_way(stack: &Stack, lake: &SourceBucket, line: &str, requests: u64) -> R
 
 /// Checks: SEMANTICS imported-files.
 #[test]
+#[ignore = "full: waits out failures of a source or a server"]
 fn random_writes_on_two_mounts_survive_copies_and_kills() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, Shape { masters: 3, metanodes: 3 }, ENV)?;
     let (mut rng, mut local) = (Rng::new(1, 1), Vec::from_iter((0..12).map(|n| random(n, 9 << 20))));
@@ -61,6 +62,7 @@ fn random_writes_on_two_mounts_survive_copies_and_kills() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: waits out failures of a source or a server"]
 fn an_importer_may_die_or_pause_and_readers_outwait_an_outage() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[])?;
     lake.put("[1-7]/[1-300]", "data")?;
@@ -90,6 +92,7 @@ fn an_importer_may_die_or_pause_and_readers_outwait_an_outage() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: waits out failures of a source or a server"]
 fn an_import_outwaits_a_partition_that_only_its_final_count_needs() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, Shape { masters: 1, metanodes: 3 }, NO_BACKUPS)?;
     lake.put("file", "data")?;
@@ -107,6 +110,7 @@ fn an_import_outwaits_a_partition_that_only_its_final_count_needs() -> Result<()
 }
 
 #[test]
+#[ignore = "full: waits out failures of a source or a server"]
 fn mounts_and_leaders_follow_a_source_that_moves_or_lacks_an_object_for_a_while() -> Result<()> {
     let ((mut stack, old), new) = (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, SourceBucket::start(S3Kind::Versitygw)?);
     [&old, &new].iter().try_for_each(|lake| lake.put("{a,b,c}/f", "data"))?;
@@ -123,6 +127,7 @@ fn mounts_and_leaders_follow_a_source_that_moves_or_lacks_an_object_for_a_while(
 }
 
 #[test]
+#[ignore = "full: waits out failures of a source or a server"]
 fn a_missing_credential_is_named_and_waited_for() -> Result<()> {
     let keys = coded::KeyDir::new()?;
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[keys.variable()])?;
@@ -143,6 +148,7 @@ fn a_missing_credential_is_named_and_waited_for() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: waits out failures of a source or a server"]
 fn the_lost_object_of_an_edited_file_in_the_trash_can_be_given_up() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.put("{lost,kept}", "data")?;
@@ -160,6 +166,7 @@ fn the_lost_object_of_an_edited_file_in_the_trash_can_be_given_up() -> Result<()
 }
 
 #[test]
+#[ignore = "full: waits out failures of a source or a server"]
 fn a_source_that_hangs_spares_other_files() -> Result<()> {
     let ((mut stack, lake), own) = (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, random(1, 9 << 20));
     stack.mount("work", &[])?;
@@ -179,6 +186,7 @@ fn a_source_that_hangs_spares_other_files() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: waits out failures of a source or a server"]
 fn a_removal_of_the_source_beside_an_import_leaves_no_unreadable_file() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.put("file", "data")?;
@@ -196,6 +204,7 @@ fn a_removal_of_the_source_beside_an_import_leaves_no_unreadable_file() -> Resul
 }
 
 #[test]
+#[ignore = "full: waits out failures of a source or a server"]
 fn a_source_stays_for_the_pending_last_backup_of_a_deleted_volume() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[])?;
     lake.put("file", "data")?;
@@ -212,6 +221,7 @@ fn a_source_stays_for_the_pending_last_backup_of_a_deleted_volume() -> Result<()
 }
 
 #[test]
+#[ignore = "full: waits out failures of a source or a server"]
 fn the_files_of_a_deleted_bucket_are_named_and_stay() -> Result<()> {
     let (stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.put("lost", "data")?;

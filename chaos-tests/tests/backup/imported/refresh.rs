@@ -48,6 +48,7 @@ fn a_refresh_follows_the_source_and_keeps_what_users_made() -> Result<()> {
 
 /// Checks: PROTOCOL 107.
 #[test]
+#[ignore = "full: a rare race of a refresh"]
 fn a_paused_writer_keeps_its_file_through_a_failover_unless_a_bug_is_planted() -> Result<()> {
     for bug in ["", "supersedes-open"] {
         let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[("FUSEFS_PLANT", bug)])?;
@@ -73,6 +74,7 @@ fn a_paused_writer_keeps_its_file_through_a_failover_unless_a_bug_is_planted() -
 
 /// Checks: PROTOCOL 106; SEMANTICS imported-files.
 #[test]
+#[ignore = "full: needs MinIO or rclone"]
 fn a_replaced_object_gives_old_bytes_or_eio_unless_a_bug_is_planted() -> Result<()> {
     for kind in [S3Kind::Versitygw, S3Kind::Minio, S3Kind::Rclone] {
         let ((mut stack, lake), [old, new]) =
@@ -109,6 +111,7 @@ fn a_replaced_object_gives_old_bytes_or_eio_unless_a_bug_is_planted() -> Result<
 }
 
 #[test]
+#[ignore = "full: a rare race of a refresh"]
 fn a_replaced_file_does_not_take_the_writes_of_a_dead_mount_with_it() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.put("file", "old")?;
@@ -132,6 +135,7 @@ fn a_replaced_file_does_not_take_the_writes_of_a_dead_mount_with_it() -> Result<
 }
 
 #[test]
+#[ignore = "full: a rare race of a refresh"]
 fn a_replaced_object_leaves_an_open_file_in_a_delegated_directory_alone() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.keep_versions()?;

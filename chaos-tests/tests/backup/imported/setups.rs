@@ -1,9 +1,11 @@
 //! Imports beside limits, restores, credentials, earlier releases and `fusefs dev`.
 
 use super::*;
+use fusefs_chaos_tests::stack::MountedClient;
 use nix::sys::signal::Signal;
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn limits_stop_an_import_and_a_restore_brings_its_source_back() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.put("[1-9]", random(1, 1 << 20))?;
@@ -54,6 +56,7 @@ fn limits_stop_an_import_and_a_restore_brings_its_source_back() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: needs MinIO or rclone"]
 fn minio_pins_versions_and_issues_temporary_credentials() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Minio, ONE, NO_BACKUPS)?;
     let sts = &lake.minio.as_ref().context("no MinIO")?.endpoint;
@@ -74,6 +77,7 @@ fn minio_pins_versions_and_issues_temporary_credentials() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: builds an earlier release"]
 fn the_last_release_never_meets_an_imported_file() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.put("file", "data")?;
@@ -81,11 +85,12 @@ fn the_last_release_never_meets_an_imported_file() -> Result<()> {
     stack.mount("work", &[])?;
     says(&stack, 1, "import lake work", "upgrade these mounts first")?;
 
-    stack.clients[0].child.signal(Signal::SIGSTOP)?;
+    let old_mount = stack.clients[0].serving()?;
+    MountedClient::signal(&old_mount, Signal::SIGSTOP)?;
     ensure!(stack.servers.masters[0].kill());
     stack.servers.masters[0].start()?;
     let paused = says(&stack, 1, "import lake work", "may be too old");
-    stack.clients[0].child.signal(Signal::SIGCONT)?;
+    MountedClient::signal(&old_mount, Signal::SIGCONT)?;
     paused?;
     says(&stack, 1, "import lake work", "upgrade these mounts first").context("after a failover")?;
     stack.clients[0].stop()?;
@@ -96,6 +101,7 @@ fn the_last_release_never_meets_an_imported_file() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn dev_imports_once() -> Result<()> {
     let (lake, dir) = (SourceBucket::start(S3Kind::Versitygw)?, fusefs_chaos_tests::stack::scratch()?);
     lake.put("{kept,removed}", "data")?;
@@ -112,6 +118,7 @@ fn dev_imports_once() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn a_new_source_needs_its_credential_on_every_master() -> Result<()> {
     let (most, one) = (coded::KeyDir::new()?, coded::KeyDir::new()?);
     let (mut stack, lake) = start(S3Kind::Versitygw, Shape { masters: 3, metanodes: 1 }, &[most.variable()])?;
@@ -141,6 +148,7 @@ fn a_new_source_needs_its_credential_on_every_master() -> Result<()> {
 /// The archive has a source, the stopped `fusefs dev` that imported it, and its tree as `files`, which a snapshot has
 /// too. The copy of an edited file is still queued. Its records name /srv and the source's port.
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn the_first_imports_are_read() -> Result<()> {
     let script = r#"tar --xattrs -xf "$1/tests/fixtures/imported-1.tar.xz"; mount --bind . /srv; cd /srv
         export HOME=$PWD AWS_ACCESS_KEY_ID=rootkey AWS_SECRET_ACCESS_KEY=rootsecret; trap 'kill $(jobs -p); wait' EXIT
@@ -158,6 +166,7 @@ fn the_first_imports_are_read() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn commands_name_all_that_still_needs_a_bucket() -> Result<()> {
     let ((mut stack, lake), other) =
         (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, SourceBucket::start(S3Kind::Versitygw)?);
@@ -181,6 +190,7 @@ fn commands_name_all_that_still_needs_a_bucket() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn a_key_that_two_pages_have_counts_once() -> Result<()> {
     let (stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.put("[0-1000]", "")?;
@@ -189,6 +199,7 @@ fn a_key_that_two_pages_have_counts_once() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn no_key_is_left_out_after_a_page_that_ends_at_an_old_version() -> Result<()> {
     let (stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.put("[1000-1599]", "")?;
@@ -202,6 +213,7 @@ fn no_key_is_left_out_after_a_page_that_ends_at_an_old_version() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn the_backups_of_a_removed_store_are_said_to_need_their_source() -> Result<()> {
     let (stack, lake) = start(S3Kind::Versitygw, ONE, ENV)?;
     lake.put("file", "data")?;
@@ -215,6 +227,7 @@ fn the_backups_of_a_removed_store_are_said_to_need_their_source() -> Result<()> 
 
 /// Without later backups, a restore starts from that point.
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn a_source_stays_for_the_base_of_a_clone() -> Result<()> {
     let (stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.put("file", "data")?;
@@ -233,6 +246,7 @@ fn a_source_stays_for_the_base_of_a_clone() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn a_store_with_the_bucket_name_of_a_source_is_restored() -> Result<()> {
     let mut stack = Stack::start_with(ONE, NO_BACKUPS)?;
     let (own, lake) = (SourceBucket::start(S3Kind::Versitygw)?, SourceBucket::start(S3Kind::Versitygw)?);
@@ -246,6 +260,7 @@ fn a_store_with_the_bucket_name_of_a_source_is_restored() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn neither_a_damaged_catalog_nor_a_partial_restore_hides_what_needs_a_source() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.put("file", "data")?;
@@ -269,6 +284,7 @@ fn neither_a_damaged_catalog_nor_a_partial_restore_hides_what_needs_a_source() -
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn a_listing_goes_on_behind_a_folder_object() -> Result<()> {
     let (stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     lake.keep_versions()?;
@@ -279,6 +295,7 @@ fn a_listing_goes_on_behind_a_folder_object() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn a_complete_point_does_not_give_way_to_one_with_a_lost_object() -> Result<()> {
     let ((mut stack, lake), out) = (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, tempfile::tempdir()?);
     let (copy, replace) =
@@ -316,6 +333,7 @@ fn a_complete_point_does_not_give_way_to_one_with_a_lost_object() -> Result<()> 
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn a_source_name_that_was_used_twice_leaves_out_only_the_older_volume() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
     let copy = format!("{}/copy", url(&stack));
@@ -344,6 +362,7 @@ fn a_source_name_that_was_used_twice_leaves_out_only_the_older_volume() -> Resul
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn a_copy_keeps_a_snapshot_whose_replacement_has_lost_an_object() -> Result<()> {
     let ((stack, lake), out) = (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, tempfile::tempdir()?);
     let (copy, replace) =
@@ -362,6 +381,7 @@ fn a_copy_keeps_a_snapshot_whose_replacement_has_lost_an_object() -> Result<()> 
 }
 
 #[test]
+#[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn a_source_that_does_not_respond_hides_no_loss_of_another() -> Result<()> {
     let ((stack, lake), pond) = (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, SourceBucket::start(S3Kind::Versitygw)?);
     let replace = "snapshot create work nightly --now --replace";

@@ -129,6 +129,7 @@ async fn files_are_fetched_in_one_round_again_when_a_program_reads_beyond_their_
 
 /// The limits are 1.5 times the round trips of read-ahead that ignores waste.
 #[tokio::test(start_paused = true)]
+#[ignore = "full: simulates reads of many files"]
 async fn caution_costs_a_program_that_reads_everything_few_round_trips() {
     for (directories, files_each, size, most) in
         [(1, 1024, 300_000, [139, 151]), (1, 60, 3 * MIB, [33, 31]), (10, 50, 300_000, [85, 76])]

@@ -468,6 +468,7 @@ fn a_large_directory_that_changes_while_it_is_counted_is_no_damage() {
 }
 
 #[test]
+#[ignore = "full: fills a large table"]
 fn answers_come_in_pages() {
     let mut v = MadeUp::new();
     let files = limits::CHECK_ROWS_MAX as u64 + 10;

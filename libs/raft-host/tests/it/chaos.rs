@@ -342,6 +342,7 @@ fn chaos_loses_nothing_and_reads_nothing_stale() {
 }
 
 #[test]
+#[ignore = "full: a long random run"]
 fn chaos_among_moving_replicas_loses_nothing_and_reads_nothing_stale() {
     let seeds = match number("FUSEFS_SEED") {
         Some(seed) => seed..seed + 1,
@@ -393,6 +394,7 @@ fn caught(planted: Planted) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "full: a long random run"]
 fn planted_bugs_are_caught() {
     let resume = Planted { resume_leader: true, ..Planted::default() };
     let early = Planted { ack_before_sync: true, ..Planted::default() };

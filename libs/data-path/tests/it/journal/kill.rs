@@ -443,6 +443,7 @@ fn script(seed: u64) -> Vec<Op> {
 /// One kill at every write to the journal's files (records, segment heads, headers), before it, within it, after it.
 /// Checks: PROTOCOL 40.
 #[test]
+#[ignore = "full: repeats a run for each write"]
 fn a_kill_at_every_write() {
     let ops = script(0);
     let all = check(&ops, 3, 0, None).writes;

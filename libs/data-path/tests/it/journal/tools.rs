@@ -101,8 +101,8 @@ fn other_versions_are_refused_before_anything_is_touched() {
 
 /// The other process of the next test.
 #[test]
-#[ignore = "started by the next test"]
-fn lock_holder() {
+#[ignore = "child: started by the next test"]
+fn child_holds_lock() {
     let path = std::env::var_os(LOCK_ME).expect("the file to lock");
     let file = OpenOptions::new().read(true).write(true).open(path).expect("open");
     Journal::lock(&file).expect("lock");
@@ -117,7 +117,7 @@ fn the_lock_is_free_when_its_holder_is_dead() {
     let dir = tempfile::tempdir_in("/var/tmp").expect("tempdir");
     let files = journal::create_files(dir.path(), 4, FILE).expect("create");
     let mut child = Command::new(std::env::current_exe().expect("test binary"))
-        .args(["--exact", "journal::tools::lock_holder", "--ignored", "--nocapture"])
+        .args(["--exact", "journal::tools::child_holds_lock", "--ignored", "--nocapture"])
         .env(LOCK_ME, dir.path().join("journal.0"))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

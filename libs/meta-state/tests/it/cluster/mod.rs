@@ -251,6 +251,7 @@ proptest! {
     #![proptest_config(config(2000))]
     /// Checks: SEMANTICS quotas.
     #[test]
+    #[ignore = "full: a long random run"]
     fn inodes_are_in_the_tree_of_their_directory(seed in any::<u64>(), scripts in quota_scripts()) {
         if let Err(e) = run_raised(seed, &scripts, Faults::default()) {
             panic!("seed {seed:#x}: {e}");
@@ -335,6 +336,7 @@ fn checks_come_to_an_end_while_partitions_work() {
 /// The check that goes page by page sees damage whenever the one in memory does: damage that is sure, and what planted
 /// bugs do to volumes.
 #[test]
+#[ignore = "full: a long random run"]
 fn both_checks_find_the_same_volumes_damaged() {
     for (seed, scripts) in cases(50, prop_oneof![scripts(), move_scripts()]) {
         let mut c = cluster(seed, &scripts, Faults::default());
@@ -592,6 +594,7 @@ proptest! {
 /// The cases of `delegates_and_others_see_one_tree` reach what they are meant to reach.
 /// Checks: PROTOCOL 68.
 #[test]
+#[ignore = "full: a long random run"]
 fn delegations_begin_and_end_in_all_ways() {
     let mut all: BTreeMap<String, u64> = BTreeMap::new();
     for (seed, scripts) in cases(500, delegate_scripts()) {
@@ -642,6 +645,7 @@ fn changes_by_others_in_a_delegated_directory_are_noticed() {
 
 /// Checks: PROTOCOL 70.
 #[test]
+#[ignore = "full: a long random run"]
 fn a_grant_over_the_locks_of_a_transaction_is_noticed() {
     is_noticed((Faults { rash_grants: true, ..Faults::default() }, None));
 }
