@@ -409,3 +409,16 @@ fn troubleshooting_quotes_messages_as_the_code_has_them() {
         assert_eq!(missing, None, "no text of the program has this part of: {message}");
     }
 }
+
+#[test]
+fn the_page_of_releases_has_the_feature_levels_of_the_code() {
+    let source = read("libs/cluster-state/src/level.rs");
+    let (_, rest) = source.split_once("pub const LEVEL: u32 = ").unwrap();
+    let masters: u32 = rest.split(';').next().unwrap().parse().unwrap();
+    let (partitions, page) = (fusefs_meta_state::LEVEL, read("docs/upgrading/releases.md"));
+    let current = format!("| this version | {masters} | {partitions} |");
+    assert!(page.lines().any(|line| line == current), "docs/upgrading/releases.md lacks the row {current}");
+    let (_, table) = page.split_once("\n## Feature levels\n").unwrap();
+    let levels: Vec<u32> = table.lines().filter_map(|row| row.split('|').nth(1)?.trim().parse().ok()).collect();
+    assert_eq!(levels, (2..=masters.max(partitions)).collect::<Vec<_>>(), "each level needs a row");
+}
