@@ -11,12 +11,14 @@ use fusefs_mount_host::{
     control::{Processes, processes},
     dirs,
     point::Unmounter,
+    sys,
 };
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use std::{
+    os::fd::AsFd,
     path::{Path, PathBuf},
     process::{Command, Output},
     time::Duration,
@@ -355,8 +357,13 @@ impl MountedClient {
     fn kill_family(&self) -> bool {
         let mut served = false;
         for dir in dirs::find(&self.mountpoint) {
-            let p = processes(&dir);
-            served |= p.client.or(p.supervisor).is_some(); // a frozen mount does not name its client
+            let mut p = processes(&dir);
+            // A frozen keeper or supervisor does not name the client, but the kernel knows who listens on its socket.
+            p.client = p.client.or_else(|| {
+                let socket = sys::connect_to(&dirs::client_socket(&dir)).ok()?;
+                sys::peer(socket.as_fd()).ok().map(|(pid, _)| pid).filter(|pid| *pid != 0)
+            });
+            served |= p.client.or(p.supervisor).is_some();
             for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
                 for pid in [p.supervisor, p.keeper, p.client].into_iter().flatten() {
                     let _ = kill(Pid::from_raw(pid as i32), signal); // gone already

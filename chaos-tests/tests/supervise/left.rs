@@ -4,12 +4,13 @@ use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     remount::{Remounts, compare, content},
     replay::proxy::GateMode,
-    stack::eventually,
+    stack::{MountedClient, eventually},
 };
 use fusefs_mount_host::{
     dirs::{self, places},
     point::Unmounter,
 };
+use nix::sys::signal::Signal;
 use std::{fs, io::Write, path::Path, time::Duration};
 
 const FILES: &[&str] = &["a", "b", "c"];
@@ -37,6 +38,26 @@ fn a_mount_waits_for_an_earlier_one_that_still_writes() -> Result<()> {
     compare(&point, FILES, 1)?;
     all.stack.fusefs(&["umount", point.to_str().context("path")?])?;
     ensure!(!dirs::default_state(&point)?.join("journal.0").exists(), "a journal is left");
+    Ok(())
+}
+
+/// The kernel resumes a stopped client when its parent dies. An adopted client is not the supervisor's child, so it stays
+/// frozen, with the journal's lock, unless it is killed itself.
+#[test]
+fn a_frozen_mount_that_was_adopted_is_killed_whole_and_mounted_again() -> Result<()> {
+    let mut stack = super::stack("adopted", &[], &[])?;
+    fs::write(stack.at(0).join("file"), "kept")?;
+    let mount = &mut stack.clients[0];
+    let first = mount.serving()?;
+    super::sigkill(first.supervisor)?;
+    eventually(SOON, || Ok(mount.serving()?.supervisor != first.supervisor))?;
+    let adopted = mount.serving()?;
+    ensure!(adopted.client == first.client, "the client was not adopted");
+    MountedClient::signal(&adopted, Signal::SIGSTOP)?;
+    ensure!(mount.kill());
+    eventually(SOON, || Ok(!adopted.client.is_some_and(super::runs))).context("the frozen client is left")?;
+    mount.start()?;
+    ensure!(fs::read_to_string(mount.mountpoint.join("file"))? == "kept");
     Ok(())
 }
 
