@@ -17,6 +17,9 @@ jobs:
       - run: sudo -E env "PATH=$PATH" bash .ci/run
       # The cache is saved without root.
       - run: sudo chown -R "$USER" target/tools
+      - uses: actions/upload-artifact@v4
+        if: failure() || cancelled()
+        with: { name: swarm history, path: target/nextest/swarm, if-no-files-found: ignore }
   mac:
     runs-on: macos-latest
     timeout-minutes: 45

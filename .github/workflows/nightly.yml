@@ -25,6 +25,9 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: ${{ matrix.command }}
         env: { CARGO_INCREMENTAL: "0" }
+      - uses: actions/upload-artifact@v4
+        if: failure() || cancelled()
+        with: { name: "swarm history of ${{ matrix.name }}", path: target/nextest/swarm, if-no-files-found: ignore }
   kind:
     strategy:
       fail-fast: false

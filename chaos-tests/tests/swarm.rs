@@ -12,11 +12,13 @@ mod imports;
 mod oracle;
 mod races;
 mod rounds;
+mod run_log;
 pub mod world;
 
 use anyhow::{Context, Result, ensure};
 use choices::{Choice, Coverage, draw};
 use fusefs_chaos_tests::{replay::now_ns, wires::Network};
+use run_log::RunLog;
 use std::time::SystemTime;
 
 /// Seeds of the default tier. None has a mount of the last release, which only the full tier builds.
@@ -37,9 +39,11 @@ pub fn run_seeds(mut next: impl FnMut(&Coverage) -> Option<u64>) -> Result<Cover
     let mut coverage = Coverage::default();
     while let Some(seed) = next(&coverage) {
         println!("seed {seed}: {:?}", draw(seed));
-        let replay = || format!("seed {seed}; replay: FUSEFS_SWARM_SEED={seed} scripts/test --full swarm::seeds");
+        let replay = format!("seed {seed}; replay: FUSEFS_SWARM_SEED={seed} scripts/test --full swarm::seeds");
+        let log = RunLog::create(&RunLog::directory(), seed, &format!("{replay}\n{:?}", draw(seed)))?;
         let began = now_ns();
-        let tally = rounds::run(network, seed).with_context(replay)?;
+        let result = rounds::run(network, seed, &log);
+        let tally = log.finish(result).context(replay)?;
         let unused: Vec<Choice> = draw(seed).into_iter().filter(|choice| !tally.has(*choice)).collect();
         println!("  {} calls in {} s; drawn in vain: {unused:?}", tally.calls, (now_ns() - began) / 1_000_000_000);
         coverage.add(&tally);

@@ -4,6 +4,7 @@ use super::{
     calls::{Call, Data, Locking, Writing},
     choices::{Choices, Idiom, Setup, Size, Tally, pick},
     oracle::{Oracle, Seat, stem},
+    run_log::RunLog,
 };
 use anyhow::{Context, Result};
 use fusefs_chaos_tests::replay::{Rng, nemesis::pause, now_ns};
@@ -40,13 +41,14 @@ pub struct Player {
     file: &'static str,
     /// Lines, each with the stem that it concerns.
     history: VecDeque<(char, String)>,
+    log: RunLog,
     began: u64,
 }
 
 impl Player {
-    pub fn new(seed: u64, choices: Choices, oracle: Oracle) -> Player {
+    pub fn new(seed: u64, choices: Choices, oracle: Oracle, log: RunLog) -> Player {
         let (tally, seat, history) = Default::default();
-        Player { oracle, tally, rng: Rng::new(seed, 1), choices, seat, file: FILES[0], history, began: now_ns() }
+        Player { oracle, tally, rng: Rng::new(seed, 1), choices, seat, file: FILES[0], history, log, began: now_ns() }
     }
 
     /// Adds a line to the history. Those of the stem `/` concern all files.
@@ -54,7 +56,9 @@ impl Player {
         if self.history.len() == HISTORY.0 {
             self.history.pop_front();
         }
-        self.history.push_back((stem, format!("{:8.3} {line}", self.seconds())));
+        let line = format!("{:8.3} {line}", self.seconds());
+        self.log.append(&line);
+        self.history.push_back((stem, line));
     }
 
     /// Time since the first round.

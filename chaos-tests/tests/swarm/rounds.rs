@@ -5,6 +5,7 @@ use super::{
     idioms::{DIRS, Player, draw_data},
     oracle::Oracle,
     races::Contest,
+    run_log::RunLog,
     world::{SOON, SwarmWorld, spills},
 };
 use anyhow::{Context, Result, anyhow};
@@ -33,12 +34,18 @@ const STEPS: (usize, usize) = (20, 200);
 const LEASE_WAITS: &str = "fusefs_read_lease_waits_total";
 
 /// Runs a seed, and returns what it has exercised.
-pub fn run(network: Network, seed: u64) -> Result<Tally> {
+pub fn run(network: Network, seed: u64, log: &RunLog) -> Result<Tally> {
     let choices = draw(seed);
     let mut world = SwarmWorld::start(network, &choices).context("setting up")?;
-    let mut player = Player::new(seed, choices.clone(), Oracle::new(&world.local)?);
+    let mut player = Player::new(seed, choices.clone(), Oracle::new(&world.local)?, log.clone());
     let result = all_rounds(&mut world, &mut player, &choices, &mut Rng::new(seed, 2))
         .and_then(|()| world.end().with_context(|| format!("at the end, {}", player.history('/'))));
+    if result.is_err() {
+        let clients = world.stack.clients.iter().map(|client| &client.child);
+        for child in world.stack.servers.masters.iter().chain(&world.stack.servers.metanodes).chain(clients) {
+            log.append(&format!("the log of {} ends with:\n{}", child.name(), child.log_tail()));
+        }
+    }
     if let (Err(_), Ok(logs)) = (&result, std::env::var("FUSEFS_CHAOS_LOGS")) {
         sh(world.stack.dir.root(), "cp", &["-rT", "log", &format!("{logs}/swarm-{seed}")])?;
     }
@@ -91,6 +98,7 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
             world.strike(event, seat, rng).with_context(|| player.history('/')).context(title)?;
         }
     }
+    player.record('/', "the end");
     println!("  {:5.1} s: the end", player.seconds());
     Ok(())
 }
