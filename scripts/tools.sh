@@ -20,6 +20,7 @@ tool_source() {
     rclone)        echo "go github.com/rclone/rclone@v1.73.3 rclone=1.73.3";;
     fusefs-12efeeca) echo "release 12efeeca";;
     fusefs-9895f1cd) echo "release 9895f1cd+s3";;
+    fusefs-c150cddf) echo "release c150cddf+s3,zstd";;
     *) die "no such tool: $1";;
   esac
 }

@@ -1,6 +1,7 @@
 //! What earlier versions have written to disks is read: the directories of a master and a metanode, objects, and the
 //! journal of a mount that was killed. `scripts/make-format-fixture` makes the archives, and says what is in them.
 
+mod encrypted;
 mod full;
 mod points;
 
@@ -30,6 +31,22 @@ const PLAIN: [&str; 2] = ["formats-1.tar.xz", "formats-2.tar.xz"];
 const RELEASED: &str = "formats-3.tar.xz";
 /// The archive of release 9895f1cd, which also has a volume with restore points. The module `points` reads it.
 const WITH_POINTS: &str = "formats-4.tar.xz";
+/// The archive of release c150cddf, which has all that in an encrypted store, and imported files. The module
+/// `encrypted` reads it.
+const ENCRYPTED: &str = "formats-5.tar.xz";
+
+fn archive(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
+}
+
+/// The servers of the unpacked archive, not yet started.
+fn servers_of(dir: &ClusterDir, program: &Path, env: &[(String, String)]) -> Result<ProcessCluster> {
+    let mut env = env.to_vec();
+    if encrypted::is_unpacked() {
+        env.extend(encrypted::variables());
+    }
+    ProcessCluster::new(dir, program, &env)
+}
 
 /// Checks: SEMANTICS earlier-releases.
 #[test]
@@ -38,7 +55,7 @@ fn what_earlier_versions_have_written_is_read() -> Result<()> {
     let found = fs::read_dir(&fixtures).with_context(|| format!("listing {}", fixtures.display()))?;
     let mut archives: Vec<PathBuf> = found.flatten().map(|e| e.path()).collect();
     archives.retain(|a| a.file_name().is_some_and(|n| n.as_encoded_bytes().starts_with(b"formats-")));
-    archives.retain(|a| !a.ends_with(WITH_POINTS));
+    archives.retain(|a| !a.ends_with(WITH_POINTS) && !a.ends_with(ENCRYPTED));
     archives.sort();
     for name in PLAIN.into_iter().chain([RELEASED]) {
         ensure!(archives.contains(&fixtures.join(name)), "no {name} in {}", fixtures.display());
@@ -56,7 +73,7 @@ fn read(archive: &Path) -> Result<()> {
         check_contents(&dir)?;
     }
     let grace = ("FUSEFS_OBJECT_GRACE_MS".to_owned(), "1000".to_owned());
-    let mut servers = ProcessCluster::new(&dir, &program, &[grace])?;
+    let mut servers = servers_of(&dir, &program, &[grace])?;
     servers.start()?;
     // On the machine that made the archive, too, the journal must be that of an earlier boot.
     Journal::open(places::open(&Path::new(PLACE).join("state"))?)?.begin_incarnation(1)?;
@@ -91,7 +108,7 @@ fn fusefs(dir: &ClusterDir, program: &Path, line: &str) -> Result<String> {
 /// erased, and restored.
 fn restore_from_backup(dir: &ClusterDir, program: &Path, tree: &Manifest) -> Result<()> {
     let env = ["FUSEFS_LEVEL_AFTER_MS", "FUSEFS_BACKUP_MS"].map(|name| (name.to_owned(), "1000".to_owned()));
-    let mut servers = ProcessCluster::new(dir, program, &env)?;
+    let mut servers = servers_of(dir, program, &env)?;
     servers.start()?;
     eventually(SOON, || Ok(fusefs(dir, program, "backup list")?.contains("dev@"))).context("the first backup")?;
     fusefs(dir, program, "volume set dev --partitions 5")?;
@@ -102,13 +119,17 @@ fn restore_from_backup(dir: &ClusterDir, program: &Path, tree: &Manifest) -> Res
     let erased = [dir.master_dir(0), dir.metanode_dir(0), Path::new(PLACE).join("state"), Path::new(PLACE).join("mnt")];
     erased.iter().try_for_each(fs::remove_dir_all)?;
     servers.start()?;
-    fusefs(dir, program, &format!("backup restore local {} --yes --force", dir.objects_dir().display()))?;
+    let key = if encrypted::is_unpacked() { " --encrypt master" } else { "" };
+    fusefs(dir, program, &format!("backup restore local {} --yes --force{key}", dir.objects_dir().display()))?;
     let mut client = mount(dir, program)?;
     let changed = differences(tree, &manifest(&client.mountpoint)?);
     ensure!(changed.is_empty(), "{changed:#?}");
     client.stop()?;
     if has_points() {
         points::compare_family(dir, program, "restored")?;
+    }
+    if encrypted::is_unpacked() {
+        encrypted::check_features(dir, program)?;
     }
     fusefs(dir, program, "fsck dev --read-data").map(drop)
 }
@@ -241,6 +262,8 @@ fn entry(line: &str) -> Result<(PathBuf, TreeNode)> {
 
 /// An archive's files at [`PLACE`], for one test on this machine at a time.
 struct Unpacked {
+    /// The S3 server that imported files are read from.
+    source: Option<Child>,
     _lock: Flock<File>,
 }
 
@@ -250,17 +273,19 @@ impl Unpacked {
         // Another user may have made it, and then `create` is refused.
         let lock = File::open(&path).or_else(|_| File::create(&path)).with_context(|| format!("opening {path}"))?;
         let lock = Flock::lock(lock, FlockArg::LockExclusive).map_err(|(_, e)| e).context(path)?;
-        let unpacked = Unpacked { _lock: lock };
+        let mut unpacked = Unpacked { source: None, _lock: lock };
         clear(); // a killed test may have left something
         fs::create_dir(PLACE).with_context(|| format!("making {PLACE}"))?;
         let archive = archive.display().to_string();
-        sh(Path::new(PLACE), "tar", &["--extract", "--no-same-owner", "--file", &archive])?;
+        sh(Path::new(PLACE), "tar", &["--extract", "--no-same-owner", "--xattrs", "--file", &archive])?;
+        unpacked.source = encrypted::is_unpacked().then(encrypted::start_source).transpose()?;
         Ok(unpacked)
     }
 }
 
 impl Drop for Unpacked {
     fn drop(&mut self) {
+        drop(self.source.take());
         clear();
     }
 }

@@ -1,6 +1,9 @@
 //! Release 9895f1cd: its restore points, spilled files and staged data, and its mounts against the current servers.
 
-use super::{PLACE, SOON, Unpacked, WITH_POINTS, compare, compare_files, fusefs, mount, mount_with, noted, read};
+use super::{
+    PLACE, SOON, Unpacked, WITH_POINTS, archive, compare, compare_files, fusefs, mount, mount_with, noted, read,
+    servers_of,
+};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     shell::sh,
@@ -8,13 +11,13 @@ use fusefs_chaos_tests::{
     tree::{Manifest, differences, manifest},
 };
 use fusefs_data_path::journal::Journal;
-use fusefs_local_cluster::{ClusterDir, ProcessCluster, Shape};
+use fusefs_local_cluster::{ClusterDir, Shape};
 use fusefs_mount_host::dirs::places;
 use serde_json::Value;
 use std::{
     fs,
     io::Write,
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Stdio},
     time::Duration,
 };
@@ -24,10 +27,6 @@ const KEEP_S: u64 = 20;
 /// Inline, staged and large files, in a burst that gets a delegation.
 const WORK: &str = "mkdir $0; cd $0; for n in $(seq 40); do seq $n >small$n; done; seq 20000 >staged; \
                     seq 900000 >large; mv small1 moved; ln small2 hard; rm small3; flock hard sync . staged large";
-
-fn archive() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(WITH_POINTS)
-}
 
 /// The files of a volume, through a new mount.
 fn files_of(dir: &ClusterDir, program: &Path, volume: &str) -> Result<Manifest> {
@@ -56,17 +55,27 @@ pub(super) fn compare_family(dir: &ClusterDir, program: &Path, round: &str) -> R
 #[test]
 #[ignore = "full: opens a large fixture"]
 fn restore_points_spilled_files_and_staged_data_of_a_release_are_read() -> Result<()> {
-    read(&archive())
+    read(&archive(WITH_POINTS))
 }
 
 #[test]
 #[ignore = "full: builds an earlier release"]
 fn a_mount_of_a_release_works_on_and_its_upgraded_cluster_keeps_the_past() -> Result<()> {
+    upgrade_under_a_mount("9895f1cd", WITH_POINTS, keeps_the_past)
+}
+
+/// Runs a release on its archive, and replaces the servers while its mount has a file open. `afterwards` gets the
+/// cluster, the current program and the mount point.
+pub(super) fn upgrade_under_a_mount(
+    release: &str,
+    fixture: &str,
+    afterwards: impl FnOnce(&ClusterDir, &Path, &Path) -> Result<()>,
+) -> Result<()> {
     let tools = std::env::var_os("FUSEFS_TOOLS").context("FUSEFS_TOOLS is not set; run: scripts/test --full")?;
-    let (old, new) = (Path::new(&tools).join("bin/fusefs-9895f1cd"), program()?);
-    let _unpacked = Unpacked::new(&archive())?;
+    let (old, new) = (Path::new(&tools).join(format!("bin/fusefs-{release}")), program()?);
+    let _unpacked = Unpacked::new(&archive(fixture))?;
     let dir = ClusterDir::open(&Path::new(PLACE).join("cluster"), Shape { masters: 1, metanodes: 1 })?;
-    let mut servers = ProcessCluster::new(&dir, &old, &[])?;
+    let mut servers = servers_of(&dir, &old, &[])?;
     servers.start()?;
     Journal::open(places::open(&Path::new(PLACE).join("state"))?)?.begin_incarnation(1)?;
     let mut client = mount(&dir, &old)?;
@@ -80,7 +89,7 @@ fn a_mount_of_a_release_works_on_and_its_upgraded_cluster_keeps_the_past() -> Re
     eventually(SOON, || Ok(fs::metadata(at.join("open"))?.len() > 0))?;
     servers.stop();
 
-    servers = ProcessCluster::new(&dir, &new, &[("FUSEFS_LEVEL_AFTER_MS".to_owned(), "1000".to_owned())])?;
+    servers = servers_of(&dir, &new, &[("FUSEFS_LEVEL_AFTER_MS".to_owned(), "1000".to_owned())])?;
     servers.start()?;
     open.write_all(b"new servers")?;
     drop(open);
@@ -89,21 +98,25 @@ fn a_mount_of_a_release_works_on_and_its_upgraded_cluster_keeps_the_past() -> Re
     compare(&client.mountpoint)?;
     ensure!(fs::read_to_string(at.join("open"))? == "old servers, new servers");
     compare_files("work.manifest", &files_of(&dir, &old, "work")?)?;
-    let tree = manifest(&client.mountpoint)?;
+    afterwards(&dir, &new, &client.mountpoint)?;
+    client.stop()
+}
 
-    fusefs(&dir, &new, &format!("volume set dev --backup 1s --backup-keep {KEEP_S}s"))?;
+fn keeps_the_past(dir: &ClusterDir, new: &Path, mountpoint: &Path) -> Result<()> {
+    let tree = manifest(mountpoint)?;
+    fusefs(dir, new, &format!("volume set dev --backup 1s --backup-keep {KEEP_S}s"))?;
     let mut good = 0;
     eventually(4 * SOON, || {
-        good = newest_point(&dir, &new)?;
-        Ok(good > 0 && eventually(Duration::from_secs(KEEP_S + 1), || Ok(newest_point(&dir, &new)? > good)).is_err())
+        good = newest_point(dir, new)?;
+        Ok(good > 0 && eventually(Duration::from_secs(KEEP_S + 1), || Ok(newest_point(dir, new)? > good)).is_err())
     })
     .context("a volume that is idle for longer than its retention")?;
-    fs::remove_dir_all(at.join("second"))?;
-    eventually(SOON, || Ok(newest_point(&dir, &new)? > good)).context("the backup of the removal")?;
-    fusefs(&dir, &new, &format!("volume create rescue --from dev@{good}"))?;
-    let changed = differences(&tree, &files_of(&dir, &new, "rescue")?);
+    fs::remove_dir_all(mountpoint.join("journal/second"))?;
+    eventually(SOON, || Ok(newest_point(dir, new)? > good)).context("the backup of the removal")?;
+    fusefs(dir, new, &format!("volume create rescue --from dev@{good}"))?;
+    let changed = differences(&tree, &files_of(dir, new, "rescue")?);
     ensure!(changed.is_empty(), "{changed:#?}");
-    client.stop()
+    Ok(())
 }
 
 /// Number of the newest restore point of `dev`; 0 = it has none.

@@ -41,8 +41,8 @@ fn a_mount_waits_for_an_earlier_one_that_still_writes() -> Result<()> {
     Ok(())
 }
 
-/// The kernel resumes a stopped client when its parent dies. An adopted client is not the supervisor's child, so it stays
-/// frozen, with the journal's lock, unless it is killed itself.
+/// The kernel resumes a stopped client when its parent dies. An adopted client is not the supervisor's child, so it
+/// stays frozen, with the journal's lock, unless it is killed itself.
 #[test]
 fn a_frozen_mount_that_was_adopted_is_killed_whole_and_mounted_again() -> Result<()> {
     let mut stack = super::stack("adopted", &[], &[])?;

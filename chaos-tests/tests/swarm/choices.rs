@@ -52,15 +52,6 @@ choices! {
     }
 }
 
-/// The last release is refused with these.
-const UNRELEASED: [Choice; 5] = [
-    Choice::Setup(Setup::Encrypted),
-    Choice::Setup(Setup::Compressed),
-    Choice::Setup(Setup::Imported),
-    Choice::Event(Event::Rekey),
-    Choice::Event(Event::ChangeSource),
-];
-
 pub type Choices = BTreeSet<Choice>;
 
 /// The choices of a seed. Each has its own random stream, so a new choice changes no other. Multiples of three have no
@@ -72,9 +63,6 @@ pub fn draw(seed: u64) -> Choices {
             && Rng::new(seed, stream.into()).chance(*percent)
     };
     let mut choices: Choices = ALL.iter().filter(is_drawn).map(|(choice, _)| *choice).collect();
-    if choices.contains(&Setup::LastRelease.into()) {
-        choices.retain(|choice| !UNRELEASED.contains(choice));
-    }
     for (setup, event) in [(Setup::Encrypted, Event::Rekey), (Setup::Imported, Event::ChangeSource)] {
         if !choices.contains(&setup.into()) {
             choices.remove(&event.into());
@@ -121,8 +109,7 @@ pub struct Coverage {
 }
 
 fn all_pairs() -> impl Iterator<Item = (Choice, Choice)> {
-    let all = ALL.iter().enumerate().flat_map(|(at, (one, _))| ALL[at + 1..].iter().map(|(other, _)| (*one, *other)));
-    all.filter(|(one, other)| *one != Setup::LastRelease.into() || !UNRELEASED.contains(other))
+    ALL.iter().enumerate().flat_map(|(at, (one, _))| ALL[at + 1..].iter().map(|(other, _)| (*one, *other)))
 }
 
 impl Coverage {

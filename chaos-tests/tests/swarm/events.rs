@@ -1,7 +1,7 @@
 //! Faults, which strike while the programs run, and what an operator does between two rounds.
 
 use super::{
-    choices::{Event, Setup, pick},
+    choices::{Event, pick},
     oracle::{Picture, ensure_picture},
     world::{SOON, SwarmWorld, TREE},
 };
@@ -114,7 +114,7 @@ impl SwarmWorld {
             Event::SecondBucket => self.export(true)?,
             Event::Undelete => self.undelete()?,
             Event::Eviction if self.seats[1].has_local_locks => self.evict(0, rng.chance(30))?,
-            // The third mount may be of a release that does not recover.
+            // The third mount is the standby.
             Event::Eviction => self.evict(seat % 2, rng.chance(30))?,
         }
         self.tally.note(event, times);
@@ -227,14 +227,11 @@ impl SwarmWorld {
         Ok(fs::remove_file(self.keys.file(&std::mem::replace(&mut self.key, new)))?)
     }
 
-    /// The store gets `--sse`, and for a while its bucket demands that header or a checksum. The last release can
-    /// send neither, so beside it only the option changes.
+    /// The store gets `--sse`, and for a while its bucket demands that header or a checksum.
     fn tighten_bucket(&mut self, time: Duration, rng: &mut Rng) -> Result<()> {
         let added = self.run(&format!("store add main {} --sse AES256{}", url(&self.stack), self.store_options()))?;
         ensure!(added.contains("AES256"), "{added}");
-        if !self.has(Setup::LastRelease) {
-            self.gate.set(pick(rng, &[DEMANDS_SSE, DEMANDS_MD5]));
-        }
+        self.gate.set(pick(rng, &[DEMANDS_SSE, DEMANDS_MD5]));
         pause(time);
         self.run("store probe main")?;
         self.open_store();

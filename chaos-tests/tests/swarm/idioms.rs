@@ -189,8 +189,6 @@ impl Player {
         let (file, own) = (self.file, &format!("{}.of{}", self.file, self.seat.number));
         let (kept, older) = (&format!("{file}.1"), &format!("{file}.2"));
         Ok(match idiom {
-            // The last release gets these wrong, however long the next mount waits.
-            Idiom::Mapping | Idiom::LockFile if self.seat.is_old => false,
             Idiom::SaveByRename => self.write(own, Writing::Truncating)? && self.rename(own, file)?,
             Idiom::Mapping => {
                 let new = &format!("{file}.new{}", self.tally.calls);
@@ -243,8 +241,8 @@ impl Player {
         let Some(from) = places.iter().find(|place| self.oracle.exists(place)) else {
             return self.call(to, Call::Mkdir).map(|_| false);
         };
-        // These do not know where the kernel has the directory.
-        if (self.seat.is_old || self.seat.was_restarted) && !self.call(from, Call::Stat)? {
+        // A restarted client does not know where the kernel has the directory.
+        if self.seat.was_restarted && !self.call(from, Call::Stat)? {
             return Ok(false);
         }
         if !self.rename(from, to)? {

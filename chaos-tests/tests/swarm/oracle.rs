@@ -27,8 +27,6 @@ pub struct Seat {
     pub closes_early: bool,
     /// Its locks exclude no other mount.
     pub has_local_locks: bool,
-    /// It runs the last release, and has its faults.
-    pub is_old: bool,
     pub was_restarted: bool,
 }
 
@@ -170,7 +168,7 @@ impl Oracle {
             Call::Rename(to) => !self.inodes(seat, path).is_disjoint(&self.inodes(seat, to)),
             _ => false,
         };
-        (seat.is_old || dir_lags || is_undefined).then(|| Duration::from_nanos(changed + VALIDITY_NS - now))
+        (dir_lags || is_undefined).then(|| Duration::from_nanos(changed + VALIDITY_NS - now))
     }
 
     /// Whether SEMANTICS allows this answer, which has no effect, whatever a local directory says.

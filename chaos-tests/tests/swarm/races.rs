@@ -68,7 +68,6 @@ impl Contest {
                 Race::Queue => self.claim_all(seat)?,
                 Race::Replace if leads => self.save(seat, next).context("saving")?,
                 Race::Scan if leads => self.save(seat, next).map(|()| pause(SCAN_PAUSE)).context("saving")?,
-                Race::Replace | Race::Scan if seat.is_old => {}
                 Race::Scan => self.scan(seat).context("scanning")?,
                 Race::Replace => self.load(seat).context("loading")?,
                 Race::Counter if seat.has_local_locks => {}

@@ -62,7 +62,7 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
     // The first round has the machine to itself, so its idioms follow each other closely.
     for (round, event) in [None].into_iter().chain(plan).enumerate() {
         let (seat, size) = (rng.below(3) as usize, pick(rng, &sizes));
-        // The third mount may be of a release whose client needs its token.
+        // The third mount may be of the last release, which the event must not try to upgrade.
         let seat = if event == Some(Event::RevokedToken) { seat % 2 } else { seat };
         let races = races_of(round, event, &races);
         let title = format!("round {round}: {races:?} and {event:?}, around mount {seat}");

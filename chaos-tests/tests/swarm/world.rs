@@ -32,7 +32,7 @@ use std::{
 pub const SOON: Duration = Duration::from_secs(120);
 /// The directory of a volume that is compared with the local one.
 pub const TREE: &str = "top/tree";
-const LAST_RELEASE: &str = "fusefs-9895f1cd";
+const LAST_RELEASE: &str = "fusefs-c150cddf";
 const NODE_CACHE: &str = "node-cache";
 /// Space returns within the run.
 const SHORT_GRACES: [(&str, &str); 4] = [
@@ -223,7 +223,6 @@ impl SwarmWorld {
                 has_exact_names: has(Setup::ExactNames),
                 closes_early: has(Setup::CloseJournal),
                 has_local_locks: has(Setup::LocalLocks),
-                is_old: has(Setup::LastRelease),
                 was_restarted: false,
             });
         }

@@ -233,7 +233,11 @@ fn nothing_that_a_release_offered_has_gone() {
     const KINDS: &str = "answer-key argument chart choice command csi-mount-option csi-parameter json metric \
                          metric-label mount-option query request-key route setting variable";
     let releases = releases();
-    assert!(["12efeeca", "9895f1cd"].iter().all(|name| releases.contains_key(*name)), "{:?}", releases.keys());
+    assert!(
+        ["12efeeca", "9895f1cd", "c150cddf"].iter().all(|name| releases.contains_key(*name)),
+        "{:?}",
+        releases.keys()
+    );
     for (release, names) in releases {
         let kinds: BTreeSet<&str> = names.iter().filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(kinds, KINDS.split(' ').collect(), "the list of {release} is not whole");
