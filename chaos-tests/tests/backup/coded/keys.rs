@@ -277,6 +277,7 @@ fn a_leader_may_die_or_pause_in_a_key_change_under_two_mounts() -> Result<()> {
         says(&stack, 1, "store rekey main spare", "does not respond")?;
         run(&stack, &format!("store rekey main {valid}")).context("a repetition")?;
         stack.servers.masters[dead].start()?;
+        stack.servers.masters[dead].wait_http("/readyz")?;
         eventually(SOON, || Ok(run(&stack, &format!("store rekey main {valid}")).is_ok()))?;
     }
     keys.create(&stack, "last")?;
