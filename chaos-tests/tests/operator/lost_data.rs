@@ -60,3 +60,19 @@ fn verify_a_probe_and_a_new_leader_check_the_store_at_once() -> Result<()> {
     run(&stack, "store probe main")?;
     soon_says(&stack, "status", "damaged restore point")
 }
+
+#[test]
+fn a_snapshot_is_replaced_only_after_a_check_of_the_file_data() -> Result<()> {
+    let mut stack = Stack::start_with(ONE, &[("FUSEFS_BACKUP_MS", "0")])?;
+    let replace = "snapshot create home nightly --now --replace";
+    run(&stack, "volume create home")?;
+    stack.mount("home", &[])?;
+    write(&stack, "file")?;
+    run(&stack, replace)?;
+    let (object, aside) = (write(&stack, "file")?, stack.tmp().join("aside"));
+    fs::rename(&object, &aside)?;
+    fails_with(&stack, replace, "snapshot nightly is kept")?;
+    run(&stack, &format!("backup export nightly {}", stack.tmp().join("out").display()))?;
+    fs::rename(&aside, &object)?;
+    run(&stack, replace).map(drop)
+}

@@ -58,6 +58,31 @@ impl Leading<'_> {
         Ok(())
     }
 
+    /// Compares the volume's file data with its store, and refuses to replace a snapshot by a damaged one.
+    async fn check_replacement(&self, v: &Volume, name: &str) -> HaltResult<()> {
+        let is_checked = || self.memory.lock().backup.await_check(v.id, name, self.clock.boot_ns());
+        if !is_checked() {
+            self.kick.notify_waiters();
+        }
+        while !is_checked() {
+            if !self.leads() || self.view(|s| s.ready_volume(&v.spec.name).is_none_or(|now| now.id != v.id)) {
+                return Err(Halt::Again);
+            }
+            self.news().await;
+        }
+        let mut memory = self.memory.lock();
+        if memory.backup.lost_data.get(&v.id).is_some_and(|lost| lost.is_in_use) {
+            memory.backup.replacements.remove(&(v.id, name.to_owned()));
+            let volume = &v.spec.name;
+            let text = format!(
+                "snapshot {name} is kept: the store has lost file data of volume {volume}, so a new one would be \
+                 damaged. Repair or delete the files that `fusefs fsck {volume}` names, or use another name"
+            );
+            return halt(FsError::InUse, text);
+        }
+        Ok(())
+    }
+
     pub(super) async fn create_snapshot(
         &self,
         volume: &str,
@@ -74,15 +99,13 @@ impl Leading<'_> {
         if replaced.is_some() || source.as_deref() != Some(volume) || self.view(|s| s.live_volume(volume).is_some()) {
             let v = self.volume_named(volume)?;
             let is_wanted = self.view(|s| s.branch_of(v.id).is_some_and(|(_, b)| b.wanted.contains_key(name)));
-            let is_damaged = self.memory.lock().backup.lost_data.get(&v.id).is_some_and(|lost| lost.is_in_use);
-            if is_damaged && !is_wanted && replaced.is_some() && point.is_some_and(|(_, point)| point == replaced) {
-                let text = format!(
-                    "snapshot {name} is kept: the store has lost file data of volume {volume}, so a new one would be \
-                     damaged. Repair or delete the files that `fusefs fsck {volume}` names, or use another name"
-                );
-                return halt(FsError::InUse, text);
+            if !is_wanted && replaced.is_some() && point.is_some_and(|(_, point)| point == replaced) {
+                self.check_replacement(&v, name).await?;
             }
-            self.prepare_point(&v, at_once || is_wanted || point.is_some_and(|(_, point)| point != replaced)).await?;
+            let prepared =
+                self.prepare_point(&v, at_once || is_wanted || point.is_some_and(|(_, point)| point != replaced)).await;
+            self.memory.lock().backup.replacements.remove(&(v.id, name.to_owned()));
+            prepared?;
             let want = match replaced {
                 Some(old) => BackupCommand::WantReplacement((v.id, (name.to_owned(), old))),
                 None => BackupCommand::WantSnapshot((v.id, name.to_owned())),
@@ -190,6 +213,7 @@ fn status(s: &ClusterState, memory: &Memory, family: &Family, (number, branch): 
         _ if branch.is_saving() => memory.backup.obstacle(s, branch.volume),
         _ => failure(BackupJob::Publish(family.id)).or_else(|| failure(BackupJob::Reap((family.id, number)))),
     };
+    status.pending.extend(memory.backup.replacements_of(branch.volume).map(|(name, _)| name.clone()));
     status.trouble = trouble.unwrap_or_default().to_owned();
     let partitions = s.volume(branch.volume).into_iter().flat_map(|v| &v.partitions);
     status.held_bytes += partitions.filter_map(|p| memory.leaders.get(p)).map(|leader| leader.dead_bytes).sum::<u64>();

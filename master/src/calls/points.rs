@@ -66,11 +66,11 @@ impl Core {
         let (what, why) = match call {
             MasterCall::CreateSnapshot(volume, name, _)
             | MasterCall::Points(PointCall::ReplaceSnapshot(volume, name, ..)) => {
-                let why = obstacle(self.view(|s| s.live_volume(volume).map(|v| v.id)));
-                (
-                    format!("snapshot {name} is still being made"),
-                    why.unwrap_or_else(|| "its metadata is being uploaded".into()),
-                )
+                let id = self.view(|s| s.live_volume(volume).map(|v| v.id));
+                let is_checking = id.is_some_and(|id| memory.backup.replacements.contains_key(&(id, name.clone())));
+                let usual =
+                    if is_checking { "its file data is being checked" } else { "its metadata is being uploaded" };
+                (format!("snapshot {name} is still being made"), obstacle(id).unwrap_or_else(|| usual.into()))
             }
             MasterCall::Points(PointCall::Undelete(wish)) => {
                 let saving =

@@ -80,6 +80,17 @@ pub struct LostData {
     pub is_in_use: bool,
 }
 
+/// The check of a volume's file data that precedes the replacement of a snapshot. It can outlast a call.
+#[derive(Clone, Debug)]
+pub struct ReplacementCheck {
+    /// When it was requested (boot ns). A check that began earlier does not count.
+    pub asked: u64,
+    /// When a call last waited for it (boot ns).
+    pub awaited: u64,
+    /// How the last attempt has ended.
+    pub outcome: Option<Result<(), String>>,
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub struct BackupMemory {
@@ -99,6 +110,8 @@ pub struct BackupMemory {
     pub data_checks: BTreeSet<VolumeId>,
     /// What the last check of each volume's file data has found.
     pub lost_data: BTreeMap<VolumeId, LostData>,
+    /// By volume and name of the snapshot.
+    pub replacements: BTreeMap<(VolumeId, String), ReplacementCheck>,
     /// The chains that each family used when its other chains were last deleted.
     pub tidied: BTreeMap<FamilyId, BTreeSet<ChainId>>,
     /// Volumes whose seed cannot be loaded.
@@ -142,7 +155,33 @@ impl BackupMemory {
     pub fn obstacle(&self, s: &ClusterState, volume: VolumeId) -> Option<&str> {
         let publish = s.branch_of(volume).map(|(family, _)| BackupJob::Publish(family.id));
         let mut jobs = publish.into_iter().chain([BackupJob::Point(volume)]);
-        jobs.find_map(|job| self.failed.get(&job)).map(|failure| failure.why.as_str())
+        let failed = jobs.find_map(|job| self.failed.get(&job)).map(|failure| &failure.why);
+        let unchecked = || self.replacements_of(volume).find_map(|(_, check)| check.outcome.as_ref()?.as_ref().err());
+        failed.or_else(unchecked).map(String::as_str)
+    }
+
+    /// The snapshots of a volume whose replacement waits for a check.
+    pub fn replacements_of(&self, volume: VolumeId) -> impl Iterator<Item = (&String, &ReplacementCheck)> {
+        self.replacements.iter().filter(move |((id, _), _)| *id == volume).map(|((_, name), check)| (name, check))
+    }
+
+    /// Requests the check for a replacement, unless an earlier call has. Returns whether it is complete.
+    pub fn await_check(&mut self, volume: VolumeId, snapshot: &str, now: u64) -> bool {
+        let check = self.replacements.entry((volume, snapshot.to_owned())).or_insert_with(|| {
+            self.data_checks.insert(volume);
+            ReplacementCheck { asked: now, awaited: now, outcome: None }
+        });
+        check.awaited = now;
+        check.outcome == Some(Ok(()))
+    }
+
+    /// Notes how a check of a volume's file data has ended that began at `began` (boot ns).
+    pub fn checked_data(&mut self, volume: VolumeId, began: u64, outcome: &Result<(), String>) {
+        for ((id, _), check) in &mut self.replacements {
+            if *id == volume && check.asked <= began && check.outcome != Some(Ok(())) {
+                check.outcome = Some(outcome.clone().map_err(|why| format!("its file data cannot be checked: {why}")));
+            }
+        }
     }
 
     /// Why a store must not be used, if another cluster has restored its volumes.

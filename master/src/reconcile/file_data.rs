@@ -27,6 +27,10 @@ const IDLE_EVERY: Duration = Duration::from_secs(7 * 24 * 3600);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// After a partition has not responded.
 const RETRY: Duration = Duration::from_secs(20);
+/// The same while the replacement of a snapshot waits.
+const AWAITED_RETRY: Duration = Duration::from_secs(1);
+/// A replacement that no call has waited for so long is given up, and its check is too old for the next one.
+const ABANDONED_NS: u64 = 60_000_000_000;
 /// Pages of keys or records that a volume may cost in [`EVERY`]. Larger volumes are checked less often.
 const PAGES_PER_TURN: u32 = 60;
 /// Keys in memory at a time, beyond those with the last prefix: 24 MB.
@@ -75,6 +79,8 @@ impl<'a> FileDataJob<'a> {
 
     fn find_due(&mut self) {
         let (mut memory, now) = (self.cx.memory.lock(), Instant::now());
+        let boot_ns = self.cx.clock.boot_ns();
+        memory.backup.replacements.retain(|_, check| boot_ns.saturating_sub(check.awaited) < ABANDONED_NS);
         let asked = std::mem::take(&mut memory.backup.data_checks);
         if asked.is_empty() && self.looked.is_some_and(|at| now < at + LOOK_EVERY.min(self.every)) {
             return;
@@ -89,7 +95,9 @@ impl<'a> FileDataJob<'a> {
                 (pace.activity, pace.changed) = (activity, now);
             }
             let has_data = has_loss || usages.iter().any(|usage| usage.objects > 0);
-            if asked.contains(&v.id) || (has_data && pace.is_due(now, self.every)) {
+            if asked.contains(&v.id) {
+                self.due.insert(v.id, now);
+            } else if has_data && pace.is_due(now, self.every) {
                 self.due.entry(v.id).or_insert(now);
             } else if !has_data && usages.len() == v.partitions.len() {
                 pace.checked = Some(now);
@@ -103,18 +111,22 @@ impl<'a> FileDataJob<'a> {
     }
 
     async fn check(&mut self, store: Option<&WholeStore>, v: &Volume) -> JobResult {
-        let (began, mut pages) = (Instant::now(), 0);
+        let (began, began_ns, mut pages) = (Instant::now(), self.cx.clock.boot_ns(), 0);
         let found = match store {
             Some(store) => search(&self.cx, store, v, &mut pages).await,
             None => Ok(None),
         };
+        let done = found.map(|lost| report(&self.cx, v, lost));
+        let outcome = done.as_ref().map(|_| ()).map_err(Setback::to_string);
+        self.cx.memory.lock().backup.checked_data(v.id, began_ns, &outcome);
         // `status` reports a partition that does not respond. A retry in each round would burden the store.
-        if let Err(Setback::Waits(why)) = found {
+        if let Err(Setback::Waits(why)) = done {
             tracing::debug!(volume = v.spec.name, why, "its file data is checked later");
-            self.due.insert(v.id, Instant::now() + RETRY);
+            let is_awaited = self.cx.memory.lock().backup.replacements_of(v.id).next().is_some();
+            self.due.insert(v.id, Instant::now() + if is_awaited { AWAITED_RETRY } else { RETRY });
             return Ok(());
         }
-        report(&self.cx, v, found?);
+        done?;
         self.due.remove(&v.id);
         self.paces.entry(v.id).and_modify(|pace| (pace.checked, pace.pages) = (Some(began), pages));
         Ok(())
@@ -134,7 +146,14 @@ impl BackgroundJob for FileDataJob<'_> {
         for (id, volumes) in by_store {
             let Some(record) = cx.view(|s| s.store(id).cloned()) else { continue };
             let item = format!("store {}", record.name);
-            let Ok(store) = attempts.run(&item, open_own(&cx, record)).await else { continue };
+            let store = match attempts.run(&item, open_own(&cx, record)).await {
+                Ok(store) => store,
+                Err(why) => {
+                    let (failed, now) = (Err(why.to_string()), cx.clock.boot_ns());
+                    volumes.iter().for_each(|v| cx.memory.lock().backup.checked_data(v.id, now, &failed));
+                    continue;
+                }
+            };
             for v in volumes {
                 attempts.tend(volume_item(&v), self.check(store.as_ref(), &v)).await;
             }
