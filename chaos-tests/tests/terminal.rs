@@ -242,11 +242,19 @@ fn backups_are_dropped_only_when_the_name_of_their_volume_is_typed() -> Result<(
     stack.fusefs(&["volume", "create", "home"])?;
     stack.fusefs(&["snapshot", "create", "home", "monday", "--now"])?;
     stack.fusefs(&["snapshot", "create", "home", "monday", "--now", "--replace"])?;
-    let terminal = Terminal::start(&stack, "off", "volume set home --backup off")?;
-    let shows = |text| terminal.shows(|screen| screen.find(text).map(drop).context(text));
-    shows("Drop the 1 backup(s) of home?")?;
-    terminal.types("no")?;
-    shows("nothing was done")?;
-    ensure!(stack.fusefs(&["backup", "list"])?.contains("home@1"));
-    Ok(())
+    fusefs_chaos_tests::replay::nemesis::pause(Duration::from_millis(1100));
+    for (name, option, question) in [
+        ("off", "--backup off", "Drop the 1 backup(s) of home?"),
+        ("short", "--backup-keep 1s", "Drop the 1 backup(s) of home that are older than 1 s?"),
+    ] {
+        let terminal = Terminal::start(&stack, name, &format!("volume set home {option}"))?;
+        let shows = |text| terminal.shows(|screen| screen.find(text).map(drop).context(text));
+        shows(question)?;
+        terminal.types("no")?;
+        shows("nothing was done")?;
+        ensure!(stack.fusefs(&["backup", "list"])?.contains("home@1"));
+    }
+    let terminal = Terminal::start(&stack, "long", "volume set home --backup-keep 1h")?;
+    terminal.shows(|screen| screen.find("backup of home: ").map(drop).context("it asks although no backup goes"))?;
+    stack.fusefs(&["volume", "set", "home", "--backup-keep", "1s"]).context("a script is asked").map(drop)
 }

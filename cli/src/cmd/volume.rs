@@ -80,8 +80,8 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
             cluster,
             output,
         } => {
-            if backup == Some(0) && may_ask(yes, output) {
-                confirm_backup_off(&name, &cluster).await?;
+            if may_ask(yes, output) {
+                confirm_schedule(&name, (backup, backup_keep), &cluster).await?;
             }
             set(name, (replicas, partitions, trash), (backup, backup_keep), evict_after, &cluster, output).await?;
         }
@@ -321,12 +321,32 @@ pub(super) fn may_ask(yes: bool, output: Output) -> bool {
     !yes && !output.json && stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal()
 }
 
-async fn confirm_backup_off(name: &str, cluster: &ClusterArgs) -> Result<()> {
-    let all = super::points::list_for(&ClusterClient::new(cluster)?, Some(name)).await?;
+/// Asks before a new schedule drops backups.
+async fn confirm_schedule(
+    name: &str,
+    (every_s, keep_s): (Option<u64>, Option<u64>),
+    cluster: &ClusterArgs,
+) -> Result<()> {
+    let keep_ms = keep_s.map(|seconds| seconds.saturating_mul(1000));
+    if every_s != Some(0) && keep_ms.is_none() {
+        return Ok(());
+    }
+    let cluster = ClusterClient::new(cluster)?;
+    let all = super::points::list_for(&cluster, Some(name)).await?;
     let points = all.iter().filter(|v| v.name == name && v.state == BackedVolume::Live).flat_map(|v| &v.points);
-    match points.filter(|point| point.is_backup && point.snapshots.is_empty()).count() {
+    let mut backups = Vec::from_iter(points.filter(|point| point.is_backup));
+    let mut which = String::new();
+    if let Some(keep_ms) = keep_ms.filter(|_| every_s != Some(0)) {
+        let before =
+            expect_volume(cluster.call(MasterCall::GetVolume(name.to_owned())).await?)?.backup.schedule.keep_ms;
+        let now_ns = components().clock.wall_ns();
+        backups.pop(); // the newest never expires
+        backups.retain(|point| keep_ms < before && now_ns.saturating_sub(point.at_ns) / 1_000_000 > keep_ms);
+        which = format!(" that are older than {}", lasting(keep_ms));
+    }
+    match backups.iter().filter(|point| point.snapshots.is_empty()).count() {
         0 => Ok(()),
-        count => ask_for(name, &format!("Drop the {count} backup(s) of {name}? They cannot be brought back.")),
+        count => ask_for(name, &format!("Drop the {count} backup(s) of {name}{which}? They cannot be brought back.")),
     }
 }
 
