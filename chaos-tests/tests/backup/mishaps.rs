@@ -189,3 +189,24 @@ fn a_removed_store_keeps_the_backups_of_deleted_volumes() -> Result<()> {
     run(&stack, "volume undelete work")?;
     ensure_volume(&mut stack, "work", &tree)
 }
+
+#[test]
+fn a_cluster_whose_clock_is_ahead_does_not_take_the_store_of_a_living_one() -> Result<()> {
+    let (old, clocks, disk) = (Stack::start(ONE)?, tempfile::tempdir()?, fusefs_chaos_tests::stack::scratch()?);
+    let planted = [(fusefs_local_cluster::system::PLANTED_CLOCKS, clocks.path().to_str().context("a path")?)];
+    let mut new = Stack::start_with(ONE, &planted)?;
+    // A second cluster has other keys, so it gets a copy of the points in its own bucket.
+    let (dir, bucket) = (disk.path().display().to_string(), format!("{}/copy", url(&new)));
+    for line in [&*format!("store add disk {dir}"), "volume create work --store disk", "snapshot create work one --now"]
+    {
+        run(&old, line)?;
+    }
+    ends_with(&new, 0, &format!("backup copy {dir} {bucket}"))?;
+    for server in new.servers.all() {
+        fs::write(clocks.path().join(server.pid().context("no process")?.to_string()), "360000")?;
+    }
+    for place in [dir, bucket] {
+        says(&new, 1, &format!("backup restore taken {place} --yes"), "so it may still run")?;
+    }
+    run(&old, "snapshot create work two --now").map(drop)
+}

@@ -4,7 +4,7 @@ use super::restore_plan::RestorePlan;
 use crate::{
     catalogs::{self, StoredFamily},
     core::{HaltResult, Leading, halt, refuse},
-    owner_note::OwnerNote,
+    owner_note::{self, OwnerNote},
     stores::WholeStore,
 };
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use fusefs_cluster_state::{
 };
 use fusefs_data_path::{
     StoreError,
-    object::probe::{read_ownership, take_marker},
+    object::probe::{read_ownership, take_marker, time_of_store, written_at},
 };
 use fusefs_types::{
     FamilyId, FsError, StoreId,
@@ -128,6 +128,15 @@ impl Leading<'_> {
         Ok(plan)
     }
 
+    /// How long ago the store's cluster took its newest point, or wrote its note (0 = it has none). The store's clock
+    /// decides, since that of either cluster may be wrong.
+    async fn idle_ms(&self, store: &WholeStore, point_ns: u64, note_ns: u64) -> Result<u64, StoreError> {
+        let (record, keys) = (&store.record, &store.credentials);
+        let now_ns = time_of_store(record, keys, self.rng.next_u64()).await?.unwrap_or_else(|| self.now_ns());
+        let written_ns = if note_ns > 0 { written_at(record, keys, owner_note::KEY).await? } else { None };
+        Ok(now_ns.saturating_sub(point_ns.max(written_ns.unwrap_or(note_ns))) / 1_000_000)
+    }
+
     /// Writes this cluster into the marker, and returns its generation, which is above that of all catalogs.
     async fn take_over(&self, store: &WholeStore, plan: &RestorePlan, alive_ns: u64, force: bool) -> HaltResult<u64> {
         let own = self.named().await?;
@@ -140,10 +149,12 @@ impl Leading<'_> {
         if self.view(|s| s.store_at(&store.record).or(s.store_by_name(&store.record.name)).is_some()) && !is_ours {
             return halt(FsError::Exists, "another cluster has taken this store over; restore onto a new cluster");
         }
-        let age_ms = self.now_ns().saturating_sub(plan.newest_ns.max(alive_ns)) / 1_000_000;
-        if age_ms < RECENT_MS && !is_ours && !force {
-            let text = "so it may still run; the restore ends that cluster's mounts. If it is lost, add --force";
-            return halt(FsError::InUse, format!("the store's cluster was active {} ago, {text}", lasting(age_ms)));
+        if !is_ours && !force {
+            let age_ms = self.idle_ms(store, plan.newest_ns, alive_ns).await.map_err(|e| unwritable(store, &e))?;
+            if age_ms < RECENT_MS {
+                let text = "so it may still run; the restore ends that cluster's mounts. If it is lost, add --force";
+                return halt(FsError::InUse, format!("the store's cluster was active {} ago, {text}", lasting(age_ms)));
+            }
         }
         if self.candidates().is_empty() {
             return halt(FsError::Unavailable, "no metanode is up; start them, and repeat the restore");

@@ -6,7 +6,7 @@ use super::{ObjectStore, Prefixed, PutMode, StoreError, Timeouts, open_root};
 use bytes::Bytes;
 use fusefs_types::{
     ClusterId,
-    cluster::{ProbeCheck, StoreCredentials, StoreRecord},
+    cluster::{ProbeCheck, StoreCredentials, StoreKind, StoreRecord},
 };
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -239,6 +239,37 @@ pub async fn read_ownership(store: &dyn ObjectStore) -> Result<Option<(ClusterId
     let generation = text.lines().find_map(|l| l.strip_prefix("generation ")).and_then(|n| n.parse().ok());
     let found = id.map(|id| Some((id, generation.unwrap_or(0))));
     found.ok_or_else(|| StoreError::Refused(format!("the object {MARKER} is not a fusefs marker")))
+}
+
+/// When an object was written, by the store's own clock (Unix ns). None: the store does not say.
+pub async fn written_at(r: &StoreRecord, c: &StoreCredentials, key: &str) -> Result<Option<u64>, StoreError> {
+    let key = super::join_prefix(&r.prefix, key);
+    match r.kind {
+        StoreKind::Dir => {
+            let path = std::path::Path::new(&r.endpoint).join(key);
+            let modified = tokio::task::spawn_blocking(move || path.metadata()?.modified()).await;
+            let modified = modified.unwrap_or_else(|e| Err(std::io::Error::other(e)));
+            let since = modified.map_err(|e| StoreError::Broken(e.to_string()))?.duration_since(std::time::UNIX_EPOCH);
+            Ok(since.ok().and_then(|since| since.as_nanos().try_into().ok()))
+        }
+        #[cfg(feature = "s3")]
+        StoreKind::S3 => {
+            let store = super::s3::S3Store::open(r, c, PROBE_TIMEOUTS)?;
+            retry_once(|| store.written_at(&key)).await
+        }
+        _ => open_prefix(r, c).map(|_| None),
+    }
+}
+
+/// The time by the store's own clock, from an object that is written for this (Unix ns).
+pub async fn time_of_store(r: &StoreRecord, c: &StoreCredentials, nonce: u64) -> Result<Option<u64>, StoreError> {
+    let (store, key) = (open_prefix(r, c)?, format!("fusefs-probe/{nonce:016x}/a"));
+    retry_once(|| store.put(&key, Bytes::from_static(b"a"), PutMode::Any)).await?;
+    let now = written_at(r, c, &key).await;
+    if store.delete(&[key]).await.is_err() {
+        tokio::spawn(tidy(store, nonce));
+    }
+    now
 }
 
 /// Checks that a store's new address leads to the same objects: it has the cluster's marker. A copy has that too, so an

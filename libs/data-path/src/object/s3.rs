@@ -200,6 +200,14 @@ impl S3Store {
         named.or_else(|| matches!(self.names.explain(refusal), StoreError::Config(_)).then(|| "us-east-1".into()))
     }
 
+    /// The `Last-Modified` of an object (Unix ns).
+    pub(super) async fn written_at(&self, key: &str) -> Result<Option<u64>, StoreError> {
+        let line = self.line();
+        let call = line.client.get_object().bucket(&self.names.bucket).key(key).range("bytes=0-0").send();
+        let answer = self.within(&line, async { call.await.map_err(|e| self.names.explain(e)) }).await?;
+        Ok(answer.last_modified.and_then(|at| at.as_nanos().try_into().ok()))
+    }
+
     fn line(&self) -> Arc<Line> {
         self.line.read().clone()
     }
