@@ -314,9 +314,9 @@ fn a_complete_point_does_not_give_way_to_one_with_a_lost_object() -> Result<()> 
     for line in ["snapshot create work damaged --now", "snapshot delete nightly"] {
         run(&stack, line)?;
     }
-    says(&stack, 4, &copy, "keeps its earlier points")?;
-    ensure_export(&stack, &format!("{} nightly", out.path().display()), &complete)?;
-    run(&stack, &format!("{copy} --skip-damaged"))?;
+    // The old point never had that key, and the copy must get the volume's own files.
+    says(&stack, 0, &copy, "unreadable imported files")?;
+    ends_with(&stack, 0, &format!("backup export {} damaged/first {}", out.path().display(), stack.tmp().display()))?;
 
     // A point that is damaged itself gives way.
     run(&stack, "import lake work")?;
@@ -368,10 +368,15 @@ fn a_copy_keeps_a_snapshot_whose_replacement_has_lost_an_object() -> Result<()> 
     let (copy, replace) =
         (format!("backup copy {}", out.path().display()), "snapshot create work nightly --now --replace");
     lake.put("file", "data")?;
-    for line in [replace, &copy, "import lake work", replace] {
+    for line in ["import lake work", replace, &copy] {
         run(&stack, line)?;
     }
-    lake.put("file", "other")?;
+    lake.put("file", "second")?;
+    for line in ["import lake work", replace] {
+        run(&stack, line)?;
+    }
+    // The object of the copied snapshot is back, and that of its replacement is lost.
+    lake.put("file", "data")?;
     for line in ["import lake work", "snapshot create work newest --now"] {
         run(&stack, line)?;
     }

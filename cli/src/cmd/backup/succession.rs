@@ -112,7 +112,19 @@ fn successions(family: &Family, branch: &Branch, copied: &Branch) -> BTreeMap<u6
     all
 }
 
-/// Fails if this catalog would take a point from a copy that is better than its successor.
+/// The objects of `new` whose keys `old` has in any version, and the others.
+fn split_by_keys(new: &ExternalSet, old: &ExternalSet) -> (ExternalSet, ExternalSet) {
+    let keys = BTreeSet::from_iter(old.values().map(|object| (object.source.as_str(), object.key.as_str())));
+    let (mut known, mut added) = (ExternalSet::new(), ExternalSet::new());
+    for (id, object) in new {
+        let part = if keys.contains(&(object.source.as_str(), object.key.as_str())) { &mut known } else { &mut added };
+        part.insert(*id, object.clone());
+    }
+    (known, added)
+}
+
+/// Fails if this catalog would take a point from a copy that is better than its successor. A lost object whose key the
+/// old point never had costs nothing that it had, and must not keep the volume's own files out of the copy.
 pub(super) async fn check_copy(cluster: Option<&ClusterClient>, to: &BackupBucket, family: &Family) -> Result<()> {
     if family.sources.is_empty() {
         return Ok(());
@@ -125,13 +137,19 @@ pub(super) async fn check_copy(cluster: Option<&ClusterClient>, to: &BackupBucke
         for (successor, dropped) in successions(family, branch, before) {
             let found = async {
                 let new = needed_by_point(to, family, successor).await?;
+                let mut never_had = None;
                 for number in dropped.into_iter().filter(|_| !new.is_empty()) {
                     let Ok(old) = needed_by_point(to, &copied, number).await else { continue };
-                    if let Some(lost) = probe.setback(&new, &old).await {
+                    let (known, added) = split_by_keys(&new, &old);
+                    if let Some(lost) = probe.setback(&known, &old).await {
                         return Ok(Some(lost));
                     }
+                    never_had = probe.losses(&added, &old).await.1.or(never_had);
                 }
-                probe.warn_of_losses(&new);
+                match never_had {
+                    Some(lost) => eprintln!("warning: the new point has unreadable imported files: {}", plain(&lost)),
+                    None => probe.warn_of_losses(&new),
+                }
                 Ok(None)
             };
             let Some(lost) = or_warn(found.await) else { continue };
