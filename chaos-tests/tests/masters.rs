@@ -220,3 +220,23 @@ fn the_only_master_may_be_switched_off_as_soon_as_it_is_replaced() -> Result<()>
     ask(&stack, &new, &["volume", "expand", "work", "1GiB"])?;
     eventually(SOON, || Ok(sh(stack.at(0), "df", &["-k", "--output=size", "."])?.contains(" 1048576\n")))
 }
+
+#[test]
+fn status_reports_an_interrupted_replacement_of_the_only_master() -> Result<()> {
+    let mut stack = Stack::start(SHAPE)?;
+    let mut m = Masters::new(&mut stack)?;
+    let (old, new) = (m.list(&[0]), m.list(&[1]));
+    m.start_new(&stack, 1, &old)?;
+    let mut replace = std::process::Command::new(stack.program());
+    let mut replace = replace.args(["master", "replace", &old, &new]).envs(stack.env()).spawn()?;
+    let is_reported = eventually(SOON, || {
+        let status = stack.fusefs_raw(&["status"])?;
+        let text = String::from_utf8(status.stdout)?;
+        Ok(status.status.code() == Some(2) && text.contains("is unfinished") && text.contains("one of 2 masters"))
+    });
+    replace.kill()?;
+    replace.wait()?;
+    is_reported?;
+    ask(&stack, &format!("{old},{new}"), &["master", "replace", &old, &new])?;
+    settled(&stack, &new).map(drop)
+}

@@ -37,9 +37,10 @@ pub(crate) const ASK_MASTER: Duration = Duration::from_secs(1);
 impl Leading<'_> {
     pub(super) async fn info(&self) -> HaltResult<MasterReply> {
         self.barrier().await?;
-        let (faults, behind) = tokio::join!(self.masters_faults(), self.masters_behind());
+        let (faults, (behind, even)) = tokio::join!(self.masters_faults(), self.masters_troubles());
         let mut info = self.cluster_info(faults);
         info.problems.extend(behind);
+        info.faults.extend(even);
         info.faults.extend(little_room(&info));
         info.faults.extend(self.view(|s| expiring::notices(s, &self.tokens, self.now_ns() / NS_PER_S)));
         Ok(MasterReply::Info(info))

@@ -9,8 +9,9 @@ use crate::{
 use fusefs_cluster_state::{ClusterState, level::MASTERS};
 use fusefs_types::{
     FsError, ReplicaId, VolumeId,
-    cluster::{MasterCall, MasterMember, MasterReply, Member, MemberChange},
+    cluster::{Fault, MasterCall, MasterMember, MasterReply, Member, MemberChange, NodeFault},
     limits::LEARNER_BEHIND_MAX,
+    problems::WISH,
 };
 use std::time::Duration;
 use tokio::time::Instant;
@@ -155,9 +156,10 @@ impl Leading<'_> {
         Ok(())
     }
 
-    /// Masters that are behind, and those that were added and have no vote yet.
-    pub(super) async fn masters_behind(&self) -> Vec<String> {
-        let Ok(group) = self.masters_group().await else { return Vec::new() };
+    /// Problems: masters that are behind or have no vote yet, and an unfinished replacement of the only master. Any
+    /// other even number of voters is a notice, because masters are added one by one.
+    pub(super) async fn masters_troubles(&self) -> (Vec<String>, Option<NodeFault>) {
+        let Ok(group) = self.masters_group().await else { return (Vec::new(), None) };
         let line = |m: MasterMember| {
             let addr = &m.addr;
             if !m.votes {
@@ -168,7 +170,26 @@ impl Leading<'_> {
             let lags = m.up && m.behind > LEARNER_BEHIND_MAX && m.behind != u64::MAX;
             lags.then(|| format!("master {addr} is behind: it lacks {} log entries", m.behind))
         };
-        listed(&group).into_iter().filter_map(line).collect()
+        let mut problems = Vec::from_iter(listed(&group).into_iter().filter_map(line));
+        let voters = Vec::from_iter(group.members.iter().filter(|m| votes(&group, m.replica)));
+        let successor = self.memory.lock().introduced.map(|(replica, _)| replica);
+        let (own, count) = (self.settings.address(), voters.len());
+        if let Some(new) =
+            voters.iter().find(|m| count == 2 && Some(m.replica) == successor && m.replica != group.now.leader)
+        {
+            problems.push(format!(
+                "the replacement of master {own} is unfinished, and the cluster stops without either of the two: \
+                 fusefs master replace {own} {}",
+                new.addr
+            ));
+        }
+        let text = format!(
+            "is one of {count} masters that vote; an even number survives no more failures than one master fewer. Add \
+             or remove one, or repeat an interrupted `fusefs master replace`"
+        );
+        let fault = Fault { key: WISH.into(), subject: String::new(), text, for_ms: 0 };
+        let is_even = count.is_multiple_of(2) && group.now.voters.len() == 1;
+        (problems, is_even.then(|| NodeFault { who: format!("master {own}"), fault }))
     }
 
     /// Writes the addresses of masters that have moved into the group's log.
