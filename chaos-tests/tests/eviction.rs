@@ -146,3 +146,27 @@ fn a_stopped_client_keeps_its_lock_while_its_supervisor_lives() -> Result<()> {
     kill(client, Signal::SIGCONT)?;
     holder.does("write(lock, b'mine'); fsync(lock)")
 }
+
+/// Checks: SEMANTICS eviction.
+#[test]
+#[ignore = "full: waits out the shortest --evict-after"]
+fn a_holder_that_reaches_only_the_masters_is_evicted() -> Result<()> {
+    use fusefs_chaos_tests::wires::{End, Network, Wires};
+    let network = Network::enter()?.context("a network of its own needs root")?;
+    let (mut stack, _gate) = start_far(Shape { masters: 1, metanodes: 1 }, &[])?;
+    run(&stack, "volume create home --evict-after 30s")?;
+    stack.mount_supervised("home", &["--no-protect"], &[])?;
+    stack.mount_group = Some(fusefs_chaos_tests::distance::FAR_GROUP); // which the cut spares
+    stack.mount_supervised("home", &["--no-protect"], &[])?;
+    let (mut holder, mut standby) = (Application::start(stack.at(0))?, Application::start(stack.at(1))?);
+    holder.does(&format!("{TAKE_LOCK}; fsync(lock)"))?;
+    standby.does("lock = open('lock', O_RDWR)")?;
+    let cut = Wires::new(network, &stack.dir, &stack.store)?.cut(&[(End::Clients, End::Metanode(0))])?;
+    let mut takes_lock = || anyhow::Ok(standby.tries("flock(lock, LOCK_EX | LOCK_NB)")? == "ok");
+    ensure!(!takes_lock()?);
+    eventually(SOON, takes_lock).context("the holder is not evicted")?;
+    ensure!(cut.lost()? > 0, "no packet was dropped");
+    drop(cut);
+    ensure!(holder.tries("write(lock, b'late')")? == "ESTALE", "the holder goes on");
+    Ok(())
+}

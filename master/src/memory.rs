@@ -140,6 +140,8 @@ pub struct Memory {
     deafness: deafness::Deafness,
     /// Who has waited or vouched for them since then.
     silences: BTreeMap<SessionId, blockers::Silence>,
+    /// When a metanode last reported that others wait for a session, silent or not (boot ns).
+    awaited: BTreeMap<SessionId, u64>,
     /// Faults that clients reported with that renewal.
     pub clients: Clients,
     /// Leaders of partitions.

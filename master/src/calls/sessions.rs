@@ -229,6 +229,9 @@ impl Leading<'_> {
         if token < highest {
             return halt(FsError::Fenced, "a newer incarnation or attachment of this session exists");
         }
+        if self.is_stranded(session, faults) {
+            return halt(FsError::Unavailable, "this mount reaches no metanode, and others wait for it");
+        }
         self.heard(session, faults);
         self.note_level(envelope, session);
         let map_generation = volume.as_ref().map_or(0, |v| v.generation);

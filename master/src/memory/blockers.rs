@@ -75,6 +75,17 @@ impl Memory {
         silence.wait(what, now_ms);
     }
 
+    /// Another session waits for this one, which may be alive.
+    pub(crate) fn note_awaited(&mut self, session: SessionId, now: u64) {
+        self.awaited.insert(session, now);
+    }
+
+    /// Whether another session has waited for this one lately.
+    pub(crate) fn is_awaited(&self, session: SessionId, now: u64) -> bool {
+        let age_ms = |at: &u64| now.saturating_sub(*at) / 1_000_000;
+        self.awaited.get(&session).is_some_and(|at| age_ms(at) <= counts_for_ms(Contended::Lock))
+    }
+
     /// The session's machine is alive.
     pub(crate) fn note_vouched(&mut self, session: SessionId, now: u64) {
         let (silence, now_ms) = self.silence_mut(session, now);
@@ -101,6 +112,7 @@ impl Memory {
     /// Forgets sessions that have ended.
     pub(crate) fn keep_silences(&mut self, lives: impl Fn(SessionId) -> bool) {
         self.silences.retain(|session, _| lives(*session));
+        self.awaited.retain(|session, _| lives(*session));
     }
 }
 
