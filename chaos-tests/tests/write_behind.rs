@@ -65,7 +65,7 @@ pub struct Paused<T> {
     pub processes: Processes,
     /// Its directory, and the same in mount 1.
     here: PathBuf,
-    there: PathBuf,
+    pub there: PathBuf,
     /// What its application has returned.
     kept: T,
 }

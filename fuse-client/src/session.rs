@@ -333,7 +333,8 @@ pub(crate) struct Unfit {
     pub names: bool,
 }
 
-/// Opens only the data path, over the journal of an earlier mount; see [`Vfs::after_reboot`].
+/// Opens only the data path, over the journal of an earlier mount; see [`Vfs::after_reboot`]. Also returns the bytes
+/// of write-behind commits that were sent anew.
 #[cfg(target_os = "linux")]
 pub(crate) async fn after_reboot(
     settings: &ClientSettings,
@@ -341,20 +342,22 @@ pub(crate) async fn after_reboot(
     clock: Arc<dyn Clock>,
     attach: Attach,
     journal: JournalSettings,
-) -> Result<(Arc<fusefs_data_path::DataPath>, Unfit), ClientError> {
+) -> Result<(Arc<fusefs_data_path::DataPath>, Unfit, u64), ClientError> {
     let kept = Kept { journal: Some(journal), ..Kept::default() };
     let mut parts = vfs_parts(settings, meta, clock, attach, kept)?;
-    let names = match parts.journal.as_mut().filter(|_| attach.session.0 == 0) {
-        Some(journal) => crate::delegations::unproven(&**meta, AnswerRecords::of(journal)).await > 0,
+    let mut left = match parts.journal.as_mut().filter(|_| attach.session.0 == 0) {
+        Some(journal) => crate::delegations::write_leftovers(&**meta, journal).await,
         None => {
             parts.meta = metadata(settings, meta, &parts.clock, (parts.journal.as_mut(), &parts.open));
             let settled = parts.meta.settle(None, crate::meta::Settle::Sync);
-            !names_written(settings, settled).await? // files first, then their bytes
+            let has_names = !names_written(settings, settled).await?; // files first, then their bytes
+            crate::delegations::Leftovers { has_names, ..Default::default() }
         }
     };
     let screened = Deadline::after(settings.flush_timeout).wait(Vfs::after_reboot(parts)).await;
     let (data, changed) = screened.ok_or(ClientError::Unwritten(1))?;
-    Ok((data, Unfit { files: changed.len(), names }))
+    left.changed.retain(|ino| !changed.contains(ino));
+    Ok((data, Unfit { files: changed.len() + left.changed.len(), names: left.has_names }, left.bytes))
 }
 
 /// Waits until the volume has the changes of names that an earlier mount has answered by itself. False: it does not

@@ -337,3 +337,47 @@ fn the_client_of_an_upgrade_restarts_keeper_and_supervisor_with_its_own_program(
     ensure!(fs::read_link(format!("/proc/{}/exe", mount.client()?))? == newer, "the earlier version is back");
     Ok(())
 }
+
+#[test]
+#[ignore = "full: waits twice for a session to expire"]
+fn a_loss_that_an_fsync_has_reported_is_not_reported_to_the_next_program() -> Result<()> {
+    let (stack, gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
+    // The second round shows that the report of the first does not hide a later loss.
+    for (reported, unreported) in [("one", "two"), ("two", "one")] {
+        let mut old = Application::start(stack.at(0))?;
+        old.does(&format!("{TAKE_LOCK}; one, two = [open(name, O_WRONLY | O_CREAT) for name in ('one', 'two')]"))?;
+        old.does("fsync(one); fsync(two)")?;
+        gate.set(GateMode::Hold);
+        old.does("write(one, b'x' * 2**20); write(two, b'x' * 2**20)")?;
+        oversleep(&stack, || Ok(()))?;
+        gate.set(GateMode::Open);
+        ensure!(old.tries(&format!("fsync({reported})"))? == "ESTALE");
+        drop(old);
+        recovers(&stack)?;
+        let mut new = Application::start(stack.at(0))?;
+        new.does(&format!("fsync(open('{reported}', O_RDWR))"))?;
+        ensure!(new.tries(&format!("fsync(open('{unreported}', O_RDWR))"))? == "ESTALE", "a loss is hidden");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_write_behind_commit_is_replayed_after_the_end_of_its_session() -> Result<()> {
+    let (mut stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--close", "journal"]))?;
+    let create = |dir: &Path| ["file", "log"].iter().try_for_each(|name| fs::write(dir.join(name), "old "));
+    let paused = crate::write_behind::pause(&stack, create, |dir| {
+        fs::File::options().write(true).open(dir.join("file"))?.write_all(b"twelve bytes")?;
+        fs::File::options().append(true).open(dir.join("log"))?.write_all(b"new")
+    })?;
+    MountedClient::signal(&paused.processes, Signal::SIGKILL)?;
+    stack.clients[0].kill();
+    crate::write_behind::replace_metanode(&mut stack)?;
+    eventually(SOON, || Ok(sessions(&stack)? == 1))?;
+    let state = stack.state_dir(0).display().to_string();
+    ensure!(run(&stack, &format!("journal list {state}"))?.contains("write 12 bytes"), "no commit was pending");
+    run(&stack, &format!("journal replay {state} home --yes"))?;
+    ensure!(
+        fs::read(paused.there.join("file"))? == b"twelve bytes" && fs::read(paused.there.join("log"))? == b"old new"
+    );
+    Ok(())
+}

@@ -212,7 +212,7 @@ pub async fn replay(
     let clock = components.clock.clone();
     let meta = open_session(settings, components, attach).await?;
     let journal = JournalSettings { mode, ..JournalSettings::new(journal) };
-    let (data, unfit) = match mode {
+    let (data, unfit, carried) = match mode {
         _ if checked || session.0 == 0 => after_reboot(settings, &meta, clock, attach, journal).await?,
         RecoveryMode::Prefix => after_reboot(settings, &meta, clock, attach, journal).await?,
         RecoveryMode::SameBoot => {
@@ -220,11 +220,11 @@ pub async fn replay(
             let vfs = file_system(settings, &meta, clock, attach, kept)?;
             vfs.resumed(); // the kernel that would send requests again is gone
             let names = !names_written(settings, vfs.settle_names()).await?;
-            (vfs.data().clone(), Unfit { files: 0, names })
+            (vfs.data().clone(), Unfit { files: 0, names }, 0)
         }
     };
     meta.resumed(); // all numbers of the processes before are known: what is settled from here on is acknowledged
-    let bytes = data.replayed().bytes;
+    let bytes = data.replayed().bytes + carried;
     let end = data.shutdown(settings.flush_timeout).await;
     if end.fenced {
         let message = "the cluster ended the session".into(); // in the middle: the rest is in the journal

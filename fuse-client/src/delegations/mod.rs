@@ -25,6 +25,8 @@ mod burst;
 mod changes;
 mod delegation;
 mod grants;
+#[cfg(target_os = "linux")]
+mod leftovers;
 mod lost;
 mod names;
 mod opened;
@@ -65,6 +67,9 @@ use std::{
 };
 use successor::EarlierRequests;
 pub use successor::unproven;
+
+#[cfg(target_os = "linux")]
+pub(crate) use leftovers::{Leftovers, write_leftovers};
 use tokio::{runtime::Handle, sync::Notify, time::Instant};
 use tokio_util::sync::{CancellationToken, DropGuard};
 

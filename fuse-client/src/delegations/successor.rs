@@ -60,23 +60,27 @@ pub(super) fn sort(found: &[(u64, Bytes)]) -> (BTreeMap<PartitionId, EarlierDele
 }
 
 /// For a journal whose session has ended, so that no partition takes its answered operations or knows their marks any
-/// more: how many of them the volume may lack. A partition applies them in order. So it has all up to the last one that
-/// has left a trace: the inode that it has made, or its time as the version of one. A few RPCs for each behind that.
+/// more: how many of them the volume may lack.
 pub async fn unproven(meta: &dyn Meta, mut records: AnswerRecords) -> usize {
-    let found = records.recovered();
-    let delegations: Vec<VecDeque<PendingOp>> = sort(&found).0.into_values().flatten().map(|(_, ops)| ops).collect();
-    let is_operation =
-        |(record, payload): &&(u64, Bytes)| !decode(*record, payload).is_ok_and(|a| a.place == LOSS_REPORTED);
-    let mut count = found.iter().filter(is_operation).count();
+    let (unreadable, ops) = unproven_operations(meta, &records.recovered()).await;
+    unreadable + ops.len()
+}
+
+/// The number of records that cannot be read, and the operations that the volume may lack, in the order of their
+/// answers. A partition applies them in order. So it has all up to the last one that has left a trace: the inode that
+/// it has made, or its time as the version of one. A few RPCs for each behind that.
+pub(super) async fn unproven_operations(meta: &dyn Meta, found: &[(u64, Bytes)]) -> (usize, Vec<PendingOp>) {
+    let delegations: Vec<VecDeque<PendingOp>> = sort(found).0.into_values().flatten().map(|(_, ops)| ops).collect();
+    let mut lacking = Vec::new();
     for mut ops in delegations {
-        while let Some(last) = ops.back()
-            && !has_left_trace(meta, last).await
+        while let Some(last) = ops.pop_back()
+            && !has_left_trace(meta, &last).await
         {
-            ops.pop_back();
+            lacking.push(last);
         }
-        count -= ops.len();
     }
-    count
+    lacking.sort_by_key(|op| op.order);
+    (found.iter().filter(|(record, payload)| decode(*record, payload).is_err()).count(), lacking)
 }
 
 async fn has_left_trace(meta: &dyn Meta, pending: &PendingOp) -> bool {

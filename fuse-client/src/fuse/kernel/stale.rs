@@ -95,7 +95,14 @@ pub(crate) fn drain(
     has_locks: impl Fn(&OpenTable) -> bool,
 ) -> io::Result<bool> {
     let link = KernelLink::new(fd);
-    let answer = |message: &[u8]| Header::parse(message).inspect(|h| turn_away(&link, open, h, message)).ok();
+    let answer = |message: &[u8]| {
+        let header = Header::parse(message).ok()?;
+        turn_away(&link, open, &header, message);
+        if header.opcode == op::FSYNC {
+            open.note_reported(Ino(header.node));
+        }
+        Some(header)
+    };
     let slots = match recovery {
         Recovery::Slots(file) => Some(Slots::open(file)?),
         Recovery::Resend => {

@@ -3,12 +3,17 @@
 
 use super::{HandleHeader, HandleSlot, OpenHandle, OpenInodes, OpenTable, generations::GENERATION};
 use fusefs_types::{Ino, SessionId};
-use std::{collections::hash_map::Entry, io};
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    io,
+};
 
 const LOCKED: u64 = 1 << 63;
 const STALE: u64 = 1 << 62;
 /// As a stale handle: the file's data was parked or refused, and no call has reported that.
 const UNREPORTED: u64 = 0;
+/// As a stale handle, until the epoch ends: an `fsync` has reported that the file's data cannot be written.
+const REPORTED: u64 = 1;
 
 impl OpenInodes {
     fn mark(&self, ino: Ino, handle: &OpenHandle, marks: u64) -> io::Result<()> {
@@ -17,8 +22,12 @@ impl OpenInodes {
     }
 
     fn note_unreported(&mut self, ino: Ino) -> io::Result<()> {
-        if let (Some(file), Entry::Vacant(entry)) = (&mut self.file, self.stale.entry((ino, UNREPORTED))) {
-            entry.insert(file.insert(&HandleSlot { ino: ino.0, unique: STALE, fh: UNREPORTED })?);
+        self.note_loss(ino, UNREPORTED)
+    }
+
+    fn note_loss(&mut self, ino: Ino, fh: u64) -> io::Result<()> {
+        if let (Some(file), Entry::Vacant(entry)) = (&mut self.file, self.stale.entry((ino, fh))) {
+            entry.insert(file.insert(&HandleSlot { ino: ino.0, unique: STALE, fh })?);
         }
         Ok(())
     }
@@ -87,7 +96,12 @@ impl OpenTable {
         for (ino, (handles, _)) in &s.open {
             handles.iter().try_for_each(|handle| s.mark(*ino, handle, STALE))?;
         }
-        unwritten.iter().try_for_each(|ino| s.note_unreported(*ino))?;
+        let reported: HashMap<Ino, u32> =
+            s.stale.iter().filter(|((_, fh), _)| *fh == REPORTED).map(|((ino, _), slot)| (*ino, *slot)).collect();
+        unwritten.iter().filter(|ino| !reported.contains_key(*ino)).try_for_each(|ino| s.note_unreported(*ino))?;
+        if let Some(file) = &mut s.file {
+            reported.values().try_for_each(|slot| file.remove(*slot))?;
+        }
         s.set_header(HandleHeader { epoch, ended, ..s.header })
     }
 
@@ -101,6 +115,12 @@ impl OpenTable {
         if let Err(error) = self.state.lock().note_unreported(ino) {
             tracing::error!(%ino, %error, "stores into a mapping are lost, and no fsync will report it");
         }
+    }
+
+    /// An `fsync` fails because the session has ended. The next session does not report that file's loss again.
+    pub(crate) fn note_reported(&self, ino: Ino) {
+        self.release_stale(ino, UNREPORTED);
+        let _ = self.state.lock().note_loss(ino, REPORTED); // without the note, it is reported twice
     }
 
     /// The files for which [`OpenTable::take_unreported`] is true.

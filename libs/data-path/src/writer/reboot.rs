@@ -28,6 +28,13 @@ enum ReplayVerdict {
 }
 
 impl Replay {
+    /// Notes that a commit which was to give a file the version `from` was sent anew, and gave it the version `to`.
+    pub fn rebase(&mut self, ino: Ino, from: Hlc, to: Hlc) {
+        if let Some(pending) = self.recovered.pending.get_mut(&ino).filter(|pending| pending.known == from) {
+            pending.known = to;
+        }
+    }
+
     /// Takes out the inodes that others have changed: their bytes stay in the journal. Returns these inodes.
     /// `metadata` is the one that the data path gets. It must go by the journal's session and mount id, which are not
     /// in use yet.

@@ -102,7 +102,13 @@ pub(super) fn release(server: &Arc<KernelServer>, job: Job, ino: Ino, fh: u64) {
 
 pub(super) fn fsync(server: &Arc<KernelServer>, job: Job, ino: Ino) {
     let (vfs, rq) = parts(server, &job);
-    let work = async move { vfs.fsync(&rq, ino).await };
+    let work = async move {
+        let synced = vfs.fsync(&rq, ino).await;
+        if synced == Err(fusefs_types::FsError::Stale) {
+            vfs.open.note_reported(ino);
+        }
+        synced
+    };
     server.run(job, Class::Query, work, |reply, r| reply.empty(r));
 }
 
