@@ -17,6 +17,7 @@ use fusefs_chaos_tests::{
     stack::{MountedClient, eventually},
     wires::End,
 };
+use fusefs_mount_host::dirs::places::parked_in;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -41,6 +42,7 @@ impl Event {
                 | Event::Undelete
                 | Event::SecondBucket
                 | Event::Eviction
+                | Event::LateReplay
         )
     }
 }
@@ -113,6 +115,8 @@ impl SwarmWorld {
             Event::Export => self.export(false)?,
             Event::SecondBucket => self.export(true)?,
             Event::Undelete => self.undelete()?,
+            // The third mount may be of a release that overwrites newer data.
+            Event::LateReplay => self.replay_late(seat % 2)?,
             Event::Eviction if self.seats[1].has_local_locks => self.evict(0, rng.chance(30))?,
             // The third mount is the standby.
             Event::Eviction => self.evict(seat % 2, rng.chance(30))?,
@@ -160,6 +164,32 @@ impl SwarmWorld {
         eventually(SOON, || Ok(!is_stale(&root))).context("the mount does not recover")?;
         standby.does("assert not read(lock, 9); close(lock)")?;
         self.run("volume set work --evict-after off")?;
+        self.compare().map(drop)
+    }
+
+    /// A mount is killed with unwritten data of two files. Another mount overwrites one before the journal is replayed.
+    fn replay_late(&mut self, seat: usize) -> Result<()> {
+        self.compare()?;
+        let (client, other) = (self.first_client + seat, self.stack.at(self.first_client + 2).join("top"));
+        let (top, state) = (self.stack.at(client).join("top"), self.stack.state_dir(client));
+        let (mut old, mut new) = (Application::start(&top)?, Application::start(&other)?);
+        new.does("files = [open(name, O_RDWR | O_CREAT | O_TRUNC) for name in ('overwritten', 'untouched')]")?;
+        new.does("[fsync(f) for f in files + [open('.', O_RDONLY)]]")?;
+        eventually(SOON, || Ok(old.tries("files = [open(n, O_RDWR) for n in ('overwritten', 'untouched')]")? == "ok"))?;
+        self.gate.set(GateMode::Hold);
+        old.does("[pwrite(f, b'A' * 2**20, 0) for f in files]")?;
+        ensure!(self.stack.clients[client].kill());
+        drop(old);
+        self.open_store();
+        new.does("pwrite(files[0], b'B' * 8192, 0); fsync(files[0]); [close(f) for f in files]")?;
+        let before = parked_in(&state);
+        self.stack.clients[client].start()?;
+        self.stack.clients[client].serving()?;
+        self.seats[seat].was_restarted = true;
+        ensure!(fs::read(top.join("overwritten"))? == [b'B'; 8192], "the journal has replaced newer data");
+        ensure!(fs::read(top.join("untouched"))? == vec![b'A'; 1 << 20], "the journal was not replayed");
+        let parked = parked_in(&state).into_iter().find(|dir| !before.contains(dir)).context("nothing is parked")?;
+        fs::remove_dir_all(parked)?;
         self.compare().map(drop)
     }
 
