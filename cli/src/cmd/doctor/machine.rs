@@ -22,6 +22,7 @@ const HELPER: &str = "fusermount3";
 const OTHERS: &str = "allow-other";
 const OPEN_FILES: &str = "open-files";
 const STATE: &str = "state-directory";
+const UPDATEDB: &str = "updatedb";
 
 /// What a mount needs: a connection to each server, and some to the object store.
 const OPEN_FILES_MIN: u64 = 1024;
@@ -30,6 +31,7 @@ const OPEN_FILES_HARD_MIN: u64 = 4096;
 /// Free inodes that a new mount needs, and some more.
 const INODES_MIN: u64 = 100;
 const FUSE_CONF: &str = "/etc/fuse.conf";
+const UPDATEDB_CONF: &str = "/etc/updatedb.conf";
 const SET_UID: u32 = 0o4000;
 
 /// Checks this machine. `states`: directories below which mounts keep their journals.
@@ -44,6 +46,7 @@ pub fn checks(allow_other: bool, states: &[PathBuf]) -> Vec<Finding> {
     if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
         found.push(open_files(soft, hard));
     }
+    found.extend(fs::read_to_string(UPDATEDB_CONF).ok().map(|conf| updatedb(&conf)));
     found.extend(states.iter().map(|dir| state(dir)));
     found
 }
@@ -80,6 +83,16 @@ fn others(conf: &str) -> Finding {
     }
     let text = format!("{FUSE_CONF} has no line user_allow_other, so --allow-other is refused");
     Finding::fail(OTHERS, "", text, format!("as root: echo user_allow_other >>{FUSE_CONF}"))
+}
+
+/// By the content of [`UPDATEDB_CONF`]. `updatedb` ignores the case of a file system's type.
+fn updatedb(conf: &str) -> Finding {
+    let lists = conf.lines().filter_map(|line| line.trim().strip_prefix("PRUNEFS")?.split('"').nth(1));
+    if lists.flat_map(str::split_whitespace).any(|kind| kind.eq_ignore_ascii_case("fuse.fusefs")) {
+        return Finding::ok(UPDATEDB, "", "it skips mounted volumes");
+    }
+    let text = "it walks every mounted volume each night, which loads the metanodes";
+    Finding::warn(UPDATEDB, "", text, format!("as root: add fuse.fusefs to the line PRUNEFS in {UPDATEDB_CONF}"))
 }
 
 fn open_files(soft: u64, hard: u64) -> Finding {
@@ -155,6 +168,12 @@ mod tests {
     fn a_comment_allows_no_others() {
         assert_eq!(others("#user_allow_other\nmount_max = 1000\n").verdict, Fail);
         assert_eq!(others("mount_max = 1000\n user_allow_other \n").verdict, Well);
+    }
+
+    #[test]
+    fn updatedb_must_prune_the_type_of_a_mount() {
+        assert_eq!(updatedb("# PRUNEFS=\"fuse.fusefs\"\nPRUNEFS=\"NFS fuse fuse.sshfs\"\n").verdict, Warn);
+        assert_eq!(updatedb("PRUNEPATHS=\"/tmp\"\nPRUNEFS = \"NFS FUSE.fusefs\"\n").verdict, Well);
     }
 
     #[test]
