@@ -56,7 +56,8 @@ fn a_metanode_that_lost_its_disk_is_rebuilt() -> Result<()> {
     fs::remove_dir_all(stack.dir.metanode_dir(0))?;
     stack.servers.metanodes[0].start()?;
     let replace = format!("node replace {}", stack.dir.metanode_addrs()[0]);
-    eventually(HANG, || run(&stack, &replace).map(|_| true))?;
+    eventually(HANG, || Ok(stack.status()?.contains(&replace)))?;
+    run(&stack, &format!("{replace} --wait"))?;
     eventually(HANG, || run(&stack, "status").map(|_| true))?;
     // Now every quorum includes the rebuilt metanode.
     ensure!(stack.servers.metanodes[1].kill());
