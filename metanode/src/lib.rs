@@ -10,6 +10,7 @@ mod events;
 mod heap;
 mod identity;
 mod image;
+mod inline_budget;
 mod known;
 mod loads;
 mod memory_limit;

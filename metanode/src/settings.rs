@@ -47,6 +47,10 @@ pub struct MetanodeSettings {
     /// quarters of the machine's memory.
     #[serde(default = "crate::memory_limit::detect")]
     pub memory: u64,
+    /// Bytes of small files that all its replicas together keep with their metadata, but at most an eighth of its disk.
+    /// The rest is packed into objects.
+    #[serde(default = "default_inline_bytes")]
+    pub inline_bytes: u64,
     /// Milliseconds between heartbeats to the master.
     #[serde(default = "default_heartbeat_ms")]
     pub heartbeat_ms: u64,
@@ -141,6 +145,9 @@ impl Plant for Planted {
 fn default_listen() -> String {
     format!("127.0.0.1:{}", limits::METANODE_PORT)
 }
+fn default_inline_bytes() -> u64 {
+    2 << 30
+}
 fn default_heartbeat_ms() -> u64 {
     1000
 }
@@ -181,6 +188,7 @@ impl MetanodeSettings {
             metrics_token_file: None,
             capacity: 0,
             memory: 0,
+            inline_bytes: default_inline_bytes(),
             heartbeat_ms: default_heartbeat_ms(),
             background_ms: default_background_ms(),
             object_grace_ms: default_object_grace_ms(),

@@ -9,6 +9,7 @@ use serde::Serialize;
 const PLAUSIBLE: &[(&[&str], &str, u64)] = &[
     (&["memory", "capacity"], "bytes", 16 << 20),
     (&["partition_bytes", "log_segment_bytes", "blob_segment_bytes", "checkpoint_bytes"], "bytes", 64 << 10),
+    (&["inline_bytes"], "bytes", 1 << 20),
     (&["move_bytes_per_s"], "bytes per second", 64 << 10),
     (&["backup_keep_ms", "session_ttl_ms", "second_sweep_ms"], "milliseconds", 600_000),
     (&["sweep_grace_ms", "object_grace_ms", "heal_grace_ms", "balance_after_ms"], "milliseconds", 10_000),

@@ -47,6 +47,7 @@ pub(super) const MASTER_ENV: &[&str] = &[
 pub(super) const METANODE_ENV: &[&str] = &[
     "capacity",
     "memory",
+    "inline_bytes",
     "heartbeat_ms",
     "background_ms",
     "object_grace_ms",

@@ -51,6 +51,11 @@ pub trait Machine: Send + Sync + 'static {
     fn transient_bytes(&self) -> u64 {
         0
     }
+    /// About how many bytes a checkpoint of the present state would have; O(1). With it, the host replaces a checkpoint
+    /// and a log that are much larger. None: unknown.
+    fn state_bytes(&self) -> Option<u64> {
+        None
+    }
     /// Called after some commands, under the lock; what it returns runs as soon as readers see their effects. It is the
     /// place to wake tasks that look at the state: woken earlier, they would not see the effects yet.
     fn announce(&mut self) -> Option<Box<dyn FnOnce() + Send>> {
@@ -341,6 +346,8 @@ pub struct DiskRoom {
     pub free: u64,
     /// Bytes that the next checkpoint of any replica and the log may need.
     pub needed: u64,
+    /// Size of the file system, if it is known.
+    pub size: Option<u64>,
 }
 
 impl DiskRoom {

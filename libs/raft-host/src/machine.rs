@@ -131,6 +131,8 @@ pub(crate) struct Cell<M: Machine> {
     pub checkpoint_ns: AtomicU64,
     /// [`Machine::transient_bytes`] after the last command.
     pub transient: AtomicU64,
+    /// [`Machine::state_bytes`] after the last command; `u64::MAX` = unknown.
+    pub present: AtomicU64,
     /// Bytes that checkpoints have written.
     pub checkpoint_written: AtomicU64,
 }
@@ -194,6 +196,7 @@ impl<M: Machine> Cell<M> {
             apply_ns: AtomicU64::new(0),
             checkpoint_ns: AtomicU64::new(0),
             transient: AtomicU64::new(0),
+            present: AtomicU64::new(u64::MAX),
             checkpoint_written: AtomicU64::new(0),
         });
         cell.note_applied(last.0);
@@ -270,6 +273,7 @@ impl<M: Machine> Cell<M> {
         }
         *self.last.lock() = (applied, membership);
         self.transient.store(machine.transient_bytes(), Ordering::Relaxed);
+        self.present.store(machine.state_bytes().unwrap_or(u64::MAX), Ordering::Relaxed);
         let announce = machine.announce();
         // No view may be older than the replies that are sent below.
         let next = if entries.is_empty() { None } else { machine.view().map(Arc::new) };
@@ -396,6 +400,7 @@ impl<M: Machine> Cell<M> {
         drop(old); // takes long when it is large: not under the lock
         *self.snapshot.lock() = Some((meta.clone(), file));
         self.replaced.store(0, Ordering::Relaxed);
+        self.present.store(u64::MAX, Ordering::Relaxed);
         self.write_whole_next();
         self.note_applied(meta.last_log_id);
         Ok(())

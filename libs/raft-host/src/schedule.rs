@@ -12,6 +12,8 @@ const WRITE_MIN: Duration = Duration::from_millis(10);
 const CHEAP_BYTES: u64 = 64 << 20;
 /// Each transient byte lets the log grow by so many, up to so many times its usual length.
 const TRANSIENT_TIMES: u64 = 3;
+/// A checkpoint and its log may exceed twice the present state by so many bytes.
+const OBSOLETE_BYTES: u64 = 4 << 20;
 /// Checkpoints under way on one disk: so many of any size,
 const ANY_AT_ONCE: usize = 2;
 /// and so many that are cheap together.
@@ -28,6 +30,8 @@ pub(crate) struct Backlog {
     pub state: u64,
     /// Bytes of the present state that will soon leave it.
     pub transient: u64,
+    /// Bytes by which the last checkpoint and the applied log behind it exceed twice the present state.
+    pub obsolete: u64,
     /// The places of its entries take too much memory.
     pub is_pressed: bool,
     /// The disk is short of room.
@@ -56,11 +60,13 @@ impl Backlog {
 
     /// Whether this replica needs a checkpoint, whatever the others have. `usual`: bytes of log between two of them.
     /// Bytes of small files are executed quickly, so a large state waits for more of these, up to half of its size.
-    /// Transient bytes are not worth writing, so any state waits until most of them have left.
+    /// Transient bytes are not worth writing, so any state waits until most of them have left. A state that has shrunk
+    /// does not wait for more log, which may never come: its checkpoint frees more than it writes.
     pub(crate) fn is_due(&self, usual: u64) -> bool {
         let longer = if self.is_short { 0 } else { self.transient.min(usual).saturating_mul(TRANSIENT_TIMES) };
         let may_wait = self.state > CHEAP_BYTES && !self.is_short && !self.pays() && self.log < self.state / 2;
-        (self.log >= usual.saturating_add(longer) && !may_wait) || (self.is_pressed && self.log > 0)
+        let has_shrunk = self.obsolete > OBSOLETE_BYTES.saturating_add(longer);
+        (self.log >= usual.saturating_add(longer) && !may_wait) || ((self.is_pressed || has_shrunk) && self.log > 0)
     }
 }
 
@@ -127,6 +133,14 @@ mod tests {
         assert!(Backlog { is_pressed: true, ..with(64, 60) }.is_due(USUAL));
         let is_slow = Backlog { replay: 2 * REPLAY, ..with(64, 60) };
         assert_eq!(turns(&[with(64, 60), is_slow], USUAL, REPLAY), [1]);
+    }
+
+    #[test]
+    fn a_state_that_has_shrunk_needs_no_long_log() {
+        let with = |log_mib, obsolete_mib: u64| Backlog { obsolete: obsolete_mib * MIB, ..backlog(log_mib, 0, 500) };
+        assert!(with(1, 5).is_due(USUAL) && !with(1, 4).is_due(USUAL));
+        assert!(!with(0, 400).is_due(USUAL), "the same state would be written again");
+        assert!(!Backlog { transient: 10 * MIB, ..with(1, 34) }.is_due(USUAL), "it is still shrinking");
     }
 
     #[test]

@@ -31,12 +31,13 @@ impl<M: Machine> Host<M> {
     /// What the disk says.
     pub async fn room(&self) -> Result<Option<DiskRoom>, HostError> {
         let disk = Arc::clone(&self.components.disk);
-        let free = blocking(&self.components.disk, move || disk.free()).await??;
+        let measure = move || std::io::Result::Ok((disk.free()?, disk.size()?));
+        let (free, size) = blocking(&self.components.disk, measure).await??;
         let needed = self.settings.reserve(self.note_largest(false));
         // Long logs go before growth is refused. Checkpoints that wait for transient bytes must then take them all.
         let transient: u64 = self.groups.read().values().map(|g| g.0.cell.transient.load(Ordering::Relaxed)).sum();
         self.is_short.store(free.is_some_and(|free| free.saturating_sub(transient) / 2 < needed), Ordering::Relaxed);
-        Ok(free.map(|free| DiskRoom { free, needed }))
+        Ok(free.map(|free| DiskRoom { free, needed, size }))
     }
 
     /// Bytes of the largest checkpoint here. All replicas are told. Only a look at `all` finds that it has become less.

@@ -1,5 +1,7 @@
-//! What the partitions of a node share when they pack: turns.
+//! What the partitions of a node share when they pack: turns, and the budget for inline data.
 
+use crate::inline_budget::InlineLimits;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Partitions of a node that pack at the same time: bytes that it holds, and bytes from other objects. After an
@@ -12,11 +14,13 @@ const COPYING_MAX: usize = 4;
 pub(crate) struct NodePacking {
     turns: [Semaphore; 2],
     pub(crate) copying: Semaphore,
+    /// As of the last second.
+    limits: Mutex<InlineLimits>,
 }
 
 impl Default for NodePacking {
     fn default() -> NodePacking {
-        NodePacking { turns: PACKING_MAX.map(Semaphore::new), copying: Semaphore::new(COPYING_MAX) }
+        NodePacking { turns: PACKING_MAX.map(Semaphore::new), copying: Semaphore::new(COPYING_MAX), limits: Mutex::default() }
     }
 }
 
@@ -24,5 +28,13 @@ impl NodePacking {
     /// Waits until one more partition may pack.
     pub(crate) async fn turn(&self, reads_objects: bool) -> Option<SemaphorePermit<'_>> {
         self.turns[usize::from(reads_objects)].acquire().await.ok() // it is never closed
+    }
+
+    pub(crate) fn limits(&self) -> InlineLimits {
+        *self.limits.lock()
+    }
+
+    pub(crate) fn set_limits(&self, limits: InlineLimits) {
+        *self.limits.lock() = limits;
     }
 }

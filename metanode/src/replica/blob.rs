@@ -43,6 +43,11 @@ const STAGED_WEIGHT: u64 = 4;
 /// A put moves at most so many blobs. It stops earlier at twice its own size, or at this size if that is more.
 const STEP_BLOBS: usize = 8;
 const STEP_BYTES: u64 = 128 << 10;
+/// A command that frees blobs may move so many times their bytes. Then a segment is empty before another fifth of its
+/// live bytes is freed.
+const FREED_TIMES: u64 = 4;
+/// A sparse current segment is sealed when this part of a whole segment is dead in it.
+const SEAL_PART: u64 = 64;
 
 /// Makes file names unique in the process: a store may be opened while an older one of the same replica still lives.
 static STORES: AtomicU64 = AtomicU64::new(0);
@@ -248,7 +253,7 @@ impl BlobStore {
         self.index.insert(key, place);
         self.bytes += bytes.len() as u64;
         self.staged += staged_part(key, place);
-        self.compact_step(STEP_BYTES.max(2 * bytes.len() as u64))
+        self.compact_step(STEP_BLOBS, STEP_BYTES.max(2 * bytes.len() as u64))
     }
 
     /// Writes a blob to the disk, or to memory while that is full.
@@ -302,6 +307,25 @@ impl BlobStore {
         self.unlive(key, place);
     }
 
+    /// Forgets the blobs that a command has freed, and compacts in proportion. Packing frees many blobs and puts none.
+    pub(crate) fn reclaim(&mut self, keys: impl ExactSizeIterator<Item = BlobKey>) -> io::Result<()> {
+        let (count, before) = (keys.len(), self.bytes);
+        if count == 0 {
+            return Ok(());
+        }
+        keys.for_each(|key| self.free(key));
+        let sealed = self.current;
+        if self.slots.get(&sealed).is_some_and(|s| s.is_sparse() && s.end - s.live > self.segment_bytes / SEAL_PART) {
+            self.current += 1;
+            self.drop_if_empty(sealed);
+        }
+        self.overflow = 0; // the disk may have room again
+        match self.compact_step(2 * STEP_BLOBS * count, STEP_BYTES.max(FREED_TIMES * (before - self.bytes))) {
+            Err(e) if is_full(&e) => Ok(()),
+            other => other,
+        }
+    }
+
     fn unlive(&mut self, key: BlobKey, place: BlobPlace) {
         let Some(slot) = self.slots.get_mut(&place.segment) else { return };
         slot.live = slot.live.saturating_sub(HEADER + u64::from(place.len));
@@ -322,9 +346,9 @@ impl BlobStore {
         empty
     }
 
-    /// Moves a few blobs out of the victim: a bounded pause per put instead of one long one.
-    fn compact_step(&mut self, mut bytes_left: u64) -> io::Result<()> {
-        for _ in 0..STEP_BLOBS {
+    /// Moves a few blobs out of the victim: a bounded pause per command instead of one long one.
+    fn compact_step(&mut self, blobs: usize, mut bytes_left: u64) -> io::Result<()> {
+        for _ in 0..blobs {
             if self.overflow > 0 || bytes_left == 0 {
                 return Ok(());
             }
@@ -528,6 +552,24 @@ mod tests {
         let used: u64 = store.slots.values().map(|s| s.end).sum();
         assert!(used < 9 * store.live_bytes(), "{used} used for {} live", store.live_bytes());
         assert_eq!(store.slots.values().map(|s| s.staged).sum::<u64>(), store.staged_bytes());
+    }
+
+    #[test]
+    fn freeing_alone_shrinks_the_segments() {
+        const BLOBS: u64 = 4000;
+        // In the order of their creation, as packing does, and scattered.
+        for (segment_bytes, stride) in [(1 << 20, 1), (1 << 20, 1009), (64 << 20, 1), (64 << 20, 1009)] {
+            let mut store = BlobStore::open(Medium::Memory, segment_bytes).unwrap();
+            (0..BLOBS).for_each(|i| store.put((i, 0), &[i as u8; 1000]).unwrap());
+            let keys: Vec<BlobKey> = (0..BLOBS).map(|i| (i * stride % BLOBS, 0)).collect();
+            let (freed, kept) = keys.split_at(3900);
+            for some in freed.chunks(100) {
+                store.reclaim(some.iter().copied()).unwrap();
+                let (used, live) = (store.slots.values().map(|s| s.end).sum::<u64>(), store.live_bytes());
+                assert!(used < 4 * live + segment_bytes / SEAL_PART, "{used} used for {live} live, stride {stride}");
+            }
+            kept.iter().for_each(|key| assert_eq!(store.read(*key, 0, 1000).unwrap(), [key.0 as u8; 1000]));
+        }
     }
 
     #[test]

@@ -82,6 +82,8 @@ pub(crate) struct ReplicaShared {
     level: AtomicU32,
     /// Staged bytes.
     staged: AtomicU64,
+    /// The other inline bytes.
+    unstaged: AtomicU64,
     pub(crate) volume: Arc<VolumeMarks>,
     /// Ranges owned.
     ranges: RwLock<RangeSet>,
@@ -122,6 +124,13 @@ impl ReplicaShared {
     }
     pub(crate) fn staged(&self) -> u64 {
         self.staged.load(Ordering::Relaxed)
+    }
+    pub(crate) fn unstaged(&self) -> u64 {
+        self.unstaged.load(Ordering::Relaxed)
+    }
+    fn note_blobs(&self, blobs: &BlobStore) {
+        self.staged.store(blobs.staged_bytes(), Ordering::Relaxed);
+        self.unstaged.store(blobs.live_bytes().saturating_sub(blobs.staged_bytes()), Ordering::Relaxed);
     }
     /// The reply of a running transaction, when it comes.
     pub(crate) fn wait(&self, txn: TxnId) -> oneshot::Receiver<FsResult<WriteReply>> {
@@ -423,10 +432,9 @@ impl Machine for PartitionMachine {
         for put in &applied.blobs {
             state.blobs.write(put).map_err(|e| Stop(format!("inline bytes cannot be written: {e}")))?;
         }
-        for freed in &applied.freed {
-            state.blobs.free((freed.key.index, freed.key.n));
-        }
-        self.shared.staged.store(state.blobs.staged_bytes(), Ordering::Relaxed);
+        let freed = applied.freed.iter().map(|freed| (freed.key.index, freed.key.n));
+        state.blobs.reclaim(freed).map_err(|e| Stop(format!("inline bytes cannot be moved: {e}")))?;
+        self.shared.note_blobs(&state.blobs);
         self.shared.after(&state.partition, &command);
         self.news.add(&command, &applied);
         Ok(applied.outcome)
@@ -442,6 +450,10 @@ impl Machine for PartitionMachine {
 
     fn transient_bytes(&self) -> u64 {
         self.state.as_ref().map_or(0, |state| state.blobs.staged_bytes())
+    }
+
+    fn state_bytes(&self) -> Option<u64> {
+        self.state.as_ref().ok().map(|state| state.partition.memory() + state.blobs.live_bytes())
     }
 
     /// Also ends the sessions that are refused here: the lost commands may have ended them, the masters may have
@@ -488,7 +500,7 @@ impl Machine for PartitionMachine {
         self.change_count = self.shared.changes.lock().push_unknown();
         state.loaded = (state.index, short_digest(&state.partition));
         state.partition.plant(state.faults);
-        self.shared.staged.store(state.blobs.staged_bytes(), Ordering::Relaxed);
+        self.shared.note_blobs(&state.blobs);
         self.shared.sync(&state.partition);
         self.shared.txn_wake.notify_one();
         Ok(())

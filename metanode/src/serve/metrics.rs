@@ -152,7 +152,7 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_packs_total", OF, "Objects into which bytes of many files were put"), |r| {
         count(&r.replica.counters.packs)
     }),
-    (Metric::counter("fusefs_staging_refusals_total", OF, "Staged commits whose clients had to upload instead"), |r| {
+    (Metric::counter("fusefs_staging_refusals_total", OF, "Commits with data whose clients had to upload it"), |r| {
         count(&r.replica.counters.staging_refusals)
     }),
     (Metric::counter("fusefs_defragmented_bytes_total", OF, "Bytes of fragmented files that were rewritten"), |r| {

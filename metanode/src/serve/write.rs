@@ -300,7 +300,16 @@ impl Metanode {
 
     /// Whether a partition has no room for what delegates would bring, or puts new files elsewhere, which they cannot.
     pub(super) fn is_tight(&self, replica: &Replica) -> bool {
-        self.is_short(replica) || replica.is_inline_full() || self.spills(replica, &NewNode::File)
+        self.is_short(replica)
+            || replica.is_inline_full()
+            || self.is_over_budget(replica)
+            || self.spills(replica, &NewNode::File)
+    }
+
+    /// Whether more inline data of this partition would endanger the disk that all volumes share.
+    fn is_over_budget(&self, replica: &Replica) -> bool {
+        let limits = self.packing.limits();
+        limits.is_overloaded && replica.shared.unstaged() > limits.level
     }
 
     /// Whether this node, or another one with a replica of the partition, refuses growth.
@@ -308,7 +317,7 @@ impl Metanode {
         self.room.is_short() || self.fill(replica) >= Fill::Full
     }
 
-    /// Admits or refuses a mutation that is staged. Others need no turn.
+    /// Admits or refuses the inline data of a mutation. Only staged data needs a turn.
     async fn staging_turn(
         &self,
         replica: &Replica,
@@ -316,11 +325,13 @@ impl Metanode {
         write: &Write,
     ) -> Result<Option<SemaphorePermit<'_>>, Refusal> {
         if !write.is_staged() {
-            return Ok(None);
+            let is_refused = write.inline_bytes() > 0 && self.is_over_budget(replica);
+            return if is_refused { Err(refuse_staging(replica, caller, write).await) } else { Ok(None) };
         }
         let inline = replica.group.read(|m| m.partition().map(|p| p.usage().inline_bytes))?;
         let load = StagedLoad { staged: replica.shared.staged(), inline };
         if !self.is_short(replica)
+            && !self.packing.limits().is_overloaded
             && self.staging.is_bearable(caller.session)
             && let Some(turn) = self.staging.admit(write.inline_bytes(), load).await
         {

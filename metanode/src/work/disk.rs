@@ -1,6 +1,7 @@
 //! The disk under the data directory: is there room to grow, and which replicas did the host start again.
 
-use crate::{node::Metanode, problems};
+use crate::{inline_budget::InlineLimits, node::Metanode, problems};
+use fusefs_raft_host::DiskRoom;
 use std::{sync::Arc, time::Duration};
 
 /// Free space is looked at this often.
@@ -22,15 +23,20 @@ pub(super) async fn watch_disk(node: Arc<Metanode>) {
         if restarted {
             readopt(&node).await;
         } else {
-            node.staging.measure(node.groups.read().values().map(|replica| replica.shared.staged()).sum());
-            look_for_room(&node).await;
+            let staged = node.groups.read().values().map(|replica| replica.shared.staged()).sum();
+            node.staging.measure(staged);
+            let disk = node.host.room().await.ok().flatten();
+            let mut sizes: Vec<u64> = node.groups.read().values().map(|replica| replica.shared.unstaged()).collect();
+            node.packing.set_limits(InlineLimits::new(&node.settings, disk, &mut sizes, staged));
+            if let Some(disk) = disk {
+                note_room(&node, disk);
+            }
         }
     }
 }
 
 /// Refuses growth below a mark: the next checkpoints and the log need the rest, and without them nothing is freed.
-async fn look_for_room(node: &Metanode) {
-    let Ok(Some(room)) = node.host.room().await else { return };
+fn note_room(node: &Metanode, room: DiskRoom) {
     node.room.note_space(room.free, room.needed);
     let lack = room.lack(node.room.disk_full());
     node.room.note_disk(lack.is_some());

@@ -1,6 +1,6 @@
-//! Packs (`docs/design/client.md`): when a partition has many bytes of small files, its leader puts the
-//! cold ones into shared objects, so that there is room for new ones. When much of its objects is dead, it copies what
-//! is left of them. Nothing runs here while neither is the case.
+//! Packs (`docs/design/client.md`): when a partition has more bytes of small files than its share of the node's
+//! budget ([`crate::inline_budget`]), its leader puts the cold ones into shared objects. When much of its objects is
+//! dead, it copies what is left of them. Nothing runs here while neither is the case.
 
 use super::{context::ReplicaContext, pack_sources::read_extents};
 use crate::{
@@ -46,6 +46,8 @@ const EMPTIED: usize = 1024;
 const REMEMBERED: usize = 64 << 10;
 /// An upload that takes longer is given up. What arrives later than the grace of dead objects would stay.
 const UPLOAD_MAX: Duration = Duration::from_secs(10);
+/// No data is younger.
+const ANY_AGE: Hlc = Hlc(u64::MAX);
 
 /// What is worth packing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,10 +66,11 @@ struct PackRules {
 }
 
 impl PackRules {
-    fn of(settings: &MetanodeSettings, fill: Fill) -> PackRules {
+    /// `share`: the inline bytes that the node's budget allows this partition, staged ones included.
+    fn of(settings: &MetanodeSettings, fill: Fill, share: u64) -> PackRules {
         let inline_most = if fill == Fill::Open { limits::PACK_ABOVE_BYTES } else { CLOSED_INLINE_BYTES };
         PackRules {
-            inline_most: settings.planted.pack_above.unwrap_or(inline_most),
+            inline_most: settings.planted.pack_above.unwrap_or(inline_most).min(share),
             waste_min: settings.planted.waste_min.unwrap_or(WASTE_MIN),
             pause_min: pause_min(settings),
         }
@@ -135,11 +138,13 @@ pub(super) struct PackingJob<'a> {
     walks: Walks,
     /// The last small file that was packed.
     stopped: ExtentPlace,
+    /// The last walk took data of any age, and found none that can be packed.
+    is_stuck: bool,
 }
 
 impl<'a> PackingJob<'a> {
     pub(super) fn new(cx: ReplicaContext<'a>) -> Self {
-        Self { cx, walks: Walks::default(), stopped: ExtentPlace::default() }
+        Self { cx, walks: Walks::default(), stopped: ExtentPlace::default(), is_stuck: false }
     }
 }
 
@@ -148,16 +153,22 @@ impl BackgroundJob for PackingJob<'_> {
     async fn step(&mut self, _: &Attempts) -> JobResult {
         let replica = self.cx.replica;
         let is_known = replica.shared.level() >= level_of(&Body::Internal(Internal::BeginPack));
+        let budget = self.cx.packing().limits();
+        let is_urgent = budget.is_urgent && replica.shared.unstaged() > budget.level;
         // What is younger may still change, and would be packed for nothing.
-        let Some(until) = self.cx.old().filter(|_| is_known) else { return Ok(()) };
+        let Some(old) = self.cx.old().or(is_urgent.then_some(Hlc(0))).filter(|_| is_known) else { return Ok(()) };
         // Dead objects that restore points hold are no waste that packing could free.
         let living = |p: &fusefs_meta_state::Partition| PartitionUsage {
             stored_bytes: p.usage().stored_bytes.saturating_sub(p.dead_bytes()),
             ..p.usage()
         };
         let usage = replica.group.read(|m| m.partition().map(living))?;
-        let rules = PackRules::of(self.cx.settings(), self.cx.fill());
+        let mut rules = PackRules::of(self.cx.settings(), self.cx.fill(), budget.level + replica.shared.staged());
+        if is_urgent && !self.is_stuck {
+            rules.pause_min = Duration::from_millis(PAUSE_MIN_MS.0);
+        }
         let Some(aim) = self.walks.begin(&usage, &rules, Instant::now()) else { return Ok(()) };
+        let until = if is_urgent && aim != Aim::Sparse { ANY_AGE } else { old };
         let done = self.walk(aim, until).await;
         if matches!(done, Err(Setback::Failed(_))) {
             self.walks = Walks::default(); // the backoff is the pause
@@ -180,6 +191,7 @@ impl PackingJob<'_> {
     async fn pack_inline(&mut self, until: Hlc, most: u64) -> JobResult {
         let (objects, start) = (BTreeSet::new(), self.stopped);
         let (mut circle, mut place, mut extents) = (Circle { start, has_turned: false }, Some(start), Vec::new());
+        self.is_stuck = until == ANY_AGE;
         while let Some(from) = place {
             let room = (limits::PACK_EXTENTS_MAX - extents.len(), limits::OBJECT_BYTES_MAX as u64 - bytes_of(&extents));
             let wanted = Wanted { until, objects: &objects, extents: room.0, bytes: room.1 };
@@ -189,7 +201,7 @@ impl PackingJob<'_> {
             // Also where the walk turns: its last look may go beyond its start, and must not find these again.
             let is_due = found.is_full || found.next.is_none() || place.is_none();
             if let Some(last) = extents.last().filter(|_| is_due) {
-                self.stopped = (last.ino, last.extent.offset);
+                (self.stopped, self.is_stuck) = ((last.ino, last.extent.offset), false);
                 write_pack(&self.cx, std::mem::take(&mut extents)).await?;
                 let left = self.cx.replica.group.read(|m| m.partition().map(|p| p.usage().inline_bytes))?;
                 if left <= most - most / 4 {
@@ -431,7 +443,7 @@ mod tests {
     #[test]
     fn a_partition_that_is_not_open_is_packed_down_to_16_mib() {
         let aim = |fill, mib: u64| {
-            let rules = PackRules::of(&MetanodeSettings::new(""), fill);
+            let rules = PackRules::of(&MetanodeSettings::new(""), fill, u64::MAX);
             Walks::default().begin(&usage(mib << 20, 0, 0), &rules, Instant::now())
         };
         assert_eq!(aim(Fill::Open, 17), None);

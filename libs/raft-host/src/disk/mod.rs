@@ -78,6 +78,10 @@ pub trait Disk: Send + Sync + 'static {
     fn free(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }
+    /// Size of the file system in bytes; `None` = unknown.
+    fn size(&self) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
     /// Gives up the exclusive lock, where there is one. The disk must not be used afterwards.
     fn release(&self) {}
     /// `None`: a real disk, the committer is a thread. `Some(latency of one sync now)`: the committer and all

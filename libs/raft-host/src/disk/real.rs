@@ -119,6 +119,13 @@ impl Disk for RealDisk {
         Ok(Some(blocks.saturating_mul(size)))
     }
 
+    #[allow(clippy::useless_conversion)] // as above
+    fn size(&self) -> io::Result<Option<u64>> {
+        let stat = nix::sys::statvfs::statvfs(&self.root)?;
+        let bytes = u64::from(stat.blocks()).saturating_mul(u64::from(stat.fragment_size()));
+        Ok(Some(bytes).filter(|bytes| *bytes > 0))
+    }
+
     fn release(&self) {
         let _ = self.lock.unlock();
     }

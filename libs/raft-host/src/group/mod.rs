@@ -192,7 +192,7 @@ impl<M: Machine> Group<M> {
             caught_up: AtomicBool::new(false),
             appending: tokio::sync::Semaphore::new(handle::APPENDS_MAX),
             receiving: tokio::sync::Mutex::new(None),
-            saved: Mutex::new(save::Saved { appended: covered, ..save::Saved::default() }),
+            saved: Mutex::new(save::Saved::at_start(covered)),
             outgrown: AtomicBool::new(false),
             counters: GroupCounters::default(),
         }));

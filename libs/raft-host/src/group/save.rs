@@ -12,6 +12,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
+use tokio::time::Instant;
 
 /// While a checkpoint is copied to another replica, the log behind it may grow to so many times its usual length, if
 /// the disk has room.
@@ -20,16 +21,27 @@ const COPY_LOG: u64 = 8;
 const COPY_SIZES: u64 = 2;
 /// A leader keeps log for a voter that has been silent for up to this time: its node may be restarting.
 const AWAY_MAX: Duration = Duration::from_secs(60);
+/// Least time from a checkpoint, or from the start, to one that only frees disk space.
+const SHRINK_PAUSE: Duration = Duration::from_secs(5);
 
 /// Where a replica was when it began its last checkpoint.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) struct Saved {
+    /// When that was, or when the replica started.
+    pub at: Instant,
     /// Bytes appended to its log.
     pub appended: u64,
     /// Time spent in `apply`.
     pub apply_ns: u64,
     /// Index of the checkpoint whose log is purged.
     pub purged: u64,
+}
+
+impl Saved {
+    /// Of a replica that starts with a checkpoint that covers so many bytes of its log.
+    pub fn at_start(appended: u64) -> Saved {
+        Saved { at: Instant::now(), appended, apply_ns: 0, purged: 0 }
+    }
 }
 
 /// What one replica may have of what the replicas of a disk share.
@@ -55,12 +67,24 @@ impl<M: Machine> GroupShared<M> {
             replay: Duration::from_nanos(self.cell.apply_ns.load(Ordering::Relaxed).saturating_sub(saved.apply_ns)),
             state: self.cell.state_bytes(),
             transient: self.cell.transient.load(Ordering::Relaxed),
+            obsolete: self.obsolete_bytes(&saved),
             // Many small entries: the log is short in bytes, and the memory that knows where they are is not.
             is_pressed: held > share.entries,
             is_short: share.is_short,
             is_writing: self.cell.writing.load(Ordering::Relaxed),
             is_copied: self.links.copying(),
         }
+    }
+
+    /// See [`Backlog::obsolete`]. Entries that are not applied yet do not count, because the state lacks their data.
+    fn obsolete_bytes(&self, saved: &Saved) -> u64 {
+        let present = self.cell.present.load(Ordering::Relaxed);
+        if present == u64::MAX || saved.at.elapsed() < SHRINK_PAUSE {
+            return 0;
+        }
+        let applied = self.cell.applied.borrow().index;
+        let log = self.log.appended_upto(self.key, applied).saturating_sub(saved.appended);
+        self.cell.checkpoint_bytes().saturating_add(log).saturating_sub(present.saturating_mul(2))
     }
 
     /// Cuts a checkpoint if this replica `has_turn`, or cannot wait for one, and purges what the last one covers.
@@ -130,7 +154,7 @@ impl<M: Machine> GroupShared<M> {
         let (appended, apply_ns) = (self.log.length(self.key).0, self.cell.apply_ns.load(Ordering::Relaxed));
         {
             let mut saved = self.saved.lock();
-            (saved.appended, saved.apply_ns) = (appended, apply_ns);
+            (saved.at, saved.appended, saved.apply_ns) = (Instant::now(), appended, apply_ns);
         }
         self.counters.checkpoints.fetch_add(1, Ordering::Relaxed);
         self.order_checkpoint().await
