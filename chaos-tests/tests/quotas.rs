@@ -322,7 +322,6 @@ fn three_mounts_end_within_their_windows_of_each_limit_and_write_what_was_reserv
         ensure!(file.metadata()?.blocks() * 512 == RESERVED, "{kind}: {:?}", file.metadata());
         let (used, _) = fill_all(&homes, uid, MIB, refusal)?;
         println!("bytes of a {kind}: {} MiB were taken of {}", used / MIB, BYTES / MIB);
-        // The end of a write that came in parts may lie inline, which counts twice for a volume.
         ensure!((BYTES - MIB..=BYTES + 3 * WINDOW).contains(&used));
         let theirs = fs::File::options().write(true).open(stack.at(first + 1).join(kind).join("0/reserved"))?;
         theirs.write_all_at(&vec![1; RESERVED as usize], 0).with_context(|| format!("reserved in a full {kind}"))?;

@@ -135,7 +135,7 @@ fn usage(u: &PartitionUsage) -> Value {
 
 /// What files take, without the trash.
 pub fn used(u: &PartitionUsage) -> String {
-    format!("{} in {} inodes", bytes(u.bytes.saturating_sub(u.trash_bytes)), u.live_inodes())
+    format!("{} in {} inodes", bytes(u.space()), u.live_inodes())
 }
 
 /// What only the trash keeps, and for how long.

@@ -48,7 +48,6 @@ impl History {
                 point.operations += before.map_or(0, |b| usage.operations.saturating_sub(b.operations));
                 point.stored += usage.stored_bytes;
                 sum.bytes += usage.bytes;
-                sum.inline_bytes += usage.inline_bytes;
                 sum.trash_bytes += usage.trash_bytes;
                 all.insert(*partition, usage);
             }

@@ -34,7 +34,7 @@ pub async fn list(cluster: &ClusterClient, as_json: bool) -> Result<()> {
     }
     let mut table = Table::new(&["NAME", ">USED", ">INODES", "MADE FOR", "WHY"]);
     for (v, origin) in &orphans {
-        table.row([&v.name, &units::about(v.usage.bytes), &v.usage.inodes, &claim(v), &origin.words()]);
+        table.row([&v.name, &units::about(v.usage.space()), &v.usage.inodes, &claim(v), &origin.words()]);
     }
     table.print();
     Ok(())

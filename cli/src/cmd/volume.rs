@@ -284,7 +284,7 @@ fn print_list(volumes: &[VolumeRecord]) {
     let mut table = Table::new(&["NAME", "STATE", ">CAPACITY", ">USED", ">INODES", ">TRASH", "REDUNDANCY"]);
     for v in volumes {
         let (state, capacity, u) = (show::state(v.state), show::capacity(v.capacity), &v.usage);
-        let used = show::bytes(u.bytes.saturating_sub(u.trash_bytes));
+        let used = show::bytes(u.space());
         table.row([&v.name, &state, &capacity, &used, &u.live_inodes(), &show::bytes(u.trash_bytes), &v.redundancy]);
     }
     table.print();

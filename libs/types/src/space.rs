@@ -1,6 +1,5 @@
 //! Space of volumes: what they may use, what they use, and what clients hear of it.
 
-use crate::limits;
 use bytes::Bytes;
 
 /// A renewed lease, and what the holder should know of its volume by now.
@@ -30,11 +29,10 @@ pub struct VolumeSpace {
 }
 
 impl PartitionUsage {
-    /// Bytes that count against a volume's capacity: not those that only the trash keeps, which it gives up when the
-    /// volume is nearly full.
+    /// Bytes that count against a volume's capacity: each byte of a file once, wherever it is stored. Bytes that only
+    /// the trash keeps do not count, because it gives them up when the volume is nearly full.
     pub fn space(&self) -> u64 {
-        let living = |bytes: u64| bytes.saturating_sub(self.trash_bytes);
-        living(self.bytes).saturating_add(living(self.inline_bytes).min(limits::INLINE_BUDGET_BYTES))
+        self.bytes.saturating_sub(self.trash_bytes)
     }
     /// Inodes, without those that only the trash keeps.
     pub fn live_inodes(&self) -> u64 {
@@ -78,7 +76,7 @@ mod tests {
     #[test]
     fn what_only_the_trash_keeps_takes_no_space() {
         let usage = PartitionUsage { bytes: 100, inline_bytes: 60, inodes: 9, ..PartitionUsage::default() };
-        assert_eq!((usage.space(), usage.live_inodes()), (160, 9));
+        assert_eq!((usage.space(), usage.live_inodes()), (100, 9));
         let removed = PartitionUsage { trash_bytes: 60, trash_inodes: 8, ..usage };
         assert_eq!((removed.space(), removed.live_inodes()), (40, 1));
     }
