@@ -235,7 +235,7 @@ fn a_browser_shows_whose_disk_is_full_until_there_is_room_again() -> Result<()> 
     browser.open(&format!("http://{}/ui", stack.dir.master_addrs()[0]))?;
     browser.shows(&["Token", "Log in"])?;
     browser.log_in(token.trim())?;
-    let well = ["Data is safe: all replicas are up.", "The metanodes have memory for about"];
+    let well = ["Data is safe: all replicas are up.", "The metanodes have disk space for about"];
     browser.shows(&well)?;
     let filler = fill(&data)?;
     browser.shows(&[&format!("metanode {addr}: "), "MiB are free for its data directory", "(ENOSPC)"])?;

@@ -151,7 +151,18 @@ fn heartbeats(s: &ClusterState, round: u64, addresses: u64) -> Vec<Heartbeat> {
     }
     let heartbeat = |(node, replicas): (NodeId, Vec<ReplicaReport>)| {
         let (memory_used, (sessions, zone, faults)) = (replicas.iter().map(|r| r.memory).sum(), Default::default());
-        Heartbeat { node, memory_used, disk_used: 0, addresses, sessions, orders: 3, zone, replicas, faults }
+        Heartbeat {
+            node,
+            memory_used,
+            disk_used: 0,
+            disk: None,
+            addresses,
+            sessions,
+            orders: 3,
+            zone,
+            replicas,
+            faults,
+        }
     };
     reports.into_iter().map(heartbeat).collect()
 }

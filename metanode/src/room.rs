@@ -58,6 +58,8 @@ pub(crate) struct RoomFigures {
     pub disk_free: u64,
     /// What must be free there.
     pub disk_needed: u64,
+    /// What the data directory takes.
+    pub disk_used: u64,
 }
 
 impl Room {
@@ -88,6 +90,11 @@ impl Room {
     pub(crate) fn note_space(&self, free: u64, needed: u64) {
         let mut figures = self.figures.lock();
         (figures.disk_free, figures.disk_needed) = (free, needed);
+    }
+
+    /// Notes the size of the data directory.
+    pub(crate) fn note_used(&self, bytes: u64) {
+        self.figures.lock().disk_used = bytes;
     }
 
     /// What was measured last.

@@ -227,6 +227,7 @@ impl SimCluster {
             node: NODE,
             memory_used: 0,
             disk_used: 0,
+            disk: None,
             replicas,
             faults,
             addresses: 0,

@@ -181,6 +181,7 @@ pub(super) fn sample_cluster() -> ClusterInfo {
         leaders: 1,
         memory_used: 5000,
         disk_used: 6000,
+        disk: None,
         duty: Some(Duty::Drained),
         zone: "a".into(),
         bytes: 4000,

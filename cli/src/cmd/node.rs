@@ -194,6 +194,7 @@ mod tests {
             leaders: 0,
             memory_used: 0,
             disk_used: 0,
+            disk: None,
             duty: Some(Duty::Drained),
             zone: String::new(),
             bytes: 0,

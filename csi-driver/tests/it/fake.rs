@@ -167,6 +167,7 @@ impl Fake {
             leaders: 0,
             memory_used: 0,
             disk_used: 0,
+            disk: None,
             duty: None,
             zone: String::new(),
             bytes: 0,

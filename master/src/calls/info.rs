@@ -23,7 +23,7 @@ use fusefs_types::{
     FsError, NodeId, VolumeId,
     cluster::{
         ClusterInfo, Fault, MasterCall, MasterReply, NodeFault, NodeRecord, NodeStatus, ReplicaReport, StoreKind,
-        StoreRecord, VolumeRemoval, VolumeState, WARNING_PERCENT,
+        StoreRecord, VolumeRemoval, VolumeState, WARNING_PERCENT, percent,
     },
     ops::Envelope,
     problems::{LITTLE_ROOM, NO_QUORUM, WISH, lasting},
@@ -42,6 +42,7 @@ impl Leading<'_> {
         info.problems.extend(behind);
         info.faults.extend(even);
         info.faults.extend(little_room(&info));
+        info.faults.extend(info.nodes.iter().filter_map(little_disk));
         info.faults.extend(self.view(|s| expiring::notices(s, &self.tokens, self.now_ns() / NS_PER_S)));
         Ok(MasterReply::Info(info))
     }
@@ -194,6 +195,7 @@ impl Leading<'_> {
             leaders: 0,
             memory_used: seen.map_or(0, |x| x.heartbeat.memory_used),
             disk_used: seen.map_or(0, |x| x.heartbeat.disk_used),
+            disk: seen.and_then(|x| x.heartbeat.disk),
             duty: s.duty(n.id),
             zone: s.zone(n.id).to_owned(),
             bytes: seen.map_or(0, |x| x.heartbeat.replicas.iter().map(|r| r.bytes).sum()),
@@ -244,6 +246,18 @@ fn little_room(info: &ClusterInfo) -> Option<NodeFault> {
     let text = format!("uses {percent} % of its metanodes' memory; add metanodes, and volumes grow onto them");
     let fault = Fault { key: LITTLE_ROOM.into(), subject: String::new(), text, for_ms: 0 };
     Some(NodeFault { who: "the cluster".into(), fault })
+}
+
+/// Warns before the disk of a metanode is full. The metanode itself reports when it is.
+fn little_disk(node: &NodeStatus) -> Option<NodeFault> {
+    let (room, needed) = (node.disk_room().filter(|room| node.alive && *room > 0)?, node.disk?.needed);
+    // The second condition is for a disk that others fill.
+    if percent(node.disk_used, node.disk_used.saturating_add(room)) < WARNING_PERCENT && room >= needed {
+        return None;
+    }
+    let text = format!("has only {} MiB of disk left for new files; enlarge its disk, or add metanodes", room >> 20);
+    let fault = Fault { key: LITTLE_ROOM.into(), subject: String::new(), text, for_ms: 0 };
+    Some(NodeFault { who: format!("metanode {}", node.record.addr), fault })
 }
 
 /// Says that others can read the way to an object store, or to the service that makes its keys.

@@ -27,6 +27,7 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
             node: fusefs_types::NodeId(1),
             memory_used: 0,
             disk_used: 0,
+            disk: None,
             replicas: vec![],
             faults: vec![],
             sessions: vec![],

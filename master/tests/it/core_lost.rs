@@ -102,6 +102,7 @@ async fn heartbeats_are_answered_with_the_addresses_that_changed() {
             node: NodeId(1),
             memory_used: 0,
             disk_used: 0,
+            disk: None,
             replicas: vec![],
             faults: vec![],
             addresses,

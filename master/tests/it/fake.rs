@@ -511,6 +511,7 @@ pub fn heartbeats(nodes: &FakeNodes) -> Vec<Heartbeat> {
             .sum::<u64>()
             .max(fake.least_memory),
         disk_used: 0,
+        disk: None,
         addresses: 0,
         sessions: vec![],
         orders: if fake.earlier { 1 } else { 2 },

@@ -20,7 +20,11 @@ pub(crate) struct NodePacking {
 
 impl Default for NodePacking {
     fn default() -> NodePacking {
-        NodePacking { turns: PACKING_MAX.map(Semaphore::new), copying: Semaphore::new(COPYING_MAX), limits: Mutex::default() }
+        NodePacking {
+            turns: PACKING_MAX.map(Semaphore::new),
+            copying: Semaphore::new(COPYING_MAX),
+            limits: Mutex::default(),
+        }
     }
 }
 

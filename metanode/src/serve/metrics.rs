@@ -62,6 +62,7 @@ const NODE: &[MetricRow<NodeFigures>] = &[
         ),
         |n| n.room.disk_needed,
     ),
+    (Metric::gauge("fusefs_disk_used_bytes", &[], "Size of the data directory"), |n| n.room.disk_used),
 ];
 
 const LOG_SYNC_SECONDS: Metric =

@@ -7,7 +7,7 @@ use crate::{
 };
 use fusefs_types::{
     FsError, NodeId,
-    cluster::{Heartbeat, MasterCall, MasterReply, NodeRecord, ReplicaReport},
+    cluster::{DiskSpace, Heartbeat, MasterCall, MasterReply, NodeRecord, ReplicaReport},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -156,11 +156,14 @@ impl Metanode {
         disk.beats += 1;
         if !simulated && disk.beats > replicas.len() / REPLICAS_PER_BEAT {
             *disk = DiskUse { bytes: disk_used(dir).await, beats: 0 };
+            self.room.note_used(disk.bytes);
         }
+        let room = Some(self.room.figures()).filter(|room| room.disk_needed > 0);
         Heartbeat {
             node: self.identity.node,
             memory_used,
             disk_used: disk.bytes,
+            disk: room.map(|room| DiskSpace { free: room.disk_free, needed: room.disk_needed }),
             replicas,
             faults: self.problems.list(),
             addresses,

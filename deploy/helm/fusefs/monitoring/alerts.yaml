@@ -59,7 +59,9 @@ groups:
           summary: Server {{ $labels.instance }} has too little {{ $labels.key }}. Such a metanode takes no new files.
           runbook: docs/troubleshooting.md#fusefsnoroom
       - alert: FusefsDiskNearlyFull
-        expr: fusefs_disk_free_bytes < 3 * fusefs_disk_needed_bytes
+        expr: >-
+          fusefs_disk_free_bytes < 3 * fusefs_disk_needed_bytes
+          or fusefs_disk_used_bytes / (fusefs_disk_used_bytes + fusefs_disk_free_bytes - fusefs_disk_needed_bytes) >= 0.7
         for: 10m
         labels: {severity: warning}
         annotations:

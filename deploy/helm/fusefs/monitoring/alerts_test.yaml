@@ -104,6 +104,10 @@ tests:
       - {series: 'fusefs_disk_needed_bytes{job="metanodes", instance="a"}', values: '200+0x20'}
       - {series: 'fusefs_disk_free_bytes{job="metanodes", instance="b"}', values: '900+0x20'}
       - {series: 'fusefs_disk_needed_bytes{job="metanodes", instance="b"}', values: '200+0x20'}
+      - {series: 'fusefs_disk_used_bytes{job="metanodes", instance="b"}', values: '1600+0x20'}
+      - {series: 'fusefs_disk_free_bytes{job="metanodes", instance="c"}', values: '900+0x20'}
+      - {series: 'fusefs_disk_needed_bytes{job="metanodes", instance="c"}', values: '200+0x20'}
+      - {series: 'fusefs_disk_used_bytes{job="metanodes", instance="c"}', values: '1700+0x20'}
       - {series: 'fusefs_memory_used_bytes{job="metanodes", instance="a"}', values: '800+0x20'}
       - {series: 'fusefs_memory_limit_bytes{job="metanodes", instance="a"}', values: '0+0x20'}
       - {series: 'fusefs_memory_used_bytes{job="metanodes", instance="b"}', values: '800+0x20'}
@@ -115,6 +119,10 @@ tests:
           - exp_labels: {severity: warning, job: metanodes, instance: a}
             exp_annotations:
               summary: The disk of server a is nearly full.
+              runbook: docs/troubleshooting.md#fusefsdisknearlyfull
+          - exp_labels: {severity: warning, job: metanodes, instance: c}
+            exp_annotations:
+              summary: The disk of server c is nearly full.
               runbook: docs/troubleshooting.md#fusefsdisknearlyfull
       - alertname: FusefsMemoryNearlyFull
         eval_time: 15m

@@ -74,6 +74,15 @@ pub struct ReplicaReport {
     pub memory: u64,
 }
 
+/// Space on the disk of a metanode's data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// Bytes that are free.
+    pub free: u64,
+    /// Free bytes that the log and the next checkpoint may need. With fewer, the metanode refuses growth.
+    pub needed: u64,
+}
+
 /// Metanode heartbeat, every second.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
@@ -83,6 +92,8 @@ pub struct Heartbeat {
     pub memory_used: u64,
     /// Disk bytes used.
     pub disk_used: u64,
+    /// What is left of its disk; None = it does not say.
+    pub disk: Option<DiskSpace>,
     /// All replicas.
     pub replicas: Vec<ReplicaReport>,
     /// What the node reports about itself.
@@ -116,6 +127,8 @@ pub struct NodeStatus {
     pub memory_used: u64,
     /// Disk used.
     pub disk_used: u64,
+    /// What is left of its disk; None = the servers do not report it.
+    pub disk: Option<DiskSpace>,
     /// What is meant to become of it; None = it serves.
     pub duty: Option<Duty>,
     /// Zone that it is in; empty = none.

@@ -12,8 +12,9 @@ use crate::master::v1 as pb;
 use fusefs_types::{
     FsError, FsResult, Ino, NodeId, PartitionId, ReplicaId, SessionId, StoreId, Token, VolumeId,
     cluster::{
-        ClusterInfo, Fault, Heartbeat, LogEnd, NodeFault, NodeRecord, NodeStatus, PartitionInfo, ReplicaReport,
-        SessionGrant, SessionRequest, SessionStatus, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpec, VolumeState,
+        ClusterInfo, DiskSpace, Fault, Heartbeat, LogEnd, NodeFault, NodeRecord, NodeStatus, PartitionInfo,
+        ReplicaReport, SessionGrant, SessionRequest, SessionStatus, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpec,
+        VolumeState,
     },
     problems::FAULTS_MAX,
 };
@@ -106,6 +107,7 @@ pub fn heartbeat(h: &Heartbeat) -> pb::Heartbeat {
         node: id128(h.node.0),
         memory_used: h.memory_used,
         disk_used: h.disk_used,
+        disk: h.disk.map(|d| pb::DiskSpace { free: d.free, needed: d.needed }),
         replicas: h.replicas.iter().map(replica_report).collect(),
         faults: h.faults.iter().map(fault).collect(),
         addresses: h.addresses,
@@ -125,6 +127,7 @@ pub fn from_heartbeat(h: pb::Heartbeat) -> FsResult<Heartbeat> {
         node: some_node(h.node)?,
         memory_used: h.memory_used,
         disk_used: h.disk_used,
+        disk: h.disk.map(|d| DiskSpace { free: d.free, needed: d.needed }),
         replicas: list(h.replicas, LIST_MAX, from_replica_report)?,
         faults: faults(h.faults)?,
         addresses: h.addresses,
@@ -168,6 +171,7 @@ fn node_status(n: &NodeStatus) -> pb::NodeStatus {
         leaders: n.leaders,
         memory_used: n.memory_used,
         disk_used: n.disk_used,
+        disk: n.disk.map(|d| pb::DiskSpace { free: d.free, needed: d.needed }),
         duty: duty(n.duty),
         zone: n.zone.clone(),
         bytes: n.bytes,
@@ -184,6 +188,7 @@ fn from_node_status(n: pb::NodeStatus) -> FsResult<NodeStatus> {
         leaders: n.leaders,
         memory_used: n.memory_used,
         disk_used: n.disk_used,
+        disk: n.disk.map(|d| DiskSpace { free: d.free, needed: d.needed }),
         duty: from_duty(n.duty),
         zone: text(n.zone)?,
         bytes: n.bytes,
