@@ -2,7 +2,10 @@
 //! it saves is counted in `costs.rs`.
 
 use anyhow::{Context, Result, ensure};
-use fusefs_chaos_tests::stack::{Stack, drop_caches, eventually, scratch};
+use fusefs_chaos_tests::{
+    replay::mounted::metric,
+    stack::{Stack, drop_caches, eventually, scratch},
+};
 use fusefs_local_cluster::Shape;
 use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
@@ -12,6 +15,7 @@ use nix::{
     },
     unistd::Pid,
 };
+use serde_json::Value;
 use std::{fs, io::ErrorKind, path::Path, time::Duration};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -114,6 +118,38 @@ fn warmed_files_are_all_there_although_something_had_to_go_for_them() -> Result<
     let again = warm(&all)?;
     ensure!(again.ends_with("; 0 B were fetched\n"), "{again}");
     Ok(())
+}
+
+#[test]
+fn warming_waits_for_staged_files_and_names_what_stays_inline() -> Result<()> {
+    const STAGED: usize = 100_000;
+    let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_OBJECT_GRACE_MS", "4000")])?;
+    stack.fusefs(&["volume", "create", "cached"])?;
+    let cache = stack.tmp().join("cache").display().to_string();
+    stack.mount_supervised("cached", &["--no-delegations"], &[])?;
+    stack.mount_supervised("cached", &["--cache-dir", &cache], &[])?;
+    let metanode = stack.dir.metanode_addrs().remove(0);
+    let staged = || metric(&metanode, "fusefs_partition_staged_bytes");
+    let small = "small".repeat(1000);
+    fs::write(stack.at(0).join("small"), &small)?;
+    // A new partition stages once it has its feature level.
+    let mut files = 0;
+    eventually(LIMIT, || {
+        fs::write(stack.at(0).join(files.to_string()), vec![files as u8; STAGED])?;
+        files += 1;
+        Ok(staged()? >= 5 * STAGED as u64)
+    })?;
+    let warmed: Value =
+        serde_json::from_str(&stack.fusefs(&["warm", "--json", &stack.at(1).display().to_string()])?)?;
+    ensure!(warmed["fetched_bytes"].as_u64() >= Some((files * STAGED) as u64), "{files} files: {warmed}");
+    ensure!(warmed["inline_bytes"] == small.len() && warmed["staged_bytes"] == 0, "{warmed}");
+
+    // Only the cache has the objects now.
+    fs::rename(stack.bucket_dir(), stack.tmp().join("hidden"))?;
+    for n in 0..files {
+        ensure!(fs::read(stack.at(1).join(n.to_string()))? == vec![n as u8; STAGED], "file {n} has wrong bytes");
+    }
+    Ok(fs::rename(stack.tmp().join("hidden"), stack.bucket_dir())?)
 }
 
 /// Checks: SEMANTICS caches.

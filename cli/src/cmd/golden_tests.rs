@@ -34,7 +34,7 @@ use fusefs_data_path::journal::{FileSummary, JournalHeader, PendingAnswer, Repla
 use fusefs_master::catalogs::{SnapshotRow, backups_json};
 use fusefs_mount_host::{
     counts::{MountCounts, MountOperation, TimeCounts},
-    live::TracedCall,
+    live::{TracedCall, Warmed},
 };
 use fusefs_types::{
     ClusterId, FileKind, Incarnation, Ino, KeyRange, MountId, NodeId, PartitionId, ReplicaId, SessionId, StoreId,
@@ -387,7 +387,7 @@ fn of_looks() -> Vec<(&'static str, Value)> {
         ("stats", stats::value(point, volume, &sample_counts())),
         ("info", info::value(&described).unwrap()),
         ("du", du::value(&point.join("dir"), &tree)),
-        ("warm", warm::value(1000, 5_000_000, 3_000_000)),
+        ("warm", warm::value(1000, 5_000_000, &Warmed { fetched: 3_000_000, inline: 900, ..Warmed::default() })),
     ]
 }
 

@@ -1,5 +1,6 @@
 //! `fusefs warm`: has the client of a mount fetch files into its disk cache. Their bytes go neither through the kernel
-//! nor into the client's memory.
+//! nor into the client's memory. The cache holds objects only, so the command waits for staged data to be packed, and
+//! says how much stays on the metanodes.
 
 use super::stats::{mount_at, unheard};
 use crate::{
@@ -36,6 +37,8 @@ const RETURN_TRIES: u32 = 600;
 /// How often all files are asked for, and how often the whole cache may be filled for that.
 const ROUNDS_MAX: u32 = 16;
 const FILLED_MAX: u64 = 2;
+/// Pauses before staged data is asked for again, in milliseconds. Metanodes pack it after about half a minute.
+const STAGED_PAUSES_MS: [u16; 10] = [1000, 2000, 4000, 8000, 8000, 5000, 5000, 5000, 10_000, 12_000];
 
 /// A file to be fetched.
 #[derive(Clone, Copy, Debug)]
@@ -81,9 +84,9 @@ pub fn run(a: &WarmArgs) -> Result<()> {
     let done = fetch_all(&point, &found, room.capacity)?;
     let (files, all) = (found.files.len() as u64, found.bytes);
     if a.output.json {
-        json(&value(files, all, done.fetched))?;
+        json(&value(files, all, &done))?;
     } else {
-        println!("{files} files with {} are in the disk cache; {} were fetched", bytes(all), bytes(done.fetched));
+        println!("{}", summary(files, all, &done));
     }
     ensure!(found.closed == 0, "{} files and directories could not be looked at", found.closed);
     ensure!(done.failed == 0, "{} parts of files could not be read; repeat the command to retry them", done.failed);
@@ -91,8 +94,20 @@ pub fn run(a: &WarmArgs) -> Result<()> {
 }
 
 /// For scripts.
-pub(super) fn value(files: u64, bytes: u64, fetched: u64) -> Value {
-    j!({"files": files, "bytes": bytes, "fetched_bytes": fetched})
+pub(super) fn value(files: u64, bytes: u64, done: &Warmed) -> Value {
+    j!({
+        "files": files, "bytes": bytes, "fetched_bytes": done.fetched, "inline_bytes": done.inline,
+        "staged_bytes": done.staged,
+    })
+}
+
+/// For people.
+fn summary(files: u64, all: u64, done: &Warmed) -> String {
+    let left_out = [(done.inline, "that the metanodes keep inline"), (done.staged, "that are not in the store yet")];
+    let left_out = left_out.iter().filter(|(amount, _)| *amount > 0);
+    let left_out: Vec<String> = left_out.map(|(amount, why)| format!("{} {why}", bytes(*amount))).collect();
+    let except = if left_out.is_empty() { String::new() } else { format!(", except {}", left_out.join(" and ")) };
+    format!("{files} files with {} are in the disk cache{except}; {} were fetched", bytes(all), bytes(done.fetched))
 }
 
 /// The one mount that has all of these.
@@ -207,9 +222,10 @@ fn fetch_all(point: &Path, found: &Found, capacity: u64) -> Result<Warmed> {
     let mut all = Warmed::default();
     for _ in 0..ROUNDS_MAX {
         let before = evicted();
-        let round = fetch(point, found)?;
-        (all.fetched, all.failed) = (all.fetched + round.fetched, round.failed);
-        if round.fetched == 0 || (before.is_some() && before == evicted()) {
+        let round = fetch_round(point, found)?;
+        let fetched = round.fetched;
+        all = Warmed { fetched: all.fetched + fetched, ..round };
+        if fetched == 0 || (before.is_some() && before == evicted()) {
             return Ok(all);
         }
         if all.fetched > capacity.saturating_mul(FILLED_MAX) {
@@ -222,34 +238,60 @@ fn fetch_all(point: &Path, found: &Found, capacity: u64) -> Result<Warmed> {
     )
 }
 
-/// Asks for each file once, some questions at a time.
-fn fetch(point: &Path, found: &Found) -> Result<Warmed> {
-    let mut progress = Progress::begin(("fetched", "files"), 0);
-    let questions = Mutex::new(Questions { files: found.files.iter(), rest: None });
+/// Asks for each file, and again for those with staged data until it is packed or the pauses are used up.
+fn fetch_round(point: &Path, found: &Found) -> Result<Warmed> {
+    let total = found.files.iter().fold(0_u64, |sum, file| sum.saturating_add(file.bytes));
+    let (mut progress, mut done, mut files) = (Progress::begin(("fetched", "files"), 0), 0_u64, 0);
+    let (mut sum, mut waiting) = (Warmed::default(), Vec::new());
+    let mut questions: Box<dyn Iterator<Item = WarmQuestion> + Send + '_> =
+        Box::new(Questions { files: found.files.iter(), rest: None });
+    for pause in STAGED_PAUSES_MS.into_iter().map(Some).chain([None]) {
+        ask_all(point, questions, |question, warmed| {
+            sum.fetched += warmed.fetched;
+            if warmed.staged > 0 && pause.is_some() {
+                waiting.push(question);
+                return;
+            }
+            sum.failed += warmed.failed;
+            sum.staged += warmed.staged;
+            sum.inline += warmed.inline;
+            (done, files) = (done.saturating_add(question.bytes), files + question.files);
+            progress.tell(|elapsed| line((files, found.files.len()), (done, total), elapsed));
+        })?;
+        let Some(pause) = pause.filter(|_| !waiting.is_empty()) else { break };
+        progress.tell(|_| "waiting for the metanodes to move new files into the store".into());
+        let _ = nix::poll::poll(&mut [], PollTimeout::from(pause)); // nothing announces a pack
+        questions = Box::new(std::mem::take(&mut waiting).into_iter());
+    }
+    Ok(sum)
+}
+
+/// Asks some questions at a time, and passes each to `answered` with its answer.
+fn ask_all(
+    point: &Path,
+    questions: impl Iterator<Item = WarmQuestion> + Send,
+    mut answered: impl FnMut(WarmQuestion, Warmed),
+) -> Result<()> {
+    let questions = Mutex::new(questions);
     let next = || questions.lock().unwrap_or_else(PoisonError::into_inner).next();
     let (told, answers) = mpsc::channel();
-    let total = found.files.iter().fold(0_u64, |sum, file| sum.saturating_add(file.bytes));
     std::thread::scope(|scope| {
         for _ in 0..ASKED_AT_ONCE {
             let (told, next) = (told.clone(), &next);
             scope.spawn(move || {
                 while let Some(question) = next() {
-                    let answer = ask(point, question.ranges).map(|warmed| (warmed, question.bytes, question.files));
-                    if told.send(answer).is_err() {
+                    let answer = ask(point, question.ranges.clone());
+                    if told.send((question, answer)).is_err() {
                         return; // another question has failed
                     }
                 }
             });
         }
         drop(told);
-        let (mut sum, mut done, mut files) = (Warmed::default(), 0_u64, 0);
-        for answer in answers {
-            let (warmed, bytes, ended) = answer?;
-            (sum.fetched, sum.failed) = (sum.fetched + warmed.fetched, sum.failed + warmed.failed);
-            (done, files) = (done.saturating_add(bytes), files + ended);
-            progress.tell(|elapsed| line((files, found.files.len()), (done, total), elapsed));
+        for (question, answer) in answers {
+            answered(question, answer?);
         }
-        Ok(sum)
+        Ok(())
     })
 }
 
@@ -294,6 +336,17 @@ mod tests {
         let text = line((10, 40), (50 * MIB, 200 * MIB), Duration::from_secs(5));
         assert_eq!(text, "10 of 40 files, 50.0 MiB of 200.0 MiB (25 %), 10.0 MiB/s, 15 s left");
         assert_eq!(line((0, 0), (0, 0), Duration::ZERO), "0 of 0 files, 0 B of 0 B (0 %)");
+    }
+
+    #[test]
+    fn the_summary_names_what_was_left_out() {
+        let all = Warmed { fetched: MIB, ..Warmed::default() };
+        assert_eq!(summary(7, 9 * MIB, &all), "7 files with 9.0 MiB are in the disk cache; 1.0 MiB were fetched");
+        assert_eq!(
+            summary(7, 9 * MIB, &Warmed { inline: 2 * MIB, staged: 3 * MIB, ..all }),
+            "7 files with 9.0 MiB are in the disk cache, except 2.0 MiB that the metanodes keep inline and 3.0 MiB that \
+             are not in the store yet; 1.0 MiB were fetched"
+        );
     }
 
     #[test]

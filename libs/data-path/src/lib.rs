@@ -77,6 +77,6 @@ pub use memory::release_free_pages;
 pub use metadata::{ExtentMap, FileMetadata, ListedFile};
 pub use object::{ObjectStore, PutMode, StoreError, coding, source::ExternalError, sources::Sources};
 pub use path::{Barrier, DataParts, DataPath, MemoryCharge, Shutdown};
-pub use reader::{FileBytes, FirstExtents};
+pub use reader::{FileBytes, FirstExtents, WarmedRange};
 pub use settings::DataSettings;
 pub use writer::{AppendPart, Credits, DirtyAttr, Replay, WriteContext};

@@ -7,7 +7,7 @@ use crate::{
     memory::Room,
     metadata::FileMetadata,
     object::{ObjectStore, Reporting},
-    reader::{Blocks, DataReader, FileBytes, FirstExtents, ReadStats},
+    reader::{Blocks, DataReader, FileBytes, FirstExtents, ReadStats, WarmedRange},
     settings::DataSettings,
     writer::{AppendPart, Credits, DirtyAttr, Replay, Unlimited, WriteContext, WriteLog, WriteStats, WriterParts},
 };
@@ -358,8 +358,8 @@ impl DataPath {
     pub fn disk_cache(&self) -> Option<&Arc<DiskCache>> {
         self.reader.blocks().disk()
     }
-    /// Fetches a range of a file into that cache, past the memory. Returns the bytes that the store sent.
-    pub async fn warm(&self, ino: Ino, range: Range<u64>) -> FsResult<u64> {
+    /// Fetches a range of a file into that cache, past the memory.
+    pub async fn warm(&self, ino: Ino, range: Range<u64>) -> FsResult<WarmedRange> {
         self.reader.warm(ino, range).await
     }
     /// Counters of the write path.

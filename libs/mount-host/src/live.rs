@@ -56,8 +56,12 @@ pub struct FileRange {
 /// What a client has done about [`LiveQuestion::Warm`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Warmed {
-    /// Bytes that came from the object store. The rest was in the disk cache.
+    /// Bytes that came from the object store.
     pub fetched: u64,
+    /// Bytes that are not cached, because they wait on the metanodes to be packed. Earlier clients do not count them.
+    pub staged: u64,
+    /// Bytes that are not cached, because the metanodes keep them inline. Earlier clients do not count them.
+    pub inline: u64,
     /// Ranges that could not be read.
     pub failed: u64,
     /// Bytes that the disk cache can have.
@@ -69,7 +73,8 @@ pub struct Warmed {
 impl Warmed {
     /// As a message.
     pub fn encode(&self) -> Vec<u8> {
-        format!("{} {} {}\n{}", self.fetched, self.failed, self.capacity, self.trouble).into_bytes()
+        let Warmed { fetched, staged, inline, failed, capacity, trouble } = self;
+        format!("{fetched} {failed} {capacity} {staged} {inline}\n{trouble}").into_bytes()
     }
 
     /// From a message; None = it is none of these.
@@ -78,7 +83,9 @@ impl Warmed {
         let (numbers, trouble) = text.split_once('\n')?;
         let mut numbers = numbers.split(' ').map(|n| n.parse().ok());
         let mut next = || numbers.next().flatten();
-        Some(Warmed { fetched: next()?, failed: next()?, capacity: next()?, trouble: trouble.to_owned() })
+        let (fetched, failed, capacity) = (next()?, next()?, next()?);
+        let (staged, inline) = (next().unwrap_or(0), next().unwrap_or(0));
+        Some(Warmed { fetched, staged, inline, failed, capacity, trouble: trouble.to_owned() })
     }
 }
 
@@ -348,7 +355,10 @@ mod tests {
 
     #[test]
     fn what_was_fetched_comes_back() {
-        let all = Warmed { fetched: 5, failed: 1, capacity: u64::MAX, trouble: "no\nroom".into() };
+        let of_earlier_client = Warmed { fetched: 1, failed: 2, capacity: 3, ..Warmed::default() };
+        assert_eq!(Warmed::decode(b"1 2 3\n"), Some(of_earlier_client));
+        let all =
+            Warmed { fetched: 5, staged: 6, inline: 7, failed: 1, capacity: u64::MAX, trouble: "no\nroom".into() };
         for warmed in [Warmed::default(), all] {
             assert_eq!(Warmed::decode(&warmed.encode()), Some(warmed));
         }

@@ -110,5 +110,15 @@ impl Extent {
     }
 }
 
+impl Source {
+    /// Set in `n` of inline bytes that a staged command has put.
+    pub const STAGED: u32 = 1 << 31;
+
+    /// Whether these are inline bytes that will soon be packed.
+    pub fn is_staged(self) -> bool {
+        matches!(self, Source::Inline { n, .. } if n & Source::STAGED != 0)
+    }
+}
+
 /// Frame of an object: 64 KiB of plain data with its own CRC.
 pub const FRAME: u64 = limits::FRAME_BYTES as u64;

@@ -227,7 +227,11 @@ async fn warm(vfs: &Vfs, ranges: Vec<FileRange>) -> Warmed {
     let mut warmed = Warmed::default();
     while let Some(done) = all.next().await {
         match done {
-            Ok(fetched) => warmed.fetched += fetched,
+            Ok(range) => {
+                warmed.fetched += range.fetched;
+                warmed.staged += range.staged;
+                warmed.inline += range.inline;
+            }
             Err(FsError::NotFound | FsError::Stale) => {} // deleted meanwhile
             Err(_) => warmed.failed += 1,
         }

@@ -30,11 +30,13 @@ mod strides;
 mod sweep;
 mod sweeps;
 mod wanted;
+mod warm;
 
 pub use answer::FileBytes;
 pub(crate) use blocks::Blocks;
 pub use blocks::ReadStats;
 pub use first::FirstExtents;
+pub use warm::WarmedRange;
 
 use crate::{
     Deadline,
@@ -59,7 +61,6 @@ use maps::{MapCache, MapPart, MapView};
 use std::{
     ops::Range,
     sync::{Arc, Weak, atomic::Ordering},
-    time::Duration,
 };
 use streams::FileRead;
 use tokio::runtime::Handle;
@@ -67,8 +68,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Times a read starts over because the file's objects changed under it.
 const RESTARTS_MAX: u32 = 16;
-/// How long the extents of a file may take that is only fetched for the disk cache.
-const WARM_MAP_MAX: Duration = Duration::from_secs(30);
 
 /// Reads of one mount.
 pub struct DataReader {
@@ -393,34 +392,6 @@ impl DataReader {
             }
         });
         futures::future::join_all(all).await.into_iter().collect()
-    }
-}
-
-impl DataReader {
-    /// Fetches a range of a file into the disk cache, past the memory. Returns the bytes that the store sent. What is
-    /// there already costs 0 GETs.
-    pub async fn warm(&self, ino: Ino, range: Range<u64>) -> FsResult<u64> {
-        let (range, mut fetched) = (range.start..range.end.min(limits::FILE_SIZE_MAX), 0);
-        for is_last in [false, true] {
-            self.maps.drop_file(ino); // other clients may have changed the file
-            match self.warm_extents(ino, range.clone(), &mut fetched).await {
-                Err(FsError::Io) if !is_last => {} // an object is gone: the file has changed meanwhile
-                other => return other.map(|()| fetched),
-            }
-        }
-        Err(FsError::Io)
-    }
-
-    async fn warm_extents(&self, ino: Ino, mut range: Range<u64>, fetched: &mut u64) -> FsResult<()> {
-        while !range.is_empty() {
-            let deadline = &Deadline::after(WARM_MAP_MAX);
-            let view = self.fetch_map(ino, range.start, range.end - range.start, deadline).await?;
-            for (id, frames) in view.parts.iter().filter_map(|part| object_frames(part, &Overlay::default())) {
-                *fetched += self.blocks.warm(id, &frames).await.map_err(|_| FsError::Io)?;
-            }
-            range.start = view.end.min(range.end); // a view reaches beyond its start
-        }
-        Ok(())
     }
 }
 

@@ -109,14 +109,14 @@ async fn warming_fills_the_disk_and_not_the_memory() {
     let (r, all, dir) = filled(9 * MIB as usize).await;
     let path = client(&r, dir.path()).await;
     let size = all.len() as u64;
-    let half = path.warm(F, 0..5 * MIB).await.expect("warm");
+    let half = path.warm(F, 0..5 * MIB).await.expect("warm").fetched;
     assert!((5 * MIB..6 * MIB).contains(&half), "{half}");
-    let rest = path.warm(F, 0..size).await.expect("warm");
+    let rest = path.warm(F, 0..size).await.expect("warm").fetched;
     assert!(half + rest >= size && half + rest < size + MIB, "{half} {rest}");
-    assert_eq!((path.warm(F, 0..size).await.expect("warm"), path.cached_bytes()), (0, 0));
+    assert_eq!((path.warm(F, 0..size).await.expect("warm").fetched, path.cached_bytes()), (0, 0));
     let before = gets(&path);
     read_all(&path, &all).await;
     assert_eq!(gets(&path), before);
     let plain = r.cold();
-    assert_eq!((plain.warm(F, 0..size).await.expect("nothing to do"), gets(&plain)), (0, 0));
+    assert_eq!((plain.warm(F, 0..size).await.expect("nothing to do").fetched, gets(&plain)), (0, 0));
 }

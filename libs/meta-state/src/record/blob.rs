@@ -18,11 +18,11 @@ pub struct BlobKey {
 
 impl BlobKey {
     /// Set in `n` for the puts of a staged command.
-    pub const STAGED: u32 = 1 << 31;
+    pub const STAGED: u32 = Source::STAGED;
 
     /// Whether these bytes wait for a pack.
     pub fn is_staged(source: Source) -> bool {
-        matches!(source, Source::Inline { n, .. } if n & BlobKey::STAGED != 0)
+        source.is_staged()
     }
 }
 
