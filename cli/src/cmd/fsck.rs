@@ -6,6 +6,7 @@ mod names;
 mod paths;
 mod repair;
 mod slices;
+mod spool;
 
 pub(super) use {leaders::VolumeLeaders, paths::HurtFile, repair::Correction};
 
@@ -203,8 +204,9 @@ async fn check(
             _ => bail!("unexpected answer"),
         }
     };
-    let (mut slices, mut homes) = (ObjectSlices::new(at_once), BTreeMap::new());
-    while let Some(slice) = slices.next(cluster, &*store, volume.id, &others).await? {
+    let mut slices = ObjectSlices::read(cluster, &*store, (volume.id, &others), at_once).await?;
+    let mut homes = BTreeMap::new();
+    while let Some(slice) = slices.next_slice()? {
         let bodies = look_at_all(&*store, &slice.used, &slice.listed, checked.as_deref_mut(), &in_use).await;
         let keys = bodies.missing.iter().chain(&bodies.damaged).filter_map(|line| line.split(':').next());
         homes.extend(keys.filter_map(|key| slice.used.get_key_value(&ObjectId::parse(key)?)));

@@ -16,7 +16,7 @@ use fusefs_types::{
     cluster::{StoreRecord, VolumeState},
     hooks,
 };
-use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, hash::BuildHasher, ops::RangeInclusive, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Least time between two checks of a volume.
@@ -33,8 +33,9 @@ const AWAITED_RETRY: Duration = Duration::from_secs(1);
 const ABANDONED_NS: u64 = 60_000_000_000;
 /// Pages of keys or records that a volume may cost in [`EVERY`]. Larger volumes are checked less often.
 const PAGES_PER_TURN: u32 = 60;
-/// Keys in memory at a time, beyond those with the last prefix: 24 MB.
-const SLICE_KEYS: usize = 500_000;
+/// Keys in memory at a time, beyond those with the last prefix: 96 MB. The records are read once for each such slice. A
+/// master spools nothing to its disk, which its log needs.
+const SLICE_KEYS: usize = 8_000_000;
 /// Object records asked for at once: under 1 MB.
 const RECORDS: u32 = 16_384;
 
@@ -208,11 +209,18 @@ async fn search(cx: &JobContext<'_>, store: &WholeStore, v: &Volume, pages: &mut
     Ok(search.lost)
 }
 
+/// A hash of an object's ID. With a size it takes 12 bytes, a quarter of what the ID would.
+type Fingerprint = [u8; 8];
+
+fn fingerprint(id: ObjectId) -> Fingerprint {
+    foldhash::quality::FixedState::default().hash_one(id).to_le_bytes()
+}
+
 /// What a store has under some of the 256 prefixes of keys.
 struct ListedSlice {
     shards: RangeInclusive<u8>,
-    /// Objects with their sizes, sorted.
-    sizes: Vec<(ObjectId, u64)>,
+    /// For each prefix, the fingerprints of its objects with their sizes, sorted.
+    sizes: Vec<Vec<(Fingerprint, u32)>>,
     /// LISTs that it took.
     pages: u32,
 }
@@ -222,28 +230,38 @@ impl ListedSlice {
     async fn list(objects: &dyn ObjectStore, first: u8, most: usize) -> Result<ListedSlice, StoreError> {
         // The slash behind a prefix sorts before any digit.
         let mut after = first.checked_sub(1).map(|before| format!("{before:02x}0"));
-        let (mut sizes, mut last, mut pages) = (Vec::<(ObjectId, u64)>::new(), u8::MAX, 0);
+        let mut sizes = vec![Vec::<(Fingerprint, u32)>::new(); 256];
+        let (mut open, mut last, mut count, mut pages) = (first, u8::MAX, 0, 0);
         loop {
             let page = objects.list("", after.as_deref(), PAGE as usize).await?;
             pages += 1;
-            sizes.extend(page.iter().filter_map(|(key, size)| Some((ObjectId::parse(key)?, *size))));
+            for (id, size) in page.iter().filter_map(|(key, size)| Some((ObjectId::parse(key)?, *size))) {
+                (open, count) = (id.shard(), count + 1);
+                sizes[usize::from(open)].push((fingerprint(id), u32::try_from(size).unwrap_or(u32::MAX)));
+            }
             if page.len() < PAGE as usize {
                 break;
             }
-            if let Some(open) = sizes.last().map(|(id, _)| id.shard()).filter(|open| *open > first)
-                && sizes.len() >= most
-            {
+            if open > first && count >= most {
                 last = open - 1;
                 break;
             }
             after = page.into_iter().next_back().map(|(key, _)| key);
         }
-        sizes.sort_unstable();
+        for of_prefix in &mut sizes {
+            of_prefix.shrink_to_fit();
+            of_prefix.sort_unstable();
+            if of_prefix.len() > PAGE as usize {
+                tokio::task::yield_now().await;
+            }
+        }
         Ok(ListedSlice { shards: first..=last, sizes, pages })
     }
 
     fn size_of(&self, id: ObjectId) -> Option<u64> {
-        self.sizes.get(self.sizes.binary_search_by_key(&id, |(id, _)| *id).ok()?).map(|(_, size)| *size)
+        let sizes = self.sizes.get(usize::from(id.shard()))?;
+        let found = sizes.binary_search_by_key(&fingerprint(id), |(print, _)| *print).ok()?;
+        sizes.get(found).map(|(_, size)| u64::from(*size))
     }
 }
 

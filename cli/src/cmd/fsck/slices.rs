@@ -1,9 +1,13 @@
-//! The objects of a volume in slices that fit into memory. A slice is a range of the 256 prefixes of their keys; one
-//! that turns out too large is halved.
+//! The objects of a volume in slices that fit into memory. A slice is a range of the 256 prefixes of their keys.
+//!
+//! The store lists objects by prefix, and partitions by ID. So both are read once into a [`Spool`], which groups them.
 
-use super::leaders::VolumeLeaders;
+use super::{
+    leaders::VolumeLeaders,
+    spool::{Sighting, Spool},
+};
 use crate::cluster::ClusterClient;
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use fusefs_data_path::ObjectStore;
 use fusefs_types::{
     ObjectId, PartitionId, VolumeId,
@@ -11,6 +15,7 @@ use fusefs_types::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
+    iter::Peekable,
     ops::RangeInclusive,
 };
 
@@ -18,6 +23,8 @@ use std::{
 const PAGE: u32 = 4096;
 /// Keys asked of the store at once.
 const KEYS: usize = 1000;
+/// Sorts behind the keys of all objects: the slash behind a prefix sorts before any digit.
+const KEYS_END: &str = "ff0";
 
 /// The objects with some prefixes.
 #[derive(Default)]
@@ -30,75 +37,83 @@ pub struct ObjectSlice {
     pub unreferenced: BTreeSet<ObjectId>,
 }
 
+impl ObjectSlice {
+    /// The store's listing comes before the partitions' records.
+    fn add(&mut self, id: ObjectId, sighting: Sighting) {
+        if sighting == Sighting::Listed {
+            self.listed.insert(id);
+            self.unreferenced.insert(id);
+        } else {
+            self.unreferenced.remove(&id);
+        }
+        if let Sighting::Used(partition) = sighting {
+            self.used.insert(id, partition);
+        }
+    }
+}
+
 /// See the module.
 pub struct ObjectSlices {
-    /// Prefixes that are left; the next ones are last.
-    left: Vec<RangeInclusive<u8>>,
-    /// Objects in a slice of more than one prefix.
+    spool: Spool,
+    /// Prefixes that are left.
+    left: Peekable<RangeInclusive<u8>>,
+    /// Sightings in a slice of more than one prefix.
     most: usize,
 }
 
 impl ObjectSlices {
-    pub fn new(most: usize) -> ObjectSlices {
-        ObjectSlices { left: vec![0..=u8::MAX], most }
-    }
-
-    /// The next slice. `others`: the volumes that have objects in the same store.
-    pub async fn next(
-        &mut self,
+    /// Reads the listing and all records. `others`: the volumes that have objects in the same store.
+    pub async fn read(
         cluster: &ClusterClient,
         store: &dyn ObjectStore,
-        volume: VolumeId,
-        others: &[VolumeId],
-    ) -> Result<Option<ObjectSlice>> {
-        while let Some(prefixes) = self.left.pop() {
-            let (first, last) = (*prefixes.start(), *prefixes.end());
-            let most = if first == last { usize::MAX } else { self.most };
-            // The store is listed first. An object that is committed after that is not in the list, and is asked for by
-            // its key. One that is deleted after that is in the list, and at most counts as unreferenced.
-            let listed = list(store, &prefixes, most).await?;
-            let mut slice = ObjectSlice { unreferenced: listed.clone(), listed, used: BTreeMap::new() };
-            let fits = |slice: &ObjectSlice| slice.listed.len().max(slice.used.len()) <= most;
-            for of in [volume].iter().chain(others) {
-                let mut leaders = VolumeLeaders::of(cluster, *of).await?;
-                for partition in leaders.partitions() {
-                    let mut next = Some(None);
-                    while let Some(after) = next.filter(|_| fits(&slice)) {
-                        let call = NodeCall::ListObjects(partition, after, PAGE);
-                        let NodeReply::Objects(page) = leaders.ask(partition, &call).await? else {
-                            bail!("unexpected answer")
-                        };
-                        next = (page.len() >= PAGE as usize).then(|| page.last().copied());
-                        for id in page.into_iter().filter(|id| prefixes.contains(&id.shard())) {
-                            slice.unreferenced.remove(&id);
-                            slice.used.extend((*of == volume).then_some((id, partition)));
-                        }
-                    }
+        (volume, others): (VolumeId, &[VolumeId]),
+        most: usize,
+    ) -> Result<ObjectSlices> {
+        let mut spool = Spool::new(most);
+        // The store is listed first. An object that is committed after that is not in the list, and is asked for by
+        // its key. One that is deleted after that is in the list, and at most counts as unreferenced.
+        list(store, &mut spool).await?;
+        for of in [volume].iter().chain(others) {
+            let mut leaders = VolumeLeaders::of(cluster, *of).await?;
+            for partition in leaders.partitions() {
+                let sighting = if *of == volume { Sighting::Used(partition) } else { Sighting::UsedElsewhere };
+                let mut next = Some(None);
+                while let Some(after) = next {
+                    let call = NodeCall::ListObjects(partition, after, PAGE);
+                    let NodeReply::Objects(page) = leaders.ask(partition, &call).await? else {
+                        bail!("unexpected answer")
+                    };
+                    next = (page.len() >= PAGE as usize).then(|| page.last().copied());
+                    page.into_iter().for_each(|id| spool.push(id, sighting));
                 }
             }
-            if fits(&slice) {
-                return Ok(Some(slice));
-            }
-            let middle = first.midpoint(last);
-            self.left.extend([middle + 1..=last, first..=middle]);
         }
-        Ok(None)
+        Ok(ObjectSlices { spool, left: (0..=u8::MAX).peekable(), most })
+    }
+
+    /// The next slice.
+    pub fn next_slice(&mut self) -> Result<Option<ObjectSlice>> {
+        let (mut slice, mut count) = (None::<ObjectSlice>, 0);
+        while let Some(prefix) =
+            self.left.next_if(|prefix| slice.is_none() || count + self.spool.count(*prefix) <= self.most)
+        {
+            count += self.spool.count(prefix);
+            let slice = slice.get_or_insert_default();
+            let taken = self.spool.take(prefix, |id, sighting| slice.add(id, sighting));
+            taken.context("cannot read a temporary file")?;
+        }
+        Ok(slice)
     }
 }
 
-/// The objects in the store that have these prefixes. It stops when it has more than `most`.
-async fn list(store: &dyn ObjectStore, prefixes: &RangeInclusive<u8>, most: usize) -> Result<BTreeSet<ObjectId>> {
-    // The slash behind a prefix sorts before any digit.
-    let (mut listed, end) = (BTreeSet::new(), format!("{:02x}0", prefixes.end()));
-    let mut after = prefixes.start().checked_sub(1).map(|before| format!("{before:02x}0"));
+async fn list(store: &dyn ObjectStore, spool: &mut Spool) -> Result<()> {
+    let mut after = None::<String>;
     loop {
         let page = store.list("", after.as_deref(), KEYS).await?;
-        listed.extend(
-            page.iter().filter_map(|(key, _)| ObjectId::parse(key)).filter(|id| prefixes.contains(&id.shard())),
-        );
-        after = page.last().map(|(key, _)| key.clone()).filter(|key| page.len() >= KEYS && *key < end);
-        if after.is_none() || listed.len() > most {
-            return Ok(listed);
+        page.iter().filter_map(|(key, _)| ObjectId::parse(key)).for_each(|id| spool.push(id, Sighting::Listed));
+        after = page.last().map(|(key, _)| key.clone()).filter(|key| page.len() >= KEYS && key.as_str() < KEYS_END);
+        if after.is_none() {
+            return Ok(());
         }
     }
 }

@@ -13,7 +13,7 @@ use fusefs_types::{
 };
 use std::{
     ops::Range,
-    sync::atomic::{AtomicU32, Ordering},
+    sync::atomic::{AtomicU32, AtomicUsize, Ordering},
 };
 
 /// A store that answers everything with an error.
@@ -35,9 +35,10 @@ impl ObjectStore for Away {
     }
 }
 
-/// A cluster with one partition, which has so many objects. Its metanode answers only each third question.
+/// A cluster with one partition, which has so many objects. Its metanode answers only each third question. The
+/// last field counts the object records that it has sent.
 #[derive(Default)]
-struct Starting(AtomicU32, u64);
+struct Starting(AtomicU32, u64, AtomicUsize);
 
 #[async_trait::async_trait]
 impl Transport for Starting {
@@ -66,7 +67,13 @@ impl Transport for Starting {
             _ if !asked.is_multiple_of(3) => Err(FsError::Unavailable.into()),
             NodeCall::Fsck(_) => Ok(NodeReply::Problems(vec!["a loop".into()])),
             NodeCall::LivingObjects(_, after, _) => Ok(NodeReply::Objects(vec![id(after.unwrap().counter + 1)])),
-            _ => Ok(NodeReply::Objects((1..=self.1).map(id).collect())),
+            NodeCall::ListObjects(_, after, limit) => {
+                let first = after.map_or(1, |id| id.counter + 1);
+                let page: Vec<ObjectId> = (first..=self.1).take(*limit as usize).map(id).collect();
+                self.2.fetch_add(page.len(), Ordering::Relaxed);
+                Ok(NodeReply::Objects(page))
+            }
+            _ => Err(FsError::NotSupported.into()),
         };
         Ok(Reply { head: ReplyHead::default(), result })
     }
@@ -125,14 +132,16 @@ async fn a_check_waits_for_a_metanode_that_is_starting() {
 
 #[tokio::test(start_paused = true)]
 async fn objects_are_compared_in_slices_of_bounded_size() {
-    let components = Components { transport: Arc::new(Starting(AtomicU32::new(0), 300)), ..components() };
+    let components =
+        Components { transport: Arc::new(Starting(AtomicU32::new(0), 300, AtomicUsize::new(0))), ..components() };
     let (cluster, store) =
         (ClusterClient::over(components, vec!["master:1".into()], Bytes::new().into()), MemoryStore::new());
     for counter in 11..=320 {
         store.put(&id(counter).key(), Bytes::new(), PutMode::Any).await.unwrap();
     }
-    let (mut slices, mut sizes) = (ObjectSlices::new(25), Vec::new());
-    while let Some(slice) = slices.next(&cluster, &*store, volume().id, &[]).await.unwrap() {
+    let mut slices = ObjectSlices::read(&cluster, &*store, (volume().id, &[]), 25).await.unwrap();
+    let mut sizes = Vec::new();
+    while let Some(slice) = slices.next_slice().unwrap() {
         sizes.push(slice.used.len().max(slice.listed.len()));
     }
     assert!(sizes.len() > 12 && sizes.iter().all(|size| *size <= 25), "{sizes:?}");
@@ -142,6 +151,22 @@ async fn objects_are_compared_in_slices_of_bounded_size() {
         assert_eq!((found.objects, found.bodies.missing.len(), found.unreferenced.len()), (300, 10, 20));
         assert_eq!(BTreeSet::from_iter(found.bodies.missing), keys(1..=10));
         assert_eq!(BTreeSet::from_iter(found.unreferenced), keys(301..=320));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_object_record_is_read_once_however_many_slices_there_are() {
+    for objects in [500, 5000] {
+        let metanode = Arc::new(Starting(AtomicU32::new(0), objects, AtomicUsize::new(0)));
+        let components = Components { transport: metanode.clone(), ..components() };
+        let cluster = ClusterClient::over(components, vec!["master:1".into()], Bytes::new().into());
+        let store = MemoryStore::new();
+        for counter in 1..=objects {
+            store.put(&id(counter).key(), Bytes::new(), PutMode::Any).await.unwrap();
+        }
+        let found = check(&cluster, &volume(), (store, true), None, 100).await.unwrap();
+        assert_eq!((found.objects, found.bodies, found.unreferenced.len()), (objects as usize, Bodies::default(), 0));
+        assert_eq!(metanode.2.load(Ordering::Relaxed), objects as usize);
     }
 }
 
