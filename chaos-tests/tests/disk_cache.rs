@@ -133,7 +133,7 @@ fn warming_waits_for_staged_files_and_names_what_stays_inline() -> Result<()> {
     let small = "small".repeat(1000);
     fs::write(stack.at(0).join("small"), &small)?;
     // A new partition stages once it has its feature level.
-    let mut files = 0;
+    let mut files = 0_usize;
     eventually(LIMIT, || {
         fs::write(stack.at(0).join(files.to_string()), vec![files as u8; STAGED])?;
         files += 1;

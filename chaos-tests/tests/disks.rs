@@ -16,8 +16,10 @@ use std::{
 };
 
 /// Room for a log segment, what must stay free, and some data.
-const SIZE: &str = "size=420m";
+const SIZE: u64 = 420 << 20;
 const LIMIT: Duration = Duration::from_secs(30);
+/// What `fusefs status` says of a server that has too little free space.
+pub const DISK_IS_FULL: &str = "MiB are free for its data directory";
 
 /// Small file systems, unmounted when dropped.
 #[derive(Default)]
@@ -47,15 +49,30 @@ impl Small {
 
     /// Moves the data of a stopped server to a file system of its own.
     pub fn replace(&mut self, dir: &Path) -> Result<()> {
+        self.replace_sized(dir, SIZE)
+    }
+
+    /// As [`Small::replace`], with a file system of so many bytes.
+    pub fn replace_sized(&mut self, dir: &Path, bytes: u64) -> Result<()> {
         let old = dir.with_extension("old");
         fs::rename(dir, &old)?;
         fs::create_dir(dir)?;
-        mount(Some("none"), dir, Some("tmpfs"), MsFlags::empty(), Some(SIZE))
+        mount(Some("none"), dir, Some("tmpfs"), MsFlags::empty(), Some(format!("size={bytes}").as_str()))
             .context("mounting a tmpfs (needs root)")?;
         self.0.push(dir.to_owned());
         sh(&old, "cp", &["-a", ".", &dir.display().to_string()])?;
         Ok(fs::remove_dir_all(old)?)
     }
+}
+
+/// Bytes of the files below a directory whose names end like this.
+pub fn bytes_below(dir: &Path, ending: &str) -> u64 {
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => bytes_below(&entry.path(), ending),
+        Ok(found) if entry.file_name().to_string_lossy().ends_with(ending) => found.len(),
+        _ => 0,
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().map(size).sum()
 }
 
 /// Leaves no room. Returns the file that takes it.
@@ -113,7 +130,7 @@ fn full_disks_refuse_growth_and_heal() -> Result<()> {
         Ok(full(&made))
     })?;
     fs::remove_file(at.join("f0")).context("deleting on a full cluster")?;
-    eventually(LIMIT, || Ok(stack.status()?.contains("MiB are free for its data directory")))?;
+    eventually(LIMIT, || Ok(stack.status()?.contains(DISK_IS_FULL)))?;
     fillers.iter().try_for_each(fs::remove_file)?;
     eventually(LIMIT, || Ok(fs::write(at.join("after"), b"room again").is_ok()))?;
     eventually(LIMIT, || replicas_run(&stack))?;

@@ -4,6 +4,8 @@
 //! `FUSEFS_SMALL_FILES=10000000`, `FUSEFS_INODES=10000000` and `FUSEFS_OVERWRITTEN_MIB=1024` are the long forms. They
 //! have the limits of a release, so `FUSEFS_BIN` may name one.
 
+mod budget;
+
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use fusefs_chaos_tests::{

@@ -13,7 +13,7 @@ const DISK_PART: u64 = 8;
 const LEVEL_MIN: u64 = 1 << 20;
 /// When the excess reaches this part of the budget, packing stops waiting for data to age.
 const URGENT_PART: u64 = 4;
-/// An inline byte can take so many bytes of disk: in a blob segment, the log, a checkpoint and the reserve for the next.
+/// Disk that an inline byte can take: in a blob segment, the log, a checkpoint and the reserve for the next one.
 const DISK_TIMES: u64 = 4;
 
 /// What the partitions of a node may hold inline now.

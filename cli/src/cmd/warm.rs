@@ -344,8 +344,8 @@ mod tests {
         assert_eq!(summary(7, 9 * MIB, &all), "7 files with 9.0 MiB are in the disk cache; 1.0 MiB were fetched");
         assert_eq!(
             summary(7, 9 * MIB, &Warmed { inline: 2 * MIB, staged: 3 * MIB, ..all }),
-            "7 files with 9.0 MiB are in the disk cache, except 2.0 MiB that the metanodes keep inline and 3.0 MiB that \
-             are not in the store yet; 1.0 MiB were fetched"
+            "7 files with 9.0 MiB are in the disk cache, except 2.0 MiB that the metanodes keep inline and 3.0 MiB \
+             that are not in the store yet; 1.0 MiB were fetched"
         );
     }
 
