@@ -4,9 +4,12 @@
 //! encoded elements, and `API_ListObjectsV2.html` calls the continuation token obfuscated.
 //!
 //! Ceph: `send_versioned_response` in `src/rgw/rgw_rest_s3.cc` of v16.2.15 encodes keys with their slashes, but not
-//! `NextKeyMarker`. The continuation token is the last key, not encoded either.
+//! `NextKeyMarker`. The continuation token is the last key, not encoded either. Without a version marker, that
+//! release lists the key of the key marker again.
+//!
+//! Google: <https://cloud.google.com/storage/docs/xml-api/get-bucket-list> lists versions as a `ListBucketResult`.
 
-use super::{HttpRequest, HttpResponse, Vendor, VendorBucket, VendorObject};
+use super::{HttpRequest, HttpResponse, StorageTier, Vendor, VendorBucket, VendorObject};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
@@ -32,7 +35,17 @@ impl VendorBucket {
 
     fn entry(&self, request: &HttpRequest, key: &str, object: &VendorObject) -> String {
         let (key, size) = (self.encoded(request, key), object.body.len().to_string());
-        [element("Key", &key), element("Size", &size), element("ETag", &object.etag())].concat()
+        let class = if object.tier == StorageTier::Standard { "STANDARD" } else { "GLACIER" };
+        let restore = match object.tier {
+            _ if request.header("x-amz-optional-object-attributes") != Some("RestoreStatus") => String::new(),
+            StorageTier::Standard | StorageTier::Archived => String::new(),
+            tier => {
+                let is_running = element("IsRestoreInProgress", &(tier == StorageTier::Restoring).to_string());
+                format!("<RestoreStatus>{is_running}</RestoreStatus>")
+            }
+        };
+        let etag = element("ETag", &object.etag());
+        [element("Key", &key), element("Size", &size), etag, element("StorageClass", class), restore].concat()
     }
 
     /// `next`: the elements that say where a truncated listing continues.
@@ -61,7 +74,10 @@ impl VendorBucket {
 
     pub(super) fn list_versions(&self, request: &HttpRequest) -> HttpResponse {
         let [prefix, after] = ["prefix", "key-marker"].map(|name| request.parameter(name).unwrap_or_default());
-        let below: usize = request.parameter("version-id-marker").and_then(|id| id.parse().ok()).unwrap_or(0);
+        let below = match request.parameter("version-id-marker") {
+            None if self.vendor == Vendor::Ceph16 => usize::MAX,
+            id => id.and_then(|id| id.parse().ok()).unwrap_or(0),
+        };
         let all = self.objects.iter().flat_map(|(key, versions)| {
             let newest_first = versions.iter().enumerate().rev();
             newest_first.map(move |(id, object)| (key.as_str(), id, id + 1 == versions.len(), object))
@@ -79,6 +95,7 @@ impl VendorBucket {
             let marker = if self.vendor == Vendor::Ceph16 { (*key).to_owned() } else { self.encoded(request, key) };
             [element("NextKeyMarker", &marker), element("NextVersionIdMarker", &name(*id))].concat()
         });
-        self.document(request, "ListVersionsResult", &String::from_iter(rows), next)
+        let root = if self.vendor == Vendor::Google { "ListBucketResult" } else { "ListVersionsResult" };
+        self.document(request, root, &String::from_iter(rows), next)
     }
 }

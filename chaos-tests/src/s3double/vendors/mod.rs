@@ -2,6 +2,7 @@
 //! from it. Each difference cites its source. Signatures are not verified.
 
 mod listing;
+mod objects;
 
 use parking_lot::{Mutex, MutexGuard};
 use percent_encoding::percent_decode_str;
@@ -21,6 +22,22 @@ pub enum Vendor {
     Aws,
     /// Ceph's RADOS Gateway 16.2.15.
     Ceph16,
+    /// The XML API of Google Cloud Storage.
+    Google,
+}
+
+/// The storage class of an object (<https://docs.aws.amazon.com/AmazonS3/latest/API/API_RestoreStatus.html>).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StorageTier {
+    /// It can be read.
+    #[default]
+    Standard,
+    /// In Glacier.
+    Archived,
+    /// In Glacier, and being restored.
+    Restoring,
+    /// In Glacier, with a temporary copy that can be read.
+    Restored,
 }
 
 /// One version of an object.
@@ -30,6 +47,14 @@ pub struct VendorObject {
     pub body: Vec<u8>,
     /// It is a delete marker.
     pub is_deleted: bool,
+    /// User metadata, without `x-amz-meta-`.
+    pub metadata: Vec<(String, String)>,
+    /// It has `Content-Encoding: gzip`, and decompresses to these bytes.
+    pub decompressed: Option<Vec<u8>>,
+    /// Its storage class.
+    pub tier: StorageTier,
+    /// Nobody may read it.
+    pub is_denied: bool,
 }
 
 impl VendorObject {
@@ -49,12 +74,21 @@ pub struct VendorBucket {
     pub page_max: Option<usize>,
     /// Listings have no `IsTruncated`, which the API reference does not mark as required.
     pub omits_truncated: bool,
+    /// Listings of versions are denied, and so is the question whether there are any.
+    pub denies_versions: bool,
+    /// Clients may list only keys with this prefix.
+    pub list_prefix: Option<&'static str>,
+    /// The bucket is in this opt-in region, and refuses requests that are signed for another.
+    pub opt_in_region: Option<&'static str>,
+    /// No access key is known. Unsigned requests are served.
+    pub refuses_keys: bool,
     /// Versions by key, oldest first. A version's ID is its index.
     pub objects: BTreeMap<String, Vec<VendorObject>>,
 }
 
 /// The head of a request.
 struct HttpRequest {
+    is_head: bool,
     key: String,
     query: BTreeMap<String, String>,
     /// Names are in lower case.
@@ -71,6 +105,7 @@ impl HttpRequest {
         let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         let header = |line: String| line.split_once(": ").map(|(name, value)| (name.to_lowercase(), value.to_owned()));
         Some(HttpRequest {
+            is_head: first.starts_with("HEAD "),
             key: decode(path.splitn(3, '/').nth(2).unwrap_or_default()),
             query: pairs.map(|(name, value)| (name.to_owned(), decode(value))).collect(),
             headers: lines.filter_map(header).collect(),
@@ -126,8 +161,11 @@ impl VendorBucket {
     }
 
     fn respond(&self, request: &HttpRequest) -> HttpResponse {
-        if !request.key.is_empty() {
-            self.object(request)
+        if let Some(refusal) = self.refusal(request) {
+            refusal
+        } else if !request.key.is_empty() {
+            let response = self.object(request);
+            if request.is_head { HttpResponse { body: Vec::new(), ..response } } else { response }
         } else if request.parameter("versioning").is_some() {
             let status = if self.is_versioned { "<Status>Enabled</Status>" } else { "" };
             HttpResponse::new(200, format!("<VersioningConfiguration>{status}</VersioningConfiguration>"))
@@ -138,27 +176,27 @@ impl VendorBucket {
         }
     }
 
-    fn object(&self, request: &HttpRequest) -> HttpResponse {
-        let found = self.objects.get(&request.key).and_then(|versions| match request.parameter("versionId") {
-            Some(id) => versions.get(id.parse::<usize>().ok()?),
-            None => versions.last(),
-        });
-        let Some(object) = found.filter(|object| !object.is_deleted) else {
-            return HttpResponse::error(404, "NoSuchKey");
-        };
-        let range = request.header("range").and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
-        let range = range.and_then(|(first, last)| first.parse::<usize>().ok().zip(last.parse::<usize>().ok()));
-        let size = object.body.len();
-        let response = match range {
-            None => HttpResponse::new(200, &object.body[..]),
-            Some((first, _)) if first >= size => return HttpResponse::error(416, "InvalidRange"),
-            Some((first, last)) => {
-                let last = last.min(size - 1);
-                let part = HttpResponse::new(206, &object.body[first..=last]);
-                part.with("content-range", format!("bytes {first}-{last}/{size}"))
-            }
-        };
-        response.with("etag", object.etag())
+    /// The codes are those of <https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html>. The response for
+    /// an opt-in region is the one that <https://github.com/aws/aws-cli/pull/9113> handles. The header that names the
+    /// region is not documented for it, so it is left out.
+    fn refusal(&self, request: &HttpRequest) -> Option<HttpResponse> {
+        let signature = request.header("authorization");
+        if let Some((region, signature)) = self.opt_in_region.zip(signature)
+            && !signature.contains(&format!("/{region}/"))
+        {
+            let body = format!(
+                "<Error><Code>IllegalLocationConstraintException</Code><Message>The {region} location constraint is \
+                 incompatible for the region specific endpoint this request was sent to.</Message></Error>"
+            );
+            return Some(HttpResponse::new(400, body));
+        }
+        if self.refuses_keys && signature.is_some() {
+            return Some(HttpResponse::error(403, "InvalidAccessKeyId"));
+        }
+        let asks_versions = request.parameter("versions").or(request.parameter("versioning")).is_some();
+        let prefix = request.parameter("prefix").unwrap_or_default();
+        let is_outside = request.key.is_empty() && self.list_prefix.is_some_and(|own| !prefix.starts_with(own));
+        (is_outside || asks_versions && self.denies_versions).then(|| HttpResponse::error(403, "AccessDenied"))
     }
 }
 

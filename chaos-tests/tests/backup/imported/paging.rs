@@ -32,7 +32,9 @@ async fn source_keys(access: &SourceAccess, first: ListCursor) -> Result<Vec<Str
     let (source, mut next, mut keys) = (sources::open(access)?, Some(first), Vec::new());
     while let Some(from) = next {
         let page = source.list("", &from).await?;
-        keys.extend(page.objects.into_iter().map(|listed| listed.object.key));
+        // The importer drops a repetition of the last key, too.
+        let last: Option<String> = keys.last().cloned();
+        keys.extend(page.objects.into_iter().map(|listed| listed.object.key).filter(|key| Some(key) != last.as_ref()));
         ensure!(keys.len() <= KEYS.len(), "keys are repeated: {keys:?}");
         next = page.next;
     }

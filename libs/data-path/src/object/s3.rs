@@ -9,7 +9,7 @@ use super::{
     check_key,
     closing::ClosingStore,
     s3_body::{Signing, sdk_body},
-    s3_errors::{StoreNames, chain},
+    s3_errors::{StoreNames, chain, constrained_region},
     s3_headers::UploadHeaders,
     s3_http::{TokioTimer, http_client},
     s3_meter::UploadMeter,
@@ -197,7 +197,10 @@ impl S3Store {
         let call = line.client.list_objects_v2().bucket(&self.names.bucket).max_keys(1).send();
         let refusal = Deadline::after(self.attempt).wait(call).await?.err()?;
         let named = refusal.raw_response()?.headers().get("x-amz-bucket-region").map(String::from);
-        named.or_else(|| matches!(self.names.explain(refusal), StoreError::Config(_)).then(|| "us-east-1".into()))
+        named.or_else(|| match self.names.explain(refusal) {
+            StoreError::Config(why) => Some(constrained_region(&why).unwrap_or_else(|| "us-east-1".into())),
+            _ => None,
+        })
     }
 
     /// The `Last-Modified` of an object (Unix ns).

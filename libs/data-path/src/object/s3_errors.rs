@@ -66,7 +66,7 @@ impl StoreNames {
             (401 | 403, _) => {
                 StoreError::Denied(format!("access key {key:?} may not do this in bucket {bucket:?} ({text})"))
             }
-            (301 | 307 | 308, _) | (400, "AuthorizationHeaderMalformed") => {
+            (301 | 307 | 308, _) | (400, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException") => {
                 StoreError::Config(format!("{WRONG_REGION} for bucket {bucket:?} ({text})"))
             }
             (408 | 429 | 500..=599, _) | (_, "RequestTimeout") if status != 501 => StoreError::Busy(text),
@@ -75,6 +75,12 @@ impl StoreNames {
             _ => StoreError::Refused(text),
         }
     }
+}
+
+/// The region that AWS names for a bucket in an opt-in region: "The af-south-1 location constraint is incompatible".
+pub(super) fn constrained_region(message: &str) -> Option<String> {
+    let region = message.split_once(" location constraint ")?.0.rsplit(' ').next()?;
+    (region.contains('-') && region.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')).then(|| region.to_owned())
 }
 
 /// An error with its causes, which the SDK hides behind `source`.

@@ -3,7 +3,7 @@
 use super::{ObjectBody, StoreError};
 use async_trait::async_trait;
 use fusefs_types::{Time, external::ExternalObject};
-use std::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
 /// Why an external object cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,6 +48,17 @@ pub struct ListedObject {
     pub flaw: Option<&'static str>,
 }
 
+/// What HeadObject says of the current version of a key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ObjectHead {
+    /// Without quotes.
+    pub etag: String,
+    /// It was written with versioning.
+    pub has_version: bool,
+    /// User metadata, without the `x-amz-meta-` of its names.
+    pub metadata: BTreeMap<String, String>,
+}
+
 /// Where a listing goes on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListCursor {
@@ -75,6 +86,8 @@ pub trait SourceStore: Send + Sync + 'static {
     async fn list(&self, prefix: &str, from: &ListCursor) -> Result<SourcePage, ExternalError>;
     /// Exactly these bytes of the recorded version (PROTOCOL 106), in parts of one frame.
     async fn read(&self, object: &ExternalObject, range: Range<u64>) -> Result<ObjectBody, ExternalError>;
-    /// Whether the source says NoSuchKey. A missing bucket is an error.
+    /// None if there is no such key.
+    async fn head(&self, key: &str) -> Result<Option<ObjectHead>, ExternalError>;
+    /// Whether the source says that it has no such key. A missing bucket is an error.
     async fn lacks(&self, key: &str) -> Result<bool, ExternalError>;
 }

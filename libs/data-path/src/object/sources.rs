@@ -19,6 +19,8 @@ use tokio::time::{Instant, sleep_until};
 const OPEN_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
 /// Access to a source is asked for at most this often.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// A source that takes longer for one byte counts as unresponsive.
+const PROBE_MAX: Duration = Duration::from_secs(10);
 
 /// Address and credentials of a source.
 pub type SourceAccess = (StoreRecord, StoreCredentials);
@@ -148,6 +150,16 @@ impl Sources {
         let range = &(range.start..range.end.min(object.size));
         let read = |store: Arc<dyn SourceStore>| async move { store.read(object, range.clone()).await };
         self.insist((&object.source, RetryPolicy::default().patience), read).await
+    }
+
+    /// Fails if the source of an object is unavailable. A refusal or a lost object is a response.
+    pub async fn probe(&self, object: &ExternalObject) -> Result<(), ExternalError> {
+        let read = |store: Arc<dyn SourceStore>| async move { store.read(object, 0..1).await };
+        match tokio::time::timeout(PROBE_MAX, self.insist((&object.source, PROBE_MAX / 2), read)).await {
+            Err(_) => Err(StoreError::TimedOut(format!("{} s", PROBE_MAX.as_secs())).into()),
+            Ok(Err(error)) if error.is_transient() => Err(error),
+            Ok(_) => Ok(()),
+        }
     }
 }
 

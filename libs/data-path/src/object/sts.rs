@@ -118,7 +118,11 @@ fn explain(e: SdkError<AssumeRoleError, HttpResponse>) -> StoreError {
     let SdkError::ServiceError(refused) = &e else { return StoreError::Unreachable(chain(&e)) };
     let (status, error) = (refused.raw().status().as_u16(), refused.err());
     let (code, message) = (error.code().unwrap_or(""), error.message().unwrap_or(""));
-    let text = format!("AssumeRole: {status} {code} {message}").trim_end().to_owned();
+    let mut text = format!("AssumeRole: {status} {code} {message}").trim_end().to_owned();
+    // Its session tags are transitive, and take up most of the room that a session policy has.
+    if code == "PackedPolicyTooLarge" || message.contains("sts:TagSession") {
+        text += "; under EKS Pod Identity, set disableSessionTags in the masters' association";
+    }
     match (status, code) {
         (429 | 500..=599, _) | (_, "Throttling" | "ThrottlingException" | "RequestLimitExceeded") => {
             StoreError::Busy(text)

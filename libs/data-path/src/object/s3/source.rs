@@ -1,22 +1,20 @@
 //! A source in S3. It shares the connections and timeouts of a store.
 
-use super::{
-    ARCHIVES, LIST_PAGE, S3Store,
-    paging::{check_intact, decoded, is_truncated, next_markers},
-};
+mod listing;
+
+use super::S3Store;
 use crate::object::{
     ObjectBody, ObjectStore, StoreError, Timeouts,
-    source::{ExternalError, ListCursor, ListedObject, SourcePage, SourceStore},
+    source::{ExternalError, ListCursor, ObjectHead, SourcePage, SourceStore},
 };
 use async_trait::async_trait;
 use aws_sdk_s3::{
+    config::{ConfigBag, Intercept, RuntimeComponents},
     error::{ProvideErrorMetadata, SdkError},
     operation::get_object::{GetObjectError, GetObjectOutput},
-    types::EncodingType,
 };
-use aws_smithy_types::DateTime;
+use aws_smithy_runtime_api::{box_error::BoxError, client::interceptors::context::BeforeTransmitInterceptorContextMut};
 use fusefs_types::{
-    Time,
     cluster::{StoreCredentials, StoreRecord},
     external::ExternalObject,
     hooks, limits,
@@ -31,14 +29,25 @@ pub(crate) struct S3Source {
     prefix: String,
 }
 
-/// What both kinds of listing say of an object.
-struct ListingRow<'a> {
-    key: Option<&'a str>,
-    size: Option<i64>,
-    etag: Option<&'a str>,
-    version: Option<&'a str>,
-    class: Option<&'a str>,
-    mtime: Option<DateTime>,
+/// Asks for the stored bytes of an object with `Content-Encoding: gzip`. The header is not signed, since Google's
+/// front ends change it.
+#[derive(Debug)]
+struct AcceptsGzip;
+
+impl Intercept for AcceptsGzip {
+    fn name(&self) -> &'static str {
+        "AcceptsGzip"
+    }
+
+    fn modify_before_transmit(
+        &self,
+        context: &mut BeforeTransmitInterceptorContextMut<'_>,
+        _: &RuntimeComponents,
+        _: &mut ConfigBag,
+    ) -> Result<(), BoxError> {
+        context.request_mut().headers_mut().insert("accept-encoding", "gzip");
+        Ok(())
+    }
 }
 
 /// Some servers quote ETags in one kind of response only.
@@ -70,67 +79,6 @@ impl S3Source {
         self.s3.other_region().await
     }
 
-    fn listed(&self, row: &ListingRow<'_>, encoding: Option<&EncodingType>) -> ListedObject {
-        let (raw, size) = (row.key.unwrap_or_default(), row.size.and_then(|size| u64::try_from(size).ok()));
-        let key = decoded(raw, encoding).and_then(|key| key.strip_prefix(&self.prefix).map(str::to_owned));
-        let flaws = [
-            (key.is_none(), "the key is not UTF-8"),
-            (size.is_none(), "it is listed without a size"),
-            (row.class.is_some_and(|class| ARCHIVES.contains(&class)), "it is archived"),
-            (unquoted(row.etag).is_empty(), "it has no ETag, so a change could not be noticed"),
-        ];
-        let object = ExternalObject {
-            source: self.name.clone(),
-            key: key.unwrap_or_else(|| raw.to_owned()),
-            size: size.unwrap_or(0),
-            etag: unquoted(row.etag).to_owned(),
-            version: row.version.filter(|id| *id != "null").unwrap_or_default().to_owned(),
-        };
-        let mtime = Time(row.mtime.and_then(|at| at.as_nanos().try_into().ok()).unwrap_or(0));
-        ListedObject { object, mtime, flaw: flaws.into_iter().find_map(|(has, flaw)| has.then_some(flaw)) }
-    }
-
-    async fn objects(&self, prefix: String, token: Option<String>) -> Result<SourcePage, StoreError> {
-        let (s3, line) = (&self.s3, self.s3.line());
-        let call = line.client.list_objects_v2().bucket(&s3.names.bucket).prefix(prefix).set_continuation_token(token);
-        let call = call.encoding_type(EncodingType::Url).max_keys(LIST_PAGE as i32).send();
-        let page = s3.within(&line, async { call.await.map_err(|e| s3.names.explain(e)) }).await?;
-        let rows = page.contents().iter().map(|o| {
-            let class = o.storage_class().map(|class| class.as_str());
-            ListingRow { key: o.key(), size: o.size, etag: o.e_tag(), version: None, class, mtime: o.last_modified }
-        });
-        let objects = rows.map(|row| self.listed(&row, page.encoding_type())).collect();
-        let token = page.next_continuation_token().filter(|token| !token.is_empty());
-        if !is_truncated(page.is_truncated, token) {
-            return Ok(SourcePage { objects, next: None });
-        }
-        token.filter(|_| page.encoding_type().is_none()).map_or(Ok(()), check_intact)?;
-        Ok(SourcePage { objects, next: Some(ListCursor::Objects(token.map(str::to_owned))) })
-    }
-
-    async fn versions(
-        &self,
-        prefix: String,
-        from: Option<String>,
-        id: Option<String>,
-    ) -> Result<SourcePage, StoreError> {
-        let (s3, line) = (&self.s3, self.s3.line());
-        let call = line.client.list_object_versions().bucket(&s3.names.bucket).prefix(prefix);
-        let call = call.set_key_marker(from.clone()).set_version_id_marker(id);
-        let call = call.encoding_type(EncodingType::Url).max_keys(LIST_PAGE as i32).send();
-        let page = s3.within(&line, async { call.await.map_err(|e| s3.names.explain(e)) }).await?;
-        let rows = page.versions().iter().filter(|o| o.is_latest == Some(true)).map(|o| {
-            let (class, version) = (o.storage_class().map(|class| class.as_str()), o.version_id());
-            ListingRow { key: o.key(), size: o.size, etag: o.e_tag(), version, class, mtime: o.last_modified }
-        });
-        let objects = rows.map(|row| self.listed(&row, page.encoding_type())).collect();
-        if !is_truncated(page.is_truncated, page.next_key_marker()) {
-            return Ok(SourcePage { objects, next: None });
-        }
-        let (key, id) = next_markers(&page, from.as_deref())?;
-        Ok(SourcePage { objects, next: Some(ListCursor::Versions(key, id)) })
-    }
-
     /// The outer error is a failure of the source, the inner one a fact about the object.
     fn explain(&self, error: SdkError<GetObjectError>) -> Result<ExternalError, StoreError> {
         match (error.raw_response().map(|raw| raw.status().as_u16()), error.code()) {
@@ -141,17 +89,46 @@ impl S3Source {
         }
     }
 
+    /// Google and R2 decompress an object with `Content-Encoding: gzip` unless the client accepts that, so it seems
+    /// replaced. Only then is gzip accepted, because a proxy might compress other objects and error documents.
     async fn get(
         &self,
         object: &ExternalObject,
         range: &Range<u64>,
         version: &str,
     ) -> Result<ObjectBody, ExternalError> {
+        match self.get_once(object, range, version, false).await {
+            Err(ExternalError::Replaced) => self.get_once(object, range, version, true).await,
+            Err(error) if self.hides_absence(&error, &object.key, version).await? => Err(ExternalError::Deleted),
+            read => read,
+        }
+    }
+
+    /// Whether a refusal stands for a missing object. AWS and Ceph send 403 for one to a client that may not list the
+    /// whole bucket, and Ceph does so even if the client may list that key.
+    async fn hides_absence(&self, error: &ExternalError, key: &str, version: &str) -> Result<bool, StoreError> {
+        if !matches!(error, ExternalError::Source(StoreError::Denied(_))) {
+            return Ok(false);
+        }
+        match self.is_unlisted(&format!("{}{key}", self.prefix), version).await {
+            Err(error) if !error.is_transient() => Ok(false),
+            found => found,
+        }
+    }
+
+    async fn get_once(
+        &self,
+        object: &ExternalObject,
+        range: &Range<u64>,
+        version: &str,
+        accepts_gzip: bool,
+    ) -> Result<ObjectBody, ExternalError> {
         let (s3, line) = (&self.s3, self.s3.line());
         let call = line.client.get_object().bucket(&s3.names.bucket).key(format!("{}{}", self.prefix, object.key));
         let call = call.range(format!("bytes={}-{}", range.start, range.end - 1));
         let call = call.set_version_id(Some(version.to_owned()).filter(|id| !id.is_empty()));
         let (wait, len) = (s3.wait_on(&line), range.end - range.start);
+        let call = if accepts_gzip { call.customize().interceptor(AcceptsGzip) } else { call.customize() };
         let read = async {
             let answer = match wait.next(call.send()).await? {
                 Ok(answer) => answer,
@@ -214,8 +191,28 @@ impl SourceStore for S3Source {
         }
     }
 
+    async fn head(&self, key: &str) -> Result<Option<ObjectHead>, ExternalError> {
+        let (s3, line) = (&self.s3, self.s3.line());
+        let call = line.client.head_object().bucket(&s3.names.bucket).key(format!("{}{key}", self.prefix)).send();
+        let head = match s3.within(&line, async { call.await.map_err(|e| s3.names.explain(e)) }).await {
+            Ok(head) => head,
+            Err(StoreError::NotFound) => return Ok(None),
+            Err(error) => {
+                let error = ExternalError::Source(error);
+                return if self.hides_absence(&error, key, "").await? { Ok(None) } else { Err(error) };
+            }
+        };
+        Ok(Some(ObjectHead {
+            etag: unquoted(head.e_tag()).to_owned(),
+            has_version: head.version_id().is_some_and(|id| !["", "null"].contains(&id)),
+            metadata: head.metadata.unwrap_or_default().into_iter().collect(),
+        }))
+    }
+
     async fn lacks(&self, key: &str) -> Result<bool, ExternalError> {
-        match self.get(&ExternalObject { key: key.to_owned(), ..ExternalObject::default() }, &(0..1), "").await {
+        let any = ExternalObject { key: key.to_owned(), ..ExternalObject::default() };
+        match self.get_once(&any, &(0..1), "", false).await {
+            Err(error) if self.hides_absence(&error, key, "").await? => Ok(true),
             Err(error @ ExternalError::Source(_)) => Err(error),
             found => Ok(matches!(found, Err(ExternalError::Deleted))),
         }
