@@ -261,13 +261,45 @@ pub fn parse_url(url: &str) -> Result<StoreRecord> {
         if host.is_empty() { String::new() } else { format!("{host}/") }
     );
     ensure!(!host.contains('@'), "`{url}` contains credentials; give them to the masters by --credential NAME instead");
-    let endpoint = if host.is_empty() { String::new() } else { format!("{scheme}://{host}") };
+    let endpoint = match configured_endpoint(|name| std::env::var(name).ok()) {
+        Some((variable, endpoint)) if scheme == "s3" => {
+            let host = endpoint.strip_prefix("https://").or_else(|| endpoint.strip_prefix("http://"));
+            let is_valid = host.is_some_and(|host| !host.is_empty() && !host.contains(['/', '@', '?', '#']));
+            ensure!(is_valid, "{variable} must be http(s)://HOST[:PORT], or unset, for `{url}`");
+            static SAID: std::sync::Once = std::sync::Once::new();
+            SAID.call_once(|| eprintln!("s3:// stands for {endpoint}, because {variable} is set"));
+            endpoint
+        }
+        _ if host.is_empty() => String::new(),
+        _ => format!("{scheme}://{host}"),
+    };
     Ok(StoreRecord { endpoint, bucket: bucket.to_owned(), prefix: prefix.trim_matches('/').to_owned(), ..empty })
+}
+
+/// The variable that names the server of `s3://` URLs, as for AWS's own tools, and its value.
+fn configured_endpoint(variable: impl Fn(&str) -> Option<String>) -> Option<(&'static str, String)> {
+    if variable("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        return None;
+    }
+    let set = |name: &'static str| Some((name, variable(name)?.trim().trim_end_matches('/').to_owned()));
+    ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"].into_iter().filter_map(set).find(|(_, value)| !value.is_empty())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_endpoint_variables_rank_as_in_the_aws_tools() {
+        let (all, s3) = (("AWS_ENDPOINT_URL", "http://all/"), ("AWS_ENDPOINT_URL_S3", "http://s3"));
+        let endpoint = |set: &[(&str, &str)]| {
+            let variable = |name: &str| set.iter().find(|(key, _)| *key == name).map(|(_, value)| value.to_string());
+            configured_endpoint(variable).map(|(_, endpoint)| endpoint)
+        };
+        assert_eq!(endpoint(&[all, s3]).as_deref(), Some("http://s3"));
+        assert_eq!(endpoint(&[all, (s3.0, "")]).as_deref(), Some("http://all"));
+        assert_eq!(endpoint(&[all, ("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true")]), None);
+    }
 
     #[test]
     fn urls_say_endpoint_bucket_and_prefix() {

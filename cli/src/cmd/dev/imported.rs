@@ -6,7 +6,7 @@ use crate::{
     cmd::{externals, import, store::parse_new_url},
 };
 use anyhow::{Result, ensure};
-use fusefs_data_path::object::standard_credentials;
+use fusefs_data_path::object::{StoreError, standard_credentials};
 use fusefs_import::{ImportError, ImportOrder};
 use fusefs_types::cluster::{IMPORTED_LABEL, MasterCall, SourceCall, SourceRecord, StoreRecord, VolumeRecord};
 
@@ -19,11 +19,30 @@ pub(super) fn check(a: &DevArgs) -> Result<()> {
     Ok(())
 }
 
+/// Adds the source with the user's credentials. If there are none, or the server refuses them because they are for
+/// another one, the bucket may still be public.
+async fn add(cluster: &ClusterClient, source: SourceRecord) -> Result<()> {
+    let add = |is_anonymous| {
+        cluster.call(MasterCall::Sources(SourceCall::Add(SourceRecord { is_anonymous, ..source.clone() })))
+    };
+    if !matches!(standard_credentials().await, Ok(Some(_))) {
+        eprintln!("there are no AWS credentials, so the bucket is read as a public one");
+        return add(true).await.map(drop);
+    }
+    let Err(refusal) = add(false).await else { return Ok(()) };
+    let denied = StoreError::Denied(String::new()).to_string();
+    if !format!("{refusal:#}").contains(&denied) || add(true).await.is_err() {
+        return Err(refusal);
+    }
+    eprintln!("the server refuses the AWS credentials, so the bucket is read as a public one");
+    Ok(())
+}
+
 /// Imports the bucket, unless an earlier run has completed that: files that were deleted since must not come back.
 pub(super) async fn ensure(url: &str, a: &DevArgs, cluster: &ClusterClient, volume: &VolumeRecord) -> Result<()> {
     let (name, call) = (&volume.name, |call| cluster.call(MasterCall::Sources(call)));
     let place = StoreRecord { name: name.clone(), region: a.s3_region.clone(), ..parse_new_url(url)? };
-    let mut source = SourceRecord { place, sts: None, is_anonymous: false };
+    let source = SourceRecord { place, sts: None, is_anonymous: false };
     let known = match cluster.importer().find(name).await {
         Err(ImportError::Refused(_)) => None,
         found => Some(found?),
@@ -34,11 +53,7 @@ pub(super) async fn ensure(url: &str, a: &DevArgs, cluster: &ClusterClient, volu
     }
     let is_complete = volume.labels.iter().any(|(key, _)| key == IMPORTED_LABEL);
     if !is_complete || known.is_some_and(|known| known.record.place.endpoint != source.place.endpoint) {
-        source.is_anonymous = !matches!(standard_credentials().await, Ok(Some(_)));
-        if source.is_anonymous {
-            eprintln!("there are no AWS credentials, so the bucket is read as a public one");
-        }
-        call(SourceCall::Add(source)).await?;
+        add(cluster, source).await?;
     }
     if !is_complete {
         let order = ImportOrder { is_once: true, ..ImportOrder::parse(name, name).map_err(anyhow::Error::msg)? };
