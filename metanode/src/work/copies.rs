@@ -13,11 +13,18 @@ use fusefs_types::{
     txn::{Internal, PackedExtent},
 };
 use futures::{StreamExt, stream};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep_until};
 
 const PACK_BYTES: u64 = limits::OBJECT_BYTES_MAX as u64;
 /// Requests to sources at a time. Together they fetch one pack at most.
 const READS_AT_ONCE: usize = 32;
+/// While a pack waits for its turn or its data, its source is probed this often.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 /// See the module.
 pub(super) struct CopiesJob<'a> {
@@ -52,8 +59,15 @@ impl BackgroundJob for CopiesJob<'_> {
         if due.is_empty() {
             return Ok(());
         }
-        let mut pass =
-            CopyPass { cx, sources: self.sources(), asked, windows: Vec::new(), lost: BTreeSet::new(), failure: None };
+        let mut pass = CopyPass {
+            cx,
+            sources: self.sources(),
+            asked,
+            windows: Vec::new(),
+            lost: BTreeSet::new(),
+            available: BTreeMap::new(),
+            failure: None,
+        };
         for ino in &due {
             pass.file(*ino).await?;
         }
@@ -85,10 +99,12 @@ struct CopyPass<'a> {
     sources: Arc<Sources>,
     /// Files for which an operator waits.
     asked: Vec<Ino>,
-    /// Of the next pack.
+    /// Of the next pack. They have one source.
     windows: Vec<(PackedExtent, ExternalObject)>,
     /// Objects that their source no longer has. Asked files leave the queue; edited ones wait for their return.
     lost: BTreeSet<ExternalId>,
+    /// Whether each source responds. One that does not gets none of the node's turns, which other sources need.
+    available: BTreeMap<String, bool>,
     /// The last object that is to be tried again, and why.
     failure: Option<(ExternalObject, ExternalError)>,
 }
@@ -114,12 +130,12 @@ impl CopyPass<'_> {
         while let Some((rest, object)) = self.next(ino, offset).await? {
             let extent = Extent { len: rest.len.min(PACK_BYTES), ..rest };
             let bytes: u64 = self.windows.iter().map(|(x, _)| x.extent.len).sum();
-            if bytes + extent.len > PACK_BYTES || self.windows.len() == limits::PACK_EXTENTS_MAX {
+            let has_other_source = self.windows.first().is_some_and(|(_, first)| first.source != object.source);
+            if has_other_source || bytes + extent.len > PACK_BYTES || self.windows.len() == limits::PACK_EXTENTS_MAX {
                 self.flush().await?;
             }
-            if let Some((failed, error)) = &self.failure
-                && (*failed == object || error.is_transient() && failed.source == object.source)
-            {
+            let has_failed = self.failure.as_ref().is_some_and(|(failed, _)| *failed == object);
+            if has_failed || !self.is_available(&object).await {
                 break;
             }
             self.windows.push((PackedExtent { ino, extent }, object));
@@ -128,19 +144,59 @@ impl CopyPass<'_> {
         Ok(())
     }
 
-    async fn flush(&mut self) -> JobResult {
-        if self.windows.is_empty() {
-            return Ok(());
+    /// Probes the source of an object, once in each pass.
+    async fn is_available(&mut self, object: &ExternalObject) -> bool {
+        if !self.available.contains_key(&object.source) {
+            self.available.insert(object.source.clone(), true);
+            if let Err(error) = self.sources.probe(object).await {
+                self.fail(object.clone(), error);
+            }
         }
-        let _turn = self.cx.packing().copying.acquire().await;
-        self.cx.store().check_marker().await?;
-        let sources = &self.sources;
+        self.available.get(&object.source) == Some(&true)
+    }
+
+    fn fail(&mut self, object: ExternalObject, error: ExternalError) {
+        if error.is_transient() {
+            self.available.insert(object.source.clone(), false);
+        }
+        self.failure = Some((object, error));
+    }
+
+    /// Stores the next pack. It is given up if its source stops responding, since reads outwait much longer silences.
+    async fn flush(&mut self) -> JobResult {
+        let Some(first) = self.windows.first().map(|(_, object)| object.clone()) else { return Ok(()) };
+        let (cx, sources, windows) = (self.cx, self.sources.clone(), std::mem::take(&mut self.windows));
+        let fetch = async {
+            let turn = cx.packing().copying.acquire().await;
+            cx.store().check_marker().await?;
+            self.fetch(windows).await.map(|pack| (turn, pack))
+        };
+        let fetched = tokio::select! {
+            biased;
+            fetched = fetch => Ok(fetched?),
+            error = outage(&sources, &first) => Err(error),
+        };
+        match fetched {
+            Ok((_turn, (extents, plain))) => store_pack(&cx, extents, plain).await,
+            Err(error) => {
+                self.fail(first, error);
+                Ok(())
+            }
+        }
+    }
+
+    /// The windows that can be read, and their bytes.
+    async fn fetch(
+        &mut self,
+        windows: Vec<(PackedExtent, ExternalObject)>,
+    ) -> JobResult<(Vec<PackedExtent>, Vec<Vec<u8>>)> {
+        let sources = &self.sources.clone();
         let fetch = |(x, object): (PackedExtent, ExternalObject)| async move {
             let skip = if let Source::External { skip, .. } = x.extent.source { skip } else { object.size };
             (x, sources.read(&object, skip..skip + x.extent.len).await, object)
         };
         let (mut extents, mut plain) = (Vec::new(), Vec::new());
-        let mut reads = stream::iter(std::mem::take(&mut self.windows)).map(fetch).buffered(READS_AT_ONCE);
+        let mut reads = stream::iter(windows).map(fetch).buffered(READS_AT_ONCE);
         while let Some((x, read, object)) = reads.next().await {
             match read {
                 Ok(body) if body.len() == x.extent.len => {
@@ -152,9 +208,19 @@ impl CopyPass<'_> {
                     tracing::error!(ino = %x.ino, "cannot copy {object}: {error}");
                     self.lost.insert(object.id());
                 }
-                Err(error) => self.failure = Some((object, error)),
+                Err(error) => self.fail(object, error),
             }
         }
-        store_pack(&self.cx, extents, plain).await
+        Ok((extents, plain))
+    }
+}
+
+/// Returns when the source of an object has stopped responding.
+async fn outage(sources: &Sources, object: &ExternalObject) -> ExternalError {
+    loop {
+        sleep_until(Instant::now() + PROBE_EVERY).await;
+        if let Err(error) = sources.probe(object).await {
+            return error;
+        }
     }
 }
