@@ -46,9 +46,8 @@ async fn fill_point(cx: &JobContext<'_>, v: &Volume, point: u64) -> Result<(), S
     if cx.view(|s| s.awaits_point(v.id)) {
         check_images(cx, &store, family).await?;
     }
-    let stamps = hold(cx, v).await?;
+    let (stamps, bytes) = hold(cx, v).await?;
     let (held, at_ns, time) = (cx.clock.boot_ns(), cx.now_ns(), time_of(cx, family));
-    let bytes = cx.memory.lock().usage(&v.partitions).space();
     // Parts that extend a living chain cannot be deleted, so attempts that keep failing begin new chains.
     let may_extend = !cx.memory.lock().backup.keeps_failing(BackupJob::Point(v.id));
     let damaged = cx.memory.lock().backup.damage.get(&family).map(|damage| damage.chains.clone()).unwrap_or_default();
@@ -82,8 +81,9 @@ async fn fill_point(cx: &JobContext<'_>, v: &Volume, point: u64) -> Result<(), S
     Ok(())
 }
 
-/// The stamps that all partitions had at one instant. Their leaders have captured that state.
-async fn hold(cx: &JobContext<'_>, v: &Volume) -> Result<Vec<Hlc>, String> {
+/// The stamps that all partitions had at one instant, and the space of their files. Their leaders have captured that
+/// state.
+async fn hold(cx: &JobContext<'_>, v: &Volume) -> Result<(Vec<Hlc>, u64), String> {
     let mut why = String::new();
     for attempt in 0..HOLDS_MAX {
         if attempt > 0 {
@@ -98,17 +98,30 @@ async fn hold(cx: &JobContext<'_>, v: &Volume) -> Result<Vec<Hlc>, String> {
         // No partition has the stamp 0, so that only ends its hold.
         let release = |at| PointStep::Release(stamps.iter().flatten().nth(at).copied().unwrap_or_default());
         match (all_partitions(cx, v, release).await, &stamps) {
-            (Ok(()), Some(stamps)) => return Ok(stamps.clone()),
+            (Ok(replies), Some(stamps)) => return Ok((stamps.clone(), captured_space(cx, v, &replies))),
             (released, _) => why = held.into_iter().find_map(Result::err).or(released.err()).unwrap_or(why),
         }
     }
     Err(why)
 }
 
+/// The sum of the replies to a release. For a leader of an earlier release, its last heartbeat has to do.
+fn captured_space(cx: &JobContext<'_>, v: &Volume, replies: &[NodeReply]) -> u64 {
+    let space = |(partition, reply): (&PartitionId, &NodeReply)| match reply {
+        NodeReply::Tree(captured) => captured.sum.stored,
+        _ => cx.memory.lock().usage(&[*partition]).space(),
+    };
+    v.partitions.iter().zip(replies).map(space).fold(0, u64::saturating_add)
+}
+
 /// Has all partitions take a step, which depends on their position. Waits for all, also if one fails.
-async fn all_partitions(cx: &JobContext<'_>, v: &Volume, step: impl Fn(usize) -> PointStep) -> Result<(), String> {
+async fn all_partitions(
+    cx: &JobContext<'_>,
+    v: &Volume,
+    step: impl Fn(usize) -> PointStep,
+) -> Result<Vec<NodeReply>, String> {
     let steps = v.partitions.iter().enumerate().map(|(at, p)| take_step(cx, *p, step(at)));
-    join_all(steps).await.into_iter().try_for_each(|reply| reply.map(drop))
+    join_all(steps).await.into_iter().collect()
 }
 
 async fn take_step(cx: &JobContext<'_>, partition: PartitionId, step: PointStep) -> Result<NodeReply, String> {

@@ -10,6 +10,7 @@ use fusefs_raft_host::Frozen;
 use fusefs_types::{
     FsResult, Hlc,
     backup::{PartitionImage, Rebirth},
+    ops::PartitionUsage,
 };
 use std::io;
 
@@ -28,6 +29,10 @@ pub(crate) struct Capture {
 impl Capture {
     pub(crate) fn stamp(&self) -> Hlc {
         self.frozen.partition.last()
+    }
+
+    pub(crate) fn usage(&self) -> PartitionUsage {
+        self.frozen.partition.usage()
     }
 
     /// Its image, without the place in the store.

@@ -15,6 +15,7 @@ use fusefs_types::{
     backup::{ImageOrder, PartitionImage, PointStep, ReplicaSeed},
     cluster::{LogEnd, NodeReply, ReplicaSpec},
     ops::Refusal,
+    tree::{TreePage, TreeSum},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -35,7 +36,15 @@ impl Metanode {
         match step {
             PointStep::Wake => replica.wake_for_point().await?,
             PointStep::Hold => return replica.hold().await.map(NodeReply::Held),
-            PointStep::Release(stamp) => self.images.keep(group, replica.release(stamp).await?),
+            PointStep::Release(stamp) => {
+                let capture = replica.release(stamp).await?;
+                let mut usage = capture.usage();
+                replica.with_unclaimed(|files| files.deduct_from_usage(&mut usage));
+                self.images.keep(group, capture);
+                // The space that the captured files take. Masters of earlier releases ignore it.
+                let sum = TreeSum { stored: usage.space(), ..TreeSum::default() };
+                return Ok(NodeReply::Tree(TreePage { sum, ..TreePage::default() }));
+            }
             PointStep::Upload(order) => {
                 // The replica need not lead any more: what it has captured is committed.
                 let transfer = self.images.join((group, TransferKind::Upload(order.point)), |outcome| {

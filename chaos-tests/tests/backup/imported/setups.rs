@@ -399,3 +399,17 @@ fn a_source_that_does_not_respond_hides_no_loss_of_another() -> Result<()> {
     pond.gate.set(GateMode::Unavailable);
     says(&stack, 1, replace, "key \"lost\"")
 }
+
+#[test]
+fn a_snapshot_right_after_an_import_has_its_size() -> Result<()> {
+    let (stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.gate.set(GateMode::Open);
+    for round in 1..=3 {
+        lake.put(&format!("{round}/file"), random(1, 4 << 20))?;
+        run(&stack, "import lake work")?;
+        run(&stack, &format!("snapshot create work at{round} --now"))?;
+        let clone = format!("volume create clone --from at{round} --capacity 2MiB");
+        says(&stack, 1, &clone, &format!("give at least {}MiB", 4 * round))?;
+    }
+    Ok(())
+}
