@@ -5,7 +5,9 @@ mod faults;
 mod listings;
 mod paging;
 mod refresh;
+mod s3fs;
 mod setups;
+mod vendors;
 
 use super::*;
 use bucket::{S3Kind, SourceBucket};

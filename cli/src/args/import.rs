@@ -98,6 +98,12 @@ pub struct ImportArgs {
     /// New directories also get an x for each r.
     #[arg(long, default_value = "0644", value_parser = parse_mode)]
     pub mode: Mode,
+    /// Apply the modes, owners, times and links that s3fs stored.
+    ///
+    /// This costs a HEAD request for each object, and also corrects unedited files of an earlier import. Objects
+    /// without such metadata get --owner and --mode.
+    #[arg(long)]
+    pub s3fs_metadata: bool,
     /// Only count files, bytes and metanode memory.
     #[arg(long, conflicts_with = "copy")]
     pub dry_run: bool,
@@ -113,7 +119,7 @@ pub struct ImportArgs {
     /// As --copy, but import nothing first.
     ///
     /// Files that were deleted or renamed in the volume do not come back.
-    #[arg(long, conflicts_with_all = ["copy", "dry_run", "delete", "owner", "mode"])]
+    #[arg(long, conflicts_with_all = ["copy", "dry_run", "delete", "owner", "mode", "s3fs_metadata"])]
     pub copy_only: bool,
     /// Cluster.
     #[command(flatten)]

@@ -11,7 +11,7 @@ use crate::{
     show::{self, json},
 };
 use anyhow::{Context, Result};
-use fusefs_import::{ImportCounts, ImportOrder, KeyOutcome};
+use fusefs_import::{ImportCounts, ImportNotice, ImportOrder, KeyOutcome};
 use parking_lot::Mutex;
 use serde_json::{Value, json as j};
 use std::{process::ExitCode, time::Duration};
@@ -54,7 +54,10 @@ pub(super) async fn follow(cluster: &ClusterClient, order: &ImportOrder) -> Resu
         }
         progress.tell(|_| line(counts));
     };
-    let done = cluster.importer().run(order, &observer).await;
+    let notify = |notice: &ImportNotice| {
+        state.lock().1.say(&format!("{}{notice}", if notice.is_warning() { "warning: " } else { "" }));
+    };
+    let done = cluster.importer().run(order, &observer, &notify).await;
     let (counts, progress) = state.into_inner();
     if done.is_err() && counts != ImportCounts::default() {
         progress.say(&format!("so far: {}", line(&counts)));
@@ -76,6 +79,7 @@ async fn await_external_bytes(cluster: &ClusterClient, volume: &str) -> Result<u
 pub async fn run(a: ImportArgs) -> Result<ExitCode> {
     let order = ImportOrder::parse(&a.source, &a.volume).map_err(Misuse::error)?;
     let order = ImportOrder { owner: a.owner, mode: a.mode, is_dry_run: a.dry_run, deletes: a.delete, ..order };
+    let order = ImportOrder { applies_s3fs_metadata: a.s3fs_metadata, ..order };
     if a.copy_only && !order.directory.is_empty() {
         return Err(Misuse::error("--copy-only takes a whole volume; choose its files with SOURCE/PREFIX"));
     }

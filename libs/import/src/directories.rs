@@ -3,16 +3,26 @@
 use crate::{
     files::{IS_DIRECTORY, ImportTarget},
     keys::split,
+    listing::{PATIENCE, SourceListing},
     order::{ImportResult, KeyOutcome},
+    s3fs::S3fsMetadata,
     session::at_name,
 };
-use fusefs_types::{Attr, FileKind, FsError, Ino, ops::NewNode};
+use fusefs_types::{
+    Attr, FileKind, FsError, Ino, Time,
+    ops::{NewNode, SetAttr, SetTime},
+};
+use futures::future::try_join_all;
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::{num::NonZeroUsize, sync::Arc};
 use tokio::sync::OnceCell;
 
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(16 << 10).expect("not zero");
+/// Directories whose recorded times are kept until the end, in 16 bytes each. Further ones get the time of the import.
+const TIMES_MAX: usize = 4 << 20;
+/// Times that are set together.
+const TIMES_AT_ONCE: usize = 256;
 
 /// A directory, and whether this import has made it. In a dry run, a new one has the attributes of its parent.
 pub(crate) type FoundDirectory = Result<(Attr, bool), &'static str>;
@@ -20,14 +30,17 @@ pub(crate) type FoundDirectory = Result<(Attr, bool), &'static str>;
 /// See the module.
 pub(crate) struct Directories<'a> {
     target: &'a ImportTarget<'a>,
+    listing: &'a SourceListing<'a>,
     root: Attr,
+    /// Recorded times, which each new entry of a directory would overwrite.
+    times: Mutex<Vec<(Ino, Time)>>,
     known: Mutex<LruCache<String, Arc<OnceCell<FoundDirectory>>>>,
 }
 
 impl<'a> Directories<'a> {
-    pub async fn new(target: &'a ImportTarget<'a>) -> ImportResult<Directories<'a>> {
+    pub async fn new(target: &'a ImportTarget<'a>, listing: &'a SourceListing<'a>) -> ImportResult<Directories<'a>> {
         let root = target.session.attr(Ino::ROOT).await?;
-        Ok(Directories { target, root, known: Mutex::new(LruCache::new(REMEMBERED)) })
+        Ok(Directories { target, listing, root, times: Mutex::default(), known: Mutex::new(LruCache::new(REMEMBERED)) })
     }
 
     /// The directory at a path from the root, which is empty or ends with a slash.
@@ -43,20 +56,73 @@ impl<'a> Directories<'a> {
 
     async fn child(&self, (parent, is_new): (Attr, bool), path: &str) -> ImportResult<(Attr, bool)> {
         let (ImportTarget { session, order, observer, .. }, (_, name)) = (self.target, split(path)?);
+        let recorded = self.recorded(path).await?;
+        let untimed = recorded.map(|recorded| S3fsMetadata { mtime: None, ..recorded });
         match if is_new && order.is_dry_run { None } else { session.lookup(parent.ino, &name).await? } {
-            Some((ino, FileKind::Directory)) => return Ok((session.attr(ino).await?, false)),
+            Some((ino, FileKind::Directory)) => {
+                let mut attr = session.attr(ino).await?;
+                if self.target.apply(&mut attr, untimed).await? {
+                    self.keep_time(ino, recorded);
+                }
+                return Ok((attr, false));
+            }
             Some((ino, _)) => {
                 let below = path.strip_prefix(&order.directory).ok_or(FsError::NotDirectory)?;
                 let key = format!("{}{below}", order.prefix);
                 let file = session.pristine((parent.ino, &name, ino), (&order.source, &key)).await?;
-                self.target.remove(file.ok_or(FsError::NotDirectory)?).await?;
+                self.target.remove(&file.ok_or(FsError::NotDirectory)?).await?;
                 observer(&key, &KeyOutcome::Skipped(IS_DIRECTORY));
             }
             None => {}
         }
-        Ok((
-            if order.is_dry_run { parent } else { self.target.create(&parent, &name, NewNode::Directory).await? },
-            true,
-        ))
+        if order.is_dry_run {
+            return Ok((parent, true));
+        }
+        let attr = self.target.create(&parent, &name, NewNode::Directory, untimed).await?;
+        self.keep_time(attr.ino, recorded);
+        Ok((attr, true))
+    }
+
+    /// The metadata of a directory, if it is to be applied. s3fs has it in `a/`; its early versions had it in `a`.
+    async fn recorded(&self, path: &str) -> ImportResult<Option<S3fsMetadata>> {
+        let order = self.target.order;
+        if !order.applies_s3fs_metadata {
+            return Ok(None);
+        }
+        let key = format!("{path}/").strip_prefix(&order.directory).map(|below| format!("{}{below}", order.prefix));
+        let Some(key) = key.filter(|key| !key.is_empty()) else { return Ok(None) };
+        if let Some(head) = self.listing.head(&key, PATIENCE).await? {
+            return Ok(S3fsMetadata::parse(&head.metadata));
+        }
+        let head = self.listing.head(key.trim_end_matches('/'), PATIENCE).await?;
+        Ok(head.and_then(|head| S3fsMetadata::parse(&head.metadata)).filter(|found| found.kind == FileKind::Directory))
+    }
+
+    fn keep_time(&self, ino: Ino, recorded: Option<S3fsMetadata>) {
+        let mut times = self.times.lock();
+        if !self.target.order.is_dry_run && times.len() < TIMES_MAX {
+            times.extend(recorded.and_then(|recorded| recorded.mtime).map(|mtime| (ino, mtime)));
+        }
+    }
+
+    /// Sets the recorded times, once the import adds and removes no more entries.
+    pub async fn set_times(&self) -> ImportResult<()> {
+        let times = std::mem::take(&mut *self.times.lock());
+        for some in times.chunks(TIMES_AT_ONCE) {
+            let mut changes = Vec::new();
+            for (ino, mtime) in some {
+                changes.push(self.set_time(*ino, *mtime));
+            }
+            try_join_all(changes).await?;
+        }
+        Ok(())
+    }
+
+    async fn set_time(&self, ino: Ino, mtime: Time) -> ImportResult<()> {
+        match self.target.session.set_attr(SetAttr { ino, mtime: Some(SetTime::At(mtime)), ..SetAttr::default() }).await
+        {
+            Err(FsError::NotFound) => Ok(()), // a user has removed it
+            done => Ok(done?),
+        }
     }
 }

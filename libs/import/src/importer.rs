@@ -3,25 +3,31 @@
 use crate::{
     allowance::Allowance,
     directories::Directories,
+    evictions::EvictionWait,
     files::{IS_DIRECTORY, ImportTarget},
     keys::split,
-    listing::SourceListing,
+    listing::{PATIENCE, SourceListing},
+    notices::{NoticeObserver, SourceSampler},
     order::{ImportError, ImportObserver, ImportOrder, ImportResult, KeyOutcome},
     prune::{ListedKeys, prune},
+    s3fs::S3fsMetadata,
     session::{ImportSession, at_name},
 };
+use bytes::Bytes;
 use fusefs_data_path::{
-    Sources,
+    ExternalError, Sources,
     object::{
+        StoreError,
         source::{ListedObject, SourcePage},
         sources::access_in,
     },
 };
 use fusefs_meta_client::{Components, MasterClient, MetaSettings};
 use fusefs_types::{
-    FsError,
+    FileKind, FsError,
     cluster::{IMPORTED_LABEL, MasterCall, MasterReply, SourceCall, SourceStatus},
-    external::ExternalFile,
+    external::{ExternalFile, ExternalObject},
+    limits,
 };
 use futures::{StreamExt, future::OptionFuture, stream};
 use std::{
@@ -34,6 +40,8 @@ use std::{
 
 /// Keys that are worked on together.
 const IN_FLIGHT: usize = 256;
+/// Keys that are worked on together if each needs a request to the source, and so a connection.
+const HEADS_IN_FLIGHT: usize = 64;
 
 /// Imports into the volumes of one cluster, as an admin.
 pub struct Importer {
@@ -90,7 +98,7 @@ impl Importer {
     /// Reports what an import into an empty volume would do. It needs no volume.
     pub async fn survey(&self, order: &ImportOrder, observer: ImportObserver<'_>) -> ImportResult<()> {
         let listing = self.listing(order).await?;
-        let mut page = listing.first().await?;
+        let (mut page, _) = listing.first().await?;
         loop {
             for listed in &page.objects {
                 observer(
@@ -104,13 +112,20 @@ impl Importer {
     }
 
     /// Imports or refreshes. If the session expires during a pause of this process, it starts over.
-    pub async fn run(&self, order: &ImportOrder, observer: ImportObserver<'_>) -> ImportResult<()> {
+    pub async fn run(
+        &self,
+        order: &ImportOrder,
+        observer: ImportObserver<'_>,
+        notify: NoticeObserver<'_>,
+    ) -> ImportResult<()> {
         loop {
             let session = self.session(&order.volume, order.is_dry_run).await?;
             let volume = &session.meta.grant().volume;
             let is_done = order.is_once && volume.labels.iter().any(|(key, _)| key == IMPORTED_LABEL);
-            let target = ImportTarget { session: &session, order, observer, allowance: Allowance::default() };
-            let done = if is_done { Ok(()) } else { self.pass(&target).await };
+            let evictions = EvictionWait::new(&self.masters, volume);
+            let target =
+                ImportTarget { session: &session, order, observer, allowance: Allowance::default(), evictions };
+            let done = if is_done { Ok(()) } else { self.pass(&target, notify).await };
             session.close().await;
             match done {
                 Err(ImportError::Volume(FsError::Stale | FsError::Fenced)) => {}
@@ -122,23 +137,30 @@ impl Importer {
         }
     }
 
-    async fn pass(&self, target: &ImportTarget<'_>) -> ImportResult<()> {
+    async fn pass(&self, target: &ImportTarget<'_>, notify: NoticeObserver<'_>) -> ImportResult<()> {
         let (order, listing) = (target.order, self.listing(target.order).await?);
-        let mut page = Some(listing.first().await?);
+        let (first, hides_versions) = listing.first().await?;
+        let mut sampler = SourceSampler::start(&listing, notify, &first.objects, hides_versions).await;
+        let mut page = Some(first);
         if !order.is_dry_run {
             self.call(SourceCall::Link(order.source.clone(), target.session.meta.grant().volume.id)).await?;
         }
-        let (directories, mut listed) = (Directories::new(target).await?, ListedKeys::default());
+        let (directories, mut listed) = (Directories::new(target, &listing).await?, ListedKeys::default());
         let unusable = |why| ImportError::Refused(format!("cannot import into {:?}: {why}", order.directory));
         let (top, is_new) = directories.at(&order.directory).await?.map_err(unusable)?;
         while let Some(SourcePage { objects, next }) = page {
             objects.iter().filter(|_| order.deletes).for_each(|one| listed.add(&one.object.key));
             let next = OptionFuture::from(next.as_ref().map(|from| listing.after(&objects, from)));
-            let (next, done) = tokio::join!(next, put_all((target, &directories), &listing, &objects));
+            let puts = put_all((target, &directories), &listing, &objects);
+            let (next, done, ()) = tokio::join!(next, puts, sampler.add(&objects));
             done?;
             page = next.transpose()?;
         }
-        if order.deletes && !is_new { prune(target, &listing, top.ino, listed).await } else { Ok(()) }
+        if order.deletes && !is_new {
+            prune(target, &listing, top.ino, listed).await?;
+        }
+        sampler.finish();
+        directories.set_times().await
     }
 }
 
@@ -156,24 +178,70 @@ async fn put_all(to: Destination<'_>, listing: &SourceListing<'_>, objects: &[Li
         let shadowed = parents.contains(&*listed.object.key).then_some(KeyOutcome::Skipped(IS_DIRECTORY));
         let verdict = listing.verdict(listed).or(shadowed);
         all.push(async move {
-            Box::pin(put(to, listed, verdict)).await.map(|outcome| (to.0.observer)(&listed.object.key, &outcome))
+            Box::pin(put(to, listing, listed, verdict))
+                .await
+                .map(|outcome| (to.0.observer)(&listed.object.key, &outcome))
         });
     }
     to.0.allowance.recount().await;
-    let mut all = stream::iter(all).buffer_unordered(IN_FLIGHT);
+    let in_flight = if to.0.order.applies_s3fs_metadata { HEADS_IN_FLIGHT } else { IN_FLIGHT };
+    let mut all = stream::iter(all).buffer_unordered(in_flight);
     while let Some(one) = all.next().await {
         done = done.and(one);
     }
     done
 }
 
+/// The metadata of s3fs that an object has. The inner error says why it is skipped: without its mode, a private file
+/// would become readable.
+async fn recorded_for(
+    listing: &SourceListing<'_>,
+    object: &ExternalObject,
+) -> ImportResult<Result<Option<S3fsMetadata>, &'static str>> {
+    Ok(match listing.head(&object.key, PATIENCE).await {
+        Ok(Some(head)) if head.etag.is_empty() || head.etag == object.etag => Ok(S3fsMetadata::parse(&head.metadata)),
+        Ok(_) => Err("it has changed during the import"),
+        Err(ExternalError::Source(StoreError::Denied(_))) => Err("its metadata cannot be read"),
+        Err(error) => return Err(error.into()),
+    })
+}
+
+/// The content of an object that stands for a symbolic link. The inner error says why it is skipped.
+async fn link_target(
+    listing: &SourceListing<'_>,
+    object: &ExternalObject,
+) -> ImportResult<Result<Bytes, &'static str>> {
+    const INVALID: &str = "it is a symbolic link without a valid target";
+    if !(1..=limits::SYMLINK_MAX as u64).contains(&object.size) {
+        return Ok(Err(INVALID));
+    }
+    Ok(match listing.sources.read(object, 0..object.size).await {
+        Ok(body) => Some(body.join()).filter(|target| !target.contains(&0)).ok_or(INVALID),
+        Err(error) if error.is_loss() => Err("it has changed during the import"),
+        Err(error) => return Err(error.into()),
+    })
+}
+
 async fn put(
     (target, directories): Destination<'_>,
+    listing: &SourceListing<'_>,
     listed: &ListedObject,
-    verdict: Option<KeyOutcome>,
+    mut verdict: Option<KeyOutcome>,
 ) -> ImportResult<KeyOutcome> {
-    let ImportOrder { prefix, directory, .. } = target.order;
-    let path = format!("{directory}{}", listed.object.key.strip_prefix(prefix).unwrap_or_default());
+    let (ImportOrder { prefix, directory, applies_s3fs_metadata, .. }, object) = (target.order, &listed.object);
+    let mut path = format!("{directory}{}", object.key.strip_prefix(prefix).unwrap_or_default());
+    let mut recorded = None;
+    if *applies_s3fs_metadata && listing.verdict(listed).is_none() {
+        recorded = match recorded_for(listing, object).await? {
+            Ok(recorded) => recorded,
+            Err(why) => return Ok(KeyOutcome::Skipped(why)),
+        };
+    }
+    match recorded.map(|recorded| recorded.kind) {
+        None | Some(FileKind::Regular | FileKind::Symlink) => {}
+        Some(FileKind::Directory) => (path, verdict) = (format!("{path}/"), Some(KeyOutcome::Directory)),
+        Some(_) => return Ok(KeyOutcome::Skipped("it stands for a device, a pipe or a socket")),
+    }
     let (parent, name) = match verdict {
         Some(KeyOutcome::Directory) => {
             return Ok(directories.at(&path).await?.map_or_else(KeyOutcome::Skipped, |_| KeyOutcome::Directory));
@@ -185,7 +253,16 @@ async fn put(
         Ok((dir, is_new)) => (dir, AtomicBool::new(is_new)),
         Err(why) => return Ok(KeyOutcome::Skipped(why)),
     };
-    let file = ExternalFile { object: listed.object.clone(), mtime: listed.mtime };
-    let attempt = || target.put((&dir, is_new.swap(false, Ordering::Relaxed)), &name, &file);
+    if recorded.is_some_and(|recorded| recorded.kind == FileKind::Symlink) {
+        let link = match link_target(listing, object).await? {
+            Ok(link) => link,
+            Err(why) => return Ok(KeyOutcome::Skipped(why)),
+        };
+        let attempt = || target.put_link((&dir, &name), (object, &link), recorded);
+        return Ok(at_name(attempt).await?.unwrap_or_else(KeyOutcome::Skipped));
+    }
+    let mtime = recorded.and_then(|recorded| recorded.mtime).unwrap_or(listed.mtime);
+    let file = ExternalFile { object: object.clone(), mtime };
+    let attempt = || target.put((&dir, is_new.swap(false, Ordering::Relaxed)), &name, &file, recorded);
     Ok(at_name(attempt).await?.unwrap_or_else(KeyOutcome::Skipped))
 }

@@ -4,14 +4,18 @@
 
 mod allowance;
 mod directories;
+mod evictions;
 mod files;
 mod importer;
 mod keys;
 mod listing;
+mod notices;
 mod order;
 mod prune;
+mod s3fs;
 mod session;
 
 pub use importer::Importer;
+pub use notices::{ImportNotice, NoticeObserver};
 pub use order::{ImportCounts, ImportError, ImportObserver, ImportOrder, ImportResult, KeyOutcome};
 pub use session::ImportSession;

@@ -8,14 +8,14 @@ use fusefs_data_path::{
     ExternalError, Sources,
     object::{
         probe::MARKER,
-        source::{ListCursor, ListedObject, SourcePage},
+        source::{ListCursor, ListedObject, ObjectHead, SourcePage, SourceStore},
     },
 };
 use fusefs_types::{ObjectId, cluster::META_DIR};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// How long a source may fail before the import stops.
-const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 /// Objects that are tried to see whether the source can be read.
 const SAMPLES: usize = 3;
 
@@ -36,12 +36,14 @@ pub(crate) struct SourceListing<'a> {
 }
 
 impl SourceListing<'_> {
-    /// The first page that has a key. Fails if there is none, or objects cannot be read.
-    pub async fn first(&self) -> ImportResult<SourcePage> {
+    /// The first page that has a key, and whether the bucket has versions that cannot be listed. Fails if there is no
+    /// key, or objects cannot be read.
+    pub async fn first(&self) -> ImportResult<(SourcePage, bool)> {
         let ImportOrder { source, prefix, .. } = self.order;
         let versions = self.sources.insist((source, PATIENCE), |s| async move { s.has_versions(prefix).await }).await?;
         let pinned = if versions { Some(self.page(&ListCursor::Versions(None, None)).await) } else { None };
-        let mut page = match pinned.filter(|page| page.as_ref().err().is_none_or(ExternalError::is_transient)) {
+        let hides_versions = matches!(&pinned, Some(Err(error)) if !error.is_transient());
+        let mut page = match pinned.filter(|_| !hides_versions) {
             Some(page) => page?,
             None => self.page(&ListCursor::Objects(None)).await?,
         };
@@ -54,10 +56,10 @@ impl SourceListing<'_> {
         for listed in samples.take(SAMPLES).collect::<Vec<_>>() {
             match self.sources.read(&listed.object, 0..1).await {
                 Err(error) if !error.is_loss() => refusal = Some(error),
-                _ => return Ok(page),
+                _ => return Ok((page, hides_versions)),
             }
         }
-        refusal.map_or(Ok(page), |error| Err(error.into()))
+        refusal.map_or(Ok((page, hides_versions)), |error| Err(error.into()))
     }
 
     /// The page that follows these objects. versitygw lists the last of them again.
@@ -86,6 +88,12 @@ impl SourceListing<'_> {
             Some(path) => skipped(flaw_in(path)).or(Some(KeyOutcome::Directory)),
             None => skipped(flaw_in(&object.key).or(*flaw).or((!object.is_valid()).then_some("it is too long"))),
         }
+    }
+
+    /// The metadata of a key, if it exists. Transient failures are retried for so long.
+    pub async fn head(&self, key: &str, patience: Duration) -> Result<Option<ObjectHead>, ExternalError> {
+        let head = |source: Arc<dyn SourceStore>| async move { source.head(key).await };
+        self.sources.insist((&self.order.source, patience), head).await
     }
 
     /// Whether the source says that it has no such key.

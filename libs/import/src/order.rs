@@ -18,6 +18,8 @@ pub struct ImportOrder {
     pub owner: Option<(u32, u32)>,
     /// Of new files. Directories can also be searched where these can be read.
     pub mode: Mode,
+    /// Takes kinds, modes, owners and times from the objects that have the metadata of s3fs.
+    pub applies_s3fs_metadata: bool,
     /// Only counts.
     pub is_dry_run: bool,
     /// Removes pristine files whose objects are gone.
@@ -47,7 +49,7 @@ impl ImportOrder {
 pub enum KeyOutcome {
     /// A new file of so many bytes.
     Created(u64),
-    /// A new version of so many bytes.
+    /// A new version of so many bytes; 0 if only its attributes have changed.
     Replaced(u64),
     /// Its file is up to date.
     Unchanged,

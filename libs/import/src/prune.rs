@@ -72,7 +72,7 @@ async fn check(
         let Some((ino, _)) = target.session.lookup(dir, &name).await? else { return Ok(None) };
         match target.session.pristine((dir, &name, ino), (&target.order.source, &key)).await? {
             Some(file) if hooks::planted("trusts-listing") || listing.lacks(&key).await? => {
-                target.remove(file).await.map(|()| Some(KeyOutcome::Deleted))
+                target.remove(&file).await.map(|()| Some(KeyOutcome::Deleted))
             }
             _ => Ok(None),
         }

@@ -1,13 +1,14 @@
 //! An importer's session, with typed calls.
 
 use crate::order::{ImportError, ImportResult};
+use bytes::Bytes;
 use fusefs_meta_client::{Components, Holders, MetaClient, MetaSettings};
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Incarnation, Ino, MountId, Name, SessionId, Token,
     cluster::{IMPORTER, SessionRequest},
     external::{ExternalFile, ExternalObject, ExternalUse},
     limits,
-    ops::{DirEntry, QueueCopy, Read, ReadReply, Supersede, Unlink, Write},
+    ops::{DirEntry, QueueCopy, Read, ReadReply, SetAttr, Supersede, Unlink, Write},
 };
 use futures::{Stream, stream};
 use std::sync::Arc;
@@ -128,6 +129,17 @@ impl ImportSession {
         }
     }
 
+    pub(crate) async fn set_attr(&self, change: SetAttr) -> FsResult<()> {
+        self.meta.write_internal(Write::SetAttr(change)).await.map(drop)
+    }
+
+    pub(crate) async fn link_target(&self, ino: Ino) -> FsResult<Bytes> {
+        match self.meta.read(Read::ReadLink { ino }).await? {
+            ReadReply::Target(target) => Ok(target),
+            _ => Err(FsError::Io),
+        }
+    }
+
     /// The file, if it is pristine and has this key. A copy or a renamed file has another one, and is the user's.
     pub(crate) async fn pristine(
         &self,
@@ -141,9 +153,9 @@ impl ImportSession {
         Ok(own.map(|object| PristineFile { parent, name: name.clone(), ino, object }))
     }
 
-    pub(crate) async fn supersede(&self, old: PristineFile, by: Option<ExternalFile>) -> FsResult<()> {
-        let entry = Unlink { parent: old.parent, name: old.name, directory: false };
-        let x = Supersede { ino: old.ino, entry, expected: old.object.id(), by: by.map(Box::new), term: 0 };
+    pub(crate) async fn supersede(&self, old: &PristineFile, by: Option<&ExternalFile>) -> FsResult<()> {
+        let entry = Unlink { parent: old.parent, name: old.name.clone(), directory: false };
+        let x = Supersede { ino: old.ino, entry, expected: old.object.id(), by: by.cloned().map(Box::new), term: 0 };
         self.meta.write_internal(Write::Supersede(x)).await.map(drop)
     }
 }

@@ -108,7 +108,7 @@ impl Leading<'_> {
 fn blocking(s: &ClusterState, x: &Session, memory: &Memory, now: u64) -> Option<Fault> {
     let what = match memory.contended(x.id, now)? {
         Contended::Directory => "directory",
-        Contended::Lock => "lock",
+        Contended::Lock => "lock or imported file",
     };
     let outlook = match s.evict_after_s(x.volume).map(|seconds| seconds * 1000) {
         None => format!("`fusefs volume set {} --evict-after 60s` ends such waits", s.volume(x.volume)?.spec.name),

@@ -102,6 +102,11 @@ impl Replica {
     /// A call has not got this lock.
     pub(crate) fn note_refused(&self, wanted: &WantedLock) {
         let holders = self.group.read(|m| m.partition().map(|p| wanted.blockers(p))).unwrap_or_default();
+        self.note_blockers(holders);
+    }
+
+    /// These sessions are in the way of another one, as the holders of a lock are.
+    pub(crate) fn note_blockers(&self, holders: impl IntoIterator<Item = SessionId>) {
         let mut s = self.shared.lock_waiters.waiting.lock();
         if s.blockers.len() < BLOCKERS_MAX {
             s.blockers.extend(holders);

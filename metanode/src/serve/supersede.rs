@@ -51,7 +51,11 @@ impl Metanode {
                 Ok(term) => return Ok(term),
                 Err(doubts) => doubts,
             };
-            let pause = Duration::from_millis(pauses.next().ok_or(FsError::InUse)?);
+            let Some(pause) = pauses.next().map(Duration::from_millis) else {
+                // A dead mount never answers, and it counts as holding all files that it has kept or opened ahead.
+                replica.note_blockers(ask.into_keys().chain(list.into_iter().map(|(session, _)| session)));
+                return Err(FsError::InUse.into());
+            };
             for (session, inos) in ask {
                 self.events.send(session, ServerBody::HoldersAsked { group: replica.id, term, inos });
             }

@@ -60,12 +60,17 @@ impl SourceBucket {
     }
 
     fn send(&self, method: &str, path: &str, body: &[u8]) -> Result<()> {
+        self.send_with(method, path, body, "")
+    }
+
+    /// `headers` are options of curl, each followed by a space.
+    fn send_with(&self, method: &str, path: &str, body: &[u8], headers: &str) -> Result<()> {
         fs::write(self.dir.path().join("body"), body)?;
         let (address, (user, secret)) = (&self.address, KEYS);
         let line = format!(
             "-sS --fail-with-body --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 -u {user}:{secret} -X {method} \
              -H x-amz-content-sha256:UNSIGNED-PAYLOAD -H content-type:a/b --data-binary @body \
-             http://{address}/{BUCKET}{path}"
+             {headers}http://{address}/{BUCKET}{path}"
         );
         sh(self.dir.path(), "curl", &Vec::from_iter(line.split(' '))).map(drop)
     }
@@ -73,6 +78,13 @@ impl SourceBucket {
     /// The key is as in a URL, and may have ranges such as `[1-9]`.
     pub fn put(&self, key: &str, body: impl AsRef<[u8]>) -> Result<()> {
         self.send("PUT", &format!("/{key}"), body.as_ref())
+    }
+
+    /// Stores an object as s3fs does (`s3fs_symlink` and its neighbours in `src/s3fs.cpp` of s3fs-fuse).
+    pub fn put_as_s3fs(&self, key: &str, body: &str, mode: u32, (uid, gid): (u32, u32)) -> Result<()> {
+        let metadata = [("gid", gid), ("mode", mode), ("mtime", 1_500_000_000), ("uid", uid)];
+        let headers = String::from_iter(metadata.map(|(name, value)| format!("-H x-amz-meta-{name}:{value} ")));
+        self.send_with("PUT", &format!("/{key}"), body.as_bytes(), &headers)
     }
 
     pub fn delete(&self, key: &str) -> Result<()> {
@@ -87,13 +99,13 @@ impl SourceBucket {
         self.send("PUT", "?versioning=", b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>")
     }
 
-    /// The number of requests since the last call. Fails if one of them was no read.
+    /// The number of GET requests since the last call. Fails if there was any other but HEAD.
     pub fn reads(&self) -> Result<usize> {
         let tape = String::from_utf8_lossy(&self.gate.record()).into_owned();
         let requests = || tape.lines().filter(|line| line.ends_with(" HTTP/1.1"));
         let change = requests().find(|line| !line.starts_with("GET ") && !line.starts_with("HEAD "));
         ensure!(change.is_none(), "the source has got {change:?}");
-        Ok(requests().count())
+        Ok(requests().filter(|line| line.starts_with("GET ")).count())
     }
 }
 

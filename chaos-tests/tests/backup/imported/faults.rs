@@ -7,7 +7,8 @@ use nix::{
     unistd::Pid,
 };
 
-/// Starts an import, and returns when it has used the source so many times.
+/// Starts an import, and returns when it has used the source so many times. It samples up to 16 objects of its first
+/// page.
 fn under_way(stack: &Stack, lake: &SourceBucket, line: &str, requests: u64) -> Result<Child> {
     let (before, child) = (lake.gate.requests(), command(stack, line).spawn()?);
     eventually(SOON, || Ok(lake.gate.requests() >= before + requests)).map(|()| child)
@@ -24,7 +25,7 @@ fn random_writes_on_two_mounts_survive_copies_and_kills() -> Result<()> {
     for round in 0..3 {
         (4 * round..4 * round + 4).try_for_each(|n| lake.put(&format!("d/{n}"), &local[n]))?;
         run(&stack, "import lake work")?;
-        let mut copy = under_way(&stack, &lake, "import lake work --copy", 5)?;
+        let mut copy = under_way(&stack, &lake, "import lake work --copy", 6 + 4 * (round as u64 + 1))?;
         for step in 0..60 {
             let (n, at) = (4 * round + rng.below(4) as usize, rng.below(7 << 20) as usize);
             let (path, data) = (stack.at(step % 2).join(format!("d/{n}")), random(rng.next(), 1 << rng.below(20)));
@@ -67,10 +68,10 @@ fn an_importer_may_die_or_pause_and_readers_outwait_an_outage() -> Result<()> {
     let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[])?;
     lake.put("[1-7]/[1-300]", "data")?;
     lake.gate.set(GateMode::Late(Duration::from_secs(1)));
-    let mut killed = under_way(&stack, &lake, "import lake work", 4)?;
+    let mut killed = under_way(&stack, &lake, "import lake work", 16 + 4)?;
     killed.kill()?;
     ensure!(killed.wait()?.code().is_none(), "it had ended");
-    let mut paused = under_way(&stack, &lake, "import lake work", 5)?;
+    let mut paused = under_way(&stack, &lake, "import lake work", 16 + 5)?;
     kill(Pid::from_raw(paused.id() as i32), Signal::SIGSTOP)?;
     let has_importers = || run(&stack, "session list").map(|all| all.contains("fusefs import"));
     let (was_open, expired) = (has_importers(), eventually(4 * SOON, || Ok(!has_importers()?)));
@@ -230,4 +231,43 @@ fn the_files_of_a_deleted_bucket_are_named_and_stay() -> Result<()> {
     says(&stack, 1, "import lake work --delete", "no such bucket")?;
     says(&stack, 2, "import lake work --copy-only", "not copied: \"lost\"")?;
     says(&stack, 4, "fsck work", "/lost")
+}
+
+#[test]
+#[ignore = "full: waits for a source to count as unresponsive"]
+fn a_source_that_hangs_is_reported_and_spares_the_copies_from_others() -> Result<()> {
+    let ((mut stack, lake), pond) =
+        (start(S3Kind::Versitygw, ONE, NO_BACKUPS)?, SourceBucket::start(S3Kind::Versitygw)?);
+    lake.put("{apart,beside}/file", "data")?;
+    pond.put("[1-32]/file", "data")?;
+    run(&stack, &format!("source add pond {}", pond.url()))?;
+    for line in [
+        "volume create far --partitions 8",
+        "import pond far",
+        "import lake/apart work",
+        "import lake/beside far/1/own",
+    ] {
+        run(&stack, line)?;
+    }
+    for volume in ["work", "far"] {
+        stack.mount_supervised(volume, &["--no-protect"], &[])?;
+    }
+    // The source hangs in the middle of the copy, when half of the partitions still wait for their turns.
+    pond.gate.set(GateMode::Late(Duration::from_secs(3)));
+    let mut copy = under_way(&stack, &pond, "import pond far --copy-only", 9)?;
+    let held = pond.gate.held();
+    pond.gate.set(GateMode::Hold);
+    copy.kill()?;
+    copy.wait()?;
+    eventually(SOON, || Ok(pond.gate.held() >= held + 4)).context("no read hangs")?;
+    let edited = [stack.at(0).join("file"), stack.at(1).join("1/own/file")];
+    edited.iter().try_for_each(|file| edit(file, 4, b"+"))?;
+    // A read of the source that hangs would time out only after a minute.
+    for file in &edited {
+        eventually(SOON * 3 / 4, || Ok(external_bytes(&stack, file)? == 0)).context("the copy waits")?;
+    }
+    eventually(SOON / 2, || Ok(stack.status()?.contains("of source pond"))).context("it is not reported")?;
+    pond.gate.set(GateMode::Open);
+    ensure!(json(&stack, "import pond far --copy-only")?["external_bytes"] == 0);
+    Ok(())
 }

@@ -179,3 +179,27 @@ fn a_synced_copy_of_an_imported_file_outlives_its_object() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "full: waits out --evict-after"]
+fn a_replaced_object_is_refreshed_once_its_dead_reader_can_be_evicted() -> Result<()> {
+    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
+    lake.put("d/[10-49]", "old")?;
+    run(&stack, "volume set work --evict-after 30s")?;
+    run(&stack, "import lake work")?;
+    stack.mount_supervised("work", &["--no-protect", "--read-only"], &[])?;
+    let opened_ahead = || metric(&stack.dir.metanode_addrs()[0], "fusefs_opened_ahead_total");
+    eventually(SOON, || {
+        sh(stack.at(0), "sh", &["-ec", "ls d; cat d/[123]?"])?;
+        Ok(opened_ahead()? > 0)
+    })?;
+    stack.clients[0].kill();
+    lake.put("d/[10-49]", "new")?;
+    says(&stack, 2, "import lake work", "does not respond")?;
+    let silent_ms = || json(&stack, "session list").map(|all| all[0]["silent_ms"].as_u64());
+    eventually(SOON, || Ok(silent_ms()?.is_none_or(|ms| ms >= 30_000)))?;
+    says(&stack, 0, "import lake work", "0 skipped")?;
+    stack.mount_supervised("work", &["--no-protect"], &[])?;
+    assert_eq!(sh(stack.at(1), "sh", &["-ec", "cat d/*"])?, "new".repeat(40));
+    Ok(())
+}

@@ -11,7 +11,7 @@ use fusefs_csi_driver::{
     controller::VolumeImporter,
     kube::{Client, skipped},
 };
-use fusefs_import::{ImportCounts, ImportError, ImportOrder, Importer, KeyOutcome};
+use fusefs_import::{ImportCounts, ImportError, ImportNotice, ImportOrder, Importer, KeyOutcome};
 use fusefs_types::{cluster::VolumeRecord, quota::Amount};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -60,7 +60,11 @@ impl VolumeImporter for ClaimImporter {
                 *count += 1;
             }
         };
-        self.importer.run(&order, &observer).await.map_err(|error| match error {
+        let notify = |notice: &ImportNotice| match notice.is_warning() {
+            true => tracing::warn!(volume = volume.name, "{notice}"),
+            false => tracing::info!(volume = volume.name, "{notice}"),
+        };
+        self.importer.run(&order, &observer, &notify).await.map_err(|error| match error {
             ImportError::Full(_) => Fault::out_of_range(error.to_string()),
             _ => Fault::unavailable(error.to_string()),
         })?;
