@@ -5,7 +5,10 @@ use super::{
     idioms::{FILES, draw_data},
     world::{SOON, SwarmWorld, TREE},
 };
-use crate::backup::imported::bucket::{S3Kind, SourceBucket};
+use crate::backup::{
+    imported::bucket::{S3Kind, SourceBucket},
+    json,
+};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::{Rng, nemesis::pause, proxy::GateMode},
@@ -34,7 +37,19 @@ impl SwarmWorld {
         Ok(())
     }
 
-    /// The source stalls and changes, a mount edits a file, and an operator refreshes and copies.
+    /// A mount copies imported files with `cp`. Their source keeps versions, which would hide a copy that still
+    /// depends on it, so that is checked directly.
+    fn copy_before_change(&self, seat: usize) -> Result<()> {
+        let dir = self.stack.at(self.first_client + seat).join("top/live");
+        sh(&dir, "sh", &["-ec", "cp changed .changed; cp gone .gone; sync .changed .gone"])?;
+        for copy in [".changed", ".gone"] {
+            let info = json(&self.stack, &format!("info {}", dir.join(copy).display()))?;
+            ensure!(info["data"]["external_bytes"] == 0, "a synced copy depends on the source: {info}");
+        }
+        Ok(())
+    }
+
+    /// A mount copies files, the source stalls and changes, a mount edits a file, and an operator refreshes and copies.
     pub fn change_source(&self, seat: usize, stall: Duration) -> Result<()> {
         let lake = self.lake.as_ref().context("no source")?;
         let shell =
@@ -46,6 +61,7 @@ impl SwarmWorld {
                 Ok(())
             })
         };
+        self.copy_before_change(seat)?;
         lake.gate.set(GateMode::Hold);
         pause(stall);
         lake.gate.set(GateMode::Open);
@@ -57,6 +73,6 @@ impl SwarmWorld {
         eventually(SOON, || self.run("import lake/top/live work/top/live --delete").map(|_| true))?;
         shell(seat, "sync edited")?;
         self.run(&format!("import lake/{TREE}/d/copied work --copy-only"))?;
-        expect("cat added changed edited; ! cat gone", "newnewold+")
+        expect("cat added changed edited .changed .gone; ! cat gone", "newnewold+oldold")
     }
 }
