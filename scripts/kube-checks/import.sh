@@ -12,7 +12,7 @@ kind: Pod
 metadata: {name: $1}
 spec:
   nodeSelector: {kubernetes.io/hostname: $2}
-  securityContext: {runAsUser: 65532, runAsGroup: 65532}
+  securityContext: {runAsUser: 65532, runAsGroup: 65532, fsGroup: 4711}
   terminationGracePeriodSeconds: 1
   containers: [{name: sql, image: "$FUSEFS_KUBE_DUCKDB_IMAGE", command: [sleep, 1d], volumeMounts: [{name: data, mountPath: /data}]}]
   volumes: [{name: data, $3}]
@@ -40,7 +40,11 @@ start_s3
 LAKE=${URL%/*}/lake
 start_pod writer "${nodes[0]}" 'emptyDir: {}'
 for n in 1 2 3 4; do publish part-$n ${n}00000; done
-install --set "sources[0].name=lake,sources[0].url=$LAKE,sources[0].existingSecret=s3-main,storageClasses[0].parameters.import=lake/sets"
+# The manual's parameters replace those of the other checks, which give the files to the pods' user.
+parameters=$(sed -n 's/^storageClasses: .*parameters: \({[^}]*}\).*/\1/p' docs/operations/import.md |
+  sed -E 's/([a-z]+): "?([^",}]+)"?/"\1": "\2"/g')
+install --set "sources[0].name=lake,sources[0].url=$LAKE,sources[0].existingSecret=s3-main" \
+  --set-json "storageClasses=[{\"name\": \"fusefs\", \"parameters\": $parameters}]"
 claim lake; CLAIM_SIZE=4Mi claim tiny
 for n in 0 1; do start_pod reader-$n "${nodes[n]}" 'persistentVolumeClaim: {claimName: lake}'; done
 compare

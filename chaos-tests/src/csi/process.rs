@@ -133,6 +133,23 @@ impl Rig {
         volumes.join(id.replace('/', "-")).join("mount")
     }
 
+    /// CreateVolume with the parameters of a StorageClass.
+    pub fn create_with(&self, name: &str, mode: Mode, parameters: &[(&str, &str)]) -> Result<Volume> {
+        let asked = Rig::volume(name, mode);
+        let request = CreateVolumeRequest {
+            name: name.into(),
+            capacity_range: Some(CapacityRange { required_bytes: BYTES, limit_bytes: 0 }),
+            volume_capabilities: vec![capability(&asked)],
+            parameters: parameters.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+            ..Default::default()
+        };
+        let reply = self.caller.call("CreateVolume", &self.controller, async |c| {
+            ControllerClient::new(c).create_volume(request.clone()).await
+        })?;
+        let id = reply.volume.context("a volume")?.volume_id;
+        Ok(Volume { id, ..asked })
+    }
+
     /// Describes a volume that exists, without a call.
     pub fn volume(id: &str, mode: Mode) -> Volume {
         Volume {
@@ -340,19 +357,7 @@ impl Driver for Rig {
     }
 
     fn create(&self, name: &str, mode: Mode) -> Result<Volume> {
-        let asked = Rig::volume(name, mode);
-        let request = CreateVolumeRequest {
-            name: name.into(),
-            capacity_range: Some(CapacityRange { required_bytes: BYTES, limit_bytes: 0 }),
-            volume_capabilities: vec![capability(&asked)],
-            parameters: [("purge".to_owned(), "true".to_owned())].into(),
-            ..Default::default()
-        };
-        let reply = self.caller.call("CreateVolume", &self.controller, async |c| {
-            ControllerClient::new(c).create_volume(request.clone()).await
-        })?;
-        let id = reply.volume.context("a volume")?.volume_id;
-        Ok(Volume { id, ..asked })
+        self.create_with(name, mode, &[("purge", "true")])
     }
 
     fn delete(&self, volume: &Volume) -> Result<()> {

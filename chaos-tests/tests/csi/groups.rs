@@ -7,6 +7,7 @@ use fusefs_chaos_tests::csi::{
     pod::PodView,
     process::Rig,
 };
+use fusefs_chaos_tests::s3double::vendors::{VendorBucket, VendorDouble};
 use fusefs_proto::csi::{
     node_client::NodeClient,
     volume_capability::{AccessType, access_mode::Mode},
@@ -41,6 +42,34 @@ pub fn a_pod_with_a_group_starts_after_one_without() -> Result<()> {
         drop(pod);
         rig.kill_plugin(Some(0))?;
         ensure!(publish_for_group(rig, &backup, 3000)? == Err(Code::AlreadyExists), "a second group was admitted");
+        [application, backup].iter().try_for_each(|published| rig.unpublish(published))?;
+        rig.unstage(&staged)?;
+        rig.delete(&volume)
+    })
+}
+
+pub fn a_pod_with_only_a_group_edits_a_claim_of_the_documented_importing_class() -> Result<()> {
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations/import.md"))?;
+    let class = manual.split_once("{name: lake, parameters: {").and_then(|(_, rest)| rest.split_once('}'));
+    let pairs = class.context("the manual has no such class")?.0.split(", ").filter_map(|pair| pair.split_once(": "));
+    let parameters = Vec::from_iter(pairs.map(|(key, value)| (key, value.trim_matches('"'))));
+    let mut bucket = VendorBucket::default();
+    for key in ["sets/top", "sets/d/edited", "sets/d/removed"] {
+        bucket.put(key, "old ");
+    }
+    let lake = VendorDouble::start(bucket)?;
+    on(1, |rig| {
+        rig.stack.fusefs(&["source", "add", "lake", &format!("{}/lake", lake.endpoint()), "--anonymous"])?;
+        let volume = rig.create_with("imported", Mode::MultiNodeMultiWriter, &parameters)?;
+        let staged = rig.stage(&volume, 0)?;
+        let backup = rig.publish(&staged, "backup", false)?;
+        let application = publish_for_group(rig, &backup, 4711)?.map_err(|code| anyhow!("refused: {code:?}"))?;
+        let pod = rig.pod(&application, PodView::Private)?;
+        let script = r#"cd "$0"; for f in top d/edited d/made; do printf + >>$f; done; rm d/removed; cat top d/*"#;
+        let member = ["setpriv", "--reuid", "1000", "--regid", "1000", "--groups", "4711", "sh", "-ec", script];
+        let edited = pod.namespace.run(&[&member[..], &[&pod.data.display().to_string()]].concat())?;
+        ensure!(edited == (true, "old +old ++".to_owned()), "a member of the group: {edited:?}");
+        drop(pod);
         [application, backup].iter().try_for_each(|published| rig.unpublish(published))?;
         rig.unstage(&staged)?;
         rig.delete(&volume)

@@ -46,6 +46,7 @@ const TESTS: &[NamedTest] = named_tests! {
     #[ignore = "full: a rare option of a claim"]
     locks::local_locks_are_for_volumes_of_one_node,
     groups::a_pod_with_a_group_starts_after_one_without,
+    groups::a_pod_with_only_a_group_edits_a_claim_of_the_documented_importing_class,
 };
 
 /// Seed of this run: `FUSEFS_CSI_SEED`, or a fixed one per test.

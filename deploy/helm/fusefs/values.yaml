@@ -201,7 +201,7 @@ csi:
   # Space that all volumes together may be promised, for example 100TiB; empty = not limited.
   capacityPool: ""
   driver:
-    # None: kubelet never walks a volume to change owners. File is for small volumes only.
+    # Leave it. The driver applies fsGroup itself, so kubelet changes no owners under any policy.
     fsGroupPolicy: None
     # Report free capacity to the scheduler; needs capacityPool.
     storageCapacity: false
