@@ -5,14 +5,16 @@
 
 #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only a supervised mount outlives its session
 mod epoch;
+mod file;
 mod generations;
 #[cfg(test)]
 mod tests;
 mod word;
 
+pub(super) use file::SLOT;
 pub use word::{Handle, HandleKind};
 
-use super::handle_file::{HandleFile, HandleHeader, HandleSlot};
+use file::{HandleFile, HandleHeader, HandleSlot};
 use fusefs_types::{Ino, Mode};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, HashSet};

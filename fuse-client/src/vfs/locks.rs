@@ -5,53 +5,37 @@
 //! request that asked has gone, and then takes back a lock that it was granted. Attempts of one owner on one inode go
 //! one after the other.
 
+mod calls;
+pub mod circles;
 mod closing;
+mod handles;
 mod listener;
 mod ranges;
+mod waits;
 
-use super::{
-    Request, Vfs,
-    handle::OpenTable,
-    lock_handles::HandleOwners,
-    lock_waits::{Bells, GivingUp, WaitProof, question, unless_interrupted},
-    unexpected,
-};
+pub(super) use listener::Listener;
+
+use super::{coherence::Coherence, gate::LeaseGate, handle::OpenTable, unexpected};
 use crate::{Meta, meta::Settle};
-use async_trait::async_trait;
-use fusefs_data_path::{DataPath, Deadline};
+use fusefs_data_path::DataPath;
 use fusefs_types::{
-    Attr, FsError, FsResult, Ino, Name, SessionId,
-    lock::{HeldLock, LOCK_END, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, SetLock},
+    FsError, FsResult, Ino, SessionId,
+    lock::{LOCK_END, LockHolder, LockOp, LockOwner, LockSpace, SetLock},
     ops::{Read, ReadReply, Write, WriteReply},
 };
-pub(super) use listener::Listener;
+use handles::HandleOwners;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashSet},
-    num::NonZeroU64,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
-use tokio::{
-    runtime::Handle,
-    sync::{oneshot, watch},
-    time::Instant,
-};
+use tokio::{runtime::Handle, sync::oneshot, time::Instant};
+use waits::{Bells, GivingUp};
 
-/// First and longest pause of a waiter between its own questions. The partition tells it when its turn has come; the
-/// questions keep its place, and are for events that got lost.
-const POLL_FIRST: Duration = Duration::from_millis(200);
-const POLL_MOST: Duration = Duration::from_secs(1);
-/// How long the client tries to tell that a call has given up. Later its place has lapsed.
-const LEAVE: Duration = Duration::from_secs(3);
-/// How long an interrupted request waits for the answer of an attempt that is on its way.
-const INTERRUPT_GRACE: Duration = Duration::from_secs(1);
-/// How long the first grants after a resume wait for [`Vfs::set_kernel_caches`]: the kernel's pages are older than this
-/// process.
-const KERNEL_WAIT: Duration = Duration::from_secs(1);
 /// Pause before the client tries again to commit the data of a closed, locked file.
 const RETRY: Duration = Duration::from_secs(1);
 /// After a resume: inodes remembered at most whose locks the partition has listed. When full, all are forgotten and
@@ -71,28 +55,6 @@ pub struct VfsLock {
     pub op: LockOp,
     /// Process in the kernel connection's pid namespace; 0 for a holder elsewhere.
     pub pid: u32,
-}
-
-/// The kernel's caches of this mount, as far as a lock must reach them.
-#[async_trait]
-pub trait KernelCaches: Send + Sync + 'static {
-    /// Drops pages and attributes of an inode (FUSE_NOTIFY_INVAL_INODE, whole file). Resolves when the kernel has done
-    /// it: the lock is granted to the application only then. The caller holds no lock of any kind (PROTOCOL 45).
-    async fn inval_inode(&self, ino: Ino);
-    /// As [`KernelCaches::inval_inode`] for the attributes only; takes no lock that a request may wait for.
-    async fn inval_attr(&self, ino: Ino);
-    /// As [`KernelCaches::inval_inode`] for the pages in a range.
-    async fn inval_pages(&self, _ino: Ino, _range: std::ops::Range<u64>) {}
-    /// Raises the size that the kernel has of a file, if it has a smaller one. Waits for the lock of the last page.
-    async fn raise_size(&self, _ino: Ino, _size: NonZeroU64) {}
-    /// Ends the validity of a name, if that can be done. Waits for the directory's lock, which a request may hold.
-    async fn expire_name(&self, _dir: Ino, _name: Name) {}
-    /// Whether [`KernelCaches::expire_name`] has an effect.
-    fn expires_names(&self) -> bool {
-        false
-    }
-    /// Drops a name, and all that is cached or mounted below it. Waits for the directory's lock, too.
-    async fn drop_name(&self, _dir: Ino, _name: Name) {}
 }
 
 /// One owner on one inode.
@@ -143,8 +105,9 @@ pub(super) struct Locks {
     /// Owners of fcntl locks by the handle that they locked through.
     handles: Mutex<HandleOwners>,
     open: Arc<OpenTable>,
-    pub(super) bells: Bells,
-    kernel: watch::Sender<Option<Arc<dyn KernelCaches>>>,
+    bells: Bells,
+    lease: LeaseGate,
+    coherence: Arc<Coherence>,
     resumed: bool,
 }
 
@@ -153,26 +116,29 @@ fn all_of(ino: Ino, owner: LockOwner) -> SetLock {
 }
 
 impl Locks {
-    /// Must be called inside a tokio runtime. `resumed`: an earlier process of this session may have left locks.
+    /// Must be called inside a tokio runtime.
     pub fn new(
-        (meta, data): (Arc<dyn Meta>, Arc<DataPath>),
-        handles: HandleOwners,
+        lease: LeaseGate,
+        coherence: Arc<Coherence>,
+        open: Arc<OpenTable>,
         session: SessionId,
         patience: Duration,
-        resumed: bool,
     ) -> Arc<Locks> {
+        // An earlier process of this session may have left locks.
+        let resumed = lease.cache.settings.resumed;
         let asked = resumed.then(HashSet::new);
         Arc::new(Locks {
-            meta,
-            data,
+            meta: lease.cache.meta.clone(),
+            data: lease.cache.data.clone(),
             session,
             runtime: Handle::current(),
             patience,
             state: Mutex::new(LockOwners { asked, ..LockOwners::default() }),
-            open: handles.open.clone(),
-            handles: Mutex::new(handles),
+            handles: Mutex::new(HandleOwners::new(open.clone())),
+            open,
             bells: Bells::default(),
-            kernel: watch::Sender::new(None),
+            lease,
+            coherence,
             resumed,
         })
     }
@@ -196,7 +162,7 @@ impl Locks {
     }
 
     /// The owner as partitions name it, if it may have a lock for which others wait.
-    pub(super) fn may_be_awaited(&self, owner: LockOwner) -> Option<LockHolder> {
+    fn may_be_awaited(&self, owner: LockOwner) -> Option<LockHolder> {
         let s = self.state.lock();
         let holds = s.asked.is_some() || s.owners.iter().any(|((_, other), state)| *other == owner && state.holds());
         holds.then_some((self.session, owner))
@@ -364,233 +330,10 @@ impl Locks {
         done.map(drop)
     }
 
-    /// The way to the kernel's caches, if there is one.
-    pub async fn kernel(&self) -> Option<Arc<dyn KernelCaches>> {
-        let mut known = self.kernel.subscribe();
-        if self.resumed {
-            // The kernel sends requests again before the transport is set up completely.
-            let _ = tokio::time::timeout(KERNEL_WAIT, known.wait_for(Option::is_some)).await;
-        }
-        let kernel = known.borrow();
-        kernel.clone()
-    }
-
-    /// Has the kernel drop its pages of a file, in a task of its own: the kernel may be waiting for the answer that the
-    /// caller is about to give (PROTOCOL 45).
-    pub fn drop_pages(self: &Arc<Self>, ino: Ino) {
-        let locks = self.clone();
-        self.runtime.spawn(async move {
-            if let Some(kernel) = locks.kernel().await {
-                kernel.inval_inode(ino).await;
-            }
-        });
-    }
-
-    /// The way to the kernel's caches, if there is one yet.
-    pub(super) fn kernel_now(&self) -> Option<Arc<dyn KernelCaches>> {
-        self.kernel.borrow().clone()
-    }
-
     /// PROTOCOL 38: the next owner of the lock must see what was written under it, and every change of names.
     async fn commit(&self, ino: Ino) -> FsResult<()> {
         self.data.fsync(ino).await?;
         let _ = self.meta.settle(None, Settle::Sync).await; // a loss is reported at the inodes that it concerns
         Ok(())
-    }
-}
-
-fn space(flock: bool) -> LockSpace {
-    if flock { LockSpace::Flock } else { LockSpace::Posix }
-}
-
-impl Vfs {
-    /// Sets the way to the kernel's caches: when a lock shows that the kernel's pages are old, they are dropped.
-    /// Without it only the client's own caches are.
-    pub fn set_kernel_caches(&self, caches: Arc<dyn KernelCaches>) {
-        self.locks.kernel.send_replace(Some(caches));
-    }
-
-    /// F_GETLK: a lock that would be in the way of `lock`, None if it would be granted. 1 RPC.
-    pub async fn getlk(&self, rq: &Request, ino: Ino, _fh: u64, lock: VfsLock) -> FsResult<Option<VfsLock>> {
-        let owner = LockOwner { space: space(rq.lock.flock), id: lock.owner };
-        let (start, end) = (lock.start, lock.end.min(LOCK_END));
-        unless_interrupted(rq, async {
-            self.gate().await?;
-            let read = Read::GetLock { ino, owner, start, end, write: lock.op == LockOp::Write, ask: LockAsk::Once };
-            match self.meta.read(read).await? {
-                ReadReply::Lock { held, .. } => Ok(held.map(|h| self.shown(&h))),
-                _ => Err(unexpected("getlock")),
-            }
-        })
-        .await
-    }
-
-    fn shown(&self, held: &HeldLock) -> VfsLock {
-        // Another machine's process numbers mean something else here.
-        let pid = if held.session == self.locks.session { held.pid } else { 0 };
-        let op = if held.write { LockOp::Write } else { LockOp::Read };
-        VfsLock { owner: held.owner.id, start: held.start, end: held.end, op, pid }
-    }
-
-    /// flock(2), F_SETLK (`wait`: F_SETLKW): sets, converts or removes. 1 RPC when granted at once; removing what is
-    /// not held 0.
-    ///
-    /// Removing and downgrading commit the inode's dirty data first, stores into mappings included. When the file
-    /// changed since this mount last looked, its cached attributes, extents and kernel pages are dropped before the
-    /// lock is granted (PROTOCOL 38). Errors: WouldBlock (without `wait`), Interrupted (nothing was granted), Deadlock,
-    /// NoLocks, Stale, those of fsync.
-    pub async fn setlk(&self, rq: &Request, ino: Ino, fh: u64, lock: VfsLock, flock: bool, wait: bool) -> FsResult<()> {
-        self.data.write_ended(ino, Some(fh));
-        self.withdraw(rq);
-        let owner = LockOwner { space: space(flock), id: lock.owner };
-        let end = lock.end.min(LOCK_END);
-        let x = SetLock { ino, owner, start: lock.start, end, op: lock.op, pid: lock.pid, wait };
-        if x.op == LockOp::Unlock && self.locks.surely_none(ino, owner) {
-            return Ok(());
-        }
-        if x.op != LockOp::Unlock && !flock {
-            self.locks.handles.lock().locks(ino, fh, lock.owner);
-        }
-        let giving = unless_interrupted(rq, async {
-            self.gate().await?;
-            // Taking a first shared lock gives nothing up.
-            if x.op == LockOp::Write || (x.op == LockOp::Read && self.locks.surely_none(ino, owner)) {
-                return Ok(None);
-            }
-            let giving = self.locks.bells.gives(owner);
-            if self.locks.may_have_stored(ino, owner) {
-                self.write_mapped_back(ino).await;
-            }
-            self.locks.commit(ino).await.map(|()| Some(giving))
-        })
-        .await?;
-        // A call that waits for a shared lock may wait for ever, and has to prove that.
-        let giving = giving.filter(|_| x.op == LockOp::Unlock);
-        let sent = self.now();
-        let result = self.lock_loop(rq, &x).await;
-        drop(giving);
-        if x.wait && matches!(result, Err(FsError::Interrupted | FsError::Deadlock)) {
-            let (locks, read) = (self.locks.clone(), question(&x, LockAsk::Leaves));
-            self.locks.runtime.spawn(async move {
-                // A call that the kernel begins again keeps its place: signals that come often must not starve it.
-                if !locks.bells.waits_again(ino, owner).await {
-                    let _ = tokio::time::timeout(LEAVE, locks.meta.read(read)).await; // then its place lapses
-                }
-            });
-        }
-        let (attr, quiet) = result?;
-        if lock.op != LockOp::Unlock {
-            self.open.note_lock(ino, Some(fh));
-            self.locks.note_origin(ino, owner, fh, lock.pid);
-            self.take_over_lock(ino, quiet).await;
-            self.granted(&attr, sent).await;
-        }
-        Ok(())
-    }
-
-    /// Attempts until the lock is granted, it is refused and the application does not want to wait, or an interrupt
-    /// comes. Returns the inode, and for how long no other session has given up a lock on it.
-    async fn lock_loop(&self, rq: &Request, x: &SetLock) -> FsResult<(Attr, Duration)> {
-        let waiting = self.locks.bells.wait(x.ino, x.owner);
-        let (mut pause, mut poll, mut proof) = (POLL_FIRST, false, WaitProof::new());
-        loop {
-            let mut turn = std::pin::pin!(waiting.bell.turn.notified());
-            // From here on no event is missed: the partition tells of an unlock that follows its refusal after the
-            // refusal.
-            turn.as_mut().enable();
-            if !poll || self.is_turn(rq, x, &waiting.bell, &mut proof).await? {
-                match self.lock_attempt(rq, x).await? {
-                    WriteReply::Locked { attr, quiet_ms } => return Ok((attr, Duration::from_millis(quiet_ms.into()))),
-                    WriteReply::LockBlocked(_) if !x.wait => return Err(FsError::WouldBlock),
-                    // The kernel's names can expire during the wait.
-                    WriteReply::LockBlocked(by) if by.session != self.locks.session => {
-                        self.handovers.stop_kernel_caching(self.now())
-                    }
-                    WriteReply::LockBlocked(_) => {}
-                    _ => return Err(unexpected("setlock")),
-                }
-            }
-            tokio::select! {
-                biased;
-                () = rq.interrupt.wait() => return Err(FsError::Interrupted),
-                () = turn => (pause, poll) = (POLL_FIRST, false),
-                () = waiting.bell.doubt.notified() => (pause, poll) = (POLL_FIRST, true),
-                () = tokio::time::sleep_until(Instant::now() + pause) => {
-                    (pause, poll) = ((pause * 2).min(POLL_MOST), true);
-                }
-            }
-            unless_interrupted(rq, self.gate()).await?;
-        }
-    }
-
-    /// One attempt. After an interrupt it waits [`INTERRUPT_GRACE`] for the answer, which counts if it comes; else a
-    /// lock that is granted later is taken back.
-    async fn lock_attempt(&self, rq: &Request, x: &SetLock) -> FsResult<WriteReply> {
-        let mut answer = self.locks.send(x.clone());
-        let result = tokio::select! {
-            biased;
-            result = &mut answer => result,
-            () = rq.interrupt.wait() => match tokio::time::timeout(INTERRUPT_GRACE, answer).await {
-                Ok(result) => result,
-                Err(_) => return Err(FsError::Interrupted),
-            },
-        };
-        // The task is gone only if the runtime is.
-        result.unwrap_or(Err(FsError::Io))
-    }
-
-    /// Drops what is cached of another version than the one under the lock.
-    async fn granted(&self, attr: &Attr, sent: u64) {
-        self.learn_attr(attr, sent);
-        self.show_under_lock(attr).await;
-    }
-
-    /// FLUSH: a process closed a descriptor of the inode, so all its fcntl locks on it go, after the flush of the data.
-    /// 0 RPCs unless it may hold some. Waits at most until the deadline of the close is over; then it
-    /// goes on in the background. When the flush failed the locks stay until the data is committed, and the close does
-    /// not wait for it.
-    pub(super) async fn unlock_after_flush(&self, rq: &Request, ino: Ino, close: &Deadline, flushed: bool) {
-        let left = close.left().unwrap_or(self.locks.patience);
-        self.locks.handles.lock().flushed(ino, rq.lock.owner);
-        let owner = LockOwner { space: LockSpace::Posix, id: rq.lock.owner };
-        self.release_locks(ino, owner, if flushed { left } else { Duration::ZERO }).await;
-    }
-
-    /// RELEASE: the open file is gone, and its own locks (F_OFD_SETLK) with it. `last`: the inode is not open here any
-    /// more, so no lock of this mount on it may stay. After a resume this releases the locks of all its owners: clients
-    /// of earlier versions did not note which of them had locked through which handle.
-    pub(super) async fn release_file_locks(&self, ino: Ino, fh: u64, last: bool) {
-        let mut ended: Vec<LockOwner> = Vec::new();
-        let (own, noted) = self.locks.handles.lock().released(ino, fh);
-        ended.extend(own.into_iter().map(|id| LockOwner { space: LockSpace::Posix, id }));
-        if last && self.locks.resumed {
-            ended.extend(self.locks.all_owners(ino));
-        }
-        for owner in ended {
-            self.release_locks(ino, owner, self.locks.patience).await;
-        }
-        // Only now: the kernel sends RELEASE again to the successor of a client that is killed before this.
-        self.open.forget_lockers(&noted);
-    }
-
-    /// RELEASE with FUSE_RELEASE_FLOCK_UNLOCK: the last descriptor of an open file is gone, and its flock with it.
-    pub async fn release_flock(&self, _rq: &Request, ino: Ino, owner: u64) {
-        let owner = LockOwner { space: LockSpace::Flock, id: owner };
-        self.release_locks(ino, owner, self.locks.patience).await;
-    }
-
-    async fn release_locks(&self, ino: Ino, owner: LockOwner, patience: Duration) {
-        if owner.id == 0 || self.locks.surely_none(ino, owner) {
-            return;
-        }
-        let done = self.locks.release(ino, owner);
-        if tokio::time::timeout(patience, done).await.is_err() {
-            tracing::warn!(%ino, "locks of a closed file are not released yet; retrying in the background");
-        }
-    }
-
-    /// Number of owners that hold or may hold locks here, each inode counted by itself.
-    pub fn lock_owners(&self) -> usize {
-        self.locks.state.lock().owners.len()
     }
 }

@@ -4,81 +4,52 @@
 //! Costs are given in RPCs to metadata partitions at each operation; "0" means answered from memory. The validities of
 //! [`VfsSettings`] bound how far an answer from memory may lag behind other clients; own changes are seen at once.
 //! Every method may be polled once on the thread that read the request and moved to a runtime if it has to wait.
+//!
+//! From the top down: `ops` has the operations. They use `locks`, `quota`, `access` and the lease `gate`. `coherence`
+//! keeps the kernel's caches right, as the state machines of `kernel_cache` decide. `cache` has the client's own
+//! caches, and `handle` the open files.
 
-mod atimes;
-mod attrs;
-mod caller;
-mod chattr;
-mod dcache;
-mod dir_entries;
-mod dir_version;
-mod dirs;
-mod file_metadata;
-mod files;
-mod ghosts;
+mod access;
+mod cache;
+mod coherence;
+mod gate;
 pub mod handle;
-mod handle_file;
-mod handover;
-mod icache;
-mod kernel_attrs;
-mod links;
-pub mod lock_circles;
-mod lock_handles;
-mod lock_waits;
+mod kernel_cache;
 mod locks;
-mod lost_data;
-mod lost_names;
-mod mapped;
-mod misplaced;
-mod mount_point;
-mod moved;
-mod name_log;
-mod names;
-mod news;
-mod page_cache;
-mod pauses;
-mod privileges;
+mod ops;
 mod quota;
-mod rename_lock;
 pub mod request;
-mod second_try;
-mod space;
-mod squash;
-mod stray;
-mod trash;
-mod under_way;
-mod xattrs;
 
-pub use atimes::AtimePolicy;
-use file_metadata::CachedMetadata;
-pub use locks::{KernelCaches, VfsLock};
-use quota::Quotas;
+pub use cache::AtimePolicy;
+pub use coherence::KernelCaches;
+pub use locks::{VfsLock, circles as lock_circles};
+pub use ops::{KEEP_SIZE, PUNCH_HOLE, SEEK_DATA, SEEK_HOLE, ZERO_RANGE};
 pub use request::{Change, DirItem, EntryAnswer, FsStat, Interrupt, LockFlags, Lookup, OpenAnswer, Request};
-pub use space::{KEEP_SIZE, PUNCH_HOLE, SEEK_DATA, SEEK_HOLE, ZERO_RANGE};
 
 use crate::{
     Meta,
-    meta::{Forget, Settle},
+    meta::Settle,
     times::{StoreTimes, TimedStore},
 };
-use dcache::{DentryCache, KnownName};
-use dirs::Listings;
+use access::Permissions;
+use cache::{CachedMetadata, Ghosts, InodeCache, MetaCache};
+use coherence::{Coherence, NameTracker};
 use fusefs_data_path::{DataParts, DataPath, DataSettings, Deadline, ObjectStore, Replay, Shutdown, writer::Unlimited};
 use fusefs_types::{
-    Attr, Clock, FsError, FsResult, Hlc, Ino, Name, SessionId,
+    Attr, Clock, FsError, FsResult, Ino, Mode, Name, SessionId,
     ids::{Incarnation, MountId, OpId, Origin},
     limits,
     ops::{Read, ReadReply, Write, WriteReply},
     users::MountUsers,
 };
+use gate::LeaseGate;
 use handle::{Creating, OpenTable};
-use icache::InodeCache;
 use parking_lot::Mutex;
+use quota::Quotas;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use under_way::WritesUnderWay;
 
 /// How long the end of a mount waits until the cluster has heard of the last reads.
 const LAST_ATIMES: Duration = Duration::from_secs(2);
@@ -203,28 +174,19 @@ pub struct Vfs {
     meta: Arc<dyn Meta>,
     data: Arc<DataPath>,
     clock: Arc<dyn Clock>,
-    inodes: Arc<InodeCache>,
-    atimes: Arc<atimes::Atimes>,
-    names: Arc<DentryCache>,
+    cache: Arc<MetaCache>,
+    coherence: Arc<Coherence>,
+    lease: LeaseGate,
+    access: Permissions,
     pub(crate) open: Arc<OpenTable>,
-    listings: Listings,
-    ghosts: ghosts::Ghosts,
+    listings: ops::Listings,
+    ghosts: Arc<Ghosts>,
     locks: Arc<locks::Locks>,
-    handovers: handover::Handovers,
-    mapped: mapped::MappedFiles,
-    refused_moves: lost_data::RefusedMoves,
-    misplaced: misplaced::MisplacedEntries,
-    moved: moved::MovedNames,
-    news: news::NewsTurns,
-    pauses: pauses::Pauses,
-    strays: stray::Strays,
-    second_tries: Arc<second_try::SecondTries>,
+    mapped: ops::MappedFiles,
+    refused_moves: ops::RefusedMoves,
     quotas: Quotas,
     /// Kept until everything that the kernel sends again has been read: any of it may be a create.
     resuming: Mutex<Option<Creating>>,
-    writes: Arc<WritesUnderWay>,
-    /// First bytes of the reads that the kernel has no answer to yet.
-    reads: Arc<WritesUnderWay>,
     corrections: tokio::task::JoinHandle<()>,
     /// Whether the kernel checks permissions by access control lists.
     acls: AtomicBool,
@@ -235,8 +197,6 @@ pub struct Vfs {
     close_timeout: Duration,
     /// Until this boot time in ns, the root's partition counts as unresponsive.
     root_silent_until: AtomicU64,
-    hits: AtomicU64,
-    misses: AtomicU64,
     store_times: Arc<StoreTimes>,
 }
 
@@ -267,63 +227,50 @@ impl Vfs {
         if settings.exact_names {
             (settings.entry_validity, settings.negative_validity) = (Duration::ZERO, Duration::ZERO);
         }
-        let log = name_log::NameLog::restore(&open, ns(settings.entry_validity.saturating_add(handover::KERNEL_TICKS)));
-        let inodes = Arc::new(InodeCache::new(settings.inodes).with_log(log));
-        let metadata = Arc::new(CachedMetadata::new(&settings, meta.clone(), inodes.clone(), clock.clone()));
+        let (inodes, open) = (Arc::new(InodeCache::new(settings.inodes)), Arc::new(open));
+        let names = NameTracker::restore(&settings, &open, clock.clone());
+        let directory_of = Box::new(names.directory_finder());
+        let metadata =
+            Arc::new(CachedMetadata::new(&settings, meta.clone(), inodes.clone(), clock.clone(), directory_of));
         let (close_timeout, uncommitted) = (data.close_timeout, Arc::new(Unlimited::default()));
         let (store, store_times) = TimedStore::over(store);
         let parts = DataParts::new(store, metadata, clock.clone(), session, incarnation);
         let data = DataPath::open(DataParts { settings: data, credits: uncommitted.clone(), journal, ..parts });
-        let ghosts = ghosts::Ghosts::restore(&open, Hlc(clock.wall_ns()).into());
-        let open = Arc::new(open);
-        let handles = lock_handles::HandleOwners::new(open.clone());
-        let locks = locks::Locks::new((meta.clone(), data.clone()), handles, session, close_timeout, settings.resumed);
+        let cache = Arc::new(MetaCache::new(settings.clone(), meta.clone(), data.clone(), clock.clone(), inodes));
+        let ghosts = Arc::new(Ghosts::restore(cache.clone(), open.clone()));
+        let coherence = Arc::new(Coherence::new(cache.clone(), open.clone(), ghosts.clone(), names.clone()));
+        let (lease, access) = (LeaseGate { cache: cache.clone(), names }, Permissions { cache: cache.clone() });
+        let locks = locks::Locks::new(lease.clone(), coherence.clone(), open.clone(), session, close_timeout);
         let listener =
             locks::Listener { open: open.clone(), locks: Arc::downgrade(&locks), data: Arc::downgrade(&data) };
         // Before the cluster asks its first question: a create that the kernel sends again may have made any inode.
         let resuming = settings.resumed.then(|| open.creating());
         meta.set_holders(Arc::new(listener));
         let corrections = tokio::spawn(correct(open.clone(), meta.clone()));
-        let atime = if settings.read_only { AtimePolicy::Never } else { settings.atime };
-        let atimes = Arc::new(atimes::Atimes::new(atime, meta.clone(), clock.clone(), inodes.clone()));
-        let telling = tokio::spawn(atimes.clone().keep_telling());
-        let names = Arc::new(DentryCache::new(settings.dentries));
-        meta.on_loss(forget_lost(inodes.clone(), names.clone(), &data));
-        let kernel_until =
-            if settings.resumed { clock.boot_ns().saturating_add(ns(settings.entry_validity)) } else { 0 };
+        let telling = tokio::spawn(cache.atimes.clone().keep_telling());
         Vfs {
-            names,
-            handovers: handover::Handovers::new(kernel_until),
-            mapped: mapped::MappedFiles::inherit(data.dirty_files(), &open),
+            mapped: ops::MappedFiles::inherit(data.dirty_files(), &open),
             refused_moves: Default::default(),
-            moved: moved::MovedNames::new(settings.inodes),
-            pauses: pauses::Pauses::default(),
-            quotas: Quotas::new(meta.clone(), data.clone(), clock.clone(), uncommitted),
+            quotas: Quotas::new(access.clone(), lease.clone(), uncommitted),
             settings,
             meta,
             data,
             clock,
-            inodes,
-            atimes,
+            cache,
+            coherence,
+            lease,
+            access,
             open,
-            listings: Listings::default(),
+            listings: Default::default(),
             ghosts,
             locks,
-            misplaced: misplaced::MisplacedEntries::default(),
-            strays: stray::Strays::default(),
-            news: news::NewsTurns::default(),
-            second_tries: second_try::SecondTries::new(),
             resuming: Mutex::new(resuming),
-            writes: Arc::default(),
-            reads: Arc::default(),
             corrections,
             acls: AtomicBool::new(true),
             has_privilege_flags: AtomicBool::new(false),
             telling,
             close_timeout,
             root_silent_until: AtomicU64::new(0),
-            hits: AtomicU64::new(0),
-            misses: AtomicU64::new(0),
             store_times,
         }
     }
@@ -333,7 +280,7 @@ impl Vfs {
     pub async fn after_reboot(parts: VfsParts) -> (Arc<DataPath>, Vec<Ino>) {
         let VfsParts { settings, meta, store, data, clock, session, incarnation, mut journal, .. } = parts;
         let inodes = Arc::new(InodeCache::new(settings.inodes));
-        let metadata = Arc::new(CachedMetadata::new(&settings, meta, inodes, clock.clone()));
+        let metadata = Arc::new(CachedMetadata::new(&settings, meta, inodes, clock.clone(), Box::new(|_| None)));
         let left = match &mut journal {
             Some(journal) => journal.screen(&*metadata).await,
             None => Vec::new(),
@@ -356,7 +303,7 @@ impl Vfs {
     /// RPCs.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux tells who does what
     pub(crate) fn names_of(&self, inos: &BTreeSet<Ino>) -> Vec<(Ino, Ino, Name)> {
-        self.names.names_of(inos)
+        self.cache.names.names_of(inos)
     }
 
     /// The settings.
@@ -367,12 +314,12 @@ impl Vfs {
     /// Counters.
     pub fn stats(&self) -> CacheStats {
         CacheStats {
-            inodes: self.inodes.len(),
-            dentries: self.names.len(),
-            inodes_evicted: self.inodes.evicted(),
-            dentries_evicted: self.names.evicted(),
-            hits: self.hits.load(Ordering::Relaxed),
-            misses: self.misses.load(Ordering::Relaxed),
+            inodes: self.cache.inodes.len(),
+            dentries: self.cache.names.len(),
+            inodes_evicted: self.cache.inodes.evicted(),
+            dentries_evicted: self.cache.names.evicted(),
+            hits: self.cache.hits.load(Ordering::Relaxed),
+            misses: self.cache.misses.load(Ordering::Relaxed),
             open: self.open.len(),
         }
     }
@@ -393,7 +340,33 @@ impl Vfs {
     pub fn write_came(&self, rq: &Request, ino: Ino, offset: u64, len: u64, flags: i32) {
         // The cluster may know of a later end than the kernel.
         let end = if flags & libc::O_APPEND == 0 { offset.saturating_add(len) } else { u64::MAX };
-        rq.set_under_way(self.writes.enter(ino, offset..end));
+        rq.set_under_way(self.coherence.writes.enter(ino, offset..end));
+    }
+
+    /// A read was taken from the kernel. Its request must be dropped after the reply. 0 RPCs.
+    pub fn read_came(&self, rq: &Request, ino: Ino, offset: u64) {
+        rq.set_under_way(self.coherence.reads.enter(ino, offset..offset.saturating_add(1)));
+    }
+
+    /// Lets the client invalidate the kernel's caches. Without this it drops only its own.
+    pub fn set_kernel_caches(&self, caches: Arc<dyn KernelCaches>) {
+        self.coherence.connect(caches);
+    }
+
+    /// Nothing was served since then (boot time in ns).
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux resumes a connection
+    pub(crate) fn note_pause(&self, began: u64) {
+        self.coherence.names.with(|names, now| names.paused(began, now));
+    }
+
+    /// Whether root asks, and counts as root here.
+    pub(crate) fn is_privileged(&self, rq: &Request) -> bool {
+        self.access.is_privileged(rq)
+    }
+
+    /// Whether a caller has one of the rights to an inode, as access(2) says it.
+    pub(crate) async fn allows(&self, rq: &Request, attr: &Attr, right: Mode) -> FsResult<bool> {
+        self.access.allows(rq, attr, right).await
     }
 
     /// Undoes [`Vfs::register`] for a request that issues no mutations under its own number and may take long: it must
@@ -430,7 +403,8 @@ impl Vfs {
         let deadline = self.data.upload_deadline(patience);
         let mut end = deadline.count(self.data.shutdown(patience)).await;
         if !end.fenced {
-            let _ = tokio::time::timeout(LAST_ATIMES, self.atimes.tell()).await; // without it they stay as they were
+            // If this fails, the access times stay as they were.
+            let _ = tokio::time::timeout(LAST_ATIMES, self.cache.atimes.tell()).await;
             let deadline = Deadline::after(deadline.left().map(|left| left.max(LAST_CHANGES)));
             if deadline.wait(self.meta.settle(None, Settle::Sync)).await != Some(Ok(())) {
                 end.unflushed = end.unflushed.max(1); // only the journal has them
@@ -462,18 +436,7 @@ impl Vfs {
 
     /// PROTOCOL 13: nothing is acknowledged or answered from memory past the lease. 0 RPCs while it is valid.
     async fn gate(&self) -> FsResult<()> {
-        if self.meta.lease_valid() {
-            return Ok(());
-        }
-        let began = self.resolved_since();
-        let renewed =
-            Deadline::after(self.settings.soft).wait(self.meta.wait_lease()).await.unwrap_or(Err(FsError::Io));
-        self.note_pause(began);
-        if renewed == Err(FsError::Stale) {
-            // The session has ended: what is dirty can never be committed.
-            self.data.fence();
-        }
-        renewed
+        self.lease.pass().await
     }
 
     /// As [`Vfs::gate`], for operations that change something.
@@ -507,67 +470,8 @@ impl Vfs {
     /// Boot time in ns from which the validity of a mutation's reply counts: now, or 0 if an earlier process may have
     /// had it executed.
     fn sent(&self, rq: &Request) -> u64 {
-        if rq.resent { 0 } else { self.now() }
+        if rq.resent { 0 } else { self.cache.now() }
     }
-
-    fn now(&self) -> u64 {
-        self.clock.boot_ns()
-    }
-
-    fn hit(&self) {
-        self.hits.fetch_add(1, Ordering::Relaxed);
-    }
-
-    fn miss(&self) {
-        self.misses.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Attributes that were asked for before now are not used any more.
-    fn expire(&self, ino: Ino) {
-        self.inodes.expire(ino, self.attr_until(self.now()));
-    }
-
-    /// What is known about a name without asking.
-    fn known_name(&self, dir: Ino, name: &Name, now: u64) -> Option<KnownName> {
-        if self.settings.exact_names {
-            self.names.get_leased(dir, name, now)
-        } else {
-            let horizon = self.handovers.name_horizon(now);
-            // A renewed name lasts as long as the attributes of its directory.
-            let renews = self.settings.entry_validity >= self.settings.attr_validity;
-            let renewed = || if renews { self.names.get_unchanged(dir, name, horizon) } else { None };
-            self.names.get(dir, name, horizon).or_else(renewed)
-        }
-    }
-
-    /// Attributes that may be used now, and until when.
-    fn known_attr(&self, ino: Ino, now: u64) -> Option<(Attr, u64)> {
-        self.inodes.get(ino, self.handovers.attr_horizon(now))
-    }
-
-    fn attr_until(&self, sent: u64) -> u64 {
-        sent.saturating_add(ns(self.settings.attr_validity))
-    }
-
-    fn entry_until(&self, sent: u64) -> u64 {
-        sent.saturating_add(ns(self.settings.entry_validity))
-    }
-
-    fn negative_until(&self, sent: u64) -> u64 {
-        sent.saturating_add(ns(self.settings.negative_validity))
-    }
-}
-
-/// Forgets what was cached of inodes whose last changes are lost. All that the partitions say of them now is older.
-fn forget_lost(inodes: Arc<InodeCache>, names: Arc<DentryCache>, data: &DataPath) -> Forget {
-    let forget_extents = data.invalidator();
-    Arc::new(move |lost: &[Ino]| {
-        for ino in lost {
-            inodes.forget(*ino);
-            names.forget(*ino);
-            forget_extents(*ino);
-        }
-    })
 }
 
 /// Nanoseconds of a duration, saturating.

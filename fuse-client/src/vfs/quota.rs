@@ -13,11 +13,10 @@
 //!
 //! Cost: without limits 1 RPC in 10 s, and none for files of root; else 1 RPC per partition and window.
 
-use super::{Request, Vfs, check_size, unexpected};
-use crate::Meta;
-use fusefs_data_path::{DataPath, writer::Unlimited};
+use super::{Request, access::Permissions, cache::MetaCache, check_size, gate::LeaseGate, unexpected};
+use fusefs_data_path::writer::Unlimited;
 use fusefs_types::{
-    Attr, Clock, FsError, FsResult, Ino, Mode, limits,
+    Attr, FsError, FsResult, Ino, Mode, limits,
     ops::{Read, ReadReply},
     quota::{Amount, FileOwner, Limited, OWNER_QUOTA_LEVEL, TreeQuota},
 };
@@ -136,9 +135,9 @@ struct LimitedOwners {
 }
 
 pub(super) struct Quotas {
-    meta: Arc<dyn Meta>,
-    data: Arc<DataPath>,
-    clock: Arc<dyn Clock>,
+    cache: Arc<MetaCache>,
+    access: Permissions,
+    lease: LeaseGate,
     /// Bytes that are acknowledged and not committed.
     uncommitted: Arc<Unlimited>,
     pools: Mutex<BTreeMap<Limited, Arc<Pool>>>,
@@ -151,7 +150,12 @@ pub(super) struct Quotas {
     pub reserving: tokio::sync::Mutex<()>,
 }
 
-impl Vfs {
+impl Quotas {
+    pub fn new(access: Permissions, lease: LeaseGate, uncommitted: Arc<Unlimited>) -> Quotas {
+        let (pools, owners, asking, freeing, reserving) = Default::default();
+        Quotas { cache: access.cache.clone(), access, lease, uncommitted, pools, owners, asking, freeing, reserving }
+    }
+
     /// Takes space for more bytes in this file, or for new inodes in this directory. That may wait for long: what the
     /// request is relative to is looked at afterwards. The lease holds then.
     pub(super) async fn take(&self, rq: &Request, ino: Ino, bytes: u64, inodes: u64) -> FsResult<()> {
@@ -172,7 +176,7 @@ impl Vfs {
         }
         let offset = match offset {
             Some(offset) => offset,
-            None => self.attr(ino).await?.0.size,
+            None => self.cache.attr(ino).await?.0.size,
         };
         let needed = self.unallocated(ino, offset..check_size(offset, len)?).await?;
         self.take(rq, ino, needed.min(most), 0).await
@@ -183,7 +187,7 @@ impl Vfs {
         let mut missing = range.end - range.start;
         while !range.is_empty() {
             let read = Read::Extents { ino, offset: range.start, len: range.end - range.start, data: false };
-            match self.meta.read(read).await? {
+            match self.cache.meta.read(read).await? {
                 ReadReply::Extents { extents, end, .. } if end > range.start => {
                     missing = extents.iter().fold(missing, |missing, e| missing.saturating_sub(e.len));
                     range.start = end;
@@ -195,12 +199,12 @@ impl Vfs {
     }
 
     async fn take_in(&self, rq: &Request, ino: Ino, want: Demand) -> FsResult<()> {
-        let (known, [_, inodes]) = (self.inodes.newest(ino), want.amount);
+        let (known, [_, inodes]) = (self.cache.inodes.newest(ino), want.amount);
         let owners = match known {
             Some(file) if inodes == 0 => owners(file.uid, file.gid),
             None if inodes == 0 => [None; 2],
             dir => {
-                let (uid, gid) = self.maker(rq);
+                let (uid, gid) = self.access.maker(rq);
                 owners(uid, dir.filter(|dir| dir.mode & SET_GID != 0).map_or(gid, |dir| dir.gid))
             }
         };
@@ -209,7 +213,7 @@ impl Vfs {
 
     /// Takes space for an inode that comes back from the trash, into this directory.
     pub(super) async fn take_back(&self, rq: &Request, parent: Ino, removed: &Attr) -> FsResult<()> {
-        let dir = (parent, self.inodes.newest(parent));
+        let dir = (parent, self.cache.inodes.newest(parent));
         self.take_for(rq, dir, owners(removed.uid, removed.gid), Demand::patient([removed.allocated, 1])).await
     }
 
@@ -218,40 +222,33 @@ impl Vfs {
         if rq.resent {
             return Ok(()); // an earlier process may have done it
         }
-        self.quotas.take(inode.1.map_or(0, |attr| attr.project), want).await?;
+        self.take_space(inode.1.map_or(0, |attr| attr.project), want).await?;
         self.take_owned(inode.0, owners, want).await?;
-        self.gate().await
+        self.lease.pass().await
     }
 
     /// A user gives a file to another group. As in XFS, no limit holds up chown and chgrp of root.
     pub(super) async fn take_group(&self, rq: &Request, ino: Ino, gid: Option<u32>) -> FsResult<()> {
-        let known = gid.zip(self.inodes.newest(ino)).filter(|(gid, attr)| *gid != attr.gid);
-        let Some((gid, attr)) = known.filter(|_| !rq.resent && !self.is_privileged(rq)) else { return Ok(()) };
+        let known = gid.zip(self.cache.inodes.newest(ino)).filter(|(gid, attr)| *gid != attr.gid);
+        let Some((gid, attr)) = known.filter(|_| !rq.resent && !self.access.is_privileged(rq)) else { return Ok(()) };
         self.take_owned(ino, owners(0, gid), Demand::patient([attr.allocated, 1])).await?;
-        self.gate().await
+        self.lease.pass().await
     }
 
     /// Partitions of earlier versions do not count for users and groups.
     async fn take_owned(&self, at: Ino, owners: Owners, want: Demand) -> FsResult<()> {
-        let counts = owners != [None; 2] && self.meta.level(at) >= OWNER_QUOTA_LEVEL;
-        if counts { self.quotas.take_owned(owners, want).await } else { Ok(()) }
-    }
-}
-
-impl Quotas {
-    pub fn new(meta: Arc<dyn Meta>, data: Arc<DataPath>, clock: Arc<dyn Clock>, uncommitted: Arc<Unlimited>) -> Quotas {
-        let (pools, owners, asking, freeing, reserving) = Default::default();
-        Quotas { meta, data, clock, uncommitted, pools, owners, asking, freeing, reserving }
+        let counts = owners != [None; 2] && self.cache.meta.level(at) >= OWNER_QUOTA_LEVEL;
+        if counts { self.take_from_owners(owners, want).await } else { Ok(()) }
     }
 
     /// Takes space and inodes from the volume and from the tree `project` (0 = none), before anything is done that
     /// needs them. NoSpace: the volume has no more. Quota: the tree has no more.
-    async fn take(&self, project: u32, want: Demand) -> FsResult<()> {
-        let (space, [bytes, inodes]) = (self.meta.space(), want.amount);
+    async fn take_space(&self, project: u32, want: Demand) -> FsResult<()> {
+        let (space, [bytes, inodes]) = (self.cache.meta.space(), want.amount);
         let limited = |limit: u64, want: u64| if limit == 0 { 0 } else { want };
         let amount = [limited(space.capacity, bytes), limited(space.inodes, inodes)];
         if amount != [0, 0] && !self.take_from(Limited::Volume, Demand { amount, ..want }).await? {
-            self.meta.recount(); // it may have been expanded
+            self.cache.meta.recount(); // it may have been expanded
             return Err(FsError::NoSpace);
         }
         if project != 0 && !self.take_from(Limited::Tree(project), want).await? {
@@ -261,7 +258,7 @@ impl Quotas {
     }
 
     /// The same from what a user and a group may have.
-    async fn take_owned(&self, owners: Owners, want: Demand) -> FsResult<()> {
+    async fn take_from_owners(&self, owners: Owners, want: Demand) -> FsResult<()> {
         self.learn_owners().await;
         for owner in owners.into_iter().flatten() {
             let limited = self.owners.lock().known.contains(&owner);
@@ -276,21 +273,21 @@ impl Quotas {
     async fn learn_owners(&self) {
         let is_old = || {
             let asked = self.owners.lock().asked;
-            asked.is_none_or(|at| self.clock.boot_ns().saturating_sub(at) > WINDOW_NS)
+            asked.is_none_or(|at| self.cache.clock.boot_ns().saturating_sub(at) > WINDOW_NS)
         };
         if !is_old() {
             return;
         }
         let _one = self.asking.lock().await;
         if is_old() {
-            let question = self.meta.read(Read::Owners { owners: Vec::new() });
+            let question = self.cache.meta.read(Read::Owners { owners: Vec::new() });
             let patience = if self.owners.lock().asked.is_none() { FIRST_OWNERS_PATIENCE } else { OWNERS_PATIENCE };
             let answer = tokio::time::timeout(patience, question).await;
             let mut owners = self.owners.lock();
             if let Ok(Ok(ReadReply::Owners(all))) = answer {
                 owners.known = all.iter().map(|quota| quota.owner).collect();
             }
-            owners.asked = Some(self.clock.boot_ns());
+            owners.asked = Some(self.cache.clock.boot_ns());
         }
     }
 
@@ -329,7 +326,7 @@ impl Quotas {
                 if of == Limited::Volume {
                     count.limit = self.volume();
                 }
-                (count.take(want, self.clock.boot_ns()), count.at)
+                (count.take(want, self.cache.clock.boot_ns()), count.at)
             };
             match taken {
                 Some(false) if patient && self.is_freeing() => sleep_until(Instant::now() + LOOK).await,
@@ -351,7 +348,7 @@ impl Quotas {
             let (before, lent) = (pool.count.lock().since, self.uncommitted.lent.load(Relaxed));
             let (limit, used) = self.ask(of).await?;
             let since = if committed { [0, 0] } else { [lent, 0] };
-            let mut new = Count { limit, used, since, at: Some(self.clock.boot_ns()) };
+            let mut new = Count { limit, used, since, at: Some(self.cache.clock.boot_ns()) };
             if committed || lent == 0 || new.fits(want, 0) {
                 let mut count = pool.count.lock();
                 for (i, before) in before.into_iter().enumerate() {
@@ -361,7 +358,7 @@ impl Quotas {
                 break;
             }
             // An error is for those who wait for these bytes.
-            _ = tokio::time::timeout(PATIENCE, self.data.sync_all()).await;
+            _ = tokio::time::timeout(PATIENCE, self.cache.data.sync_all()).await;
         }
         Ok(())
     }
@@ -370,7 +367,7 @@ impl Quotas {
     async fn ask(&self, of: Limited) -> FsResult<(Pair, Pair)> {
         let pair = |amount: Amount| [amount.bytes, amount.inodes];
         match of {
-            Limited::Volume => match self.meta.read(Read::StatFs).await? {
+            Limited::Volume => match self.cache.meta.read(Read::StatFs).await? {
                 ReadReply::StatFs(usage) => Ok((self.volume(), [usage.space(), usage.live_inodes()])),
                 _ => Err(unexpected("statfs")),
             },
@@ -378,7 +375,7 @@ impl Quotas {
                 let tree = self.tree(project).await?;
                 Ok((pair(tree.limit), pair(tree.used)))
             }
-            Limited::Owner(owner) => match self.meta.read(Read::Owners { owners: vec![owner] }).await? {
+            Limited::Owner(owner) => match self.cache.meta.read(Read::Owners { owners: vec![owner] }).await? {
                 ReadReply::Owners(all) => {
                     let quota = all.into_iter().find(|quota| quota.owner == owner);
                     Ok(quota.map_or_else(Default::default, |q| (pair(q.limit.unwrap_or_default()), pair(q.used))))
@@ -389,13 +386,13 @@ impl Quotas {
     }
 
     fn volume(&self) -> Pair {
-        let space = self.meta.space();
+        let space = self.cache.meta.space();
         [space.capacity, space.inodes]
     }
 
     /// What the partitions know of a tree. 1 RPC to each of them.
     pub async fn tree(&self, project: u32) -> FsResult<TreeQuota> {
-        match self.meta.read(Read::Quotas { project }).await? {
+        match self.cache.meta.read(Read::Quotas { project }).await? {
             ReadReply::Quotas(trees) => Ok(trees.first().copied().unwrap_or_default()),
             _ => Err(unexpected("quotas")),
         }

@@ -1,6 +1,9 @@
 //! The vfs' own request head, whatever library read the request (PROTOCOL 46), and its answers.
 
-use super::{handle::Creating, under_way::WriteUnderWay};
+pub(super) mod caller;
+pub(super) mod under_way;
+
+use super::{handle::Creating, kernel_cache::CallOrigin};
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, Ino,
@@ -10,6 +13,7 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Notify;
+use under_way::WriteUnderWay;
 
 /// Set when the application was interrupted; long waits look at it or wait for it. A transport that cannot deliver
 /// interrupts (fuser) never sets it.
@@ -119,8 +123,12 @@ impl Request {
     pub fn set_by_descriptor(&self) {
         self.by_descriptor.store(true, Ordering::Relaxed);
     }
-    pub(super) fn is_by_descriptor(&self) -> bool {
-        self.by_descriptor.load(Ordering::Relaxed)
+    pub(super) fn caller(&self) -> CallOrigin {
+        CallOrigin {
+            thread: self.pid,
+            by_handle: self.by_handle,
+            by_descriptor: self.by_descriptor.load(Ordering::Relaxed),
+        }
     }
     pub(super) fn set_under_way(&self, write: WriteUnderWay) {
         *self.write.lock() = Some(write);

@@ -13,9 +13,9 @@ const READER: u64 = 2 * MIB;
 /// Of a limit this part stays free: gaps in the heap, page tables, sockets, pages of the journal that the disk has not
 /// taken yet.
 const RESERVE: u64 = 8;
-/// Rough bytes of a cached inode with its share of the tables (`fuse-client/src/vfs/icache.rs`).
+/// Rough bytes of a cached inode with its share of the tables (`fuse-client/src/vfs/cache/icache.rs`).
 const INODE_COST: u64 = 384;
-/// The same of a cached name (`fuse-client/src/vfs/dcache.rs`).
+/// The same of a cached name (`fuse-client/src/vfs/cache/dcache.rs`).
 const DENTRY_COST: u64 = 220;
 /// An inode with its name in the cache of metadata.
 const INODE: u64 = INODE_COST + DENTRY_COST;

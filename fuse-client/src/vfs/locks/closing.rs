@@ -4,8 +4,8 @@
 //! not say whether the descriptor is the last one. A false announcement delays others, and each child of a holder
 //! closes a copy of its descriptor.
 
-use super::{Locks, all_of, question};
-use crate::vfs::caller;
+use super::{Locks, all_of, waits::question};
+use crate::vfs::request::caller;
 use fusefs_types::{
     Ino,
     lock::{LockAsk, LockOwner},

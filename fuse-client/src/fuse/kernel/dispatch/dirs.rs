@@ -29,7 +29,7 @@ pub(super) fn readdir(server: &Arc<KernelServer>, job: Job, ino: Ino, args: Read
         Ok(page) => {
             let mut room = Vec::with_capacity(size);
             let mut items =
-                (0..).map_while(|i| names.dir_item(&page, i, plus)).map(|item| names.withhold_if_moved(ino, item));
+                (0..).map_while(|i| names.dir_item(&page, i, plus)).map(|item| names.withhold_if_unsafe(ino, item));
             while let Some(item) = items.next()
                 && root.dirent(&mut room, size, &item, plus, &all)
             {

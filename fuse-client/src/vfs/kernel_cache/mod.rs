@@ -1,0 +1,58 @@
+//! What the client believes that the kernel has cached, as two state machines: [`KernelNames`] for the dentries of a
+//! mount, and [`KernelPages`] for the pages, size and attributes of one inode. They take events and the time, and
+//! decide whether to reply, to fail with ESTALE, to wait or to invalidate. They do no I/O and read no clock; the module
+//! `coherence` carries their decisions out. `tests/it/linux` runs both against a model of the rules below.
+//!
+//! # Linux's rules
+//!
+//! Names (`fs/namei.c`, `fs/fuse/dir.c`):
+//!
+//! 1. A dentry is trusted until its validity ends, rounded up to a timer tick (`fuse_dentry_revalidate`).
+//! 2. OPEN, SETATTR and LINK identify a file by its inode number and carry no name (`fuse_send_open`). Any time can
+//!    pass between the path walk and such a request. A walk through `/proc/PID/fd` sends no LOOKUP at all.
+//! 3. A system call that gets ESTALE is repeated once, and that walk revalidates every dentry (`retry_estale`,
+//!    `do_filp_open`). The application sees a second ESTALE. Calls on descriptors are not repeated.
+//! 4. If a revalidation fails or finds another inode, the kernel ignores the error, drops the dentry and sends a second
+//!    LOOKUP (`lookup_fast`, `lookup_slow`).
+//! 5. Invalidating a name needs the lock of its directory (`fuse_reverse_inval_entry`), which the kernel holds during
+//!    requests that change the directory. Unless it only expires the name, it detaches all mounts below.
+//! 6. A rename moves the dentry that the kernel has, whichever inode the server has moved (`d_move`). A rename between
+//!    two names of one inode succeeds without a request (`vfs_rename`).
+//! 7. A directory has one dentry. Moving it to another parent needs the mount's rename lock, so a lookup within a
+//!    rename fails with ESTALE instead (`__d_unalias`).
+//! 8. All threads of other PID namespaces appear as thread 0 (`fuse_get_req`).
+//!
+//! Pages and sizes (`fs/fuse/inode.c`, `fs/fuse/file.c`):
+//!
+//! 9. A short READ reply leaves zeroes in the rest of its pages. They are read as data once the size grows over them,
+//!    and are written back if their page is dirty (`fuse_short_read`, `fuse_writepage_args_setup`).
+//! 10. An attribute reply sets the size first and drops the pages afterwards, waiting for each locked one
+//!     (`fuse_change_attributes`). It drops them only if the size or the mtime has changed.
+//! 11. An invalidation or a finished write makes the kernel discard the attributes and short reads that are in flight
+//!     (`attr_version`). Replies to SETATTR and LINK are applied however old they are.
+//! 12. A notification can raise the size (`fuse_notify_store`), but only a reply can lower it.
+//! 13. `read` and `stat` refresh expired attributes. Appends, mappings, `sendfile`, `splice` and `copy_file_range` use
+//!     the size that the kernel has.
+//! 14. Dropping a page waits for its lock, which a READ holds until its reply, and for its writeback, which a
+//!     truncation blocks (`invalidate_inode_pages2_range`, `fuse_set_nowrite`).
+//! 15. A cached write copies into the pages before it is sent, and is split after a partly filled page that is not up
+//!     to date (`fuse_fill_write_pages`). A direct write is sent whole. A handle's mode is fixed when it is opened.
+//!
+//! All times are CLOCK_BOOTTIME nanoseconds.
+
+mod attr_validity;
+mod names;
+mod pages;
+
+pub(crate) use names::{
+    Action, CallOrigin, DirName, GRACE, GivenName, Invalidation, InvalidationProgress, KernelNames, MovedVerdict,
+    NameChange, OpenPath, OpenRetry, TICK,
+};
+pub(crate) use pages::{KernelPages, Refresh, ReplyKind, misplaced_pages, starts_page, without_padding};
+
+use std::time::Duration;
+
+/// How much longer than its validity the kernel may trust a name or attributes (rule 1). A tick is up to 10 ms.
+pub(crate) const KERNEL_TICKS: Duration = Duration::from_millis(25);
+/// No request waits for the natural expiry of a name whose validity is longer than this.
+pub(crate) const VALIDITY_MAX: Duration = Duration::from_secs(2);

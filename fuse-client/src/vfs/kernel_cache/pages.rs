@@ -1,0 +1,305 @@
+//! The kernel's pages, size and attributes of one inode. The numbers of rules refer to the parent module.
+//!
+//! The safe way to show a larger file is to drop the pages first, and then to raise the size to that of a version that
+//! was known before the drop ([`Refresh::Pages`]). A reply does it in the opposite order (rules 9 and 10), so that
+//! refresh precedes every reply that would show another mount's growth of an open file.
+//!
+//! A size that is too large cannot be corrected by a notification (rule 12). Its effects on appends and mappings are
+//! kept out of the stored file by [`misplaced_pages`] and [`without_padding`].
+
+use super::attr_validity::AttrValidity;
+use bytes::Bytes;
+use fusefs_types::{Attr, Hlc, Mode, Time, hooks::planted};
+use std::ops::Range;
+
+/// The smallest page of Linux.
+const PAGE: u64 = 4096;
+const UNKNOWN: Hlc = Hlc(0);
+
+/// What the kernel must be told before a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refresh {
+    Nothing,
+    /// Invalidate the attributes.
+    Attributes,
+    /// Invalidate pages and attributes, then raise the size.
+    Pages,
+}
+
+/// How the kernel treats the attributes in a reply (rule 11).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplyKind {
+    /// GETATTR or LOOKUP: they are discarded after an invalidation.
+    Query,
+    /// LINK, or SETATTR without a size: they are always applied.
+    Change,
+    /// SETATTR with a size. It must not wait for a page to be dropped (rule 14).
+    Truncation,
+}
+
+/// See the module. Versions are values of [`Attr::change`].
+pub(crate) struct KernelPages {
+    /// No cached page is older than this version.
+    filled: Hlc,
+    /// The newest version whose attributes the kernel has received, or will ask for.
+    shown: Hlc,
+    /// The newest version that another mount may have made.
+    changed_elsewhere: Hlc,
+    /// That version is newer than both the pages and the last reply.
+    is_change_unseen: bool,
+    /// The newest version in which another mount may have extended the file.
+    grown: Hlc,
+    /// Replies may show the size of this version without a refresh.
+    growth_shown: Hlc,
+    /// A lower bound of the kernel's size. A reply can only lower it, because the kernel may discard the reply. The
+    /// exception is the first one, from which the kernel makes its inode.
+    size: Option<u64>,
+    /// Size and mtime in the last reply.
+    replied: Option<(u64, Time)>,
+    /// Mode, owner and group in the last reply.
+    permissions: Option<(Mode, u32, u32)>,
+    pub validity: AttrValidity,
+}
+
+impl KernelPages {
+    /// The state of an inode of which the kernel may have anything, from an earlier process or an evicted entry.
+    pub(crate) fn new(attr: &Attr) -> KernelPages {
+        KernelPages {
+            filled: UNKNOWN,
+            shown: UNKNOWN,
+            changed_elsewhere: attr.change,
+            is_change_unseen: false,
+            grown: attr.change,
+            growth_shown: UNKNOWN,
+            size: None,
+            replied: None,
+            permissions: None,
+            validity: AttrValidity::default(),
+        }
+    }
+
+    /// The client has learned of a version that is not older than `old`. `is_foreign`: it is no reply to an own change.
+    pub(crate) fn observed(&mut self, old: &Attr, new: &Attr, is_foreign: bool) {
+        if is_foreign && new.change > old.change {
+            (self.changed_elsewhere, self.is_change_unseen) = (new.change, true);
+            if self.size.is_some_and(|size| new.size < size || new.size != old.size) {
+                self.validity.resized();
+            }
+        }
+        // The reply to an own commit can be the first to show another mount's append.
+        if new.size > old.size && (is_foreign || self.may_be_below(new.size)) {
+            self.grown = new.change;
+        }
+    }
+
+    /// The kernel has dropped the inode.
+    pub(crate) fn forgotten(&mut self) {
+        (self.filled, self.is_change_unseen, self.size) = (UNKNOWN, false, None);
+    }
+
+    /// The kernel has raised its size to `end` for a write or a copy.
+    pub(crate) fn written(&mut self, end: u64) {
+        self.size = Some(self.size.unwrap_or(0).max(end));
+    }
+
+    /// A READ reply ends early, at `end`, so the kernel may lower its size.
+    pub(crate) fn short_read(&mut self, end: u64) {
+        self.size = Some(self.size.unwrap_or(0).min(end));
+    }
+
+    /// A notification has raised the size.
+    pub(crate) fn raised(&mut self, size: u64) {
+        self.size = Some(size);
+    }
+
+    /// The kernel has no page that is older than this version.
+    pub(crate) fn emptied(&mut self, version: Hlc) {
+        self.filled = version;
+        self.is_change_unseen &= self.changed_elsewhere > version;
+    }
+
+    /// The refresh that [`KernelPages::before_reply`] has asked for is done, with the size of this version.
+    pub(crate) fn show_growth(&mut self, version: Hlc) {
+        self.growth_shown = self.growth_shown.max(version);
+    }
+
+    /// The kernel receives these attributes. Returns whether its pages must be dropped because it would keep stale
+    /// ones: `cp -p` and `rsync -t` can change a file without changing its size and mtime (rule 10).
+    pub(crate) fn replied(&mut self, attr: &Attr) -> bool {
+        self.permissions = Some((attr.mode, attr.uid, attr.gid));
+        self.revalidated(attr) && !planted("keeps-restamped-pages")
+    }
+
+    /// The kernel has these attributes or newer ones, or will ask for them. Returns what [`KernelPages::replied`] does.
+    pub(crate) fn revalidated(&mut self, attr: &Attr) -> bool {
+        self.shown = self.shown.max(attr.change);
+        self.size = Some(self.size.map_or(attr.size, |size| size.min(attr.size)));
+        let before = self.replied.replace((attr.size, attr.mtime));
+        std::mem::take(&mut self.is_change_unseen) && before == self.replied
+    }
+
+    /// Whether the kernel's size may be smaller than this one.
+    pub(crate) fn may_be_below(&self, size: u64) -> bool {
+        size > self.size.unwrap_or(0)
+    }
+
+    /// Whether the cached pages are of exactly this version.
+    pub(crate) fn is_filled_with(&self, version: Hlc) -> bool {
+        self.filled != UNKNOWN && self.filled == version
+    }
+
+    /// Whether this is the newest version whose attributes the kernel has received.
+    pub(crate) fn has_shown(&self, version: Hlc) -> bool {
+        self.shown != UNKNOWN && self.shown == version
+    }
+
+    /// What an open needs that has found this version, whose size includes uncommitted writes. The kernel drops stale
+    /// pages after the reply by itself, but that is too late for a concurrent open.
+    pub(crate) fn before_open(&self, version: Hlc, size: u64) -> Refresh {
+        if planted("opens-refresh-nothing") {
+            Refresh::Nothing
+        } else if (self.filled != UNKNOWN && self.filled < self.changed_elsewhere) || self.may_be_below(size) {
+            Refresh::Pages
+        } else if self.shown == UNKNOWN || self.shown < version {
+            Refresh::Attributes
+        } else {
+            Refresh::Nothing
+        }
+    }
+
+    /// What a lock needs that was granted at this version.
+    pub(crate) fn before_lock(&self, version: Hlc, size: u64) -> Refresh {
+        let is_stale = !self.is_filled_with(version) || self.may_be_below(size);
+        if is_stale && !planted("locks-refresh-nothing") { Refresh::Pages } else { Refresh::Nothing }
+    }
+
+    /// Whether these attributes could be the first to show the kernel another mount's growth of the file.
+    pub(crate) fn exposes_padding(&self, attr: &Attr) -> bool {
+        self.may_be_below(attr.size) && self.grown > self.filled.max(self.growth_shown) && !planted("size-before-pages")
+    }
+
+    /// What a reply with these attributes of an open file needs.
+    pub(crate) fn before_reply(&mut self, attr: &Attr, kind: ReplyKind) -> Refresh {
+        if !self.exposes_padding(attr) {
+            return Refresh::Nothing;
+        }
+        // After a refresh the kernel would discard the reply, and check permissions against its old mode and owner.
+        let changes_permissions = self.permissions.is_some_and(|last| last != (attr.mode, attr.uid, attr.gid));
+        if kind == ReplyKind::Truncation || (kind == ReplyKind::Query && changes_permissions) {
+            self.show_growth(attr.change);
+            return Refresh::Nothing;
+        }
+        Refresh::Pages
+    }
+}
+
+/// Whether a page begins at this offset.
+pub(crate) fn starts_page(offset: u64) -> bool {
+    offset.is_multiple_of(PAGE)
+}
+
+/// The pages of a mapping without the zeroes that lie beyond the end of the file.
+pub(crate) fn without_padding(mut pages: Bytes, offset: u64, size: u64) -> Bytes {
+    let inside = usize::try_from(size.saturating_sub(offset)).unwrap_or(usize::MAX);
+    let is_padding = pages.get(inside..).is_some_and(|beyond| beyond.iter().all(|byte| *byte == 0));
+    if cfg!(target_os = "linux") && is_padding && !planted("stores-padding") {
+        pages.truncate(inside);
+    }
+    pages
+}
+
+/// The pages from the real `end` of a file to those of an append that the kernel has cached beyond it. A partly written
+/// last page is left out, because it may be locked, and is not up to date in that case.
+pub(crate) fn misplaced_pages(end: u64, written: &Range<u64>) -> Range<u64> {
+    let first = written.start / PAGE * PAGE;
+    let is_part_of_one = written.start > first && written.end <= first + PAGE;
+    end / PAGE * PAGE..if is_part_of_one { first } else { written.end / PAGE * PAGE }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fusefs_types::{FileKind, Ino};
+
+    fn file(change: u64, size: u64) -> Attr {
+        Attr {
+            ino: Ino(7),
+            kind: FileKind::Regular,
+            mode: 0,
+            uid: 0,
+            gid: 0,
+            nlink: 1,
+            rdev: 0,
+            size,
+            allocated: 0,
+            atime: Time(0),
+            mtime: Time(0),
+            ctime: Time(0),
+            btime: Time(0),
+            change: Hlc(change),
+            trunc_seq: 0,
+            flags: 0,
+            project: 0,
+            parent: Ino(0),
+            has_xattr: false,
+        }
+    }
+
+    #[test]
+    fn pages_are_dropped_for_a_foreign_change_that_size_and_mtime_hide() {
+        let mut pages = KernelPages::new(&file(2, 0));
+        assert!(!pages.replied(&file(2, 0)), "the first reply");
+        pages.observed(&file(2, 0), &file(3, 0), false);
+        assert!(!pages.replied(&file(3, 0)), "an own change");
+        pages.observed(&file(3, 0), &file(4, 0), true);
+        assert!(pages.replied(&file(4, 0)) && !pages.replied(&file(4, 0)), "once");
+        pages.observed(&file(4, 0), &file(5, 1), true);
+        assert!(!pages.replied(&file(5, 1)), "the kernel sees a new size by itself");
+        pages.observed(&file(5, 1), &file(6, 1), true);
+        pages.emptied(Hlc(6));
+        assert!(!pages.replied(&file(6, 1)), "the pages were dropped after the change");
+        pages.observed(&file(6, 1), &file(8, 1), true);
+        pages.emptied(Hlc(7));
+        assert!(pages.replied(&file(8, 1)), "the pages were dropped before the change");
+    }
+
+    #[test]
+    fn a_foreign_growth_needs_one_refresh_unless_the_reply_must_not_be_discarded() {
+        let grown = |new: &Attr, is_foreign| {
+            let mut pages = KernelPages::new(&file(1, 100));
+            pages.replied(&file(1, 100));
+            pages.emptied(Hlc(1));
+            pages.observed(&file(1, 100), new, is_foreign);
+            pages
+        };
+        let (longer, private) = (file(2, 200), Attr { mode: 0o600, ..file(2, 200) });
+        for (attr, kind, refresh) in [
+            (longer, ReplyKind::Query, Refresh::Pages),
+            (private, ReplyKind::Query, Refresh::Nothing),
+            (private, ReplyKind::Change, Refresh::Pages),
+            (longer, ReplyKind::Truncation, Refresh::Nothing),
+            (file(2, 50), ReplyKind::Query, Refresh::Nothing),
+        ] {
+            assert_eq!(grown(&attr, true).before_reply(&attr, kind), refresh, "{kind:?}, {attr:?}");
+        }
+        let mut pages = grown(&longer, false);
+        assert_eq!(pages.before_reply(&longer, ReplyKind::Query), Refresh::Pages, "an own commit has revealed it");
+        pages.show_growth(longer.change);
+        assert_eq!(pages.before_reply(&longer, ReplyKind::Query), Refresh::Nothing);
+    }
+
+    #[test]
+    fn a_page_that_may_be_locked_is_not_dropped() {
+        for (written, end) in [(100..4096, 0), (5000..6000, 4096), (4096..8192, 8192), (5000..20_000, 16_384)] {
+            assert_eq!(misplaced_pages(50, &written), 0..end, "{written:?}");
+        }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn only_zeroes_behind_the_end_are_padding() {
+        let kept = |pages: &'static [u8], size| without_padding(Bytes::from_static(pages), 10, size).len();
+        assert_eq!([12, 13, 14, 99].map(|size| kept(b"ab\0\0", size)), [2, 3, 4, 4]);
+        assert_eq!([kept(b"ab\0c", 12), kept(b"\0\0", 5)], [4, 0]);
+    }
+}
