@@ -5,7 +5,7 @@ mod memory;
 #[path = "mounts/page_cache.rs"]
 pub(crate) mod page_cache;
 #[path = "mounts/sizes.rs"]
-mod sizes;
+pub(crate) mod sizes;
 
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{

@@ -2,7 +2,10 @@
 //! read or stored as data.
 
 use super::{SOON, two_mounts};
-use crate::{backup::start_far, mount::page_cache::store_mapped};
+use crate::{
+    backup::start_far,
+    mount::{page_cache::store_mapped, sizes::copied},
+};
 use anyhow::{Result, ensure};
 use fusefs_chaos_tests::{
     replay::{nemesis::pause, proxy::GateMode},
@@ -109,6 +112,27 @@ fn a_slow_read_does_not_expose_the_padding_of_the_last_page() -> Result<()> {
         gate.set(GateMode::Open);
     });
     assert_eq!(&line, b"line\n");
+    Ok(())
+}
+
+/// Checks: SEMANTICS data-under-a-lock.
+#[test]
+fn a_copy_under_a_lock_file_has_what_its_last_holder_appended() -> Result<()> {
+    let (stack, a, b) = two_mounts()?;
+    let (ours, theirs) = (File::create(a.join("lock"))?, File::open(b.join("lock"))?);
+    fs::write(a.join("log"), b"")?;
+    let (log, mut want) = (File::open(a.join("log"))?, Vec::new());
+    for round in 0..20 {
+        let line = vec![b'a' + round; 700];
+        theirs.lock()?;
+        append(&b.join("log"), &line)?;
+        theirs.unlock()?;
+        want.extend(line);
+        ours.lock()?;
+        let copy = copied(&log, &stack.tmp().join("copy"), true)?;
+        ensure!(copy == want, "round {round}: {} of {} bytes", copy.len(), want.len());
+        ours.unlock()?;
+    }
     Ok(())
 }
 

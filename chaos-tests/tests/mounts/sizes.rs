@@ -18,7 +18,7 @@ const SIZES: [usize; 9] = [10, 100, 4096, 4097, 300_000, 5000, 9000, 0, 1];
 const NOW: Timespec = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
 
 /// What a loop of one of the two calls copies from the start of a file.
-pub(super) fn copied(from: &File, to: &Path, by_sendfile: bool) -> Result<Vec<u8>> {
+pub(crate) fn copied(from: &File, to: &Path, by_sendfile: bool) -> Result<Vec<u8>> {
     let (target, mut at) = (File::create(to)?, 0);
     let mut step = || match by_sendfile {
         true => sendfile(&target, from, Some(&mut at), 1 << 20),

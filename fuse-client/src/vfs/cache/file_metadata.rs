@@ -19,9 +19,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Requests for the sizes of spilled files that are sent at a time.
-const SIZE_REQUESTS_MAX: usize = 32;
-/// How long they may take together. A partition that is down must not stop the read-ahead of other files.
+/// Batches of [`fetch_attrs`] that are sent at a time.
+const ATTR_REQUESTS_MAX: usize = 32;
+/// Timeout for the sizes of spilled files. A partition that is down must not stop the read-ahead of other files.
 const SIZES_WAIT: Duration = Duration::from_secs(2);
 
 /// Finds the directory in which a file was last seen.
@@ -62,44 +62,6 @@ impl CachedMetadata {
         Ok((reply, until))
     }
 
-    /// The sizes of those of these files whose partitions reply in time. 1 RPC per 64 files of an inode range.
-    async fn sizes_of(&self, mut inos: Vec<Ino>) -> HashMap<Ino, u64> {
-        inos.sort_unstable();
-        let mut batches: Vec<Vec<Ino>> = Vec::new();
-        for range in inos.chunk_by(|a, b| a.0 / limits::RANGE_INOS == b.0 / limits::RANGE_INOS) {
-            batches.extend(range.chunks(limits::GETATTR_ALSO_MAX).map(<[Ino]>::to_vec));
-        }
-        let (deadline, mut asked, mut sizes) = (Deadline::after(SIZES_WAIT), FuturesUnordered::new(), HashMap::new());
-        while !batches.is_empty() || !asked.is_empty() {
-            while asked.len() < SIZE_REQUESTS_MAX {
-                let Some(batch) = batches.pop() else { break };
-                asked.push(self.attrs_of(batch));
-            }
-            let Some(Some(attrs)) = deadline.wait(asked.next()).await else { break };
-            for attr in attrs {
-                sizes.insert(attr.ino, attr.size);
-            }
-        }
-        sizes
-    }
-
-    /// The attributes that a single partition has of these inodes.
-    async fn attrs_of(&self, mut inos: Vec<Ino>) -> Vec<Attr> {
-        while let Some(ino) = inos.pop() {
-            let read = if inos.is_empty() { Read::GetAttr { ino } } else { Read::GetAttrs { ino, also: inos.clone() } };
-            match self.meta.read(read).await {
-                Ok(ReadReply::Attr(attr)) => return vec![attr],
-                Ok(ReadReply::Attrs { attr, mut others }) => {
-                    others.push(attr);
-                    return others;
-                }
-                Err(FsError::NotFound) => {} // removed since the listing
-                _ => break,                  // the reads of these files report it
-            }
-        }
-        Vec::new()
-    }
-
     /// Attributes after a commit. `alone`: no other client can have changed the file since this one saw it last.
     fn committed(&self, number: u64, attr: Attr, until: u64, alone: bool) -> Attr {
         if self.old.lock().remove(&number) {
@@ -115,6 +77,44 @@ impl CachedMetadata {
         }
         attr
     }
+}
+
+/// The attributes of those inodes whose partitions reply in time. 1 RPC per 64 inodes of an inode range.
+pub(crate) async fn fetch_attrs(meta: &dyn Meta, mut inos: Vec<Ino>, deadline: &Deadline) -> HashMap<Ino, Attr> {
+    inos.sort_unstable();
+    let mut batches: Vec<Vec<Ino>> = Vec::new();
+    for range in inos.chunk_by(|a, b| a.0 / limits::RANGE_INOS == b.0 / limits::RANGE_INOS) {
+        batches.extend(range.chunks(limits::GETATTR_ALSO_MAX).map(<[Ino]>::to_vec));
+    }
+    let (mut asked, mut found) = (FuturesUnordered::new(), HashMap::new());
+    while !batches.is_empty() || !asked.is_empty() {
+        while asked.len() < ATTR_REQUESTS_MAX {
+            let Some(batch) = batches.pop() else { break };
+            asked.push(attrs_of(meta, batch));
+        }
+        let Some(Some(attrs)) = deadline.wait(asked.next()).await else { break };
+        for attr in attrs {
+            found.insert(attr.ino, attr);
+        }
+    }
+    found
+}
+
+/// The attributes that a single partition has of these inodes.
+async fn attrs_of(meta: &dyn Meta, mut inos: Vec<Ino>) -> Vec<Attr> {
+    while let Some(ino) = inos.pop() {
+        let read = if inos.is_empty() { Read::GetAttr { ino } } else { Read::GetAttrs { ino, also: inos.clone() } };
+        match meta.read(read).await {
+            Ok(ReadReply::Attr(attr)) => return vec![attr],
+            Ok(ReadReply::Attrs { attr, mut others }) => {
+                others.push(attr);
+                return others;
+            }
+            Err(FsError::NotFound) => {} // removed since the listing
+            _ => break,                  // the reads of these files report it
+        }
+    }
+    Vec::new()
 }
 
 #[async_trait]
@@ -202,9 +202,9 @@ impl FileMetadata for CachedMetadata {
                 break;
             }
         }
-        let sizes = self.sizes_of(spilled).await;
+        let attrs = fetch_attrs(&*self.meta, spilled, &Deadline::after(SIZES_WAIT)).await;
         let listed = files.into_iter().filter_map(|(name, ino, size)| {
-            Some(ListedFile { name, ino, size: size.or_else(|| sizes.get(&ino).copied())? })
+            Some(ListedFile { name, ino, size: size.or_else(|| attrs.get(&ino).map(|attr| attr.size))? })
         });
         Ok(listed.collect())
     }

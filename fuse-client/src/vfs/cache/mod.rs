@@ -11,7 +11,7 @@ mod set_id;
 
 pub use atimes::AtimePolicy;
 pub(crate) use dcache::KnownName;
-pub(crate) use file_metadata::CachedMetadata;
+pub(crate) use file_metadata::{CachedMetadata, fetch_attrs};
 pub(crate) use ghosts::Ghosts;
 pub(crate) use icache::InodeCache;
 pub(crate) use overlay::overlay;

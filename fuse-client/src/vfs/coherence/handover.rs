@@ -1,31 +1,22 @@
 //! A lock that comes from another mount shows all that its previous holder did (PROTOCOL 38).
 //!
-//! The client discards what it cached before the release, and refreshes the kernel's attributes of open files. The
-//! grant then waits until the kernel's names have expired. Only the first of a series of handovers has to wait.
+//! The client discards what it cached before the release. Open files are not looked up again, so it fetches their
+//! attributes and refreshes the kernel for those that have changed, as an open does. It must not invalidate the others:
+//! the kernel would discard a size that is in flight. The grant then waits until the kernel's names have expired, which
+//! only the first of a series of handovers has to do.
 
-use super::{Coherence, KernelCaches};
-use crate::vfs::{kernel_cache::KERNEL_TICKS, left, ns};
-use fusefs_types::{Attr, Ino};
+use super::{CYCLE_TIMEOUT, Coherence, KernelCaches};
+use crate::vfs::{cache::fetch_attrs, kernel_cache::KERNEL_TICKS, left, ns};
+use fusefs_data_path::Deadline;
+use fusefs_types::{Attr, Ino, hooks::planted};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// How long a handover waits for the kernel to apply a size that it got before locks began to pass.
-const LANDING: Duration = Duration::from_millis(25);
-
 impl Coherence {
-    /// The kernel gets attributes that are valid until then. Returns how long it may keep them.
-    pub(crate) fn attr_ttl(&self, ino: Ino, until: u64) -> Duration {
-        let (is_open, now) = (self.open.has_handle(ino), self.cache.now());
-        let is_kept = self.pages(ino, |pages| {
-            let is_withheld =
-                is_open && pages.validity.settle(now) && self.names.with(|names, _| names.is_uncached(now));
-            if !is_withheld {
-                pages.validity.keep(until);
-            }
-            !is_withheld
-        });
-        // A concurrent handover either revokes them or is seen here.
-        if is_kept != Some(false) && until > self.cache.attr_horizon(now) { left(until, now) } else { Duration::ZERO }
+    /// How long the kernel may keep attributes that are valid until then.
+    pub(crate) fn attr_ttl(&self, until: u64) -> Duration {
+        let now = self.cache.now();
+        if until > self.cache.attr_horizon(now) { left(until, now) } else { Duration::ZERO }
     }
 
     /// A lock that was requested at `sent` is granted with these attributes, and no other session had released one on
@@ -43,25 +34,32 @@ impl Coherence {
         self.cache.void_before(released);
         self.names.with(|names, now| names.stop_caching(now));
         let Some(kernel) = self.channel.get().await else { return };
-        self.revoke_attrs(&*kernel, locked).await;
+        self.revalidate_open_files(&*kernel, locked).await;
         let wait = self.names.with(|names, now| names.handover_wait(released, now));
         if !wait.is_zero() {
             sleep_until(Instant::now() + wait).await;
         }
     }
 
-    /// A lookup brings new attributes, but an open file needs none.
-    async fn revoke_attrs(&self, kernel: &dyn KernelCaches, locked: Ino) {
-        let _turn = self.handover.lock().await;
-        let (mut others, now) = (self.open.inodes(), self.cache.now());
-        others.retain(|ino| *ino != locked);
-        if others.iter().any(|ino| self.pages(*ino, |pages| pages.validity.may_be_landing(now)) == Some(true)) {
-            sleep_until(Instant::now() + LANDING).await;
+    /// 1 RPC per 64 open files, apart from the locked one.
+    async fn revalidate_open_files(&self, kernel: &dyn KernelCaches, locked: Ino) {
+        let (cache, mut files) = (&*self.cache, self.open.inodes());
+        files.retain(|ino| *ino != locked && !planted("handovers-keep-sizes"));
+        let (sent, deadline) = (cache.now(), Deadline::after(Some(CYCLE_TIMEOUT)));
+        let expired = files.iter().copied().filter(|ino| cache.known_attr(*ino, sent).is_none()).collect();
+        let fetched = fetch_attrs(&*cache.meta, expired, &deadline).await;
+        let mut current = Vec::with_capacity(files.len());
+        for ino in files {
+            current.push(match fetched.get(&ino) {
+                Some(attr) => Ok(cache.learn_attr(attr, sent)),
+                None => deadline.wait(cache.attr(ino)).await.and_then(Result::ok).map(|(attr, _)| attr).ok_or(ino),
+            });
         }
-        let expired = now.saturating_sub(ns(KERNEL_TICKS));
-        for ino in others {
-            if self.pages(ino, |pages| pages.validity.revoke(expired)) != Some(false) {
-                kernel.inval_attr(ino).await;
+        for file in current {
+            match file {
+                Ok(attr) => self.revalidate(&attr).await,
+                // Its partition is slow or down. That may delay the next use of this file, but not the lock.
+                Err(ino) => kernel.inval_attr(ino).await,
             }
         }
     }

@@ -106,7 +106,7 @@ impl Coherence {
             names.found(rq.pid, attr.ino, now);
             if trusted.is_some() { names.name_ttl(until.1, now) } else { Duration::ZERO }
         });
-        EntryAnswer { attr, attr_ttl: self.attr_ttl(attr.ino, until.0), entry_ttl }
+        EntryAnswer { attr, attr_ttl: self.attr_ttl(until.0), entry_ttl }
     }
 
     async fn outwait_grace(&self, ino: Ino) {

@@ -40,8 +40,6 @@ pub(crate) struct Coherence {
     /// The first bytes of the reads that have no reply yet.
     pub reads: Arc<WritesUnderWay>,
     revalidations: pages::RevalidationQueue,
-    /// Held during a lock handover: a grant must not overtake a notification on which it relies.
-    handover: tokio::sync::Mutex<()>,
 }
 
 impl Coherence {
@@ -51,8 +49,8 @@ impl Coherence {
         ghosts: Arc<Ghosts>,
         names: Arc<NameTracker>,
     ) -> Coherence {
-        let (writes, reads, revalidations, handover) = Default::default();
-        Coherence { cache, open, ghosts, channel: names.channel.clone(), names, writes, reads, revalidations, handover }
+        let (writes, reads, revalidations) = Default::default();
+        Coherence { cache, open, ghosts, channel: names.channel.clone(), names, writes, reads, revalidations }
     }
 
     /// The transport can send notifications from now on.

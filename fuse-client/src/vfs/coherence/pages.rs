@@ -88,10 +88,7 @@ impl Coherence {
                 self.drop_then_raise(&*kernel, &turn, &newest).await;
                 self.pages(ino, |pages| pages.emptied(newest.change));
             }
-            Refresh::Attributes => {
-                self.pages(ino, |pages| pages.validity.renewed(self.cache.now()));
-                kernel.inval_attr(ino).await;
-            }
+            Refresh::Attributes => kernel.inval_attr(ino).await,
             Refresh::Nothing => {}
         }
         self.pages(ino, |pages| pages.revalidated(&newest));
@@ -220,7 +217,6 @@ impl Coherence {
     /// Carries out [`Refresh::Pages`] for a version that is known before the drop.
     async fn drop_then_raise(&self, kernel: &dyn KernelCaches, turn: &Revalidation, attr: &Attr) {
         let ino = attr.ino;
-        self.pages(ino, |pages| pages.validity.renewed(self.cache.now()));
         kernel.inval_inode(ino).await;
         let _raising = turn.raising.lock().await;
         // A truncation may end at any moment.

@@ -40,7 +40,6 @@
 //!
 //! All times are CLOCK_BOOTTIME nanoseconds.
 
-mod attr_validity;
 mod names;
 mod pages;
 

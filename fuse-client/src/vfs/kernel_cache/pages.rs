@@ -7,7 +7,6 @@
 //! A size that is too large cannot be corrected by a notification (rule 12). Its effects on appends and mappings are
 //! kept out of the stored file by [`misplaced_pages`] and [`without_padding`].
 
-use super::attr_validity::AttrValidity;
 use bytes::Bytes;
 use fusefs_types::{Attr, Hlc, Mode, Time, hooks::planted};
 use std::ops::Range;
@@ -58,7 +57,6 @@ pub(crate) struct KernelPages {
     replied: Option<(u64, Time)>,
     /// Mode, owner and group in the last reply.
     permissions: Option<(Mode, u32, u32)>,
-    pub validity: AttrValidity,
 }
 
 impl KernelPages {
@@ -74,7 +72,6 @@ impl KernelPages {
             size: None,
             replied: None,
             permissions: None,
-            validity: AttrValidity::default(),
         }
     }
 
@@ -82,9 +79,6 @@ impl KernelPages {
     pub(crate) fn observed(&mut self, old: &Attr, new: &Attr, is_foreign: bool) {
         if is_foreign && new.change > old.change {
             (self.changed_elsewhere, self.is_change_unseen) = (new.change, true);
-            if self.size.is_some_and(|size| new.size < size || new.size != old.size) {
-                self.validity.resized();
-            }
         }
         // The reply to an own commit can be the first to show another mount's append.
         if new.size > old.size && (is_foreign || self.may_be_below(new.size)) {

@@ -62,7 +62,7 @@ impl Vfs {
         self.coherence.recall_before_rename(rq, ino).await;
         self.coherence.before_reply(&attr, kind).await;
         self.coherence.replied(&attr, None);
-        Ok(self.coherence.keep_linked(attr, self.coherence.query_ttl(ino, self.coherence.attr_ttl(ino, until))))
+        Ok(self.coherence.keep_linked(attr, self.coherence.query_ttl(ino, self.coherence.attr_ttl(until))))
     }
 
     /// Attributes as the partition has them now, with dirty size and mtime. 1 RPC.
@@ -77,7 +77,7 @@ impl Vfs {
         self.coherence.replied(&shown, name);
         EntryAnswer {
             attr: shown,
-            attr_ttl: self.coherence.attr_ttl(attr.ino, self.cache.attr_until(sent)),
+            attr_ttl: self.coherence.attr_ttl(self.cache.attr_until(sent)),
             entry_ttl: self.coherence.name_ttl(self.cache.entry_until(sent)),
         }
     }
@@ -176,7 +176,7 @@ impl Vfs {
         let shown = overlay(self.cache.inodes.newest(ino).unwrap_or(known), untold);
         self.coherence.before_reply(&shown, ReplyKind::Change).await;
         self.coherence.replied(&shown, None);
-        Some((shown, self.coherence.attr_ttl(ino, until)))
+        Some((shown, self.coherence.attr_ttl(until)))
     }
 
     async fn setattr_now(&self, rq: &Request, ino: Ino, change: Change) -> FsResult<(Attr, Duration)> {
@@ -215,7 +215,7 @@ impl Vfs {
                 }
                 self.coherence.before_reply(&shown, reply_kind(&change)).await;
                 self.coherence.replied(&shown, None);
-                Ok((shown, self.coherence.attr_ttl(ino, self.cache.attr_until(sent))))
+                Ok((shown, self.coherence.attr_ttl(self.cache.attr_until(sent))))
             }
             _ => Err(unexpected("setattr")),
         }

@@ -455,7 +455,7 @@ impl Vfs {
         let (attr, attr_until) = self.cache.known_attr(ino, now).filter(is_usable)?;
         Some(EntryAnswer {
             attr: overlay(attr, untold),
-            attr_ttl: self.coherence.attr_ttl(ino, attr_until),
+            attr_ttl: self.coherence.attr_ttl(attr_until),
             entry_ttl: self.coherence.name_ttl(until),
         })
     }
