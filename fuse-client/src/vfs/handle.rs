@@ -85,16 +85,29 @@ struct OpenHandle {
     is_locked: bool,
 }
 
-impl OpenHandle {
-    /// Whether a new handle must bypass the kernel's page cache. The partition assigns the offsets of appends, so the
-    /// kernel should not place them in its cache. But where one handle bypasses the cache with what makes the file
-    /// longer, another one that reads through it may see zeroes at the end. So these two never meet: appends to a file
-    /// that is read through the cache go through it, too, and a file to which appends bypass it is read past it.
-    fn must_bypass(new: Handle, others: &[OpenHandle]) -> bool {
+/// Which new handles bypass the kernel's page cache. The partition assigns the offsets of appends, so the kernel should
+/// not place them in its cache.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum DirectPolicy {
+    /// Direct writers never meet cached readers, which could see zeroes at the end. Appends to a file that is read
+    /// through the cache go through it too, and a file with a direct writer is read directly.
+    Separate,
+    /// In addition, all appenders are direct, and so are readers that cannot write if the file is shared or has a
+    /// direct writer. This needs a kernel that drops pages before a direct write and can map direct handles.
+    Mixed { is_shared: bool },
+}
+
+impl DirectPolicy {
+    fn is_direct(self, new: Handle, others: &[OpenHandle]) -> bool {
         let is = |direct, what: fn(Handle) -> bool| {
             others.iter().filter_map(|h| Handle::unpack(h.fh)).any(|h| h.is_direct() == direct && what(h))
         };
-        !is(false, Handle::reads) && (new.appends() || (new.reads() && is(true, Handle::writes)))
+        let has_direct_writer = is(true, Handle::writes);
+        match self {
+            DirectPolicy::Mixed { is_shared } if !new.writes() => is_shared || has_direct_writer,
+            DirectPolicy::Mixed { .. } if new.appends() => true,
+            _ => !is(false, Handle::reads) && (new.appends() || (new.reads() && has_direct_writer)),
+        }
     }
 }
 
@@ -271,6 +284,17 @@ impl OpenTable {
     /// Makes the handle of an open that the request `unique` asked for; `was_opening` = [`OpenTable::opening`] was
     /// called. The same request gets the same handle again, also from a later process: a resent open is one open.
     pub fn opened(&self, ino: Ino, flags: i32, unique: u64, was_opening: bool) -> u64 {
+        self.opened_with(ino, flags, unique, was_opening, DirectPolicy::Separate)
+    }
+    /// [`OpenTable::opened`] with a policy.
+    pub(crate) fn opened_with(
+        &self,
+        ino: Ino,
+        flags: i32,
+        unique: u64,
+        was_opening: bool,
+        policy: DirectPolicy,
+    ) -> u64 {
         let s = &mut *self.state.lock();
         let entry = s.open.entry(ino).or_default();
         entry.1 -= u32::from(was_opening && entry.1 > 0);
@@ -279,7 +303,7 @@ impl OpenTable {
         }
         // Numbers of requests are even.
         let mut handle = Handle { flags, kind: HandleKind::File, number: (unique >> 1) as u32 & NUMBER_MASK };
-        handle.set_direct(OpenHandle::must_bypass(handle, &entry.0));
+        handle.set_direct(policy.is_direct(handle, &entry.0));
         while entry.0.iter().any(|h| h.fh == handle.pack()) || s.stale.contains_key(&(ino, handle.pack())) {
             handle.number = handle.number.wrapping_add(1) & NUMBER_MASK;
         }
@@ -326,15 +350,25 @@ impl OpenTable {
     pub fn has_handle(&self, ino: Ino) -> bool {
         self.state.lock().open.get(&ino).is_some_and(|(handles, _)| !handles.is_empty())
     }
+    fn has(&self, ino: Ino, is_one: impl Fn(Handle) -> bool) -> bool {
+        let is_one = |handle: &OpenHandle| Handle::unpack(handle.fh).is_some_and(&is_one);
+        self.state.lock().open.get(&ino).is_some_and(|(handles, _)| handles.iter().any(is_one))
+    }
+    /// Whether the inode is open for reading.
+    pub(crate) fn has_reader(&self, ino: Ino) -> bool {
+        self.has(ino, Handle::reads)
+    }
     /// Whether the inode is open for writing.
     pub(crate) fn has_writer(&self, ino: Ino) -> bool {
-        let writes = |handle: &OpenHandle| Handle::unpack(handle.fh).is_some_and(Handle::writes);
-        self.state.lock().open.get(&ino).is_some_and(|(handles, _)| handles.iter().any(writes))
+        self.has(ino, Handle::writes)
+    }
+    /// Whether a handle writes to the inode past the page cache.
+    pub(crate) fn has_direct_writer(&self, ino: Ino) -> bool {
+        self.has(ino, |handle| handle.writes() && handle.is_direct())
     }
     /// Whether a handle writes to the inode that was opened while it had no set-id bits.
     pub(crate) fn has_plain_writer(&self, ino: Ino) -> bool {
-        let is_one = |handle: &OpenHandle| Handle::unpack(handle.fh).is_some_and(Handle::writes_plain);
-        self.state.lock().open.get(&ino).is_some_and(|(handles, _)| handles.iter().any(is_one))
+        self.has(ino, Handle::writes_plain)
     }
     /// Whether the inode is open. While a create-and-open is under way its inode number is not known yet, so every
     /// answer is "yes" then; [`OpenTable::mistaken`] corrects it.

@@ -353,6 +353,11 @@ impl Vfs {
         self.coherence.connect(caches);
     }
 
+    /// The kernel can map direct handles (DIRECT_IO_ALLOW_MMAP), so shared files may be opened direct.
+    pub fn allow_direct_mappings(&self) {
+        self.coherence.maps_direct.store(true, Ordering::Relaxed);
+    }
+
     /// Nothing was served since then (boot time in ns).
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux resumes a connection
     pub(crate) fn note_pause(&self, began: u64) {

@@ -87,6 +87,8 @@ pub struct Request {
     kill_priv: AtomicBool,
     /// A write of bytes that a process has stored into a mapping, perhaps long ago.
     mapped: AtomicBool,
+    /// A read whose reply goes into the page cache, whatever the mode of its handle.
+    fills_pages: AtomicBool,
     /// An open that the kernel makes by itself, for a call on a file that is open.
     by_descriptor: AtomicBool,
     /// Mutations issued so far; numbers the steps of a plan.
@@ -118,6 +120,13 @@ impl Request {
     }
     pub(super) fn is_mapped(&self) -> bool {
         self.mapped.load(Ordering::Relaxed)
+    }
+    /// The reply to this read goes into the page cache (it lacks FUSE_READ_LOCKOWNER).
+    pub fn set_fills_pages(&self) {
+        self.fills_pages.store(true, Ordering::Relaxed);
+    }
+    pub(super) fn fills_pages(&self) -> bool {
+        self.fills_pages.load(Ordering::Relaxed)
     }
     /// This open has come by a descriptor, and by no name.
     pub fn set_by_descriptor(&self) {

@@ -139,6 +139,8 @@ pub(crate) mod fopen {
     pub(crate) const KEEP_CACHE: u32 = 1 << 1;
 }
 
+/// FUSE_READ_LOCKOWNER, which only direct reads have.
+pub(crate) const READ_LOCKOWNER: u32 = 1 << 1;
 /// FUSE_WRITE_CACHE
 pub(crate) const WRITE_CACHE: u32 = 1 << 0;
 /// FUSE_WRITE_KILL_SUIDGID

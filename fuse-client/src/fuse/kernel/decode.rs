@@ -125,6 +125,8 @@ pub struct ReadIn {
     pub offset: u64,
     /// Bytes of room.
     pub size: u32,
+    /// The reply bypasses the page cache.
+    pub is_direct: bool,
 }
 
 /// Arguments of WRITE.
@@ -446,9 +448,8 @@ fn setattr(mut f: Fields<'_>) -> Result<SetattrIn, MalformedRequest> {
 }
 
 fn read(mut f: Fields<'_>) -> Result<ReadIn, MalformedRequest> {
-    let (fh, offset, size) = (f.u64()?, f.u64()?, f.u32()?);
-    f.skip(4 + 8 + 4 + 4)?;
-    Ok(ReadIn { fh, offset, size })
+    let (fh, offset, size, how, ()) = (f.u64()?, f.u64()?, f.u32()?, f.u32()?, f.skip(8 + 4 + 4)?);
+    Ok(ReadIn { fh, offset, size, is_direct: how & abi::READ_LOCKOWNER != 0 })
 }
 
 fn streams(opcode: u32, mut f: Fields<'_>) -> Result<Op<'_>, MalformedRequest> {

@@ -74,7 +74,7 @@ fn init_in() -> InitIn {
 
 /// Every opcode, with what it must become.
 fn samples() -> Vec<(Vec<u8>, Op<'static>)> {
-    let read = ReadIn { fh: 8, offset: 4096, size: 100 };
+    let read = ReadIn { fh: 8, offset: 4096, size: 100, is_direct: false };
     let l = LockIn { fh: 1, owner: 2, start: 3, end: 4, kind: 1, pid: 9, flock: true };
     let c = CopyIn { from: 2, to_node: 3, to_fh: 4, to: 5, len: 6, wide: false };
     let set = SetattrIn { valid: 0x1ff, size: 10, atime: (-2, 1), mtime: (20, 2), mode: 0o644, uid: 5, gid: 6 };

@@ -28,6 +28,8 @@ const RECORD_VERSION_PORTABLE: u8 = 1;
 const RECORD_HEAD: usize = 4;
 /// Offset of `flags` in `fuse_init_out`.
 const REPLY_FLAGS_AT: usize = 12;
+/// Offset of `flags2`, which has the upper 32 flags.
+const REPLY_FLAGS2_AT: usize = 32;
 const LAYOUT_SETXATTR_EXT: u8 = 1;
 const LAYOUT_POSIX_ACL: u8 = 2;
 const LAYOUT_RESEND: u8 = 4;
@@ -137,6 +139,12 @@ impl Negotiated {
     pub(crate) fn has_local_locks(&self) -> bool {
         let flags = self.reply.get(REPLY_FLAGS_AT..).and_then(<[u8]>::first_chunk);
         flags.is_some_and(|flags| u64::from(u32::from_ne_bytes(*flags)) & LOCKS == 0)
+    }
+
+    /// Whether a direct handle can be mapped shared (Linux 6.6).
+    pub(crate) fn maps_direct_handles(&self) -> bool {
+        let flags = self.reply.get(REPLY_FLAGS2_AT..).and_then(<[u8]>::first_chunk);
+        flags.is_some_and(|flags| (u64::from(u32::from_ne_bytes(*flags)) << 32) & init::DIRECT_IO_ALLOW_MMAP != 0)
     }
 
     /// The whole answer to an INIT that is read (again).
@@ -391,6 +399,16 @@ mod tests {
 
     /// Released clients resume records of version 1 only.
     /// Checks: PROTOCOL 43.
+    #[test]
+    fn the_record_tells_whether_direct_handles_can_be_mapped() {
+        for (offered, maps) in [(u64::MAX, true), (!init::DIRECT_IO_ALLOW_MMAP, false)] {
+            let InitAnswer::Record(record) = negotiate(&ask(offered), InitRequest::from(InitOptions::default())) else {
+                panic!()
+            };
+            assert_eq!(record.open().unwrap().maps_direct_handles(), maps);
+        }
+    }
+
     #[test]
     fn only_a_record_that_older_clients_refuse_leaves_privileges_to_the_client() {
         let negotiated = |offered, portable| {

@@ -92,6 +92,9 @@ pub fn serve(
     if negotiated.clears_privileges {
         vfs.trust_privilege_flags();
     }
+    if negotiated.maps_direct_handles() {
+        vfs.allow_direct_mappings();
+    }
     let link = Arc::new(KernelLink::new(fd));
     let slots = match settings.recovery {
         Recovery::Resend => None,

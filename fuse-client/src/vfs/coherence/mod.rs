@@ -2,6 +2,7 @@
 //! them the events, and does the waiting, the RPCs and the notifications that they ask for.
 
 mod channel;
+mod direct;
 mod handover;
 mod lookups;
 mod name_log;
@@ -23,7 +24,11 @@ use super::{
 };
 use channel::KernelChannel;
 use fusefs_types::{Attr, FileKind, Ino, Name};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
+use tokio::sync::Notify;
 
 /// Bounds each wait for something that may itself be waiting for the caller: a page, a directory's lock or a commit.
 const CYCLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,6 +44,11 @@ pub(crate) struct Coherence {
     pub writes: Arc<WritesUnderWay>,
     /// The first bytes of the reads that have no reply yet.
     pub reads: Arc<WritesUnderWay>,
+    /// Reads that fill pages and are waiting for one of `writes`.
+    held_reads: Arc<WritesUnderWay>,
+    read_held: Notify,
+    /// The kernel can map direct handles.
+    pub maps_direct: AtomicBool,
     revalidations: pages::RevalidationQueue,
 }
 
@@ -49,8 +59,19 @@ impl Coherence {
         ghosts: Arc<Ghosts>,
         names: Arc<NameTracker>,
     ) -> Coherence {
-        let (writes, reads, revalidations) = Default::default();
-        Coherence { cache, open, ghosts, channel: names.channel.clone(), names, writes, reads, revalidations }
+        Coherence {
+            cache,
+            open,
+            ghosts,
+            channel: names.channel.clone(),
+            names,
+            writes: Arc::default(),
+            reads: Arc::default(),
+            held_reads: Arc::default(),
+            read_held: Notify::new(),
+            maps_direct: AtomicBool::new(false),
+            revalidations: Default::default(),
+        }
     }
 
     /// The transport can send notifications from now on.
@@ -73,8 +94,12 @@ impl Coherence {
                 self.ghosts.has_name(attr);
             }
         }
-        let keeps_stale_pages = self.pages(attr.ino, |pages| pages.replied(attr)) == Some(true);
-        if keeps_stale_pages && attr.kind == FileKind::Regular && self.open.has_handle(attr.ino) {
+        let is_open = || attr.kind == FileKind::Regular && self.open.has_handle(attr.ino);
+        let keeps_stale_pages = self.pages(attr.ino, |pages| {
+            pages.is_shared(is_open, self.cache.now()); // so that the period starts with the change
+            pages.replied(attr)
+        });
+        if keeps_stale_pages == Some(true) && is_open() {
             self.channel.drop_pages_later(attr.ino);
         }
     }

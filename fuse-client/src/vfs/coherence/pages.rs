@@ -177,12 +177,17 @@ impl Coherence {
 
     /// Drops the pages of an append that will land before the place where the kernel has cached it. This cannot wait
     /// until it has landed: the journal could forget it before its reply, and a restarted client would repeat it.
-    pub(crate) async fn drop_misplaced(&self, ino: Ino, written: &Range<u64>, end: u64) {
+    /// Returns whether the append is misplaced.
+    pub(crate) async fn drop_misplaced(&self, ino: Ino, written: &Range<u64>, end: u64) -> bool {
+        if written.start <= end {
+            return false;
+        }
         let pages = misplaced_pages(end, written);
         if let Some(kernel) = self.channel.get().await.filter(|_| !pages.is_empty() && !planted("misplaced-appends")) {
             // A read that waits for this write may have locked a page. After the timeout the drop goes on.
             let _ = timeout(CYCLE_TIMEOUT, kernel.inval_pages(ino, pages)).await;
         }
+        true
     }
 
     /// Stores into a mapping are older than the times that are set now, or belong to a lock that is given up now, but

@@ -37,6 +37,8 @@
 //!     truncation blocks (`invalidate_inode_pages2_range`, `fuse_set_nowrite`).
 //! 15. A cached write copies into the pages before it is sent, and is split after a partly filled page that is not up
 //!     to date (`fuse_fill_write_pages`). A direct write is sent whole. A handle's mode is fixed when it is opened.
+//! 16. From Linux 6.6 on, a direct handle can be mapped shared, and a direct write first drops the pages of its range
+//!     (`fuse_direct_io`). Mappings and `sendfile` fill pages even through a direct handle.
 //!
 //! All times are CLOCK_BOOTTIME nanoseconds.
 
@@ -47,7 +49,7 @@ pub(crate) use names::{
     Action, CallOrigin, DirName, GRACE, GivenName, Invalidation, InvalidationProgress, KernelNames, MovedVerdict,
     NameChange, OpenPath, OpenRetry, TICK,
 };
-pub(crate) use pages::{KernelPages, Refresh, ReplyKind, misplaced_pages, starts_page, without_padding};
+pub(crate) use pages::{KernelPages, Refresh, ReplyKind, misplaced_pages, padded_pages, starts_page, without_padding};
 
 use std::time::Duration;
 

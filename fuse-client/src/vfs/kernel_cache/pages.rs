@@ -4,16 +4,22 @@
 //! was known before the drop ([`Refresh::Pages`]). A reply does it in the opposite order (rules 9 and 10), so that
 //! refresh precedes every reply that would show another mount's growth of an open file.
 //!
+//! That still leaves a moment in which a preempted reader sees the zeroes. Only direct handles avoid the pages, so
+//! where the kernel can map them, appenders are direct, and so are new readers of a file that other mounts change.
+//!
 //! A size that is too large cannot be corrected by a notification (rule 12). Its effects on appends and mappings are
 //! kept out of the stored file by [`misplaced_pages`] and [`without_padding`].
 
+use crate::vfs::ns;
 use bytes::Bytes;
 use fusefs_types::{Attr, Hlc, Mode, Time, hooks::planted};
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
 /// The smallest page of Linux.
 const PAGE: u64 = 4096;
 const UNKNOWN: Hlc = Hlc(0);
+/// How long a file counts as shared after another mount has changed it.
+const SHARED: Duration = Duration::from_secs(10);
 
 /// What the kernel must be told before a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +63,11 @@ pub(crate) struct KernelPages {
     replied: Option<(u64, Time)>,
     /// Mode, owner and group in the last reply.
     permissions: Option<(Mode, u32, u32)>,
+    /// Another mount has changed the content since the last call of [`KernelPages::is_shared`].
+    was_written_elsewhere: bool,
+    shared_until: u64,
+    /// The last page may have been filled by a short READ since the last direct append.
+    is_padded: bool,
 }
 
 impl KernelPages {
@@ -72,6 +83,9 @@ impl KernelPages {
             size: None,
             replied: None,
             permissions: None,
+            was_written_elsewhere: false,
+            shared_until: 0,
+            is_padded: false,
         }
     }
 
@@ -79,6 +93,7 @@ impl KernelPages {
     pub(crate) fn observed(&mut self, old: &Attr, new: &Attr, is_foreign: bool) {
         if is_foreign && new.change > old.change {
             (self.changed_elsewhere, self.is_change_unseen) = (new.change, true);
+            self.was_written_elsewhere |= (new.size, new.mtime) != (old.size, old.mtime);
         }
         // The reply to an own commit can be the first to show another mount's append.
         if new.size > old.size && (is_foreign || self.may_be_below(new.size)) {
@@ -99,6 +114,25 @@ impl KernelPages {
     /// A READ reply ends early, at `end`, so the kernel may lower its size.
     pub(crate) fn short_read(&mut self, end: u64) {
         self.size = Some(self.size.unwrap_or(0).min(end));
+    }
+
+    /// A READ that fills pages is about to get a short reply.
+    pub(crate) fn will_be_padded(&mut self) {
+        self.is_padded = true;
+    }
+
+    /// Whether the last page must be dropped before a direct write extends the file. The kernel drops it too, but a
+    /// reader can fetch it again before the write has reached the client.
+    pub(crate) fn take_padded(&mut self) -> bool {
+        std::mem::take(&mut self.is_padded)
+    }
+
+    /// Whether another mount has lately changed the file while it was open here, or while it was shared already.
+    pub(crate) fn is_shared(&mut self, is_open: impl FnOnce() -> bool, now: u64) -> bool {
+        if std::mem::take(&mut self.was_written_elsewhere) && (now < self.shared_until || is_open()) {
+            self.shared_until = now.saturating_add(ns(SHARED));
+        }
+        now < self.shared_until && !planted("caches-shared-files")
     }
 
     /// A notification has raised the size.
@@ -210,6 +244,11 @@ pub(crate) fn misplaced_pages(end: u64, written: &Range<u64>) -> Range<u64> {
     end / PAGE * PAGE..if is_part_of_one { first } else { written.end / PAGE * PAGE }
 }
 
+/// The pages that may hold padding when the file ends at `end` and the kernel sends a direct write for `offset`.
+pub(crate) fn padded_pages(end: u64, offset: u64) -> Range<u64> {
+    end.min(offset) / PAGE * PAGE..(offset / PAGE * PAGE).saturating_add(PAGE)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -280,6 +319,17 @@ mod tests {
         assert_eq!(pages.before_reply(&longer, ReplyKind::Query), Refresh::Pages, "an own commit has revealed it");
         pages.show_growth(longer.change);
         assert_eq!(pages.before_reply(&longer, ReplyKind::Query), Refresh::Nothing);
+    }
+
+    #[test]
+    fn a_file_is_shared_while_foreign_changes_keep_coming_after_one_that_found_it_open() {
+        let mut pages = KernelPages::new(&file(1, 1));
+        let mut change = |version, is_open, now| {
+            pages.observed(&file(version - 1, version - 1), &file(version, version), true);
+            pages.is_shared(|| is_open, now)
+        };
+        assert!(!change(2, false, 0) && change(3, true, 1) && change(4, false, ns(SHARED)));
+        assert!(!change(5, false, 2 * ns(SHARED)));
     }
 
     #[test]

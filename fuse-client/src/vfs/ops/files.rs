@@ -156,7 +156,8 @@ impl Vfs {
         // Bounds how long a reader may go on with an old extent map.
         let (mut attr, _) = self.cache.attr(ino).await?;
         // As late as possible: after a restart of the client the kernel may send the older write behind this read.
-        if !handle.is_direct() && self.coherence.writes.landed(ino, offset..offset.saturating_add(len.into())).await {
+        let is_cached = !handle.is_direct() || rq.fills_pages();
+        if is_cached && self.coherence.await_writes(ino, offset..offset.saturating_add(len.into()), attr.size).await {
             self.gate().await?;
             (attr, _) = self.cache.attr(ino).await?;
         }
@@ -166,7 +167,7 @@ impl Vfs {
             self.data.invalidate(ino);
             bytes = self.data.read_parts(ino, offset, len as usize).await?;
         }
-        if bytes.is_empty() && offset > attr.size && !handle.is_direct() && rq.is_under_way() {
+        if bytes.is_empty() && offset > attr.size && is_cached && rq.is_under_way() {
             self.coherence.await_lower_reads(ino, offset).await;
             bytes = self.data.read_parts(ino, offset, len as usize).await?; // a write may have landed there
         }
@@ -194,7 +195,7 @@ impl Vfs {
     async fn take_write(&self, rq: &Request, file: (Ino, u64), offset: u64, data: Bytes, flags: i32) -> FsResult<u32> {
         let (ino, fh) = file;
         self.gate_change().await?;
-        Handle::unpack(fh).ok_or(FsError::BadHandle)?;
+        let handle = Handle::unpack(fh).ok_or(FsError::BadHandle)?;
         let len = u32::try_from(data.len()).map_err(|_| FsError::Invalid)?;
         if len == 0 {
             return Ok(0);
@@ -206,8 +207,15 @@ impl Vfs {
         // it did not know of.
         let (mut attr, _) = self.cache.attr(ino).await?;
         let cached = is_cached_append(rq, fh, flags).then(|| offset..offset.saturating_add(len.into()));
-        if let Some(written) = cached.as_ref().filter(|written| written.start > attr.size) {
-            self.coherence.drop_misplaced(ino, written, attr.size).await;
+        let extends = flags & libc::O_APPEND != 0 || offset.saturating_add(len.into()) > attr.size;
+        let has_waited = match &cached {
+            Some(written) => self.coherence.drop_misplaced(ino, written, attr.size).await,
+            None if extends && handle.is_direct() && !rq.is_mapped() && !rq.by_handle => {
+                self.coherence.drop_padding(rq, ino, offset, attr.size).await
+            }
+            None => false,
+        };
+        if has_waited {
             self.gate_change().await?;
             (attr, _) = self.cache.attr(ino).await?;
         }

@@ -150,7 +150,8 @@ impl Vfs {
 
     /// Makes the handle of an opened file; `counted` = the table knows of an open under way.
     pub(super) fn opened(&self, rq: &Request, attr: &Attr, flags: i32, keep_cache: bool, counted: bool) -> OpenAnswer {
-        let fh = self.open.opened(attr.ino, Handle::flags_for(flags, is_set_id(attr)), rq.unique, counted);
+        let (flags, policy) = (Handle::flags_for(flags, is_set_id(attr)), self.coherence.direct_policy(attr.ino));
+        let fh = self.open.opened_with(attr.ino, flags, rq.unique, counted, policy);
         OpenAnswer { fh, keep_cache, direct_io: Handle::unpack(fh).is_some_and(Handle::is_direct) }
     }
 

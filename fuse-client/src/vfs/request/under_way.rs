@@ -57,6 +57,11 @@ impl WritesUnderWay {
         WriteUnderWay { all: self.clone(), key }
     }
 
+    /// Whether one of them meets this range now.
+    pub(crate) fn meets(&self, ino: Ino, range: &Range<u64>) -> bool {
+        self.count.load(Ordering::Acquire) > 0 && self.ranges.lock().meets(ino, u64::MAX, range)
+    }
+
     /// Returns when the writes that have come before this call are not under way any more, as far as they meet the
     /// range. What comes later does not hold it up. True if it had to wait.
     pub async fn landed(&self, ino: Ino, range: Range<u64>) -> bool {

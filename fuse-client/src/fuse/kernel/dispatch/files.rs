@@ -29,6 +29,9 @@ pub(super) fn open(server: &Arc<KernelServer>, job: Job, ino: Ino, flags: i32) {
 pub(super) fn read(server: &Arc<KernelServer>, job: Job, ino: Ino, args: ReadIn) {
     let (vfs, rq) = parts(server, &job);
     vfs.read_came(&rq, ino, args.offset);
+    if !args.is_direct {
+        rq.set_fills_pages();
+    }
     let work = async move { vfs.read_parts(&rq, ino, args.fh, args.offset, args.size).await };
     server.run(job, Class::Query, work, |reply, r| match r {
         Ok(data) => reply.parts(&data.parts().map(|part| &part[..]).collect::<Vec<_>>()),
