@@ -4,6 +4,7 @@
 
 mod closes;
 mod growth;
+mod removed;
 mod renames;
 
 use anyhow::{Context, Result, ensure};

@@ -140,6 +140,11 @@ impl DentryCache {
         }
     }
 
+    /// Whether the name led to an inode when it was last seen, however long ago.
+    pub(crate) fn had_target(&self, dir: Ino, name: &Name) -> bool {
+        self.shard(dir).lock().names.peek(&(dir, name.clone())).is_some_and(|dentry| dentry.target.is_some())
+    }
+
     /// Attributes that expire before this time were asked for before the directory's last known change.
     pub(crate) fn news_until(&self, dir: Ino) -> u64 {
         self.shard(dir).lock().dirs.peek(&dir).map_or(0, |d| d.news_until)

@@ -45,6 +45,8 @@ pub(crate) struct MetaCache {
     pub atimes: Arc<Atimes>,
     /// Cached names that expire by this time are not used any more.
     names_void: AtomicU64,
+    /// Cached names of directories and symbolic links that expire by this time are not used any more.
+    paths_void: AtomicU64,
     /// Cached attributes that expire by this time are not used any more.
     attrs_void: AtomicU64,
     pub hits: AtomicU64,
@@ -63,14 +65,35 @@ impl MetaCache {
         let atimes = Arc::new(Atimes::new(atime, meta.clone(), clock.clone(), inodes.clone()));
         let names = Arc::new(DentryCache::new(settings.dentries));
         meta.on_loss(forget_lost(inodes.clone(), names.clone(), &data));
-        let (names_void, attrs_void, hits, misses) = Default::default();
-        MetaCache { settings, meta, data, clock, inodes, names, atimes, names_void, attrs_void, hits, misses }
+        let (names_void, paths_void, attrs_void, hits, misses) = Default::default();
+        MetaCache {
+            settings,
+            meta,
+            data,
+            clock,
+            inodes,
+            names,
+            atimes,
+            names_void,
+            paths_void,
+            attrs_void,
+            hits,
+            misses,
+        }
     }
 
     /// Stops using the names and attributes that were read before this time.
     pub(crate) fn void_before(&self, time: u64) {
         self.names_void.fetch_max(self.entry_until(time), Ordering::SeqCst);
         self.attrs_void.fetch_max(self.attr_until(time), Ordering::SeqCst);
+    }
+
+    /// Stops using the cached names of directories and symbolic links. A call that gets ESTALE has a single retry, and
+    /// any component of its path may be what has changed.
+    pub(crate) fn void_paths(&self) {
+        // The names of a complete directory last as long as its attributes.
+        let now = self.now();
+        self.paths_void.fetch_max(self.entry_until(now).max(self.attr_until(now)), Ordering::SeqCst);
     }
 
     /// The time that cached attributes must outlast to be used now.
@@ -120,7 +143,13 @@ impl MetaCache {
             // A renewed name lasts as long as the attributes of its directory.
             let renews = self.settings.entry_validity >= self.settings.attr_validity;
             let renewed = || if renews { self.names.get_unchanged(dir, name, horizon) } else { None };
-            self.names.get(dir, name, horizon).or_else(renewed)
+            let is_void = |known: &KnownName| match known {
+                KnownName::Is(_, FileKind::Directory | FileKind::Symlink, until) => {
+                    *until <= self.paths_void.load(Ordering::SeqCst)
+                }
+                _ => false,
+            };
+            self.names.get(dir, name, horizon).or_else(renewed).filter(|known| !is_void(known))
         }
     }
 

@@ -100,6 +100,15 @@ impl Coherence {
         true
     }
 
+    /// The error of a lookup or a create whose directory is gone: Stale if a new walk of its path may succeed.
+    pub(crate) fn directory_gone(&self, rq: &Request, dir: Ino) -> FsError {
+        if rq.by_handle || !self.names.with(|names, now| names.refuses_removed(rq.pid, dir, now)) {
+            return FsError::NotFound;
+        }
+        self.cache.void_paths();
+        FsError::Stale
+    }
+
     fn entry(&self, rq: &Request, attr: Attr, trusted: Option<(Ino, &Name)>, until: (u64, u64)) -> EntryAnswer {
         self.replied(&attr, trusted);
         let entry_ttl = self.names.with(|names, now| {

@@ -156,6 +156,7 @@ impl Coherence {
     /// The first try of an open gets ESTALE.
     pub(crate) fn begin_retry(&self, rq: &Request, flags: i32) {
         self.names.with(|names, now| names.begin_retry(rq.caller(), flags, now));
+        self.cache.void_paths();
     }
 
     /// Takes the retry of the caller's open, if there is one.
@@ -225,6 +226,7 @@ impl Coherence {
         let is_open = self.open.has_handle(ino);
         self.names.with(|names, now| names.refuse(rq.pid, ino, name, is_open, now));
         self.cache.expire(ino);
+        self.cache.void_paths();
         FsError::Stale
     }
 }

@@ -11,7 +11,8 @@
 //! 2. OPEN, SETATTR and LINK identify a file by its inode number and carry no name (`fuse_send_open`). Any time can
 //!    pass between the path walk and such a request. A walk through `/proc/PID/fd` sends no LOOKUP at all.
 //! 3. A system call that gets ESTALE is repeated once, and that walk revalidates every dentry (`retry_estale`,
-//!    `do_filp_open`). The application sees a second ESTALE. Calls on descriptors are not repeated.
+//!    `do_filp_open`). The application sees a second ESTALE. Calls on descriptors are not repeated, nor
+//!    are `mkdir`, `mknod`, `symlink` and `link` if the lookup of their new name fails (`filename_create`).
 //! 4. If a revalidation fails or finds another inode, the kernel ignores the error, drops the dentry and sends a second
 //!    LOOKUP (`lookup_fast`, `lookup_slow`).
 //! 5. Invalidating a name needs the lock of its directory (`fuse_reverse_inval_entry`), which the kernel holds during

@@ -12,6 +12,7 @@ mod lookups;
 mod lost;
 mod opens;
 mod pauses;
+mod removed;
 mod renames;
 mod threads;
 
@@ -163,10 +164,10 @@ impl KernelNames {
 
     /// A reply gives the kernel this name of an inode.
     pub(crate) fn give(&mut self, attr: &Attr, (dir, name): (Ino, &Name), now: u64) {
+        let until = self.valid_until(now);
         match attr.kind {
-            FileKind::Directory if attr.nlink > 0 => self.directories.note(attr.ino, dir, name),
+            FileKind::Directory if attr.nlink > 0 => self.directories.note(attr.ino, dir, name, until),
             FileKind::Regular => {
-                let until = self.valid_until(now);
                 self.files.give(attr, (dir, name.clone()), until);
                 if self.has_kernel && self.pauses.watch(until, now) {
                     self.start_ticks();

@@ -7,7 +7,7 @@ use super::{
     coherence::HeldFile,
     unexpected,
 };
-use crate::meta::Settle;
+use crate::{meta::Settle, vfs::request::caller::retries_lookups};
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Ino, Name, limits,
@@ -144,7 +144,7 @@ impl Vfs {
         let begin = || names.with(|names, now| names.begin_lookup(rq.pid, parent, &name, now));
         for _ in 0..LOOKUPS_MAX {
             let is_retry = begin();
-            let found = self.lookup_here(rq, parent, name.clone(), is_retry).await?;
+            let found = self.lookup_here(rq, parent, name.clone()).await?;
             let Lookup::Found(entry) = found else {
                 names.with(|names, now| names.missed(rq.pid, parent, &name, now));
                 return Ok(found);
@@ -161,8 +161,8 @@ impl Vfs {
                 return Ok(Lookup::Found(entry));
             }
         }
-        let is_retry = begin();
-        self.lookup_here(rq, parent, name.clone(), is_retry).await
+        begin();
+        self.lookup_here(rq, parent, name.clone()).await
     }
 
     /// Has the directory's leader find and open what has a name now, so that no round trip of this client lies between
@@ -182,14 +182,12 @@ impl Vfs {
         Ok(Some((self.coherence.give_fresh_name(rq, attr, (parent, name), until).await?, file)))
     }
 
-    async fn lookup_here(&self, rq: &Request, parent: Ino, name: Bytes, is_retry: bool) -> FsResult<Lookup> {
+    async fn lookup_here(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
         self.gate().await?;
         self.access.permit(rq, parent, SEARCH).await?;
         let name = Name::new(name)?;
         let now = self.cache.now();
-        // A second try has no third, and a directory on its path may be what has been replaced.
-        let is_doubted = |known: &KnownName| matches!(known, KnownName::Is(_, FileKind::Directory, _)) && is_retry;
-        let known = self.cache.known_name(parent, &name, now).filter(|known| !is_doubted(known));
+        let known = self.cache.known_name(parent, &name, now);
         match known {
             Some(KnownName::Absent(_)) | None if self.cache.is_surely_absent(parent, &name, now) => {
                 self.cache.hit();
@@ -210,7 +208,20 @@ impl Vfs {
         }
         // A lease delays the changes of other mounts, so a single miss takes none.
         let lease = self.settings.exact_names || matches!(known, Some(KnownName::Absent(_)));
-        self.lookup_remote(rq, parent, &name, lease).await
+        match self.lookup_remote(rq, parent, &name, lease).await {
+            // This may be the revalidation of a dentry. Linux would ignore its error, and look the name up again.
+            Err(FsError::NotFound)
+                if matches!(known, Some(KnownName::Is(..))) || self.cache.names.had_target(parent, &name) =>
+            {
+                self.cache.names.drop_name(parent, &name);
+                Err(FsError::NotFound)
+            }
+            // Otherwise a call that makes the name goes on to its create, which is refused instead.
+            Err(FsError::NotFound) if retries_lookups(rq.thread).await => {
+                Err(self.coherence.directory_gone(rq, parent))
+            }
+            other => other,
+        }
     }
 
     /// Whether cached attributes that are valid until then may be older than this name of their inode. A file that is
@@ -429,7 +440,7 @@ impl Vfs {
         if !entry.entry_ttl.is_zero() || !entry.attr_ttl.is_zero() {
             self.coherence.replied(&entry.attr, Some((page.dir.ino, &name)));
         } else if item.kind == FileKind::Directory {
-            self.coherence.names.with(|names, _| names.directories.note(item.ino, page.dir.ino, &name));
+            self.coherence.names.with(|names, _| names.directories.note(item.ino, page.dir.ino, &name, 0));
         }
     }
 

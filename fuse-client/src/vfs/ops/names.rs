@@ -176,7 +176,7 @@ impl Vfs {
         self.access.permit_names(rq, parent).await?;
         let name = Name::new(name)?;
         let (attr, sent, _) = self.make(rq, parent, &name, NewNode::Directory, mode, true).await?;
-        self.coherence.names.with(|names, _| names.directories.note(attr.ino, parent, &name));
+        self.coherence.names.with(|names, now| names.give(&attr, (parent, &name), now));
         let entry = self.entry(&attr, sent, None);
         // If an earlier process has made the directory, other clients may have made names in it since.
         if !rq.resent {
@@ -269,7 +269,7 @@ impl Vfs {
                     self.cache.names.drop_name(parent, name);
                 }
                 mutation.failed(e);
-                Err(e)
+                Err(if e == FsError::NotFound { self.coherence.directory_gone(rq, parent) } else { e })
             }
         }
     }
@@ -352,6 +352,7 @@ impl Vfs {
                 self.quotas.removed();
                 if directory {
                     self.ghosts.leave_ghost(ino);
+                    self.coherence.names.with(|names, _| names.directories.distrust(ino));
                 }
                 self.coherence.names.with(|names, _| names.files.replace(ino, (parent, &name), None));
                 self.cache.learn_attr(&dir, sent);

@@ -9,36 +9,61 @@ pub(crate) fn belongs_to(thread: u32, process: u32) -> Option<bool> {
     (thread != 0 && threads.exists()).then(|| threads.join(thread.to_string()).exists())
 }
 
-/// The call of a thread that waits for a request, if it is known to change names.
+/// The number of the system call in which a thread waits for a request.
 #[cfg(target_os = "linux")]
-pub(crate) async fn changes_names(thread: u32) -> Option<NameChange> {
+async fn system_call(thread: u32) -> Option<libc::c_long> {
     use tokio::time::{Duration, Instant, sleep_until};
     /// The thread may not have gone to sleep yet.
     const LOOKS: usize = 5;
     for _ in 0..LOOKS {
         let text = std::fs::read_to_string(format!("/proc/{thread}/syscall")).ok()?;
         match text.split_whitespace().next()?.parse::<libc::c_long>() {
-            Ok(libc::SYS_renameat2) => return Some(NameChange::Rename),
-            Ok(libc::SYS_linkat | libc::SYS_mkdirat | libc::SYS_mknodat | libc::SYS_symlinkat | libc::SYS_unlinkat) => {
-                return Some(NameChange::Other);
-            }
-            #[cfg(target_arch = "x86_64")]
-            Ok(libc::SYS_rename | libc::SYS_renameat) => return Some(NameChange::Rename),
-            #[cfg(target_arch = "x86_64")]
-            Ok(libc::SYS_link | libc::SYS_mkdir | libc::SYS_mknod | libc::SYS_symlink | libc::SYS_unlink) => {
-                return Some(NameChange::Other);
-            }
-            #[cfg(target_arch = "aarch64")]
-            Ok(38) => return Some(NameChange::Rename), // renameat, which libc does not name for every target
-            Ok(_) => return None,
+            Ok(call) => return (call >= 0).then_some(call),
             Err(_) => sleep_until(Instant::now() + Duration::from_millis(1)).await,
         }
     }
     None
 }
 
+/// Whether a system call makes a new name without opening it.
+#[cfg(target_os = "linux")]
+fn makes_name(call: libc::c_long) -> bool {
+    #[cfg(target_arch = "x86_64")]
+    if [libc::SYS_link, libc::SYS_mkdir, libc::SYS_mknod, libc::SYS_symlink].contains(&call) {
+        return true;
+    }
+    [libc::SYS_linkat, libc::SYS_mkdirat, libc::SYS_mknodat, libc::SYS_symlinkat].contains(&call)
+}
+
+/// The call of a thread that waits for a request, if it is known to change names.
+#[cfg(target_os = "linux")]
+pub(crate) async fn changes_names(thread: u32) -> Option<NameChange> {
+    match system_call(thread).await? {
+        libc::SYS_renameat2 => Some(NameChange::Rename),
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_rename | libc::SYS_renameat => Some(NameChange::Rename),
+        #[cfg(target_arch = "aarch64")]
+        38 => Some(NameChange::Rename), // renameat, which libc does not name for every target
+        libc::SYS_unlinkat => Some(NameChange::Other),
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_unlink => Some(NameChange::Other),
+        call => makes_name(call).then_some(NameChange::Other),
+    }
+}
+
+/// Whether Linux is known to repeat this thread's call if any of its lookups gets ESTALE.
+#[cfg(target_os = "linux")]
+pub(crate) async fn retries_lookups(thread: u32) -> bool {
+    system_call(thread).await.is_some_and(|call| !makes_name(call) && call != libc::SYS_bind)
+}
+
 /// Other systems have no /proc.
 #[cfg(not(target_os = "linux"))]
 pub(crate) async fn changes_names(_thread: u32) -> Option<NameChange> {
     None
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) async fn retries_lookups(_thread: u32) -> bool {
+    false
 }

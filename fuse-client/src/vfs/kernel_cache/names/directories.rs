@@ -12,15 +12,15 @@ const INODES_PER_DIRECTORY: usize = 8;
 
 /// Each is the inverse of the other.
 struct EntryTables {
-    names: LruCache<Ino, (Ino, Name)>,
+    /// With the end of the name's validity.
+    names: LruCache<Ino, ((Ino, Name), u64)>,
     inodes: HashMap<(Ino, Name), Ino>,
 }
 
 impl EntryTables {
-    fn remove(&mut self, name: &(Ino, Name)) -> Option<Ino> {
+    fn remove(&mut self, name: &(Ino, Name)) -> Option<(Ino, u64)> {
         let ino = self.inodes.remove(name)?;
-        self.names.pop(&ino);
-        Some(ino)
+        self.names.pop(&ino).map(|(_, until)| (ino, until))
     }
 }
 
@@ -37,22 +37,25 @@ impl DirEntries {
         DirEntries { tables, most: DIRECTORIES_MAX.min(inodes / INODES_PER_DIRECTORY) }
     }
 
-    /// The kernel gets this directory under this name.
-    pub(crate) fn note(&mut self, ino: Ino, parent: Ino, name: &Name) {
+    /// The kernel gets this directory under this name, and trusts it until then.
+    pub(crate) fn note(&mut self, ino: Ino, parent: Ino, name: &Name, until: u64) {
         let tables = &mut self.tables;
-        if tables.names.get(&ino).is_some_and(|known| (known.0, &known.1) == (parent, name)) {
+        if let Some((known, trusted)) = tables.names.get_mut(&ino)
+            && (known.0, &known.1) == (parent, name)
+        {
+            *trusted = until.max(*trusted);
             return;
         }
         // A copy, so that it does not keep a whole page of a listing alive.
         let Ok(name) = Name::new(Bytes::copy_from_slice(name.bytes())) else { return };
         let entry = (parent, name);
         tables.remove(&entry);
-        if let Some(old) = tables.names.put(ino, entry.clone()) {
+        if let Some((old, _)) = tables.names.put(ino, (entry.clone(), until)) {
             tables.inodes.remove(&old);
         }
         tables.inodes.insert(entry, ino);
         if tables.names.len() > self.most
-            && let Some((_, oldest)) = tables.names.pop_lru()
+            && let Some((_, (oldest, _))) = tables.names.pop_lru()
         {
             tables.inodes.remove(&oldest);
         }
@@ -63,7 +66,7 @@ impl DirEntries {
         let tables = &mut self.tables;
         let moves = [(tables.remove(from), to), (tables.remove(to).filter(|_| is_exchange), from)];
         for (ino, (parent, name)) in moves {
-            ino.into_iter().for_each(|ino| self.note(ino, *parent, name));
+            ino.into_iter().for_each(|(ino, until)| self.note(ino, *parent, name, until));
         }
     }
 
@@ -74,12 +77,24 @@ impl DirEntries {
 
     /// The kernel's entry of a directory.
     pub(crate) fn of(&self, ino: Ino) -> Option<(Ino, Name)> {
-        self.tables.names.peek(&ino).cloned()
+        self.tables.names.peek(&ino).map(|(entry, _)| entry.clone())
+    }
+
+    /// This mount has removed the directory, so no path leads to it.
+    pub(crate) fn distrust(&mut self, ino: Ino) {
+        if let Some((_, until)) = self.tables.names.peek_mut(&ino) {
+            *until = 0;
+        }
+    }
+
+    /// The end of the validity of a directory's entry.
+    pub(crate) fn trusted_until(&self, ino: Ino) -> Option<u64> {
+        self.tables.names.peek(&ino).map(|(_, until)| *until).filter(|until| *until > 0)
     }
 
     /// The kernel's entry of a directory, if it is not in this parent.
     pub(crate) fn outside(&self, ino: Ino, parent: Ino) -> Option<(Ino, Name)> {
-        self.tables.names.peek(&ino).filter(|(dir, _)| *dir != parent).cloned()
+        self.tables.names.peek(&ino).filter(|((dir, _), _)| *dir != parent).map(|(entry, _)| entry.clone())
     }
 }
 
@@ -91,13 +106,13 @@ mod tests {
     fn an_entry_follows_renames_and_ends_when_another_directory_takes_it() {
         let (mut entries, name) = (DirEntries::new(2 * INODES_PER_DIRECTORY), Name::new("j").unwrap());
         let (first, second) = ((Ino(2), name.clone()), (Ino(3), name.clone()));
-        entries.note(Ino(7), first.0, &name);
+        entries.note(Ino(7), first.0, &name, 0);
         assert_eq!(entries.outside(Ino(7), first.0), None);
         entries.renamed(&first, &second, false);
         assert_eq!(entries.outside(Ino(7), first.0), Some(second.clone()));
-        entries.note(Ino(8), second.0, &name);
+        entries.note(Ino(8), second.0, &name, 0);
         assert_eq!(entries.outside(Ino(7), first.0), None);
-        (10..20).for_each(|n| entries.note(Ino(n), Ino(n + 10), &name));
+        (10..20).for_each(|n| entries.note(Ino(n), Ino(n + 10), &name, 0));
         let tables = &entries.tables;
         assert_eq!((tables.names.len(), tables.inodes.len()), (2, 2));
     }

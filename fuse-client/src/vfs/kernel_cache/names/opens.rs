@@ -76,6 +76,7 @@ impl KernelNames {
         }
         // Other threads may come by that name until the kernel has given it up.
         let expiry = name.and_then(|name| {
+            self.spend_retry(thread, name.0, now);
             self.lost.note(Some(thread), ino, name.clone(), now);
             self.expire(ino, name, true, now)
         });

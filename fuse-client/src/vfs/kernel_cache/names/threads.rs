@@ -84,6 +84,8 @@ pub(super) struct MisplacedEntry {
 pub(super) struct ThreadRecord {
     /// The file that the thread was refused. It has looked nothing up since.
     pub refused_file: Option<Ino>,
+    /// Directories in which it was refused, each with the end of that name's validity.
+    pub refused_directories: Vec<(Ino, u64)>,
     pub open_retry: Expiring<OpenRetry>,
     pub refused_rename: Expiring<RefusedRename>,
     /// With the directory whose lock it needs.
@@ -96,6 +98,7 @@ impl ThreadRecord {
     fn prune(&mut self, now: u64) -> bool {
         let parts = [
             self.refused_file.is_some(),
+            self.refused_directories.iter().any(|(_, until)| now < *until),
             self.open_retry.get(now).is_some(),
             self.refused_rename.get(now).is_some(),
             self.prerequisite.get(now).is_some(),

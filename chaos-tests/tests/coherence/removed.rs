@@ -1,0 +1,73 @@
+//! Directories that another mount has removed, and perhaps made again, while the kernel trusts their names.
+
+use super::two_mounts;
+use anyhow::{Context, Result, ensure};
+use fusefs_chaos_tests::shell::sh;
+use rustix::{
+    fs::{AtFlags, Mode, OFlags, mkdirat, openat, statat},
+    io::Errno,
+};
+use std::{
+    fs::{self, File},
+    os::unix::fs::symlink,
+};
+
+/// Checks: SEMANTICS removed-directories.
+#[test]
+fn a_name_can_be_made_in_a_directory_that_was_made_again() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    for (top, dir) in [("file", "file"), ("nested", "nested/x/y"), ("mkdir", "mkdir"), ("pod", "pod")] {
+        let new = format!("{dir}/new");
+        fs::create_dir_all(a.join(dir))?;
+        ensure!(fs::read_dir(b.join(dir))?.count() == 0);
+        fs::remove_dir_all(a.join(top))?;
+        fs::create_dir_all(a.join(dir))?;
+        match top {
+            "mkdir" => fs::create_dir(b.join(&new)).context(top)?,
+            "pod" => _ = sh(&b, "unshare", &["--pid", "--fork", "touch", &new])?,
+            _ => fs::write(b.join(&new), "").context(top)?,
+        }
+        ensure!(a.join(&new).try_exists()?, "{new} is missing");
+    }
+    Ok(())
+}
+
+/// Checks: SEMANTICS removed-directories.
+#[test]
+fn a_link_that_was_switched_leads_past_the_removed_release() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    for release in ["v1", "v2"] {
+        fs::create_dir(a.join(release))?;
+    }
+    fs::write(a.join("v2/index"), "second")?;
+    symlink("v1", a.join("current"))?;
+    ensure!(fs::read_dir(b.join("current"))?.count() == 0);
+    symlink("v2", a.join("next"))?;
+    fs::rename(a.join("next"), a.join("current"))?;
+    fs::remove_dir(a.join("v1"))?;
+    ensure!(fs::read(b.join("current/index"))? == b"second");
+    Ok(())
+}
+
+/// Checks: SEMANTICS removed-directories.
+#[test]
+fn a_program_in_a_removed_directory_gets_enoent() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    for call in ["stat", "create", "mkdir", "open"] {
+        fs::create_dir(a.join(call))?;
+        fs::write(a.join(call).join("old"), "")?;
+        let (dir, mode) = (File::open(b.join(call))?, Mode::from_raw_mode(0o700));
+        statat(&dir, "old", AtFlags::empty())?;
+        fs::remove_dir_all(a.join(call))?;
+        for _ in 0..2 {
+            let result = match call {
+                "stat" => statat(&dir, "new", AtFlags::empty()).map(drop),
+                "create" => openat(&dir, "new", OFlags::CREATE | OFlags::WRONLY, mode).map(drop),
+                "mkdir" => mkdirat(&dir, "new", mode),
+                _ => openat(&dir, "old", OFlags::RDONLY, mode).map(drop),
+            };
+            assert_eq!(result, Err(Errno::NOENT), "{call}");
+        }
+    }
+    Ok(())
+}
