@@ -1,6 +1,7 @@
 //! A cluster of one partition in this process: what a metanode's leader does, without raft and network. It counts what
 //! it is asked.
 
+use crate::rng::Random;
 use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_data_path::{
@@ -34,8 +35,8 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// Longest that a test with paused time takes by that.
 const TEST_MAX: std::time::Duration = std::time::Duration::from_secs(200);
@@ -47,7 +48,7 @@ pub async fn ends<T>(test: impl Future<Output = T>) -> T {
 
 /// A clock that tests push.
 #[derive(Default)]
-pub struct TestClock(AtomicU64);
+pub struct TestClock(AtomicU64, OnceLock<tokio::time::Instant>);
 
 /// Wall time at boot: 2026.
 const BOOT_WALL_NS: u64 = 1_790_000_000_000_000_000;
@@ -64,6 +65,14 @@ impl TestClock {
     pub fn advance_ms(&self, ms: u64) {
         self.0.fetch_add(ms * 1_000_000, Ordering::SeqCst);
     }
+    /// From now on it also runs with the runtime's clock.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+    pub fn follow_runtime(&self) {
+        self.1.get_or_init(tokio::time::Instant::now);
+    }
+    fn followed_ns(&self) -> u64 {
+        self.1.get().map_or(0, |since| since.elapsed().as_nanos() as u64)
+    }
 }
 
 impl Clock for TestClock {
@@ -72,7 +81,7 @@ impl Clock for TestClock {
     }
     fn boot_ns(&self) -> u64 {
         // Every look takes a microsecond, so that stamps differ.
-        self.0.fetch_add(1000, Ordering::SeqCst)
+        self.0.fetch_add(1000, Ordering::SeqCst) + self.followed_ns()
     }
 }
 
@@ -108,6 +117,8 @@ pub struct Cluster {
     pub rebooted: AtomicBool,
     /// A planted bug: changes of names wait for no lease.
     pub ignores_leases: AtomicBool,
+    /// With it, each request and each reply takes up to 2 ms.
+    pub latency: Mutex<Option<Random>>,
 }
 
 /// The journal in a directory, as a client process begins with it. A new one is made where there is none.
@@ -162,6 +173,7 @@ impl Cluster {
             pace: Mutex::new(DelegationPace { burst: 0, idle_ms: 60_000 }),
             rebooted: AtomicBool::default(),
             ignores_leases: AtomicBool::default(),
+            latency: Mutex::default(),
         })
     }
 
@@ -249,7 +261,8 @@ impl Cluster {
     /// Applies a command, and tells the calls whose turn for a lock has come, as the event stream would.
     fn apply(&self, body: Body) -> CommandOutcome {
         if let Some(change) = NameChange::of(&body).filter(|_| !self.ignores_leases.load(Ordering::Relaxed)) {
-            let (mut state, now_ms) = (self.state.lock(), self.clock.0.load(Ordering::SeqCst) / 1_000_000);
+            let mut state = self.state.lock();
+            let now_ms = (self.clock.0.load(Ordering::SeqCst) + self.clock.followed_ns()) / 1_000_000;
             self.clock.advance_ms(state.leases.begin(&change, now_ms) - now_ms);
             state.leases.end(&change);
         }
@@ -529,13 +542,41 @@ impl FakeMeta {
     pub fn set_lag(&self) {
         self.lag.store(true, Ordering::Relaxed);
     }
+    async fn travel(&self) {
+        let ms = self.cluster.latency.lock().as_mut().map_or(0, |rng| rng.below(3) as u64);
+        if ms > 0 {
+            tokio::time::sleep_until(tokio::time::Instant::now() + std::time::Duration::from_millis(ms)).await;
+        }
+    }
     async fn pass(&self, stuck: impl Fn(&Hold) -> bool) {
+        self.travel().await;
         for _ in 0..if self.lag.load(Ordering::Relaxed) { LAG } else { 0 } {
             tokio::task::yield_now().await;
         }
         let mut held = self.held.subscribe();
         // An error means that this client is gone.
         let _ = held.wait_for(|h| !stuck(h)).await;
+    }
+    fn answer(&self, read: &Read) -> FsResult<ReadReply> {
+        let mut state = self.cluster.state.lock();
+        match *read {
+            Read::GetLock { ino, owner, start, end, write, ask } if ask != LockAsk::Once => {
+                state.ask_for_turn(&WantedLock { ino, session: self.session, owner, start, end, write }, ask)
+            }
+            Read::Lookup { parent, lease: true, .. } => {
+                let now_ms = self.cluster.clock.boot_ns().div_ceil(1_000_000);
+                let mut reply = state.read(self.session, read);
+                if let Ok(ReadReply::Entry { lease_ms, .. }) = &mut reply
+                    && state.leases.is_open(parent, now_ms)
+                    && state.p.may_lease(self.session, parent)
+                {
+                    state.leases.grant(parent, self.session, now_ms + LEASE_MS);
+                    *lease_ms = LEASE_MS as u32;
+                }
+                reply
+            }
+            _ => state.read(self.session, read),
+        }
     }
     fn count(&self, name: &'static str) {
         *self.counts.lock().entry(name).or_insert(0) += 1;
@@ -603,30 +644,12 @@ impl Meta for FakeMeta {
         while self.cluster.call_back(in_the_way) {
             tokio::time::sleep_until(tokio::time::Instant::now() + RETURN_PAUSE).await;
         }
-        let mut state = self.cluster.state.lock();
-        let reply = match read {
-            Read::GetLock { ino, owner, start, end, write, ask } if ask != LockAsk::Once => {
-                state.ask_for_turn(&WantedLock { ino, session: self.session, owner, start, end, write }, ask)
-            }
-            Read::Lookup { parent, lease: true, .. } => {
-                let now_ms = self.cluster.clock.boot_ns().div_ceil(1_000_000);
-                let mut reply = state.read(self.session, &read);
-                if let Ok(ReadReply::Entry { lease_ms, .. }) = &mut reply
-                    && state.leases.is_open(parent, now_ms)
-                    && state.p.may_lease(self.session, parent)
-                {
-                    state.leases.grant(parent, self.session, now_ms + LEASE_MS);
-                    *lease_ms = LEASE_MS as u32;
-                }
-                reply
-            }
-            _ => state.read(self.session, &read),
-        };
-        drop(state);
+        let reply = self.answer(&read);
         if let Read::GetLock { ino, ask: LockAsk::Leaves, .. } = read {
             self.cluster.tell_turns(&[ino]);
         }
         self.cluster.settle();
+        self.travel().await;
         fusefs_meta_client::passes(reply?)
     }
     fn tell_closes(&self) {

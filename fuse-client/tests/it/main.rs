@@ -1,5 +1,7 @@
 //! The vfs on one real partition in this process, and a real mount of the same.
 
+#![recursion_limit = "256"] // the model nests many futures
+
 mod acls;
 mod atimes;
 mod attributes;
@@ -13,6 +15,8 @@ mod interrupts;
 #[cfg(target_os = "linux")]
 mod kmount;
 mod leases;
+#[cfg(target_os = "linux")]
+mod linux;
 mod local;
 mod lock_circles;
 mod locks;

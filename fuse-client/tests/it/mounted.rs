@@ -28,7 +28,7 @@ pub fn needs_fuse() {
 
 /// What speaks with the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Transport {
+pub enum Transport {
     Fuser,
     Resend,
     Slots,
@@ -75,12 +75,12 @@ impl AnyMount {
 }
 
 /// A runtime, a mount of one partition on it, and a directory to mount on.
-struct Rig {
+pub struct Rig {
     transport: Transport,
     mounted: Option<AnyMount>,
-    cluster: Arc<Cluster>,
+    pub cluster: Arc<Cluster>,
     dir: tempfile::TempDir,
-    runtime: tokio::runtime::Runtime,
+    pub runtime: tokio::runtime::Runtime,
     _journal: Option<tempfile::TempDir>,
 }
 
@@ -89,7 +89,7 @@ impl Rig {
         Rig::with(transport, false, |_| {})
     }
     /// `delegates`: the mount answers changes of names by itself.
-    fn with(transport: Transport, delegates: bool, change: impl FnOnce(&mut VfsSettings)) -> Rig {
+    pub fn with(transport: Transport, delegates: bool, change: impl FnOnce(&mut VfsSettings)) -> Rig {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let inside = runtime.enter();
         let cluster = Cluster::new();
@@ -101,7 +101,7 @@ impl Rig {
         let mounted = AnyMount::new(transport, &client, dir.path(), runtime.handle());
         Rig { transport, mounted: Some(mounted), cluster, dir, runtime, _journal }
     }
-    fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         self.dir.path()
     }
     /// A second kernel's view of the same volume.
@@ -119,7 +119,7 @@ impl Rig {
     fn pass(&self) {
         self.cluster.clock.advance_ms(1001);
     }
-    fn unmount(&mut self) {
+    pub fn unmount(&mut self) {
         self.mounted.as_mut().unwrap().unmount().unwrap();
         self.mounted = None;
     }
