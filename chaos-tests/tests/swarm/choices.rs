@@ -43,8 +43,9 @@ choices! {
     Idiom {
         SaveByRename 60, KeepOldCopy 70, RotateLog 50, ClaimJob 50, MoveDirectory 50, LockFile 30, HardLink 30,
         Mapping 50, Overwrite 60, ListAndStat 70, PollForName 70, ShipLogs 80,
+        ShareLog 60, RemakeDirectory 60,
     }
-    Race { Queue 80, Replace 50, Counter 25, Scan 60 }
+    Race { Queue 80, Replace 50, Counter 25, Scan 60, Follow 50 }
     Event {
         KillClient 80, KillKeeper 25, KillSupervisor 25, KillMetanode 40, KillMaster 30, PauseMount 35,
         PauseMetanode 30, PauseStore 30, Cut 35, Snapshot 35, Clone 30, Restore 25, Export 35, Undelete 35,

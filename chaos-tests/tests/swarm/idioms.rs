@@ -6,10 +6,16 @@ use super::{
     oracle::{Oracle, Seat, stem},
     run_log::RunLog,
 };
-use anyhow::{Context, Result};
+use crate::mount::{page_cache::store_mapped, sizes::copied};
+use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::replay::{Rng, nemesis::pause, now_ns};
 use fusefs_types::limits::{INLINE_COMMIT_BYTES_MAX, STAGE_UP_TO_BYTES};
-use std::{collections::VecDeque, fs};
+use std::{
+    collections::VecDeque,
+    fs::{self, File, Permissions},
+    io,
+    os::unix::fs::{FileExt, PermissionsExt},
+};
 
 /// The first one may be paged.
 pub const DIRS: [&str; 3] = ["a", "b", "c"];
@@ -81,6 +87,10 @@ impl Player {
             }
             pause(wait);
         }
+        self.call_now(path, call)
+    }
+
+    fn call_now(&mut self, path: &str, call: Call) -> Result<bool> {
         let (began, syncs) = (now_ns(), self.seat.closes_early || self.rng.chance(20));
         let outcome = call.run(&self.seat.root, path, syncs);
         let (number, ms) = (self.seat.number, (now_ns() - began) / 1_000_000);
@@ -152,6 +162,69 @@ impl Player {
             }
         }
         Ok(())
+    }
+
+    /// The idioms in which one mount changes what another has open or cached.
+    pub fn play_in_pairs(&mut self, seats: &[Seat]) -> Result<()> {
+        // A restarted client does not know the names of directories, and a page fault must not wait for long.
+        if self.oracle.is_disturbed {
+            return Ok(());
+        }
+        // The third mount may run the last release, which gets these wrong.
+        let (first, distance) = (self.rng.below(2) as usize, 1 + self.rng.below(2) as usize);
+        let (user, changer) = (&seats[first], &seats[(first + distance) % 3]);
+        if self.choices.contains(&Idiom::RemakeDirectory.into()) {
+            self.remake_directory(user, changer)?;
+            self.tally.note(Idiom::RemakeDirectory, 1);
+        }
+        if self.choices.contains(&Idiom::ShareLog.into()) {
+            self.share_log(user, changer).with_context(|| self.history('s'))?;
+            self.tally.note(Idiom::ShareLog, 1);
+        }
+        Ok(())
+    }
+
+    fn call_on(&mut self, seat: &Seat, path: &str, call: Call) -> Result<()> {
+        self.seat = seat.clone();
+        self.call_now(path, call).map(drop)
+    }
+
+    fn remake_directory(&mut self, user: &Seat, changer: &Seat) -> Result<()> {
+        let dir = &format!("c/remade{}", self.tally.calls);
+        let (file, line) = (&format!("{dir}/new"), Data { id: self.tally.calls, len: 80 });
+        for (seat, path, call) in [
+            (changer, dir, Call::Mkdir),
+            (user, dir, Call::List),
+            (changer, dir, Call::Rmdir),
+            (changer, dir, Call::Mkdir),
+            (user, file, Call::Write(Writing::Truncating, line)),
+            (user, file, Call::Unlink),
+            (user, dir, Call::Rmdir),
+        ] {
+            self.call_on(seat, path, call)?;
+        }
+        Ok(())
+    }
+
+    /// One mount maps and copies a log that it keeps open, while another appends to it and truncates it.
+    fn share_log(&mut self, user: &Seat, changer: &Seat) -> Result<()> {
+        let (path, id) = (&format!("c/shared{}", self.tally.calls), self.tally.calls);
+        let append = |len| Call::Write(Writing::Appending, Data { id, len });
+        self.call_on(changer, path, append(100))?;
+        let (local, copy) = (self.oracle.local.join(path), tempfile::NamedTempFile::new()?);
+        let log = File::options().read(true).write(true).open(user.root.join(path))?;
+        File::options().write(true).open(&local)?.write_all_at(b"!", 0)?;
+        store_mapped(&log, 0, || {
+            self.call_on(changer, path, append(100)).map_err(io::Error::other)?;
+            log.set_permissions(Permissions::from_mode(0o644))?;
+            log.sync_all() // munmap must not wait: see `write_mapped`
+        })?;
+        for change in [Call::Read, append(5000), Call::Truncate(1000), append(100)] {
+            self.call_on(changer, path, change)?;
+            self.call_on(user, path, Call::Read)?;
+            ensure!(copied(&log, copy.path(), true)? == fs::read(&local)?, "a copy of {path} is wrong");
+        }
+        self.call_on(user, path, Call::Unlink)
     }
 
     /// Waits in vain for a marker beside the file, and reads the file.
@@ -231,7 +304,7 @@ impl Player {
             }
             Idiom::ListAndStat => self.call(&file[..1], Call::List)?,
             Idiom::PollForName => self.poll(file)?,
-            Idiom::ShipLogs => false, // once in a round
+            Idiom::ShipLogs | Idiom::ShareLog | Idiom::RemakeDirectory => false, // once in a round
         })
     }
 

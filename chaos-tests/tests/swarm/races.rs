@@ -25,6 +25,20 @@ const SCAN_PAUSE: Duration = Duration::from_millis(300);
 /// Leaves some CPU to the others.
 const BREATH: Duration = Duration::from_millis(10);
 
+fn log_line(number: u64) -> String {
+    format!("line {number:94}\n")
+}
+
+/// Checks that these bytes are the first lines of a log, and at least so many.
+fn check_log(bytes: &[u8], least: u64) -> Result<()> {
+    let lines: Vec<&[u8]> = bytes.chunks(log_line(0).len()).collect();
+    ensure!(lines.len() as u64 >= least, "{} lines after {least} were appended", lines.len());
+    for (number, line) in (1..).zip(lines) {
+        ensure!(line == log_line(number).as_bytes(), "line {number} is {}", line.escape_ascii());
+    }
+    Ok(())
+}
+
 /// One race in a directory of its own.
 pub struct Contest {
     pub race: Race,
@@ -44,6 +58,7 @@ impl Contest {
         let contest = Contest { race, dir, leader: leader.number, len, made, claimed };
         fs::create_dir_all(contest.path(leader, "queue"))?;
         write(&contest.path(leader, "count"), Writing::Exclusive, b"0", true)?;
+        write(&contest.path(leader, "log"), Writing::Exclusive, b"", true)?;
         write(&contest.path(leader, "lock"), Writing::Exclusive, b"", true)?;
         (0..contest.states()).try_for_each(|id| contest.save(leader, id))?;
         Ok(contest)
@@ -70,6 +85,9 @@ impl Contest {
                 Race::Scan if leads => self.save(seat, next).map(|()| pause(SCAN_PAUSE)).context("saving")?,
                 Race::Scan => self.scan(seat).context("scanning")?,
                 Race::Replace => self.load(seat).context("loading")?,
+                Race::Follow if leads => self.log(seat, next).context("logging")?,
+                Race::Follow if seat.number == 2 => {} // it may run the last release, which shows zeroes
+                Race::Follow => self.follow(seat).context("following")?,
                 Race::Counter if seat.has_local_locks => {}
                 Race::Counter => self.count(seat).context("counting")?,
             }
@@ -139,6 +157,27 @@ impl Contest {
         Ok(())
     }
 
+    fn log(&self, seat: &Seat, number: u64) -> Result<()> {
+        write(&self.path(seat, "log"), Writing::Appending, log_line(number).as_bytes(), seat.closes_early)?;
+        self.made.store(number, SeqCst);
+        Ok(())
+    }
+
+    /// Follows the log for a while, and copies it meanwhile.
+    fn follow(&self, seat: &Seat) -> Result<()> {
+        let (path, copy) = (self.path(seat, "log"), tempfile::NamedTempFile::new()?);
+        let (mut log, mut followed) = (File::open(&path)?, Vec::new());
+        for _ in 0..5 {
+            let least = self.made.load(SeqCst);
+            fs::copy(&path, copy.path())?;
+            check_log(&fs::read(copy.path())?, least).context("a copy")?;
+            log.read_to_end(&mut followed)?;
+            check_log(&followed, least)?;
+            pause(BREATH);
+        }
+        Ok(())
+    }
+
     fn count(&self, seat: &Seat) -> Result<()> {
         let (lock, path) = (open_or_create(&self.path(seat, "lock"))?, self.path(seat, "count"));
         lock.lock()?;
@@ -159,6 +198,7 @@ impl Contest {
             Race::Replace => self.load(seat)?,
             Race::Scan => self.scan(seat)?,
             Race::Counter => self.count(seat)?,
+            Race::Follow => self.follow(seat)?,
         }
         Ok(made)
     }

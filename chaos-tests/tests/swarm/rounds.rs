@@ -22,7 +22,7 @@ use std::{
 };
 
 /// Races of a seed, at most.
-pub const RACES_MAX: usize = 28;
+pub const RACES_MAX: usize = 29;
 /// Further queues while a client is killed. Each has one create in flight, which the kill may hit.
 const MORE_QUEUES: usize = 3;
 /// Rounds without an event, for seeds with events and for those without.
@@ -144,6 +144,7 @@ fn one_round(
             let played = (0..).take_while(|step| *step < steps || !has_struck.load(SeqCst)).try_for_each(|step| {
                 if step == 0 {
                     player.ship_logs(seats)?;
+                    player.play_in_pairs(seats)?;
                 }
                 options[player.step(seats)?].iter().for_each(|option| player.tally.note(*option, 1));
                 Ok(())
