@@ -12,6 +12,10 @@ mod cluster;
 #[allow(dead_code)]
 #[path = "../tests/it/kmount.rs"]
 mod kmount;
+#[cfg(target_os = "linux")]
+#[allow(dead_code)]
+#[path = "../tests/it/rng.rs"]
+mod rng;
 
 #[cfg(target_os = "linux")]
 fn main() {
