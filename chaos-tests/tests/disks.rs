@@ -63,6 +63,15 @@ impl Small {
         sh(&old, "cp", &["-a", ".", &dir.display().to_string()])?;
         Ok(fs::remove_dir_all(old)?)
     }
+
+    /// Moves the data of a stopped server back to the large disk.
+    pub fn give_back(&mut self, dir: &Path) -> Result<()> {
+        let copy = dir.with_extension("old");
+        sh(dir, "cp", &["-a", ".", &copy.display().to_string()])?;
+        umount2(dir, MntFlags::MNT_DETACH)?;
+        self.0.retain(|own| own != dir);
+        Ok(fs::rename(copy, dir)?)
+    }
 }
 
 /// Bytes of the files below a directory whose names end like this.

@@ -7,6 +7,7 @@ pub mod calls;
 pub mod choices;
 mod ending;
 mod events;
+mod full_disk;
 mod idioms;
 mod imports;
 mod oracle;

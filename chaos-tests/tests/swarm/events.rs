@@ -40,6 +40,7 @@ impl Event {
                 | Event::Restore
                 | Event::Export
                 | Event::Undelete
+                | Event::FullDisk
                 | Event::SecondBucket
                 | Event::Eviction
                 | Event::LateReplay
@@ -117,6 +118,7 @@ impl SwarmWorld {
             Event::Undelete => self.undelete()?,
             // The third mount may be of a release that overwrites newer data.
             Event::LateReplay => self.replay_late(seat % 2)?,
+            Event::FullDisk => self.fill_disk(server, seat)?,
             Event::Eviction if self.seats[1].has_local_locks => self.evict(0, rng.chance(30))?,
             // The third mount is the standby.
             Event::Eviction => self.evict(seat % 2, rng.chance(30))?,
