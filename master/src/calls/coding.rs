@@ -9,15 +9,20 @@ use crate::{
 };
 use fusefs_cluster_state::{ClusterCommand, level, store_place, valid};
 use fusefs_data_path::{
+    ObjectStore, StoreError,
     coding::Keyring,
-    object::probe::{read_marker, with_own_region},
+    object::{
+        list_all,
+        probe::{read_marker, with_own_region},
+    },
 };
 use fusefs_types::{
-    FsError, StoreId,
+    FamilyId, FsError, StoreId,
+    backup::ChainId,
     cluster::{CheckDepth, MasterReply, StoreRecord},
     hooks,
 };
-use std::{fmt::Display, path::Path, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, path::Path, time::Duration};
 
 /// How long a store that does not respond may hold up its removal.
 const LEAVE_MAX: Duration = Duration::from_secs(10);
@@ -118,6 +123,25 @@ impl Leading<'_> {
         stored.await.map_err(|e| unusable(store, format!("cannot write its keyring: {e}")))
     }
 
+    /// Whether a restore point of the store has a chain of images of which no object is there.
+    async fn lacks_images(&self, store: StoreId, objects: &dyn ObjectStore) -> Result<bool, StoreError> {
+        let needed = || -> BTreeSet<(FamilyId, ChainId)> {
+            self.view(|s| {
+                let families = s.families().filter(|family| family.store == store);
+                families.flat_map(|family| family.chains().into_iter().map(|chain| (family.id, chain))).collect()
+            })
+        };
+        let mut missing = needed();
+        for family in BTreeSet::from_iter(missing.iter().map(|(family, _)| *family)) {
+            for (key, _) in list_all(objects, &ChainId::all_of(family)).await? {
+                if let Some(chain) = ChainId::of_key(family, &key) {
+                    missing.remove(&(family, chain));
+                }
+            }
+        }
+        Ok(!missing.is_disjoint(&needed())) // points may have expired meanwhile
+    }
+
     /// Replaces a lost keyring before the store's record goes, which is then its last copy.
     pub(super) async fn leave_keyring(&self, store: &StoreRecord) -> HaltResult<()> {
         if store.coding().is_plain() {
@@ -125,6 +149,10 @@ impl Leading<'_> {
         }
         let replace = async {
             let objects = self.stores.open_raw(store).await.map_err(|e| unusable(store, e))?;
+            // A probe writes marker, keyring and catalogs again, also to a wrong disk. It cannot write the images.
+            if self.lacks_images(store.id, &*objects).await.map_err(|e| unusable(store, e))? {
+                return Err(unusable(store, "it lacks some of its restore points, as if it is on another disk"));
+            }
             match keyrings::is_missed(&*objects, &store.coding().keyring).await {
                 Ok(true) => self.store_keyring(store).await,
                 Ok(false) => match keyrings::list(&*objects).await {

@@ -332,3 +332,26 @@ fn a_coded_store_on_an_empty_mount_point_is_not_removed() -> Result<()> {
     fs::rename(&away, &place)?;
     run(&stack, "store remove disk").map(drop)
 }
+
+#[test]
+fn a_probe_on_a_wrong_disk_does_not_let_the_last_keyring_go() -> Result<()> {
+    let ((stack, _gate, keys), disks) = (start(ONE, BOTH, ENV)?, scratch()?);
+    let (place, away) = (disks.path().join("store"), disks.path().join("away"));
+    fs::create_dir(&place)?;
+    run(&stack, &format!("store add disk {} --encrypt first", place.display()))?;
+    for line in ["volume create kept --store disk", "volume set kept --backup 1h", "volume delete kept --yes"] {
+        run(&stack, line)?;
+    }
+    let verify = format!("backup verify {} --key-file {}", place.display(), keys.file("first"));
+    eventually(SOON, || says(&stack, 0, &verify, " 0 damaged").map(|()| true))?;
+    fs::rename(&place, &away)?;
+    fs::remove_dir_all(away.join("fusefs-meta/keys"))?;
+    fs::create_dir(&place)?;
+    stack.fusefs_raw(&["store", "probe", "disk"])?;
+    ensure!(place.join("fusefs-meta/keys").exists(), "the probe has written no keyring");
+    says(&stack, 1, "store remove disk", "as if it is on another disk")?;
+    fs::rename(&place, disks.path().join("wrong"))?;
+    fs::rename(&away, &place)?;
+    eventually(SOON, || run(&stack, "store probe disk").map(|_| true))?;
+    says(&stack, 0, &verify, " 0 damaged")
+}
