@@ -155,3 +155,31 @@ fn an_export_amid_renames_across_partitions_has_each_file_once() -> Result<()> {
         checked
     })
 }
+
+#[test]
+fn a_tar_stream_keeps_holes() -> Result<()> {
+    let (stack, _gate, _) = filled(NO_BACKUPS)?;
+    let make = r#"long=$(printf %0150d 1); truncate -s 8M empty image $long; ln image linked
+        for at in 1 700001 3000001; do seq 30000 | dd of=image seek=$at oflag=seek_bytes conv=notrunc; done
+        echo end >>$long; sync empty image $long"#;
+    sh(stack.at(0), "sh", &["-ec", make])?;
+    let (tree, archive) = (manifest(stack.at(0))?, stack.tmp().join("all.tar"));
+    run(&stack, "snapshot create work all --now")?;
+    let export = format!("backup export {} all -", url(&stack));
+    ensure!(command(&stack, &export).stdout(File::create(&archive)?).status()?.success());
+    ensure!(archive.metadata()?.len() < 4 << 20, "the stream has {} bytes", archive.metadata()?.len());
+    let unpack = "mkdir gnu python; tar -C gnu -xpf all.tar; python3 -m tarfile -e all.tar python; diff -r gnu python";
+    sh(stack.tmp(), "sh", &["-ec", unpack])?;
+    ensure_tree(&stack.tmp().join("gnu"), &tree)
+}
+
+#[test]
+fn a_copy_counts_the_incomplete_point_that_it_has_written() -> Result<()> {
+    let ((stack, _gate, _), second) = (filled(NO_BACKUPS)?, tempfile::tempdir()?);
+    let hurt = write_object(&stack, "hurt")?;
+    run(&stack, "snapshot create work all --now")?;
+    fs::remove_file(hurt)?;
+    let copy = format!("backup copy {} {}", url(&stack), second.path().display());
+    says(&stack, 4, &copy, "work: 0 point(s); ")?;
+    says(&stack, 4, &format!("{copy} --skip-damaged"), "work: 1 point(s), 1 incomplete; ")
+}

@@ -36,6 +36,8 @@ pub struct CopyReport {
     pub volumes: Vec<String>,
     /// Sound points of the catalog that the destination has now; 0 if it was not written.
     pub points: u64,
+    /// Its other points, which lack data.
+    pub incomplete_points: u64,
     /// Objects sent.
     pub objects: u64,
     /// Their bytes.
@@ -50,10 +52,14 @@ pub struct CopyReport {
 
 impl CopyReport {
     fn line(&self) -> String {
-        let CopyReport { volumes, points, objects, bytes, deleted, problems, .. } = self;
+        let CopyReport { volumes, points, incomplete_points, objects, bytes, deleted, problems, .. } = self;
         let failed = if problems.is_empty() { String::new() } else { format!("; FAILED: {}", problems.join("; ")) };
         let (volumes, bytes) = (volumes.join(", "), show::bytes(*bytes));
-        plain(&format!("{volumes}: {points} point(s); {objects} object(s) sent ({bytes}), {deleted} deleted{failed}"))
+        let points = match incomplete_points {
+            0 => format!("{points} point(s)"),
+            _ => format!("{} point(s), {incomplete_points} incomplete", points + incomplete_points),
+        };
+        plain(&format!("{volumes}: {points}; {objects} object(s) sent ({bytes}), {deleted} deleted{failed}"))
     }
 }
 

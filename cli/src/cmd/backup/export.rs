@@ -3,6 +3,7 @@
 mod archive;
 mod attributes;
 mod directory;
+mod sparse;
 mod staging;
 mod tree;
 

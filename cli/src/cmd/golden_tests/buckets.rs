@@ -31,6 +31,7 @@ pub(super) fn of_backups() -> Vec<(&'static str, Value)> {
             serde_json::to_value([CopyReport {
                 volumes: vec![volume()],
                 points: 3,
+                incomplete_points: 0,
                 objects: 12,
                 bytes: 5 << 20,
                 deleted: 2,

@@ -106,7 +106,8 @@ impl FamilyCopy<'_> {
         if catalogs::get(&*self.to.whole, name, before.get(&name).copied().unwrap_or(0)).await? != catalog {
             self.to.whole.put(&name.key(), catalog.into(), PutMode::Any).await?;
         }
-        self.report.points = sound;
+        let points: usize = family.branches.values().map(|branch| branch.points.len()).sum();
+        (self.report.points, self.report.incomplete_points) = (sound, (points as u64).saturating_sub(sound));
         self.report.external_bytes = super::super::imported::warn_of_newest(self.to, &family).await?;
         // A restore that has begun meanwhile may have read an earlier catalog.
         ensure_unowned(self.to).await?;

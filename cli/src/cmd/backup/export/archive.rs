@@ -1,8 +1,11 @@
 //! An export as a pax stream on standard output.
 
-use super::tree::{PointTree, TreeEntry, device};
+use super::{
+    sparse::{BLOCK, HOLES_MIN, SparseMap},
+    tree::{PointTree, TreeEntry, device},
+};
 use anyhow::{Result, ensure};
-use fusefs_types::{FileKind, Ino, Time};
+use fusefs_types::{Attr, FileKind, Ino, Time};
 use std::{
     collections::HashMap,
     fs::File,
@@ -11,8 +14,6 @@ use std::{
     os::fd::AsFd,
 };
 use tar::{Builder, EntryType, Header};
-
-const BLOCK: u64 = 512;
 
 struct TarStream<'a> {
     tree: &'a PointTree<'a>,
@@ -67,32 +68,74 @@ impl TarStream<'_> {
         if attr.nlink > 1 && attr.kind != FileKind::Directory {
             self.linked.entry(attr.ino).or_insert_with(|| entry.path.clone());
         }
-        self.head(entry, kind, link)?;
         if kind == EntryType::Regular {
-            let out = self.out.get_mut();
-            ensure!(self.tree.read(entry, false, |_, bytes| out.write_all(bytes))?, "a file is damaged");
-            out.write_all(&[0; BLOCK as usize][..(attr.size.wrapping_neg() % BLOCK) as usize])?;
+            self.file(entry)?;
+        } else {
+            self.head(entry, (kind, link), None)?;
         }
         self.tree.count(|counts| counts.entries += 1);
         Ok((kind == EntryType::Directory).then_some(()))
     }
 
-    fn head(&mut self, entry: &TreeEntry, kind: EntryType, link: Vec<u8>) -> Result<()> {
+    /// None: the file is written whole.
+    fn sparse_map(&self, attr: &Attr) -> Result<Option<SparseMap>> {
+        if attr.size < HOLES_MIN {
+            return Ok(None);
+        }
+        let (mut map, mut at) = (SparseMap::new(attr.size), 0);
+        while let Some(data) = self.tree.data_from(attr, at)? {
+            at = data.end;
+            map.add(data);
+        }
+        Ok(Some(map).filter(|map| attr.size - map.data_bytes() >= HOLES_MIN))
+    }
+
+    fn file(&mut self, entry: &TreeEntry) -> Result<()> {
+        let map = self.sparse_map(&entry.attr)?;
+        let (bytes, is_sound) = match map {
+            None => {
+                self.head(entry, (EntryType::Regular, Vec::new()), None)?;
+                let out = self.out.get_mut();
+                (entry.attr.size, self.tree.read(entry, false, |_, bytes| out.write_all(bytes))?)
+            }
+            Some(map) => {
+                let (encoded, bytes) = (map.encode(), map.data_bytes());
+                self.head(entry, (EntryType::Regular, Vec::new()), Some(encoded.len() as u64 + bytes))?;
+                let (out, mut ranges) = (self.out.get_mut(), map.ranges.into_iter());
+                out.write_all(&encoded)?;
+                (bytes, self.tree.read_ranges(entry, |_| Ok(ranges.next()), |_, bytes| out.write_all(bytes))?)
+            }
+        };
+        ensure!(is_sound, "a file is damaged");
+        Ok(self.out.get_mut().write_all(&[0; BLOCK as usize][..(bytes.wrapping_neg() % BLOCK) as usize])?)
+    }
+
+    /// `sparse`: the bytes of a sparse file's map and data.
+    fn head(&mut self, entry: &TreeEntry, (kind, link): (EntryType, Vec<u8>), sparse: Option<u64>) -> Result<()> {
         let (attr, mut header) = (&entry.attr, Header::new_ustar());
         header.set_entry_type(kind);
-        header.set_size(if kind == EntryType::Regular { attr.size } else { 0 });
+        header.set_size(if kind == EntryType::Regular { sparse.unwrap_or(attr.size) } else { 0 });
         header.set_mode(attr.mode.into());
         header.set_uid(attr.uid.into());
         header.set_gid(attr.gid.into());
         header.set_mtime(attr.mtime.split().0.max(0).unsigned_abs());
         header.set_device_major(device(attr).0)?;
         header.set_device_minor(device(attr).1)?;
-        fill(&mut header.as_old_mut().name, &entry.path);
+        // A reader that does not know the format must not take the map for the file.
+        let path =
+            sparse.map_or_else(|| entry.path.clone(), |_| format!("./GNUSparseFile.0/{}", attr.ino.0).into_bytes());
+        fill(&mut header.as_old_mut().name, &path);
         fill(&mut header.as_old_mut().linkname, &link);
         header.set_cksum();
         let mut records = vec![("mtime".to_owned(), pax_time(attr.mtime)), ("atime".to_owned(), pax_time(attr.atime))];
-        let names = [("path".to_owned(), entry.path.clone()), ("linkpath".to_owned(), link)];
+        let names = [("path".to_owned(), path), ("linkpath".to_owned(), link)];
         records.extend(names.into_iter().filter(|(_, name)| name.len() > header.as_old().name.len()));
+        if sparse.is_some() {
+            let size = attr.size.to_string();
+            let all =
+                [("major", &b"1"[..]), ("minor", &b"0"[..]), ("name", &entry.path[..]), ("realsize", size.as_bytes())];
+            records.extend(all.map(|(key, value)| (format!("GNU.sparse.{key}"), value.to_vec())));
+        }
         for (name, value) in self.tree.xattrs(attr.ino)? {
             match str::from_utf8(&name).map(|name| name.replace('%', "%25").replace('=', "%3D")) {
                 Ok(name) => records.push((format!("SCHILY.xattr.{name}"), value.to_vec())),

@@ -121,7 +121,7 @@ impl<'a> PointTree<'a> {
     }
 
     /// The next range of a file that is no hole.
-    fn data_from(&self, attr: &Attr, at: u64) -> Result<Option<Range<u64>>> {
+    pub fn data_from(&self, attr: &Attr, at: u64) -> Result<Option<Range<u64>>> {
         let seek = |at, whence| self.runtime.block_on(self.reader.vfs.lseek(&self.request(), attr.ino, at, whence));
         match seek(at, SEEK_DATA) {
             Err(FsError::NoSuchAddress) => Ok(None),
@@ -134,6 +134,18 @@ impl<'a> PointTree<'a> {
         &self,
         entry: &TreeEntry,
         skips_holes: bool,
+        sink: impl FnMut(u64, &[u8]) -> io::Result<()>,
+    ) -> Result<bool> {
+        let attr = &entry.attr;
+        let next = |at: u64| if skips_holes { self.data_from(attr, at) } else { Ok((at == 0).then_some(0..attr.size)) };
+        self.read_ranges(entry, next, sink)
+    }
+
+    /// As [`PointTree::read`], for the ranges that `next` gives. It gets the end of the previous one.
+    pub fn read_ranges(
+        &self,
+        entry: &TreeEntry,
+        mut next: impl FnMut(u64) -> Result<Option<Range<u64>>>,
         mut sink: impl FnMut(u64, &[u8]) -> io::Result<()>,
     ) -> Result<bool> {
         let (vfs, request, attr) = (&self.reader.vfs, self.request(), &entry.attr);
@@ -142,7 +154,7 @@ impl<'a> PointTree<'a> {
         }
         let fh = self.runtime.block_on(vfs.open(&request, attr.ino, libc::O_RDONLY))?.fh;
         let mut copy = || {
-            let mut range = if skips_holes { self.data_from(attr, 0)? } else { Some(0..attr.size) };
+            let mut range = next(0)?;
             while let Some(Range { start, end }) = range {
                 let (len, begun) = ((end - start).min(READ_BYTES), Instant::now());
                 match self.runtime.block_on(vfs.read(&request, attr.ino, fh, start, len as u32)) {
@@ -150,7 +162,7 @@ impl<'a> PointTree<'a> {
                     _ => return self.damaged(entry, begun).map(|()| false),
                 }
                 self.count(|counts| counts.bytes += len);
-                range = if start + len < end { Some(start + len..end) } else { self.data_from(attr, end)? };
+                range = if start + len < end { Some(start + len..end) } else { next(end)? };
             }
             Ok(true)
         };

@@ -1,0 +1,71 @@
+//! The map of a sparse file in a tar stream, in GNU's format 1.0. GNU tar, bsdtar, Python and Go read it.
+
+use std::ops::Range;
+
+/// Bytes of a tar block.
+pub(super) const BLOCK: u64 = 512;
+/// A file with fewer bytes in holes is written whole, which every reader understands.
+pub(super) const HOLES_MIN: u64 = 64 << 10;
+/// Go's reader refuses a map of more than 1 MiB.
+const RANGES_MAX: usize = 25_000;
+
+/// The ranges of a file that the stream has.
+pub(super) struct SparseMap {
+    size: u64,
+    pub ranges: Vec<Range<u64>>,
+    /// Shorter holes are written as zeros. It grows when there are too many ranges.
+    hole_min: u64,
+}
+
+impl SparseMap {
+    pub fn new(size: u64) -> SparseMap {
+        SparseMap { size, ranges: Vec::new(), hole_min: BLOCK }
+    }
+
+    /// Adds data behind all earlier data. Readers disagree about the padding of a range, so each has whole blocks.
+    pub fn add(&mut self, data: Range<u64>) {
+        self.push(data.start / BLOCK * BLOCK..data.end.next_multiple_of(BLOCK).min(self.size));
+        while self.ranges.len() > RANGES_MAX {
+            self.hole_min = self.hole_min.saturating_mul(2);
+            std::mem::take(&mut self.ranges).into_iter().for_each(|range| self.push(range));
+        }
+    }
+
+    fn push(&mut self, range: Range<u64>) {
+        match self.ranges.last_mut() {
+            Some(last) if range.start.saturating_sub(last.end) < self.hole_min => last.end = range.end,
+            _ => self.ranges.push(range),
+        }
+    }
+
+    pub fn data_bytes(&self) -> u64 {
+        self.ranges.iter().map(|range| range.end - range.start).sum()
+    }
+
+    /// What precedes the data. An empty range at the end gives the file its size.
+    pub fn encode(&self) -> Vec<u8> {
+        let lines = self.ranges.iter().map(|range| format!("{}\n{}\n", range.start, range.end - range.start));
+        let mut bytes =
+            format!("{}\n{}{}\n0\n", self.ranges.len() + 1, String::from_iter(lines), self.size).into_bytes();
+        bytes.resize(bytes.len().next_multiple_of(BLOCK as usize), 0);
+        bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_map_stays_small_and_covers_all_data() {
+        let data = Vec::from_iter((0..40_000_u64).map(|n| n * n + 7..n * n + 8));
+        let mut map = SparseMap::new(1 << 40);
+        data.iter().for_each(|range| map.add(range.clone()));
+        assert!((1000..=RANGES_MAX).contains(&map.ranges.len()) && map.encode().len() < 1 << 20);
+        assert!(map.ranges.iter().all(|range| (range.start | range.end).is_multiple_of(BLOCK)));
+        for range in data {
+            let at = map.ranges.partition_point(|found| found.end < range.end);
+            assert!(map.ranges[at].start <= range.start, "{range:?}");
+        }
+    }
+}
