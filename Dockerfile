@@ -15,13 +15,16 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
+# For `fusefs --version`, since the context has no Git repository.
+ARG FUSEFS_COMMIT
 # The caches keep crates and objects between builds; the binary is copied out of them. It is the one of the packages. The
 # time is that of the files in these packages, which stay behind: the sources come without their commit.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target,sharing=locked \
     SOURCE_DATE_EPOCH=$(date +%s) cargo run --locked -p fusefs-xtask -- dist \
  && mkdir /out \
- && cp target/dist/fusefs target/dist/fusefs.debug /out/
+ && cp target/dist/fusefs target/dist/fusefs.debug target/dist/THIRD-PARTY-NOTICES /out/ \
+ && cp LICENSE /out/copyright
 
 FROM scratch AS debug
 COPY --from=build /out/fusefs.debug /
@@ -34,6 +37,7 @@ RUN --mount=source=deploy/image/prepare,target=/prepare \
  && rm -rf /var/lib/apt/lists/* \
  && sh -e /prepare
 COPY --from=build /out/fusefs /usr/local/bin/fusefs
+COPY --from=build /out/copyright /out/THIRD-PARTY-NOTICES /usr/share/doc/fusefs/
 USER 65532:65532
 ENTRYPOINT ["/usr/local/bin/fusefs"]
 CMD ["--help"]

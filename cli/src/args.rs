@@ -73,9 +73,11 @@ use clap::{Args, Parser, Subcommand};
 use fusefs_types::{FsError, Mode, hooks::HOOKS, units};
 use std::{ffi::OsString, path::PathBuf};
 
-/// Says whether tests can change this build from outside: no release may be one.
-const VERSION: &str =
-    if HOOKS { concat!(env!("CARGO_PKG_VERSION"), " with test hooks") } else { env!("CARGO_PKG_VERSION") };
+/// Names a release's commit, and says whether tests can change this build from outside: no release may be one.
+const VERSION: &str = match HOOKS {
+    true => concat!(env!("CARGO_PKG_VERSION"), env!("FUSEFS_BUILD"), " with test hooks"),
+    false => concat!(env!("CARGO_PKG_VERSION"), env!("FUSEFS_BUILD")),
+};
 
 /// In `fusefs --help` and in the manual.
 const EXIT_CODES: &str = "Exit codes:

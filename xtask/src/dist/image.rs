@@ -1,7 +1,7 @@
 //! `cargo xtask image` makes the container image without a daemon: a Debian from `mmdebstrap`, prepared as in the
 //! Dockerfile. The archive has an OCI layout and Docker's manifest, for `ctr images import`, skopeo and `docker load`.
 
-use super::{checksums, epoch, output, sums::sha256, version};
+use super::{DOCUMENTS, checksums, epoch, notices, output, sums::sha256, version};
 use crate::USAGE;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
@@ -61,7 +61,10 @@ fn root_file_system(root: &Path, program: &Path, work: &Path, epoch: &str) -> Re
     // Hooks name these by relative paths, which need no quoting.
     fs::copy(program, work.join("fusefs"))?;
     fs::copy(root.join("deploy/image/prepare"), work.join("prepare"))?;
+    fs::copy(root.join("LICENSE"), work.join("copyright"))?;
+    fs::write(work.join(notices::FILE), notices::text(root, None)?)?;
     let hooks = [
+        format!(r#"install -D -m 644 -t "$1/{DOCUMENTS}" copyright {}"#, notices::FILE),
         format!("upload fusefs {PROGRAM}"),
         "upload prepare /prepare".into(),
         format!(r#"chroot "$1" sh -ec 'sh -e /prepare; chmod 755 {PROGRAM}; {PROGRAM} --version'"#),

@@ -5,11 +5,12 @@ use anyhow::Result;
 use std::{env, fs, path::Path, process::Command};
 
 /// The program stays as the linker has signed it.
-pub(super) fn archive(root: &Path, program: &Path, out: &Path, version: &str) -> Result<()> {
+pub(super) fn archive(root: &Path, (program, notices): (&Path, &str), out: &Path, version: &str) -> Result<()> {
     let (name, work) = (format!("fusefs-{version}-{}-macos", env::consts::ARCH), tempfile::tempdir()?);
     let tree = work.path().join(&name);
     [&tree, out].into_iter().try_for_each(fs::create_dir_all)?;
     fs::copy(program, tree.join("fusefs"))?;
+    fs::write(tree.join(super::notices::FILE), notices)?;
     for document in ["LICENSE", "CHANGELOG.md"] {
         fs::copy(root.join(document), tree.join(document))?;
     }
@@ -27,8 +28,9 @@ mod tests {
     #[test]
     fn the_archive_has_a_checksum_and_a_program_that_runs() {
         let out = tempfile::tempdir().unwrap();
-        archive(&crate::root(), Path::new("/bin/sh"), out.path(), "1.2.3").unwrap();
-        let script = "sha256sum --quiet -c SHA256SUMS; tar -xf *.tar.gz; fusefs-1.2.3-*-macos/fusefs -c 'echo runs'";
+        archive(&crate::root(), (Path::new("/bin/sh"), "notices"), out.path(), "1.2.3").unwrap();
+        let script = "sha256sum --quiet -c SHA256SUMS; tar -xf *.tar.gz; test -s */THIRD-PARTY-NOTICES; \
+                      fusefs-1.2.3-*-macos/fusefs -c 'echo runs'";
         assert_eq!(output(Command::new("sh").args(["-ec", script]).current_dir(&out)).unwrap(), "runs\n");
     }
 }

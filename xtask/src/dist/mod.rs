@@ -5,6 +5,7 @@
 pub mod chart;
 pub mod image;
 mod mac;
+mod notices;
 pub mod release;
 mod sbom;
 mod sums;
@@ -69,14 +70,16 @@ pub fn make(root: &Path, words: impl Iterator<Item = String>) -> Result<()> {
     };
     let (said, wanted) = (output(Command::new(&built).arg("--version"))?, format!("fusefs {version}"));
     // Tests make a package of a program with their hooks.
-    let fits = if binary.is_some() { said.starts_with(&wanted) } else { said.trim_end() == wanted };
+    let is_release = said.trim_end().split(" (").next() == Some(&wanted) && !said.contains("test hooks");
+    let fits = if binary.is_some() { said.starts_with(&wanted) } else { is_release };
     ensure!(fits, "{} is `{}`, and not `{wanted}`", built.display(), said.trim_end());
 
     if out.exists() {
         fs::remove_dir_all(&out).with_context(|| out.display().to_string())?;
     }
+    let notices = notices::text(root, triple.as_deref())?;
     if cfg!(target_os = "macos") {
-        return mac::archive(root, &built, &out, &version);
+        return mac::archive(root, (&built, &notices), &out, &version);
     }
     output(Command::new(root.join("scripts/split-debug")).args([&built, &out]))?;
     let program = out.join("fusefs");
@@ -88,6 +91,7 @@ pub fn make(root: &Path, words: impl Iterator<Item = String>) -> Result<()> {
     let tree = out.join(&name);
     fill(root, &tree, &program)?;
     fs::copy(&bill, tree.join(DOCUMENTS).join("sbom.cdx.json"))?;
+    [out.clone(), tree.join(DOCUMENTS)].iter().try_for_each(|dir| fs::write(dir.join(notices::FILE), &notices))?;
     output(Command::new("chmod").args(["-R", "u=rwX,go=rX,a-s"]).arg(&tree))?;
     archive(&out, &name, &epoch)?;
     let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;

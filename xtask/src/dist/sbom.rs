@@ -38,7 +38,7 @@ pub fn bill(tree: &str, lock: &str) -> Result<String> {
 }
 
 /// Depth, name, version and licence in a line. `(*)` at its end: what the package uses was printed before.
-fn part(line: &str) -> Option<(usize, &str, &str, &str)> {
+pub(super) fn part(line: &str) -> Option<(usize, &str, &str, &str)> {
     let (package, licence) = line.split_once('\t')?;
     let (depth, package) = package.split_at(package.find(|c: char| !c.is_ascii_digit())?);
     let mut words = package.split(' ');
