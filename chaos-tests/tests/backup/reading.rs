@@ -165,7 +165,8 @@ fn a_tar_stream_keeps_holes() -> Result<()> {
     sh(stack.at(0), "sh", &["-ec", make])?;
     let (tree, archive) = (manifest(stack.at(0))?, stack.tmp().join("all.tar"));
     run(&stack, "snapshot create work all --now")?;
-    let export = format!("backup export {} all -", url(&stack));
+    // Options may stand between the words.
+    let export = format!("backup export {} --region us-east-1 all --log warn -", url(&stack));
     ensure!(command(&stack, &export).stdout(File::create(&archive)?).status()?.success());
     ensure!(archive.metadata()?.len() < 4 << 20, "the stream has {} bytes", archive.metadata()?.len());
     let unpack = "mkdir gnu python; tar -C gnu -xpf all.tar; python3 -m tarfile -e all.tar python; diff -r gnu python";
@@ -179,7 +180,7 @@ fn a_copy_counts_the_incomplete_point_that_it_has_written() -> Result<()> {
     let hurt = write_object(&stack, "hurt")?;
     run(&stack, "snapshot create work all --now")?;
     fs::remove_file(hurt)?;
-    let copy = format!("backup copy {} {}", url(&stack), second.path().display());
+    let copy = format!("backup copy {} --region us-east-1 {}", url(&stack), second.path().display());
     says(&stack, 4, &copy, "work: 0 point(s); ")?;
     says(&stack, 4, &format!("{copy} --skip-damaged"), "work: 1 point(s), 1 incomplete; ")
 }

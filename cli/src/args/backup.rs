@@ -106,7 +106,7 @@ pub struct PointArgs {
     ///
     /// A point is VOLUME for its newest, VOLUME@NUMBER or SNAPSHOT; /PATH may follow. Without a URL, the cluster names
     /// the bucket and its keys, and keeps the point while it is read.
-    #[arg(required = true, num_args = 2..=3, value_name = "ARG")]
+    #[arg(required = true, value_name = "ARG")]
     pub words: Vec<OsString>,
     /// Family, if several volumes have had the name.
     #[arg(long, value_parser = family)]
@@ -126,7 +126,7 @@ pub struct CopyArgs {
     ///
     /// Each is a bucket's URL or an absolute path. Keys come from the standard AWS credential chain; for the
     /// destination, DESTINATION_ACCESS_KEY_ID and DESTINATION_SECRET_ACCESS_KEY override it.
-    #[arg(required = true, num_args = 1..=2, value_name = "URL")]
+    #[arg(required = true, value_name = "URL")]
     pub urls: Vec<String>,
     /// Copy a volume although its newest point lacks file data.
     #[arg(long)]

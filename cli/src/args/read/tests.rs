@@ -60,7 +60,8 @@ fn lines_with_a_cluster(at: &Command, words: &[String], out: &mut Vec<Vec<String
     };
     // `quota set` needs one of two limits.
     let needed = at.get_arguments().filter(|a| a.is_required_set() || a.get_id() == "bytes");
-    let needed = needed.flat_map(|a| std::iter::repeat_n(a, a.get_num_args().map_or(1, |n| n.min_values().max(1))));
+    let least = |a: &clap::Arg| a.get_num_args().map_or(1, |n| n.min_values().max(1));
+    let needed = needed.flat_map(|a| std::iter::repeat_n(a, if a.get_id() == "words" { 2 } else { least(a) }));
     let needed = needed.map(|a| a.get_long().map_or_else(|| value(a), |long| format!("--{long}={}", value(a))));
     out.push(words.iter().cloned().chain(needed).chain(["--master=a".to_owned()]).collect());
 }

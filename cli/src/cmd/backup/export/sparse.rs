@@ -58,10 +58,10 @@ mod tests {
 
     #[test]
     fn a_map_stays_small_and_covers_all_data() {
-        let data = Vec::from_iter((0..40_000_u64).map(|n| n * n + 7..n * n + 8));
+        let data = Vec::from_iter((0..60_000_u64).map(|n| n / 4 * 1_048_576 + n % 4 * 4096 + 7).map(|at| at..at + 1));
         let mut map = SparseMap::new(1 << 40);
         data.iter().for_each(|range| map.add(range.clone()));
-        assert!((1000..=RANGES_MAX).contains(&map.ranges.len()) && map.encode().len() < 1 << 20);
+        assert!(map.ranges.len() == 15_000 && map.encode().len() < 1 << 20);
         assert!(map.ranges.iter().all(|range| (range.start | range.end).is_multiple_of(BLOCK)));
         for range in data {
             let at = map.ranges.partition_point(|found| found.end < range.end);
