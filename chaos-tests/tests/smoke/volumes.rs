@@ -40,9 +40,15 @@ fn a_removed_file_returns_from_the_trash_after_kills() -> Result<()> {
 fn an_imported_file_is_edited_through_a_kill_and_its_source_stays() -> Result<()> {
     let (stack, dir, mut data) = (two_mounts(SINGLE, "")?, scratch()?, random(4, 1 << 20));
     let object = dir.path().join(BUCKET).join("d/object");
-    fs::create_dir_all(dir.path().join(BUCKET).join("d"))?;
-    fs::write(&object, &data)?;
+    fs::create_dir(dir.path().join(BUCKET))?;
+    fs::write(dir.path().join("body"), &data)?;
     let source = versitygw::start(dir.path())?;
+    let put = format!(
+        "curl -sSf --noproxy '*' --aws-sigv4 aws:amz:us-east-1:s3 -u {}:{} -X PUT -H content-type:a/b \
+         -H x-amz-content-sha256:UNSIGNED-PAYLOAD --data-binary @body {}/{BUCKET}/d/object",
+        source.access_key, source.secret_key, source.endpoint
+    );
+    sh(dir.path(), "sh", &["-c", &put])?;
     run(&stack, &format!("source add lake {}/{BUCKET}", source.endpoint))?;
     ensure!(json(&stack, "import lake work")?["created"] == 1);
     let mut application = Application::start(stack.at(0))?;
