@@ -128,7 +128,13 @@ impl Leading<'_> {
         let needed = || -> BTreeSet<(FamilyId, ChainId)> {
             self.view(|s| {
                 let families = s.families().filter(|family| family.store == store);
-                families.flat_map(|family| family.chains().into_iter().map(|chain| (family.id, chain))).collect()
+                let mut all = BTreeSet::new();
+                for family in families {
+                    // The ledger of a volume without objects has no page.
+                    let chains = &family.chains() - &BTreeSet::from_iter(family.ledger_chains());
+                    all.extend(chains.into_iter().map(|chain| (family.id, chain)));
+                }
+                all
             })
         };
         let mut missing = needed();

@@ -345,13 +345,16 @@ fn a_probe_on_a_wrong_disk_does_not_let_the_last_keyring_go() -> Result<()> {
     let verify = format!("backup verify {} --key-file {}", place.display(), keys.file("first"));
     eventually(SOON, || says(&stack, 0, &verify, " 0 damaged").map(|()| true))?;
     fs::rename(&place, &away)?;
+    fs::create_dir_all(&place)?; // an upload may have made it again
     fs::remove_dir_all(away.join("fusefs-meta/keys"))?;
-    fs::create_dir(&place)?;
     stack.fusefs_raw(&["store", "probe", "disk"])?;
     ensure!(place.join("fusefs-meta/keys").exists(), "the probe has written no keyring");
     says(&stack, 1, "store remove disk", "as if it is on another disk")?;
     fs::rename(&place, disks.path().join("wrong"))?;
     fs::rename(&away, &place)?;
-    eventually(SOON, || run(&stack, "store probe disk").map(|_| true))?;
+    // The deletion may have written its last images to the wrong disk.
+    let merge = "if [ -d wrong/fusefs-meta/images ]; then cp -a wrong/fusefs-meta/images store/fusefs-meta; fi";
+    fusefs_chaos_tests::shell::sh(disks.path(), "sh", &["-ec", merge])?;
+    eventually(SOON, || run(&stack, "store remove disk").map(|_| true))?;
     says(&stack, 0, &verify, " 0 damaged")
 }
