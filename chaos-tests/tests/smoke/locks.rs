@@ -18,7 +18,7 @@ fn a_lock_excludes_other_mounts_through_kills_and_passes_on_its_data() -> Result
     ensure!(waiter.tries(TRY_LOCK)? == "EAGAIN", "two mounts hold one flock");
     ensure!(waiter.tries("lockf(data, LOCK_EX | LOCK_NB, 5, 9)")? == "EAGAIN", "two mounts hold one byte");
     waiter.does("lockf(data, LOCK_EX | LOCK_NB, 5, 10)")?;
-    holder.does("flock(lock, LOCK_UN)")?;
+    holder.does("fsync(data); flock(lock, LOCK_UN)")?;
     waiter.does(TRY_LOCK)?;
     waiter.does("assert pread(data, 9, 0) == b'first'")
 }
