@@ -123,7 +123,12 @@ impl Coherence {
     /// [`Coherence::check_name_of`] for the source of a link. Its retry is recognized by the `target`.
     pub(crate) async fn check_link(&self, rq: &Request, ino: Ino, target: DirName) -> FsResult<()> {
         let (link, is_open) = ((rq.pid, target), self.open.has_handle(ino));
-        let is_untracked = self.cache.inodes.newest(ino).is_some_and(|attr| attr.kind != FileKind::Regular);
+        // A rename records a name for any kind of inode, and that record can outlast the cached attributes.
+        let attr = match self.cache.inodes.newest(ino) {
+            Some(attr) => Some(attr),
+            None => self.cache.attr(ino).await.ok().map(|(attr, _)| attr),
+        };
+        let is_untracked = attr.is_some_and(|attr| attr.kind != FileKind::Regular);
         if self.names.with(|names, now| names.is_link_retry(&link, ino, is_open, now)) || is_untracked {
             return Ok(());
         }
