@@ -16,7 +16,7 @@ pub fn variable(name: &str) -> Option<OsString> {
 /// Whether a test plants this bug in the process: `FUSEFS_PLANT` is a list of bugs with commas.
 #[inline(always)]
 pub fn planted(bug: &str) -> bool {
-    variable("FUSEFS_PLANT").is_some_and(|list| list.to_string_lossy().split(',').any(|b| b == bug))
+    HOOKS && variable("FUSEFS_PLANT").is_some_and(|list| list.to_string_lossy().split(',').any(|b| b == bug))
 }
 
 /// What a test can set in a value of the product.
