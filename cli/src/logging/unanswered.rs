@@ -7,7 +7,7 @@ use tracing_subscriber::{Layer, layer::Context};
 
 /// The filter that asks for raft's own errors only.
 const OWN_ERRORS: &str = "openraft=error";
-/// Module and text of errors that only say that another server did not answer (openraft 0.9.25).
+/// Module and text of errors that only say that another server did not answer (openraft 0.9.26).
 const UNANSWERED: &[(&str, &str)] = &[
     ("openraft::replication", "RPCError"),
     ("openraft::core::raft_core", "timeout"),

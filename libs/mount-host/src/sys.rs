@@ -67,8 +67,8 @@ pub fn connect_to(path: &Path) -> io::Result<OwnedFd> {
 
 /// The next connection of a listener; None when no process waits.
 pub fn accept(listener: BorrowedFd<'_>) -> io::Result<Option<OwnedFd>> {
-    match accept4(listener.as_raw_fd(), SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK) {
-        Ok(fd) => Ok(Some(own(fd))),
+    match accept4(listener, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK) {
+        Ok(fd) => Ok(Some(fd)),
         Err(nix::errno::Errno::EAGAIN | nix::errno::Errno::ECONNABORTED | nix::errno::Errno::EINTR) => Ok(None),
         Err(e) => Err(e.into()),
     }
