@@ -131,6 +131,7 @@ impl MountTokens {
     }
 
     /// Whether the masters say that a volume is deleted. With the right of a node, only its number can be asked for.
+    /// Older masters never reply NotFound to that, so the cache of a deleted volume then stays until it is evicted.
     pub(super) async fn is_deleted(&self, name: &VolumeName, number: VolumeId) -> bool {
         if access_words(&self.own.present()).is_some() {
             return self.masters.publications(Some(number)).await.is_err_and(|r| r.error == FsError::NotFound);

@@ -1,5 +1,6 @@
 //! The names of files that the kernel was given last, for the next client process. The kernel trusts them across a
-//! restart, and an open by one of them must still be checked.
+//! restart, and an open by one of them must still be checked. An open by a name that the ring has dropped, or that a
+//! client of release 9895f1cd or earlier gave out, is not checked.
 //!
 //! A ring of records in the table of open handles (docs/reference/FORMATS.md). The check word of each of their slots is
 //! zero, so the table takes them for free. Cost: one pwrite for each name.

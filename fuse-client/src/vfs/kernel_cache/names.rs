@@ -26,7 +26,8 @@ use fusefs_types::{Attr, FileKind, Ino, Name, hooks::planted};
 use std::{collections::VecDeque, time::Duration};
 
 /// How long after a name is lost the kernel gets no other name of that file. Opens that are under way would be checked
-/// against the new name, and pass.
+/// against the new name, and pass. A thread that stalls for longer inside `open` can therefore still reach the file, if
+/// this mount knows it by another name.
 pub(crate) const GRACE: Duration = Duration::from_millis(50);
 /// The interval of [`KernelNames::tick`].
 pub(crate) const TICK: Duration = Duration::from_millis(100);

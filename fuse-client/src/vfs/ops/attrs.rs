@@ -126,6 +126,7 @@ impl Vfs {
             };
         };
         super::check_size(0, size)?;
+        // With a writer here, this may be ftruncate or an open with O_TRUNC, so truncate(2) then goes unchecked too.
         if !self.open.has_writer(ino) {
             self.coherence.check_truncation(rq, ino).await?; // truncate(2), which opens nothing
         }

@@ -3,6 +3,10 @@
 //! `munmap` and `exit` write the dirty pages and wait for the replies. So the first write of a batch gets its reply
 //! when the whole batch is committed; the others get theirs at once. That is not enough where the kernel does not wait,
 //! sends page after page, or the commit is slow. So RELEASE commits too, and a rename or link of the file waits for it.
+//!
+//! The client cannot tell such a mapping from one whose descriptor had a duplicate that was closed, so the writebacks
+//! of those wait for a commit too. The rename of a directory also waits for files elsewhere if their path is unknown,
+//! as with hard links or after a restart.
 
 use super::{Vfs, cache::KnownName, handle::OpenTable, ns};
 use fusefs_types::{FileKind, FsError, FsResult, Ino, Name, hooks::planted};

@@ -1,5 +1,6 @@
 //! The root of a mount while the cluster does not respond. `df` opens and stats the mount point before it asks for the
-//! figures, and one mount that hangs would stop it for the whole machine. Nothing below the root is served this way.
+//! figures, and one mount that hangs would stop it for the whole machine. Nothing below the root is served this way. A
+//! client that starts during the outage knows no attributes of the root, so `df` waits then.
 
 use super::{Vfs, cache::overlay, ns};
 use fusefs_data_path::Deadline;

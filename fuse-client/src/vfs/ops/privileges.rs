@@ -24,6 +24,9 @@ impl Vfs {
 
     /// Whether a change of the content must clear set-id bits. A kernel that clears them by itself knows only those
     /// that it was shown, and does not tell who writes. So bits that came while the file was open go for any caller.
+    /// After a restart or an eviction from the inode cache, only a handle records that its file had no bits when it was
+    /// opened. Bits that this mount has set then go too, and restored bits stay if the file had some at the open, or if
+    /// an older client opened it.
     pub(super) fn loses_set_id(&self, rq: &Request, attr: &Attr) -> bool {
         let is_told = rq.by_handle || rq.is_mapped() || self.has_privilege_flags.load(Ordering::Relaxed);
         let came_while_open = || match self.cache.inodes.set_id_origin(attr.ino) {

@@ -1,5 +1,6 @@
 //! File data on a local disk, below the memory of the client: what was read or written here is read again without the
-//! object store, also by the next client and after a reboot (docs/mounting/cache.md).
+//! object store, also by the next client and after a reboot (docs/mounting/cache.md). A read from it is CPU-bound and
+//! slower than its disk, because the kernel fills two page caches and copies each byte three times.
 //!
 //! - The cache is a row of files that are only appended to. When there is no room, the oldest one goes as a whole, and
 //!   what was read from it moves to the newest one.

@@ -3,6 +3,10 @@
 //! Linux sends the part of a write that completes an uncached page by itself, and the rest only after the answer. Both
 //! go into one batch, or another mount's append could be committed between them. Nothing tells such a first part from a
 //! write that happens to end with a page, so it is buffered like any other, and its batch stays open for a moment.
+//!
+//! Another mount's append can still land between the parts if the writer or the client stalls for longer than that, if
+//! the client is killed, if the write buffer or the journal is full, or on a `sync` mount. After an append that merely
+//! ends with a page, the `close` of another descriptor can wait for that moment.
 
 use super::{
     AppendPart, WriteLog,

@@ -21,7 +21,8 @@ impl Holders {
     pub fn may_keep(&self, session: SessionId, ino: Ino) -> bool {
         self.open.get(&session).and_then(|open| open.get(&ino)).is_some_and(|held| held.may_be_kept)
     }
-    /// Whether there is room for files that sessions keep after their last close.
+    /// Whether there is room for files that sessions keep after their last close. They get only half of the table, so
+    /// that they never displace open files.
     pub fn has_room_for_kept(&self) -> bool {
         self.len() < OPEN_FILES_MAX / 2
     }

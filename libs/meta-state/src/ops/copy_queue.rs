@@ -70,7 +70,8 @@ impl Partition {
         }
     }
 
-    /// Queued files from `from` on, without those that were edited after `old`; and where to go on.
+    /// Queued files from `from` on, without those that were edited after `old`; and where to go on. A file that was
+    /// just edited waits because it may be overwritten soon.
     pub fn due_copies(&self, from: Ino, old: Option<Hlc>) -> (Vec<Ino>, Option<Ino>) {
         let mut rows = self.t.copies.range(&from);
         let due = rows.by_ref().take(EXTERNAL_FILES_MAX).filter(|(_, row)| row.is_asked || Some(row.since) <= old);

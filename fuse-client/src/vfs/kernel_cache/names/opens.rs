@@ -3,6 +3,11 @@
 //! A file without any name opens only for a process that surely means the file itself: through `/proc/PID/fd`, while it
 //! is open here. Such an open looks like one by a lost name, and both get ESTALE at first. But only the retry of a path
 //! sends a LOOKUP (rules 2 and 3). So a second OPEN without one in between has come through `/proc`.
+//!
+//! These races remain. An open whose name is lost twice within a round trip fails with ESTALE unless the retry holds
+//! the file, which it does not for thread 0 or across a kill of the client. Thread 0 may open a replaced file that is
+//! open here. And if the retry of an open is refused too, that thread's next open of the file passes for one through
+//! `/proc`, unless a lookup comes first.
 
 use super::{
     CallOrigin, DirName, GRACE, InvalidationProgress, KERNEL_TICKS, KernelNames, Latch, RETRY_TIMEOUT, lost::LinkCall,
@@ -53,7 +58,7 @@ impl KernelNames {
     }
 
     /// The lost name by which a truncation may have come. Truncations queue for the inode's lock in the kernel, so one
-    /// can arrive long after the grace.
+    /// can arrive long after the grace. It is checked for as long as the lost name is remembered, but not for thread 0.
     pub(crate) fn truncation_path(&mut self, caller: CallOrigin, ino: Ino, now: u64) -> Option<DirName> {
         let is_by_path = !caller.by_handle && !caller.by_descriptor && !self.was_refused(caller.thread, ino);
         self.lost.name_for(caller.thread, ino, now).filter(|_| is_by_path)
