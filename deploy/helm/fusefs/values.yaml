@@ -354,6 +354,12 @@ storageClasses:
     volumeBindingMode: Immediate
     allowVolumeExpansion: true
 
+# A further class for ReadWriteOnce claims: the first of storageClasses with `close: journal` and `localLocks: "true"`. Small files and
+# SQLite are faster there, but a lost node loses recently closed files (docs/mounting/close-journal.md).
+singleNodeStorageClass:
+  enabled: false
+  name: fusefs-single-node
+
 # Only the pods of fusefs reach masters and metanodes, where the cluster's network enforces such policies.
 networkPolicy:
   enabled: true

@@ -51,6 +51,7 @@ storageClasses:
   - name: kept
     annotations: {example.com/for: people}
     reclaimPolicy: Retain
+singleNodeStorageClass: {enabled: true}
 networkPolicy:
   clients: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
 podMonitor: {enabled: true, token: not-a-secret-not-a-secret, labels: {release: prometheus}}

@@ -668,6 +668,39 @@ reclaimPolicy: Retain
 volumeBindingMode: Immediate
 allowVolumeExpansion: true
 ---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: fusefs-single-node
+  labels:
+    app.kubernetes.io/name: files
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: csi
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+    team: storage
+provisioner: csi.fusefs.io
+reclaimPolicy: Delete
+volumeBindingMode: WaitForFirstConsumer
+allowVolumeExpansion: false
+parameters:
+  close: "journal"
+  diskCache: "100Gi"
+  inodes: "1000000"
+  localLocks: "true"
+  memory: "4Gi"
+  minReplicas: "2"
+  mode: "0770"
+  owner: "1000:1000"
+  partitions: "8"
+  replicas: "3"
+  store: "aws"
+mountOptions:
+  - cache_mib=1024
+  - noexec
+---
 # Masters ask the API server from which node the ServiceAccount token of a node plugin is.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

@@ -16,7 +16,19 @@ spec:
   storageCapacity: {{ .Values.csi.driver.storageCapacity }}
   seLinuxMount: {{ .Values.csi.driver.seLinuxMount }}
   requiresRepublish: false
-{{- range .Values.storageClasses }}
+{{- $classes := .Values.storageClasses | default list }}
+{{- /* An upgrade with --reuse-values lacks this key. */}}
+{{- $single := .Values.singleNodeStorageClass | default dict }}
+{{- if $single.enabled }}
+{{- $name := $single.name | default "fusefs-single-node" }}
+{{- range $classes }}
+{{- if eq .name $name }}{{ fail "singleNodeStorageClass.name is also the name of one of storageClasses" }}{{ end }}
+{{- end }}
+{{- $class := omit (first $classes | default dict) "name" "default" "annotations" "parameters" }}
+{{- $parameters := merge (dict "close" "journal" "localLocks" "true") ((first $classes | default dict).parameters | default dict) }}
+{{- $classes = append $classes (set (set $class "name" $name) "parameters" $parameters) }}
+{{- end }}
+{{- range $classes }}
 ---
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
