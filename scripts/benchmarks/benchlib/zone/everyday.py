@@ -1,21 +1,23 @@
-"""Everyday programs on each file system: one mount writes their files, and a new one reads them twice."""
+"""Everyday programs on each file system: one mount writes their files, and a new one reads them, alone and beside a second mount."""
 
 import contextlib
 import itertools
 import os
 import random
 import sqlite3
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from .. import MIB
+from ..cluster import Cluster
 from ..filesystem import LocalDisk
 from ..peers import CephFS, JuiceFS, MooseFS
 from ..probes import files_below
 from ..sandbox import Failure, Scope
 from .bench import Bench, Sample, System
 from .inputs import HEADERS, IMPORT_PANDAS, INCLUDE_PATH, REPOSITORY, SITE
+from .neighbours import Site, log_writer
 
 TRANSACTIONS, TRANSACTION_ROWS, VALUE_BYTES, QUERIES = 100, 20, 300, 500
 SAVES, SAVED_BYTES = 200, 1000
@@ -24,8 +26,10 @@ STATUS = ["git", "-C", "clone", "status", "--short"]
 PREPROCESS = ["gcc", "-E", "-nostdinc", *(f"-I{directory}" for directory in INCLUDE_PATH), "main.c"]
 # Stands for the row's input in its command.
 INPUT = "{input}"
-# The mounts of a round, in order. Only fusefs has the last.
-WRITER, READER, LOCAL_LOCKS = "writer", "reader", "--local-locks"
+# The mounts of a round, in order. Only fusefs has those that are named after their options.
+WRITER, READER, LOCAL_LOCKS, ONE_NODE = "writer", "reader", "--local-locks", "--close journal --local-locks"
+# What a second mount does during a row.
+LOG_WRITER, WEB_SERVER = "log writer", "web server"
 # The metanodes' counters that are shown. The JSON has all.
 COUNTERS = ["reads", "writes", "answered_batches", "proposals"]
 
@@ -69,26 +73,38 @@ def save_atomically(at: Path) -> None:
 class Row:
     name: str
     mount: str
-    work: list[str] | Callable[[Path], None]
+    # None: the pages of a site.
+    work: list[str] | Callable[[Path], None] | None
     after: str = ""
     input: str = ""
+    beside: str = ""
+
+    @property
+    def options(self) -> list[str]:
+        return self.mount.split() if self.mount.startswith("--") else []
 
     @property
     def title(self) -> str:
-        return f"{self.name} {LOCAL_LOCKS}" if self.mount == LOCAL_LOCKS else self.name
+        return " ".join([self.name, *self.options])
 
-    def run(self, scope: Scope, inputs: Path, at: Path) -> None:
-        if callable(self.work):
+    def run(self, scope: Scope, inputs: Path, at: Path, site: Site | None) -> None:
+        if self.work is None:
+            assert site, "a row with pages runs beside a web server"
+            site.serve_pages(at)
+        elif callable(self.work):
             self.work(at)
         else:
             scope.run(*(word.replace(INPUT, str(inputs / self.input)) for word in self.work), cwd=at)
 
 
-ROWS = [
+WRITES = [
     Row("untar", WRITER, ["tar", "xf", INPUT], input=HEADERS),
     Row("git-clone", WRITER, ["git", "clone", "--quiet", "--no-local", INPUT, "clone"], input=REPOSITORY),
     Row("copy-packages", WRITER, ["cp", "-a", INPUT, "packages"], input=SITE),
     Row("sqlite-write", WRITER, fill_database),
+]
+ROWS = [
+    *WRITES,
     Row("save-fsync", WRITER, save_atomically),
     Row("import-cold", READER, IMPORT_PANDAS, after="copy-packages"),
     Row("import-again", READER, IMPORT_PANDAS, after="import-cold"),
@@ -99,8 +115,15 @@ ROWS = [
     Row("compile-cold", READER, PREPROCESS, after="untar"),
     Row("compile-again", READER, PREPROCESS, after="compile-cold"),
     Row("sqlite-read", READER, query_database, after="sqlite-write"),
+    Row("import-beside", READER, IMPORT_PANDAS, after="import-again", beside=LOG_WRITER),
+    Row("grep-beside", READER, GREP, after="grep-again", beside=LOG_WRITER),
+    Row("status-beside", READER, STATUS, after="status-again", beside=LOG_WRITER),
+    Row("compile-beside", READER, PREPROCESS, after="compile-again", beside=LOG_WRITER),
     Row("remove", READER, ["rm", "-rf", "packages"], after="copy-packages"),
+    Row("pages-first", READER, None, after="untar", beside=WEB_SERVER),
+    Row("pages-again", READER, None, after="pages-first", beside=WEB_SERVER),
     Row("sqlite-read", LOCAL_LOCKS, query_database, after="sqlite-write"),
+    *(replace(row, mount=ONE_NODE) for row in WRITES),
 ]
 
 
@@ -129,25 +152,48 @@ def record(bench: Bench, system: str, row: str, sample: Sample) -> None:
             bench.report.add("requests of fusefs", row, column, count)
 
 
+@contextlib.contextmanager
+def second_mount(bench: Bench, system: System, role: str) -> Iterator[Site | None]:
+    if not role:
+        yield None
+        return
+    with bench.mount(system) as other:
+        if role == WEB_SERVER:
+            yield Site.of(other, "include")
+        else:
+            with log_writer(other):
+                yield None
+
+
+def measure_mount(bench: Bench, scope: Scope, name: str, system: System, rows: list[Row]) -> None:
+    with bench.mount(system, *rows[0].options) as work:
+        at = work / "one-node" if rows[0].mount == ONE_NODE else work
+        if rows[0].mount in (WRITER, ONE_NODE):
+            at.mkdir(parents=True)
+        elif rows[0].mount == LOCAL_LOCKS:
+            os.listdir(at)  # as the import has done on the mount that this one is compared with
+        for role, its_rows in itertools.groupby(rows, lambda row: row.beside):
+            with second_mount(bench, system, role) as site:
+                for row in its_rows:
+                    sample = bench.measure(system, name, row.title, lambda: row.run(scope, bench.inputs, at, site))
+                    record(bench, name, row.title, sample)
+
+
 def measure_round(bench: Bench, name: str, rows: list[Row]) -> None:
     """On new servers, while those of no other system run."""
     with bench.scope.child(name) as scope:
         system = SYSTEMS[name](bench, scope)
         for mount, its_rows in itertools.groupby(rows, lambda row: row.mount):
-            with bench.mount(system, *([mount] if mount == LOCAL_LOCKS else [])) as at:
-                if mount == WRITER:
-                    at.mkdir(parents=True)
-                elif mount == LOCAL_LOCKS:
-                    os.listdir(at)  # as the import has done on the mount that this one is compared with
-                for row in its_rows:
-                    record(bench, name, row.title, bench.measure(system, name, row.title, lambda: row.run(scope, bench.inputs, at)))
+            if mount == READER and isinstance(system, Cluster) and "FUSEFS_INLINE_BYTES" in scope.env:
+                system.store.settle()  # until all that exceeds this budget is packed
+            measure_mount(bench, scope, name, system, list(its_rows))
 
 
 def measure(bench: Bench, systems: list[str], rows: list[Row]) -> None:
-    plan = {system: [row for row in rows if row.mount != LOCAL_LOCKS] for system in systems}
+    plan = {system: [row for row in rows if not row.options] for system in systems}
     if "fusefs" in plan and plan["fusefs"] != rows and bench.supports(LOCAL_LOCKS):
         plan["fusefs"] = rows
-    for name in (row.input for row in rows if row.input):
+    for name in dict.fromkeys(row.input for row in rows if row.input):
         load_input(bench, name)
     for n in range(bench.rounds):
         for system in list(plan):
