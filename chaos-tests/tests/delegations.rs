@@ -66,7 +66,7 @@ pub(crate) fn is_delegated(stack: &Stack, dir: &Path) -> Result<bool> {
 }
 
 /// Makes directories in `parent` until the mount has one for itself. In their first moments partitions give none.
-fn own_directory(stack: &Stack, parent: &Path) -> Result<PathBuf> {
+pub(crate) fn own_directory(stack: &Stack, parent: &Path) -> Result<PathBuf> {
     fs::create_dir_all(parent)?;
     let (mut found, mut tries) = (PathBuf::new(), 0);
     eventually(SOON, || {
@@ -507,7 +507,7 @@ impl Changes {
 }
 
 /// Number of the metanode that leads the partition of a file.
-fn leader(stack: &Stack, path: &Path) -> Result<usize> {
+pub(crate) fn leader(stack: &Stack, path: &Path) -> Result<usize> {
     let partition = json(stack, &["info", &path.display().to_string()])?["partition"]["id"].clone();
     let all = json(stack, &["partition", "list", "home"])?;
     let found = all.as_array().into_iter().flatten().find(|p| p["id"] == partition);

@@ -2,6 +2,8 @@
 
 #![cfg(target_os = "linux")]
 
+mod beside_writer;
+
 use crate::{
     backup::{json, run, start_far},
     delegations::{judge, total},

@@ -1,6 +1,8 @@
 //! The seeded cluster simulation (see `simulation/mod.rs`). Replay: `FUSEFS_SIM_SEED=n scripts/test
 //! --full sim`; more seeds: `FUSEFS_SIM_SEEDS=2000`; what happened inside: `RUST_LOG=debug`.
 
+#[path = "simulation/narrow_lease_tests.rs"]
+mod narrow_leases;
 #[path = "simulation/mod.rs"]
 mod sim;
 

@@ -107,6 +107,12 @@ pub struct Planted {
     pub eager_leases: bool,
     /// Read leases are granted while a command waits or is unapplied.
     pub leases_amid_changes: bool,
+    /// Narrow read leases also cover what has just changed, and pause only briefly. That is safe, but slow for writers.
+    pub eager_narrow_leases: bool,
+    /// Instead of the usual size of their table.
+    pub narrow_entries_max: Option<usize>,
+    /// In that table.
+    pub narrow_bug: Option<fusefs_meta_state::NarrowLeaseBug>,
     /// Instead of `limits::PACK_ABOVE_BYTES`.
     pub pack_above: Option<u64>,
     /// Dead bytes of a partition's objects that are worth looking for, instead of 64 MiB.
@@ -133,6 +139,9 @@ impl Plant for Planted {
         ignores_leases: false,
         eager_leases: false,
         leases_amid_changes: false,
+        eager_narrow_leases: false,
+        narrow_entries_max: None,
+        narrow_bug: None,
         pack_above: None,
         waste_min: None,
         staged_max: None,

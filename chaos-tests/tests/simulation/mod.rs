@@ -194,6 +194,18 @@ pub fn run_read_leases(seed: u64, planted: Planted, bug: Option<ReadLeaseBug>) -
     watched(read_leases::play(SimPlan { planted, clients: 3, ..SimPlan::new(seed) }, bug))
 }
 
+/// The same with narrow leases. Some seeds mix them with full ones, have a table that fills, or have a fourth client
+/// that writes under delegations.
+///
+/// # Errors
+/// What was wrong.
+pub fn run_narrow_leases(seed: u64, planted: Planted, bug: Option<ReadLeaseBug>) -> Result<SimOutcome, String> {
+    let (eager_leases, narrow_entries_max) = (seed % 4 == 1, (seed % 4 == 2).then_some(5));
+    let planted = Planted { eager_narrow_leases: true, eager_leases, narrow_entries_max, ..planted };
+    let clients = if seed % 4 == 3 { 4 } else { 3 };
+    watched(read_leases::play(SimPlan { planted, clients, ..SimPlan::new(seed) }, bug))
+}
+
 /// Plays one seed of replicas that move, with bugs planted in the metanodes.
 ///
 /// # Errors

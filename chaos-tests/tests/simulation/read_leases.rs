@@ -1,17 +1,18 @@
 //! Busy readers with the product's read leases, under all faults (PROTOCOL 99 to 102).
 //!
 //! Each file has one writer, which counts up its owner id, in place or by a rename over it. No reader may see a lower
-//! count than any client has seen before, and no open file may be freed.
+//! count than any client has seen before, and no open file may be freed. With narrow leases, each client also
+//! writes a log that the others see only in listings.
 
 use crate::sim::{
-    ReadLeaseBug, SimOutcome, SimPlan,
+    ReadLeaseBug, SimOutcome, SimPlan, delegates,
     env::{SimRng, pause_ms},
     judge::verdict,
     nemesis::Nemesis,
     work::{Book, SimClient, create, name, rename},
     world::World,
 };
-use fusefs_fuse_client::vfs::handle::OpenTable;
+use fusefs_fuse_client::{Meta, vfs::handle::OpenTable};
 use fusefs_meta_client::Holders;
 use fusefs_types::{
     Attr, FsError, FsResult, Hlc, Ino,
@@ -31,6 +32,9 @@ const STEPS: u64 = 1500;
 const CHANGE_EVERY: u64 = 100;
 const HOLD_EVERY: u64 = 120;
 const HELD_MAX: usize = 3;
+const LOG_EVERY: u64 = 50;
+/// This client, if there is one, has delegations instead of leases, and opens nothing.
+const DELEGATE: usize = 3;
 
 /// A mount's table of open files.
 #[derive(Default)]
@@ -66,6 +70,7 @@ struct LeaseReader {
     /// As a kernel remembers them: perhaps outdated.
     names: BTreeMap<(Ino, String), Ino>,
     held: VecDeque<Ino>,
+    logs: Vec<Ino>,
 }
 
 impl LeaseReader {
@@ -125,7 +130,7 @@ impl LeaseReader {
     }
 
     async fn look(&mut self, file: &CountedFile) -> FsResult<Option<Attr>> {
-        match self.rng.below(6) {
+        match if self.worker.n == DELEGATE { 0 } else { self.rng.below(6) } {
             0 => Ok(self.find(file).await?.1),
             1 => {
                 let page = self.worker.meta.read(Read::ReadDir { ino: file.dir, after: 0, limit: 99, plus: true });
@@ -134,6 +139,16 @@ impl LeaseReader {
             }
             _ => self.open(file).await,
         }
+    }
+
+    async fn make_logs(&mut self) -> FsResult<()> {
+        for dir in self.worker.bases() {
+            let log = create(dir, &format!("log{}", self.worker.n), NewNode::File);
+            let WriteReply::Created { attr, .. } = self.worker.write(log).await? else { return Err(FsError::Io) };
+            self.handles.0.not_open(attr.ino);
+            self.logs.push(attr.ino);
+        }
+        Ok(())
     }
 
     async fn close_beyond(&mut self, most: usize) -> Result<(), String> {
@@ -157,6 +172,13 @@ impl LeaseReader {
             if at % clients == n && self.rng.below(CHANGE_EVERY) < clients as u64 {
                 self.count_up(file, self.rng.below(2) == 0).await.map_err(|e| format!("a change: {e:?}"))?;
             }
+            if !self.logs.is_empty()
+                && self.rng.below(LOG_EVERY) == 0
+                && let Some(ino) = self.rng.pick(&self.logs)
+            {
+                let line = Write::SetAttr(SetAttr { ino, size: Some(self.rng.below(99)), ..SetAttr::default() });
+                self.worker.change(&line).await.map_err(|e| format!("a line of the log: {e:?}"))?;
+            }
             let least = file.seen.load(Relaxed);
             if let Some(attr) = self.look(file).await.map_err(|e| format!("a read: {e:?}"))? {
                 if attr.uid < least {
@@ -175,17 +197,27 @@ async fn history(world: &Arc<World>, plan: &SimPlan, bug: Option<ReadLeaseBug>) 
     world.raise().await?;
     let (book, mut readers, mut files) = (Arc::<Book>::default(), Vec::new(), Vec::new());
     for n in 0..plan.clients {
-        let (client, handles) = (world.connect(n).await?.0, Arc::<Handles>::default());
-        // The first cache is too small for all files.
-        client.use_read_leases(if n == 0 { 9 << 10 } else { 1 << 20 });
-        client.plant(bug);
-        client.set_holders(handles.clone());
-        let (worker, rng) =
+        let handles = Arc::<Handles>::default();
+        let (client, meta): (_, Arc<dyn Meta>) = if n == DELEGATE {
+            delegates::mount(world, n).await?
+        } else {
+            let client = world.connect(n).await?.0;
+            // The first cache is too small for all files.
+            client.use_read_leases(if n == 0 { 9 << 10 } else { 1 << 20 });
+            client.plant(bug);
+            client.set_holders(handles.clone());
+            (client.clone(), client)
+        };
+        let (mut worker, rng) =
             (SimClient::new(n, client, world, &book, plan.seed), SimRng::new(plan.seed << 8 | n as u64));
-        let (names, held) = Default::default();
-        readers.push(LeaseReader { world: world.clone(), worker, handles, rng, names, held });
+        worker.meta = meta;
+        let (names, held, logs) = Default::default();
+        readers.push(LeaseReader { world: world.clone(), worker, handles, rng, names, held, logs });
     }
     readers[0].worker.found().await?;
+    for reader in readers.iter_mut().filter(|_| plan.planted.eager_narrow_leases) {
+        reader.make_logs().await.map_err(|e| format!("making a log: {e:?}"))?;
+    }
     for dir in readers[0].worker.bases() {
         for n in 0..FILES_PER_DIRECTORY {
             let file = CountedFile { dir, name: format!("f{n}"), seen: AtomicU32::new(1) };

@@ -255,6 +255,8 @@ impl World {
             ("fusefs_answered_total{", "changes answered by clients"),
             ("fusefs_lease_wait_ms_total{", "ms for which changes waited for leases"),
             ("fusefs_read_lease_waits_total{", "changes that waited for a read lease"),
+            ("fusefs_narrow_read_leases_total{", "narrow read leases"),
+            ("fusefs_read_lease_bypasses_total{", "changes that bypassed a read lease"),
             ("fusefs_opened_ahead_total{", "files opened ahead"),
             ("fusefs_call_backs_total{", "directories called back"),
             ("fusefs_delegations_revoked_total{", "delegations revoked"),

@@ -59,7 +59,10 @@ pub use leases::{NameChange, NameLeases};
 pub use lock_queue::{LockQueue, PATIENCE_MS, PLACE_MS, WantedLock};
 pub use lock_releases::LockReleases;
 pub use partition::{Meta, Partition, PartitionConfig, Tables};
-pub use read_leases::{ChangeAuthor, PartitionLeases, READ_LEASE_QUIET_MS};
+pub use read_leases::{
+    ChangeAuthor, CommandAdmission, CommandTicket, Footprint, NarrowLeaseBug, NarrowLeases, PartitionLeases,
+    READ_LEASE_QUIET_MS,
+};
 pub use shadow::{Shadow, ShadowAnswer, TentativeAnswer};
 pub use snapshot::{CHANGES_LEVEL, Restoring};
 pub use txn::Work;

@@ -1,5 +1,11 @@
-//! Read leases as a leader keeps them (PROTOCOL 99, `docs/design/read-leases.md`): a name lease that covers the
-//! whole partition. Pure: time comes in as milliseconds of a clock that never goes back.
+//! Read leases as a leader keeps them (PROTOCOL 99, `docs/design/read-leases.md`): a full lease is a name lease
+//! that covers the whole partition. Pure: time comes in as milliseconds of a clock that never goes back.
+
+mod footprint;
+mod narrow;
+
+pub use footprint::Footprint;
+pub use narrow::{CommandAdmission, CommandTicket, NarrowLeaseBug, NarrowLeases};
 
 use crate::{Partition, leases::LeasedDir};
 use fusefs_types::{SessionId, Token, command::Body, ops::Write, txn::Internal};
@@ -35,9 +41,12 @@ impl ChangeAuthor {
             Body::Internal(internal) => match internal {
                 Internal::TxnBegin { caller, .. } => (caller.session, Some(caller.token)),
                 Internal::Txn(message) => (message.session, None),
-                Internal::GiveRoot(_) | Internal::Mend(_) | Internal::Quota(_) | Internal::ClearCovers { .. } => {
-                    (SessionId(0), None)
-                }
+                // A revocation changes no inode, but turns the batches in flight into merges.
+                Internal::Revoke { .. }
+                | Internal::GiveRoot(_)
+                | Internal::Mend(_)
+                | Internal::Quota(_)
+                | Internal::ClearCovers { .. } => (SessionId(0), None),
                 Internal::TxnPrepared { .. }
                 | Internal::TxnAncestry { .. }
                 | Internal::TxnFinished { .. }
@@ -45,7 +54,6 @@ impl ChangeAuthor {
                 | Internal::Attach { .. }
                 | Internal::Fence { .. }
                 | Internal::EndSession { .. }
-                | Internal::Revoke { .. }
                 | Internal::Rest { .. }
                 | Internal::Acknowledge { .. }
                 | Internal::Pin { .. }
@@ -80,7 +88,28 @@ impl Partition {
     }
 }
 
-/// The read leases on one partition, in constant space.
+/// The last two sessions that have changed something, and when. Newest first.
+#[derive(Debug, Default)]
+struct RecentWriters([Option<(SessionId, u64)>; 2]);
+
+impl RecentWriters {
+    fn note(&mut self, session: SessionId, now_ms: u64) {
+        if session.0 != 0 {
+            let other = self.0.into_iter().flatten().find(|(writer, _)| *writer != session);
+            self.0 = [Some((session, now_ms)), other];
+        }
+    }
+
+    /// Whether another living session has changed something within `quiet_ms`.
+    fn has_other(&self, session: SessionId, now_ms: u64, quiet_ms: u64, has_ended: impl Fn(SessionId) -> bool) -> bool {
+        let is_busy = |&(writer, at_ms): &(SessionId, u64)| {
+            writer != session && now_ms < at_ms.saturating_add(quiet_ms) && !has_ended(writer)
+        };
+        self.0.iter().flatten().any(is_busy)
+    }
+}
+
+/// The full read leases on one partition, in constant space.
 #[derive(Debug, Default)]
 pub struct PartitionLeases {
     leases: LeasedDir,
@@ -90,8 +119,7 @@ pub struct PartitionLeases {
     changing: u32,
     /// One of them has ended without an outcome, and may still be applied.
     is_in_doubt: bool,
-    /// The last two sessions that have changed something, and when. Newest first.
-    writers: [Option<(SessionId, u64)>; 2],
+    writers: RecentWriters,
     quiet_ms: u64,
     doublings: u32,
 }
@@ -117,10 +145,7 @@ impl PartitionLeases {
             self.doublings = 0;
         }
         self.is_in_doubt = self.is_in_doubt && !is_settled();
-        let is_busy = |&(writer, at_ms): &(SessionId, u64)| {
-            writer != session && now_ms < at_ms.saturating_add(self.quiet_ms << self.doublings) && !has_ended(writer)
-        };
-        !self.is_in_doubt && !self.writers.iter().flatten().any(is_busy)
+        !self.is_in_doubt && !self.writers.has_other(session, now_ms, self.quiet_ms << self.doublings, has_ended)
     }
 
     /// Notes a lease, before the state is read for its reply.
@@ -135,10 +160,7 @@ impl PartitionLeases {
     /// A command is about to be proposed. Returns from when on it may be.
     pub fn begin(&mut self, ChangeAuthor { session, token }: ChangeAuthor, now_ms: u64) -> u64 {
         self.changing += 1;
-        if session.0 != 0 {
-            let other = self.writers.into_iter().flatten().find(|(writer, _)| *writer != session);
-            self.writers = [Some((session, now_ms)), other];
-        }
+        self.writers.note(session, now_ms);
         // A client ends its leases when it sends a mutation, but does not know those of its predecessor.
         let is_outdated = token.is_some_and(|token| token < self.token);
         let free_ms = self.leases.end_without(if is_outdated { SessionId(0) } else { session });

@@ -6,7 +6,7 @@
 //! Order of locks: the leases, then the state.
 
 use super::{Replica, ReplicaCounters};
-use fusefs_meta_state::{ChangeAuthor, NameChange};
+use fusefs_meta_state::{ChangeAuthor, CommandTicket, NameChange};
 use fusefs_types::{FsError, Ino, SessionId, command::Body, ops::Refusal};
 use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, sleep_until};
@@ -15,17 +15,18 @@ use tokio::time::{Instant, sleep_until};
 const TOLD_PART: (u64, u64) = (9, 10);
 
 /// A command that changes what sessions may have cached, from before it is proposed until it is applied. The partition
-/// gets no read lease, and the directories whose names it changes get no name lease.
+/// gets no full read lease, and the directories whose names it changes get no name lease.
 pub(super) struct Changing<'a> {
     replica: &'a Replica,
     change: Option<NameChange>,
+    ticket: CommandTicket,
     /// The log may have the command, and this replica has not applied it.
     pub(super) in_doubt: bool,
 }
 
 impl Drop for Changing<'_> {
     fn drop(&mut self) {
-        self.replica.read_leases.table.lock().end(self.in_doubt);
+        self.replica.end_for_readers(self.ticket, self.in_doubt);
         let Some(change) = &self.change else { return };
         let mut leases = self.replica.leases.lock();
         if self.in_doubt { leases.abandon(change, self.replica.boot_ms()) } else { leases.end(change) }
@@ -62,12 +63,9 @@ impl Replica {
         let Some(author) = ChangeAuthor::of(body).filter(|_| !self.planted.ignores_leases) else { return Ok(None) };
         let (change, now_ms) = (NameChange::of(body), self.boot_ms());
         let names_ms = change.as_ref().map_or(now_ms, |change| self.leases.lock().begin(change, now_ms));
-        let reads_ms = self.read_leases.table.lock().begin(author, now_ms);
-        if reads_ms > now_ms {
-            ReplicaCounters::add(&self.counters.read_lease_waits);
-        }
+        let (ticket, reads_ms) = self.begin_for_readers(author, body, now_ms);
         let wait_ms = names_ms.max(reads_ms).saturating_sub(now_ms);
-        let changing = Changing { replica: self, change, in_doubt: false };
+        let changing = Changing { replica: self, change, ticket, in_doubt: false };
         if wait_ms > 0 {
             self.counters.lease_wait_ms.fetch_add(wait_ms, Ordering::Relaxed);
             sleep_until(Instant::now() + Duration::from_millis(wait_ms)).await;

@@ -186,6 +186,12 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_read_leases_total", OF, "Read leases on the partition, including renewals"), |r| {
         count(&r.replica.counters.read_leases)
     }),
+    (Metric::counter("fusefs_narrow_read_leases_total", OF, "Read leases that cover only what was read"), |r| {
+        count(&r.replica.counters.narrow_read_leases)
+    }),
+    (Metric::counter("fusefs_read_lease_bypasses_total", OF, "Changes that a narrow read lease did not delay"), |r| {
+        count(&r.replica.counters.read_lease_bypasses)
+    }),
     (Metric::counter("fusefs_read_lease_waits_total", OF, "Changes that have waited for a read lease"), |r| {
         count(&r.replica.counters.read_lease_waits)
     }),

@@ -5,7 +5,7 @@ use crate::{
     replica::{Replica, machine::ReadAnswer},
 };
 use fusefs_types::{
-    FileKind, PartitionId, SessionId, Source,
+    FileKind, Ino, PartitionId, SessionId, Source,
     ops::{Envelope, Read, ReadLeaseGrant, ReadReply, Refusal},
     read_lease::ReadLeaseRequest,
 };
@@ -23,8 +23,29 @@ fn inline_bytes(answer: &ReadAnswer) -> Option<u64> {
     (attr.kind == FileKind::Regular && attr.nlink > 0).then(|| inline.map(|extent| extent.len).sum())
 }
 
+/// The inodes that a read names. The directory of an open may be in another partition.
+fn inodes_of_read(read: &Read) -> Vec<Ino> {
+    match read {
+        Read::Open { ino, name: Some((dir, _)), .. } => vec![*ino, *dir],
+        _ => vec![read.route().ino],
+    }
+}
+
+/// The inodes whose attributes a reply adds to those.
+fn inodes_of_reply(reply: &ReadReply) -> Vec<Ino> {
+    match reply {
+        ReadReply::Attr(attr) | ReadReply::Extents { attr, .. } | ReadReply::Entry { attr: Some(attr), .. } => {
+            vec![attr.ino]
+        }
+        ReadReply::Attrs { others, .. } => others.iter().map(|attr| attr.ino).collect(),
+        ReadReply::Entries { entries, .. } => entries.iter().filter_map(|entry| Some(entry.attr?.ino)).collect(),
+        _ => Vec::new(),
+    }
+}
+
 impl Metanode {
-    /// Answers the read as usual. The reply has a lease if one was granted before, and nothing changed meanwhile.
+    /// Answers the read as usual. The reply has a lease if one was available before, and nothing changed meanwhile. A
+    /// narrow lease is granted afterwards, because it depends on the reply.
     pub(super) fn read_with_lease<'a>(
         self: &'a Arc<Self>,
         replica: &'a Replica,
@@ -35,21 +56,30 @@ impl Metanode {
         Box::pin(async move {
             // Tenants that are confined to directories of one volume must not delay each other.
             let is_confined = !self.limits(&envelope).part.is_empty();
-            let lease = if is_confined { None } else { replica.lease_reads(session, envelope.token) };
+            let token = envelope.token;
+            let full = if is_confined { None } else { replica.lease_reads(session, token) };
+            let wants_narrow = full.is_none() && request.accepts_narrow && !is_confined;
+            let offer = if wants_narrow { replica.offer_narrow_lease(session) } else { None };
+            let mut inos = if offer.is_some() { inodes_of_read(&read) } else { Vec::new() };
             let (order, file) = (envelope.order, matches!(read, Read::Open { .. }).then(|| read.route().ino));
             let reply = self.read(envelope, PartitionId(0), read).await?;
-            let Some((lease_ms, position)) = lease else { return Ok(reply) };
+            let Some(position) = full.map(|(_, position)| position).or(offer) else { return Ok(reply) };
             let mut opened = Vec::new();
             let has_name = matches!(&reply, ReadReply::Attr(attr) | ReadReply::Extents { attr, .. } if attr.nlink > 0);
             if let Some(ino) = file.filter(|_| has_name) {
                 replica.holders.lock().note_kept(session, ino);
                 opened = self.open_siblings(replica, (session, order), &request).await?;
             }
-            if replica.change_position() != Some(position) {
-                return Ok(reply);
-            }
+            let lease = if let Some((lease_ms, _)) = full {
+                (replica.change_position() == Some(position)).then_some((lease_ms, None))
+            } else {
+                inos.extend(opened.iter().chain([&reply]).flat_map(inodes_of_reply));
+                let narrow = replica.lease_narrowly((session, token), position, &inos);
+                narrow.map(|(lease_ms, scope)| (lease_ms, Some(scope)))
+            };
+            let Some((lease_ms, narrow)) = lease else { return Ok(reply) };
             let changes = replica.changes_between(request.since, position);
-            Ok(ReadReply::Leased(Box::new(reply), ReadLeaseGrant { lease_ms, position, changes, opened }))
+            Ok(ReadReply::Leased(Box::new(reply), ReadLeaseGrant { lease_ms, position, changes, opened, narrow }))
         })
     }
 

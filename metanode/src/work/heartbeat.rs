@@ -113,6 +113,7 @@ impl Metanode {
         let memory_used = self.measure();
         let mut replicas: Vec<ReplicaReport> = Vec::new();
         for replica in self.all() {
+            replica.expire_narrow_leases();
             let status = replica.group.status();
             let figures = |p: &fusefs_meta_state::Partition| {
                 (p.usage(), p.inos_left(), p.content_digest(), p.dead_bytes(), p.memory())

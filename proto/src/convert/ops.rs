@@ -407,8 +407,8 @@ pub fn read_response(r: &Reply<ReadReply>) -> pb::ReadResponse {
         Ok(reply) => R::Reply(read_reply(reply)),
         Err(refusal) => R::Refusal(common::refusal(refusal)),
     };
-    let lease = r.result.as_ref().ok().and_then(read_lease::grant_of);
-    pb::ReadResponse { head: Some(head(r.head)), result: Some(result), lease }
+    let (lease, narrow_lease) = r.result.as_ref().map_or((None, None), read_lease::grant_of);
+    pb::ReadResponse { head: Some(head(r.head)), result: Some(result), lease, narrow_lease }
 }
 
 /// Answer of a question RPC from the wire.
@@ -418,5 +418,5 @@ pub fn from_read_response(r: pb::ReadResponse) -> FsResult<Reply<ReadReply>> {
         R::Reply(reply) => Ok(reply),
         R::Refusal(refusal) => Err(refusal),
     };
-    from_parts((r.head, result), |reply| read_lease::with_grant(from_read_reply(reply)?, r.lease))
+    from_parts((r.head, result), |reply| read_lease::with_grant(from_read_reply(reply)?, (r.lease, r.narrow_lease)))
 }

@@ -8,8 +8,13 @@ use crate::metanode::v1 as pb;
 use fusefs_types::{
     FsResult, Ino, Time, limits,
     ops::{Read, ReadLeaseGrant, ReadReply},
-    read_lease::{CHANGES_MAX, ChangePosition, InodeChange, ReadLeaseRequest, SIBLINGS_MAX, Sibling},
+    read_lease::{
+        CHANGES_MAX, COVERED_MAX, ChangePosition, InodeChange, NarrowScope, ReadLeaseRequest, SIBLINGS_MAX, Sibling,
+    },
 };
+
+/// The fields of a response for a full and for a narrow lease.
+type GrantFields = (Option<pb::ReadLeaseGrant>, Option<pb::NarrowReadLeaseGrant>);
 
 fn position(ChangePosition { epoch, count }: ChangePosition) -> pb::ChangePosition {
     pb::ChangePosition { epoch, count }
@@ -26,6 +31,7 @@ pub(super) fn request_of(read: &Read) -> Option<pb::ReadLeaseRequest> {
         since: Some(position(request.since)),
         siblings: request.siblings.iter().map(sibling).collect(),
         sibling_bytes: request.sibling_bytes,
+        accepts_narrow: request.accepts_narrow,
     })
 }
 
@@ -37,29 +43,40 @@ pub(super) fn with_request(read: Read, request: Option<pb::ReadLeaseRequest>) ->
         since: from_position(request.since)?,
         siblings: list(request.siblings, SIBLINGS_MAX, sibling)?,
         sibling_bytes: request.sibling_bytes.min(limits::INLINE_REPLY_BYTES_MAX),
+        accepts_narrow: request.accepts_narrow,
     }))
 }
 
-pub(super) fn grant_of(reply: &ReadReply) -> Option<pb::ReadLeaseGrant> {
-    let ReadReply::Leased(_, grant) = reply else { return None };
+pub(super) fn grant_of(reply: &ReadReply) -> GrantFields {
+    let ReadReply::Leased(_, grant) = reply else { return (None, None) };
     let change = |c: &InodeChange| pb::InodeChange { ino: c.ino.0, atime: c.atime.map(|time| time.0) };
-    Some(pb::ReadLeaseGrant {
+    let common = Some(pb::ReadLeaseGrant {
         lease_ms: grant.lease_ms,
         position: Some(position(grant.position)),
         has_all_changes: grant.changes.is_some(),
         changes: grant.changes.iter().flatten().map(change).collect(),
         opened: grant.opened.iter().map(read_reply).collect(),
-    })
+    });
+    let Some(NarrowScope { table, covered }) = &grant.narrow else { return (common, None) };
+    let covered = covered.iter().map(|ino| ino.0).collect();
+    (None, Some(pb::NarrowReadLeaseGrant { grant: common, table: *table, covered }))
 }
 
-pub(super) fn with_grant(reply: ReadReply, grant: Option<pb::ReadLeaseGrant>) -> FsResult<ReadReply> {
-    let Some(grant) = grant else { return Ok(reply) };
+pub(super) fn with_grant(reply: ReadReply, fields: GrantFields) -> FsResult<ReadReply> {
+    let (grant, narrow) = match fields {
+        (None, None) => return Ok(reply),
+        (Some(grant), None) => (grant, None),
+        (_, Some(pb::NarrowReadLeaseGrant { grant, table, covered })) => {
+            (need(grant)?, Some(NarrowScope { table, covered: list(covered, COVERED_MAX, |ino| Ok(Ino(ino)))? }))
+        }
+    };
     let change = |c: pb::InodeChange| Ok(InodeChange { ino: Ino(c.ino), atime: c.atime.map(Time) });
     let grant = ReadLeaseGrant {
         lease_ms: grant.lease_ms,
         position: from_position(grant.position)?,
         changes: grant.has_all_changes.then_some(list(grant.changes, CHANGES_MAX, change)?),
         opened: list(grant.opened, SIBLINGS_MAX, from_read_reply)?,
+        narrow,
     };
     Ok(ReadReply::Leased(Box::new(reply), grant))
 }

@@ -71,15 +71,19 @@ proptest! {
         let mut m = Make::new(seed);
         let (ino, position) = (Ino(seed), ChangePosition { epoch: !seed, count: m.u32().into() });
         let (plain, siblings) = (Read::GetAttr { ino }, vec![Sibling { ino, with_extents: m.below(2) == 1 }]);
-        let read = plain.clone().with_lease(ReadLeaseRequest { since: position, siblings, sibling_bytes: 9 });
+        let accepts_narrow = m.below(2) == 1;
+        let asked = ReadLeaseRequest { since: position, siblings, sibling_bytes: 9, accepts_narrow };
+        let read = plain.clone().with_lease(asked);
         let request = wire(&ops::read_request(&m.envelope(), m.partition(), &read));
         prop_assert_eq!(ops::from_read(request.op.clone()), Ok(plain));
         prop_assert_eq!(ops::from_read_request(request).map(|parts| parts.2), Ok(read));
         let some = [None, Some(Time(0)), Some(Time(-1))].map(|atime| InodeChange { ino, atime });
         for changes in [None, Some(Vec::new()), Some(some.to_vec())] {
-            let grant = ReadLeaseGrant { lease_ms: m.u32(), position, changes, opened: vec![m.read_reply(1)] };
+            let narrow = accepts_narrow.then(|| NarrowScope { table: seed, covered: vec![ino] });
+            let grant = ReadLeaseGrant { lease_ms: m.u32(), position, changes, opened: vec![m.read_reply(1)], narrow };
             let result = Ok(ReadReply::Leased(Box::new(m.read_reply(0)), grant));
             let reply = Reply { head: Default::default(), result };
+            prop_assert_eq!(ops::read_response(&reply).lease.is_none(), accepts_narrow);
             prop_assert_eq!(ops::from_read_response(wire(&ops::read_response(&reply))), Ok(reply));
         }
     }

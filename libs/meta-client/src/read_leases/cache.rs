@@ -18,6 +18,9 @@ const REPLY_BYTES: u64 = 768;
 /// Whether the partition that is asked has an inode. None: the map does not say.
 pub(crate) type IsLocal<'a> = &'a (dyn Fn(Ino) -> Option<bool> + Sync);
 
+/// Whether the lease of a reply covers an inode, so that it may be cached.
+pub(super) type IsCovered<'a> = &'a dyn Fn(Ino) -> bool;
+
 /// What is known of an inode.
 #[derive(Default)]
 pub(super) struct CachedInode {
@@ -123,40 +126,55 @@ impl ReplyCache {
     }
 
     /// An inode without a name is not cached: garbage collection waits for no lease.
-    pub fn learn_attr(&mut self, partition: PartitionId, attr: &Attr) {
-        if attr.nlink > 0 {
+    pub fn learn_attr(&mut self, partition: PartitionId, attr: &Attr, is_covered: IsCovered<'_>) {
+        if attr.nlink > 0 && is_covered(attr.ino) {
             self.edit(partition, attr.ino, |inode| inode.attr = Some(*attr));
         }
     }
 
-    /// Takes in a reply that is of the partition's present position.
-    pub fn learn(&mut self, partition: PartitionId, read: &Read, reply: &ReadReply, is_local: IsLocal<'_>) {
+    /// Takes in the covered part of a reply that is of the partition's present position.
+    pub fn learn(
+        &mut self,
+        partition: PartitionId,
+        (read, reply): (&Read, &ReadReply),
+        is_local: IsLocal<'_>,
+        is_covered: IsCovered<'_>,
+    ) {
         match (read, reply) {
             (Read::Lookup { name, .. }, ReadReply::Entry { entry, attr, parent, .. }) => {
-                attr.iter().chain([parent]).for_each(|attr| self.learn_attr(partition, attr));
-                self.edit(partition, parent.ino, |dir| dir.names().learn_name(name, *entry));
+                attr.iter().chain([parent]).for_each(|attr| self.learn_attr(partition, attr, is_covered));
+                if is_covered(parent.ino) {
+                    self.edit(partition, parent.ino, |dir| dir.names().learn_name(name, *entry));
+                }
             }
             (Read::ReadDir { after, .. }, ReadReply::Entries { entries, end, dir }) => {
                 let attrs = entries.iter().filter_map(|entry| entry.attr.as_ref());
-                attrs.chain([dir]).for_each(|attr| self.learn_attr(partition, attr));
-                self.edit(partition, dir.ino, |dir| dir.names().learn_page(*after, entries, *end));
+                attrs.chain([dir]).for_each(|attr| self.learn_attr(partition, attr, is_covered));
+                if is_covered(dir.ino) {
+                    self.edit(partition, dir.ino, |dir| dir.names().learn_page(*after, entries, *end));
+                }
             }
-            (Read::ReadLink { ino }, ReadReply::Target(target)) => {
+            (Read::ReadLink { ino }, ReadReply::Target(target)) if is_covered(*ino) => {
                 self.edit(partition, *ino, |link| link.target = Some(Bytes::copy_from_slice(target)));
             }
             (_, ReadReply::Attrs { attr, others }) => {
-                others.iter().chain([attr]).for_each(|attr| self.learn_attr(partition, attr));
+                others.iter().chain([attr]).for_each(|attr| self.learn_attr(partition, attr, is_covered));
             }
             (_, ReadReply::Attr(attr) | ReadReply::Extents { attr, .. }) => {
-                self.learn_attr(partition, attr);
+                self.learn_attr(partition, attr, is_covered);
                 if let Read::Open { name: Some((dir, name)), .. } = read
                     && is_local(*dir) == Some(true)
+                    && is_covered(*dir)
                 {
                     self.edit(partition, *dir, |dir| dir.names().learn_name(name, Some((attr.ino, attr.kind))));
                 }
             }
             _ => {}
         }
+    }
+
+    pub fn has_attr(&self, ino: Ino) -> bool {
+        self.peek(ino).is_some_and(|inode| inode.attr.is_some())
     }
 
     fn attr(&mut self, ino: Ino) -> Option<Attr> {

@@ -19,7 +19,7 @@ use fusefs_types::{
     read_lease::{ChangePosition, KEPT_FILES_MAX, ReadLeaseRequest},
 };
 use kept::KeptFiles;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// A lease can delay other mounts. So it takes so many reads in a partition within a second to ask for one, and the
@@ -44,6 +44,10 @@ pub enum ReadLeaseBug {
     IgnoresOwnMutations,
     /// The closes of kept files are reported.
     ClosesKeptFiles,
+    /// Inodes that a narrow lease does not cover are cached.
+    CachesUncovered,
+    /// The cache survives a narrow lease with another table.
+    IgnoresTables,
 }
 
 /// What a mount has of one partition.
@@ -51,6 +55,8 @@ pub enum ReadLeaseBug {
 struct HeldLease {
     /// The state that the cache shows.
     position: ChangePosition,
+    /// The leader's table that covers the cache, if the lease is narrow.
+    table: Option<u64>,
     /// It holds while the mount has sent so many mutations, and until then.
     valid: (u64, u64),
     /// When the present second of reads began, and their number.
@@ -156,8 +162,11 @@ impl ReadLeases {
         is_local: IsLocal<'_>,
         now_ns: u64,
     ) -> Option<Ino> {
-        self.partitions.get(&partition).filter(|lease| lease.valid.0 == self.mutations && now_ns < lease.valid.1)?;
-        directory_of(read).filter(|dir| is_local(*dir) == Some(true) && self.ahead.missed(&mut self.cache, *dir))
+        let is_valid = |lease: &&HeldLease| lease.valid.0 == self.mutations && now_ns < lease.valid.1;
+        let is_full = self.partitions.get(&partition).filter(is_valid)?.table.is_none();
+        // The listing of a directory that a narrow lease does not cover would be fetched in vain, again and again.
+        let dir = directory_of(read).filter(|dir| is_full || self.cache.has_attr(*dir))?;
+        (is_local(dir) == Some(true) && self.ahead.missed(&mut self.cache, dir)).then_some(dir)
     }
 
     pub fn listed(&mut self, dir: Ino, names: usize) {
@@ -182,7 +191,7 @@ impl ReadLeases {
         opens.iter().for_each(|ino| self.kept.ask(*ino, self.tickets));
         let ticket =
             LeaseTicket { number: self.tickets, partition, since, mutations: self.mutations, sent_ns: now_ns, opens };
-        Some((ReadLeaseRequest { since, siblings, sibling_bytes }, ticket))
+        Some((ReadLeaseRequest { since, siblings, sibling_bytes, accepts_narrow: true }, ticket))
     }
 
     /// Takes in the reply to a request, and returns it without the lease.
@@ -204,15 +213,21 @@ impl ReadLeases {
         if !self.advance(ticket, &grant) {
             return *reply;
         }
-        self.cache.learn(partition, read, &reply, is_local);
+        let scope = grant.narrow.filter(|_| !self.has_bug(ReadLeaseBug::CachesUncovered));
+        let covered = scope.map(|scope| BTreeSet::from_iter(scope.covered));
+        let is_covered = |ino: Ino| covered.as_ref().is_none_or(|covered| covered.contains(&ino));
+        self.cache.learn(partition, (read, &reply), is_local, &is_covered);
         if let (Read::Open { .. }, Some(attr)) = (read, opened_attr(&reply)) {
-            self.kept.confirm(partition, &attr, ticket.number, now_ns);
+            // Without its attributes, the next open needs an RPC anyway.
+            if self.cache.has_attr(attr.ino) {
+                self.kept.confirm(partition, &attr, ticket.number, now_ns);
+            }
             self.ahead.opened(&mut self.cache, partition, read, &reply, false);
         }
         for opened in grant.opened {
             let (Some(dir), Some(attr)) = (directory_of(read), opened_attr(&opened)) else { continue };
             self.kept.confirm(partition, &attr, ticket.number, now_ns);
-            self.cache.learn_attr(partition, &attr);
+            self.cache.learn_attr(partition, &attr, &is_covered);
             self.ahead.sibling_arrived(&mut self.cache, (partition, dir, attr.ino), opened);
         }
         *reply
@@ -221,7 +236,8 @@ impl ReadLeases {
     /// Evicts what has changed, moves to the grant's position and takes its lease, in one step. False: a newer reply
     /// has overtaken this one.
     fn advance(&mut self, ticket: &LeaseTicket, grant: &ReadLeaseGrant) -> bool {
-        let (old, new) = (self.partitions.entry(ticket.partition).or_default().position, grant.position);
+        let HeldLease { position: old, table: old_table, .. } = *self.partitions.entry(ticket.partition).or_default();
+        let (new, table) = (grant.position, grant.narrow.as_ref().map(|scope| scope.table));
         if old.epoch == new.epoch && new.count < old.count {
             return false;
         }
@@ -243,11 +259,16 @@ impl ReadLeases {
                 self.kept.release_partition(ticket.partition);
             }
         }
+        // Kept files stay: they depend on the list of changes, and not on the table.
+        if table.is_some() && table != old_table && !self.has_bug(ReadLeaseBug::IgnoresTables) {
+            self.cache.forget_partition(ticket.partition);
+        }
         let overdue_ns = if self.has_bug(ReadLeaseBug::Overdue) { SECOND_NS } else { 0 };
         let valid =
             (ticket.mutations, ticket.sent_ns.saturating_add(u64::from(grant.lease_ms) * 1_000_000 + overdue_ns));
         let lease = self.partitions.entry(ticket.partition).or_default();
-        (lease.position, lease.valid) = (new, if old == new { lease.valid.max(valid) } else { valid });
+        let valid = if (old, old_table) == (new, table) { lease.valid.max(valid) } else { valid };
+        (lease.position, lease.table, lease.valid) = (new, table, valid);
         true
     }
 

@@ -1,7 +1,11 @@
 //! Interleavings of requests, replies and closes, and the bounds.
 
 use super::*;
-use fusefs_types::{Attr, FileKind, Hlc, Name, Time, ops::DirEntry, read_lease::InodeChange};
+use fusefs_types::{
+    Attr, FileKind, Hlc, Name, Time,
+    ops::DirEntry,
+    read_lease::{InodeChange, NarrowScope},
+};
 
 const PARTITION: PartitionId = PartitionId(1);
 const LOCAL: IsLocal<'_> = &|_| Some(true);
@@ -72,9 +76,22 @@ impl Reader {
     fn receive(&mut self, (read, request, ticket): Sent, reply: ReadReply, changes: &[InodeChange]) {
         let position = ChangePosition { epoch: 1, count: request.since.count + changes.len() as u64 };
         let opened = request.siblings.iter().map(|sibling| ReadReply::Attr(attr(sibling.ino.0))).collect();
-        let grant = ReadLeaseGrant { lease_ms: 200, position, changes: Some(changes.to_vec()), opened };
+        let grant = ReadLeaseGrant { lease_ms: 200, position, changes: Some(changes.to_vec()), opened, narrow: None };
         self.0.accept(&ticket, &read, ReadReply::Leased(Box::new(reply), grant), LOCAL, 0);
         self.0.end_request(&ticket);
+    }
+    /// Reads an inode's attributes under a lease of this length and scope.
+    fn getattr(&mut self, ino: u64, lease_ms: u32, scope: Option<(u64, &[u64])>) {
+        let (read, request, ticket) = self.send(Read::GetAttr { ino: Ino(ino) });
+        let narrow = scope.map(|(table, inos)| NarrowScope { table, covered: inos.iter().copied().map(Ino).collect() });
+        let (position, changes) = (request.since, Some(Vec::new()));
+        let grant = ReadLeaseGrant { lease_ms, position, changes, opened: Vec::new(), narrow };
+        self.0.accept(&ticket, &read, ReadReply::Leased(Box::new(ReadReply::Attr(attr(ino))), grant), LOCAL, 0);
+    }
+    /// The files whose attributes are answered from the cache.
+    fn cached_files(&mut self, now_ns: u64) -> Vec<u64> {
+        let mut answer = |ino| self.0.answer(PARTITION, &Read::GetAttr { ino: Ino(ino) }, LOCAL, now_ns);
+        (10..20).filter(|ino| answer(*ino).is_some()).collect()
     }
     fn open(&mut self, ino: u64, changes: &[InodeChange]) {
         let sent = self.send(open(ino));
@@ -134,6 +151,21 @@ fn an_overtaken_reply_is_not_cached_and_an_access_time_evicts_nothing() {
     reader.receive(slow, ReadReply::Attr(attr(15)), &[]);
     assert_eq!(reader.cached(&first), None);
     assert_eq!(reader.cached(&second), Some(ReadReply::Attr(Attr { atime: Time(5), ..attr(16) })));
+}
+
+/// Checks: PROTOCOL 100.
+#[test]
+fn a_narrow_lease_answers_only_for_what_its_table_has_covered() {
+    let mut reader = Reader::new();
+    reader.getattr(10, 200, Some((1, &[10])));
+    reader.getattr(11, 200, Some((1, &[])));
+    reader.getattr(10, 200, Some((1, &[])));
+    assert_eq!(reader.cached_files(0), [10]);
+    reader.getattr(12, 200, Some((2, &[12])));
+    assert_eq!(reader.cached_files(0), [12]);
+    reader.getattr(13, 100, None);
+    assert_eq!(reader.cached_files(0), [12, 13]);
+    assert!(reader.cached_files(SECOND_NS / 10).is_empty(), "the narrow lease does not prolong the full one");
 }
 
 /// Checks: PROTOCOL 101.

@@ -13,6 +13,7 @@ mod lock_queue;
 mod merge;
 mod model;
 mod names;
+mod narrow_leases;
 mod owners;
 mod packs;
 mod quotas;

@@ -1,4 +1,5 @@
-//! What read leases rely on. The models of one and of several partitions check their commands with [`Witness`].
+//! What read leases rely on. The models of one and of several partitions check their commands with [`Witness`]
+//! and [`check_footprint`].
 
 use crate::util::*;
 use fusefs_meta_state::{ChangeAuthor, Holders, LEVEL, Partition};
@@ -15,7 +16,7 @@ use std::collections::BTreeSet;
 const WATCHED_MAX: usize = 12;
 
 /// What a client may cache of an inode.
-fn cacheable(p: &Partition, ino: Ino) -> Option<(Attr, Option<Vec<DirEntry>>)> {
+pub fn cacheable(p: &Partition, ino: Ino) -> Option<(Attr, Option<Vec<DirEntry>>)> {
     let Ok(ReadReply::Attr(attr)) = p.read(SESSION, &Read::GetAttr { ino }) else { return None };
     let session = p.lent(ino).map_or(SESSION, |lent| lent.session);
     let page = p.read(session, &Read::ReadDir { ino, after: 0, limit: 16, plus: false });
@@ -47,6 +48,26 @@ impl Witness {
             inos.filter(|ino| seen.insert(*ino)).filter_map(|ino| cacheable(p, ino)).take(WATCHED_MAX).collect();
         self.has_lease = p.may_lease_reads(SESSION);
     }
+}
+
+/// A command that waits for narrow leases changes no inode outside its footprint, except new ones and those without a
+/// name. `before` is the state in which it was applied.
+pub fn check_footprint(before: &Partition, body: &Body, changed: &[InodeChange]) {
+    let footprint = before.footprint(body);
+    let Some(inos) = footprint.inodes().filter(|_| ChangeAuthor::of(body).is_some()) else { return };
+    for InodeChange { ino, .. } in changed.iter().filter(|change| !inos.contains(&change.ino)) {
+        let had_name = before.inode(*ino).is_ok_and(|inode| inode.nlink > 0);
+        assert!(!had_name, "inode {ino} is outside the footprint of {body:?}");
+    }
+}
+
+/// Checks: PROTOCOL 99.
+#[test]
+#[should_panic(expected = "outside the footprint")]
+fn a_change_outside_the_footprint_is_caught() {
+    let mut r = Rig::new();
+    let body = Body::Client(r.caller(), Write::SetAttr(SetAttr { ino: r.file(ROOT, "f"), ..SetAttr::default() }));
+    check_footprint(&r.p, &body, &[InodeChange { ino: ROOT, atime: None }]);
 }
 
 /// Checks: PROTOCOL 100.

@@ -1,6 +1,6 @@
 //! One partition with an attached session, its blob file as a map, and short calls.
 
-use crate::read_leases::Witness;
+use crate::read_leases::{Witness, check_footprint};
 use bytes::Bytes;
 use fusefs_meta_state::{
     Applied, BlobPart, CommandOutcome, InternalReply, LogPos, Partition, PartitionConfig, Work, record::BlobKey,
@@ -77,8 +77,10 @@ impl Rig {
         if self.witness.1 != self.p.digest() {
             self.witness = Default::default();
         }
+        let before = (self.index <= WITNESSED_MAX).then(|| self.p.clone());
         let applied = self.p.apply(LogPos { term: 1, index: self.index, n: 3 }, &command);
-        if self.index <= WITNESSED_MAX {
+        if let Some(before) = before {
+            check_footprint(&before, &command.body, &applied.changed);
             self.witness.0.after(&self.p, &command.body, &applied.changed);
             self.witness.1 = self.p.digest();
         }

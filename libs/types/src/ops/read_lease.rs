@@ -8,6 +8,8 @@ pub const CHANGES_MAX: usize = 16 << 10;
 pub const KEPT_FILES_MAX: usize = 16 << 10;
 /// Further files that an open may name.
 pub const SIBLINGS_MAX: usize = 64;
+/// Inodes that one narrow grant may cover: a page of a listing and its directory.
+pub const COVERED_MAX: usize = crate::limits::READDIR_ENTRIES_MAX + 1;
 /// An [`order`](crate::ops::Envelope::order) has the client's incarnation above so many bits.
 pub const ORDER_BITS: u32 = 40;
 
@@ -54,6 +56,18 @@ pub struct ReadLeaseRequest {
     pub siblings: Vec<Sibling>,
     /// Inline bytes that their replies may have together.
     pub sibling_bytes: u64,
+    /// The client accepts a narrow lease if it cannot have a full one.
+    pub accepts_narrow: bool,
+}
+
+/// Limits a lease to the inodes that the leader has covered for this client since it began its present table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NarrowScope {
+    /// Numbers the leader's table within the epoch. Nothing that was cached under another table, or under a full lease,
+    /// is covered.
+    pub table: u64,
+    /// The inodes of this reply that the client may cache. Names count as their directory.
+    pub covered: Vec<Ino>,
 }
 
 impl Read {

@@ -1,6 +1,6 @@
 //! What a partition answers.
 
-use super::read_lease::{ChangePosition, InodeChange};
+use super::read_lease::{ChangePosition, InodeChange, NarrowScope};
 use crate::{
     Attr, Extent, FileKind, Ino, Name,
     external::ExternalUse,
@@ -243,7 +243,7 @@ pub enum ReadReply {
 /// A leader has granted a read lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadLeaseGrant {
-    /// For so long from when the request was sent, no other session changes the partition.
+    /// For so long from when the request was sent, no other session changes what the lease covers.
     pub lease_ms: u32,
     /// The state from which all replies come.
     pub position: ChangePosition,
@@ -251,6 +251,8 @@ pub struct ReadLeaseGrant {
     pub changes: Option<Vec<InodeChange>>,
     /// The replies for those siblings that are open now.
     pub opened: Vec<ReadReply>,
+    /// None: the lease is full, and covers the whole partition.
+    pub narrow: Option<NarrowScope>,
 }
 
 impl ReadReply {

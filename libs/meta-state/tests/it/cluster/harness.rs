@@ -1149,9 +1149,10 @@ impl Cluster {
             copy.write_to(&mut parts).unwrap();
             let mut witness = n.log.len().is_multiple_of(8).then(crate::read_leases::Witness::default);
             for (at, command) in &n.log {
-                let before = steps(&copy);
+                let (before, old) = (steps(&copy), witness.is_some().then(|| copy.clone()));
                 let fusefs_meta_state::Applied { advanced, changed, .. } = copy.apply(*at, command);
                 witness.iter_mut().for_each(|witness| witness.after(&copy, &command.body, &changed));
+                old.iter().for_each(|old| crate::read_leases::check_footprint(old, &command.body, &changed));
                 if let Some((txn, ..)) = steps(&copy).difference(&before).find(|(txn, ..)| !advanced.contains(txn)) {
                     return Err(format!("partition {i}: the leader does not hear of a step of transaction {txn}"));
                 }
