@@ -34,6 +34,26 @@ fn lost_file_data_is_reported_without_a_read_until_it_is_back() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full: waits for two checks of each object"]
+fn a_loss_is_found_in_each_range_of_a_volume_that_is_checked_in_several() -> Result<()> {
+    let env = [("FUSEFS_PLANT_DATA_CHECK_MS", "200"), ("FUSEFS_PLANT_DATA_CHECK_OBJECTS", "2")];
+    let mut stack = Stack::start_with(ONE, &env)?;
+    run(&stack, "volume create home --partitions 1")?;
+    run(&stack, "volume set home --backup off")?;
+    stack.mount("home", &[])?;
+    let objects = (0..6).map(|n| write(&stack, &n.to_string())).collect::<Result<Vec<_>>>()?;
+    let aside = stack.tmp().join("aside");
+    for object in objects {
+        fs::rename(&object, &aside)?;
+        run(&stack, "store probe main")?;
+        soon_says(&stack, "status", LOST)?;
+        fs::rename(&aside, &object)?;
+        soon_says(&stack, "status", "no problems")?;
+    }
+    Ok(())
+}
+
+#[test]
 #[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
 fn verify_a_probe_and_a_new_leader_check_the_store_at_once() -> Result<()> {
     let mut stack = Stack::start(ONE)?;

@@ -1,5 +1,7 @@
 //! Finds file data that a store has lost, by comparing a listing with the object records of a volume's partitions.
 
+mod name_ranges;
+
 use super::{
     catalog::{check_marker, failed, taken_over},
     context::{JobContext, volume_item},
@@ -16,6 +18,7 @@ use fusefs_types::{
     cluster::{StoreRecord, VolumeState},
     hooks,
 };
+use name_ranges::{NameRange, RECORDS, RangeSampler};
 use std::{collections::BTreeMap, hash::BuildHasher, ops::RangeInclusive, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -33,11 +36,11 @@ const AWAITED_RETRY: Duration = Duration::from_secs(1);
 const ABANDONED_NS: u64 = 60_000_000_000;
 /// Pages of keys or records that a volume may cost in [`EVERY`]. Larger volumes are checked less often.
 const PAGES_PER_TURN: u32 = 60;
-/// Keys in memory at a time, beyond those with the last prefix: 96 MB. The records are read once for each such slice. A
-/// master spools nothing to its disk, which its log needs.
+/// Keys in memory at a time, beyond those with the last prefix: 96 MB. A master spools nothing to its disk, which its
+/// log needs.
 const SLICE_KEYS: usize = 8_000_000;
-/// Object records asked for at once: under 1 MB.
-const RECORDS: u32 = 16_384;
+/// Objects of a volume that are compared at a time. Such a range is one slice, unless the store has many other keys.
+const RANGE_OBJECTS: u64 = 6_000_000;
 
 /// When a volume is checked.
 #[derive(Clone, Copy, Debug)]
@@ -196,17 +199,40 @@ async fn search(cx: &JobContext<'_>, store: &WholeStore, v: &Volume, pages: &mut
     let own = cx.view(|s| s.store_of(v.id, v.store)).ok_or("its store is unknown")?;
     let objects = cx.stores.open(&own).await.map_err(|r| r.message)?;
     let mut search = LossSearch { cx, volume: v.id, store, objects, pages, lost: None };
-    let mut first = Some(0);
-    while let Some(shard) = first.filter(|_| !search.is_over()) {
-        let slice = ListedSlice::list(&*search.objects, shard, SLICE_KEYS).await;
-        let slice = slice.map_err(|e| failed(store, "list objects", &e))?;
-        *search.pages += slice.pages;
-        for (position, partition) in v.partitions.iter().enumerate() {
-            search.compare(&slice, position, *partition).await?;
+    for range in divide(cx, v, search.pages).await? {
+        let mut first = Some(0);
+        while let Some(shard) = first.filter(|_| !search.is_over()) {
+            let slice = ListedSlice::list(&*search.objects, &range, shard, SLICE_KEYS).await;
+            let slice = slice.map_err(|e| failed(store, "list objects", &e))?;
+            *search.pages += slice.pages;
+            for (position, partition) in v.partitions.iter().enumerate() {
+                search.compare((&range, &slice), position, *partition).await?;
+            }
+            first = slice.shards.end().checked_add(1);
         }
-        first = slice.shards.end().checked_add(1);
     }
     Ok(search.lost)
+}
+
+/// Ranges whose keys fit into memory. For a volume that needs several, this reads all its records.
+async fn divide(cx: &JobContext<'_>, v: &Volume, pages: &mut u32) -> JobResult<Vec<NameRange>> {
+    let planted = hooks::variable("FUSEFS_PLANT_DATA_CHECK_OBJECTS").and_then(|count| count.to_str()?.parse().ok());
+    let most = planted.unwrap_or(RANGE_OBJECTS);
+    let objects = |partition: &PartitionId| Some(cx.memory.lock().leaders.get(partition)?.usage.objects);
+    if v.partitions.iter().filter_map(objects).sum::<u64>() <= most {
+        return Ok(vec![NameRange::default()]);
+    }
+    let mut sampler = RangeSampler::new(most);
+    for partition in &v.partitions {
+        let mut next = Some(None);
+        while let Some(after) = next {
+            let page = lives_of(cx, *partition, after, RECORDS).await.map_err(Setback::Waits)?;
+            *pages += 1;
+            page.iter().for_each(|object| sampler.add(object.id));
+            next = page.get(RECORDS as usize - 1).map(|last| Some(last.id));
+        }
+    }
+    Ok(sampler.ranges())
 }
 
 /// A hash of an object's ID. With a size it takes 12 bytes, a quarter of what the ID would.
@@ -216,7 +242,7 @@ fn fingerprint(id: ObjectId) -> Fingerprint {
     foldhash::quality::FixedState::default().hash_one(id).to_le_bytes()
 }
 
-/// What a store has under some of the 256 prefixes of keys.
+/// What a store has of a range, under some of the 256 prefixes of keys.
 struct ListedSlice {
     shards: RangeInclusive<u8>,
     /// For each prefix, the fingerprints of its objects with their sizes, sorted.
@@ -227,15 +253,15 @@ struct ListedSlice {
 
 impl ListedSlice {
     /// Lists whole prefixes from `first` on, until it has about `most` objects.
-    async fn list(objects: &dyn ObjectStore, first: u8, most: usize) -> Result<ListedSlice, StoreError> {
-        // The slash behind a prefix sorts before any digit.
-        let mut after = first.checked_sub(1).map(|before| format!("{before:02x}0"));
+    async fn list(objects: &dyn ObjectStore, range: &NameRange, first: u8, most: usize) -> Result<Self, StoreError> {
+        let mut after = range.key_before(first);
         let mut sizes = vec![Vec::<(Fingerprint, u32)>::new(); 256];
         let (mut open, mut last, mut count, mut pages) = (first, u8::MAX, 0, 0);
         loop {
             let page = objects.list("", after.as_deref(), PAGE as usize).await?;
             pages += 1;
-            for (id, size) in page.iter().filter_map(|(key, size)| Some((ObjectId::parse(key)?, *size))) {
+            let listed = page.iter().filter_map(|(key, size)| Some((ObjectId::parse(key)?, *size)));
+            for (id, size) in listed.filter(|(id, _)| range.contains(*id)) {
                 (open, count) = (id.shard(), count + 1);
                 sizes[usize::from(open)].push((fingerprint(id), u32::try_from(size).unwrap_or(u32::MAX)));
             }
@@ -246,7 +272,10 @@ impl ListedSlice {
                 last = open - 1;
                 break;
             }
-            after = page.into_iter().next_back().map(|(key, _)| key);
+            after = page.into_iter().next_back().and_then(|(key, _)| range.next_key(key));
+            if after.is_none() {
+                break;
+            }
         }
         for of_prefix in &mut sizes {
             of_prefix.shrink_to_fit();
@@ -296,14 +325,24 @@ impl LossSearch<'_> {
         object.size > 0 && !self.is_over() && (object.death.is_none() || (self.lost.is_none() && needs.keeps(object)))
     }
 
-    async fn compare(&mut self, slice: &ListedSlice, position: usize, partition: PartitionId) -> JobResult {
-        let mut after = None;
-        while let Some(needs) = self.needs(position).filter(|_| !self.is_over()) {
-            let page = lives_of(self.cx, partition, after, RECORDS).await.map_err(Setback::Waits)?;
-            *self.pages += u32::from(after.is_some());
+    async fn compare(
+        &mut self,
+        (range, slice): (&NameRange, &ListedSlice),
+        position: usize,
+        partition: PartitionId,
+    ) -> JobResult {
+        let mut next = Some(range.first_page());
+        while let Some((asked, needs)) = next.and_then(|asked| Some((asked, self.needs(position)?))) {
+            if self.is_over() {
+                break;
+            }
+            let mut after = asked.after;
+            let page = lives_of(self.cx, partition, after, asked.limit).await.map_err(Setback::Waits)?;
+            *self.pages += u32::from(after.is_some() && asked.limit == RECORDS);
             for object in &page {
                 let before = after.replace(object.id);
-                if !slice.shards.contains(&object.id.shard()) || !self.matters(object, &needs) {
+                let is_in_slice = slice.shards.contains(&object.id.shard()) && range.contains(object.id);
+                if !is_in_slice || !self.matters(object, &needs) {
                     continue;
                 }
                 if self.is_whole(object, slice.size_of(object.id)).await? {
@@ -317,9 +356,7 @@ impl LossSearch<'_> {
                     self.lost = Some(LostData { object: now.id, is_in_use: now.death.is_none() });
                 }
             }
-            if page.len() < RECORDS as usize {
-                break;
-            }
+            next = page.get(asked.limit as usize - 1).and_then(|last| range.next_page(asked, last.id));
         }
         Ok(())
     }
@@ -352,7 +389,7 @@ mod tests {
             store.put(&id.key(), vec![0; id.counter as usize].into(), PutMode::Any).await.unwrap();
         }
         while let Some(shard) = first {
-            let slice = ListedSlice::list(&*store, shard, 1500).await.unwrap();
+            let slice = ListedSlice::list(&*store, &NameRange::default(), shard, 1500).await.unwrap();
             first = slice.shards.end().checked_add(1);
             slices.push(slice);
         }
