@@ -12,7 +12,7 @@ const WRITE_MIN: Duration = Duration::from_millis(10);
 const CHEAP_BYTES: u64 = 64 << 20;
 /// Each transient byte lets the log grow by so many, up to so many times its usual length.
 const TRANSIENT_TIMES: u64 = 3;
-/// A checkpoint and its log may exceed twice the present state by so many bytes.
+/// So many obsolete bytes are not worth a checkpoint.
 const OBSOLETE_BYTES: u64 = 4 << 20;
 /// Checkpoints under way on one disk: so many of any size,
 const ANY_AT_ONCE: usize = 2;
@@ -30,7 +30,8 @@ pub(crate) struct Backlog {
     pub state: u64,
     /// Bytes of the present state that will soon leave it.
     pub transient: u64,
-    /// Bytes by which the last checkpoint and the applied log behind it exceed twice the present state.
+    /// Bytes by which the last checkpoint and the applied log behind it exceed twice the present state, or by which
+    /// a restart would read more than three times that state.
     pub obsolete: u64,
     /// The places of its entries take too much memory.
     pub is_pressed: bool,

@@ -1,4 +1,4 @@
-//! Inline file bytes of one partition: a set of 64 MiB segment files with live counts (PROTOCOL 34).
+//! Inline file bytes of one partition: a set of segment files with live counts (PROTOCOL 34).
 //!
 //! The files are a cache of what raft already keeps: a checkpoint or snapshot carries every live blob, and the log
 //! behind it is replayed. So nothing here is synced, and opening starts empty; a torn or lost write cannot hurt.
@@ -37,14 +37,19 @@ const OVERFLOW_BYTES_MAX: u64 = 256 << 20;
 /// After a refusal of a full disk so many blobs go to memory before the next one tries the disk.
 const ASK_AGAIN: u32 = 64;
 
-/// A staged byte counts so many times toward the live half below which a segment is compacted. It will be packed soon,
-/// which frees it without a copy. If it stays, it keeps at most twice so many bytes on the disk.
-const STAGED_WEIGHT: u64 = 4;
+/// Compaction begins when all segments together take more than so many percent of their live bytes. With a checkpoint
+/// of at most 150 percent, the files of a replica stay within three times its state.
+const USED_PERCENT: u64 = 140;
+/// The same for staged bytes. They will be packed soon, which frees them without a copy.
+const STAGED_PERCENT: u64 = 800;
+/// A segment is sealed at this part of the live bytes, so that packing frees whole segments and need not move blobs,
+const LIVE_PART: u64 = 16;
+/// but not before this part of the largest size.
+const LEAST_PART: u64 = 8;
 /// A put moves at most so many blobs. It stops earlier at twice its own size, or at this size if that is more.
 const STEP_BLOBS: usize = 8;
 const STEP_BYTES: u64 = 128 << 10;
-/// A command that frees blobs may move so many times their bytes. Then a segment is empty before another fifth of its
-/// live bytes is freed.
+/// A command that frees blobs may move so many times their bytes, which keeps pace with [`USED_PERCENT`].
 const FREED_TIMES: u64 = 4;
 /// A sparse current segment is sealed when this part of a whole segment is dead in it.
 const SEAL_PART: u64 = 64;
@@ -150,8 +155,13 @@ struct SegmentSlot {
 }
 
 impl SegmentSlot {
+    /// Bytes of disk that its live blobs may take.
+    fn allowance(&self) -> u64 {
+        (self.live.saturating_sub(self.staged) * USED_PERCENT + self.staged * STAGED_PERCENT) / 100
+    }
+
     fn is_sparse(&self) -> bool {
-        2 * (self.live + (STAGED_WEIGHT - 1) * self.staged) < self.end
+        self.allowance() < self.end
     }
 }
 
@@ -275,8 +285,8 @@ impl BlobStore {
 
     fn append_to(&mut self, medium: &Medium, key: BlobKey, bytes: &[u8], crc: u32) -> io::Result<BlobPlace> {
         let in_memory = matches!(medium, Medium::Memory);
-        let fits =
-            |s: &SegmentSlot| s.end < self.segment_bytes && matches!(s.segment.body, Body::Memory(_)) == in_memory;
+        let most = (self.bytes / LIVE_PART).clamp(self.segment_bytes / LEAST_PART, self.segment_bytes);
+        let fits = |s: &SegmentSlot| s.end < most && matches!(s.segment.body, Body::Memory(_)) == in_memory;
         if !self.slots.get(&self.current).is_some_and(fits) {
             let id = self.current + 1;
             let segment = Arc::new(BlobSegment::create(medium, self.number, id)?);
@@ -315,7 +325,8 @@ impl BlobStore {
         }
         keys.for_each(|key| self.free(key));
         let sealed = self.current;
-        if self.slots.get(&sealed).is_some_and(|s| s.is_sparse() && s.end - s.live > self.segment_bytes / SEAL_PART) {
+        let is_worth_it = |s: &SegmentSlot| s.is_sparse() && s.end - s.live > self.segment_bytes / SEAL_PART;
+        if self.slots.get(&sealed).is_some_and(is_worth_it) && self.is_sparse() {
             self.current += 1;
             self.drop_if_empty(sealed);
         }
@@ -377,11 +388,17 @@ impl BlobStore {
         Ok(())
     }
 
+    fn is_sparse(&self) -> bool {
+        self.slots.values().map(SegmentSlot::allowance).sum::<u64>() < self.slots.values().map(|s| s.end).sum::<u64>()
+    }
+
+    /// A segment that is in memory for lack of room, or else the sparsest one if the whole store is too sparse.
     fn pick_victim(&self) -> Option<(u64, u64)> {
-        let waits = |s: &SegmentSlot| s.is_sparse() || s.segment.overflowed(&self.medium);
         // Without room on the disk, moving would only go from memory to memory.
-        let mut sealed = self.slots.iter().filter(|(id, _)| **id != self.current && self.overflow == 0);
-        sealed.find(|(_, s)| waits(s)).map(|(id, _)| (*id, 0))
+        let sealed = || self.slots.iter().filter(|(id, _)| **id != self.current && self.overflow == 0);
+        let sparsest = sealed().filter(|(_, s)| s.is_sparse()).min_by_key(|(_, s)| s.allowance() * 100 / s.end);
+        let overflowed = sealed().find(|(_, s)| s.segment.overflowed(&self.medium));
+        overflowed.or(sparsest.filter(|_| self.is_sparse())).map(|(id, _)| (*id, 0))
     }
 
     /// Where the bytes `[skip, skip + len)` of a blob are; None for an unknown key.
@@ -528,7 +545,7 @@ mod tests {
 
     #[test]
     fn staged_blobs_that_are_being_packed_are_seldom_moved_and_few_at_a_time() {
-        let mut store = BlobStore::open(Medium::Memory, 64 * 100_000).unwrap();
+        let mut store = BlobStore::open(Medium::Memory, LEAST_PART * 64 * 100_000).unwrap();
         (0..65).for_each(|i| store.put((i, STAGED), &vec![1; 100_000]).unwrap());
         let mut moved = Vec::new();
         for i in 0..65 {
@@ -566,9 +583,23 @@ mod tests {
             for some in freed.chunks(100) {
                 store.reclaim(some.iter().copied()).unwrap();
                 let (used, live) = (store.slots.values().map(|s| s.end).sum::<u64>(), store.live_bytes());
-                assert!(used < 4 * live + segment_bytes / SEAL_PART, "{used} used for {live} live, stride {stride}");
+                // A segment that is being emptied is there twice, which shows if it is the only one.
+                let most = if segment_bytes == 1 << 20 { live * 3 / 2 + segment_bytes / LEAST_PART } else { 4 * live };
+                let most = most + segment_bytes / SEAL_PART;
+                assert!(used <= most, "{used} used for {live} live, stride {stride}");
             }
             kept.iter().for_each(|key| assert_eq!(store.read(*key, 0, 1000).unwrap(), [key.0 as u8; 1000]));
+        }
+    }
+
+    #[test]
+    fn packing_in_the_order_of_creation_moves_no_blob() {
+        let mut store = BlobStore::open(Medium::Memory, 1 << 20).unwrap();
+        (0..4000).for_each(|i| store.put((i, 0), &[1; 1000]).unwrap());
+        let before = store.index.clone();
+        for first in (0..3000_u32).step_by(100) {
+            store.reclaim((first..first + 100).map(|i| (u64::from(i), 0))).unwrap();
+            assert!(store.index.iter().all(|(key, place)| before[key].segment == place.segment), "at {first}");
         }
     }
 

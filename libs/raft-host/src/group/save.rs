@@ -23,6 +23,8 @@ const COPY_SIZES: u64 = 2;
 const AWAY_MAX: Duration = Duration::from_secs(60);
 /// Least time from a checkpoint, or from the start, to one that only frees disk space.
 const SHRINK_PAUSE: Duration = Duration::from_secs(5);
+/// The same for one that only shortens a restart.
+const RESTART_PAUSE: Duration = Duration::from_secs(60);
 
 /// Where a replica was when it began its last checkpoint.
 #[derive(Clone, Copy)]
@@ -84,7 +86,11 @@ impl<M: Machine> GroupShared<M> {
         }
         let applied = self.cell.applied.borrow().index;
         let log = self.log.appended_upto(self.key, applied).saturating_sub(saved.appended);
-        self.cell.checkpoint_bytes().saturating_add(log).saturating_sub(present.saturating_mul(2))
+        let checkpoint = self.cell.checkpoint_bytes();
+        let stored = checkpoint.saturating_add(log);
+        // A start reads the checkpoint twice. It verifies all of it first, so that no damaged state is ever loaded.
+        let read = if saved.at.elapsed() < RESTART_PAUSE { 0 } else { stored.saturating_add(checkpoint) };
+        stored.saturating_sub(present.saturating_mul(2)).max(read.saturating_sub(present.saturating_mul(3)))
     }
 
     /// Cuts a checkpoint if this replica `has_turn`, or cannot wait for one, and purges what the last one covers.
