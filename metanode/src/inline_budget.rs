@@ -10,7 +10,7 @@ use fusefs_types::limits;
 /// The budget is at most this part of the disk.
 const DISK_PART: u64 = 8;
 /// Lowest level. Less is not worth a pack.
-const LEVEL_MIN: u64 = 1 << 20;
+pub(crate) const LEVEL_MIN: u64 = 1 << 20;
 /// When the excess reaches this part of the budget, packing stops waiting for data to age.
 const URGENT_PART: u64 = 4;
 /// Disk that an inline byte can take: in a blob segment, the log, a checkpoint and the reserve for the next one.

@@ -156,7 +156,7 @@ fn volumes_of_small_files_fit_a_disk_that_could_not_hold_them_inline() -> Result
 }
 
 #[test]
-fn packing_frees_a_disk_that_small_files_have_filled_and_shortens_the_restart() -> Result<()> {
+fn packing_frees_a_disk_that_small_files_have_filled() -> Result<()> {
     const DATA_MIB: u64 = 20;
     /// What neither the blob store nor the checkpoints reclaim.
     const SLACK: u64 = 5 * MIB;
@@ -180,15 +180,54 @@ fn packing_frees_a_disk_that_small_files_have_filled_and_shortens_the_restart() 
         Ok(true)
     })?;
     File::create(dir.join("new"))?.sync_all()?;
+    rig.restart(|_| Ok(()))?;
+    rig.check_volume("work", DATA_MIB)
+}
+
+/// The state loses just under half of its bytes, which is the worst case for thresholds.
+#[test]
+#[ignore = "full: waits a minute for the checkpoint"]
+fn two_minutes_after_packing_files_and_restart_are_within_three_times_the_state() -> Result<()> {
+    const DATA_MIB: u64 = 60;
+    const BUDGET: u64 = 43 * MIB;
+    let mut rig = BudgetRig::start(SMALL_LOG)?;
+    let dir = rig.new_volume("work")?;
+    (0..DATA_MIB).try_for_each(|mib| write_mib(&dir, mib))?;
+    let settings = format!("{SMALL_LOG}inline_bytes = {BUDGET}\n");
+    rig.restart(|rig| Ok(fs::write(rig.stack.tmp().join("metanode.toml"), settings)?))?;
+    let inline = || rig.metric("fusefs_partition_inline_bytes");
+    eventually(LIMIT, || Ok((BUDGET / 2..=BUDGET / 4 * 3).contains(&inline()?))).context("nothing is packed")?;
+    eventually(LIMIT, || {
+        let (blobs, checkpoint, state) = (rig.bytes(".blob"), rig.bytes(".ck"), rig.state_bytes()?);
+        // A start reads the checkpoint twice.
+        let most = checkpoint + blobs.max(checkpoint);
+        ensure!(most <= 3 * state, "{blobs} bytes of blobs and {checkpoint} of checkpoints for a state of {state}");
+        Ok(true)
+    })?;
 
     let (state, log) = (rig.state_bytes()?, rig.bytes(".seg"));
     rig.restart(|_| Ok(()))?;
+    File::create(dir.join("new"))?.sync_all()?;
     let pid = rig.stack.servers.metanodes[0].pid().context("the metanode has ended")?;
     let io = fs::read_to_string(format!("/proc/{pid}/io"))?;
     let read: u64 = io.lines().find_map(|line| line.strip_prefix("rchar: ")).context("no rchar")?.parse()?;
     println!("a restart reads {read} bytes; the state has {state}, and the log's segments {log}");
-    // The checkpoint may have twice the state, and is verified before it is loaded.
-    ensure!(read <= 2 * (2 * state + SLACK) + log);
+    ensure!(read <= 3 * state + log);
+    rig.check_volume("work", DATA_MIB)
+}
+
+#[test]
+#[ignore = "full: twelve mounts read a tree"]
+fn files_that_many_mounts_read_are_packed_within_the_budget() -> Result<()> {
+    const DATA_MIB: u64 = 2;
+    let mut rig = BudgetRig::start(&format!("inline_bytes = {}\nobject_grace_ms = 1000\n", 16 * MIB))?;
+    let dir = rig.new_volume("work")?;
+    (0..DATA_MIB).try_for_each(|mib| write_mib(&dir, mib))?;
+    (0..3).try_for_each(|_| rig.check_volume("work", DATA_MIB))?;
+    pause(Duration::from_secs(3)); // the files are old enough now
+    ensure!(rig.metric("fusefs_packs_total")? == 0, "three readers are enough");
+    (0..8).try_for_each(|_| rig.check_volume("work", DATA_MIB))?;
+    eventually(LIMIT, || Ok(rig.metric("fusefs_partition_inline_bytes")? <= MIB)).context("they stay inline")?;
     rig.check_volume("work", DATA_MIB)
 }
 
@@ -234,14 +273,24 @@ fn status_counts_the_disk_and_warns_before_it_is_full() -> Result<()> {
 
 #[test]
 fn a_volume_holds_its_capacity_in_small_files() -> Result<()> {
-    const CAPACITY: u64 = 20 * MIB;
+    fill_volume(20 * MIB)
+}
+
+#[test]
+#[ignore = "full: writes 8,700 files"]
+fn a_volume_of_100_mib_holds_90_mib_of_small_files() -> Result<()> {
+    fill_volume(100 * MIB)
+}
+
+fn fill_volume(capacity: u64) -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
-    run(&stack, &format!("volume create claim --capacity {}MiB", CAPACITY / MIB))?;
+    run(&stack, &format!("volume create claim --capacity {}MiB", capacity / MIB))?;
     let dir = mount(&mut stack, "claim")?;
-    let refusal = (0..2 * CAPACITY / FILE).find_map(|file| Some((file, write(&dir, file, 0).err()?)));
+    let refusal = (0..2 * capacity / FILE).find_map(|file| Some((file, write(&dir, file, 0).err()?)));
     let (files, error) = refusal.context("the capacity is not enforced")?;
     let written = files * FILE;
-    ensure!(error.kind() == ErrorKind::StorageFull && written >= CAPACITY / 10 * 9, "{error} after {written} bytes");
+    ensure!(error.kind() == ErrorKind::StorageFull && written >= capacity / 10 * 9, "{error} after {written} bytes");
+    println!("{written} bytes fit into {capacity}");
     // Below the capacity, `df` shows what is used.
     (files / 2..=files).for_each(|file| drop(fs::remove_file(dir.join(file.to_string()))));
     let (left, master) = (files / 2 * FILE, stack.dir.master_addrs().remove(0));

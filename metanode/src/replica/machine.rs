@@ -84,6 +84,8 @@ pub(crate) struct ReplicaShared {
     staged: AtomicU64,
     /// The other inline bytes.
     unstaged: AtomicU64,
+    /// Bytes of those that reads have been sent.
+    unstaged_sent: AtomicU64,
     pub(crate) volume: Arc<VolumeMarks>,
     /// Ranges owned.
     ranges: RwLock<RangeSet>,
@@ -127,6 +129,13 @@ impl ReplicaShared {
     }
     pub(crate) fn unstaged(&self) -> u64 {
         self.unstaged.load(Ordering::Relaxed)
+    }
+    pub(crate) fn unstaged_sent(&self) -> u64 {
+        self.unstaged_sent.load(Ordering::Relaxed)
+    }
+    fn note_sent(&self, extents: &[Extent]) {
+        let unstaged = extents.iter().filter(|x| matches!(x.source, Source::Inline { .. }) && !x.source.is_staged());
+        self.unstaged_sent.fetch_add(unstaged.map(|x| x.len).sum(), Ordering::Relaxed);
     }
     fn note_blobs(&self, blobs: &BlobStore) {
         self.staged.store(blobs.staged_bytes(), Ordering::Relaxed);
@@ -346,6 +355,7 @@ impl PartitionMachine {
         let reply = state.partition.read(session, read)?;
         let blobs = match (&reply, read) {
             (ReadReply::Extents { extents, .. }, Read::Extents { data: true, .. } | Read::Open { .. }) => {
+                self.shared.note_sent(extents);
                 state.inline(extents)?
             }
             _ => Vec::new(),

@@ -9,6 +9,7 @@ mod covers;
 mod defragment;
 mod disk;
 pub(crate) mod heartbeat;
+mod hot_data;
 mod lock_turns;
 mod maps;
 mod orphans;

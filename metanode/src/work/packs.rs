@@ -1,9 +1,10 @@
 //! Packs (`docs/design/client.md`): when a partition has more bytes of small files than its share of the node's
-//! budget ([`crate::inline_budget`]), its leader puts the cold ones into shared objects. When much of its objects is
-//! dead, it copies what is left of them. Nothing runs here while neither is the case.
+//! budget ([`crate::inline_budget`]), or they are read very often ([`super::hot_data`]), its leader puts the older
+//! ones into shared objects. When much of its objects is dead, it copies what is left of them.
 
-use super::{context::ReplicaContext, pack_sources::read_extents};
+use super::{context::ReplicaContext, hot_data::HotData, pack_sources::read_extents};
 use crate::{
+    inline_budget::LEVEL_MIN,
     node::stores::WORD_MAX,
     replica::{Replica, ReplicaCounters, refusal},
     settings::MetanodeSettings,
@@ -140,11 +141,12 @@ pub(super) struct PackingJob<'a> {
     stopped: ExtentPlace,
     /// The last walk took data of any age, and found none that can be packed.
     is_stuck: bool,
+    hot: HotData,
 }
 
 impl<'a> PackingJob<'a> {
     pub(super) fn new(cx: ReplicaContext<'a>) -> Self {
-        Self { cx, walks: Walks::default(), stopped: ExtentPlace::default(), is_stuck: false }
+        Self { cx, walks: Walks::default(), stopped: ExtentPlace::default(), is_stuck: false, hot: HotData::default() }
     }
 }
 
@@ -154,7 +156,9 @@ impl BackgroundJob for PackingJob<'_> {
         let replica = self.cx.replica;
         let is_known = replica.shared.level() >= level_of(&Body::Internal(Internal::BeginPack));
         let budget = self.cx.packing().limits();
-        let is_urgent = budget.is_urgent && replica.shared.unstaged() > budget.level;
+        let (sent, held) = (replica.shared.unstaged_sent(), replica.shared.unstaged());
+        let is_urgent = budget.is_urgent && held > budget.level;
+        let is_hot = self.hot.is_hot(sent, held, self.cx.settings().inline_bytes, Instant::now());
         // What is younger may still change, and would be packed for nothing.
         let Some(old) = self.cx.old().or(is_urgent.then_some(Hlc(0))).filter(|_| is_known) else { return Ok(()) };
         // Dead objects that restore points hold are no waste that packing could free.
@@ -163,7 +167,8 @@ impl BackgroundJob for PackingJob<'_> {
             ..p.usage()
         };
         let usage = replica.group.read(|m| m.partition().map(living))?;
-        let mut rules = PackRules::of(self.cx.settings(), self.cx.fill(), budget.level + replica.shared.staged());
+        let level = if is_hot { LEVEL_MIN } else { budget.level };
+        let mut rules = PackRules::of(self.cx.settings(), self.cx.fill(), level + replica.shared.staged());
         if is_urgent && !self.is_stuck {
             rules.pause_min = Duration::from_millis(PAUSE_MIN_MS.0);
         }
@@ -172,6 +177,9 @@ impl BackgroundJob for PackingJob<'_> {
         let done = self.walk(aim, until).await;
         if matches!(done, Err(Setback::Failed(_))) {
             self.walks = Walks::default(); // the backoff is the pause
+        }
+        if is_hot && done.is_ok() && aim != Aim::Sparse {
+            self.hot.reset();
         }
         done
     }
