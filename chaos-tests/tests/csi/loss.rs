@@ -252,6 +252,11 @@ pub fn handed_over_total_loss_converges() -> Result<()> {
     converges(Runtime::Mountd, seed(504), LOSSES_HANDED_OVER)
 }
 
+/// The first of these losses alone, which leaves no holder.
+pub fn one_total_loss_converges(seed: u64) -> Result<()> {
+    converges(Runtime::Mountd, seed, &LOSSES_HANDED_OVER[..1])
+}
+
 fn converges(runtime: Runtime, seed: u64, losses: &[Loss]) -> Result<()> {
     println!("seed {seed}");
     on_runtime(runtime, 1, |rig| {

@@ -1,6 +1,7 @@
 //! File data and names, while the processes of a mount are killed.
 
 use super::*;
+use crate::delegations::own_directory;
 use fusefs_chaos_tests::tree::{differences, manifest};
 
 /// Sizes of files whose data is inline, staged, and in objects.
@@ -48,6 +49,30 @@ fn the_next_mount_replays_the_journal_of_a_killed_mount() -> Result<()> {
     ensure_written(&stack, 0)?;
     stack.clients[0].stop()?;
     ensure_written(&stack, 1)
+}
+
+/// The metanode is down during the changes, so only the journal has them, and it has no file data.
+#[test]
+fn the_next_mount_replays_a_journal_that_has_only_names() -> Result<()> {
+    let mut stack = two_mounts(SINGLE, "")?;
+    let mut application = Application::start(stack.at(0))?;
+    let dir = own_directory(&stack, &stack.at(0).join("a/b"))?;
+    application.does(&format!("import signal; chdir('{}')", dir.display()))?;
+    application.does("for n in range(100): symlink('x', 'burst'); unlink('burst')")?; // keeps the delegation
+    ensure!(stack.servers.metanodes[0].kill());
+    let changes = format!("signal.alarm({}); mkdir('made'); rename('first', 'moved')", HANG.as_secs());
+    application.does(&changes).context("the mount has no delegation")?;
+    ensure!(stack.clients[0].kill());
+    drop(application);
+    stack.servers.metanodes[0].start()?;
+    stack.servers.metanodes[0].wait_http("/readyz")?;
+    stack.clients[0].start()?;
+    let names = sh(&dir, "ls", &[])?;
+    ensure!(names == "made\nmoved\n", "{names}");
+    stack.clients[0].stop()?;
+    let names = sh(&stack.at(1).join(dir.strip_prefix(stack.at(0))?), "ls", &[])?;
+    ensure!(names == "made\nmoved\n", "on the other mount: {names}");
+    Ok(())
 }
 
 #[test]

@@ -5,6 +5,7 @@ use crate::eviction::TAKE_LOCK;
 
 const TRY_LOCK: &str = "flock(lock, LOCK_EX | LOCK_NB)";
 
+/// Checks: SEMANTICS data-under-a-lock.
 #[test]
 fn a_lock_excludes_other_mounts_through_kills_and_passes_on_its_data() -> Result<()> {
     let mut stack = two_mounts(Shape { masters: 1, metanodes: 3 }, "")?;
@@ -20,7 +21,10 @@ fn a_lock_excludes_other_mounts_through_kills_and_passes_on_its_data() -> Result
     waiter.does("lockf(data, LOCK_EX | LOCK_NB, 5, 10)")?;
     holder.does("fsync(data); flock(lock, LOCK_UN)")?;
     waiter.does(TRY_LOCK)?;
-    waiter.does("assert pread(data, 9, 0) == b'first'")
+    waiter.does("assert pread(data, 9, 0) == b'first'")?;
+    // The data of the locked file itself needs no fsync.
+    holder.does("pwrite(data, b'second', 0); lockf(data, LOCK_UN, 10, 0)")?;
+    waiter.does("lockf(data, LOCK_EX | LOCK_NB, 10, 0); assert pread(data, 9, 0) == b'second'")
 }
 
 /// Checks: SEMANTICS eviction.
