@@ -48,7 +48,8 @@ enum Changes {
 /// What clients know.
 #[derive(Default)]
 struct Book {
-    acked: BTreeSet<String>,
+    /// In the order of the acknowledgements.
+    acked: Vec<String>,
     reads: u64,
     leased: u64,
     trace: DefaultHasher,
@@ -80,38 +81,33 @@ impl Worker {
         let mut book = self.book.lock();
         (&text, result.is_ok()).hash(&mut book.trace);
         if result.is_ok() {
-            book.acked.insert(text);
+            book.acked.push(text);
         }
     }
 
     async fn read(&self, group: &Group<Journal>) {
-        let before: Vec<String> = self.book.lock().acked.iter().cloned().collect();
-        let leased = group.read_leased(count);
-        let seen = match leased {
-            Some(seen) => {
+        let before = self.book.lock().acked.len();
+        let look = |journal: &Journal| missing(&self.book.lock().acked[..before], journal);
+        let lacking = match group.read_leased(look) {
+            Some(lacking) => {
                 self.book.lock().leased += 1;
-                seen
+                lacking
             }
             None if group.read_barrier().await.is_err() => return,
-            None => texts(group),
+            None => group.read(look),
         };
         self.book.lock().reads += 1;
-        for text in before {
-            assert!(seen.contains_key(&text), "seed {}: stale read: {text:.20} was acknowledged before", self.seed);
+        if let Some(text) = lacking {
+            panic!("seed {}: stale read: {text:.20} was acknowledged before", self.seed);
         }
     }
 }
 
-fn texts(group: &Group<Journal>) -> BTreeMap<String, u32> {
-    group.read(count)
-}
-
-fn count(j: &Journal) -> BTreeMap<String, u32> {
-    let mut all = BTreeMap::new();
-    for (_, p) in &j.entries {
-        *all.entry(String::from_utf8_lossy(p).into_owned()).or_default() += 1;
-    }
-    all
+/// The first of `wanted` that the journal lacks. Each read calls this, so it copies no payload.
+fn missing(wanted: &[String], journal: &Journal) -> Option<String> {
+    let mut payloads: Vec<&[u8]> = journal.entries.iter().map(|(_, payload)| payload.as_slice()).collect();
+    payloads.sort_unstable();
+    wanted.iter().find(|text| payloads.binary_search(&text.as_bytes()).is_err()).cloned()
 }
 
 fn rough() -> MemNetSettings {
@@ -316,15 +312,15 @@ async fn history(seed: u64, planted: Planted, changes: Changes) -> (u64, usize, 
         assert!(Instant::now() < settled, "seed {seed}: replicas differ: {:?}", c.statuses());
         pause(50).await;
     }
-    let end = texts(&c.group(members[0]));
     let mut book = book.lock();
-    for text in &book.acked {
-        assert!(end.contains_key(text), "seed {seed}: acknowledged and lost: {text:.20}");
+    if let Some(text) = c.group(members[0]).read(|journal| missing(&book.acked, journal)) {
+        panic!("seed {seed}: acknowledged and lost: {text:.20}");
     }
-    for (text, n) in &end {
-        assert_eq!(*n, 1, "seed {seed}: applied twice: {text:.20}");
+    let (end, mut seen) = (c.texts(members[0]), BTreeSet::new());
+    for text in &end {
+        assert!(seen.insert(text), "seed {seed}: applied twice: {text:.20}");
     }
-    c.texts(members[0]).hash(&mut book.trace);
+    end.hash(&mut book.trace);
     (book.trace.finish(), book.acked.len(), book.reads, book.leased)
 }
 
