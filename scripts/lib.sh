@@ -19,10 +19,14 @@ at_exit() {
 print_times() {
   [ -z "${FUSEFS_TIMES:-}" ] || return 0
   FUSEFS_TIMES=$(mktemp) FUSEFS_NOT_RUN=$(mktemp); export FUSEFS_TIMES FUSEFS_NOT_RUN
+  idle_at_start=$(idle_seconds)
   at_exit report
 }
+# Of all cores together. While it hardly grows, only less work can shorten a run.
+idle_seconds() { awk '{ print int($2) }' /proc/uptime 2>/dev/null || echo 0; }
 report() {
   say times; cat "$FUSEFS_TIMES"; printf '%-28s %5d s\n' total "$SECONDS"
+  [ ! -e /proc/uptime ] || printf '%-28s %5d s\n' "idle, summed over the cores" $(($(idle_seconds) - idle_at_start))
   if [ -s "$FUSEFS_NOT_RUN" ]; then say "not run on this machine"; cat "$FUSEFS_NOT_RUN"; fi
   rm -f "$FUSEFS_TIMES" "$FUSEFS_NOT_RUN"
 }
@@ -47,6 +51,21 @@ step() {
   if [ "$status" = 0 ]; then note_time "$name" "$start"; else note_time "$name" "$start" FAILED; failed_steps="$failed_steps, $name"; fi
 }
 steps_passed() { [ -z "$failed_steps" ] || die "failed: ${failed_steps#, }"; }
+
+# in_background COMMAND ...: one at a time. join_background waits for it, prints its output and returns its status.
+in_background() {
+  background_log=$(mktemp)
+  # In a process group of its own, so that a failure or Ctrl-C can end all its processes.
+  set -m; "$@" </dev/null >"$background_log" 2>&1 & background_job=$!; set +m
+  at_exit '[ -z "$background_job" ] || kill -- "-$background_job" 2>/dev/null || true; rm -f "$background_log"'
+}
+join_background() {
+  local status=0
+  wait "$background_job" || status=$?
+  background_job=""
+  cat "$background_log"; rm "$background_log"
+  return "$status"
+}
 
 # cannot_run WHAT WHY: the only way to leave a check out. CI may lack a Kubernetes cluster and the advisory database,
 # and nothing else.
@@ -150,7 +169,8 @@ mount_debian() { # mount_debian DIRECTORY: what a machine has mounted. Call it i
   ln -sf /proc/self/mounts "$1/etc/mtab" # an init or a container's runtime makes it
   ln -s /proc/self/fd "$1/dev/fd"; ln -s /proc/self/fd/0 "$1/dev/stdin"
   ln -s /proc/self/fd/1 "$1/dev/stdout"; ln -s /proc/self/fd/2 "$1/dev/stderr"
-  mkdir "$1/dev/shm" "$1/dev/pts"; mount -t tmpfs -o mode=1777 tmpfs "$1/dev/shm"; mount -t devpts devpts "$1/dev/pts"
+  mkdir "$1/dev/shm" "$1/dev/pts"; mount -t tmpfs -o mode=1777 tmpfs "$1/dev/shm"
+  mount -t devpts -o ptmxmode=666 devpts "$1/dev/pts"; ln -s pts/ptmx "$1/dev/ptmx" # sudo needs it when it runs on a terminal
 }
 
 # alone_with PROGRAM: runs this script again as the first process of new namespaces, with a scratch directory as its second argument.
