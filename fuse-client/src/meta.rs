@@ -48,6 +48,10 @@ pub trait Meta: Send + Sync + 'static {
     }
     /// Sends what is pending about a file now, without waiting: a commit that has to come behind it will follow.
     fn hurry(&self, _ino: Ino) {}
+    /// The age of the oldest write-behind commit that its partition has not confirmed; no RPC.
+    fn pending_commit_age(&self) -> Option<std::time::Duration> {
+        None
+    }
     /// Returns all delegated directories, and asks for no more: the mount ends.
     async fn return_delegations(&self) {}
     /// Whether this mount would answer a commit of a few bytes to this file by itself now; no RPC.

@@ -146,3 +146,43 @@ fn changes_of_names_and_attributes_are_no_conflict() -> Result<()> {
     ensure!(mount_again(&mut all)?.is_empty(), "the journal is parked");
     names[1..].iter().chain(&["renamed", "created"]).try_for_each(|name| expect(&a.join(name), &vec![b'A'; LARGE]))
 }
+
+#[test]
+fn a_write_whose_mtime_was_set_back_is_a_conflict_and_status_reports_the_journal() -> Result<()> {
+    let names = ["in-place", "empty", "both-set"];
+    let (mut all, a, b) = two_machines(&names)?;
+    File::create(b.join("empty"))?.sync_all()?;
+    all.gate.set(GateMode::Unavailable);
+    let files = names.iter().map(|name| write(&a.join(name), b'A', LARGE)).collect::<Result<Vec<File>>>()?;
+    files[2].set_modified(UNIX_EPOCH + Duration::from_secs(1))?;
+    ensure!(all.stack.clients[0].kill());
+    drop(files);
+    all.gate.set(GateMode::Open);
+    for name in names {
+        let file = write(&b.join(name), b'B', 8192)?;
+        file.sync_all()?;
+        file.set_modified(UNIX_EPOCH + Duration::from_secs(2))?;
+    }
+    let parked = mount_again(&mut all)?;
+    names.iter().try_for_each(|name| expect(&a.join(name), &[b'B'; 8192]))?;
+    let parked = parked.first().context("nothing is parked")?.display().to_string();
+    eventually(SOON, || Ok(all.stack.status()?.contains(&parked))).context("status is silent")?;
+    fs::remove_dir_all(&parked)?;
+    eventually(SOON, || Ok(!all.stack.status()?.contains("unwritten data"))).context("status still reports it")
+}
+
+#[test]
+fn a_commit_that_never_arrived_spares_a_write_whose_mtime_was_set_back() -> Result<()> {
+    let (mut all, a, b) = two_machines(&["db"])?;
+    let file = write(&a.join("db"), b'A', 4096)?;
+    all.stack.servers.metanodes[0].kill();
+    wait_for_commit_in_flight(&all)?;
+    ensure!(all.stack.clients[0].kill());
+    drop(file);
+    all.stack.servers.metanodes[0].start()?;
+    let file = write(&b.join("db"), b'B', 8192)?;
+    file.sync_all()?;
+    file.set_modified(UNIX_EPOCH)?;
+    ensure!(mount_again(&mut all)?.len() == 1, "the journal is not parked");
+    expect(&a.join("db"), &[b'B'; 8192])
+}

@@ -147,7 +147,7 @@ impl Files {
             return Err(ProcessError::Park(header.session));
         }
         let journal = self.open().map_err(ClientError::Journal)?;
-        let written = replay(journal, header.session, true, settings, components).await;
+        let written = replay(journal, header.session, true, settings, components.clone()).await;
         match written {
             Ok(bytes) => tracing::warn!(bytes, session = %header.session, "what an earlier mount left was written"),
             Err(ClientError::Master(r)) if super::ends_session(r.error) => {
@@ -155,7 +155,11 @@ impl Files {
                 return Err(ProcessError::Park(header.session));
             }
             Err(ClientError::Journal(e)) => {
-                tracing::error!(session = %header.session, "an earlier mount's journal cannot be read: {e}");
+                tracing::error!(session = %header.session, "an earlier mount's journal cannot be replayed: {e}");
+                // A node plugin parks a journal only when its session has ended, and the volume waits until then.
+                if settings.attach != 0 {
+                    end_session(&header, settings, &components).await;
+                }
                 return Err(ProcessError::Park(header.session));
             }
             Err(e) => return Err(e.into()),
@@ -230,8 +234,9 @@ pub async fn replay(
         let message = "the cluster ended the session".into(); // in the middle: the rest is in the journal
         return Err(ClientError::Master(MasterRefusal { error: FsError::Stale, message, leader: None }));
     }
-    // Only conflicts are left. The mount's locks must not wait for an administrator to look at them.
-    let is_done = mode == RecoveryMode::SameBoot && unfit.files > 0 && !unfit.names && end.unflushed == 0;
+    // Only conflicts are left. The mount's locks must not wait for an administrator to look at them, and a node plugin
+    // parks a journal only when its session has ended.
+    let is_done = unfit.files > 0 && !unfit.names && end.unflushed == 0;
     if is_done || (session.0 == 0 && (unfit.names || unfit.files > 0)) {
         let _ = meta.close(end.leftovers.max(1)).await; // no later try resumes it; else the masters end it in time
     }

@@ -5,8 +5,8 @@ use super::journal::{end_session, replay};
 use crate::session::{ClientError, ClientSettings};
 use fusefs_data_path::journal::{Journal, JournalError, JournalHeader, inspect, park, volume_mark};
 use fusefs_meta_client::Components;
-use fusefs_mount_host::dirs::places;
-use fusefs_types::cluster::SessionGrant;
+use fusefs_mount_host::dirs::{is_journal_empty, places};
+use fusefs_types::{cluster::SessionGrant, problems::Problems};
 use std::{
     fs::File,
     io,
@@ -14,9 +14,14 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
+use tokio::time::{Instant, sleep_until};
 
 /// How long the disks may take to show which journals there are.
 const LOOK: Duration = Duration::from_secs(10);
+/// Key of the fault: data of an ended session is in a parked journal.
+const DATA_PARKED: &str = "data-parked";
+/// Between two looks whether it still is.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// A journal that no other process works on.
 struct Left {
@@ -68,6 +73,27 @@ pub(crate) async fn write_left(
         }
     }
     Ok(())
+}
+
+/// Reports a fault until this machine's parked journals of the volume with this [`mark`] are replayed or discarded.
+/// `own` is the mount's state directory.
+pub(super) async fn report_parked(own: PathBuf, volume: u64, problems: Problems) {
+    let all = journals().await;
+    loop {
+        let (own, all) = (own.clone(), all.clone());
+        let look = move || {
+            // The mount's live journal must not be opened: closing it would free its lock.
+            let others = all.into_iter().filter(|dir| places::is_parked(dir) && places::may_replay(dir, Some(&own)));
+            let volume_of = |dir: &PathBuf| places::owner(dir).map(|header| header.volume);
+            let here = places::parked_in(&own).into_iter().filter(|dir| volume_of(dir).is_none_or(|v| v == volume));
+            here.chain(others.filter(|dir| volume_of(dir) == Some(volume))).find(|dir| !is_journal_empty(dir))
+        };
+        let Ok(Some(parked)) = tokio::task::spawn_blocking(look).await else { return problems.clear(DATA_PARKED, "") };
+        let text =
+            format!("its last session ended with unwritten data; see there: fusefs journal list {}", parked.display());
+        problems.set(DATA_PARKED, String::new(), text);
+        sleep_until(Instant::now() + LOOK_EVERY).await;
+    }
 }
 
 /// All journals of this user. One disk that does not answer must not hold up every mount.

@@ -261,7 +261,7 @@ impl ClientProcess {
         tokio::select! {
             biased;
             served = self.connection(settings, init, resumed, (&vfs, &meta), record.incarnation) => served?,
-            never = self.watch_session(settings, &components, (&vfs, &meta)) => match never {},
+            never = self.watch_session(settings, &components, &meta) => match never {},
         }
         self.end(settings, &meta, &vfs).await
     }

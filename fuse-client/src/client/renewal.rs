@@ -4,26 +4,19 @@
 use super::{
     ClientProcess, Prepared, ProcessError,
     journal::{FoundJournal, boot_id},
-    step,
+    left, step,
 };
-use crate::{Vfs, fuse::kernel::drain, lapse, session::ClientSettings, vfs::handle::OpenTable};
+use crate::{fuse::kernel::drain, lapse, session::ClientSettings, vfs::handle::OpenTable};
 use fusefs_meta_client::{Components, MetaClient};
 use fusefs_mount_host::{
     condition,
-    dirs::{is_journal_empty, places},
     items::{EndRecord, names},
 };
 use fusefs_types::{
     MountId,
     problems::{LOCKS_LOST, Problems},
 };
-use std::{convert::Infallible, future::pending, io, path::Path, time::Duration};
-use tokio::time::{Instant, sleep_until};
-
-/// Key of the fault: data of an ended session is in a parked journal.
-const DATA_PARKED: &str = "data-parked";
-/// Between two looks whether it still is.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+use std::{convert::Infallible, future::pending, io, path::Path};
 
 impl ClientProcess {
     /// First step, beside the serving: ends this process, as a kill would, when its mount may have a new session.
@@ -31,11 +24,10 @@ impl ClientProcess {
         &self,
         settings: &ClientSettings,
         components: &Components,
-        (vfs, meta): (&Vfs, &MetaClient),
+        meta: &MetaClient,
     ) -> Infallible {
-        if let Some(state) = self.state().filter(|_| vfs.open.epoch().0 > 0).map(Path::to_owned) {
-            let problems = meta.problems().clone();
-            tokio::spawn(async move { report_parked(&state, &problems).await });
+        if let Some(state) = self.state().map(Path::to_owned) {
+            tokio::spawn(left::report_parked(state, left::mark(meta.grant()), meta.problems().clone()));
         }
         if lapse::verdict(settings, components, meta).await {
             std::process::exit(1);
@@ -108,18 +100,5 @@ impl ClientProcess {
             // Formatted again for the same mount, a journal would take its old records for damage.
             _ => Ok(found),
         }
-    }
-}
-
-/// Keeps a fault until the parked journals are replayed or discarded.
-async fn report_parked(state: &Path, problems: &Problems) {
-    loop {
-        let dir = state.to_owned();
-        let look = move || places::parked_in(&dir).into_iter().find(|parked| !is_journal_empty(parked));
-        let Ok(Some(parked)) = tokio::task::spawn_blocking(look).await else { return problems.clear(DATA_PARKED, "") };
-        let text =
-            format!("its last session ended with unwritten data; see there: fusefs journal list {}", parked.display());
-        problems.set(DATA_PARKED, String::new(), text);
-        sleep_until(Instant::now() + LOOK_EVERY).await;
     }
 }

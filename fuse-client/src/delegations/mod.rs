@@ -462,6 +462,10 @@ impl Meta for Delegations {
             slot.urge(order);
         }
     }
+    fn pending_commit_age(&self) -> Option<Duration> {
+        let oldest = self.shared.all().into_iter().filter_map(|slot| slot.at_once(|s| s.oldest_commit_ms())).min()?;
+        Some(Duration::from_millis(self.shared.now().ms.saturating_sub(oldest)))
+    }
     async fn return_delegations(&self) {
         self.shared.end_all().await;
         for slot in self.shared.all() {

@@ -279,9 +279,18 @@ impl DataPath {
         });
         deadline.wait(commit).await.and_then(Result::ok).unwrap_or(Err(FsError::Io))
     }
+    /// May precede [`DataPath::set_explicit_mtime_to`]: a commit of staged data then begins with the file's close, or
+    /// after 0.1 s.
+    pub fn defer_staging(&self, ino: Ino) {
+        self.log.defer_staging(ino);
+    }
     /// An explicit utimens follows: bytes written so far are committed without an mtime (PROTOCOL 37).
     pub async fn set_explicit_mtime(&self, ino: Ino) {
-        self.log.set_explicit_mtime(ino).await;
+        self.log.set_explicit_mtime(ino, None).await;
+    }
+    /// As [`DataPath::set_explicit_mtime`] for a known time, which a replay then does not take for another client's.
+    pub async fn set_explicit_mtime_to(&self, ino: Ino, mtime: fusefs_types::Time) {
+        self.log.set_explicit_mtime(ino, Some(mtime)).await;
     }
     /// Sets attributes behind the uncommitted bytes of a small file: they are in the journal when this returns, and
     /// take effect with the commit of these bytes, which begins after 0.1 s. False = they have to go alone. Does not
@@ -335,6 +344,11 @@ impl DataPath {
             let _ = tokio::time::timeout(LAST_FRAMES, disk.end()).await; // the next mount can do without them
         }
         Shutdown { unflushed: self.log.dirty_bytes(), leftovers: self.log.leftovers(), fenced: self.log.is_fenced() }
+    }
+    /// How long ago the oldest [`DataPath::close`] returned whose data is not committed yet. Files that came back from
+    /// the journal count as closed at their last write.
+    pub fn uncommitted_close_age(&self) -> Option<Duration> {
+        self.log.uncommitted_close_age()
     }
     /// Memory charged for uncommitted data.
     pub fn dirty_bytes(&self) -> u64 {

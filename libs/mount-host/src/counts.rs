@@ -104,6 +104,8 @@ const DISK_MISSES: &str = "Disk cache: frames that had to be read from the store
 const DISK_EVICTED: &str = "Disk cache: bytes evicted";
 const DISK_SKIPPED: &str =
     "Disk cache: bytes that were not written, because its disk was too slow or could not be used";
+const UNCOMMITTED_CLOSE: &str =
+    "With --close journal: age of the oldest close whose data is not committed yet, rounded up; 0 if there is none";
 const PLAIN: &[MetricRow<MountCounts>] = &[
     (
         Metric::counter(
@@ -138,6 +140,9 @@ const PLAIN: &[MetricRow<MountCounts>] = &[
     (Metric::gauge("fusefs_mount_dirty_bytes", MOUNT, "Written bytes that are not committed yet"), |c| c.dirty_bytes),
     (Metric::gauge("fusefs_mount_open_files", MOUNT, "Files and directories that applications have open"), |c| {
         c.open_files
+    }),
+    (Metric::gauge("fusefs_mount_uncommitted_close_age_seconds", MOUNT, UNCOMMITTED_CLOSE), |c| {
+        c.uncommitted_close_ms.div_ceil(1000)
     }),
 ];
 
@@ -275,6 +280,8 @@ pub struct MountCounts {
     pub dirty_bytes: u64,
     /// What is open now.
     pub open_files: u64,
+    /// Age of the oldest close whose data is not committed now, at least 1; 0 if there is none.
+    pub uncommitted_close_ms: u64,
 }
 
 impl MountCounts {
@@ -309,6 +316,7 @@ impl MountCounts {
         rows.push(("now", "waiting", vec![&mut self.waiting]));
         rows.push(("now", "dirty", vec![&mut self.dirty_bytes]));
         rows.push(("now", "open", vec![&mut self.open_files]));
+        rows.push(("now", "uncommitted-close", vec![&mut self.uncommitted_close_ms]));
         rows
     }
 

@@ -8,6 +8,7 @@ use fusefs_types::{
     SessionId, Token,
     answered::{AnsweredBatch, AnsweredBody, AnsweredOp, BatchAnswer, DelegationEnd},
     limits,
+    ops::Write,
 };
 
 /// How long a late removal waits to hear whether other partitions have left out what came before it.
@@ -18,6 +19,12 @@ impl DelegationState {
     pub(in crate::delegations) fn spare_after(&mut self, order: u64) {
         let all = self.pending.iter_mut().chain(self.earlier.iter_mut().flat_map(|(_, ops)| ops));
         all.filter(|pending| pending.order > order).for_each(|pending| pending.op.spare());
+    }
+
+    /// When the oldest pending operation with file data was acknowledged.
+    pub(in crate::delegations) fn oldest_commit_ms(&self) -> Option<u64> {
+        let mut all = self.earlier.iter().flat_map(|(_, ops)| ops).chain(&self.pending);
+        all.find(|op| matches!(op.write(), Some(Write::Commit(_) | Write::Append(_)))).map(|op| op.since_ms)
     }
 
     /// The next batch of this client. Everything up to the order `urgent` is waited for. `waits`: whether a removal

@@ -74,6 +74,7 @@ pub(super) fn counter(server: &Arc<KernelServer>, takeovers: u64) -> Counter {
             waiting: waiting.len() as u64,
             dirty_bytes: vfs.data().dirty_bytes(),
             open_files: metadata.open as u64,
+            uncommitted_close_ms: vfs.uncommitted_close_age().map_or(0, |age| (age.as_millis() as u64).max(1)),
         })
     })
 }

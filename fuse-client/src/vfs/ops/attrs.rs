@@ -141,10 +141,13 @@ impl Vfs {
         if !rq.resent && in_partition <= size && self.data.dirty_attr(ino).is_some_and(|dirty| dirty.size > size) {
             let _ = self.data.flush(ino).await; // the truncation drops what stays
         }
+        // An explicit mtime has the pages written back, which would wait for the reads that this holds.
+        let sets_mtime = matches!(change.mtime, Some(SetTime::At(_)));
+        let truncating = if sets_mtime { None } else { self.coherence.truncating(ino, size) };
         let held = self.data.truncate_barrier(ino, size).await?;
         let done = self.setattr_now(rq, ino, change).await?;
         held.truncated(done.0.trunc_seq);
-        drop(held);
+        drop((held, truncating));
         self.coherence.await_raise(ino).await;
         self.quotas.cut();
         if size == 0 {
@@ -182,11 +185,18 @@ impl Vfs {
 
     async fn setattr_now(&self, rq: &Request, ino: Ino, change: Change) -> FsResult<(Attr, Duration)> {
         self.data.commit_attributes(ino).await?;
-        if let Some(mtime) = change.mtime {
-            if matches!(mtime, SetTime::At(_)) {
+        match change.mtime {
+            Some(SetTime::At(mtime)) => {
                 self.coherence.write_mapped_back(ino).await;
+                // `tar` and `cp -p` go on to set owner and mode. A delegate sends all of that in one batch with the
+                // create, unless a commit comes in between: then each of them waits for the other.
+                if self.meta.answers(ino).await {
+                    self.data.defer_staging(ino);
+                }
+                self.data.set_explicit_mtime_to(ino, mtime).await;
             }
-            self.data.set_explicit_mtime(ino).await;
+            Some(SetTime::Now) => self.data.set_explicit_mtime(ino).await,
+            None => {}
         }
         if change.mode.is_some_and(|m| m & 0o6000 != 0) && self.data.dirty_attr(ino).is_some_and(|d| d.kill_priv) {
             // Earlier writes that clear these bits when they are committed must not clear what is set now.

@@ -3,14 +3,16 @@
 use super::chattr::{check_open, check_write};
 use super::handle::Handle;
 use super::{OpenAnswer, Request, Vfs, check_size, lost_data::UntakenPages, unexpected};
-use super::{cache::is_set_id, coherence::is_cached_append, kernel_cache::without_padding};
+use super::{cache::is_set_id, coherence::is_cached_append};
 use crate::meta::Settle;
 use bytes::Bytes;
-use fusefs_data_path::{AppendPart, Deadline, DirtyAttr, ExtentMap, FileBytes, FirstExtents, WriteContext};
+use fusefs_data_path::{
+    AppendPart, Deadline, DirtyAttr, ExtentMap, FileBytes, FirstExtents, WriteContext, journal::Fingerprint,
+};
 use fusefs_types::{
-    FsError, FsResult, Ino, Mode,
+    Attr, FsError, FsResult, Ino, Mode,
     ids::OpId,
-    limits::INLINE_COMMIT_BYTES_MAX,
+    limits::{INLINE_COMMIT_BYTES_MAX, STAGE_UP_TO_BYTES},
     ops::ReadReply,
     users::{READ, WRITE},
 };
@@ -157,7 +159,8 @@ impl Vfs {
         let (mut attr, _) = self.cache.attr(ino).await?;
         // As late as possible: after a restart of the client the kernel may send the older write behind this read.
         let is_cached = !handle.is_direct() || rq.fills_pages();
-        if is_cached && self.coherence.await_writes(ino, offset..offset.saturating_add(len.into()), attr.size).await {
+        let asked = offset..offset.saturating_add(len.into());
+        if is_cached && self.coherence.await_writes(ino, asked.clone(), attr.size).await {
             self.gate().await?;
             (attr, _) = self.cache.attr(ino).await?;
         }
@@ -167,13 +170,11 @@ impl Vfs {
             self.data.invalidate(ino);
             bytes = self.data.read_parts(ino, offset, len as usize).await?;
         }
-        if bytes.is_empty() && offset > attr.size && is_cached && rq.is_under_way() {
-            self.coherence.await_lower_reads(ino, offset).await;
+        let is_padded = bytes.len() < len as usize && is_cached && rq.is_under_way();
+        if is_padded && self.coherence.delay_short_read(ino, offset, bytes.is_empty(), attr.size).await {
             bytes = self.data.read_parts(ino, offset, len as usize).await?; // a write may have landed there
         }
-        if bytes.len() < len as usize {
-            self.coherence.pages(ino, |pages| pages.short_read(offset.saturating_add(bytes.len() as u64)));
-        }
+        self.coherence.note_read(rq, ino, asked, offset.saturating_add(bytes.len() as u64));
         self.cache.atimes.read(&attr, handle.flags);
         Ok(bytes)
     }
@@ -224,7 +225,7 @@ impl Vfs {
         // The journal needs the version behind these changes, or a replay would take them for another client's.
         let mut attr = self.strip(rq, attr).await?;
         let part = cached.as_ref().map_or(AppendPart::Whole, |written| self.coherence.append_part(ino, fh, written));
-        let data = if rq.is_mapped() { without_padding(data, offset, attr.size) } else { data };
+        let data = self.coherence.bytes_to_store(rq, &attr, offset, data);
         let padding = len - data.len() as u32;
         let offset = if append.is_some() { attr.size } else { offset };
         check_size(offset, u64::from(len))?;
@@ -235,13 +236,12 @@ impl Vfs {
         // Linux follows the last part of a cached write with an fsync.
         let sync = self.settings.sync || (flags & (libc::O_SYNC | libc::O_DSYNC) != 0 && part == AppendPart::Whole);
         let cx = WriteContext {
-            trunc_seq: attr.trunc_seq,
             kill_priv: append.is_some() && rq.kills_privileges(),
             unique: rq.unique,
             resent: rq.resent,
-            change: attr.change,
             append: append.is_some(),
             sync,
+            ..self.write_context(&attr)
         };
         let at_once = if part == AppendPart::Whole { self.data.try_write(ino, offset, &data, cx) } else { None };
         let taken = match (at_once, append) {
@@ -250,8 +250,9 @@ impl Vfs {
             (None, None) => self.data.write(ino, offset, data, cx).await.map(|n| n as u32 + padding)?, // at most `len`
         };
         rq.landed();
-        // The file outgrows what a delegate commits by itself, so its create can be replicated while it is written.
-        if (offset..offset + u64::from(len)).contains(&(INLINE_COMMIT_BYTES_MAX as u64)) {
+        // The file needs an upload, so its create can be replicated meanwhile. A smaller file is complete too soon for
+        // that: its attributes would need a second batch before the commit.
+        if (offset..offset + u64::from(len)).contains(&(STAGE_UP_TO_BYTES as u64)) {
             self.meta.hurry(ino);
         }
         if sync {
@@ -318,6 +319,21 @@ impl Vfs {
         }
         let settled = self.meta.settle(Some(ino), if quick { Settle::QuickClose } else { Settle::Close });
         deadline.wait(settled).await.unwrap_or(Err(FsError::Io))
+    }
+
+    /// The context of a write to this version of a file. `shown` includes uncommitted writes, so it has no fingerprint.
+    pub(super) fn write_context(&self, shown: &Attr) -> WriteContext {
+        let committed = self.cache.inodes.newest(shown.ino).filter(|attr| attr.change == shown.change);
+        let fingerprint = committed.as_ref().map(Fingerprint::of).unwrap_or_default();
+        WriteContext { trunc_seq: shown.trunc_seq, change: shown.change, fingerprint, ..WriteContext::default() }
+    }
+
+    /// With `--close journal`, how long ago the oldest file was closed whose data no partition has yet.
+    pub fn uncommitted_close_age(&self) -> Option<std::time::Duration> {
+        if !self.settings.quick_close {
+            return None;
+        }
+        self.data.uncommitted_close_age().max(self.meta.pending_commit_age())
     }
 
     /// Whether this mount answers the commit of a file's bytes by itself. That is worth a moment: another mount that

@@ -3,6 +3,7 @@
 //! Every record's header CRC is seeded with the mount id, the number of its segment and its position, so that neither
 //! remains of an earlier use of the file nor bytes that an application wrote can pass for a record.
 
+use super::Fingerprint;
 use bytes::Bytes;
 use fusefs_types::{
     ClusterId, Extent, FsError, Hlc, Ino, ObjectId, SessionId, Source, Time, VolumeId,
@@ -333,12 +334,14 @@ pub struct Record {
     /// Number of the record; a copy of a record keeps it. 0 = the next one.
     pub lsn: u64,
     pub ino: Ino,
+    /// Write, Done: of the version that the record names. ExplicitMtime: of the mtime that is about to be set.
+    pub fingerprint: Fingerprint,
 }
 
 impl Record {
     /// A new record of an inode.
     pub fn new(ino: Ino, kind: RecordKind) -> Record {
-        Record { kind, len: 0, crc: 0, lsn: 0, ino }
+        Record { kind, len: 0, crc: 0, lsn: 0, ino, fingerprint: Fingerprint::default() }
     }
     /// Bytes it takes in a segment.
     pub fn total(&self) -> u64 {
@@ -351,7 +354,7 @@ impl Record {
         let mut w = Writer(&mut out, 0);
         w.u32(RECORD_MAGIC).put(&[words.tag, words.flags, 0, 0]).u32(self.len).u32(self.crc);
         w.u64(self.lsn).u64(self.ino.0).u64(words.at).u64(words.unique).u64(words.trunc_seq);
-        w.u64(words.mtime).u64(words.number).u32(words.refused);
+        w.u64(words.mtime).u64(words.number).u32(words.refused | self.fingerprint.0);
         let crc = seeded(mount, seq, at, &out[..RECORD_HEADER - 4]);
         out[RECORD_HEADER - 4..].copy_from_slice(&crc.to_le_bytes());
         out
@@ -384,7 +387,8 @@ impl Record {
             number: r.u64()?,
             refused: r.u32()?,
         };
-        Some(Record { kind: words.kind()?, len, crc, lsn, ino })
+        let fingerprint = Fingerprint(if flags & FLAG_REFUSED == 0 { words.refused } else { 0 });
+        Some(Record { kind: words.kind()?, len, crc, lsn, ino, fingerprint })
     }
 }
 

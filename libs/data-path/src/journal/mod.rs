@@ -9,10 +9,12 @@
 //! - `format`: bytes of headers and records, pure; `storage`: the files behind a trait.
 //! - `ring`: appending, space, copies of what pins an old segment; `disk`: what a slow disk may and may not hold up.
 //! - `answers`: operations that the client has answered in the place of a partition.
+//! - `fingerprint`: how a replay recognises that another client has written to a file.
 //! - `scan`: reading a journal back; `tools`: create, list, export, discard, park.
 
 mod answers;
 mod disk;
+mod fingerprint;
 mod format;
 mod ring;
 mod scan;
@@ -21,6 +23,8 @@ mod tools;
 
 pub use answers::{AnswerRecords, AnswerRefusal};
 pub(crate) use disk::{QUICK, outside};
+pub(crate) use fingerprint::Baseline;
+pub use fingerprint::Fingerprint;
 pub use format::{JournalHeader, Record, RecordKind, decode_commit, encode_commit, encode_set, volume_mark};
 pub(crate) use ring::{AppendError, Class, RecordPlace};
 pub(crate) use scan::AT_END;
@@ -264,10 +268,15 @@ impl Journal {
     }
 
     /// Notes the session that the commits belong to, and the mark of its volume ([`volume_mark`]), by which a later
-    /// mount of the volume finds the journal.
+    /// mount of the volume finds the journal. A new session is synced: after a power loss, only this header lets the
+    /// next mount end the session and free its locks and delegations.
     pub fn set_session(&self, session: SessionId, attach: u64, volume: u64) -> Result<(), JournalError> {
         let mut ring = self.ring();
+        let is_new = ring.header.session != session;
         self.put_header(&mut ring, |h| (h.session, h.attach, h.volume) = (session, attach, volume))?;
+        if is_new {
+            outside(|| self.files[0].sync())?;
+        }
         Ok(())
     }
 

@@ -1,7 +1,8 @@
 //! Reading a journal back: what is in it, and what of that is not settled.
 
 use super::{
-    Journal, JournalError, JournalHeader, Record, RecordKind, RecordPlace, RecoveryMode, Storage,
+    Baseline, Fingerprint, Journal, JournalError, JournalHeader, Record, RecordKind, RecordPlace, RecoveryMode,
+    Storage,
     format::{self, ALIGN, DATA_START, RECORD_HEADER, SEGMENT_AT, SEGMENT_HEADER, SegmentHeader},
     ring,
 };
@@ -110,6 +111,10 @@ pub struct Pending {
     pub mtime_marks: Vec<u64>,
     /// Newest version of the inode that a writer had seen or a commit had made.
     pub known: Hlc,
+    /// The file's fingerprint at that version.
+    pub fingerprint: Fingerprint,
+    /// The mtimes that the calls of `mtime_marks` were to set. They are unknown for "now".
+    pub set_mtimes: Vec<Fingerprint>,
 }
 
 /// How an operation that the kernel may ask for again ended.
@@ -315,7 +320,7 @@ pub(super) fn settle(
     plant: bool,
 ) -> Result<Recovered, JournalError> {
     let mut settled: HashMap<Ino, u64> = HashMap::new();
-    let mut known: HashMap<Ino, Hlc> = HashMap::new();
+    let mut known: HashMap<Ino, Baseline> = HashMap::new();
     let (mut finished, mut released): (HashSet<u64>, HashSet<u64>) = Default::default();
     let mut out = Recovered::default();
     for found in &scan.found {
@@ -345,7 +350,7 @@ pub(super) fn settle(
         let so_far = settled.entry(r.ino).or_default();
         *so_far = (*so_far).max(to);
         let so_far = known.entry(r.ino).or_default();
-        *so_far = (*so_far).max(version);
+        *so_far = (*so_far).max(Baseline { version, fingerprint: r.fingerprint });
     }
     // By number: a copy replaces what it was made of.
     let mut live: BTreeMap<u64, &FoundRecord> = BTreeMap::new();
@@ -369,7 +374,10 @@ pub(super) fn settle(
         load(files, found, plant, &mut out)?;
     }
     remember_requests(scan, header.void, &mut out);
-    out.pending.iter_mut().for_each(|(ino, p)| p.known = known.get(ino).copied().unwrap_or_default());
+    for (ino, pending) in &mut out.pending {
+        let newest = known.get(ino).filter(|newest| newest.version != Hlc(0)).copied().unwrap_or_default();
+        (pending.known, pending.fingerprint) = (newest.version, newest.fingerprint);
+    }
     out.pending.retain(|_, p| !p.writes.is_empty() || !p.sets.is_empty() || !p.intents.is_empty());
     out.stats.inodes = out.pending.len() as u64;
     (out.stats.scanned, out.stats.torn, out.stats.cut) = (scan.found.len() as u64, scan.torn, scan.cut);
@@ -394,6 +402,7 @@ fn load(files: &[&dyn Storage], found: &FoundRecord, plant: bool, out: &mut Reco
         RecordKind::ExplicitMtime => {
             pending.writes.iter_mut().for_each(|w| w.mtime = None);
             pending.mtime_marks.push(r.lsn);
+            pending.set_mtimes.push(r.fingerprint);
         }
         RecordKind::Intent { number, covers, unique, append } => {
             let file = format::decode_commit(&body).ok_or_else(|| damaged("a commit that cannot be read"))?;

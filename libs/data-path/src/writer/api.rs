@@ -19,6 +19,8 @@ pub struct WriteContext {
     /// Newest version of the inode seen, 0 = not known. After a crash of the machine a write is replayed only onto the
     /// version it was made on.
     pub change: Hlc,
+    /// The file's fingerprint at that version, if it is known.
+    pub fingerprint: crate::journal::Fingerprint,
     /// O_APPEND: the bytes go to the end of the file when they are committed, wherever that is then. The offset of the
     /// write is where the caller takes it to be.
     pub append: bool,

@@ -56,6 +56,9 @@ impl WriteLog {
         if matches!(done, Err(FsError::Stale | FsError::Fenced)) {
             self.fence();
         }
+        if let Ok((offset, _)) = &done {
+            self.files.note_appended(ino, *offset..offset.saturating_add(len));
+        }
         begun.attr = done.as_ref().ok().map(|(_, attr)| *attr);
         done
     }

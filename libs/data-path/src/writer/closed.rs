@@ -37,7 +37,8 @@ impl WriteLog {
         self.seal_whole(&file).await;
         {
             let mut st = file.state.lock();
-            st.closed_to = st.next_seq;
+            let below = st.next_seq;
+            st.note_close(below, self.now());
             if waits {
                 st.told_to = st.closed_to; // by this call
             }
@@ -52,6 +53,12 @@ impl WriteLog {
             self.late.store(false, Ordering::Release);
         }
         done
+    }
+
+    /// How long ago the oldest close(2) returned whose data is not committed yet.
+    pub fn uncommitted_close_age(&self) -> Option<Duration> {
+        let oldest = self.files.least(FileQueue::oldest_close)?;
+        Some(Duration::from_nanos(u64::try_from(self.now().0.saturating_sub(oldest.0)).unwrap_or(0)))
     }
 
     /// Whether a write of this length must wait for memory.

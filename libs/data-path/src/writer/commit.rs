@@ -10,9 +10,9 @@ use super::{
     journaled::Records,
     upload::Uploader,
 };
-use crate::{Deadline, metadata::FileMetadata, pace};
+use crate::{Deadline, journal::Baseline, metadata::FileMetadata, pace};
 use fusefs_types::{
-    Attr, Extent, FsError, FsResult, Hlc, Ino, ObjectId, Source, limits,
+    Attr, Extent, FsError, FsResult, Ino, ObjectId, Source, limits,
     ops::{CommitFile, Piece},
 };
 use std::sync::{Arc, atomic::Ordering};
@@ -259,7 +259,7 @@ impl Committer {
         self.records.note_outcome(s.unique, lost.map_or(Ok(()), Err));
         let (mut cost, mut bytes, mut places) = (0, 0, Vec::new());
         let recorded = {
-            let answer = lost.map_or(Ok(attr.map(|a| a.change).unwrap_or_default()), Err);
+            let answer = lost.map_or(Ok(attr.map(Baseline::from).unwrap_or_default()), Err);
             let (mut st, recorded) = self.records.answer(file.state.lock(), file.ino, s, answer);
             st.lost += u64::from(lost.is_some());
             // A fence empties the queue, also while a commit is on its way.
@@ -274,6 +274,9 @@ impl Committer {
                 if !st.went_aside() {
                     self.files.note_shared(file.ino);
                 }
+            }
+            if let Some(attr) = attr.filter(|_| s.append) {
+                self.files.note_appended(file.ino, attr.size.saturating_sub(bytes)..attr.size);
             }
             self.backlog.clear_failure(&mut st);
             recorded
@@ -352,12 +355,12 @@ impl Committer {
         self.records.intent(queue, &mut sending).await;
         let done = pace::meta(&Deadline::never(), || self.metadata.commit(sending.number, sending.file.clone())).await;
         self.listener.committed(queue.ino, done.as_ref().ok());
-        self.answered(queue, &sending, done.as_ref().map(|a| a.change).map_err(|e| *e));
+        self.answered(queue, &sending, done.as_ref().map(Baseline::from).map_err(|e| *e));
         done
     }
 
     /// Notes the answer of [`Committer::commit_pieces`].
-    fn answered(&self, queue: &File, sending: &Sending, answer: Result<Hlc, FsError>) {
+    fn answered(&self, queue: &File, sending: &Sending, answer: Result<Baseline, FsError>) {
         if answer == Err(FsError::Stale) {
             return; // the journal stays as it is, for `fusefs journal`
         }

@@ -5,12 +5,12 @@ use super::{
     segments::{Frozen, Segments},
 };
 use crate::{
-    journal::{QUICK, RecordPlace, outside},
+    journal::{Baseline, QUICK, RecordPlace, outside},
     sums::BlockSums,
 };
 use bytes::Bytes;
 use fusefs_types::{
-    FsError, Hlc, Ino, ObjectId, Time, limits,
+    FsError, Ino, ObjectId, Time, limits,
     ops::{CommitFile, SetOnCommit},
 };
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
@@ -91,7 +91,9 @@ pub(super) struct OpenBatch {
     pub append: bool,
     /// Attributes that were set behind its bytes: it takes no further ones.
     pub set: Option<SetOnCommit>,
-    /// When it was opened, or got its first attributes.
+    /// It takes no further bytes either, and waits for the close that usually follows a utimens.
+    pub is_deferred: bool,
+    /// When it was opened or deferred, or got its first attributes.
     pub since: Instant,
     pub logged: Logged,
     pub rest: Option<AwaitedRest>,
@@ -115,6 +117,7 @@ impl OpenBatch {
             kill_priv: false,
             append,
             set: None,
+            is_deferred: false,
             since: Instant::now(),
             logged: Logged::default(),
             rest: None,
@@ -164,13 +167,15 @@ pub(super) struct FileQueue {
     pub intent: Option<RecordPlace>,
     /// Version of the inode after the last commit. Later records and copies name it, because the segment with the
     /// commit's own record may be freed before they are.
-    pub known: Hlc,
+    pub known: Baseline,
     /// Appends of this client that wait for the partition, and in no queue.
     pub aside: u32,
     /// Batches below this number may lie behind one that did.
     pub aside_to: u64,
     /// Batches below this number were written before a close(2) that did not wait for them.
     pub closed_to: u64,
+    /// The values that `closed_to` has had, and since when. Committed ones are dropped by the next close.
+    closes: VecDeque<(u64, Time)>,
     /// An application has heard that those below this number cannot be committed now.
     pub told_to: u64,
     /// Those below this number have kept a removal or an fsync of a directory waiting in vain.
@@ -258,6 +263,19 @@ impl FileQueue {
     pub fn left_to(&self) -> u64 {
         if self.done_to() < self.closed_to { self.closed_to } else { 0 }
     }
+    /// Notes that a close(2) at this time did not wait for the batches below a number.
+    pub fn note_close(&mut self, below: u64, at: Time) {
+        let done_to = self.done_to();
+        while self.closes.pop_front_if(|(below, _)| *below <= done_to).is_some() {}
+        if below > self.closed_to.max(done_to) {
+            self.closes.push_back((below, at));
+        }
+        self.closed_to = below;
+    }
+    /// The time of the oldest close(2) whose data is not committed yet.
+    pub fn oldest_close(&self) -> Option<Time> {
+        self.closes.iter().find(|(below, _)| *below > self.done_to()).map(|(_, at)| *at)
+    }
     /// Whether something is still not committed for which a task has waited in vain.
     pub fn is_late(&self) -> bool {
         self.done_to() < self.late_to
@@ -282,6 +300,7 @@ impl FileQueue {
             o.trunc_seq != cx.trunc_seq
                 || o.append != cx.append
                 || o.set.is_some()
+                || o.is_deferred
                 || (o.append && o.segments.end() != offset)
                 || o.segments.bytes() + len > limits::OBJECT_BYTES_MAX as u64
                 || o.segments.is_ragged(RUNS_MAX)

@@ -1,9 +1,9 @@
 //! Which files have uncommitted bytes.
 
 use super::file::{File, FileQueue, Status};
-use fusefs_types::Ino;
+use fusefs_types::{Ino, hooks::planted};
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// After a sign that other clients append to a file, appends to it wait for their offset for this long.
@@ -13,12 +13,20 @@ const SHARED_FOR_MAX: Duration = Duration::from_secs(320);
 /// Files with such a sign that are remembered.
 const SHARED_MAX: usize = 4096;
 
+/// A file to which other clients append, too.
+struct SharedLog {
+    until: Instant,
+    /// How long a sign of them counts.
+    hold: Duration,
+    /// The end of this client's last append.
+    end: u64,
+}
+
 /// The queue of each file with uncommitted bytes, or with a task that uses it.
 #[derive(Default)]
 pub(super) struct Files {
     queues: Mutex<BTreeMap<Ino, Arc<File>>>,
-    /// Files to which other clients append, too: until when that counts, and for how long it did.
-    shared: Mutex<BTreeMap<Ino, (Instant, Duration)>>,
+    shared: Mutex<BTreeMap<Ino, SharedLog>>,
 }
 
 impl Files {
@@ -48,6 +56,11 @@ impl Files {
         files.values().filter(|f| are(&f.state.read())).map(|f| f.ino).collect()
     }
 
+    /// The smallest value that any queue has.
+    pub fn least<T: Ord>(&self, value: impl Fn(&FileQueue) -> Option<T>) -> Option<T> {
+        self.queues.lock().values().filter_map(|f| value(&f.state.read())).min()
+    }
+
     /// Queue of an inode, made if needed, for a task that may give up: the queue is tidied afterwards.
     pub fn visit(&self, ino: Ino) -> Visit<'_> {
         Visit { files: self, file: Some(self.get(ino)) }
@@ -67,21 +80,31 @@ impl Files {
     pub fn note_shared(&self, ino: Ino) {
         let (mut shared, now) = (self.shared.lock(), Instant::now());
         let hold = match shared.get(&ino) {
-            Some((until, _)) if now < *until => return,
-            Some((until, hold)) if now < *until + *hold => (*hold * 2).min(SHARED_FOR_MAX),
+            Some(log) if now < log.until => return,
+            Some(log) if now < log.until + log.hold => (log.hold * 2).min(SHARED_FOR_MAX),
             _ => SHARED_FOR,
         };
         if shared.len() >= SHARED_MAX {
-            shared.retain(|_, (until, hold)| now < *until + *hold);
+            shared.retain(|_, log| now < log.until + log.hold);
         }
         if shared.len() < SHARED_MAX {
-            shared.insert(ino, (now + hold, hold));
+            shared.insert(ino, SharedLog { until: now + hold, hold, end: u64::MAX });
         }
+    }
+
+    /// The partition has put an append here. A gap after the previous one shows that others are still appending.
+    pub fn note_appended(&self, ino: Ino, placed: Range<u64>) {
+        let (mut shared, now) = (self.shared.lock(), Instant::now());
+        let Some(log) = shared.get_mut(&ino).filter(|log| now < log.until) else { return };
+        if placed.start > log.end && !planted("shared-logs-expire") {
+            log.until = now + log.hold;
+        }
+        log.end = placed.end;
     }
 
     /// Whether other clients appended to a file a moment ago.
     pub fn is_shared(&self, ino: Ino) -> bool {
-        self.shared.lock().get(&ino).is_some_and(|(until, _)| Instant::now() < *until)
+        self.shared.lock().get(&ino).is_some_and(|log| Instant::now() < log.until)
     }
 
     /// Objects that are or may be in the store and not committed.

@@ -8,14 +8,14 @@ use super::{
 };
 use crate::{
     journal::{
-        AT_END, AppendError, Class, Journal, OpOutcome, Record, RecordKind, RecordPlace, Recovered, ReplayStats,
-        encode_commit, encode_set,
+        AT_END, AppendError, Baseline, Class, Fingerprint, Journal, OpOutcome, Record, RecordKind, RecordPlace,
+        Recovered, ReplayStats, encode_commit, encode_set,
     },
     pace::until,
     sums::BlockSums,
 };
 use bytes::Bytes;
-use fusefs_types::{FsError, Hlc, Ino, Time, limits, ops::SetOnCommit};
+use fusefs_types::{FsError, Ino, Time, limits, ops::SetOnCommit};
 use parking_lot::Mutex;
 use std::{
     collections::{HashMap, HashSet},
@@ -260,7 +260,7 @@ impl Records {
         }
         let &WriteContext { trunc_seq, kill_priv, unique, change: known, append, .. } = cx;
         let write = RecordKind::Write { offset, unique, trunc_seq, known, mtime: Some(mtime), kill_priv, append };
-        let record = Record::new(ino, write);
+        let record = Record { fingerprint: cx.fingerprint, ..Record::new(ino, write) };
         // Smaller writes are copied together, and their object has other blocks.
         let (sums, crc) = match data.len() > COPY_MAX {
             true => BlockSums::of(data),
@@ -320,7 +320,7 @@ impl Records {
         mut st: QueueGuard<'a>,
         ino: Ino,
         s: &Sending,
-        answer: Result<Hlc, FsError>,
+        answer: Result<Baseline, FsError>,
     ) -> (QueueGuard<'a>, bool) {
         st.known = st.known.max(answer.unwrap_or_default());
         let intent = st.intent.take();
@@ -329,8 +329,9 @@ impl Records {
             return (st, false); // what is in the journal is void; the stored reply goes with the session
         }
         let (number, covers, unique) = (s.number, s.covers, s.unique);
+        let done = RecordKind::Done { number, covers, unique, answer: answer.map(|after| after.version) };
         recording(st, || {
-            let recorded = self.close(ino, RecordKind::Done { number, covers, unique, answer })
+            let recorded = self.close_with(ino, done, answer.unwrap_or_default().fingerprint)
                 && (answer != Err(FsError::NotFound) || self.close(ino, RecordKind::Lost));
             if recorded {
                 self.release(&[place]);
@@ -341,9 +342,14 @@ impl Records {
 
     /// Records something that settles older records. False = the disk failed.
     pub fn close(&self, ino: Ino, kind: RecordKind) -> bool {
+        self.close_with(ino, kind, Fingerprint::default())
+    }
+
+    /// As [`Records::close`], for a record with a fingerprint.
+    pub fn close_with(&self, ino: Ino, kind: RecordKind, fingerprint: Fingerprint) -> bool {
         let recording = |j: &&Journaled| j.mode.get() == JournalMode::Recording;
         let Some(j) = self.journaled.as_ref().filter(recording) else { return false };
-        match j.journal.append_closing(Record::new(ino, kind)) {
+        match j.journal.append_closing(Record { fingerprint, ..Record::new(ino, kind) }) {
             Ok(()) => true,
             Err(e) => {
                 let e = match e {
@@ -485,13 +491,14 @@ impl Records {
 fn copy_records(
     journal: &Journal,
     old: &[(RecordPlace, bool)],
-    version: Hlc,
+    version: Baseline,
 ) -> (Vec<RecordPlace>, Option<AppendError>) {
     let mut new = Vec::with_capacity(old.len());
     for (place, drop_mtime) in old {
         let change = |r: &mut Record| {
             if let RecordKind::Write { mtime, known, .. } = &mut r.kind {
-                (*mtime, *known) = (mtime.filter(|_| !*drop_mtime), version.max(*known));
+                let newest = version.max(Baseline { version: *known, fingerprint: r.fingerprint });
+                (*mtime, *known, r.fingerprint) = (mtime.filter(|_| !*drop_mtime), newest.version, newest.fingerprint);
             }
         };
         match journal.copy(place, change) {

@@ -6,10 +6,10 @@ use super::{
 };
 use crate::{
     Deadline,
-    journal::{RecordKind, RecordPlace},
+    journal::{Baseline, Fingerprint, RecordKind, RecordPlace},
 };
 use bytes::Bytes;
-use fusefs_types::{FsError, FsResult, Ino, limits, ops::SetOnCommit};
+use fusefs_types::{FsError, FsResult, Ino, Time, limits, ops::SetOnCommit};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -139,9 +139,23 @@ impl WriteLog {
         }
     }
 
+    /// Keeps the next [`WriteLog::set_explicit_mtime`] from starting the commit of a batch that would be staged. The
+    /// batch is complete, and is committed by the file's close or after 0.1 s.
+    pub fn defer_staging(&self, ino: Ino) {
+        let Some(file) = self.files.peek(ino) else { return };
+        if let Some(mut st) = file.state.lock_quickly()
+            && let Some(open) = st.open.as_mut().filter(|o| !o.append && !o.is_deferred && o.set.is_none())
+            && self.committer.stages(ino, open.segments.bytes())
+        {
+            (open.is_deferred, open.since) = (true, Instant::now());
+            self.aging.add_set(open.since, ino);
+        }
+        self.files.tidy(file);
+    }
+
     /// An explicit utimens follows: bytes written so far are committed without an mtime. Returns when no commit that
-    /// carries one is on its way.
-    pub async fn set_explicit_mtime(&self, ino: Ino) {
+    /// carries one is on its way. `to` is the new mtime, if the caller knows it.
+    pub async fn set_explicit_mtime(&self, ino: Ino, to: Option<Time>) {
         let deadline = self.io_deadline();
         let Some(file) = self.files.peek(ino) else { return };
         self.avoid_busy(&file);
@@ -151,10 +165,14 @@ impl WriteLog {
             if let Some(o) = &mut st.open {
                 o.mtime = None;
                 // Later writes stamp again; they must not lend their mtime to these bytes' batch, nor lose it.
-                self.committer.seal(&file, &mut st);
+                if !o.is_deferred {
+                    self.committer.seal(&file, &mut st);
+                }
             }
-            if st.sealed.iter().chain(&st.parked).any(|s| !s.logged.places.is_empty()) {
-                (st, _) = recording(st, || self.records.close(ino, RecordKind::ExplicitMtime));
+            let batches = st.sealed.iter().chain(&st.parked).map(|s| &s.logged);
+            if batches.chain(st.open.iter().map(|o| &o.logged)).any(|logged| !logged.places.is_empty()) {
+                let to = to.map(Fingerprint::of_mtime).unwrap_or_default();
+                (st, _) = recording(st, || self.records.close_with(ino, RecordKind::ExplicitMtime, to));
             }
             let below = st.next_seq;
             st.drop_mtimes(below); // before the queue is unlocked: a copy of a record must not bring its mtime back
@@ -303,7 +321,8 @@ impl WriteLog {
         if (is_due && !is_rest) || st.must_seal(offset, len + part.room(), &batch) {
             self.committer.seal(file, &mut st);
         }
-        let seen = WriteContext { change: cx.change.max(st.known), ..*cx };
+        let newest = st.known.max(Baseline { version: cx.change, fingerprint: cx.fingerprint });
+        let seen = WriteContext { change: newest.version, fingerprint: newest.fingerprint, ..*cx };
         let record = || self.records.write(file.ino, offset, data, &seen, self.now(), at_once);
         let (mut st, recorded) = recording(st, record);
         // An append that is repeated after a crash would be in the file twice.

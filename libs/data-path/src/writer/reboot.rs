@@ -2,7 +2,8 @@
 //!
 //! If the machine kept running and the session lives, the journal is complete. Its writes are replayed unless they
 //! could replace what another client has written. The inode's version alone cannot tell that: the mount's own renames,
-//! links and changes of attributes raise it too, and the journal does not record them.
+//! links and changes of attributes raise it too, and the journal does not record them. So size and
+//! mtime are compared too, by their [`Fingerprint`].
 //!
 //! After a power loss any of its pages may be missing, also those that say that a write was committed long ago and
 //! overwritten since. Such a write must not be replayed. So a write counts only if the inode is still the version that
@@ -12,7 +13,7 @@
 use super::Replay;
 use crate::{
     Deadline,
-    journal::{Pending, PendingWrite},
+    journal::{Fingerprint, Pending, PendingWrite},
     metadata::FileMetadata,
     pace,
 };
@@ -31,7 +32,7 @@ impl Replay {
     /// Notes that a commit which was to give a file the version `from` was sent anew, and gave it the version `to`.
     pub fn rebase(&mut self, ino: Ino, from: Hlc, to: Hlc) {
         if let Some(pending) = self.recovered.pending.get_mut(&ino).filter(|pending| pending.known == from) {
-            pending.known = to;
+            (pending.known, pending.fingerprint) = (to, Fingerprint::default());
         }
     }
 
@@ -106,7 +107,8 @@ async fn check_version(metadata: &dyn FileMetadata, ino: Ino, p: &mut Pending) -
             false => pace::meta(&never, || metadata.commit(number, file.clone())).await,
         };
         match answer {
-            Ok(attr) => p.known = p.known.max(attr.change),
+            Ok(attr) if attr.change > p.known => (p.known, p.fingerprint) = (attr.change, Fingerprint::of(&attr)),
+            Ok(_) => {}
             Err(FsError::TooOld) => {} // executed; what it made of the file is not known
             Err(_) => continue,        // refused: its writes are as pending as the others
         }
@@ -123,13 +125,26 @@ async fn check_version(metadata: &dyn FileMetadata, ino: Ino, p: &mut Pending) -
 /// Whether another client has written to the file since the version that the journal knows.
 ///
 /// A commit dates the ctime back to its write, while every other change sets it to the new version. So if the last
-/// change was a commit, that shows whatever the writer's clock says. Behind a later rename or chmod the mtime shows it.
+/// change was a commit, that shows whatever the writer's clock says. Behind a later rename, chmod or utimens, the size
+/// or the mtime shows it.
 fn is_written_by_others(p: &Pending, attr: &Attr) -> bool {
-    if attr.change <= p.known || p.intents.iter().any(|intent| is_last_write(&intent.file, p.known, attr)) {
+    if attr.change <= p.known || p.intents.iter().any(|intent| is_last_write(&intent.file, p, attr)) {
         return false;
     }
+    attr.ctime != Time::from(attr.change) || p.fingerprint.size_differs(attr) || !has_expected_mtime(p, attr)
+}
+
+/// Whether the mtime is that of the version that the journal knows, or one that its own mount has set since.
+fn has_expected_mtime(p: &Pending, attr: &Attr) -> bool {
     let has_set_mtime = p.writes.iter().any(|w| w.mtime.is_none());
-    attr.ctime != Time::from(attr.change) || (!has_set_mtime && has_newer_mtime(attr, p.known))
+    if !p.fingerprint.is_known() {
+        return has_set_mtime || !has_newer_mtime(attr, p.known);
+    }
+    let is_set =
+        |to: &Fingerprint| if to.is_known() { to.has_mtime(attr.mtime) } else { has_newer_mtime(attr, p.known) };
+    // A write that was copied to a newer segment outlives the record of the utimens.
+    let is_forgotten = has_set_mtime && p.set_mtimes.is_empty();
+    p.fingerprint.has_mtime(attr.mtime) || p.set_mtimes.iter().any(is_set) || is_forgotten
 }
 
 /// Whether the mtime is that of a write after `version`. A time in the future was set, not written.
@@ -138,11 +153,12 @@ fn has_newer_mtime(attr: &Attr, version: Hlc) -> bool {
 }
 
 /// Whether the file has the mtime that this commit gives it.
-fn is_last_write(commit: &CommitFile, known: Hlc, attr: &Attr) -> bool {
+fn is_last_write(commit: &CommitFile, p: &Pending, attr: &Attr) -> bool {
     match (commit.set.and_then(|set| set.mtime), commit.mtime) {
         (Some(explicit), _) => attr.mtime == explicit,
         // The partition limits the time of a write to its own clock.
-        (None, Some(time)) => attr.mtime == time || (attr.mtime < time && attr.ctime == Time::from(attr.change)),
-        (None, None) => !has_newer_mtime(attr, known),
+        (None, Some(time)) => attr.mtime == time || (attr.mtime < time && attr.mtime == Time::from(attr.change)),
+        (None, None) if p.fingerprint.is_known() => has_expected_mtime(p, attr),
+        (None, None) => !has_newer_mtime(attr, p.known),
     }
 }

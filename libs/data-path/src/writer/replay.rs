@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{
     journal::{
-        AnswerRecords, Journal, JournalError, JournalSettings, Pending, PendingWrite, Recovered, RecoveryMode,
-        Unfinished,
+        AnswerRecords, Baseline, Journal, JournalError, JournalSettings, Pending, PendingWrite, Recovered,
+        RecoveryMode, Unfinished,
     },
     sums::BlockSums,
 };
@@ -72,7 +72,8 @@ impl WriteLog {
     fn restore(&self, ino: Ino, mut pending: Pending) {
         let file = self.files.get(ino);
         let mut st = file.state.lock();
-        st.known = pending.known;
+        st.known = Baseline { version: pending.known, fingerprint: pending.fingerprint };
+        let written = pending.writes.iter().filter_map(|w| w.mtime).max().unwrap_or_else(|| self.now());
         let mut marks = std::mem::take(&mut pending.mtime_marks).into_iter().peekable();
         for write in std::mem::take(&mut pending.writes) {
             self.restore_before(write.lsn, &file, &mut st, &mut pending);
@@ -95,7 +96,8 @@ impl WriteLog {
             self.committer.work(&file, &mut st);
         }
         // No record says whether the file was closed. The open batch will have the next number.
-        st.closed_to = st.next_seq + u64::from(st.open.is_some());
+        let below = st.next_seq + u64::from(st.open.is_some());
+        st.note_close(below, written);
     }
 
     /// Puts back what comes before the write with this number: attributes behind older writes, and commits of both.
