@@ -100,6 +100,9 @@ impl Controller {
         let range = CapacityRange::parse(r.capacity_range.as_ref())?;
         let parameters = Parameters::parse(&r.parameters, &r.mutable_parameters)?;
         capabilities.iter().try_for_each(|c| c.admit_local_locks(parameters.local_locks))?;
+        if parameters.quick_close && capabilities.iter().any(|c| !c.mode.single_node() && !c.read_only()) {
+            tracing::warn!(volume = name.as_str(), "close: journal gives up close-to-open consistency between nodes");
+        }
         map_size("secrets", &r.secrets)?;
         let source = source_label(r.volume_content_source.as_ref())?;
         let _busy = self.inflight.enter(name.as_str())?;

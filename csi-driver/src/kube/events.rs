@@ -42,7 +42,7 @@ const POSTS: (u32, Duration) = (3, Duration::from_secs(5));
 const POST_PAUSE: Duration = Duration::from_millis(500);
 
 /// All that [`reason`] gives. Prometheus sees a count rise only if it was there before, so each begins at 0.
-const REASONS: [&str; 7] = [
+const REASONS: [&str; 9] = [
     "VolumeParked",
     "VolumeRemounted",
     "VolumeRetired",
@@ -50,6 +50,8 @@ const REASONS: [&str; 7] = [
     "VolumeRebound",
     "VolumeRepairFailed",
     "NodeNearlyFull",
+    "VolumeCloseDeferred",
+    "VolumeNotFlushed",
 ];
 
 /// How many events are written.
@@ -128,7 +130,9 @@ impl Source for KubeEvents {
 /// Reason, and whether it is a warning. Reasons are part of the interface: alerts and the documentation name them.
 fn reason(event: &Event) -> (&'static str, bool) {
     match event {
-        Event::Parked(..) => ("VolumeParked", true),
+        Event::Parked(..) | Event::JournalParked(..) => ("VolumeParked", true),
+        Event::SharedDeferredClose(_) => ("VolumeCloseDeferred", true),
+        Event::NotFlushed(..) => ("VolumeNotFlushed", true),
         Event::Remounted(_) | Event::Renewed(_) => ("VolumeRemounted", true),
         Event::Retired(_) => ("VolumeRetired", false),
         Event::Found(_) => ("VolumeFound", false),
@@ -142,6 +146,7 @@ fn reason(event: &Event) -> (&'static str, bool) {
 fn volume(event: &Event) -> &str {
     match event {
         Event::NearlyFull(..) => "",
+        Event::JournalParked(v, _) | Event::SharedDeferredClose(v) | Event::NotFlushed(v, _) => v.as_str(),
         Event::Parked(v, _) | Event::Rebound(v, _) | Event::Failed(v, _) => v.as_str(),
         Event::Remounted(v) | Event::Renewed(v) | Event::Retired(v) | Event::Found(v) => v.as_str(),
     }
@@ -151,6 +156,18 @@ fn message(event: &Event) -> String {
     match event {
         Event::Parked(v, why) => {
             format!("volume {v} was unstaged with data that is not in the object store yet: {why}")
+        }
+        Event::JournalParked(v, dir) => format!(
+            "volume {v} was mounted without unwritten data of an earlier mount; see in the node plugin: fusefs journal \
+             list {}",
+            dir.display()
+        ),
+        Event::SharedDeferredClose(v) => format!(
+            "volume {v} has close: journal and may be mounted on several nodes, which can read old contents of a \
+             closed file; use that parameter for ReadWriteOnce claims"
+        ),
+        Event::NotFlushed(v, why) => {
+            format!("a pod has left volume {v}, and files that it closed may be only in this node's journal: {why}")
         }
         Event::Remounted(v) => format!(
             "every holder of the mount of volume {v} was gone, so it was mounted again; programs that had files open \

@@ -71,6 +71,10 @@ pub trait Runtime: Send + Sync + 'static {
     fn is_starting(&self, _spec: &MountSpec) -> bool {
         false
     }
+    /// The directory with the mount's journal, if this runtime keeps one.
+    fn state_dir(&self, _spec: &MountSpec) -> Option<PathBuf> {
+        None
+    }
     /// Appends what is known of the mounts in the Prometheus text format. Must not wait.
     fn metrics(&self, _out: &mut String) {}
 }

@@ -1,6 +1,7 @@
 //! Carries plans out: records first, then the effect, then the record that it is done.
 
 use super::{
+    health::MountProblem,
     contract::{MountSpec, Runtime, Unstaged},
     helper::{Bind, Helpers, Space},
     io_fault,
@@ -94,6 +95,12 @@ pub enum Event {
     Failed(VolumeId, String),
     /// The node has room for few more volumes: how many it has, and how many it takes.
     NearlyFull(usize, i64),
+    /// The volume was mounted without the data in this parked journal.
+    JournalParked(VolumeId, PathBuf),
+    /// A volume that several nodes may mount has `close: journal`.
+    SharedDeferredClose(VolumeId),
+    /// A pod has left, and files that it closed may be only in the journal.
+    NotFlushed(VolumeId, String),
 }
 
 /// Where events go.
@@ -126,6 +133,13 @@ impl Events for LogEvents {
                 );
             }
             Event::Failed(volume, why) => tracing::warn!(%volume, why, "the volume could not be repaired yet"),
+            Event::JournalParked(volume, dir) => {
+                tracing::warn!(%volume, dir = %dir.display(), "mounted without the data in a parked journal");
+            }
+            Event::SharedDeferredClose(volume) => {
+                tracing::warn!(%volume, "close: journal gives up close-to-open consistency between nodes");
+            }
+            Event::NotFlushed(volume, why) => tracing::warn!(%volume, why, "closed files may not be committed yet"),
             Event::NearlyFull(volumes, most) => {
                 tracing::warn!(volumes, most, "this node is close to its volume limit");
             }
@@ -139,7 +153,7 @@ pub struct Stats {
     /// The last known space.
     pub space: Option<Space>,
     /// None = healthy.
-    pub abnormal: Option<String>,
+    pub abnormal: Option<MountProblem>,
 }
 
 /// The node half.
@@ -253,6 +267,7 @@ impl NodeEngine {
         let served = mounts.top(path).is_some_and(|m| m.source == plan::source(&record.name))
             && self.health(&mounts, path).await == MountHealth::Alive;
         if served {
+            self.warn_of_journals(record).await;
             Ok(())
         } else {
             Err(Fault::unavailable(format!("the mount at {} does not answer", path.display())))
@@ -391,6 +406,9 @@ impl NodeEngine {
         let mounts = self.mounts()?;
         let view = VolumeView { records: &records, mounts: &mounts, health: MountHealth::Silent };
         let layers = plan::unpublish(view, target)?;
+        if let Some(stage) = &records.stage {
+            self.flush_closed(stage, &mounts, target).await;
+        }
         if let Some(record) = records.targets.iter().find(|t| t.target == target) {
             let ending = TargetRecord { phase: Phase::Ending, ..record.clone() };
             self.records.put_target(&ending).map_err(|e| io_fault("writing the node's records", &e))?;
@@ -415,10 +433,10 @@ impl NodeEngine {
         let stage = self.of_volume(&records, path)?;
         let mounts = self.mounts()?;
         let known = self.spaces.lock().get(volume).copied();
-        let abnormal = |why: &str| Ok(Stats { space: known, abnormal: Some(why.into()) });
+        let abnormal = |problem| Ok(Stats { space: known, abnormal: Some(problem) });
         match (mounts.top(path), mounts.top(&stage.staging)) {
-            (None, _) | (_, None) => return abnormal("the volume is not mounted; it is being repaired"),
-            (Some(m), Some(s)) if m.device != s.device => return abnormal("the pod still has an earlier, dead mount"),
+            (None, _) | (_, None) => return abnormal(MountProblem::NotMounted),
+            (Some(m), Some(s)) if m.device != s.device => return abnormal(MountProblem::StaleMount),
             _ => {}
         }
         match self.helpers.look(&stage.staging, self.settings.stats_timeout).await {
@@ -426,10 +444,18 @@ impl NodeEngine {
                 self.spaces.lock().insert(volume.clone(), space);
                 Ok(Stats { space: Some(space), abnormal: None })
             }
-            (MountHealth::Dead, _) => abnormal("nobody serves the mount; it is being repaired"),
-            (MountHealth::Poisoned, _) => abnormal("the mount's session has ended; it is being mounted again"),
-            _ => abnormal("the mount does not answer in time"),
+            (MountHealth::Dead, _) => abnormal(MountProblem::NotServed),
+            (MountHealth::Poisoned, _) => abnormal(MountProblem::SessionEnded),
+            _ => abnormal(MountProblem::Unresponsive),
         }
+    }
+
+    /// NodeGetVolumeHealth. A `target` whose publication has not succeeded is judged by the volume's staging mount.
+    pub async fn problem(&self, volume: &VolumeId, target: Option<&Path>) -> CsiResult<Option<MountProblem>> {
+        let records = self.load(volume)?;
+        let stage = records.stage.as_ref().ok_or_else(|| Fault::not_found("the volume is not staged on this node"))?;
+        let published = target.filter(|path| records.targets.iter().any(|t| t.target == *path));
+        Ok(self.stats(volume, published.unwrap_or(&stage.staging)).await?.abnormal)
     }
 
     /// NodeExpandVolume: the masters have raised the quota. Returns the size in bytes as far as it is known.

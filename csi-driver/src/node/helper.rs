@@ -45,6 +45,7 @@ const ANSWER_BYTES_MAX: u64 = 64 << 10;
 enum Question {
     Look { path: PathBuf },
     Bind(Bind),
+    Flush { path: PathBuf },
 }
 
 /// A bind mount of a directory.
@@ -67,6 +68,7 @@ pub struct Bind {
 enum HelperAnswer {
     Space(Space),
     Bound,
+    Flushed,
     Errno { number: i32, what: String },
 }
 
@@ -123,8 +125,18 @@ impl Helpers {
     /// Makes a bind mount.
     pub async fn bind(&self, bind: Bind, patience: Duration) -> io::Result<()> {
         let from = bind.from.clone();
-        match self.ask(&from, &Question::Bind(bind), patience).await? {
-            HelperAnswer::Bound => Ok(()),
+        self.act(&from, &Question::Bind(bind), patience).await
+    }
+
+    /// Commits every file that was closed on the mount at `path`. A helper that gets stuck counts against `target`, so
+    /// that the mount is still looked at meanwhile.
+    pub async fn flush(&self, path: &Path, target: &Path, patience: Duration) -> io::Result<()> {
+        self.act(target, &Question::Flush { path: path.to_owned() }, patience).await
+    }
+
+    async fn act(&self, path: &Path, question: &Question, patience: Duration) -> io::Result<()> {
+        match self.ask(path, question, patience).await? {
+            HelperAnswer::Bound | HelperAnswer::Flushed => Ok(()),
             HelperAnswer::Errno { number, what } => {
                 let error = io::Error::from_raw_os_error(number);
                 Err(io::Error::new(error.kind(), format!("{what}: {error}")))
@@ -200,6 +212,9 @@ pub fn answer(question: &str) {
     let answer = match serde_json::from_str(question) {
         Ok(Question::Look { path }) => look(&path),
         Ok(Question::Bind(b)) => bind(&b).map_or_else(|refused| refused, |()| HelperAnswer::Bound),
+        Ok(Question::Flush { path }) => {
+            flush(&path).map_or_else(refused("syncing the mount"), |()| HelperAnswer::Flushed)
+        }
         Err(_) => HelperAnswer::Errno { number: Errno::EINVAL as i32, what: "the request is not understood".into() },
     };
     if let Ok(text) = serde_json::to_string(&answer) {
@@ -228,6 +243,12 @@ fn look(path: &Path) -> HelperAnswer {
         }),
         Err(e) => refused("looking at the mount")(e),
     }
+}
+
+/// An fsync of any directory waits for all closed files, whereas syncfs(2) does not reach FUSE.
+fn flush(path: &Path) -> nix::Result<()> {
+    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    nix::unistd::fsync(open(path, flags, Mode::empty())?)
 }
 
 fn bind(Bind { from, subdir, target, group, flags: bind_flags }: &Bind) -> Result<(), HelperAnswer> {

@@ -31,6 +31,11 @@ impl MountOptions {
         self.arguments.iter().map(String::as_str).chain(newer.into_iter().flatten())
     }
 
+    /// Whether close(2) returns before the file is committed.
+    pub fn defers_close(&self) -> bool {
+        !self.read_only && self.arguments.iter().any(|a| a == QUICK_CLOSE)
+    }
+
     /// Takes over what the volume's context says about close(2), if it says anything.
     pub fn set_close(&mut self, value: Option<&str>) -> Result<(), Fault> {
         if value.map_or(Ok(false), valid::quick_close)? {

@@ -338,6 +338,10 @@ impl Runtime for ProcessRuntime {
     }
 
     /// The state directory is locked while a supervisor works in it.
+    fn state_dir(&self, spec: &MountSpec) -> Option<PathBuf> {
+        Some(self.journal(spec))
+    }
+
     async fn status(&self, spec: &MountSpec) -> RuntimeStatus {
         lock_status(&self.journal(spec))
     }

@@ -459,6 +459,10 @@ impl Runtime for PodRuntime {
         self.finder.collect(wanted).await;
     }
 
+    fn state_dir(&self, spec: &MountSpec) -> Option<PathBuf> {
+        Some(self.state_of(spec))
+    }
+
     async fn status(&self, spec: &MountSpec) -> RuntimeStatus {
         match self.living(spec).map(|t| t.state.borrow().clone()) {
             Some(MountState::Serving | MountState::Poisoned) => RuntimeStatus::Running,
