@@ -5,6 +5,8 @@
 mod acls;
 mod backup;
 mod barriers;
+mod batching;
+mod close_journal;
 mod coherence;
 mod costs;
 mod csi_sanity;

@@ -91,6 +91,15 @@ fn pjdfstest_passes() -> Result<()> {
     pjdfstest(&stack)
 }
 
+/// Checks: SEMANTICS posix.
+#[test]
+#[ignore = "full: repeats pjdfstest with another option"]
+fn pjdfstest_passes_with_close_journal() -> Result<()> {
+    let mut stack = stack("posix", 0, &[])?;
+    stack.mount("posix", &["--close", "journal"])?;
+    pjdfstest(&stack)
+}
+
 /// The partition of a file, as long as each has its first range of inodes.
 fn partition(path: &Path) -> Result<u64> {
     Ok(fs::metadata(path)?.ino() / limits::RANGE_INOS)
@@ -154,18 +163,31 @@ fn alternate(link: &Path, paths: [PathBuf; 2], process: &mut Child) -> Result<us
 /// Checks: SEMANTICS posix.
 #[test]
 fn fsx_is_clean() -> Result<()> {
+    fsx(&stack("fsx", 2, &[])?)
+}
+
+/// Checks: SEMANTICS posix, deferred-close.
+#[test]
+fn fsx_is_clean_with_close_journal() -> Result<()> {
+    let mut stack = stack("fsx", 0, &[])?;
+    stack.mount("fsx", &["--close", "journal"])?;
+    fsx(&stack)
+}
+
+/// Clients take turns only if there are two.
+fn fsx(stack: &Stack) -> Result<()> {
     let number = |name: &str, usual: u64| std::env::var(name).map_or(Ok(usual), |n| n.parse().context(name.to_owned()));
     let operations = number("FUSEFS_FSX_OPERATIONS", 20_000)?.to_string();
-    let stack = stack("fsx", 2, &[])?;
+    let last = stack.clients.len() - 1;
     fs::write(stack.tmp().join("fsx.toml"), FSX_CONFIG)?;
     for seed in 1..=number("FUSEFS_FSX_SEEDS", 2)? {
         let name = format!("fsx{seed}");
-        let (link, paths) = (stack.tmp().join(&name), [0, 1].map(|i| stack.at(i).join(&name)));
+        let (link, paths) = (stack.tmp().join(&name), [0, last].map(|i| stack.at(i).join(&name)));
         symlink(&paths[0], &link)?;
         let mut fsx = Command::new("fsx");
         fsx.args(["-f", "fsx.toml", "-P", ".", "-N", &operations, "-S", &seed.to_string(), &name]);
         let mut fsx = fsx.current_dir(stack.tmp()).spawn().context("running fsx")?;
-        let turns = if seed % 2 == 0 { Some(alternate(&link, paths, &mut fsx)) } else { None };
+        let turns = if seed % 2 == 0 && last > 0 { Some(alternate(&link, paths, &mut fsx)) } else { None };
         ensure!(fsx.wait()?.success(), "fsx -N {operations} -S {seed} has failed");
         let turns = turns.transpose()?;
         ensure!(turns.is_none_or(|turns| turns > 4), "the clients have had {turns:?} turns");

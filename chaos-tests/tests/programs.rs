@@ -3,7 +3,7 @@
 
 #![cfg(target_os = "linux")]
 
-use crate::odd::replace_client;
+use crate::{close_journal, odd::replace_client};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     shell::sh,
@@ -25,15 +25,25 @@ use std::{
 const SOON: Duration = Duration::from_secs(120);
 
 /// Runs a test with the seconds that it has, on a volume that is mounted twice. The volume must be sound afterwards.
-fn on_volume(test: impl FnOnce(&Stack, u64) -> Result<()>) -> Result<()> {
+/// The test runs with the default options, and again with `--close journal`.
+fn on_volume(test: impl Fn(&Stack, u64, HandOver<'_>) -> Result<()>) -> Result<()> {
+    on_volume_with(&[], &test)?;
+    on_volume_with(&close_journal::OPTIONS, &test).context("with --close journal")
+}
+
+/// To be called before the second mount reads what the first has written.
+type HandOver<'a> = &'a dyn Fn() -> Result<()>;
+
+fn on_volume_with(options: &[&str], test: &impl Fn(&Stack, u64, HandOver<'_>) -> Result<()>) -> Result<()> {
     let seconds = std::env::var("FUSEFS_PROGRAM_SECONDS").unwrap_or_else(|_| "120".into());
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
     fs::set_permissions(stack.tmp(), Permissions::from_mode(0o755))?;
     stack.fusefs(&["volume", "create", "programs"])?;
     for _ in 0..2 {
-        stack.mount_supervised("programs", &["--no-protect"], &[])?;
+        stack.mount("programs", options)?;
     }
-    test(&stack, seconds.parse().context("FUSEFS_PROGRAM_SECONDS")?)?;
+    let hand_over = || if options.is_empty() { Ok(()) } else { close_journal::commit_closed(stack.at(0)) };
+    test(&stack, seconds.parse().context("FUSEFS_PROGRAM_SECONDS")?, &hand_over)?;
     eventually(SOON, || stack.fusefs(&["fsck", "programs"]).map(|_| true))
 }
 
@@ -99,7 +109,7 @@ fn postgresql_notices_no_kill_of_the_client() -> Result<()> {
     const DONE: &str = "SELECT count(*) FROM pgbench_history";
     const BALANCED: &str = "SELECT count(DISTINCT s) FROM (SELECT sum(abalance) s FROM pgbench_accounts \
         UNION ALL SELECT sum(bbalance) FROM pgbench_branches UNION ALL SELECT sum(delta) FROM pgbench_history) sums";
-    on_volume(|stack, seconds| {
+    on_volume(|stack, seconds, hand_over| {
         let (data, socket) = (stack.at(0).join("data"), stack.tmp().join("socket"));
         for dir in [&data, &socket] {
             fs::create_dir(dir)?;
@@ -123,6 +133,7 @@ fn postgresql_notices_no_kill_of_the_client() -> Result<()> {
         println!("{done} transactions, {kills} kills of the client");
         ensure!(kills > 0 && said.contains(&format!("actually processed: {done}\n")), "{said}");
         postgres.stop()?;
+        hand_over()?;
 
         let data = stack.at(1).join("data");
         as_nobody(&data, "pg_checksums --check -D $PWD")?;
@@ -138,8 +149,9 @@ fn postgresql_notices_no_kill_of_the_client() -> Result<()> {
 fn npm_installs_what_it_installs_locally() -> Result<()> {
     const INSTALL: &str = "mkdir app; cd app; echo {} >package.json
         npm install --cache ../cache --ignore-scripts --no-audit --no-fund --silent express@4.21.2 lodash@4.17.21";
-    on_volume(|stack, _| {
+    on_volume(|stack, _, hand_over| {
         script(stack.at(0), INSTALL)?;
+        hand_over()?;
         script(stack.tmp(), INSTALL)?;
         let local = stack.tmp().join("app").display().to_string();
         sh(stack.at(1), "diff", &["-r", "app", &local])?;
@@ -164,10 +176,11 @@ for f in files:
     assert found.decode() == f.hash.value, f
 assert len(files) > 400, len(files)
 ";
-    on_volume(|stack, _| {
+    on_volume(|stack, _, hand_over| {
         let install = "mkdir tmp; python3 -m venv env
             TMPDIR=$PWD/tmp env/bin/pip install --quiet --cache-dir cache requests==2.32.3 pygments==2.18.0";
         script(stack.at(0), install)?;
+        hand_over()?;
         sh(stack.at(1), "env", &["env/bin/python", "-c", VERIFY]).map(drop)
     })
 }
@@ -176,7 +189,7 @@ assert len(files) > 400, len(files)
 #[test]
 #[ignore = "soak: runs a third-party program at length"]
 fn dbench_finds_no_error() -> Result<()> {
-    on_volume(|stack, seconds| {
+    on_volume(|stack, seconds, _| {
         let said = script(stack.at(0), &format!("dbench --xattr --directory . --timelimit {seconds} 4 2>&1"))?;
         // It goes on after some calls that have ended otherwise than in its recording.
         let is_sound = !["ERROR", "failed", "expected"].iter().any(|word| said.contains(word));
@@ -199,7 +212,7 @@ const SIZES: &str = "--hdd-bytes 16M --fallocate-bytes 16M --copy-file-bytes 128
 #[test]
 #[ignore = "soak: runs a third-party program at length"]
 fn stress_ng_verifies_what_it_does() -> Result<()> {
-    on_volume(|stack, seconds| {
+    on_volume(|stack, seconds, _| {
         for stressor in STRESSORS.split_whitespace() {
             let each = seconds.div_ceil(10);
             let said = script(stack.at(0), &format!("stress-ng --{stressor} 2 --verify -t {each} {SIZES} 2>&1"))?;
@@ -214,13 +227,14 @@ fn stress_ng_verifies_what_it_does() -> Result<()> {
 #[test]
 #[ignore = "soak: runs a third-party program at length"]
 fn what_is_written_through_io_uring_is_read_on_another_mount() -> Result<()> {
-    on_volume(|stack, _| {
+    on_volume(|stack, _, hand_over| {
         for direct in [0, 1] {
             let job = format!(
                 "fio --name ring{direct} --ioengine io_uring --iodepth 16 --direct {direct} --rw randwrite --size 32M \
                  --bsrange 4k-128k --fsync 64 --verify crc32c --verify_state_save 0"
             );
             script(stack.at(0), &job)?;
+            hand_over()?;
             script(stack.at(1), &format!("{job} --verify_only"))?;
         }
         Ok(())

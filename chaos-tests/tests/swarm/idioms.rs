@@ -5,6 +5,7 @@ use super::{
     choices::{Choices, Idiom, Setup, Size, Tally, pick},
     oracle::{Oracle, Seat, stem},
     run_log::RunLog,
+    world::TREE,
 };
 use crate::mount::{page_cache::store_mapped, sizes::copied};
 use anyhow::{Context, Result, ensure};
@@ -49,12 +50,15 @@ pub struct Player {
     history: VecDeque<(char, String)>,
     log: RunLog,
     began: u64,
+    /// A mount with `--close journal` that has closed files since this time, and has not fsynced a directory.
+    deferred: Option<(Seat, u64)>,
 }
 
 impl Player {
     pub fn new(seed: u64, choices: Choices, oracle: Oracle, log: RunLog) -> Player {
         let (tally, seat, history) = Default::default();
-        Player { oracle, tally, rng: Rng::new(seed, 1), choices, seat, file: FILES[0], history, log, began: now_ns() }
+        let (rng, began) = (Rng::new(seed, 1), now_ns());
+        Player { oracle, tally, rng, choices, seat, file: FILES[0], history, log, began, deferred: None }
     }
 
     /// Adds a line to the history. Those of the stem `/` concern all files.
@@ -81,6 +85,7 @@ impl Player {
 
     /// Makes and judges one call. True: it has succeeded.
     fn call(&mut self, path: &str, call: Call) -> Result<bool> {
+        self.hand_over()?;
         while let Some(wait) = self.oracle.undefined_for(&self.seat, path, &call) {
             if self.rng.chance(97) {
                 return Ok(false);
@@ -91,14 +96,53 @@ impl Player {
     }
 
     fn call_now(&mut self, path: &str, call: Call) -> Result<bool> {
-        let (began, syncs) = (now_ns(), self.seat.closes_early || self.rng.chance(20));
+        self.hand_over()?;
+        let (began, syncs) = (now_ns(), self.rng.chance(20));
         let outcome = call.run(&self.seat.root, path, syncs);
         let (number, ms) = (self.seat.number, (now_ns() - began) / 1_000_000);
+        let defers = self.seat.closes_early && matches!(call, Call::Write(..)) && outcome.is_ok();
+        if defers {
+            self.note_deferred_close(began);
+        }
         self.tally.calls += 1;
         let concerns = if matches!(call, Call::List) { stem(self.file) } else { stem(path) };
         self.record(concerns, &format!("mount {number}: {path} {call:?} -> {outcome:?} in {ms} ms"));
         self.oracle.judge(&self.seat, (path, &call), began, &outcome).with_context(|| self.history(stem(path)))?;
+        if defers && self.rng.chance(50) {
+            let look = if self.rng.chance(50) { Call::Read } else { Call::Stat };
+            self.call(path, look)?;
+        }
         Ok(outcome.is_ok())
+    }
+
+    /// Counts a close only if the mount itself reports an uncommitted one. Races also close files there, so the tally
+    /// proves that this program went on beside such a close.
+    fn note_deferred_close(&mut self, began: u64) {
+        self.deferred.get_or_insert_with(|| (self.seat.clone(), began));
+        // A mount that is paused or restarting would hold up the program.
+        if !self.oracle.is_disturbed && self.rng.chance(50) {
+            let point = self.seat.root.ancestors().nth(TREE.split('/').count());
+            let counts = point.and_then(|point| fusefs_mount_host::live::counts(point).ok());
+            self.tally.note(Setup::CloseJournal, counts.is_some_and(|now| now.uncommitted_close_ms > 0).into());
+        }
+    }
+
+    /// Before a call: files that another mount has closed must be committed first, and this mount's own need not be.
+    fn hand_over(&mut self) -> Result<()> {
+        match &self.deferred {
+            Some((seat, since)) if seat.number == self.seat.number => self.oracle.prolong(*since),
+            _ => self.commit_closed()?,
+        }
+        Ok(())
+    }
+
+    /// Lets all mounts see the files whose close did not wait.
+    pub fn commit_closed(&mut self) -> Result<()> {
+        let Some((seat, since)) = self.deferred.take() else { return Ok(()) };
+        crate::close_journal::commit_closed(&seat.root).with_context(|| self.history('/'))?;
+        self.oracle.prolong(since);
+        self.record('/', &format!("mount {}: fsync of a directory", seat.number));
+        Ok(())
     }
 
     fn write(&mut self, path: &str, how: Writing) -> Result<bool> {
@@ -186,7 +230,8 @@ impl Player {
 
     fn call_on(&mut self, seat: &Seat, path: &str, call: Call) -> Result<()> {
         self.seat = seat.clone();
-        self.call_now(path, call).map(drop)
+        self.call_now(path, call)?;
+        self.commit_closed()
     }
 
     fn remake_directory(&mut self, user: &Seat, changer: &Seat) -> Result<()> {

@@ -23,7 +23,7 @@ pub struct Seat {
     pub number: usize,
     pub root: PathBuf,
     pub has_exact_names: bool,
-    /// Other mounts see a file only after its fsync.
+    /// Other mounts see a closed file only after an fsync of it or of a directory.
     pub closes_early: bool,
     /// Its locks exclude no other mount.
     pub has_local_locks: bool,
@@ -151,6 +151,12 @@ impl Oracle {
     fn last_foreign(&self, seat: &Seat, path: &str) -> Option<u64> {
         let is_foreign = |past: &&Past| past.by.0 != seat.number && [past.by.1, '/'].contains(&stem(path));
         self.past.iter().rfind(is_foreign).map(|past| past.ended)
+    }
+
+    /// The changes since this time may not have reached the cluster, so other mounts can still cache older states.
+    pub fn prolong(&mut self, since: u64) {
+        let now = now_ns();
+        self.past.iter_mut().filter(|past| past.ended >= since).for_each(|past| past.ended = now);
     }
 
     /// To be asked before each call: for how long SEMANTICS leaves open which file it would reach.

@@ -12,7 +12,7 @@ use std::{
     collections::BTreeSet,
     fs::{self, File},
     io::{ErrorKind, Read},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     time::Duration,
 };
@@ -35,6 +35,17 @@ fn check_log(bytes: &[u8], least: u64) -> Result<()> {
     ensure!(lines.len() as u64 >= least, "{} lines after {least} were appended", lines.len());
     for (number, line) in (1..).zip(lines) {
         ensure!(line == log_line(number).as_bytes(), "line {number} is {}", line.escape_ascii());
+    }
+    Ok(())
+}
+
+/// Writes for other mounts. With `--close journal`, the writer's mount must show the bytes at once, and the others
+/// after an fsync of any directory.
+fn publish(seat: &Seat, path: &Path, how: Writing, bytes: &[u8]) -> Result<()> {
+    write(path, how, bytes, false)?;
+    if seat.closes_early {
+        ensure!(fs::read(path)?.ends_with(bytes), "{} lacks what was written before its close", path.display());
+        crate::close_journal::commit_closed(&seat.root)?;
     }
     Ok(())
 }
@@ -158,7 +169,7 @@ impl Contest {
     }
 
     fn log(&self, seat: &Seat, number: u64) -> Result<()> {
-        write(&self.path(seat, "log"), Writing::Appending, log_line(number).as_bytes(), seat.closes_early)?;
+        publish(seat, &self.path(seat, "log"), Writing::Appending, log_line(number).as_bytes())?;
         self.made.store(number, SeqCst);
         Ok(())
     }
@@ -183,7 +194,7 @@ impl Contest {
         lock.lock()?;
         let (text, right) = (fs::read_to_string(&path)?, self.made.fetch_add(1, SeqCst));
         ensure!(text == right.to_string(), "the count is {text:?}, not {right}");
-        Ok(write(&path, Writing::Truncating, (right + 1).to_string().as_bytes(), seat.closes_early)?)
+        publish(seat, &path, Writing::Truncating, (right + 1).to_string().as_bytes())
     }
 
     /// After all parts have ended. Returns how much was made.

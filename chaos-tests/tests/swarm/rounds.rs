@@ -32,6 +32,8 @@ const STEPS: (usize, usize) = (20, 200);
 
 /// Counts the changes that have met a read lease.
 const LEASE_WAITS: &str = "fusefs_read_lease_waits_total";
+/// Counts the changes that were made beside another mount's valid narrow lease.
+const LEASE_BYPASSES: &str = "fusefs_read_lease_bypasses_total";
 
 /// Runs a seed, and returns what it has exercised.
 pub fn run(network: Network, seed: u64, log: &RunLog) -> Result<Tally> {
@@ -72,7 +74,7 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
         let begin = |race| Contest::new(race, numbers.next().context("too many races")?, &world.seats[seat], len);
         let contests = races.into_iter().map(begin).collect::<Result<Vec<_>>>()?;
         let (fault, delegated) = (event.filter(|event| event.is_fault()), world.metric("fusefs_answered_total"));
-        let waits = world.metric(LEASE_WAITS);
+        let (waits, bypasses) = (world.metric(LEASE_WAITS), world.metric(LEASE_BYPASSES));
         world.seats[seat].was_restarted |=
             matches!(fault, Some(Event::KillClient | Event::KillSupervisor | Event::RevokedToken));
         player.oracle.is_disturbed = fault.is_some();
@@ -92,6 +94,9 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
         }
         if world.has(Setup::EagerLeases) {
             world.tally.note(Setup::EagerLeases, world.metric(LEASE_WAITS).saturating_sub(waits));
+        }
+        if world.has(Setup::NarrowLeases) {
+            world.tally.note(Setup::NarrowLeases, world.metric(LEASE_BYPASSES).saturating_sub(bypasses));
         }
         world.tally.note(Setup::Spilled, spills(&world.seats[0].root.join(DIRS[2]))?.into());
         if let Some(event) = event.filter(|event| !event.is_fault()) {
@@ -137,7 +142,8 @@ fn one_round(
 ) -> Result<()> {
     let (seats, has_struck, stop) = (&world.seats.clone(), &AtomicBool::new(false), &AtomicBool::new(false));
     // These are counted by their traces.
-    let is_option = |setup: &Setup| ![Setup::FarMetanodes, Setup::DiskCache, Setup::NodeCache].contains(setup);
+    let is_option =
+        |setup: &Setup| ![Setup::FarMetanodes, Setup::DiskCache, Setup::NodeCache, Setup::CloseJournal].contains(setup);
     let options = [0, 1, 2].map(|number| world.setups_of(number).into_iter().filter(is_option).collect::<Vec<_>>());
     thread::scope(|scope| {
         let mut programs = vec![program(scope, move || {
@@ -149,6 +155,7 @@ fn one_round(
                 options[player.step(seats)?].iter().for_each(|option| player.tally.note(*option, 1));
                 Ok(())
             });
+            let played = played.and_then(|()| player.commit_closed());
             stop.store(true, SeqCst);
             played
         })];

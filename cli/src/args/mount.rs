@@ -151,7 +151,7 @@ pub struct MountOptions {
     /// Ask a metanode at every open and listing.
     ///
     /// By default a mount that reads much takes read leases, and repeats such calls without a round trip. Another
-    /// mount's first change can then wait up to 0.3 s.
+    /// mount's changes then occasionally wait up to 0.3 s.
     #[arg(long)]
     pub no_read_leases: bool,
     /// Enable delegations (default).
@@ -171,7 +171,7 @@ pub struct MountOptions {
     pub local_locks: bool,
     /// When close(2) returns.
     ///
-    /// With `journal` (experimental), a machine crash can lose files that were closed but not fsynced.
+    /// `journal` is for files of a single mount. A machine crash can then lose closed files that were not fsynced.
     #[arg(long, value_enum, default_value_t = CloseArg::Commit, value_name = "WHEN")]
     pub close: CloseArg,
     /// Mount through a local NFS server (default on macOS).
