@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 /// Goes into an object.
 const LARGE: &[u8] = &[7; 20_000];
 /// The cluster takes no file data.
-const HELD: Hold = Hold { reads: false, writes: false, commits: true, replies: false };
+const HELD: Hold = Hold { reads: false, writes: false, commits: true, replies: false, read_replies: false };
 const SECOND: Duration = Duration::from_secs(1);
 /// More than a copy and a removal take.
 const CALLS_MAX: u64 = 50;

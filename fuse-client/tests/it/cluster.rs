@@ -113,6 +113,8 @@ pub struct Cluster {
     pub delegating: AtomicBool,
     /// Their pace. At first the earliest delegation and the longest hold, so that a few calls show the rules.
     pub pace: Mutex<DelegationPace>,
+    /// Their memory in bytes.
+    pub delegation_memory: AtomicU64,
     /// The machine of the next client has lost its power since the journal was written.
     pub rebooted: AtomicBool,
     /// A planted bug: changes of names wait for no lease.
@@ -171,6 +173,7 @@ impl Cluster {
             journal: Mutex::default(),
             delegating: AtomicBool::default(),
             pace: Mutex::new(DelegationPace { burst: 0, idle_ms: 60_000 }),
+            delegation_memory: AtomicU64::new(96 << 20),
             rebooted: AtomicBool::default(),
             ignores_leases: AtomicBool::default(),
             latency: Mutex::default(),
@@ -247,7 +250,7 @@ impl Cluster {
                     hash_key: HASH_KEY,
                     open: open.open_files(0).unwrap(),
                     asks: true,
-                    memory: 96 << 20,
+                    memory: self.delegation_memory.load(Ordering::Relaxed),
                     problems: None,
                 },
                 *self.pace.lock(),
@@ -500,6 +503,8 @@ pub struct Hold {
     pub commits: bool,
     /// Mutations are executed, but their replies wait.
     pub replies: bool,
+    /// The same for reads.
+    pub read_replies: bool,
 }
 
 impl FakeMeta {
@@ -650,6 +655,7 @@ impl Meta for FakeMeta {
         }
         self.cluster.settle();
         self.travel().await;
+        let _ = self.held.subscribe().wait_for(|h| !h.read_replies).await; // an error means that this client is gone
         fusefs_meta_client::passes(reply?)
     }
     fn tell_closes(&self) {
@@ -665,6 +671,9 @@ impl Meta for FakeMeta {
     }
     fn level(&self, _ino: Ino) -> u32 {
         self.cluster.state.lock().p.level()
+    }
+    fn is_delegated_elsewhere(&self, dir: Ino) -> bool {
+        self.cluster.state.lock().p.lent(dir).is_some_and(|lent| lent.session != self.session)
     }
     fn lease_valid(&self) -> bool {
         self.leased.load(Ordering::SeqCst)

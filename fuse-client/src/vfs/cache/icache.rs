@@ -71,16 +71,20 @@ impl InodeCache {
     /// Inodes behind this one whose attributes are not known or have expired, if the one before it was in use a moment
     /// ago: programs ask for files in the order in which they were made (`stat *`, tar, rm), or of their numbers (find,
     /// du and rm in large directories), so these will be asked for next. There may be none with such a number.
-    pub(crate) fn next_expired(&self, ino: Ino, now: u64) -> Vec<Ino> {
+    /// `horizon`: the time that attributes must outlast to be used.
+    pub(crate) fn next_expired(&self, ino: Ino, horizon: u64) -> Vec<Ino> {
         let before = Ino(ino.0.wrapping_sub(1));
-        if !self.shard(before).lock().peek(&before).is_some_and(|node| node.used_lately(now)) {
+        if !self.shard(before).lock().peek(&before).is_some_and(|node| node.used_lately(horizon)) {
             return Vec::new();
         }
-        let wanted = |ino: &Ino| {
-            self.shard(*ino).lock().peek(ino).is_none_or(|node| node.attr.nlink > 0 && !node.used_lately(now))
-        };
         let next = (1..=limits::GETATTR_ALSO_MAX as u64).map(|n| Ino(ino.0.wrapping_add(n)));
-        next.filter(wanted).collect()
+        next.filter(|ino| self.is_expired(*ino, horizon)).collect()
+    }
+
+    /// Whether an inode's attributes are worth fetching ahead: they are unknown or do not outlast `horizon`, and the
+    /// inode is not known to be removed.
+    pub(crate) fn is_expired(&self, ino: Ino, horizon: u64) -> bool {
+        self.shard(ino).lock().peek(&ino).is_none_or(|node| node.attr.nlink > 0 && !node.used_lately(horizon))
     }
 
     /// The newest attributes seen, valid or not.

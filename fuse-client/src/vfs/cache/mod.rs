@@ -8,6 +8,7 @@ mod ghosts;
 mod icache;
 mod overlay;
 mod set_id;
+mod use_order;
 
 pub use atimes::AtimePolicy;
 pub(crate) use dcache::KnownName;
@@ -26,6 +27,7 @@ use fusefs_data_path::DataPath;
 use fusefs_types::{
     Attr, Clock, FileKind, FsError, FsResult, Ino, Name,
     acl::{Acl, AclKind},
+    limits::GETATTR_ALSO_MAX,
     ops::{Read, ReadReply},
 };
 use overlay::Untold;
@@ -33,6 +35,7 @@ use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
 };
+use use_order::UseOrder;
 
 /// See the module. All times are CLOCK_BOOTTIME nanoseconds.
 pub(crate) struct MetaCache {
@@ -49,6 +52,7 @@ pub(crate) struct MetaCache {
     paths_void: AtomicU64,
     /// Cached attributes that expire by this time are not used any more.
     attrs_void: AtomicU64,
+    use_order: UseOrder,
     pub hits: AtomicU64,
     pub misses: AtomicU64,
 }
@@ -77,6 +81,7 @@ impl MetaCache {
             names_void,
             paths_void,
             attrs_void,
+            use_order: UseOrder::default(),
             hits,
             misses,
         }
@@ -86,6 +91,7 @@ impl MetaCache {
     pub(crate) fn void_before(&self, time: u64) {
         self.names_void.fetch_max(self.entry_until(time), Ordering::SeqCst);
         self.attrs_void.fetch_max(self.attr_until(time), Ordering::SeqCst);
+        self.use_order.note_handover(self.now());
     }
 
     /// Stops using the cached names of directories and symbolic links. A call that gets ESTALE has a single retry, and
@@ -175,13 +181,16 @@ impl MetaCache {
     pub(crate) async fn attr(&self, ino: Ino) -> FsResult<(Attr, u64)> {
         // The overlay must be read before the base: a commit that ends in between puts its result into the cache first.
         let untold = self.untold(ino);
-        if let Some((attr, until)) = self.known_attr(ino, self.now()) {
+        let now = self.now();
+        if let Some((attr, until)) = self.known_attr(ino, now) {
             self.hit();
+            self.use_order.note_use(ino, now);
             return Ok((overlay(attr, untold), until));
         }
         self.miss();
         let sent = self.now();
-        let also = self.inodes.next_expired(ino, sent);
+        let also = self.likely_next(ino, sent);
+        self.use_order.note_use(ino, sent);
         let question = if also.is_empty() { Read::GetAttr { ino } } else { Read::GetAttrs { ino, also } };
         let attr = match self.meta.read(question).await? {
             ReadReply::Attr(attr) => attr,
@@ -194,6 +203,16 @@ impl MetaCache {
             _ => return Err(unexpected("getattr")),
         };
         Ok((self.learn_attr(&attr, sent), self.attr_until(sent)))
+    }
+
+    /// Inodes without valid attributes that will probably be used after this one: those that followed it after the last
+    /// lock handover, or else those with the next numbers.
+    fn likely_next(&self, ino: Ino, now: u64) -> Vec<Ino> {
+        let horizon = self.attr_horizon(now);
+        let is_wanted = |next: &Ino| self.inodes.is_expired(*next, horizon) && self.meta.shares_partition(ino, *next);
+        let successors = self.use_order.successors(ino, now).into_iter();
+        let wanted: Vec<Ino> = successors.filter(is_wanted).take(GETATTR_ALSO_MAX).collect();
+        if wanted.is_empty() { self.inodes.next_expired(ino, horizon) } else { wanted }
     }
 
     /// Attributes that a reply carried, sent for at `sent`: cached, checked against the directory's names and overlaid.
