@@ -40,6 +40,11 @@ impl BurstMeter {
         }
     }
 
+    /// A change of the last burst has waited until now, so that burst is not over.
+    pub(super) fn prolong(&mut self, now_ms: u64) {
+        self.last_burst_ms = self.last_burst_ms.max(now_ms);
+    }
+
     pub(super) fn note_latency(&mut self, ms: u64) {
         self.latency_ms = Some(self.latency_ms.map_or(ms, |low| ms.min(low + low / 8 + 1)));
     }

@@ -57,6 +57,8 @@ struct DelegatedDir {
     answered: u32,
     /// Its names are being read. The version is that of the grant.
     listing: Option<u64>,
+    /// Names that were read.
+    listed: usize,
     /// The partition is being told that others may have it.
     returning: bool,
     /// Cookie up to which its subdirectories were asked for ahead of need. None: rmdir has lacked none of them yet.
@@ -449,6 +451,9 @@ impl DelegationState {
     }
 
     fn return_each(&mut self, dirs: BTreeSet<Ino>, now: Now, mut order: impl FnMut() -> u64) {
+        if dirs.iter().any(|dir| self.is_large(*dir)) {
+            return self.end();
+        }
         for ino in dirs {
             if let Some(dir) = self.dirs.get_mut(&ino) {
                 dir.returning = true;
@@ -505,7 +510,8 @@ impl DelegationState {
             return Vec::new();
         }
         self.looked_ms = now.ms;
-        let idle = idle(self.dirs.iter().map(|(ino, dir)| (*ino, dir.used_ms)), crowded, now.ms);
+        let used_ms = |dir: &DelegatedDir| if dir.listing.is_some() { now.ms } else { dir.used_ms };
+        let idle = idle(self.dirs.iter().map(|(ino, dir)| (*ino, used_ms(dir))), crowded, now.ms);
         self.give_back(&idle, now, order);
         idle
     }

@@ -13,7 +13,7 @@ use fusefs_types::{
     Attr, FsError, Ino,
     acl::AclKind,
     answered::AnsweredBatch,
-    limits::{DELEGATED_NAMES_MAX, READDIR_ENTRIES_MAX},
+    limits::READDIR_ENTRIES_MAX,
     ops::{DELEGATE_EMPTY_LEVEL, Delegate, DelegateEmpty, Delegated, Read, ReadReply, Write, WriteReply},
 };
 use std::sync::Arc;
@@ -23,6 +23,17 @@ const NEVER_NAMED: u64 = 1;
 
 /// Names that the shadow takes at once: operations in other directories wait meanwhile.
 const NAMES_AT_ONCE: usize = 128;
+
+/// How the reading of a directory's names has ended.
+enum Listing {
+    Complete,
+    /// The shadows have no memory for more than the names that were read.
+    TooLarge {
+        names: usize,
+    },
+    /// There are more pages than the mount may read, or the directory is no longer as it was granted.
+    Abandoned,
+}
 
 /// What shows that a directory has the same names.
 fn version(dir: &Attr) -> (u64, u64) {
@@ -113,41 +124,55 @@ impl Shared {
     /// Has the shadow know the names in a directory. If that cannot be, returns the directory.
     async fn list(&self, slot: &Slot, given: &Delegated, pages: u32) {
         let dir = (given.attr.ino, given.attr.entry_version());
-        let is_read = given.attr.entry_version() == NEVER_NAMED || self.read_names(slot, given, pages).await;
-        let default = if is_read { self.default_list(&given.attr).await } else { None };
-        let is_known = match default {
-            Some(default) => slot.with(|state| state.listed(given, &default)).await,
-            None => false,
+        let listing = if dir.1 == NEVER_NAMED { Listing::Complete } else { self.read_names(slot, given, pages).await };
+        let default = if matches!(listing, Listing::Complete) { self.default_list(&given.attr).await } else { None };
+        let adopt = |state: &mut DelegationState| {
+            // The change that asked for the directory has been waiting, so the mount was not idle.
+            let now = self.now();
+            self.policy.lock().burst.prolong(now.ms);
+            state.mark_used(dir.0, now);
+            default.is_some_and(|default| state.listed(given, &default))
         };
-        if !is_known {
-            self.policy.lock().returned(given.attr.ino, 0);
+        if !slot.with(adopt).await {
+            self.policy.lock().returned(dir.0, 0);
+            if let Listing::TooLarge { names } = listing {
+                self.policy.lock().too_large(dir.0, names);
+            }
             let now = self.now();
             slot.with(|state| state.not_listed(dir, now, || self.next_order())).await;
         }
     }
 
-    /// Reads at most so many pages of names into the shadow. False: there are more, or the directory is not as it was
-    /// given any more.
-    async fn read_names(&self, slot: &Slot, given: &Delegated, pages: u32) -> bool {
-        const PAGES_MAX: usize = DELEGATED_NAMES_MAX / READDIR_ENTRIES_MAX;
+    /// Reads at most so many pages of names into the shadow. They may take three quarters of the memory of all shadows,
+    /// which leaves room for the changes and for other directories.
+    async fn read_names(&self, slot: &Slot, given: &Delegated, pages: u32) -> Listing {
         let (ino, mut after) = (given.attr.ino, 0);
-        for _ in 0..PAGES_MAX.min(pages as usize) {
+        let (mut names, mut bytes) = (0, 0);
+        for _ in 0..pages {
             let read = Read::ReadDir { ino, after, limit: READDIR_ENTRIES_MAX as u32, plus: true };
-            let Ok(ReadReply::Entries { entries, end, dir }) = self.meta.read(read).await else { return false };
+            let Ok(ReadReply::Entries { entries, end, dir }) = self.meta.read(read).await else {
+                return Listing::Abandoned;
+            };
             if version(&dir) != version(&given.attr) {
-                return false;
+                return Listing::Abandoned;
             }
             for some in entries.chunks(NAMES_AT_ONCE) {
-                if !slot.with(|state| state.list((ino, dir.entry_version()), some)).await {
-                    return false;
+                let add = |state: &mut DelegationState| {
+                    let before = state.memory();
+                    state.list((ino, dir.entry_version()), some).then(|| state.memory().saturating_sub(before))
+                };
+                let Some(added) = slot.with(add).await else { return Listing::Abandoned };
+                (names, bytes) = (names + some.len(), bytes + added);
+                if bytes > self.shadow_bytes_max / 4 * 3 {
+                    return Listing::TooLarge { names };
                 }
             }
             if end {
-                return true;
+                return Listing::Complete;
             }
             after = entries.last().map_or(after, |entry| entry.cookie);
         }
-        false
+        Listing::Abandoned
     }
 
     /// Default access control list of a directory that this mount has for itself, empty = it has none. None: not known.

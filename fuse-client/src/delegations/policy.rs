@@ -34,8 +34,10 @@ const ROW_MS: u64 = 1_000;
 const ROW_MIN: u32 = 2;
 /// By so much the next row has to be longer if this one was in vain.
 const ROW_GROWTH: u32 = 4;
-/// Longest row that a directory needs.
+/// Longest row that a directory needs, unless it is too large.
 const ROW_MAX: u32 = 4096;
+/// A directory that did not fit into memory is read again after one change for so many of the names that were read.
+const NAMES_PER_CHANGE: usize = 16;
 /// It was not in vain if the mount has answered so many changes for each one in the row.
 const ANSWERED_MIN: u32 = 4;
 /// Directories that this mount has made or changed, and remembers.
@@ -264,6 +266,12 @@ impl Policy {
         }
     }
 
+    /// The mount had to return a directory because no more than so many of its names fit into memory.
+    pub(super) fn too_large(&mut self, dir: Ino, names: usize) {
+        let row = &mut self.dir(dir).row;
+        row.needed = row.needed.max(u32::try_from(names / NAMES_PER_CHANGE).unwrap_or(u32::MAX));
+    }
+
     /// The partition makes a change in these directories: they are not new any more.
     pub(super) fn used(&mut self, dirs: &[Ino]) {
         for dir in dirs {
@@ -467,6 +475,15 @@ mod tests {
             rows.push(length);
         }
         assert_eq!(rows, [2, 8, 32, 32]);
+    }
+
+    /// Checks: PROTOCOL 68.
+    #[test]
+    fn a_directory_that_is_too_large_is_not_read_again_soon() {
+        let mut policy = Policy::new(true, 0);
+        policy.returned(Ino(10), 0);
+        policy.too_large(Ino(10), 480_000);
+        assert_eq!((1..).find(|n| removes(&mut policy, 10, *n)), Some(30_000));
     }
 
     /// Checks: PROTOCOL 68.

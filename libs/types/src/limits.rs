@@ -96,8 +96,6 @@ pub const ANSWERED_PIECES_MAX: usize = 4096;
 pub const ANSWERED_OPENED_MAX: usize = 4096;
 /// Answered operations of a mount that its partitions have not applied yet. With more, calls wait.
 pub const PENDING_OPS_MAX: usize = 64 << 10;
-/// Names of a directory that a mount gets for itself. One with more stays the partition's.
-pub const DELEGATED_NAMES_MAX: usize = 64 << 10;
 /// Directories in one question for empty ones. Its stored answer has about 150 bytes for each.
 pub const DELEGATE_EMPTY_MAX: usize = 64;
 /// Values that say what a write-behind operation found.

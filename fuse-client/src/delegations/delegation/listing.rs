@@ -11,6 +11,10 @@ use fusefs_types::{
     ops::{Delegated, DirEntry, Read, ReadReply},
 };
 
+/// Most names that the shadow forgets one by one, which blocks all calls in the partition. To return a directory with
+/// more, the mount ends the delegation and drops the whole shadow.
+const FORGOTTEN_NAMES_MAX: usize = 64 << 10;
+
 impl DelegationState {
     /// The names of a directory that was given are being read.
     pub(super) fn begin_listing(&mut self, given: &Attr) {
@@ -33,12 +37,24 @@ impl DelegationState {
         goes_on && !self.ending
     }
 
+    /// A change has waited for the names of this directory, so the time until now does not count as idle.
+    pub(in crate::delegations) fn mark_used(&mut self, dir: Ino, now: Now) {
+        self.used_ms = now.ms;
+        self.dirs.entry(dir).and_modify(|dir| dir.used_ms = now.ms);
+    }
+
+    /// Whether the directory had too many names to be returned by itself.
+    pub(super) fn is_large(&self, dir: Ino) -> bool {
+        self.dirs.get(&dir).is_some_and(|dir| dir.listed > FORGOTTEN_NAMES_MAX)
+    }
+
     /// Some of the names. False: no more are needed.
     pub(in crate::delegations) fn list(&mut self, (dir, version): (Ino, u64), entries: &[DirEntry]) -> bool {
         let goes_on = self.is_listing(dir, version);
         if let Some(shadow) = self.shadow.as_mut().filter(|_| goes_on) {
             shadow.list(dir, entries);
             self.kept.values().for_each(|attr| shadow.heed(attr)); // the page may be older
+            self.dirs.entry(dir).and_modify(|dir| dir.listed += entries.len());
         }
         goes_on
     }
@@ -122,4 +138,23 @@ impl DelegationState {
 
 fn is_directory((_, kind): &(Ino, FileKind)) -> bool {
     *kind == FileKind::Directory
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks: PROTOCOL 68.
+    #[test]
+    fn a_large_directory_is_not_forgotten_name_by_name() {
+        for (names, ends) in [(FORGOTTEN_NAMES_MAX, false), (FORGOTTEN_NAMES_MAX + 1, true)] {
+            let mut state = DelegationState { number: 5, next: 1, ..DelegationState::default() };
+            for dir in [10, 11] {
+                state.born(Ino(dir), Ino::ROOT, Now::default());
+            }
+            state.dirs.entry(Ino(10)).and_modify(|dir| dir.listed = names);
+            state.give_back(&[Ino(10)], Now::default(), || 1);
+            assert_eq!((state.ending, state.returns), (ends, usize::from(!ends)), "{names} names");
+        }
+    }
 }
