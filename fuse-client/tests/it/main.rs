@@ -10,10 +10,12 @@ mod closes;
 mod cluster;
 mod data;
 mod delegations;
+mod handovers;
 #[cfg(target_os = "linux")]
 mod interrupts;
 #[cfg(target_os = "linux")]
 mod kmount;
+mod large_directories;
 mod leases;
 #[cfg(target_os = "linux")]
 mod linux;
@@ -31,6 +33,7 @@ mod restarts;
 #[cfg(target_os = "linux")]
 mod resume;
 mod rng;
+mod staged_files;
 mod trash;
 mod tree;
 mod two;
