@@ -43,7 +43,8 @@ def commit(scope: Scope) -> str:
 
 
 def command() -> str:
-    variables = [f"{name}={os.environ[name]}" for name in ("FUSEFS_BIN", "FUSEFS_BENCH_DIR", "FUSEFS_MOUNT_MEMORY") if name in os.environ]
+    names = ("FUSEFS_BIN", "FUSEFS_BENCH_DIR", "FUSEFS_MOUNT_MEMORY", "FUSEFS_INLINE_BYTES")
+    variables = [f"{name}={os.environ[name]}" for name in names if name in os.environ]
     return shlex.join([*variables, *COMMAND.split(), *sys.argv[1:]])
 
 
