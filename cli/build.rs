@@ -1,5 +1,6 @@
-//! Gives a release build the commit that it is made from, as `FUSEFS_BUILD`. Other builds have none, so that a commit
-//! does not make Cargo build them again. Without a Git repository, `FUSEFS_COMMIT` names it.
+//! Gives a release build the commit that it is made from, as `FUSEFS_BUILT_FROM`, and as the suffix `FUSEFS_BUILD` of
+//! its version. Other builds have none, so that a commit does not make Cargo build them again.
+//! Without a Git repository, `FUSEFS_COMMIT` names it.
 
 use std::{env, process::Command};
 
@@ -20,5 +21,6 @@ fn main() {
     let given = env::var("FUSEFS_COMMIT").ok().filter(|commit| !commit.is_empty());
     let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
     let commit = given.or_else(|| if is_release { head() } else { None });
+    println!("cargo::rustc-env=FUSEFS_BUILT_FROM={}", commit.as_deref().unwrap_or_default());
     println!("cargo::rustc-env=FUSEFS_BUILD={}", commit.map(|commit| format!(" ({commit})")).unwrap_or_default());
 }

@@ -2,6 +2,7 @@
 
 #![cfg(target_os = "linux")]
 
+mod builds;
 mod http;
 mod keys;
 mod lost_data;

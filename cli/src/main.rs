@@ -37,6 +37,8 @@ const HELPER_FAILED: u8 = 32;
 
 fn main() -> ExitCode {
     panics::end_the_process();
+    let planted = fusefs_types::hooks::variable("FUSEFS_PLANT_BUILD").and_then(|commit| commit.into_string().ok());
+    fusefs_types::build::Build::set_own(planted.as_deref().unwrap_or(env!("FUSEFS_BUILT_FROM")));
     #[cfg(target_os = "linux")]
     {
         process::keep_secrets();

@@ -211,7 +211,7 @@ impl Core {
         Box::pin(async move {
             let name = call.name();
             let result = match self.admit(&envelope, &call) {
-                Ok(()) if call.is(CallKind::Local) => self.local(&call).await,
+                Ok(()) if call.is(CallKind::Local) => self.local(&envelope, &call).await,
                 Ok(()) => {
                     if let MasterCall::Heartbeat(beat) = &call {
                         self.strangers.forget(beat.node);
@@ -232,11 +232,12 @@ impl Core {
     }
 
     /// Answers a call that is [`CallKind::Local`].
-    pub(crate) async fn local(&self, call: &MasterCall) -> Result<MasterReply, MasterRefusal> {
+    pub(crate) async fn local(&self, envelope: &Envelope, call: &MasterCall) -> Result<MasterReply, MasterRefusal> {
         match call {
             MasterCall::OwnFaults => {
                 let (mut faults, key) = (self.own_faults(), NO_QUORUM.to_owned());
                 faults.extend(self.missing_quorum().map(|text| Fault { key, subject: String::new(), text, for_ms: 0 }));
+                faults.extend(crate::builds::report_to(envelope));
                 Ok(MasterReply::Faults(faults, LEVEL))
             }
             MasterCall::JoinMasters(members) => {
@@ -504,6 +505,7 @@ impl Core {
             volume,
             credential: self.tokens.credential(),
             deadline_ms: NODE_CALL_MS,
+            build: fusefs_types::build::Build::own(),
             trace: self.rng.next_u64(),
             ..Envelope::default()
         }

@@ -2,6 +2,7 @@
 //! gRPC for components, HTTP/JSON for people, and raft between masters.
 
 mod access;
+mod builds;
 mod calls;
 pub mod catalogs;
 mod clients;

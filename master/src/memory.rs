@@ -136,6 +136,8 @@ pub struct Memory {
     pub renewed: BTreeMap<SessionId, u64>,
     /// The feature levels of their clients.
     pub client_levels: BTreeMap<SessionId, u32>,
+    /// The builds of metanodes and clients.
+    pub(crate) builds: crate::builds::Builds,
     /// Time since then in which this master could not have heard of them.
     deafness: deafness::Deafness,
     /// Who has waited or vouched for them since then.

@@ -11,7 +11,7 @@ use crate::{
 use anyhow::{Result, bail};
 use fusefs_types::{
     cluster::{ClusterInfo, MasterCall, MasterRefusal, MasterReply, NodeFault},
-    problems::CREDENTIAL,
+    problems::{CREDENTIAL, EARLIER_VERSION},
 };
 use serde_json::Value;
 use std::{process::ExitCode, time::Duration};
@@ -95,6 +95,8 @@ pub(super) fn value(info: &ClusterInfo) -> Value {
 pub(super) fn text(info: &ClusterInfo) -> String {
     let notices = info.faults.iter().filter(|f| f.fault.is_notice());
     let (credentials, notices): (Vec<_>, Vec<_>) = notices.partition(|f| f.fault.key == CREDENTIAL);
+    let is_build = |f: &&NodeFault| f.fault.key == EARLIER_VERSION && !f.fault.subject.is_empty();
+    let (builds, notices): (Vec<_>, Vec<_>) = notices.into_iter().partition(is_build);
     let (of_masters, others): (Vec<_>, Vec<_>) = notices.into_iter().partition(|f| f.who.starts_with("master "));
     let lines = |all: &[&NodeFault]| -> String {
         all.iter().map(|f| format!("  {} {}\n", plain(&f.who), plain(&f.fault.text))).collect()
@@ -111,6 +113,9 @@ pub(super) fn text(info: &ClusterInfo) -> String {
         let mut moves = Table::list();
         info.moves.iter().for_each(|m| moves.row([&format!("{}/{}:", m.volume, m.partition), &show::moving(m)]));
         out += &format!("\nmoves\n{moves}");
+    }
+    if !builds.is_empty() {
+        out += &format!("\nother builds\n{}", lines(&builds));
     }
     if !credentials.is_empty() {
         out += &format!("\ncredentials\n{}", lines(&credentials));

@@ -62,6 +62,7 @@ impl SenderIdentity {
             order: 0,
             relay: String::new(),
             prove: false,
+            build: fusefs_types::build::Build::own(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::{
     FsError, Hlc, Token,
+    build::Build,
     ids::{AckRange, OpId, SessionId, VolumeId},
 };
 use bytes::Bytes;
@@ -41,6 +42,8 @@ pub struct Envelope {
     pub relay: String,
     /// The sender reaches no master: the answer should prove that the session lives ([`ReplyHead::lease_ms`]).
     pub prove: bool,
+    /// The sender's build.
+    pub build: Build,
 }
 
 /// Who asks, and under which fence. Part of every client command.

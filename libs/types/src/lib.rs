@@ -7,6 +7,7 @@ pub mod acl;
 pub mod answered;
 pub mod attr;
 pub mod auth;
+pub mod build;
 pub mod check;
 pub mod cluster;
 pub mod command;

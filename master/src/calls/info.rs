@@ -7,6 +7,7 @@ use super::{
     store_faults,
 };
 use crate::{
+    builds,
     core::{HaltResult, Leading, NS_PER_S},
     expiring,
     memory::{Memory, Tally},
@@ -70,6 +71,7 @@ impl Leading<'_> {
         match timeout(ASK_MASTER, self.outside.master(addr, envelope, MasterCall::OwnFaults)).await {
             Ok(Ok(Ok(MasterReply::Faults(mut faults, level)))) => {
                 faults.retain(|fault| fault.key != NO_QUORUM); // this one leads, so there is a quorum
+                builds::compare_report(&mut faults);
                 if level < LEVEL && self.view(ClusterState::level) < LEVEL {
                     faults.push(earlier_fault());
                 }
@@ -124,6 +126,7 @@ impl Leading<'_> {
             let has_address = |key: &str| [EDGE_FAULT, TOKEN_FAULT, STRANGER_FAULT].contains(&key);
             faults.iter_mut().filter(|f| has_address(&f.fault.key)).for_each(|f| f.fault.subject.clear());
             faults.extend(self.client_lines(s, &memory, now));
+            faults.extend(memory.builds.notices(s));
             if !self.settings.insecure_stores {
                 problems.extend(s.stores().filter_map(|store| open_store(s, store)));
             }

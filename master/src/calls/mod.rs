@@ -76,7 +76,7 @@ impl Leading<'_> {
             MasterCall::OwnFaults
             | MasterCall::JoinMasters(_)
             | MasterCall::ProveNode(_)
-            | MasterCall::CheckStore(..) => Ok(self.local(call).await?),
+            | MasterCall::CheckStore(..) => Ok(self.local(envelope, call).await?),
             MasterCall::DrainNode(node, on) => self.drain_node(node, *on).await,
             MasterCall::RemoveNode(node) => self.remove_node(node).await,
             MasterCall::ListPartitions(volume) => self.list_partitions(*volume).await,

@@ -63,6 +63,7 @@ impl Leading<'_> {
             if let Ok(token) = ClusterToken::new(&envelope.credential) {
                 memory.shown.insert(h.node, token);
             }
+            memory.builds.nodes.insert(h.node, envelope.build);
             memory.heartbeat(h.clone(), self.clock.boot_ns())
         };
         if moved {

@@ -115,7 +115,9 @@ impl Leading<'_> {
     }
 
     pub(super) fn note_level(&self, envelope: &Envelope, session: SessionId) {
-        let levels = &mut self.memory.lock().client_levels;
+        let mut memory = self.memory.lock();
+        memory.builds.sessions.insert(session, envelope.build);
+        let levels = &mut memory.client_levels;
         if levels.insert(session, envelope.feature_level).is_none() && levels.len().is_power_of_two() {
             self.view(|s| levels.retain(|id, _| s.session(*id).is_some()));
         }

@@ -369,6 +369,7 @@ impl Metanode {
             hlc: seen,
             map_generation: self.maps.generation(volume),
             feature_level: LEVEL,
+            build: fusefs_types::build::Build::own(),
             credential: self.tokens.credential(),
             deadline_ms: LOST_AFTER.as_millis() as u32,
             trace: self.rng.next_u64(),

@@ -149,6 +149,7 @@ pub fn envelope(e: &Envelope) -> pb::Envelope {
         order: e.order,
         relay: e.relay.clone(),
         prove: e.prove,
+        build: e.build.0,
     }
 }
 
@@ -174,6 +175,7 @@ pub fn from_envelope(e: Option<pb::Envelope>) -> FsResult<Envelope> {
         order: e.order,
         relay: text(e.relay)?,
         prove: e.prove,
+        build: fusefs_types::build::Build(e.build),
     })
 }
 

@@ -163,6 +163,7 @@ impl Make {
             order: self.u64(),
             relay: self.text(),
             prove: self.below(2) == 0,
+            build: Default::default(), // the golden file has the bytes of earlier versions
         }
     }
     pub fn caller(&mut self) -> Caller {
