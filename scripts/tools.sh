@@ -11,7 +11,7 @@ tool_source() {
     fsx)           echo "cargo 0.3.2";;
     versitygw)     echo "go github.com/versity/versitygw/cmd/versitygw@v1.8.0";;
     s5cmd)         echo "go github.com/peak/s5cmd/v2@v2.3.0 s5cmd=2.3.0";;
-    csi-sanity)    echo "go github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.5.0";;
+    csi-sanity)    echo "go github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.7.0";;
     helm)          echo "go helm.sh/helm/v3/cmd/helm@v3.22.0";;
     kind)          echo "go sigs.k8s.io/kind@v0.30.0";;
     actionlint)    echo "go github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 actionlint=1.7.12";;

@@ -45,11 +45,11 @@ use tonic::{
 };
 
 /// How to get the suite.
-const INSTALL: &str = "go install github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.5.0";
-/// Specs of version 5.5.0; fewer mean an older suite.
-const SPECS_MIN: usize = 95;
+const INSTALL: &str = "go install github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.7.0";
+/// Specs of version 5.7.0; fewer mean an older suite.
+const SPECS_MIN: usize = 107;
 /// Specs that must run with our capabilities.
-const RUN_MIN: usize = 58;
+const RUN_MIN: usize = 60;
 /// Time between two kills.
 const KILL_EVERY: Duration = Duration::from_secs(5);
 /// How long one pass may take on a busy machine.
@@ -65,6 +65,8 @@ enum Needs {
     /// None: the suite runs the spec only with a flag, for drivers whose controller counts a node's volumes. Ours
     /// leaves that to the scheduler, which knows NodeGetInfo's answer.
     Flag,
+    /// One that is newer than our copy of the interface, so the driver cannot advertise it.
+    Newer,
 }
 
 /// The suite's reasons to skip a spec, word for word.
@@ -82,6 +84,12 @@ const SKIPS: &[(&str, Needs)] = &[
     ("GroupControllerService not supported", Needs::Plugin(Service::GroupControllerService)),
     ("VolumeGroupSnapshots not supported", Needs::Plugin(Service::GroupControllerService)),
     ("testnodevolumeattachlimit not enabled", Needs::Flag),
+    ("SNAPSHOT_ACCESSIBILITY_CONSTRAINTS not supported", Needs::Newer),
+    ("ControllerGetVolumeHealth not supported", Needs::Newer),
+    ("ControllerListVolumeHealth not supported", Needs::Newer),
+    ("ControllerGetNodeInfo not supported", Needs::Newer),
+    ("NodeGetInfo.controller_get_node_info field not supported", Needs::Newer),
+    ("NodeGetStorageHealth not supported", Needs::Newer),
 ];
 
 /// Switched off in the suite itself (`XIt`), for every driver; `csi-driver/tests/it/list.rs` has one of our own in its
@@ -246,7 +254,7 @@ impl Advertised {
         match needs {
             Needs::Controller(can) => self.controller.contains(&(can as i32)),
             Needs::Plugin(service) => self.services.contains(&(service as i32)),
-            Needs::Flag => false,
+            Needs::Flag | Needs::Newer => false,
         }
     }
 }

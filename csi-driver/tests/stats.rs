@@ -11,8 +11,9 @@ use fusefs_csi_driver::{
     runtime::{MountSpec, Runtime, RuntimeStatus, Unstaged},
 };
 use fusefs_proto::csi::{
-    NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeStageVolumeRequest,
-    NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest, VolumeCapability,
+    NodeGetVolumeHealthRequest, NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, NodePublishVolumeRequest,
+    NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest, VolumeCapability,
+    VolumeHealthErrorType,
     node_server::Node as _,
     volume_capability::{AccessMode, AccessType, MountVolume, access_mode::Mode},
 };
@@ -25,7 +26,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
-use tonic::Request;
+use tonic::{Code, Request};
 
 /// An answer takes at most so long on a busy machine. The plugin itself gives up after 0.9 s.
 const AT_ONCE: Duration = Duration::from_secs(5);
@@ -123,6 +124,16 @@ impl Bench {
         reply
     }
 
+    /// The status and reason of each entry that CSI 1.13 reports.
+    async fn health(&self, volume: &str, path: Option<&str>) -> Result<Vec<(VolumeHealthErrorType, String)>, Code> {
+        let (volume_id, volume_publish_path) = (volume.to_owned(), path.map(|p| self.text(p)).unwrap_or_default());
+        let request = NodeGetVolumeHealthRequest { volume_id, volume_publish_path, ..Default::default() };
+        let reply = self.service.node_get_volume_health(Request::new(request)).await.map_err(|e| e.code())?;
+        let health = reply.into_inner().volume_health.unwrap();
+        assert_eq!(health.volume_id, volume);
+        Ok(health.health_statuses.into_iter().map(|entry| (entry.status(), entry.reason)).collect())
+    }
+
     /// On a busy machine the helper may come too late for a mount that is well.
     async fn healthy_stats(&self, volume: &str, path: &str) -> NodeGetVolumeStatsResponse {
         let is_well = |reply: &NodeGetVolumeStatsResponse| !reply.volume_condition.as_ref().unwrap().abnormal;
@@ -154,9 +165,16 @@ async fn child_hung() {
         assert!(condition.abnormal && condition.message.contains("does not answer in time"), "{condition:?}");
         assert_eq!(hung.usage, healthy.usage, "the last known numbers");
     }
+    for path in [Some("pod-of-vol-1"), Some("never-published"), None] {
+        assert_eq!(b.health("vol-1", path).await, Ok(vec![(VolumeHealthErrorType::Degraded, "Unresponsive".into())]));
+    }
+    until("a volume without entries", async || b.health("vol-2", None).await.ok().filter(Vec::is_empty)).await;
+    assert_eq!(b.health("vol-3", None).await, Err(Code::NotFound));
     drop(device);
     let condition = b.stats("vol-1", "pod-of-vol-1").await.volume_condition.unwrap();
     assert!(condition.abnormal, "{condition:?}");
+    let dead = Ok(vec![(VolumeHealthErrorType::Inaccessible, "NotServed".into())]);
+    until("a dead mount", async || (b.health("vol-1", Some("pod-of-vol-1")).await == dead).then_some(())).await;
     b.unmount("vol-1").await;
     b.unmount("vol-2").await;
 }

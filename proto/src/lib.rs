@@ -28,7 +28,8 @@ pub mod metanode {
     }
 }
 
-/// The Container Storage Interface, version 1.12. Its requests may hold secrets: their `Debug` must not be logged.
+/// The Container Storage Interface, version 1.12, with the volume health of 1.13. Its requests may hold secrets: their
+/// `Debug` must not be logged.
 #[allow(missing_docs, clippy::all, rust_2018_idioms)] // generated
 pub mod csi {
     tonic::include_proto!("csi.v1");

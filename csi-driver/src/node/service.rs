@@ -3,6 +3,7 @@
 
 use super::{
     engine::NodeEngine,
+    health,
     model::{Capability, PublishRequest, StageRequest, Subdir, VolumeId},
     paths,
 };
@@ -10,10 +11,11 @@ use crate::{CsiResult, Fault, valid};
 use async_trait::async_trait;
 use fusefs_proto::csi::{
     self, NodeExpandVolumeRequest, NodeExpandVolumeResponse, NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse,
-    NodeGetInfoRequest, NodeGetInfoResponse, NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse,
-    NodePublishVolumeRequest, NodePublishVolumeResponse, NodeServiceCapability, NodeStageVolumeRequest,
-    NodeStageVolumeResponse, NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse, NodeUnstageVolumeRequest,
-    NodeUnstageVolumeResponse, Topology, VolumeCondition, VolumeUsage, node_server,
+    NodeGetInfoRequest, NodeGetInfoResponse, NodeGetVolumeHealthRequest, NodeGetVolumeHealthResponse,
+    NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodePublishVolumeResponse,
+    NodeServiceCapability, NodeStageVolumeRequest, NodeStageVolumeResponse, NodeUnpublishVolumeRequest,
+    NodeUnpublishVolumeResponse, NodeUnstageVolumeRequest, NodeUnstageVolumeResponse, Topology, VolumeUsage,
+    node_server,
     node_service_capability::{Rpc, Type, rpc},
     volume_usage::Unit,
 };
@@ -26,13 +28,14 @@ const ATTACH: &str = "fusefs.io/attach";
 /// Key of the publish context: `rw` or `ro` on this node.
 const ACCESS: &str = "fusefs.io/access";
 /// Capabilities of the node service.
-const CAPABILITIES: [rpc::Type; 6] = [
+const CAPABILITIES: [rpc::Type; 7] = [
     rpc::Type::StageUnstageVolume,
     rpc::Type::GetVolumeStats,
     rpc::Type::ExpandVolume,
     rpc::Type::VolumeCondition,
     rpc::Type::SingleNodeMultiWriter,
     rpc::Type::VolumeMountGroup,
+    rpc::Type::GetVolumeHealth,
 ];
 
 /// How long NodeGetInfo waits for the masters to hear of the node: kubelet registers a node with its answer, and
@@ -155,11 +158,23 @@ impl node_server::Node for NodeService {
         let usage = stats.space.map_or_else(Vec::new, |s| {
             vec![usage(Unit::Bytes, s.bytes, s.bytes_free), usage(Unit::Inodes, s.inodes, s.inodes_free)]
         });
-        let condition = VolumeCondition {
-            abnormal: stats.abnormal.is_some(),
-            message: stats.abnormal.unwrap_or_else(|| "the mount serves".into()),
+        let volume_condition = Some(health::condition(stats.abnormal));
+        Ok(Response::new(NodeGetVolumeStatsResponse { usage, volume_condition }))
+    }
+
+    async fn node_get_volume_health(
+        &self,
+        request: Request<NodeGetVolumeHealthRequest>,
+    ) -> Result<Response<NodeGetVolumeHealthResponse>, Status> {
+        let r = request.into_inner();
+        let what = "NodeGetVolumeHealth";
+        let volume = VolumeId::parse(&r.volume_id).map_err(refused(what))?;
+        let target = match r.volume_publish_path.as_str() {
+            "" => None,
+            path => paths::resolve("volume_publish_path", path).map_err(refused(what))?,
         };
-        Ok(Response::new(NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) }))
+        let problem = self.node.problem(&volume, target.as_deref()).await.map_err(refused(what))?;
+        Ok(Response::new(NodeGetVolumeHealthResponse { volume_health: Some(health::health(r.volume_id, problem)) }))
     }
 
     async fn node_expand_volume(
