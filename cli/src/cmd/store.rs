@@ -230,7 +230,22 @@ pub fn parse_new_url(url: &str) -> Result<StoreRecord> {
 }
 
 /// `http(s)://HOST[:PORT]/BUCKET[/PREFIX]`, `s3://BUCKET[/PREFIX]` or an absolute path.
+///
+/// `s3://` means AWS whatever the environment says: a variable that is set for another tool must not redirect the
+/// backups of an existing script.
 pub fn parse_url(url: &str) -> Result<StoreRecord> {
+    static WARNED: std::sync::Once = std::sync::Once::new();
+    if let Some((variable, _)) = endpoint_for(url) {
+        WARNED.call_once(|| {
+            eprintln!(
+                "warning: s3:// means AWS, although {variable} is set; for that server, write https://HOST/BUCKET"
+            );
+        });
+    }
+    split_url(url)
+}
+
+fn split_url(url: &str) -> Result<StoreRecord> {
     let empty = StoreRecord {
         id: StoreId(0),
         name: String::new(),
@@ -261,19 +276,25 @@ pub fn parse_url(url: &str) -> Result<StoreRecord> {
         if host.is_empty() { String::new() } else { format!("{host}/") }
     );
     ensure!(!host.contains('@'), "`{url}` contains credentials; give them to the masters by --credential NAME instead");
-    let endpoint = match configured_endpoint(|name| std::env::var(name).ok()) {
-        Some((variable, endpoint)) if scheme == "s3" => {
-            let host = endpoint.strip_prefix("https://").or_else(|| endpoint.strip_prefix("http://"));
-            let is_valid = host.is_some_and(|host| !host.is_empty() && !host.contains(['/', '@', '?', '#']));
-            ensure!(is_valid, "{variable} must be http(s)://HOST[:PORT], or unset, for `{url}`");
-            static SAID: std::sync::Once = std::sync::Once::new();
-            SAID.call_once(|| eprintln!("s3:// stands for {endpoint}, because {variable} is set"));
-            endpoint
-        }
-        _ if host.is_empty() => String::new(),
-        _ => format!("{scheme}://{host}"),
-    };
+    let endpoint = if host.is_empty() { String::new() } else { format!("{scheme}://{host}") };
     Ok(StoreRecord { endpoint, bucket: bucket.to_owned(), prefix: prefix.trim_matches('/').to_owned(), ..empty })
+}
+
+/// Replaces `s3://` by the server that the environment names, for a command that also takes its keys from there.
+pub(super) fn at_configured_endpoint(url: &str) -> Result<String> {
+    let (Some((variable, endpoint)), Some(path)) = (endpoint_for(url), url.strip_prefix("s3://")) else {
+        return Ok(url.to_owned());
+    };
+    let host = endpoint.strip_prefix("https://").or_else(|| endpoint.strip_prefix("http://"));
+    let is_valid = host.is_some_and(|host| !host.is_empty() && !host.contains(['/', '@', '?', '#']));
+    ensure!(is_valid, "{variable} must be http(s)://HOST[:PORT], or unset, for `{url}`");
+    static SAID: std::sync::Once = std::sync::Once::new();
+    SAID.call_once(|| eprintln!("the source's s3:// stands for {endpoint}, because {variable} is set"));
+    Ok(format!("{endpoint}/{path}"))
+}
+
+fn endpoint_for(url: &str) -> Option<(&'static str, String)> {
+    configured_endpoint(|name| std::env::var(name).ok()).filter(|_| url.starts_with("s3://"))
 }
 
 /// The variable that names the server of `s3://` URLs, as for AWS's own tools, and its value.

@@ -82,27 +82,44 @@ fn ceph_tells_a_missing_key_from_a_denied_one_to_credentials_for_one_prefix() ->
     Ok(())
 }
 
+/// Runs `fusefs dev --import URL` with foreign keys and with `lake` as the configured endpoint, and reads `file`.
+/// Returns the log.
+fn dev_import(lake: &VendorDouble, url: &str) -> Result<String> {
+    let script = r#"mkdir m; export HOME=$PWD AWS_ACCESS_KEY_ID=other AWS_SECRET_ACCESS_KEY=other AWS_ENDPOINT_URL=$2
+        "$0" dev m --data-dir d --import "$1" >log 2>&1 &
+        until grep -qs "$PWD/m " /proc/mounts; do kill -0 $! || { cat log; exit 1; }; sleep .1; done
+        read=$(cat m/file)
+        until "$0" umount m; do sleep .1; done; wait
+        [ "$read" = data ]; cat log"#;
+    let (program, dir) = (fusefs_chaos_tests::stack::program()?, fusefs_chaos_tests::stack::scratch()?);
+    sh(dir.path(), "bash", &["-exc", script, program.to_str().unwrap(), url, &lake.endpoint()])
+}
+
 #[test]
 fn dev_imports_a_public_bucket_with_the_keys_of_another_server() -> Result<()> {
     let mut bucket = VendorBucket { refuses_keys: true, ..VendorBucket::default() };
     bucket.put("file", "data");
-    let (lake, dir) = (VendorDouble::start(bucket)?, fusefs_chaos_tests::stack::scratch()?);
-    let script = r#"mkdir m; export HOME=$PWD AWS_ACCESS_KEY_ID=other AWS_SECRET_ACCESS_KEY=other
-        "$0" dev m --data-dir d --import "$1/lake" >log 2>&1 &
-        until grep -qs "$PWD/m " /proc/mounts; do kill -0 $! || { cat log; exit 1; }; sleep .1; done
-        read=$(cat m/file)
-        until "$0" umount m; do sleep .1; done; wait
-        [ "$read" = data ]; grep 'refuses the AWS credentials' log"#;
-    let program = fusefs_chaos_tests::stack::program()?;
-    sh(dir.path(), "bash", &["-exc", script, program.to_str().unwrap(), &lake.endpoint()]).map(drop)
+    let lake = VendorDouble::start(bucket)?;
+    let log = dev_import(&lake, &format!("{}/lake", lake.endpoint()))?;
+    ensure!(log.contains("refuses the AWS credentials"), "{log}");
+    Ok(())
 }
 
 #[test]
-fn an_s3_url_follows_the_endpoint_variable() -> Result<()> {
-    let (stack, lake) = (Stack::start(ONE)?, VendorDouble::start(VendorBucket::default())?);
-    let add = |endpoint: &str| command(&stack, "source add lake s3://lake").env("AWS_ENDPOINT_URL", endpoint).output();
-    let refused = add("no-scheme")?;
-    ensure!(String::from_utf8_lossy(&refused.stderr).contains("AWS_ENDPOINT_URL must be"), "{refused:?}");
-    ensure!(add(&lake.endpoint())?.status.success());
-    says(&stack, 0, "source show lake", &lake.endpoint())
+fn dev_imports_an_s3_url_from_the_configured_endpoint() -> Result<()> {
+    let mut bucket = VendorBucket::default();
+    bucket.put("file", "data");
+    let log = dev_import(&VendorDouble::start(bucket)?, "s3://lake")?;
+    ensure!(log.contains("because AWS_ENDPOINT_URL is set") && !log.contains("means AWS"), "{log}");
+    Ok(())
+}
+
+/// The command fails before anything is sent to AWS, since the masters lack its credential.
+#[test]
+fn the_endpoint_variable_redirects_no_other_command() -> Result<()> {
+    let (stack, line) = (Stack::start(ONE)?, "source add lake s3://lake --region us-east-1 --credential absent");
+    let out = command(&stack, line).env("AWS_ENDPOINT_URL", "http://127.0.0.1:1/with/a/path").output()?;
+    let said = String::from_utf8_lossy(&out.stderr);
+    ensure!(said.contains("s3:// means AWS, although AWS_ENDPOINT_URL is set") && said.contains("absent"), "{said}");
+    Ok(())
 }

@@ -3,17 +3,23 @@
 use crate::{
     args::DevArgs,
     cluster::ClusterClient,
-    cmd::{externals, import, store::parse_new_url},
+    cmd::{
+        externals, import,
+        store::{at_configured_endpoint, parse_new_url},
+    },
 };
 use anyhow::{Result, ensure};
 use fusefs_data_path::object::{StoreError, standard_credentials};
 use fusefs_import::{ImportError, ImportOrder};
-use fusefs_types::cluster::{IMPORTED_LABEL, MasterCall, SourceCall, SourceRecord, StoreRecord, VolumeRecord};
+use fusefs_types::cluster::{
+    IMPORTED_LABEL, MasterCall, SourceCall, SourceRecord, SourceStatus, StoreRecord, VolumeRecord,
+};
 
 /// Refuses a store around the source, before its probe writes there.
 pub(super) fn check(a: &DevArgs) -> Result<()> {
     if let (Some(store), Some(source)) = (&a.s3, &a.import) {
-        let is_apart = fusefs_master::path_below_alias(&parse_new_url(store)?, &parse_new_url(source)?).is_none();
+        let source = at_configured_endpoint(source).unwrap_or_else(|_| source.clone()); // `ensure` reports that error
+        let is_apart = fusefs_master::path_below_alias(&parse_new_url(store)?, &parse_new_url(&source)?).is_none();
         ensure!(is_apart, "--import lies in the store of --s3, which is written to; give that a prefix of its own");
     }
     Ok(())
@@ -41,12 +47,15 @@ async fn add(cluster: &ClusterClient, source: SourceRecord) -> Result<()> {
 /// Imports the bucket, unless an earlier run has completed that: files that were deleted since must not come back.
 pub(super) async fn ensure(url: &str, a: &DevArgs, cluster: &ClusterClient, volume: &VolumeRecord) -> Result<()> {
     let (name, call) = (&volume.name, |call| cluster.call(MasterCall::Sources(call)));
-    let place = StoreRecord { name: name.clone(), region: a.s3_region.clone(), ..parse_new_url(url)? };
-    let source = SourceRecord { place, sts: None, is_anonymous: false };
     let known = match cluster.importer().find(name).await {
         Err(ImportError::Refused(_)) => None,
         found => Some(found?),
     };
+    // Files that were imported from AWS stay there.
+    let is_at_aws = |known: &SourceStatus| known.record.place.endpoint.is_empty() && !known.families.is_empty();
+    let url = if known.as_ref().is_some_and(is_at_aws) { url.to_owned() } else { at_configured_endpoint(url)? };
+    let place = StoreRecord { name: name.clone(), region: a.s3_region.clone(), ..parse_new_url(&url)? };
+    let source = SourceRecord { place, sts: None, is_anonymous: false };
     if let Some(other) = known.as_ref().filter(|known| !known.record.is_like(&source)) {
         ensure!(other.families.is_empty(), "volume {name} has imported another bucket; choose another --volume");
         call(SourceCall::Remove(name.clone(), Vec::new())).await?;
