@@ -258,3 +258,25 @@ fn backups_are_dropped_only_when_the_name_of_their_volume_is_typed() -> Result<(
     terminal.shows(|screen| screen.find("backup of home: ").map(drop).context("it asks although no backup goes"))?;
     stack.fusefs(&["volume", "set", "home", "--backup-keep", "1s"]).context("a script is asked").map(drop)
 }
+
+#[test]
+#[ignore = "full: waits until a file is old enough for the trash"]
+fn a_shorter_retention_purges_the_trash_only_after_a_question() -> Result<()> {
+    let mut stack = Stack::start(TWO)?;
+    stack.fusefs(&["volume", "create", "home", "--trash", "24h"])?;
+    stack.mount("home", &[])?;
+    fs::write(stack.at(0).join("file"), "data")?;
+    fusefs_chaos_tests::replay::nemesis::pause(Duration::from_secs(11));
+    fs::remove_file(stack.at(0).join("file"))?;
+    let is_kept = || Ok(stack.fusefs(&["volume", "show", "home"])?.contains(" in 1 inodes"));
+    eventually(SOON, is_kept)?;
+    for (keep, question) in [("off", "has 1 file(s). Purge them?"), ("6m", "Purge those deleted more than 6 min ago?")]
+    {
+        let terminal = Terminal::start(&stack, keep, &format!("volume set home --trash {keep}"))?;
+        let shows = |text| terminal.shows(|screen| screen.find(text).map(drop).context(text));
+        shows(question)?;
+        terminal.types("no")?;
+        shows("nothing was done")?;
+    }
+    stack.fusefs(&["volume", "set", "home", "--trash", "off"]).context("a script is asked").map(drop)
+}

@@ -147,7 +147,7 @@ pub enum VolumeCommand {
         backup_keep: Option<u64>,
         /// Do not ask for confirmation.
         ///
-        /// `--backup off` asks on a terminal, if it drops backups.
+        /// On a terminal, the command asks before it drops backups or purges the trash.
         #[arg(long)]
         yes: bool,
         /// Cluster.

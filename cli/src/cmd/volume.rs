@@ -25,7 +25,7 @@ use fusefs_types::{
     },
     ops::PartitionUsage,
     problems::lasting,
-    trash::TRASH_LABEL,
+    trash::{TRASH_LABEL, kept_seconds},
 };
 use serde_json::Value;
 use std::{io::IsTerminal, path::Path, sync::Arc};
@@ -82,6 +82,7 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
         } => {
             if may_ask(yes, output) {
                 confirm_schedule(&name, (backup, backup_keep), &cluster).await?;
+                confirm_trash(&name, trash, &cluster).await?;
             }
             set(name, (replicas, partitions, trash), (backup, backup_keep), evict_after, &cluster, output).await?;
         }
@@ -348,6 +349,21 @@ async fn confirm_schedule(
         0 => Ok(()),
         count => ask_for(name, &format!("Drop the {count} backup(s) of {name}{which}? They cannot be brought back.")),
     }
+}
+
+/// Asks before a shorter retention purges files from the trash. Only the partitions know their ages.
+async fn confirm_trash(name: &str, keep_s: Option<u64>, cluster: &ClusterArgs) -> Result<()> {
+    let Some(keep_s) = keep_s else { return Ok(()) };
+    let volume = expect_volume(ClusterClient::new(cluster)?.call(MasterCall::GetVolume(name.to_owned())).await?)?;
+    let count = volume.usage.trash_inodes;
+    if count == 0 || keep_s >= kept_seconds(&volume.labels).unwrap_or(0) {
+        return Ok(());
+    }
+    let which = match keep_s {
+        0 => "them".to_owned(),
+        _ => format!("those deleted more than {} ago", lasting(keep_s.saturating_mul(1000))),
+    };
+    ask_for(name, &format!("The trash of {name} has {count} file(s). Purge {which}? They cannot be brought back."))
 }
 
 /// Goes on only when the user at the terminal types `word`.
