@@ -222,6 +222,7 @@ async fn link_target(
     })
 }
 
+/// Rare steps are boxed, since the future of each key would otherwise have room for them.
 async fn put(
     (target, directories): Destination<'_>,
     listing: &SourceListing<'_>,
@@ -232,7 +233,7 @@ async fn put(
     let mut path = format!("{directory}{}", object.key.strip_prefix(prefix).unwrap_or_default());
     let mut recorded = None;
     if *applies_s3fs_metadata && listing.verdict(listed).is_none() {
-        recorded = match recorded_for(listing, object).await? {
+        recorded = match Box::pin(recorded_for(listing, object)).await? {
             Ok(recorded) => recorded,
             Err(why) => return Ok(KeyOutcome::Skipped(why)),
         };
@@ -254,11 +255,11 @@ async fn put(
         Err(why) => return Ok(KeyOutcome::Skipped(why)),
     };
     if recorded.is_some_and(|recorded| recorded.kind == FileKind::Symlink) {
-        let link = match link_target(listing, object).await? {
+        let link = match Box::pin(link_target(listing, object)).await? {
             Ok(link) => link,
             Err(why) => return Ok(KeyOutcome::Skipped(why)),
         };
-        let attempt = || target.put_link((&dir, &name), (object, &link), recorded);
+        let attempt = || Box::pin(target.put_link((&dir, &name), (object, &link), recorded));
         return Ok(at_name(attempt).await?.unwrap_or_else(KeyOutcome::Skipped));
     }
     let mtime = recorded.and_then(|recorded| recorded.mtime).unwrap_or(listed.mtime);

@@ -6,8 +6,10 @@ use futures::future::join_all;
 use std::{fmt, time::Duration};
 use tokio::time::timeout;
 
-/// Objects of the first page whose metadata is read before any file is created. Each later page gives one more.
+/// Objects of the first page whose metadata is read before any file is created.
 const FIRST_SAMPLES: usize = 16;
+/// Each page up to this one gives one more sample, and then only its multiples do: a page waits for its sample.
+const SAMPLED_PAGES: u64 = 16;
 /// A sample that takes longer is left out.
 const SAMPLE_MAX: Duration = Duration::from_secs(10);
 
@@ -67,6 +69,7 @@ pub(crate) struct SourceSampler<'a> {
     /// The metadata of s3fs has been reported, or is applied.
     knows_s3fs: bool,
     has_versions: bool,
+    pages: u64,
     pinned: u64,
     objects: u64,
 }
@@ -80,7 +83,7 @@ impl<'a> SourceSampler<'a> {
         has_versions: bool,
     ) -> SourceSampler<'a> {
         let knows_s3fs = listing.order.applies_s3fs_metadata;
-        let mut sampler = SourceSampler { listing, notify, knows_s3fs, has_versions, pinned: 0, objects: 0 };
+        let mut sampler = SourceSampler { listing, notify, knows_s3fs, has_versions, pages: 0, pinned: 0, objects: 0 };
         sampler.sample(&sampler.files(first), FIRST_SAMPLES).await;
         sampler
     }
@@ -92,7 +95,9 @@ impl<'a> SourceSampler<'a> {
     /// Takes each page, the first one included.
     pub async fn add(&mut self, page: &[ListedObject]) {
         let files = self.files(page);
-        if self.objects > 0 && !self.knows_s3fs {
+        self.pages += 1;
+        let is_sampled = self.pages <= SAMPLED_PAGES || self.pages.is_multiple_of(SAMPLED_PAGES);
+        if is_sampled && self.objects > 0 && !self.knows_s3fs {
             self.sample(&files, 1).await;
         }
         self.objects += files.len() as u64;
