@@ -17,6 +17,9 @@ pub const FILE: &str = "THIRD-PARTY-NOTICES";
 const NAMES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"];
 /// Levels of directories that are searched. A library that is written in C lies below its crate.
 const DEPTH: u32 = 2;
+/// Apache's comes first, because it needs no line that names the copyright holders.
+const STANDARD_TEXTS: [(&str, &str); 2] =
+    [("Apache-2.0", include_str!("../../../LICENSE")), ("MIT", include_str!("mit.txt"))];
 
 /// The file for the program that is built for `triple`; None = this machine.
 pub fn text(root: &Path, triple: Option<&str>) -> Result<String> {
@@ -40,7 +43,12 @@ fn compose(tree: &str, metadata: &Value) -> Result<String> {
         let authors = Vec::from_iter(package["authors"].as_array().into_iter().flatten().filter_map(Value::as_str));
         list += &format!("{name} {version}: {}\n  https://crates.io/crates/{name}/{version}\n", field("license"));
         list.extend(authors.iter().map(|author| format!("  by {author}\n")));
-        for text in licences(Path::new(field("manifest_path")).parent().context("a crate has no directory")?, DEPTH)? {
+        let mut own = licences(Path::new(field("manifest_path")).parent().context("a crate has no directory")?, DEPTH)?;
+        if own.is_empty() {
+            let text = standard_text(field("license"));
+            own.push(text.with_context(|| format!("{name} {version} has no licence file; add its standard text"))?);
+        }
+        for text in own {
             texts.entry(text).or_default().insert(format!("{name} {version}"));
         }
     }
@@ -50,6 +58,13 @@ fn compose(tree: &str, metadata: &Value) -> Result<String> {
         all += &format!("\n{}\n{}\n\n{text}\n", "=".repeat(80), Vec::from_iter(users).join("\n"));
     }
     Ok(all)
+}
+
+/// For a crate that is published without its licence file: the text of one licence that its SPDX expression offers.
+fn standard_text(expression: &str) -> Option<String> {
+    let offers =
+        |id: &str| !expression.contains(" AND ") && expression.replace('/', " OR ").split(" OR ").any(|x| x == id);
+    STANDARD_TEXTS.iter().find(|(id, _)| offers(id)).map(|(_, text)| text.trim().to_owned())
 }
 
 fn licences(dir: &Path, depth: u32) -> Result<Vec<String>> {
@@ -92,5 +107,19 @@ mod tests {
         assert!(text.contains("https://crates.io/crates/b/1.0.0") && !text.contains("unused"), "{text}");
         assert!(text.ends_with("a 1.0.0\nb 1.0.0\n\nshared\n") && text.matches("shared").count() == 1, "{text}");
         assert!(compose("1c v1.0.0\tMIT\n", &metadata).is_err());
+    }
+
+    #[test]
+    fn a_library_without_a_licence_file_gets_the_standard_text_or_stops_the_release() {
+        let dir = tempfile::tempdir().unwrap();
+        let notices = |licence: &str| {
+            let manifest = dir.path().join("Cargo.toml");
+            let package =
+                json!({"name": "a", "version": "1.0.0", "license": licence, "source": "x", "manifest_path": manifest});
+            compose("1a v1.0.0\tMIT\n", &json!({ "packages": [package] }))
+        };
+        assert!(notices("MIT").unwrap().contains("Permission is hereby granted"));
+        assert!(notices("MIT/Apache-2.0").unwrap().contains("Version 2.0, January 2004"));
+        assert!(notices("ISC").is_err() && notices("MIT OR Zlib AND ISC").is_err());
     }
 }
