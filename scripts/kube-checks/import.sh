@@ -2,7 +2,7 @@
 # StorageClass serves a Parquet data set to a pod on each node.
 #
 # Usage: scripts/kube import
-#   FUSEFS_KUBE_DUCKDB_IMAGE   image with duckdb, bash, sleep and curl
+#   FUSEFS_KUBE_DUCKDB_IMAGE   image with duckdb, bash, sleep, rm and curl
 need_variables FUSEFS_KUBE_DUCKDB_IMAGE
 
 start_pod() { # start_pod NAME NODE VOLUME
@@ -21,11 +21,12 @@ END
 }
 sql() { kubectl exec "$1" -- duckdb -csv -noheader -c "$2"; }
 write_part() { sql "$1" "copy (select range id, md5(range::text) word from range($3)) to '/data/$2.parquet'"; } # POD NAME ROWS
-upload() { # upload NAME KEY
+upload() { # upload FILE KEY
   kubectl exec writer -- curl -fsS --aws-sigv4 aws:amz:us-east-1:s3 -u KEY:SECRET -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
-    -T "/data/$1.parquet" "$LAKE/sets/$2"
+    -T "/data/$1" "$LAKE/sets/$2"
 }
-publish() { write_part writer "$1" "$2"; upload "$1" "$1.parquet"; }
+publish() { write_part writer "$1" "$2"; upload "$1.parquet" "$1.parquet"; }
+shell() { kubectl exec "$1" -- bash -ec "cd /data; $2"; } # shell POD COMMANDS
 compare() {
   local query="select count(*), sum(hash(id, word)) from '/data/*.parquet'" pod want
   want=$(sql writer "$query")
@@ -40,15 +41,23 @@ start_s3
 LAKE=${URL%/*}/lake
 start_pod writer "${nodes[0]}" 'emptyDir: {}'
 for n in 1 2 3 4; do publish part-$n ${n}00000; done
+shell writer 'echo old >note'
+for name in log gone; do upload note notes/$name; done
 # The manual's parameters replace those of the other checks, which give the files to the pods' user.
 parameters=$(sed -n 's/^storageClasses: .*parameters: \({[^}]*}\).*/\1/p' docs/operations/import.md |
   sed -E 's/([a-z]+): "?([^",}]+)"?/"\1": "\2"/g')
+[[ $parameters = *'"import"'* ]] || die "docs/operations/import.md has no importing StorageClass"
 install --set "sources[0].name=lake,sources[0].url=$LAKE,sources[0].existingSecret=s3-main" \
   --set-json "storageClasses=[{\"name\": \"fusefs\", \"parameters\": $parameters}]"
 claim lake; CLAIM_SIZE=4Mi claim tiny
 for n in 0 1; do start_pod reader-$n "${nodes[n]}" 'persistentVolumeClaim: {claimName: lake}'; done
 compare
 eventually has_event tiny "too small"
+
+say "a pod that owns nothing, and has only its fsGroup, changes an imported directory"
+shell reader-0 '[ ! -O notes/log ]; echo more >>notes/log; echo new >notes/new; rm notes/gone'
+is_edited() { [ "$(shell reader-1 'echo notes/* $(<notes/log) $(<notes/new)')" = "notes/log notes/new old more new" ]; }
+eventually is_edited
 
 say "a pod replaces one part, and the source another"
 volume=$(kubectl get pvc lake -o jsonpath='{.spec.volumeName}')
