@@ -96,6 +96,17 @@ fn the_mount_is_stale_until_each_descriptor_that_held_a_lock_is_closed() -> Resu
     Ok(())
 }
 
+/// Checks: SEMANTICS suspended-machines.
+#[test]
+#[ignore = "full: evicts a mount for one rare way to return"]
+fn a_range_that_was_unlocked_does_not_keep_the_mount_stale() -> Result<()> {
+    let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &[]))?;
+    let mut holder = Application::start(stack.at(0))?;
+    holder.does("db = open('db', O_RDWR | O_CREAT); lockf(db, LOCK_EX, 1, 5); lockf(db, LOCK_UN, 1, 5)")?;
+    oversleep(&stack, || Ok(()))?;
+    recovers(&stack)
+}
+
 /// Otherwise the next open would get a new inode from the kernel, and with it a lock that the holder still has.
 /// Checks: SEMANTICS local-locks.
 #[test]

@@ -173,6 +173,19 @@ async fn try_part_keys(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_refusals_that_session_tags_cause_name_their_remedy() {
+        let names_remedy = |code: &str, message: &str| {
+            let error = aws_smithy_types::error::ErrorMetadata::builder().code(code).message(message).build();
+            let response = HttpResponse::new(400_u16.try_into().unwrap(), aws_smithy_types::body::SdkBody::empty());
+            let refusal = SdkError::service_error(AssumeRoleError::generic(error), response);
+            explain(refusal).to_string().contains("disableSessionTags")
+        };
+        assert!(names_remedy("PackedPolicyTooLarge", ""));
+        assert!(names_remedy("AccessDenied", "not authorized to perform: sts:TagSession"));
+        assert!(!names_remedy("AccessDenied", "not authorized to perform: sts:AssumeRole"));
+    }
     use fusefs_types::{StoreId, cluster::StoreKind};
 
     fn record(endpoint: &str, prefix: &str) -> StoreRecord {
