@@ -12,7 +12,7 @@ tool_source() {
     versitygw)     echo "go github.com/versity/versitygw/cmd/versitygw@v1.8.0";;
     s5cmd)         echo "go github.com/peak/s5cmd/v2@v2.3.0 s5cmd=2.3.0";;
     csi-sanity)    echo "go github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.7.0";;
-    helm)          echo "go helm.sh/helm/v3/cmd/helm@v3.22.0";;
+    helm)          echo "go helm.sh/helm/v3/cmd/helm@v3.19.0 kubernetes-helm=3.19.0";;
     kind)          echo "go sigs.k8s.io/kind@v0.30.0";;
     actionlint)    echo "go github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 actionlint=1.7.12";;
     minio)         echo "go github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c minio-server=2025.01.20.14.49.07";;
