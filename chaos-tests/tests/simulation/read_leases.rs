@@ -9,7 +9,7 @@ use crate::sim::{
     env::{SimRng, pause_ms},
     judge::verdict,
     nemesis::Nemesis,
-    work::{Book, SimClient, create, name, rename},
+    work::{Book, SimClient, create, name, rename, unlink},
     world::World,
 };
 use fusefs_fuse_client::{Meta, vfs::handle::OpenTable};
@@ -141,14 +141,25 @@ impl LeaseReader {
         }
     }
 
+    /// The delegate's logs are directories, so that it keeps delegations beside the leases.
     async fn make_logs(&mut self) -> FsResult<()> {
+        let node = if self.worker.n == DELEGATE { NewNode::Directory } else { NewNode::File };
         for dir in self.worker.bases() {
-            let log = create(dir, &format!("log{}", self.worker.n), NewNode::File);
+            let log = create(dir, &format!("log{}", self.worker.n), node.clone());
             let WriteReply::Created { attr, .. } = self.worker.write(log).await? else { return Err(FsError::Io) };
             self.handles.0.not_open(attr.ino);
             self.logs.push(attr.ino);
         }
         Ok(())
+    }
+
+    async fn log(&mut self, ino: Ino) -> FsResult<()> {
+        if self.worker.n == DELEGATE {
+            self.worker.write(create(ino, "line", NewNode::File)).await?;
+            return self.worker.write(unlink(ino, "line", false)).await.map(drop);
+        }
+        let line = Write::SetAttr(SetAttr { ino, size: Some(self.rng.below(99)), ..SetAttr::default() });
+        self.worker.change(&line).await.map(drop)
     }
 
     async fn close_beyond(&mut self, most: usize) -> Result<(), String> {
@@ -176,8 +187,7 @@ impl LeaseReader {
                 && self.rng.below(LOG_EVERY) == 0
                 && let Some(ino) = self.rng.pick(&self.logs)
             {
-                let line = Write::SetAttr(SetAttr { ino, size: Some(self.rng.below(99)), ..SetAttr::default() });
-                self.worker.change(&line).await.map_err(|e| format!("a line of the log: {e:?}"))?;
+                self.log(ino).await.map_err(|e| format!("a line of the log: {e:?}"))?;
             }
             let least = file.seen.load(Relaxed);
             if let Some(attr) = self.look(file).await.map_err(|e| format!("a read: {e:?}"))? {

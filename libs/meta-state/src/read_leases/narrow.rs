@@ -112,7 +112,7 @@ pub struct NarrowLeases {
 }
 
 impl NarrowLeases {
-    /// `quiet_ms` is [`READ_LEASE_QUIET_MS`](super::READ_LEASE_QUIET_MS). Tests pass 0 to get as many leases as is safe.
+    /// `quiet_ms` is [`READ_LEASE_QUIET_MS`](super::READ_LEASE_QUIET_MS). Tests pass 0 to get every safe lease.
     pub fn new(quiet_ms: u64) -> NarrowLeases {
         NarrowLeases {
             table: BTreeMap::new(),
@@ -206,8 +206,8 @@ impl NarrowLeases {
             && !self.unbounded_writers.has_other(session, now_ms, self.quiet_ms, has_ended)
     }
 
-    /// Grants a lease, right after [`sync`](Self::sync) and [`is_open`](Self::is_open). `candidates` are the inodes of a
-    /// reply from the present state. Returns the number of the table, and those of them that the lease covers.
+    /// Grants a lease, right after [`sync`](Self::sync) and [`is_open`](Self::is_open). `candidates` are the inodes of
+    /// a reply from the present state. Returns the number of the table, and those of them that the lease covers.
     pub fn grant(
         &mut self,
         (session, token): (SessionId, Token),

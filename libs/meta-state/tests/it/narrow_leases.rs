@@ -237,7 +237,7 @@ fn play(seed: u64, bug: Option<NarrowLeaseBug>) -> Result<BTreeMap<&'static str,
 /// Checks: PROTOCOL 99.
 #[test]
 fn nothing_changes_under_a_narrow_lease_in_any_order_of_overlapping_commands() {
-    let seeds = std::env::var("FUSEFS_SIM_SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("FUSEFS_SIM_SEEDS").map_or(SEEDS, |seeds| SEEDS.max(seeds.parse().unwrap()));
     let all: Vec<_> = (0..seeds).map(|seed| play(seed, None).unwrap()).collect();
     for needed in ["waits", "bypasses", "batches", "covered amid commands"] {
         let times: u64 = all.iter().filter_map(|counts| counts.get(needed)).sum();

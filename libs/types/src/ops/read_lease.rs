@@ -8,7 +8,7 @@ pub const CHANGES_MAX: usize = 16 << 10;
 pub const KEPT_FILES_MAX: usize = 16 << 10;
 /// Further files that an open may name.
 pub const SIBLINGS_MAX: usize = 64;
-/// Inodes that one narrow grant may cover: a page of a listing and its directory.
+/// Inodes that a narrow grant may cover: a page of a listing and its directory.
 pub const COVERED_MAX: usize = crate::limits::READDIR_ENTRIES_MAX + 1;
 /// An [`order`](crate::ops::Envelope::order) has the client's incarnation above so many bits.
 pub const ORDER_BITS: u32 = 40;
