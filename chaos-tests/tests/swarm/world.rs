@@ -85,6 +85,10 @@ impl SwarmWorld {
         if has(Setup::EagerLeases) {
             plants.push_str(",eager-leases");
         }
+        // Narrow ones would otherwise cover none of the young files of a seed, and pause for most of it.
+        if has(Setup::NarrowLeases) {
+            plants.push_str(",eager-narrow-leases");
+        }
         let (keys, key) = (KeyDir::new()?, "first".to_owned());
         let mut env = [&SHORT_GRACES[..], &[keys.variable()]].concat();
         if is_crowded {
