@@ -7,7 +7,8 @@
 
 use super::withheld;
 use fusefs_mount_host::sys;
-use nix::sys::socket::{Shutdown, shutdown};
+use futures::{channel::oneshot, executor::block_on};
+use nix::sys::socket::{self, MsgFlags, Shutdown, shutdown};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -22,7 +23,6 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
-        mpsc::{SyncSender, sync_channel},
     },
     thread,
 };
@@ -106,7 +106,7 @@ struct DropsAsked {
     last: u64,
     /// The process has ended.
     over: bool,
-    waiting: HashMap<u64, SyncSender<i32>>,
+    waiting: HashMap<u64, oneshot::Sender<io::Result<()>>>,
 }
 
 impl PageDropper {
@@ -120,11 +120,18 @@ impl PageDropper {
     pub fn send(&self, message: &[u8]) -> Option<io::Result<()>> {
         for _ in 0..2 {
             let process = self.process().inspect_err(|error| tracing::warn!(%error, "starting the process for pages"));
-            if let Some(error) = process.ok()?.ask(message) {
-                return Some(if error == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(error)) });
+            if let Some(Ok(sent)) = process.ok()?.ask(message, MsgFlags::empty()).map(block_on) {
+                return Some(sent);
             }
         }
         None
+    }
+
+    /// As [`PageDropper::send`] without a blocked thread, whose two wake-ups would delay each append that drops a
+    /// follower's page. None: the process is not running or has no room, so the caller must use `send`.
+    pub async fn try_send(&self, message: &[u8]) -> Option<io::Result<()>> {
+        let process = self.running.try_lock()?.clone()?;
+        process.ask(message, MsgFlags::MSG_DONTWAIT)?.await.ok()
     }
 
     fn process(&self) -> io::Result<Arc<Running>> {
@@ -153,9 +160,9 @@ impl Drop for PageDropper {
 }
 
 impl Running {
-    /// The kernel's error or 0; None when the process has ended without an answer.
-    fn ask(&self, message: &[u8]) -> Option<i32> {
-        let (sender, answer) = sync_channel(1);
+    /// Sends a message, and returns the channel for the kernel's result, which closes if the process ends first.
+    fn ask(&self, message: &[u8], flags: MsgFlags) -> Option<oneshot::Receiver<io::Result<()>>> {
+        let (sender, answer) = oneshot::channel();
         let number = {
             let mut asked = self.asked.lock();
             if asked.over {
@@ -167,12 +174,12 @@ impl Running {
             number
         };
         let question = [&number.to_ne_bytes(), message].concat();
-        if let Err(error) = sys::send(self.socket.as_fd(), &question, &[]) {
+        if let Err(error) = socket::send(self.socket.as_raw_fd(), &question, flags | MsgFlags::MSG_NOSIGNAL) {
             tracing::debug!(%error, "the process that drops pages");
             self.asked.lock().waiting.remove(&number);
             return None;
         }
-        answer.recv().ok()
+        Some(answer)
     }
 
     /// Passes answers on until the process has ended.
@@ -185,7 +192,8 @@ impl Running {
                     let number = u64::from_ne_bytes(number.try_into().unwrap_or_default());
                     let error = i32::from_ne_bytes(error.try_into().unwrap_or_default());
                     if let Some(waiting) = self.asked.lock().waiting.remove(&number) {
-                        let _ = waiting.send(error); // has room for it
+                        let sent = if error == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(error)) };
+                        let _ = waiting.send(sent); // its caller may have stopped waiting
                     }
                 }
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}

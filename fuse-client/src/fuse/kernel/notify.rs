@@ -76,6 +76,11 @@ pub struct Notifier {
     pub(super) dropper: Option<Arc<PageDropper>>,
 }
 
+/// The kernel has nothing to invalidate if it does not know the inode or the name.
+fn ignore_unknown(error: io::Error) -> io::Result<()> {
+    if error.raw_os_error() == Some(libc::ENOENT) { Ok(()) } else { Err(error) }
+}
+
 impl Notifier {
     /// Has a process of its own send what makes the kernel drop pages: for a mount whose client has a successor when it
     /// is killed (see [`super::dropper`]).
@@ -89,10 +94,15 @@ impl Notifier {
         if self.link.abandoned.load(Ordering::Acquire) {
             return Ok(());
         }
-        match self.write(n) {
-            Err(e) if e.raw_os_error() == Some(libc::ENOENT) => Ok(()),
-            done => done,
-        }
+        self.write(n).or_else(ignore_unknown)
+    }
+
+    /// Has the dropper send [`Notification::InvalInode`] without blocking this thread. None: use [`Notifier::send`].
+    pub(super) async fn try_invalidate(&self, ino: Ino, offset: i64, len: i64) -> Option<io::Result<()>> {
+        let dropper = self.dropper.as_ref().filter(|_| offset >= 0 && !self.link.abandoned.load(Ordering::Acquire))?;
+        let mut out = Out::default();
+        out.u64(self.root.node(ino)).u64(offset as u64).u64(len as u64);
+        Some(dropper.try_send(out.finish(abi::notify::INVAL_INODE, 0, 0)).await?.or_else(ignore_unknown))
     }
 
     /// Sends from a thread of the runtime that may block; errors are logged. Order between calls is not kept.

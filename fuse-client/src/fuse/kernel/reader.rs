@@ -10,7 +10,7 @@ use super::reply::KernelReply;
 use super::run::Job;
 use super::server::KernelServer;
 use super::slots::HeldSlot;
-use crate::vfs::{LockFlags, Request};
+use crate::vfs::{LockFlags, Request, handle::Handle};
 use fusefs_mount_host::sys;
 use fusefs_types::panics::contain;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -162,7 +162,7 @@ pub(super) fn admit<'a>(
         free(&mut held);
         return None;
     }
-    server.standby.note(header.pid, header.opcode, header.len as usize);
+    server.standby.note(header.pid, header.opcode, bytes_moved(&message));
     let mut rq = head(&message, again);
     if clears_set_id(&message.op, &server.negotiated) {
         rq.kill_privileges();
@@ -181,6 +181,17 @@ pub(super) fn admit<'a>(
     }
     let reply = KernelReply::new(server.link.clone(), &message, held);
     Some((message, Job { rq, reply }))
+}
+
+/// How much work a request stands for. Read-ahead and O_DIRECT can send any number of reads at once.
+fn bytes_moved(message: &KernelMessage<'_>) -> usize {
+    match &message.op {
+        Op::Read(read) if read.is_direct && Handle::unpack(read.fh).is_some_and(Handle::is_direct) => {
+            read.size as usize
+        }
+        Op::Read(_) => usize::MAX,
+        _ => message.header.len as usize,
+    }
 }
 
 /// The request's head as the vfs wants it (PROTOCOL 46).

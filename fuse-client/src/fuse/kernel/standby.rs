@@ -12,7 +12,7 @@ use std::{
 const STREAK: u64 = 8;
 /// A reader stops standing by if no request was read for so long: the active one may be held up.
 const LOOK: Duration = Duration::from_millis(5);
-/// A write up to this size takes less time than waking another reader.
+/// A read or write up to this size takes less time than waking another reader.
 const SMALL_BYTES_MAX: usize = 20 << 10;
 
 /// See the module.
@@ -27,13 +27,13 @@ pub(super) struct ReaderStandby {
 }
 
 impl ReaderStandby {
-    /// A request of `bytes` was read. `thread` 0 is the kernel itself, or any thread of another PID namespace.
+    /// A request that moves `bytes` was read. `thread` 0 is the kernel itself, or any thread of another PID namespace.
     pub(super) fn note(&self, thread: u32, opcode: u32, bytes: usize) {
         if matches!(opcode, op::RELEASE | op::RELEASEDIR) {
             return; // the kernel sends them after a close
         }
-        // One thread may have several reads or writes in flight.
-        let is_serial = thread != 0 && opcode != op::READ && bytes <= SMALL_BYTES_MAX;
+        // One thread may have several large requests in flight.
+        let is_serial = thread != 0 && bytes <= SMALL_BYTES_MAX;
         if is_serial && self.caller.swap(thread, Relaxed) == thread {
             self.streak.fetch_add(1, Relaxed);
         } else if self.streak.swap(0, Relaxed) >= STREAK {
@@ -90,7 +90,7 @@ mod tests {
         };
         let lasts = [(7, op::LOOKUP), (0, op::RELEASE), (8, op::LOOKUP), (0, op::LOOKUP), (7, op::READ)];
         let lasts = lasts.map(|(thread, opcode)| (thread, opcode, 80));
-        assert_eq!(lasts.map(stands_by_after), [true, true, false, false, false]);
+        assert_eq!(lasts.map(stands_by_after), [true, true, false, false, true]);
         assert_eq!([(7, op::WRITE, 1104), (7, op::WRITE, 64 << 10)].map(stands_by_after), [true, false]);
     }
 

@@ -95,7 +95,10 @@ async fn inval_entry(notifier: &Notifier, parent: Ino, name: &Name, expire_only:
 async fn inval(notifier: &Notifier, ino: Ino, (offset, len): (i64, i64)) {
     let this = notifier.clone();
     let n = Notification::InvalInode { ino, offset, len };
-    let sent = tokio::task::spawn_blocking(move || this.send(&n)).await;
+    let sent = match notifier.try_invalidate(ino, offset, len).await {
+        Some(sent) => Ok(sent),
+        None => tokio::task::spawn_blocking(move || this.send(&n)).await,
+    };
     if let Ok(Err(error)) = sent {
         tracing::warn!(%ino, %error, "what the kernel has of a changed file could not be dropped");
     }
