@@ -57,7 +57,7 @@ fn beside(mut background: impl FnMut() -> Result<()> + Send, foreground: impl Fn
 fn a_dirty_mapping_does_not_zero_what_another_mount_has_appended() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     let mut spoiled = Vec::new();
-    for call in ["fstat", "stat", "open", "readdir", "fchmod", "link"] {
+    for call in ["fstat", "stat", "open", "readdir", "fchmod", "link", "foreign chmod", "ftruncate"] {
         let (here, there) = (a.join(call).join("f"), b.join(call).join("f"));
         fs::create_dir(a.join(call))?;
         fs::write(&here, [b'a'; 100])?;
@@ -65,11 +65,15 @@ fn a_dirty_mapping_does_not_zero_what_another_mount_has_appended() -> Result<()>
         file.metadata()?;
         store_mapped(&file, 0, || {
             append(&there, &[b'b'; 100])?;
-            if !["fchmod", "link"].contains(&call) {
+            if call == "foreign chmod" {
+                fs::set_permissions(&there, Permissions::from_mode(0o600))?;
+            }
+            if !["fchmod", "link", "ftruncate"].contains(&call) {
                 pause(EXPIRY);
             }
             match call {
-                "fstat" => file.metadata().map(drop),
+                "fstat" | "foreign chmod" => file.metadata().map(drop),
+                "ftruncate" => file.set_len(200),
                 "stat" => fs::metadata(&here).map(drop),
                 "open" => File::open(&here).map(drop),
                 "readdir" => fs::read_dir(a.join(call))?.try_for_each(|entry| entry.map(drop)),

@@ -34,6 +34,26 @@ fn a_name_can_be_made_in_a_directory_that_was_made_again() -> Result<()> {
 
 /// Checks: SEMANTICS removed-directories.
 #[test]
+fn a_program_in_another_pid_namespace_reaches_a_directory_that_was_made_again() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    let commands = ["cat $0/x/f", "unlink $0/x/f", "link $0.own $0/x/new", "mv -T $0.own $0/x/new"];
+    let mut failed = Vec::new();
+    for (n, command) in commands.into_iter().enumerate() {
+        let (top, dir) = (n.to_string(), format!("{n}/x"));
+        fs::write(b.join(format!("{n}.own")), "")?;
+        fs::create_dir_all(a.join(&dir))?;
+        ensure!(fs::read_dir(b.join(&dir))?.count() == 0);
+        fs::remove_dir_all(a.join(&top))?;
+        fs::create_dir_all(a.join(&dir))?;
+        fs::write(a.join(&dir).join("f"), "new")?;
+        failed.extend(sh(&b, "unshare", &["--pid", "--fork", "sh", "-c", command, &top]).err());
+    }
+    ensure!(failed.is_empty(), "{failed:#?}");
+    Ok(())
+}
+
+/// Checks: SEMANTICS removed-directories.
+#[test]
 fn a_link_that_was_switched_leads_past_the_removed_release() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     for release in ["v1", "v2"] {

@@ -7,6 +7,7 @@ use super::{handle::Creating, kernel_cache::CallOrigin};
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, Ino,
+    hooks::{ForTests, Plant},
     ids::{MountId, OpId, Origin},
 };
 use parking_lot::Mutex;
@@ -57,6 +58,17 @@ pub struct LockFlags {
     pub owner: u64,
 }
 
+/// The system call behind a request, which a model of the kernel supplies in place of /proc.
+#[derive(Clone, Copy, Debug)]
+pub struct SystemCall {
+    /// None: /proc is asked.
+    pub number: Option<libc::c_long>,
+}
+
+impl Plant for SystemCall {
+    const NONE: &'static SystemCall = &SystemCall { number: None };
+}
+
 /// Head of a request. Arguments are owned values given to the methods of [`super::Vfs`].
 #[derive(Debug, Default)]
 pub struct Request {
@@ -74,6 +86,8 @@ pub struct Request {
     pub pid: u32,
     /// The same where this process finds it in /proc, else 0.
     pub thread: u32,
+    /// What that thread is doing.
+    pub system_call: ForTests<SystemCall>,
     /// It comes from an NFS client: it names files by handle and not by path, and no kernel has checked permissions.
     pub by_handle: bool,
     /// Lock flags.

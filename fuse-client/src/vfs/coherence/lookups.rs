@@ -100,15 +100,6 @@ impl Coherence {
         true
     }
 
-    /// The error of a lookup or a create whose directory is gone: Stale if a new walk of its path may succeed.
-    pub(crate) fn directory_gone(&self, rq: &Request, dir: Ino) -> FsError {
-        if rq.by_handle || !self.names.with(|names, now| names.refuses_removed(rq.pid, dir, now)) {
-            return FsError::NotFound;
-        }
-        self.cache.void_paths();
-        FsError::Stale
-    }
-
     fn entry(&self, rq: &Request, attr: Attr, trusted: Option<(Ino, &Name)>, until: (u64, u64)) -> EntryAnswer {
         self.replied(&attr, trusted);
         let entry_ttl = self.names.with(|names, now| {
@@ -137,7 +128,7 @@ impl Coherence {
         let is_retry = self.names.with(|names, now| names.is_target_of_retry(rq.pid, attr.ino, now));
         let moved = self.moved_from(attr, found).filter(|_| self.channel.now().is_some());
         let Some((old, until)) = moved else { return Ok(true) };
-        let (dir, call) = (old.0, changes_names(rq.thread).await);
+        let (dir, call) = (old.0, changes_names(rq).await);
         // An earlier process may have refused this lookup already, and only a rename depends on the refusal.
         let is_retry = is_retry || (rq.resent && rq.thread != 0 && call.is_none());
         let (expiry, verdict) = self.names.with(|names, now| {

@@ -8,6 +8,7 @@ mod lookups;
 mod name_log;
 mod opens;
 mod pages;
+mod removed;
 mod renames;
 mod tracker;
 
@@ -47,6 +48,8 @@ pub(crate) struct Coherence {
     /// Reads that fill pages and are waiting for one of `writes`.
     held_reads: Arc<WritesUnderWay>,
     read_held: Notify,
+    /// Truncations that shorten a file and have not ended yet.
+    truncations: Arc<WritesUnderWay>,
     /// The kernel can map direct handles.
     pub maps_direct: AtomicBool,
     revalidations: pages::RevalidationQueue,
@@ -69,6 +72,7 @@ impl Coherence {
             reads: Arc::default(),
             held_reads: Arc::default(),
             read_held: Notify::new(),
+            truncations: Arc::default(),
             maps_direct: AtomicBool::new(false),
             revalidations: Default::default(),
         }

@@ -10,7 +10,7 @@ use crate::vfs::{
     kernel_cache::GivenName,
 };
 use bytes::{Buf, BufMut, Bytes};
-use fusefs_types::{Ino, Name};
+use fusefs_types::{Ino, Name, hooks::planted};
 use std::{collections::HashMap, fs::File, os::unix::fs::FileExt};
 
 /// Slots of the ring: 512 KiB, or 5,461 names of up to 35 bytes.
@@ -84,7 +84,7 @@ impl NameLog {
         let (sequence, end) = records.last().map_or((0, 0), |(record, end)| (record.sequence, *end));
         let oldest = records.iter().map(|(record, _)| record.given.1).max().unwrap_or(0).saturating_sub(validity_ns);
         let mut inherited: HashMap<_, _> = records.into_iter().map(|(record, _)| (record.ino, record.given)).collect();
-        inherited.retain(|_, (name, until)| name.is_some() && *until >= oldest);
+        inherited.retain(|_, (name, until)| name.is_some() && *until >= oldest && !planted("restarts-forget-names"));
         let ring = NameRing { file, start, next: end.saturating_sub(start as usize), sequence };
         (NameLog { ring: Some(ring) }, inherited)
     }

@@ -4,8 +4,10 @@ use super::{CYCLE_TIMEOUT, Coherence, KernelCaches};
 use crate::vfs::{
     Request,
     handle::Handle,
-    kernel_cache::{Refresh, ReplyKind, misplaced_pages, starts_page},
+    kernel_cache::{Refresh, ReplyKind, misplaced_pages, starts_page, without_padding},
+    request::under_way::WriteUnderWay,
 };
+use bytes::Bytes;
 use fusefs_data_path::AppendPart;
 use fusefs_types::{Attr, FileKind, Hlc, Ino, hooks::planted};
 use parking_lot::Mutex;
@@ -21,7 +23,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 /// How long a truncation waits for a notification that raises the size. One that waits for a page has already set the
 /// size, and that page may be waiting for the truncation.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long it takes until all READs that the kernel has sent together have arrived.
+/// How long it takes until all READs that the kernel has sent together have arrived, or a thread has taken its reply.
 const READ_SPREAD: Duration = Duration::from_millis(20);
 
 /// Orders the notifications about one file.
@@ -159,11 +161,49 @@ impl Coherence {
         }
     }
 
-    /// Delays the empty reply to a read beyond the end. Of concurrent short reads, the kernel takes its size from the
-    /// first that gets a reply, and shows zeroes up to there.
-    pub(crate) async fn await_lower_reads(&self, ino: Ino, offset: u64) {
+    /// The bytes of a write that belong in the file, which for a mapping are those without padding.
+    pub(crate) fn bytes_to_store(&self, rq: &Request, attr: &Attr, offset: u64, data: Bytes) -> Bytes {
+        let mut data = if rq.is_mapped() { without_padding(data, offset, attr.size) } else { data };
+        if let Some(len) = self.pages(attr.ino, |pages| pages.take_write(offset, &data, rq.is_mapped())) {
+            data.truncate(len);
+        }
+        data
+    }
+
+    /// A read of this range gets a reply that ends at `end`.
+    pub(crate) fn note_read(&self, rq: &Request, ino: Ino, asked: Range<u64>, end: u64) {
+        self.pages(ino, |pages| {
+            if end < asked.end {
+                pages.short_read(end);
+            }
+            if rq.fills_pages() {
+                pages.pages_read(asked, end);
+            }
+        });
+    }
+
+    /// A truncation to this size begins. Until the result is dropped, it must not wait for a page.
+    pub(crate) fn truncating(&self, ino: Ino, size: u64) -> Option<WriteUnderWay> {
+        (size < self.size(ino) && !planted("reads-pass-truncations")).then(|| {
+            self.pages(ino, |pages| pages.will_be_cut());
+            self.truncations.enter(ino, size..u64::MAX)
+        })
+    }
+
+    /// Delays a short reply to a READ at `offset` if the kernel would show its padding, because it has a larger size
+    /// than `size`. Returns whether it had to wait.
+    ///
+    /// During a truncation the kernel ignores short reads, and nothing tells when its thread has applied the reply. Of
+    /// concurrent short reads, the kernel takes its size from the first that gets a reply, so lower ones go first.
+    pub(crate) async fn delay_short_read(&self, ino: Ino, offset: u64, is_empty: bool, size: u64) -> bool {
+        let is_beyond_end = || offset > size || self.pages(ino, |pages| pages.take_cut()) == Some(true);
+        let must_wait = self.truncations.landed(ino, 0..u64::MAX).await || (is_empty && is_beyond_end());
+        if !must_wait || planted("unordered-short-reads") {
+            return false;
+        }
         sleep_until(Instant::now() + READ_SPREAD).await;
         self.reads.landed(ino, 0..offset).await;
+        true
     }
 
     /// Which part of the application's write a cached append of this range may be.

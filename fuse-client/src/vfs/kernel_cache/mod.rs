@@ -30,7 +30,8 @@
 //! 10. An attribute reply sets the size first and drops the pages afterwards, waiting for each locked one
 //!     (`fuse_change_attributes`). It drops them only if the size or the mtime has changed.
 //! 11. An invalidation or a finished write makes the kernel discard the attributes and short reads that are in flight
-//!     (`attr_version`). Replies to SETATTR and LINK are applied however old they are.
+//!     (`attr_version`). Replies to SETATTR and LINK are applied however old they are. A truncation keeps the old size,
+//!     and has both discarded, until its thread has woken up after the reply (`FUSE_I_SIZE_UNSTABLE`).
 //! 12. A notification can raise the size (`fuse_notify_store`), but only a reply can lower it.
 //! 13. `read` and `stat` refresh expired attributes. Appends, mappings, `sendfile`, `splice` and `copy_file_range` use
 //!     the size that the kernel has.

@@ -5,7 +5,12 @@
 //! refresh precedes every reply that would show another mount's growth of an open file.
 //!
 //! That still leaves a moment in which a preempted reader sees the zeroes. Only direct handles avoid the pages, so
-//! where the kernel can map them, appenders are direct, and so are new readers of a file that other mounts change.
+//! where the kernel can map them, appenders are direct, and so are new readers of a file that other mounts resize.
+//!
+//! Some growth allows no refresh: the kernel raises the size by itself for a write, and two kinds of reply must not
+//! wait for one ([`KernelPages::before_reply`]). A dirty page is then written back with its padding, where another
+//! mount may have appended. [`KernelPages::take_write`] leaves those zeroes out, unless the client has restarted since
+//! the page was read.
 //!
 //! A size that is too large cannot be corrected by a notification (rule 12). Its effects on appends and mappings are
 //! kept out of the stored file by [`misplaced_pages`] and [`without_padding`].
@@ -18,7 +23,7 @@ use std::{ops::Range, time::Duration};
 /// The smallest page of Linux.
 const PAGE: u64 = 4096;
 const UNKNOWN: Hlc = Hlc(0);
-/// How long a file counts as shared after another mount has changed it.
+/// How long a file counts as shared after another mount has resized it.
 const SHARED: Duration = Duration::from_secs(10);
 
 /// What the kernel must be told before a reply.
@@ -63,11 +68,17 @@ pub(crate) struct KernelPages {
     replied: Option<(u64, Time)>,
     /// Mode, owner and group in the last reply.
     permissions: Option<(Mode, u32, u32)>,
-    /// Another mount has changed the content since the last call of [`KernelPages::is_shared`].
-    was_written_elsewhere: bool,
+    /// Another mount has changed the size since the last call of [`KernelPages::is_shared`].
+    was_resized_elsewhere: bool,
+    /// The end of the furthest write here since the file last shrank.
+    written_end: u64,
     shared_until: u64,
     /// The last page may have been filled by a short READ since the last direct append.
     is_padded: bool,
+    /// The zeroes that the last short READ has left in the pages, as far as no write has replaced them.
+    padding: Range<u64>,
+    /// The kernel may not have applied the size of the last truncation here.
+    is_cut_pending: bool,
 }
 
 impl KernelPages {
@@ -83,9 +94,12 @@ impl KernelPages {
             size: None,
             replied: None,
             permissions: None,
-            was_written_elsewhere: false,
+            was_resized_elsewhere: false,
+            written_end: 0,
             shared_until: 0,
             is_padded: false,
+            padding: 0..0,
+            is_cut_pending: false,
         }
     }
 
@@ -93,7 +107,12 @@ impl KernelPages {
     pub(crate) fn observed(&mut self, old: &Attr, new: &Attr, is_foreign: bool) {
         if is_foreign && new.change > old.change {
             (self.changed_elsewhere, self.is_change_unseen) = (new.change, true);
-            self.was_written_elsewhere |= (new.size, new.mtime) != (old.size, old.mtime);
+            // An open or a read can find the result of an own commit before that commit has its reply.
+            let own_end = if planted("own-commits-look-foreign") { 0 } else { self.written_end };
+            self.was_resized_elsewhere |= !(old.size..=old.size.max(own_end)).contains(&new.size);
+        }
+        if new.size < old.size {
+            self.written_end = 0;
         }
         // The reply to an own commit can be the first to show another mount's append.
         if new.size > old.size && (is_foreign || self.may_be_below(new.size)) {
@@ -116,6 +135,44 @@ impl KernelPages {
         self.size = Some(self.size.unwrap_or(0).min(end));
     }
 
+    /// A READ reply fills the pages of this range, with data up to `end`.
+    pub(crate) fn pages_read(&mut self, asked: Range<u64>, end: u64) {
+        if (asked.start < end && end < asked.end) || self.meets_padding(&asked) {
+            self.padding = end..asked.end;
+        }
+    }
+
+    /// The kernel sends a write. Returns how many of its bytes belong in the file: the writeback of a mapping may end
+    /// with padding that no process has stored into.
+    pub(crate) fn take_write(&mut self, offset: u64, data: &[u8], is_mapped: bool) -> usize {
+        let end = offset.saturating_add(data.len() as u64);
+        let ends_in_padding = self.padding.start < end && end <= self.padding.end;
+        let may_be_padded = is_mapped && ends_in_padding && !planted("forgets-padding");
+        let len = if may_be_padded { unpadded_len(data, offset, self.padding.start) } else { data.len() };
+        let written = offset..offset.saturating_add(len as u64);
+        if len > 0 && self.meets_padding(&written) {
+            self.padding.start = written.end.min(self.padding.end);
+        }
+        self.written_end = self.written_end.max(written.end);
+        self.is_cut_pending &= is_mapped; // other writes wait for the inode's lock
+        len
+    }
+
+    /// A truncation here begins to shorten the file.
+    pub(crate) fn will_be_cut(&mut self) {
+        self.is_cut_pending = true;
+    }
+
+    /// Whether the kernel, which has asked for the page at the very end of the file, may still have the size from
+    /// before a truncation. True only once, since older kernels ask for that page at every end of a file.
+    pub(crate) fn take_cut(&mut self) -> bool {
+        std::mem::take(&mut self.is_cut_pending)
+    }
+
+    fn meets_padding(&self, range: &Range<u64>) -> bool {
+        self.padding.start < range.end && range.start < self.padding.end
+    }
+
     /// A READ that fills pages is about to get a short reply.
     pub(crate) fn will_be_padded(&mut self) {
         self.is_padded = true;
@@ -127,9 +184,9 @@ impl KernelPages {
         std::mem::take(&mut self.is_padded)
     }
 
-    /// Whether another mount has lately changed the file while it was open here, or while it was shared already.
+    /// Whether another mount has lately resized the file while it was open here, or while it was shared already.
     pub(crate) fn is_shared(&mut self, is_open: impl FnOnce() -> bool, now: u64) -> bool {
-        if std::mem::take(&mut self.was_written_elsewhere) && (now < self.shared_until || is_open()) {
+        if std::mem::take(&mut self.was_resized_elsewhere) && (now < self.shared_until || is_open()) {
             self.shared_until = now.saturating_add(ns(SHARED));
         }
         now < self.shared_until && !planted("caches-shared-files")
@@ -228,12 +285,17 @@ pub(crate) fn starts_page(offset: u64) -> bool {
 
 /// The pages of a mapping without the zeroes that lie beyond the end of the file.
 pub(crate) fn without_padding(mut pages: Bytes, offset: u64, size: u64) -> Bytes {
-    let inside = usize::try_from(size.saturating_sub(offset)).unwrap_or(usize::MAX);
-    let is_padding = pages.get(inside..).is_some_and(|beyond| beyond.iter().all(|byte| *byte == 0));
-    if cfg!(target_os = "linux") && is_padding && !planted("stores-padding") {
-        pages.truncate(inside);
+    if cfg!(target_os = "linux") && !planted("stores-padding") {
+        pages.truncate(unpadded_len(&pages, offset, size));
     }
     pages
+}
+
+/// The length of the pages at `offset` up to `end` if only zeroes follow there, and otherwise their whole length.
+fn unpadded_len(pages: &[u8], offset: u64, end: u64) -> usize {
+    let inside = usize::try_from(end.saturating_sub(offset)).unwrap_or(usize::MAX);
+    let is_padding = pages.get(inside..).is_some_and(|beyond| beyond.iter().all(|byte| *byte == 0));
+    if is_padding { inside } else { pages.len() }
 }
 
 /// The pages from the real `end` of a file to those of an append that the kernel has cached beyond it. A partly written
@@ -330,6 +392,27 @@ mod tests {
         };
         assert!(!change(2, false, 0) && change(3, true, 1) && change(4, false, ns(SHARED)));
         assert!(!change(5, false, 2 * ns(SHARED)));
+    }
+
+    #[test]
+    fn zeroes_are_padding_only_until_their_page_is_written_or_read_again() {
+        let padded = || {
+            let mut pages = KernelPages::new(&file(1, 2));
+            pages.pages_read(0..PAGE, 2);
+            pages
+        };
+        let kept = |pages: &mut KernelPages| pages.take_write(0, b"ab\0\0\0\0", true);
+        let mut pages = padded();
+        assert_eq!([kept(&mut pages), kept(&mut pages)], [2, 2]);
+        pages.pages_read(PAGE..2 * PAGE, PAGE);
+        assert_eq!(kept(&mut pages), 2, "a read beyond the end");
+        assert_eq!(pages.take_write(2, b"c\0", false), 2);
+        assert_eq!(kept(&mut pages), 4, "a store has cleared what was written");
+        assert_eq!(pages.take_write(0, b"ab\0\0\0f", true), 6);
+        assert_eq!(kept(&mut pages), 6, "a store has cleared an earlier one");
+        let mut pages = padded();
+        pages.pages_read(0..PAGE, PAGE);
+        assert_eq!(kept(&mut pages), 6, "the page was read whole");
     }
 
     #[test]

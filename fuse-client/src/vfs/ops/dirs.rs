@@ -7,7 +7,7 @@ use super::{
     coherence::HeldFile,
     unexpected,
 };
-use crate::{meta::Settle, vfs::request::caller::retries_lookups};
+use crate::meta::Settle;
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Ino, Name, limits,
@@ -216,10 +216,7 @@ impl Vfs {
                 self.cache.names.drop_name(parent, &name);
                 Err(FsError::NotFound)
             }
-            // Otherwise a call that makes the name goes on to its create, which is refused instead.
-            Err(FsError::NotFound) if retries_lookups(rq.thread).await => {
-                Err(self.coherence.directory_gone(rq, parent))
-            }
+            Err(FsError::NotFound) => Err(self.coherence.lookup_failed(rq, parent, &name).await),
             other => other,
         }
     }

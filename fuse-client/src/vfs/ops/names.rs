@@ -137,7 +137,8 @@ impl Vfs {
             }
             other => {
                 self.open.disown(rq.unique);
-                return Err(other.err().unwrap_or_else(|| unexpected("tmpfile")));
+                let e = other.err().unwrap_or_else(|| unexpected("tmpfile"));
+                return Err(if e == FsError::NotFound { self.coherence.directory_gone(rq, parent) } else { e });
             }
         };
         drop(creating);
@@ -310,6 +311,7 @@ impl Vfs {
                 mutation.failed(e);
                 if e == FsError::NotFound {
                     self.coherence.check_name_of(rq, ino, false).await?;
+                    return Err(self.coherence.source_or_directory_gone(rq, parent).await);
                 }
                 Err(e)
             }
@@ -448,15 +450,14 @@ impl Vfs {
             Ok(_) => return Err(unexpected("rename")),
             Err(e) => {
                 source.failed(e);
-                if let Some(t) = target {
-                    t.failed(e);
-                }
+                target.into_iter().for_each(|target| target.failed(e));
                 self.cache.names.drop_name_if(old_dir, &old, e == FsError::NotFound);
                 self.cache.names.drop_name_if(new_dir, &new, matches!(e, FsError::Exists | FsError::NotEmpty));
                 return match (meant(&old, e), mode) {
                     (Some(removed), RenameMode::Replace | RenameMode::NoReplace) => {
                         self.recall(rq, removed, Some((new_dir, &new))).await
                     }
+                    _ if e == FsError::NotFound => Err(self.coherence.source_or_directory_gone(rq, new_dir).await),
                     _ => Err(e),
                 };
             }

@@ -19,7 +19,7 @@ use crate::{
 use async_trait::async_trait;
 use fusefs_fuse_client::{
     Vfs, VfsSettings,
-    vfs::{KernelCaches, Request},
+    vfs::{KernelCaches, Request, request::SystemCall},
 };
 use fusefs_types::{Clock, Ino, Name};
 use names::Dentry;
@@ -75,6 +75,10 @@ struct Linux {
     rng: Mutex<Random>,
     inodes: Mutex<HashMap<Ino, Arc<Inode>>>,
     dentries: Mutex<HashMap<(Ino, String), Dentry>>,
+    /// `s_vfs_rename_mutex`
+    rename_lock: tokio::sync::Mutex<()>,
+    /// What /proc shows of the threads that are in a call on a path.
+    calls: Mutex<HashMap<u32, libc::c_long>>,
 }
 
 impl Linux {
@@ -91,6 +95,8 @@ impl Linux {
             rng: Mutex::new(Random::new(seed)),
             inodes: Mutex::default(),
             dentries: Mutex::default(),
+            rename_lock: tokio::sync::Mutex::default(),
+            calls: Mutex::default(),
         });
         linux.connect();
         linux
@@ -161,6 +167,8 @@ impl Linux {
             let (client, death) = self.process.lock().clone();
             let mut rq = Request::new(unique, 0, 0);
             (rq.pid, rq.resent) = (if self.options.hides_pids { 0 } else { thread }, resent);
+            let number = self.calls.lock().get(&rq.pid).copied();
+            (rq.thread, rq.system_call) = (number.map_or(0, |_| thread), SystemCall { number }.into());
             let rq = Arc::new(rq);
             let served = Box::pin(serve(client.vfs.clone(), rq.clone()));
             let Some(reply) = death.run_until_cancelled(served).await else {

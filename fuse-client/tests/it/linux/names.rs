@@ -38,15 +38,21 @@ fn bytes(name: &str) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
 }
 
-/// `retry_estale`
-async fn retried<T, F: Future<Output = FsResult<T>>>(thread: u32, attempt: impl Fn(Walk) -> F) -> FsResult<T> {
-    match attempt(Walk { thread, is_retry: false }).await {
-        Err(FsError::Stale) => attempt(Walk { thread, is_retry: true }).await,
-        result => result,
-    }
-}
-
 impl Linux {
+    /// `retry_estale`
+    async fn retried<T, F>(&self, thread: u32, call: libc::c_long, attempt: impl Fn(Walk) -> F) -> FsResult<T>
+    where
+        F: Future<Output = FsResult<T>>,
+    {
+        self.calls.lock().insert(thread, call);
+        let result = match attempt(Walk { thread, is_retry: false }).await {
+            Err(FsError::Stale) => attempt(Walk { thread, is_retry: true }).await,
+            result => result,
+        };
+        self.calls.lock().remove(&thread);
+        result
+    }
+
     fn inode(&self, ino: Ino, kind: FileKind) -> Arc<Inode> {
         self.inodes.lock().entry(ino).or_insert_with(|| Arc::new(Inode::new(ino, kind))).clone()
     }
@@ -170,12 +176,12 @@ impl Linux {
     }
 
     pub async fn open(&self, thread: u32, path: &str, flags: i32) -> FsResult<Descriptor> {
-        retried(thread, |walk| self.try_open(walk, path, flags)).await
+        self.retried(thread, libc::SYS_openat, |walk| self.try_open(walk, path, flags)).await
     }
 
     /// The size that `stat` reports.
     pub async fn stat(&self, thread: u32, path: &str) -> FsResult<u64> {
-        retried(thread, |walk| async move {
+        self.retried(thread, libc::SYS_statx, |walk| async move {
             let inode = self.resolve(walk, path).await?;
             self.stat_inode(thread, &inode).await
         })
@@ -184,16 +190,16 @@ impl Linux {
 
     /// `chdir`
     pub async fn enter(&self, thread: u32, path: &str) -> FsResult<Arc<Inode>> {
-        retried(thread, |walk| self.resolve(walk, path)).await
+        self.retried(thread, libc::SYS_chdir, |walk| self.resolve(walk, path)).await
     }
 
     /// Looks a name up in a working directory.
     pub async fn access_at(&self, thread: u32, dir: &Inode, name: &str) -> FsResult<()> {
-        retried(thread, |walk| self.lookup(walk, dir, name, Holding::Nothing)).await.map(drop)
+        self.retried(thread, libc::SYS_faccessat, |walk| self.lookup(walk, dir, name, Holding::Nothing)).await.map(drop)
     }
 
     pub async fn mkdir(&self, thread: u32, path: &str) -> FsResult<()> {
-        retried(thread, |walk| async move {
+        self.retried(thread, libc::SYS_mkdirat, |walk| async move {
             let (dir, name) = self.parent(walk, path).await?;
             let (parent, _locked) = (dir.ino, dir.lock.write().await);
             self.check_absent(walk, &dir, name).await?;
@@ -206,7 +212,7 @@ impl Linux {
 
     /// `unlink` or `rmdir`
     pub async fn remove(&self, thread: u32, path: &str) -> FsResult<()> {
-        retried(thread, |walk| async move {
+        self.retried(thread, libc::SYS_unlinkat, |walk| async move {
             let (dir, name) = self.parent(walk, path).await?;
             let (parent, _locked) = (dir.ino, dir.lock.write().await);
             let is_directory = self.lookup(walk, &dir, name, Holding::Directory).await?.kind == FileKind::Directory;
@@ -233,12 +239,13 @@ impl Linux {
     }
 
     pub async fn link(&self, thread: u32, from: &str, to: &str) -> FsResult<()> {
-        retried(thread, |walk| self.try_link(walk, from, to)).await
+        self.retried(thread, libc::SYS_linkat, |walk| self.try_link(walk, from, to)).await
     }
 
     async fn try_rename(&self, walk: Walk, from: &str, to: &str) -> FsResult<()> {
         let ((old_dir, old), (new_dir, new)) = (self.parent(walk, from).await?, self.parent(walk, to).await?);
         let (dirs, is_within) = ((old_dir.ino, new_dir.ino), old_dir.ino == new_dir.ino);
+        let _renaming = if is_within { None } else { Some(self.rename_lock.lock().await) };
         let _locked = (old_dir.lock.write().await, if is_within { None } else { Some(new_dir.lock.write().await) });
         let holding = if is_within { Holding::Directory } else { Holding::RenameLock };
         let source = self.lookup(walk, &old_dir, old, holding).await?;
@@ -258,7 +265,7 @@ impl Linux {
     }
 
     pub async fn rename(&self, thread: u32, from: &str, to: &str) -> FsResult<()> {
-        retried(thread, |walk| self.try_rename(walk, from, to)).await
+        self.retried(thread, libc::SYS_renameat2, |walk| self.try_rename(walk, from, to)).await
     }
 
     /// READDIRPLUS of the root directory.

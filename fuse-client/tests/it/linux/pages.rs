@@ -65,6 +65,12 @@ pub struct Descriptor {
     opened: OpenAnswer,
 }
 
+impl Descriptor {
+    pub fn is_direct(&self) -> bool {
+        self.opened.direct_io
+    }
+}
+
 impl Inode {
     pub fn new(ino: Ino, kind: FileKind) -> Inode {
         Inode { ino, kind, lock: RwLock::new(()), writeback: RwLock::new(()), state: Mutex::default() }

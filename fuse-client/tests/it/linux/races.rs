@@ -23,6 +23,11 @@ const EXPIRY_MS: usize = 1100;
 const MENDS: &[(&str, &str)] = &[
     ("size-before-pages", "a_dirty_mapping_stores_no_padding_over_an_append"),
     ("size-before-pages", "a_copy_beside_a_stat_reads_no_padding"),
+    ("forgets-padding", "a_growth_without_a_refresh_stores_no_padding"),
+    ("unordered-short-reads", "concurrent_reads_beyond_a_foreign_truncation_end_with_the_file"),
+    ("reads-pass-truncations", "a_follower_of_local_truncations_reads_no_zeroes"),
+    ("shared-logs-expire", "a_follower_of_two_lasting_appenders_reads_each_record_once"),
+    ("own-commits-look-foreign", "a_file_that_one_mount_writes_and_reads_stays_cached"),
     ("opens-refresh-nothing", "a_copy_after_an_open_or_a_lock_is_current"),
     ("locks-refresh-nothing", "a_copy_after_an_open_or_a_lock_is_current"),
     ("handovers-keep-sizes", "a_lock_file_hands_over_sizes_and_names"),
@@ -37,6 +42,7 @@ const MENDS: &[(&str, &str)] = &[
     ("opens-by-number", "no_write_reaches_a_file_that_was_renamed_away"),
     ("keeps-moved-files", "no_write_reaches_a_file_that_was_renamed_away"),
     ("no-grace", "no_write_reaches_a_file_that_was_renamed_away"),
+    ("restarts-forget-names", "no_write_reaches_a_file_that_was_renamed_away"),
     ("ignores-pauses", "no_write_reaches_such_a_file_after_a_pause"),
     ("trusts-all-links", "no_write_reaches_a_file_by_a_removed_link"),
     ("moved-files-look-linked", "only_one_mount_claims_a_job"),
@@ -44,6 +50,9 @@ const MENDS: &[(&str, &str)] = &[
     ("retries-hold-nothing", "a_file_that_keeps_being_replaced_can_be_opened"),
     ("keeps-moved-directories", "a_directory_that_was_moved_can_be_moved"),
     ("trusts-removed-directories", "a_directory_that_was_made_again_is_found"),
+    ("retries-only-known-calls", "calls_on_names_reach_a_directory_that_was_made_again"),
+    ("retries-only-creates", "calls_on_names_reach_a_directory_that_was_made_again"),
+    ("recalls-under-the-rename-lock", "a_rename_that_waits_for_a_delegate_delays_no_other"),
 ];
 
 struct World {
@@ -121,6 +130,88 @@ fn a_dirty_mapping_stores_no_padding_over_an_append() {
         }
         w.a.close(file).await?;
         assert_eq!(w.stored("f").await?, [&b"!"[..], &[b'a'; 99], &[b'b'; 100]].concat());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_growth_without_a_refresh_stores_no_padding() {
+    run(async |w: &World| {
+        w.a.write_file(1, "f", 0, &[b'a'; 100]).await?;
+        let file = w.a.open(1, "f", O_RDWR).await?;
+        w.a.fstat(&file).await?;
+        w.a.store(&file, 0, b'!').await?;
+        w.b.write_file(1, "f", O_APPEND, &[b'b'; 100]).await?;
+        let mut want = [&b"!"[..], &[b'a'; 99], &[b'b'; 100]].concat();
+        match w.a.draw(3) {
+            0 => {
+                w.plain.set("f", Change { mode: Some(0o600), ..Change::default() }).await?;
+                sleep_ms(EXPIRY_MS).await;
+                assert_eq!(w.a.fstat(&file).await?, 200);
+            }
+            1 => {
+                w.a.truncate(&file, 300).await?;
+                want.resize(300, 0);
+            }
+            _ => {
+                w.a.write(&file, 5000, b"c").await?;
+                want.resize(5000, 0);
+                want.push(b'c');
+            }
+        }
+        w.a.close(file).await?;
+        assert!(w.stored("f").await? == want, "wrong bytes are stored");
+        Ok(())
+    });
+}
+
+#[test]
+fn concurrent_reads_beyond_a_foreign_truncation_end_with_the_file() {
+    run(async |w: &World| {
+        w.plain.put("f", &[b'x'; 20_000]).await?;
+        let file = w.a.open(1, "f", O_RDONLY).await?;
+        w.plain.truncate("f", 100).await?;
+        w.a.flock(&file, LockOp::Read).await?;
+        let (head, tail) = tokio::try_join!(w.a.copy(&file, 0), w.a.copy(&file, 8192))?;
+        assert_eq!((head.len(), tail.len()), (100, 0));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_follower_of_two_lasting_appenders_reads_each_record_once() {
+    run(async |w: &World| {
+        w.plain.put("log", b"").await?;
+        let log = w.a.open(1, "log", O_WRONLY | O_APPEND).await?;
+        // Only a commit that finds the end elsewhere reveals the other appender.
+        w.a.write(&log, 0, b"first;").await?;
+        w.b.write_file(1, "log", O_APPEND, b"second;").await?;
+        w.a.fsync(&log).await?;
+        let (follower, mut seen) = (w.a.open(2, "log", O_RDONLY).await?, Vec::new());
+        for round in 0..8 {
+            w.a.write(&log, 0, format!("a{round};").as_bytes()).await?;
+            seen.extend(w.a.read(&follower, seen.len() as u64).await?);
+            w.b.write_file(1, "log", O_APPEND, format!("b{round};").as_bytes()).await?;
+            sleep_ms(2000).await;
+        }
+        w.a.close(log).await?;
+        seen.extend(w.a.read(&follower, seen.len() as u64).await?);
+        assert_eq!(seen.escape_ascii().to_string(), w.stored("log").await?.escape_ascii().to_string());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_file_that_one_mount_writes_and_reads_stays_cached() {
+    run(async |w: &World| {
+        w.a.write_file(1, "f", 0, b"head").await?;
+        let writer = w.a.open(1, "f", O_WRONLY).await?;
+        for round in 1..6 {
+            w.a.write(&writer, 100 * round, b"more").await?;
+            let ((), reader) = tokio::try_join!(w.a.fsync(&writer), w.a.open(2, "f", O_RDONLY))?;
+            assert!(!reader.is_direct(), "round {round}");
+            w.a.close(reader).await?;
+        }
         Ok(())
     });
 }
@@ -259,6 +350,24 @@ fn a_follower_of_local_appends_reads_no_padding() {
         };
         tokio::try_join!(append, follow)?;
         assert_eq!(w.a.read(&follower, 0).await?.len(), 6004);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_follower_of_local_truncations_reads_no_zeroes() {
+    run(async |w: &World| {
+        w.plain.put("log", b"head").await?;
+        let follower = w.a.open(1, "log", O_RDONLY).await?;
+        let log = w.a.open(2, "log", O_WRONLY | O_APPEND).await?;
+        for _ in 0..6 {
+            w.a.write(&log, 0, &[b'x'; 300]).await?;
+            let follow = async {
+                sleep_ms(w.a.draw(8)).await;
+                w.a.read(&follower, 0).await
+            };
+            assert_no_zeroes(&tokio::try_join!(w.a.truncate(&log, 0), follow)?.1);
+        }
         Ok(())
     });
 }
@@ -402,6 +511,67 @@ fn a_directory_that_was_moved_can_be_moved() {
         }
         w.b.rename(1, "new/job", "work/job").await?;
         w.a.rename(1, "work/job", "done/job").await
+    });
+}
+
+/// The client cannot tell that thread 0 renames.
+#[test]
+fn a_rename_that_waits_for_a_delegate_delays_no_other() {
+    let scenario = async |w: &World| {
+        for dir in ["x", "y"] {
+            w.a.mkdir(1, dir).await?;
+            w.a.write_file(1, &format!("{dir}/f"), 0, b"job").await?;
+        }
+        let (_journal, delegate) = (w.cluster.delegate(), w.cluster.client());
+        delegate.mkdir("d").await?;
+        let held = delegate.mkdir("d/e").await?;
+        delegate.create("d/e/own").await?;
+        w.a.stat(1, "d/e").await?;
+        assert!(w.cluster.is_delegated(held));
+        delegate.meta.cut(true);
+        let other = async {
+            sleep_ms(200).await;
+            let renamed = tokio::time::timeout(Duration::from_secs(1), w.a.rename(2, "y/f", "g")).await;
+            delegate.meta.cut(false);
+            renamed.expect("the other rename waits too")
+        };
+        tokio::try_join!(w.a.rename(1, "x/f", "d/e/f"), other).map(drop)
+    };
+    run_with(|options| options.hides_pids = false, scenario);
+}
+
+#[test]
+fn calls_on_names_reach_a_directory_that_was_made_again() {
+    run(async |w: &World| {
+        let dirs = &["d", "d/e"][..1 + w.a.draw(2)];
+        let innermost = dirs[dirs.len() - 1];
+        let (theirs, ours) = (&format!("{innermost}/theirs"), &format!("{innermost}/ours"));
+        w.a.write_file(1, "own", 0, b"own").await?;
+        for dir in dirs {
+            w.b.mkdir(1, dir).await?;
+        }
+        w.a.stat(1, innermost).await?;
+        for dir in dirs.iter().rev() {
+            w.b.remove(1, dir).await?;
+        }
+        for dir in dirs {
+            w.b.mkdir(1, dir).await?;
+        }
+        w.b.write_file(1, theirs, 0, b"new").await?;
+        match w.a.draw(7) {
+            0 => assert_eq!(w.a.stat(1, theirs).await?, 3),
+            1 => assert_eq!(w.a.read_file(1, theirs).await?, b"new"),
+            2 => w.a.remove(1, theirs).await?,
+            3 => w.a.rename(1, theirs, "taken").await?,
+            4 => w.a.rename(1, "own", ours).await?,
+            5 => w.a.link(1, "own", ours).await?,
+            _ => {
+                let error = w.a.mkdir(1, theirs).await.expect_err("the name exists");
+                assert!(error == FsError::Exists || w.a.options.hides_pids, "{error}");
+                assert_eq!(w.a.stat(1, theirs).await?, 3);
+            }
+        }
+        Ok(())
     });
 }
 

@@ -4,7 +4,7 @@
 //! fail anyway, so it gets ESTALE, and Linux walks its path again. A process whose working directory it is repeats the
 //! same request, which then gets ENOENT. So each thread is refused only once for each directory (rule 3).
 
-use super::{KernelNames, WALK_TIMEOUT};
+use super::{DirName, InvalidationProgress, KernelNames, WALK_TIMEOUT};
 use crate::vfs::ns;
 use fusefs_types::{Ino, hooks::planted};
 
@@ -17,13 +17,21 @@ impl KernelNames {
         !self.is_retrying(thread, now) && self.spend_retry(thread, dir, now) && !planted("trusts-removed-directories")
     }
 
+    /// Until when requests can come by a cached name of a directory. None: that time is over.
+    pub(crate) fn reachable_until(&self, dir: Ino, now: u64) -> Option<u64> {
+        let until = self.directories.trusted_until(dir)?.saturating_add(ns(WALK_TIMEOUT));
+        (now < until && self.validity != 0 && self.has_kernel).then_some(until)
+    }
+
+    /// Has the kernel look up the name of a directory that was replaced. None: the transport cannot do that.
+    pub(crate) fn expire_replaced(&mut self, name: DirName) -> Option<InvalidationProgress> {
+        if planted("retries-only-known-calls") { None } else { self.invalidate(name, false, None) }
+    }
+
     /// Notes that a thread's call in this directory gets ESTALE. Returns whether it is the first, and the kernel may
     /// have come by a cached name of the directory.
     pub(super) fn spend_retry(&mut self, thread: u32, dir: Ino, now: u64) -> bool {
-        let until = self.directories.trusted_until(dir).map_or(0, |until| until.saturating_add(ns(WALK_TIMEOUT)));
-        if now >= until || self.validity == 0 || !self.has_kernel {
-            return false;
-        }
+        let Some(until) = self.reachable_until(dir, now) else { return false };
         let Some(record) = self.threads.get_or_add(thread, now) else { return false };
         let refused = &mut record.refused_directories;
         refused.retain(|(_, until)| now < *until);
