@@ -86,10 +86,9 @@ impl<M: Machine> GroupShared<M> {
         }
         let applied = self.cell.applied.borrow().index;
         let log = self.log.appended_upto(self.key, applied).saturating_sub(saved.appended);
-        let checkpoint = self.cell.checkpoint_bytes();
-        let stored = checkpoint.saturating_add(log);
-        // A start reads the checkpoint twice. It verifies all of it first, so that no damaged state is ever loaded.
-        let read = if saved.at.elapsed() < RESTART_PAUSE { 0 } else { stored.saturating_add(checkpoint) };
+        let stored = self.cell.checkpoint_bytes().saturating_add(log);
+        // A start reads both twice: it verifies the checkpoint before it loads it, and defers entries (`replay.rs`).
+        let read = if saved.at.elapsed() < RESTART_PAUSE { 0 } else { stored.saturating_mul(2) };
         stored.saturating_sub(present.saturating_mul(2)).max(read.saturating_sub(present.saturating_mul(3)))
     }
 
