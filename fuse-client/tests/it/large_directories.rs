@@ -81,6 +81,20 @@ async fn a_directory_of_70_000_names_is_delegated() {
     assert_eq!(filled.names_left().await, 70_000 - REMOVED);
 }
 
+/// `rm` takes a part of the names at a time, and sorts that by inode number.
+#[tokio::test(start_paused = true)]
+async fn a_walk_over_a_third_of_the_inodes_fetches_their_attributes_in_batches() {
+    const NAMES: u64 = 3_200;
+    let filled = Filled::new(NAMES as usize, 96 << 20).await;
+    let client = &filled.delegate;
+    let first = filled.maker.walk(&format!("{PATH}/0")).await.unwrap().ino.0;
+    for n in [0, 1].into_iter().chain((3..NAMES).step_by(3)) {
+        client.vfs.getattr(&client.rq(), Ino(first + n)).await.unwrap();
+    }
+    let rpcs = client.rpcs();
+    assert!(rpcs <= NAMES / 64 + 2, "{rpcs} RPCs");
+}
+
 /// Checks: PROTOCOL 68.
 #[tokio::test(start_paused = true)]
 async fn a_directory_that_exceeds_the_memory_is_not_read_to_its_end() {

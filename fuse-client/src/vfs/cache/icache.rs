@@ -10,6 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Locks of one cache; a power of two.
 pub(super) const SHARDS: usize = 16;
+/// A miss at most so many numbers behind the last batch of [`InodeCache::next_expired`] continues that walk. `rm` sorts
+/// a large directory in parts of 100,000 names, so each of its walks skips most numbers.
+const WALK_GAP_MAX: u64 = 32;
 
 struct CachedInode {
     attr: Attr,
@@ -42,6 +45,8 @@ impl CachedInode {
 pub(crate) struct InodeCache {
     shards: Vec<Mutex<LruCache<Ino, CachedInode>>>,
     evicted: AtomicU64,
+    /// The last number that [`InodeCache::next_expired`] has considered.
+    walked_to: AtomicU64,
 }
 
 impl InodeCache {
@@ -54,7 +59,7 @@ impl InodeCache {
             shard.resize(per_shard);
             Mutex::new(shard)
         });
-        InodeCache { shards: shards.collect(), evicted: AtomicU64::new(0) }
+        InodeCache { shards: shards.collect(), evicted: AtomicU64::new(0), walked_to: AtomicU64::new(u64::MAX) }
     }
 
     fn shard(&self, ino: Ino) -> &Mutex<LruCache<Ino, CachedInode>> {
@@ -74,9 +79,11 @@ impl InodeCache {
     /// `horizon`: the time that attributes must outlast to be used.
     pub(crate) fn next_expired(&self, ino: Ino, horizon: u64) -> Vec<Ino> {
         let before = Ino(ino.0.wrapping_sub(1));
-        if !self.shard(before).lock().peek(&before).is_some_and(|node| node.used_lately(horizon)) {
+        let continues = (1..=WALK_GAP_MAX).contains(&ino.0.saturating_sub(self.walked_to.load(Ordering::Relaxed)));
+        if !continues && !self.shard(before).lock().peek(&before).is_some_and(|node| node.used_lately(horizon)) {
             return Vec::new();
         }
+        self.walked_to.store(ino.0.saturating_add(limits::GETATTR_ALSO_MAX as u64), Ordering::Relaxed);
         let next = (1..=limits::GETATTR_ALSO_MAX as u64).map(|n| Ino(ino.0.wrapping_add(n)));
         next.filter(|ino| self.is_expired(*ino, horizon)).collect()
     }
