@@ -8,15 +8,15 @@ use rustix::{
     io::Errno,
 };
 use std::{
-    fs::{self, File},
-    os::unix::fs::symlink,
+    fs::{self, File, Permissions},
+    os::unix::fs::{PermissionsExt, symlink},
 };
 
 /// Checks: SEMANTICS removed-directories.
 #[test]
 fn a_name_can_be_made_in_a_directory_that_was_made_again() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
-    for (top, dir) in [("file", "file"), ("nested", "nested/x/y"), ("mkdir", "mkdir"), ("pod", "pod")] {
+    for (top, dir) in [("file", "file"), ("nested", "nested/x/y"), ("mkdir", "mkdir")] {
         let new = format!("{dir}/new");
         fs::create_dir_all(a.join(dir))?;
         ensure!(fs::read_dir(b.join(dir))?.count() == 0);
@@ -24,7 +24,6 @@ fn a_name_can_be_made_in_a_directory_that_was_made_again() -> Result<()> {
         fs::create_dir_all(a.join(dir))?;
         match top {
             "mkdir" => fs::create_dir(b.join(&new)).context(top)?,
-            "pod" => _ = sh(&b, "unshare", &["--pid", "--fork", "touch", &new])?,
             _ => fs::write(b.join(&new), "").context(top)?,
         }
         ensure!(a.join(&new).try_exists()?, "{new} is missing");
@@ -35,8 +34,16 @@ fn a_name_can_be_made_in_a_directory_that_was_made_again() -> Result<()> {
 /// Checks: SEMANTICS removed-directories.
 #[test]
 fn a_program_in_another_pid_namespace_reaches_a_directory_that_was_made_again() -> Result<()> {
-    let (_stack, a, b) = two_mounts()?;
-    let commands = ["cat $0/x/f", "unlink $0/x/f", "link $0.own $0/x/new", "mv -T $0.own $0/x/new"];
+    let (mut stack, a, _) = two_mounts()?;
+    // A mount sees the PIDs of the namespaces below its own, so it is the mount that gets a new one.
+    let (wrapper, program) = (stack.tmp().join("in-namespace"), stack.program().display());
+    let run = format!(r#"exec unshare --pid --fork --kill-child sh -c '"$@"; exit' - '{program}' "$@""#);
+    fs::write(&wrapper, format!("#!/bin/sh\n{run}\n"))?;
+    fs::set_permissions(&wrapper, Permissions::from_mode(0o755))?;
+    stack.mount_program = Some(wrapper);
+    let hidden = stack.mount_supervised("home", &["--no-protect"], &[])?;
+    let b = stack.at(hidden);
+    let commands = ["touch $0/x/new", "cat $0/x/f", "unlink $0/x/f", "link $0.own $0/x/new", "mv -T $0.own $0/x/new"];
     let mut failed = Vec::new();
     for (n, command) in commands.into_iter().enumerate() {
         let (top, dir) = (n.to_string(), format!("{n}/x"));
@@ -46,7 +53,7 @@ fn a_program_in_another_pid_namespace_reaches_a_directory_that_was_made_again() 
         fs::remove_dir_all(a.join(&top))?;
         fs::create_dir_all(a.join(&dir))?;
         fs::write(a.join(&dir).join("f"), "new")?;
-        failed.extend(sh(&b, "unshare", &["--pid", "--fork", "sh", "-c", command, &top]).err());
+        failed.extend(sh(b, "sh", &["-c", command, &top]).err());
     }
     ensure!(failed.is_empty(), "{failed:#?}");
     Ok(())
