@@ -13,7 +13,10 @@ use rustix::fs::{FlockOperation, flock, fstat, sendfile, stat};
 use std::{
     fs::File,
     io::{self, Seek, SeekFrom},
-    os::unix::fs::{FileExt, OpenOptionsExt},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{FileExt, OpenOptionsExt},
+    },
     path::Path,
     time::Duration,
 };
@@ -21,7 +24,10 @@ use std::{
 /// The file stays within one page, because the model has no read-ahead.
 const STEPS: usize = 60;
 const WRITE_MAX: usize = 50;
-const KERNEL_RUNS_MAX: usize = 3;
+/// How often evictions may disturb the run of one seed.
+const DISTURBED_RUNS_MAX: usize = 5;
+/// The kernel counts a write to `drop_caches` only when it is done, so the count is watched for 100 such periods.
+const DROP_POLL: Duration = Duration::from_millis(30);
 
 /// Numbers are those of descriptors, in the order of their opens. None is closed: RELEASE is asynchronous.
 #[derive(Clone, Debug)]
@@ -157,20 +163,62 @@ fn on_model(steps: &[Step], options: Options, seed: u64) -> Vec<Outcome> {
     })
 }
 
-fn on_kernel(steps: &[Step], options: Options) -> Vec<Outcome> {
+/// Whether memory reclaim has taken a page of this file. Some virtual machines reclaim even pages that were just used.
+/// An invalidation leaves no such trace, and Linux before 6.5 does not tell.
+#[allow(unsafe_code)] // no crate wraps cachestat(2)
+fn has_evicted_page(file: &File) -> bool {
+    const SYS_CACHESTAT: libc::c_long = 451;
+    const NR_EVICTED: usize = 3;
+    let (whole_file, mut counts) = ([0u64; 2], [0u64; 5]);
+    // SAFETY: the arrays have the layouts of `cachestat_range` and `cachestat`, and outlive the call.
+    unsafe { libc::syscall(SYS_CACHESTAT, file.as_raw_fd(), whole_file.as_ptr(), counts.as_mut_ptr(), 0) };
+    counts[NR_EVICTED] > 0
+}
+
+/// Also returns the first step before which a page was evicted.
+fn on_kernel(steps: &[Step], options: Options) -> (Vec<Outcome>, Option<usize>) {
     let mut rig = Rig::with(Transport::Resend, false, |settings| options.apply(settings));
     let other = rig.runtime.block_on(async { rig.cluster.client() });
     let (path, mut files, mut outcomes) = (rig.path().join("f"), Vec::new(), Vec::new());
+    let mut evicted_at = None;
     rig.runtime.block_on(other.put("f", b"start")).unwrap();
     for step in steps {
         if let Step::Foreign(foreign) = step {
             rig.runtime.block_on(change(&other, foreign)).unwrap();
         }
+        evicted_at = evicted_at.or_else(|| files.iter().any(has_evicted_page).then_some(outcomes.len()));
         outcomes.push(kernel_step(&path, &mut files, step).map_err(|error| error.raw_os_error().unwrap_or(0)));
     }
     drop(files);
     rig.unmount();
-    outcomes
+    (outcomes, evicted_at)
+}
+
+/// The kernel's counts of writes to /proc/sys/vm/drop_caches, by which other tests evict all pages and dentries.
+fn cache_drops() -> Vec<String> {
+    let counts = std::fs::read_to_string("/proc/vmstat").unwrap();
+    counts.lines().filter(|line| line.starts_with("drop_")).map(str::to_owned).collect()
+}
+
+#[allow(clippy::disallowed_methods)] // no event announces the count
+fn were_caches_dropped(before: &[String]) -> bool {
+    (0..100).any(|_| {
+        std::thread::sleep(DROP_POLL);
+        cache_drops() != before
+    })
+}
+
+/// Repeats a run that differs from the model only if the kernel reports an eviction that can explain it.
+fn on_undisturbed_kernel(steps: &[Step], options: Options, model: &[Outcome]) -> Vec<Outcome> {
+    for _ in 0..DISTURBED_RUNS_MAX {
+        let (drops, (kernel, evicted_at)) = (cache_drops(), on_kernel(steps, options));
+        let Some(differs_at) = (0..STEPS).find(|at| model[*at] != kernel[*at]) else { return kernel };
+        if evicted_at.is_none_or(|at| at > differs_at) && !were_caches_dropped(&drops) {
+            return kernel;
+        }
+        println!("step {differs_at} differs after reclaim at {evicted_at:?}, or after a write to drop_caches");
+    }
+    on_kernel(steps, options).0
 }
 
 #[test]
@@ -183,13 +231,8 @@ fn the_model_gives_the_results_of_the_running_kernel() {
     let mut differences = Vec::new();
     for seed in seeds(40) {
         let steps = draw_steps(seed);
-        let (model, mut kernel) = (on_model(&steps, options, seed), on_kernel(&steps, options));
-        // The kernel may evict pages at any time, and other tests drop its caches. A fault of the model repeats.
-        for _ in 1..KERNEL_RUNS_MAX {
-            if kernel != model {
-                kernel = on_kernel(&steps, options);
-            }
-        }
+        let model = on_model(&steps, options, seed);
+        let kernel = on_undisturbed_kernel(&steps, options, &model);
         if let Some(last) = (0..STEPS).find(|at| model[*at] != kernel[*at]) {
             println!("seed {seed}:");
             (0..=last).for_each(|at| println!("  {:?} -> {:?}", steps[at], kernel[at]));
