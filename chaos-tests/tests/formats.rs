@@ -26,7 +26,8 @@ use std::{
 const PLACE: &str = "/var/tmp/fusefs-formats";
 const SOON: Duration = Duration::from_secs(30);
 /// Archives from before checkpoints had parts. All others have parts, packs, a trash, quotas and delegated changes.
-const PLAIN: [&str; 2] = ["formats-1.tar.xz", "formats-2.tar.xz"];
+/// The first is that of release 359e49a0.
+const PLAIN: [&str; 3] = ["formats-0.tar.xz", "formats-1.tar.xz", "formats-2.tar.xz"];
 /// The archive of release 12efeeca.
 const RELEASED: &str = "formats-3.tar.xz";
 /// The archive of release 9895f1cd, which also has a volume with restore points. The module `points` reads it.
