@@ -8,6 +8,7 @@ use crate::{
     session::{ImportSession, PristineFile},
 };
 use bytes::Bytes;
+use fusefs_data_path::object::source::ListedObject;
 use fusefs_types::{
     Attr, FileKind, FsError, Ino, Name,
     external::{ExternalFile, ExternalObject},
@@ -123,6 +124,20 @@ impl ImportTarget<'_> {
             self.create(dir, name, NewNode::Symlink(target.clone()), recorded).await?;
         }
         Ok(outcome)
+    }
+
+    /// Whether the name is a copy of the object that an earlier import made without applying `recorded`. A copy does
+    /// not remember its key, so it is recognised by size and time, which is too little to change or remove it.
+    pub async fn is_copy_without(
+        &self,
+        (dir, name): (&Attr, &Name),
+        listed: &ListedObject,
+        recorded: S3fsMetadata,
+    ) -> ImportResult<bool> {
+        let Some((ino, FileKind::Regular)) = self.session.lookup(dir.ino, name).await? else { return Ok(false) };
+        let attr = self.session.attr(ino).await?;
+        let differs = recorded.kind != attr.kind || recorded.change_of(&attr).is_some();
+        Ok(differs && (attr.size, attr.mtime) == (listed.object.size, listed.mtime))
     }
 
     async fn refresh(

@@ -254,16 +254,23 @@ async fn put(
         Ok((dir, is_new)) => (dir, AtomicBool::new(is_new)),
         Err(why) => return Ok(KeyOutcome::Skipped(why)),
     };
-    if recorded.is_some_and(|recorded| recorded.kind == FileKind::Symlink) {
+    let outcome = if recorded.is_some_and(|recorded| recorded.kind == FileKind::Symlink) {
         let link = match Box::pin(link_target(listing, object)).await? {
             Ok(link) => link,
             Err(why) => return Ok(KeyOutcome::Skipped(why)),
         };
         let attempt = || Box::pin(target.put_link((&dir, &name), (object, &link), recorded));
-        return Ok(at_name(attempt).await?.unwrap_or_else(KeyOutcome::Skipped));
+        at_name(attempt).await?
+    } else {
+        let mtime = recorded.and_then(|recorded| recorded.mtime).unwrap_or(listed.mtime);
+        let file = ExternalFile { object: object.clone(), mtime };
+        let attempt = || target.put((&dir, is_new.swap(false, Ordering::Relaxed)), &name, &file, recorded);
+        at_name(attempt).await?
+    };
+    if let (Ok(KeyOutcome::Kept | KeyOutcome::Unchanged), Some(recorded)) = (&outcome, recorded)
+        && Box::pin(target.is_copy_without((&dir, &name), listed, recorded)).await?
+    {
+        return Ok(KeyOutcome::Skipped("it was copied without its metadata; delete the file, and repeat the import"));
     }
-    let mtime = recorded.and_then(|recorded| recorded.mtime).unwrap_or(listed.mtime);
-    let file = ExternalFile { object: object.clone(), mtime };
-    let attempt = || target.put((&dir, is_new.swap(false, Ordering::Relaxed)), &name, &file, recorded);
-    Ok(at_name(attempt).await?.unwrap_or_else(KeyOutcome::Skipped))
+    Ok(outcome.unwrap_or_else(KeyOutcome::Skipped))
 }

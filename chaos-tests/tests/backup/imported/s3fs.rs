@@ -41,6 +41,9 @@ fn the_metadata_of_s3fs_is_reported_and_an_option_applies_it() -> Result<()> {
     }
     assert_eq!(sh(stack.at(0), "stat", &["-c", "%a", "fresh/plain/file"])?.trim_end(), "640");
 
+    ends_with(&stack, 0, "import lake work/copied --copy")?;
+    says(&stack, 2, "import lake work/copied --s3fs-metadata", "skipped \"home/secret\": it was copied without")?;
+
     lake.put_as_s3fs("plain/file", "now private", S_IFREG | 0o600, (7, 8))?;
     lake.put_as_s3fs("plain/pipe", "", S_IFIFO | 0o600, (7, 8))?;
     lake.put_as_s3fs("plain/void", "", S_IFLNK | 0o777, (7, 8))?;
