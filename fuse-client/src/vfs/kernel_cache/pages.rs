@@ -120,9 +120,10 @@ impl KernelPages {
         }
     }
 
-    /// The kernel has dropped the inode.
+    /// The kernel may have dropped the inode. It also sends FORGET for a revalidation that has found another inode,
+    /// and that can arrive after later requests. So the size, which is a lower bound in either case, stays.
     pub(crate) fn forgotten(&mut self) {
-        (self.filled, self.is_change_unseen, self.size) = (UNKNOWN, false, None);
+        (self.filled, self.is_change_unseen) = (UNKNOWN, false);
     }
 
     /// The kernel has raised its size to `end` for a write or a copy.

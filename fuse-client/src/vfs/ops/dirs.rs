@@ -282,9 +282,11 @@ impl Vfs {
         if is_replaced { Err(FsError::Stale) } else { Ok(Lookup::Absent(Duration::ZERO)) }
     }
 
-    /// The kernel dropped the inode and its pages. 0 RPCs.
+    /// The kernel dropped references to the inode, which were not the last ones if it is open. 0 RPCs.
     pub fn forget(&self, ino: Ino) {
-        self.coherence.pages(ino, |pages| pages.forgotten());
+        if !self.open.is_open(ino) {
+            self.coherence.pages(ino, |pages| pages.forgotten());
+        }
         self.ghosts.forget_ghost(ino);
     }
 
