@@ -32,9 +32,13 @@ pub(super) fn seeds(
     })
 }
 
-/// Notes an image that cannot be loaded. The text offers the point before.
+/// Notes an image that cannot be loaded. The text offers the point before, unless this one is not at fault.
 pub(super) fn cannot_load(cx: &JobContext<'_>, v: &Volume, why: &str) -> String {
     let offer = cx.view(|s| {
+        // Metanodes report the cause only as text.
+        if why.contains("No space left on device") {
+            return Some("; enlarge the metanodes' disks, which must hold twice the volume's inline data".into());
+        }
         let (family, branch) = s.branch_of(v.id)?;
         let seed = branch.seed?;
         let owner = family.branches.values().find(|owner| owner.points.contains_key(&seed))?;
