@@ -92,7 +92,13 @@ impl Player {
             }
             pause(wait);
         }
-        self.call_now(path, call)
+        let defers = self.seat.closes_early && matches!(call, Call::Write(..));
+        let has_succeeded = self.call_now(path, call)?;
+        if defers && has_succeeded && self.rng.chance(50) {
+            let look = if self.rng.chance(50) { Call::Read } else { Call::Stat };
+            self.call(path, look)?;
+        }
+        Ok(has_succeeded)
     }
 
     fn call_now(&mut self, path: &str, call: Call) -> Result<bool> {
@@ -100,18 +106,13 @@ impl Player {
         let (began, syncs) = (now_ns(), self.rng.chance(20));
         let outcome = call.run(&self.seat.root, path, syncs);
         let (number, ms) = (self.seat.number, (now_ns() - began) / 1_000_000);
-        let defers = self.seat.closes_early && matches!(call, Call::Write(..)) && outcome.is_ok();
-        if defers {
+        if self.seat.closes_early && matches!(call, Call::Write(..)) && outcome.is_ok() {
             self.note_deferred_close(began);
         }
         self.tally.calls += 1;
         let concerns = if matches!(call, Call::List) { stem(self.file) } else { stem(path) };
         self.record(concerns, &format!("mount {number}: {path} {call:?} -> {outcome:?} in {ms} ms"));
         self.oracle.judge(&self.seat, (path, &call), began, &outcome).with_context(|| self.history(stem(path)))?;
-        if defers && self.rng.chance(50) {
-            let look = if self.rng.chance(50) { Call::Read } else { Call::Stat };
-            self.call(path, look)?;
-        }
         Ok(outcome.is_ok())
     }
 
