@@ -36,10 +36,10 @@ conda_install() { # conda_install NAME PACKAGE: into $FUSEFS_TOOLS/conda/NAME
 build_release() {
   local commit features
   IFS=+ read -r commit features <<<"$1"
-  local source="$FUSEFS_TOOLS/build/$commit"
+  local source="$FUSEFS_TOOLS/build/source"
   git cat-file -e "$commit^{commit}" || die "this clone lacks release $commit; run: git fetch --unshallow"
-  mkdir -p "$source"
-  # With new times, or cargo would reuse the crates of another release in the same target directory.
+  rm -rf "$source"; mkdir -p "$source"
+  # At the same path and with new times, or cargo would reuse the crates of another release in this target directory.
   git archive "$commit" | tar -x --touch -C "$source"
   CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo build --quiet --locked \
     --manifest-path "$source/Cargo.toml" --target-dir "$FUSEFS_TOOLS/build" -p fusefs-cli --no-default-features --features "$features"
