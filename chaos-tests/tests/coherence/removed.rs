@@ -33,6 +33,26 @@ fn a_name_can_be_made_in_a_directory_that_was_made_again() -> Result<()> {
 
 /// Checks: SEMANTICS removed-directories.
 #[test]
+fn a_directory_that_was_made_again_never_lists_as_empty() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    let count = |dir: &str| fs::read_dir(b.join(dir))?.try_fold(0, |n, entry| entry.map(|_| n + 1));
+    for (top, dir) in [("flat", "flat"), ("nested", "nested/x/y")] {
+        fs::create_dir_all(a.join(dir))?;
+        ensure!(count(dir)? == 0);
+        fs::remove_dir_all(a.join(top))?;
+        fs::create_dir_all(a.join(dir))?;
+        fs::write(a.join(dir).join("new"), "")?;
+        let listed = match count(dir) {
+            Err(error) if error.raw_os_error() == Some(libc::ESTALE) => count(dir),
+            first => first,
+        };
+        assert_eq!(listed.context(top)?, 1, "{dir}");
+    }
+    Ok(())
+}
+
+/// Checks: SEMANTICS removed-directories.
+#[test]
 fn a_program_in_another_pid_namespace_reaches_a_directory_that_was_made_again() -> Result<()> {
     let (mut stack, a, _) = two_mounts()?;
     // A mount sees the PIDs of the namespaces below its own, so it is the mount that gets a new one.

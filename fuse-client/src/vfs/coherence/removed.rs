@@ -53,6 +53,19 @@ impl Coherence {
         if is_refused { self.directory_gone(rq, dir) } else { FsError::NotFound }
     }
 
+    /// Fails the listing of a removed directory if its caller may have meant the one that has replaced it. OPENDIR
+    /// costs no RPC, so this is the first request to find out, and Linux does not repeat it. An empty listing would make
+    /// `rsync --delete` empty its target.
+    pub(crate) async fn check_removed_listing(&self, rq: &Request, dir: Ino) -> FsResult<()> {
+        if !self.may_come_by_name(rq, dir) {
+            return Ok(());
+        }
+        let Some(replaced) = self.find_replacement(dir, Vec::new()).await else { return Ok(()) };
+        self.cache.void_paths();
+        self.expire_path(replaced).await;
+        Err(FsError::Stale)
+    }
+
     fn may_come_by_name(&self, rq: &Request, dir: Ino) -> bool {
         !rq.by_handle && self.names.with(|names, now| names.reachable_until(dir, now)).is_some()
     }
@@ -60,16 +73,20 @@ impl Coherence {
     /// Takes the old path from the kernel if the new one has this name. `mkdir -p` follows its failure with a `stat`,
     /// which gets no second refusal.
     async fn expire_if_replaced(&self, dir: Ino, name: &Name) -> bool {
-        let Some(replaced) = self.find_replacement(dir, name).await else { return false };
+        let Some(replaced) = self.find_replacement(dir, vec![name.clone()]).await else { return false };
+        self.expire_path(replaced).await
+    }
+
+    /// Returns whether the transport can make the kernel look this name up again.
+    async fn expire_path(&self, replaced: DirName) -> bool {
         let Some(expiry) = self.names.with(|names, _| names.expire_replaced(replaced)) else { return false };
         let _ = timeout(GRACE, expiry.ended.cancelled()).await; // a rename may hold the lock that this needs
         true
     }
 
-    /// The kernel's name of the highest removed directory on the path of `name`, if that path exists again. 2 RPCs for
-    /// each removed directory.
-    async fn find_replacement(&self, mut removed: Ino, name: &Name) -> Option<DirName> {
-        let mut below = vec![name.clone()];
+    /// The kernel's name of the highest removed directory on a path, if that path exists again. `below` has the path's
+    /// names below `removed`, the last one first. 2 RPCs for each removed directory.
+    async fn find_replacement(&self, mut removed: Ino, mut below: Vec<Name>) -> Option<DirName> {
         while below.len() <= REMOVED_DEPTH_MAX {
             let (parent, name) = self.names.with(|names, _| names.directories.of(removed))?;
             match self.find(parent, &name).await {

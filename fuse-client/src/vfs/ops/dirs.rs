@@ -307,16 +307,16 @@ impl Vfs {
 
     /// Entries behind `offset`: 1 RPC per `READDIR_ENTRIES_MAX` names, 0 while the stream's page lasts. Reading from
     /// the start always asks.
-    pub async fn readdir(&self, _rq: &Request, ino: Ino, fh: u64, offset: u64, plus: bool) -> FsResult<DirPage> {
-        let page = self.list(ino, fh, offset, if plus { Attrs::All } else { Attrs::None }).await?;
+    pub async fn readdir(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, plus: bool) -> FsResult<DirPage> {
+        let page = self.list(rq, ino, fh, offset, if plus { Attrs::All } else { Attrs::None }).await?;
         self.was_listed(ino, fh);
         Ok(page)
     }
 
     /// As [`Vfs::readdir`] with `plus`, but attributes of children that live in other partitions stay unknown: no RPC
     /// per child. For transports that can send an entry without attributes.
-    pub async fn readdir_known(&self, _rq: &Request, ino: Ino, fh: u64, offset: u64) -> FsResult<DirPage> {
-        let page = self.list(ino, fh, offset, Attrs::Known).await?;
+    pub async fn readdir_known(&self, rq: &Request, ino: Ino, fh: u64, offset: u64) -> FsResult<DirPage> {
+        let page = self.list(rq, ino, fh, offset, Attrs::Known).await?;
         self.was_listed(ino, fh);
         Ok(page)
     }
@@ -327,7 +327,7 @@ impl Vfs {
         }
     }
 
-    async fn list(&self, ino: Ino, fh: u64, offset: u64, attrs: Attrs) -> FsResult<DirPage> {
+    async fn list(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, attrs: Attrs) -> FsResult<DirPage> {
         self.gate().await?;
         let before = self.listings.get((ino, fh));
         if offset > 0
@@ -342,7 +342,11 @@ impl Vfs {
             (Some(p), _) if p.entries.last().is_some_and(|e| e.cookie == after) => p.walk,
             _ => Some((u64::MAX, 0)), // not from the start: never complete
         };
-        let mut page = match self.fetch_page(ino, after, attrs, walk).await {
+        let fetched = self.fetch_page(ino, after, attrs, walk).await;
+        if offset == 0 && fetched.as_ref().map_or_else(|e| *e == FsError::NotFound, |page| page.dir.nlink == 0) {
+            self.coherence.check_removed_listing(rq, ino).await?;
+        }
+        let mut page = match fetched {
             Ok(page) => page,
             // Removed while it is open: it has no names.
             Err(e) => {
