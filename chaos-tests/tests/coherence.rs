@@ -149,6 +149,26 @@ fn the_next_holder_of_a_lock_sees_names_and_attributes_as_the_last_one_left_them
     Ok(())
 }
 
+/// Checks: SEMANTICS data-under-a-lock.
+#[test]
+fn the_next_holder_of_a_lock_sees_the_attributes_of_the_root_and_of_open_directories() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    fs::create_dir(a.join("dir"))?;
+    let (locks, open) = ([File::create(a.join("lock"))?, File::open(b.join("lock"))?], File::open(b.join("dir"))?);
+    let times = |root: fs::Metadata, dir: fs::Metadata| -> Result<_> { Ok((root.modified()?, dir.modified()?)) };
+    for round in 0..3 {
+        times(fs::metadata(&b)?, open.metadata()?)?;
+        locks[0].lock()?;
+        [format!("{round}"), format!("dir/{round}")].iter().try_for_each(|name| fs::write(a.join(name), ""))?;
+        let left = times(fs::metadata(&a)?, fs::metadata(a.join("dir"))?)?;
+        locks[0].unlock()?;
+        locks[1].lock()?;
+        assert_eq!(times(fs::metadata(&b)?, open.metadata()?)?, left, "round {round}");
+        locks[1].unlock()?;
+    }
+    Ok(())
+}
+
 /// Checks: SEMANTICS replaced-files.
 #[test]
 fn a_lock_file_that_its_holder_removes_loses_no_count() -> Result<()> {

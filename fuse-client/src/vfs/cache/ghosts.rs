@@ -74,6 +74,10 @@ impl Ghosts {
     pub(crate) fn is_open(&self, ino: Ino) -> bool {
         self.handles.lock().contains_key(&ino)
     }
+    /// The directories that have a handle.
+    pub(crate) fn open_directories(&self) -> Vec<Ino> {
+        self.handles.lock().keys().copied().collect()
+    }
     /// One of its handles was closed.
     pub(crate) fn closed(&self, ino: Ino) {
         let mut handles = self.handles.lock();

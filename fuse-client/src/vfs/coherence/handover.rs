@@ -4,6 +4,9 @@
 //! attributes and refreshes the kernel for those that have changed, as an open does. It must not invalidate the others:
 //! the kernel would discard a size that is in flight. The grant then waits until the kernel's names have expired, which
 //! only the first of a series of handovers has to do.
+//!
+//! The root and open directories are not looked up either, so their attributes are invalidated. Those of a working
+//! directory are not, because the kernel does not report it.
 
 use super::{CYCLE_TIMEOUT, Coherence, KernelCaches};
 use crate::vfs::{cache::fetch_attrs, kernel_cache::KERNEL_TICKS, left, ns};
@@ -35,6 +38,9 @@ impl Coherence {
         self.names.with(|names, now| names.stop_caching(now));
         let Some(kernel) = self.channel.get().await else { return };
         self.revalidate_open_files(&*kernel, locked).await;
+        for dir in self.ghosts.open_directories().into_iter().chain([self.cache.settings.root]) {
+            kernel.inval_attr(dir).await;
+        }
         let wait = self.names.with(|names, now| names.handover_wait(released, now));
         if !wait.is_zero() {
             sleep_until(Instant::now() + wait).await;
