@@ -601,7 +601,7 @@ async fn explicit_times_survive_later_commits_and_dirty_sizes_are_shown() {
     }
 }
 
-/// Checks: SEMANTICS close-to-open.
+/// Checks: SEMANTICS close-to-open, truncations.
 #[tokio::test]
 async fn a_truncation_by_one_is_not_undone_by_the_other() {
     let cluster = Cluster::new();
