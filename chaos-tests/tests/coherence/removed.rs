@@ -86,12 +86,15 @@ fn a_link_that_was_switched_leads_past_the_removed_release() -> Result<()> {
     for release in ["v1", "v2"] {
         fs::create_dir(a.join(release))?;
     }
+    fs::write(a.join("v1/old"), "first")?;
     fs::write(a.join("v2/index"), "second")?;
     symlink("v1", a.join("current"))?;
-    ensure!(fs::read_dir(b.join("current"))?.count() == 0);
+    ensure!(fs::read_dir(b.join("current"))?.count() == 1);
     symlink("v2", a.join("next"))?;
     fs::rename(a.join("next"), a.join("current"))?;
-    fs::remove_dir(a.join("v1"))?;
+    fs::remove_dir_all(a.join("v1"))?;
+    let first = fs::read_dir(b.join("current"))?.next();
+    ensure!(first.is_some(), "the link never led to an empty directory, so the listing must fail or have a name");
     ensure!(fs::read(b.join("current/index"))? == b"second");
     Ok(())
 }

@@ -53,16 +53,21 @@ impl Coherence {
         if is_refused { self.directory_gone(rq, dir) } else { FsError::NotFound }
     }
 
-    /// Fails the listing of a removed directory if its caller may have meant the one that has replaced it. OPENDIR
-    /// costs no RPC, so this is the first request to find out, and Linux does not repeat it. An empty listing would make
-    /// `rsync --delete` empty its target.
+    /// Fails the listing of a removed directory if its caller may have meant another one, which has replaced it or to
+    /// which a link leads by now. OPENDIR costs no RPC, so this is the first request to find out, and Linux does not
+    /// repeat it. An empty listing would make `rsync --delete` empty its target.
     pub(crate) async fn check_removed_listing(&self, rq: &Request, dir: Ino) -> FsResult<()> {
         if !self.may_come_by_name(rq, dir) {
             return Ok(());
         }
-        let Some(replaced) = self.find_replacement(dir, Vec::new()).await else { return Ok(()) };
+        let replaced = self.find_replacement(dir, Vec::new()).await;
+        if replaced.is_none() && !self.names.with(|names, now| names.may_follow_stale_link(now)) {
+            return Ok(());
+        }
         self.cache.void_paths();
-        self.expire_path(replaced).await;
+        if let Some(replaced) = replaced {
+            self.expire_path(replaced).await;
+        }
         Err(FsError::Stale)
     }
 

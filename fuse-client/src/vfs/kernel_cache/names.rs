@@ -120,6 +120,8 @@ pub(crate) struct KernelNames {
     removals: Vec<(DirName, Latch)>,
     /// All names that the kernel keeps expire by this time.
     trusted_until: u64,
+    /// All names of symbolic links do by this time.
+    links_trusted_until: u64,
     /// The kernel gets no name to keep before this time.
     uncached_until: u64,
     is_ticking: bool,
@@ -140,6 +142,7 @@ impl KernelNames {
             pauses: Default::default(),
             removals: Vec::new(),
             trusted_until: 0,
+            links_trusted_until: 0,
             uncached_until: 0,
             is_ticking: false,
             actions: VecDeque::new(),
@@ -174,6 +177,7 @@ impl KernelNames {
                     self.start_ticks();
                 }
             }
+            FileKind::Symlink => self.links_trusted_until = until,
             _ => {}
         }
     }

@@ -23,6 +23,11 @@ impl KernelNames {
         (now < until && self.validity != 0 && self.has_kernel).then_some(until)
     }
 
+    /// Whether a path may have led through a cached symbolic link, which another mount may have switched.
+    pub(crate) fn may_follow_stale_link(&self, now: u64) -> bool {
+        self.links_trusted_until != 0 && now < self.links_trusted_until.saturating_add(ns(WALK_TIMEOUT))
+    }
+
     /// Has the kernel look up the name of a directory that was replaced. None: the transport cannot do that.
     pub(crate) fn expire_replaced(&mut self, name: DirName) -> Option<InvalidationProgress> {
         if planted("retries-only-known-calls") { None } else { self.invalidate(name, false, None) }
