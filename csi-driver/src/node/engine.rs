@@ -1,8 +1,8 @@
 //! Carries plans out: records first, then the effect, then the record that it is done.
 
 use super::{
-    health::MountProblem,
     contract::{MountSpec, Runtime, Unstaged},
+    health::MountProblem,
     helper::{Bind, Helpers, Space},
     io_fault,
     model::{PublishRequest, StageRequest, VolumeId},
