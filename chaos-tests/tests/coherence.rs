@@ -6,6 +6,7 @@ mod closes;
 mod growth;
 mod removed;
 mod renames;
+mod truncations;
 
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{

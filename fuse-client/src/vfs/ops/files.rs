@@ -241,7 +241,7 @@ impl Vfs {
             resent: rq.resent,
             append: append.is_some(),
             sync,
-            ..self.write_context(&attr)
+            ..self.write_context(rq, &attr)
         };
         let at_once = if part == AppendPart::Whole { self.data.try_write(ino, offset, &data, cx) } else { None };
         let taken = match (at_once, append) {
@@ -322,10 +322,11 @@ impl Vfs {
     }
 
     /// The context of a write to this version of a file. `shown` includes uncommitted writes, so it has no fingerprint.
-    pub(super) fn write_context(&self, shown: &Attr) -> WriteContext {
+    pub(super) fn write_context(&self, rq: &Request, shown: &Attr) -> WriteContext {
         let committed = self.cache.inodes.newest(shown.ino).filter(|attr| attr.change == shown.change);
         let fingerprint = committed.as_ref().map(Fingerprint::of).unwrap_or_default();
-        WriteContext { trunc_seq: shown.trunc_seq, change: shown.change, fingerprint, ..WriteContext::default() }
+        let Attr { trunc_seq, change, .. } = *shown;
+        WriteContext { trunc_seq, change, fingerprint, is_fresh: !rq.is_mapped(), ..WriteContext::default() }
     }
 
     /// With `--close journal`, how long ago the oldest file was closed whose data no partition has yet.

@@ -33,7 +33,7 @@ const MOVE_STEP: u64 = 1 << 20;
 
 impl Vfs {
     /// fallocate(2): modes 0, KEEP_SIZE, PUNCH_HOLE and ZERO_RANGE; others are NotSupported. 1 RPC after the dirty
-    /// bytes, 2 for ZERO_RANGE.
+    /// bytes, 2 for PUNCH_HOLE and ZERO_RANGE.
     ///
     /// All but PUNCH_HOLE reserve the range: it counts for every limit from then on, and no write to it is refused for
     /// one. That touches no byte, not even those that another client writes at the same time.
@@ -48,6 +48,10 @@ impl Vfs {
         let action = mode & !KEEP_SIZE;
         if !matches!((action, keep_size), (0, _) | (PUNCH_HOLE, true) | (ZERO_RANGE, _)) {
             return Err(FsError::NotSupported);
+        }
+        if action == PUNCH_HOLE {
+            // The hole ends with the file, which another mount may have extended or truncated.
+            self.cache.expire(ino);
         }
         let (attr, _) = self.cache.attr(ino).await?;
         check_write(rq, &attr, action != 0)?;
@@ -224,7 +228,7 @@ impl Vfs {
             }
             let (attr, _) = self.cache.attr(to.0).await?;
             // One request, many writes: when it is sent again it starts over.
-            let cx = self.write_context(&attr);
+            let cx = self.write_context(rq, &attr);
             match self.data.write(to.0, to.1 + done, bytes, cx).await {
                 Err(e) if done == 0 => return Err(e),
                 Err(_) => break,

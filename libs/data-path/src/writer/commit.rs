@@ -145,8 +145,7 @@ impl Committer {
             self.backlog.stats.commits.fetch_add(1, Ordering::Relaxed);
             let error = match self.commit_with_headway(s, s.resent || tries > 0).await {
                 Ok(attr) => {
-                    self.backlog.stats.inline_bytes.fetch_add(s.inline_bytes, Ordering::Relaxed);
-                    self.finish(file, s, Some(&attr), None);
+                    self.applied(file, s, &attr);
                     return 0;
                 }
                 Err(e) => e,
@@ -244,6 +243,18 @@ impl Committer {
         }
     }
 
+    /// The partition has applied a commit, after which the file has these attributes.
+    fn applied(self: &Arc<Self>, file: &Arc<File>, s: &Sending, after: &Attr) {
+        self.backlog.stats.inline_bytes.fetch_add(s.inline_bytes, Ordering::Relaxed);
+        let must_repeat = adopt_earlier_truncation(&mut file.state.lock(), s, after);
+        if must_repeat {
+            self.refused(file, s, FsError::Conflict);
+            self.restart(file, s.batches);
+        } else {
+            self.finish(file, s, Some(after), None);
+        }
+    }
+
     /// A commit was refused: nothing was applied, its batches stay.
     fn refused(&self, file: &File, s: &Sending, error: FsError) {
         let recorded = self.records.answer(file.state.lock(), file.ino, s, Err(error)).1;
@@ -307,9 +318,9 @@ impl Committer {
         }
     }
 
-    /// The partition refused a commit of an earlier client process, so it applied nothing of it: the bytes go their way
-    /// as if the commit had never been sent. (A partition refuses objects of an earlier incarnation that it does not
-    /// know, PROTOCOL 33: they are uploaded again.)
+    /// Sends the first batches as if no commit had named them, because the partition has refused or clipped it. Their
+    /// objects are uploaded again: it refuses unknown ones of an earlier incarnation (PROTOCOL 33), and deletes clipped
+    /// ones.
     fn restart(self: &Arc<Self>, file: &Arc<File>, batches: usize) {
         let inline_max = self.inline_max();
         let mut st = file.state.lock();
@@ -403,6 +414,18 @@ impl Committer {
         self.backlog.charge(-(cost as i64));
         file.changed.notify_waiters();
     }
+}
+
+/// Whether a commit was clipped by another client's truncation that came before its last write. If so, its batches
+/// adopt that truncation, and must be committed again. A commit only raises the ctime, to the time of its last write,
+/// so the reply shows whether anything has happened since.
+fn adopt_earlier_truncation(st: &mut FileQueue, s: &Sending, after: &Attr) -> bool {
+    let is_earlier = s.file.trunc_seq < after.trunc_seq && s.file.mtime == Some(after.ctime);
+    if !is_earlier || s.append || !st.sealed.iter().take(s.batches).all(|batch| batch.is_fresh) {
+        return false;
+    }
+    st.sealed.iter_mut().take(s.batches).for_each(|batch| batch.trunc_seq = after.trunc_seq);
+    true
 }
 
 /// Errors of a server that did not look at the operation.

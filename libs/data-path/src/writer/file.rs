@@ -43,6 +43,8 @@ pub(super) struct Sealed {
     pub data: Arc<Frozen>,
     pub trunc_seq: u64,
     pub mtime: Option<Time>,
+    /// Whether [`WriteContext::is_fresh`] held for all of its writes.
+    pub is_fresh: bool,
     pub kill_priv: bool,
     /// Its bytes go to the end of the file, and are where the client takes that to be.
     pub append: bool,
@@ -87,6 +89,7 @@ pub(super) struct OpenBatch {
     pub segments: Segments,
     pub trunc_seq: u64,
     pub mtime: Option<Time>,
+    pub is_fresh: bool,
     pub kill_priv: bool,
     pub append: bool,
     /// Attributes that were set behind its bytes: it takes no further ones.
@@ -114,6 +117,7 @@ impl OpenBatch {
             segments: Segments::default(),
             trunc_seq,
             mtime: None,
+            is_fresh: true,
             kill_priv: false,
             append,
             set: None,
@@ -317,6 +321,7 @@ impl FileQueue {
         let (bytes, cost) = (open.segments.bytes(), open.segments.cost());
         open.segments.write_summed(offset, data, by.sums);
         open.mtime = by.mtime;
+        open.is_fresh &= cx.is_fresh;
         open.kill_priv |= cx.kill_priv;
         if let Some((lsn, place)) = by.record {
             open.logged.places.push(place);
@@ -359,6 +364,7 @@ impl FileQueue {
             data: Arc::new(data),
             trunc_seq: open.trunc_seq,
             mtime: open.mtime,
+            is_fresh: open.is_fresh,
             kill_priv: open.kill_priv,
             append: open.append,
             set: open.set,
