@@ -81,6 +81,25 @@ fn a_program_in_another_pid_namespace_reaches_a_directory_that_was_made_again() 
 
 /// Checks: SEMANTICS removed-directories.
 #[test]
+fn a_removed_directory_below_a_replaced_one_is_not_listed_as_empty() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    for (top, deploy) in [("link", "rm -r live; ln -s next live"), ("swap", "mv live old; mv next live; rm -r old/sub")]
+    {
+        for release in ["live", "next"] {
+            fs::create_dir_all(a.join(top).join(release).join("sub/entry"))?;
+        }
+        let listed = b.join(top).join("live/sub");
+        ensure!(fs::read_dir(&listed)?.count() == 1);
+        sh(&a.join(top), "sh", &["-ec", deploy])?;
+        let is_empty = fs::read_dir(&listed).is_ok_and(|mut entries| entries.next().is_none());
+        ensure!(!is_empty, "{top}: the listing must fail or have a name");
+        ensure!(fs::read_dir(&listed)?.next().context(top)??.file_name() == "entry");
+    }
+    Ok(())
+}
+
+/// Checks: SEMANTICS removed-directories.
+#[test]
 fn a_link_that_was_switched_leads_past_the_removed_release() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     for release in ["v1", "v2"] {

@@ -60,7 +60,7 @@ impl Coherence {
         if !self.may_come_by_name(rq, dir) {
             return Ok(());
         }
-        let replaced = self.find_replacement(dir, Vec::new()).await;
+        let replaced = self.first_replaced_name(dir).await;
         if replaced.is_none() && !self.names.with(|names, now| names.may_follow_stale_link(now)) {
             return Ok(());
         }
@@ -71,6 +71,19 @@ impl Coherence {
         Err(FsError::Stale)
     }
 
+    /// The first name on the kernel's path to a directory that leads to something else by now. 1 RPC for each name.
+    async fn first_replaced_name(&self, dir: Ino) -> Option<DirName> {
+        let name_of = |ino: Ino| Some((self.names.with(|names, _| names.directories.of(ino))?, ino));
+        let upward = std::iter::successors(name_of(dir), |((parent, _), _)| name_of(*parent));
+        let path: Vec<(DirName, Ino)> = upward.take(REMOVED_DEPTH_MAX).collect();
+        for ((parent, name), cached) in path.into_iter().rev() {
+            if self.find(parent, &name).await.ok()?? != cached {
+                return Some((parent, name));
+            }
+        }
+        None
+    }
+
     fn may_come_by_name(&self, rq: &Request, dir: Ino) -> bool {
         !rq.by_handle && self.names.with(|names, now| names.reachable_until(dir, now)).is_some()
     }
@@ -78,7 +91,7 @@ impl Coherence {
     /// Takes the old path from the kernel if the new one has this name. `mkdir -p` follows its failure with a `stat`,
     /// which gets no second refusal.
     async fn expire_if_replaced(&self, dir: Ino, name: &Name) -> bool {
-        let Some(replaced) = self.find_replacement(dir, vec![name.clone()]).await else { return false };
+        let Some(replaced) = self.find_replacement(dir, name).await else { return false };
         self.expire_path(replaced).await
     }
 
@@ -89,9 +102,10 @@ impl Coherence {
         true
     }
 
-    /// The kernel's name of the highest removed directory on a path, if that path exists again. `below` has the path's
-    /// names below `removed`, the last one first. 2 RPCs for each removed directory.
-    async fn find_replacement(&self, mut removed: Ino, mut below: Vec<Name>) -> Option<DirName> {
+    /// The kernel's name of the highest removed directory on the path to `last` in `removed`, if that path exists
+    /// again. 2 RPCs for each removed directory.
+    async fn find_replacement(&self, mut removed: Ino, last: &Name) -> Option<DirName> {
+        let mut below = vec![last.clone()];
         while below.len() <= REMOVED_DEPTH_MAX {
             let (parent, name) = self.names.with(|names, _| names.directories.of(removed))?;
             match self.find(parent, &name).await {
