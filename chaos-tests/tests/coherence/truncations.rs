@@ -2,11 +2,13 @@
 
 use super::two_mounts;
 use anyhow::{Result, ensure};
+use fusefs_chaos_tests::shell::sh;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::{
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io::Write,
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, PermissionsExt},
+    time::UNIX_EPOCH,
 };
 
 /// Checks: SEMANTICS truncations.
@@ -32,6 +34,30 @@ fn a_truncation_cuts_earlier_writes_and_keeps_later_ones() -> Result<()> {
             let found = fs::read(mount.join(&name))?;
             ensure!(found == [b"o\0", &data[..]].concat(), "{} bytes after a write of {len}", found.len());
         }
+    }
+    Ok(())
+}
+
+/// Checks: SEMANTICS truncations.
+#[test]
+fn a_write_after_a_truncation_survives_what_happens_before_its_commit() -> Result<()> {
+    let (stack, a, b) = two_mounts()?;
+    for event in ["chmod", "utimens", "rename", "foreign write", "kill", "append and kill"] {
+        fs::write(b.join(event), "old contents")?;
+        let mut writer = File::options().write(true).append(event == "append and kill").open(a.join(event))?;
+        let other = File::options().read(true).write(true).open(b.join(event))?;
+        other.set_len(0)?;
+        writer.write_all(b"new")?;
+        match event {
+            "chmod" => writer.set_permissions(Permissions::from_mode(0o600))?,
+            "utimens" => writer.set_modified(UNIX_EPOCH)?,
+            "rename" => fs::rename(a.join(event), a.join("renamed"))?,
+            "foreign write" => other.write_all_at(b"n", 0).and_then(|()| other.sync_all())?,
+            _ => drop(sh(stack.tmp(), "sh", &["-c", &format!("kill -KILL {}", stack.clients[0].client()?)])?),
+        }
+        writer.sync_all()?;
+        let found = fs::read(b.join(if event == "rename" { "renamed" } else { event }))?;
+        ensure!(found == b"new", "{event}: {found:?}");
     }
     Ok(())
 }

@@ -71,6 +71,10 @@ pub trait FileMetadata: Send + Sync + 'static {
     fn takes_staged(&self, _ino: Ino) -> bool {
         false
     }
+    /// Whether the file's partition uses the time of a truncation as `trunc_seq`; no RPC. None: it has not replied yet.
+    fn stamps_truncations(&self, _ino: Ino) -> Option<bool> {
+        Some(false)
+    }
     /// The directory through which the file was reached, if that is known; no RPC.
     fn directory_of(&self, _ino: Ino) -> Option<Ino> {
         None

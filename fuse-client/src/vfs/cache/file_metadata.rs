@@ -11,7 +11,7 @@ use fusefs_types::{
     Attr, Clock, Extent, FileKind, FsError, FsResult, Ino,
     ids::{MountId, OpId, Origin},
     limits,
-    ops::{Append, Commit, CommitFile, Read, ReadReply, STAGING_LEVEL, Write, WriteReply},
+    ops::{Append, Commit, CommitFile, Read, ReadReply, STAGING_LEVEL, TRUNCATION_STAMP_LEVEL, Write, WriteReply},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -179,6 +179,11 @@ impl FileMetadata for CachedMetadata {
 
     fn takes_staged(&self, ino: Ino) -> bool {
         self.meta.level(ino) >= STAGING_LEVEL
+    }
+
+    fn stamps_truncations(&self, ino: Ino) -> Option<bool> {
+        let level = self.meta.level(ino);
+        (level != 0).then_some(level >= TRUNCATION_STAMP_LEVEL)
     }
 
     fn directory_of(&self, ino: Ino) -> Option<Ino> {

@@ -235,14 +235,7 @@ impl Vfs {
         }
         // Linux follows the last part of a cached write with an fsync.
         let sync = self.settings.sync || (flags & (libc::O_SYNC | libc::O_DSYNC) != 0 && part == AppendPart::Whole);
-        let cx = WriteContext {
-            kill_priv: append.is_some() && rq.kills_privileges(),
-            unique: rq.unique,
-            resent: rq.resent,
-            append: append.is_some(),
-            sync,
-            ..self.write_context(rq, &attr)
-        };
+        let cx = self.request_context(rq, &attr, append.is_some(), sync);
         let at_once = if part == AppendPart::Whole { self.data.try_write(ino, offset, &data, cx) } else { None };
         let taken = match (at_once, append) {
             (Some(done), _) => done.map(|()| len)?,
@@ -322,11 +315,23 @@ impl Vfs {
     }
 
     /// The context of a write to this version of a file. `shown` includes uncommitted writes, so it has no fingerprint.
-    pub(super) fn write_context(&self, rq: &Request, shown: &Attr) -> WriteContext {
+    pub(super) fn write_context(&self, shown: &Attr) -> WriteContext {
         let committed = self.cache.inodes.newest(shown.ino).filter(|attr| attr.change == shown.change);
         let fingerprint = committed.as_ref().map(Fingerprint::of).unwrap_or_default();
-        let Attr { trunc_seq, change, .. } = *shown;
-        WriteContext { trunc_seq, change, fingerprint, is_fresh: !rq.is_mapped(), ..WriteContext::default() }
+        WriteContext { trunc_seq: shown.trunc_seq, change: shown.change, fingerprint, ..WriteContext::default() }
+    }
+
+    /// The same for a write that is one whole request.
+    fn request_context(&self, rq: &Request, shown: &Attr, append: bool, sync: bool) -> WriteContext {
+        WriteContext {
+            kill_priv: append && rq.kills_privileges(),
+            unique: rq.unique,
+            resent: rq.resent,
+            append,
+            sync,
+            is_mapped: rq.is_mapped(),
+            ..self.write_context(shown)
+        }
     }
 
     /// With `--close journal`, how long ago the oldest file was closed whose data no partition has yet.

@@ -228,7 +228,7 @@ impl Vfs {
             }
             let (attr, _) = self.cache.attr(to.0).await?;
             // One request, many writes: when it is sent again it starts over.
-            let cx = self.write_context(rq, &attr);
+            let cx = self.write_context(&attr);
             match self.data.write(to.0, to.1 + done, bytes, cx).await {
                 Err(e) if done == 0 => return Err(e),
                 Err(_) => break,

@@ -26,8 +26,8 @@ pub struct WriteContext {
     pub append: bool,
     /// O_SYNC: the caller waits for the commit before it answers.
     pub sync: bool,
-    /// The application is writing all of these bytes now. That is not known of a mapped page, or of a replayed write.
-    pub is_fresh: bool,
+    /// The bytes are a mapped page, so some of them may be much older than this write. The journal does not record it.
+    pub is_mapped: bool,
 }
 
 /// What an append is of the application's write.

@@ -126,12 +126,27 @@ impl Committer {
                 CommitStep::Wait => file.wake.notified().await,
                 CommitStep::Send(mut sending) => {
                     if !sending.resent {
+                        self.pass_earlier_truncations(file, &mut sending).await;
                         sending.number = self.metadata.begin_commit();
                         self.records.intent(file, &mut sending).await;
                     }
                     tries = self.send(file, &sending, tries).await;
                 }
             }
+        }
+    }
+
+    /// Keeps the partition from clipping a commit for truncations that preceded its last write, but of which this
+    /// client had not heard. A truncation at the same instant counts as later.
+    async fn pass_earlier_truncations(&self, file: &File, s: &mut Sending) {
+        let written = file.state.lock().sealed.iter().take(s.batches).filter_map(|batch| batch.written).max();
+        let Some(written) = written.and_then(|time| u64::try_from(time.0).ok()) else { return };
+        if self.metadata.stamps_truncations(file.ino).is_none() {
+            // A restarted client learns the level from its first reply. After an error the commit gets the same one.
+            let _ = self.attributes(file.ino).await;
+        }
+        if self.metadata.stamps_truncations(file.ino) == Some(true) {
+            s.file.trunc_seq = s.file.trunc_seq.max(written.saturating_sub(1));
         }
     }
 
@@ -145,7 +160,8 @@ impl Committer {
             self.backlog.stats.commits.fetch_add(1, Ordering::Relaxed);
             let error = match self.commit_with_headway(s, s.resent || tries > 0).await {
                 Ok(attr) => {
-                    self.applied(file, s, &attr);
+                    self.backlog.stats.inline_bytes.fetch_add(s.inline_bytes, Ordering::Relaxed);
+                    self.finish(file, s, Some(&attr), None);
                     return 0;
                 }
                 Err(e) => e,
@@ -226,7 +242,7 @@ impl Committer {
         let turn = self.listener.replacing(s.file.ino);
         let done = self.metadata.commit(s.number, s.file.clone()).await;
         // After a truncation that the commit did not know of, the partition may have dropped some of the bytes.
-        let is_all = |attr: &&Attr| attr.size == bytes.len() as u64 && attr.trunc_seq == s.file.trunc_seq;
+        let is_all = |attr: &&Attr| attr.size == bytes.len() as u64 && attr.trunc_seq <= s.file.trunc_seq;
         self.listener.replaced(s.file.ino, turn, done.as_ref().ok().filter(is_all).map(|attr| (attr, bytes)));
         done
     }
@@ -240,18 +256,6 @@ impl Committer {
             ids.into_iter().for_each(|id| self.uploader.discard(id));
         } else {
             self.uploader.leave(ids.len() as u64);
-        }
-    }
-
-    /// The partition has applied a commit, after which the file has these attributes.
-    fn applied(self: &Arc<Self>, file: &Arc<File>, s: &Sending, after: &Attr) {
-        self.backlog.stats.inline_bytes.fetch_add(s.inline_bytes, Ordering::Relaxed);
-        let must_repeat = adopt_earlier_truncation(&mut file.state.lock(), s, after);
-        if must_repeat {
-            self.refused(file, s, FsError::Conflict);
-            self.restart(file, s.batches);
-        } else {
-            self.finish(file, s, Some(after), None);
         }
     }
 
@@ -318,9 +322,9 @@ impl Committer {
         }
     }
 
-    /// Sends the first batches as if no commit had named them, because the partition has refused or clipped it. Their
-    /// objects are uploaded again: it refuses unknown ones of an earlier incarnation (PROTOCOL 33), and deletes clipped
-    /// ones.
+    /// The partition refused a commit of an earlier client process, so it applied nothing of it: the bytes go their way
+    /// as if the commit had never been sent. (A partition refuses objects of an earlier incarnation that it does not
+    /// know, PROTOCOL 33: they are uploaded again.)
     fn restart(self: &Arc<Self>, file: &Arc<File>, batches: usize) {
         let inline_max = self.inline_max();
         let mut st = file.state.lock();
@@ -414,18 +418,6 @@ impl Committer {
         self.backlog.charge(-(cost as i64));
         file.changed.notify_waiters();
     }
-}
-
-/// Whether a commit was clipped by another client's truncation that came before its last write. If so, its batches
-/// adopt that truncation, and must be committed again. A commit only raises the ctime, to the time of its last write,
-/// so the reply shows whether anything has happened since.
-fn adopt_earlier_truncation(st: &mut FileQueue, s: &Sending, after: &Attr) -> bool {
-    let is_earlier = s.file.trunc_seq < after.trunc_seq && s.file.mtime == Some(after.ctime);
-    if !is_earlier || s.append || !st.sealed.iter().take(s.batches).all(|batch| batch.is_fresh) {
-        return false;
-    }
-    st.sealed.iter_mut().take(s.batches).for_each(|batch| batch.trunc_seq = after.trunc_seq);
-    true
 }
 
 /// Errors of a server that did not look at the operation.

@@ -43,8 +43,8 @@ pub(super) struct Sealed {
     pub data: Arc<Frozen>,
     pub trunc_seq: u64,
     pub mtime: Option<Time>,
-    /// Whether [`WriteContext::is_fresh`] held for all of its writes.
-    pub is_fresh: bool,
+    /// The time of its last write, not counting mapped pages. Unlike `mtime`, it survives a utimens.
+    pub written: Option<Time>,
     pub kill_priv: bool,
     /// Its bytes go to the end of the file, and are where the client takes that to be.
     pub append: bool,
@@ -89,7 +89,7 @@ pub(super) struct OpenBatch {
     pub segments: Segments,
     pub trunc_seq: u64,
     pub mtime: Option<Time>,
-    pub is_fresh: bool,
+    pub written: Option<Time>,
     pub kill_priv: bool,
     pub append: bool,
     /// Attributes that were set behind its bytes: it takes no further ones.
@@ -117,7 +117,7 @@ impl OpenBatch {
             segments: Segments::default(),
             trunc_seq,
             mtime: None,
-            is_fresh: true,
+            written: None,
             kill_priv: false,
             append,
             set: None,
@@ -321,7 +321,7 @@ impl FileQueue {
         let (bytes, cost) = (open.segments.bytes(), open.segments.cost());
         open.segments.write_summed(offset, data, by.sums);
         open.mtime = by.mtime;
-        open.is_fresh &= cx.is_fresh;
+        open.written = open.written.max(by.mtime.filter(|_| !cx.is_mapped));
         open.kill_priv |= cx.kill_priv;
         if let Some((lsn, place)) = by.record {
             open.logged.places.push(place);
@@ -364,7 +364,7 @@ impl FileQueue {
             data: Arc::new(data),
             trunc_seq: open.trunc_seq,
             mtime: open.mtime,
-            is_fresh: open.is_fresh,
+            written: open.written,
             kill_priv: open.kill_priv,
             append: open.append,
             set: open.set,

@@ -4,6 +4,7 @@
 //! could replace what another client has written. The inode's version alone cannot tell that: the mount's own renames,
 //! links and changes of attributes raise it too, and the journal does not record them. So size and
 //! mtime are compared too, by their [`Fingerprint`].
+//! A commit that the dead mount had already sent is not checked, and can still replace another client's later write.
 //!
 //! After a power loss any of its pages may be missing, also those that say that a write was committed long ago and
 //! overwritten since. Such a write must not be replayed. So a write counts only if the inode is still the version that

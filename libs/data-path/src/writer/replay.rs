@@ -163,7 +163,7 @@ fn placeholder(seq: u64) -> Sealed {
         data: Arc::new(Segments::default().freeze()),
         trunc_seq: 0,
         mtime: None,
-        is_fresh: false,
+        written: None,
         kill_priv: false,
         append: false,
         set: None,

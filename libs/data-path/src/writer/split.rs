@@ -7,6 +7,8 @@
 //! Another mount's append can still land between the parts if the writer or the client stalls for longer than that, if
 //! the client is killed, if the write buffer or the journal is full, or on a `sync` mount. After an append that merely
 //! ends with a page, the `close` of another descriptor can wait for that moment.
+//!
+//! The kernel splits every write above 1 MiB, so a longer append is never atomic.
 
 use super::{
     AppendPart, WriteLog,

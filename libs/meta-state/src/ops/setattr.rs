@@ -13,7 +13,7 @@ use fusefs_types::{
     FileKind, FsError, FsResult, Ino, Time,
     attr::inode_flags,
     limits,
-    ops::{SetAttr, SetTime, WriteReply},
+    ops::{SetAttr, SetTime, TRUNCATION_STAMP_LEVEL, WriteReply},
 };
 
 /// Truncations remembered one by one; older ones share the smallest size.
@@ -83,7 +83,8 @@ pub(super) fn kill_priv(inode: &mut Inode) {
 fn truncate(p: &mut Partition, cx: &mut Cx, ino: Ino, inode: &mut Inode, size: u64) {
     if size < inode.size {
         p.cut_extents(cx, ino, inode, size, u64::MAX);
-        inode.trunc_seq += 1;
+        let stamp = if p.level() >= TRUNCATION_STAMP_LEVEL { inode.change.0 } else { 0 };
+        inode.trunc_seq = inode.trunc_seq.saturating_add(1).max(stamp);
         note_truncation(&mut inode.trunc_low, inode.trunc_seq, size);
     } else if size == inode.size && p.extents_in(ino, size, u64::MAX).next().is_some() {
         p.cut_extents(cx, ino, inode, size, u64::MAX);

@@ -52,7 +52,8 @@ struct Node {
     names: BTreeMap<String, usize>,
     data: Vec<u8>,
     backed: Vec<bool>,
-    truncations: Vec<u64>,
+    /// The stamp of each, and the size that it left.
+    truncations: Vec<(u64, u64)>,
     /// Directories: commands that changed the entries.
     entries_version: u64,
     xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -358,7 +359,7 @@ impl Model {
         }
         let node = &mut self.nodes[n];
         if size < node.data.len() {
-            node.truncations.push(size as u64);
+            node.truncations.push((self.stamp.0, size as u64));
         }
         node.data.resize(size, 0);
         node.backed.truncate(size.min(node.backed.len()));
@@ -564,7 +565,11 @@ impl Run {
     }
     fn commit(&mut self, n: usize, x: [u8; 6]) {
         let pieces: Vec<_> = (0..x[0] % 3 + 1).map(|i| self.piece(usize::from(x[i as usize + 1]), x, i)).collect();
-        let seen = self.m.nodes[n].truncations.len().saturating_sub(usize::from(x[2] % 3)) as u64;
+        let seen = self.m.nodes[n].truncations.len().saturating_sub(usize::from(x[2] % 3));
+        // The writer names the last truncation that it saw, or the last instant before the next one.
+        let (before, after) = self.m.nodes[n].truncations.split_at(seen);
+        let next = after.first().filter(|_| x[5].is_multiple_of(2)).map(|(stamp, _)| stamp - 1);
+        let trunc_seq = next.unwrap_or(before.last().map_or(0, |(stamp, _)| *stamp));
         let mtime = x[1].is_multiple_of(2).then_some(if x[1].is_multiple_of(4) { Time(77) } else { Time(i64::MAX) });
         let grow_to = u64::from(x[2]) * u64::from(x[1] % 2);
         let (real, model): (Vec<_>, Vec<_>) = pieces.into_iter().unzip();
@@ -579,14 +584,15 @@ impl Run {
             mtime: Some(Time(5)),
             ..SetOnCommit::default()
         });
-        let file = CommitFile { ino, trunc_seq: seen, pieces: real, mtime, grow_to, kill_priv: false, set };
+        let file = CommitFile { ino, trunc_seq, pieces: real, mtime, grow_to, kill_priv: false, set };
         self.both(Write::Commit(Commit { files: vec![file] }), |m| {
             match m.nodes[n].kind {
                 FileKind::Regular => {}
                 FileKind::Directory => return Err(FsError::IsDirectory),
                 _ => return Err(FsError::Invalid),
             }
-            let limit = m.nodes[n].truncations[seen as usize..].iter().min().map_or(usize::MAX, |s| *s as usize);
+            let limit =
+                m.nodes[n].truncations[seen..].iter().map(|(_, size)| *size as usize).min().unwrap_or(usize::MAX);
             for (offset, bytes, backed) in &model {
                 m.lay(n, *offset, bytes, limit, *backed);
             }
@@ -805,7 +811,10 @@ impl Run {
             assert_eq!(([a.atime, a.mtime, a.ctime, a.btime], a.change), (node.times, node.change), "{node:?}");
             assert_eq!(
                 (a.has_xattr, a.trunc_seq),
-                (!node.xattrs.is_empty(), node.truncations.len() as u64 + node.entries_version),
+                (
+                    !node.xattrs.is_empty(),
+                    node.truncations.last().map_or(0, |(stamp, _)| *stamp) + node.entries_version
+                ),
                 "{node:?}"
             );
             match node.kind {

@@ -8,6 +8,7 @@ pub const SET_ON_COMMIT_LEVEL: u32 = 6;
 
 /// Bytes or references that a commit adds to a file. They are in the client's journal, too, whose format is in
 /// `libs/data-path/src/journal/format.rs`.
+/// Moving extents or shrinking a file needs an operation, not a piece.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
     /// Bytes already in an object (or allocated zeroes).
@@ -82,7 +83,7 @@ pub struct CommitFile {
     /// Inode.
     pub ino: Ino,
     /// `trunc_seq` seen when the bytes were written; pieces older than the inode's are clipped to the smallest size
-    /// since (PROTOCOL 36).
+    /// since (PROTOCOL 36). From [`super::TRUNCATION_STAMP_LEVEL`] on, it may be the time at which they were written.
     pub trunc_seq: u64,
     /// Pieces, later ones on top.
     pub pieces: Vec<Piece>,

@@ -12,7 +12,7 @@ use crate::{Hlc, Ino, Name, external::IMPORT_LEVEL, limits, trash::TRASH_LEVEL};
 
 /// Newest feature level of partitions that this binary executes. Clients send it in every envelope. The masters' log
 /// has separate levels, in `cluster-state`.
-pub const FEATURE_LEVEL: u32 = 15;
+pub const FEATURE_LEVEL: u32 = 16;
 /// Feature level from which a partition exchanges names across partitions, and leaves whiteouts.
 pub const EXCHANGE_LEVEL: u32 = 4;
 /// Feature level from which a partition has access control lists and the flags of chattr(1).
@@ -30,6 +30,8 @@ pub const STAGING_LEVEL: u32 = 12;
 pub const GROWTH_LEVEL: u32 = 13;
 /// Feature level from which a partition fences a session completely before its end, and a merge spares more.
 pub const EVICTION_LEVEL: u32 = 14;
+/// Feature level from which a truncation sets `trunc_seq` to its time, so that a commit can name a time, too.
+pub const TRUNCATION_STAMP_LEVEL: u32 = 16;
 
 /// Whether a mutation grows a partition's state, which decides its fate on a metanode that is short of memory or disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
