@@ -1,4 +1,5 @@
 //! Buckets that demand an encryption header or a checksum of each upload.
+//! MinIO is tested only over HTTP, and `Content-MD5` only against a test server that demands it.
 
 use crate::backup::{ensure_volume, lose_all_disks, run, start_far, url};
 use anyhow::{Context, Result, ensure};

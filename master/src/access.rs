@@ -12,6 +12,7 @@ use std::{
 use tokio::sync::Semaphore;
 
 /// Proofs of nodes that are checked at a time. Strangers may send some, too.
+/// This limit and the next protect the API server, which reviews each proof.
 const PROOFS_AT_ONCE: usize = 32;
 /// After so many refused proofs or logins from one address, no more are checked from there until the first one is
 /// forgotten. A node plugin whose proof is refused comes again every 15 s.

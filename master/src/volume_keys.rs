@@ -1,4 +1,5 @@
 //! Keys for mounts that open only the objects of their volume: of each volume those that write, and those that read.
+//! Masters and metanodes use the masters' own identity, so it needs access to the bucket as well.
 
 use crate::role::RoleKeys;
 use fusefs_cluster_state::store_place;

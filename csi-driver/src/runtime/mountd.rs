@@ -120,6 +120,7 @@ impl Host {
 
 /// The daemon: runs one `fusefs fuse-pod` for each directory below `root`, until `stop` returns true. The mounts
 /// outlive it: the node plugin holds them.
+/// It kills its hosts at once, so unlike fuse pods they do not first commit changes or return delegations.
 pub fn serve(root: &Path, program: &Path, common: &[OsString], stop: impl Fn() -> bool) -> io::Result<()> {
     let (mut hosts, mut wait) = (BTreeMap::<OsString, Host>::new(), BTreeMap::<OsString, Instant>::new());
     while !stop() {

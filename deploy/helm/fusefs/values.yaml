@@ -34,6 +34,7 @@ runtime: pod
 # For strict clusters: docs/kubernetes/openshift.md.
 # User of servers, Jobs, CSI controller and fuse pods. Empty = 65532, or the servers' podSecurityContext. A number = that user, in the
 # group 0. auto = the pods name none, and the cluster assigns it.
+# It must then assign an fsGroup too, or the pods cannot read their Secrets.
 userId: ""
 # SELinux type of the pods that share sockets and files with the node: node plugin, keeper, mount daemon and fuse pods. spc_t on RHEL.
 seLinuxType: ""
@@ -287,6 +288,7 @@ nodes:
   # Directory of the node that holds it; empty = nodeStatePath.
   diskCachePath: ""
   # User and group of keeper and mount daemon.
+  # They own directories of the node, so userId does not apply to them.
   runAsUser: 65532
   runAsGroup: 65532
   nodeSelector: {kubernetes.io/os: linux}

@@ -33,6 +33,7 @@ const ASKED_MAX: usize = 1024;
 /// Key of the fault: operations that applications were told are lost. The subject is the partition.
 const OPERATIONS_LOST: &str = "operations-lost";
 /// Key of the fault: late operations got conflict names or were left out. The subject is the partition.
+/// It is reported until the client process ends.
 const CONFLICTS: &str = "conflicts";
 
 impl Shared {

@@ -1,5 +1,6 @@
 //! Where the server listens: at an address that other local users cannot take, not even while it is dead. The
 //! exception is `--nfs-tcp` on macOS.
+//! That option exists because other projects report failed mounts and reads through a Unix socket.
 
 use fusefs_mount_host::point::{
     IO_BYTES,

@@ -8,6 +8,7 @@
 //!   may need a call that is kept back. For the same reason no owner waits behind a call that waits for its own lock.
 //! - A call for a lock of a process is refused when it surely waits for itself ([`LockQueue::ask`]). Circles over
 //!   several partitions are found by clients, which ask all leaders ([`LockQueue::waits_of`]).
+//!   As in Linux, a process counts as waiting when one of its threads is.
 
 use crate::Partition;
 use fusefs_types::{

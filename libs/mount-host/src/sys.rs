@@ -169,8 +169,7 @@ pub fn start_time(pid: u32) -> Option<u64> {
 }
 
 /// Heaps that glibc's allocator may keep beside each other in a process of a mount. Its own rule is eight for each
-/// core. Each keeps its gaps, and all of them together took a client beyond its memory limit
-/// (`docs/mounting/cache.md`).
+/// core. Each keeps its gaps, and all of them together took a client beyond its memory limit.
 const HEAPS: (&str, &str) = ("MALLOC_ARENA_MAX", "2");
 
 /// A command that runs the executable behind `exe`, even when its file was replaced or deleted meanwhile.

@@ -14,6 +14,7 @@
 //!   as of then; only after that is durable here does this member vote and acknowledge.
 //!
 //! An operator may also order it to begin blank without a leader: then what only the lost disks held is lost.
+//! A replica with a corrupt log is refilled without an order, because no other disk can return with its old state.
 //!
 //! The list of members may be old: a group that most listed members have left may look like none. So a disk does not
 //! count as empty while any replica calls it as a member of the group. And a replica that is to be one more member of

@@ -21,6 +21,7 @@ pub const LINK_MAX: u32 = 1 << 30;
 /// Smallest capacity of a volume in bytes: less can only be a number without its unit. (0 = unlimited.)
 pub const CAPACITY_MIN: u64 = 1 << 20;
 /// Largest file size in bytes.
+/// Linux's file offsets are signed.
 pub const FILE_SIZE_MAX: u64 = i64::MAX as u64;
 /// Collisions of one 59-bit name hash in one directory; the 17th is ENOSPC.
 pub const NAME_COLLISIONS_MAX: usize = 16;
@@ -73,6 +74,7 @@ pub const REPLIES_BY_BYTES: [(u64, usize); 2] = [(32 << 20, 8192), (64 << 20, 10
 /// first operation in flight needs one per counter.
 pub const ACK_INTERVALS_MAX: usize = 1024;
 /// Locks on one inode, of all owners; beyond it ENOLCK.
+/// They are bounded because the partition keeps them in memory.
 pub const LOCKS_PER_INODE_MAX: usize = 4096;
 /// Calls that wait for locks in one partition, as far as its leader remembers them. With more it forgets all, and they
 /// come again.

@@ -118,6 +118,7 @@ impl Metanode {
     }
 
     /// Whether a partition can be reached. Costs a question of at most [`ASK`], unless it was asked a moment ago.
+    /// If it fails after it was logged as the target of a create, that create waits for it.
     pub(crate) async fn reachable(self: &Arc<Self>, partition: &PartitionInfo, key: RangeKey) -> bool {
         let up = partition.members.iter().filter(|m| self.host.node_alive(m.node)).count();
         if up * 2 <= partition.members.len() {

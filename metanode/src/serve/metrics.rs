@@ -16,6 +16,7 @@ use std::{
 };
 
 /// A metanode that has started waits no longer for its replicas to catch up before it says that it is ready.
+/// This wait paces rolling restarts.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 
 /// What the node counts.

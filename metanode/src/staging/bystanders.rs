@@ -33,6 +33,7 @@ const DELAY_COST: i64 = 400;
 const CREDIT_MAX: i64 = DELAY_COST;
 const CREDIT_MIN: i64 = -2 * DELAY_COST;
 /// Suspending staging does not end the delays that a backlog causes, so more of them must be paid for afterwards.
+/// This debt suspends staging for about five minutes at most.
 const BACKLOG_CREDIT_MIN: i64 = -64 * DELAY_COST;
 /// Time earns credit too, so that a few slow commits of a nearly idle mount do not suspend staging for minutes.
 const CREDIT_EVERY: Duration = Duration::from_millis(12);

@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use transactions::TxnDriver;
 
 /// Ticks between two rounds for a partition that sleeps.
+/// By default, its timed work can therefore start 2 s late.
 const ASLEEP_TICKS: u32 = 8;
 /// The same for its followers, which only take note of the time.
 const FOLLOWER_TICKS: u32 = 40;

@@ -39,6 +39,7 @@ struct DistArgs {
     /// None = a release is built.
     binary: Option<PathBuf>,
     /// What the program is built for, such as `x86_64-unknown-linux-musl`; None = this machine.
+    /// A static musl program cannot load NSS modules, so it knows only the users in `/etc/passwd`.
     triple: Option<String>,
 }
 

@@ -19,6 +19,7 @@ pub struct Load {
     /// File data in changes.
     pub bytes: f64,
     /// Seconds in which it kept a thread busy.
+    /// A session counts its requests, and a partition the applying of its log entries on all replicas.
     pub cpu_s: f64,
 }
 

@@ -3,6 +3,7 @@
 //! rmdir is answered here only if the mount has the directory and its parent. A program that removes many empty
 //! directories would wait for a commit with each. So from the second one on the mount asks for others beside it, too.
 //! It goes through the names of the parent once, so a parent that is full of other things costs little.
+//! A directory with a default ACL is not granted ahead, so its removal still costs a commit.
 
 use super::{ASKING_MAX, DelegationState, Now};
 use bytes::Bytes;

@@ -1,6 +1,7 @@
 //! Sidecars: the AppleDouble files `._NAME`, in which a Mac keeps the extended attributes of NAME over NFS 3. As names
 //! in the volume they would break git, so each is stored in an extended attribute of NAME and is in no listing
 //! (`docs/design/nfs.md`). An ordinary file of that name always comes first.
+//! A server without this module does not see these attributes, so all Macs of a volume are upgraded together.
 
 mod by_handle;
 mod by_name;

@@ -111,6 +111,7 @@ impl SidecarStorage<'_> {
     }
 
     /// Makes an ordinary file of it, which gets its name only when it is complete.
+    /// If the owner has several hard links, only the name in use keeps the sidecar.
     pub(super) async fn move_out(&self, sidecar: &Sidecar) -> FsResult<()> {
         let (NfsContext { vfs, rq, .. }, id) = (self.cx, sidecar.id);
         let name = self.name(id).await?;

@@ -4,6 +4,7 @@
 //! This mount remembers what is left of it: stat shows it without links, listing it shows nothing, and names cannot be
 //! made in it. The kernel says when it does not need it any more (FORGET). Until then the next client process finds it
 //! in the table of open handles.
+//! It knows only the removals that its predecessor had noticed.
 
 use super::MetaCache;
 use crate::vfs::{

@@ -64,6 +64,8 @@ impl Coherence {
     }
 
     /// 1 RPC if the caller renames and another session holds the directory, which is then recalled.
+    /// A rename still waits under the kernel's rename lock if it moves such a directory itself, or if the client
+    /// cannot see its process, as in Kubernetes.
     pub(crate) async fn recall_before_rename(&self, rq: &Request, ino: Ino) {
         let meta = &self.cache.meta;
         let is_held = meta.is_delegated_elsewhere(ino) && !planted("recalls-under-the-rename-lock");

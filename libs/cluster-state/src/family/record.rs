@@ -41,6 +41,7 @@ pub struct Family {
     /// Highest sequence whose catalog is in the store.
     pub published: u64,
     /// Time that leading masters have measured. Backups age by it, not by a wall clock.
+    /// A failover or a restore can set it back, but not behind the newest point.
     pub clock_ms: u64,
     /// Next number of a point.
     pub next_point: u64,

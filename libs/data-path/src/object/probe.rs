@@ -274,6 +274,7 @@ pub async fn time_of_store(r: &StoreRecord, c: &StoreCredentials, nonce: u64) ->
 
 /// Checks that a store's new address leads to the same objects: it has the cluster's marker. A copy has that too, so an
 /// object that the old address accepts must also appear at the new one.
+/// If the old address does not respond, nothing can tell a copy from the store.
 pub async fn check_address(
     old: &StoreRecord,
     new: &StoreRecord,

@@ -1,5 +1,7 @@
 //! The client's side of read leases (PROTOCOL 100 to 102, `docs/design/read-leases.md`). Pure: time comes in as
 //! boot nanoseconds, and `leased_reads` sends the RPCs.
+//!
+//! A mutation ends all leases, so a mount that always has one in flight gains nothing.
 
 mod ahead;
 mod cache;

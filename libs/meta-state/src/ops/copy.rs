@@ -9,6 +9,7 @@
 //!   of the source nothing is copied or changed.
 //! - Objects and inline puts count the bytes that extents name. So what two files share lives as long as one of them
 //!   has it, and background work that moves the bytes of one file leaves the other one as it is.
+//! - Shared bytes count against the limits for every file that has them, because each must be able to overwrite them.
 //! - The size grows to the end of what was copied; mtime, ctime, version = the command's stamp.
 
 use super::commit::check_file;

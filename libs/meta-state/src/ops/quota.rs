@@ -2,6 +2,7 @@
 //!
 //! - An inode has the number of its tree, 0 = none: that of the directory in which it is made. Names and links stay in
 //!   their tree, else CrossDevice.
+//!   As in XFS, usage cannot move between trees atomically.
 //! - A directory that gets another number has *unsorted* entries. The leader's background work sorts them in the order
 //!   of their readdir cookies, a batch per command, and one that leaves its directory before is sorted first. So an
 //!   entry in front of that work has the number of its directory, unless it is the top of a tree, or a file with names

@@ -7,6 +7,7 @@
 //! - The size grows to that place. With `keep_size` it stays, and zeroes may lie behind the end of the file, until it
 //!   grows over them or is truncated. mtime, ctime, version = the command's stamp.
 //! - No quota check: the client took the space before (PROTOCOL 35). NoSpace only at [`ALLOCATED_BYTES_MAX`].
+//! - It reserves only capacity and quota, because object stores cannot reserve and metadata grows with the writes.
 
 use super::commit::check_file;
 use crate::{Cx, Partition};

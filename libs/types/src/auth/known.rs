@@ -1,5 +1,6 @@
 //! Cluster tokens while they are being changed. Servers read their token files again, but not all at the same moment.
 //! So each of them takes the token before, too, until the next change, and shows it to servers that refuse the newest.
+//! Trying both tokens is simpler than replicating token numbers.
 
 use super::{AccessClaim, ClusterToken, MountClaim, Principal, authenticate};
 use crate::{FsError, ops::Envelope};

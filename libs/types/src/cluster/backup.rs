@@ -204,6 +204,7 @@ pub struct Rebirth {
     /// The partition's ranges, including those granted after the image was taken.
     pub ranges: Vec<KeyRange>,
     /// Generation of the map that has them.
+    /// It continues above the point's, or the partition would ignore later grants of ranges.
     pub generation: u64,
     /// Stamps continue above this one.
     pub after: Hlc,

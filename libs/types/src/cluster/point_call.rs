@@ -13,6 +13,7 @@ pub const CLAIM_LABELS: [&str; 2] = ["csi.fusefs.io/namespace", "csi.fusefs.io/c
 pub const PIN_LEASE_MS: u64 = 3_600_000;
 
 /// Backups that do not expire while a program reads them.
+/// A pin does not protect them from deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PointPin {
     /// Their family.

@@ -54,6 +54,7 @@ fn own_part(volume: VolumeId) -> String {
 
 impl StoreRecord {
     /// The store as a volume with a prefix of its own has it: what is in this part belongs to this volume alone.
+    /// The masters hand out this record, so clients and metanodes need no logic for such prefixes.
     pub fn part_of(&self, volume: VolumeId) -> StoreRecord {
         let part = own_part(volume);
         let prefix = if self.prefix.is_empty() { part } else { format!("{}/{part}", self.prefix) };

@@ -28,6 +28,7 @@ pub struct InodeChange {
     /// The inode.
     pub ino: Ino,
     /// Its new access time, if nothing else has changed.
+    /// Without the value, a reader would evict its own cache whenever it reports access times.
     pub atime: Option<Time>,
 }
 

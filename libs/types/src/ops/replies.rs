@@ -131,6 +131,7 @@ pub struct Delegated {
     /// Highest place of an answered operation that the partition has applied.
     pub mark: u64,
     /// Feature level at which the client answers, as long as the delegation lives.
+    /// It makes the results equal across versions.
     pub level: u32,
     /// Inode numbers that only this delegation gives to new inodes, `[next, end)`.
     pub numbers: Vec<(u64, u64)>,

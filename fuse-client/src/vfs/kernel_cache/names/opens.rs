@@ -8,6 +8,9 @@
 //! the file, which it does not for thread 0 or across a kill of the client. Thread 0 may open a replaced file that is
 //! open here. And if the retry of an open is refused too, that thread's next open of the file passes for one through
 //! `/proc`, unless a lookup comes first.
+//!
+//! Losing the name twice also fails an `O_CREAT` open of a file that is another user's or must be truncated. The
+//! removal of the file's other hard links counts as such a loss.
 
 use super::{
     CallOrigin, DirName, GRACE, InvalidationProgress, KERNEL_TICKS, KernelNames, Latch, RETRY_TIMEOUT, lost::LinkCall,
