@@ -10,6 +10,7 @@ mod events;
 mod full_disk;
 mod idioms;
 mod imports;
+mod inline_budget;
 mod oracle;
 mod races;
 mod rounds;

@@ -37,7 +37,7 @@ choices! {
     Setup {
         Spilled 50, Paged 50, Bursts 50, Replicated 50, FarStore 40, FarMetanodes 30, Trash 40, Quotas 40, Backups 50,
         ExactNames 25, CloseJournal 50, NoDelegations 25, DiskCache 30, LastRelease 20, EagerLeases 60,
-        LocalLocks 40, NodeCache 60, Encrypted 55, Compressed 50, Imported 70, NarrowLeases 80,
+        LocalLocks 40, NodeCache 60, Encrypted 55, Compressed 50, Imported 70, NarrowLeases 80, InlineBudget 60,
     }
     Size { Inline 80, Staged 50, Large 40 }
     Idiom {

@@ -70,6 +70,9 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
         let title = format!("round {round}: {races:?} and {event:?}, around mount {seat}");
         player.record('/', &title);
         println!("  {:5.1} s: {title}", player.seconds());
+        if world.has(Setup::InlineBudget) {
+            world.exceed_inline_budget(round).context(title.clone())?;
+        }
         let len = draw_data(rng, size).len.min(300_000);
         let begin = |race| Contest::new(race, numbers.next().context("too many races")?, &world.seats[seat], len);
         let contests = races.into_iter().map(begin).collect::<Result<Vec<_>>>()?;

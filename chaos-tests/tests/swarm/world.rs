@@ -97,6 +97,7 @@ impl SwarmWorld {
             plants.push_str(",files-apart");
         }
         env.push(("FUSEFS_PLANT", &plants));
+        env.extend(has(Setup::InlineBudget).then_some(super::inline_budget::SETTING));
         let servers = if has(Setup::Replicated) { 3 } else { 1 };
         let (stack, gate) = start_far(Shape { masters: servers, metanodes: servers }, &env)?;
         let far = || Distance::to(network, &stack.dir.metanode_addrs(), Duration::from_millis(10));
