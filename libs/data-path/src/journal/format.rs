@@ -50,6 +50,8 @@ const FLAG_KILL_PRIV: u8 = 2;
 const FLAG_REFUSED: u8 = 4;
 /// Write, Intent: the bytes go to the end of the file.
 const FLAG_APPEND: u8 = 8;
+/// Write: the mtime field is the time of a write(2), even without [`FLAG_MTIME`].
+const FLAG_WRITTEN: u8 = 16;
 
 /// Whose a journal is, and how far it has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -184,6 +186,8 @@ pub enum RecordKind {
         known: Hlc,
         /// None after an explicit utimens.
         mtime: Option<Time>,
+        /// The same time, also after a utimens. None for a mapped page, and in the journals of earlier releases.
+        written: Option<Time>,
         /// Clear set-uid/set-gid.
         kill_priv: bool,
         /// The bytes go to the end of the file; `offset` is where the client took it to be.
@@ -256,13 +260,16 @@ impl From<RecordKind> for KindWords {
     fn from(kind: RecordKind) -> KindWords {
         let flag = |on: bool, f: u8| if on { f } else { 0 };
         match kind {
-            RecordKind::Write { offset, unique, trunc_seq, known, mtime, kill_priv, append } => KindWords {
+            RecordKind::Write { offset, unique, trunc_seq, known, mtime, written, kill_priv, append } => KindWords {
                 tag: 1,
-                flags: flag(mtime.is_some(), FLAG_MTIME) | flag(kill_priv, FLAG_KILL_PRIV) | flag(append, FLAG_APPEND),
+                flags: flag(mtime.is_some(), FLAG_MTIME)
+                    | flag(kill_priv, FLAG_KILL_PRIV)
+                    | flag(append, FLAG_APPEND)
+                    | flag(written.is_some(), FLAG_WRITTEN),
                 at: offset,
                 unique,
                 trunc_seq,
-                mtime: mtime.map_or(0, |t| t.0 as u64),
+                mtime: mtime.or(written).map_or(0, |t| t.0 as u64),
                 number: known.0,
                 refused: 0,
             },
@@ -303,6 +310,7 @@ impl KindWords {
                 trunc_seq,
                 known: Hlc(number),
                 mtime: (flags & FLAG_MTIME != 0).then_some(Time(self.mtime as i64)),
+                written: (flags & FLAG_WRITTEN != 0).then_some(Time(self.mtime as i64)),
                 kill_priv: flags & FLAG_KILL_PRIV != 0,
                 append: flags & FLAG_APPEND != 0,
             },
@@ -596,8 +604,16 @@ mod tests {
     fn golden_records() {
         let (known, mtime) = (Hlc(9), Some(Time(-1)));
         let (number, covers, unique) = (11, 6, 8);
-        let write =
-            |append| RecordKind::Write { offset: 4096, unique, trunc_seq: 2, known, mtime, kill_priv: true, append };
+        let write = |append| RecordKind::Write {
+            offset: 4096,
+            unique,
+            trunc_seq: 2,
+            known,
+            mtime,
+            written: None,
+            kill_priv: true,
+            append,
+        };
         let intent = |append| RecordKind::Intent { number, covers, unique, append };
         let refused = Err(FsError::NoSpace);
         for (kind, len, crc, sum) in [

@@ -54,6 +54,8 @@ pub struct PendingWrite {
     pub trunc_seq: u64,
     /// Its time; None after an explicit utimens.
     pub mtime: Option<Time>,
+    /// Its time, unless it may be a mapped page.
+    pub written: Option<Time>,
     /// Clear set-uid/set-gid.
     pub kill_priv: bool,
     /// The bytes go to the end of the file; `offset` is where the client took it to be.
@@ -391,12 +393,12 @@ fn load(files: &[&dyn Storage], found: &FoundRecord, plant: bool, out: &mut Reco
     let body = payload(files, found)?.ok_or_else(|| damaged("payload with a wrong checksum"))?;
     let pending = out.pending.entry(r.ino).or_default();
     match r.kind {
-        RecordKind::Write { offset, trunc_seq, mtime, kill_priv, append, .. } => {
+        RecordKind::Write { offset, trunc_seq, mtime, written, kill_priv, append, .. } => {
             out.stats.writes += 1;
             out.stats.bytes += body.len() as u64;
             let trunc_seq = if plant { u64::MAX } else { trunc_seq };
             let (lsn, bytes) = (r.lsn, body);
-            let write = PendingWrite { lsn, offset, bytes, trunc_seq, mtime, kill_priv, append, place };
+            let write = PendingWrite { lsn, offset, bytes, trunc_seq, mtime, written, kill_priv, append, place };
             pending.writes.push(write);
         }
         RecordKind::ExplicitMtime => {

@@ -26,7 +26,7 @@ pub struct WriteContext {
     pub append: bool,
     /// O_SYNC: the caller waits for the commit before it answers.
     pub sync: bool,
-    /// The bytes are a mapped page, so some of them may be much older than this write. The journal does not record it.
+    /// The bytes are a mapped page, so some of them may be much older than this write.
     pub is_mapped: bool,
 }
 

@@ -456,7 +456,7 @@ fn next_step(file: &File, st: &mut FileQueue) -> CommitStep {
         kill_priv: false,
         set: None,
     };
-    let append = head.append;
+    let (append, is_mapped) = (head.append, head.written.is_none());
     let (mut batches, mut inline_bytes, mut covers) = (0, 0, 0);
     for s in &mut st.sealed {
         let inline = s.status == Status::Inline;
@@ -464,6 +464,7 @@ fn next_step(file: &File, st: &mut FileQueue) -> CommitStep {
         let runs = s.data.runs();
         if s.status == Status::Uploading
             || s.trunc_seq != commit.trunc_seq
+            || s.written.is_none() != is_mapped
             || s.append != append
             || commit.set.is_some() // what was written later comes behind these
             || (batches > 0 && append && s.data.start() != commit.grow_to)

@@ -43,7 +43,7 @@ pub(super) struct Sealed {
     pub data: Arc<Frozen>,
     pub trunc_seq: u64,
     pub mtime: Option<Time>,
-    /// The time of its last write, not counting mapped pages. Unlike `mtime`, it survives a utimens.
+    /// The time of its last write, which survives a utimens. None for mapped pages, which have their own batches.
     pub written: Option<Time>,
     pub kill_priv: bool,
     /// Its bytes go to the end of the file, and are where the client takes that to be.
@@ -132,6 +132,8 @@ impl OpenBatch {
 /// When a write happened, and its record in the journal.
 pub(super) struct Stamp {
     pub mtime: Option<Time>,
+    /// None for a mapped page.
+    pub written: Option<Time>,
     pub record: Option<(u64, RecordPlace)>,
     /// Checksums that were computed for the record.
     pub sums: BlockSums,
@@ -302,6 +304,7 @@ impl FileQueue {
     pub fn must_seal(&mut self, offset: u64, len: u64, cx: &WriteContext) -> bool {
         self.open.as_mut().is_some_and(|o| {
             o.trunc_seq != cx.trunc_seq
+                || o.written.is_none() != cx.is_mapped
                 || o.append != cx.append
                 || o.set.is_some()
                 || o.is_deferred
@@ -321,7 +324,7 @@ impl FileQueue {
         let (bytes, cost) = (open.segments.bytes(), open.segments.cost());
         open.segments.write_summed(offset, data, by.sums);
         open.mtime = by.mtime;
-        open.written = open.written.max(by.mtime.filter(|_| !cx.is_mapped));
+        open.written = by.written;
         open.kill_priv |= cx.kill_priv;
         if let Some((lsn, place)) = by.record {
             open.logged.places.push(place);

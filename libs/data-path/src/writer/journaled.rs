@@ -251,7 +251,8 @@ impl Records {
         mtime: Time,
         quickly: bool,
     ) -> Option<Stamp> {
-        let stamp = Stamp { mtime: Some(mtime), record: None, sums: BlockSums::default() };
+        let written = Some(mtime).filter(|_| !cx.is_mapped);
+        let stamp = Stamp { mtime: Some(mtime), written, record: None, sums: BlockSums::default() };
         let Some(j) = &self.journaled else { return Some(stamp) };
         match j.mode.get() {
             JournalMode::Recording => {}
@@ -259,7 +260,8 @@ impl Records {
             JournalMode::Synchronous => return Some(stamp),
         }
         let &WriteContext { trunc_seq, kill_priv, unique, change: known, append, .. } = cx;
-        let write = RecordKind::Write { offset, unique, trunc_seq, known, mtime: Some(mtime), kill_priv, append };
+        let write =
+            RecordKind::Write { offset, unique, trunc_seq, known, mtime: stamp.mtime, written, kill_priv, append };
         let record = Record { fingerprint: cx.fingerprint, ..Record::new(ino, write) };
         // Smaller writes are copied together, and their object has other blocks.
         let (sums, crc) = match data.len() > COPY_MAX {

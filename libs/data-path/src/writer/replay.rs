@@ -118,12 +118,14 @@ impl WriteLog {
     fn restore_write(&self, file: &File, st: &mut FileQueue, w: PendingWrite) {
         let len = w.bytes.len() as u64;
         let PendingWrite { trunc_seq, kill_priv, append, .. } = w;
-        let cx = WriteContext { trunc_seq, kill_priv, append, ..WriteContext::default() };
+        let cx =
+            WriteContext { trunc_seq, kill_priv, append, is_mapped: w.written.is_none(), ..WriteContext::default() };
         if st.must_seal(w.offset, len, &cx) {
             self.committer.close(st);
         }
         let _ = self.backlog.take_space(len); // it was lent when the write was acknowledged (PROTOCOL 35)
-        let stamp = Stamp { mtime: w.mtime, record: Some((w.lsn, w.place)), sums: BlockSums::default() };
+        let stamp =
+            Stamp { mtime: w.mtime, written: w.written, record: Some((w.lsn, w.place)), sums: BlockSums::default() };
         self.put(file.ino, st, w.offset, &w.bytes, &cx, stamp);
     }
 

@@ -1,6 +1,6 @@
 //! Sessions, fences, stored replies (`docs/design/metadata.md`).
 //!
-//! A restarted client waits for no partition to fence its predecessor, because the journal's lock excludes that one.
+//! A restarted client waits for no partition to fence its predecessor, which the journal's lock has already excluded.
 
 pub mod acks;
 mod leave;
