@@ -60,7 +60,7 @@ const ERROR: &str = "stderr: ";
 const ERRORS_MAX: usize = 20;
 
 /// Status names a fault within this time of its beginning, and forgets it within this time of its end. That is twice
-/// what is promised: the machine may be busy with other tests. The table shows the times.
+/// the promised 10 s: the machine may be busy with other tests. The table shows the times.
 const NAMED: Duration = Duration::from_secs(20);
 /// A thread that makes no round in this time waits for the end of the fault. A cluster is whole within this time.
 const WORKS: Duration = Duration::from_secs(60);

@@ -115,7 +115,8 @@ pub fn schedule(s: BackupSchedule) -> String {
     }
 }
 
-/// The age of a volume's newest restore point, and the deleted data that its points hold.
+/// The age of a volume's newest restore point, and the deleted data that its points hold. An idle volume gets no new
+/// point, so a high age alone is no fault.
 pub fn backup(b: &BackupState) -> String {
     match b.age_ms {
         None if b.schedule.every_ms == 0 => "no backup".into(),

@@ -115,7 +115,8 @@ pub struct LevelMemory {
     pub metanodes: BTreeMap<NodeId, (u32, u64)>,
 }
 
-/// Memory of one term as leader.
+/// Memory of one term as leader. Only state that calls or several jobs read belongs here; a job keeps the rest in its
+/// own fields.
 #[derive(Debug, Default)]
 pub struct Memory {
     /// Term it belongs to.

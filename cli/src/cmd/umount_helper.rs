@@ -2,7 +2,8 @@
 //!
 //! umount(8) takes the helper's name from the mount's type. For root's `umount /absolute/path` it reads that type with
 //! statfs(2), which knows no subtypes, so the second name is needed and gets the FUSE mounts of other programs too.
-//! The unmount itself is always left to `umount -i`, with its options, permission checks, messages and exit codes.
+//! The unmount itself is always left to `umount -i`, with its options, permission checks, messages and exit codes. If
+//! changes remain after the final flush, the helper exits with 32.
 
 use super::mounted;
 use crate::misuse::Misuse;

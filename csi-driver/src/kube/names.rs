@@ -45,7 +45,8 @@ pub fn pod_name(node: &str, volume: &str) -> String {
     format!("{PREFIX}{}", base32(&hash.finalize(), DIGITS))
 }
 
-/// Whether Kubernetes takes `text` as the value of a label. Names of nodes and claims may be longer.
+/// Whether Kubernetes takes `text` as the value of a label. Names of nodes and claims may be longer. Such a node's name
+/// appears only in the fuse pod's annotation.
 pub fn is_label_value(text: &str) -> bool {
     let ends = |c: Option<&u8>| c.is_some_and(u8::is_ascii_alphanumeric);
     let bytes = text.as_bytes();

@@ -180,7 +180,8 @@ impl Acks {
         due.map(|stored| self.ranges(stored)).unwrap_or_default()
     }
 
-    /// As [`Acks::take`], however few replies are left there.
+    /// As [`Acks::take`], however few replies are left there. A report of closed files carries these, so an idle
+    /// session acknowledges its replies too.
     pub fn take_all(&self, partition: PartitionId) -> Vec<AckRange> {
         self.stored.get(&partition).map(|stored| self.ranges(stored)).unwrap_or_default()
     }

@@ -60,7 +60,8 @@ pub struct NameChange {
 
 impl NameChange {
     /// None: the command changes no name. Later steps of a transaction are none, because its first one has noted which
-    /// directories it needs ([`Partition::may_lease`]).
+    /// directories it needs ([`Partition::may_lease`]). Each partition has a first step, so a rename between two may
+    /// wait for leases in both.
     pub fn of(body: &Body) -> Option<NameChange> {
         let (session, mut dirs): (SessionId, Vec<Ino>) = match body {
             Body::Client(caller, write) | Body::Internal(Internal::TxnBegin { caller, write, .. }) => {

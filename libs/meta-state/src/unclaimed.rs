@@ -2,7 +2,8 @@
 //! files a new leader does not know yet. Not replicated.
 //!
 //! The leader cannot free them while such a mount is silent, and others may have made them large. They count
-//! towards no limit, so that a paused reader never gives a writer ENOSPC.
+//! towards no limit, so that a paused reader never gives a writer ENOSPC. Freeing needs an answer because the mount may
+//! have opened the file just before it went silent.
 
 use crate::Partition;
 use fusefs_types::{
@@ -59,7 +60,8 @@ impl UnclaimedFiles {
         usage.bytes = usage.bytes.saturating_sub(self.sum(Limited::Volume).bytes);
     }
 
-    /// Takes them out of a reply about the volume or its quotas.
+    /// Takes them out of a reply about the volume or its quotas. Clients enforce limits by these replies, so the
+    /// replicated totals stay exact.
     pub fn deduct_from_reply(&self, reply: &mut ReadReply, is_for_mount: bool) {
         match reply {
             ReadReply::StatFs(usage) => {

@@ -156,7 +156,8 @@ pub const GETATTR_ALSO_MAX: usize = 64;
 pub const OPEN_EXTENTS_MAX: usize = 4;
 /// Removed names in one answer about the trash. As text they fit into an extended attribute, however long they are.
 pub const TRASH_NAMES_MAX: usize = 128;
-/// Inline file bytes in one reply; the caller asks again from where the answer ends.
+/// Inline file bytes in one reply; the caller asks again from where the answer ends. This keeps a reply below the limit
+/// on messages.
 pub const INLINE_REPLY_BYTES_MAX: u64 = 1 << 20;
 
 /// Largest gRPC message in bytes.

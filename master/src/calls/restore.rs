@@ -1,4 +1,5 @@
-//! Restores the volumes of a store onto this cluster (PROTOCOL 90). Each step can be repeated.
+//! Restores the volumes of a store onto this cluster (PROTOCOL 90). Each step can be repeated. Access tokens and the
+//! choice of the default store are not in the bucket, so they do not come back.
 
 use super::restore_plan::RestorePlan;
 use crate::{

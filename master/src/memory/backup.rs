@@ -61,7 +61,8 @@ pub struct FamilyDamage {
 }
 
 impl FamilyDamage {
-    /// Adds the findings of a check, and forgets what has expired.
+    /// Adds the findings of a check, and forgets what has expired. A point is reported as damaged until it expires or
+    /// is deleted, or until `backup verify` finds it sound.
     pub fn note(&mut self, family: &Family, points: impl IntoIterator<Item = u64>) {
         self.points.extend(points);
         self.points.retain(|number| family.point(*number).is_some());
@@ -106,7 +107,8 @@ pub struct BackupMemory {
     pub unmarked: BTreeSet<StoreId>,
     /// Stores whose catalogs and images are to be checked at once.
     pub doubted: BTreeSet<StoreId>,
-    /// Volumes whose file data is to be checked at once.
+    /// Volumes whose file data is to be checked at once. `store probe`, and `backup verify` of all volumes, ask for
+    /// that.
     pub data_checks: BTreeSet<VolumeId>,
     /// What the last check of each volume's file data has found.
     pub lost_data: BTreeMap<VolumeId, LostData>,

@@ -42,7 +42,7 @@ pub(super) async fn open_checked(cx: &JobContext<'_>, id: FamilyId) -> Result<Wh
 }
 
 /// Fails unless the store's marker names this cluster. If it names another, the store's writing sessions end:
-/// what they write would never reach the restored volumes.
+/// what they write would never reach the restored volumes. New sessions are refused too, unless they are read-only.
 pub(super) async fn check_marker(cx: &JobContext<'_>, store: &WholeStore) -> Result<(), String> {
     let (id, name) = (store.record.id, &store.record.name);
     let owner = read_marker(&*store.objects).await.map_err(|e| failed(store, "read the marker", &e))?;

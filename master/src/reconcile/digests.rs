@@ -21,7 +21,8 @@ const EVERY_NS: u64 = 5_000_000_000;
 const TRIES: usize = 5;
 /// A replica that is to go waits no longer for a comparison: a partition may change all the time.
 const WAIT_NS: u64 = 10_000_000_000;
-/// For so long people are told of a replica that has differed, and its metanode keeps its data.
+/// For so long people are told of a replica that has differed, and its metanode keeps its data. Meanwhile no other
+/// replica of its partition is replaced for differing.
 const LONE_NS: u64 = 24 * 3600 * 1_000_000_000;
 
 /// Replicas that name the same log entry.

@@ -19,9 +19,10 @@ impl BackgroundJob for ExpiryJob<'_> {
     /// gap: the client may have come back during one.
     ///
     /// A node mounts an attached volume once. So a session whose lease is over ends at once when the node has made the
-    /// mount anew, as after a power cut: nothing of it can come back. While its journal is written to the volume it has
-    /// a lease. A new mount that finds such a journal in another directory has its own session by then: so it gets the
-    /// time of a lease to take the earlier one over.
+    /// mount anew, as after a power cut: nothing of it can come back. Otherwise it would keep its open files for
+    /// `session_ttl_ms`. While its journal is written to the volume it has a lease. A new mount that finds such a
+    /// journal in another directory has its own session by then: so it gets the time of a lease to take the earlier one
+    /// over.
     async fn step(&mut self, _: &Attempts) -> JobResult {
         let now = self.cx.clock.boot_ns();
         let begun_ns = self.cx.now_ns().saturating_sub(self.cx.settings.lease_ms.saturating_mul(1_000_000));

@@ -16,7 +16,8 @@ use fusefs_types::{
 use futures::future::join_all;
 use std::collections::BTreeMap;
 
-/// Less than the five minutes after which a restore takes a cluster for lost. It costs 823 requests a day.
+/// Less than the five minutes after which a restore takes a cluster for lost. It costs 823 requests a day. These
+/// requests also reveal deleted keys of an idle store that has restore points.
 const EVERY_NS: u64 = 210_000_000_000;
 
 /// See the module.

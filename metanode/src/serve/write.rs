@@ -317,7 +317,8 @@ impl Metanode {
         self.room.is_short() || self.fill(replica) >= Fill::Full
     }
 
-    /// Admits or refuses the inline data of a mutation. Only staged data needs a turn.
+    /// Admits or refuses the inline data of a mutation. Only staged data needs a turn. Staging is also refused while a
+    /// metanode is short of memory or disk; the client then uploads the data.
     async fn staging_turn(
         &self,
         replica: &Replica,

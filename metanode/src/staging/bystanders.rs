@@ -2,7 +2,8 @@
 //!
 //! All groups of a node share one log, so staged bytes delay them all; how much depends on the disk. This estimates
 //! the p99 of the bystanders' commit latency while nothing is staged, and suspends staging while more than one in 400
-//! of their commits takes 1.5 times as long beside it. The checkpoints and packing that follow count as staging too.
+//! of their commits takes 1.5 times as long beside it. The checkpoints and packing that follow count as staging too. A
+//! node sees only the commits of the partitions that it leads.
 
 use fusefs_types::SessionId;
 use std::{collections::BTreeMap, time::Duration};

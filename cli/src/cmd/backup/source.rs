@@ -73,7 +73,8 @@ impl BackupBucket {
         self.coded(&other.record.coding(), other.keys.coding.clone())
     }
 
-    /// The objects at a URL, as they are stored. Without `keys`, they come from the environment.
+    /// The objects at a URL, as they are stored. Without `keys`, they come from the environment. The certificates in
+    /// `AWS_CA_BUNDLE` are trusted too.
     pub async fn raw(url: &str, a: &BucketArgs, keys: Option<StoreCredentials>) -> Result<BackupBucket> {
         let record = StoreRecord { region: a.region.clone(), path_style: !a.virtual_hosted, ..parse_url(url)? };
         let keys = match keys {

@@ -56,7 +56,8 @@ pub fn run(a: &TopArgs) -> Result<()> {
     }
 }
 
-/// On a terminal until the user ends it, elsewhere once.
+/// On a terminal until the user ends it, elsewhere once. The binary of `scripts/dev` lacks the feature `screen`, and
+/// always prints one sample.
 fn show(a: &TopArgs, runtime: &Runtime, view: &mut impl View) -> Result<()> {
     let every = Duration::from_secs(a.every);
     let stays = cfg!(feature = "screen") && !a.output.json && std::io::IsTerminal::is_terminal(&std::io::stdout());

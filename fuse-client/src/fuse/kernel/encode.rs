@@ -43,7 +43,7 @@ impl Root {
         if ino == self.0 { abi::ROOT_NODE } else { ino.0 }
     }
 
-    /// To applications, in st_ino and d_ino.
+    /// To applications, in st_ino and d_ino. File handles keep the real numbers, also with `inode32`.
     fn shown(self, ino: Ino) -> u64 {
         match self.node(ino) {
             node if self.2 && node != abi::ROOT_NODE => folded(node),

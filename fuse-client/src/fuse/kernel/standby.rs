@@ -1,5 +1,6 @@
 //! Keeps all readers but one out of the kernel's queue while one thread makes one call after the other. The kernel
-//! wakes waiting readers in turn, so each request would go to another thread, often on a sleeping CPU.
+//! wakes waiting readers in turn, so each request would go to another thread, often on a sleeping CPU. Callers in
+//! another PID namespace, such as pods, cannot be told apart and always get all readers.
 
 use super::abi::op;
 use parking_lot::{Condvar, Mutex};

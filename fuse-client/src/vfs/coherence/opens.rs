@@ -1,4 +1,5 @@
-//! Has the partition check the name by which the kernel came to a file that it opens, truncates or links.
+//! Has the partition check the name by which the kernel came to a file that it opens, truncates or links. Other changes
+//! of attributes, such as `chmod`, are not checked.
 
 use super::{CYCLE_TIMEOUT, Coherence};
 use crate::vfs::{

@@ -2,7 +2,8 @@
 //!
 //! `flock` and `F_OFD_SETLK` locks end with RELEASE, for which `close` does not wait. It waits for FLUSH, which does
 //! not say whether the descriptor is the last one. A false announcement delays others, and each child of a holder
-//! closes a copy of its descriptor.
+//! closes a copy of its descriptor. Only [`GUESSES_MAX`] such closes are announced. In Kubernetes the client cannot
+//! identify the holder, so every close counts toward that limit.
 
 use super::{Locks, all_of, waits::question};
 use crate::vfs::request::caller;

@@ -4,7 +4,9 @@
 //! these pages before the answer, because it learns of another mtime or opens the file anew. Then the next reader makes
 //! it ask for them again. An answer from before the write would stay in the kernel: zeroes behind the old end of the
 //! file, elsewhere the bytes of before. So a read waits for the writes that came before it and meet its range.
-//! Request numbers cannot reveal a write that the client has not seen yet: the kernel guarantees no order for them.
+//! Request numbers cannot reveal a write that the client has not seen yet: the kernel guarantees no order for them. A
+//! read can therefore still get the old bytes if the write is large, if the writer or the client is preempted at that
+//! instant, or if the client is killed then.
 //!
 //! The kernel has the page locked for which a read waits. So until a write has landed it must wait for no read, and for
 //! nothing that takes a page's lock, as dropping pages does. Otherwise both wait for ever.

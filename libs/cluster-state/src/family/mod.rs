@@ -93,7 +93,8 @@ impl Family {
         self.branches.values().map(points).sum::<usize>().saturating_mul(partitions) < IMAGES_MAX
     }
 
-    /// The catalog has changed. Points that nothing keeps any more are dropped with it.
+    /// The catalog has changed. Points that nothing keeps any more are dropped with it. A dropped point gets no new
+    /// clone.
     pub(crate) fn changed(&mut self) {
         self.sequence += 1;
         let pins: BTreeSet<u64> = self.branches.values().flat_map(|b| b.base.into_iter().chain(b.seed)).collect();

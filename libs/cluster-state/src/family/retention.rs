@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 const RECENT: usize = 3;
 /// The longest step between backups is at most this part of the retention.
 const PARTS: u64 = 4;
-/// Of each shorter step, the backups of so many multiples stay. With three, no step is longer than its age.
+/// Of each shorter step, the backups of so many multiples stay. With three, no step is longer than its age. Each
+/// doubling of the retention adds at most two backups.
 const MULTIPLES: u64 = 3;
 /// Points and images from which on a family is crowded. Its catalog then has about 5 MB.
 const CROWDED: usize = 1 << 15;

@@ -54,7 +54,7 @@ pub(super) struct Spread<'a> {
 }
 
 impl<'a> Survey<'a> {
-    /// The next move that only spreads replicas.
+    /// The next move that only spreads replicas. Those that needlessly share a zone or host move first.
     pub fn spread(&self) -> Option<Spread<'a>> {
         let rests = self.facts.calm && self.facts.unwell.is_empty() && self.running().is_empty();
         if !rests || self.state.level() < level::ZONES || self.state.is_partly_zoned() {

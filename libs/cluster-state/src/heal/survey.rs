@@ -172,7 +172,8 @@ impl<'a> Survey<'a> {
         unwell.filter(|(ms, _, node)| self.patience_ms(*node).is_some_and(|max| *ms >= max)).max().map(|(_, r, _)| r)
     }
 
-    /// The one replica that differs from all others. Not while it leads: the new one would be a copy of it.
+    /// The one replica that differs from all others. Not while it leads: the new one would be a copy of it. It is
+    /// replaced only while all members are healthy.
     fn lone(&self, p: &Partition) -> Option<ReplicaId> {
         let follows = |lone: &ReplicaId| self.facts.leaders.get(&p.id) != Some(lone);
         let is_member = |lone: &ReplicaId| p.members.iter().any(|(replica, _)| replica == lone);

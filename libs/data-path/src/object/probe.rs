@@ -331,7 +331,8 @@ pub async fn remove_marker(store: &dyn ObjectStore) -> Result<(), StoreError> {
 }
 
 /// Credentials by the standard chain of the S3 SDK (environment, profile, web identity, instance): masters and
-/// `fusefs dev` only (PROTOCOL 50). None when the chain finds nothing.
+/// `fusefs dev` only (PROTOCOL 50). None when the chain finds nothing. A profile may use SSO, a role or
+/// `credential_process`.
 #[cfg(feature = "s3")]
 pub async fn standard_credentials() -> Result<Option<StoreCredentials>, StoreError> {
     use aws_config::{environment::EnvironmentVariableRegionProvider, meta::region::RegionProviderChain};

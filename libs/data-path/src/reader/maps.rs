@@ -1,4 +1,5 @@
-//! Cached extent maps. What is cached of one file is of one version (`change`).
+//! Cached extent maps. What is cached of one file is of one version (`change`). A request covers only the gap between
+//! cached windows, so staged data that fits this cache is fetched once in any order of reads.
 
 use crate::metadata::ExtentMap;
 use bytes::Bytes;
@@ -264,7 +265,8 @@ impl Maps {
     }
 
     /// Sets the next window of a file that exceeds the cache. Inline bytes that are not read soon will be evicted
-    /// first, so windows grow only while each one adjoins the last.
+    /// first, so windows grow only while each one adjoins the last. Two readers at distant offsets therefore get small
+    /// windows.
     fn follow(&mut self, budget: u64, ino: Ino, window: Range<u64>, has_inline: bool) {
         let Some(last) = self.files.peek_mut(&ino).and_then(|file| file.trimmed_at.as_mut()) else { return };
         let adjoins = window.start == last.end || window.end == last.start;

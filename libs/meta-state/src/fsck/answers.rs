@@ -1,4 +1,5 @@
 //! What a partition answers to the check of its volume. Each answer comes from one state, and is a page at most.
+//! Metanodes keep no state between pages.
 
 use crate::{
     Partition, locks,

@@ -1,5 +1,6 @@
 //! Packs (`docs/design/client.md`): objects into which the leader puts bytes of many files. It packs
-//! inline bytes, so that there is room for new ones, and what is left of objects that are mostly dead.
+//! inline bytes, so that there is room for new ones, and what is left of objects that are mostly dead. Files are packed
+//! in inode order, so one GET also fetches a file's neighbors.
 //!
 //! A pack has its name in the log before it is uploaded, and until it is finished the next leader gives it up. So no
 //! upload is forgotten, and no extent ever names a pack whose body may be deleted. An extent moves only if it still

@@ -1,5 +1,6 @@
 //! Elections (PROTOCOL 24): openraft's own are off. A replica that misses its leader asks the others whether they miss
-//! it, too, and whether its own log would do. It campaigns when a quorum says yes.
+//! it, too, and whether its own log would do. It campaigns when a quorum says yes. A removed replica that returns
+//! therefore cannot win an election.
 
 use super::{Group, GroupShared};
 use crate::{

@@ -3,7 +3,8 @@
 //! openraft counts the leader's copy at once (see `store.rs`), so a leader hears "stored up to i" from a follower only
 //! after its own disk holds i too, or a quorum of other disks does: this wait is what makes a commit mean "on a
 //! quorum's disks" while the leader's sync runs in parallel with replication. `docs/design/replication.md` argues
-//! why the leader's may be missing.
+//! why the leader's may be missing. A new leader learns of progress only from acknowledgements, which follow a sync. A
+//! joint configuration needs a majority of each set.
 
 use super::{
     NetError, PeerAnswer, PeerBody, PeerNet, PeerReply, PeerRequest,

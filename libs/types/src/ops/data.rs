@@ -150,7 +150,8 @@ pub struct CopyRange {
 }
 
 /// fallocate: the holes in a range become allocated zeroes, which count for every limit. No byte changes. Reply: how
-/// much of the range is done; less than asked when it has more than [`crate::limits::COMMIT_ITEMS_MAX`] extents.
+/// much of the range is done; less than asked when it has more than [`crate::limits::COMMIT_ITEMS_MAX`] extents. It
+/// sets no storage aside, because object stores cannot reserve space and metadata grows with the writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reserve {
     /// File.

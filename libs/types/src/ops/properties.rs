@@ -36,7 +36,8 @@ pub const TRUNCATION_STAMP_LEVEL: u32 = 16;
 /// Whether a mutation grows a partition's state, which decides its fate on a metanode that is short of memory or disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateGrowth {
-    /// It frees space or needs little, so it is always admitted.
+    /// It frees space or needs little, so it is always admitted. Removals and changes of attributes are thus not
+    /// refused even during a checkpoint or backup, when each block that they change exists twice.
     Negligible,
     /// It adds state, and the application can still be given an error.
     Refusable,

@@ -1,5 +1,6 @@
 //! A receipt is an empty object in the source whose name the destination knows. A source that is reverted to a time
-//! before the last copy loses it (PROTOCOL 97).
+//! before the last copy loses it (PROTOCOL 97). A destination that was filled from another copy names no receipt in
+//! this source, so it is refused once its newest point has expired there.
 
 use anyhow::Result;
 use fusefs_data_path::{ObjectStore, PutMode, StoreError, object::list_all};

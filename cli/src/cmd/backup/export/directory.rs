@@ -1,5 +1,5 @@
 //! An export into a directory. One thread walks the tree, and others make the files. A file gets its name when it is
-//! whole, and nothing is ever replaced.
+//! whole, and nothing is ever replaced. Holes are kept, and only root can export devices.
 
 use super::{
     attributes::{set_by_name, set_on_open},

@@ -1,6 +1,6 @@
 //! Disk caches that live on the node and outlast their pods (docs/design/csi.md#node-cache). Clients fill them. The
 //! plugin decides which directory a mount gets, keeps all of them under one limit, and removes them.
-//! Older clients ignore the directory's descriptor.
+//! Older clients ignore the directory's descriptor. The caches work with both fuse pods and `mountd`.
 
 mod content;
 mod shelf;

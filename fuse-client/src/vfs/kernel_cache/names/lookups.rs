@@ -7,7 +7,8 @@
 //! The old dentry of a moved directory is dropped during the retry of a rename (rule 7). It is not dropped sooner,
 //! because that detaches the mounts below it, and any other lookup moves the dentry by itself. That rename fails with
 //! ESTALE if a process here uses the directory, or if the client does not know the old dentry, as after a restart. It
-//! also fails if source and target have both moved, because Linux retries only once.
+//! also fails if source and target have both moved, because Linux retries only once, and with `--no-keeper`, where
+//! the client cannot drop a dentry.
 
 use super::{
     CallOrigin, DirName, GRACE, InvalidationProgress, KERNEL_TICKS, KernelNames, NameChange, RETRY_TIMEOUT,
