@@ -95,8 +95,10 @@ fn the_last_release_never_meets_an_imported_file() -> Result<()> {
     says(&stack, 1, "import lake work", "upgrade these mounts first").context("after a failover")?;
     stack.clients[0].stop()?;
     run(&stack, "import lake work")?;
-    let refused = stack.mount("work", &[]).map_err(|error| format!("{error:#}"));
-    ensure!(refused.as_ref().is_err_and(|said| said.contains("upgrade this client")), "{refused:?}");
+    // The mount point can appear before the client is refused, so this waits until the command has ended.
+    let ended = stack.mount("work", &[]).and_then(|n| stack.clients[n].child.wait_for(|| false));
+    let said = format!("{:#}", ended.err().context("the mount has not ended")?);
+    ensure!(said.contains("ended at start") && said.contains("upgrade this client"), "{said}");
     Ok(())
 }
 
