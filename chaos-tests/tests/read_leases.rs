@@ -169,15 +169,19 @@ fn a_copy_that_sets_modes_as_acls_needs_no_rpc_for_them() -> Result<()> {
 fn a_reader_of_one_file_in_sixteen_opens_few_others_and_no_empty_one() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
     run(&stack, "volume create home --partitions 1")?;
+    let full_leases = |stack: &Stack| {
+        anyhow::Ok(total(stack, "fusefs_read_leases_total")? - total(stack, "fusefs_narrow_read_leases_total")?)
+    };
     for (len, right) in [(0, 0..=0), (12_000, 1..=2 * 64)] {
         let (writer, file) = (stack.mount_supervised("home", &[], &[])?, |n: u32| format!("{len}/{n}"));
         fs::create_dir(stack.at(writer).join(len.to_string()))?;
         (0..1024).try_for_each(|n| fs::write(stack.at(writer).join(file(n)), vec![1; len]))?;
         stack.clients[writer].stop()?;
-        let (reader, leases) = (stack.mount_supervised("home", &[], &[])?, total(&stack, "fusefs_read_leases_total")?);
+        // A narrow lease would not cover these files, because they are new.
+        let (reader, leases) = (stack.mount_supervised("home", &[], &[])?, full_leases(&stack)?);
         eventually(SOON, || {
             (0..32).try_for_each(|_| fs::read_dir(stack.at(reader)).map(|names| _ = names.count()))?;
-            Ok(total(&stack, "fusefs_read_leases_total")? > leases)
+            Ok(full_leases(&stack)? > leases)
         })?;
         for n in (0..1024).step_by(16) {
             ensure!(fs::read(stack.at(reader).join(file(n)))? == vec![1; len]);
