@@ -56,7 +56,8 @@ fn a_metanode_that_lost_its_disk_is_rebuilt() -> Result<()> {
     fs::remove_dir_all(stack.dir.metanode_dir(0))?;
     stack.servers.metanodes[0].start()?;
     let replace = format!("node replace {}", stack.dir.metanode_addrs()[0]);
-    eventually(HANG, || Ok(stack.status()?.contains(&replace)))?;
+    // Until its first heartbeat, the new metanode has a line with this command too, but has no replicas to rebuild.
+    eventually(HANG, || Ok(stack.status()?.contains(&format!("at once after `fusefs {replace}`"))))?;
     run(&stack, &format!("{replace} --wait"))?;
     eventually(HANG, || run(&stack, "status").map(|_| true))?;
     // Now every quorum includes the rebuilt metanode.
