@@ -323,7 +323,7 @@ fn the_page_of_http_is_what_the_code_says() {
          can see a command line:\n\n\
          ```\nsed 's/^/Authorization: Bearer /;q' /etc/fusefs/token | curl -H @- http://10.0.0.1:7000/v1/cluster\n\
          ```\n\n\
-         Request and response bodies are JSON. An error is `{{\"error\": NAME, \"message\": TEXT}}`, with a matching \
+         Bodies under `/v1` are JSON. An error is `{{\"error\": NAME, \"message\": TEXT}}`, with a matching \
          HTTP status.\nAn unknown route gives 404. A wrong method (405) or a malformed query (400) has no JSON body.\
          \n\n\
          {}\n| query parameter | description |\n|---|---|\n{}\n\
@@ -332,7 +332,7 @@ fn the_page_of_http_is_what_the_code_says() {
          ### Calls without a route\n\n| call | reason |\n|---|---|\n{}\n\
          ## The masters' page\n\n\
          Every master serves a [status page](../operations.md#the-masters-page) at `/ui`. Logging in exchanges a token \
-         for a cookie that is\nvalid only for this page and expires after 12 hours. The page loads nothing but these \
+         for a cookie that is\nvalid only for this page and expires within 12 hours. The page loads nothing but these \
          routes.\n\n\
          {}\n\
          ## Metanodes\n\nAuthentication is the same as for masters.\n\n{}",

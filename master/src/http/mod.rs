@@ -337,7 +337,7 @@ async fn volume(
     one_volume(&core, &headers, &wait, MasterCall::GetVolume(name)).await
 }
 
-/// Raises the capacity. 0 is no limit, also for `inodes`.
+/// Raises the limits. 0 or an omitted `inodes` removes a limit.
 async fn expand_volume(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -425,7 +425,7 @@ async fn order(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCall) -
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Says how many replicas each partition should have. The masters make or remove them afterwards.
+/// Sets `replicas` per partition. The masters make or remove them afterwards.
 async fn set_replicas(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -507,7 +507,7 @@ async fn replace_node(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Moves all replicas off a metanode, which is named by address or id.
+/// Moves all replicas off a metanode, named by address or id.
 async fn drain_node(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,

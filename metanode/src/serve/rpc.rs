@@ -398,8 +398,8 @@ async fn healthz() -> &'static str {
     "ok\n"
 }
 
-/// Whether this metanode serves. It does not while it waits for the masters, nor in its first 10 s while its replicas
-/// catch up. Without a token.
+/// Whether this metanode serves. It does not while it waits for the masters or loads its replicas, nor for up to 10 s
+/// while they catch up. Without a token.
 async fn ready(State(slot): State<NodeSlot>) -> (StatusCode, String) {
     let why = slot.node.get().map_or_else(|| "starting: waiting for the masters".into(), |n| n.not_ready());
     if why.is_empty() { (StatusCode::OK, "ready\n".into()) } else { (StatusCode::SERVICE_UNAVAILABLE, why + "\n") }
