@@ -41,7 +41,7 @@ pub const MOUNT_SERVING: Metric = Metric::gauge(
 pub const MOUNT_EVENTS: Metric = Metric::counter(
     "fusefs_mount_events_total",
     &["reason"],
-    "Node plugin: mounts that were parked, remounted or could not be repaired, by the event's reason",
+    "Node plugin: events about its mounts and its node, by reason",
 );
 /// Pods by their state.
 pub const FUSE_PODS: Metric = Metric::gauge(

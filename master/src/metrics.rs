@@ -51,7 +51,7 @@ const MASTER: &[MetricRow<MasterFigures>] = &[
     }),
     (Metric::gauge("fusefs_metanodes_alive", &[], "Metanodes heard of lately (leader only)"), |m| m.alive),
     (Metric::gauge("fusefs_partitions_led", &[], "Partitions with a known leader (leader only)"), |m| m.led),
-    (Metric::gauge("fusefs_master_level", &[], "Level of the masters' log: what all masters know"), |m| m.level),
+    (Metric::gauge("fusefs_master_level", &[], "Feature level of the masters"), |m| m.level),
     (Metric::gauge("fusefs_moves", &[], "Replicas that are being moved"), |m| m.moves),
     (Metric::gauge("fusefs_moves_bytes_left", &[], "Bytes of checkpoints on their way (leader only)"), |m| m.to_copy),
     (Metric::gauge("fusefs_partitions_short_of_replicas", &[], "Partitions with fewer replicas than wanted"), |m| {
@@ -94,7 +94,7 @@ const VOLUME: &[MetricRow<VolumeFigures>] = &[
         Metric::gauge(
             "fusefs_volume_object_bytes",
             OF,
-            "Bytes of objects in the store, dead data included (leader only)",
+            "Uncompressed bytes of its objects, dead data included (leader only)",
         ),
         |v| v.usage.stored_bytes,
     ),
@@ -110,7 +110,7 @@ const VOLUME: &[MetricRow<VolumeFigures>] = &[
     (Metric::gauge("fusefs_volume_capacity_bytes", OF, "Bytes that it may have, 0 = unlimited (leader only)"), |v| {
         v.space.capacity
     }),
-    (Metric::gauge("fusefs_volume_inodes", OF, "Inodes that it has (leader only)"), |v| v.space.used_inodes),
+    (Metric::gauge("fusefs_volume_inodes", OF, "Its inodes outside the trash (leader only)"), |v| v.space.used_inodes),
     (Metric::gauge("fusefs_volume_inodes_max", OF, "Inodes that it may have, 0 = unlimited (leader only)"), |v| {
         v.space.inodes
     }),
@@ -145,7 +145,7 @@ const DISK: &[MetricRow<DiskRoom>] = &[
 ];
 
 const CLOCK: &[MetricRow<f64, f64>] = &[(
-    Metric::gauge("fusefs_clock_offset_seconds", &[], "How far its clock is ahead of the middle one of the masters"),
+    Metric::gauge("fusefs_clock_offset_seconds", &[], "How far its clock is ahead of the masters' median"),
     |seconds| *seconds,
 )];
 
@@ -170,7 +170,7 @@ const STORE_KEYS: &[MetricRow<u64>] = &[(
     Metric::gauge(
         "fusefs_store_keys_left_seconds",
         &[],
-        "How long the object stores' keys of a cloud role are still good, while it gives no newer ones",
+        "Time until temporary store credentials expire, while their renewal fails",
     ),
     |seconds| *seconds,
 )];

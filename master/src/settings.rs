@@ -81,7 +81,7 @@ pub struct MasterSettings {
     /// File with the cluster token; required off loopback. It is read again when it changes.
     #[serde(default)]
     pub cluster_token_file: Option<PathBuf>,
-    /// Plain text is wanted, also beside TLS. Off loopback a server without certificates does not start otherwise.
+    /// Allow plain text, even with certificates. Off loopback, a server without certificates needs this to start.
     #[serde(default)]
     pub insecure: bool,
     /// Object stores may have http:// addresses off loopback. Otherwise `fusefs status` names them as a problem.
@@ -91,7 +91,7 @@ pub struct MasterSettings {
     /// that is mounted at `NAME`.
     #[serde(default)]
     pub credentials_dir: Option<PathBuf>,
-    /// File with a token that only reads the metrics, for monitoring. Access tokens with the role metrics do so, too.
+    /// File with a token that only reads the metrics.
     #[serde(default)]
     pub metrics_token_file: Option<PathBuf>,
     /// In Kubernetes the ServiceAccount of the node plugins, `NAMESPACE:NAME`: their pods get the right to mount what
@@ -104,8 +104,7 @@ pub struct MasterSettings {
     /// Milliseconds without a renewal after which the masters end a session.
     #[serde(default = "default_session_ttl_ms")]
     pub session_ttl_ms: u64,
-    /// Seconds for which a mount token is valid: what the node plugin gives to a mount. It is replaced after half of
-    /// them.
+    /// Lifetime in seconds of the token that the node plugin gives to a mount. It is replaced halfway through.
     #[serde(default = "default_mount_token_s")]
     pub mount_token_s: u64,
     /// Milliseconds between the end of a session and the first look for unreferenced objects.
@@ -142,8 +141,8 @@ pub struct MasterSettings {
     /// Replicas that move at a time.
     #[serde(default = "default_moves_max")]
     pub moves_max: u32,
-    /// Milliseconds without a fault after which replicas that are well may move, too: to other zones and hosts, and
-    /// from metanodes that have clearly more than others; 0 = never.
+    /// Milliseconds without a fault after which healthy replicas may move: to other zones and hosts, and from metanodes
+    /// that have clearly more than others; 0 = never.
     #[serde(default = "default_balance_after_ms")]
     pub balance_after_ms: u64,
     /// Transfer leadership so that no metanode leads clearly more partitions than others.

@@ -34,21 +34,22 @@ pub struct MetanodeSettings {
     /// File with the cluster token; required off loopback. It is read again when it changes.
     #[serde(default)]
     pub cluster_token_file: Option<PathBuf>,
-    /// Plain text is wanted, also beside TLS. Off loopback a server without certificates does not start otherwise.
+    /// Allow plain text, even with certificates. Off loopback, a server without certificates needs this to start.
     #[serde(default)]
     pub insecure: bool,
-    /// File with a token that only reads the metrics, for monitoring. Access tokens with the role metrics do so, too.
+    /// File with a token that only reads the metrics.
     #[serde(default)]
     pub metrics_token_file: Option<PathBuf>,
-    /// Bytes of disk it may use, as reported to the master; 0 = not limited.
+    /// Disk size in bytes for `inline_bytes` and the estimate of `fusefs status`; 0 = the real size. It is not
+    /// enforced.
     #[serde(default)]
     pub capacity: u64,
     /// Bytes of memory it may use; 0 = not limited. The default is not 0, but the limit of its cgroup, or else three
     /// quarters of the machine's memory.
     #[serde(default = "crate::memory_limit::detect")]
     pub memory: u64,
-    /// Bytes of small files that all its replicas together keep with their metadata, but at most an eighth of its disk.
-    /// The rest is packed into objects.
+    /// Bytes of small files that all its replicas together keep with their metadata, but at most an eighth of its disk,
+    /// and 512 MiB in one partition. The rest is packed into objects.
     #[serde(default = "default_inline_bytes")]
     pub inline_bytes: u64,
     /// Milliseconds between heartbeats to the master.
@@ -57,7 +58,7 @@ pub struct MetanodeSettings {
     /// Milliseconds between two rounds of background work (recovery, orphans, dead objects) without a wake-up.
     #[serde(default = "default_background_ms")]
     pub background_ms: u64,
-    /// Milliseconds that the body of a dead object stays in the store (lease grace, PROTOCOL 32).
+    /// Milliseconds that a dead object stays in the store (PROTOCOL 32), unless a restore point keeps it longer.
     #[serde(default = "default_object_grace_ms")]
     pub object_grace_ms: u64,
     /// Milliseconds that other mounts wait for an unresponsive mount that holds a delegation, at least 10000. After

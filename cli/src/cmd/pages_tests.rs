@@ -370,15 +370,15 @@ fn the_page_of_metrics_is_what_the_code_says() {
          ## Masters\n\nAuthenticate with an [access token](../security.md#access-tokens) of the role `metrics`, or \
          with the cluster token.\n\n{}\n\
          ## Metanodes\n\nThe same tokens work. While no master is reachable, a metanode keeps accepting the access \
-         tokens that it has already verified.\n\n{}\n\
+         tokens that it has already verified.\nThe `volume` label is the volume's number, not its name.\n\n{}\n\
          ## CSI driver\n\nServed on `--metrics-port`, without authentication. If the cluster uses TLS, the driver \
          generates its own certificate:\nuse `curl --insecure`, or `insecure_skip_verify` in Prometheus.\n\n{}\n\
          ## Mounts\n\n\
          Each client process has its own counters. In Kubernetes the node plugin exports those of the mounts on its \
          node, a few seconds old.\nElsewhere `fusefs metrics` prints those of the calling user's mounts, for example \
-         for the node exporter's textfile collector.\nMounts with `--no-keeper` export nothing. An operation that has \
-         never occurred has no series. The `mountpoint` label is absent in\nKubernetes, where a node mounts a volume \
-         only once.\n\n{}",
+         for the node exporter's textfile collector.\nMounts with `--no-keeper` or over NFS export nothing. An \
+         operation that has never occurred has no series. The `mountpoint` label is\nabsent in Kubernetes, where a \
+         node mounts a volume only once.\n\n{}",
         metrics(&master),
         metrics(&metanode),
         metrics(driver),

@@ -124,7 +124,9 @@ const PLAIN: &[MetricRow<MountCounts>] = &[
         |c| c.takeovers,
     ),
     (Metric::counter("fusefs_mount_store_failures_total", MOUNT, STORE_FAILURES), |c| c.store_failures),
-    (Metric::counter("fusefs_mount_read_bytes_total", MOUNT, "Bytes that applications read"), |c| c.read_bytes),
+    (Metric::counter("fusefs_mount_read_bytes_total", MOUNT, "Bytes read, excluding page cache hits"), |c| {
+        c.read_bytes
+    }),
     (Metric::counter("fusefs_mount_written_bytes_total", MOUNT, "Bytes that applications wrote"), |c| c.written_bytes),
     (Metric::counter("fusefs_mount_journal_bytes_total", MOUNT, "Bytes written to the journal"), |c| c.journal_bytes),
     (Metric::counter("fusefs_mount_metadata_hits_total", MOUNT, METADATA_HITS), |c| c.metadata_hits),

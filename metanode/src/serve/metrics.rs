@@ -48,7 +48,7 @@ const NODE: &[MetricRow<NodeFigures>] = &[
         Metric::gauge(
             "fusefs_memory_limit_bytes",
             &[],
-            "Memory that it may use, 0 = not limited; from 85 % on nothing new is taken",
+            "Memory that it may use, 0 = unlimited; at 85 % its partitions refuse to grow",
         ),
         |n| n.room.memory_limit,
     ),
@@ -59,7 +59,7 @@ const NODE: &[MetricRow<NodeFigures>] = &[
         Metric::gauge(
             "fusefs_disk_needed_bytes",
             &[],
-            "Free space that the log and the next checkpoint may need; with less nothing new is taken",
+            "Free space that the log and the next checkpoint may need; with less, new data is refused",
         ),
         |n| n.room.disk_needed,
     ),
@@ -70,7 +70,7 @@ const LOG_SYNC_SECONDS: Metric =
     Metric::histogram("fusefs_log_sync_seconds", &[], "How long the log took to write and sync one batch");
 
 const CLOCK: &[MetricRow<f64, f64>] = &[(
-    Metric::gauge("fusefs_clock_offset_seconds", &[], "How far its clock is ahead of the middle one of its peers"),
+    Metric::gauge("fusefs_clock_offset_seconds", &[], "How far its clock is ahead of its peers' median"),
     |seconds| *seconds,
 )];
 
@@ -112,10 +112,9 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::gauge("fusefs_open_files", OF, "Open files that the leader knows"), |r| {
         r.replica.holders.lock().len() as u64
     }),
-    (
-        Metric::gauge("fusefs_oldest_orphan_seconds", OF, "How long the oldest deleted file has waited to be freed"),
-        |r| r.orphan_age.as_secs(),
-    ),
+    (Metric::gauge("fusefs_oldest_orphan_seconds", OF, "Age of the oldest unfreed deleted file (leader only)"), |r| {
+        r.orphan_age.as_secs()
+    }),
     (Metric::gauge("fusefs_lock_waiters", OF, "Calls that wait for file locks"), |r| r.replica.lock_waiters() as u64),
     (Metric::counter("fusefs_writes_total", OF, "Changes that clients asked for"), |r| {
         count(&r.replica.counters.writes)
@@ -130,7 +129,7 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_transactions_total", OF, "Changes that needed several partitions"), |r| {
         count(&r.replica.counters.transactions)
     }),
-    (Metric::counter("fusefs_messages_total", OF, "Steps taken for transactions of other partitions"), |r| {
+    (Metric::counter("fusefs_messages_total", OF, "Transaction steps received from coordinators"), |r| {
         count(&r.replica.counters.messages)
     }),
     (
@@ -163,13 +162,13 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_lock_events_total", OF, "Messages to clients that a file lock is free"), |r| {
         count(&r.replica.counters.lock_events)
     }),
-    (Metric::counter("fusefs_answered_total", OF, "Changes that clients had answered by themselves"), |r| {
+    (Metric::counter("fusefs_answered_total", OF, "Changes that clients acknowledged under a delegation"), |r| {
         count(&r.replica.counters.answered)
     }),
     (Metric::counter("fusefs_answered_batches_total", OF, "Requests that brought such changes"), |r| {
         count(&r.replica.counters.batches)
     }),
-    (Metric::counter("fusefs_delegated_total", OF, "Directories that a client got for itself"), |r| {
+    (Metric::counter("fusefs_delegated_total", OF, "Directories delegated to clients"), |r| {
         count(&r.replica.counters.delegated)
     }),
     (Metric::counter("fusefs_call_backs_total", OF, "Recalls of delegated directories"), |r| {
@@ -208,12 +207,12 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::counter("fusefs_raft_pipelined_total", OF, "Appends that left before the last one was answered"), |r| {
         r.raft.pipelined
     }),
-    (Metric::counter("fusefs_raft_read_barriers_total", OF, "Reads that had to be linearizable"), |r| r.raft.reads),
-    (Metric::counter("fusefs_raft_read_rounds_total", OF, "Rounds to the other replicas for these reads"), |r| {
+    (Metric::counter("fusefs_raft_read_barriers_total", OF, "Reads that needed a quorum round"), |r| r.raft.reads),
+    (Metric::counter("fusefs_raft_read_rounds_total", OF, "Quorum rounds; concurrent reads share one"), |r| {
         r.raft.read_rounds
     }),
     (
-        Metric::counter("fusefs_raft_lease_reads_total", OF, "Such reads without a round, under the leader's lease"),
+        Metric::counter("fusefs_raft_lease_reads_total", OF, "Reads served under the leader's lease, without a round"),
         |r| r.raft.lease_reads,
     ),
     (Metric::counter("fusefs_raft_checkpoints_total", OF, "Checkpoints written"), |r| r.raft.checkpoints),
@@ -246,7 +245,7 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     }),
     (Metric::gauge("fusefs_partition_orphans", OF, "Deleted files that wait to be freed"), |r| r.usage.orphans),
     (Metric::gauge("fusefs_partition_objects", OF, "Objects in the object store"), |r| r.usage.objects),
-    (Metric::gauge("fusefs_partition_object_bytes", OF, "Bytes of these objects, dead data included"), |r| {
+    (Metric::gauge("fusefs_partition_object_bytes", OF, "Their uncompressed bytes, dead data included"), |r| {
         r.usage.stored_bytes
     }),
     (Metric::gauge("fusefs_partition_object_bytes_live", OF, "Bytes of these objects that files use"), |r| {
@@ -261,11 +260,9 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
         |r| r.dead_object_age.as_secs(),
     ),
     (Metric::gauge("fusefs_partition_file_locks", OF, "File locks that applications hold"), |r| r.file_locks),
-    (Metric::gauge("fusefs_partition_delegations", OF, "Clients that have directories for themselves"), |r| {
-        r.delegations
-    }),
-    (Metric::gauge("fusefs_blob_bytes", OF, "Bytes of small files in this replica's files"), |r| r.blob_bytes),
-    (Metric::gauge("fusefs_blob_segments", OF, "Number of these files"), |r| r.blob_segments),
+    (Metric::gauge("fusefs_partition_delegations", OF, "Delegations that clients hold"), |r| r.delegations),
+    (Metric::gauge("fusefs_blob_bytes", OF, "Bytes of small files in this replica's blob segments"), |r| r.blob_bytes),
+    (Metric::gauge("fusefs_blob_segments", OF, "Number of blob segments"), |r| r.blob_segments),
 ];
 
 /// The same in seconds.
