@@ -59,7 +59,7 @@ pub const FORGOTTEN_VOLUMES: Metric =
 pub const SHORT_VOLUMES: Metric = Metric::gauge(
     "fusefs_volumes_short_of_replicas",
     &[],
-    "Controller: volumes with fewer replicas than their StorageClass promises",
+    "Controller: volumes with fewer working replicas than their StorageClass promises",
 );
 /// All metrics of the driver.
 pub const METRICS: &[Metric] = &[

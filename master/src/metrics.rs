@@ -118,7 +118,11 @@ const VOLUME: &[MetricRow<VolumeFigures>] = &[
         v.backup.schedule.every_ms / 1000
     }),
     (
-        Metric::gauge("fusefs_backup_unsaved_seconds", OF, "Age of its oldest change without a backup (leader only)"),
+        Metric::gauge(
+            "fusefs_backup_unsaved_seconds",
+            OF,
+            "Age of its oldest change without a backup, 0 if backups are off (leader only)",
+        ),
         |v| v.backup.unsaved_ms / 1000,
     ),
     (

@@ -69,13 +69,13 @@ pub struct MasterSettings {
     /// `host:port` that others dial. At the first start it must be one of `peers`. Empty = `listen`.
     #[serde(default)]
     pub advertise: String,
-    /// At the first start all masters, this one included, in the same order everywhere; empty = this one alone. Later:
-    /// masters to begin with.
+    /// At the first start all masters, this one included, in the same order everywhere; empty = this one alone. Later,
+    /// any live masters are enough.
     #[serde(default)]
     pub peers: Vec<String>,
     /// Directory of the log and checkpoints.
     pub data_dir: PathBuf,
-    /// What to do with an empty data directory.
+    /// What to do with an empty data directory: `no`, `rejoin`, `bootstrap`, or `member` for `--join`.
     #[serde(default)]
     pub join: Join,
     /// File with the cluster token; required off loopback. It is read again when it changes.
@@ -107,22 +107,22 @@ pub struct MasterSettings {
     /// Lifetime in seconds of the token that the node plugin gives to a mount. It is replaced halfway through.
     #[serde(default = "default_mount_token_s")]
     pub mount_token_s: u64,
-    /// Milliseconds between the end of a session and the first look for unreferenced objects.
+    /// Milliseconds from a session's end to the first look for unreferenced objects.
     #[serde(default = "default_sweep_grace_ms")]
     pub sweep_grace_ms: u64,
-    /// Milliseconds between the end of a session and the second look.
+    /// Milliseconds from a session's end to the second look.
     #[serde(default = "default_second_sweep_ms")]
     pub second_sweep_ms: u64,
-    /// Milliseconds between two backups of a volume that changes, unless the volume has its own setting; 0 = none.
+    /// Milliseconds between backups of a volume that changes, unless the volume has its own setting; 0 = none.
     #[serde(default = "default_backup_ms")]
     pub backup_ms: u64,
     /// Milliseconds for which backups are kept, unless the volume has its own setting.
     #[serde(default = "default_backup_keep_ms")]
     pub backup_keep_ms: u64,
-    /// Milliseconds between two rounds of background work without a wake-up.
+    /// Milliseconds between rounds of background work without a wake-up.
     #[serde(default = "default_background_ms")]
     pub background_ms: u64,
-    /// A metanode without a heartbeat for longer counts as down (3 heartbeats).
+    /// A metanode without a heartbeat for longer counts as down.
     #[serde(default = "default_node_silent_ms")]
     pub node_silent_ms: u64,
     /// A volume being created is placed again when a node has not answered for this long.
@@ -141,15 +141,15 @@ pub struct MasterSettings {
     /// Replicas that move at a time.
     #[serde(default = "default_moves_max")]
     pub moves_max: u32,
-    /// Milliseconds without a fault after which healthy replicas may move: to other zones and hosts, and from metanodes
-    /// that have clearly more than others; 0 = never.
+    /// Milliseconds without a fault after which healthy replicas may move: to other zones and hosts, or off crowded
+    /// metanodes. 0 = never, even when memory is short.
     #[serde(default = "default_balance_after_ms")]
     pub balance_after_ms: u64,
     /// Transfer leadership so that no metanode leads clearly more partitions than others.
     #[serde(default = "default_balance_leaders")]
     pub balance_leaders: bool,
-    /// Milliseconds that all masters must have run a new version before they use what earlier ones do not know. Until
-    /// then they can go back.
+    /// Milliseconds that servers must have run a new version before its feature level is used. Until then they can go
+    /// back.
     #[serde(default = "default_level_after_ms")]
     pub level_after_ms: u64,
 }

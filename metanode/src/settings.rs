@@ -26,7 +26,7 @@ pub struct MetanodeSettings {
     /// Zone that it is in: the masters keep replicas of a partition in several zones, if all metanodes have one.
     #[serde(default)]
     pub zone: String,
-    /// Masters, `host:port` each.
+    /// Masters, `host:port` each; at least one is required.
     #[serde(default)]
     pub masters: Vec<String>,
     /// Directory of the log, checkpoints, blobs and the node's identity.
@@ -55,7 +55,7 @@ pub struct MetanodeSettings {
     /// Milliseconds between heartbeats to the master.
     #[serde(default = "default_heartbeat_ms")]
     pub heartbeat_ms: u64,
-    /// Milliseconds between two rounds of background work (recovery, orphans, dead objects) without a wake-up.
+    /// Milliseconds between rounds of background work (recovery, orphans, dead objects) without a wake-up.
     #[serde(default = "default_background_ms")]
     pub background_ms: u64,
     /// Milliseconds that a dead object stays in the store (PROTOCOL 32), unless a restore point keeps it longer.
@@ -75,7 +75,7 @@ pub struct MetanodeSettings {
     /// Bytes of one blob segment.
     #[serde(default = "default_blob_segment_bytes")]
     pub blob_segment_bytes: u64,
-    /// Bytes per second that it sends to replicas that are being made elsewhere, all together; 0 = not limited.
+    /// Total bytes per second that it sends to new replicas elsewhere; 0 = not limited.
     #[serde(default = "default_move_bytes_per_s")]
     pub move_bytes_per_s: u64,
     /// For tests of the tests.

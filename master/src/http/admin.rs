@@ -94,7 +94,7 @@ async fn set_address(
     one_store(&core, &headers, &wait, MasterCall::SetStoreAddress(record)).await
 }
 
-/// Changes its master key to the one of this name, as `fusefs store rekey` does.
+/// Changes its master key to the one that `key` names.
 async fn rekey(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,

@@ -109,7 +109,7 @@ async fn snapshots(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait
     ))
 }
 
-/// Takes a snapshot, or returns the one of this name. With `replaces`, its `point`, it takes a new one.
+/// Takes a snapshot, or returns the one of this name. If `replaces` is its `point`, it is replaced.
 async fn create_snapshot(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -135,7 +135,7 @@ async fn delete_snapshot(
     order(&core, &headers, &wait, MasterCall::DeleteSnapshot(name)).await
 }
 
-/// Creates a volume from a snapshot, a volume or `VOLUME@POINT`, and waits until it is ready.
+/// Creates a volume from a snapshot, a volume or `VOLUME@POINT`, and waits until it is ready. `partitions` is ignored.
 async fn clone_volume(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,

@@ -81,11 +81,11 @@ type HttpAnswer = Result<Json<Value>, Failure>;
 
 #[derive(Deserialize)]
 struct Wait {
-    /// Milliseconds the caller will wait.
+    /// Milliseconds to wait; default 15000, at most 120000.
     #[serde(default)]
     deadline_ms: u32,
-    /// DELETE of a volume: also with open sessions; of a session: also a living one; of a store: also when objects of
-    /// ended sessions may be in it. Recovery of a partition: although files may be lost.
+    /// DELETE of a volume: also with open sessions; of a session: also a living one; of a store: also if objects
+    /// remain, or its backups may become unreadable. Recovery of a partition: although files may be lost.
     #[serde(default)]
     force: bool,
     /// DELETE of a volume: also its backups.
@@ -105,7 +105,7 @@ struct Wait {
     /// longest log.
     #[serde(default)]
     on: String,
-    /// Replicas that each partition of a volume should have.
+    /// Replicas that each partition should have.
     #[serde(default)]
     replicas: u32,
 }
@@ -280,7 +280,7 @@ async fn probe_store(
     one_store(&core, &headers, &wait, MasterCall::ProbeStore(name)).await
 }
 
-/// Unregisters a store that no volume uses.
+/// Unregisters a store that no volume or snapshot uses.
 async fn remove_store(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -301,7 +301,7 @@ async fn set_default_store(
     one_store(&core, &headers, &wait, MasterCall::SetDefaultStore(name)).await
 }
 
-/// All volumes.
+/// All ready volumes.
 async fn volumes(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
     match call(&core, &headers, &wait, MasterCall::ListVolumes).await? {
         MasterReply::Volumes(volumes) => Ok(Json(volumes.iter().map(json::volume).collect())),
@@ -349,7 +349,7 @@ async fn expand_volume(
     one_volume(&core, &headers, &wait, MasterCall::ExpandVolume(name, size.capacity, size.inodes)).await
 }
 
-/// Deletes a volume. Its backups stay for their retention, unless `purge` is set.
+/// Deletes a volume. If its backups are on, they stay for their retention, unless `purge` is set.
 async fn delete_volume(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -379,7 +379,7 @@ async fn volume_map(
     }
 }
 
-/// The same with the state of each replica, and the moves that are under way.
+/// The state of its replicas, and their moves.
 async fn partitions(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -517,7 +517,7 @@ async fn drain_node(
     order(&core, &headers, &wait, MasterCall::DrainNode(node, true)).await
 }
 
-/// Ends that: the metanode gets replicas again.
+/// Cancels a drain or a pending removal.
 async fn undrain_node(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,

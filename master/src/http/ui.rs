@@ -102,7 +102,7 @@ async fn data(State(core): State<Arc<Core>>, headers: HeaderMap) -> HttpAnswer {
     }
 }
 
-/// Its restore points and snapshots, which it fetches less often.
+/// Its restore points and snapshots.
 async fn points(State(core): State<Arc<Core>>, headers: HeaderMap) -> HttpAnswer {
     match core.call(visitor(&core, &headers), MasterCall::ListBackups, 0).await? {
         MasterReply::Backups(volumes) => Ok(Json(json::points(&volumes, core.now_ns()))),

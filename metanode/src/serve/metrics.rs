@@ -32,7 +32,7 @@ const NODE: &[MetricRow<NodeFigures>] = &[
         n.log.appends
     }),
     (Metric::counter("fusefs_log_bytes_total", &[], "Bytes written to the log"), |n| n.log.bytes),
-    (Metric::counter("fusefs_log_fsyncs_total", &[], "Times that the log was synced to the disk"), |n| n.log.fsyncs),
+    (Metric::counter("fusefs_log_fsyncs_total", &[], "Syncs of the log to disk"), |n| n.log.fsyncs),
     (Metric::gauge("fusefs_log_segments", &[], "Files of the log"), |n| n.log.segments),
     (
         Metric::counter(
@@ -105,7 +105,7 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
         u64::from(r.status.stopped.is_some())
     }),
     (Metric::gauge("fusefs_replica_term", OF, "Raft term"), |r| r.status.term),
-    (Metric::gauge("fusefs_replica_applied", OF, "Number of the last log entry that is applied"), |r| r.status.applied),
+    (Metric::gauge("fusefs_replica_applied", OF, "Index of the last applied log entry"), |r| r.status.applied),
     (Metric::gauge("fusefs_replica_unapplied", OF, "Log entries here that are not applied yet"), |r| {
         r.status.last_log.saturating_sub(r.status.applied)
     }),
@@ -150,7 +150,7 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
         ),
         |r| count(&r.replica.counters.objects_kept),
     ),
-    (Metric::counter("fusefs_packs_total", OF, "Objects into which bytes of many files were put"), |r| {
+    (Metric::counter("fusefs_packs_total", OF, "Objects into which it packed file data"), |r| {
         count(&r.replica.counters.packs)
     }),
     (Metric::counter("fusefs_staging_refusals_total", OF, "Commits with data whose clients had to upload it"), |r| {
