@@ -33,6 +33,20 @@ fn a_name_can_be_made_in_a_directory_that_was_made_again() -> Result<()> {
 
 /// Checks: SEMANTICS removed-directories.
 #[test]
+fn one_thread_reaches_many_directories_that_were_made_again() -> Result<()> {
+    let (_stack, a, b) = two_mounts()?;
+    for dir in (0..200).map(|n| n.to_string()) {
+        fs::create_dir(a.join(&dir))?;
+        ensure!(b.join(&dir).is_dir());
+        fs::remove_dir(a.join(&dir))?;
+        fs::create_dir(a.join(&dir))?;
+        fs::write(b.join(&dir).join("new"), "").context(dir)?;
+    }
+    Ok(())
+}
+
+/// Checks: SEMANTICS removed-directories.
+#[test]
 fn a_directory_that_was_made_again_never_lists_as_empty() -> Result<()> {
     let (_stack, a, b) = two_mounts()?;
     let count = |dir: &str| fs::read_dir(b.join(dir))?.try_fold(0, |n, entry| entry.map(|_| n + 1));

@@ -21,7 +21,7 @@
 //!    two names of one inode succeeds without a request (`vfs_rename`).
 //! 7. A directory has one dentry. Moving it to another parent needs the mount's rename lock, so a lookup within a
 //!    rename fails with ESTALE instead (`__d_unalias`).
-//! 8. All threads of other PID namespaces appear as thread 0 (`fuse_get_req`).
+//! 8. All threads that the mount's PID namespace cannot see appear as thread 0 (`fuse_get_req`).
 //!
 //! Pages and sizes (`fs/fuse/inode.c`, `fs/fuse/file.c`):
 //!

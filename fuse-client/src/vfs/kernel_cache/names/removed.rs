@@ -8,7 +8,8 @@ use super::{DirName, InvalidationProgress, KernelNames, WALK_TIMEOUT};
 use crate::vfs::ns;
 use fusefs_types::{Ino, hooks::planted};
 
-/// Directories for which one thread is refused within a validity.
+/// How many of a thread's latest refusals are remembered. Only the call under way depends on its record, but thread 0
+/// stands for many callers.
 const REFUSALS_MAX: usize = 64;
 
 impl KernelNames {
@@ -40,8 +41,11 @@ impl KernelNames {
         let Some(record) = self.threads.get_or_add(thread, now) else { return false };
         let refused = &mut record.refused_directories;
         refused.retain(|(_, until)| now < *until);
-        let is_first = refused.len() < REFUSALS_MAX && refused.iter().all(|(known, _)| *known != dir);
+        let is_first = refused.iter().all(|(known, _)| *known != dir);
         if is_first {
+            if refused.len() == REFUSALS_MAX {
+                refused.remove(0);
+            }
             refused.push((dir, until));
         }
         is_first
