@@ -247,6 +247,16 @@ fn dev_mounts_without_a_journal_where_it_cannot_make_one() -> Result<()> {
 }
 
 #[test]
+fn dev_warns_that_an_existing_volume_does_not_move_to_a_bucket() -> Result<()> {
+    as_user(|d| {
+        stop(d.dev(&["m"])?)?;
+        let mut dev = d.dev(&["m", "--s3", "http://127.0.0.1:9/bucket"])?;
+        dev.wait_for("--s3 has no effect")?;
+        stop(dev).map(drop)
+    })
+}
+
+#[test]
 fn dev_prints_one_json_object_and_takes_options_that_need_a_journal() -> Result<()> {
     as_user(|d| {
         let mut dev = d.launch(&[], &["m", "--json", "--close", "journal", "--umask", "027"])?;

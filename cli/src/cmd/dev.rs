@@ -24,7 +24,7 @@ use crate::{
     cluster::{ClusterClient, credential},
     contexts::{Contexts, DEV, DevContext, SavedCluster},
     done::Done,
-    show::json,
+    show::{json, place},
 };
 use anyhow::{Context, Result, bail, ensure};
 use fusefs_fuse_client::root;
@@ -235,6 +235,11 @@ async fn volume(a: &DevArgs, dir: &ClusterDir, cluster: &ClusterClient, is_resta
         // An automatic restart must not undo what `store add` has set since.
         if !is_restart {
             let own = super::store::list(cluster).await?.into_iter().find(|store| store.id == v.store);
+            if let (Some(url), Some(own)) = (&a.s3, &own)
+                && !parse_new_url(url).is_ok_and(|asked| place(&asked) == place(own))
+            {
+                eprintln!("warning: --s3 has no effect, because the volume {} is already in {}", v.name, place(own));
+            }
             let coding = coding::settle(a, dir, cluster, own).await?;
             if a.sse.is_given() {
                 super::store::add(cluster, store(a, dir)?.with_coding(&coding), None).await?;
