@@ -88,7 +88,7 @@ pub fn from_mount_helper(args: &[OsString]) -> Result<Vec<OsString>> {
     Ok(translated.into_iter().map(OsString::from).collect())
 }
 
-/// Translates `mount.fusefs SOURCE DIR [-sfnv] [-o OPTIONS]` into arguments of `fusefs`. Several masters are
+/// Translates `mount.fusefs SOURCE DIR [-sfnvr] [-o OPTIONS]` into arguments of `fusefs`. Several masters are
 /// joined by `+`, because commas separate options: `master=a:7000+b:7000`.
 fn translate(args: &[String]) -> Result<Vec<String>> {
     let (mut places, mut options) = (Vec::new(), Vec::new());
@@ -96,6 +96,8 @@ fn translate(args: &[String]) -> Result<Vec<String>> {
     while let Some(a) = it.next() {
         match a.as_str() {
             "-o" => options.extend(it.next().into_iter().flat_map(|o| o.split(',').map(String::from))),
+            s if s.starts_with("-o") => options.extend(s.trim_start_matches("-o").split(',').map(String::from)),
+            "-r" | "--read-only" => options.push("ro".into()),
             s if s.starts_with('-') => {}
             s => places.push(s.to_owned()),
         }
@@ -164,6 +166,13 @@ mod tests {
     fn run(line: &str) -> Result<String, String> {
         let args: Vec<_> = line.split(' ').map(String::from).collect();
         translate(&args).map(|v| v.join(" ")).map_err(|e| e.to_string())
+    }
+
+    #[test]
+    fn a_direct_call_can_ask_for_read_only_as_with_mount() {
+        for flag in ["-r", "--read-only", "-oro", "-odefaults,ro"] {
+            assert_eq!(run(&format!("home /mnt {flag}")), run("home /mnt -o ro"), "{flag}");
+        }
     }
 
     #[test]
