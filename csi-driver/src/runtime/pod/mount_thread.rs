@@ -356,10 +356,10 @@ impl MountThread {
     /// Returns why it never may.
     fn park(&self, host: &Channel) -> io::Result<Option<String>> {
         let Some(state) = self.state_dir() else { return Ok(None) };
-        let aside = places::parked_in(&state).len();
-        if aside >= PARKED_MAX {
-            let text = "journals of this volume were parked on this node already; replay or discard them, see";
-            return Ok(Some(format!("{aside} {text}: fusefs journal list {}", state.display())));
+        let parked = places::parked_in(&state);
+        if let Some(first) = parked.first().filter(|_| parked.len() >= PARKED_MAX) {
+            let text = "journals of this volume were parked on this node already; replay or discard each, such as";
+            return Ok(Some(format!("{} {text}: fusefs journal list {}", parked.len(), first.display())));
         }
         if self.has_session() {
             self.say("the masters have not ended the session of its journal yet".into());

@@ -204,6 +204,7 @@ async fn a_pod_gets_no_endless_number_of_journals() {
     let mount = runtime.start_thread(&spec("v"), held, false).await.unwrap();
     let fault = runtime.served(&spec("v"), &mount).await.unwrap_err();
     assert!(fault.message.contains("were parked on this node already"), "{}", fault.message);
+    assert!(fault.message.contains(&format!("journal list {}/parked-", state.display())), "{}", fault.message);
     let _ = ours.end(); // the plugin has ended it
     host.join().unwrap().unwrap();
 }
