@@ -338,11 +338,13 @@ impl Metanode {
         })
     }
 
-    /// How long the oldest orphan has waited, by this node's clock.
+    /// How long the oldest orphan has waited, by this node's clock. Only the leader keeps track of that.
     pub(crate) fn orphan_age(&self, replica: &Replica) -> Duration {
         match replica.oldest_orphan.load(Ordering::Relaxed) {
-            0 => Duration::ZERO,
-            since => Duration::from_nanos(self.clock.wall_ns().saturating_sub(since)),
+            since if since > 0 && replica.group.status().is_leader => {
+                Duration::from_nanos(self.clock.wall_ns().saturating_sub(since))
+            }
+            _ => Duration::ZERO,
         }
     }
 

@@ -132,7 +132,7 @@ impl Metanode {
                 inos_left,
                 // A new replica without room for its group's state never comes: the masters choose another metanode.
                 failed: short(status.stopped.or_else(|| replica.group.refused_copy()).unwrap_or_default()),
-                orphan_ms: if status.is_leader { self.orphan_age(&replica).as_millis() as u64 } else { 0 },
+                orphan_ms: self.orphan_age(&replica).as_millis() as u64,
                 bytes: replica.group.state_bytes(),
                 received,
                 expected,

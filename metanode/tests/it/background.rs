@@ -86,6 +86,23 @@ async fn an_open_unlinked_file_lives_until_its_last_close() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_former_leader_reports_no_orphan_age() {
+    let (world, partition) = (World::new(3, 1).await, PartitionId(1));
+    let client = Client::new(&world, 1);
+    let ino = client.create(Ino::ROOT, "f", NewNode::File).await.unwrap().ino;
+    client.read(Read::Open { ino, write: false, name: None, beyond: None }).await.unwrap();
+    client.write(unlink("f")).await.unwrap();
+    let leader = world.leader(partition).await;
+    let has_age = || {
+        let metrics = world.node(leader).metrics();
+        metrics.lines().any(|line| line.starts_with("fusefs_oldest_orphan_seconds") && !line.ends_with(" 0"))
+    };
+    eventually("the open file has an age", || async { has_age() }).await;
+    world.order(leader, NodeCall::HandOver(partition, ReplicaId(0))).await.unwrap();
+    assert!(!has_age());
+}
+
+#[tokio::test(start_paused = true)]
 async fn files_that_were_closed_are_freed_without_asking() {
     let world = World::new(1, 1).await;
     let (client, other) = (Client::new(&world, 1), Client::new(&world, 2));
