@@ -275,23 +275,17 @@ fn body_fields(fields: &[Field]) -> String {
 /// Calls to the masters that HTTP does not offer, and why.
 const WITHOUT_ROUTE: &[(&[&str], &str)] = &[
     (&["Restore"], "`fusefs backup restore` takes several calls, and shows its plan before it takes a bucket over."),
-    (&["Access", "Pin", "Report", "StoreAccess", "AttachSession"], "Steps of `fusefs backup` and `fusefs fsck`."),
+    (&["Access", "Pin", "Report"], "Steps of `fusefs backup` and `fusefs fsck`."),
+    (&["StoreAccess", "AttachSession"], "Made by metanodes and clients."),
     (&["Sources", "SourceAccess"], "Steps of `fusefs source` and `fusefs import`, and of reading imported files."),
     (&["OpenSession", "RenewSession", "CloseSession", "Vouch", "MayReturn"], "Made by mounts."),
     (
-        &[
-            "AddMounter",
-            "PublishVolume",
-            "UnpublishVolume",
-            "ListPublications",
-            "MountToken",
-            "ProveNode",
-            "RevokeSession",
-        ],
+        &["AddMounter", "PublishVolume", "UnpublishVolume", "ListPublications", "MountToken", "ProveNode"],
         "Made by the CSI driver.",
     ),
-    (&["Register", "Heartbeat", "SessionsOf", "PermitDeletion", "ReportBlockers"], "Made by metanodes."),
+    (&["Register", "Heartbeat", "PermitDeletion", "ReportBlockers"], "Made by metanodes."),
     (&["OwnFaults", "JoinMasters", "CheckStore"], "Made by the leading master."),
+    (&["RevokeSession", "SessionsOf"], "Unused by this version."),
 ];
 
 #[test]

@@ -164,7 +164,7 @@ fn servers_of(typed: &[String], info: Option<&ClusterInfo>) -> Vec<KnownServer> 
     all
 }
 
-/// Servers do not say their version, but metanodes say which features they know.
+/// Compares the features that the metanodes know with those of this program.
 fn versions(nodes: &[NodeStatus]) -> Finding {
     let own = format!("this program is {}, feature level {FEATURE_LEVEL}", env!("CARGO_PKG_VERSION"));
     let others = nodes.iter().map(|n| &n.record).filter(|n| n.feature_level != FEATURE_LEVEL);
