@@ -181,7 +181,8 @@ fn default_second_sweep_ms() -> u64 {
 fn default_background_ms() -> u64 {
     500
 }
-fn default_node_silent_ms() -> u64 { // three heartbeats of a metanode
+// Three heartbeats of a metanode.
+fn default_node_silent_ms() -> u64 {
     3000
 }
 fn default_replace_after_ms() -> u64 {
