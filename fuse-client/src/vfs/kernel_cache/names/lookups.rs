@@ -136,8 +136,14 @@ impl KernelNames {
         match record.prerequisite.take_if(now, |(_, dir)| Some(*dir) != locked)?.0 {
             Prerequisite::Expiry(expiry) => Some(expiry),
             Prerequisite::Detach(old) => {
-                let is_needed = self.directories.at(old.0, &old.1).is_none() && !planted("keeps-moved-directories");
-                if is_needed { self.invalidate(old, true, None) } else { None }
+                let dir = old.0;
+                if self.directories.at(dir, &old.1).is_some() || planted("keeps-moved-directories") {
+                    return None;
+                }
+                let detach = self.invalidate(old, true, None)?;
+                // This may be a second lookup of the first try (rule 4), whose rename blocks the detach until it fails.
+                self.retry_after(thread, detach.clone(), dir, now);
+                Some(detach)
             }
         }
     }
@@ -153,5 +159,26 @@ impl KernelNames {
         if let Some(record) = self.threads.get_or_add(thread, now) {
             record.prerequisite.set((prerequisite, dir), now.saturating_add(ns(RETRY_TIMEOUT)));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn the_retry_of_a_rename_waits_for_a_detach_that_its_first_try_has_blocked() {
+        let (thread, old_parent, new_parent, moved) = (1, Ino(2), Ino(3), Ino(4));
+        let (mut names, name) = (KernelNames::new(Duration::from_secs(1), 1000), Name::new("job").unwrap());
+        names.connect(true);
+        names.directories.note(moved, old_parent, &name, 0);
+        assert!(names.directory_moved_from(thread, moved, new_parent, 0).is_some());
+        names.directories.note(moved, new_parent, &name, 0);
+        let second_lookup = names.take_prerequisite(thread, moved, (new_parent, &name), 0).unwrap();
+        let retry = names.take_prerequisite(thread, new_parent, (Ino::ROOT, &name), 0).expect("the retry goes ahead");
+        second_lookup.ended.cancel();
+        assert!(retry.ended.is_cancelled());
+        assert!(names.take_prerequisite(thread, old_parent, (Ino::ROOT, &name), 0).is_none());
     }
 }
