@@ -191,6 +191,8 @@ assert len(files) > 400, len(files)
 fn dbench_finds_no_error() -> Result<()> {
     on_volume(|stack, seconds, _| {
         let said = script(stack.at(0), &format!("dbench --xattr --directory . --timelimit {seconds} 4 2>&1"))?;
+        // dbench takes the semaphore ID 0, the first after a boot, for an error, and then uses the semaphore.
+        let said = said.replace("failed to create barrier semaphore", "");
         // It goes on after some calls that have ended otherwise than in its recording.
         let is_sound = !["ERROR", "failed", "expected"].iter().any(|word| said.contains(word));
         ensure!(is_sound, "{said}");
