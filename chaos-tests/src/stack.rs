@@ -6,7 +6,7 @@ use crate::{
     wires::{End, grouped},
 };
 use anyhow::{Context, Result, bail, ensure};
-use fusefs_local_cluster::{Child, ClusterDir, ProcessCluster, Shape};
+use fusefs_local_cluster::{Child, ClusterDir, ProcessCluster, Shape, send_signal};
 use fusefs_mount_host::{
     control::{Processes, processes},
     dirs,
@@ -341,7 +341,7 @@ impl MountedClient {
     /// machine or container does.
     pub fn signal(processes: &Processes, signal: Signal) -> Result<()> {
         for pid in [processes.supervisor, processes.keeper, processes.client] {
-            kill(Pid::from_raw(pid.context("a process of the mount is missing")? as i32), signal)?;
+            send_signal(Pid::from_raw(pid.context("a process of the mount is missing")? as i32), signal)?;
         }
         Ok(())
     }

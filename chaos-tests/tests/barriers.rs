@@ -13,13 +13,13 @@ use fusefs_chaos_tests::{
     stack::{MountedClient, Stack, eventually, is_mounted, program, scratch},
     users::{UserMachine, text},
 };
-use fusefs_local_cluster::Shape;
+use fusefs_local_cluster::{Shape, send_signal};
 use fusefs_mount_host::{control::Processes, sys};
 use fusefs_proto::csi::volume_capability::access_mode::Mode;
 use nix::{
     errno::Errno,
     mount::{MntFlags, MsFlags, mount, umount2},
-    sys::signal::{Signal, kill},
+    sys::signal::Signal,
     unistd::Pid,
 };
 use serde_json::Value;
@@ -233,7 +233,7 @@ impl Hosted {
 }
 
 fn signal(pid: u32, signal: Signal) -> Result<()> {
-    Ok(kill(Pid::from_raw(pid as i32), signal)?)
+    send_signal(Pid::from_raw(pid as i32), signal)
 }
 
 #[test]

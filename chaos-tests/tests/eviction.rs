@@ -14,7 +14,7 @@ use fusefs_chaos_tests::{
     replay::{nemesis::pause, now_ns, proxy::TcpGate},
     stack::{MountedClient, Stack, eventually},
 };
-use fusefs_local_cluster::Shape;
+use fusefs_local_cluster::{Shape, send_signal};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -134,7 +134,7 @@ fn a_stopped_client_keeps_its_lock_while_its_supervisor_lives() -> Result<()> {
     holder.does(TAKE_LOCK)?;
     standby.does("lock = open('lock', O_RDWR)")?;
     let client = Pid::from_raw(stack.clients[0].client()? as i32);
-    kill(client, Signal::SIGSTOP)?;
+    send_signal(client, Signal::SIGSTOP)?;
     let mut is_refused = || anyhow::Ok(standby.tries("flock(lock, LOCK_EX | LOCK_NB)")? == "EAGAIN");
     eventually(SOON, || Ok(is_refused()? && stack.status()?.contains("volume set home --evict-after")))?;
     run(&stack, "volume set home --evict-after 30s")?;

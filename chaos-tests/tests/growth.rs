@@ -6,13 +6,9 @@ use fusefs_chaos_tests::{
     replay::nemesis::pause,
     stack::{Stack, eventually},
 };
-use fusefs_local_cluster::{Child, ClusterDir, Shape, free_ports};
+use fusefs_local_cluster::{Child, ClusterDir, Shape, free_ports, send_signal};
 use fusefs_types::limits::RANGE_INOS;
-use nix::{
-    errno::Errno,
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::{errno::Errno, sys::signal::Signal, unistd::Pid};
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -331,7 +327,7 @@ impl FarGrowth {
 
     /// Stops processes for so long, while the mounts write.
     fn pause(&mut self, pids: &[u32], length: Duration) -> Result<()> {
-        let send = |signal| pids.iter().try_for_each(|pid| kill(Pid::from_raw(*pid as i32), signal));
+        let send = |signal| pids.iter().try_for_each(|pid| send_signal(Pid::from_raw(*pid as i32), signal));
         send(Signal::SIGSTOP)?;
         std::thread::scope(|threads| {
             let resumes = threads.spawn(|| {

@@ -7,11 +7,8 @@ use fusefs_chaos_tests::{
     replay::nemesis::pause,
     stack::{MountedClient, Stack, eventually},
 };
-use fusefs_local_cluster::Shape;
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use fusefs_local_cluster::{Shape, send_signal};
+use nix::{sys::signal::Signal, unistd::Pid};
 use std::{
     fs::{self, File},
     io::Write,
@@ -30,7 +27,7 @@ fn stack() -> Result<Stack> {
 }
 
 fn signal_store(stack: &Stack, signal: Signal) -> Result<()> {
-    Ok(kill(Pid::from_raw(stack.s3.child.id().try_into()?), signal)?)
+    send_signal(Pid::from_raw(stack.s3.child.id().try_into()?), signal)
 }
 
 /// Whether a process or thread is in the system call with this number.

@@ -20,7 +20,7 @@ use fusefs_chaos_tests::{
     stack::{MountedClient, Stack, eventually, is_mounted},
 };
 use fusefs_fuse_client::client::STEPS;
-use fusefs_local_cluster::{Shape, SystemRng};
+use fusefs_local_cluster::{Shape, SystemRng, send_signal};
 use fusefs_meta_client::{GrpcTransport, MasterClient, MetaSettings};
 use fusefs_mount_host::{
     control::Processes,
@@ -213,7 +213,7 @@ fn upgrade_and_umount_wait_for_a_supervisor_that_is_being_restarted() -> Result<
         let before = wait_complete(&stack.clients[0])?;
         let keeper = Pid::from_raw(before.keeper.context("keeper")? as i32);
         let runtime = dirs::find(stack.at(0)).pop().context("no runtime directory")?;
-        kill(keeper, Signal::SIGSTOP)?;
+        send_signal(keeper, Signal::SIGSTOP)?;
         eventually(SOON, || Ok(fs::read_to_string(format!("/proc/{keeper}/status"))?.contains("State:\tT")))?;
         sigkill(before.supervisor)?;
         eventually(SOON, || Ok(Channel::connect(&dirs::supervisor_socket(&runtime)).is_err()))?;
@@ -240,7 +240,7 @@ fn a_stopped_keeper_does_not_stop_a_new_client() -> Result<()> {
     let client = &stack.clients[0];
     let mut app = Application::start(stack.at(0))?;
     let keeper = Pid::from_raw(wait_complete(client)?.keeper.context("keeper")? as i32);
-    kill(keeper, Signal::SIGSTOP)?;
+    send_signal(keeper, Signal::SIGSTOP)?;
     let runtime = dirs::find(&client.mountpoint).pop().context("no runtime directory")?;
     for round in 0..3 {
         let record = Channel::connect(&dirs::supervisor_socket(&runtime))?.get("client")?.context("no client")?;
@@ -310,7 +310,7 @@ fn a_client_that_is_killed_after_the_unmount_is_replaced_by_one_that_ends_the_mo
         let mut stack = stack("late", &["--recovery", recovery], &[])?;
         fs::write(stack.at(0).join("f"), "bytes")?;
         let client = wait_complete(&stack.clients[0])?.client;
-        kill(Pid::from_raw(client.context("no client")? as i32), Signal::SIGSTOP)?;
+        send_signal(Pid::from_raw(client.context("no client")? as i32), Signal::SIGSTOP)?;
         fusefs_mount_host::point::Unmounter::new(stack.at(0)).detach()?;
         sigkill(client)?;
         let (child, mut ended) = (&mut stack.clients[0].child, None);
@@ -462,7 +462,7 @@ fn a_stopped_client_is_replaced_unless_the_watchdog_is_off() -> Result<()> {
         let mut app = Application::start(stack.at(i))?;
         let before = wait_complete(client)?.client.context("client")?;
         let pid = Pid::from_raw(before as i32);
-        kill(pid, Signal::SIGSTOP)?;
+        send_signal(pid, Signal::SIGSTOP)?;
         if !watched {
             // Twice the time after which the watchdog would have replaced it.
             pause(Duration::from_secs(2 * u64::from(WATCHDOG_MISSES)));

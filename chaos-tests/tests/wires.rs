@@ -24,7 +24,7 @@ use fusefs_chaos_tests::{
         Network, Wire, Wires,
     },
 };
-use fusefs_local_cluster::{Shape, system::PLANTED_CLOCKS};
+use fusefs_local_cluster::{Shape, send_signal, system::PLANTED_CLOCKS};
 use fusefs_raft_host::PLANTED_DISKS;
 use nix::{
     sys::signal::{Signal, kill},
@@ -346,7 +346,7 @@ impl Faults<'_> {
 
     /// Stops these processes with SIGSTOP while `during` runs: they accept connections and do not answer.
     fn stopped(pids: &[u32], during: impl FnOnce() -> Result<f64>) -> Result<Seen> {
-        let signal = |signal| pids.iter().try_for_each(|pid| kill(Pid::from_raw(*pid as i32), signal));
+        let signal = |signal| pids.iter().try_for_each(|pid| send_signal(Pid::from_raw(*pid as i32), signal));
         signal(Signal::SIGSTOP)?;
         let lasted = during();
         signal(Signal::SIGCONT)?;

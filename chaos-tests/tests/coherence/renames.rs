@@ -10,10 +10,10 @@ use fusefs_chaos_tests::{
     stack::{Stack, eventually},
     wires::Network,
 };
-use fusefs_local_cluster::Shape;
+use fusefs_local_cluster::{Shape, send_signal};
 use nix::{
     errno::Errno,
-    sys::signal::{Signal, kill},
+    sys::signal::Signal,
     unistd::{Pid, truncate},
 };
 use std::{
@@ -42,7 +42,7 @@ fn mount(stack: &mut Stack) -> Result<PathBuf> {
 }
 
 fn signal(pid: Option<u32>, signal: Signal) -> Result<()> {
-    Ok(kill(Pid::from_raw(pid.context("no such process")? as i32), signal)?)
+    send_signal(Pid::from_raw(pid.context("no such process")? as i32), signal)
 }
 
 /// B reads a file, A renames it, `between` gets the new name on B, and B writes to the old name.

@@ -10,11 +10,9 @@ use fusefs_chaos_tests::{
     },
     stack::eventually,
 };
+use fusefs_local_cluster::send_signal;
 use fusefs_proto::csi::volume_capability::access_mode::Mode;
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::{sys::signal::Signal, unistd::Pid};
 use std::{
     process::{Command, Stdio},
     time::Duration,
@@ -23,7 +21,7 @@ use std::{
 const SOON: Duration = Duration::from_secs(120);
 
 fn signal(pids: &[u32], signal: Signal) -> Result<()> {
-    Ok(pids.iter().try_for_each(|pid| kill(Pid::from_raw(*pid as i32), signal))?)
+    pids.iter().try_for_each(|pid| send_signal(Pid::from_raw(*pid as i32), signal))
 }
 
 /// Runs a program in a pod under the lock.

@@ -10,14 +10,12 @@ use fusefs_chaos_tests::{
     },
     replay::{nemesis::pause, now_ns},
 };
+use fusefs_local_cluster::send_signal;
 use fusefs_proto::csi::{
     ControllerPublishVolumeRequest, controller_client::ControllerClient, node_client::NodeClient,
     volume_capability::access_mode::Mode,
 };
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::{sys::signal::Signal, unistd::Pid};
 use std::{collections::BTreeSet, time::Duration};
 use tonic::Code;
 
@@ -114,7 +112,7 @@ fn holders(rig: &Rig, staged: &Staged) -> Result<BTreeSet<u32>> {
 }
 
 fn signal(pids: &BTreeSet<u32>, signal: Signal) -> Result<()> {
-    pids.iter().try_for_each(|p| kill(Pid::from_raw(*p as i32), signal)).context("signal")
+    pids.iter().try_for_each(|p| send_signal(Pid::from_raw(*p as i32), signal)).context("signal")
 }
 
 /// The processes of the old node's mount are stopped. The node loses the volume by force, and they go on after the new

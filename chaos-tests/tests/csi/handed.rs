@@ -17,6 +17,7 @@ use fusefs_chaos_tests::{
     stack::eventually,
 };
 use fusefs_csi_driver::node::paths::hashed;
+use fusefs_local_cluster::send_signal;
 use fusefs_mount_host::{
     items::{ClientRecord, names},
     sys,
@@ -247,7 +248,7 @@ fn dies_early(rig: &Rig, volume: &str, with_plugin: bool) -> Result<bool> {
     let item = |name: &str| -> Result<Option<Vec<u8>>> { Ok(handed.host(volume)?.get(name)?.map(|i| i.bytes)) };
     soon(|| item(names::CLIENT).is_ok_and(|c| c.is_some())).context("no client came")?;
     let plugin = Pid::from_raw(node.plugin.pid().context("the plugin does not run")? as i32);
-    kill(plugin, Signal::SIGSTOP)?;
+    send_signal(plugin, Signal::SIGSTOP)?;
     let killed = (|| {
         soon(|| item(names::INIT).is_ok_and(|c| c.is_some())).context("INIT was not answered")?;
         let known = handed.keeper_knows(volume)?;

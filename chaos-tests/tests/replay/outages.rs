@@ -16,7 +16,7 @@ use fusefs_chaos_tests::{
     },
     stack::eventually,
 };
-use fusefs_local_cluster::Shape;
+use fusefs_local_cluster::{Shape, send_signal};
 use nix::{
     fcntl::{Flock, FlockArg},
     sys::signal::{Signal, kill},
@@ -166,7 +166,7 @@ pub fn a_client_that_was_stopped_past_its_lease_goes_on() -> Result<()> {
     nemesis::pause(Duration::from_secs(1));
     for _ in 0..2 {
         let pid = nemesis::wait_serving(&world.mount, None)?;
-        kill(Pid::from_raw(pid as i32), Signal::SIGSTOP)?;
+        send_signal(Pid::from_raw(pid as i32), Signal::SIGSTOP)?;
         nemesis::pause(Duration::from_millis(5000));
         ensure!(world.mount.pid(Role::Client) == Some(pid), "the stopped client was replaced");
         kill(Pid::from_raw(pid as i32), Signal::SIGCONT)?;

@@ -3,6 +3,7 @@
 use super::{SOON, ends_cleanly, sigkill, stack, wait_complete};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::stack::eventually;
+use fusefs_local_cluster::send_signal;
 use nix::{
     fcntl::{PosixFadviseAdvice, posix_fadvise},
     mount::{MntFlags, umount2},
@@ -63,7 +64,7 @@ fn a_client_that_is_killed_while_the_kernel_drops_pages_has_a_successor() -> Res
     posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
     let before = wait_complete(&stack.clients[0])?.client;
     let store = Pid::from_raw(i32::try_from(stack.s3.child.id())?);
-    kill(store, Signal::SIGSTOP)?;
+    send_signal(store, Signal::SIGSTOP)?;
     let thread = OnceLock::new();
     std::thread::scope(|s| -> Result<()> {
         let reader = s.spawn(|| -> Result<u8> {

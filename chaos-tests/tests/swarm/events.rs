@@ -17,18 +17,16 @@ use fusefs_chaos_tests::{
     stack::{MountedClient, eventually},
     wires::End,
 };
+use fusefs_local_cluster::send_signal;
 use fusefs_mount_host::dirs::places::parked_in;
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::{sys::signal::Signal, unistd::Pid};
 use std::{fs, time::Duration};
 
 /// Kills of a client in one event.
 const CLIENT_KILLS: u64 = 3;
 
 fn signal(pid: Option<u32>, signal: Signal) -> Result<()> {
-    Ok(kill(Pid::from_raw(pid.context("the process does not run")? as i32), signal)?)
+    send_signal(Pid::from_raw(pid.context("the process does not run")? as i32), signal)
 }
 
 impl Event {

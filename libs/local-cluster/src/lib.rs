@@ -4,9 +4,11 @@
 pub mod dir;
 pub mod inproc;
 pub mod process;
+mod signal;
 pub mod system;
 
 pub use dir::{ClusterDir, Shape, free_ports};
 pub use inproc::{InprocCluster, Tuning};
 pub use process::{Child, ProcessCluster};
+pub use signal::send_signal;
 pub use system::{SystemClock, SystemRng};

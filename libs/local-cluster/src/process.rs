@@ -1,10 +1,10 @@
 //! Roles as child processes of the `fusefs` binary. A child ends when its standard input closes, so none outlives its
 //! parent, whatever kills the parent.
 
-use crate::dir::ClusterDir;
+use crate::{dir::ClusterDir, send_signal};
 use anyhow::{Context, Result, bail};
 use fusefs_wire::{HttpGet, http_get};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use std::{
     fs::File,
@@ -131,11 +131,10 @@ impl Child {
         let lines: Vec<_> = text.lines().collect();
         lines[lines.len().saturating_sub(15)..].join("\n")
     }
-    /// Sends a signal.
+    /// Sends a signal with [`send_signal`].
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let Some(pid) = self.pid() else { bail!("{} does not run", self.name) };
-        kill(Pid::from_raw(pid as i32), signal)?;
-        Ok(())
+        send_signal(Pid::from_raw(pid as i32), signal)
     }
     /// SIGKILL and reap. True when it was running, so that tests can count kills that happened.
     pub fn kill(&mut self) -> bool {

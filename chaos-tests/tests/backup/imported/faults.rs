@@ -2,6 +2,7 @@
 
 use super::*;
 use fusefs_chaos_tests::replay::{mounted::metric, nemesis::pause};
+use fusefs_local_cluster::send_signal;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -72,7 +73,7 @@ fn an_importer_may_die_or_pause_and_readers_outwait_an_outage() -> Result<()> {
     killed.kill()?;
     ensure!(killed.wait()?.code().is_none(), "it had ended");
     let mut paused = under_way(&stack, &lake, "import lake work", 16 + 5)?;
-    kill(Pid::from_raw(paused.id() as i32), Signal::SIGSTOP)?;
+    send_signal(Pid::from_raw(paused.id() as i32), Signal::SIGSTOP)?;
     let has_importers = || run(&stack, "session list").map(|all| all.contains("fusefs import"));
     let (was_open, expired) = (has_importers(), eventually(4 * SOON, || Ok(!has_importers()?)));
     kill(Pid::from_raw(paused.id() as i32), Signal::SIGCONT)?;
