@@ -82,6 +82,11 @@ fn exit_code(ended: Result<ExitCode>, helper: bool) -> ExitCode {
 
 /// Under the name `mount.fusefs` the arguments come from mount(8).
 fn execute(args: &[OsString], helper: bool) -> Result<ExitCode> {
+    if helper {
+        for flag in cmd::unknown_flags(args) {
+            eprintln!("warning: mount.fusefs ignores {flag}; it knows -r, -f, -s, -n, -v and -o OPTIONS");
+        }
+    }
     if helper && cmd::is_remount(args) {
         #[cfg(target_os = "linux")]
         return cmd::remount(&cmd::from_mount_helper(args)?, cmd::is_dry_run(args)).map(|()| ExitCode::SUCCESS);

@@ -62,15 +62,68 @@ pub fn is_mount_helper(args: &[OsString]) -> bool {
     name.is_some_and(|name| NAMES.iter().any(|known| name == *known))
 }
 
+/// The arguments of `mount.fusefs SOURCE DIR [-sfnvr] [-o OPTIONS]`. Short flags can be bundled, as with mount(8).
+#[derive(Default)]
+struct Call {
+    places: Vec<String>,
+    options: Vec<String>,
+    is_dry_run: bool,
+    unknown_flags: Vec<String>,
+}
+
+impl Call {
+    /// Parses a command line that starts with the program's name.
+    fn parse(args: &[OsString]) -> Call {
+        let mut call = Call::default();
+        let mut args = args.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned());
+        while let Some(arg) = args.next() {
+            let (flag, value) = arg.split_once('=').unwrap_or((&arg, ""));
+            match (flag, arg.strip_prefix('-')) {
+                (_, None) => call.places.push(arg.clone()),
+                ("--read-only", _) => call.take_letters("r"),
+                ("--options", _) => call.take_options(value, &mut args),
+                (_, Some(long)) if long.starts_with('-') => call.unknown_flags.push(arg.clone()),
+                (_, Some(bundle)) => {
+                    let (letters, options) = bundle.split_once('o').map_or((bundle, None), |(l, o)| (l, Some(o)));
+                    if !letters.chars().all(|letter| "sfnvr".contains(letter)) {
+                        call.unknown_flags.push(arg.clone());
+                        continue;
+                    }
+                    call.take_letters(letters);
+                    if let Some(options) = options {
+                        call.take_options(options, &mut args);
+                    }
+                }
+            }
+        }
+        call
+    }
+
+    fn take_letters(&mut self, letters: &str) {
+        self.is_dry_run |= letters.contains('f');
+        self.options.extend(letters.contains('r').then(|| "ro".to_owned()));
+    }
+
+    /// Takes the list that is attached to the flag, or else the next argument.
+    fn take_options(&mut self, attached: &str, args: &mut impl Iterator<Item = String>) {
+        let list = if attached.is_empty() { args.next().unwrap_or_default() } else { attached.to_owned() };
+        self.options.extend(list.split(',').map(String::from));
+    }
+}
+
 /// Whether mount(8) asks to change a mount that exists.
 pub fn is_remount(args: &[OsString]) -> bool {
-    args.windows(2).any(|pair| pair[0] == "-o" && pair[1].to_string_lossy().split(',').any(|o| o == REMOUNT))
+    Call::parse(args).options.iter().any(|option| option == REMOUNT)
+}
+
+/// The flags that have no effect. They are not errors, because earlier releases accepted them.
+pub fn unknown_flags(args: &[OsString]) -> Vec<String> {
+    Call::parse(args).unknown_flags
 }
 
 /// Whether mount(8) only asks if the mount would be understood (`mount -f`).
 pub fn is_dry_run(args: &[OsString]) -> bool {
-    let letters = |arg: &OsString| arg.to_str()?.strip_prefix('-').map(String::from);
-    args.iter().filter_map(letters).any(|flags| flags.contains('f') && flags.chars().all(|flag| "sfnv".contains(flag)))
+    Call::parse(args).is_dry_run
 }
 
 /// The arguments of `fusefs` that those of mount(8) mean.
@@ -79,8 +132,7 @@ pub fn is_dry_run(args: &[OsString]) -> bool {
 /// [`Misuse`].
 pub fn from_mount_helper(args: &[OsString]) -> Result<Vec<OsString>> {
     let needs_masters = !is_remount(args) && std::env::var_os("FUSEFS_MASTER").is_none();
-    let args: Vec<String> = args.iter().skip(1).map(|a| a.to_string_lossy().into_owned()).collect();
-    let translated = translate(&args).map_err(|e| Misuse::error(e.to_string()))?;
+    let translated = translate(Call::parse(args)).map_err(|e| Misuse::error(e.to_string()))?;
     // A context would not do: what fstab mounts must not change with `fusefs context use`.
     if needs_masters && !translated.iter().any(|a| a == "--master") {
         return Err(Misuse::error("mount.fusefs: the option master=HOST:PORT is missing"));
@@ -88,20 +140,9 @@ pub fn from_mount_helper(args: &[OsString]) -> Result<Vec<OsString>> {
     Ok(translated.into_iter().map(OsString::from).collect())
 }
 
-/// Translates `mount.fusefs SOURCE DIR [-sfnvr] [-o OPTIONS]` into arguments of `fusefs`. Several masters are
-/// joined by `+`, because commas separate options: `master=a:7000+b:7000`.
-fn translate(args: &[String]) -> Result<Vec<String>> {
-    let (mut places, mut options) = (Vec::new(), Vec::new());
-    let mut it = args.iter();
-    while let Some(a) = it.next() {
-        match a.as_str() {
-            "-o" => options.extend(it.next().into_iter().flat_map(|o| o.split(',').map(String::from))),
-            s if s.starts_with("-o") => options.extend(s.trim_start_matches("-o").split(',').map(String::from)),
-            "-r" | "--read-only" => options.push("ro".into()),
-            s if s.starts_with('-') => {}
-            s => places.push(s.to_owned()),
-        }
-    }
+/// Translates a call into arguments of `fusefs`. Several masters are joined by `+`, because commas separate options:
+/// `master=a:7000+b:7000`.
+fn translate(Call { places, mut options, .. }: Call) -> Result<Vec<String>> {
     let [source, dir] = &places[..] else {
         bail!("usage: mount.fusefs VOLUME DIRECTORY [-o master=HOST:PORT+HOST:PORT,token_file=FILE,...]")
     };
@@ -152,7 +193,7 @@ fn as_written<'a>(source: &'a str, here: &Path) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use super::{as_written, translate};
+    use super::*;
 
     #[test]
     fn a_subdirectory_that_became_a_path_is_found_unless_a_link_leads_there() {
@@ -163,16 +204,34 @@ mod tests {
         assert_eq!(as_written(&path("srv/users/jane"), here.path()), path("srv/users/jane"));
     }
 
+    fn args(line: &str) -> Vec<OsString> {
+        ["mount.fusefs"].into_iter().chain(line.split(' ')).map(OsString::from).collect()
+    }
+
     fn run(line: &str) -> Result<String, String> {
-        let args: Vec<_> = line.split(' ').map(String::from).collect();
-        translate(&args).map(|v| v.join(" ")).map_err(|e| e.to_string())
+        translate(Call::parse(&args(line))).map(|v| v.join(" ")).map_err(|e| e.to_string())
     }
 
     #[test]
     fn a_direct_call_can_ask_for_read_only_as_with_mount() {
-        for flag in ["-r", "--read-only", "-oro", "-odefaults,ro"] {
+        let bundled = ["-rv", "-nr", "-noro", "-no ro", "-oro", "-odefaults,ro"];
+        for flag in ["-r", "--read-only", "--options=ro", "--options ro"].into_iter().chain(bundled) {
             assert_eq!(run(&format!("home /mnt {flag}")), run("home /mnt -o ro"), "{flag}");
         }
+    }
+
+    #[test]
+    fn bundled_flags_ask_for_a_dry_run_or_a_remount() {
+        assert!(is_dry_run(&args("home /mnt -rf")));
+        assert!(!is_dry_run(&args("home /mnt -odefaults")));
+        assert!(is_remount(&args("home /mnt -oremount,ro")));
+    }
+
+    #[test]
+    fn an_unknown_flag_is_reported_and_changes_nothing() {
+        let line = "home /mnt -sn --readonly -quiet";
+        assert_eq!(unknown_flags(&args(line)), ["--readonly", "-quiet"]);
+        assert_eq!(run(line), run("home /mnt"));
     }
 
     #[test]

@@ -95,7 +95,7 @@ use crate::{
 use anyhow::Result;
 use std::process::ExitCode;
 
-pub use helper::{from_mount_helper, is_dry_run, is_mount_helper, is_remount};
+pub use helper::{from_mount_helper, is_dry_run, is_mount_helper, is_remount, unknown_flags};
 #[cfg(target_os = "linux")]
 pub use mount_processes::keeper_process;
 #[cfg(target_os = "linux")]
