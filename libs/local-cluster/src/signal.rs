@@ -14,6 +14,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a signal, and for SIGSTOP waits until it has taken effect. Linux wakes only one thread for the signal, and the
 /// others keep serving requests until that thread gets a CPU. Without `/proc`, this function does not wait.
+#[allow(clippy::disallowed_methods)] // a process that need not be a child has no event to wait for
 pub fn send_signal(pid: Pid, signal: Signal) -> Result<()> {
     kill(pid, signal)?;
     let deadline = Instant::now() + STOP_TIMEOUT;
