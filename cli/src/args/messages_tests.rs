@@ -10,8 +10,8 @@ use std::{
 
 /// Folders whose texts people read.
 const PRODUCT: &[&str] = &["libs", "master", "metanode", "fuse-client", "csi-driver", "cli"];
-/// Flags of other programs in messages: docker's, cargo's and git's.
-const FOREIGN: &[&str] = &["device", "cap-add", "features", "release", "error-unmatch", "git-path", "short"];
+/// Flags of other programs in messages: docker's, cargo's, git's and mount's.
+const FOREIGN: &[&str] = &["device", "cap-add", "features", "release", "error-unmatch", "git-path", "short", "options"];
 /// What stands before a command that people are to type.
 const BEFORE: &[&str] = &["`fusefs ", ": fusefs "];
 

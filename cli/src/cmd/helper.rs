@@ -229,8 +229,8 @@ mod tests {
 
     #[test]
     fn an_unknown_flag_is_reported_and_changes_nothing() {
-        let line = "home /mnt -sn --readonly -quiet";
-        assert_eq!(unknown_flags(&args(line)), ["--readonly", "-quiet"]);
+        let line = "home /mnt -sn --json -quiet";
+        assert_eq!(unknown_flags(&args(line)), ["--json", "-quiet"]);
         assert_eq!(run(line), run("home /mnt"));
     }
 
